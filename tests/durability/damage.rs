@@ -20,10 +20,21 @@ struct Case {
 }
 
 impl Case {
-    fn new(nodes: Nodes, writes: usize) -> Case {
+    fn with_whole_logs() -> Case {
+        Case::new(Nodes::of(3), |nodes, load| load.goes_on(400, &nodes.all))
+    }
+
+    fn with_purged_logs() -> Case {
+        Case::new(Nodes::of(3).with_short_logs(), |nodes, load| {
+            load.goes_on(3000, &nodes.all);
+            nodes.wait_until_logs_are_purged();
+        })
+    }
+
+    fn new(nodes: Nodes, wait_for_writes: impl FnOnce(&Nodes, &Load)) -> Case {
         let nodes = nodes.run();
         let mut load = Load::start(&nodes.endpoints(), 4);
-        load.goes_on(writes, &nodes.all);
+        wait_for_writes(&nodes, &load);
         load.pause();
         nodes.agree();
         // All of it goes to the store.
@@ -110,7 +121,7 @@ fn flip(path: &Path, seed: u64) {
 
 #[test]
 fn a_damaged_store_is_made_anew_from_a_log_that_is_whole() {
-    let case = Case::new(Nodes::of(3), 400);
+    let case = Case::with_whole_logs();
     let (served, ended) = case.each_damage();
     assert_eq!(ended, 0, "it has a log to make its store from; {served} times it did");
     // Nor is a store needed that is gone altogether.
@@ -120,7 +131,7 @@ fn a_damaged_store_is_made_anew_from_a_log_that_is_whole() {
 
 #[test]
 fn a_damaged_store_whose_log_was_purged_is_data_damaged_and_never_served() {
-    let case = Case::new(Nodes::of(3).with_short_logs(), 3000);
+    let case = Case::with_purged_logs();
     let (_, ended) = case.each_damage();
     assert!(ended > 0, "no damage was seen");
     fs::remove_dir_all(case.victim().data().join("store")).unwrap();
@@ -133,7 +144,7 @@ fn a_damaged_store_whose_log_was_purged_is_data_damaged_and_never_served() {
 
 #[test]
 fn a_former_copy_of_the_data_that_is_put_back_ends_that_node_or_is_brought_up_to_date() {
-    let case = Case::new(Nodes::of(3), 400);
+    let case = Case::with_whole_logs();
     let (data, kept) = (case.victim().data(), case.victim().home.with_extension("kept"));
     copy_dir(&data, &kept);
     case.nodes.start(case.victim());

@@ -152,6 +152,18 @@ impl Nodes {
         assert!(former.is_none(), "{} runs already", node.name);
     }
 
+    /// Waits until every node has purged its log. Writes have to go on meanwhile. Their number alone
+    /// is not enough: a purge needs two flushes of the checkpoint, which are a second apart.
+    #[track_caller]
+    pub(crate) fn wait_until_logs_are_purged(&self) {
+        for node in &self.all {
+            eventually(&format!("{} purges its log", node.name), LONG, || {
+                node.is_alive();
+                if node.said().contains("purged the log") { Ok(()) } else { Err(node.last_said()) }
+            });
+        }
+    }
+
     /// The node that leads, as it says itself.
     #[track_caller]
     pub(crate) fn leader(&self) -> &Node {

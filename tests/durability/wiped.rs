@@ -89,6 +89,7 @@ fn wiped(broken: Broken) {
     fill(&nodes, 600, if broken == Broken::Nobody { 4 << 10 } else { 64 << 10 });
     let mut load = Load::start(&nodes.endpoints(), 4);
     load.goes_on(1500, &nodes.all);
+    nodes.wait_until_logs_are_purged();
     let leader = nodes.leader();
     let at = nodes.all.iter().position(|it| it.name != leader.name).unwrap();
     let (victim, leader) = (&nodes.all[at], leader.name.clone());

@@ -16,6 +16,16 @@ fn short_log() -> RaftOptions {
     RaftOptions { snapshot_count: 200, catch_up_entries: 50, ..options() }
 }
 
+/// Writes until the member's log is purged beyond `index`. No fixed number of writes is enough on a
+/// fast machine: a purge needs two flushes of the checkpoint, which are a second apart.
+async fn write_until_purged(member: &Member, index: u64) {
+    let begun = now();
+    while member.node.first_log_index() <= index {
+        assert!(now().since(begun) < LONG, "the log is not purged");
+        put_somewhere(&[member], "more", "1").await;
+    }
+}
+
 /// Keeps writing on some members until it is told to stop; how many were acknowledged.
 async fn write_on(members: Vec<&Member>, stop: Arc<AtomicBool>, count: Arc<AtomicUsize>) {
     let mut n = 0;
@@ -36,7 +46,7 @@ async fn a_wiped_member_is_replaced_under_a_new_id_and_catches_up_by_snapshot_wh
     }
     // The log does not go back to the beginning any more.
     let leads = leader(&members).await;
-    until("the log is purged", || members[leads].node.first_log_index() > 300).await;
+    write_until_purged(&members[leads], 300).await;
 
     let lost = members.remove((leads + 1) % 3);
     let lost_seat = lost.kill();
@@ -116,7 +126,7 @@ async fn a_member_that_was_away_for_longer_than_the_log_goes_back_gets_a_snapsho
         put_somewhere(&[&members[n % 2]], &format!("k{n}"), &"y".repeat(500)).await;
     }
     let leads = leader(&members).await;
-    until("the log is purged", || members[leads].node.first_log_index() > 500).await;
+    write_until_purged(&members[leads], 500).await;
     let member = away.start();
     member.ready().await;
     until("it came by a snapshot", || member.node.first_log_index() > 500).await;
@@ -141,13 +151,7 @@ async fn a_snapshot_that_breaks_off_goes_on_and_is_never_taken_by_halves() {
         put_somewhere(&[&members[n % 2]], &format!("k{n}"), &value).await;
     }
     let leads = leader(&members).await;
-    // It is purged when the checkpoint has come further twice.
-    let mut n = 0;
-    while members[leads].node.first_log_index() < 100 {
-        assert!(n < 20_000, "the log is not purged");
-        put_somewhere(&[&members[leads]], "more", &n.to_string()).await;
-        n += 1;
-    }
+    write_until_purged(&members[leads], 100).await;
     // Killed a few times while it comes in: 60 MB do not come at once.
     for wait in [30, 60, 90, 120, 150] {
         let member = away.start();

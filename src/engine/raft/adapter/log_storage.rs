@@ -209,6 +209,7 @@ impl RaftLogStorage<RaftTypes> for LogStorage {
         let purge = async move {
             log.purge(codec::log_position(&up_to)).await?;
             persisted.extend_to(up_to.index);
+            tracing::info!(up_to = up_to.index, "purged the log");
             Ok::<_, LogError>(())
         };
         if log_continues {
