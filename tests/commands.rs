@@ -36,12 +36,14 @@ impl Drop for Up<'_> {
 }
 
 /// Each command and arguments with which it prints something, on a machine that runs a cluster.
-const PRINTS: [(&str, &[&str]); 16] = [
+const PRINTS: [(&str, &[&str]); 18] = [
     ("init", &["hosts", "-f", "-"]),
     ("up", &["--help"]),
     ("status", &["-o", "yaml"]),
     ("list", &[]),
     ("plan", &["-f", "cluster.yaml"]),
+    ("apply", &["--help"]),
+    ("install", &["--help"]),
     ("down", &["--help"]),
     ("render", &["-f", "hosts.yaml"]),
     ("inspect", &[]),

@@ -1,6 +1,7 @@
 # The how-to's cluster as it stands: three hosts with known addresses, clients on 2379 and 4001.
 #
-#   quorate render -f deploy/samples/howto.yaml --out etcd.d
+#   quorate install -f deploy/samples/howto.yaml               on each of the hosts
+#   quorate render -f deploy/samples/howto.yaml --out etcd.d   or only write their configurations
 #
 # To try it on one machine, take howto-local.yaml.
 apiVersion: quorate.dev/v1alpha1

@@ -1,9 +1,9 @@
 # An etcd cluster on hosts with known addresses.
 #
-#   quorate render -f cluster.yaml --out etcd.d      writes each host's configuration
+#   quorate install -f cluster.yaml                  as root on each host, in any order
 #
-# Copy each file to its host and start etcd, or `quorate node`, with it there;
-# `quorate render --help` says how for each form.
+# To start and repair the members yourself instead, `quorate render -f cluster.yaml --out etcd.d`
+# writes each host's configuration for etcd or `quorate node`.
 #
 # What is commented out shows a default.
 apiVersion: quorate.dev/v1alpha1

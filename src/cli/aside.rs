@@ -14,6 +14,7 @@ use super::status::OutputFormat;
 use super::view::align_columns;
 use super::{BadInput, next_command};
 use crate::cluster::{Disk, MemberId, NodeName, Timestamp, quorum};
+use crate::execute::hosts::is_host_home;
 use crate::execute::local::home::ClusterHome;
 use crate::node::home::{NodeHome, SetAside};
 
@@ -218,6 +219,13 @@ fn check_quorum_after_restore(
     // No vote is lost either if the set-aside belongs to the node's present member.
     if !has_vote || home.read_stamp()?.is_some_and(|it| it.member == set_aside.member) {
         return Ok(());
+    }
+    if is_host_home(&cluster) {
+        return Err(BadInput(format!(
+            "{node} has the data of a member, whose vote the cluster may need; if `quorate status` \
+             shows a quorum on the other hosts, add --force"
+        ))
+        .into());
     }
     let nodes = cluster.nodes()?;
     let (mut other_votes, mut restored) = (0, Vec::new());

@@ -169,3 +169,15 @@ pub(super) fn address_in_use_error(member: &ExistingMember) -> anyhow::Error {
     };
     BadInput(format!("{member}, and no second, empty cluster is founded there; {fix}")).into()
 }
+
+/// Tells the user that these fields of the cluster file are ignored.
+pub(super) fn note_kubernetes_only_fields(fields: &[&str]) {
+    match fields {
+        [] => {}
+        [field] => eprintln!("note: {field} means something on Kubernetes only; ignored here"),
+        fields => {
+            let fields = fields.join(", ");
+            eprintln!("note: these mean something on Kubernetes only; ignored here: {fields}");
+        }
+    }
+}

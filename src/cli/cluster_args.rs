@@ -13,6 +13,7 @@ use super::known_clusters::{self, KnownCluster};
 use super::{BadInput, cluster_file, last_spec, next_command};
 use crate::cluster::spec::{self, EtcdCluster};
 use crate::cluster::{Wanted, text};
+use crate::execute::hosts::is_host_home;
 use crate::execute::local::home::{ClusterHome, RecordFile};
 use crate::execute::local::network;
 use crate::execute::local::process_discovery::{
@@ -90,7 +91,8 @@ impl HomeArg {
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct ClusterArg {
     /// The cluster's home, the directory with the data of its nodes [default: the only home below
-    /// ./.quorate, or the home of the cluster that `quorate up` started from this directory]
+    /// ./.quorate, or the home of the cluster that `quorate up` started from this directory, or
+    /// that of this host's agent]
     #[arg(long, value_name = "DIR")]
     home: Option<PathBuf>,
     /// The cluster file that `quorate up` was started with; names the cluster instead of --home
@@ -100,6 +102,12 @@ pub(crate) struct ClusterArg {
     /// means.
     #[arg(skip)]
     is_for_changing_command: bool,
+}
+
+impl From<HomeArg> for ClusterArg {
+    fn from(HomeArg { home }: HomeArg) -> Self {
+        ClusterArg { home, file: None, is_for_changing_command: false }
+    }
 }
 
 impl ClusterArg {
@@ -145,6 +153,10 @@ impl ClusterArg {
         if selected.is_empty() {
             selected = select(&was_started_here);
         }
+        // The home of an agent belongs to the whole host, and not to a directory.
+        if selected.is_empty() {
+            selected = select(&|it| is_host_home(&it.home));
+        }
         if selected.is_empty() && !self.is_for_changing_command {
             selected = select(&|_| true);
         }
@@ -176,7 +188,7 @@ fn ambiguous_cluster_error<'a>(
 }
 
 /// The home with this path, which is made absolute. The directory may be missing.
-fn cluster_home(dir: &Path) -> anyhow::Result<ClusterHome> {
+pub(super) fn cluster_home(dir: &Path) -> anyhow::Result<ClusterHome> {
     let dir = std::path::absolute(dir).with_context(|| format!("cannot find {}", dir.display()))?;
     Ok(ClusterHome::new(dir))
 }
@@ -312,8 +324,8 @@ pub(crate) fn resolve_spec(
     Ok((wanted, record_file))
 }
 
-/// Returns an error if a node has an address of another machine, because `quorate up` can start
-/// nodes only on this one. Callers make this check before they connect to any of the addresses.
+/// Returns an error if a node has an address of another machine, for a cluster that runs on
+/// this one alone. Callers make this check before they connect to any of the addresses.
 pub(crate) fn refuse_remote_addresses(
     spec: &EtcdCluster,
     wanted: &Wanted,

@@ -8,8 +8,9 @@ use anyhow::{Context as _, bail};
 use rustix::process::Signal;
 
 use super::cluster_args::{self, ClusterArg};
-use super::{EXIT_HOME_LOCKED, last_spec, next_command, up};
+use super::{EXIT_HOME_LOCKED, last_spec, next_command, up_shared};
 use crate::execute::Executor;
+use crate::execute::hosts::{Mark, is_host_home};
 use crate::execute::local::home::{ClusterHome, ClusterHomeError};
 use crate::execute::local::process_discovery::discover_processes_in;
 use crate::execute::local::{Engine, LocalExecutor, home_hints};
@@ -21,6 +22,8 @@ const UP_STOP_TIMEOUT: Duration = Duration::from_secs(120);
 ///
 /// A running `quorate up` of the same cluster is asked to stop first. With --delete-data the whole
 /// home is deleted afterwards, with the data of all members and the data that was set aside.
+///
+/// On one of several hosts, this concerns the agent, the node and the data of this host only.
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "Examples:\n  quorate down\n  quorate down --home /srv/demo --delete-data -y"
@@ -63,28 +66,38 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
             Ok(wanted) => executor.observe(&wanted).await.ok(),
             Err(_) => None,
         };
-        let nodes = up::nodes_in_stop_order(&home, observed.as_ref())?;
-        up::stop_nodes(&executor, &nodes, false, &mut |what| println!("{what}")).await
+        let nodes = up_shared::nodes_in_stop_order(&home, observed.as_ref())?;
+        up_shared::stop_nodes(&executor, &nodes, false, &mut |what| println!("{what}")).await
     })?;
     if args.delete_data {
+        let file = home.last_invocation().and_then(|it| it.file).filter(|_| is_host_home(&home));
         std::fs::remove_dir_all(home.dir())
             .with_context(|| format!("cannot delete {}", home.dir().display()))?;
+        if let Some(mark) = file.map(|it| Mark::beside(&it, &record_file.name).path())
+            && mark.exists()
+        {
+            std::fs::remove_file(&mark)
+                .with_context(|| format!("cannot delete {}", mark.display()))?;
+        }
         home_hints::remove_hint(home.dir());
         println!("{} is deleted", home.dir().display());
     } else {
         println!("the data stays in {}", home.dir().display());
         let command = next_command::up(&home, &record_file.name, home.last_invocation().as_ref());
         println!("start the members again with: {command}");
+        if is_host_home(&home) {
+            println!("or, after `quorate install`, with: systemctl start quorate");
+        }
     }
     Ok(ExitCode::SUCCESS)
 }
 
 /// Stops members that still run although their home, or the file `cluster.json` in it, was deleted.
 async fn stop_without_home(home: ClusterHome) -> anyhow::Result<ExitCode> {
-    let nodes = up::nodes_in_stop_order(&home, None)?;
+    let nodes = up_shared::nodes_in_stop_order(&home, None)?;
     let dir = home.dir().to_owned();
     let executor = LocalExecutor::new(home, Engine::Embedded);
-    up::stop_nodes(&executor, &nodes, false, &mut |what| println!("{what}")).await?;
+    up_shared::stop_nodes(&executor, &nodes, false, &mut |what| println!("{what}")).await?;
     if dir.exists() {
         println!("{} has lost its cluster.json; what data there is stays", dir.display());
     } else {

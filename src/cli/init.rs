@@ -57,7 +57,7 @@ impl Platform {
         match self {
             Platform::Local => format!("run it:  quorate up -f {file}"),
             Platform::Hosts => format!(
-                "write your hosts' addresses into it, then:  quorate render -f {file} --out etcd.d"
+                "write your hosts' addresses into it, then on each host:  quorate install -f {file}"
             ),
             Platform::Kubernetes => format!("create it:  kubectl apply -f {file}"),
         }

@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use super::cluster_args::{HOMES_DIR, LoadedSpec, canonical_file_path};
 use super::{BadInput, last_spec, next_command};
 use crate::cluster::{Disk, FoundingId};
+use crate::execute::hosts::is_host_home;
 use crate::execute::local::home::{ClusterHome, RecordFile, UpInvocation};
 use crate::execute::local::home_hints::{self, HomeHint};
 use crate::execute::local::process_discovery::{
@@ -170,7 +171,8 @@ enum HomeMatch<'a> {
 /// cluster if it has the same name, and also the same peer URLs or the same cluster file. The file
 /// is compared because the peer URLs differ after the user has added or removed nodes in it. If
 /// only the name or only the file is the same, the user may have changed the file or renamed the
-/// cluster, so the result is ambiguous.
+/// cluster, so the result is ambiguous. For the home of an agent the name is enough, because a host
+/// has one cluster of each name.
 fn match_home<'a>(
     name: &str,
     urls: &BTreeSet<String>,
@@ -181,8 +183,9 @@ fn match_home<'a>(
         it.is_founded && it.state != HomeState::Deleted && !it.peer_urls.is_disjoint(urls)
     });
     let has_file = |it: &KnownCluster| file.is_some() && it.invocation.file.as_deref() == file;
-    let (same, others): (Vec<_>, Vec<_>) =
-        shares_a_url.partition(|it| it.name == name && (it.peer_urls == *urls || has_file(it)));
+    let (same, others): (Vec<_>, Vec<_>) = shares_a_url.partition(|it| {
+        it.name == name && (it.peer_urls == *urls || has_file(it) || is_host_home(&it.home))
+    });
     let running: Vec<_> = same.iter().copied().filter(|it| !it.running.is_empty()).collect();
     match (same.as_slice(), running.as_slice()) {
         ([one], _) | (_, [one]) => HomeMatch::Existing(one),

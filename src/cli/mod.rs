@@ -9,6 +9,8 @@
 #[macro_use]
 mod print;
 
+mod agent;
+mod apply;
 mod aside;
 mod bench;
 mod checks;
@@ -21,6 +23,7 @@ mod down;
 mod etcd;
 mod init;
 mod inspect;
+mod install;
 mod known_clusters;
 mod kubectl;
 mod last_spec;
@@ -28,13 +31,16 @@ mod list;
 mod logging;
 mod next_command;
 mod node;
+mod observer;
 mod operator;
 mod plan;
 mod render;
 mod replace;
 mod screen;
 mod status;
+mod stop_signals;
 mod up;
+mod up_shared;
 mod view;
 
 use std::ffi::OsString;
@@ -80,6 +86,8 @@ enum Command {
     Status(status::Args),
     List(list::Args),
     Plan(plan::Args),
+    Apply(apply::Args),
+    Install(install::Args),
     Down(down::Args),
     Replace(replace::Args),
     Render(render::Args),
@@ -150,6 +158,8 @@ fn parse_and_run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         Command::Status(args) => status::run(args),
         Command::List(args) => list::run(args),
         Command::Plan(args) => plan::run(args),
+        Command::Apply(args) => apply::run(args),
+        Command::Install(args) => install::run(args),
         Command::Down(args) => down::run(args),
         Command::Replace(args) => replace::run(args),
         Command::Render(args) => render::run(args),

@@ -8,9 +8,10 @@ use serde::Serialize;
 
 use super::cluster_args::{self, HomeArg, SpecSource};
 use super::status::OutputFormat;
-use super::{checks, view};
+use super::{agent, checks, view};
 use crate::cluster::{Observed, ReadResult, Wanted};
 use crate::execute::Executor;
+use crate::execute::hosts::{HostObserver, is_host_home};
 use crate::execute::local::home::ClusterHome;
 use crate::execute::local::{Engine, LocalExecutor};
 use crate::plan::{MemberCounts, PlannedStep, simulate};
@@ -99,8 +100,10 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let home = args.home.find_home(&loaded)?;
     let recorded = home.read_record()?;
     let (wanted, _) = cluster_args::resolve_spec(spec, loaded.source(), recorded.as_ref())?;
-    if recorded.is_some() {
-        // This cluster was started with `up`, which refuses addresses of other machines.
+    if is_host_home(&home) {
+        agent::check_host_spec(spec, &wanted, loaded.source())?;
+    } else if recorded.is_some() {
+        // This cluster runs on one machine, so `up` refuses addresses of others.
         cluster_args::refuse_remote_addresses(spec, &wanted, loaded.source())?;
     }
     let engine = checks::choose_engine(&home, args.engine.as_deref())?;
@@ -142,6 +145,9 @@ fn check_and_observe(
     runtime.block_on(async {
         checks::check_settings(engine, wanted, home, source).await?;
         checks::warn_of_ignored_settings(engine, wanted);
+        if is_host_home(home) {
+            return Ok(HostObserver::open(home.clone())?.preview(wanted).await?);
+        }
         checks::check_addresses_are_free(wanted, home).await?;
         let mut executor = LocalExecutor::new(home.clone(), engine.clone());
         Ok(executor.observe(wanted).await?)

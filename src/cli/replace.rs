@@ -6,12 +6,11 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use super::cluster_args::ClusterArg;
-use super::{BadInput, last_spec, next_command};
+use super::observer::{ClusterState, Observer};
+use super::{BadInput, next_command};
 use crate::clock::Clock;
 use crate::cluster::{Health, Member, MemberId, NodeName, Observed, ReplaceRequest, Role, Wanted};
-use crate::execute::Executor;
 use crate::execute::local::home::ClusterHome;
-use crate::execute::local::{Engine, LocalExecutor};
 use crate::plan::{self, Step, next_step};
 
 /// The time between two observations while waiting for the replacement.
@@ -41,7 +40,10 @@ pub(crate) struct Args {
 
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let (home, record_file) = args.cluster.clone().for_changing_command().find_cluster()?;
-    let wanted = last_spec::read_wanted(&home, &record_file)?;
+    let mut observer = Observer::open(&home, &record_file)?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let ClusterState { wanted, observed, hosts, is_paused, .. } =
+        runtime.block_on(observer.observe())?;
     let node = NodeName(args.node.clone());
     if !wanted.nodes.contains_key(&node) {
         let names: Vec<_> = wanted.nodes.keys().map(ToString::to_string).collect();
@@ -52,11 +54,15 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         ))
         .into());
     }
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    if is_paused {
+        let what = "is paused, so no member is replaced; take `paused: true` out of its spec first";
+        return Err(BadInput(format!("{} {what}", wanted.name)).into());
+    }
+    if !hosts.is_empty() && !hosts.iter().any(|it| it.this_host) {
+        let what = "has no node on this host, so no agent would read the request; use another host";
+        return Err(BadInput(format!("{} {what}", wanted.name)).into());
+    }
     runtime.block_on(async {
-        // The executor starts nothing here, so it does not matter which engine it is given.
-        let mut executor = LocalExecutor::new(home.clone(), Engine::Embedded);
-        let observed = executor.observe(&wanted).await?;
         let member = plan::member_of(&wanted, &observed, &node);
         if is_only_voter(&observed, member) {
             return Err(BadInput(format!(
@@ -94,7 +100,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         if args.no_wait {
             return Ok(ExitCode::SUCCESS);
         }
-        wait_for_replacement(&home, &wanted, &node, member, &mut executor).await
+        wait_for_replacement(&home, &wanted, &node, member, &mut observer).await
     })
 }
 
@@ -114,20 +120,26 @@ async fn wait_for_replacement(
     wanted: &Wanted,
     node: &NodeName,
     old_member: Option<MemberId>,
-    executor: &mut LocalExecutor,
+    observer: &mut Observer,
 ) -> anyhow::Result<ExitCode> {
     let mut printed_stages = 0;
     loop {
         // `up` may be blocked because it has replaced members of this node too often. The request
         // ends that, so an error counts only after `up` has read the request.
         let is_request_read = !home.pending_replace_requests()?.contains_key(node);
-        let observed = executor.observe(wanted).await?;
+        let ClusterState { observed, hosts, .. } = observer.observe().await?;
         let stages = replacement_stages(wanted, &observed, node, old_member);
         while let Some((text, true)) = stages.get(printed_stages) {
             println!("  ✓ {text}");
             printed_stages += 1;
         }
         if printed_stages == stages.len() {
+            return Ok(ExitCode::SUCCESS);
+        }
+        if printed_stages == 1 && hosts.iter().any(|it| it.node == *node && !it.answers) {
+            println!(
+                "the agent of {node} does not answer; the node gets a new member when it does"
+            );
             return Ok(ExitCode::SUCCESS);
         }
         if let step @ Step::Blocked { .. } = next_step(wanted, &observed)

@@ -1,4 +1,4 @@
-//! The command `quorate status`, which shows the state of a cluster on this machine, and the step
+//! The command `quorate status`, which shows the state of a cluster, and the step
 //! that `quorate up` takes next.
 
 use std::process::ExitCode;
@@ -6,14 +6,13 @@ use std::process::ExitCode;
 use serde::Serialize;
 
 use super::cluster_args::ClusterArg;
+use super::observer::{ClusterState, Observer};
 use super::view::{self, ClusterHealth, MemberView};
 use super::{EXIT_DEGRADED, EXIT_NO_QUORUM};
+use crate::cluster::ClusterId;
 use crate::cluster::yaml::to_yaml_text;
-use crate::cluster::{ClusterId, Wanted};
-use crate::execute::Executor;
-use crate::execute::local::home::UpState;
-use crate::execute::local::{Engine, LocalExecutor};
-use crate::plan::next_step;
+use crate::execute::hosts::HostView;
+use crate::execute::local::home::{ClusterHome, UpState};
 
 /// The formats for the option `--output`, which many commands have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -42,7 +41,7 @@ impl OutputFormat {
 /// Show the state of a cluster and the next step
 ///
 /// Reads the cluster's home on this machine and asks the members themselves. No `quorate up` has to
-/// run, and nothing is changed.
+/// run, and nothing is changed. On one of several hosts, it also asks the agents of all hosts.
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "Exit codes: 0 as wanted · 3 serves, but not as wanted · 4 no quorum answers · \
@@ -84,19 +83,20 @@ struct StatusView {
     step: String,
     /// The step that the running `quorate up` takes now, if it has anything to do.
     operation: Option<String>,
+    /// Whether the agents leave the members alone. Only for a cluster on several hosts.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    paused: Option<bool>,
+    /// Only for a cluster on several hosts.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    hosts: Vec<HostView>,
 }
 
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let (home, record_file) = args.cluster.find_cluster()?;
     let up = home.read_up_state()?;
-    let wanted = super::last_spec::read_wanted(&home, &record_file)?;
+    let mut observer = Observer::open(&home, &record_file)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let status = runtime.block_on(async {
-        // The executor starts nothing here, so it does not matter which engine it is given.
-        let mut executor = LocalExecutor::new(home.clone(), Engine::Embedded);
-        executor.add_unreported_exits(up.iter().flat_map(|u| u.unreported_exits.clone()));
-        observe_status(&mut executor, &home, &wanted, up).await
-    })?;
+    let status = status_view(runtime.block_on(observer.observe())?, &home, up);
     if !args.output.print_unless_table(&status)? {
         print_table(&status);
     }
@@ -107,33 +107,32 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     }))
 }
 
-/// Observes the cluster and plans its next step, without taking it.
-async fn observe_status(
-    executor: &mut LocalExecutor,
-    home: &crate::execute::local::home::ClusterHome,
-    wanted: &Wanted,
-    up: Option<UpState>,
-) -> anyhow::Result<StatusView> {
-    let observed = executor.observe(wanted).await?;
-    let next = next_step(wanted, &observed);
-    let counts = view::member_counts(wanted, &observed);
-    let health = ClusterHealth::of(&observed, &next, up.is_some());
-    Ok(StatusView {
+fn status_view(state: ClusterState, home: &ClusterHome, up: Option<UpState>) -> StatusView {
+    let ClusterState { wanted, observed, statuses, step: next, hosts, is_paused } = state;
+    let counts = view::member_counts(&wanted, &observed);
+    let is_unmanaged = is_paused || hosts.iter().any(|it| !it.answers);
+    let health = match ClusterHealth::of(&observed, &next, up.is_some()) {
+        ClusterHealth::Healthy | ClusterHealth::Working if is_unmanaged => ClusterHealth::Degraded,
+        health => health,
+    };
+    StatusView {
         cluster: wanted.name.clone(),
         home: home.dir().display().to_string(),
         health,
-        sentence: view::health_sentence(wanted, &observed, health),
+        sentence: view::health_sentence(&wanted, &observed, health),
         cluster_id: observed.record.founding.as_ref().and_then(|f| f.cluster),
         voters: counts.voters,
         healthy: counts.healthy,
         quorum: counts.quorum,
         tolerance: counts.tolerance,
         spec_problem: up.as_ref().and_then(|u| u.spec_problem.clone()),
-        members: view::member_views(&observed, executor.last_statuses()),
+        members: view::member_views(&observed, &statuses),
         step: next.to_string(),
         operation: up.as_ref().map(|u| u.step.clone()).filter(|step| step != IDLE_STEP),
         up,
-    })
+        paused: (!hosts.is_empty()).then_some(is_paused),
+        hosts,
+    }
 }
 
 fn print_table(view: &StatusView) {
@@ -149,17 +148,53 @@ fn print_table(view: &StatusView) {
         }
     }
     println!();
+    if !view.hosts.is_empty() {
+        print_hosts(&view.hosts);
+    }
     match &view.up {
         Some(up) if up.step == IDLE_STEP => {
             println!("under way:  nothing (quorate up, pid {}, looks after it)", up.process.pid);
         }
         Some(up) => println!("under way:  {} (quorate up, pid {})", up.step, up.process.pid),
+        None if !view.hosts.is_empty() => println!("under way:  nothing here: no agent runs"),
         None => println!("under way:  nothing: no `quorate up` looks after this cluster"),
     }
     println!("next:       {}", view.step);
+    if view.paused == Some(true) {
+        println!("paused:     no member is changed until `paused: true` is taken out of the spec");
+    }
     if let Some(problem) = &view.spec_problem {
         println!("spec:       {problem}; the last good spec stays in force");
     }
     println!("home:       {}", view.home);
     println!("not set up: TLS, authentication, backups (not built yet)");
+}
+
+/// Prints a table of the hosts, and below it what a person should look at.
+fn print_hosts(hosts: &[HostView]) {
+    let mut rows = vec![["  NODE", "HOST", "AGENT", "VERSION", "FILE"].map(str::to_owned)];
+    for host in hosts {
+        let agent = match host.silent_seconds {
+            _ if host.lead => "lead".to_owned(),
+            _ if host.answers => "answers".to_owned(),
+            Some(seconds) => format!("silent for {seconds} s"),
+            None => "silent".to_owned(),
+        };
+        rows.push([
+            format!("  {}", host.node),
+            format!("{}{}", host.address, if host.this_host { " (this host)" } else { "" }),
+            agent,
+            host.version.as_deref().unwrap_or("-").to_owned(),
+            host.file.unwrap_or("-").to_owned(),
+        ]);
+    }
+    for line in view::align_columns(&rows) {
+        println!("{line}");
+    }
+    println!();
+    for host in hosts {
+        for problem in &host.problems {
+            println!("{:11} {problem}", format!("{}:", host.node));
+        }
+    }
 }

@@ -6,32 +6,26 @@
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::time::Duration;
 
-use tokio::signal::unix::{Signal, SignalKind, signal};
-
+use super::agent::{self, AgentEnd};
 use super::cluster_args::{self, HomeArg, SpecSource};
 use super::cluster_file::{ClusterFileChange, ClusterFileWatcher};
 use super::screen::Screen;
+use super::stop_signals::StopSignals;
+use super::up_shared::{
+    IDLE_PAUSE, UpStateWriter, nodes_in_stop_order, pause_before_next_turn, stop_nodes,
+    write_home_hint,
+};
 use super::{BadInput, EXIT_HOME_LOCKED, checks, known_clusters, last_spec, next_command, view};
 use crate::clock::Clock;
-use crate::cluster::{NodeName, Observed, Wanted};
-use crate::execute::local::home::{ClusterHome, ClusterHomeError, UpInvocation, UpState};
-use crate::execute::local::home_hints::{self, HomeHint};
+use crate::cluster::{Observed, Wanted};
+use crate::execute::hosts::is_host_home;
+use crate::execute::local::home::{ClusterHome, ClusterHomeError};
 use crate::execute::local::process_discovery::{describe_processes, discover_processes_in};
 use crate::execute::local::{Engine, LocalError, LocalExecutor};
-use crate::execute::{Outcome, Turn, take_turn};
-use crate::node::home::ProcessRef;
-use crate::plan::Step;
+use crate::execute::{Turn, take_turn};
 
-/// The pause after a turn that carried out a step, because the next step can be taken at once.
-const STEP_PAUSE: Duration = Duration::from_millis(10);
-/// The pause after a turn that waits for something, such as the start of a member.
-const WAIT_PAUSE: Duration = Duration::from_millis(100);
-/// The pause after a turn that had nothing to do or that failed.
-const IDLE_PAUSE: Duration = Duration::from_secs(1);
-
-/// Run a cluster on this machine, and keep it as its file describes
+/// Run a cluster on this machine or on several hosts, and keep it as its file describes
 ///
 /// Starts each node as a process and manages the nodes until it is stopped. Failures are repaired
 /// in the safe order: remove the member, add a new one as a learner, set the old data aside, start,
@@ -45,6 +39,11 @@ const IDLE_PAUSE: Duration = Duration::from_secs(1);
 /// ./.quorate/CLUSTER. If there is none, and the file gives the nodes addresses, the home is found
 /// by the cluster's name and addresses among those that `quorate list` shows. A cluster without
 /// addresses in its file belongs to the directory in which `up` was started.
+///
+/// If only some addresses in the file belong to this machine, run `up` with the same file on each
+/// host, or let `quorate install` set that up. Each `up` is then the agent of its host: it runs that
+/// host's node, has its home in /var/lib/quorate/CLUSTER, and talks to the others on port 2378.
+/// Ctrl-C ends only the agent; `quorate down` also stops its node.
 ///
 /// Each node and its engine write their log to HOME/NODE/log. Once that file has 16 MiB, its end is
 /// moved to log.1 and the file starts empty again.
@@ -66,6 +65,10 @@ pub(crate) struct Args {
     /// [default: the engine that ran last, else embedded]
     #[arg(long, value_name = "PATH")]
     engine: Option<PathBuf>,
+    /// On one of several hosts: start the node even if its data lacks writes that it has acknowledged.
+    /// This is for a backup that was put back on all hosts; the newer writes are lost
+    #[arg(long)]
+    trust_data: bool,
 }
 
 pub(crate) fn run(mut args: Args) -> anyhow::Result<ExitCode> {
@@ -73,10 +76,26 @@ pub(crate) fn run(mut args: Args) -> anyhow::Result<ExitCode> {
     if args.file.is_none() {
         args.file = args.home.last_cluster_file()?;
     }
+    while let Some(file) = &args.file
+        && let Some(home) = agent::find_home(file, &args.home)?
+    {
+        match agent::run(&home, file, args.engine.as_deref(), args.trust_data)? {
+            AgentEnd::Exit(code) => return Ok(code),
+            AgentEnd::Renamed => {}
+        }
+    }
+    run_on_this_machine(args)
+}
+
+fn run_on_this_machine(args: Args) -> anyhow::Result<ExitCode> {
     let loaded = cluster_args::read_spec(args.file.as_deref())?;
     let (spec, source) = (&loaded.spec, loaded.source());
     let file_watcher = source.map(|s| ClusterFileWatcher::new(s.path, s.text.as_bytes().to_vec()));
     let home = args.home.find_home(&loaded)?;
+    if is_host_home(&home) {
+        let what = "is the home of one host among several; name its regular cluster file with -f";
+        return Err(BadInput(format!("{} {what}", home.dir().display())).into());
+    }
     let recorded = home.read_record()?;
     let (wanted, _) = cluster_args::resolve_spec(spec, source, recorded.as_ref())?;
     cluster_args::refuse_remote_addresses(spec, &wanted, source)?;
@@ -126,23 +145,9 @@ pub(crate) fn run(mut args: Args) -> anyhow::Result<ExitCode> {
     if args.home.home.is_some() {
         known_clusters::remove_hints_to_copies(&home);
     }
-    match spec.kubernetes_only_fields().as_slice() {
-        [] => {}
-        [field] => eprintln!("note: {field} means something on Kubernetes only; ignored here"),
-        fields => {
-            let fields = fields.join(", ");
-            eprintln!("note: these mean something on Kubernetes only; ignored here: {fields}");
-        }
-    }
+    checks::note_kubernetes_only_fields(&spec.kubernetes_only_fields());
     drop(loaded);
-    let invocation = UpInvocation {
-        folder: std::env::current_dir().ok(),
-        file: args.file.as_deref().map(cluster_args::canonical_file_path),
-        engine: match &engine {
-            Engine::Embedded => None,
-            Engine::Upstream(path) => Some(path.clone()),
-        },
-    };
+    let state_writer = UpStateWriter::new(args.file.as_deref(), &engine);
     runtime.block_on(async {
         let up = UpSession {
             executor: LocalExecutor::new(home.clone(), engine.clone()),
@@ -150,29 +155,13 @@ pub(crate) fn run(mut args: Args) -> anyhow::Result<ExitCode> {
             screen: Screen::new(&wanted, home.dir()),
             clock: Clock,
             file: args.file,
-            last_state: None,
             engine,
-            invocation,
+            state_writer,
             home,
             wanted,
         };
         up.run(stop).await
     })
-}
-
-/// Writes the path of this home into the user's list of homes, so that later commands find the
-/// cluster from other directories too. They find it by its name and its peer URLs. The URLs are
-/// left out if `up` chose the ports (`needs_ports`), because the cluster file does not contain them
-/// then.
-fn write_home_hint(home: &ClusterHome, needs_ports: bool, wanted: &Wanted) {
-    let urls = wanted.nodes.values().filter(|_| !needs_ports).map(|it| it.peer_url.clone());
-    let (dir, cluster) = (home.dir().to_owned(), wanted.name.clone());
-    let written =
-        home_hints::write_hint(&HomeHint { home: dir, cluster, peer_urls: urls.collect() });
-    if let Err(error) = written {
-        let error = anyhow::Error::from(error);
-        eprintln!("warning: from other folders this home is found with --home only: {error:#}");
-    }
 }
 
 /// A running `quorate up`, from the start of the members to Ctrl-C.
@@ -186,11 +175,7 @@ struct UpSession {
     screen: Screen,
     clock: Clock,
     engine: Engine,
-    /// How this `up` was called. It is written into the home, so that other commands can tell the
-    /// user how to start the cluster again.
-    invocation: UpInvocation,
-    /// The state that was last written into the home, where `quorate status` reads it.
-    last_state: Option<UpState>,
+    state_writer: UpStateWriter,
 }
 
 impl UpSession {
@@ -315,22 +300,7 @@ impl UpSession {
             &view::member_views(&turn.seen, self.executor.last_statuses()),
         );
         let step = turn.step.to_string();
-        let spec_problem = self.screen.spec_problem().map(str::to_owned);
-        let unreported_exits = self.executor.unreported_exits();
-        let has_changed = |last_state: &UpState| {
-            last_state.step != step
-                || last_state.spec_problem != spec_problem
-                || last_state.unreported_exits != unreported_exits
-        };
-        if self.last_state.as_ref().is_none_or(has_changed) {
-            let process = ProcessRef::current()?;
-            let (since, invocation) = (self.clock.now(), self.invocation.clone());
-            let state =
-                UpState { process, step, since, spec_problem, unreported_exits, invocation };
-            self.home.write_up_state(&state)?;
-            self.last_state = Some(state);
-        }
-        Ok(())
+        self.state_writer.write(&self.home, &step, self.screen.spec_problem(), &self.executor)
     }
 
     /// Stops the members one after the other, and ends `up`. A second signal kills all of them at
@@ -355,7 +325,8 @@ impl UpSession {
                 stop_nodes(&self.executor, &nodes, true, &mut |_| ()).await?;
             }
         }
-        let command = next_command::up(&self.home, &self.wanted.name, Some(&self.invocation));
+        let command =
+            next_command::up(&self.home, &self.wanted.name, Some(&self.state_writer.invocation));
         self.screen.print_final_event(&format!("stopped; start the members again with: {command}"));
         Ok(ExitCode::SUCCESS)
     }
@@ -367,7 +338,8 @@ impl UpSession {
             .print_final_event(&format!("{lost}; this `quorate up` ends and touches nothing more"));
         if let Some(home) = self.home.moved_to() {
             let home = ClusterHome::new(home);
-            let command = next_command::up(&home, &self.wanted.name, Some(&self.invocation));
+            let command =
+                next_command::up(&home, &self.wanted.name, Some(&self.state_writer.invocation));
             self.screen
                 .print_event(&format!("the members go on; look after them again with: {command}"));
             return ExitCode::FAILURE;
@@ -383,85 +355,5 @@ impl UpSession {
             ));
         }
         ExitCode::FAILURE
-    }
-}
-
-/// Stops nodes one after the other, and calls `report` with a sentence after each. With `by_force`,
-/// their processes are killed. If a node cannot be stopped, the next ones are stopped all the same,
-/// and the returned error names every node that still runs.
-pub(super) async fn stop_nodes(
-    executor: &LocalExecutor,
-    nodes: &[NodeName],
-    by_force: bool,
-    report: &mut impl FnMut(&str),
-) -> anyhow::Result<()> {
-    let mut failed = Vec::new();
-    for node in nodes {
-        let stopped =
-            if by_force { executor.kill_node(node).await } else { executor.stop_node(node).await };
-        match stopped {
-            Ok(()) => report(&format!("{node} has stopped")),
-            Err(error) => failed.push(format!("{node}: {error}")),
-        }
-    }
-    anyhow::ensure!(failed.is_empty(), "not stopped: {}", failed.join("; "));
-    Ok(())
-}
-
-/// The nodes of a cluster in the order in which they are stopped. The leader comes last, so that it
-/// does not transfer its leadership to a member that is stopped next.
-///
-/// The nodes are those that have a directory in the home, and those that still run although their
-/// directory was deleted.
-pub(super) fn nodes_in_stop_order(
-    home: &ClusterHome,
-    observed: Option<&Observed>,
-) -> anyhow::Result<Vec<NodeName>> {
-    let mut nodes = home.nodes()?;
-    nodes.extend(discover_processes_in(home.dir()).into_iter().map(|it| it.node));
-    nodes.sort();
-    nodes.dedup();
-    let leader = observed.and_then(|it| it.members.known()).and_then(|list| list.leader);
-    nodes.sort_by_key(|node| {
-        let member = observed.and_then(|it| it.nodes.get(node)).and_then(view::member_id_of);
-        leader.is_some() && member == leader
-    });
-    Ok(nodes)
-}
-
-/// How long to wait between this turn and the next one.
-fn pause_before_next_turn(turn: &Turn) -> Duration {
-    match (&turn.step, &turn.outcome) {
-        (Step::Done | Step::Blocked { .. }, _) => IDLE_PAUSE,
-        (Step::Wait { .. }, _) | (_, Outcome::NotNow(_)) => WAIT_PAUSE,
-        _ => STEP_PAUSE,
-    }
-}
-
-/// Receives the signals that stop `quorate up`: SIGINT (Ctrl-C) and SIGTERM.
-struct StopSignals {
-    interrupt: Signal,
-    terminate: Signal,
-}
-
-impl StopSignals {
-    fn new() -> std::io::Result<Self> {
-        Ok(StopSignals {
-            interrupt: signal(SignalKind::interrupt())?,
-            terminate: signal(SignalKind::terminate())?,
-        })
-    }
-
-    /// Waits for a signal.
-    async fn wait_for_signal(&mut self) {
-        tokio::select! {
-            _ = self.interrupt.recv() => {}
-            _ = self.terminate.recv() => {}
-        }
-    }
-
-    /// Waits for a signal, but no longer than `pause`. Returns whether a signal has arrived.
-    async fn wait_for_signal_within(&mut self, pause: Duration) -> bool {
-        tokio::time::timeout(pause, self.wait_for_signal()).await.is_ok()
     }
 }

@@ -81,6 +81,10 @@ hex_id! {
     /// data from older data with the same cluster and member IDs.
     Incarnation
 }
+hex_id! {
+    /// A random ID of the home on one host of a cluster. A host that is reinstalled gets a new one.
+    HostId
+}
 
 /// A point in time, in milliseconds since the Unix epoch.
 #[derive(

@@ -22,7 +22,7 @@ pub mod yaml;
 
 pub use etcd_ids::{added_member_id, founding_cluster_id, founding_member_id};
 pub use exit::{Exit, ExitKind};
-pub use id::{ClusterId, FoundingId, Incarnation, MemberId, NodeName, Timestamp};
+pub use id::{ClusterId, FoundingId, HostId, Incarnation, MemberId, NodeName, Timestamp};
 pub use member::{Member, MemberList, Role, quorum};
 pub use node_report::{NodePhase, NodeReport};
 pub use observed::{DataOwner, Disk, Health, Observed, ObservedNode, Process, ReadResult};

@@ -95,7 +95,8 @@ pub struct ObservedNode {
 
 /// Whether a node's process runs. The process holds the lock in the node's home directory as long
 /// as it runs.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
 pub enum Process {
     /// The state could not be read; the sentence says why.
     Unknown(String),

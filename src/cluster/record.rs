@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::etcd_ids::{founding_cluster_id, founding_member_id};
-use super::{ClusterId, FoundingId, MemberId, NodeName, Timestamp};
+use super::{ClusterId, FoundingId, MemberId, NodeName, Timestamp, Wanted};
 
 /// The decision to create a cluster with certain nodes. It is recorded before their first start,
 /// outside of their data directories, because an empty data directory does not prove that there was
@@ -32,6 +32,17 @@ pub struct Founding {
 }
 
 impl Founding {
+    /// A founding with the wanted nodes, none of which has been started.
+    pub fn new(id: FoundingId, wanted: &Wanted) -> Founding {
+        Founding {
+            id,
+            token: wanted.token.clone(),
+            nodes: wanted.nodes.iter().map(|(n, w)| (n.clone(), w.peer_url.clone())).collect(),
+            started: BTreeSet::new(),
+            cluster: None,
+        }
+    }
+
     /// The ID that the cluster gets. It follows from the peer URLs and the token.
     pub fn cluster_id(&self) -> ClusterId {
         let member_id = |url: &String| founding_member_id([url.as_str()], &self.token);

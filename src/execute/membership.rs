@@ -22,7 +22,7 @@ use crate::plan::{RemoveReason, Step};
 const MEMBER_LIST_TIMEOUT: Duration = Duration::from_secs(3);
 /// One day. Entries of the ledger, the list of past replacements, are deleted when they are older,
 /// because the limits on replacements are per day.
-const LEDGER_WINDOW_MS: u64 = 24 * 60 * 60 * 1000;
+pub(super) const LEDGER_WINDOW_MS: u64 = 24 * 60 * 60 * 1000;
 
 /// The outcome of a step that was refused, with the reason.
 pub(super) fn not_now(why: impl Into<String>) -> Outcome {

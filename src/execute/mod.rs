@@ -2,6 +2,7 @@
 //! local processes and the one for pods share this; neither decides which step to take.
 
 mod history;
+pub mod hosts;
 pub mod local;
 mod membership;
 pub mod pods;

@@ -26,7 +26,7 @@ pub mod prepare;
 mod quorum_answer;
 pub mod run;
 pub mod settings;
-mod state_page;
+pub(crate) mod state_page;
 pub mod state_reporter;
 pub mod unverified_data;
 pub mod upstream;

@@ -91,7 +91,7 @@ fn etag(line: &str) -> String {
 /// # Errors
 ///
 /// [`ExitKind::AddressInUse`], with the process that uses the port.
-pub(super) fn listen(address: SocketAddr) -> Result<TcpListener, StartRefusal> {
+pub(crate) fn listen(address: SocketAddr) -> Result<TcpListener, StartRefusal> {
     let listening = sockets::bind(address).and_then(|socket| socket.listen(BACKLOG));
     listening.map_err(|error| StartRefusal {
         kind: ExitKind::AddressInUse,
@@ -109,7 +109,7 @@ pub(super) async fn serve_state(listener: TcpListener, published: PublishedRepor
 }
 
 /// Serves small pages over plain HTTP/1 until the future is dropped.
-pub(super) async fn serve_pages<A>(
+pub(crate) async fn serve_pages<A>(
     listener: TcpListener,
     answer: impl Fn(Request<Incoming>) -> A + Clone + Send + 'static,
 ) -> Infallible
@@ -190,7 +190,7 @@ fn requested_wait(headers: &HeaderMap) -> Duration {
     Duration::from_secs(seconds).min(MAX_WAIT)
 }
 
-pub(super) fn build_response(
+pub(crate) fn build_response(
     status: StatusCode,
     content_type: &'static str,
     body: String,

@@ -72,6 +72,7 @@ impl fmt::Display for WaitReason {
             WaitReason::Starting(nodes) => write!(f, "{} to be ready", comma_separated(nodes)),
             WaitReason::Quorum(known) => write!(f, "a quorum to answer: {known}"),
             WaitReason::Unknown(what) => write!(f, "what cannot be read: {what}"),
+            WaitReason::Agents(what) => f.write_str(what),
             WaitReason::CatchUp(member) => write!(f, "catch-up of {member}"),
             WaitReason::RemediationDelay { node, .. } => {
                 write!(f, "{node} to answer; past the remediation delay it is replaced")

@@ -16,6 +16,7 @@
 //! [`rules`] is asked in a fixed order (safety 15): first those that repair, then those that add
 //! members, then those that change healthy members.
 
+pub mod authority;
 mod availability;
 mod display;
 mod evidence;

@@ -346,7 +346,10 @@ impl SimulatedCluster<'_> {
                     }
                 }
             }
-            WaitReason::Quorum(_) | WaitReason::Unknown(_) | WaitReason::HealthyVoters(_) => {}
+            WaitReason::Quorum(_)
+            | WaitReason::Unknown(_)
+            | WaitReason::Agents(_)
+            | WaitReason::HealthyVoters(_) => {}
         }
     }
 }

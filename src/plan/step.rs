@@ -188,4 +188,7 @@ pub enum WaitReason {
     /// This member, which belongs to no known node, has to start. If it does not within 60 seconds,
     /// it is removed.
     ForeignMember(MemberId),
+    /// The agents of a cluster on several hosts wait for each other or for a person. The sentence
+    /// says for what. The planner itself never returns this.
+    Agents(String),
 }

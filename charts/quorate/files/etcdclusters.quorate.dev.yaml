@@ -226,7 +226,7 @@ spec:
                 - message: electionTimeoutMs (default 1000) must be at least five times heartbeatIntervalMs (default 100)
                   rule: '(has(self.electionTimeoutMs) ? self.electionTimeoutMs : 1000) >= 5 * (has(self.heartbeatIntervalMs) ? self.heartbeatIntervalMs : 100)'
               paused:
-                description: 'While true, the operator reports the state of the cluster and changes nothing. Default: false. Kubernetes only.'
+                description: 'While true, the operator reports the state of the cluster and changes nothing. On several hosts, the agents only start nodes that a quorum needs. Default: false. No effect on a cluster on one machine.'
                 type: boolean
               peerPort:
                 description: 'The port that the members use between each other. Default: 2380.'

@@ -38,7 +38,7 @@ impl SpecError {
     }
 
     /// An error about the field at `path`. [`Self::in_file`] adds the file and the line.
-    pub(super) fn at(
+    pub(crate) fn at(
         path: impl Into<String>,
         what: impl Into<String>,
         fix: impl Into<String>,

@@ -190,8 +190,9 @@ pub struct ClusterSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 63), regex(pattern = kubernetes::VERSION_PATTERN))]
     pub version: Option<String>,
-    /// While true, the operator reports the state of the cluster and changes nothing.
-    /// Default: false. Kubernetes only.
+    /// While true, the operator reports the state of the cluster and changes nothing. On several
+    /// hosts, the agents only start nodes that a quorum needs. Default: false. No effect on a
+    /// cluster on one machine.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub paused: Option<bool>,
     /// Where the members keep their data. Default: a volume of 1Gi for each member. Kubernetes

@@ -64,8 +64,9 @@ pub fn remote_address_error(cluster: &EtcdCluster, node: &NodeName, address: &st
     SpecError::at(
         format!("spec.nodes[{index}].address"),
         format!("{address} of {node} is not an address of this machine"),
-        "use `quorate render` with this file to write each host's configuration, or addresses such \
-         as 127.0.0.1, 127.0.0.2 and 127.0.0.3 to try it here",
+        "for a new cluster on several hosts, give every node its host's address and run `quorate up` \
+         on each, or use `quorate render`; to try it here, use addresses such as 127.0.0.1, \
+         127.0.0.2 and 127.0.0.3",
     )
 }
 

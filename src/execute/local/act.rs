@@ -41,6 +41,16 @@ impl LocalExecutor {
         if membership::is_destructive(step) && self.plan_again(wanted).await? != *step {
             return Ok(not_now("the cluster has changed since this was planned"));
         }
+        self.perform_step(wanted, seen, step).await
+    }
+
+    /// Carries out a step. If it is destructive, the caller has just planned it a second time.
+    pub(in crate::execute) async fn perform_step(
+        &mut self,
+        wanted: &Wanted,
+        seen: &Observed,
+        step: &Step,
+    ) -> Result<Outcome, LocalError> {
         self.home.check_lock()?;
         test_abort::abort_before(step);
         let outcome = match step {
@@ -143,13 +153,7 @@ impl LocalExecutor {
             // left from a start that never wrote any.
             self.home.node_home(node_name).clear_stamp(lock)?;
         }
-        let founding = Founding {
-            id: FoundingId(random_id()?),
-            token: wanted.token.clone(),
-            nodes: wanted.nodes.iter().map(|(n, w)| (n.clone(), w.peer_url.clone())).collect(),
-            started: BTreeSet::new(),
-            cluster: None,
-        };
+        let founding = Founding::new(FoundingId(random_id()?), wanted);
         let id = founding.id;
         file.record.founding = Some(founding);
         self.home.write_record(&file)?;
@@ -188,6 +192,35 @@ impl LocalExecutor {
             test_abort::abort_after_founder_start(count);
         }
         Ok(Outcome::Done)
+    }
+
+    /// Starts this host's nodes for a founding on several hosts. A node that has ended at the barrier
+    /// is started again in the same founding, because the other hosts still wait there for it. If its
+    /// engine has run, the node itself refuses that (safety 2).
+    pub(in crate::execute) async fn start_host_founders(
+        &mut self,
+        wanted: &Wanted,
+        nodes: &[NodeName],
+        id: FoundingId,
+    ) -> Result<Outcome, LocalError> {
+        let recorded = self.read_record_file(wanted)?.record.founding;
+        let Some(founding) = recorded.filter(|it| it.id == id) else {
+            return Ok(not_now("the record holds another founding"));
+        };
+        let step = Step::Found { nodes: nodes.to_owned(), founding: Some(id) };
+        let mut outcome = not_now("its last start failed; the next one follows after a pause");
+        for name in nodes {
+            if self.must_delay_start(name) {
+                continue;
+            }
+            test_abort::abort_before(&step);
+            let config = self.founding_config(wanted, &founding, name);
+            let ids = ExpectedIds { founding: Some(id), ..ExpectedIds::default() };
+            self.launch(name, &config, ids).await?;
+            test_abort::abort_after(&step);
+            outcome = Outcome::Done;
+        }
+        Ok(outcome)
     }
 
     /// The configuration of a node that founds the cluster with others. Its initial cluster is the
@@ -288,7 +321,7 @@ impl LocalExecutor {
     }
 
     /// Whether the pause before the next start of this node is not over yet.
-    fn is_in_backoff(&self, node: &NodeName, now: Timestamp) -> bool {
+    pub(in crate::execute) fn is_in_backoff(&self, node: &NodeName, now: Timestamp) -> bool {
         let Some((count, at)) = self.recent_starts.get(node).copied() else { return false };
         let backoff =
             Duration::from_millis(125).saturating_mul(1 << count.min(7)).min(MAX_START_BACKOFF);

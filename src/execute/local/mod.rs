@@ -22,7 +22,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 pub use observe::LastStatus;
+pub(super) use observe::{read_config, read_node};
 pub use process::Engine;
+pub(super) use unreported_exits::UnreportedExits;
 
 use crate::client::Client;
 use crate::clock::Clock;
@@ -116,7 +118,7 @@ pub struct LocalExecutor {
     /// Client URLs of the members that knew a leader, from the last observation in which any did.
     endpoints: Vec<String>,
     last_statuses: BTreeMap<NodeName, LastStatus>,
-    unreported_exits: unreported_exits::UnreportedExits,
+    unreported_exits: UnreportedExits,
     /// How often each node was started in short succession, and when it was last started.
     recent_starts: BTreeMap<NodeName, (u32, Timestamp)>,
     /// Nodes whose processes did not end after SIGKILL, and when it was last sent.
@@ -135,7 +137,7 @@ impl LocalExecutor {
             history: ObservationHistory::default(),
             endpoints: Vec::new(),
             last_statuses: BTreeMap::new(),
-            unreported_exits: unreported_exits::UnreportedExits::default(),
+            unreported_exits: UnreportedExits::default(),
             recent_starts: BTreeMap::new(),
             unstoppable: BTreeMap::new(),
         }
@@ -149,6 +151,17 @@ impl LocalExecutor {
     /// The last exit of each node that could not write it into its own home.
     pub fn unreported_exits(&self) -> BTreeMap<NodeName, Exit> {
         self.unreported_exits.all()
+    }
+
+    /// A handle to the same exits, which also sees those that are recorded later.
+    pub(super) fn shared_exits(&self) -> UnreportedExits {
+        self.unreported_exits.clone()
+    }
+
+    /// Sets the client URLs through which the member list is changed, for a caller that observes the
+    /// cluster by itself.
+    pub(super) fn set_endpoints(&mut self, endpoints: Vec<String>) {
+        self.endpoints = endpoints;
     }
 
     /// Adds exits that the running `quorate up` has recorded, for a command that only observes the

@@ -1,7 +1,7 @@
 //! Answers questions about the network before a cluster is started: which ports are free, which
 //! addresses belong to this machine, and whether a member already answers at one of them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, ToSocketAddrs};
 
@@ -80,6 +80,12 @@ pub fn first_remote_node(wanted: &Wanted) -> Option<(&NodeName, String)> {
     })
 }
 
+/// The wanted nodes whose addresses belong to this machine.
+pub fn local_nodes(wanted: &Wanted) -> BTreeSet<NodeName> {
+    let nodes = wanted.nodes.iter().filter(|(_, it)| host_of(&it.peer_url).is_some_and(is_local));
+    nodes.map(|(name, _)| name.clone()).collect()
+}
+
 /// A member of some cluster already answers at the address of a wanted node.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("a member of cluster {cluster} answers at {url} already{}", holder_text(holder.as_ref()))]
@@ -133,7 +139,7 @@ pub async fn find_existing_member(wanted: &Wanted) -> Option<ExistingMember> {
 }
 
 /// Whether an address of this host belongs to this machine.
-fn is_local(host: &str) -> bool {
+pub(in crate::execute) fn is_local(host: &str) -> bool {
     let addresses: Vec<IpAddr> = match host.trim_matches(['[', ']']).parse() {
         Ok(ip) => vec![ip],
         Err(_) => match (host, 0).to_socket_addrs() {
@@ -143,13 +149,27 @@ fn is_local(host: &str) -> bool {
     };
     let can_bind = |ip: &IpAddr| match TcpListener::bind(SocketAddr::new(*ip, 0)) {
         Ok(_) => true,
-        Err(e) => e.kind() != io::ErrorKind::AddrNotAvailable,
+        // Any other error, such as a kernel without IPv6, says nothing about the address.
+        Err(e) => e.kind() != io::ErrorKind::AddrNotAvailable && is_assigned(*ip),
     };
-    !addresses.is_empty() && addresses.iter().any(can_bind)
+    addresses.iter().any(|ip| can_bind(ip) && (!can_bind_any_address(*ip) || is_assigned(*ip)))
+}
+
+/// Whether the system lets programs bind addresses that it does not have. Hosts with keepalived are
+/// often set up like that.
+fn can_bind_any_address(ip: IpAddr) -> bool {
+    let family = if ip.is_ipv4() { "ipv4" } else { "ipv6" };
+    let setting = std::fs::read_to_string(format!("/proc/sys/net/{family}/ip_nonlocal_bind"));
+    setting.is_ok_and(|it| it.trim() != "0")
+}
+
+/// Whether a network interface of this machine has the address.
+fn is_assigned(ip: IpAddr) -> bool {
+    ip.is_loopback() || if_addrs::get_if_addrs().is_ok_and(|all| all.iter().any(|it| it.ip() == ip))
 }
 
 /// The host in a URL, without the port. An IPv6 address keeps its brackets.
-fn host_of(url: &str) -> Option<&str> {
+pub fn host_of(url: &str) -> Option<&str> {
     let authority = url.split_once("://")?.1.split('/').next()?;
     Some(authority.rsplit_once(':').map_or(authority, |(host, _)| host))
 }

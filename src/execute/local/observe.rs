@@ -15,8 +15,8 @@ use super::process::{self, ProcessReading};
 use super::{LocalError, LocalExecutor};
 use crate::client::{Status, peer};
 use crate::cluster::{
-    DataOwner, Disk, Exit, Founding, Health, NodeName, Observed, ObservedNode, Process, Timestamp,
-    Wanted,
+    DataOwner, Disk, Exit, Founding, FoundingId, Health, NodeName, Observed, ObservedNode, Process,
+    Timestamp, Wanted,
 };
 use crate::execute::membership::{self, authorization_refusal};
 use crate::node::home::{NodeHome, NodePhase, NodeState};
@@ -43,11 +43,48 @@ struct StatusAnswers {
 }
 
 /// What the files of one node say about it. Its member is asked afterwards.
-struct LocalNode {
+pub(in crate::execute) struct LocalNode {
     reading: ProcessReading,
-    disk: Disk,
+    pub(in crate::execute) disk: Disk,
     /// The configuration with which the node was last started.
-    config: Option<NodeConfig>,
+    pub(in crate::execute) config: Option<NodeConfig>,
+    /// The member that was last started on the node.
+    pub(in crate::execute) stamp: Option<DataOwner>,
+    /// The founding that the node has agreed to, until its engine runs.
+    pub(in crate::execute) promised: Option<FoundingId>,
+}
+
+impl LocalNode {
+    pub(in crate::execute) fn process(&self) -> &Process {
+        &self.reading.process
+    }
+
+    /// How many MiB the node's process has read. At the founding barrier, a node asks the other nodes
+    /// again and again until they are ready. What it reads then is not counted, because it is no
+    /// progress.
+    pub(in crate::execute) fn read_mib(&self) -> u64 {
+        let past_barrier = self.reading.state.as_ref().filter(|it| it.phase != NodePhase::Barrier);
+        past_barrier.map_or(0, |it| it.read_mib)
+    }
+
+    /// Whether the data directory was deleted under the running engine.
+    pub(in crate::execute) fn is_data_gone(&self) -> bool {
+        self.reading.state.as_ref().is_some_and(|it| it.data_gone)
+            && matches!(self.process(), Process::Running { .. })
+    }
+
+    /// How a stopped node ended, as the node wrote it or as its parent process saw it (`observed`).
+    /// For a running node, the reason why its engine cannot begin to serve, if it reports one.
+    pub(in crate::execute) fn exit(&self, observed: Option<Exit>) -> Option<Exit> {
+        let state = self.reading.state.as_ref();
+        match self.process() {
+            Process::Stopped => {}
+            Process::Running { .. } => return state.and_then(|s| s.complaint.clone()),
+            Process::Preparing | Process::Unknown(_) => return None,
+        }
+        let written = state.filter(|s| s.phase == NodePhase::Ended).and_then(|s| s.exit.clone());
+        later_exit(written, observed)
+    }
 }
 
 impl LocalExecutor {
@@ -175,21 +212,15 @@ impl LocalExecutor {
         quorum_answers: bool,
         now: Timestamp,
     ) -> ObservedNode {
-        let (process, state) = (&local_node.reading.process, local_node.reading.state.as_ref());
-        // At the founding barrier, a node asks the other nodes again and again until they are
-        // ready. What it reads then is not counted, because it is no progress.
-        let past_barrier = state.filter(|it| it.phase != NodePhase::Barrier);
-        let read_mib = past_barrier.map_or(0, |it| it.read_mib);
+        let (process, read_mib) = (local_node.process(), local_node.read_mib());
         let since = self.history.record_node(name, process, read_mib, health, quorum_answers, now);
-        let exit =
-            exit_or_complaint(&local_node.reading.process, state, self.unreported_exits.get(name));
+        let exit = local_node.exit(self.unreported_exits.get(name));
         ObservedNode {
             process_since: since.process,
-            stamp: stamped_owner(&self.home.node_home(name)),
-            promised: self.home.node_home(name).read_promise().ok().flatten(),
+            stamp: local_node.stamp.clone(),
+            promised: local_node.promised,
             exit: exit.map(|it| self.history.with_steady_time(name, it, self.clock.now(), now)),
-            data_gone: state.is_some_and(|s| s.data_gone)
-                && matches!(local_node.reading.process, Process::Running { .. }),
+            data_gone: local_node.is_data_gone(),
             peer_url: local_node
                 .config
                 .as_ref()
@@ -237,7 +268,7 @@ fn client_url(wanted: &Wanted, name: &NodeName, local_node: &LocalNode) -> Optio
 }
 
 /// Reads the process, the data directory and the configuration of one node from its home.
-fn read_node(home: &NodeHome) -> LocalNode {
+pub(in crate::execute) fn read_node(home: &NodeHome) -> LocalNode {
     let mut reading = process::read_process(home);
     let disk = match reading.process {
         Process::Running { .. } => disk_of_running_node(home, reading.state.as_ref()),
@@ -252,11 +283,12 @@ fn read_node(home: &NodeHome) -> LocalNode {
             None
         }
     };
-    LocalNode { reading, disk, config }
+    let promised = home.read_promise().ok().flatten();
+    LocalNode { reading, disk, config, stamp: stamped_owner(home), promised }
 }
 
 /// The configuration that the node was last started with; `None` if there is no such file.
-fn read_config(home: &NodeHome) -> Result<Option<NodeConfig>, String> {
+pub(in crate::execute) fn read_config(home: &NodeHome) -> Result<Option<NodeConfig>, String> {
     let path = home.config_env_path();
     let text = match std::fs::read_to_string(&path) {
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(None),
@@ -285,22 +317,6 @@ fn disk_of_running_node(home: &NodeHome, state: Option<&NodeState>) -> Disk {
 fn stamped_owner(home: &NodeHome) -> Option<DataOwner> {
     let stamp = home.read_stamp().ok().flatten().filter(|_| !home.has_only_stamp());
     stamp.map(|s| s.data_owner())
-}
-
-/// How a stopped node ended, as the node wrote it or as its parent process saw it (`observed`). For
-/// a running node, the reason why its engine cannot begin to serve, if it reports one.
-fn exit_or_complaint(
-    process: &Process,
-    state: Option<&NodeState>,
-    observed: Option<Exit>,
-) -> Option<Exit> {
-    match process {
-        Process::Stopped => {}
-        Process::Running { .. } => return state.and_then(|s| s.complaint.clone()),
-        Process::Preparing | Process::Unknown(_) => return None,
-    }
-    let written = state.filter(|s| s.phase == NodePhase::Ended).and_then(|s| s.exit.clone());
-    later_exit(written, observed)
 }
 
 /// The later of the exit that the node wrote and the one that its parent process saw. If both are

@@ -13,7 +13,7 @@ use crate::cluster::{Exit, ExitKind, MemberId, NodeName};
 
 /// The last exit of each node, as `quorate up`, its parent process, saw it.
 #[derive(Clone, Debug, Default)]
-pub(super) struct UnreportedExits(Arc<Mutex<BTreeMap<NodeName, Exit>>>);
+pub(in crate::execute) struct UnreportedExits(Arc<Mutex<BTreeMap<NodeName, Exit>>>);
 
 impl UnreportedExits {
     /// Records an exit.
@@ -38,7 +38,7 @@ impl UnreportedExits {
     }
 
     /// The last exit of a node, if one was recorded since its last start.
-    pub(super) fn get(&self, node: &NodeName) -> Option<Exit> {
+    pub(in crate::execute) fn get(&self, node: &NodeName) -> Option<Exit> {
         self.lock().get(node).cloned()
     }
 

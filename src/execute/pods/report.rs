@@ -330,7 +330,7 @@ fn operation_of_step(step: &Step) -> Option<(&'static str, Option<MemberId>)> {
             WaitReason::Starting(_) | WaitReason::Retry { .. } => ("Starting", None),
             WaitReason::CatchUp(member) => ("CatchingUp", Some(*member)),
             WaitReason::Quorum(_) => ("WaitingForQuorum", None),
-            WaitReason::Unknown(_) => ("Looking", None),
+            WaitReason::Unknown(_) | WaitReason::Agents(_) => ("Looking", None),
             WaitReason::RemediationDelay { .. } => ("Dwelling", None),
             WaitReason::HealthyVoters(_) => ("WaitingForVoters", None),
             WaitReason::ForeignMember(member) => ("WaitingForMember", Some(*member)),

@@ -1,0 +1,243 @@
+//! `quorate up` on one of several hosts, where it is called the agent: decides whether `up` is an
+//! agent, finds its home, and checks its cluster file. `session` has its loop.
+
+mod session;
+
+use std::net::IpAddr;
+use std::path::Path;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use super::cluster_args::{self, HomeArg, SpecSource, canonical_file_path};
+use super::stop_signals::StopSignals;
+use super::{BadInput, EXIT_HOME_LOCKED, checks, cluster_file, known_clusters, last_spec};
+use crate::cluster::Wanted;
+use crate::cluster::spec::{EtcdCluster, SpecError};
+use crate::execute::hosts::{AGENT_PORT, Agent, AgentOptions, HostSpec, Mark, is_host_home};
+use crate::execute::local::home::{ClusterHome, ClusterHomeError};
+use crate::execute::local::{Engine, home_hints, network};
+use session::AgentSession;
+
+/// The directory in which the homes of hosts are created.
+const HOST_HOMES_DIR: &str = "/var/lib/quorate";
+/// How long an agent waits for a home that this host has had, before it creates a new one. Its disk
+/// may be mounted late (safety 31).
+const LATE_MOUNT_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The home of the cluster with this name on each of its hosts, unless `--home` names another.
+pub(super) fn default_home(name: &str) -> ClusterHome {
+    // `homes` is the directory that records where homes are. No cluster's name has a dot.
+    let name = if name == "homes" { "homes.cluster" } else { name };
+    ClusterHome::new(Path::new(HOST_HOMES_DIR).join(name))
+}
+
+/// The home in which `quorate up` runs as an agent with this file. `None` if the file describes a
+/// cluster on one machine, or has an error that `up` has to report.
+pub(super) fn find_home(file: &Path, home: &HomeArg) -> anyhow::Result<Option<ClusterHome>> {
+    // A pipe can be read only once, and has no directory for the mark.
+    if file == Path::new("-") || file.metadata().is_ok_and(|it| !it.is_file()) {
+        return Ok(None);
+    }
+    let path = canonical_file_path(file);
+    let named = home.home.as_deref().map(cluster_args::cluster_home).transpose()?;
+    // The file is not read for this, because an error in it must not keep the node off.
+    let last_used = || {
+        let mut known = known_clusters::find_all().into_iter().filter(|it| is_host_home(&it.home));
+        Some(known.find(|it| it.invocation.file.as_ref() == Some(&path))?.home)
+    };
+    if let Some(home) = named.clone().or_else(last_used).filter(is_host_home) {
+        return Ok(Some(home));
+    }
+    let loaded = cluster_args::read_spec(Some(file))?;
+    if loaded.spec.needs_ports() {
+        return Ok(None);
+    }
+    let (wanted, _) = cluster_args::resolve_spec(&loaded.spec, loaded.source(), None)?;
+    if wanted.nodes.values().any(|it| is_loopback(&it.peer_url)) {
+        return Ok(None);
+    }
+    let existing = home.find_home(&loaded)?;
+    if is_host_home(&existing) {
+        return Ok(Some(existing));
+    }
+    let new = named.unwrap_or_else(|| default_home(&wanted.name));
+    let was_host = is_host_home(&new) || Mark::beside(&path, &wanted.name).path().exists();
+    let is_spread = (1..wanted.nodes.len()).contains(&network::local_nodes(&wanted).len());
+    Ok((was_host || is_spread && existing.read_record()?.is_none()).then_some(new))
+}
+
+fn is_loopback(url: &str) -> bool {
+    let host = network::host_of(url).unwrap_or_default().trim_matches(['[', ']']);
+    host == "localhost" || host.parse().is_ok_and(|it: IpAddr| it.is_loopback())
+}
+
+/// Returns an error if a spec that is valid on one machine cannot work on several hosts.
+pub(super) fn check_host_spec(
+    spec: &EtcdCluster,
+    wanted: &Wanted,
+    source: Option<SpecSource<'_>>,
+) -> anyhow::Result<()> {
+    let refuse = |path: String, what: String, fix: &str| {
+        Err(SpecSource::spec_error(source, SpecError::at(path, what, fix)))
+    };
+    if spec.needs_ports() {
+        let what = "a cluster on several hosts needs their addresses".to_owned();
+        return refuse("spec.replicas".to_owned(), what, "name the hosts under spec.nodes");
+    }
+    for (index, name) in spec.node_names().iter().enumerate() {
+        let Some(node) = wanted.nodes.get(name) else { continue };
+        if is_loopback(&node.peer_url) {
+            let what = format!("other hosts cannot reach {name} at a loopback address");
+            return refuse(
+                format!("spec.nodes[{index}].address"),
+                what,
+                "write its host's address",
+            );
+        }
+        let mut urls = node.client_urls.iter().chain([&node.peer_url]);
+        if urls.any(|it| it.ends_with(&format!(":{AGENT_PORT}"))) {
+            let what = format!("{name} would use port {AGENT_PORT}, which the agents need");
+            return refuse(format!("spec.nodes[{index}]"), what, "change peerPort or clientPorts");
+        }
+    }
+    Ok(())
+}
+
+/// Checks the content of a cluster file for the cluster in this home, and returns its spec.
+pub(super) async fn check_file(
+    bytes: Vec<u8>,
+    path: &Path,
+    home: &ClusterHome,
+    engine: &Engine,
+) -> anyhow::Result<HostSpec> {
+    let (spec, text) = cluster_args::parse_spec(bytes, path)?;
+    let source = Some(SpecSource { path, text: &text });
+    // A typo in the name or the token can be corrected as long as the home was never used.
+    let recorded = home.read_record()?.filter(|_| !is_unused(home));
+    let (wanted, _) = cluster_args::resolve_spec(&spec, source, recorded.as_ref())?;
+    check_host_spec(&spec, &wanted, source)?;
+    checks::check_settings(engine, &wanted, home, source).await?;
+    checks::warn_of_ignored_settings(engine, &wanted);
+    let mut ignored = spec.kubernetes_only_fields();
+    ignored.retain(|it| *it != "spec.paused");
+    checks::note_kubernetes_only_fields(&ignored);
+    HostSpec::new(&spec).map_err(|error| SpecSource::spec_error(source, error))
+}
+
+/// Reads the bytes of a cluster file.
+pub(super) fn read_file(path: &Path) -> anyhow::Result<Vec<u8>> {
+    let unreadable = |e| BadInput(format!("{}: cannot be read ({e})", path.display()));
+    Ok(cluster_file::read_bytes(path).map_err(unreadable)?)
+}
+
+/// Whether this host has never known of a founding, and has never started a node.
+fn is_unused(home: &ClusterHome) -> bool {
+    home.read_record().is_ok_and(|it| it.is_none_or(|it| it.record.founding.is_none()))
+        && home.nodes().is_ok_and(|it| it.is_empty())
+}
+
+/// Deletes the files that an agent has written into an unused home, and the home if it is then empty.
+fn discard_unused_home(home: &ClusterHome) -> anyhow::Result<()> {
+    for name in [last_spec::FILE_NAME, "cluster.json", "host.json", "up.json", "up.lock"] {
+        let path = home.dir().join(name);
+        if path.exists() {
+            std::fs::remove_file(path)?;
+        }
+    }
+    home_hints::remove_hint(home.dir());
+    // The directory stays if it is a mount point or has other files.
+    let _ = std::fs::remove_dir(home.dir());
+    Ok(())
+}
+
+/// How an agent has ended.
+pub(super) enum AgentEnd {
+    /// `quorate up` ends with this code.
+    Exit(ExitCode),
+    /// The file names another cluster now, and the unused home of the first one was deleted.
+    /// `quorate up` begins again.
+    Renamed,
+}
+
+/// Runs the agent in this home until it is stopped.
+pub(super) fn run(
+    home: &ClusterHome,
+    file: &Path,
+    engine: Option<&Path>,
+    trusts_data: bool,
+) -> anyhow::Result<AgentEnd> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let end = runtime.block_on(async {
+        let mut stop = StopSignals::new()?;
+        let opened = tokio::select! {
+            opened = open_session(home, file, engine, trusts_data) => opened?,
+            () = stop.wait_for_signal() => return Ok(AgentEnd::Exit(ExitCode::SUCCESS)),
+        };
+        match opened {
+            Ok(session) => session.run(stop).await,
+            Err(end) => Ok(end),
+        }
+    });
+    // A thread may still wait for a name server or read a log, which must not delay the end.
+    runtime.shutdown_background();
+    end
+}
+
+/// Checks the input and locks the home. The inner error says how `up` goes on without a session.
+async fn open_session(
+    home: &ClusterHome,
+    file: &Path,
+    engine: Option<&Path>,
+    trusts_data: bool,
+) -> anyhow::Result<Result<AgentSession, AgentEnd>> {
+    let name = match home.read_record()? {
+        Some(recorded) => recorded.name,
+        None => cluster_args::read_spec(Some(file))?.spec.metadata.name,
+    };
+    let mark = Mark::beside(&canonical_file_path(file), &name);
+    if !is_host_home(home) && mark.path().exists() {
+        wait_for_mount(home).await;
+    }
+    let engine = checks::choose_engine(home, engine)?;
+    checks::check_engine_of_data(&engine, home)?;
+    let (bytes, spec) = match read_file(file) {
+        Ok(bytes) => (bytes.clone(), check_file(bytes, file, home, &engine).await),
+        Err(error) => (Vec::new(), Err(error)),
+    };
+    let spec = match spec {
+        Err(error) if !is_host_home(home) => return Err(error),
+        spec => spec.map_err(|error| format!("{error:#}")),
+    };
+    home.create()?;
+    let home = match home.lock() {
+        Err(held @ ClusterHomeError::Held { .. }) => {
+            eprintln!("error: {held}");
+            return Ok(Err(AgentEnd::Exit(ExitCode::from(EXIT_HOME_LOCKED))));
+        }
+        other => other?,
+    };
+    if spec.as_ref().is_ok_and(|it| it.wanted.name != name) && is_unused(&home) {
+        discard_unused_home(&home)?;
+        return Ok(Err(AgentEnd::Renamed));
+    }
+    let problem = spec.as_ref().err().cloned();
+    let options = AgentOptions { engine: engine.clone(), mark, trusts_data };
+    let agent = Agent::open(home.clone(), spec, options)?;
+    Ok(Ok(AgentSession::new(agent, home, engine, file, bytes, problem)))
+}
+
+async fn wait_for_mount(home: &ClusterHome) {
+    println!(
+        "this host has had a home in {}, which is missing; waiting {} s for its disk to be mounted",
+        home.dir().display(),
+        LATE_MOUNT_TIMEOUT.as_secs()
+    );
+    let _ = super::print::flush_stdout();
+    let mounted = async {
+        while !is_host_home(home) {
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
+    };
+    // After the timeout, the host continues with a new home and its member is replaced.
+    let _ = tokio::time::timeout(LATE_MOUNT_TIMEOUT, mounted).await;
+}

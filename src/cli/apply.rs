@@ -1,0 +1,99 @@
+//! The command `quorate apply`, which puts a spec in force on all hosts of a cluster.
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::bail;
+
+use super::cluster_args::{ClusterArg, HomeArg};
+use super::{BadInput, EXIT_NO_QUORUM, agent, checks, next_command};
+use crate::execute::hosts::{HostObserver, HostSpec, is_host_home};
+use crate::execute::local::home::ClusterHome;
+use crate::node::home::ProcessRef;
+
+/// How long the agents may take to adopt the spec. It includes the 10 s after which another agent
+/// takes over from a lead agent that is down.
+const ADOPTION_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a quorum may take to answer, so that an election does not fail the command.
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
+/// The time between two observations.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Put a cluster file in force on all hosts of a cluster
+///
+/// Run this on one host of a cluster that runs on several. It has the same effect as saving the file
+/// on most of the hosts, and returns when most of their agents have stored the spec. The members
+/// then change one at a time, which `quorate status` shows.
+///
+/// The cluster files of the hosts are not written. Until one is changed again, it has no effect.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:\n  quorate plan -f five.yaml     what would happen\n  \
+    quorate apply -f five.yaml\n\n\
+    Exit codes: 0 in force · 1 failed · 2 bad input · 4 no quorum answers")]
+pub(crate) struct Args {
+    /// The new cluster file; - reads standard input
+    #[arg(short, long, value_name = "FILE")]
+    file: PathBuf,
+    /// The cluster's home on this host [default: the home of this host's agent]
+    #[arg(long, value_name = "DIR")]
+    home: Option<PathBuf>,
+}
+
+pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
+    let (home, _) = ClusterArg::from(HomeArg { home: args.home }).find_cluster()?;
+    if !is_host_home(&home) {
+        let what = "has a cluster on one machine; edit the file that its `quorate up` follows";
+        return Err(BadInput(format!("{} {what}", home.dir().display())).into());
+    }
+    let engine = checks::choose_engine(&home, None)?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    runtime.block_on(async {
+        let bytes = agent::read_file(&args.file)?;
+        apply_spec(&home, &agent::check_file(bytes, &args.file, &home, &engine).await?).await
+    })
+}
+
+async fn apply_spec(home: &ClusterHome, spec: &HostSpec) -> anyhow::Result<ExitCode> {
+    let status = next_command::command_for_home(home.dir(), "status");
+    let mut observer = HostObserver::open(home.clone())?;
+    let with_quorum = async {
+        loop {
+            let observation = observer.observe().await?;
+            if observation.observed.members.known().is_some() {
+                return anyhow::Ok(observation);
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    };
+    let Ok(observation) = tokio::time::timeout(QUORUM_TIMEOUT, with_quorum).await else {
+        eprintln!("error: no quorum answers, so nothing was applied; look at: {status}");
+        return Ok(ExitCode::from(EXIT_NO_QUORUM));
+    };
+    let previous = observer.spec().text.clone();
+    if previous != spec.text {
+        if !observer.host_views(&observation?).iter().any(|it| it.this_host && it.answers) {
+            bail!("nothing was applied: run this on a host of the cluster whose agent is running");
+        }
+        observer.request_spec(spec, ProcessRef::current()?)?;
+    }
+    let adopted = async {
+        loop {
+            let observation = observer.observe().await?;
+            let in_force = &observer.spec().text;
+            if *in_force == spec.text && observer.is_spec_committed(&observation) {
+                return Ok(());
+            }
+            if *in_force != spec.text && *in_force != previous {
+                bail!("another spec has come into force meanwhile; look at: {status}");
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    };
+    let Ok(result) = tokio::time::timeout(ADOPTION_TIMEOUT, adopted).await else {
+        bail!("the agents of most voters have not confirmed the spec in time; look at: {status}");
+    };
+    result?;
+    println!("the spec is in force; watch the members follow it with: {status}");
+    Ok(ExitCode::SUCCESS)
+}

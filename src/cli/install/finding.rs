@@ -1,0 +1,34 @@
+//! What a check of `quorate install` has found.
+
+use std::fmt;
+
+/// One line for the user. That of an error or a warning ends with what to do.
+#[derive(Debug)]
+pub(super) enum Finding {
+    /// The node would not start, or data would be at risk. Nothing is installed without `--force`.
+    Error(String),
+    /// The cluster may work badly, or the cause may be temporary.
+    Warning(String),
+    /// Nothing is wrong.
+    Note(String),
+}
+
+impl Finding {
+    /// Turns an error into a warning.
+    pub(super) fn tolerate(self) -> Finding {
+        match self {
+            Finding::Error(text) => Finding::Warning(text),
+            other => other,
+        }
+    }
+}
+
+impl fmt::Display for Finding {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Finding::Error(text) => write!(f, "error: {text}"),
+            Finding::Warning(text) => write!(f, "warning: {text}"),
+            Finding::Note(text) => write!(f, "note: {text}"),
+        }
+    }
+}

@@ -1,0 +1,155 @@
+//! The command `quorate install`, which checks one host of a cluster on several hosts, and sets up
+//! its agent as a service of systemd.
+//!
+//! All checks come before the first change. Each change is atomic and is left out if it was made
+//! before, so an interrupted installation is completed by running the command again.
+
+mod disk;
+mod files;
+mod finding;
+mod other_hosts;
+mod systemd;
+mod this_host;
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use anyhow::Context as _;
+
+use self::finding::Finding;
+use super::cluster_args::{self, LoadedSpec, SpecSource};
+use super::{BadInput, EXIT_BAD_INPUT, agent, checks};
+use crate::cluster::spec::SpecError;
+use crate::cluster::{NodeName, Wanted};
+use crate::execute::local::home::ClusterHome;
+use crate::execute::local::{Engine, network};
+
+/// Check this host, and run its agent under systemd
+///
+/// For a cluster on several hosts: run it as root on each host, with the same file, in any order.
+/// It copies this program to /usr/local/bin (unless it is /usr/bin/quorate) and the file to
+/// /etc/quorate/cluster.yaml, creates /var/lib/quorate, and enables and starts quorate.service.
+///
+/// Before it changes anything, it checks the file, the ports, the disk, the other hosts and their
+/// clocks, and looks for an etcd that is there already.
+///
+/// To upgrade, run the newer program's `install`. The node keeps running while its agent restarts.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:\n  \
+    quorate install -f cluster.yaml --check         only check, and show what would change\n  \
+    quorate install -f cluster.yaml --engine etcd   install, with an upstream etcd\n  \
+    ./quorate install                               upgrade to this program\n\n\
+    Exit codes: 0 installed, or no check failed · 1 failed · 2 bad input or a failed check, \
+    nothing changed")]
+pub(crate) struct Args {
+    /// The cluster file, with the addresses of all hosts
+    #[arg(short, long, value_name = "FILE", default_value = files::CLUSTER_FILE)]
+    file: PathBuf,
+    /// The engine of the node: `embedded`, or an etcd binary by its path or its name on the PATH
+    /// [default: the engine that is installed or ran last, else embedded]
+    #[arg(long, value_name = "PATH")]
+    engine: Option<PathBuf>,
+    /// Make the checks and show what would change, but change nothing
+    #[arg(long)]
+    check: bool,
+    /// Treat what the checks find on this host as warnings. An invalid file is still refused
+    #[arg(long)]
+    force: bool,
+}
+
+/// What is to run on this host.
+struct Installation {
+    wanted: Wanted,
+    /// The text of the cluster file, with its comments.
+    text: String,
+    /// The nodes whose addresses belong to this machine; never empty.
+    own_nodes: BTreeSet<NodeName>,
+    home: ClusterHome,
+    engine: Engine,
+}
+
+pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
+    let loaded = cluster_args::read_spec(Some(&args.file))?;
+    // The checks need root too, to read the home and to see the processes of other users.
+    if !rustix::process::geteuid().is_root() {
+        return Err(BadInput("only root can check and set up a host; use sudo".to_owned()).into());
+    }
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let installation = runtime.block_on(check_input(&loaded, args.engine))?;
+    systemd::check_usable()?;
+    let changes = files::plan_changes(&installation)?;
+
+    let mut findings = this_host::check(&installation)?;
+    findings.extend(disk::check(installation.home.dir()));
+    findings.extend(runtime.block_on(other_hosts::check(&installation)));
+    if args.force {
+        findings = findings.into_iter().map(Finding::tolerate).collect();
+    }
+    for finding in &findings {
+        eprintln!("{finding}");
+    }
+    if findings.iter().any(|it| matches!(it, Finding::Error(_))) {
+        eprintln!("note: nothing was changed; --force installs in spite of these errors");
+        return Ok(ExitCode::from(EXIT_BAD_INPUT));
+    }
+
+    let nodes: Vec<_> = installation.own_nodes.iter().map(ToString::to_string).collect();
+    let agent = format!("the agent of {} in {}", nodes.join(", "), installation.wanted.name);
+    if args.check {
+        for change in &changes {
+            println!("would {change}");
+        }
+        println!("would enable and start {agent}");
+        return Ok(ExitCode::SUCCESS);
+    }
+    for change in &changes {
+        println!("{change}");
+        change.make().with_context(|| format!("cannot {change}"))?;
+    }
+    systemd::restart_agent(&installation.home)?;
+    println!("{agent} runs; see `quorate status` and `journalctl -u quorate`");
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Refuses a cluster file or an engine that the agent would refuse.
+async fn check_input(
+    loaded: &LoadedSpec<'_>,
+    requested_engine: Option<PathBuf>,
+) -> anyhow::Result<Installation> {
+    let (spec, source) = (&loaded.spec, loaded.source());
+    let home = agent::default_home(&spec.metadata.name);
+    let (wanted, _) = cluster_args::resolve_spec(spec, source, home.read_record()?.as_ref())?;
+    let own_nodes = find_own_nodes(&wanted).map_err(|it| SpecSource::spec_error(source, it))?;
+    agent::check_host_spec(spec, &wanted, source)?;
+    let requested_engine = requested_engine.or_else(files::installed_engine);
+    let engine = checks::choose_engine(&home, requested_engine.as_deref())
+        .map_err(|error| BadInput(format!("{error:#}")))?;
+    checks::check_engine_of_data(&engine, &home)?;
+    checks::check_settings(&engine, &wanted, &home, source).await?;
+    checks::warn_of_ignored_settings(&engine, &wanted);
+    let text = source.map(|it| it.text.to_owned()).unwrap_or_default();
+    Ok(Installation { wanted, text, own_nodes, home, engine })
+}
+
+/// The nodes of this machine. Returns an error unless these are some of the nodes, but not all.
+fn find_own_nodes(wanted: &Wanted) -> Result<BTreeSet<NodeName>, SpecError> {
+    let own_nodes = network::local_nodes(wanted);
+    let (what, fix) = if own_nodes.is_empty() {
+        let addresses = wanted.nodes.values().filter_map(|it| network::host_of(&it.peer_url));
+        let addresses = addresses.collect::<Vec<_>>().join(", ");
+        (
+            format!("none of {addresses} is an address of this machine"),
+            "install on those hosts, or write an address that `ip address` shows here",
+        )
+    } else if own_nodes.len() == wanted.nodes.len() {
+        (
+            "all nodes are on this machine".to_owned(),
+            "give them the addresses of several hosts, or run them here with `quorate up`",
+        )
+    } else {
+        return Ok(own_nodes);
+    };
+    let (path, fix) = ("spec.nodes".to_owned(), fix.to_owned());
+    Err(SpecError { file: String::new(), line: None, path, what, fix })
+}

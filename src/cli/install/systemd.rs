@@ -1,0 +1,69 @@
+//! Asks systemd about units, and has it start the agent.
+
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+
+use crate::cli::BadInput;
+use crate::clock::Clock;
+use crate::execute::local::home::ClusterHome;
+
+const AGENT_UNIT: &str = "quorate.service";
+/// The directory that exists only on a machine that was booted with systemd; see `sd_booted(3)`.
+const RUNTIME_DIR: &str = "/run/systemd/system";
+/// How long a new agent may take to report. Its first turn may wait for hosts that do not answer.
+const START_TIMEOUT: Duration = Duration::from_secs(20);
+const START_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Returns an error if systemd does not run, or if somebody has forbidden it to start the agent.
+pub(super) fn check_usable() -> Result<(), BadInput> {
+    let problem = if !Path::new(RUNTIME_DIR).is_dir() {
+        "systemd does not run on this machine; have its init system run `quorate up -f FILE`"
+    } else if read_property(AGENT_UNIT, "LoadState").is_some_and(|it| it == "masked") {
+        "quorate.service is masked; allow it with `systemctl unmask quorate`"
+    } else {
+        return Ok(());
+    };
+    Err(BadInput(problem.to_owned()))
+}
+
+/// Whether systemd starts this unit at the next boot.
+pub(super) fn is_enabled(unit: &str) -> bool {
+    read_property(unit, "UnitFileState").is_some_and(|it| it == "enabled")
+}
+
+/// The pid of the agent that systemd runs; `None` if it runs none.
+pub(super) fn agent_pid() -> Option<u32> {
+    read_property(AGENT_UNIT, "MainPID")?.parse().ok().filter(|pid| *pid != 0)
+}
+
+/// Enables the unit, starts or restarts it, and waits until the new agent manages `home`. systemd
+/// itself reports success as soon as the program was executed, even if that ends at once.
+pub(super) fn restart_agent(home: &ClusterHome) -> anyhow::Result<()> {
+    systemctl(&["daemon-reload"])?;
+    // An existing link is overwritten, because the package has the unit in another directory.
+    systemctl(&["enable", "--force", AGENT_UNIT])?;
+    systemctl(&["restart", AGENT_UNIT])?;
+    let deadline = Clock.monotonic().plus(START_TIMEOUT);
+    while let Some(pid) = agent_pid().filter(|_| Clock.monotonic() < deadline) {
+        if home.read_up_state()?.is_some_and(|it| it.process.pid == pid) {
+            return Ok(());
+        }
+        std::thread::sleep(START_POLL_INTERVAL);
+    }
+    anyhow::bail!("the agent is installed, but has not started; `journalctl -u quorate` says why")
+}
+
+fn read_property(unit: &str, name: &str) -> Option<String> {
+    systemctl(&["show", "--value", "--property", name, unit]).ok()
+}
+
+/// Runs `systemctl`, and returns what it has printed.
+fn systemctl(args: &[&str]) -> anyhow::Result<String> {
+    let output = Command::new("systemctl").args(args).output().context("cannot run systemctl")?;
+    let reason = String::from_utf8_lossy(&output.stderr).trim().replace('\n', " ");
+    ensure!(output.status.success(), "`systemctl {}` has failed: {reason}", args.join(" "));
+    Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
+}

@@ -1,0 +1,132 @@
+//! Checks what is on this host already: another cluster, an etcd, or a process on one of the ports.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::net::{SocketAddr, TcpListener};
+use std::path::{Path, PathBuf};
+
+use super::files::CLUSTER_FILE;
+use super::finding::Finding;
+use super::{Installation, systemd};
+use crate::cli::cluster_args;
+use crate::engine::platform::sockets::{describe_listen_error, find_listening_process};
+use crate::execute::hosts::{AGENT_PORT, HostSpec, is_host_home};
+use crate::execute::local::process_discovery::discover_processes_in;
+use crate::node::listen_urls::{self, HTTP_URLS_SETTING, METRICS_URLS_SETTING};
+use crate::render;
+
+/// The usual data dir of an etcd, or the directory above it.
+const ETCD_DIR: &str = "/var/lib/etcd";
+
+/// Makes all checks of this module. The cluster's own agent and node are in nobody's way, because
+/// they run during an upgrade.
+pub(super) fn check(installation: &Installation) -> anyhow::Result<Vec<Finding>> {
+    let home = &installation.home;
+    let agent = home.read_up_state()?.map(|it| it.process.pid);
+    let service = systemd::agent_pid();
+    let nodes = discover_processes_in(home.dir()).into_iter().map(|it| it.process.pid);
+    let own_pids: BTreeSet<_> = nodes.chain(agent).chain(service).collect();
+
+    let mut findings = Vec::from_iter(check_installed_file(installation));
+    if let Some(pid) = agent.filter(|_| agent != service) {
+        findings.push(Finding::Error(format!(
+            "an agent runs outside of quorate.service; end it with `kill {pid}`, which leaves its \
+             node running"
+        )));
+    }
+    let addresses = listen_addresses(installation).into_iter();
+    findings.extend(addresses.filter_map(|it| check_port(it, &own_pids)));
+    // Whoever has set this host up beside an etcd should not have to force every upgrade.
+    let severity = if is_host_home(home) { Finding::Warning } else { Finding::Error };
+    findings.extend(describe_other_etcd(&own_pids).into_iter().map(severity));
+    Ok(findings)
+}
+
+/// Compares the cluster file with the one that it replaces. An invalid one may always be replaced.
+fn check_installed_file(installation: &Installation) -> Option<Finding> {
+    let old = cluster_args::read_spec(Some(Path::new(CLUSTER_FILE))).ok()?.spec;
+    let (name, token) = (&old.metadata.name, old.token());
+    if *name != installation.wanted.name || token != installation.wanted.token {
+        return Some(Finding::Error(format!(
+            "{CLUSTER_FILE} is the file of another cluster, {name} with the token {token:?}; to \
+             give that up on this host, run `quorate down` and delete the file"
+        )));
+    }
+    (HostSpec::new(&old).ok()?.wanted != installation.wanted).then(|| {
+        Finding::Note(format!(
+            "the file differs from {CLUSTER_FILE}, so installing it is this host's vote to change \
+             the cluster"
+        ))
+    })
+}
+
+/// All addresses on which the agent and the nodes of this host will listen.
+fn listen_addresses(installation: &Installation) -> BTreeSet<SocketAddr> {
+    let resolve = |url: &String| listen_urls::socket_address(url).ok();
+    let mut addresses = BTreeSet::new();
+    for node in &installation.own_nodes {
+        let config = render::node_config(&installation.wanted, &[], node, "");
+        for peer in config.listen_peer_urls.iter().filter_map(resolve) {
+            addresses.extend([peer, SocketAddr::new(peer.ip(), AGENT_PORT)]);
+        }
+        addresses.extend(config.listen_client_urls.iter().filter_map(resolve));
+        for setting in [HTTP_URLS_SETTING, METRICS_URLS_SETTING] {
+            addresses.extend(listen_urls::extra_urls(&config, setting).iter().filter_map(resolve));
+        }
+    }
+    addresses
+}
+
+fn check_port(address: SocketAddr, own_pids: &BTreeSet<u32>) -> Option<Finding> {
+    let error = TcpListener::bind(address).err()?;
+    match find_listening_process(address) {
+        Some((pid, _)) if own_pids.contains(&pid) => None,
+        Some((pid, command)) if address.port() == AGENT_PORT => Some(Finding::Error(format!(
+            "{address} is in use: pid {pid} ({command}) has it; stop it, because the agent's port \
+             is fixed"
+        ))),
+        _ => Some(Finding::Error(describe_listen_error(address, &error))),
+    }
+}
+
+/// One line for each sign of an etcd that Quorate does not manage. Its clients would reach a new,
+/// empty cluster without noticing, or it would take the ports at the next boot.
+fn describe_other_etcd(own_pids: &BTreeSet<u32>) -> Vec<String> {
+    let mut lines = Vec::new();
+    if let Some(pid) = find_etcd_processes().find(|pid| !own_pids.contains(pid)) {
+        lines.push(format!(
+            "an etcd runs here (pid {pid}), and Quorate does not take over its cluster; if that is \
+             no longer needed, stop it"
+        ));
+    }
+    if systemd::is_enabled("etcd.service") {
+        lines.push(
+            "etcd.service is enabled, and may take the ports at the next boot; run `systemctl \
+             disable etcd`"
+                .to_owned(),
+        );
+    }
+    if let Some(dir) = find_etcd_data() {
+        lines.push(format!(
+            "{} holds the data of an etcd, whose keys this cluster will not have; if they are no \
+             longer needed, move the data out of {ETCD_DIR}",
+            dir.display()
+        ));
+    }
+    lines
+}
+
+/// The pids of all programs called `etcd`, except in containers that have a network of their own.
+fn find_etcd_processes() -> impl Iterator<Item = u32> {
+    let own_network = fs::read_link("/proc/self/ns/net").ok();
+    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+    entries.filter_map(|it| it.file_name().to_str()?.parse().ok()).filter(move |pid| {
+        fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|it| it.trim() == "etcd")
+            && fs::read_link(format!("/proc/{pid}/ns/net")).ok() == own_network
+    })
+}
+
+fn find_etcd_data() -> Option<PathBuf> {
+    let below = fs::read_dir(ETCD_DIR).ok()?.flatten().map(|it| it.path());
+    below.chain([PathBuf::from(ETCD_DIR)]).find(|it| it.join("member/wal").is_dir())
+}

@@ -1,0 +1,73 @@
+//! Observes a cluster for commands that change nothing themselves, whether it runs on this machine or
+//! on several hosts.
+
+use std::collections::BTreeMap;
+
+use super::last_spec;
+use crate::cluster::{NodeName, Observed, Wanted};
+use crate::execute::Executor;
+use crate::execute::hosts::{HostObserver, HostView, is_host_home};
+use crate::execute::local::home::{ClusterHome, RecordFile};
+use crate::execute::local::{Engine, LastStatus, LocalExecutor};
+use crate::plan::{Step, next_step};
+
+/// The state of a cluster at one time.
+pub(super) struct ClusterState {
+    /// The spec that `quorate up` follows.
+    pub(super) wanted: Wanted,
+    pub(super) observed: Observed,
+    pub(super) statuses: BTreeMap<NodeName, LastStatus>,
+    /// The step that is planned on this observation.
+    pub(super) step: Step,
+    /// Empty for a cluster on one machine.
+    pub(super) hosts: Vec<HostView>,
+    /// Whether the agents of several hosts leave the members alone.
+    pub(super) is_paused: bool,
+}
+
+/// Observes the cluster of one home.
+pub(super) enum Observer {
+    Local(Box<LocalExecutor>, Wanted),
+    Hosts(Box<HostObserver>),
+}
+
+impl Observer {
+    pub(super) fn open(home: &ClusterHome, record_file: &RecordFile) -> anyhow::Result<Observer> {
+        if is_host_home(home) {
+            return Ok(Observer::Hosts(Box::new(HostObserver::open(home.clone())?)));
+        }
+        // The executor starts nothing here, so it does not matter which engine it is given.
+        let mut executor = LocalExecutor::new(home.clone(), Engine::Embedded);
+        let up = home.read_up_state()?;
+        executor.add_unreported_exits(up.into_iter().flat_map(|it| it.unreported_exits));
+        Ok(Observer::Local(Box::new(executor), last_spec::read_wanted(home, record_file)?))
+    }
+
+    pub(super) async fn observe(&mut self) -> anyhow::Result<ClusterState> {
+        Ok(match self {
+            Observer::Local(executor, wanted) => {
+                let observed = executor.observe(wanted).await?;
+                ClusterState {
+                    wanted: wanted.clone(),
+                    statuses: executor.last_statuses().clone(),
+                    step: next_step(wanted, &observed),
+                    hosts: Vec::new(),
+                    is_paused: false,
+                    observed,
+                }
+            }
+            Observer::Hosts(observer) => {
+                let observation = observer.observe().await?;
+                let spec = observer.spec();
+                ClusterState {
+                    wanted: spec.wanted.clone(),
+                    statuses: observation.statuses(),
+                    step: observation.next_step(&spec.wanted),
+                    hosts: observer.host_views(&observation),
+                    is_paused: spec.is_paused,
+                    observed: observation.observed,
+                }
+            }
+        })
+    }
+}

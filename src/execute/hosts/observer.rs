@@ -1,0 +1,281 @@
+//! Observes a cluster on several hosts from one of them, for its agent and for commands such as
+//! `quorate status`. What is learned from other hosts is kept in memory; only the agent persists it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use super::HostError;
+use super::conclude::{Facts, Interpreter};
+use super::files::{ApplyRequest, HostFile};
+use super::founding;
+use super::merge::{MemberTracker, merge_members, merge_record};
+use super::observation::HostObservation;
+use super::own_nodes::{OwnNodes, find_own_addresses};
+use super::page::NodePage;
+use super::report::{self, HostView};
+use super::server::PageSource;
+use super::spec::{HostSpec, Proposal};
+use super::survey::{Places, Survey, SurveyScope, Surveyor, find_places};
+use crate::clock::Clock;
+use crate::cluster::{
+    ClusterRecord, Disk, Founding, NodeName, Observed, Process, Timestamp, Wanted,
+};
+use crate::execute::local::home::ClusterHome;
+use crate::execute::local::network::host_of;
+use crate::execute::membership::record_cluster_id;
+use crate::node::home::ProcessRef;
+
+/// How often the machine's addresses are looked up while the host has a node.
+const ADDRESS_CHECK_INTERVAL_MS: u64 = 3_000;
+/// How many surveys one observation may take. Another one is needed if the pages have told of a
+/// founding, a newer spec or further hosts.
+const MAX_SURVEYS: usize = 3;
+
+/// Observes a cluster from one of its hosts.
+#[derive(Debug)]
+pub struct HostObserver {
+    pub(super) home: ClusterHome,
+    /// `host.json` and `cluster.json`, with what was learned since they were read.
+    pub(super) host: HostFile,
+    pub(super) record: ClusterRecord,
+    pub(super) source: Arc<Mutex<PageSource>>,
+    /// The spec in force, or this host's file until the cluster is founded.
+    spec: HostSpec,
+    /// Whether an engine of the cluster is known to have run.
+    is_founded: bool,
+    addresses_checked_at: Option<Timestamp>,
+    /// The client URL with which each node runs, according to the last page of its agent.
+    client_urls: BTreeMap<NodeName, String>,
+    surveyor: Surveyor,
+    interpreter: Interpreter,
+    tracker: MemberTracker,
+}
+
+impl HostObserver {
+    /// Reads the home of a host.
+    ///
+    /// # Errors
+    ///
+    /// A file of the home is missing or cannot be read.
+    pub fn open(home: ClusterHome) -> Result<HostObserver, HostError> {
+        let host =
+            HostFile::read(&home)?.ok_or_else(|| HostError::NoHome(home.dir().to_owned()))?;
+        let source = PageSource::new(OwnNodes::new(home.clone()));
+        Ok(HostObserver {
+            spec: HostSpec::parse(host.spec.as_ref().map_or(&host.file.text, |it| &it.text))?,
+            record: home.read_record()?.map(|it| it.record).unwrap_or_default(),
+            home,
+            host,
+            source: Arc::new(Mutex::new(source)),
+            is_founded: false,
+            addresses_checked_at: None,
+            client_urls: BTreeMap::new(),
+            surveyor: Surveyor::new(),
+            interpreter: Interpreter::default(),
+            tracker: MemberTracker::default(),
+        })
+    }
+
+    /// The spec in force, or this host's file until the cluster is founded.
+    pub fn spec(&self) -> &HostSpec {
+        &self.spec
+    }
+
+    /// Asks all hosts.
+    ///
+    /// # Errors
+    ///
+    /// This host's home cannot be read. What cannot be read of other hosts is unknown, and no error.
+    pub async fn observe(&mut self) -> Result<HostObservation, HostError> {
+        self.observe_for(None).await
+    }
+
+    /// The observation on which the agents would plan if `wanted` were in force. Hosts that the spec
+    /// in force does not have serve no page yet, and are assumed to be empty.
+    ///
+    /// # Errors
+    ///
+    /// As [`Self::observe`].
+    pub async fn preview(&mut self, wanted: &Wanted) -> Result<Observed, HostError> {
+        let mut observed = self.observe_for(Some(wanted)).await?.observed;
+        for (name, node) in &mut observed.nodes {
+            let is_new = self.spec.wanted.nodes.get(name) != wanted.nodes.get(name);
+            if is_new && node.peer_url.is_none() && matches!(node.process, Process::Unknown(_)) {
+                (node.process, node.disk) = (Process::Stopped, Disk::Empty);
+            }
+        }
+        Ok(observed)
+    }
+
+    /// Asks all hosts. The nodes are compared with `wanted`, or else with the spec in force.
+    async fn observe_for(&mut self, wanted: Option<&Wanted>) -> Result<HostObservation, HostError> {
+        let mut surveys = 0;
+        let survey = loop {
+            self.update_own_addresses().await?;
+            let before = (self.spec.text.clone(), self.record.founding.as_ref().map(|it| it.id));
+            let survey = self.survey(wanted).await;
+            self.learn_from(&survey)?;
+            surveys += 1;
+            let after = (self.spec.text.clone(), self.record.founding.as_ref().map(|it| it.id));
+            let places = self.places(wanted, &survey.own_nodes);
+            if before == after && places == survey.places || surveys == MAX_SURVEYS {
+                break survey;
+            }
+        };
+        let wanted = wanted.unwrap_or(&self.spec.wanted);
+        let facts =
+            Facts { wanted, record: &self.record, survey: &survey, now: Clock.steady_now() };
+        let observed = self.interpreter.conclude(facts);
+        self.tracker.update(&mut self.host.members, wanted, &survey, &observed);
+        let founding = self.record.founding.as_ref();
+        let founding_step =
+            (!self.is_founded).then(|| founding::next_step(&self.spec, founding, &survey));
+        Ok(HostObservation { observed, survey, founding_step })
+    }
+
+    /// What is known of each host, for people.
+    pub fn host_views(&self, observation: &HostObservation) -> Vec<HostView> {
+        let in_force = self.host.spec.as_ref().filter(|_| self.is_founded);
+        report::host_views(&observation.survey, &observation.observed, &self.spec, in_force)
+    }
+
+    /// Whether the agents of most voters have persisted the spec that is in force here, and no agent
+    /// has a newer one. No later lead agent can then go back to an older spec (safety 33).
+    pub fn is_spec_committed(&self, observation: &HostObservation) -> bool {
+        let survey = &observation.survey;
+        let (own, voters) = (self.host.spec.as_ref().map(|it| it.number), survey.voters());
+        let pages = voters.iter().filter_map(|it| survey.page_of(*it));
+        let stored = pages.filter(|page| page.spec_number() == own).count();
+        stored >= crate::cluster::quorum(voters.len())
+            && survey.pages().all(|page| page.spec_number() <= own)
+    }
+
+    /// Asks the agents to make `spec` the successor of the spec in force, for as long as `process`
+    /// runs.
+    ///
+    /// # Errors
+    ///
+    /// The request cannot be written into the home.
+    pub fn request_spec(&self, spec: &HostSpec, process: ProcessRef) -> Result<(), HostError> {
+        let against = self.host.spec.as_ref().map(|it| it.number);
+        let proposal = Proposal { text: spec.text.clone(), against };
+        Ok(ApplyRequest { process, proposal }.write(&self.home)?)
+    }
+
+    /// Makes the next observation look up which nodes belong to this host.
+    pub(super) fn forget_own_addresses(&mut self) {
+        self.addresses_checked_at = None;
+    }
+
+    pub(super) async fn update_own_addresses(&mut self) -> Result<(), HostError> {
+        let now = Clock.steady_now();
+        if self.addresses_checked_at.is_some_and(|at| now.since(at) < ADDRESS_CHECK_INTERVAL_MS) {
+            return Ok(());
+        }
+        let (home, wanted) = (self.home.clone(), self.spec.wanted.clone());
+        let addresses =
+            tokio::task::spawn_blocking(move || find_own_addresses(&home, &wanted)).await??;
+        self.addresses_checked_at = (!addresses.is_empty()).then(|| Clock.steady_now());
+        self.source.lock().nodes.addresses = addresses;
+        Ok(())
+    }
+
+    fn places(&self, wanted: Option<&Wanted>, own_nodes: &BTreeMap<NodeName, NodePage>) -> Places {
+        let wanted = wanted.unwrap_or(&self.spec.wanted);
+        let mut places = find_places(wanted, &self.host.members, own_nodes);
+        for (name, url) in &self.client_urls {
+            if let Some(place) = places.get_mut(name).filter(|it| host_of(url) == Some(&it.address))
+            {
+                place.client_url.clone_from(url);
+            }
+        }
+        places
+    }
+
+    async fn survey(&mut self, wanted: Option<&Wanted>) -> Survey {
+        let begun_at = Clock.steady_now();
+        let (own_page, own_nodes, own_addresses) = {
+            let mut source = self.source.lock();
+            let page = source.page();
+            let nodes = page.as_ref().map_or_else(|| source.nodes.read(), |it| it.nodes.clone());
+            (page, nodes, source.nodes.addresses.values().cloned().collect())
+        };
+        let founding = self.record.founding.as_ref();
+        self.is_founded |= founding.is_some_and(|it| it.cluster.is_some())
+            || own_nodes.values().any(NodePage::may_have_run);
+        let scope = SurveyScope {
+            wanted: wanted.unwrap_or(&self.spec.wanted),
+            founding,
+            is_founded: self.is_founded,
+            places: self.places(wanted, &own_nodes),
+            own_nodes,
+            own_addresses,
+            own_page,
+        };
+        self.surveyor.survey(scope, begun_at).await
+    }
+
+    /// Takes the founding, the newest spec and the records from the pages.
+    fn learn_from(&mut self, survey: &Survey) -> Result<(), HostError> {
+        let client_urls = survey.places.iter().filter_map(|(name, place)| {
+            let url = survey.node_at(place).ok()?.started_with.as_ref()?.client_urls.first()?;
+            // A clone shows the URL of its original, whose answers must not count for it.
+            (host_of(url) == Some(&place.address)).then(|| (name.clone(), url.clone()))
+        });
+        self.client_urls = client_urls.collect();
+        self.learn_founding(survey);
+        if !self.is_founded && self.host.unmanaged_member.is_none() {
+            self.host.unmanaged_member.clone_from(&survey.unmanaged_member);
+        }
+        let id_of = |founding: Option<&Founding>| founding.map(|it| it.id);
+        let own_id = id_of(self.record.founding.as_ref());
+        let pages = survey.pages().filter(|it| id_of(it.founding.as_ref()) == own_id);
+        for page in pages.filter(|_| self.is_founded) {
+            merge_members(&mut self.host.members, page, survey);
+            merge_record(&mut self.record, &self.host.members, page, Clock.steady_now());
+            // A spec that only a newer release can read is not taken. This agent then goes on
+            // running its node, but does not act as the lead agent.
+            if let Some(spec) = &page.spec
+                && self.host.spec.as_ref().is_none_or(|own| own.number < spec.number)
+                && HostSpec::parse(&spec.text).is_ok()
+            {
+                self.host.spec = Some(spec.clone());
+            }
+        }
+        let in_force = self.host.spec.as_ref().filter(|_| self.is_founded);
+        let text = in_force.map_or(&self.host.file.text, |it| &it.text);
+        if *text != self.spec.text {
+            self.spec = HostSpec::parse(text)?;
+            self.forget_own_addresses();
+        }
+        Ok(())
+    }
+
+    /// Takes over a founding in which an engine has run, and its cluster ID. A host whose own data
+    /// belongs to another founding keeps to that one.
+    fn learn_founding(&mut self, survey: &Survey) {
+        let stamped = survey.own_nodes.values().find_map(|it| it.stamp.as_ref()?.founding);
+        for page in survey.pages().filter(|it| it.shows_founded_cluster()) {
+            let other = page.founding.as_ref().filter(|it| stamped.is_none_or(|id| id == it.id));
+            match (&mut self.record.founding, other) {
+                (Some(own), Some(other)) if own.id == other.id => {
+                    own.cluster = own.cluster.or(other.cluster);
+                }
+                (own, Some(other)) if own.is_none() || !self.is_founded => {
+                    *own = Some(other.clone());
+                    if !self.is_founded {
+                        self.host.spec = None;
+                        self.host.file.against = None;
+                    }
+                }
+                _ => {}
+            }
+            self.is_founded = true;
+        }
+        if self.is_founded {
+            record_cluster_id(&mut self.record, survey.members.known());
+        }
+    }
+}

@@ -1,0 +1,120 @@
+//! Serves the agent's page on each address of this host that the cluster uses.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+
+use hyper::{Method, StatusCode};
+use parking_lot::Mutex;
+use tokio::task::JoinHandle;
+
+use super::own_nodes::OwnNodes;
+use super::page::{AGENT_PORT, FOUNDED_QUERY, HostPage, PAGE_PATH};
+use crate::clock::Clock;
+use crate::cluster::Timestamp;
+use crate::node::state_page::{build_response, listen, serve_pages};
+use crate::plan::authority::Authority;
+
+/// How long a host founds no cluster after a host of an existing one has asked for its page. That host
+/// may be rebooting meanwhile. A restart of this agent ends the veto.
+const VETO_DURATION_MS: u64 = 60 * 60 * 1000;
+
+/// What the page is made from. The agent's loop and its server share this.
+#[derive(Debug)]
+pub(super) struct PageSource {
+    /// The page as of the agent's last turn; `None` in commands that only observe.
+    pub(super) published: Option<HostPage>,
+    pub(super) nodes: OwnNodes,
+    pub(super) authority: Authority,
+    /// When the agent last completed an observation.
+    pub(super) observed_at: Timestamp,
+    /// When a host of a founded cluster with this one's name last asked for the page.
+    asked_by_member_at: Option<Timestamp>,
+}
+
+impl PageSource {
+    pub(super) fn new(nodes: OwnNodes) -> PageSource {
+        PageSource {
+            published: None,
+            nodes,
+            authority: Authority::default(),
+            observed_at: Clock.steady_now(),
+            asked_by_member_at: None,
+        }
+    }
+
+    /// The page at this moment. The nodes and the permit are not taken from the last turn, because
+    /// other agents remove and stop members on account of them, and the turn may hang.
+    pub(super) fn page(&mut self) -> Option<HostPage> {
+        let mut page = self.published.clone()?;
+        page.nodes = self.nodes.read();
+        let now = Clock.steady_now();
+        page.permit = self.authority.shown_permit(now);
+        page.observation_age_ms = now.since(self.observed_at);
+        let is_asked = self.asked_by_member_at.is_some_and(|at| now.since(at) < VETO_DURATION_MS);
+        if is_asked && !page.shows_founded_cluster() {
+            let veto = "a cluster of this name exists, and one of its hosts is asking for this \
+                        one; copy the spec.yaml from that host's home to this host's file";
+            page.founding_veto = Some(veto.to_owned());
+        }
+        Some(page)
+    }
+
+    fn answer_request(&mut self, query: Option<&str>) -> Option<HostPage> {
+        let founded = query.and_then(|it| it.strip_prefix(FOUNDED_QUERY));
+        if founded == Some(&self.published.as_ref()?.cluster) {
+            self.asked_by_member_at = Some(Clock.steady_now());
+        }
+        self.page()
+    }
+}
+
+/// The tasks that serve the page, by the address on which each listens.
+#[derive(Debug, Default)]
+pub(super) struct PageServer(BTreeMap<IpAddr, JoinHandle<Infallible>>);
+
+impl PageServer {
+    /// Listens on the present addresses of this host's nodes, and on no others. Returns why a port
+    /// could not be opened; the next call tries again.
+    pub(super) fn follow_addresses(&mut self, source: &Arc<Mutex<PageSource>>) -> Option<String> {
+        let parse = |host: &String| host.trim_matches(['[', ']']).parse().ok();
+        let ips: Option<BTreeSet<IpAddr>> =
+            source.lock().nodes.addresses.values().map(parse).collect();
+        // Like a node, an agent with a host name listens on all addresses, because a machine often
+        // resolves its own name to a loopback address.
+        let ips = ips.unwrap_or_else(|| BTreeSet::from([Ipv4Addr::UNSPECIFIED.into()]));
+        self.0.extract_if(.., |ip, _| !ips.contains(ip)).for_each(|(_, task)| task.abort());
+        let mut problem = None;
+        for ip in ips {
+            if self.0.contains_key(&ip) {
+                continue;
+            }
+            match listen(SocketAddr::new(ip, AGENT_PORT)) {
+                Ok(listener) => {
+                    self.0.insert(ip, tokio::spawn(serve_page(listener, Arc::clone(source))));
+                }
+                Err(refusal) => problem = Some(format!("the page is not served: {refusal}")),
+            }
+        }
+        problem
+    }
+}
+
+async fn serve_page(
+    listener: tokio::net::TcpListener,
+    source: Arc<Mutex<PageSource>>,
+) -> Infallible {
+    serve_pages(listener, move |request| {
+        let is_page = request.method() == Method::GET && request.uri().path() == PAGE_PATH;
+        let page = is_page.then(|| source.lock().answer_request(request.uri().query())).flatten();
+        std::future::ready(match page.and_then(|it| serde_json::to_string(&it).ok()) {
+            Some(json) => build_response(StatusCode::OK, "application/json", json),
+            None => {
+                let text = format!("there is only GET {PAGE_PATH}\n");
+                build_response(StatusCode::NOT_FOUND, "text/plain", text)
+            }
+        })
+    })
+    .await
+}

@@ -1,0 +1,180 @@
+//! Decides which spec is in force when each host has a cluster file of its own (safety 33).
+//!
+//! The spec in force has a number, and every agent takes the spec with the highest number that it
+//! reads. Only the lead agent, whose node is the raft leader, gives out a new number. A file that
+//! changes is a vote for the successor of the spec that is in force at that time.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::spec::{ClusterSpec, EtcdCluster, Metadata, SpecError, parse_saved_spec};
+use crate::cluster::yaml::to_yaml_text;
+use crate::cluster::{Wanted, quorum};
+
+/// The longest text of a spec. An agent's page has up to three, and may have 1 MiB.
+const MAX_SPEC_BYTES: usize = 64 << 10;
+
+/// A valid spec for several hosts.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct HostSpec {
+    /// The spec as YAML, in a form that does not depend on comments, layout or the order of nodes.
+    pub text: String,
+    /// The spec with its defaults filled in.
+    pub wanted: Wanted,
+    /// Whether the agents are to leave the members alone.
+    pub is_paused: bool,
+}
+
+impl HostSpec {
+    /// Takes the fields that have an effect on hosts from the content of a cluster file.
+    ///
+    /// # Errors
+    ///
+    /// The spec is invalid, names no hosts, or is too long.
+    pub fn new(cluster: &EtcdCluster) -> Result<HostSpec, SpecError> {
+        let wanted = cluster.resolve(&BTreeMap::new())?;
+        let mut given = cluster.spec.clone();
+        let is_paused = given.is_paused();
+        if let Some(nodes) = &mut given.nodes {
+            nodes.sort_by(|a, b| a.name.cmp(&b.name));
+        }
+        let spec = ClusterSpec {
+            nodes: given.nodes,
+            client_ports: given.client_ports,
+            peer_port: given.peer_port,
+            token: Some(wanted.token.clone()),
+            options: given.options,
+            remediation: given.remediation,
+            paused: is_paused.then_some(true),
+            ..ClusterSpec::default()
+        };
+        let metadata = Metadata { name: wanted.name.clone(), namespace: None };
+        let refuse = |what| SpecError::at("spec.options.settings", what, "shorten the values");
+        let text = to_yaml_text(&EtcdCluster { metadata, spec, ..cluster.clone() })
+            .map_err(|error| refuse(error.to_string()))?;
+        if text.len() > MAX_SPEC_BYTES {
+            return Err(refuse(format!(
+                "a spec for several hosts may have {MAX_SPEC_BYTES} bytes"
+            )));
+        }
+        Ok(HostSpec { text, wanted, is_paused })
+    }
+
+    /// Reads the text of a spec that an agent has written.
+    pub(super) fn parse(text: &str) -> Result<HostSpec, SpecError> {
+        let spec = HostSpec::new(&parse_saved_spec(text, "the spec in force")?)?;
+        Ok(HostSpec { text: text.to_owned(), ..spec })
+    }
+}
+
+/// The first line in which a spec differs from the `reference`, so that a person finds the typo.
+pub(super) fn describe_difference(text: &str, reference: &str) -> String {
+    let line_only_in = |one: &str, other: &str| {
+        let other: BTreeSet<_> = other.lines().collect();
+        let line = one.lines().find(|it| !it.ends_with(':') && !other.contains(it))?;
+        Some(line.trim_start_matches([' ', '-']).chars().take(80).collect::<String>())
+    };
+    match (line_only_in(text, reference), line_only_in(reference, text)) {
+        (Some(line), _) => format!("it has `{line}`"),
+        (None, Some(line)) => format!("it lacks `{line}`"),
+        (None, None) => "the same values are in other places".to_owned(),
+    }
+}
+
+/// The number of a spec. The one with which the cluster was founded has the default.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) struct SpecNumber {
+    /// The raft term in which the lead agent adopted the spec. A term has one leader, so no two
+    /// specs get the same number.
+    pub(super) term: u64,
+    /// How many specs were in force before.
+    pub(super) counter: u64,
+}
+
+/// A spec that is or was in force.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct NumberedSpec {
+    pub(super) number: SpecNumber,
+    pub(super) text: String,
+}
+
+/// The spec in a host's file, or one that `quorate apply` asks for.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Proposal {
+    pub(super) text: String,
+    /// The spec that was in force when this one was written; `None` for the file with which the
+    /// host was set up.
+    pub(super) against: Option<SpecNumber>,
+}
+
+impl Proposal {
+    /// Whether this proposes a successor to the spec in force.
+    pub(super) fn is_open(&self, in_force: &NumberedSpec) -> bool {
+        self.against == Some(in_force.number) && self.text != in_force.text
+    }
+}
+
+impl NumberedSpec {
+    /// How many more votes a text needs. `files` has the file of each voter's host, or `None` if the
+    /// host is silent or its file has an error.
+    pub(super) fn missing_votes(&self, text: &str, files: &[Option<&Proposal>]) -> usize {
+        let votes = files.iter().flatten().filter(|it| it.is_open(self) && it.text == text);
+        quorum(files.len()).saturating_sub(votes.count())
+    }
+
+    /// The spec that the lead agent of this raft term adopts next, if there is one: the first one
+    /// that was `applied`, or else the one that most voters' `files` propose.
+    pub(super) fn successor<'a>(
+        &self,
+        term: u64,
+        mut applied: impl Iterator<Item = &'a Proposal>,
+        files: &[Option<&'a Proposal>],
+    ) -> Option<NumberedSpec> {
+        let has_majority = |it: &&Proposal| self.missing_votes(&it.text, files) == 0;
+        let elected = || files.iter().copied().flatten().find(has_majority);
+        let chosen = applied.find(|it| it.is_open(self)).or_else(elected)?;
+        // The raft term is lower than that of the spec if all hosts got older data back.
+        let term = term.max(self.number.term);
+        let number = SpecNumber { term, counter: self.number.counter.saturating_add(1) };
+        Some(NumberedSpec { number, text: chosen.text.clone() })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::spec::parse_cluster_file;
+
+    #[test]
+    fn only_changes_of_the_spec_in_force_are_votes_and_silent_hosts_count_against_them() {
+        let number = SpecNumber { term: 4, counter: 2 };
+        let in_force = NumberedSpec { number, text: "old".into() };
+        let file = |text: &str, against| Proposal { text: text.into(), against };
+        let (new, typo) = (file("new", Some(number)), file("nwe", Some(number)));
+        let (stale, first) = (file("new", Some(SpecNumber::default())), file("new", None));
+        let next = |applied: Option<&Proposal>, files: &[Option<&Proposal>]| {
+            in_force.successor(3, applied.into_iter(), files)
+        };
+        assert_eq!(next(None, &[Some(&new), None, None]), None);
+        assert_eq!(next(None, &[Some(&new), Some(&typo), None]), None);
+        assert_eq!(next(Some(&stale), &[Some(&new), Some(&stale), Some(&first)]), None);
+        let elected = next(None, &[Some(&typo), Some(&new), Some(&new)]).unwrap();
+        assert!(elected.text == "new" && elected.number > number);
+        assert_eq!(next(Some(&new), &[None, None, None]), Some(elected));
+    }
+
+    #[test]
+    fn comments_and_the_order_of_nodes_do_not_make_another_spec() {
+        let spec = |names: [&str; 3], more: &str| {
+            let nodes = names.map(|it| format!("{{name: {it}, address: {it}.test}}")).join(", ");
+            let head = "apiVersion: quorate.dev/v1alpha1\nkind: EtcdCluster\nmetadata: {name: x}";
+            let text = format!("{head}\nspec:\n  nodes: [{nodes}]\n  {more}\n");
+            HostSpec::new(&parse_cluster_file(&text, "file").unwrap()).unwrap()
+        };
+        let plain = spec(["a", "b", "c"], "");
+        assert_eq!(plain, spec(["c", "a", "b"], "paused: false # again"));
+        assert_ne!(plain.text, spec(["a", "b", "c"], "paused: true").text);
+        assert_eq!(HostSpec::parse(&plain.text).unwrap(), plain);
+    }
+}
