@@ -319,42 +319,13 @@ impl Cluster {
         mut holds: impl FnMut(&BTreeMap<String, Member>) -> Result<(), String>,
     ) -> BTreeMap<String, Member> {
         eventually(what, self.patience, || {
-            let members = self.as_declared()?;
+            let members = as_declared(&self.spec, &self.id)?;
             holds(&members)?;
             match self.try_status()? {
                 (Some(0), report) if report.verdict == "healthy" => Ok(members),
                 (code, report) => Err(format!("status ends with {code:?} and says {report:#?}")),
             }
         })
-    }
-
-    /// A client's view: every declared node is a started voter that follows a leader, where it
-    /// was declared to be; there is no other member.
-    fn as_declared(&self) -> Result<BTreeMap<String, Member>, String> {
-        let list = self.list()?;
-        match self.id.get() {
-            None => self.id.set(Some(list.cluster)),
-            Some(id) => assert_eq!(list.cluster, id, "this is another cluster: founded twice"),
-        }
-        let members: BTreeMap<_, _> =
-            list.members.iter().map(|member| (member.name.clone(), member.clone())).collect();
-        let listed: Vec<_> = members.keys().cloned().collect();
-        let mut declared = self.spec.names();
-        declared.sort();
-        if listed != declared || list.members.len() != declared.len() {
-            return Err(format!("{list:#?} instead of {declared:?}"));
-        }
-        for (node, member) in &members {
-            if member.learner || member.peer_urls != [self.spec.peer_url(node)] {
-                return Err(format!("{member:?} is not as declared"));
-            }
-            let status = wire::status(&self.spec.client_url(node))?;
-            let follows = status.leader != 0 && !status.learner && status.errors.is_empty();
-            if status.member != member.id || !follows {
-                return Err(format!("{node} says {status:?}"));
-            }
-        }
-        Ok(members)
     }
 
     /// A writer of twenty keys a second to every declared node.
@@ -370,36 +341,9 @@ impl Cluster {
     /// Panics unless every acknowledged write is on every member, and all members hold the same.
     #[track_caller]
     pub(crate) fn verify_all(&self, written: &Written) {
-        assert!(!written.acked.is_empty(), "nothing was written, so nothing was tested");
         let members = self.healed();
         let endpoints: Vec<_> = members.keys().map(|node| self.spec.client_url(node)).collect();
-        // Of every member: the only one that has all may be the one that is slow to answer.
-        let status = |it: &String| eventually("a member's revision", SOON, || wire::status(it));
-        let revision = endpoints.iter().map(|it| status(it).revision).max();
-        let revision = revision.expect("there are members");
-        let mut hashes = BTreeMap::new();
-        for endpoint in &endpoints {
-            let hash = eventually("a member to have applied everything", SOON, || {
-                wire::hash_kv(endpoint, revision)
-            });
-            hashes.insert(endpoint, hash);
-            let keys =
-                eventually("a member's own keys", SOON, || wire::local_keys(endpoint, PREFIX));
-            for acked in &written.acked {
-                let found = keys.get(acked.key.as_bytes());
-                assert_eq!(
-                    found,
-                    Some(&value_of(&acked.key)),
-                    "{} was acknowledged, but this is what {endpoint} has",
-                    acked.key
-                );
-            }
-        }
-        let first = hashes.values().next();
-        assert!(
-            hashes.values().all(|hash| Some(hash) == first),
-            "members differ at revision {revision}: {hashes:#?}"
-        );
+        verify_at(&endpoints, written);
     }
 
     /// Stops the writer and checks what it was promised.
@@ -424,6 +368,70 @@ impl Cluster {
             if ran.code == Some(0) { Ok(ran.stdout) } else { Err(format!("{ran:#?}")) }
         })
     }
+}
+
+/// A client's view: every declared node is a started voter that follows a leader, where it
+/// was declared to be; there is no other member. `id` keeps the cluster ID that was seen first.
+pub(crate) fn as_declared(
+    spec: &Spec,
+    id: &Cell<Option<u64>>,
+) -> Result<BTreeMap<String, Member>, String> {
+    let list = wire::vouched_list(&spec.endpoints())?;
+    match id.get() {
+        None => id.set(Some(list.cluster)),
+        Some(id) => assert_eq!(list.cluster, id, "this is another cluster: founded twice"),
+    }
+    let members: BTreeMap<_, _> =
+        list.members.iter().map(|member| (member.name.clone(), member.clone())).collect();
+    let listed: Vec<_> = members.keys().cloned().collect();
+    let mut declared = spec.names();
+    declared.sort();
+    if listed != declared || list.members.len() != declared.len() {
+        return Err(format!("{list:#?} instead of {declared:?}"));
+    }
+    for (node, member) in &members {
+        if member.learner || member.peer_urls != [spec.peer_url(node)] {
+            return Err(format!("{member:?} is not as declared"));
+        }
+        let status = wire::status(&spec.client_url(node))?;
+        let follows = status.leader != 0 && !status.learner && status.errors.is_empty();
+        if status.member != member.id || !follows {
+            return Err(format!("{node} says {status:?}"));
+        }
+    }
+    Ok(members)
+}
+
+/// Panics unless every acknowledged write is at each endpoint, and all of them hold the same.
+#[track_caller]
+pub(crate) fn verify_at(endpoints: &[String], written: &Written) {
+    assert!(!written.acked.is_empty(), "nothing was written, so nothing was tested");
+    // Of every member: the only one that has all may be the one that is slow to answer.
+    let status = |it: &String| eventually("a member's revision", SOON, || wire::status(it));
+    let revision = endpoints.iter().map(|it| status(it).revision).max();
+    let revision = revision.expect("there are members");
+    let mut hashes = BTreeMap::new();
+    for endpoint in endpoints {
+        let hash = eventually("a member to have applied everything", SOON, || {
+            wire::hash_kv(endpoint, revision)
+        });
+        hashes.insert(endpoint, hash);
+        let keys = eventually("a member's own keys", SOON, || wire::local_keys(endpoint, PREFIX));
+        for acked in &written.acked {
+            let found = keys.get(acked.key.as_bytes());
+            assert_eq!(
+                found,
+                Some(&value_of(&acked.key)),
+                "{} was acknowledged, but this is what {endpoint} has",
+                acked.key
+            );
+        }
+    }
+    let first = hashes.values().next();
+    assert!(
+        hashes.values().all(|hash| Some(hash) == first),
+        "members differ at revision {revision}: {hashes:#?}"
+    );
 }
 
 /// Runs an unmodified etcdctl, with more patience than its five seconds.

@@ -84,7 +84,7 @@ fn stat(pid: i32) -> Option<Vec<String>> {
 }
 
 /// The arguments a process was started with.
-fn arguments(pid: i32) -> Vec<String> {
+pub(crate) fn arguments(pid: i32) -> Vec<String> {
     let bytes = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     let parts = bytes.split(|byte| *byte == 0).filter(|part| !part.is_empty());
     parts.map(|part| String::from_utf8_lossy(part).into_owned()).collect()

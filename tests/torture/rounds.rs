@@ -10,16 +10,14 @@ use crate::apart::Means;
 use crate::check::check;
 use crate::clients::{Clients, Habit};
 use crate::faults::{Kind, begin};
-use crate::operation::{Event, Operation};
+use crate::operation::Operation;
 use crate::place::{Harm, Harmed, Needs, Place};
 use crate::steps::{Journal, judge};
 use crate::support::chance::{Chance, mix};
-use crate::support::cluster::SOON;
-use crate::support::wait::{eventually, now};
-use crate::support::wire;
+use crate::support::wait::now;
 use crate::tally::Tally;
 use crate::truth::Truth;
-use crate::watchers::{Watchers, compare, everything};
+use crate::watchers::{Watchers, compare, same_everywhere};
 
 /// A fault takes this long at most until it is there.
 const AT_ONCE: Duration = Duration::from_millis(100);
@@ -132,7 +130,7 @@ fn round(kinds: &[Kind], means: &Means, chance: &mut Chance, tally: &mut Tally) 
 
     let operations = clients.stop();
     let revision = place.revision();
-    let each = same_everywhere(&place, revision);
+    let each = same_everywhere(&endpoints, revision);
     sleep(Duration::from_millis(100));
     let heard = watchers.stop();
     history.stop().no_voter_was_added();
@@ -214,27 +212,4 @@ fn suffer(kinds: &[Kind], place: &mut Place, chance: &mut Chance, tally: &mut Ta
         sleep(until.saturating_duration_since(now()));
         fault.end(place);
     }
-}
-
-/// All changes up to a revision; every member must tell the same, and have the same hash.
-fn same_everywhere(place: &Place, revision: i64) -> Vec<Event> {
-    let mut first: Option<(Vec<Event>, (u32, i64))> = None;
-    for endpoint in place.cluster.endpoints() {
-        let hash = eventually("a member to have applied everything", SOON, || {
-            wire::hash_kv(&endpoint, revision)
-        });
-        let all =
-            eventually("a member to tell everything", SOON, || everything(&endpoint, revision));
-        // What nobody was answered may come after that.
-        let all: Vec<_> = all.into_iter().filter(|it| it.revision <= revision).collect();
-        let this = (all, hash);
-        match &first {
-            None => first = Some(this),
-            Some(first) => {
-                let differs = first.0.iter().zip(&this.0).find(|(a, b)| a != b);
-                assert!(first == &this, "{endpoint} has another history: {differs:?}, {hash:?}");
-            }
-        }
-    }
-    first.expect("endpoints").0
 }

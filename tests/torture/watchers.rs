@@ -16,7 +16,9 @@ use tonic::codegen::tokio_stream::wrappers::ReceiverStream;
 
 use crate::clients::{end, told};
 use crate::operation::{Event, PREFIX};
-use crate::support::wire::{block_on, channel, spawn};
+use crate::support::cluster::SOON;
+use crate::support::wait::eventually;
+use crate::support::wire::{self, block_on, channel, spawn};
 use crate::truth::EMPTY;
 
 /// After this long in silence, another member is asked: this one may be frozen.
@@ -146,4 +148,27 @@ pub(crate) fn compare(each: &[Vec<Event>], truth: &[Event], wrong: &mut Vec<Stri
         }
     }
     each.iter().map(Vec::len).sum()
+}
+
+/// All changes up to a revision; every member must tell the same, and have the same hash.
+pub(crate) fn same_everywhere(endpoints: &[String], revision: i64) -> Vec<Event> {
+    let mut first: Option<(Vec<Event>, (u32, i64))> = None;
+    for endpoint in endpoints {
+        let hash = eventually("a member to have applied everything", SOON, || {
+            wire::hash_kv(endpoint, revision)
+        });
+        let all =
+            eventually("a member to tell everything", SOON, || everything(endpoint, revision));
+        // What nobody was answered may come after that.
+        let all: Vec<_> = all.into_iter().filter(|it| it.revision <= revision).collect();
+        let this = (all, hash);
+        match &first {
+            None => first = Some(this),
+            Some(first) => {
+                let differs = first.0.iter().zip(&this.0).find(|(a, b)| a != b);
+                assert!(first == &this, "{endpoint} has another history: {differs:?}, {hash:?}");
+            }
+        }
+    }
+    first.expect("endpoints").0
 }

@@ -1,0 +1,210 @@
+//! Agents that die, freeze, cannot be reached or are upgraded, while their nodes go on serving.
+
+use std::fs;
+use std::path::Path;
+use std::thread::sleep;
+use std::time::Duration;
+
+use crate::apart::{in_lab, shell};
+use crate::host::{Host, delete};
+use crate::lab::{A_WHILE, Ids, Lab, leads, require, wait_for};
+use crate::support::cluster::SOON;
+use crate::support::process::Signal;
+use crate::support::wait::now;
+
+#[test]
+#[ignore = "for `make torture`"]
+fn story_17_a_node_without_an_agent_is_left_alone_until_the_agent_is_back() {
+    in_lab(|lab| {
+        lab.set_remediation("unhealthySeconds: 10");
+        let (ids, writer) = (lab.found(), lab.writer());
+        let [leader, orphan, _] = lab.leader_first();
+        let node = orphan.node();
+        orphan.kill_agent();
+        let setting = lab.set_snapshot_count(5000);
+        lab.write_files();
+        leader.reports("the dead agent", |it| {
+            it.code == Some(3) && it.host(&orphan.name)["answers"] == false
+        });
+        sleep(3 * A_WHILE);
+        assert_eq!((orphan.node(), &lab.ids()), (node, &ids));
+
+        orphan.start_agent(&[]);
+        lab.rolled(|host| host.runs_with(&setting));
+        assert_eq!(lab.healed(), ids);
+        lab.verify(writer).none_failed();
+    });
+}
+
+#[test]
+fn stories_18_24_a_second_agent_is_refused_and_the_leadership_leaves_a_host_without_one() {
+    in_lab(|lab| {
+        let (ids, writer) = (lab.found(), lab.writer());
+        let [leader, second, third] = lab.leader_first();
+        let processes = lab.node_processes();
+        let refused = leader.quorate(&["up", "-f", "cluster.yaml"]);
+        assert_eq!((refused.code, refused.stderr.lines().count()), (Some(5), 1), "{refused:#?}");
+
+        leader.stop_agent();
+        wait_for("the leadership to move", || require(leads(second) || leads(third), "it stays"));
+        leader.start_agent(&[]);
+        assert_eq!(lab.healed(), ids);
+        assert_eq!(lab.node_processes(), processes, "a node has ended with its agent");
+        lab.verify(writer).none_failed();
+    });
+}
+
+/// Polls without the usual pause, for a state that lasts only milliseconds.
+#[track_caller]
+fn catch<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
+    let begun = now();
+    loop {
+        if let Some(found) = look() {
+            return found;
+        }
+        assert!(begun.elapsed() < SOON, "waited in vain for {what}");
+        sleep(Duration::from_millis(1));
+    }
+}
+
+#[test]
+#[ignore = "for `make torture`"]
+fn story_19_another_agent_finishes_the_work_of_a_frozen_lead_agent() {
+    in_lab(|lab| {
+        let (ids, writer) = (lab.found(), lab.writer());
+        let [_, lost, _] = lab.leader_first();
+        let agents = lab.three().map(|host| (host, host.agent()));
+        delete(&lost.data());
+        let has_removed = |it: &Host| it.steps_after(0).iter().any(|it| it.starts_with("remove "));
+        let (_, lead) = catch("the removal", || agents.iter().find(|(host, _)| has_removed(host)));
+        lead.signal(Signal::STOP);
+        let after = wait_for("the others to finish", || lab.ready_voters());
+
+        lead.signal(Signal::CONT);
+        lab.stays(&after, A_WHILE);
+        assert_eq!(lab.replaced(&ids, &[lost]), after);
+        lab.verify(writer).none_failed();
+    });
+}
+
+/// Changes a setting and freezes an agent that has a permit and has not used it yet. The test races
+/// with that agent, so it may need several changes.
+fn freeze_with_a_permit<'a>(lab: &'a Lab, ids: &Ids) -> (&'a Host, String) {
+    for count in 5000..5010 {
+        let [leader, _, _] = lab.leader_first();
+        let before = lab.three().map(|host| (host, host.agent(), host.node()));
+        let setting = lab.set_snapshot_count(count);
+        lab.write_files();
+        let &(host, agent, node) = catch("a permit", || {
+            let page = leader.page().ok()?;
+            let permit = u64::from_str_radix(page["permit"].as_str()?, 16).ok()?;
+            before.iter().find(|(host, ..)| ids[&host.name] == permit)
+        });
+        agent.signal(Signal::STOP);
+        // The permit expires meanwhile, and a node that has got its signal ends.
+        sleep(Duration::from_secs(4));
+        if host.node() == node && host.connect(2379).is_ok() {
+            return (host, setting);
+        }
+        agent.signal(Signal::CONT);
+        lab.rolled(|host| host.runs_with(&setting));
+        lab.healed();
+    }
+    panic!("each agent has used its permit before it could be frozen");
+}
+
+#[test]
+#[ignore = "for `make torture`"]
+fn story_20_an_agent_that_was_frozen_with_a_permit_asks_again() {
+    in_lab(|lab| {
+        let (ids, writer) = (lab.found(), lab.writer());
+        let (frozen, setting) = freeze_with_a_permit(lab, &ids);
+        let [_, second, third] = lab.leader_first();
+        let other = if second.name == frozen.name { third } else { second };
+        // From now on, the stop that was permitted would cost the quorum.
+        other.power_off();
+        let node = frozen.node();
+        frozen.agent().signal(Signal::CONT);
+        sleep(A_WHILE);
+        assert_eq!(frozen.node(), node, "the node was stopped with an expired permit");
+
+        other.boot();
+        lab.rolled(|host| host.runs_with(&setting));
+        assert_eq!(lab.healed(), ids);
+        lab.verify(writer).none_failed();
+    });
+}
+
+#[test]
+#[ignore = "for `make torture`"]
+fn story_21_with_the_port_of_the_agents_closed_clients_are_served_and_nothing_flaps() {
+    in_lab(|lab| {
+        lab.set_remediation("unhealthySeconds: 10");
+        let (ids, writer) = (lab.found(), lab.writer());
+        let [leader, second, third] = lab.leader_first();
+        leader.close_port(2378);
+        second.reports("the closed port", |it| {
+            it.code == Some(3) && it.host(&leader.name)["answers"] == false
+        });
+        lab.stays(&ids, 3 * A_WHILE);
+        second.close_port(2378);
+        third.close_port(2378);
+        lab.stays(&ids, 3 * A_WHILE);
+        let printed = lab.three().map(Host::printed).concat();
+        let is_move = |line: &&str| line.contains("  move the lead") && !line.contains("not now");
+        assert!(printed.lines().filter(is_move).count() <= 1, "the leadership flaps");
+
+        for host in lab.three() {
+            host.open_firewall();
+        }
+        assert_eq!(lab.healed(), ids);
+        lab.verify(writer).none_failed();
+    });
+}
+
+/// Renames a newer copy over a program, as a package manager does.
+fn upgrade(program: &Path) {
+    let new = program.with_extension("new");
+    fs::copy(program, &new).unwrap();
+    fs::rename(new, program).unwrap();
+}
+
+/// Panics unless `cause` makes each node restart once, one at a time, with its member.
+fn restarts_each_node_once(lab: &Lab, cause: impl FnOnce()) {
+    let (ids, writer) = (lab.found(), lab.writer());
+    let before = lab.node_processes();
+    cause();
+    lab.rolled(|host| host.node().is_some_and(|node| !before.contains(&Some(node))));
+    lab.healed();
+    lab.stays(&ids, A_WHILE);
+    lab.verify(writer).none_failed();
+}
+
+#[test]
+#[ignore = "for `make torture`"]
+fn story_22_agents_that_are_upgraded_at_once_restart_their_nodes_one_at_a_time() {
+    in_lab(|lab| {
+        restarts_each_node_once(lab, || {
+            upgrade(&lab.dir.join("quorate"));
+            for host in lab.three() {
+                host.stop_agent();
+            }
+            for host in lab.three() {
+                host.start_agent(&[]);
+            }
+        });
+    });
+}
+
+#[test]
+#[ignore = "for `make torture`"]
+fn story_23_an_etcd_that_is_upgraded_everywhere_is_restarted_one_at_a_time() {
+    in_lab(|lab| {
+        let etcd = lab.dir.join("etcd");
+        fs::copy(shell(r#"command -v "${QUORATE_TEST_ENGINE:-etcd}""#).trim(), &etcd).unwrap();
+        for host in lab.three() {
+            host.up_arguments.replace(vec!["--engine".to_owned(), etcd.display().to_string()]);
+        }
+        restarts_each_node_once(lab, || upgrade(&etcd));
+    });
+}

@@ -1,0 +1,162 @@
+//! The commands that a person runs on a host: `status`, `plan`, `apply`, `replace` and `down`.
+
+use std::io::Write;
+
+use crate::apart::in_lab;
+use crate::lab::{A_WHILE, CLUSTER, leads, require, wait_for};
+use crate::support::wire;
+use crate::truth::EMPTY;
+
+#[test]
+fn status_and_plan_cover_the_cluster_and_down_concerns_one_host() {
+    in_lab(|lab| {
+        let ids = lab.found();
+        let written = lab.verify(lab.writer());
+        let processes = lab.node_processes();
+        for here in lab.three() {
+            here.reports("every host", |status| {
+                lab.three().into_iter().all(|host| {
+                    let row = status.host(&host.name);
+                    row["address"] == host.address()
+                        && row["thisHost"] == (host.name == here.name)
+                        && row["answers"] == true
+                        && row["lead"] == leads(host)
+                        && row["file"] == "in-force"
+                        && row["version"].is_string()
+                        && row["problems"][0].is_null()
+                })
+            });
+            let table = here.quorate(&["status"]).stdout;
+            assert!(lab.three().iter().all(|host| table.contains(&host.address())), "{table}");
+            wait_for("a plan that restarts each node", || {
+                let plan = here.quorate_on("plan", &lab.yaml().replace(", 4001", ""));
+                require(ids.keys().all(|node| plan.stdout.contains(&format!("stop {node}"))), plan)
+            });
+            let inspected = here.quorate(&["inspect"]).ok();
+            assert!(inspected.contains(&format!("{:x}", ids[&here.name])), "{inspected}");
+            here.quorate(&["aside", "list"]).ok();
+        }
+
+        let [first, second, _] = lab.three();
+        first.quorate(&["down"]).ok();
+        first.prints("the agent has ended with 0");
+        wait_for("the node to end", || require(first.node().is_none(), "it runs"));
+        second.reports("two healthy voters", |it| it.code == Some(3) && it.json["healthy"] == 2);
+        assert_eq!(lab.node_processes()[1..], processes[1..]);
+        first.start_agent(&[]);
+        assert_eq!(lab.healed(), ids);
+        lab.verify_written(&written);
+    });
+}
+
+#[test]
+#[ignore = "for `make torture`"]
+fn a_cluster_that_was_deleted_on_every_host_can_be_founded_again() {
+    in_lab(|lab| {
+        lab.found();
+        lab.verify(lab.writer());
+        for host in lab.three() {
+            host.quorate(&["down"]).ok();
+        }
+        for host in lab.three() {
+            host.quorate(&["down", "--delete-data", "-y"]).ok();
+            assert!(!host.data().exists());
+        }
+        for host in lab.three() {
+            host.start_agent(&[]);
+        }
+        lab.healed();
+        assert_eq!(wait_for("a read", || wire::linear_revision(&lab.endpoints())), EMPTY);
+    });
+}
+
+#[test]
+fn apply_and_replace_work_from_any_host_and_no_agent_writes_to_the_store() {
+    in_lab(|lab| {
+        let ids = lab.found();
+        let [_, second, third] = lab.leader_first();
+        second.quorate(&["replace", &third.name, "-y"]).ok();
+        let ids = lab.replaced(&ids, &[third]);
+
+        let setting = lab.set_snapshot_count(5000);
+        second.quorate_on("apply", &lab.yaml()).ok();
+        lab.rolled(|host| host.runs_with(&setting));
+        third.reports("that no file was written", |status| {
+            ids.keys().all(|node| status.host(node)["file"] == "differs")
+        });
+        lab.write_files();
+        assert_eq!(lab.healed(), ids);
+        assert_eq!(wait_for("a read", || wire::linear_revision(&lab.endpoints())), EMPTY);
+    });
+}
+
+#[test]
+#[ignore = "for `make torture`"]
+fn an_applied_spec_outlasts_a_reboot_of_all_hosts_with_their_old_files() {
+    in_lab(|lab| {
+        let (ids, writer) = (lab.found(), lab.writer());
+        let setting = lab.set_snapshot_count(5000);
+        lab.hosts[1].quorate_on("apply", &lab.yaml()).ok();
+        for host in lab.three() {
+            host.power_off();
+        }
+        for host in lab.three() {
+            host.boot();
+        }
+        lab.healed();
+        lab.stays(&ids, A_WHILE);
+        assert!(lab.three().iter().all(|host| host.runs_with(&setting)));
+        lab.verify(writer);
+    });
+}
+
+#[test]
+#[ignore = "for `make torture`"]
+fn replace_gives_up_the_member_of_a_silent_host() {
+    in_lab(|lab| {
+        let (ids, writer) = (lab.found(), lab.writer());
+        let [_, second, silent] = lab.leader_first();
+        silent.power_off();
+        second.quorate(&["replace", &silent.name, "-y", "--no-wait"]).ok();
+        wait_for("the removal", || {
+            let members = lab.members();
+            require(members.iter().all(|member| member.id != ids[&silent.name]), members)
+        });
+        silent.boot();
+        lab.replaced(&ids, &[silent]);
+        lab.verify(writer).none_failed();
+    });
+}
+
+#[test]
+fn bad_input_to_a_running_cluster_is_refused_and_changes_nothing() {
+    in_lab(|lab| {
+        let (ids, writer) = (lab.found(), lab.writer());
+        let [first, second, third] = lab.three();
+        let (agent, processes) = (first.agent(), lab.node_processes());
+        let strangers = lab.yaml().replace(CLUSTER, "strangers");
+        for text in [
+            String::new(),
+            lab.yaml().replace("clientPorts", "clientProts"),
+            lab.yaml().replace(&third.address(), &second.address()),
+            lab.yaml().replace("4001", "2378"),
+            strangers.clone(),
+        ] {
+            let ran = first.quorate_on("apply", &text);
+            assert!(ran.code == Some(2) && !ran.stderr.is_empty(), "{text}{ran:#?}");
+        }
+        let ran = first.quorate(&["replace", "etcd9", "-y"]);
+        assert_eq!(ran.code, Some(2), "{ran:#?}");
+        // This is what an etcd client sends that was given the wrong port.
+        first.connect(2378).unwrap().write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").unwrap();
+
+        for host in [second, third] {
+            host.write_file(&strangers);
+            first.reports("the wrong file", |it| it.host(&host.name)["file"] == "invalid");
+        }
+        lab.stays(&ids, A_WHILE);
+        assert_eq!((first.agent(), lab.node_processes()), (agent, processes));
+        lab.write_files();
+        lab.verify(writer).none_failed();
+    });
+}

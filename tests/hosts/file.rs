@@ -1,0 +1,191 @@
+//! Changes of the cluster file: which file counts, and how the cluster follows it.
+
+use std::thread::sleep;
+
+use crate::apart::in_lab;
+use crate::lab::{A_WHILE, REMEMBERED, nodes, require, wait_for};
+use crate::support::cluster::{SOON, etcdctl};
+use crate::support::history::History;
+use crate::support::wait::eventually;
+use crate::support::wire;
+
+#[test]
+fn story_30_a_file_counts_once_most_hosts_have_it_and_an_invalid_one_never() {
+    in_lab(|lab| {
+        let (ids, writer) = (lab.found(), lab.writer());
+        let [leader, second, third] = lab.leader_first();
+        third.write_file(&lab.yaml().replace("clientPorts", "clientProts"));
+        third.prints("clientProts");
+        third.power_off();
+        third.boot();
+        assert_eq!(wait_for("the node to start all the same", || lab.ready_voters()), ids);
+
+        let setting = lab.set_snapshot_count(5000);
+        leader.write_file(&lab.yaml());
+        second.reports("the state of each file", |status| {
+            let files = [leader, second, third].map(|host| &status.host(&host.name)["file"]);
+            files == ["proposed", "in-force", "invalid"]
+                && status.host(&leader.name)["votesMissing"] == 1
+        });
+        lab.stays(&ids, A_WHILE);
+
+        second.write_file(&lab.yaml());
+        lab.rolled(|host| host.runs_with(&setting));
+        third.write_file(&lab.yaml());
+        assert_eq!(lab.healed(), ids);
+        lab.verify(writer).none_failed();
+    });
+}
+
+#[test]
+#[ignore = "for `make torture`"]
+fn story_31_the_old_file_of_a_restored_image_has_no_vote() {
+    in_lab(|lab| {
+        let (ids, writer) = (lab.found(), lab.writer());
+        let [leader, restored, stale] = lab.leader_first();
+        restored.back_up(&restored.disk());
+        let setting = lab.set_snapshot_count(5000);
+        leader.write_file(&lab.yaml());
+        restored.write_file(&lab.yaml());
+        lab.rolled(|host| host.runs_with(&setting));
+        sleep(REMEMBERED);
+
+        // Most hosts now have the old file, and only the others know that this data is old.
+        restored.restore(&restored.disk());
+        restored.boot();
+        let ids = lab.replaced(&ids, &[restored]);
+        leader.reports("two old files", |status| {
+            [restored, stale].iter().all(|host| status.host(&host.name)["file"] == "differs")
+        });
+        lab.stays(&ids, A_WHILE);
+        assert!(lab.three().iter().all(|host| host.runs_with(&setting)));
+        lab.verify(writer).none_failed();
+    });
+}
+
+#[test]
+#[ignore = "for `make torture`"]
+fn story_32_growth_waits_while_a_host_is_silent() {
+    in_lab(|lab| {
+        let (ids, writer) = (lab.found(), lab.writer());
+        let [_, silent, _] = lab.leader_first();
+        silent.power_off();
+        lab.edit(|spec| spec.nodes = nodes(5));
+        lab.write_files();
+        for host in &lab.hosts[3..] {
+            host.install(&lab.yaml());
+        }
+        lab.stays(&ids, 2 * A_WHILE);
+        silent.boot();
+        lab.replaced(&ids, &[]);
+        lab.verify(writer).none_failed();
+    });
+}
+
+#[test]
+fn story_33_a_cluster_grows_by_learners_and_shrinks_by_its_dead_member_first() {
+    in_lab(|lab| {
+        let (ids, writer) = (lab.found(), lab.writer());
+        let [first, _, _, dead, alive] = &lab.hosts;
+        let history = History::start(&[first.endpoint()]);
+        lab.edit(|spec| spec.nodes = nodes(5));
+        dead.install(&lab.yaml());
+        alive.install(&lab.yaml());
+        lab.write_files();
+        lab.healed();
+        history.stop().no_voter_was_added();
+
+        dead.power_off();
+        first.reports("the dead member", |status| status.json["healthy"] == 4);
+        lab.edit(|spec| spec.nodes = nodes(3));
+        lab.write_files();
+        let left = eventually("a removal", SOON, || {
+            let left = lab.ids();
+            require(left.len() < 5, &left).map(|()| left)
+        });
+        assert!(!left.contains_key(&dead.name), "a healthy member went first: {left:x?}");
+        assert_eq!(lab.healed(), ids);
+        wait_for("the data of the removed member to be set aside", || {
+            let state =
+                (alive.node(), alive.data().exists(), alive.node_home().join("aside").exists());
+            require(state == (None, false, true), state)
+        });
+        lab.verify(writer).none_failed();
+    });
+}
+
+#[test]
+#[ignore = "for `make torture`"]
+fn story_34_the_file_can_raise_a_quota_that_is_used_up() {
+    in_lab(|lab| {
+        lab.edit(|spec| spec.options = vec!["quotaBackendBytes: 4194304".to_owned()]);
+        let ids = lab.found();
+        let written = lab.verify(lab.writer());
+        let put = || wire::put(&lab.endpoints(), "ballast", &vec![b'x'; 256 << 10]);
+        eventually("the quota to be used up", SOON, || {
+            let answer = put();
+            require(answer.as_ref().is_err_and(|error| error.contains("space exceeded")), answer)
+        });
+
+        lab.edit(|spec| spec.options = vec!["quotaBackendBytes: 67108864".to_owned()]);
+        lab.write_files();
+        lab.rolled(|host| host.runs_with("ETCD_QUOTA_BACKEND_BYTES=67108864"));
+        wait_for("a write", || {
+            etcdctl(3, &lab.endpoints(), &["alarm", "disarm"]);
+            put()
+        });
+        assert_eq!(lab.healed(), ids);
+        lab.verify_written(&written);
+    });
+}
+
+#[test]
+#[ignore = "for `make torture`"]
+fn story_35_the_old_hosts_can_correct_wrong_addresses_of_new_ones() {
+    in_lab(|lab| {
+        let (ids, writer) = (lab.found(), lab.writer());
+        lab.edit(|spec| spec.nodes = nodes(5));
+        let wrong = lab.yaml().replace(".213", ".223").replace(".214", ".224");
+        for host in lab.three() {
+            host.write_file(&wrong);
+        }
+        lab.hosts[0].reports("the silent hosts", |it| it.host("etcd5")["answers"] == false);
+        sleep(A_WHILE);
+
+        // Two files are most of the voters' hosts, but not most of the five that are listed.
+        for host in &lab.hosts[..2] {
+            host.write_file(&lab.yaml());
+        }
+        lab.hosts[2].reports("the correction", |it| it.host("etcd5")["address"] == "192.168.2.214");
+        for host in &lab.hosts[3..] {
+            host.install(&lab.yaml());
+        }
+        lab.replaced(&ids, &[]);
+        lab.verify(writer).none_failed();
+    });
+}
+
+#[test]
+#[ignore = "for `make torture`"]
+fn without_a_quorum_a_changed_file_sets_the_options_of_its_own_node_and_no_member() {
+    in_lab(|lab| {
+        let ids = lab.found();
+        let written = lab.verify(lab.writer());
+        let [first, second, third] = lab.three();
+        for host in lab.three() {
+            host.power_off();
+        }
+        let mut changed = lab.spec();
+        changed.options = vec!["snapshotCount: 5000".to_owned()];
+        changed.nodes = nodes(5);
+        first.write_file(&changed.yaml());
+        first.boot();
+        wait_for("the option", || require(first.runs_with("ETCD_SNAPSHOT_COUNT=5000"), "not set"));
+
+        lab.write_files();
+        second.boot();
+        third.boot();
+        assert_eq!(lab.healed(), ids);
+        lab.verify_written(&written);
+    });
+}

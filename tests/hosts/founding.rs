@@ -1,0 +1,185 @@
+//! The founding of a cluster, which needs every host, and the input that must not lead to one.
+
+use std::fs;
+use std::time::Duration;
+
+use crate::agent::{ABORT, KILLED};
+use crate::apart::in_lab;
+use crate::host::{Host, delete};
+use crate::lab::{A_WHILE, CLUSTER, Lab, require, wait_for};
+use crate::support::files::copy_dir;
+
+/// Longer than a founding takes once all agents answer.
+const A_MOMENT: Duration = Duration::from_secs(3);
+
+#[test]
+fn stories_01_04_all_wait_for_a_late_host_and_one_may_be_reinstalled_meanwhile() {
+    in_lab(|lab| {
+        let [first, second, late] = lab.three();
+        for host in [second, first] {
+            host.install(&lab.yaml());
+        }
+        for host in [first, second] {
+            host.prints("etcd3");
+            host.reports("the late host", |it| {
+                it.code == Some(4) && it.host("etcd3")["answers"] == false
+            });
+        }
+        lab.runs_nothing(A_MOMENT);
+
+        let before = second.reports("a host ID", |it| it.host("etcd1")["hostId"].is_string());
+        first.install(&lab.yaml());
+        second.reports("a new host ID", |status| {
+            let id = &status.host("etcd1")["hostId"];
+            id.is_string() && *id != before.host("etcd1")["hostId"]
+        });
+        late.install(&lab.yaml());
+        lab.healed();
+        lab.verify(lab.writer());
+    });
+}
+
+#[test]
+fn story_02_nothing_starts_while_a_file_differs_or_is_of_another_cluster() {
+    in_lab(|lab| {
+        let [first, second, odd] = lab.three();
+        first.install(&lab.yaml());
+        second.install(&lab.yaml());
+        odd.install(&lab.yaml().replace(CLUSTER, "strangers"));
+        first.prints("strangers");
+        second.prints("strangers");
+        odd.prints(CLUSTER);
+        lab.runs_nothing(A_MOMENT);
+
+        let marks = lab.three().map(|host| (host, host.printed().len()));
+        odd.install(&lab.yaml().replace("4001", "4002"));
+        for (host, mark) in marks {
+            host.prints_after(mark, "file");
+        }
+        first.reports("whose file differs", |it| it.host("etcd3")["file"] == "differs");
+        lab.runs_nothing(A_MOMENT);
+
+        let mut reordered = lab.spec();
+        reordered.nodes.reverse();
+        odd.write_file(&format!("# The same in other words.\n{}", reordered.yaml()));
+        lab.healed();
+        lab.verify(lab.writer());
+    });
+}
+
+#[test]
+fn a_new_host_refuses_a_typo_and_a_file_without_its_address() {
+    in_lab(|lab| {
+        let (listed, unlisted) = (&lab.hosts[0], &lab.hosts[3]);
+        let typo = lab.yaml().replace("clientPorts", "clientProts");
+        for (host, text, hint) in [(listed, typo, "clientProts"), (unlisted, lab.yaml(), "address")]
+        {
+            host.power_on();
+            let ran = host.quorate_on("up", &text);
+            assert_eq!(ran.code, Some(2), "{ran:#?}");
+            assert!(ran.stderr.contains(hint), "{ran:#?}");
+            assert!(!host.home().exists() && host.node().is_none(), "{ran:#?}");
+        }
+    });
+}
+
+#[test]
+fn an_address_that_is_nobodys_is_named_and_can_be_corrected() {
+    in_lab(|lab| {
+        let [first, second, third] = lab.three();
+        for host in [first, second] {
+            host.install(&lab.yaml().replace(&third.address(), "192.168.2.221"));
+            host.prints("192.168.2.221");
+        }
+        lab.runs_nothing(A_MOMENT);
+        lab.write_files();
+        third.install(&lab.yaml());
+        lab.healed();
+        lab.verify(lab.writer());
+    });
+}
+
+/// Holds the founding at its barrier, and does something to the first host after its promise.
+fn after_a_promise(lab: &Lab, act: impl FnOnce(&Host)) {
+    let [first, second, third] = lab.three();
+    for host in lab.three() {
+        host.write_file(&lab.yaml());
+        host.power_on();
+    }
+    // The first node then hears the others at the barrier, and they do not hear it.
+    first.close_port(2380);
+    for host in [first, second, third] {
+        host.start_agent(&[]);
+    }
+    wait_for("a promise", || fs::metadata(first.node_home().join("promise.json")));
+    act(first);
+    lab.healed();
+    lab.verify(lab.writer());
+}
+
+#[test]
+fn story_03_a_host_that_is_killed_after_its_promise_takes_part() {
+    in_lab(|lab| {
+        after_a_promise(lab, |host| {
+            host.power_off();
+            host.boot();
+        });
+    });
+}
+
+#[test]
+#[ignore = "for `make torture`"]
+fn story_03_a_host_that_is_reinstalled_after_its_promise_does_not_block_the_founding() {
+    in_lab(|lab| after_a_promise(lab, |host| host.install(&lab.yaml())));
+}
+
+#[test]
+#[ignore = "for `make torture`"]
+fn story_03_agents_that_are_killed_during_the_founding_finish_it() {
+    in_lab(|lab| {
+        for step in ["found:before", "found:1", "found:after"] {
+            for host in lab.three() {
+                host.wipe();
+            }
+            let marks = lab.three().map(|host| (host, host.printed().len()));
+            for host in lab.three() {
+                host.write_file(&lab.yaml());
+                host.power_on();
+                host.start_agent(&[(ABORT, step)]);
+            }
+            lab.healed();
+            let was_killed = marks.iter().any(|(host, at)| host.printed()[*at..].contains(KILLED));
+            assert!(was_killed, "no agent was killed at {step}");
+            lab.verify(lab.writer());
+        }
+    });
+}
+
+#[test]
+#[ignore = "for `make torture`"]
+fn story_05_foreign_data_blocks_the_founding_and_is_left_alone() {
+    in_lab(|lab| {
+        let used = &lab.hosts[2];
+        lab.found();
+        used.back_up(&used.data());
+        for host in lab.three() {
+            host.wipe();
+            host.write_file(&lab.yaml());
+        }
+        fs::create_dir_all(used.node_home()).unwrap();
+        copy_dir(&used.path("backup"), &used.data());
+        for host in lab.three() {
+            host.boot();
+        }
+        for host in lab.three() {
+            host.reports("the foreign data", |status| status.mentions("ForeignData"));
+        }
+        lab.runs_nothing(A_WHILE);
+        let (copy, data) = (used.path("backup"), used.data());
+        used.shell(&format!("diff -r '{}' '{}'", copy.display(), data.display()));
+
+        delete(&used.data());
+        wait_for("the founding", || require(used.node().is_some(), "no node"));
+        lab.verify(lab.writer());
+    });
+}

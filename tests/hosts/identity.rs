@@ -1,0 +1,212 @@
+//! Machines and data that are not what their name or address says: clones, strangers, backups.
+
+use std::thread::sleep;
+use std::time::Duration;
+
+use crate::apart::in_lab;
+use crate::host::{Host, address_of, delete};
+use crate::lab::{A_WHILE, REMEMBERED, nodes, require, wait_for};
+use crate::support::files::copy_dir;
+use crate::support::history::History;
+use crate::support::wait::throughout;
+use crate::support::wire;
+
+fn clone_disk(original: &Host, clone: &Host) {
+    original.back_up(&original.disk());
+    delete(&clone.disk());
+    copy_dir(&original.path("backup"), &clone.disk());
+}
+
+#[test]
+fn story_25_a_clone_at_another_address_runs_nothing() {
+    in_lab(|lab| {
+        let (ids, writer) = (lab.found(), lab.writer());
+        let ([_, original, _], clone) = (lab.leader_first(), &lab.hosts[3]);
+        clone_disk(original, clone);
+        clone.boot();
+        clone.prints("address");
+        throughout("that the clone runs nothing", A_WHILE, || {
+            require(clone.node().is_none(), "a node runs")
+        });
+        assert_eq!(lab.healed(), ids);
+        lab.verify(writer).none_failed();
+    });
+}
+
+#[test]
+#[ignore = "for `make torture`"]
+fn story_26_two_machines_that_alternate_at_one_address_are_reported() {
+    in_lab(|lab| {
+        let (ids, writer) = (lab.found(), lab.writer());
+        let ([leader, original, _], clone) = (lab.leader_first(), &lab.hosts[3]);
+        // The image has the system disk without the home, so the clone draws its own host ID.
+        clone_disk(original, clone);
+        delete(&clone.home());
+        clone.number.set(original.number.get());
+        original.unplug();
+        clone.boot();
+        for (from, to) in [(clone, original), (original, clone)].into_iter().cycle().take(5) {
+            sleep(Duration::from_secs(4));
+            from.unplug();
+            to.plug_in();
+        }
+        leader.reports("two machines", |it| it.host(&original.name)["problems"][0].is_string());
+        assert_eq!(clone.node(), None);
+
+        clone.power_off();
+        assert_eq!(lab.healed(), ids);
+        lab.verify(writer).none_failed();
+    });
+}
+
+#[test]
+#[ignore = "for `make torture`"]
+fn story_27_another_cluster_at_the_address_of_a_host_is_ignored() {
+    in_lab(|lab| {
+        lab.set_remediation("unhealthySeconds: 10");
+        let (ids, writer) = (lab.found(), lab.writer());
+        let [first, second, reused] = lab.three();
+        writer.use_endpoints(&[first.endpoint(), second.endpoint()]);
+        reused.power_off();
+        reused.back_up(&reused.disk());
+        let mut strangers = lab.spec();
+        "strangers".clone_into(&mut strangers.name);
+        strangers.nodes = nodes(5).split_off(2);
+        for host in &lab.hosts[2..] {
+            host.install(&strangers.yaml());
+        }
+        reused.reports("the other cluster as healthy", |status| status.code == Some(0));
+        lab.stays(&ids, 3 * A_WHILE);
+        first.reports("two healthy voters", |it| it.code == Some(3) && it.json["healthy"] == 2);
+
+        reused.restore(&reused.disk());
+        reused.boot();
+        assert_eq!(lab.healed(), ids);
+        lab.verify(writer).none_failed();
+    });
+}
+
+#[test]
+fn story_28_older_data_is_replaced_if_the_others_have_a_quorum() {
+    in_lab(|lab| {
+        let (ids, writer) = (lab.found(), lab.writer());
+        let [_, host, _] = lab.leader_first();
+        host.back_up(&host.data());
+        writer.goes_on(40);
+        sleep(REMEMBERED);
+        host.restore(&host.data());
+        host.boot();
+        lab.replaced(&ids, &[host]);
+        lab.verify(writer).none_failed();
+    });
+}
+
+#[test]
+#[ignore = "for `make torture`"]
+fn story_28_older_data_makes_no_quorum_with_a_member_that_has_missed_the_writes() {
+    in_lab(|lab| {
+        let (ids, writer) = (lab.found(), lab.writer());
+        let [witness, restored, behind] = lab.leader_first();
+        behind.power_off();
+        restored.back_up(&restored.node_home());
+        writer.goes_on(40);
+        let written = writer.stop();
+        sleep(REMEMBERED);
+        witness.power_off();
+        restored.restore(&restored.node_home());
+        restored.boot();
+        behind.boot();
+        throughout("that no quorum answers", 2 * A_WHILE, || {
+            let list = wire::vouched_list(&[restored.endpoint(), behind.endpoint()]);
+            require(list.is_err(), list)
+        });
+
+        witness.boot();
+        lab.replaced(&ids, &[restored]);
+        lab.verify_written(&written);
+    });
+}
+
+#[test]
+#[ignore = "for `make torture`"]
+fn story_28_older_data_on_all_hosts_starts_only_when_it_is_trusted() {
+    in_lab(|lab| {
+        let ids = lab.found();
+        let kept = lab.verify(lab.writer());
+        for host in lab.three() {
+            host.back_up(&host.data());
+        }
+        lab.verify(lab.writer());
+        sleep(REMEMBERED);
+        for host in lab.three() {
+            host.restore(&host.data());
+        }
+        for host in lab.three() {
+            host.boot();
+        }
+        lab.runs_nothing(A_WHILE);
+
+        for host in lab.three() {
+            host.up_arguments.borrow_mut().push("--trust-data".to_owned());
+            host.restart_agent(&[]);
+        }
+        assert_eq!(lab.healed(), ids);
+        lab.verify_written(&kept);
+    });
+}
+
+#[test]
+fn story_29_a_new_machine_joins_under_an_old_name_before_the_old_one_is_removed() {
+    in_lab(|lab| {
+        let (ids, writer) = (lab.found(), lab.writer());
+        let [first, _, old, new, _] = &lab.hosts;
+        let history = History::start(&[first.endpoint()]);
+        lab.edit(|spec| spec.nodes[2].1 = new.address());
+        lab.write_files();
+        new.install(&lab.yaml());
+        lab.replaced(&ids, &[old]);
+        let seen = history.stop();
+        seen.no_voter_was_added();
+        assert_eq!(seen.fewest_voters(), 3, "{seen:?}");
+        wait_for("the old node to end", || require(old.node().is_none(), "it runs"));
+        lab.verify(writer).none_failed();
+    });
+}
+
+#[test]
+#[ignore = "for `make torture`"]
+fn story_29_a_new_machine_takes_the_name_of_a_dead_one() {
+    in_lab(|lab| {
+        let (ids, writer) = (lab.found(), lab.writer());
+        let [_, _, old, new, _] = &lab.hosts;
+        old.power_off();
+        lab.edit(|spec| spec.nodes[2].1 = new.address());
+        new.install(&lab.yaml());
+        lab.write_files();
+        let ids = lab.replaced(&ids, &[old]);
+
+        // The old machine still has its data and the old file.
+        old.boot();
+        sleep(A_WHILE);
+        wait_for("the old node to end", || require(old.node().is_none(), "it runs"));
+        assert_eq!(lab.healed(), ids);
+        lab.verify(writer).none_failed();
+    });
+}
+
+#[test]
+#[ignore = "for `make torture`"]
+fn a_machine_that_gets_a_new_address_keeps_its_member() {
+    in_lab(|lab| {
+        let (ids, writer) = (lab.found(), lab.writer());
+        let moved = &lab.hosts[2];
+        moved.power_off();
+        moved.number.set(5);
+        lab.edit(|spec| spec.nodes[2].1 = address_of(5));
+        moved.write_file(&lab.yaml());
+        moved.boot();
+        lab.write_files();
+        assert_eq!(lab.healed(), ids);
+        lab.verify(writer).none_failed();
+    });
+}

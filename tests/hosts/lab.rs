@@ -1,0 +1,274 @@
+//! A lab: five hosts, the spec that a test wants on them, and a client's view of their cluster.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::fmt::{Debug, Display};
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::thread::sleep;
+use std::time::Duration;
+
+use crate::host::{Host, address_of};
+use crate::support::cluster::{SOON, as_declared, verify_at};
+use crate::support::process::Process;
+use crate::support::spec::Spec;
+use crate::support::up::QUORATE;
+use crate::support::wait::{eventually, throughout};
+use crate::support::wire::{self, Member};
+use crate::support::writer::{Writer, Written};
+
+/// The how-to's name and token.
+pub(crate) const CLUSTER: &str = "hilinux-etcd-cluster";
+
+/// Long enough for a wrong step to be taken, because destructive steps wait for 5 s.
+pub(crate) const A_WHILE: Duration = Duration::from_secs(8);
+
+/// After this time, the agents have persisted that a write was acknowledged.
+pub(crate) const REMEMBERED: Duration = Duration::from_secs(11);
+
+/// The member ID of each node.
+pub(crate) type Ids = BTreeMap<String, u64>;
+
+pub(crate) struct Lab {
+    pub(crate) dir: PathBuf,
+    pub(crate) hosts: [Host; 5],
+    spec: RefCell<Spec>,
+    /// As first seen. Another one later would be a second founding.
+    cluster_id: Cell<Option<u64>>,
+}
+
+/// The nodes on the first `count` hosts.
+pub(crate) fn nodes(count: u8) -> Vec<(String, String)> {
+    (1..=count).map(|number| (format!("etcd{number}"), address_of(number))).collect()
+}
+
+/// Like [`eventually`], and slower, because a look may start processes and many labs run at once.
+#[track_caller]
+pub(crate) fn wait_for<T, E: Display>(what: &str, mut ask: impl FnMut() -> Result<T, E>) -> T {
+    eventually(what, SOON, || ask().inspect_err(|_| sleep(Duration::from_millis(150))))
+}
+
+/// An error that shows what was seen, unless the condition holds.
+pub(crate) fn require(holds: bool, seen: impl Debug) -> Result<(), String> {
+    if holds { Ok(()) } else { Err(format!("{seen:x?}")) }
+}
+
+impl Lab {
+    /// Hosts that are off and empty, and the how-to's spec.
+    pub(crate) fn new(dir: PathBuf) -> Lab {
+        // The lab has its own name for the binary, so that a test can replace it and a build cannot.
+        let binary = std::env::var_os("QUORATE_TEST_BINARY").unwrap_or_else(|| QUORATE.into());
+        let binary = fs::canonicalize(binary).expect("the program under test exists");
+        if fs::hard_link(&binary, dir.join("quorate")).is_err() {
+            fs::copy(&binary, dir.join("quorate")).unwrap();
+        }
+        // Each host mounts the directory of its cluster file here.
+        fs::create_dir(dir.join("etc")).unwrap();
+        let spec = Spec {
+            name: CLUSTER.to_owned(),
+            nodes: nodes(3),
+            client_ports: vec![2379, 4001],
+            options: Vec::new(),
+            remediation: Vec::new(),
+        };
+        let hosts = [1, 2, 3, 4, 5].map(|number| Host::new(&dir, number));
+        Lab { dir, hosts, spec: RefCell::new(spec), cluster_id: Cell::new(None) }
+    }
+
+    pub(crate) fn spec(&self) -> Spec {
+        self.spec.borrow().clone()
+    }
+
+    pub(crate) fn yaml(&self) -> String {
+        self.spec().yaml()
+    }
+
+    pub(crate) fn endpoints(&self) -> Vec<String> {
+        self.spec().endpoints()
+    }
+
+    /// Changes what the test wants. No host learns of it yet.
+    pub(crate) fn edit(&self, change: impl FnOnce(&mut Spec)) {
+        change(&mut self.spec.borrow_mut());
+    }
+
+    /// Adds a line below `remediation`.
+    pub(crate) fn set_remediation(&self, line: &str) {
+        self.edit(|spec| spec.remediation.push(line.to_owned()));
+    }
+
+    /// Changes an option that needs a restart, and returns it for [`Host::runs_with`].
+    pub(crate) fn set_snapshot_count(&self, count: u64) -> String {
+        self.edit(|spec| spec.options = vec![format!("snapshotCount: {count}")]);
+        format!("ETCD_SNAPSHOT_COUNT={count}")
+    }
+
+    /// Saves the spec as the cluster file of every host that is on.
+    pub(crate) fn write_files(&self) {
+        for host in self.hosts.iter().filter(|host| host.is_on()) {
+            host.write_file(&self.yaml());
+        }
+    }
+
+    /// The hosts of the how-to.
+    pub(crate) fn three(&self) -> [&Host; 3] {
+        [0, 1, 2].map(|at| &self.hosts[at])
+    }
+
+    /// The hosts that are on and have an address of the spec.
+    pub(crate) fn listed(&self) -> Vec<&Host> {
+        let endpoints = self.endpoints();
+        self.hosts.iter().filter(|it| it.is_on() && endpoints.contains(&it.endpoint())).collect()
+    }
+
+    /// The `N` listed hosts, that of the leader first.
+    #[track_caller]
+    pub(crate) fn leader_first<const N: usize>(&self) -> [&Host; N] {
+        let mut hosts = self.listed();
+        let at = wait_for("a leader", || hosts.iter().position(|it| leads(it)).ok_or("none leads"));
+        hosts[..=at].rotate_right(1);
+        hosts.try_into().ok().expect("that many hosts are listed")
+    }
+
+    /// Installs the spec on its hosts, and waits for the cluster.
+    #[track_caller]
+    pub(crate) fn found(&self) -> Ids {
+        for host in &self.hosts[..self.spec().nodes.len()] {
+            host.install(&self.yaml());
+        }
+        self.healed()
+    }
+
+    /// A writer to all nodes whose first writes are acknowledged.
+    #[track_caller]
+    pub(crate) fn writer(&self) -> Writer {
+        let writer = Writer::start(&self.endpoints(), 20);
+        writer.goes_on(10);
+        writer
+    }
+
+    /// The member list, as soon as a quorum answers.
+    #[track_caller]
+    pub(crate) fn members(&self) -> Vec<Member> {
+        let endpoints: Vec<_> = self.listed().into_iter().map(Host::endpoint).collect();
+        wait_for("a quorum to answer", || wire::vouched_list(&endpoints)).members
+    }
+
+    #[track_caller]
+    pub(crate) fn ids(&self) -> Ids {
+        self.members().into_iter().map(|member| (member.name, member.id)).collect()
+    }
+
+    /// The members, if a client finds a ready voter for each node and no other member.
+    pub(crate) fn ready_voters(&self) -> Result<Ids, String> {
+        let members = as_declared(&self.spec(), &self.cluster_id)?;
+        Ok(members.into_iter().map(|(node, member)| (node, member.id)).collect())
+    }
+
+    /// Waits until the cluster is as wanted, for a client and for `status` on every host.
+    #[track_caller]
+    pub(crate) fn healed(&self) -> Ids {
+        wait_for("a ready voter for each node", || self.ready_voters());
+        for host in self.listed() {
+            host.reports("a healthy cluster", |status| status.code == Some(0));
+        }
+        wait_for("a ready voter for each node", || self.ready_voters())
+    }
+
+    /// Waits until the nodes of these hosts have new members. Panics if another node has one.
+    #[track_caller]
+    pub(crate) fn replaced(&self, before: &Ids, hosts: &[&Host]) -> Ids {
+        wait_for("new members", || {
+            let now = self.ready_voters()?;
+            require(hosts.iter().all(|host| now[&host.name] != before[&host.name]), now)
+        });
+        let after = self.healed();
+        for node in before.keys().filter(|node| hosts.iter().all(|host| host.name != **node)) {
+            assert_eq!(after[node], before[node], "{node} was replaced without a reason");
+        }
+        after
+    }
+
+    /// Waits until every listed host passes the test. Panics if two nodes are down together.
+    #[track_caller]
+    pub(crate) fn rolled(&self, is_done: impl Fn(&Host) -> bool) {
+        let hosts = self.listed();
+        let is_down = |host: &&Host| host.connect(2379).is_err();
+        eventually("each node to restart", SOON, || {
+            // One node may come up and the next go down during a look, so there is a second one.
+            let mut down: Vec<_> = hosts.iter().copied().filter(is_down).collect();
+            down.retain(is_down);
+            assert!(down.len() <= 1, "{} and {} are down together", down[0].name, down[1].name);
+            hosts.iter().try_for_each(|host| require(is_done(host), &host.name))
+        });
+    }
+
+    pub(crate) fn node_processes(&self) -> [Option<Process>; 5] {
+        self.hosts.each_ref().map(Host::node)
+    }
+
+    /// Panics if, during this time, the members are not these or a node starts or ends.
+    #[track_caller]
+    pub(crate) fn stays(&self, ids: &Ids, lasting: Duration) {
+        let processes = self.node_processes();
+        // Neither member IDs nor processes come back, so one look at the end finds a change.
+        sleep(lasting);
+        assert_eq!(&self.ids(), ids, "the members have changed");
+        assert_eq!(self.node_processes(), processes, "a node has started or ended");
+    }
+
+    /// Panics if any host runs a node during this time.
+    #[track_caller]
+    pub(crate) fn runs_nothing(&self, lasting: Duration) {
+        throughout("that no node runs", lasting, || {
+            self.hosts.iter().try_for_each(|host| require(host.node().is_none(), &host.name))
+        });
+    }
+
+    /// Stops the writer. Panics unless every acknowledged write is on every member.
+    #[track_caller]
+    pub(crate) fn verify(&self, writer: Writer) -> Written {
+        writer.use_endpoints(&self.endpoints());
+        writer.goes_on(10);
+        let written = writer.stop();
+        self.verify_written(&written);
+        written
+    }
+
+    #[track_caller]
+    pub(crate) fn verify_written(&self, written: &Written) {
+        self.healed();
+        verify_at(&self.endpoints(), written);
+        for host in &self.hosts {
+            assert!(!host.printed().contains("panicked"), "the agent of {} panicked", host.name);
+        }
+    }
+}
+
+pub(crate) fn leads(host: &Host) -> bool {
+    wire::status(&host.endpoint()).is_ok_and(|status| status.leader == status.member)
+}
+
+impl Drop for Lab {
+    fn drop(&mut self) {
+        if !std::thread::panicking() {
+            return;
+        }
+        for host in self.hosts.iter().filter(|host| !host.printed().is_empty()) {
+            eprintln!("=== the agent of {}", host.name);
+            print_tail(&host.path("agent.log"), 40);
+            eprintln!("--- its node");
+            print_tail(&host.node_home().join("log"), 8);
+        }
+        if let Some(host) = self.listed().first() {
+            eprintln!("=== status on {}\n{}", host.name, host.quorate(&["status"]).text());
+        }
+    }
+}
+
+fn print_tail(file: &Path, count: usize) {
+    let text = fs::read_to_string(file).unwrap_or_default();
+    for line in text.lines().skip(text.lines().count().saturating_sub(count)) {
+        eprintln!("{line:.300}");
+    }
+}

@@ -1,0 +1,45 @@
+//! Clusters on several hosts, tested as a user sees them; docs/hosts.md is the contract.
+//!
+//! Each test has a lab of its own: up to five hosts with the how-to's addresses, on a bridge that
+//! has no route to anywhere else. That takes root. The ignored tests are for `make torture`.
+//!
+//! | Variable | Meaning |
+//! |---|---|
+//! | `QUORATE_TEST_ENGINE` | An upstream etcd that runs the members, such as `etcd` |
+//! | `QUORATE_TEST_BINARY` | Another `quorate` than the one that was built with the tests |
+//! | `QUORATE_TEST_KEEP` | Keeps the hosts' disks and logs; with `failed`, only after a failure |
+//! | `QUORATE_ROUNDS`, `QUORATE_SEED` | How many rounds of faults, and the number of the first |
+//! | `QUORATE_LABS` | How many rounds are played at the same time |
+
+#![allow(clippy::expect_used, clippy::unwrap_used, reason = "a test that cannot go on has failed")]
+
+#[path = "../support/mod.rs"]
+mod support;
+
+#[path = "../torture/check.rs"]
+mod check;
+#[path = "../torture/clients.rs"]
+mod clients;
+#[path = "../torture/operation.rs"]
+mod operation;
+#[path = "../torture/truth.rs"]
+mod truth;
+#[path = "../torture/watchers.rs"]
+mod watchers;
+
+mod agent;
+mod apart;
+mod faults;
+mod host;
+mod lab;
+
+mod agents;
+mod commands;
+mod figures;
+mod file;
+mod founding;
+mod howto;
+mod identity;
+mod power;
+mod repair;
+mod rounds;

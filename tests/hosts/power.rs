@@ -1,0 +1,122 @@
+//! Hosts that boot: all at once, before their address or their disk is there, with wrong clocks.
+
+use std::fs;
+use std::time::Duration;
+
+use crate::apart::in_lab;
+use crate::host::{Host, delete};
+use crate::lab::A_WHILE;
+use crate::support::process::Signal;
+use crate::support::undo::Loss;
+
+const DAY_SECONDS: i64 = 86_400;
+
+#[test]
+fn stories_06_07_after_a_power_loss_each_starts_from_its_data_once_it_has_its_address() {
+    in_lab(|lab| {
+        let [first, second, late] = lab.three();
+        for host in lab.three() {
+            host.use_shim();
+        }
+        let (ids, writer) = (lab.found(), lab.writer());
+        for host in lab.three() {
+            host.signal_all(Signal::STOP);
+        }
+        for host in lab.three() {
+            host.lose_power(Loss::All);
+        }
+        let mark = late.printed().len();
+        late.power_on_without_address();
+        late.start_agent(&[]);
+        first.boot();
+        second.boot();
+        writer.goes_on(20);
+        late.prints_after(mark, "address");
+        assert_eq!(late.node(), None);
+
+        late.add_address();
+        assert_eq!(lab.healed(), ids);
+        assert!(!late.printed().contains("the agent has ended"), "the agent did not wait");
+        lab.verify(writer);
+    });
+}
+
+/// Boots a host that is off with an empty `/var/lib`.
+fn boot_unmounted(host: &Host) {
+    fs::rename(host.disk().join("var"), host.path("late")).unwrap();
+    fs::create_dir(host.disk().join("var")).unwrap();
+    host.boot();
+}
+
+fn mount(host: &Host) {
+    host.shell(&format!("mount --bind '{}' /var/lib", host.path("late").display()));
+}
+
+#[test]
+#[ignore = "for `make torture`"]
+fn story_08_a_host_whose_disk_is_mounted_late_keeps_its_member() {
+    in_lab(|lab| {
+        let (ids, writer) = (lab.found(), lab.writer());
+        let [_, late, _] = lab.leader_first();
+        late.power_off();
+        boot_unmounted(late);
+        lab.stays(&ids, A_WHILE);
+        mount(late);
+        late.prints("the agent has ended with 1\n");
+        assert_eq!(lab.healed(), ids);
+        lab.verify(writer).none_failed();
+    });
+}
+
+#[test]
+#[ignore = "for `make torture`"]
+fn story_08_hosts_whose_disks_are_all_mounted_late_found_no_second_cluster() {
+    in_lab(|lab| {
+        let ids = lab.found();
+        let written = lab.verify(lab.writer());
+        for host in lab.three() {
+            host.power_off();
+        }
+        for host in lab.three() {
+            boot_unmounted(host);
+        }
+        // This outlasts the 30 s for which a mount is waited for.
+        lab.runs_nothing(Duration::from_secs(40));
+        for host in lab.three() {
+            mount(host);
+        }
+        assert_eq!(lab.healed(), ids);
+        lab.verify_written(&written);
+    });
+}
+
+#[test]
+#[ignore = "for `make torture`"]
+fn story_09_clocks_that_differ_or_jump_neither_cause_nor_hinder_a_step() {
+    in_lab(|lab| {
+        let set_clocks = |days: [i64; 3]| {
+            for (host, days) in lab.three().into_iter().zip(days) {
+                host.set_clock(days * DAY_SECONDS);
+            }
+        };
+        for host in lab.three() {
+            host.use_shim();
+        }
+        set_clocks([0, 400, -400]);
+        let (ids, writer) = (lab.found(), lab.writer());
+        set_clocks([30, -2, 2]);
+        lab.stays(&ids, A_WHILE);
+
+        let [_, follower, _] = lab.leader_first();
+        delete(&follower.data());
+        set_clocks([-30, -60, -90]);
+        let ids = lab.replaced(&ids, &[follower]);
+
+        let setting = lab.set_snapshot_count(5000);
+        lab.write_files();
+        set_clocks([-100, 100, 0]);
+        lab.rolled(|host| host.runs_with(&setting));
+        assert_eq!(lab.healed(), ids);
+        lab.verify(writer).none_failed();
+    });
+}

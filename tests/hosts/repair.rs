@@ -1,0 +1,251 @@
+//! Members that are lost and replaced, and those that must not be replaced.
+
+use std::thread::sleep;
+use std::time::Duration;
+
+use crate::agent::{ABORT, KILLED, ONCE};
+use crate::apart::in_lab;
+use crate::host::delete;
+use crate::lab::{A_WHILE, Lab, leads, nodes, require, wait_for};
+use crate::support::cluster::{etcdctl, verify_at};
+use crate::support::history::History;
+use crate::support::process::Signal;
+use crate::support::writer::Writer;
+
+#[test]
+fn stories_10_11_a_deleted_data_dir_and_a_reinstalled_host_get_new_members() {
+    in_lab(|lab| {
+        let (ids, writer) = (lab.found(), lab.writer());
+        let [leader, emptied, reinstalled] = lab.leader_first();
+        let history = History::start(&[leader.endpoint()]);
+        delete(&emptied.data());
+        let ids = lab.replaced(&ids, &[emptied]);
+        reinstalled.install(&lab.yaml());
+        lab.replaced(&ids, &[reinstalled]);
+        let seen = history.stop();
+        seen.no_voter_was_added();
+        assert!(seen.fewest_voters() >= 2, "{seen:?}");
+        lab.verify(writer).none_failed();
+    });
+}
+
+#[test]
+#[ignore = "for `make torture`"]
+fn story_11_every_host_can_be_reinstalled_in_turn() {
+    in_lab(|lab| {
+        let (mut ids, writer) = (lab.found(), lab.writer());
+        for host in lab.leader_first::<3>() {
+            host.install(&lab.yaml());
+            ids = lab.replaced(&ids, &[host]);
+        }
+        lab.verify(writer);
+    });
+}
+
+#[test]
+#[ignore = "for `make torture`"]
+fn story_12_two_of_five_are_lost_together_and_replaced() {
+    in_lab(|lab| {
+        lab.edit(|spec| spec.nodes = nodes(5));
+        let (ids, writer) = (lab.found(), lab.writer());
+        let [leader, follower, _, _, _] = lab.leader_first();
+        follower.power_off();
+        leader.install(&lab.yaml());
+        follower.install(&lab.yaml());
+        lab.replaced(&ids, &[leader, follower]);
+        lab.verify(writer).none_failed();
+    });
+}
+
+#[test]
+fn story_13_a_leader_that_has_lost_its_disk_hands_over_before_it_is_removed() {
+    in_lab(|lab| {
+        let (ids, writer) = (lab.found(), lab.writer());
+        let [leader, _, _] = lab.leader_first();
+        delete(&leader.data());
+        lab.replaced(&ids, &[leader]);
+        // Only the agent beside the leader removes members, so another node led by then.
+        let steps = leader.steps_after(0);
+        assert!(!steps.iter().any(|step| step.starts_with("remove ")), "{steps:#?}");
+        lab.verify(writer).none_failed();
+    });
+}
+
+/// Has every agent die before and after each of these steps, which `work` has to cause.
+fn agents_die_around(lab: &Lab, steps: &[&str], mut work: impl FnMut()) {
+    lab.set_remediation("maxReplacementsPerDay: 1000");
+    lab.found();
+    let writer = lab.writer();
+    let deaths = || lab.three().map(|host| host.printed().matches(KILLED).count());
+    for step in steps {
+        for when in ["before", "after"] {
+            let abort = format!("{step}:{when}");
+            for host in lab.three() {
+                host.restart_agent(&[(ABORT, &abort)]);
+            }
+            lab.healed();
+            let before = deaths();
+            work();
+            wait_for("an agent to have died", || require(deaths() != before, &abort));
+        }
+    }
+    lab.verify(writer).none_failed();
+}
+
+#[test]
+#[ignore = "for `make torture`"]
+fn story_14_agents_that_are_killed_around_any_step_finish_a_replacement() {
+    in_lab(|lab| {
+        agents_die_around(lab, &["remove", "add-learner", "start", "promote"], || {
+            let (ids, [_, follower, _]) = (lab.ids(), lab.leader_first());
+            delete(&follower.data());
+            lab.replaced(&ids, &[follower]);
+        });
+    });
+}
+
+#[test]
+#[ignore = "for `make torture`"]
+fn story_14_agents_that_are_killed_around_any_step_finish_a_rolling_change() {
+    in_lab(|lab| {
+        let mut count = 5000;
+        agents_die_around(lab, &["stop", "move-leader"], || {
+            count += 1;
+            let (ids, setting) = (lab.ids(), lab.set_snapshot_count(count));
+            lab.write_files();
+            lab.rolled(|host| host.runs_with(&setting));
+            assert_eq!(lab.healed(), ids);
+        });
+    });
+}
+
+#[test]
+#[ignore = "for `make torture`"]
+fn story_15_the_learner_of_a_host_that_is_cut_off_is_kept() {
+    in_lab(|lab| {
+        lab.set_remediation("learnerTimeoutSeconds: 10");
+        let (ids, writer) = (lab.found(), lab.writer());
+        let [_, lost, _] = lab.leader_first();
+        lost.restart_agent(&[(ABORT, "start:before"), ONCE]);
+        delete(&lost.data());
+        lost.prints(KILLED);
+        lost.unplug();
+        lost.start_agent(&[]);
+        let learner = lab.members().into_iter().find(|it| it.learner).expect("a learner was added");
+        sleep(3 * A_WHILE);
+        assert!(lab.members().contains(&learner), "the learner was blamed for the partition");
+        writer.goes_on(20);
+
+        lost.plug_in();
+        assert_eq!(lab.replaced(&ids, &[lost])[&lost.name], learner.id);
+        lab.verify(writer).none_failed();
+    });
+}
+
+#[test]
+#[ignore = "for `make torture`"]
+fn story_16_a_host_that_is_off_for_long_keeps_its_member_and_catches_up() {
+    in_lab(|lab| {
+        lab.set_remediation("unhealthySeconds: 10");
+        lab.set_snapshot_count(100);
+        let (ids, writer) = (lab.found(), lab.writer());
+        let [absent, second, third] = lab.leader_first();
+        absent.power_off();
+        // Only 5000 entries are kept behind a snapshot, so the host will need the snapshot.
+        let flood = Writer::start(&[second.endpoint(), third.endpoint()], 300);
+        lab.stays(&ids, 3 * A_WHILE);
+        wait_for("many writes", || require(flood.acked() > 6000, "too few"));
+        let flooded = flood.stop();
+        second.reports("the silence", |status| {
+            status.code == Some(3) && status.host(&absent.name)["silentSeconds"].as_u64() > Some(10)
+        });
+
+        absent.boot();
+        assert_eq!(lab.healed(), ids);
+        lab.verify(writer).none_failed();
+        verify_at(&lab.endpoints(), &flooded);
+    });
+}
+
+#[test]
+#[ignore = "for `make torture`"]
+fn a_killed_node_is_restarted_and_a_frozen_one_is_replaced() {
+    in_lab(|lab| {
+        lab.set_remediation("unhealthySeconds: 10");
+        let (ids, writer) = (lab.found(), lab.writer());
+        let [_, killed, frozen] = lab.leader_first();
+        let process = killed.node();
+        killed.signal_node(Signal::KILL);
+        wait_for("the node to end", || require(killed.node() != process, process));
+        assert_eq!(lab.healed(), ids);
+        frozen.signal_node(Signal::STOP);
+        lab.replaced(&ids, &[frozen]);
+        lab.verify(writer).none_failed();
+    });
+}
+
+#[test]
+#[ignore = "for `make torture`"]
+fn a_home_that_is_deleted_under_its_running_node_gets_a_new_member() {
+    in_lab(|lab| {
+        let (ids, writer) = (lab.found(), lab.writer());
+        let [_, follower, _] = lab.leader_first();
+        let node = follower.node().unwrap();
+        delete(&follower.home());
+        follower.prints("the agent has ended with 1\n");
+        lab.replaced(&ids, &[follower]);
+        assert!(!node.is_alive(), "the former node still runs");
+        lab.verify(writer).none_failed();
+    });
+}
+
+#[test]
+fn story_36_with_two_of_three_reinstalled_nothing_changes_and_recovery_is_required() {
+    in_lab(|lab| {
+        let ids = lab.found();
+        let written = lab.verify(lab.writer());
+        let [first, second, survivor] = lab.three();
+        first.power_off();
+        second.power_off();
+        second.back_up(&second.disk());
+        first.install(&lab.yaml());
+        second.install(&lab.yaml());
+        for host in lab.three() {
+            host.reports("the loss", |it| it.code == Some(4) && it.mentions("RecoveryRequired"));
+        }
+        assert_eq!((first.node(), second.node()), (None, None));
+        assert!(survivor.steps_after(0).is_empty());
+
+        // One disk that turns up again makes a quorum with the survivor's.
+        second.restore(&second.disk());
+        second.boot();
+        lab.replaced(&ids, &[first]);
+        lab.verify_written(&written);
+    });
+}
+
+#[test]
+#[ignore = "for `make torture`"]
+fn story_38_nothing_is_removed_while_raft_terms_are_short() {
+    in_lab(|lab| {
+        let (ids, writer) = (lab.found(), lab.writer());
+        let [first, second, lost] = lab.leader_first();
+        let end_term = || {
+            let (from, to) = if leads(first) { (first, second) } else { (second, first) };
+            etcdctl(3, &[from.endpoint()], &["move-leader", &format!("{:x}", ids[&to.name])]);
+        };
+        end_term();
+        lost.install(&lab.yaml());
+        for _ in 0..12 {
+            end_term();
+            sleep(Duration::from_millis(1500));
+        }
+        assert_eq!(lab.ids(), ids);
+        let printed = first.printed() + &second.printed();
+        let explains = |line: &str| line.contains(": not now, ") && line.contains("term");
+        assert!(printed.lines().any(explains), "no agent says why it waits");
+
+        lab.replaced(&ids, &[lost]);
+        lab.verify(writer);
+    });
+}
