@@ -22,9 +22,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Put a cluster file in force on all hosts of a cluster
 ///
-/// Run this on one host of a cluster that runs on several. It has the same effect as saving the file
-/// on most of the hosts, and returns when most of their agents have stored the spec. The members
-/// then change one at a time, which `quorate status` shows.
+/// Run this on one host of a cluster that runs on several. It has the same effect as saving the
+/// file on most of the hosts, and returns when most of their agents have stored the spec. The
+/// members then change one at a time, which `quorate status` shows.
 ///
 /// The cluster files of the hosts are not written. Until one is changed again, it has no effect.
 #[derive(Debug, clap::Args)]
@@ -81,7 +81,7 @@ async fn apply_spec(home: &ClusterHome, spec: &HostSpec) -> anyhow::Result<ExitC
         loop {
             let observation = observer.observe().await?;
             let in_force = &observer.spec().text;
-            if *in_force == spec.text && observer.is_spec_committed(&observation) {
+            if *in_force == spec.text && observation.is_spec_committed {
                 return Ok(());
             }
             if *in_force != spec.text && *in_force != previous {

@@ -1,5 +1,5 @@
-//! Observes a cluster for commands that change nothing themselves, whether it runs on this machine or
-//! on several hosts.
+//! Observes a cluster for commands that change nothing themselves, whether it runs on this machine
+//! or on several hosts.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +27,7 @@ pub(super) struct ClusterState {
 
 /// Observes the cluster of one home.
 pub(super) enum Observer {
-    Local(Box<LocalExecutor>, Wanted),
+    Local(Box<LocalExecutor>, Box<Wanted>),
     Hosts(Box<HostObserver>),
 }
 
@@ -40,7 +40,10 @@ impl Observer {
         let mut executor = LocalExecutor::new(home.clone(), Engine::Embedded);
         let up = home.read_up_state()?;
         executor.add_unreported_exits(up.into_iter().flat_map(|it| it.unreported_exits));
-        Ok(Observer::Local(Box::new(executor), last_spec::read_wanted(home, record_file)?))
+        Ok(Observer::Local(
+            Box::new(executor),
+            Box::new(last_spec::read_wanted(home, record_file)?),
+        ))
     }
 
     pub(super) async fn observe(&mut self) -> anyhow::Result<ClusterState> {
@@ -48,7 +51,7 @@ impl Observer {
             Observer::Local(executor, wanted) => {
                 let observed = executor.observe(wanted).await?;
                 ClusterState {
-                    wanted: wanted.clone(),
+                    wanted: Wanted::clone(wanted),
                     statuses: executor.last_statuses().clone(),
                     step: next_step(wanted, &observed),
                     hosts: Vec::new(),

@@ -196,5 +196,8 @@ fn print_hosts(hosts: &[HostView]) {
         for problem in &host.problems {
             println!("{:11} {problem}", format!("{}:", host.node));
         }
+        if !host.answers {
+            println!("{:11} check the host, its firewall and `systemctl status quorate` there", "");
+        }
     }
 }

@@ -41,9 +41,9 @@ use crate::execute::{Turn, take_turn};
 /// addresses in its file belongs to the directory in which `up` was started.
 ///
 /// If only some addresses in the file belong to this machine, run `up` with the same file on each
-/// host, or let `quorate install` set that up. Each `up` is then the agent of its host: it runs that
-/// host's node, has its home in /var/lib/quorate/CLUSTER, and talks to the others on port 2378.
-/// Ctrl-C ends only the agent; `quorate down` also stops its node.
+/// host, or let `quorate install` set that up. Each `up` is then the agent of its host: it runs
+/// that host's node, has its home in /var/lib/quorate/CLUSTER, and talks to the others on port
+/// 2378. Ctrl-C ends only the agent; `quorate down` also stops its node.
 ///
 /// Each node and its engine write their log to HOME/NODE/log. Once that file has 16 MiB, its end is
 /// moved to log.1 and the file starts empty again.
@@ -65,8 +65,8 @@ pub(crate) struct Args {
     /// [default: the engine that ran last, else embedded]
     #[arg(long, value_name = "PATH")]
     engine: Option<PathBuf>,
-    /// On one of several hosts: start the node even if its data lacks writes that it has acknowledged.
-    /// This is for a backup that was put back on all hosts; the newer writes are lost
+    /// On one of several hosts: start the node even if its data lacks writes that it has
+    /// acknowledged. This is for a backup that was put back on all hosts; the newer writes are lost
     #[arg(long)]
     trust_data: bool,
 }

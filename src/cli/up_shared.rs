@@ -1,5 +1,5 @@
-//! What `quorate up` does in the same way on one machine and as the agent of a host: pausing between
-//! turns, telling other commands about itself, and stopping nodes.
+//! What `quorate up` does in the same way on one machine and as the agent of a host: pausing
+//! between turns, telling other commands about itself, and stopping nodes.
 
 use std::path::Path;
 use std::time::Duration;

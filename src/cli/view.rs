@@ -100,7 +100,10 @@ pub(crate) fn member_views(
 ) -> Vec<MemberView> {
     let list = observed.members.known();
     let view = |(name, node): (&NodeName, &ObservedNode)| {
-        let member = member_id_of(node);
+        // Of a node that cannot be read, such as that of a silent host, only the address is known.
+        let url = node.peer_url.as_ref().filter(|_| matches!(node.process, Process::Unknown(_)));
+        let at_url = |url| list?.members.iter().find(|m| m.peer_urls.contains(url)).map(|m| m.id);
+        let member = member_id_of(node).or_else(|| at_url(url?));
         let list_entry = list.and_then(|l| l.members.iter().find(|m| Some(m.id) == member));
         let last_status = last_statuses.get(name);
         MemberView {
@@ -177,6 +180,7 @@ fn node_note(observed: &Observed, node: &ObservedNode) -> String {
     if node.outdated {
         notes.push("restarts soon with a changed configuration".to_owned());
     }
+    notes.dedup();
     notes.join("; ")
 }
 

@@ -9,8 +9,9 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use super::cluster_args::{self, HomeArg, SpecSource, canonical_file_path};
+use super::known_clusters::{self, KnownCluster};
 use super::stop_signals::StopSignals;
-use super::{BadInput, EXIT_HOME_LOCKED, checks, cluster_file, known_clusters, last_spec};
+use super::{BadInput, EXIT_HOME_LOCKED, checks, cluster_file, last_spec};
 use crate::cluster::Wanted;
 use crate::cluster::spec::{EtcdCluster, SpecError};
 use crate::execute::hosts::{AGENT_PORT, Agent, AgentOptions, HostSpec, Mark, is_host_home};
@@ -41,10 +42,7 @@ pub(super) fn find_home(file: &Path, home: &HomeArg) -> anyhow::Result<Option<Cl
     let path = canonical_file_path(file);
     let named = home.home.as_deref().map(cluster_args::cluster_home).transpose()?;
     // The file is not read for this, because an error in it must not keep the node off.
-    let last_used = || {
-        let mut known = known_clusters::find_all().into_iter().filter(|it| is_host_home(&it.home));
-        Some(known.find(|it| it.invocation.file.as_ref() == Some(&path))?.home)
-    };
+    let last_used = || find_host_home(|it| it.invocation.file.as_ref() == Some(&path));
     if let Some(home) = named.clone().or_else(last_used).filter(is_host_home) {
         return Ok(Some(home));
     }
@@ -56,14 +54,19 @@ pub(super) fn find_home(file: &Path, home: &HomeArg) -> anyhow::Result<Option<Cl
     if wanted.nodes.values().any(|it| is_loopback(&it.peer_url)) {
         return Ok(None);
     }
-    let existing = home.find_home(&loaded)?;
-    if is_host_home(&existing) {
-        return Ok(Some(existing));
+    let with_name = || find_host_home(|it| it.name == wanted.name);
+    let host_home = named.or_else(with_name).unwrap_or_else(|| default_home(&wanted.name));
+    if is_host_home(&host_home) || Mark::beside(&path, &wanted.name).path().exists() {
+        return Ok(Some(host_home));
     }
-    let new = named.unwrap_or_else(|| default_home(&wanted.name));
-    let was_host = is_host_home(&new) || Mark::beside(&path, &wanted.name).path().exists();
     let is_spread = (1..wanted.nodes.len()).contains(&network::local_nodes(&wanted).len());
-    Ok((was_host || is_spread && existing.read_record()?.is_none()).then_some(new))
+    // A cluster that was founded on this machine alone stays there.
+    Ok((is_spread && home.find_home(&loaded)?.read_record()?.is_none()).then_some(host_home))
+}
+
+/// The first home of an agent on this machine that meets the condition.
+fn find_host_home(condition: impl Fn(&KnownCluster) -> bool) -> Option<ClusterHome> {
+    known_clusters::find_all().into_iter().filter(condition).map(|it| it.home).find(is_host_home)
 }
 
 fn is_loopback(url: &str) -> bool {
@@ -136,7 +139,8 @@ fn is_unused(home: &ClusterHome) -> bool {
         && home.nodes().is_ok_and(|it| it.is_empty())
 }
 
-/// Deletes the files that an agent has written into an unused home, and the home if it is then empty.
+/// Deletes the files that an agent has written into an unused home, and the home if it is then
+/// empty.
 fn discard_unused_home(home: &ClusterHome) -> anyhow::Result<()> {
     for name in [last_spec::FILE_NAME, "cluster.json", "host.json", "up.json", "up.lock"] {
         let path = home.dir().join(name);

@@ -1,6 +1,6 @@
 //! The loop of an agent: follows the host's cluster file, takes turns, and tells the user.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use crate::cli::stop_signals::StopSignals;
 use crate::cli::up_shared::{self, IDLE_PAUSE, UpStateWriter};
 use crate::cli::{BadInput, last_spec, view};
 use crate::clock::Clock;
-use crate::cluster::Timestamp;
+use crate::cluster::{Process, Timestamp};
 use crate::execute::Turn;
 use crate::execute::hosts::{Agent, HostObservation};
 use crate::execute::local::Engine;
@@ -23,6 +23,8 @@ use crate::plan::Step;
 /// [`LONG_WAIT_PAUSE`]. A host can be off for weeks, and need not be asked ten times a second.
 const LONG_WAIT_MS: u64 = 10_000;
 const LONG_WAIT_PAUSE: Duration = Duration::from_millis(700);
+/// How long a problem of a host has to last to be printed. Shorter ones are part of every restart.
+const PROBLEM_DWELL_MS: u64 = 1_500;
 /// How long systemd may take to say whether the machine is shutting down.
 const SYSTEMCTL_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -37,14 +39,15 @@ pub(super) struct AgentSession {
     state_writer: UpStateWriter,
     /// The text of the spec that was last written into the home for other commands.
     saved_spec: Option<String>,
-    /// The problems of hosts that were printed and still exist.
-    printed_problems: BTreeSet<String>,
+    /// The present problems of hosts, each with when it began, or `None` once it was printed.
+    problems: BTreeMap<String, Option<Timestamp>>,
     /// The last planned step, and since when it has been planned.
     last_step: Option<(Step, Timestamp)>,
 }
 
 impl AgentSession {
-    /// `bytes` is the content of the cluster file that the agent was given, and `problem` its error.
+    /// `bytes` is the content of the cluster file that the agent was given, and `problem` its
+    /// error.
     pub(super) fn new(
         agent: Agent,
         home: ClusterHome,
@@ -60,7 +63,7 @@ impl AgentSession {
             file_watcher: ClusterFileWatcher::new(file, bytes),
             file: file.to_owned(),
             saved_spec: None,
-            printed_problems: BTreeSet::new(),
+            problems: BTreeMap::new(),
             last_step: None,
             agent,
             home,
@@ -172,18 +175,27 @@ impl AgentSession {
     fn show_turn(&mut self, turn: &Turn, observation: &HostObservation) {
         let observer = self.agent.observer();
         let step = turn.step.to_string();
-        let mut problems = BTreeSet::new();
+        let (earlier, now) = (std::mem::take(&mut self.problems), turn.seen.now);
         for host in observer.host_views(observation) {
             for problem in &host.problems {
                 let line = format!("{} at {}: {problem}", host.node, host.address);
                 let is_told = step.contains(problem) || self.screen.spec_problem() == Some(problem);
-                if !is_told && !self.printed_problems.contains(&line) {
+                let mut since = earlier.get(&line).copied().unwrap_or(Some(now));
+                // Why the own node does not run is printed at once, before it is repaired.
+                let is_own = host.this_host
+                    && turn
+                        .seen
+                        .nodes
+                        .get(&host.node)
+                        .is_some_and(|it| it.process == Process::Stopped);
+                if since.take_if(|it| is_own || now.since(*it) >= PROBLEM_DWELL_MS).is_some()
+                    && !is_told
+                {
                     self.screen.print_event(&line);
                 }
-                problems.insert(line);
+                self.problems.insert(line, since);
             }
         }
-        self.printed_problems = problems;
         let members = view::member_views(&turn.seen, &observation.statuses());
         self.screen.show_turn(&observer.spec().wanted, turn, &members);
     }
@@ -198,7 +210,8 @@ impl AgentSession {
 }
 
 /// Whether systemd is shutting the machine down. Its unit for the agent leaves the node running,
-/// which would then be killed only after the network is gone, and could not hand over its leadership.
+/// which would then be killed only after the network is gone, and could not hand over its
+/// leadership.
 async fn is_machine_shutting_down() -> bool {
     let mut command = tokio::process::Command::new("systemctl");
     let output = command.arg("is-system-running").kill_on_drop(true).output();

@@ -116,8 +116,8 @@ impl fmt::Display for Change {
     }
 }
 
-/// Writes a file under another name and renames it, so that nobody reads a part of it, and so that a
-/// running program can be replaced. The file is durable when this returns.
+/// Writes a file under another name and renames it, so that nobody reads a part of it, and so that
+/// a running program can be replaced. The file is durable when this returns.
 fn replace_file(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     let dir = path.parent().unwrap_or(path);
     fs::create_dir_all(dir)?;

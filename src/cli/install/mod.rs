@@ -22,6 +22,7 @@ use super::cluster_args::{self, LoadedSpec, SpecSource};
 use super::{BadInput, EXIT_BAD_INPUT, agent, checks};
 use crate::cluster::spec::SpecError;
 use crate::cluster::{NodeName, Wanted};
+use crate::execute::hosts::is_host_home;
 use crate::execute::local::home::ClusterHome;
 use crate::execute::local::{Engine, network};
 
@@ -120,7 +121,8 @@ async fn check_input(
     let (spec, source) = (&loaded.spec, loaded.source());
     let home = agent::default_home(&spec.metadata.name);
     let (wanted, _) = cluster_args::resolve_spec(spec, source, home.read_record()?.as_ref())?;
-    let own_nodes = find_own_nodes(&wanted).map_err(|it| SpecSource::spec_error(source, it))?;
+    let own_nodes =
+        find_own_nodes(&wanted, &home).map_err(|it| SpecSource::spec_error(source, it))?;
     agent::check_host_spec(spec, &wanted, source)?;
     let requested_engine = requested_engine.or_else(files::installed_engine);
     let engine = checks::choose_engine(&home, requested_engine.as_deref())
@@ -132,8 +134,9 @@ async fn check_input(
     Ok(Installation { wanted, text, own_nodes, home, engine })
 }
 
-/// The nodes of this machine. Returns an error unless these are some of the nodes, but not all.
-fn find_own_nodes(wanted: &Wanted) -> Result<BTreeSet<NodeName>, SpecError> {
+/// The nodes of this machine. Returns an error unless these are some of the nodes, but not all. A
+/// cluster that has shrunk to this host is accepted, so that it can be upgraded.
+fn find_own_nodes(wanted: &Wanted, home: &ClusterHome) -> Result<BTreeSet<NodeName>, SpecError> {
     let own_nodes = network::local_nodes(wanted);
     let (what, fix) = if own_nodes.is_empty() {
         let addresses = wanted.nodes.values().filter_map(|it| network::host_of(&it.peer_url));
@@ -142,7 +145,7 @@ fn find_own_nodes(wanted: &Wanted) -> Result<BTreeSet<NodeName>, SpecError> {
             format!("none of {addresses} is an address of this machine"),
             "install on those hosts, or write an address that `ip address` shows here",
         )
-    } else if own_nodes.len() == wanted.nodes.len() {
+    } else if own_nodes.len() == wanted.nodes.len() && !is_host_home(home) {
         (
             "all nodes are on this machine".to_owned(),
             "give them the addresses of several hosts, or run them here with `quorate up`",

@@ -43,8 +43,8 @@ pub(super) fn agent_pid() -> Option<u32> {
 /// itself reports success as soon as the program was executed, even if that ends at once.
 pub(super) fn restart_agent(home: &ClusterHome) -> anyhow::Result<()> {
     systemctl(&["daemon-reload"])?;
-    // An existing link is overwritten, because the package has the unit in another directory.
-    systemctl(&["enable", "--force", AGENT_UNIT])?;
+    // `enable` would keep a link to the unit in /etc after the package's has taken its place.
+    systemctl(&["reenable", AGENT_UNIT])?;
     systemctl(&["restart", AGENT_UNIT])?;
     let deadline = Clock.monotonic().plus(START_TIMEOUT);
     while let Some(pid) = agent_pid().filter(|_| Clock.monotonic() < deadline) {

@@ -19,11 +19,12 @@ use crate::plan::authority::{Actor, Delay, Timing};
 use crate::plan::{StartNode, Step, WaitReason};
 
 const TIMING: Timing = Timing::AGENTS;
-/// How long a new agent without a quorum waits for all pages before it starts its node. If the whole
-/// home was put back from a copy, only the other agents know that its data is old (safety 34).
+/// How long a new agent without a quorum waits for all pages before it starts its node. If the
+/// whole home was put back from a copy, only the other agents know that its data is old (safety
+/// 34).
 const PAGES_TIMEOUT_MS: u64 = 3_000;
-/// How long an agent serves its page before it draws a founding. The agents of an existing cluster ask
-/// every second, and this host's file may be too old to have their addresses (safety 28).
+/// How long an agent serves its page before it draws a founding. The agents of an existing cluster
+/// ask every second, and this host's file may be too old to have their addresses (safety 28).
 const LISTEN_BEFORE_FOUNDING_MS: u64 = 1_200;
 
 impl Agent {
@@ -57,8 +58,8 @@ impl Agent {
             }
         }
         let mut observed = observation.observed.clone();
-        // The lead agent chooses the order of restarts. If it reads other pages than this agent, the
-        // two would otherwise wait for different nodes for ever.
+        // The lead agent chooses the order of restarts. If it reads other pages than this agent,
+        // the two would otherwise wait for different nodes for ever.
         let permitted = permit_of_lead_agent(survey).and_then(|it| survey.place_of(it));
         if permitted.is_some_and(|it| survey.is_own(it)) && survey.leading_term().is_none() {
             let others =
@@ -105,12 +106,12 @@ impl Agent {
         }
     }
 
-    /// Checks that this agent may take the step now. As the lead agent, it issues the permit for the
-    /// restart of any node here.
+    /// Checks that this agent may take the step now. As the lead agent, it issues the permit for
+    /// the restart of any node here.
     fn authorize(&self, observation: &HostObservation, step: &Step) -> Result<(), Outcome> {
         let (survey, now) = (&observation.survey, Clock.steady_now());
         let authorize_as_lead = || {
-            if survey.leading_term().is_some() && !self.observer.is_spec_committed(observation) {
+            if survey.leading_term().is_some() && !observation.is_spec_committed {
                 return Err(not_now("the agents of most voters do not confirm the spec in force"));
             }
             let authority = &mut self.observer.source.lock().authority;
@@ -159,7 +160,7 @@ impl Agent {
                 }
             }
             Step::Stop { node, .. } => {
-                self.observer.source.lock().nodes.stopping = Some(node.clone())
+                self.observer.source.lock().nodes.stopping = Some(node.clone());
             }
             Step::ForgetNode { .. } => self.observer.forget_own_addresses(),
             _ => {}
@@ -180,8 +181,8 @@ impl Agent {
         wanted.nodes.retain(|name, _| {
             !survey.own_nodes.contains_key(name) || own_name(survey, name).is_some()
         });
-        // Without a quorum no new spec can come into force, so a setting that has stopped the cluster
-        // could otherwise never be taken back (safety 33).
+        // Without a quorum no new spec can come into force, so a setting that has stopped the
+        // cluster could otherwise never be taken back (safety 33).
         let host = &self.observer.host;
         if survey.members.known().is_none()
             && self.file_problem.is_none()
@@ -254,7 +255,7 @@ impl Agent {
         self.observer.record.founding = Some(founding);
         self.observer.host.spec = Some(NumberedSpec { number: SpecNumber::default(), text });
         self.persist()?;
-        Ok(Outcome::Done)
+        Ok(not_now("recorded here; the nodes start when all hosts have recorded it"))
     }
 
     async fn start_founders(
@@ -275,8 +276,8 @@ fn permit_of_lead_agent(survey: &Survey) -> Option<MemberId> {
     survey.page_of(survey.leader()?)?.permit
 }
 
-/// The name in this host's home of the node that the planner calls `name`; `None` if that node is on
-/// another host.
+/// The name in this host's home of the node that the planner calls `name`; `None` if that node is
+/// on another host.
 fn own_name(survey: &Survey, name: &NodeName) -> Option<NodeName> {
     let place = survey.places.get(name).filter(|it| survey.is_own(it))?;
     survey.own_nodes.contains_key(&place.node).then(|| place.node.clone())

@@ -1,5 +1,5 @@
-//! The turn of an agent: it observes all hosts, persists and publishes what it has learned, and then
-//! takes the planned step if that step is its own.
+//! The turn of an agent: it observes all hosts, persists and publishes what it has learned, and
+//! then takes the planned step if that step is its own.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -47,8 +47,8 @@ pub struct Agent {
     pub(super) started_at: Timestamp,
     server: PageServer,
     leader_watch: LeaderWatch,
-    /// What `host.json` and `cluster.json` hold. The page shows the founding and the spec from here,
-    /// because other agents rely on these to survive a power loss.
+    /// What `host.json` and `cluster.json` hold. The page shows the founding and the spec from
+    /// here, because other agents rely on these to survive a power loss.
     stored_host: HostFile,
     stored_record: RecordFile,
     host_stored_at: Timestamp,
@@ -179,7 +179,8 @@ impl Agent {
         {
             self.problems.push(error.with_cause());
         } else {
-            // An agent that cannot write its home cannot record a removal, so another one has to lead.
+            // An agent that cannot write its home cannot record a removal, so another one has to
+            // lead.
             self.observer.source.lock().observed_at = now;
         }
         self.publish();
@@ -211,8 +212,8 @@ impl Agent {
         let founding_id = |it: &RecordFile| it.record.founding.as_ref().map(|it| it.id);
         file.record = record.clone();
         file.token.clone_from(&self.observer.spec().wanted.token);
-        // The spec belongs to the founding. A crash between the two files must not leave the spec of
-        // one founding beside another.
+        // The spec belongs to the founding. A crash between the two files must not leave the spec
+        // of one founding beside another.
         if founding_id(&self.stored_record).is_some_and(|id| Some(id) != founding_id(&file)) {
             self.stored_record.record.founding = None;
             home.write_record(&self.stored_record)?;
@@ -240,8 +241,8 @@ impl Agent {
         }
     }
 
-    /// Finds out which engines of this host answer. An upstream etcd that is starting answers only on
-    /// its peer port, and must not count as silent.
+    /// Finds out which engines of this host answer. An upstream etcd that is starting answers only
+    /// on its peer port, and must not count as silent.
     async fn note_answering_nodes(&mut self, survey: &Survey) {
         let mut answering = BTreeSet::new();
         for (name, place) in survey.places.iter().filter(|(_, it)| survey.is_own(it)) {
@@ -257,11 +258,11 @@ impl Agent {
         self.observer.source.lock().nodes.answering = answering;
     }
 
-    /// As the lead agent, puts the spec in force that was applied or has most votes. Returns whether
-    /// there is one.
+    /// As the lead agent, puts the spec in force that was applied or has most votes. Returns
+    /// whether there is one.
     fn adopt_proposed_spec(&mut self, observation: &HostObservation) -> bool {
         let survey = &observation.survey;
-        let term = survey.leading_term().filter(|_| self.observer.is_spec_committed(observation));
+        let term = survey.leading_term().filter(|_| observation.is_spec_committed);
         let Some(term) = term else { return false };
         let applied = survey.pages().filter_map(|it| it.applied.as_ref());
         let host = &mut self.observer.host;

@@ -151,9 +151,9 @@ impl<'a> Facts<'a> {
         is_removed && !survey.is_own(place)
     }
 
-    /// Whether a person has given up the member of a silent host: by `quorate replace`, or by taking
-    /// the host out of the spec. If the spec has a new address for the node, that has to answer
-    /// first, because the same machine may come back there.
+    /// Whether a person has given up the member of a silent host: by `quorate replace`, or by
+    /// taking the host out of the spec. If the spec has a new address for the node, that has to
+    /// answer first, because the same machine may come back there.
     fn is_given_up(self, name: &NodeName, place: &Place) -> bool {
         let mut listed = self.survey.members.known().into_iter().flat_map(|it| &it.members);
         if !listed.any(|it| Some(it.id) == place.member) {

@@ -39,8 +39,8 @@ pub(super) struct HostFile {
     pub(super) file: Proposal,
     pub(super) members: KnownMembers,
     /// The description of a member that no agent runs, and that answered at an address of the spec
-    /// when the cluster was to be founded. It is persisted, so that no empty cluster takes its place
-    /// when it is stopped.
+    /// when the cluster was to be founded. It is persisted, so that no empty cluster takes its
+    /// place when it is stopped.
     pub(super) unmanaged_member: Option<String>,
 }
 

@@ -5,9 +5,9 @@
 //! 3. When all pages show that founding, each agent starts its node. The nodes wait for each other at
 //!    the founding barrier, where each promises to take part before any engine starts.
 //!
-//! If the files change meanwhile, another founding is drawn. A node keeps its promise until it makes
-//! a new one, so it can still take part in the earlier founding if an engine of that one turns out
-//! to have started.
+//! If the files change meanwhile, another founding is drawn. A node keeps its promise until it
+//! makes a new one, so it can still take part in the earlier founding if an engine of that one
+//! turns out to have started.
 
 use super::page::HostPage;
 use super::spec::HostSpec;
@@ -34,10 +34,8 @@ impl FoundingStep {
     pub(super) fn to_step(&self, wanted: &Wanted) -> Step {
         let nodes = wanted.nodes.keys().cloned().collect();
         match self {
-            FoundingStep::Draw => Step::Found { nodes, founding: None },
-            FoundingStep::Join(Founding { id, .. }) | FoundingStep::Start(_, id) => {
-                Step::Found { nodes, founding: Some(*id) }
-            }
+            FoundingStep::Draw | FoundingStep::Join(_) => Step::Found { nodes, founding: None },
+            FoundingStep::Start(_, id) => Step::Found { nodes, founding: Some(*id) },
             FoundingStep::Other(step) => step.clone(),
         }
     }
@@ -95,8 +93,8 @@ fn step_until_hosts_are_ready(
 ) -> Option<Step> {
     let mut reasons = Vec::new();
     for place in places {
-        if let Ok(Disk::Foreign(data)) = survey.node_at(place).map(|it| &it.disk) {
-            let why = Obstacle::ForeignData { node: place.node.clone(), data: data.clone() };
+        if let Some(data) = survey.node_at(place).ok().and_then(|it| describe_data(&it.disk)) {
+            let why = Obstacle::ForeignData { node: place.node.clone(), data };
             return Some(Step::Blocked { why });
         }
         if let Err(why) = check_host(file, place, survey) {
@@ -141,5 +139,16 @@ fn check_host(file: &HostSpec, place: &Place, survey: &Survey) -> Result<(), Str
     match (&node.process, &node.disk) {
         (Process::Unknown(why), _) | (_, Disk::Unknown(why)) => Err(why.clone()),
         _ => Ok(()),
+    }
+}
+
+/// What a disk holds; `None` if it is empty or cannot be read.
+fn describe_data(disk: &Disk) -> Option<String> {
+    match disk {
+        Disk::Empty | Disk::Unknown(_) => None,
+        Disk::Foreign(what) => Some(what.clone()),
+        Disk::Holds(it) | Disk::Stale { log: it } | Disk::Damaged { stamp: it } => {
+            Some(format!("data of member {} of cluster {}", it.member, it.cluster))
+        }
     }
 }

@@ -26,8 +26,8 @@ struct ShortLog {
 pub(super) struct ShortLogs(BTreeMap<MemberId, ShortLog>);
 
 impl ShortLogs {
-    /// Reads the log in a node's home, and returns whether it is this member's and ends too early. A
-    /// log that is missing, damaged or unreadable is left to `quorate node`, which refuses it.
+    /// Reads the log in a node's home, and returns whether it is this member's and ends too early.
+    /// A log that is missing, damaged or unreadable is left to `quorate node`, which refuses it.
     pub(super) async fn check(
         &mut self,
         home: NodeHome,

@@ -1,7 +1,7 @@
 //! Copies what other agents have recorded, and keeps the known members up to date (safety 27, 34).
 //!
-//! Records are sets keyed by member ID, so merging them is a union, and the order in which the agents
-//! read each other's pages does not matter.
+//! Records are sets keyed by member ID, so merging them is a union, and the order in which the
+//! agents read each other's pages does not matter.
 
 use std::collections::BTreeMap;
 
@@ -13,8 +13,8 @@ use crate::cluster::{
 use crate::execute::membership::LEDGER_WINDOW_MS;
 use crate::plan::member_of;
 
-/// How long a member has to go on answering after it has reported an index as committed, before its
-/// own log is expected to have that entry. A member can learn of a commit before its own fsync ends.
+/// How long a member has to go on answering after it has reported an index as applied, before its
+/// own log is expected to have that entry. A member can apply an entry before its own fsync ends.
 const FSYNC_ALLOWANCE_MS: u64 = 900;
 
 /// Adds the replacements, adopted voters and requests on a page to this host's record.
@@ -63,7 +63,7 @@ pub(super) fn merge_members(members: &mut KnownMembers, page: &HostPage, survey:
 /// Updates the known members from the members' own answers.
 #[derive(Debug, Default)]
 pub(super) struct MemberTracker {
-    /// The commit index that each member has reported and may not have persisted yet, and when.
+    /// The applied index that each member has reported and may not have persisted yet, and when.
     reported: BTreeMap<MemberId, (u64, Timestamp)>,
 }
 
@@ -80,7 +80,9 @@ impl MemberTracker {
         let earlier = std::mem::take(&mut self.reported);
         for status in survey.statuses.values() {
             let Some(member) = members.get_mut(&status.member) else { continue };
-            let latest = (status.raft_index, observed.now);
+            // The commit index would not do: a member that catches up knows it before it has the
+            // entries.
+            let latest = (status.applied_index, observed.now);
             let (index, at) = earlier.get(&status.member).copied().unwrap_or(latest);
             if observed.now.since(at) < FSYNC_ALLOWANCE_MS {
                 self.reported.insert(status.member, (index, at));
@@ -95,14 +97,15 @@ impl MemberTracker {
                 survey.statuses.values().any(|it| it.leader == Some(it.member));
             if index > member.acknowledged_index || has_quorum && has_leader_answered && !is_behind
             {
-                member.acknowledged_index = index.min(status.raft_index);
+                member.acknowledged_index = index.min(status.applied_index);
             }
         }
     }
 }
 
-/// Records where each listed member runs, and forgets the members that are no longer listed. A member
-/// that belongs to no node is not recorded, so that the planner goes on treating it as foreign.
+/// Records where each listed member runs, and forgets the members that are no longer listed. A
+/// member that belongs to no node is not recorded, so that the planner goes on treating it as
+/// foreign.
 fn update_places(
     members: &mut KnownMembers,
     wanted: &Wanted,

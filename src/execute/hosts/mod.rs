@@ -12,8 +12,8 @@
 //! ```
 //!
 //! The first three are joined in `observer`, which commands such as `quorate status` use too.
-//! `crate::plan::authority` decides which agent may take a step, and the executor for local processes
-//! carries it out.
+//! `crate::plan::authority` decides which agent may take a step, and the executor for local
+//! processes carries it out.
 
 mod act;
 mod agent;

@@ -14,6 +14,8 @@ use crate::plan::{Step, next_step};
 pub struct HostObservation {
     /// The input of the planner.
     pub observed: Observed,
+    /// Whether the agents of most voters have persisted the spec in force (safety 33).
+    pub is_spec_committed: bool,
     pub(super) survey: Survey,
     /// The next step towards a founding; `None` once an engine has run.
     pub(super) founding_step: Option<FoundingStep>,
@@ -33,7 +35,8 @@ impl HostObservation {
         }
     }
 
-    /// The planner's step for a founded cluster. `observed` is this observation, or a variant of it.
+    /// The planner's step for a founded cluster. `observed` is this observation, or a variant of
+    /// it.
     pub(super) fn plan_for(&self, wanted: &Wanted, observed: &Observed) -> Step {
         let mut wanted = wanted.clone();
         keep_peer_ports_without_quorum(&mut wanted, &self.survey);
@@ -50,8 +53,9 @@ impl HostObservation {
     }
 }
 
-/// While no quorum answers, makes each node want the peer port that it had last. A new port has to be
-/// put into the member list first (safety 20), and without a quorum nobody can take it out of the spec.
+/// While no quorum answers, makes each node want the peer port that it had last. A new port has to
+/// be put into the member list first (safety 20), and without a quorum nobody can take it out of
+/// the spec.
 pub(super) fn keep_peer_ports_without_quorum(wanted: &mut Wanted, survey: &Survey) {
     if survey.members.known().is_some() {
         return;

@@ -1,5 +1,6 @@
 //! Observes a cluster on several hosts from one of them, for its agent and for commands such as
-//! `quorate status`. What is learned from other hosts is kept in memory; only the agent persists it.
+//! `quorate status`. What is learned from other hosts is kept in memory; only the agent persists
+//! it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,11 +17,11 @@ use super::own_nodes::{OwnNodes, find_own_addresses};
 use super::page::NodePage;
 use super::report::{self, HostView};
 use super::server::PageSource;
-use super::spec::{HostSpec, Proposal};
+use super::spec::{HostSpec, Proposal, SpecNumber};
 use super::survey::{Places, Survey, SurveyScope, Surveyor, find_places};
 use crate::clock::Clock;
 use crate::cluster::{
-    ClusterRecord, Disk, Founding, NodeName, Observed, Process, Timestamp, Wanted,
+    ClusterRecord, Disk, Founding, NodeName, Observed, Process, Timestamp, Wanted, quorum,
 };
 use crate::execute::local::home::ClusterHome;
 use crate::execute::local::network::host_of;
@@ -43,8 +44,10 @@ pub struct HostObserver {
     pub(super) source: Arc<Mutex<PageSource>>,
     /// The spec in force, or this host's file until the cluster is founded.
     spec: HostSpec,
-    /// Whether an engine of the cluster is known to have run.
+    /// Whether an engine of the cluster has run, according to the last survey.
     is_founded: bool,
+    /// The last spec that was seen on the pages of most voters.
+    committed_spec: Option<SpecNumber>,
     addresses_checked_at: Option<Timestamp>,
     /// The client URL with which each node runs, according to the last page of its agent.
     client_urls: BTreeMap<NodeName, String>,
@@ -70,6 +73,7 @@ impl HostObserver {
             host,
             source: Arc::new(Mutex::new(source)),
             is_founded: false,
+            committed_spec: None,
             addresses_checked_at: None,
             client_urls: BTreeMap::new(),
             surveyor: Surveyor::new(),
@@ -87,13 +91,14 @@ impl HostObserver {
     ///
     /// # Errors
     ///
-    /// This host's home cannot be read. What cannot be read of other hosts is unknown, and no error.
+    /// This host's home cannot be read. What cannot be read of other hosts is unknown, and no
+    /// error.
     pub async fn observe(&mut self) -> Result<HostObservation, HostError> {
         self.observe_for(None).await
     }
 
-    /// The observation on which the agents would plan if `wanted` were in force. Hosts that the spec
-    /// in force does not have serve no page yet, and are assumed to be empty.
+    /// The observation on which the agents would plan if `wanted` were in force. Hosts that the
+    /// spec in force does not have serve no page yet, and are assumed to be empty.
     ///
     /// # Errors
     ///
@@ -132,7 +137,8 @@ impl HostObserver {
         let founding = self.record.founding.as_ref();
         let founding_step =
             (!self.is_founded).then(|| founding::next_step(&self.spec, founding, &survey));
-        Ok(HostObservation { observed, survey, founding_step })
+        let is_spec_committed = self.check_spec_committed(&survey);
+        Ok(HostObservation { observed, is_spec_committed, survey, founding_step })
     }
 
     /// What is known of each host, for people.
@@ -141,14 +147,20 @@ impl HostObserver {
         report::host_views(&observation.survey, &observation.observed, &self.spec, in_force)
     }
 
-    /// Whether the agents of most voters have persisted the spec that is in force here, and no agent
-    /// has a newer one. No later lead agent can then go back to an older spec (safety 33).
-    pub fn is_spec_committed(&self, observation: &HostObservation) -> bool {
-        let survey = &observation.survey;
+    /// Whether the agents of most voters have persisted the spec that is in force here, and cannot
+    /// have done so with a newer one. No later lead agent then goes back to an older spec (safety
+    /// 33).
+    fn check_spec_committed(&mut self, survey: &Survey) -> bool {
         let (own, voters) = (self.host.spec.as_ref().map(|it| it.number), survey.voters());
         let pages = voters.iter().filter_map(|it| survey.page_of(*it));
         let stored = pages.filter(|page| page.spec_number() == own).count();
-        stored >= crate::cluster::quorum(voters.len())
+        if stored >= quorum(voters.len()) {
+            self.committed_spec = own;
+        }
+        // Half of the voters overlap with every majority, so they would show a newer spec. This
+        // lets a replacement go on if one of the two remaining voters loses its agent.
+        self.committed_spec == own
+            && stored >= voters.len().div_ceil(2).max(1)
             && survey.pages().all(|page| page.spec_number() <= own)
     }
 
@@ -203,7 +215,7 @@ impl HostObserver {
             (page, nodes, source.nodes.addresses.values().cloned().collect())
         };
         let founding = self.record.founding.as_ref();
-        self.is_founded |= founding.is_some_and(|it| it.cluster.is_some())
+        self.is_founded = founding.is_some_and(|it| it.cluster.is_some())
             || own_nodes.values().any(NodePage::may_have_run);
         let scope = SurveyScope {
             wanted: wanted.unwrap_or(&self.spec.wanted),

@@ -69,7 +69,8 @@ impl OwnNodes {
         }
     }
 
-    /// Says that this process starts the nodes: with which engine, and where it records their exits.
+    /// Says that this process starts the nodes: with which engine, and where it records their
+    /// exits.
     pub(super) fn supervise(&mut self, engine: &Engine, unreported_exits: UnreportedExits) {
         self.unreported_exits = unreported_exits;
         self.programs = vec![PathBuf::from("/proc/self/exe")];

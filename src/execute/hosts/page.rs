@@ -18,7 +18,8 @@ use crate::cluster::{
 pub const AGENT_PORT: u16 = 2378;
 /// The HTTP path of the page.
 pub(super) const PAGE_PATH: &str = "/host";
-/// The query with which a host of a founded cluster asks for a page, followed by the cluster's name.
+/// The query with which a host of a founded cluster asks for a page, followed by the cluster's
+/// name.
 pub(super) const FOUNDED_QUERY: &str = "founded=";
 /// The version of the page's format. A page with another one counts as no answer.
 pub(super) const PAGE_FORMAT: u32 = 1;
@@ -34,8 +35,8 @@ pub(super) struct HostPage {
     pub(super) cluster: String,
     pub(super) token: String,
     pub(super) host_id: Option<HostId>,
-    /// A random number of this agent process. A cloned machine has the same host ID as the original,
-    /// but another instance.
+    /// A random number of this agent process. A cloned machine has the same host ID as the
+    /// original, but another instance.
     pub(super) instance: u32,
     /// Whether the nodes run an upstream etcd.
     pub(super) is_upstream: bool,
@@ -61,7 +62,8 @@ pub(super) struct HostPage {
     pub(super) permit: Option<MemberId>,
     /// The hosts whose pages this agent cannot read, by address, and for how many milliseconds.
     pub(super) silent_ms: BTreeMap<String, u64>,
-    /// The raft leader, if this agent has found it without a working agent for too long (safety 26).
+    /// The raft leader, if this agent has found it without a working agent for too long (safety
+    /// 26).
     pub(super) unattended_leader: Option<MemberId>,
     /// What a person should look at on this host.
     pub(super) problems: Vec<String>,
@@ -108,11 +110,12 @@ pub(super) struct NodePage {
 }
 
 impl NodePage {
-    /// Whether an engine may have run on this node.
+    /// Whether an engine may have run on this node. Data without a stamp in the home came from
+    /// elsewhere.
     pub(super) fn may_have_run(&self) -> bool {
         self.stamp.is_some()
             || matches!(self.process, Process::Running { .. })
-            || matches!(self.disk, Disk::Holds(_) | Disk::Stale { .. } | Disk::Damaged { .. })
+            || matches!(self.disk, Disk::Holds(_))
     }
 
     /// Whether the node has agreed to this founding, has ended before its engine ran, and has not

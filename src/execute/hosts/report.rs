@@ -38,8 +38,8 @@ pub struct HostView {
     pub problems: Vec<String>,
 }
 
-/// The hosts of all observed nodes. `in_force` is `None` until the cluster is founded; `spec` is then
-/// the file of this host.
+/// The hosts of all observed nodes. `in_force` is `None` until the cluster is founded; `spec` is
+/// then the file of this host.
 pub(super) fn host_views(
     survey: &Survey,
     observed: &Observed,

@@ -16,8 +16,8 @@ use crate::cluster::Timestamp;
 use crate::node::state_page::{build_response, listen, serve_pages};
 use crate::plan::authority::Authority;
 
-/// How long a host founds no cluster after a host of an existing one has asked for its page. That host
-/// may be rebooting meanwhile. A restart of this agent ends the veto.
+/// How long a host founds no cluster after a host of an existing one has asked for its page. That
+/// host may be rebooting meanwhile. A restart of this agent ends the veto.
 const VETO_DURATION_MS: u64 = 60 * 60 * 1000;
 
 /// What the page is made from. The agent's loop and its server share this.
@@ -111,8 +111,7 @@ async fn serve_page(
         std::future::ready(match page.and_then(|it| serde_json::to_string(&it).ok()) {
             Some(json) => build_response(StatusCode::OK, "application/json", json),
             None => {
-                let text = format!("there is only GET {PAGE_PATH}\n");
-                build_response(StatusCode::NOT_FOUND, "text/plain", text)
+                build_response(StatusCode::NOT_FOUND, "text/plain", format!("GET {PAGE_PATH}\n"))
             }
         })
     })

@@ -116,8 +116,8 @@ impl Proposal {
 }
 
 impl NumberedSpec {
-    /// How many more votes a text needs. `files` has the file of each voter's host, or `None` if the
-    /// host is silent or its file has an error.
+    /// How many more votes a text needs. `files` has the file of each voter's host, or `None` if
+    /// the host is silent or its file has an error.
     pub(super) fn missing_votes(&self, text: &str, files: &[Option<&Proposal>]) -> usize {
         let votes = files.iter().flatten().filter(|it| it.is_open(self) && it.text == text);
         quorum(files.len()).saturating_sub(votes.count())

@@ -18,9 +18,9 @@ use crate::cluster::{
 use crate::execute::local::network::host_of;
 use crate::execute::membership::{authorization_refusal, read_member_list};
 
-/// How long an agent or a member may take to answer. All are asked at the same time. While a host is
-/// silent, every survey takes this long, and has to leave time to read the member list and to act
-/// before it counts as too old (safety 30).
+/// How long an agent or a member may take to answer. All are asked at the same time. While a host
+/// is silent, every survey takes this long, and has to leave time to read the member list and to
+/// act before it counts as too old (safety 30).
 pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_millis(700);
 /// How long an agent process is remembered after another one has answered at its address.
 const INSTANCE_MEMORY_MS: u64 = 60_000;
@@ -118,8 +118,8 @@ impl Survey {
         self.pages.get(&place.address).map_or(Err(&NoPage::Silent), Result::as_ref)
     }
 
-    /// What the agent of a place says about its node, or why that is unknown. For a command on a host
-    /// whose agent is down, that host's nodes are taken from their files.
+    /// What the agent of a place says about its node, or why that is unknown. For a command on a
+    /// host whose agent is down, that host's nodes are taken from their files.
     pub(super) fn node_at(&self, place: &Place) -> Result<&NodePage, String> {
         let address = &place.address;
         let nodes = match self.page_at(place) {
@@ -305,7 +305,7 @@ async fn read_pages(scope: &SurveyScope<'_>) -> BTreeMap<String, Result<HostPage
 
 async fn read_page(address: &str, scope: &SurveyScope<'_>) -> Result<HostPage, NoPage> {
     let mut url = format!("http://{address}:{AGENT_PORT}{PAGE_PATH}");
-    if scope.is_founded {
+    if scope.founding.is_some_and(|it| it.cluster.is_some()) {
         url.extend(["?", FOUNDED_QUERY, &scope.wanted.name]);
     }
     let answer = peer::http_get(&url, ANSWER_TIMEOUT).await.map_err(|_| NoPage::Silent)?;

@@ -30,7 +30,7 @@ impl LeaderWatch {
 }
 
 /// Whether the agent on this member's host answers, takes turns, has the newest spec, and reads the
-/// pages of most voters.
+/// pages of at least half of the voters.
 fn can_lead(survey: &Survey, member: MemberId) -> bool {
     let Some(page) = survey.page_of(member) else { return false };
     if page.observation_age_ms > UNATTENDED_LEADER_DWELL_MS
@@ -40,18 +40,23 @@ fn can_lead(survey: &Survey, member: MemberId) -> bool {
     }
     let voters = survey.voters();
     let places = voters.iter().filter_map(|it| survey.place_of(*it));
-    places.filter(|it| !page.silent_ms.contains_key(&it.address)).count() >= quorum(voters.len())
+    places.filter(|it| !page.silent_ms.contains_key(&it.address)).count()
+        >= voters.len().div_ceil(2)
 }
 
-/// The step by which this host takes over the leadership, if the agents of most voters report the
-/// leader as unattended and this is the first of them by name. With fewer reports, the reporting
-/// agents may be the ones that are cut off, and the leadership would move back and forth.
+/// The step by which this host takes over the leadership, if as many agents as a quorum has voters
+/// report the leader as unattended, and this is the first of them by name. With fewer reports, the
+/// reporting agents may be the ones that are cut off, and the leadership would move back and forth.
 pub(super) fn takeover_step(survey: &Survey) -> Option<Step> {
     let (leader, voters) = (survey.leader()?, survey.voters());
     let reports = |member: &MemberId| {
         survey.page_of(*member).is_some_and(|it| it.unattended_leader == Some(leader))
     };
-    if voters.iter().filter(|it| reports(it)).count() < quorum(voters.len()) {
+    // Hosts without a voter count too, because only two voters are left in the middle of a
+    // replacement.
+    if survey.pages().filter(|it| it.unattended_leader == Some(leader)).count()
+        < quorum(voters.len())
+    {
         return None;
     }
     let followers = survey.statuses.values().filter(|it| it.leader == Some(leader));

@@ -194,9 +194,9 @@ impl LocalExecutor {
         Ok(Outcome::Done)
     }
 
-    /// Starts this host's nodes for a founding on several hosts. A node that has ended at the barrier
-    /// is started again in the same founding, because the other hosts still wait there for it. If its
-    /// engine has run, the node itself refuses that (safety 2).
+    /// Starts this host's nodes for a founding on several hosts. A node that has ended at the
+    /// barrier is started again in the same founding, because the other hosts still wait there for
+    /// it. If its engine has run, the node itself refuses that (safety 2).
     pub(in crate::execute) async fn start_host_founders(
         &mut self,
         wanted: &Wanted,

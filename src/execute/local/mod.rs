@@ -158,8 +158,8 @@ impl LocalExecutor {
         self.unreported_exits.clone()
     }
 
-    /// Sets the client URLs through which the member list is changed, for a caller that observes the
-    /// cluster by itself.
+    /// Sets the client URLs through which the member list is changed, for a caller that observes
+    /// the cluster by itself.
     pub(super) fn set_endpoints(&mut self, endpoints: Vec<String>) {
         self.endpoints = endpoints;
     }

@@ -59,9 +59,9 @@ impl LocalNode {
         &self.reading.process
     }
 
-    /// How many MiB the node's process has read. At the founding barrier, a node asks the other nodes
-    /// again and again until they are ready. What it reads then is not counted, because it is no
-    /// progress.
+    /// How many MiB the node's process has read. At the founding barrier, a node asks the other
+    /// nodes again and again until they are ready. What it reads then is not counted, because it is
+    /// no progress.
     pub(in crate::execute) fn read_mib(&self) -> u64 {
         let past_barrier = self.reading.state.as_ref().filter(|it| it.phase != NodePhase::Barrier);
         past_barrier.map_or(0, |it| it.read_mib)

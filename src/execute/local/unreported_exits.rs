@@ -4,8 +4,10 @@
 //! An exit that the node has written itself takes precedence, unless it is older.
 
 use std::collections::BTreeMap;
+use std::os::unix::process::ExitStatusExt;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use rustix::process::Signal;
 use tokio::process::Child;
 
 use crate::clock::Clock;
@@ -22,7 +24,8 @@ impl UnreportedExits {
     }
 
     /// Waits in the background for a node's process to end, and records its exit if the exit code
-    /// is one of [`ExitKind`]. The previous exit of the node is deleted at once.
+    /// is one of [`ExitKind`] or if it has crashed. The previous exit of the node is deleted at
+    /// once.
     pub(super) fn reap(&self, node: NodeName, mut child: Child, member: Option<MemberId>) {
         self.lock().remove(&node);
         let exits = self.clone();
@@ -32,6 +35,15 @@ impl UnreportedExits {
             let kind = ExitKind::ALL.into_iter().find(|kind| Some(kind.code()) == code);
             if let Some(kind) = kind {
                 let detail = format!("quorate node ended with exit code {}", kind.code());
+                exits.record(&node, Exit { kind, member, at: Clock.now(), detail });
+            }
+            // SIGKILL and SIGTERM are left out, because `quorate up` and people stop nodes with
+            // them.
+            let is_crash =
+                |it: &i32| ![Signal::KILL, Signal::TERM].map(Signal::as_raw).contains(it);
+            if let Some(signal) = status.signal().filter(is_crash) {
+                let (kind, detail) =
+                    (ExitKind::Killed, format!("quorate node was ended by signal {signal}"));
                 exits.record(&node, Exit { kind, member, at: Clock.now(), detail });
             }
         });
