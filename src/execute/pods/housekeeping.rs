@@ -9,13 +9,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Pod, Service, ServiceAccount};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::api::{ListParams, Patch, PatchParams};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use super::act::{delete_params_with_uid, has_status_code};
+use super::act::delete_params_with_uid;
 use super::interpret;
 use super::naming::{
     FOUNDING_ID_ANNOTATION, FOUNDING_NODES_ANNOTATION, MEMBER_ID_ANNOTATION, PLACE_ANNOTATION,
@@ -28,7 +27,6 @@ use super::turn::TurnPlan;
 use super::{
     Notice, PodExecutor, PodsError, SupportingObjectInputs, budget, founding, with_retries,
 };
-use crate::cluster::spec::InheritedMetadataSpec;
 use crate::cluster::{
     Founding, FoundingId, MemberId, NodeName, Observed, Process, ReplaceRequest, Role, Wanted,
 };
@@ -51,6 +49,9 @@ impl PodExecutor {
         TurnPlan { wanted, seen, raw, .. }: TurnPlan<'_>,
     ) -> Result<(), PodsError> {
         self.record_incarnations(raw);
+        // A policy that requires a label refuses every other change of an object that lacks it. An
+        // error is returned later, because the changes that follow are more important.
+        let inherited = self.apply_inherited_metadata(raw).await;
         // This is done even while the cluster is paused, because a pause is not meant to let its
         // data be deleted.
         self.protect_volumes_from_argo_cd(raw).await?;
@@ -60,7 +61,7 @@ impl PodExecutor {
         self.update_record(wanted, seen, raw).await?;
         // The Service for clients selects pods by these labels, so they come first.
         self.mark_pods_with_role_and_member(seen, raw).await?;
-        self.apply_inherited_metadata(raw).await?;
+        inherited?;
         self.apply_supporting_objects(wanted, seen, raw).await?;
         self.annotate_and_expand_volumes(raw).await?;
         self.delete_unused_pods(seen, raw).await
@@ -256,48 +257,6 @@ impl PodExecutor {
                     metadata["annotations"] = json!({MEMBER_ID_ANNOTATION: ran});
                 }
                 self.patch_pod_metadata(&place, metadata).await?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Adds the labels and annotations that all objects of the cluster should have to pods and
-    /// claims that exist already. No pod is restarted for this.
-    async fn apply_inherited_metadata(&mut self, raw: &RawObservation) -> Result<(), PodsError> {
-        let all = self.object.spec.inherited_metadata();
-        if all == InheritedMetadataSpec::default() {
-            return Ok(());
-        }
-        let lacks = |has: &ObjectMeta| {
-            let lacks = |has: &Option<BTreeMap<String, String>>, all: &BTreeMap<String, String>| {
-                all.iter().any(|(key, value)| {
-                    has.as_ref().and_then(|has| has.get(key)).is_none_or(|is| is != value)
-                })
-            };
-            lacks(&has.labels, &all.labels) || lacks(&has.annotations, &all.annotations)
-        };
-        let metadata = json!({"metadata": {"labels": all.labels, "annotations": all.annotations}});
-        let (params, metadata) = (PatchParams::default(), Patch::Merge(metadata));
-        // Labels and annotations that the spec sets for pods alone take precedence.
-        let pod_template = self.object.spec.pod_template.clone().unwrap_or_default();
-        let is_overridden = all.labels.keys().any(|key| pod_template.labels.contains_key(key))
-            || all.annotations.keys().any(|key| pod_template.annotations.contains_key(key));
-        for (name, _) in raw.pods.iter().filter(|(_, pod)| !is_overridden && lacks(&pod.metadata)) {
-            let done = self.api::<Pod>().patch(name, &params, &metadata).await;
-            self.writes.count_write();
-            if let Err(e) = done
-                && !has_status_code(&e, 404)
-            {
-                return Err(PodsError::api_error("label a pod")(e));
-            }
-        }
-        for (name, _) in raw.claims.iter().filter(|(_, claim)| lacks(&claim.metadata)) {
-            let done = self.api::<PersistentVolumeClaim>().patch(name, &params, &metadata).await;
-            self.writes.count_write();
-            if let Err(e) = done
-                && !has_status_code(&e, 404)
-            {
-                return Err(PodsError::api_error("label a volume")(e));
             }
         }
         Ok(())

@@ -22,6 +22,7 @@ mod budget;
 mod build;
 mod founding;
 mod housekeeping;
+mod inherited;
 mod interpret;
 mod naming;
 mod observe;
