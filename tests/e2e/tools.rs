@@ -7,7 +7,7 @@ use kube::api::{DeleteParams, Patch, PatchParams};
 use serde_json::{Value, json};
 
 use super::scenario::{CLUSTER, Scenario, scenario};
-use super::wait::{seconds, until};
+use super::wait::{seconds, throughout, until};
 
 const SYNC_OPTIONS: &str = "argocd.argoproj.io/sync-options";
 
@@ -51,6 +51,10 @@ async fn a_cluster_is_ready_for_other_tools_when_it_is_and_its_volumes_are_not_t
         for volume in &volumes {
             assert!(volume.owner_references().is_empty(), "it outlives the cluster");
             assert_eq!(volume.annotations()[SYNC_OPTIONS], "Prune=false,Delete=false");
+            assert_eq!(
+                volume.annotations()["argocd.argoproj.io/compare-options"],
+                "IgnoreExtraneous"
+            );
         }
         // As an earlier release left them, one with an option of its user's.
         for (volume, has, then) in [
@@ -69,8 +73,41 @@ async fn a_cluster_is_ready_for_other_tools_when_it_is_and_its_volumes_are_not_t
             })
             .await;
         }
+        inherit_sync_options(it).await;
+        delete_in_foreground(it).await;
     })
     .await;
+}
+
+/// Options for Argo CD that the spec passes on never take the protection off a volume.
+async fn inherit_sync_options(it: &Scenario) {
+    it.patch(json!({"inheritedMetadata": {"annotations": {SYNC_OPTIONS: "Validate=false"}}})).await;
+    it.settles(3, seconds(30)).await;
+    let volumes = it.volumes().await;
+    for volume in &volumes {
+        assert_eq!(volume.annotations()[SYNC_OPTIONS], "Validate=false,Prune=false,Delete=false");
+    }
+    throughout("volumes that are not written again", seconds(3), async || {
+        let now = it.volumes().await;
+        if now == volumes { Ok(()) } else { Err(format!("{now:?}")) }
+    })
+    .await;
+}
+
+/// Deletes the cluster as Argo CD does. The resource stays until its pods are gone, so this would
+/// not end if the operator created them again.
+async fn delete_in_foreground(it: &Scenario) {
+    it.watch.is_ending(true);
+    let clusters = it.bed.api("quorate.dev/v1alpha1", "EtcdCluster", Some(&it.namespace));
+    clusters.delete(CLUSTER, &DeleteParams::foreground()).await.expect("deleted");
+    until("the cluster and its pods to go", seconds(90), async || {
+        match (it.object().await.is_some(), it.pods().await.len()) {
+            (false, 0) => Ok(()),
+            other => Err(format!("{other:?}")),
+        }
+    })
+    .await;
+    assert_eq!(it.volumes().await.len(), 3, "the volumes stay");
 }
 
 /// What a person reads first: the status by its first line, and the events in the order of the steps.

@@ -11,13 +11,12 @@ use sha1::{Digest, Sha1};
 
 use super::naming::{
     CLUSTER_LABEL, FOUNDING_ID_ANNOTATION, FOUNDING_NODES_ANNOTATION, NODE_LABEL, ObjectNames,
-    PLACE_ANNOTATION, ROLE_LABEL, STATE_PORT, SYNC_OPTIONS_ANNOTATION, TOKEN_ANNOTATION,
-    client_ports, peer_port,
+    PLACE_ANNOTATION, ROLE_LABEL, STATE_PORT, TOKEN_ANNOTATION, client_ports, peer_port,
 };
 use super::resource::ClusterObject;
 use super::status::NodePlace;
 use super::template::NODE_HOME;
-use super::volumes::complete_sync_options;
+use super::volumes::missing_argo_cd_annotations;
 use crate::cluster::spec::{ClusterSpec, Storage};
 use crate::cluster::{Founding, FoundingId, MemberId, NodeName};
 use crate::render::{self, NodeConfig};
@@ -198,13 +197,14 @@ impl ObjectBuilder<'_> {
         let nodes = founding.map(|f| json!(f.nodes).to_string());
         let mut labels = self.labels();
         labels.insert(NODE_LABEL.to_owned(), node.0.clone());
-        let mut annotations = json!(self.spec().inherited_metadata().annotations);
+        let mut annotations = self.spec().inherited_metadata().annotations;
+        annotations.extend(missing_argo_cd_annotations(&annotations));
+        let mut annotations = json!(annotations);
         for (key, value) in [
             (PLACE_ANNOTATION, json!(place.pod)),
             (TOKEN_ANNOTATION, json!(token)),
             (FOUNDING_ID_ANNOTATION, json!(founding.map(|f| f.id.to_string()))),
             (FOUNDING_NODES_ANNOTATION, json!(nodes)),
-            (SYNC_OPTIONS_ANNOTATION, json!(complete_sync_options(""))),
         ] {
             annotations[key] = value;
         }

@@ -35,6 +35,8 @@ pub(super) const FOUNDING_NODES_ANNOTATION: &str = "quorate.dev/founding-nodes";
 pub(super) const SET_ASIDE_AT_ANNOTATION: &str = "quorate.dev/set-aside-at";
 /// On a volume claim: what Argo CD may do with it.
 pub(super) const SYNC_OPTIONS_ANNOTATION: &str = "argocd.argoproj.io/sync-options";
+/// On a volume claim: whether Argo CD counts it when it compares an Application with git.
+pub(super) const COMPARE_OPTIONS_ANNOTATION: &str = "argocd.argoproj.io/compare-options";
 /// On a pod: set if it is the first pod of a founding node. If such a pod was never scheduled, its
 /// node has never run.
 pub(super) const FIRST_START_ANNOTATION: &str = "quorate.dev/first-start";

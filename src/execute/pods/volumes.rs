@@ -4,13 +4,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use kube::ResourceExt;
 use kube::api::{ListParams, Patch, PatchParams};
 use serde_json::{Value, json};
 
 use super::act::{delete_params_with_uid, has_status_code};
 use super::naming::{
-    CLUSTER_ID_ANNOTATION, FOUNDING_ID_ANNOTATION, INCARNATION_ANNOTATION, MEMBER_ID_ANNOTATION,
-    PLACE_ANNOTATION, SET_ASIDE_AT_ANNOTATION, SYNC_OPTIONS_ANNOTATION, TOKEN_ANNOTATION,
+    CLUSTER_ID_ANNOTATION, COMPARE_OPTIONS_ANNOTATION, FOUNDING_ID_ANNOTATION,
+    INCARNATION_ANNOTATION, MEMBER_ID_ANNOTATION, PLACE_ANNOTATION, SET_ASIDE_AT_ANNOTATION,
+    SYNC_OPTIONS_ANNOTATION, TOKEN_ANNOTATION,
 };
 use super::raw_observation::{RawObservation, node_of};
 use super::status::NodePlace;
@@ -50,6 +52,22 @@ pub(super) fn complete_sync_options(present: &str) -> Option<String> {
     (options.len() > known).then(|| options.join(","))
 }
 
+/// The annotations for Argo CD that have to be set on a claim with these annotations. An object that
+/// Argo CD may not prune keeps its Application out of sync, unless it is ignored in the comparison.
+pub(super) fn missing_argo_cd_annotations(
+    present: &BTreeMap<String, String>,
+) -> BTreeMap<String, String> {
+    let mut missing = BTreeMap::new();
+    let options = present.get(SYNC_OPTIONS_ANNOTATION).map_or("", String::as_str);
+    if let Some(options) = complete_sync_options(options) {
+        missing.insert(SYNC_OPTIONS_ANNOTATION.to_owned(), options);
+    }
+    if !present.contains_key(COMPARE_OPTIONS_ANNOTATION) {
+        missing.insert(COMPARE_OPTIONS_ANNOTATION.to_owned(), "IgnoreExtraneous".to_owned());
+    }
+    missing
+}
+
 impl PodExecutor {
     /// Keeps Argo CD from deleting volumes. Argo CD takes every object with the label
     /// `app.kubernetes.io/instance` for a part of the Application of that name. With pruning
@@ -60,10 +78,9 @@ impl PodExecutor {
         raw: &RawObservation,
     ) -> Result<(), PodsError> {
         for (name, claim) in raw.claims.iter() {
-            let has =
-                claim.metadata.annotations.as_ref().and_then(|it| it.get(SYNC_OPTIONS_ANNOTATION));
-            if let Some(options) = complete_sync_options(has.map_or("", String::as_str)) {
-                self.annotate_volume(name, json!({SYNC_OPTIONS_ANNOTATION: options})).await?;
+            let missing = missing_argo_cd_annotations(claim.annotations());
+            if !missing.is_empty() {
+                self.annotate_volume(name, json!(missing)).await?;
             }
         }
         Ok(())
