@@ -421,10 +421,9 @@ async fn run_turn(
 /// or a part of the spec that only the API server can check. `None` for any other error. A retry
 /// does not help.
 fn permanent_rejection(error: &TurnError) -> Option<String> {
-    let TurnError::Executor(PodsError::Api { action, source }) = error else { return None };
-    let kube::Error::Api(status) = source.as_ref() else { return None };
-    let is_final = matches!(status.code, 400 | 403 | 413 | 422) && !error.is_end_of_namespace();
-    is_final.then(|| format!("cannot {action}: {}", status.message))
+    let TurnError::Executor(cause) = error else { return None };
+    let why = cause.rejection_message().filter(|_| !error.is_end_of_namespace())?;
+    Some(format!("{cause}: {why}"))
 }
 
 /// The failure of a turn, if the next turns are going to fail in the same way. It is reported in

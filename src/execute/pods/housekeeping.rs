@@ -25,8 +25,10 @@ use super::resource::ClusterObject;
 use super::status::{ClusterStatus, NodePlace};
 use super::turn::TurnPlan;
 use super::{
-    Notice, PodExecutor, PodsError, SupportingObjectInputs, budget, founding, with_retries,
+    Notice, PodExecutor, PodsError, SPEC_REFUSED, SupportingObjectInputs, budget, founding,
+    with_retries,
 };
+use crate::cluster::spec::SpecError;
 use crate::cluster::{
     Founding, FoundingId, MemberId, NodeName, Observed, Process, ReplaceRequest, Role, Wanted,
 };
@@ -159,9 +161,29 @@ impl PodExecutor {
         );
         self.apply_if_changed::<ServiceAccount>(&self.names.service_account(), &account).await?;
         self.apply_if_changed::<Service>(&self.names.peer_service(), &peers).await?;
-        self.apply_if_changed::<Service>(&self.names.client_service(), &clients).await?;
+        self.apply_client_service(&clients).await?;
         self.apply_or_delete_budget(now, raw).await?;
         self.cache.supporting_objects_applied = Some((now, seen.now));
+        Ok(())
+    }
+
+    /// Applies the Service for clients. The members do not depend on it, so a refusal, such as by a
+    /// quota of load balancers, is reported and does not stop their repair.
+    async fn apply_client_service(&mut self, service: &Service) -> Result<(), PodsError> {
+        let Err(error) = self.apply_if_changed(&self.names.client_service(), service).await else {
+            self.problems.refused_client_service = None;
+            return Ok(());
+        };
+        let Some(why) = error.rejection_message() else { return Err(error) };
+        let refusal = SpecError {
+            file: String::new(),
+            line: None,
+            path: "spec.clientService".to_owned(),
+            what: why.to_owned(),
+            fix: "change this field, or the quota or policy that refuses it".to_owned(),
+        };
+        self.problems.notice = Some(Notice { reason: SPEC_REFUSED, message: refusal.to_string() });
+        self.problems.refused_client_service = Some(refusal);
         Ok(())
     }
 
@@ -211,6 +233,7 @@ impl PodExecutor {
             && !is_changed
             && last_applied.is_some()
             && name == self.names.client_service()
+            && self.problems.refused_client_service.is_none()
         {
             let message = format!(
                 "the Service {name} was changed by hand, and is again as the spec says: what it is \

@@ -100,6 +100,14 @@ pub enum PodsError {
 }
 
 impl PodsError {
+    /// The API server's words if it has rejected a call that it would reject again, as a quota or a
+    /// policy does; `None` for any other error.
+    pub fn rejection_message(&self) -> Option<&str> {
+        let PodsError::Api { source, .. } = self else { return None };
+        let kube::Error::Api(status) = source.as_ref() else { return None };
+        matches!(status.code, 400 | 403 | 413 | 422).then_some(status.message.as_str())
+    }
+
     fn api_error(action: &'static str) -> impl FnOnce(kube::Error) -> PodsError {
         move |source| PodsError::Api { action, source: Box::new(source) }
     }

@@ -8,6 +8,7 @@ use super::other_operator::TWO_OPERATORS;
 use super::raw_observation::RawObservation;
 use super::volumes::RefusedExpansion;
 use crate::cluster::NodeName;
+use crate::cluster::spec::SpecError;
 
 /// What people have to be told.
 #[derive(Default)]
@@ -19,6 +20,8 @@ pub(super) struct Problems {
     pub(super) other_operator: Option<String>,
     /// What the last turns failed at: the reason for the condition, and a sentence.
     pub(super) lasting_failure: Option<(&'static str, String)>,
+    /// Set while the API server refuses the Service for clients as the spec describes it.
+    pub(super) refused_client_service: Option<SpecError>,
     /// Set if a member does not run the version that the spec names: which one, and how to fix it.
     pub(super) version_mismatch: Option<String>,
     /// A node that is not updated, because its pod has the only copy of the data.

@@ -196,7 +196,7 @@ impl PodExecutor {
         status
     }
 
-    /// Why the operator cannot continue: what blocks the planner, or else an invalid spec.
+    /// Why the operator cannot continue: what blocks the planner, or else a refused spec.
     fn blocked_status(&self, step: &Step) -> Option<Blocked> {
         match step {
             Step::Blocked { why } => Some(Blocked {
@@ -214,7 +214,10 @@ impl PodExecutor {
             | Step::UpdatePeerUrls { .. }
             | Step::ForgetNode { .. }
             | Step::Wait { .. }
-            | Step::Done => self.spec_check.error.as_ref().map(blocked_by_spec),
+            | Step::Done => {
+                let refused = self.problems.refused_client_service.as_ref();
+                self.spec_check.error.as_ref().or(refused).map(blocked_by_spec)
+            }
         }
     }
 
