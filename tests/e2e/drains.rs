@@ -191,3 +191,31 @@ async fn a_second_budget_on_the_members_is_named_with_the_fix() {
     })
     .await;
 }
+
+#[tokio::test]
+async fn the_only_member_refuses_a_drain_and_its_cluster_says_what_helps() {
+    scenario("drain-of-one", async |it| {
+        const FIX: &str = "scale to 3, or set spec.podDisruptionBudget.enabled: false";
+        it.make(json!({"replicas": 1})).await;
+        let pod = it.pods().await.remove(0);
+        is_refused(may_go(it, &pod).await, "the only member stays");
+        it.settles(1, seconds(30)).await;
+        let status = it.status().await;
+        assert!(status.about.contains("drain") && status.about.contains(FIX), "{}", status.about);
+        assert!(status.condition("Degraded").is_some_and(|it| it.status == "False"));
+        it.expect_event("OnlyMember", FIX).await;
+        for (replicas, enabled) in [(1, false), (3, true)] {
+            it.patch(json!({"replicas": replicas, "podDisruptionBudget": {"enabled": enabled}}))
+                .await;
+            it.settles(replicas, seconds(120)).await;
+            until("the member to be allowed to go", seconds(20), async || {
+                may_go(it, &pod).await.map_err(|error| error.to_string())
+            })
+            .await;
+            let about = it.status().await.about;
+            assert!(!about.contains("drain"), "{about}");
+        }
+        it.writer().none_failed("a refused drain").await;
+    })
+    .await;
+}

@@ -398,6 +398,13 @@ impl Scenario {
     pub(crate) async fn pod_comes_back(&self, node: &str) {
         let (pod, member) = (self.pod(node).await, self.member(node).await);
         self.delete_pod(&pod).await;
+        self.expect_successor(&pod).await;
+        self.settles(3, seconds(40)).await;
+        self.is_same(&member).await;
+    }
+
+    /// Waits until another pod with the name of this one is ready.
+    pub(crate) async fn expect_successor(&self, pod: &Pod) {
         until("another pod of the same name", seconds(40), async || {
             let pods = self.pods().await;
             let again = pods.iter().find(|it| it.name_any() == pod.name_any());
@@ -407,8 +414,19 @@ impl Scenario {
             }
         })
         .await;
-        self.settles(3, seconds(40)).await;
-        self.is_same(&member).await;
+    }
+
+    /// Waits for an Event with this reason and these words, and prints it.
+    pub(crate) async fn expect_event(&self, reason: &str, words: &str) {
+        let api = self.bed.api("events.k8s.io/v1", "Event", Some(&self.namespace));
+        until(&format!("the Event {reason} to say {words}"), seconds(30), async || {
+            let events = api.list(&ListParams::default()).await.expect("events").items;
+            let events = events.iter().filter(|event| event.data["reason"] == reason);
+            let notes: Vec<_> = events.filter_map(|event| event.data["note"].as_str()).collect();
+            let found = notes.iter().find(|note| note.contains(words));
+            found.map(|note| println!("  {reason}: {note}")).ok_or_else(|| format!("{notes:?}"))
+        })
+        .await;
     }
 
     /// Asks for another member on a node, as a person would.

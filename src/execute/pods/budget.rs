@@ -14,7 +14,8 @@ use kube::core::{Selector, SelectorExt};
 use super::act::{delete_params_with_uid, has_status_code};
 use super::raw_observation::RawObservation;
 use super::status::NodePlace;
-use super::{PodExecutor, PodsError, SupportingObjectInputs, interpret, with_retries};
+use super::{Notice, PodExecutor, PodsError, SupportingObjectInputs, interpret, with_retries};
+use crate::cluster::spec::Storage;
 use crate::cluster::{Health, Member, NodeName, Observed, Role, Wanted, quorum};
 use crate::execute::Outcome;
 use crate::execute::membership::not_now;
@@ -42,6 +43,26 @@ pub(super) fn budgeted_members(wanted: &Wanted, seen: &Observed) -> Option<usize
 }
 
 impl PodExecutor {
+    /// Why no drain can end and what helps, if the cluster has one member and is meant to stay so.
+    /// The operator is not told of refused evictions, so it says this in advance.
+    pub(super) fn drain_warning(&self, members: Option<usize>) -> Option<&'static str> {
+        let spec = &self.object.spec;
+        if members != Some(1) || spec.replicas.unwrap_or(1) != 1 || !spec.wants_disruption_budget()
+        {
+            return None;
+        }
+        Some(match spec.storage() {
+            Storage::Volume(_) => {
+                "a drain of the only member's machine waits forever: scale to 3, or set \
+                 spec.podDisruptionBudget.enabled: false to accept the outage"
+            }
+            Storage::EmptyDir(_) => {
+                "a drain of the only member's machine waits forever, because the data would be \
+                 lost with its pod: scale to 3"
+            }
+        })
+    }
+
     /// Applies the disruption budget, or deletes it if the spec does not want one. Then looks for
     /// other budgets that select the same pods. `budgeted_members` is `None` while no member list
     /// was ever read. Then the budget of a cluster that is being founded follows from the wanted
@@ -72,6 +93,10 @@ impl PodExecutor {
             };
             let budget = self.builder().disruption_budget(min_available)?;
             self.apply_if_changed_from(&name, &budget, live).await?;
+            if let Some(warning) = self.drain_warning(budgeted_members) {
+                let notice = Notice { reason: "OnlyMember", message: warning.to_owned() };
+                self.problems.notice.get_or_insert(notice);
+            }
         } else if let Some(budget) = live {
             api.delete(&name, &delete_params_with_uid(&budget))
                 .await

@@ -182,7 +182,12 @@ impl PodExecutor {
             self.times.quorum_answered_at.is_some_and(|at| seen.now.since(at) < QUORUM_SILENCE_MS);
         let conditions_now =
             cluster_conditions(&status, seen, step, (is_available, is_paused), problem);
+        let drain_warning = self.drain_warning(list.map(|it| it.members.len()));
         for (kind, is_true, reason, message) in conditions_now {
+            let message = match drain_warning {
+                Some(warning) if kind == "Ready" && is_true => format!("{message}; {warning}"),
+                _ => message,
+            };
             status.set_condition(Condition {
                 type_: kind.to_owned(),
                 status: if is_true { "True" } else { "False" }.to_owned(),
