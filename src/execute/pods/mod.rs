@@ -262,8 +262,12 @@ impl PodExecutor {
         let found = with_retries(|| api.get_opt(&self.names.cluster)).await;
         let found = found.map_err(PodsError::api_error("read the cluster"))?;
         let Some(object) = found.filter(|it| it.metadata.uid == uid) else { return Ok(None) };
-        // Which objects are still needed depends on the spec.
-        self.cache.needs_pruning |= self.object.metadata.generation != object.metadata.generation;
+        if self.object.metadata.generation != object.metadata.generation {
+            // Which objects are still needed depends on the spec.
+            self.cache.needs_pruning = true;
+            // The new spec may be the correction, and must not be reported with the old failure.
+            self.problems.lasting_failure = None;
+        }
         self.object = object;
         self.spec_check.is_replaced = false;
         Ok(Some(&self.object))
