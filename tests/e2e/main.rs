@@ -34,6 +34,7 @@ mod scenario;
 mod wait;
 mod watch;
 
+mod admission;
 mod clients;
 mod deletions;
 mod drains;
