@@ -22,6 +22,7 @@ mod budget;
 mod build;
 mod founding;
 mod housekeeping;
+mod inherited;
 mod interpret;
 mod naming;
 mod observe;
@@ -99,6 +100,14 @@ pub enum PodsError {
 }
 
 impl PodsError {
+    /// The API server's words if it has rejected a call that it would reject again, as a quota or a
+    /// policy does; `None` for any other error.
+    pub fn rejection_message(&self) -> Option<&str> {
+        let PodsError::Api { source, .. } = self else { return None };
+        let kube::Error::Api(status) = source.as_ref() else { return None };
+        matches!(status.code, 400 | 403 | 413 | 422).then_some(status.message.as_str())
+    }
+
     fn api_error(action: &'static str) -> impl FnOnce(kube::Error) -> PodsError {
         move |source| PodsError::Api { action, source: Box::new(source) }
     }
@@ -253,8 +262,12 @@ impl PodExecutor {
         let found = with_retries(|| api.get_opt(&self.names.cluster)).await;
         let found = found.map_err(PodsError::api_error("read the cluster"))?;
         let Some(object) = found.filter(|it| it.metadata.uid == uid) else { return Ok(None) };
-        // Which objects are still needed depends on the spec.
-        self.cache.needs_pruning |= self.object.metadata.generation != object.metadata.generation;
+        if self.object.metadata.generation != object.metadata.generation {
+            // Which objects are still needed depends on the spec.
+            self.cache.needs_pruning = true;
+            // The new spec may be the correction, and must not be reported with the old failure.
+            self.problems.lasting_failure = None;
+        }
         self.object = object;
         self.spec_check.is_replaced = false;
         Ok(Some(&self.object))

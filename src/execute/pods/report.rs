@@ -182,7 +182,12 @@ impl PodExecutor {
             self.times.quorum_answered_at.is_some_and(|at| seen.now.since(at) < QUORUM_SILENCE_MS);
         let conditions_now =
             cluster_conditions(&status, seen, step, (is_available, is_paused), problem);
+        let drain_warning = self.drain_warning(list.map(|it| it.members.len()));
         for (kind, is_true, reason, message) in conditions_now {
+            let message = match drain_warning {
+                Some(warning) if kind == "Ready" && is_true => format!("{message}; {warning}"),
+                _ => message,
+            };
             status.set_condition(Condition {
                 type_: kind.to_owned(),
                 status: if is_true { "True" } else { "False" }.to_owned(),
@@ -196,7 +201,7 @@ impl PodExecutor {
         status
     }
 
-    /// Why the operator cannot continue: what blocks the planner, or else an invalid spec.
+    /// Why the operator cannot continue: what blocks the planner, or else a refused spec.
     fn blocked_status(&self, step: &Step) -> Option<Blocked> {
         match step {
             Step::Blocked { why } => Some(Blocked {
@@ -214,7 +219,10 @@ impl PodExecutor {
             | Step::UpdatePeerUrls { .. }
             | Step::ForgetNode { .. }
             | Step::Wait { .. }
-            | Step::Done => self.spec_check.error.as_ref().map(blocked_by_spec),
+            | Step::Done => {
+                let refused = self.problems.refused_client_service.as_ref();
+                self.spec_check.error.as_ref().or(refused).map(blocked_by_spec)
+            }
         }
     }
 
