@@ -9,9 +9,8 @@
 #     --binary FILE     a static Linux binary to pack, instead of building one
 set -eu
 cd "$(dirname "$0")/.."
-PATH="${CARGO_HOME:-$HOME/.cargo}/bin:$PATH"
 LC_ALL=C
-export PATH LC_ALL
+export LC_ALL
 
 die() {
     echo "image: error: $*" >&2
@@ -36,19 +35,12 @@ done
 case $tag in *[!A-Za-z0-9._:/-]* | *: | :*) die "$tag is no name of an image" ;; esac
 case ${tag##*/} in *:*) ;; *) tag=$tag:latest ;; esac
 case $(uname -m) in
-x86_64) architecture=amd64 triple=x86_64-unknown-linux-musl ;;
-aarch64 | arm64) architecture=arm64 triple=aarch64-unknown-linux-musl ;;
+x86_64) architecture=amd64 ;;
+aarch64 | arm64) architecture=arm64 ;;
 *) die "no image is made for $(uname -m)" ;;
 esac
 
-if [ -z "$binary" ]; then
-    sh scripts/prepare.sh image
-    # Symbols would double the size of the binary. A backtrace without them still contains the
-    # addresses.
-    RUSTFLAGS='' CARGO_PROFILE_RELEASE_STRIP=symbols \
-        cargo build --release --locked --bin quorate --target "$triple" >&2
-    binary=${CARGO_TARGET_DIR:-target}/$triple/release/quorate
-fi
+[ -n "$binary" ] || binary=$(sh scripts/build-static.sh)
 [ -f "$binary" ] || die "$binary is not there"
 # A dynamically linked binary would start on this machine, but not in the image, which has no
 # loader.
