@@ -9,6 +9,7 @@
 )]
 
 mod acts;
+mod agents;
 mod faults;
 mod walk;
 mod words;
