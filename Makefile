@@ -4,7 +4,7 @@
 MAKEFLAGS += --no-print-directory
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
-.PHONY: help prepare prepare-build up verify lint tests test walk simulate scenarios smoke e2e e2e-testbed image fix generate bench torture upgrade mutants fuzz
+.PHONY: help prepare prepare-build up verify lint tests test walk simulate scenarios hosts smoke e2e e2e-testbed image package fix generate bench torture upgrade mutants fuzz
 
 # A toolchain that `prepare` has just installed is not yet on the caller's PATH.
 export PATH := $(or $(CARGO_HOME),$(HOME)/.cargo)/bin:$(PATH)
@@ -21,10 +21,10 @@ SCENARIOS := $(strip $(foreach t,$(sort $(notdir $(basename $(every)))),$(if $(f
 # Tests wait for each other and for the disk most of the time, so more of them run at once than there
 # are cores.
 WAITING   := node_start checkpoint
-OTHERS    := $(strip $(foreach t,$(sort $(notdir $(basename $(every)))),$(if $(filter scenarios% plan_model plan_stories durability torture e2e simulation $(WAITING),$t),,--test $t)))
+OTHERS    := $(strip $(foreach t,$(sort $(notdir $(basename $(every)))),$(if $(filter scenarios% plan_model plan_stories durability torture hosts e2e simulation $(WAITING),$t),,--test $t)))
 # Clusters under test keep the processors busy: what they run is optimised a little. This changes what
 # is built of Quorate itself and nothing else.
-tests test walk simulate scenarios smoke e2e-testbed torture upgrade: export CARGO_PROFILE_DEV_OPT_LEVEL := 1
+tests test walk simulate scenarios hosts smoke e2e-testbed torture upgrade: export CARGO_PROFILE_DEV_OPT_LEVEL := 1
 # The node on a simulated platform (src/engine/platform/), and the planner's walk, built as one.
 simulated   = cargo test --locked --no-default-features --features simulation
 COMPUTING  := --test plan_model --test plan_stories --test simulation
@@ -56,10 +56,10 @@ verify: prepare ## All that CI runs; changes no tracked file
 
 # The walk and the simulation wait for nothing, and the others do most of the time: so both at once,
 # and those that compute at the lowest priority.
-tests: prepare ## `test`, `walk`, `simulate` and `scenarios`, and less time than one after the other
-	cargo test --locked $(OTHERS) $(WAITING:%=--test %) --test durability --test torture $(SCENARIOS) --no-run
+tests: prepare ## `test`, `walk`, `simulate`, `scenarios` and `hosts`, in less time than one after the other
+	cargo test --locked $(OTHERS) $(WAITING:%=--test %) --test durability --test torture --test hosts $(SCENARIOS) --no-run
 	$(simulated) $(COMPUTING) --no-run
-	@sh scripts/beside.sh "$(MAKE) walk simulate" $(MAKE) test scenarios
+	@sh scripts/beside.sh "$(MAKE) walk simulate" $(MAKE) test scenarios hosts
 
 lint: prepare ## Formatting, lints, docs, the pure modules on their own, and whether generated files are stale
 	cargo fmt --check
@@ -87,6 +87,9 @@ scenarios: prepare ## Real clusters on this machine that get broken, on our engi
 	cargo test --locked $(SCENARIOS) -- --test-threads=$(SCENARIO_THREADS) $(ARGS)
 	QUORATE_TEST_ENGINE=etcd cargo test --locked $(SCENARIOS) -- --test-threads=$(SCENARIO_THREADS) $(ARGS)
 
+hosts: prepare ## Clusters on several hosts, which are network namespaces: ARGS=--include-ignored for all tests
+	cargo test --locked --test hosts -- --test-threads=$(SCENARIO_THREADS) $(ARGS)
+
 smoke: prepare ## The operator on a real Kubernetes in short, where there is a testbed: TESTBED=its directory
 	@sh scripts/e2e-testbed.sh --if-there smoke
 
@@ -98,6 +101,9 @@ e2e-testbed: prepare-build ## The operator on several real kubelets of one machi
 
 image: prepare-build ## The container image, as an archive: target/image/quorate.tar
 	@sh scripts/make-image.sh $(ARGS)
+
+package: prepare-build ## A .deb and a static tarball for hosts, in target/package/; BINARY=one to pack
+	@sh scripts/make-package.sh
 
 fix: prepare ## Format, and apply what the lints suggest
 	cargo fmt
@@ -116,6 +122,8 @@ torture: prepare ## ROUNDS=25 rounds of faults under `up`, nodes without power, 
 	cargo test --locked --test log -- --ignored --nocapture torture
 	cargo test --locked --test durability -- --include-ignored --nocapture --test-threads=1
 	QUORATE_ROUNDS=$(ROUNDS) cargo test --locked --test torture -- --include-ignored --nocapture --test-threads=1
+	QUORATE_ROUNDS=$(ROUNDS) $(MAKE) hosts ARGS="--include-ignored --skip figures"
+	QUORATE_TEST_ENGINE=etcd $(MAKE) hosts ARGS="--include-ignored --skip figures --skip rounds"
 	@for n in $$(seq $(REPEATS)); do echo "scenarios $$n of $(REPEATS)"; $(MAKE) scenarios || exit 1; done
 
 upgrade: prepare ## A cluster of a former release is upgraded under load: FORMER=its commit
