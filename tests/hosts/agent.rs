@@ -110,14 +110,11 @@ impl Host {
         self.find("node")
     }
 
-    /// Sends a signal to the node and to its upstream etcd, if it has one.
-    pub(crate) fn signal_node(&self, signal: Signal) {
-        let is_node = |args: &[String]| {
-            args.get(1).is_some_and(|arg| arg == "node")
-                || args.first().is_some_and(|program| program.ends_with("etcd"))
-        };
-        for process in self.processes(is_node) {
-            process.signal(signal);
+    /// Sends a signal to the process that serves, if there is one: an upstream etcd or the node.
+    pub(crate) fn signal_engine(&self, signal: Signal) {
+        let upstream = self.processes(|args| args.first().is_some_and(|it| it.ends_with("etcd")));
+        if let Some(engine) = upstream.first().copied().or_else(|| self.node()) {
+            engine.signal(signal);
         }
     }
 

@@ -60,7 +60,7 @@ impl Fault {
         let part = Loss::Part(chance.below(u64::MAX));
         let loss = *chance.one_of(&[Loss::All, part]);
         match self {
-            Fault::KillNode => host.signal_node(Signal::KILL),
+            Fault::KillNode => host.signal_engine(Signal::KILL),
             Fault::KillAgent => host.kill_agent(),
             Fault::PowerLoss => host.lose_power(loss),
             Fault::Blackout => {

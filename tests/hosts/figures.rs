@@ -6,15 +6,12 @@
 use std::thread::sleep;
 use std::time::Duration;
 
-use quorate::proto::etcdserverpb::PutRequest;
-use quorate::proto::etcdserverpb::kv_client::KvClient;
-
 use crate::apart::in_lab;
 use crate::host::{Host, delete};
-use crate::lab::{A_WHILE, Lab, require, wait_for};
+use crate::lab::{A_WHILE, Lab, fill, require, wait_for};
 use crate::support::cluster::SOON;
 use crate::support::wait::{eventually, now};
-use crate::support::wire::{self, block_on, channel, spawn};
+use crate::support::wire;
 use crate::support::writer::Writer;
 
 const SAMPLES: u64 = 3;
@@ -29,7 +26,7 @@ fn the_figures_of_three_hosts_are_measured() {
     in_lab(|lab| {
         lab.set_remediation("maxReplacementsPerDay: 1000");
         print_median("founding, s (goal < 3)", (0..SAMPLES).map(|_| found(lab)).collect());
-        fill(lab);
+        fill(&lab.hosts[0], KEYS);
         measure_idle_agents(lab);
         for (role, at) in [("follower", 1), ("leader", 0)] {
             measure_repair(lab, &format!("data of a {role} deleted"), at, |it| delete(&it.data()));
@@ -57,24 +54,6 @@ fn found(lab: &Lab) -> f64 {
     let begun = now();
     eventually("three ready voters", SOON, || lab.ready_voters());
     begun.elapsed().as_secs_f64()
-}
-
-fn fill(lab: &Lab) {
-    const CLIENTS: usize = 100;
-    let client = KvClient::new(channel(&lab.endpoints()[0]));
-    let start = |first: usize| {
-        let mut client = client.clone();
-        spawn(async move {
-            for number in (first..KEYS).step_by(CLIENTS) {
-                let (key, value) = (format!("fill/{number:08}").into(), vec![b'x'; 256].into());
-                client.put(PutRequest { key, value, ..Default::default() }).await.unwrap();
-            }
-        })
-    };
-    let tasks: Vec<_> = (0..CLIENTS).map(start).collect();
-    for task in tasks {
-        block_on(task).unwrap();
-    }
 }
 
 fn measure_idle_agents(lab: &Lab) {

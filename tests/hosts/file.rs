@@ -6,6 +6,7 @@ use crate::apart::in_lab;
 use crate::lab::{A_WHILE, REMEMBERED, nodes, require, wait_for};
 use crate::support::cluster::{SOON, etcdctl};
 use crate::support::history::History;
+use crate::support::process::Signal;
 use crate::support::wait::eventually;
 use crate::support::wire;
 
@@ -187,5 +188,51 @@ fn without_a_quorum_a_changed_file_sets_the_options_of_its_own_node_and_no_membe
         third.boot();
         assert_eq!(lab.healed(), ids);
         lab.verify_written(&written);
+    });
+}
+
+#[test]
+#[ignore = "for `make torture`"]
+fn hosts_that_lose_power_before_they_could_move_to_another_peer_port_come_back() {
+    in_lab(|lab| {
+        for host in lab.three() {
+            host.install(&format!("{}  peerPort: 2390\n", lab.yaml()));
+        }
+        for host in lab.three() {
+            host.reports("a healthy cluster", |status| status.code == Some(0));
+        }
+        let (ids, writer) = (lab.ids(), lab.writer());
+        let [leader, second, absent] = lab.leader_first();
+        absent.power_off();
+        leader.quorate_on("apply", &lab.yaml()).ok();
+        sleep(A_WHILE);
+        leader.power_off();
+        second.power_off();
+        for host in lab.three() {
+            host.boot();
+        }
+        assert_eq!(lab.healed(), ids);
+        lab.verify(writer);
+    });
+}
+
+#[test]
+#[ignore = "for `make torture`"]
+fn a_node_is_restarted_while_the_spec_in_force_has_a_typo_in_its_address() {
+    in_lab(|lab| {
+        let (ids, writer) = (lab.found(), lab.writer());
+        let [first, _, third] = lab.three();
+        first.quorate_on("apply", &lab.yaml().replace(".212", ".222")).ok();
+        sleep(A_WHILE);
+        let killed = third.node();
+        third.signal_engine(Signal::KILL);
+        wait_for("the same member in a new process", || {
+            require(third.node() != killed, killed)?;
+            let status = wire::status(&third.endpoint())?;
+            require(status.member == ids[&third.name] && status.leader != 0, status)
+        });
+        first.quorate_on("apply", &lab.yaml()).ok();
+        assert_eq!(lab.healed(), ids);
+        lab.verify(writer).none_failed();
     });
 }

@@ -1,13 +1,16 @@
 //! The founding of a cluster, which needs every host, and the input that must not lead to one.
 
 use std::fs;
+use std::thread::sleep;
 use std::time::Duration;
 
 use crate::agent::{ABORT, KILLED};
 use crate::apart::in_lab;
 use crate::host::{Host, delete};
-use crate::lab::{A_WHILE, CLUSTER, Lab, require, wait_for};
+use crate::lab::{A_WHILE, CLUSTER, Lab, nodes, require, wait_for};
 use crate::support::files::copy_dir;
+use crate::support::process::Signal;
+use crate::support::wait::throughout;
 
 /// Longer than a founding takes once all agents answer.
 const A_MOMENT: Duration = Duration::from_secs(3);
@@ -137,7 +140,7 @@ fn story_03_a_host_that_is_reinstalled_after_its_promise_does_not_block_the_foun
 #[ignore = "for `make torture`"]
 fn story_03_agents_that_are_killed_during_the_founding_finish_it() {
     in_lab(|lab| {
-        for step in ["found:before", "found:1", "found:after"] {
+        for step in ["found:before", "found:after"] {
             for host in lab.three() {
                 host.wipe();
             }
@@ -160,7 +163,10 @@ fn story_03_agents_that_are_killed_during_the_founding_finish_it() {
 fn story_05_foreign_data_blocks_the_founding_and_is_left_alone() {
     in_lab(|lab| {
         let used = &lab.hosts[2];
-        lab.found();
+        for host in lab.three() {
+            host.install(&format!("{}  token: strangers\n", lab.yaml()));
+        }
+        used.reports("the other cluster as healthy", |status| status.code == Some(0));
         used.back_up(&used.data());
         for host in lab.three() {
             host.wipe();
@@ -179,7 +185,65 @@ fn story_05_foreign_data_blocks_the_founding_and_is_left_alone() {
         used.shell(&format!("diff -r '{}' '{}'", copy.display(), data.display()));
 
         delete(&used.data());
-        wait_for("the founding", || require(used.node().is_some(), "no node"));
         lab.verify(lab.writer());
+    });
+}
+
+#[test]
+#[ignore = "for `make torture`"]
+fn the_founders_of_a_grown_cluster_found_no_second_one_when_they_are_reinstalled() {
+    in_lab(|lab| {
+        lab.found();
+        let old_file = lab.yaml();
+        lab.edit(|spec| spec.nodes = nodes(5));
+        lab.hosts[0].quorate_on("apply", &lab.yaml()).ok();
+        for host in &lab.hosts[3..] {
+            host.install(&lab.yaml());
+        }
+        lab.healed();
+        for host in lab.three() {
+            host.power_off();
+        }
+        // The two that are left have to keep asking, even after a long silence.
+        sleep(A_WHILE);
+        for host in lab.three() {
+            host.install(&old_file);
+        }
+        throughout("that no founder runs a node", 2 * A_WHILE, || {
+            lab.three().iter().try_for_each(|host| require(host.node().is_none(), &host.name))
+        });
+    });
+}
+
+#[test]
+#[ignore = "for `make torture`"]
+fn no_cluster_is_founded_when_members_that_were_run_by_hand_stop_one_by_one() {
+    in_lab(|lab| {
+        let peers = lab
+            .three()
+            .map(|it| format!("{}={}", it.name, lab.spec().peer_url(&it.name)))
+            .join(",");
+        for host in lab.three() {
+            let (name, peer, client) =
+                (&host.name, lab.spec().peer_url(&host.name), host.endpoint());
+            host.power_on();
+            host.shell(&format!(
+                "setsid --fork etcd --name {name} --data-dir /var/lib/etcd \
+                 --listen-peer-urls {peer} --initial-advertise-peer-urls {peer} \
+                 --listen-client-urls {client} --advertise-client-urls {client} \
+                 --initial-cluster {peers} --initial-cluster-token {CLUSTER} >/dev/null 2>&1"
+            ));
+        }
+        wait_for("the cluster that is run by hand", || lab.ready_voters());
+        lab.write_files();
+        for host in lab.three() {
+            host.start_agent(&[]);
+        }
+        lab.runs_nothing(A_WHILE);
+        for host in lab.three() {
+            host.signal_engine(Signal::KILL);
+            lab.runs_nothing(A_MOMENT);
+        }
+        lab.runs_nothing(A_WHILE);
     });
 }

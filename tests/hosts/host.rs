@@ -117,8 +117,8 @@ impl Host {
     pub(crate) fn restore(&self, dir: &Path) {
         self.power_off();
         delete(dir);
-        self.forget_journals();
         copy_dir(&self.path("backup"), dir);
+        self.forget_journals();
     }
 
     pub(crate) fn is_on(&self) -> bool {
@@ -171,7 +171,8 @@ impl Host {
         let mut variables = self.variables.borrow_mut();
         variables.extend([("LD_PRELOAD", power.shim().into()), ("PL_CLOCKS", self.path("clocks"))]);
         if engine_arguments().is_empty() {
-            variables.push(("PL_UNDOS", self.path("undo")));
+            // The shim makes hard links, so its journals have to be on the mount of the data.
+            variables.push(("PL_UNDOS", "/var/lib/undo".into()));
             variables.push(("PL_SYNC_MICROS", SYNC_MICROS.into()));
         }
     }
@@ -180,15 +181,15 @@ impl Host {
     /// the agent's own files.
     pub(crate) fn lose_power(&self, loss: Loss) {
         self.power_off();
-        let undo = self.path("undo").join(&self.name);
+        let undo = self.disk().join("var/undo").join(&self.name);
         if undo.join("journal-0000").exists() {
             take_away(&self.node_home(), &undo, loss);
         }
     }
 
     fn forget_journals(&self) {
-        delete(&self.path("undo"));
-        fs::create_dir_all(self.path("undo").join(&self.name)).unwrap();
+        delete(&self.disk().join("var/undo"));
+        fs::create_dir_all(self.disk().join("var/undo").join(&self.name)).unwrap();
     }
 
     /// Sets by how much the wall clock is wrong. Needs [`Host::use_shim`].

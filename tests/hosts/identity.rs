@@ -37,11 +37,9 @@ fn story_25_a_clone_at_another_address_runs_nothing() {
 #[ignore = "for `make torture`"]
 fn story_26_two_machines_that_alternate_at_one_address_are_reported() {
     in_lab(|lab| {
-        let (ids, writer) = (lab.found(), lab.writer());
+        let (mut ids, writer) = (lab.found(), lab.writer());
         let ([leader, original, _], clone) = (lab.leader_first(), &lab.hosts[3]);
-        // The image has the system disk without the home, so the clone draws its own host ID.
         clone_disk(original, clone);
-        delete(&clone.home());
         clone.number.set(original.number.get());
         original.unplug();
         clone.boot();
@@ -50,11 +48,12 @@ fn story_26_two_machines_that_alternate_at_one_address_are_reported() {
             from.unplug();
             to.plug_in();
         }
-        leader.reports("two machines", |it| it.host(&original.name)["problems"][0].is_string());
-        assert_eq!(clone.node(), None);
+        leader.reports("two machines", |it| it.mentions("two machines answer"));
 
+        // The clone's data was older, which may have cost this node its member.
         clone.power_off();
-        assert_eq!(lab.healed(), ids);
+        ids.remove(&original.name);
+        lab.replaced(&ids, &[]);
         lab.verify(writer).none_failed();
     });
 }

@@ -8,13 +8,16 @@ use std::path::{Path, PathBuf};
 use std::thread::sleep;
 use std::time::Duration;
 
+use quorate::proto::etcdserverpb::PutRequest;
+use quorate::proto::etcdserverpb::kv_client::KvClient;
+
 use crate::host::{Host, address_of};
 use crate::support::cluster::{SOON, as_declared, verify_at};
 use crate::support::process::Process;
 use crate::support::spec::Spec;
 use crate::support::up::QUORATE;
-use crate::support::wait::{eventually, throughout};
-use crate::support::wire::{self, Member};
+use crate::support::wait::{eventually, now, throughout};
+use crate::support::wire::{self, Member, block_on, channel, spawn};
 use crate::support::writer::{Writer, Written};
 
 /// The how-to's name and token.
@@ -247,6 +250,29 @@ impl Lab {
 
 pub(crate) fn leads(host: &Host) -> bool {
     wire::status(&host.endpoint()).is_ok_and(|status| status.leader == status.member)
+}
+
+/// Writes this many keys through a host, as fast as the cluster takes them.
+pub(crate) fn fill(host: &Host, keys: usize) {
+    const CLIENTS: usize = 100;
+    let client = KvClient::new(channel(&host.endpoint()));
+    let start = |first: usize| {
+        let mut client = client.clone();
+        spawn(async move {
+            for number in (first..keys).step_by(CLIENTS) {
+                let (key, value) = (format!("fill/{number:08}").into(), vec![b'x'; 256].into());
+                let (request, begun) = (PutRequest { key, value, ..Default::default() }, now());
+                while let Err(error) = client.put(request.clone()).await {
+                    assert!(begun.elapsed() < SOON, "{error}");
+                    tokio::time::sleep(Duration::from_millis(200)).await;
+                }
+            }
+        })
+    };
+    let tasks: Vec<_> = (0..CLIENTS).map(start).collect();
+    for task in tasks {
+        block_on(task).unwrap();
+    }
 }
 
 impl Drop for Lab {

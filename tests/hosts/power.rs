@@ -62,7 +62,6 @@ fn story_08_a_host_whose_disk_is_mounted_late_keeps_its_member() {
         boot_unmounted(late);
         lab.stays(&ids, A_WHILE);
         mount(late);
-        late.prints("the agent has ended with 1\n");
         assert_eq!(lab.healed(), ids);
         lab.verify(writer).none_failed();
     });

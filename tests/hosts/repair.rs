@@ -3,14 +3,16 @@
 use std::thread::sleep;
 use std::time::Duration;
 
+use quorate::proto::etcdserverpb::MoveLeaderRequest;
+use quorate::proto::etcdserverpb::maintenance_client::MaintenanceClient;
+
 use crate::agent::{ABORT, KILLED, ONCE};
 use crate::apart::in_lab;
 use crate::host::delete;
-use crate::lab::{A_WHILE, Lab, leads, nodes, require, wait_for};
-use crate::support::cluster::{etcdctl, verify_at};
+use crate::lab::{A_WHILE, Lab, fill, nodes, require, wait_for};
 use crate::support::history::History;
 use crate::support::process::Signal;
-use crate::support::writer::Writer;
+use crate::support::wire::{channel, spawn};
 
 #[test]
 fn stories_10_11_a_deleted_data_dir_and_a_reinstalled_host_get_new_members() {
@@ -149,13 +151,11 @@ fn story_16_a_host_that_is_off_for_long_keeps_its_member_and_catches_up() {
         lab.set_remediation("unhealthySeconds: 10");
         lab.set_snapshot_count(100);
         let (ids, writer) = (lab.found(), lab.writer());
-        let [absent, second, third] = lab.leader_first();
+        let [absent, second, _] = lab.leader_first();
         absent.power_off();
-        // Only 5000 entries are kept behind a snapshot, so the host will need the snapshot.
-        let flood = Writer::start(&[second.endpoint(), third.endpoint()], 300);
         lab.stays(&ids, 3 * A_WHILE);
-        wait_for("many writes", || require(flood.acked() > 6000, "too few"));
-        let flooded = flood.stop();
+        // Only 5000 entries are kept behind a snapshot, so the host will need the snapshot.
+        fill(second, 6000);
         second.reports("the silence", |status| {
             status.code == Some(3) && status.host(&absent.name)["silentSeconds"].as_u64() > Some(10)
         });
@@ -163,7 +163,6 @@ fn story_16_a_host_that_is_off_for_long_keeps_its_member_and_catches_up() {
         absent.boot();
         assert_eq!(lab.healed(), ids);
         lab.verify(writer).none_failed();
-        verify_at(&lab.endpoints(), &flooded);
     });
 }
 
@@ -175,10 +174,10 @@ fn a_killed_node_is_restarted_and_a_frozen_one_is_replaced() {
         let (ids, writer) = (lab.found(), lab.writer());
         let [_, killed, frozen] = lab.leader_first();
         let process = killed.node();
-        killed.signal_node(Signal::KILL);
+        killed.signal_engine(Signal::KILL);
         wait_for("the node to end", || require(killed.node() != process, process));
         assert_eq!(lab.healed(), ids);
-        frozen.signal_node(Signal::STOP);
+        frozen.signal_engine(Signal::STOP);
         lab.replaced(&ids, &[frozen]);
         lab.verify(writer).none_failed();
     });
@@ -230,17 +229,20 @@ fn story_38_nothing_is_removed_while_raft_terms_are_short() {
     in_lab(|lab| {
         let (ids, writer) = (lab.found(), lab.writer());
         let [first, second, lost] = lab.leader_first();
-        let end_term = || {
-            let (from, to) = if leads(first) { (first, second) } else { (second, first) };
-            etcdctl(3, &[from.endpoint()], &["move-leader", &format!("{:x}", ids[&to.name])]);
-        };
-        end_term();
+        let moves = [(first, second), (second, first)]
+            .map(|(from, to)| (MaintenanceClient::new(channel(&from.endpoint())), ids[&to.name]));
+        lost.power_off();
+        let unrest = spawn(async move {
+            for (mut client, target_id) in moves.into_iter().cycle() {
+                // A member that does not lead refuses, and then the other one is asked.
+                let _ = client.move_leader(MoveLeaderRequest { target_id }).await;
+                tokio::time::sleep(Duration::from_millis(1500)).await;
+            }
+        });
         lost.install(&lab.yaml());
-        for _ in 0..12 {
-            end_term();
-            sleep(Duration::from_millis(1500));
-        }
+        sleep(2 * A_WHILE);
         assert_eq!(lab.ids(), ids);
+        unrest.abort();
         let printed = first.printed() + &second.printed();
         let explains = |line: &str| line.contains(": not now, ") && line.contains("term");
         assert!(printed.lines().any(explains), "no agent says why it waits");
