@@ -80,6 +80,19 @@ pub(super) enum TurnError {
 }
 
 impl TurnError {
+    /// The cause, for people. Of an answer of the API server this is only the message, because the
+    /// client's own text has a dump of all its fields.
+    fn describe_cause(&self) -> String {
+        if let TurnError::Api { source, .. } | TurnError::Executor(PodsError::Api { source, .. }) =
+            self
+            && let kube::Error::Api(status) = source.as_ref()
+            && !status.message.is_empty()
+        {
+            return status.message.clone();
+        }
+        self.source().map(ToString::to_string).unwrap_or_default()
+    }
+
     /// Whether the API server creates nothing because the namespace is being deleted.
     fn is_end_of_namespace(&self) -> bool {
         let (TurnError::Api { source, .. } | TurnError::Executor(PodsError::Api { source, .. })) =
@@ -432,8 +445,8 @@ fn lasting_failure(error: &TurnError, consecutive_failures: u32) -> Option<(&'st
     if matches!(error, TurnError::Executor(PodsError::Spec(_))) || error.is_end_of_namespace() {
         return None;
     }
-    let source = || error.source().map(ToString::to_string).unwrap_or_default();
-    let again = || format!("{error}: {}; it is tried again, in vain so far", source());
+    let again =
+        || format!("{error}: {}; it is tried again, in vain so far", error.describe_cause());
     let refused = permanent_rejection(error).map(|why| ("Refused", why));
     refused.or_else(|| {
         (consecutive_failures + 1 >= FAILURES_BEFORE_REPORT).then(|| ("Failing", again()))
@@ -469,7 +482,7 @@ fn requeue_after(turn: &Turn, object: &ClusterObject, is_watched: bool) -> Durat
 /// due.
 fn on_error(object: Arc<ClusterObject>, error: &TurnError, context: Arc<Context>) -> Action {
     let key = cluster_key(&object);
-    let source = error.source().map(ToString::to_string).unwrap_or_default();
+    let source = error.describe_cause();
     if error.is_end_of_namespace() {
         tracing::info!(cluster = key, "its namespace is being deleted, and nothing is made in it");
         return Action::requeue(REQUEUE_AFTER_PERMANENT_ERROR);
