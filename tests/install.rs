@@ -219,7 +219,8 @@ fn on_new_host(story: impl FnOnce()) {
         let why = format!("{test} takes root, overlayfs, util-linux and iproute2: {probe:?}");
         assert!(env::var_os("CI").is_none(), "{why}");
         // The harness would hide what `eprintln!` prints in a test that passes.
-        return writeln!(std::io::stderr(), "\n!!! SKIPPED: {why}\n").unwrap();
+        let notice = format!("\n!!! SKIPPED: {why}\n\n");
+        return std::io::stderr().write_all(notice.as_bytes()).unwrap();
     }
     let output = unshare().arg(env::current_exe().unwrap()).args(["--exact", &test]).output();
     let printed = String::from_utf8(output.unwrap().stdout).unwrap();

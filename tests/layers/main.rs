@@ -37,7 +37,8 @@ const LAYERS: &[(&str, &[&str])] = &[
 ];
 
 /// Modules inside one layer that must not know of each other.
-const APART: &[(&str, &str)] = &[("execute/local", "execute/pods"), ("execute/hosts", "execute/pods")];
+const APART: &[(&str, &str)] =
+    &[("execute/local", "execute/pods"), ("execute/hosts", "execute/pods")];
 
 /// Folders in which no module may import another one.
 const INDEPENDENT: &[&str] = &["plan/rules"];

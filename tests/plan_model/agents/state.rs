@@ -144,7 +144,7 @@ impl State {
         match event {
             Event::Tick => self.agents.iter_mut().for_each(|it| it.tick(rules.timing)),
             Event::Observe(i, view) => {
-                effect.step_taken = self.observe(i, view, rules.timing, planner)
+                effect.step_taken = self.observe(i, view, rules.timing, planner);
             }
             Event::Act(i) => effect = self.act(i, rules.timing, planner).unwrap_or_default(),
             Event::Elect(i) => self.cluster.leader = Some(i),
