@@ -1,7 +1,7 @@
 # The Quorate operator in one file: kubectl apply -f deploy/operator.yaml
 # Generated from charts/quorate by scripts/generate-deploy.sh; do not edit.
-# inputs: sha256 7d790c09b7e7049c85c02310b8748dccd34d0eeb1d50e4927e25ec011bc70821
-# content: sha256 3364a48c0205b841968647d4ca6dd51c6ed0b40aa5bc1375534bebffd210a4be
+# inputs: sha256 3d1696c98747241df845ff231f358e53dad602be6295b34bd4637758e4f7c7ee
+# content: sha256 ac9589efd3cb4e2a7d4858f3aeec98bcaf014d46c55d6ec74d3ae8be4c144477
 apiVersion: v1
 kind: Namespace
 metadata:
