@@ -77,6 +77,10 @@ fn a_first_file_runs_as_it_is_and_no_command_minds_a_reader_that_leaves() {
         assert!(plan.status.success(), "{plan:?}");
     }
 
+    let without_agent = run(dir, &["up", "--trust-data"]);
+    assert_eq!(without_agent.status.code(), Some(2), "{without_agent:?}");
+    assert!(!dir.join(".quorate/local").exists(), "a new cluster was founded");
+
     // Nobody reads what this one says, from its first line on.
     let closed = || pipe().unwrap().1;
     let mut up = quorate(dir, &["up", "-f", "cluster.yaml"]);

@@ -84,6 +84,11 @@ pub(crate) fn run(mut args: Args) -> anyhow::Result<ExitCode> {
             AgentEnd::Renamed => {}
         }
     }
+    // Otherwise a new local cluster would start, and look like the one that was to be recovered.
+    if args.trust_data {
+        let what = "--trust-data is for the agent of a host; name its cluster file with -f";
+        return Err(BadInput(what.to_owned()).into());
+    }
     run_on_this_machine(args)
 }
 

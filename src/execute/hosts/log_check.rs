@@ -67,7 +67,8 @@ impl ShortLogs {
             format!(
                 "{} holds older data (StaleData): its log ends at {}, and member {member} has \
                  acknowledged {}. It is replaced if the others have a quorum; if not, put the newer \
-                 data back, or accept the loss with `quorate up --trust-data`",
+                 data back, or accept the loss: stop the agent, and run it once as `quorate up -f \
+                 FILE --trust-data`",
                 log.home.data_dir().display(),
                 log.last_index,
                 log.acknowledged_index
