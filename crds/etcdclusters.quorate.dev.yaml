@@ -96,6 +96,23 @@ spec:
                 - Embedded
                 - Etcd
                 type: string
+              hosts:
+                description: Settings of a cluster on several hosts. Not on Kubernetes, and not on one machine.
+                properties:
+                  adopt:
+                    description: 'The ID of the running etcd cluster that the agents take over, in hexadecimal; `quorate adopt` writes it. With this field, they never found a new cluster. Default: none.'
+                    maxLength: 16
+                    minLength: 1
+                    type: string
+                  clientListenAddress:
+                    description: 'Where each node listens for clients besides its own address: a loopback address such as 127.0.0.1, or 0.0.0.0 for all addresses of its host. Default: nowhere else.'
+                    maxLength: 45
+                    minLength: 1
+                    type: string
+                  release:
+                    description: 'While true, the agents give their members to systemd and then leave them alone; `quorate release` sets it. Default: false.'
+                    type: boolean
+                type: object
               image:
                 description: 'The container image of the members. Default: the operator''s own image; required for the engine `Etcd`. Kubernetes only.'
                 maxLength: 512

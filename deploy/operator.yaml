@@ -1,7 +1,7 @@
 # The Quorate operator in one file: kubectl apply -f deploy/operator.yaml
 # Generated from charts/quorate by scripts/generate-deploy.sh; do not edit.
-# inputs: sha256 3d1696c98747241df845ff231f358e53dad602be6295b34bd4637758e4f7c7ee
-# content: sha256 ac9589efd3cb4e2a7d4858f3aeec98bcaf014d46c55d6ec74d3ae8be4c144477
+# inputs: sha256 32c7f6709fa6a45bd9bcd6dc6af03820d7175e53ded8af2aef40f5e42c2fc256
+# content: sha256 a2c67cb95038ccd7a0737a2fede1e0026d2a9982134c01622bbb147e4c83c428
 apiVersion: v1
 kind: Namespace
 metadata:
@@ -149,6 +149,23 @@ spec:
                 - Embedded
                 - Etcd
                 type: string
+              hosts:
+                description: Settings of a cluster on several hosts. Not on Kubernetes, and not on one machine.
+                properties:
+                  adopt:
+                    description: 'The ID of the running etcd cluster that the agents take over, in hexadecimal; `quorate adopt` writes it. With this field, they never found a new cluster. Default: none.'
+                    maxLength: 16
+                    minLength: 1
+                    type: string
+                  clientListenAddress:
+                    description: 'Where each node listens for clients besides its own address: a loopback address such as 127.0.0.1, or 0.0.0.0 for all addresses of its host. Default: nowhere else.'
+                    maxLength: 45
+                    minLength: 1
+                    type: string
+                  release:
+                    description: 'While true, the agents give their members to systemd and then leave them alone; `quorate release` sets it. Default: false.'
+                    type: boolean
+                type: object
               image:
                 description: 'The container image of the members. Default: the operator''s own image; required for the engine `Etcd`. Kubernetes only.'
                 maxLength: 512

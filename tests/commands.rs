@@ -36,7 +36,7 @@ impl Drop for Up<'_> {
 }
 
 /// Each command and arguments with which it prints something, on a machine that runs a cluster.
-const PRINTS: [(&str, &[&str]); 18] = [
+const PRINTS: [(&str, &[&str]); 21] = [
     ("init", &["hosts", "-f", "-"]),
     ("up", &["--help"]),
     ("status", &["-o", "yaml"]),
@@ -44,6 +44,9 @@ const PRINTS: [(&str, &[&str]); 18] = [
     ("plan", &["-f", "cluster.yaml"]),
     ("apply", &["--help"]),
     ("install", &["--help"]),
+    ("adopt", &["--help"]),
+    ("release", &["--help"]),
+    ("recover", &["--help"]),
     ("down", &["--help"]),
     ("render", &["-f", "hosts.yaml"]),
     ("inspect", &[]),

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use anyhow::bail;
 
-use super::cluster_args::{ClusterArg, HomeArg};
-use super::{BadInput, EXIT_NO_QUORUM, agent, checks, next_command};
-use crate::execute::hosts::{HostObserver, HostSpec, is_host_home};
+use super::agent::HostHomeArg;
+use super::{EXIT_NO_QUORUM, agent, checks, next_command};
+use crate::execute::hosts::{HostObservation, HostObserver, HostSpec};
 use crate::execute::local::home::ClusterHome;
 use crate::node::home::ProcessRef;
 
@@ -35,17 +35,12 @@ pub(crate) struct Args {
     /// The new cluster file; - reads standard input
     #[arg(short, long, value_name = "FILE")]
     file: PathBuf,
-    /// The cluster's home on this host [default: the home of this host's agent]
-    #[arg(long, value_name = "DIR")]
-    home: Option<PathBuf>,
+    #[command(flatten)]
+    home: HostHomeArg,
 }
 
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
-    let (home, _) = ClusterArg::from(HomeArg { home: args.home }).find_cluster()?;
-    if !is_host_home(&home) {
-        let what = "has a cluster on one machine; edit the file that its `quorate up` follows";
-        return Err(BadInput(format!("{} {what}", home.dir().display())).into());
-    }
+    let home = args.home.find("edit the file that its `quorate up` follows")?;
     let engine = checks::choose_engine(&home, None)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
@@ -57,6 +52,19 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
 async fn apply_spec(home: &ClusterHome, spec: &HostSpec) -> anyhow::Result<ExitCode> {
     let status = next_command::command_for_home(home.dir(), "status");
     let mut observer = HostObserver::open(home.clone())?;
+    let Some(observation) = observe_quorum(&mut observer).await? else {
+        eprintln!("error: no quorum answers, so nothing was applied; look at: {status}");
+        return Ok(ExitCode::from(EXIT_NO_QUORUM));
+    };
+    put_in_force(home, &mut observer, &observation, spec).await?;
+    println!("the spec is in force; watch the members follow it with: {status}");
+    Ok(ExitCode::SUCCESS)
+}
+
+/// An observation in which a quorum answers; `None` if there is none within the time of an election.
+pub(super) async fn observe_quorum(
+    observer: &mut HostObserver,
+) -> anyhow::Result<Option<HostObservation>> {
     let with_quorum = async {
         loop {
             let observation = observer.observe().await?;
@@ -66,13 +74,20 @@ async fn apply_spec(home: &ClusterHome, spec: &HostSpec) -> anyhow::Result<ExitC
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
-    let Ok(observation) = tokio::time::timeout(QUORUM_TIMEOUT, with_quorum).await else {
-        eprintln!("error: no quorum answers, so nothing was applied; look at: {status}");
-        return Ok(ExitCode::from(EXIT_NO_QUORUM));
-    };
+    tokio::time::timeout(QUORUM_TIMEOUT, with_quorum).await.ok().transpose()
+}
+
+/// Asks the agents for this spec, and waits until most of them have stored it.
+pub(super) async fn put_in_force(
+    home: &ClusterHome,
+    observer: &mut HostObserver,
+    observation: &HostObservation,
+    spec: &HostSpec,
+) -> anyhow::Result<()> {
+    let status = next_command::command_for_home(home.dir(), "status");
     let previous = observer.spec().text.clone();
     if previous != spec.text {
-        if !observer.host_views(&observation?).iter().any(|it| it.this_host && it.answers) {
+        if !observer.host_views(observation).iter().any(|it| it.this_host && it.answers) {
             bail!("nothing was applied: run this on a host of the cluster whose agent is running");
         }
         observer.request_spec(spec, ProcessRef::current()?)?;
@@ -93,7 +108,5 @@ async fn apply_spec(home: &ClusterHome, spec: &HostSpec) -> anyhow::Result<ExitC
     let Ok(result) = tokio::time::timeout(ADOPTION_TIMEOUT, adopted).await else {
         bail!("the agents of most voters have not confirmed the spec in time; look at: {status}");
     };
-    result?;
-    println!("the spec is in force; watch the members follow it with: {status}");
-    Ok(ExitCode::SUCCESS)
+    result
 }

@@ -331,6 +331,14 @@ pub(crate) fn refuse_remote_addresses(
     wanted: &Wanted,
     source: Option<SpecSource<'_>>,
 ) -> anyhow::Result<()> {
-    let Some((node, address)) = network::first_remote_node(wanted) else { return Ok(()) };
-    Err(SpecSource::spec_error(source, spec::remote_address_error(spec, node, &address)))
+    let error = match network::first_remote_node(wanted) {
+        Some((node, address)) => spec::remote_address_error(spec, node, &address),
+        None if spec.spec.hosts.is_some() => spec::SpecError::at(
+            "spec.hosts",
+            "this is for a cluster on several hosts",
+            "leave it out",
+        ),
+        None => return Ok(()),
+    };
+    Err(SpecSource::spec_error(source, error))
 }

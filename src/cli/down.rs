@@ -8,12 +8,13 @@ use anyhow::{Context as _, bail};
 use rustix::process::Signal;
 
 use super::cluster_args::{self, ClusterArg};
-use super::{EXIT_HOME_LOCKED, last_spec, next_command, up_shared};
+use super::{BadInput, EXIT_HOME_LOCKED, last_spec, next_command, up_shared};
 use crate::execute::Executor;
-use crate::execute::hosts::{Mark, is_host_home};
+use crate::execute::hosts::{Mark, blocking_drop_in, is_host_home};
 use crate::execute::local::home::{ClusterHome, ClusterHomeError};
-use crate::execute::local::process_discovery::discover_processes_in;
+use crate::execute::local::process_discovery::{discover_processes_in, real_path};
 use crate::execute::local::{Engine, LocalExecutor, home_hints};
+use crate::node::home::ServiceState;
 
 /// How long a running `quorate up` may take to stop its members and to end.
 const UP_STOP_TIMEOUT: Duration = Duration::from_secs(120);
@@ -46,6 +47,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         return runtime.block_on(stop_without_home(home));
     }
     let (home, record_file) = cluster_args::read_record_file(home)?;
+    let remains = if args.delete_data { find_remains(&home)? } else { Vec::new() };
     if args.delete_data && !args.yes {
         let (dir, name) = (home.dir().display(), &record_file.name);
         let question = format!("Delete {dir} with all data of {name}?");
@@ -81,6 +83,9 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         }
         home_hints::remove_hint(home.dir());
         println!("{} is deleted", home.dir().display());
+        for line in remains {
+            println!("{line}");
+        }
     } else {
         println!("the data stays in {}", home.dir().display());
         let command = next_command::up(&home, &record_file.name, home.last_invocation().as_ref());
@@ -90,6 +95,26 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// What an adopted or released etcd has outside of the home, one sentence each. Returns an error if
+/// deleting the home would take the data from an etcd that systemd runs.
+fn find_remains(home: &ClusterHome) -> anyhow::Result<Vec<String>> {
+    let mut lines = Vec::new();
+    for node in home.nodes()? {
+        let Some(service) = home.node_home(&node).read_service()? else { continue };
+        let data = service.data_dir.display();
+        if !real_path(&service.data_dir).starts_with(real_path(home.dir())) {
+            lines.push(format!("the data of {node} is outside of it, and stays in {data}"));
+        } else if service.state != ServiceState::Managed && service.data_dir.exists() {
+            let what = "stop its unit, move that directory away, and change its config file first";
+            bail!(BadInput(format!("systemd runs {node} on the data in {data}; {what}")));
+        }
+        if let Some(path) = service.unit.map(|it| blocking_drop_in(&it)).filter(|it| it.exists()) {
+            lines.push(format!("its unit does not start until you delete {}", path.display()));
+        }
+    }
+    Ok(lines)
 }
 
 /// Stops members that still run although their home, or the file `cluster.json` in it, was deleted.

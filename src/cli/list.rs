@@ -51,6 +51,9 @@ struct ClusterRow {
 impl From<KnownCluster> for ClusterRow {
     fn from(it: KnownCluster) -> ClusterRow {
         let mut running: Vec<_> = it.running.iter().map(|it| it.node.clone()).collect();
+        // A node in another mount namespace is found only by its lock.
+        let is_locked = |node: &NodeName| it.home.node_home(node).is_locked().unwrap_or(false);
+        running.extend(it.home.nodes().unwrap_or_default().into_iter().filter(is_locked));
         running.sort();
         running.dedup();
         let (state, problem) = match it.state {

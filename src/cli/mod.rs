@@ -9,6 +9,7 @@
 #[macro_use]
 mod print;
 
+mod adopt;
 mod agent;
 mod apply;
 mod aside;
@@ -34,6 +35,8 @@ mod node;
 mod observer;
 mod operator;
 mod plan;
+mod recover;
+mod release;
 mod render;
 mod replace;
 mod screen;
@@ -88,6 +91,9 @@ enum Command {
     Plan(plan::Args),
     Apply(apply::Args),
     Install(install::Args),
+    Adopt(adopt::Args),
+    Release(release::Args),
+    Recover(recover::Args),
     Down(down::Args),
     Replace(replace::Args),
     Render(render::Args),
@@ -160,6 +166,9 @@ fn parse_and_run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         Command::Plan(args) => plan::run(args),
         Command::Apply(args) => apply::run(args),
         Command::Install(args) => install::run(args),
+        Command::Adopt(args) => adopt::run(args),
+        Command::Release(args) => release::run(args),
+        Command::Recover(args) => recover::run(args),
         Command::Down(args) => down::run(args),
         Command::Replace(args) => replace::run(args),
         Command::Render(args) => render::run(args),

@@ -110,7 +110,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
 fn status_view(state: ClusterState, home: &ClusterHome, up: Option<UpState>) -> StatusView {
     let ClusterState { wanted, observed, statuses, step: next, hosts, is_paused } = state;
     let counts = view::member_counts(&wanted, &observed);
-    let is_unmanaged = is_paused || hosts.iter().any(|it| !it.answers);
+    let is_unmanaged = is_paused || hosts.iter().any(|it| !it.answers || it.released);
     let health = match ClusterHealth::of(&observed, &next, up.is_some()) {
         ClusterHealth::Healthy | ClusterHealth::Working if is_unmanaged => ClusterHealth::Degraded,
         health => health,
@@ -160,6 +160,10 @@ fn print_table(view: &StatusView) {
         None => println!("under way:  nothing: no `quorate up` looks after this cluster"),
     }
     println!("next:       {}", view.step);
+    if !view.hosts.is_empty() && view.cluster_id.is_some() && view.health == ClusterHealth::NoQuorum
+    {
+        println!("recovery:   `quorate recover` shows what is left, and changes nothing");
+    }
     if view.paused == Some(true) {
         println!("paused:     no member is changed until `paused: true` is taken out of the spec");
     }
@@ -175,6 +179,8 @@ fn print_hosts(hosts: &[HostView]) {
     let mut rows = vec![["  NODE", "HOST", "AGENT", "VERSION", "FILE"].map(str::to_owned)];
     for host in hosts {
         let agent = match host.silent_seconds {
+            _ if host.released => "released".to_owned(),
+            _ if host.other_cluster => "of another cluster".to_owned(),
             _ if host.lead => "lead".to_owned(),
             _ if host.answers => "answers".to_owned(),
             Some(seconds) => format!("silent for {seconds} s"),
@@ -196,7 +202,7 @@ fn print_hosts(hosts: &[HostView]) {
         for problem in &host.problems {
             println!("{:11} {problem}", format!("{}:", host.node));
         }
-        if !host.answers {
+        if !host.answers && !host.other_cluster {
             println!("{:11} check the host, its firewall and `systemctl status quorate` there", "");
         }
     }

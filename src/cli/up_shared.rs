@@ -120,6 +120,7 @@ pub(super) fn nodes_in_stop_order(
 ) -> anyhow::Result<Vec<NodeName>> {
     let mut nodes = home.nodes()?;
     nodes.extend(discover_processes_in(home.dir()).into_iter().map(|it| it.node));
+    nodes.retain(|it| !home.node_home(it).is_released());
     nodes.sort();
     nodes.dedup();
     let leader = observed.and_then(|it| it.members.known()).and_then(|list| list.leader);

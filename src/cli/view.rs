@@ -163,7 +163,7 @@ fn node_note(observed: &Observed, node: &ObservedNode) -> String {
     match &node.disk {
         Disk::Unknown(why) | Disk::Foreign(why) => notes.push(why.clone()),
         Disk::Stale { log } => {
-            notes.push(format!("holds data of the former member {}", log.member));
+            notes.push(format!("holds outdated data of member {}", log.member));
         }
         Disk::Damaged { .. } => notes.push("its log cannot be read".to_owned()),
         Disk::Empty | Disk::Holds(_) => {}

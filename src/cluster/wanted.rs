@@ -3,6 +3,7 @@
 //! The planner, the renderer and the executors use only these types. [`super::spec`] has the type
 //! of the cluster file, `EtcdCluster`, from which they are made.
 
+use core::net::IpAddr;
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
@@ -46,6 +47,8 @@ pub struct EngineOptions {
     pub quota_backend_bytes: Option<u64>,
     /// `--max-request-bytes`, in bytes.
     pub max_request_bytes: Option<u64>,
+    /// An address for `--listen-client-urls` besides that of the node.
+    pub client_listen_ip: Option<IpAddr>,
     /// Every other setting of the engine, by its flag name without dashes.
     pub extra: BTreeMap<String, String>,
 }

@@ -11,10 +11,12 @@ use std::time::Duration;
 
 use super::Outcome;
 use crate::client::{Client, ClientError, Refusal};
+use crate::clock::Clock;
 use crate::cluster::{
     ClusterRecord, Founding, LedgerEntry, LedgerReason, MemberId, MemberList, NodeName, Observed,
     ReadResult, Role, Timestamp,
 };
+use crate::plan::authority::Delay;
 use crate::plan::{RemoveReason, Step};
 
 /// How long it may take to read the member list. This includes a linearizable read, which waits for
@@ -34,6 +36,9 @@ pub(super) struct MembershipClient<'a> {
     pub(super) client: &'a Client,
     /// Client URLs of the members that knew a leader when they were last observed.
     pub(super) endpoints: &'a [String],
+    /// The time on the steady clock after which the observation is too old for the change (safety
+    /// 30); `None` if there is no other reconciler that could act meanwhile.
+    pub(super) deadline: Option<Timestamp>,
 }
 
 impl MembershipClient<'_> {
@@ -42,6 +47,9 @@ impl MembershipClient<'_> {
     async fn live_members(&self) -> Result<MemberList, Outcome> {
         let read = self.client.linearizable_members(self.endpoints);
         match tokio::time::timeout(MEMBER_LIST_TIMEOUT, read).await {
+            Ok(Ok(_)) if self.deadline.is_some_and(|it| Clock.steady_now() > it) => {
+                Err(not_now(Delay::OldObservation.to_string()))
+            }
             Ok(Ok(list)) => Ok(list),
             Ok(Err(e)) => Err(not_now(format!("the member list cannot be read: {e}"))),
             Err(_) => Err(not_now("the member list cannot be read in time")),

@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 
 use crate::cluster::{ClusterId, Incarnation, MemberId};
 use crate::engine::log::{self, LogError};
-use crate::wal::{self, LogDefect, WalError, WalIds, WalReport};
+use crate::wal::{self, LogDefect, LogEnd, WalError, WalIds, WalReport};
 
 /// The two engines that a node can run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -164,14 +164,16 @@ fn to_wal_error(data: &Path, error: LogError) -> WalError {
 /// Turns the report on an embedded engine's log into the type of a report on etcd's log.
 fn to_wal_report(it: log::LogReport) -> WalReport {
     let index = |position: Option<log::EntryPosition>| position.map_or(0, |it| it.index);
+    let last = it.bounds.last.unwrap_or_default();
     WalReport {
         ids: Some(WalIds { member: it.ids.member, cluster: it.ids.cluster }),
         segments: it.segments,
         bytes: it.bytes,
         records: it.records,
         first_index: (it.bounds.count() > 0).then_some(it.bounds.first),
-        last_index: index(it.bounds.last),
-        term: it.bounds.last.map_or(0, |last| last.term),
+        last_index: last.index,
+        end: LogEnd { term: last.term, index: last.index },
+        term: last.term,
         commit: index(it.bounds.committed),
         snapshot: index(it.bounds.purged),
         has_long_record: false,

@@ -74,6 +74,14 @@ pub enum Obstacle {
     },
     /// The members refuse to be read from (safety 5). The text is their answer.
     ReadRefused(String),
+    /// Another host has recovered the cluster, and this host cannot join that without losing data
+    /// (safety 35). Only the agents of several hosts report this.
+    RecoveredElsewhere {
+        /// A node of the recovered cluster.
+        node: NodeName,
+        /// Why this host does not join.
+        cause: String,
+    },
     /// What is left cannot become a quorum.
     RecoveryRequired(Loss),
     /// A node needs a new member, and the spec permits that only if a person asks for it.
@@ -179,6 +187,7 @@ reasons!(
     OnlyVoter,
     QuorumLost,
     ReadRefused,
+    RecoveredElsewhere,
     RecoveryRequired,
     RemediationDisabled,
     StartRefused,
@@ -226,6 +235,9 @@ impl Obstacle {
             }
             Obstacle::ReadRefused(answer) => {
                 format!("the members answer, and refuse to be asked: {answer}")
+            }
+            Obstacle::RecoveredElsewhere { node, cause } => {
+                format!("{node} runs a recovered cluster, which this host does not join: {cause}")
             }
             Obstacle::RecoveryRequired(Loss::Quorum(nodes)) => {
                 format!("the quorum is lost, and what is left stays as it is; {nodes}")
@@ -302,6 +314,9 @@ impl Obstacle {
                 comma_separated(silent)
             ),
             Obstacle::ReadRefused(_) => "let quorate read: give it a user, or turn auth off".into(),
+            Obstacle::RecoveredElsewhere { node, .. } => format!(
+                "to set this host's data aside and join, run here: quorate recover --join {node}"
+            ),
             Obstacle::RecoveryRequired(Loss::Quorum(_)) => {
                 "bring a lost data dir back (quorate aside list NODE); if data is damaged, put \
                  back the version of quorate that ran last: it is looked at again every minute; or \

@@ -230,7 +230,7 @@ fn describe_node(observed: &Observed, name: &NodeName, node: &ObservedNode) -> S
             "was removed from the list"
         }
         (_, NodeData::Holds(_)) => "holds data",
-        (_, NodeData::Stale(_)) => "holds a former member's data",
+        (_, NodeData::Stale(_)) => "holds outdated data",
         (_, NodeData::Damaged(_)) => "has damaged data",
         (_, NodeData::Foreign(_)) => "holds data that is not ours",
     };

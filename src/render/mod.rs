@@ -19,6 +19,7 @@ mod env;
 mod error;
 mod flags;
 mod node;
+pub mod released;
 mod systemd;
 mod yaml_print;
 mod yaml_read;
@@ -30,7 +31,7 @@ pub use env::{
 };
 pub use error::{ConfigFormat, RenderError};
 pub use flags::{flag_settings, parse_flags, parse_flags_text, print_flags};
-pub use node::{initial_cluster_from_members, node_config};
+pub use node::{client_listen_urls, initial_cluster_from_members, node_config};
 pub use systemd::{parse_systemd, print_systemd};
 pub use yaml_print::print_yaml;
 pub use yaml_read::{FileSettings, parse_yaml, yaml_settings};

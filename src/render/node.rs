@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 // The address type is imported from `core`, because modules without I/O may not use `std::net`,
 // which also has the sockets.
-use core::net::IpAddr;
+use core::net::{IpAddr, SocketAddr};
 
 use crate::cluster::{Member, MemberId, NodeName, Wanted, WantedNode};
 
@@ -45,7 +45,7 @@ pub fn node_config(
         name: node.0.clone(),
         data_dir: data_dir.to_owned(),
         listen_peer_urls: peer_urls.iter().map(|url| listen_url(url)).collect(),
-        listen_client_urls: client_urls.iter().map(|url| listen_url(url)).collect(),
+        listen_client_urls: client_listen_urls(&client_urls, wanted.options.client_listen_ip),
         // etcd refuses a first start if these differ from the node's entry in the member list.
         initial_advertise_peer_urls: own.map_or(peer_urls, |own| own.peer_urls.clone()),
         advertise_client_urls: client_urls,
@@ -111,6 +111,20 @@ pub fn initial_cluster_from_members(
         member.peer_urls.iter().map(pair).collect::<Vec<_>>()
     };
     named.into_iter().flat_map(urls).collect()
+}
+
+/// The URLs to listen on for these advertised client URLs, with their ports on `further_ip` too. A
+/// port cannot be opened on one address and on all addresses at once, so the latter wins.
+pub fn client_listen_urls(advertised: &[String], further_ip: Option<IpAddr>) -> Vec<String> {
+    let own: Vec<_> = advertised.iter().map(|url| listen_url(url)).collect();
+    let Some(ip) = further_ip.filter(|_| own.iter().all(|it| !it.contains("//0.0.0.0:"))) else {
+        return own;
+    };
+    let further = advertised.iter().filter_map(|url| {
+        let (scheme, port) = (url.split_once("://")?.0, url.rsplit_once(':')?.1.parse().ok()?);
+        Some(format!("{scheme}://{}", SocketAddr::new(ip, port)))
+    });
+    own.into_iter().filter(|_| !ip.is_unspecified()).chain(further).collect()
 }
 
 /// The URL to listen on for an advertised URL. etcd can only listen on IP addresses and

@@ -36,7 +36,7 @@ pub fn print_systemd(config: &NodeConfig, engine: &str) -> Result<String, Render
 }
 
 /// Writes one word for systemd: in quotes if it needs them, and with each `%` doubled.
-fn quote_word(text: &str) -> String {
+pub(super) fn quote_word(text: &str) -> String {
     let plain = |c: char| c.is_ascii_alphanumeric() || "_./:,=@+-[]".contains(c);
     if text.chars().all(plain) {
         return text.to_owned();

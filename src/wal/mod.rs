@@ -1,8 +1,9 @@
 //! Reads the write-ahead log in the data dir of an upstream etcd: which member wrote it, which raft
 //! entries it contains, and where it is damaged.
 //!
-//! This module never writes. [`read_ids`] reads only the first records of each segment, which is
+//! A log is never changed here. [`read_ids`] reads only the first records of each segment, which is
 //! fast enough for every start of a node. [`check_records`] reads every record.
+//! [`copy_for_new_cluster`] writes a copy for a recovery.
 //!
 //! A log that etcd starts from is reported as intact, and one that etcd refuses as damaged. There
 //! is one exception, which protects acknowledged entries. If the length field of a record points
@@ -13,19 +14,38 @@
 //! Source: etcd's `wal/wal.go`, `wal/repair.go`, `wal/encoder.go` and `wal/decoder.go`, 3.4 to 3.7.
 
 mod record;
+mod recover;
 
 use std::fs::{self, File};
 use std::io::{self, BufReader, Read};
 use std::path::{Path, PathBuf};
 
 use prost::Message;
+use serde::{Deserialize, Serialize};
 
 use self::record::{
     Entry, FrameResult, HardState, KIND_CRC, KIND_ENTRY, KIND_HARD_STATE, KIND_METADATA,
     KIND_SNAPSHOT, MIN_LONG_RECORD_BYTES, Metadata, Record, Snapshot, UnreadableFrame, is_torn,
     read_frame,
 };
+pub use self::recover::copy_for_new_cluster;
 use crate::cluster::{ClusterId, MemberId};
+
+/// The last entry of a log. Of two logs of a cluster, the one with the greater end has every
+/// committed entry that the other has (Raft thesis §3.6.1).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct LogEnd {
+    /// The term of the leader that created the entry.
+    pub term: u64,
+    /// The entry's index.
+    pub index: u64,
+}
+
+impl std::fmt::Display for LogEnd {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "index {} of term {}", self.index, self.term)
+    }
+}
 
 /// The member that writes a log, as recorded at the beginning of each segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,6 +106,8 @@ pub struct WalReport {
     pub first_index: Option<u64>,
     /// The index of the last readable raft entry, or of the snapshot if no entry follows it.
     pub last_index: u64,
+    /// The last readable raft entry, or the snapshot that has replaced it.
+    pub end: LogEnd,
     /// The highest raft term in the log.
     pub term: u64,
     /// The highest commit index in the log.
@@ -367,13 +389,14 @@ fn add_to_report(record: &Record, report: &mut WalReport) -> Result<(), &'static
             report.ids = Some(ids);
         }
         KIND_ENTRY => {
-            let entry = Entry::decode(data).map_err(|_| "not a raft entry")?;
+            let entry = Entry::decode(record.data.clone()).map_err(|_| "not a raft entry")?;
             // An entry may replace an earlier one with the same index, written by a former leader.
             if report.first_index.is_some() && entry.index > report.last_index + 1 {
                 return Err("raft entries are missing before this one");
             }
             report.first_index.get_or_insert(entry.index);
             report.last_index = entry.index;
+            report.end = LogEnd { term: entry.term, index: entry.index };
             report.term = report.term.max(entry.term);
         }
         KIND_HARD_STATE => {
@@ -386,6 +409,7 @@ fn add_to_report(record: &Record, report: &mut WalReport) -> Result<(), &'static
             report.snapshot = report.snapshot.max(snapshot.index);
             report.last_index = report.last_index.max(snapshot.index);
             report.term = report.term.max(snapshot.term);
+            report.end = report.end.max(LogEnd { term: snapshot.term, index: snapshot.index });
         }
         _ => return Err("a record of an unknown kind"),
     }

@@ -1,7 +1,7 @@
 //! The records of etcd's write-ahead log, and how they are stored in a segment (etcd's
 //! `server/storage/wal`, `walpb` and `raftpb`).
 
-use std::io::{self, Read};
+use std::io::{self, Read, Write};
 
 use bytes::Bytes;
 use prost::Message;
@@ -45,13 +45,16 @@ pub(super) struct Metadata {
     pub(super) cluster: u64,
 }
 
-/// A raft entry without its payload (tag 4), which is skipped.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Entry {
+    #[prost(int32, tag = "1")]
+    pub(super) kind: i32,
     #[prost(uint64, tag = "2")]
     pub(super) term: u64,
     #[prost(uint64, tag = "3")]
     pub(super) index: u64,
+    #[prost(bytes = "bytes", tag = "4")]
+    pub(super) data: Bytes,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -68,6 +71,18 @@ pub(super) struct Snapshot {
     pub(super) index: u64,
     #[prost(uint64, tag = "2")]
     pub(super) term: u64,
+    /// Written since etcd 3.5.
+    #[prost(message, optional, tag = "3")]
+    pub(super) members: Option<ConfState>,
+}
+
+/// The members as of a snapshot.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct ConfState {
+    #[prost(uint64, repeated, tag = "1")]
+    pub(super) voters: Vec<u64>,
+    #[prost(uint64, repeated, tag = "2")]
+    pub(super) learners: Vec<u64>,
 }
 
 /// The result of reading at one offset of a segment.
@@ -136,6 +151,17 @@ pub(super) fn read_frame(file: &mut impl Read, at: u64, left: u64) -> io::Result
             },
         })),
     }
+}
+
+/// Writes a record in the form that [`read_frame`] reads.
+pub(super) fn write_frame(file: &mut impl Write, record: &Record) -> io::Result<()> {
+    let mut body = record.encode_to_vec();
+    let length = body.len() as u64;
+    body.resize(body.len().next_multiple_of(8), 0);
+    let padding = body.len() as u64 - length;
+    let flags = if padding == 0 { 0 } else { 0x80 | padding };
+    file.write_all(&(flags << 56 | length).to_le_bytes())?;
+    file.write_all(&body)
 }
 
 fn torn_frame(what: &str, record_ignoring_length: Option<Record>) -> FrameResult {

@@ -37,7 +37,7 @@ pub(crate) struct Lab {
     pub(crate) hosts: [Host; 5],
     spec: RefCell<Spec>,
     /// As first seen. Another one later would be a second founding.
-    cluster_id: Cell<Option<u64>>,
+    pub(crate) cluster_id: Cell<Option<u64>>,
 }
 
 /// The nodes on the first `count` hosts.

@@ -33,6 +33,7 @@ mod faults;
 mod host;
 mod lab;
 
+mod adoption;
 mod agents;
 mod commands;
 mod figures;
@@ -41,5 +42,6 @@ mod founding;
 mod howto;
 mod identity;
 mod power;
+mod recovery;
 mod repair;
 mod rounds;

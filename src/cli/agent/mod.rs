@@ -4,11 +4,11 @@
 mod session;
 
 use std::net::IpAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use super::cluster_args::{self, HomeArg, SpecSource, canonical_file_path};
+use super::cluster_args::{self, ClusterArg, HomeArg, SpecSource, canonical_file_path};
 use super::known_clusters::{self, KnownCluster};
 use super::stop_signals::StopSignals;
 use super::{BadInput, EXIT_HOME_LOCKED, checks, cluster_file, last_spec};
@@ -24,6 +24,26 @@ const HOST_HOMES_DIR: &str = "/var/lib/quorate";
 /// How long an agent waits for a home that this host has had, before it creates a new one. Its disk
 /// may be mounted late (safety 31).
 const LATE_MOUNT_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The option of commands that work only on one host among several.
+#[derive(Debug, clap::Args)]
+pub(super) struct HostHomeArg {
+    /// The cluster's home on this host [default: the home of this host's agent]
+    #[arg(long, value_name = "DIR")]
+    home: Option<PathBuf>,
+}
+
+impl HostHomeArg {
+    /// Finds the home. For a cluster on one machine, the error ends with `advice`.
+    pub(super) fn find(&self, advice: &str) -> anyhow::Result<ClusterHome> {
+        let (home, _) = ClusterArg::from(HomeArg { home: self.home.clone() }).find_cluster()?;
+        if !is_host_home(&home) {
+            let dir = home.dir().display();
+            return Err(BadInput(format!("{dir} has a cluster on one machine; {advice}")).into());
+        }
+        Ok(home)
+    }
+}
 
 /// The home of the cluster with this name on each of its hosts, unless `--home` names another.
 pub(super) fn default_home(name: &str) -> ClusterHome {
@@ -59,7 +79,8 @@ pub(super) fn find_home(file: &Path, home: &HomeArg) -> anyhow::Result<Option<Cl
     if is_host_home(&host_home) || Mark::beside(&path, &wanted.name).path().exists() {
         return Ok(Some(host_home));
     }
-    let is_spread = (1..wanted.nodes.len()).contains(&network::local_nodes(&wanted).len());
+    let own = network::local_nodes(&wanted).len();
+    let is_spread = own > 0 && (own < wanted.nodes.len() || loaded.spec.spec.hosts.is_some());
     // A cluster that was founded on this machine alone stays there.
     Ok((is_spread && home.find_home(&loaded)?.read_record()?.is_none()).then_some(host_home))
 }
@@ -106,6 +127,28 @@ pub(super) fn check_host_spec(
     Ok(())
 }
 
+/// Returns an error if a spec adopts or releases the cluster, and this host could not do that.
+pub(super) fn check_engine_for_handover(
+    spec: &EtcdCluster,
+    engine: &Engine,
+    source: Option<SpecSource<'_>>,
+) -> anyhow::Result<()> {
+    let hosts = spec.spec.hosts.clone().unwrap_or_default();
+    let error = if hosts.adopt.is_some() && *engine == Engine::Embedded {
+        let what = "the embedded engine cannot be a member of an etcd's cluster";
+        SpecError::at("spec.hosts.adopt", what, "name the binary of that etcd with --engine PATH")
+    } else if hosts.release == Some(true) {
+        SpecError::at(
+            "spec.hosts.release",
+            "a file cannot begin a release",
+            "leave it out, and run `quorate release`",
+        )
+    } else {
+        return Ok(());
+    };
+    Err(SpecSource::spec_error(source, error))
+}
+
 /// Checks the content of a cluster file for the cluster in this home, and returns its spec.
 pub(super) async fn check_file(
     bytes: Vec<u8>,
@@ -119,6 +162,7 @@ pub(super) async fn check_file(
     let recorded = home.read_record()?.filter(|_| !is_unused(home));
     let (wanted, _) = cluster_args::resolve_spec(&spec, source, recorded.as_ref())?;
     check_host_spec(&spec, &wanted, source)?;
+    check_engine_for_handover(&spec, engine, source)?;
     checks::check_settings(engine, &wanted, home, source).await?;
     checks::warn_of_ignored_settings(engine, &wanted);
     let mut ignored = spec.kubernetes_only_fields();

@@ -89,7 +89,7 @@ impl AgentSession {
             up_shared::stop_nodes(self.agent.local(), &nodes, false, &mut report).await?;
         } else {
             self.screen.print_final_event(
-                "the agent ends and leaves its node as it is; stop the node with: quorate down",
+                "the agent ends, and does not stop its node; only `quorate down` does that",
             );
         }
         Ok(AgentEnd::Exit(ExitCode::SUCCESS))
@@ -103,6 +103,9 @@ impl AgentSession {
                 let next = "this agent ends, and the next one continues with what is there now";
                 self.screen.print_final_event(&format!("{lost}; {next}"));
                 return Ok(AgentEnd::Exit(ExitCode::FAILURE));
+            }
+            for event in self.agent.take_events() {
+                self.screen.print_event(&event);
             }
             let pause = match result {
                 Ok((turn, observation)) => {

@@ -22,7 +22,7 @@ use super::cluster_args::{self, LoadedSpec, SpecSource};
 use super::{BadInput, EXIT_BAD_INPUT, agent, checks};
 use crate::cluster::spec::SpecError;
 use crate::cluster::{NodeName, Wanted};
-use crate::execute::hosts::is_host_home;
+use crate::execute::hosts::{HostSpec, RunningEtcd, is_host_home};
 use crate::execute::local::home::ClusterHome;
 use crate::execute::local::{Engine, network};
 
@@ -48,7 +48,8 @@ pub(crate) struct Args {
     #[arg(short, long, value_name = "FILE", default_value = files::CLUSTER_FILE)]
     file: PathBuf,
     /// The engine of the node: `embedded`, or an etcd binary by its path or its name on the PATH
-    /// [default: the engine that is installed or ran last, else embedded]
+    /// [default: the etcd that the file adopts, else the engine that is installed or ran last,
+    /// else embedded]
     #[arg(long, value_name = "PATH")]
     engine: Option<PathBuf>,
     /// Make the checks and show what would change, but change nothing
@@ -68,6 +69,8 @@ struct Installation {
     own_nodes: BTreeSet<NodeName>,
     home: ClusterHome,
     engine: Engine,
+    /// The etcds that the agent will take over, each with its node.
+    adopted: Vec<(NodeName, RunningEtcd)>,
 }
 
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
@@ -121,22 +124,49 @@ async fn check_input(
     let (spec, source) = (&loaded.spec, loaded.source());
     let home = agent::default_home(&spec.metadata.name);
     let (wanted, _) = cluster_args::resolve_spec(spec, source, home.read_record()?.as_ref())?;
-    let own_nodes =
-        find_own_nodes(&wanted, &home).map_err(|it| SpecSource::spec_error(source, it))?;
+    let own_nodes = find_own_nodes(&wanted, is_host_home(&home) || spec.spec.hosts.is_some())
+        .map_err(|it| SpecSource::spec_error(source, it))?;
     agent::check_host_spec(spec, &wanted, source)?;
-    let requested_engine = requested_engine.or_else(files::installed_engine);
+    let host_spec = HostSpec::new(spec).map_err(|it| SpecSource::spec_error(source, it))?;
+    let adopted = find_etcds_to_adopt(&host_spec, &own_nodes, &home).await?;
+    let adopted_engine = adopted.first().map(|it| it.1.service.program.clone());
+    let requested_engine = requested_engine.or(adopted_engine).or_else(files::installed_engine);
     let engine = checks::choose_engine(&home, requested_engine.as_deref())
         .map_err(|error| BadInput(format!("{error:#}")))?;
+    agent::check_engine_for_handover(spec, &engine, source)?;
+    for (node, etcd) in &adopted {
+        etcd.check_adoption(&host_spec, node, &engine).await.map_err(BadInput)?;
+        for change in etcd.describe_changes(&host_spec, node) {
+            eprintln!("{}", Finding::Warning(change));
+        }
+    }
     checks::check_engine_of_data(&engine, &home)?;
     checks::check_settings(&engine, &wanted, &home, source).await?;
     checks::warn_of_ignored_settings(&engine, &wanted);
     let text = source.map(|it| it.text.to_owned()).unwrap_or_default();
-    Ok(Installation { wanted, text, own_nodes, home, engine })
+    Ok(Installation { wanted, text, own_nodes, home, engine, adopted })
 }
 
-/// The nodes of this machine. Returns an error unless these are some of the nodes, but not all. A
-/// cluster that has shrunk to this host is accepted, so that it can be upgraded.
-fn find_own_nodes(wanted: &Wanted, home: &ClusterHome) -> Result<BTreeSet<NodeName>, SpecError> {
+/// The running etcds that the file adopts on this host. There are none after the adoption, and none on
+/// a host that joins the cluster later.
+async fn find_etcds_to_adopt(
+    spec: &HostSpec,
+    own_nodes: &BTreeSet<NodeName>,
+    home: &ClusterHome,
+) -> anyhow::Result<Vec<(NodeName, RunningEtcd)>> {
+    let mut found = Vec::new();
+    if spec.adopted_cluster.is_some() && home.nodes()?.is_empty() {
+        for (name, node) in spec.wanted.nodes.iter().filter(|it| own_nodes.contains(it.0)) {
+            let etcd = RunningEtcd::find_at(node).await.map_err(BadInput)?;
+            found.extend(etcd.map(|it| (name.clone(), it)));
+        }
+    }
+    Ok(found)
+}
+
+/// The nodes of this machine. Returns an error unless these are some of the nodes, but not all. They
+/// `may_be_all` if the cluster has shrunk to this host, or if a single etcd is adopted.
+fn find_own_nodes(wanted: &Wanted, may_be_all: bool) -> Result<BTreeSet<NodeName>, SpecError> {
     let own_nodes = network::local_nodes(wanted);
     let (what, fix) = if own_nodes.is_empty() {
         let addresses = wanted.nodes.values().filter_map(|it| network::host_of(&it.peer_url));
@@ -145,7 +175,7 @@ fn find_own_nodes(wanted: &Wanted, home: &ClusterHome) -> Result<BTreeSet<NodeNa
             format!("none of {addresses} is an address of this machine"),
             "install on those hosts, or write an address that `ip address` shows here",
         )
-    } else if own_nodes.len() == wanted.nodes.len() && !is_host_home(home) {
+    } else if own_nodes.len() == wanted.nodes.len() && !may_be_all {
         (
             "all nodes are on this machine".to_owned(),
             "give them the addresses of several hosts, or run them here with `quorate up`",

@@ -1,25 +1,20 @@
 //! Asks systemd about units, and has it start the agent.
 
-use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
-
-use anyhow::{Context as _, ensure};
 
 use crate::cli::BadInput;
 use crate::clock::Clock;
+use crate::execute::hosts::systemd::{is_booted, read_property, systemctl};
 use crate::execute::local::home::ClusterHome;
 
 const AGENT_UNIT: &str = "quorate.service";
-/// The directory that exists only on a machine that was booted with systemd; see `sd_booted(3)`.
-const RUNTIME_DIR: &str = "/run/systemd/system";
 /// How long a new agent may take to report. Its first turn may wait for hosts that do not answer.
 const START_TIMEOUT: Duration = Duration::from_secs(20);
 const START_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Returns an error if systemd does not run, or if somebody has forbidden it to start the agent.
 pub(super) fn check_usable() -> Result<(), BadInput> {
-    let problem = if !Path::new(RUNTIME_DIR).is_dir() {
+    let problem = if !is_booted() {
         "systemd does not run on this machine; have its init system run `quorate up -f FILE`"
     } else if read_property(AGENT_UNIT, "LoadState").is_some_and(|it| it == "masked") {
         "quorate.service is masked; allow it with `systemctl unmask quorate`"
@@ -54,16 +49,4 @@ pub(super) fn restart_agent(home: &ClusterHome) -> anyhow::Result<()> {
         std::thread::sleep(START_POLL_INTERVAL);
     }
     anyhow::bail!("the agent is installed, but has not started; `journalctl -u quorate` says why")
-}
-
-fn read_property(unit: &str, name: &str) -> Option<String> {
-    systemctl(&["show", "--value", "--property", name, unit]).ok()
-}
-
-/// Runs `systemctl`, and returns what it has printed.
-fn systemctl(args: &[&str]) -> anyhow::Result<String> {
-    let output = Command::new("systemctl").args(args).output().context("cannot run systemctl")?;
-    let reason = String::from_utf8_lossy(&output.stderr).trim().replace('\n', " ");
-    ensure!(output.status.success(), "`systemctl {}` has failed: {reason}", args.join(" "));
-    Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }

@@ -10,7 +10,7 @@ use super::finding::Finding;
 use super::{Installation, systemd};
 use crate::cli::cluster_args;
 use crate::engine::platform::sockets::{describe_listen_error, find_listening_process};
-use crate::execute::hosts::{AGENT_PORT, HostSpec, is_host_home};
+use crate::execute::hosts::{AGENT_PORT, HostSpec, find_etcd_processes, is_host_home};
 use crate::execute::local::process_discovery::discover_processes_in;
 use crate::node::listen_urls::{self, HTTP_URLS_SETTING, METRICS_URLS_SETTING};
 use crate::render;
@@ -25,7 +25,11 @@ pub(super) fn check(installation: &Installation) -> anyhow::Result<Vec<Finding>>
     let agent = home.read_up_state()?.map(|it| it.process.pid);
     let service = systemd::agent_pid();
     let nodes = discover_processes_in(home.dir()).into_iter().map(|it| it.process.pid);
-    let own_pids: BTreeSet<_> = nodes.chain(agent).chain(service).collect();
+    let homes: Vec<_> = installation.own_nodes.iter().map(|it| home.node_home(it)).collect();
+    let engines = homes.iter().filter_map(|it| Some(it.etcd_using_data()?.pid));
+    let adopted = installation.adopted.iter().map(|it| it.1.pid);
+    let own_pids: BTreeSet<_> =
+        nodes.chain(agent).chain(service).chain(engines).chain(adopted).collect();
 
     let mut findings = Vec::from_iter(check_installed_file(installation));
     if let Some(pid) = agent.filter(|_| agent != service) {
@@ -36,6 +40,10 @@ pub(super) fn check(installation: &Installation) -> anyhow::Result<Vec<Finding>>
     }
     let addresses = listen_addresses(installation).into_iter();
     findings.extend(addresses.filter_map(|it| check_port(it, &own_pids)));
+    let was_adopted = homes.iter().any(|it| matches!(it.read_service(), Ok(Some(_))));
+    if was_adopted || !installation.adopted.is_empty() {
+        return Ok(findings);
+    }
     // Whoever has set this host up beside an etcd should not have to force every upgrade.
     let severity = if is_host_home(home) { Finding::Warning } else { Finding::Error };
     findings.extend(describe_other_etcd(&own_pids).into_iter().map(severity));
@@ -95,8 +103,8 @@ fn describe_other_etcd(own_pids: &BTreeSet<u32>) -> Vec<String> {
     let mut lines = Vec::new();
     if let Some(pid) = find_etcd_processes().find(|pid| !own_pids.contains(pid)) {
         lines.push(format!(
-            "an etcd runs here (pid {pid}), and Quorate does not take over its cluster; if that is \
-             no longer needed, stop it"
+            "an etcd runs here (pid {pid}), which this file does not take over; write one that does \
+             with `quorate adopt`, or stop that etcd"
         ));
     }
     if systemd::is_enabled("etcd.service") {
@@ -114,16 +122,6 @@ fn describe_other_etcd(own_pids: &BTreeSet<u32>) -> Vec<String> {
         ));
     }
     lines
-}
-
-/// The pids of all programs called `etcd`, except in containers that have a network of their own.
-fn find_etcd_processes() -> impl Iterator<Item = u32> {
-    let own_network = fs::read_link("/proc/self/ns/net").ok();
-    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-    entries.filter_map(|it| it.file_name().to_str()?.parse().ok()).filter(move |pid| {
-        fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|it| it.trim() == "etcd")
-            && fs::read_link(format!("/proc/{pid}/ns/net")).ok() == own_network
-    })
 }
 
 fn find_etcd_data() -> Option<PathBuf> {

@@ -4,7 +4,7 @@ use core::net::IpAddr;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{API_VERSION, ClusterSpec, EtcdCluster, KIND, MAX_NODES, NodeSpec, OptionsSpec};
-use super::{RemediationSpec, SpecError, kubernetes};
+use super::{HostsSpec, RemediationSpec, SpecError, kubernetes};
 use crate::cluster::{ConfigFileKey, SettingError, canonical_value, find_setting};
 
 pub(super) type CheckResult = Result<(), SpecError>;
@@ -52,6 +52,7 @@ impl EtcdCluster {
         }
         spec.options.as_ref().map_or(Ok(()), check_options)?;
         spec.remediation.as_ref().map_or(Ok(()), check_remediation)?;
+        spec.hosts.as_ref().map_or(Ok(()), HostsSpec::check)?;
         kubernetes::check_kubernetes_fields(spec)
     }
 }
@@ -351,6 +352,11 @@ const RESERVED_SETTINGS: &[(&str, &str)] = &[
 /// dash stands for all settings that begin with it.
 pub fn reserved_settings() -> impl Iterator<Item = &'static str> {
     RESERVED_SETTINGS.iter().map(|(name, _)| *name)
+}
+
+/// Whether a spec must not have this setting under `spec.options.settings`.
+pub fn is_reserved_setting(name: &str) -> bool {
+    find_reserved_setting(name).is_some()
 }
 
 fn find_reserved_setting(name: &str) -> Option<&'static (&'static str, &'static str)> {

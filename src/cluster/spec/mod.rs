@@ -19,6 +19,7 @@
 
 mod check;
 mod error;
+mod hosts;
 mod kubernetes;
 mod look_alikes;
 mod read;
@@ -29,8 +30,9 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-pub use check::reserved_settings;
+pub use check::{is_reserved_setting, reserved_settings};
 pub use error::SpecError;
+pub use hosts::HostsSpec;
 pub use kubernetes::{
     AccessMode, ClientServiceSpec, DEFAULT_VOLUME_SIZE, DeletionPolicy, DisruptionBudgetSpec,
     EMBEDDED_VERSION, EmptyDirSpec, Engine, EnvVar, ImagePullPolicy, InheritedMetadataSpec,
@@ -176,6 +178,9 @@ pub struct ClusterSpec {
     /// Which repairs are made without a person, and how soon.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub remediation: Option<RemediationSpec>,
+    /// Settings of a cluster on several hosts. Not on Kubernetes, and not on one machine.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hosts: Option<HostsSpec>,
     /// The program that runs as a member: `Embedded` for Quorate's own engine, `Etcd` for an
     /// upstream etcd from `image`. It cannot be changed. Default: `Embedded`. Kubernetes only.
     #[serde(default, skip_serializing_if = "Option::is_none")]

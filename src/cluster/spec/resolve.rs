@@ -42,7 +42,9 @@ pub fn check_same_cluster(
     old_token: &str,
     cluster: &EtcdCluster,
 ) -> Result<(), SpecError> {
-    let fix = |old: &str| format!("write {old} again, or start the new cluster in another home");
+    let fix = |old: &str| {
+        format!("write {old} again, or start the new cluster in another home (--home DIR)")
+    };
     let (name, token) = (&cluster.metadata.name, cluster.token());
     if name != old_name {
         let what = format!("{name} is not the cluster of this home, which is {old_name}");
@@ -136,6 +138,10 @@ impl EtcdCluster {
             let what = "nodes is for hosts outside of Kubernetes";
             return Err(SpecError::at("spec.nodes", what, "write replicas: 3 instead"));
         }
+        if self.spec.hosts.is_some() {
+            let what = "this is for hosts outside of Kubernetes";
+            return Err(SpecError::at("spec.hosts", what, "leave it out"));
+        }
         Ok(())
     }
 
@@ -187,12 +193,13 @@ impl EtcdCluster {
     }
 
     fn options(&self) -> EngineOptions {
-        let Some(options) = &self.spec.options else { return EngineOptions::default() };
+        let options = self.spec.options.clone().unwrap_or_default();
         // `ok` drops no setting, because `check` has refused every value without a canonical form.
         let canonical = |(name, value): (&String, &String)| {
             Some((name.clone(), canonical_value(name, value).ok()?))
         };
         EngineOptions {
+            client_listen_ip: self.spec.hosts.as_ref().and_then(super::HostsSpec::client_listen_ip),
             heartbeat_interval_ms: options.heartbeat_interval_ms,
             election_timeout_ms: options.election_timeout_ms,
             snapshot_count: options.snapshot_count,

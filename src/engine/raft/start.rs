@@ -359,7 +359,7 @@ fn open_data(
     })
 }
 
-fn open_checkpoint(
+pub(super) fn open_checkpoint(
     checkpoint_directory: &CheckpointDirectory,
     log: &Log,
     quota: u64,

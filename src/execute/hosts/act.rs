@@ -7,11 +7,12 @@ use super::HostError;
 use super::agent::Agent;
 use super::founding::FoundingStep;
 use super::observation::{HostObservation, keep_peer_ports_without_quorum};
+use super::page::NodePage;
 use super::spec::{HostSpec, NumberedSpec, SpecNumber};
 use super::survey::Survey;
 use super::takeover::takeover_step;
 use crate::clock::Clock;
-use crate::cluster::{Founding, FoundingId, MemberId, NodeName, Process, Wanted};
+use crate::cluster::{Founding, FoundingId, MemberId, NodeName, Process, Timestamp, Wanted};
 use crate::execute::Outcome;
 use crate::execute::local::network::find_existing_member;
 use crate::execute::membership::{is_destructive, not_now, record_removal};
@@ -40,8 +41,14 @@ impl Agent {
                 addresses.join(", ")
             ));
         }
-        if !observation.is_founded() {
+        if !observation.is_founded() || observation.rejoin.is_some() {
             return observation.next_step(&spec.wanted);
+        }
+        let mut nodes = survey.pages().flat_map(|it| it.nodes.values());
+        if spec.is_releasing && nodes.all(NodePage::is_released) {
+            let what =
+                "its removal, since the cluster is released: systemctl disable --now quorate";
+            return wait(what.to_owned());
         }
         // This also happens during a pause, which only a lead agent can end.
         if let Some(step) = takeover_step(survey) {
@@ -81,7 +88,9 @@ impl Agent {
         observation: &HostObservation,
         step: &Step,
     ) -> Result<Outcome, HostError> {
-        if let (Step::Found { .. }, Some(step)) = (step, &observation.founding_step) {
+        if let (Step::Found { .. }, Some(step)) | (_, Some(step @ FoundingStep::Adopt(_))) =
+            (step, &observation.founding_step)
+        {
             return self.take_part_in_founding(step).await;
         }
         if let Err(refusal) = self.authorize(observation, step) {
@@ -158,6 +167,11 @@ impl Agent {
                 if let Some(refusal) = self.prepare_start(survey, nodes).await? {
                     return Ok(refusal);
                 }
+                for start in nodes {
+                    if let Some(outcome) = self.start_as_service(survey, start).await? {
+                        return Ok(outcome);
+                    }
+                }
             }
             Step::Stop { node, .. } => {
                 self.observer.source.lock().nodes.stopping = Some(node.clone());
@@ -166,7 +180,9 @@ impl Agent {
             _ => {}
         }
         let leader = survey.leader().and_then(|it| survey.place_of(it));
-        self.local.set_endpoints(leader.map(|it| it.client_url.clone()).into_iter().collect());
+        let endpoints = Vec::from_iter(leader.map(|it| it.client_url.clone()));
+        let deadline = Timestamp(survey.begun_at.0 + TIMING.max_observation_age_ms);
+        self.local.set_endpoints(endpoints, is_destructive(&step).then_some(deadline));
         let wanted = self.wanted_for_own_nodes(survey);
         let outcome = self.local.perform_step(&wanted, &observation.observed, &step).await;
         self.observer.source.lock().nodes.stopping = None;
@@ -201,6 +217,11 @@ impl Agent {
         nodes: &[StartNode],
     ) -> Result<Option<Outcome>, HostError> {
         if nodes.iter().all(|it| self.local.is_in_backoff(&it.node, Clock.steady_now())) {
+            if self.observer.spec().is_releasing {
+                return Ok(Some(not_now(
+                    "it does not run yet; if this lasts, see `journalctl -u etcd`",
+                )));
+            }
             return Ok(Some(not_now("it was started a moment ago")));
         }
         if survey.members.known().is_none()
@@ -217,6 +238,9 @@ impl Agent {
                 && self.short_logs.check(home, *member, index).await?
             {
                 return Ok(Some(not_now(format!("{node} holds older data"))));
+            }
+            if self.options.trusts_data {
+                self.events.push(format!("--trust-data: {node} starts even if its data is older"));
             }
             self.record_programs(node)?;
         }
@@ -241,20 +265,24 @@ impl Agent {
             {
                 return Ok(not_now("listening for agents of an existing cluster"));
             }
+            FoundingStep::Adopt(cluster) => {
+                Founding { cluster: Some(*cluster), ..draw_founding(&wanted)? }
+            }
             FoundingStep::Draw => {
                 if let Some(member) = find_existing_member(&wanted).await {
                     self.observer.host.unmanaged_member = Some(member.to_string());
                     self.persist()?;
                     return Ok(not_now(member.to_string()));
                 }
-                // No agent knows when another starts its node, so all count as started at once.
-                let started = wanted.nodes.keys().cloned().collect();
-                Founding { started, ..Founding::new(FoundingId(getrandom::u64()?), &wanted) }
+                draw_founding(&wanted)?
             }
         };
         self.observer.record.founding = Some(founding);
         self.observer.host.spec = Some(NumberedSpec { number: SpecNumber::default(), text });
         self.persist()?;
+        if matches!(step, FoundingStep::Adopt(_)) {
+            return Ok(Outcome::Done);
+        }
         Ok(not_now("recorded here; the nodes start when all hosts have recorded it"))
     }
 
@@ -269,6 +297,12 @@ impl Agent {
         }
         Ok(self.local.start_host_founders(&self.observer.spec().wanted, nodes, id).await?)
     }
+}
+
+fn draw_founding(wanted: &Wanted) -> Result<Founding, HostError> {
+    // No agent knows when another starts its node, so all count as started at once.
+    let started = wanted.nodes.keys().cloned().collect();
+    Ok(Founding { started, ..Founding::new(FoundingId(getrandom::u64()?), wanted) })
 }
 
 /// The member whose restart the agent beside the present leader permits.

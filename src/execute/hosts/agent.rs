@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::HostError;
+use super::adoption::adopt::AdoptionCheck;
 use super::files::{ApplyRequest, HostFile, Mark};
 use super::log_check::ShortLogs;
 use super::observation::HostObservation;
@@ -15,10 +16,11 @@ use super::survey::{ANSWER_TIMEOUT, NoPage, Survey};
 use super::takeover::LeaderWatch;
 use crate::client::peer;
 use crate::clock::Clock;
-use crate::cluster::{Process, Timestamp};
+use crate::cluster::{NodeName, Process, Timestamp};
 use crate::execute::local::home::{ClusterHome, RecordFile};
 use crate::execute::local::{Engine, LocalExecutor};
 use crate::execute::{Outcome, Turn};
+use crate::node::home::{HomeLock, NodeHome};
 use crate::plan::reason_for_step;
 
 /// How often `host.json` is written at most while only log indexes change and a quorum answers.
@@ -45,6 +47,11 @@ pub struct Agent {
     /// The error of the host's cluster file.
     pub(super) file_problem: Option<String>,
     pub(super) started_at: Timestamp,
+    pub(super) adoption_check: Option<AdoptionCheck>,
+    /// What the agent has done besides the planner's steps, until it is printed.
+    pub(super) events: Vec<String>,
+    /// Whether a quorum has answered in the last observation.
+    has_quorum: bool,
     server: PageServer,
     leader_watch: LeaderWatch,
     /// What `host.json` and `cluster.json` hold. The page shows the founding and the spec from
@@ -94,6 +101,9 @@ impl Agent {
             short_logs: ShortLogs::default(),
             file_problem: None,
             started_at: Clock.steady_now(),
+            adoption_check: None,
+            events: Vec::new(),
+            has_quorum: false,
             server: PageServer::default(),
             leader_watch: LeaderWatch::default(),
             silent_since: BTreeMap::new(),
@@ -101,6 +111,7 @@ impl Agent {
             last_step: String::new(),
             instance: getrandom::u32()?,
         };
+        agent.delete_recovery_drafts();
         agent.set_file(file);
         Ok(agent)
     }
@@ -113,6 +124,24 @@ impl Agent {
     /// The executor for the nodes of this host.
     pub fn local(&self) -> &LocalExecutor {
         &self.local
+    }
+
+    /// Takes the sentences about what the agent has done besides the planner's steps.
+    pub fn take_events(&mut self) -> Vec<String> {
+        std::mem::take(&mut self.events)
+    }
+
+    /// Locks the home of a stopped node.
+    pub(super) fn lock_node(&self, node: &NodeName) -> Result<(NodeHome, HomeLock), HostError> {
+        let home = self.observer.home.node_home(node);
+        // `quorate status` holds the lock for a moment, to see whether the node runs.
+        for _ in 0..10 {
+            if let Some(lock) = home.try_lock()? {
+                return Ok((home, lock));
+            }
+            std::thread::sleep(std::time::Duration::from_millis(10));
+        }
+        Err(HostError::Refused(format!("{node} still runs")))
     }
 
     /// Takes the present content of the host's cluster file, or its error. A changed spec is a vote
@@ -132,9 +161,11 @@ impl Agent {
     ///
     /// An operation on this host failed. The next turn observes again.
     pub async fn take_turn(&mut self) -> Result<(Turn, HostObservation), HostError> {
+        self.complete_switch()?;
         self.short_logs.recheck().await?;
         let mut observation = self.observe().await?;
-        if self.adopt_proposed_spec(&observation) {
+        if self.take_part_in_recovery(&observation).await? || self.adopt_proposed_spec(&observation)
+        {
             observation = self.observe().await?;
         }
         let step = self.plan(&observation);
@@ -155,6 +186,7 @@ impl Agent {
         self.observer.home.check_lock()?;
         self.reload_record()?;
         self.observer.update_own_addresses().await?;
+        self.look_for_etcd_to_adopt().await?;
         self.problems = Vec::from_iter(self.server.follow_addresses(&self.observer.source));
         let observation = self.observer.observe().await?;
         let (survey, now) = (&observation.survey, observation.observed.now);
@@ -162,7 +194,10 @@ impl Agent {
         self.leader_watch.observe(survey, now);
         self.note_silent_hosts(survey, now);
         self.note_answering_nodes(survey).await;
+        let adopted = self.follow_adoption().await;
+        self.problems.extend(adopted.err().map(|it| it.with_cause()));
         let has_quorum = survey.members.known().is_some();
+        self.has_quorum = has_quorum;
         if has_quorum && survey.own_nodes.values().all(|it| it.process != Process::Stopped) {
             self.options.trusts_data = false;
         }
@@ -282,11 +317,14 @@ impl Agent {
 
     /// Why this host must not help to found a cluster, although its nodes have no data.
     fn founding_veto(&self) -> Option<String> {
+        if self.observer.spec().adopted_cluster.is_some() {
+            return self.adoption_veto();
+        }
         let (mark, home) = (&self.options.mark, self.observer.home.dir().display());
         if let Some(member) = &self.observer.host.unmanaged_member {
             return Some(format!(
-                "no empty cluster takes the place of one that ran here ({member}); if that one is \
-                 no longer needed, stop it, and run on this host: quorate down --delete-data"
+                "no empty cluster takes the place of one that ran here ({member}); take that one \
+                 over with `quorate adopt`, or stop it and run on this host: quorate down --delete-data"
             ));
         }
         let is_own = mark.read().is_ok_and(|it| it.is_none_or(|id| id == self.stored_host.host_id));
@@ -325,6 +363,9 @@ impl Agent {
             is_upstream: self.options.engine != Engine::Embedded,
             nodes: BTreeMap::new(),
             founding,
+            recoveries: self.stored_host.recoveries.clone(),
+            has_quorum: self.has_quorum,
+            has_systemd: super::systemd::is_booted(),
             founding_veto: if is_founded { None } else { self.founding_veto() },
             spec: self.stored_host.spec.clone(),
             file: self.file_problem.is_none().then(|| host.file.clone()),

@@ -18,6 +18,8 @@ use crate::cluster::{
     Process, Timestamp, Wanted, founding_member_id,
 };
 use crate::execute::history::ObservationHistory;
+use crate::node::home::ServiceState;
+use crate::render::client_listen_urls;
 
 /// How long a member has to answer on a host whose agent runs no node before its home counts as
 /// deleted. For a moment this is normal, because the two are not asked at exactly the same time.
@@ -82,7 +84,9 @@ impl Interpreter {
         }
         let highest_index = survey.statuses.values().map(|it| it.raft_index).max().unwrap_or(0);
         node.health = self.history.assess_health(&node.process, status, highest_index, now);
-        let is_unknown = matches!(node.process, Process::Unknown(_));
+        // A released member is never stopped, so it must not count as silent either.
+        let is_unknown = matches!(node.process, Process::Unknown(_))
+            || page.as_ref().is_ok_and(|it| it.is_released());
         let answers_only_locally =
             status.is_none() && page.as_ref().is_ok_and(|it| it.answers_locally);
         if is_unknown || answers_only_locally && !is_given_up || survey.refusals.contains_key(name)
@@ -171,10 +175,13 @@ impl<'a> Facts<'a> {
         let runs = matches!(page.process, Process::Running { .. });
         let started = page.started_with.as_ref();
         let is_outdated = self.wanted.nodes.get(name).is_some_and(|wanted| {
+            let listen =
+                client_listen_urls(&wanted.client_urls, self.wanted.options.client_listen_ip);
             started.map_or(runs, |it| {
                 page.has_newer_program
                     || !it.peer_urls.contains(&wanted.peer_url)
                     || it.client_urls != wanted.client_urls
+                    || it.listen_client_urls.as_ref().is_some_and(|it| *it != listen)
                     || it.settings != self.wanted.options.settings()
             })
         });
@@ -197,7 +204,7 @@ impl<'a> Facts<'a> {
             }),
             data_gone: page.data_gone,
             peer_url: started.and_then(|it| it.peer_urls.first().cloned()).or_else(last_known_url),
-            outdated: is_outdated,
+            outdated: is_outdated && page.service.is_none_or(|it| it == ServiceState::Managed),
             ..bare_node(place, process, page.disk.clone())
         }
     }

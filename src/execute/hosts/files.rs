@@ -3,6 +3,7 @@
 //! ```text
 //! HOME/host.json     the host's ID, the spec in force, its file's vote, and the known members
 //! HOME/apply.json    the spec that a running `quorate apply` asks for
+//! HOME/recover.json  what a running `quorate recover` asks for
 //! DIR/.CLUSTER.host  the mark, beside the cluster file: this host has had a home for the cluster
 //! ```
 
@@ -12,8 +13,9 @@ use serde::{Deserialize, Serialize};
 
 use super::HostError;
 use super::page::KnownMembers;
+use super::recovery::{RecoveredCluster, Recovery};
 use super::spec::{HostSpec, NumberedSpec, Proposal};
-use crate::cluster::HostId;
+use crate::cluster::{HostId, NodeName};
 use crate::execute::local::home::ClusterHome;
 use crate::node::home::{HomeError, ProcessRef, read_json, write_json};
 
@@ -42,6 +44,16 @@ pub(super) struct HostFile {
     /// when the cluster was to be founded. It is persisted, so that no empty cluster takes its
     /// place when it is stopped.
     pub(super) unmanaged_member: Option<String>,
+    /// The recoveries that have led to this cluster, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) recoveries: Vec<Recovery>,
+    /// A node that was seen to run a recovery of this cluster. It is persisted, so that the old
+    /// cluster does not start again while that node's host reboots.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) recovered_on: Option<NodeName>,
+    /// The recovered cluster that this host is moving into.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) switching_to: Option<RecoveredCluster>,
 }
 
 impl HostFile {
@@ -54,6 +66,9 @@ impl HostFile {
             file: Proposal { text: file.text.clone(), against: None },
             members: KnownMembers::new(),
             unmanaged_member: None,
+            recoveries: Vec::new(),
+            recovered_on: None,
+            switching_to: None,
         })
     }
 

@@ -8,11 +8,13 @@
 //! If the files change meanwhile, another founding is drawn. A node keeps its promise until it
 //! makes a new one, so it can still take part in the earlier founding if an engine of that one
 //! turns out to have started.
+//!
+//! A file that adopts a running cluster takes the first two steps only (safety 38).
 
 use super::page::HostPage;
 use super::spec::HostSpec;
 use super::survey::{Place, Survey};
-use crate::cluster::{Disk, Founding, FoundingId, NodeName, Process, Wanted};
+use crate::cluster::{ClusterId, Disk, Founding, FoundingId, NodeName, Process, Wanted};
 use crate::execute::local::network::host_of;
 use crate::plan::{Obstacle, Step, StopReason, WaitReason};
 
@@ -21,6 +23,8 @@ use crate::plan::{Obstacle, Step, StopReason, WaitReason};
 pub(super) enum FoundingStep {
     /// Record a new founding.
     Draw,
+    /// Record a founding for this running cluster.
+    Adopt(ClusterId),
     /// Record the founding that another agent shows.
     Join(Founding),
     /// Start these nodes of this host as founders.
@@ -36,9 +40,15 @@ impl FoundingStep {
         match self {
             FoundingStep::Draw | FoundingStep::Join(_) => Step::Found { nodes, founding: None },
             FoundingStep::Start(_, id) => Step::Found { nodes, founding: Some(*id) },
+            FoundingStep::Adopt(cluster) => wait_for_adoption(*cluster),
             FoundingStep::Other(step) => step.clone(),
         }
     }
+}
+
+fn wait_for_adoption(cluster: ClusterId) -> Step {
+    let what = format!("the agents to record the adoption of cluster {cluster}");
+    Step::Wait { what: WaitReason::Agents(what), since: None }
 }
 
 /// The next step of a host with this cluster file, which has `recorded` a founding or not.
@@ -50,6 +60,14 @@ pub(super) fn next_step(
     let places: Vec<_> = file.wanted.nodes.keys().filter_map(|it| survey.places.get(it)).collect();
     if let Some(step) = step_until_hosts_are_ready(file, recorded, &places, survey) {
         return FoundingStep::Other(step);
+    }
+    if let Some(cluster) = file.adopted_cluster {
+        let is_first = places.first().is_some_and(|it| survey.is_own(it));
+        return if is_first {
+            FoundingStep::Adopt(cluster)
+        } else {
+            FoundingStep::Other(wait_for_adoption(cluster))
+        };
     }
     let founding_at = |place: &&Place| {
         let is_for_file = |it: &&HostPage| it.spec.as_ref().is_some_and(|it| it.text == file.text);
@@ -115,7 +133,8 @@ fn step_until_hosts_are_ready(
     if file.is_paused {
         reasons.push("spec.paused is true".to_owned());
     }
-    let what = format!("all hosts, to found the cluster: {}", reasons.join("; "));
+    let verb = if file.adopted_cluster.is_some() { "adopt" } else { "found" };
+    let what = format!("all hosts, to {verb} the cluster: {}", reasons.join("; "));
     (!reasons.is_empty()).then_some(Step::Wait { what: WaitReason::Agents(what), since: None })
 }
 
@@ -137,6 +156,9 @@ fn check_host(file: &HostSpec, place: &Place, survey: &Survey) -> Result<(), Str
     }
     let node = survey.node_at(place)?;
     match (&node.process, &node.disk) {
+        _ if file.adopted_cluster.is_some() => {
+            node.service.map(drop).ok_or_else(|| "its agent has not found its etcd yet".to_owned())
+        }
         (Process::Unknown(why), _) | (_, Disk::Unknown(why)) => Err(why.clone()),
         _ => Ok(()),
     }

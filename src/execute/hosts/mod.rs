@@ -13,9 +13,10 @@
 //!
 //! The first three are joined in `observer`, which commands such as `quorate status` use too.
 //! `crate::plan::authority` decides which agent may take a step, and the executor for local
-//! processes carries it out.
+//! processes carries it out. `recovery` and `adoption` have what happens only if a person asks for it.
 
 mod act;
+mod adoption;
 mod agent;
 mod conclude;
 mod files;
@@ -26,20 +27,24 @@ mod observation;
 mod observer;
 mod own_nodes;
 mod page;
+mod recovery;
 mod report;
 mod server;
 mod spec;
 mod survey;
+pub mod systemd;
 mod takeover;
 
 use std::error::Error as _;
 use std::path::PathBuf;
 
+pub use adoption::{RunningEtcd, blocking_drop_in, find_etcd_processes};
 pub use agent::{Agent, AgentOptions};
 pub use files::{Mark, is_host_home};
 pub use observation::HostObservation;
 pub use observer::HostObserver;
 pub use page::AGENT_PORT;
+pub use recovery::{RecoveryAction, RecoveryNode, RecoveryOptions, RecoveryRequest};
 pub use report::HostView;
 pub use spec::HostSpec;
 
@@ -74,6 +79,17 @@ pub enum HostError {
     /// `host.json` was written by a later version of Quorate; use that version.
     #[error("{} has the format of a newer quorate: use that one", .0.display())]
     Newer(PathBuf),
+    /// A recovery or a release is not possible at present. The text says why, and what to do.
+    #[error("{0}")]
+    Refused(String),
+    /// systemd has refused a request, or does not run.
+    #[error("`systemctl {arguments}` has failed: {reason}")]
+    Systemctl {
+        /// What was asked for.
+        arguments: String,
+        /// What `systemctl` has answered.
+        reason: String,
+    },
     /// The system's random numbers cannot be read.
     #[error("no random numbers from the system")]
     NoRandomness(#[from] getrandom::Error),

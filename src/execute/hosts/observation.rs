@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 
 use super::founding::FoundingStep;
+use super::recovery::rejoin::Rejoin;
+use super::spec::HostSpec;
 use super::survey::Survey;
 use crate::cluster::{Disk, NodeName, Observed, Process, Wanted, WantedNode};
 use crate::execute::local::LastStatus;
@@ -19,6 +21,8 @@ pub struct HostObservation {
     pub(super) survey: Survey,
     /// The next step towards a founding; `None` once an engine has run.
     pub(super) founding_step: Option<FoundingStep>,
+    /// What this host does about a recovery that it is not a part of; `None` if there is none.
+    pub(super) rejoin: Option<Rejoin>,
 }
 
 impl HostObservation {
@@ -29,9 +33,39 @@ impl HostObservation {
 
     /// The step that follows from this observation, whichever agent takes it.
     pub fn next_step(&self, wanted: &Wanted) -> Step {
-        match &self.founding_step {
-            Some(step) => step.to_step(wanted),
-            None => self.plan_for(wanted, &self.observed),
+        match (&self.founding_step, &self.rejoin) {
+            (Some(step), _) => step.to_step(wanted),
+            (None, Some(rejoin)) => rejoin.to_step(),
+            (None, None) => self.plan_for(wanted, &self.observed),
+        }
+    }
+
+    /// Checks that every host can give its member to systemd, and that nothing else is under way.
+    ///
+    /// # Errors
+    ///
+    /// The reason why not, with what to do.
+    pub fn check_releasable(&self, spec: &HostSpec) -> Result<(), String> {
+        for (name, place) in &self.survey.places {
+            let page = self.survey.page_at(place).map_err(|why| format!("{name}: {why}"))?;
+            if !page.is_upstream {
+                return Err(
+                    "etcd cannot read the data of the embedded engine; move the keys to an \
+                    etcd with a snapshot"
+                        .to_owned(),
+                );
+            }
+            if !page.has_systemd {
+                return Err(format!(
+                    "systemd does not run on the host of {name}; on one host after the other, run \
+                     `quorate down`, and start etcd with the node's config.env"
+                ));
+            }
+        }
+        match self.next_step(&spec.wanted) {
+            _ if spec.is_paused => Err("the cluster is paused; end the pause first".to_owned()),
+            Step::Done => Ok(()),
+            step => Err(format!("the cluster is not as wanted ({step}); see `quorate status`")),
         }
     }
 

@@ -15,6 +15,7 @@ use super::merge::{MemberTracker, merge_members, merge_record};
 use super::observation::HostObservation;
 use super::own_nodes::{OwnNodes, find_own_addresses};
 use super::page::NodePage;
+use super::recovery::rejoin::NewerLog;
 use super::report::{self, HostView};
 use super::server::PageSource;
 use super::spec::{HostSpec, Proposal, SpecNumber};
@@ -27,6 +28,7 @@ use crate::execute::local::home::ClusterHome;
 use crate::execute::local::network::host_of;
 use crate::execute::membership::record_cluster_id;
 use crate::node::home::ProcessRef;
+use crate::plan::authority::Authority;
 
 /// How often the machine's addresses are looked up while the host has a node.
 const ADDRESS_CHECK_INTERVAL_MS: u64 = 3_000;
@@ -42,6 +44,7 @@ pub struct HostObserver {
     pub(super) host: HostFile,
     pub(super) record: ClusterRecord,
     pub(super) source: Arc<Mutex<PageSource>>,
+    pub(super) newer_log: Option<NewerLog>,
     /// The spec in force, or this host's file until the cluster is founded.
     spec: HostSpec,
     /// Whether an engine of the cluster has run, according to the last survey.
@@ -65,9 +68,12 @@ impl HostObserver {
     pub fn open(home: ClusterHome) -> Result<HostObserver, HostError> {
         let host =
             HostFile::read(&home)?.ok_or_else(|| HostError::NoHome(home.dir().to_owned()))?;
-        let source = PageSource::new(OwnNodes::new(home.clone()));
+        let spec = HostSpec::parse(host.spec.as_ref().map_or(&host.file.text, |it| &it.text))?;
+        let mut source = PageSource::new(OwnNodes::new(home.clone()));
+        source.nodes.is_releasing = spec.is_releasing;
         Ok(HostObserver {
-            spec: HostSpec::parse(host.spec.as_ref().map_or(&host.file.text, |it| &it.text))?,
+            spec,
+            newer_log: None,
             record: home.read_record()?.map(|it| it.record).unwrap_or_default(),
             home,
             host,
@@ -138,7 +144,8 @@ impl HostObserver {
         let founding_step =
             (!self.is_founded).then(|| founding::next_step(&self.spec, founding, &survey));
         let is_spec_committed = self.check_spec_committed(&survey);
-        Ok(HostObservation { observed, is_spec_committed, survey, founding_step })
+        let rejoin = self.decide_rejoin(&survey).await;
+        Ok(HostObservation { observed, is_spec_committed, survey, founding_step, rejoin })
     }
 
     /// What is known of each host, for people.
@@ -174,6 +181,14 @@ impl HostObserver {
         let against = self.host.spec.as_ref().map(|it| it.number);
         let proposal = Proposal { text: spec.text.clone(), against };
         Ok(ApplyRequest { process, proposal }.write(&self.home)?)
+    }
+
+    /// Takes the record of another cluster, and forgets what was observed of the present one.
+    pub(super) fn begin_with(&mut self, record: ClusterRecord) {
+        self.record = record;
+        (self.committed_spec, self.newer_log) = (None, None);
+        (self.interpreter, self.tracker) = Default::default();
+        self.source.lock().authority = Authority::default();
     }
 
     /// Makes the next observation look up which nodes belong to this host.
@@ -220,6 +235,7 @@ impl HostObserver {
         let scope = SurveyScope {
             wanted: wanted.unwrap_or(&self.spec.wanted),
             founding,
+            recoveries: &self.host.recoveries,
             is_founded: self.is_founded,
             places: self.places(wanted, &own_nodes),
             own_nodes,
@@ -245,6 +261,9 @@ impl HostObserver {
         let own_id = id_of(self.record.founding.as_ref());
         let pages = survey.pages().filter(|it| id_of(it.founding.as_ref()) == own_id);
         for page in pages.filter(|_| self.is_founded) {
+            if page.recoveries.len() > self.host.recoveries.len() {
+                self.host.recoveries.clone_from(&page.recoveries);
+            }
             merge_members(&mut self.host.members, page, survey);
             merge_record(&mut self.record, &self.host.members, page, Clock.steady_now());
             // A spec that only a newer release can read is not taken. This agent then goes on
@@ -260,6 +279,7 @@ impl HostObserver {
         let text = in_force.map_or(&self.host.file.text, |it| &it.text);
         if *text != self.spec.text {
             self.spec = HostSpec::parse(text)?;
+            self.source.lock().nodes.is_releasing = self.spec.is_releasing;
             self.forget_own_addresses();
         }
         Ok(())
@@ -269,7 +289,10 @@ impl HostObserver {
     /// belongs to another founding keeps to that one.
     fn learn_founding(&mut self, survey: &Survey) {
         let stamped = survey.own_nodes.values().find_map(|it| it.stamp.as_ref()?.founding);
-        for page in survey.pages().filter(|it| it.shows_founded_cluster()) {
+        let mut pages: Vec<_> = survey.pages().filter(|it| it.shows_founded_cluster()).collect();
+        // A new host joins a recovered cluster, and not the remains of the one before it.
+        pages.sort_by_key(|it| std::cmp::Reverse(it.recoveries.len()));
+        for page in pages {
             let other = page.founding.as_ref().filter(|it| stamped.is_none_or(|id| id == it.id));
             match (&mut self.record.founding, other) {
                 (Some(own), Some(other)) if own.id == other.id => {

@@ -11,7 +11,7 @@ use crate::execute::history::ObservationHistory;
 use crate::execute::local::home::{ClusterHome, ClusterHomeError};
 use crate::execute::local::network::{host_of, is_local};
 use crate::execute::local::{Engine, UnreportedExits, read_config, read_node};
-use crate::node::home::{HomeError, read_json, write_json};
+use crate::node::home::{HomeError, NodeHome, ServiceState, read_json, write_json};
 
 /// The file in a node's home that identifies the binaries with which the node was started.
 const PROGRAMS_FILE: &str = "programs.json";
@@ -48,6 +48,8 @@ pub(super) struct OwnNodes {
     pub(super) stopping: Option<NodeName>,
     /// The members whose logs lack entries that they have acknowledged (safety 34).
     pub(super) short_logs: BTreeSet<MemberId>,
+    /// Whether the spec in force gives the nodes to systemd.
+    pub(super) is_releasing: bool,
     /// The binaries with which a node would be started now. Empty outside of an agent.
     programs: Vec<PathBuf>,
     unreported_exits: UnreportedExits,
@@ -63,6 +65,7 @@ impl OwnNodes {
             answering: BTreeSet::new(),
             stopping: None,
             short_logs: BTreeSet::new(),
+            is_releasing: false,
             programs: Vec::new(),
             unreported_exits: UnreportedExits::default(),
             history: ObservationHistory::default(),
@@ -77,6 +80,10 @@ impl OwnNodes {
         if let Engine::Upstream(path) = engine {
             self.programs.push(path.clone());
         }
+    }
+
+    pub(super) fn homes(&self) -> Vec<(NodeName, NodeHome)> {
+        self.addresses.keys().map(|it| (it.clone(), self.home.node_home(it))).collect()
     }
 
     /// Reads the present state of all nodes from their homes.
@@ -94,15 +101,17 @@ impl OwnNodes {
             let age_ms = now.since(exit.at);
             AgedExit { kind: exit.kind, member: exit.member, detail: exit.detail, age_ms }
         });
+        let service = home.read_service().ok().flatten().map(|it| it.state);
         let process = if self.stopping.as_ref() == Some(name) {
             Process::Unknown("it is being stopped".to_owned())
         } else if let Err(lost) = self.home.check_lock() {
             Process::Unknown(lost.to_string())
         } else {
-            node.process().clone()
+            self.process_during_handover(&home, service, node.process())
         };
         NodePage {
             exit,
+            service,
             data_gone: node.is_data_gone(),
             read_mib: node.read_mib(),
             has_newer_program: self.has_newer_program(home.dir()),
@@ -117,8 +126,36 @@ impl OwnNodes {
             started_with: node.config.map(|it| StartSettings {
                 peer_urls: it.initial_advertise_peer_urls,
                 client_urls: it.advertise_client_urls,
+                listen_client_urls: Some(it.listen_client_urls),
                 settings: it.extra,
             }),
+        }
+    }
+
+    /// A node's process as the planner is to see it. The planner restarts a node that has no
+    /// supervisor, and during a release the supervisor has to be systemd (safety 38, 39).
+    fn process_during_handover(
+        &self,
+        home: &NodeHome,
+        service: Option<ServiceState>,
+        process: &Process,
+    ) -> Process {
+        let unknown = |why: &str| Process::Unknown(why.to_owned());
+        match (service, process) {
+            (Some(ServiceState::Found), _) => unknown("its etcd is not adopted yet"),
+            (Some(ServiceState::Releasing | ServiceState::Released), _) if !self.is_releasing => {
+                unknown("its etcd is not adopted again yet")
+            }
+            (Some(ServiceState::Released), Process::Stopped) => {
+                unknown("it is released, and systemd does not run it at present")
+            }
+            (_, Process::Running { .. }) if self.is_releasing => {
+                let runs_by_itself = matches!(home.is_locked(), Ok(false));
+                Process::Running {
+                    supervised: runs_by_itself && service != Some(ServiceState::Managed),
+                }
+            }
+            _ => process.clone(),
         }
     }
 

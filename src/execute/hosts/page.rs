@@ -8,11 +8,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::recovery::Recovery;
 use super::spec::{NumberedSpec, Proposal, SpecNumber};
 use crate::cluster::{
     DataOwner, Disk, ExitKind, Founding, FoundingId, HostId, LedgerReason, MemberId, NodeName,
     Process,
 };
+use crate::node::home::ServiceState;
 
 /// The port on which agents serve their pages.
 pub const AGENT_PORT: u16 = 2378;
@@ -44,6 +46,12 @@ pub(super) struct HostPage {
     pub(super) nodes: BTreeMap<NodeName, NodePage>,
     /// The founding that the agent has persisted.
     pub(super) founding: Option<Founding>,
+    /// The recoveries that have led to that founding, oldest first.
+    pub(super) recoveries: Vec<Recovery>,
+    /// Whether a quorum has answered in the agent's last observation.
+    pub(super) has_quorum: bool,
+    /// Whether systemd runs on this host, which a release needs.
+    pub(super) has_systemd: bool,
     /// Why this host must not help to found a cluster, although its nodes have no data.
     pub(super) founding_veto: Option<String>,
     /// The spec in force that the agent has persisted.
@@ -107,9 +115,16 @@ pub(super) struct NodePage {
     pub(super) has_newer_program: bool,
     /// Whether the engine answers the agent of its own host.
     pub(super) answers_locally: bool,
+    /// Who starts an etcd that was adopted or is released.
+    #[serde(default)]
+    pub(super) service: Option<ServiceState>,
 }
 
 impl NodePage {
+    pub(super) fn is_released(&self) -> bool {
+        self.service == Some(ServiceState::Released)
+    }
+
     /// Whether an engine may have run on this node. Data without a stamp in the home came from
     /// elsewhere.
     pub(super) fn may_have_run(&self) -> bool {
@@ -135,6 +150,8 @@ impl NodePage {
 pub(super) struct StartSettings {
     pub(super) peer_urls: Vec<String>,
     pub(super) client_urls: Vec<String>,
+    #[serde(default)]
+    pub(super) listen_client_urls: Option<Vec<String>>,
     /// The settings of the engine, by their flag names.
     pub(super) settings: BTreeMap<String, String>,
 }

@@ -4,12 +4,13 @@ use serde::Serialize;
 
 use super::page::{HostPage, NodePage};
 use super::spec::{HostSpec, NumberedSpec, describe_difference};
-use super::survey::{Place, Survey};
+use super::survey::{NoPage, Place, Survey};
 use crate::cluster::{HostId, NodeName, Observed, Process};
 
 /// What is known of the host of one node.
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
+#[allow(clippy::struct_excessive_bools, reason = "each is a key of the JSON")]
 pub struct HostView {
     /// The node's name, or `NODE@ADDRESS` if the spec wants the node on another host.
     pub node: NodeName,
@@ -23,6 +24,10 @@ pub struct HostView {
     pub silent_seconds: Option<u64>,
     /// Whether the agent answers and its node is the raft leader.
     pub lead: bool,
+    /// Whether an agent of another cluster answers there, or of this one before or after a recovery.
+    pub other_cluster: bool,
+    /// Whether systemd runs its member, after `quorate release`.
+    pub released: bool,
     /// The version of the agent's binary.
     pub version: Option<String>,
     /// The random ID of the host's home.
@@ -58,6 +63,11 @@ pub(super) fn host_views(
             answers: page.is_ok(),
             silent_seconds: silent_ms.map(|it| it / 1000),
             lead: page.is_ok() && leader == Some(place),
+            other_cluster: matches!(
+                page,
+                Err(NoPage::OtherCluster(_) | NoPage::Recovered(_) | NoPage::BeforeRecovery(_))
+            ),
+            released: survey.node_at(place).is_ok_and(NodePage::is_released),
             version: page.ok().map(|it| it.version.clone()),
             host_id: page.ok().and_then(|it| it.host_id),
             step: page.ok().map(|it| it.step.clone()),
@@ -94,7 +104,9 @@ impl HostView {
             self.problems.extend(page.file_problem.clone());
             return;
         };
-        if file.text == spec.text {
+        // `quorate release` changes the spec in force, and nobody should update a file for that.
+        let released = || HostSpec::parse(&file.text).and_then(|it| it.releasing());
+        if file.text == spec.text || spec.is_releasing && released().is_ok_and(|it| it == *spec) {
             self.file = Some("in-force");
             return;
         }

@@ -11,6 +11,7 @@ use tokio::task::JoinHandle;
 
 use super::own_nodes::OwnNodes;
 use super::page::{AGENT_PORT, FOUNDED_QUERY, HostPage, PAGE_PATH};
+use super::recovery::logs::{LOGS_PATH, read_own_logs};
 use crate::clock::Clock;
 use crate::cluster::Timestamp;
 use crate::node::state_page::{build_response, listen, serve_pages};
@@ -106,14 +107,29 @@ async fn serve_page(
     source: Arc<Mutex<PageSource>>,
 ) -> Infallible {
     serve_pages(listener, move |request| {
-        let is_page = request.method() == Method::GET && request.uri().path() == PAGE_PATH;
-        let page = is_page.then(|| source.lock().answer_request(request.uri().query())).flatten();
-        std::future::ready(match page.and_then(|it| serde_json::to_string(&it).ok()) {
-            Some(json) => build_response(StatusCode::OK, "application/json", json),
-            None => {
-                build_response(StatusCode::NOT_FOUND, "text/plain", format!("GET {PAGE_PATH}\n"))
+        let (source, uri) = (Arc::clone(&source), request.uri().clone());
+        let is_get = request.method() == Method::GET;
+        async move {
+            let json = match uri.path() {
+                PAGE_PATH if is_get => {
+                    let page = source.lock().answer_request(uri.query());
+                    page.and_then(|it| serde_json::to_string(&it).ok())
+                }
+                LOGS_PATH if is_get => {
+                    let homes = source.lock().nodes.homes();
+                    serde_json::to_string(&read_own_logs(homes).await).ok()
+                }
+                _ => None,
+            };
+            match json {
+                Some(json) => build_response(StatusCode::OK, "application/json", json),
+                None => build_response(
+                    StatusCode::NOT_FOUND,
+                    "text/plain",
+                    format!("GET {PAGE_PATH}\n"),
+                ),
             }
-        })
+        }
     })
     .await
 }

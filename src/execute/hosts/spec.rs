@@ -8,9 +8,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::spec::{ClusterSpec, EtcdCluster, Metadata, SpecError, parse_saved_spec};
+use crate::cluster::spec::{
+    ClusterSpec, EtcdCluster, HostsSpec, Metadata, SpecError, parse_saved_spec,
+};
 use crate::cluster::yaml::to_yaml_text;
-use crate::cluster::{Wanted, quorum};
+use crate::cluster::{ClusterId, Wanted, quorum};
 
 /// The longest text of a spec. An agent's page has up to three, and may have 1 MiB.
 const MAX_SPEC_BYTES: usize = 64 << 10;
@@ -24,6 +26,10 @@ pub struct HostSpec {
     pub wanted: Wanted,
     /// Whether the agents are to leave the members alone.
     pub is_paused: bool,
+    /// The running cluster that the agents take over, instead of founding one.
+    pub adopted_cluster: Option<ClusterId>,
+    /// Whether the agents give the members to systemd.
+    pub is_releasing: bool,
 }
 
 impl HostSpec {
@@ -39,7 +45,11 @@ impl HostSpec {
         if let Some(nodes) = &mut given.nodes {
             nodes.sort_by(|a, b| a.name.cmp(&b.name));
         }
+        let mut hosts = given.hosts.unwrap_or_default();
+        hosts.release.take_if(|it| !*it);
+        let (adopted_cluster, is_releasing) = (hosts.adopted_cluster(), hosts.release.is_some());
         let spec = ClusterSpec {
+            hosts: Some(hosts).filter(|it| *it != HostsSpec::default()),
             nodes: given.nodes,
             client_ports: given.client_ports,
             peer_port: given.peer_port,
@@ -58,7 +68,18 @@ impl HostSpec {
                 "a spec for several hosts may have {MAX_SPEC_BYTES} bytes"
             )));
         }
-        Ok(HostSpec { text, wanted, is_paused })
+        Ok(HostSpec { text, wanted, is_paused, adopted_cluster, is_releasing })
+    }
+
+    /// The same spec with `hosts.release: true`.
+    ///
+    /// # Errors
+    ///
+    /// It would be too long.
+    pub fn releasing(&self) -> Result<HostSpec, SpecError> {
+        let mut cluster = parse_saved_spec(&self.text, "the spec in force")?;
+        cluster.spec.hosts.get_or_insert_default().release = Some(true);
+        HostSpec::new(&cluster)
     }
 
     /// Reads the text of a spec that an agent has written.

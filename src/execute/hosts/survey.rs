@@ -9,6 +9,7 @@ use futures_util::future::join_all;
 use super::page::{
     AGENT_PORT, FOUNDED_QUERY, HostPage, KnownMembers, NodePage, PAGE_FORMAT, PAGE_PATH,
 };
+use super::recovery::{RecoveredCluster, Recovery, find_recovery};
 use super::spec::Proposal;
 use crate::client::{Client, ClientError, Status, peer};
 use crate::clock::Clock;
@@ -105,6 +106,11 @@ pub(super) enum NoPage {
     OtherCluster(String),
     #[error("two machines answer at this address in turn; switch one of them off")]
     TwoMachines,
+    #[error("it belongs to a recovered cluster that this host is not a part of")]
+    Recovered(Box<RecoveredCluster>),
+    /// The text is what its agent is doing.
+    #[error("it still belongs to the cluster from before the recovery; its agent says: {0}")]
+    BeforeRecovery(String),
 }
 
 impl Survey {
@@ -181,6 +187,7 @@ impl Survey {
 pub(super) struct SurveyScope<'a> {
     pub(super) wanted: &'a Wanted,
     pub(super) founding: Option<&'a Founding>,
+    pub(super) recoveries: &'a [Recovery],
     /// Whether an engine of `founding` is known to have run.
     pub(super) is_founded: bool,
     pub(super) places: Places,
@@ -319,10 +326,18 @@ async fn read_page(address: &str, scope: &SurveyScope<'_>) -> Result<HostPage, N
     }
     let foundings = scope.founding.zip(page.founding.as_ref());
     let are_both_founded = scope.is_founded && page.shows_founded_cluster();
-    if are_both_founded && foundings.is_some_and(|(own, other)| own.id != other.id) {
-        return Err(NoPage::OtherCluster("it has the same name and was founded apart".to_owned()));
+    let Some((own, other)) =
+        foundings.filter(|(own, other)| are_both_founded && own.id != other.id)
+    else {
+        return Ok(page);
+    };
+    if find_recovery(scope.recoveries, other.id).is_some() {
+        return Err(NoPage::BeforeRecovery(page.step));
     }
-    Ok(page)
+    Err(match RecoveredCluster::related_on_page(&page, own.id, scope.recoveries) {
+        Some(cluster) => NoPage::Recovered(Box::new(cluster)),
+        None => NoPage::OtherCluster("it has the same name and was founded apart".to_owned()),
+    })
 }
 
 /// The agent processes that have lately answered at one address.

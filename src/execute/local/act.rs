@@ -311,7 +311,7 @@ impl LocalExecutor {
 
     /// Whether a node that keeps ending has to wait before its next start. If not, the caller
     /// starts it now, and this start is counted.
-    fn must_delay_start(&mut self, node: &NodeName) -> bool {
+    pub(in crate::execute) fn must_delay_start(&mut self, node: &NodeName) -> bool {
         let now = self.clock.steady_now();
         let is_in_backoff = self.is_in_backoff(node, now);
         if !is_in_backoff {

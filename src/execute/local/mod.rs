@@ -12,7 +12,7 @@ pub mod network;
 mod observe;
 mod process;
 pub mod process_discovery;
-mod test_abort;
+pub(super) mod test_abort;
 pub mod trial_start;
 mod unreported_exits;
 
@@ -117,6 +117,8 @@ pub struct LocalExecutor {
     history: ObservationHistory,
     /// Client URLs of the members that knew a leader, from the last observation in which any did.
     endpoints: Vec<String>,
+    /// Until when the member list may be changed through them.
+    deadline: Option<Timestamp>,
     last_statuses: BTreeMap<NodeName, LastStatus>,
     unreported_exits: UnreportedExits,
     /// How often each node was started in short succession, and when it was last started.
@@ -136,6 +138,7 @@ impl LocalExecutor {
             clock: Clock,
             history: ObservationHistory::default(),
             endpoints: Vec::new(),
+            deadline: None,
             last_statuses: BTreeMap::new(),
             unreported_exits: UnreportedExits::default(),
             recent_starts: BTreeMap::new(),
@@ -158,10 +161,10 @@ impl LocalExecutor {
         self.unreported_exits.clone()
     }
 
-    /// Sets the client URLs through which the member list is changed, for a caller that observes
-    /// the cluster by itself.
-    pub(super) fn set_endpoints(&mut self, endpoints: Vec<String>) {
-        self.endpoints = endpoints;
+    /// Sets the client URLs through which the member list is changed, and until when, for a caller
+    /// that observes the cluster by itself.
+    pub(super) fn set_endpoints(&mut self, endpoints: Vec<String>, deadline: Option<Timestamp>) {
+        (self.endpoints, self.deadline) = (endpoints, deadline);
     }
 
     /// Adds exits that the running `quorate up` has recorded, for a command that only observes the
@@ -218,7 +221,11 @@ impl LocalExecutor {
     /// The client that changes the member list. It calls the members that knew a leader when they
     /// were last observed.
     fn membership_client(&self) -> MembershipClient<'_> {
-        MembershipClient { client: &self.client, endpoints: &self.endpoints }
+        MembershipClient {
+            client: &self.client,
+            endpoints: &self.endpoints,
+            deadline: self.deadline,
+        }
     }
 
     /// The content of `cluster.json`, or that of a new cluster if the file does not exist.

@@ -19,7 +19,7 @@ use tokio::time::{sleep, timeout};
 use super::LocalError;
 use super::home::io_error;
 use crate::cluster::{FoundingId, MemberId, Process};
-use crate::node::home::{NodeHome, NodePhase, NodeState, ProcessRef};
+use crate::node::home::{HomeError, NodeHome, NodePhase, NodeState, ProcessRef};
 use crate::node::notify;
 
 /// How long a node may take to stop after SIGTERM, before it gets SIGKILL. An etcd normally ends
@@ -59,7 +59,13 @@ pub(super) fn read_process(home: &NodeHome) -> ProcessReading {
         Err(e) => return ProcessReading { process: unknown_process(&e), state: None },
     };
     if !locked {
-        return ProcessReading { process: Process::Stopped, state };
+        return match find_service_process(home) {
+            Ok(None) => ProcessReading { process: Process::Stopped, state },
+            Ok(Some(_)) => {
+                ProcessReading { process: Process::Running { supervised: false }, state: None }
+            }
+            Err(e) => ProcessReading { process: unknown_process(&e), state: None },
+        };
     }
     let is_alive = |p: Option<&ProcessRef>| p.is_some_and(ProcessRef::is_alive);
     if let Some(s) =
@@ -83,6 +89,12 @@ pub(super) fn read_process(home: &NodeHome) -> ProcessReading {
         Some(_) | None => Process::Preparing,
     };
     ProcessReading { process, state }
+}
+
+/// The etcd of an adopted or released node, if it runs without `quorate node`.
+fn find_service_process(home: &NodeHome) -> Result<Option<ProcessRef>, HomeError> {
+    let can_run_by_itself = home.read_service()?.is_some() && !home.is_locked()?;
+    Ok(can_run_by_itself.then(|| home.etcd_using_data()).flatten())
 }
 
 fn unknown_process(error: &dyn std::error::Error) -> Process {
@@ -175,8 +187,11 @@ pub(super) async fn wait_for_new_state(home: &NodeHome, before: Option<&NodeStat
 /// directly.
 pub(super) async fn stop_node_processes(home: &NodeHome, by_force: bool) -> Result<(), LocalError> {
     let ProcessReading { process, state } = read_process(home);
-    if process == Process::Stopped {
+    if process == Process::Stopped || home.is_released() {
         return Ok(());
+    }
+    if let Ok(Some(etcd)) = find_service_process(home) {
+        return stop_service_process(home, etcd, by_force).await;
     }
     let wrapper = state.map(|s| s.wrapper).filter(|w| by_force || w.is_alive());
     if let Some(wrapper) = wrapper.filter(|w| by_force || w.is_frozen()) {
@@ -194,6 +209,23 @@ pub(super) async fn stop_node_processes(home: &NodeHome, by_force: bool) -> Resu
     send_signal(home, Signal::KILL, &processes_of(home, wrapper));
     if wait_until_unlocked(home, KILL_TIMEOUT).await {
         return Ok(());
+    }
+    Err(LocalError::Unstoppable { node: home.dir().to_owned() })
+}
+
+/// Stops an adopted etcd with a signal, because `systemctl stop` would also stop all units that
+/// require it.
+async fn stop_service_process(
+    home: &NodeHome,
+    etcd: ProcessRef,
+    by_force: bool,
+) -> Result<(), LocalError> {
+    let attempts = [(Signal::TERM, STOP_GRACE_PERIOD), (Signal::KILL, KILL_TIMEOUT)];
+    for (signal, limit) in attempts.into_iter().skip(usize::from(by_force)) {
+        send_signal(home, signal, &[etcd]);
+        if wait_until(limit, || !etcd.is_alive()).await {
+            return Ok(());
+        }
     }
     Err(LocalError::Unstoppable { node: home.dir().to_owned() })
 }
@@ -222,12 +254,17 @@ fn send_signal(home: &NodeHome, signal: Signal, processes: &[ProcessRef]) {
 }
 
 async fn wait_until_unlocked(home: &NodeHome, limit: Duration) -> bool {
-    let free = async {
-        while !matches!(home.is_locked(), Ok(false)) {
+    wait_until(limit, || matches!(home.is_locked(), Ok(false))).await
+}
+
+/// Waits until the condition holds. False if it does not within the time limit.
+pub(super) async fn wait_until(limit: Duration, condition: impl Fn() -> bool) -> bool {
+    let holds = async {
+        while !condition() {
             sleep(Duration::from_millis(20)).await;
         }
     };
-    timeout(limit, free).await.is_ok()
+    timeout(limit, holds).await.is_ok()
 }
 
 /// Which engine the nodes run.

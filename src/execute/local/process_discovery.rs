@@ -10,15 +10,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use rustix::process::Signal;
-use tokio::time::sleep;
 
 use super::LocalError;
-use super::process::{KILL_TIMEOUT, STOP_GRACE_PERIOD};
+use super::process::{KILL_TIMEOUT, STOP_GRACE_PERIOD, wait_until};
 use crate::cluster::NodeName;
 use crate::node::home::ProcessRef;
-
-/// The time between two checks whether a process has ended.
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A running process of a node that `quorate up` has started.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -156,12 +152,7 @@ fn send_signal(processes: impl Iterator<Item = ProcessRef>, signal: Signal) {
 
 /// Waits for all these processes to end. False if one still runs after the time limit.
 async fn wait_until_ended(processes: &[DiscoveredProcess], limit: Duration) -> bool {
-    let ended = async {
-        while processes.iter().any(|it| it.process.is_alive()) {
-            sleep(POLL_INTERVAL).await;
-        }
-    };
-    tokio::time::timeout(limit, ended).await.is_ok()
+    wait_until(limit, || processes.iter().all(|it| !it.process.is_alive())).await
 }
 
 /// The nodes and the pids of their processes as text, such as

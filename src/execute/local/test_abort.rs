@@ -25,7 +25,8 @@ pub(super) fn abort_after_founder_start(count: usize) {
     abort_if_requested("found", &count.to_string());
 }
 
-fn abort_if_requested(step: &str, when: &str) {
+/// Kills this process if `QUORATE_TEST_ABORT` is `STEP:WHEN`.
+pub(in crate::execute) fn abort_if_requested(step: &str, when: &str) {
     if std::env::var(ABORT_VARIABLE).is_ok_and(|v| v == format!("{step}:{when}")) {
         // The signal ends this process, so there is no error to handle.
         let _ =

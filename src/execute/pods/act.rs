@@ -141,7 +141,11 @@ impl PodExecutor {
     }
 
     fn membership_client<'a>(&'a self, plan: TurnPlan<'a>) -> MembershipClient<'a> {
-        MembershipClient { client: &self.clients.members, endpoints: &plan.raw.endpoints }
+        MembershipClient {
+            client: &self.clients.members,
+            endpoints: &plan.raw.endpoints,
+            deadline: None,
+        }
     }
 
     /// Deletes exactly this pod, with its grace period.

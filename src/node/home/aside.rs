@@ -108,14 +108,13 @@ impl NodeHome {
     }
 
     fn move_aside(&self, lock: &HomeLock, member: MemberId) -> Result<PathBuf, HomeError> {
-        let name = format!("{member}-{}", Clock.now().0);
         // Files of other programs in the data directory must not be moved.
         let must_stay_in_place =
             self.is_inside_data() || !unrelated_files(&self.data_dir())?.is_empty();
-        let moved = if must_stay_in_place { None } else { self.move_data_dir(&name)? };
+        let moved = if must_stay_in_place { None } else { self.move_data_dir(member)? };
         let target = match moved {
             Some(target) => target,
-            None => self.move_data_files(&name, member)?,
+            None => self.move_data_files(member)?,
         };
         // The stamp, which says whose data the home has, is removed last. If the process ends
         // before that, the data counts as lost, and not as if there had never been any.
@@ -124,8 +123,8 @@ impl NodeHome {
     }
 
     /// Renames the data directory; `None` if it cannot be renamed.
-    fn move_data_dir(&self, name: &str) -> Result<Option<PathBuf>, HomeError> {
-        let target = self.aside_dir().join(name);
+    fn move_data_dir(&self, member: MemberId) -> Result<Option<PathBuf>, HomeError> {
+        let target = self.aside_dir().join(new_name(member));
         create_dir(&target)?;
         self.copy_home_stamp(&target)?;
         let (from, to) = (self.data_dir(), target.join("data"));
@@ -145,19 +144,17 @@ impl NodeHome {
     /// Moves the files in the data directory into a subdirectory of it. The copy of the stamp,
     /// which says whose data this is, is moved first, so that no start uses a part of the data. The
     /// log is moved last, so that what is left is never taken for an empty data directory.
-    fn move_data_files(&self, name: &str, member: MemberId) -> Result<PathBuf, HomeError> {
+    pub(super) fn move_data_files(&self, member: MemberId) -> Result<PathBuf, HomeError> {
         let (data, dir) = (self.data_dir(), self.inner_aside_dir());
         let unfinished =
             set_asides_in(&dir)?.into_iter().find(|it| it.member == member && !it.is_finished());
-        let target = unfinished.map_or_else(|| dir.join(name), |it| it.path);
+        let target = unfinished.map_or_else(|| dir.join(new_name(member)), |it| it.path);
         create_dir(&target)?;
         write_text(&target, UNFINISHED_FILE, "")?;
         self.copy_home_stamp(&target)?;
         let to = target.join("data");
         create_dir(&to)?;
-        let mut files = engine_files(&data)?;
-        files.sort_by_key(|it| move_order(it));
-        move_into(&files, &to)?;
+        move_engine_files(&data, &to)?;
         durable_file::sync_dir(&data)?;
         let marker = target.join(UNFINISHED_FILE);
         fs::remove_file(&marker).map_err(io_error("remove", &marker))?;
@@ -300,18 +297,21 @@ fn put_back(from: &Path, data: &Path) -> Result<(), HomeError> {
         removed.map_err(io_error("replace", &leftover))?;
     }
     match fs::remove_dir(data) {
-        Err(e) if e.kind() != io::ErrorKind::NotFound => {
-            let mut files = engine_files(from)?;
-            files.sort_by_key(|it| move_order(it));
-            move_into(&files, data)
-        }
+        Err(e) if e.kind() != io::ErrorKind::NotFound => move_engine_files(from, data),
         _ => fs::rename(from, data).map_err(io_error("restore", from)),
     }
 }
 
-/// Moves files one by one into a directory.
-fn move_into(files: &[PathBuf], dir: &Path) -> Result<(), HomeError> {
-    for file_path in files {
+/// The name for this member's data if it is set aside now.
+fn new_name(member: MemberId) -> String {
+    format!("{member}-{}", Clock.now().0)
+}
+
+/// Moves the engine's files and the copy of the stamp one by one into another directory.
+pub(super) fn move_engine_files(from: &Path, dir: &Path) -> Result<(), HomeError> {
+    let mut files = engine_files(from)?;
+    files.sort_by_key(|it| move_order(it));
+    for file_path in &files {
         let to = dir.join(file_path.file_name().unwrap_or_default());
         fs::rename(file_path, &to).map_err(io_error("move", file_path))?;
         // The directory is synced after each file, so that the files are also moved in this order

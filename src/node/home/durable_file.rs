@@ -46,7 +46,9 @@ pub fn write_json<T: Serialize>(dir: &Path, name: &str, value: &T) -> Result<(),
 pub fn write_text(dir: &Path, name: &str, text: &str) -> Result<(), HomeError> {
     let (path, draft) = (dir.join(name), dir.join(format!(".{name}.new")));
     let write = || {
-        let mut file = File::create(&draft)?;
+        // The directory may belong to another user, who could have put a link under this name.
+        let _ = fs::remove_file(&draft);
+        let mut file = File::create_new(&draft)?;
         file.write_all(text.as_bytes())?;
         file.sync_all()?;
         fs::rename(&draft, &path)

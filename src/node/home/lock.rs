@@ -15,6 +15,9 @@ use rustix::io::{FdFlags, fcntl_getfd, fcntl_setfd};
 
 use super::{HomeError, NodeHome, ProcessRef, io_error};
 
+/// The file in a data directory that an upstream etcd locks while it runs.
+const ETCD_DATABASE: &str = "member/snap/db";
+
 /// The lock of a node's home. Functions that change the home take it as a parameter, as a proof
 /// that it is held.
 #[derive(Debug)]
@@ -100,7 +103,7 @@ fn is_same_file(one: &File, other: &File) -> bool {
 fn engine_lock_files(data: &Path) -> Vec<PathBuf> {
     let stores = fs::read_dir(data.join("store")).into_iter().flatten().flatten();
     let stores = stores.map(|it| it.path().join("sled"));
-    stores.chain([data.join("member/snap/db")]).collect()
+    stores.chain([data.join(ETCD_DATABASE)]).collect()
 }
 
 impl NodeHome {
@@ -144,6 +147,13 @@ impl NodeHome {
             Err(TryLockError::WouldBlock) => Ok(true),
             Err(TryLockError::Error(source)) => Err(io_error("lock", &path)(source)),
         }
+    }
+
+    /// The upstream etcd that runs on the node's data, whoever has started it.
+    pub fn etcd_using_data(&self) -> Option<ProcessRef> {
+        let database = fs::metadata(self.data_dir().join(ETCD_DATABASE)).ok()?;
+        let mut owners = lock_owners(database.ino()).into_iter();
+        ProcessRef::of(owners.find(|pid| has_file_open(*pid, &database))?).ok()
     }
 
     /// The processes that hold the lock, as far as `/proc` shows them. This finds processes that

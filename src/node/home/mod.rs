@@ -7,6 +7,8 @@
 //! HOME/NODE/member.json  the stamp, which says whose data this is; data/ has a copy of it
 //! HOME/NODE/promise.json the new cluster that the node has agreed to start, until its engine runs
 //! HOME/NODE/data/        the engine's data; mode 0700
+//! HOME/NODE/data-dir     a link to the data of an adopted etcd, in the place of data/
+//! HOME/NODE/service.json the unit and the user of an adopted or released etcd
 //! HOME/NODE/lock         a file lock (flock) that the engine inherits
 //! HOME/NODE/aside/       data of former members, each in a directory ID-TIME
 //! HOME/NODE/log          the node's log; older lines are in log.1
@@ -25,6 +27,8 @@ mod location;
 mod lock;
 mod log_file;
 mod process;
+mod recovered;
+mod service;
 mod state;
 
 use std::fs;
@@ -37,6 +41,7 @@ pub use durable_file::{create_dirs, read_json, write_json, write_text};
 pub use lock::{HomeLock, LockHolder};
 pub use log_file::{LogFile, MAX_LOG_BYTES};
 pub use process::ProcessRef;
+pub use service::{Service, ServiceConfigFile, ServiceState};
 pub use state::{NodeState, Stamp, StampCopy};
 
 pub use crate::cluster::NodePhase;

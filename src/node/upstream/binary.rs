@@ -92,6 +92,9 @@ impl EtcdBinary {
             .map_err(|e| bad_config_refusal(format!("{}: {e}", home.log_path().display())))?;
         let errors = log.try_clone().map_err(|e| bad_config_refusal(e.to_string()))?;
         let mut command = self.command(config)?;
+        if let Some((user, group)) = home.prepare_engine_user()? {
+            command.uid(user).gid(group);
+        }
         if let Some(socket) = notify {
             command.env(notify::SOCKET_VARIABLE, socket);
         }

@@ -27,13 +27,18 @@ impl EtcdVersion {
         Some(EtcdVersion(number()?, number()?))
     }
 
+    /// Whether this version has the setting `enable-v2`.
+    pub fn has_v2_api(self) -> bool {
+        self < EtcdVersion(3, 6)
+    }
+
     /// Flags that every start of this version gets in addition to its configuration. They send the
     /// log to standard error as JSON, and enable the v2 API where it exists, because older
     /// instructions for etcdctl use it.
     pub fn default_flags(self) -> &'static [&'static str] {
         if self == OLDEST_VERSION {
             &["--logger=zap", "--log-outputs=stderr", "--enable-v2=true"]
-        } else if self < EtcdVersion(3, 6) {
+        } else if self.has_v2_api() {
             &["--log-outputs=stderr", "--enable-v2=true"]
         } else {
             &["--log-outputs=stderr"]

@@ -1,0 +1,69 @@
+//! The command `quorate adopt`, which prints the cluster file for an etcd that was set up by hand.
+
+use std::process::ExitCode;
+
+use super::next_command::shell_quote;
+use super::{BadInput, agent};
+use crate::cluster::yaml::to_yaml_text;
+use crate::execute::hosts::{HostSpec, RunningEtcd, find_etcd_processes};
+use crate::execute::local::Engine;
+
+/// Print the cluster file that takes over a running etcd cluster
+///
+/// Run this as root on one host of an etcd cluster that was set up by hand. It reads the settings of
+/// the etcd that runs here and the list of its members, and changes nothing.
+///
+/// Then install the file on every host. Once all agents answer, they restart the members one at a
+/// time, the leader last, with the same binary, data directory and user. `quorate release` gives the
+/// cluster back.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:\n  quorate adopt > cluster.yaml      on one host\n  \
+    quorate install -f cluster.yaml   on every host\n\n\
+    Exit codes: 0 printed · 1 failed · 2 the cluster cannot be adopted as it is")]
+pub(crate) struct Args {
+    /// The process of the etcd [default: the only program called etcd]
+    #[arg(long)]
+    pid: Option<u32>,
+    /// The name of the cluster [default: its initial-cluster-token]
+    #[arg(long)]
+    name: Option<String>,
+}
+
+pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
+    let pid = args.pid.map_or_else(find_only_etcd, Ok)?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let etcd = runtime.block_on(RunningEtcd::read(pid)).map_err(BadInput)?;
+    let cluster = etcd.to_spec(args.name).map_err(BadInput)?;
+    let spec = HostSpec::new(&cluster)
+        .map_err(|error| BadInput(format!("no valid file describes this cluster: {error}")))?;
+    agent::check_host_spec(&cluster, &spec.wanted, None)?;
+    let unlisted = || BadInput("the etcd here is not in its cluster's member list".to_owned());
+    let node = etcd.node_in(&spec).ok_or_else(unlisted)?;
+    let program = &etcd.service.program;
+    let engine = Engine::Upstream(program.clone());
+    runtime.block_on(etcd.check_adoption(&spec, node, &engine)).map_err(BadInput)?;
+
+    print!("{}", to_yaml_text(&cluster)?);
+    for change in etcd.describe_changes(&spec, node) {
+        eprintln!("warning: {change}");
+    }
+    eprintln!(
+        "note: nothing was changed. Save a backup (etcdctl snapshot save), copy this file to all {} \
+         hosts, and run on each:\n  quorate install -f FILE\nor, without systemd:\n  quorate up -f \
+         FILE --engine {}",
+        spec.wanted.nodes.len(),
+        shell_quote(program)
+    );
+    Ok(ExitCode::SUCCESS)
+}
+
+fn find_only_etcd() -> Result<u32, BadInput> {
+    match find_etcd_processes().collect::<Vec<_>>().as_slice() {
+        [pid] => Ok(*pid),
+        [] => Err(BadInput(
+            "no running etcd was found; run this as root on a host of the cluster, or use --pid"
+                .into(),
+        )),
+        pids => Err(BadInput(format!("several etcds run here; choose one of {pids:?} with --pid"))),
+    }
+}

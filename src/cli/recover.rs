@@ -1,0 +1,231 @@
+//! The command `quorate recover`, which shows what is left of a cluster without a quorum, and has the
+//! agent of this host make a new cluster of it.
+
+use std::io::{IsTerminal, stdin};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::bail;
+
+use super::agent::HostHomeArg;
+use super::status::OutputFormat;
+use super::view::align_columns;
+use super::{BadInput, EXIT_NO_QUORUM, apply, next_command};
+use crate::clock::Clock;
+use crate::cluster::NodeName;
+use crate::execute::hosts::{HostObserver, RecoveryAction, RecoveryOptions, RecoveryRequest};
+use crate::execute::local::home::ClusterHome;
+use crate::node::home::ProcessRef;
+use crate::plan::Step;
+use crate::wal::LogEnd;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// How often the command says what it still waits for.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
+/// How long the agent may be down before the command stops waiting. systemd restarts it sooner.
+const AGENT_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Make a new cluster of what is left after a lost quorum
+///
+/// For a cluster on several hosts, when most of them will not come back with their data. Without
+/// options, this only shows what each host has, and the command that would recover the cluster.
+///
+/// With --from, the data of that node becomes a cluster of one member with a new cluster ID. Writes
+/// that only the lost hosts had are gone. The former data is set aside, so the disk needs room for a
+/// copy. The other hosts join as new members when their agents answer.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:\n  \
+    quorate recover                                   look, and change nothing\n  \
+    quorate recover --from etcd1 --lost etcd2,etcd3   on the host of etcd1\n  \
+    quorate recover --join etcd1                      on a host that returns with newer data\n\n\
+    Exit codes: 0 a quorum answers · 1 failed · 2 refused, nothing changed · \
+    4 only looked, and no quorum answers")]
+pub(crate) struct Args {
+    /// Recover from the data of this node, which has to be on this host
+    #[arg(long, value_name = "NODE")]
+    from: Option<String>,
+    /// The nodes whose hosts do not answer. You confirm that they are off, and give up their data
+    #[arg(long, value_name = "NODE,...", value_delimiter = ',', requires = "from")]
+    lost: Vec<String>,
+    /// Set this host's data aside, even if it is newer, and join the recovered cluster of this node
+    #[arg(long, value_name = "NODE", conflicts_with = "from")]
+    join: Option<String>,
+    /// Act without asking for confirmation
+    #[arg(short, long)]
+    yes: bool,
+    /// The output format of what is left
+    #[arg(short, long, value_enum, default_value = "table", conflicts_with_all = ["from", "join"])]
+    output: OutputFormat,
+    #[command(flatten)]
+    home: HostHomeArg,
+}
+
+pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
+    let home = args.home.find("see `quorate status` and `quorate aside list` for what is left")?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    runtime.block_on(recover(&home, args))
+}
+
+async fn recover(home: &ClusterHome, args: Args) -> anyhow::Result<ExitCode> {
+    let Some(founding) = home.read_record()?.and_then(|it| it.record.founding) else {
+        let what = "this host has never been a part of the cluster; run this on one that has";
+        return Err(BadInput(what.to_owned()).into());
+    };
+    let mut observer = HostObserver::open(home.clone())?;
+    let (action, question) = if let Some(node) = args.join {
+        let question = format!(
+            "Stop this host's node and set its data aside? Writes that the cluster of {node} lacks \
+             will not be served again."
+        );
+        (RecoveryAction::Join(NodeName(node)), question)
+    } else {
+        eprintln!("looking for a quorum, and reading the logs of all hosts");
+        let observation = match apply::observe_quorum(&mut observer).await? {
+            Some(observation) => observation,
+            None => observer.observe().await?,
+        };
+        let options = observer.recovery_options(&observation).await;
+        let Some(from) = args.from.map(NodeName) else {
+            if !args.output.print_unless_table(&options)? {
+                print_nodes(&options);
+                print_advice(&options, &next_command::command_for_home(home.dir(), "recover"));
+            }
+            let has_quorum = observation.observed.members.known().is_some();
+            return Ok(ExitCode::from(if has_quorum { 0 } else { EXIT_NO_QUORUM }));
+        };
+        let lost = args.lost.iter().map(|it| NodeName(it.trim().to_owned())).collect();
+        let end = options.check_choice(&from, &lost).map_err(BadInput)?;
+        print_nodes(&options);
+        println!("{}", describe_loss(&options, &from, end));
+        let question = format!("Make a new cluster of the data of {from}?");
+        (RecoveryAction::Recover { from, lost }, question)
+    };
+    if home.read_up_state()?.is_none() {
+        let what = "no agent runs on this host; start it (systemctl start quorate), and try again";
+        return Err(BadInput(what.to_owned()).into());
+    }
+    if !args.yes && !super::confirm(&question, stdin().is_terminal())? {
+        println!("nothing was changed");
+        return Ok(ExitCode::FAILURE);
+    }
+    if let Some(other) = RecoveryRequest::read(home) {
+        let pid = other.process.pid;
+        return Err(BadInput(format!("another `quorate recover` runs here (pid {pid})")).into());
+    }
+    let process = ProcessRef::current()?;
+    let request = RecoveryRequest { process, founding: founding.id, action, refusal: None };
+    request.write(home)?;
+    wait_for_new_cluster(home, &request).await?;
+    match request.action {
+        RecoveryAction::Join(_) => {
+            println!("this host joins it as a new member; see `quorate status`");
+        }
+        RecoveryAction::Recover { .. } => println!(
+            "the other hosts join it when their agents answer; see `quorate status`\n\
+             restart all clients that watch or cache keys: they may have seen revisions that are lost"
+        ),
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn print_nodes(options: &RecoveryOptions) {
+    let mut rows = vec![["NODE", "HOST", "LAST TERM", "LAST INDEX", "DATA"].map(str::to_owned)];
+    for it in &options.nodes {
+        let number =
+            |of: fn(LogEnd) -> u64| it.log_end.map_or("-".to_owned(), |it| of(it).to_string());
+        let host = format!("{}{}", it.address, if it.this_host { " (this host)" } else { "" });
+        rows.push([
+            it.node.to_string(),
+            host,
+            number(|it| it.term),
+            number(|it| it.index),
+            it.data.clone(),
+        ]);
+    }
+    println!("{}\n", align_columns(&rows).join("\n"));
+}
+
+fn print_advice(options: &RecoveryOptions, command: &str) {
+    if let Some(refusal) = &options.refusal {
+        return println!("{refusal}");
+    }
+    let Some((best, end)) = options.best_node().and_then(|it| Some((it, it.log_end?))) else {
+        return;
+    };
+    println!("{}", describe_loss(options, &best.node, end));
+    let lost: Vec<_> =
+        options.nodes.iter().filter(|it| it.unknown).map(|it| it.node.0.as_str()).collect();
+    let (node, address) = (&best.node, &best.address);
+    if lost.is_empty() {
+        println!("To recover, run on {address}:\n\n  {command} --from {node}");
+    } else {
+        let lost = lost.join(",");
+        println!(
+            "If enough hosts come back with their data, the quorum returns and nothing is lost.\n\
+             If not, make sure that {lost} cannot serve clients, and run on {address}:\n\n  \
+             {command} --from {node} --lost {lost}"
+        );
+    }
+}
+
+/// What a recovery from the log that has this end would lose.
+fn describe_loss(options: &RecoveryOptions, from: &NodeName, end: LogEnd) -> String {
+    let intact = options.nodes.iter().filter(|it| it.log_end.is_some()).count();
+    match options.committed_index.saturating_sub(end.index) {
+        0 if intact > options.nodes.len() / 2 => {
+            "Most nodes have their data, so they may only be starting, or cut off from each other.\n\
+             Look at `quorate status` and at the peer port before you recover."
+                .to_owned()
+        }
+        0 => format!(
+            "{from} has every entry that is known to be committed, up to index {}.\n\
+             Writes that only the other hosts have acknowledged since would be lost.",
+            options.committed_index
+        ),
+        missing => format!(
+            "At least {missing} committed entries would be LOST: the log of {from} ends at index {}, \
+             and {} was committed.",
+            end.index, options.committed_index
+        ),
+    }
+}
+
+/// Waits until the agent has carried out the request, and a quorum of the new cluster answers.
+async fn wait_for_new_cluster(home: &ClusterHome, request: &RecoveryRequest) -> anyhow::Result<()> {
+    let started_at = Clock.monotonic();
+    let (mut agent_seen_at, mut reported_at) = (started_at, started_at);
+    println!("the agent is stopping the node and preparing its data");
+    loop {
+        if let Some(why) = RecoveryRequest::read(home).and_then(|it| it.refusal) {
+            return Err(BadInput(format!("the data is unchanged: {why}")).into());
+        }
+        let mut waits_for = "the agent, which logs to `journalctl -u quorate`".to_owned();
+        let founding = home.read_record()?.and_then(|it| it.record.founding);
+        if founding.is_some_and(|it| it.id != request.founding) {
+            let mut observer = HostObserver::open(home.clone())?;
+            let observation = observer.observe().await?;
+            if let Some(list) = observation.observed.members.known() {
+                println!("the recovered cluster {} answers", list.cluster);
+                return Ok(());
+            }
+            let step = observation.next_step(&observer.spec().wanted);
+            waits_for = format!("the new cluster ({step})");
+            if matches!(&step, Step::Blocked { why } if why.reason() == "StartRefused") {
+                bail!("the new cluster is recorded, and its node does not start: {step}");
+            }
+        }
+        let now = Clock.monotonic();
+        if home.read_up_state()?.is_some() {
+            agent_seen_at = now;
+        } else if now.since(agent_seen_at) > AGENT_TIMEOUT {
+            bail!(
+                "the agent has ended; start it, and see `quorate status` for how far it had come"
+            );
+        }
+        if now.since(reported_at) >= PROGRESS_INTERVAL {
+            println!("{} s: waiting for {waits_for}", now.since(started_at).as_secs());
+            reported_at = now;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}

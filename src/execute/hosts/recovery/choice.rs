@@ -1,0 +1,210 @@
+//! Finds out what is left of a cluster without a quorum, and checks a person's choice of the node to
+//! recover from.
+
+use std::collections::BTreeSet;
+
+use futures_util::future::join_all;
+use serde::Serialize;
+
+use super::logs::{NodeLog, read_own_logs, request_log};
+use crate::cluster::{ClusterId, NodeName, ReadResult};
+use crate::execute::hosts::survey::{NoPage, Place, Survey};
+use crate::execute::hosts::{HostObservation, HostObserver};
+use crate::wal::LogEnd;
+
+/// What is left on one node.
+#[derive(Clone, Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct RecoveryNode {
+    /// The node's name.
+    pub node: NodeName,
+    /// The address of its host.
+    pub address: String,
+    /// Whether this process runs on that host.
+    pub this_host: bool,
+    /// Whether its data is unknown, so that a person has to give it up.
+    pub unknown: bool,
+    /// Where its log ends; `None` unless the log is intact and belongs to this cluster.
+    pub log_end: Option<LogEnd>,
+    /// What is known of its data, in words.
+    pub data: String,
+}
+
+/// What a recovery could start from.
+#[derive(Clone, Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct RecoveryOptions {
+    /// All nodes of the spec and of the known members.
+    pub nodes: Vec<RecoveryNode>,
+    /// The highest log index that any agent or member knows to be committed.
+    pub committed_index: u64,
+    /// Why there can be no recovery at present, and what to do instead.
+    pub refusal: Option<String>,
+}
+
+impl HostObserver {
+    /// Asks every agent that has answered in this observation where its log ends.
+    pub async fn recovery_options(&self, observation: &HostObservation) -> RecoveryOptions {
+        let survey = &observation.survey;
+        let cluster = self.record.founding.as_ref().map(|it| it.cluster.unwrap_or(it.cluster_id()));
+        let nodes = survey.places.iter().map(|(name, place)| async move {
+            let log = self.read_log_at(survey, place).await;
+            let (data, log_end) = describe_log(&log, cluster);
+            RecoveryNode {
+                node: name.clone(),
+                address: place.address.clone(),
+                this_host: survey.is_own(place),
+                unknown: matches!(log, NodeLog::Unknown(_)),
+                log_end,
+                data,
+            }
+        });
+        let nodes = join_all(nodes).await;
+        let remembered = self.host.members.values().map(|it| it.acknowledged_index);
+        let reported = survey.statuses.values().map(|it| it.raft_index);
+        let no_data = "no host that answers has intact data; bring one back, or restore a backup";
+        let has_no_data = nodes.iter().all(|it| it.log_end.is_none());
+        RecoveryOptions {
+            committed_index: remembered.chain(reported).max().unwrap_or(0),
+            refusal: find_refusal(survey).or_else(|| has_no_data.then(|| no_data.to_owned())),
+            nodes,
+        }
+    }
+
+    async fn read_log_at(&self, survey: &Survey, place: &Place) -> NodeLog {
+        let node = &place.node;
+        if survey.is_own(place) {
+            let mut logs = read_own_logs(vec![(node.clone(), self.home.node_home(node))]).await;
+            return logs.remove(node).unwrap_or(NodeLog::Missing);
+        }
+        match survey.page_at(place) {
+            Ok(_) => request_log(&place.address, node).await,
+            Err(why) => NodeLog::Unknown(why.to_string()),
+        }
+    }
+}
+
+/// A log in words, and its end if the cluster could be recovered from it.
+fn describe_log(log: &NodeLog, own: Option<ClusterId>) -> (String, Option<LogEnd>) {
+    let text = match log {
+        NodeLog::Intact { cluster, end } if Some(*cluster) == own => {
+            return ("intact".to_owned(), Some(*end));
+        }
+        NodeLog::Intact { cluster, .. } => format!("of another cluster ({cluster})"),
+        NodeLog::Damaged(end) => format!("damaged after {end}"),
+        NodeLog::Missing => "none".to_owned(),
+        NodeLog::Unknown(why) => format!("unknown: {why}"),
+    };
+    (text, None)
+}
+
+/// Why a recovery could now leave two clusters that both accept writes.
+pub(super) fn find_refusal(survey: &Survey) -> Option<String> {
+    match &survey.members {
+        ReadResult::Known(_) => {
+            return Some("a quorum answers, so there is nothing to recover".to_owned());
+        }
+        ReadResult::Refused(why) => {
+            return Some(format!("the members do not say whether they have a quorum: {why}"));
+        }
+        ReadResult::Unknown(_) => {}
+    }
+    survey.places.iter().find_map(|(name, place)| match survey.page_at(place) {
+        Err(NoPage::Recovered(_)) => Some(format!(
+            "{name} runs a recovered cluster already; `quorate status` says how this host joins it"
+        )),
+        Err(_) if survey.statuses.contains_key(name) && !survey.is_own(place) => Some(format!(
+            "the member of {name} answers, and its agent does not; start that agent, or stop the \
+             member with `quorate down` on {}",
+            place.address
+        )),
+        Ok(page) if page.has_quorum && !survey.is_own(place) => Some(format!(
+            "the agent of {name} reaches a quorum; check the network and the firewall of this host"
+        )),
+        _ => None,
+    })
+}
+
+impl RecoveryOptions {
+    /// The node with the newest log. Of equal ones, that of this host is preferred.
+    pub fn best_node(&self) -> Option<&RecoveryNode> {
+        let usable = self.nodes.iter().rev().filter(|it| it.log_end.is_some());
+        usable.max_by_key(|it| (it.log_end, it.this_host))
+    }
+
+    /// Checks that the cluster may be recovered on this host from the node `from`, if the `lost`
+    /// nodes are given up. Returns where the log of that node ends.
+    ///
+    /// # Errors
+    ///
+    /// The reason why not, with what to do instead.
+    pub fn check_choice(
+        &self,
+        from: &NodeName,
+        lost: &BTreeSet<NodeName>,
+    ) -> Result<LogEnd, String> {
+        let find = |name: &NodeName| {
+            let node = self.nodes.iter().find(|it| it.node == *name);
+            node.ok_or_else(|| {
+                format!("there is no node {name}; `quorate recover` lists the nodes")
+            })
+        };
+        let source = find(from)?;
+        lost.iter().try_for_each(|it| find(it).map(drop))?;
+        if let Some(refusal) = &self.refusal {
+            return Err(refusal.clone());
+        }
+        if lost.contains(from) {
+            return Err(format!("{from} is named by both --from and --lost"));
+        }
+        let best = self.best_node().unwrap_or(source);
+        let instead = format!("recover from {} on {}", best.node, best.address);
+        let Some(end) = source.log_end else {
+            return Err(format!("{from} has no usable data ({}); {instead}", source.data));
+        };
+        if let Some(newer) = best.log_end.filter(|it| *it > end) {
+            return Err(format!(
+                "the log of {from} ends at {end}, and a newer one at {newer}; {instead}, or, if \
+                 that fails, run `quorate down` there and name it in --lost"
+            ));
+        }
+        if !source.this_host {
+            return Err(format!("the data of {from} is on {}; run this there", source.address));
+        }
+        match self.nodes.iter().find(|it| it.unknown && !lost.contains(&it.node)) {
+            None => Ok(end),
+            Some(RecoveryNode { node, .. }) => Err(format!(
+                "{node} may have newer data, and may still serve clients; make sure that it is off, \
+                 and name it in --lost"
+            )),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_higher_term_wins_over_a_longer_log_even_if_its_node_is_called_lost() {
+        let name = |it: &str| NodeName(it.to_owned());
+        let node = |it, end: Option<(u64, u64)>| RecoveryNode {
+            node: name(it),
+            address: String::new(),
+            this_host: true,
+            unknown: end.is_none(),
+            log_end: end.map(|(term, index)| LogEnd { term, index }),
+            data: String::new(),
+        };
+        let nodes = vec![node("a", Some((2, 90))), node("b", Some((3, 50))), node("c", None)];
+        let options = RecoveryOptions { nodes, committed_index: 0, refusal: None };
+        let check = |from, lost: &[&str]| {
+            options.check_choice(&name(from), &lost.iter().copied().map(name).collect())
+        };
+        assert!(check("a", &["b", "c"]).unwrap_err().contains("recover from b"));
+        assert!(check("c", &[]).unwrap_err().contains("recover from b"));
+        assert!(check("b", &["a"]).unwrap_err().starts_with("c may have newer data"));
+        assert!(check("b", &["c", "d"]).unwrap_err().contains("no node d"));
+        assert_eq!(check("b", &["c"]), Ok(LogEnd { term: 3, index: 50 }));
+    }
+}

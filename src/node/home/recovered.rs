@@ -1,0 +1,141 @@
+//! Turns a node's data into that of a new cluster, in which its member is the only voter
+//! (safety 35).
+//!
+//! The new data is first written as a *draft*, and the old data stays as it is. The draft lies
+//! inside the data directory, which may be the root of a volume, so that its files can be renamed
+//! into place.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use super::aside::move_engine_files;
+use super::disk::{STAMP_COPY_FILE, engine_files};
+use super::{
+    HomeError, HomeLock, NodeHome, STAMP_FILE, Stamp, StampCopy, create_dirs, io_error, read_json,
+    write_json,
+};
+use crate::cluster::{ClusterId, Disk, FoundingId};
+use crate::engine::raft;
+use crate::node::data::{self, EngineKind};
+use crate::wal;
+
+impl NodeHome {
+    fn draft_dir(&self) -> PathBuf {
+        self.inner_aside_dir().with_file_name("recovered")
+    }
+
+    /// Writes the draft for this new cluster. It is durable when this returns. This blocks the
+    /// thread while it copies files.
+    ///
+    /// # Errors
+    ///
+    /// [`HomeError::Io`] if the data is not the node's own, is in use or damaged, or if the disk has
+    /// no room for a copy. There is no draft then.
+    pub async fn write_recovery_draft(
+        &self,
+        lock: &HomeLock,
+        cluster: ClusterId,
+        founding: FoundingId,
+    ) -> Result<(), HomeError> {
+        let refuse = |why: String| io_error("recover from", &self.data)(io::Error::other(why));
+        self.delete_recovery_draft()?;
+        let (Disk::Holds(_), Some(old)) = (self.disk(), self.read_stamp_copy()?) else {
+            return Err(refuse("it is not the data of this node's member".to_owned()));
+        };
+        if !lock.lock_data(self)? {
+            return Err(refuse("another process uses it".to_owned()));
+        }
+        let draft = self.draft_dir();
+        if let Err(error) = copy_data(&self.data, &draft, cluster).await {
+            self.delete_recovery_draft()?;
+            if error.kind() == io::ErrorKind::StorageFull {
+                return Err(refuse("its disk has no room for a copy; make room there".to_owned()));
+            }
+            return Err(io_error("recover from", &self.data)(error));
+        }
+        let stamp = Stamp::new(cluster, old.stamp.member, old.stamp.incarnation, Some(founding));
+        write_json(&draft, STAMP_COPY_FILE, &StampCopy { stamp, ..old })?;
+        write_json(&draft, STAMP_FILE, &stamp)
+    }
+
+    /// Deletes the draft, if there is one.
+    ///
+    /// # Errors
+    ///
+    /// [`HomeError::Io`].
+    pub fn delete_recovery_draft(&self) -> Result<(), HomeError> {
+        let draft = self.draft_dir();
+        match fs::remove_dir_all(&draft) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            other => other.map_err(io_error("delete", &draft)),
+        }
+    }
+
+    /// Makes the node a part of a recovered cluster. Its old data is set aside, and if it has a
+    /// draft for that cluster, the draft takes its place. After an interruption, this is called
+    /// again and continues.
+    ///
+    /// # Errors
+    ///
+    /// [`HomeError`] if the data cannot be read or moved.
+    pub fn switch_to_cluster(&self, lock: &HomeLock, cluster: ClusterId) -> Result<(), HomeError> {
+        // How the last process has ended says nothing about a member of the new cluster.
+        self.remove_file("state.json")?;
+        self.clear_promise(lock)?;
+        let draft = self.draft_dir();
+        let stamp: Option<Stamp> = read_json(&draft.join(STAMP_FILE))?;
+        if let Some(stamp) = stamp.filter(|it| it.cluster == cluster) {
+            // The copy of the stamp is the first file that leaves the draft.
+            let is_draft_whole = engine_files(&draft)?.contains(&draft.join(STAMP_COPY_FILE));
+            if is_draft_whole && !engine_files(&self.data)?.is_empty() {
+                self.move_data_files(stamp.member)?;
+            }
+            self.write_stamp(lock, &stamp)?;
+            move_engine_files(&draft, &self.data)?;
+            return self.delete_recovery_draft();
+        }
+        match self.disk() {
+            Disk::Holds(owner) if owner.cluster == cluster => Ok(()),
+            Disk::Holds(owner) | Disk::Stale { log: owner } | Disk::Damaged { stamp: owner } => {
+                self.set_aside(lock, owner.member).map(drop)
+            }
+            Disk::Empty => self.clear_stamp(lock),
+            // Such data is never moved. The planner reports it when the node is to join.
+            Disk::Foreign(_) => Ok(()),
+            Disk::Unknown(why) => Err(io_error("read", &self.data)(io::Error::other(why))),
+        }
+    }
+}
+
+async fn copy_data(from: &Path, to: &Path, cluster: ClusterId) -> io::Result<()> {
+    let ids = data::read_ids(from).map_err(io::Error::other)?.ok_or(io::ErrorKind::NotFound)?;
+    match ids.engine {
+        EngineKind::Embedded => {
+            copy_dir(&from.join("store"), &to.join("store"))?;
+            raft::copy_for_new_cluster(from, to, cluster).await
+        }
+        EngineKind::Upstream => {
+            copy_dir(&from.join("member/snap"), &to.join("member/snap"))?;
+            create_dirs(&wal::wal_dir(to))?;
+            wal::copy_for_new_cluster(from, to, cluster)?;
+            File::open(wal::wal_dir(to))?.sync_all()
+        }
+    }
+}
+
+/// Copies a directory with all that is in it. The copy is durable when this returns.
+fn copy_dir(from: &Path, to: &Path) -> io::Result<()> {
+    create_dirs(to)?;
+    for entry in fs::read_dir(from)? {
+        let entry = entry?;
+        let target = to.join(entry.file_name());
+        if entry.file_type()?.is_dir() {
+            copy_dir(&entry.path(), &target)?;
+        } else {
+            fs::copy(entry.path(), &target)?;
+            File::open(target)?.sync_all()?;
+        }
+    }
+    File::open(to)?.sync_all()
+}

@@ -1,0 +1,147 @@
+//! What a node's home records of an etcd that runs, or has run, as a service of its own: before
+//! `quorate adopt`, or after `quorate release` (safety 38, 39).
+
+use std::collections::BTreeMap;
+use std::os::unix::fs::{MetadataExt, lchown, symlink};
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use serde::{Deserialize, Serialize};
+
+use super::durable_file::sync_dir;
+use super::{HomeError, NodeHome, io_error, read_json, write_json};
+
+const SERVICE_FILE: &str = "service.json";
+/// The symbolic link to a data directory that has stayed where it was before the adoption.
+const DATA_LINK: &str = "data-dir";
+
+/// The content of `service.json`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Service {
+    /// Who starts the etcd at present.
+    pub state: ServiceState,
+    /// Its systemd unit; `None` if it was started in another way.
+    pub unit: Option<String>,
+    /// Its binary.
+    pub program: PathBuf,
+    /// The user that it runs as.
+    pub user_id: u32,
+    /// The group that it runs as.
+    pub group_id: u32,
+    /// Its data directory, as an absolute path.
+    pub data_dir: PathBuf,
+    /// The one file that has all settings which a spec decides; `None` if there is no such file.
+    pub config_file: Option<ServiceConfigFile>,
+    /// Its settings that a spec cannot have, such as `log-outputs`. It gets them back when it is
+    /// released.
+    pub reserved_settings: BTreeMap<String, String>,
+}
+
+/// Who starts the etcd of a [`Service`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ServiceState {
+    /// The agent has found it, and has changed nothing yet.
+    Found,
+    /// The agent does, and the unit cannot start. The process that was found may still run.
+    Managed,
+    /// The agent has asked systemd to start it, and it has not answered yet.
+    Releasing,
+    /// systemd does, and the agent leaves it alone.
+    Released,
+}
+
+/// The file from which a [`Service`] has its settings.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum ServiceConfigFile {
+    /// The `EnvironmentFile=` of its unit.
+    Environment(PathBuf),
+    /// Its `--config-file`.
+    Yaml(PathBuf),
+}
+
+impl NodeHome {
+    /// Reads `service.json`; `None` if the node was never adopted or released.
+    ///
+    /// # Errors
+    ///
+    /// [`HomeError`] if the file exists and cannot be read.
+    pub fn read_service(&self) -> Result<Option<Service>, HomeError> {
+        read_json(&self.dir.join(SERVICE_FILE))
+    }
+
+    /// Writes `service.json`. It is durable when this returns.
+    ///
+    /// # Errors
+    ///
+    /// [`HomeError::Io`].
+    pub fn write_service(&self, service: &Service) -> Result<(), HomeError> {
+        self.create()?;
+        write_json(&self.dir, SERVICE_FILE, service)
+    }
+
+    /// Whether the node's etcd was given to systemd, so that Quorate must not stop it.
+    pub fn is_released(&self) -> bool {
+        self.read_service().is_ok_and(|it| it.is_some_and(|it| it.state == ServiceState::Released))
+    }
+
+    /// The same home, with its data where [`Self::link_data_dir`] has recorded it, if it has.
+    #[must_use]
+    pub fn with_linked_data(self) -> NodeHome {
+        match fs::read_link(self.dir.join(DATA_LINK)) {
+            Ok(data) => self.with_data(data),
+            Err(_) => self,
+        }
+    }
+
+    /// Records that the node's data is in this directory, and returns the home with that data.
+    ///
+    /// # Errors
+    ///
+    /// [`HomeError::Io`].
+    pub fn link_data_dir(self, data: &Path) -> Result<NodeHome, HomeError> {
+        if self.data != data {
+            self.remove_file(DATA_LINK)?;
+            let link = self.dir.join(DATA_LINK);
+            symlink(data, &link).map_err(io_error("create", &link))?;
+            sync_dir(&self.dir)?;
+        }
+        Ok(self.with_linked_data())
+    }
+
+    /// The user and the group that the node's etcd has to run as; `None` for those of this process.
+    /// Makes that user the owner of etcd's files, which this process may have created.
+    ///
+    /// # Errors
+    ///
+    /// [`HomeError`] if `service.json` cannot be read, or the owner cannot be changed.
+    pub fn prepare_engine_user(&self) -> Result<Option<(u32, u32)>, HomeError> {
+        let user = self.read_service()?.map(|it| (it.user_id, it.group_id));
+        let user = user.filter(|(id, _)| *id != rustix::process::geteuid().as_raw());
+        if let Some(user) = user {
+            let changed = change_owner(&self.data.join("member"), user)
+                .and_then(|()| lchown(&self.data, Some(user.0), None));
+            changed.map_err(io_error("change the owner of", &self.data))?;
+        }
+        Ok(user)
+    }
+}
+
+/// Gives a file or a tree to this user and group. Directories that the user owns are not entered,
+/// because the user could exchange what is in them for links meanwhile.
+fn change_owner(path: &Path, user: (u32, u32)) -> io::Result<()> {
+    let metadata = match fs::symlink_metadata(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        other => other?,
+    };
+    if metadata.uid() == user.0 {
+        return Ok(());
+    }
+    if metadata.is_dir() {
+        for entry in fs::read_dir(path)? {
+            change_owner(&entry?.path(), user)?;
+        }
+    }
+    lchown(path, Some(user.0), Some(user.1))
+}

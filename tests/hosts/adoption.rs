@@ -1,0 +1,218 @@
+//! `quorate adopt` and `quorate release`, on the how-to's cluster of upstream etcds. A script stands
+//! in for systemd.
+
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+use crate::agent::{ABORT, KILLED};
+use crate::apart::in_lab;
+use crate::host::{Host, delete};
+use crate::lab::{A_WHILE, CLUSTER, Ids, Lab, require, wait_for};
+use crate::support::cluster::verify_at;
+use crate::support::process::Process;
+
+const CONFIG: &str = "/etc/etcd.conf";
+const BLOCK: &str = "/etc/systemd/system/etcd.service.d/zz-quorate.conf";
+const NOBODY: u32 = 65534;
+
+/// Gives a host its own `/run` and `/etc`, in which changes last until it is turned off.
+const SET_UP_HOST: &str = "mount -t tmpfs host /run
+    mkdir -p /run/upper /run/scratch /run/systemd/system /run/bin
+    mount -t overlay -o lowerdir=/etc,upperdir=/run/upper,workdir=/run/scratch host /etc
+    install /var/lib/systemctl /run/bin";
+
+/// Knows one unit, which runs etcd with the file and the user of its drop-in, or else the how-to's.
+const SYSTEMCTL: &str = r#"#!/bin/sh
+drop_ins=/etc/systemd/system/etcd.service.d
+case "$1 $4" in
+"show MainPID") [ "$5" = etcd.service ] && cat /run/etcd.pid ;;
+"show EnvironmentFiles") echo "/etc/etcd.conf (ignore_errors=no)" ;;
+"start ")
+    [ -e $drop_ins/zz-quorate.conf ] && exit
+    kill -0 "$(cat /run/etcd.pid)" && exit
+    EnvironmentFile=/etc/etcd.conf User=65534 ExecStart=etcd
+    eval "$(grep -s = $drop_ins/released.conf)"
+    cd /; set -a; . $EnvironmentFile
+    setpriv --reuid $User --regid $User --clear-groups $ExecStart >>/var/lib/etcd.log 2>&1 &
+    echo $! >/run/etcd.pid ;;
+esac
+"#;
+
+fn power_on_with_systemd(host: &Host) {
+    fs::write(host.disk().join("var/systemctl"), SYSTEMCTL).unwrap();
+    host.power_on();
+    host.shell(SET_UP_HOST);
+    let path = format!("/run/bin:{}", std::env::var("PATH").unwrap());
+    host.variables.borrow_mut().push(("PATH", path.into()));
+    *host.up_arguments.borrow_mut() = vec!["--engine=etcd".to_owned()];
+}
+
+/// Sets up the how-to's cluster, whose members also listen on loopback and do not run as root.
+fn set_up_by_hand(lab: &Lab) -> Ids {
+    let peers = lab.three().map(|it| format!("{}=http://{}:2380", it.name, it.address())).join(",");
+    for host in lab.three() {
+        power_on_with_systemd(host);
+        let (name, url) = (&host.name, format!("http://{}", host.address()));
+        host.shell(&format!(
+            "install -d -o {NOBODY} /var/lib/etcd
+             printf '%s\n' GOMAXPROCS=2 ETCD_NAME={name} ETCD_DATA_DIR=/var/lib/etcd/{name} \
+                 ETCD_LISTEN_PEER_URLS={url}:2380 ETCD_INITIAL_ADVERTISE_PEER_URLS={url}:2380 \
+                 ETCD_LISTEN_CLIENT_URLS={url}:2379,{url}:4001,http://localhost:2379 \
+                 ETCD_ADVERTISE_CLIENT_URLS={url}:2379,{url}:4001 ETCD_INITIAL_CLUSTER={peers} \
+                 ETCD_INITIAL_CLUSTER_STATE=new ETCD_INITIAL_CLUSTER_TOKEN={CLUSTER} \
+                 ETCD_SNAPSHOT_COUNT=777 ETCD_LOGGER=zap >{CONFIG}
+             /run/bin/systemctl start"
+        ));
+    }
+    wait_for("the cluster", || lab.ready_voters())
+}
+
+fn etcd(host: &Host) -> Option<Process> {
+    host.processes(|args| args.first().is_some_and(|it| it.ends_with("etcd"))).first().copied()
+}
+
+fn user_of_etcd(host: &Host) -> u32 {
+    fs::metadata(format!("/proc/{}", etcd(host).unwrap().pid)).unwrap().uid()
+}
+
+/// Adopts the cluster, and returns its file.
+fn adopt(lab: &Lab, variables: &[(&str, &str)]) -> String {
+    let file = lab.hosts[1].quorate(&["adopt"]).ok();
+    for host in lab.three() {
+        host.write_file(&file);
+        host.start_agent(variables);
+    }
+    lab.rolled(|host| host.runs_with("ETCD_SNAPSHOT_COUNT=777"));
+    file
+}
+
+fn release(lab: &Lab) {
+    lab.hosts[2]
+        .shell(&format!("{} release -y >/run/printed 2>&1 &", lab.dir.join("quorate").display()));
+    lab.rolled(|host| host.node().is_none() && etcd(host).is_some());
+    wait_for("the command to end", || {
+        let printed = lab.hosts[2].run(Path::new("cat"), &["/run/printed"]).ok();
+        require(printed.contains("all members are released"), printed)
+    });
+}
+
+#[test]
+fn the_how_tos_cluster_is_adopted_and_released_without_a_failed_write() {
+    in_lab(|lab| {
+        let (ids, writer) = (set_up_by_hand(lab), lab.writer());
+        let file = adopt(lab, &[]);
+        assert!(file.contains("2a787c81fe23f900"), "{file}");
+        assert_eq!(lab.healed(), ids);
+        for host in lab.three() {
+            assert_eq!(user_of_etcd(host), NOBODY);
+            assert!(!host.data().exists());
+            host.shell(&format!("test -e {BLOCK}; etcdctl --endpoints 127.0.0.1:2379 get a"));
+        }
+
+        release(lab);
+        for host in lab.three() {
+            host.shell(&format!(
+                "test ! -e {BLOCK}; grep -x ETCD_INITIAL_CLUSTER_STATE=new {CONFIG}.before-release
+                 for line in ETCD_INITIAL_CLUSTER_STATE=existing ETCD_LOGGER=zap GOMAXPROCS=2; do
+                     grep -x $line {CONFIG}
+                 done"
+            ));
+            let before = etcd(host);
+            host.quorate(&["down", "--delete-data", "-y"]).ok();
+            assert_eq!(etcd(host), before);
+        }
+        writer.goes_on(20);
+        assert_eq!(lab.ids(), ids);
+        verify_at(&lab.endpoints(), writer.stop().none_failed());
+    });
+}
+
+#[test]
+#[ignore = "for `make torture`"]
+fn nothing_is_adopted_with_a_wrong_file_or_while_an_agent_is_missing() {
+    in_lab(|lab| {
+        let ids = set_up_by_hand(lab);
+        let [first, second, third] = lab.three();
+        let (file, processes) = (first.quorate(&["adopt"]).ok(), lab.three().map(etcd));
+        let embedded = first.quorate_on("up", &file);
+        assert!(
+            embedded.code == Some(2) && embedded.stderr.contains("--engine"),
+            "{}",
+            embedded.text()
+        );
+        for host in [first, second] {
+            host.write_file(&file);
+            host.start_agent(&[]);
+        }
+        first.prints("to adopt the cluster: etcd3");
+        for (at, (right, wrong, reason)) in [
+            ("2a787c81", "2a787c82", "the etcd here is of cluster 2a787c81fe23f900"),
+            (
+                "snapshotCount: 777",
+                "maxRequestBytes: 777",
+                "snapshot-count=777, which the file lacks",
+            ),
+            ("2.212", "2.213", "no node has the URLs of the member etcd3"),
+        ]
+        .into_iter()
+        .enumerate()
+        {
+            lab.three().iter().for_each(|it| it.write_file(&file.replace(right, wrong)));
+            first.prints(reason);
+            if at == 0 {
+                third.start_agent(&[]);
+            }
+            lab.runs_nothing(A_WHILE / 2);
+        }
+        assert_eq!(lab.three().map(etcd), processes);
+        for host in lab.three() {
+            host.shell(&format!("test ! -e {BLOCK}; test \"$(ls -A /var/lib/etcd/*)\" = member"));
+        }
+        lab.three().iter().for_each(|it| it.write_file(&file));
+        lab.rolled(|host| host.node().is_some());
+        assert_eq!(lab.healed(), ids);
+    });
+}
+
+#[test]
+#[ignore = "for `make torture`"]
+fn an_adopted_cluster_is_repaired_released_and_taken_back_although_its_agents_are_killed() {
+    in_lab(|lab| {
+        let (ids, writer) = (set_up_by_hand(lab), lab.writer());
+        let file = adopt(lab, &[(ABORT, "adopt:stamped")]);
+        lab.three().iter().for_each(|it| it.prints(KILLED));
+        lab.healed();
+        let [leader, emptied, reinstalled] = lab.leader_first();
+        delete(&emptied.disk().join("var/etcd").join(&emptied.name));
+        let ids = lab.replaced(&ids, &[emptied]);
+        assert_eq!(user_of_etcd(emptied), NOBODY);
+        reinstalled.wipe();
+        reinstalled.write_file(&file);
+        power_on_with_systemd(reinstalled);
+        reinstalled.start_agent(&[]);
+        let ids = lab.replaced(&ids, &[reinstalled]);
+
+        emptied.restart_agent(&[(ABORT, "release:recorded")]);
+        lab.healed();
+        release(lab);
+        let refused = reinstalled.quorate(&["down", "--delete-data", "-y"]);
+        assert!(refused.stderr.contains("systemd runs"), "{}", refused.text());
+        etcd(emptied).unwrap().kill_9();
+        lab.runs_nothing(A_WHILE);
+        assert_eq!(etcd(emptied), None);
+
+        leader.quorate_on("apply", &file).ok();
+        lab.rolled(|host| host.node().is_some());
+        assert_eq!(lab.healed(), ids);
+        let written = lab.verify(writer);
+
+        // The data of a recovery is written by the agent, and has to belong to etcd's user.
+        emptied.power_off();
+        reinstalled.power_off();
+        let lost = format!("{},{}", emptied.name, reinstalled.name);
+        leader.quorate(&["recover", "-y", "--from", &leader.name, "--lost", &lost]).ok();
+        assert_eq!(user_of_etcd(leader), NOBODY);
+        verify_at(&[leader.endpoint()], &written);
+    });
+}
