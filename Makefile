@@ -24,10 +24,9 @@ WAITING   := node_start checkpoint
 OTHERS    := $(strip $(foreach t,$(sort $(notdir $(basename $(every)))),$(if $(filter scenarios% plan_model plan_stories durability torture hosts e2e simulation $(WAITING),$t),,--test $t)))
 # Clusters under test keep the processors busy: what they run is optimised a little. This changes what
 # is built of Quorate itself and nothing else.
-tests test walk simulate scenarios hosts smoke e2e-testbed torture upgrade: export CARGO_PROFILE_DEV_OPT_LEVEL := 1
+test walk simulate scenarios hosts smoke e2e-testbed torture upgrade: export CARGO_PROFILE_DEV_OPT_LEVEL := 1
 # The node on a simulated platform (src/engine/platform/), and the planner's walk, built as one.
 simulated   = cargo test --locked --no-default-features --features simulation
-COMPUTING  := --test plan_model --test plan_stories --test simulation
 # What is shipped and measured has no flags but the default ones.
 plain       = RUSTFLAGS=
 SCENARIO_THREADS ?= 6
@@ -52,14 +51,14 @@ up: prepare-build ## Build, then run a cluster in the foreground: make up ARGS="
 	@exec $(OUT)/release/quorate up $(ARGS)
 
 verify: prepare ## All that CI runs; changes no tracked file
-	@sh scripts/unchanged.sh $(MAKE) lint tests smoke
+	cargo fmt --check
+	@sh scripts/unchanged.sh $(MAKE) tests ALSO_COMPUTING=lint ALSO_WAITING=smoke
 
-# The walk and the simulation wait for nothing, and the others do most of the time: so both at once,
-# and those that compute at the lowest priority.
+# Tests of real clusters wait most of the time. What only computes runs beside them at the lowest
+# priority, and in a target directory of its own, because cargo locks that while it builds.
 tests: prepare ## `test`, `walk`, `simulate`, `scenarios` and `hosts`, in less time than one after the other
-	cargo test --locked $(OTHERS) $(WAITING:%=--test %) --test durability --test torture --test hosts $(SCENARIOS) --no-run
-	$(simulated) $(COMPUTING) --no-run
-	@sh scripts/beside.sh "$(MAKE) walk simulate" $(MAKE) test scenarios hosts
+	@sh scripts/beside.sh "$(MAKE) CARGO_TARGET_DIR=$(OUT)/beside $(ALSO_COMPUTING) walk simulate" \
+		$(MAKE) test scenarios hosts $(ALSO_WAITING)
 
 lint: prepare ## Formatting, lints, docs, the pure modules on their own, and whether generated files are stale
 	cargo fmt --check

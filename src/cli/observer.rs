@@ -23,6 +23,8 @@ pub(super) struct ClusterState {
     pub(super) hosts: Vec<HostView>,
     /// Whether the agents of several hosts leave the members alone.
     pub(super) is_paused: bool,
+    /// Whether the agents are to take over a running cluster, and have not begun.
+    pub(super) awaits_adoption: bool,
 }
 
 /// Observes the cluster of one home.
@@ -56,6 +58,7 @@ impl Observer {
                     step: next_step(wanted, &observed),
                     hosts: Vec::new(),
                     is_paused: false,
+                    awaits_adoption: false,
                     observed,
                 }
             }
@@ -68,6 +71,7 @@ impl Observer {
                     step: observation.next_step(&spec.wanted),
                     hosts: observer.host_views(&observation),
                     is_paused: spec.is_paused,
+                    awaits_adoption: spec.adopted_cluster.is_some() && !observation.is_founded(),
                     observed: observation.observed,
                 }
             }

@@ -100,6 +100,12 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let home = args.home.find_home(&loaded)?;
     let recorded = home.read_record()?;
     let (wanted, _) = cluster_args::resolve_spec(spec, loaded.source(), recorded.as_ref())?;
+    let is_founded = recorded.as_ref().is_some_and(|it| it.record.founding.is_some());
+    if !is_founded && spec.spec.hosts.as_ref().is_some_and(|it| it.adopt.is_some()) {
+        let what = "this file adopts a running cluster, whose members then restart one at a time; \
+                    `quorate install --check -f FILE` shows what that changes on this host";
+        return Err(super::BadInput(what.to_owned()).into());
+    }
     if is_host_home(&home) {
         agent::check_host_spec(spec, &wanted, loaded.source())?;
     } else if recorded.is_some() {

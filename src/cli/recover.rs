@@ -8,15 +8,14 @@ use std::time::Duration;
 use anyhow::bail;
 
 use super::agent::HostHomeArg;
-use super::status::OutputFormat;
+use super::status::{ALARM_ADVICE, OutputFormat, active_alarms};
 use super::view::align_columns;
 use super::{BadInput, EXIT_NO_QUORUM, apply, next_command};
 use crate::clock::Clock;
-use crate::cluster::NodeName;
+use crate::cluster::{Exit, ExitKind, NodeName};
 use crate::execute::hosts::{HostObserver, RecoveryAction, RecoveryOptions, RecoveryRequest};
 use crate::execute::local::home::ClusterHome;
 use crate::node::home::ProcessRef;
-use crate::plan::Step;
 use crate::wal::LogEnd;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -177,6 +176,7 @@ fn describe_loss(options: &RecoveryOptions, from: &NodeName, end: LogEnd) -> Str
              Look at `quorate status` and at the peer port before you recover."
                 .to_owned()
         }
+        0 if options.committed_index == 0 => "It is unknown how many writes would be lost.".to_owned(),
         0 => format!(
             "{from} has every entry that is known to be committed, up to index {}.\n\
              Writes that only the other hosts have acknowledged since would be lost.",
@@ -194,6 +194,8 @@ fn describe_loss(options: &RecoveryOptions, from: &NodeName, end: LogEnd) -> Str
 async fn wait_for_new_cluster(home: &ClusterHome, request: &RecoveryRequest) -> anyhow::Result<()> {
     let started_at = Clock.monotonic();
     let (mut agent_seen_at, mut reported_at) = (started_at, started_at);
+    // A node that has ended before this time belonged to the old cluster.
+    let mut last_old_at = Clock.steady_now();
     println!("the agent is stopping the node and preparing its data");
     loop {
         if let Some(why) = RecoveryRequest::read(home).and_then(|it| it.refusal) {
@@ -206,13 +208,27 @@ async fn wait_for_new_cluster(home: &ClusterHome, request: &RecoveryRequest) -> 
             let observation = observer.observe().await?;
             if let Some(list) = observation.observed.members.known() {
                 println!("the recovered cluster {} answers", list.cluster);
+                for alarm in active_alarms(&observation.statuses()) {
+                    eprintln!("warning: {alarm}: {ALARM_ADVICE}");
+                }
                 return Ok(());
             }
             let step = observation.next_step(&observer.spec().wanted);
             waits_for = format!("the new cluster ({step})");
-            if matches!(&step, Step::Blocked { why } if why.reason() == "StartRefused") {
-                bail!("the new cluster is recorded, and its node does not start: {step}");
+            let nodes = home.nodes()?;
+            let exits =
+                nodes.iter().filter_map(|it| observation.observed.nodes.get(it)?.exit.as_ref());
+            let is_of_new_node = |it: &&Exit| it.kind != ExitKind::Clean && it.at > last_old_at;
+            if let Some(exit) = exits.filter(is_of_new_node).max_by_key(|it| it.at) {
+                bail!(
+                    "the node of the new cluster has ended ({}): {}\nThe agent tries again. If it keeps \
+                     failing, run `quorate down` here, and `quorate recover` on another host",
+                    exit.kind,
+                    exit.detail
+                );
             }
+        } else {
+            last_old_at = Clock.steady_now();
         }
         let now = Clock.monotonic();
         if home.read_up_state()?.is_some() {

@@ -64,6 +64,7 @@ async fn release(home: &ClusterHome, is_confirmed: bool) -> anyhow::Result<ExitC
     }
     println!("the members restart one at a time");
     wait_for_members(&mut observer).await?;
+    println!("`journalctl -u quorate` on each host names the file that has its member's settings");
     println!(
         "all members are released; end the agent on each host: systemctl disable --now quorate"
     );

@@ -1,6 +1,7 @@
 //! The command `quorate status`, which shows the state of a cluster, and the step
 //! that `quorate up` takes next.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 
 use serde::Serialize;
@@ -9,9 +10,10 @@ use super::cluster_args::ClusterArg;
 use super::observer::{ClusterState, Observer};
 use super::view::{self, ClusterHealth, MemberView};
 use super::{EXIT_DEGRADED, EXIT_NO_QUORUM};
-use crate::cluster::ClusterId;
 use crate::cluster::yaml::to_yaml_text;
+use crate::cluster::{ClusterId, NodeName};
 use crate::execute::hosts::HostView;
+use crate::execute::local::LastStatus;
 use crate::execute::local::home::{ClusterHome, UpState};
 
 /// The formats for the option `--output`, which many commands have.
@@ -58,6 +60,16 @@ pub(crate) struct Args {
 /// The name of the step that a running `quorate up` reports when it has nothing to do.
 const IDLE_STEP: &str = "done";
 
+/// What follows an alarm when it is printed.
+pub(super) const ALARM_ADVICE: &str =
+    "writes are refused; remove the cause, then run `etcdctl alarm disarm`";
+
+/// The alarms that any member reports, in etcd's words. They outlive the member that has raised them.
+pub(super) fn active_alarms(statuses: &BTreeMap<NodeName, LastStatus>) -> BTreeSet<String> {
+    let errors = statuses.values().flat_map(|it| &it.status.errors);
+    errors.filter(|it| it.contains("alarm:")).map(|it| it.trim().to_owned()).collect()
+}
+
 /// The state of a cluster, as JSON.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -79,6 +91,8 @@ struct StatusView {
     /// Why `up` does not use the present cluster file, if it does not.
     spec_problem: Option<String>,
     members: Vec<MemberView>,
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    alarms: BTreeSet<String>,
     /// The step that the planner would take now.
     step: String,
     /// The step that the running `quorate up` takes now, if it has anything to do.
@@ -108,18 +122,24 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
 }
 
 fn status_view(state: ClusterState, home: &ClusterHome, up: Option<UpState>) -> StatusView {
-    let ClusterState { wanted, observed, statuses, step: next, hosts, is_paused } = state;
+    let ClusterState { wanted, observed, statuses, step: next, hosts, is_paused, awaits_adoption } =
+        state;
     let counts = view::member_counts(&wanted, &observed);
     let is_unmanaged = is_paused || hosts.iter().any(|it| !it.answers || it.released);
     let health = match ClusterHealth::of(&observed, &next, up.is_some()) {
         ClusterHealth::Healthy | ClusterHealth::Working if is_unmanaged => ClusterHealth::Degraded,
+        _ if awaits_adoption => ClusterHealth::Working,
         health => health,
     };
     StatusView {
         cluster: wanted.name.clone(),
         home: home.dir().display().to_string(),
         health,
-        sentence: view::health_sentence(&wanted, &observed, health),
+        sentence: if awaits_adoption {
+            format!("{} is not adopted yet, and its etcd is left as it is.", wanted.name)
+        } else {
+            view::health_sentence(&wanted, &observed, health)
+        },
         cluster_id: observed.record.founding.as_ref().and_then(|f| f.cluster),
         voters: counts.voters,
         healthy: counts.healthy,
@@ -127,6 +147,7 @@ fn status_view(state: ClusterState, home: &ClusterHome, up: Option<UpState>) -> 
         tolerance: counts.tolerance,
         spec_problem: up.as_ref().and_then(|u| u.spec_problem.clone()),
         members: view::member_views(&observed, &statuses),
+        alarms: active_alarms(&statuses),
         step: next.to_string(),
         operation: up.as_ref().map(|u| u.step.clone()).filter(|step| step != IDLE_STEP),
         up,
@@ -163,6 +184,15 @@ fn print_table(view: &StatusView) {
     if !view.hosts.is_empty() && view.cluster_id.is_some() && view.health == ClusterHealth::NoQuorum
     {
         println!("recovery:   `quorate recover` shows what is left, and changes nothing");
+    }
+    for alarm in &view.alarms {
+        println!("alarm:      {alarm}: {ALARM_ADVICE}");
+    }
+    if view.hosts.iter().any(|it| it.released) {
+        println!(
+            "released:   systemd runs these members, and nothing repairs them. End the agents,"
+        );
+        println!("            or take the members back: quorate apply -f FILE");
     }
     if view.paused == Some(true) {
         println!("paused:     no member is changed until `paused: true` is taken out of the spec");

@@ -86,10 +86,11 @@ pub fn copy_for_new_cluster(from: &Path, to: &Path, cluster: ClusterId) -> io::R
         write(KIND_METADATA, metadata.clone())?;
         let mut reader = SegmentReader::open(path).map_err(io::Error::other)?;
         // The log is not damaged, so an unreadable record is the remains of an interrupted write.
-        while let NextRecord::Record { record, bytes } =
+        while let NextRecord::Record { mut record, bytes } =
             reader.next(&mut read_crc).map_err(io::Error::other)?
         {
             reader.offset += bytes;
+            cancel_own_removal(&mut record, member, report.commit)?;
             history.add_record(&record)?;
             if ![KIND_CRC, KIND_METADATA].contains(&record.kind) {
                 write(record.kind, record.data)?;
@@ -107,6 +108,21 @@ pub fn copy_for_new_cluster(from: &Path, to: &Path, cluster: ClusterId) -> io::R
         }
         file.flush()?;
         file.get_ref().sync_all()?;
+    }
+    Ok(())
+}
+
+/// Empties an entry that removes the member `own` and is not known to be committed. The new cluster
+/// would have no member otherwise.
+fn cancel_own_removal(record: &mut Record, own: u64, commit: u64) -> io::Result<()> {
+    if record.kind == KIND_ENTRY
+        && let Entry { kind: ENTRY_CONF_CHANGE, term, index, data } =
+            Entry::decode(record.data.clone())?
+        && let ConfChange { kind: REMOVE, member, .. } = ConfChange::decode(data)?
+        && member == own
+        && index > commit
+    {
+        record.data = Entry { term, index, ..Entry::default() }.encode_to_vec().into();
     }
     Ok(())
 }
@@ -174,7 +190,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_learner_is_promoted_first_and_a_removed_member_is_refused_unless_that_was_overwritten() {
+    fn a_learner_is_promoted_first_and_only_a_committed_removal_of_the_member_counts() {
         let change = |index, kind, member| {
             let data = ConfChange { kind, member, context: Vec::new() }.encode_to_vec().into();
             let entry = Entry { kind: ENTRY_CONF_CHANGE, term: 2, index, data };
@@ -186,7 +202,12 @@ mod tests {
         };
         let mut history = MemberHistory::default();
         history.snapshots.push(ConfState { voters: vec![1, 2], learners: Vec::new() });
-        history.add_record(&change(8, REMOVE, 1)).unwrap();
+        for (commit, is_member) in [(7, true), (8, false)] {
+            let mut removal = change(8, REMOVE, 1);
+            cancel_own_removal(&mut removal, 1, commit).unwrap();
+            history.add_record(&removal).unwrap();
+            assert_eq!(changes(&history, 1).is_some(), is_member);
+        }
         assert_eq!((changes(&history, 1), changes(&history, 3)), (None, None));
         history.add_record(&change(7, ADD_LEARNER, 3)).unwrap();
         assert_eq!(changes(&history, 1).unwrap(), [(REMOVE, 2), (REMOVE, 3)]);

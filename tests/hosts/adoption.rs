@@ -8,7 +8,7 @@ use std::path::Path;
 use crate::agent::{ABORT, KILLED};
 use crate::apart::in_lab;
 use crate::host::{Host, delete};
-use crate::lab::{A_WHILE, CLUSTER, Ids, Lab, require, wait_for};
+use crate::lab::{A_WHILE, CLUSTER, Ids, Lab, nodes, require, wait_for};
 use crate::support::cluster::verify_at;
 use crate::support::process::Process;
 
@@ -50,18 +50,20 @@ fn power_on_with_systemd(host: &Host) {
 
 /// Sets up the how-to's cluster, whose members also listen on loopback and do not run as root.
 fn set_up_by_hand(lab: &Lab) -> Ids {
-    let peers = lab.three().map(|it| format!("{}=http://{}:2380", it.name, it.address())).join(",");
-    for host in lab.three() {
+    let hosts = &lab.hosts[..lab.spec().nodes.len()];
+    let peers = hosts.iter().map(|it| format!("{}=http://{}:2380", it.name, it.address()));
+    let peers = peers.collect::<Vec<_>>().join(",");
+    for host in hosts {
         power_on_with_systemd(host);
         let (name, url) = (&host.name, format!("http://{}", host.address()));
         host.shell(&format!(
-            "install -d -o {NOBODY} /var/lib/etcd
+            "install -d -o {NOBODY} /var/lib/etcd /var/lib/disk; mount --bind /var/lib/disk /var/lib/etcd
              printf '%s\n' GOMAXPROCS=2 ETCD_NAME={name} ETCD_DATA_DIR=/var/lib/etcd/{name} \
                  ETCD_LISTEN_PEER_URLS={url}:2380 ETCD_INITIAL_ADVERTISE_PEER_URLS={url}:2380 \
                  ETCD_LISTEN_CLIENT_URLS={url}:2379,{url}:4001,http://localhost:2379 \
                  ETCD_ADVERTISE_CLIENT_URLS={url}:2379,{url}:4001 ETCD_INITIAL_CLUSTER={peers} \
                  ETCD_INITIAL_CLUSTER_STATE=new ETCD_INITIAL_CLUSTER_TOKEN={CLUSTER} \
-                 ETCD_SNAPSHOT_COUNT=777 ETCD_LOGGER=zap >{CONFIG}
+                 ETCD_SNAPSHOT_COUNT=777 ETCD_LOGGER=zap ETCD_AUTO_TLS=false ETCD_PROXY=off >{CONFIG}
              /run/bin/systemctl start"
         ));
     }
@@ -78,8 +80,8 @@ fn user_of_etcd(host: &Host) -> u32 {
 
 /// Adopts the cluster, and returns its file.
 fn adopt(lab: &Lab, variables: &[(&str, &str)]) -> String {
-    let file = lab.hosts[1].quorate(&["adopt"]).ok();
-    for host in lab.three() {
+    let file = lab.hosts[0].quorate(&["adopt"]).ok();
+    for host in lab.listed() {
         host.write_file(&file);
         host.start_agent(variables);
     }
@@ -88,11 +90,11 @@ fn adopt(lab: &Lab, variables: &[(&str, &str)]) -> String {
 }
 
 fn release(lab: &Lab) {
-    lab.hosts[2]
+    lab.hosts[0]
         .shell(&format!("{} release -y >/run/printed 2>&1 &", lab.dir.join("quorate").display()));
     lab.rolled(|host| host.node().is_none() && etcd(host).is_some());
     wait_for("the command to end", || {
-        let printed = lab.hosts[2].run(Path::new("cat"), &["/run/printed"]).ok();
+        let printed = lab.hosts[0].run(Path::new("cat"), &["/run/printed"]).ok();
         require(printed.contains("all members are released"), printed)
     });
 }
@@ -107,6 +109,7 @@ fn the_how_tos_cluster_is_adopted_and_released_without_a_failed_write() {
         for host in lab.three() {
             assert_eq!(user_of_etcd(host), NOBODY);
             assert!(!host.data().exists());
+            assert!(!host.quorate(&["inspect"]).ok().contains("lost"));
             host.shell(&format!("test -e {BLOCK}; etcdctl --endpoints 127.0.0.1:2379 get a"));
         }
 
@@ -146,6 +149,8 @@ fn nothing_is_adopted_with_a_wrong_file_or_while_an_agent_is_missing() {
             host.start_agent(&[]);
         }
         first.prints("to adopt the cluster: etcd3");
+        first
+            .reports("the wait", |it| it.code == Some(3) && it.mentions("is not adopted yet, and"));
         for (at, (right, wrong, reason)) in [
             ("2a787c81", "2a787c82", "the etcd here is of cluster 2a787c81fe23f900"),
             (
@@ -184,7 +189,14 @@ fn an_adopted_cluster_is_repaired_released_and_taken_back_although_its_agents_ar
         lab.three().iter().for_each(|it| it.prints(KILLED));
         lab.healed();
         let [leader, emptied, reinstalled] = lab.leader_first();
-        delete(&emptied.disk().join("var/etcd").join(&emptied.name));
+        emptied.quorate(&["down"]).ok();
+        emptied.shell("umount /var/lib/etcd");
+        emptied.start_agent(&[]);
+        leader.reports("the missing disk", |it| it.mentions("/var/lib/etcd is not mounted"));
+        lab.stays(&ids, A_WHILE);
+        emptied.shell("mount --bind /var/lib/disk /var/lib/etcd");
+        assert_eq!(lab.healed(), ids);
+        delete(&emptied.disk().join("var/disk").join(&emptied.name));
         let ids = lab.replaced(&ids, &[emptied]);
         assert_eq!(user_of_etcd(emptied), NOBODY);
         reinstalled.wipe();
@@ -202,6 +214,13 @@ fn an_adopted_cluster_is_repaired_released_and_taken_back_although_its_agents_ar
         lab.runs_nothing(A_WHILE);
         assert_eq!(etcd(emptied), None);
 
+        emptied.shell(&format!(
+            "echo ETCD_MAX_REQUEST_BYTES=9000000 >>{CONFIG}; /run/bin/systemctl start"
+        ));
+        wait_for("the cluster", || lab.ready_voters());
+        leader.quorate_on("apply", &file).ok();
+        emptied.prints("max-request-bytes=9000000, which the file lacks");
+        let file = file.replace("snapshotCount:", "maxRequestBytes: 9000000\n    snapshotCount:");
         leader.quorate_on("apply", &file).ok();
         lab.rolled(|host| host.node().is_some());
         assert_eq!(lab.healed(), ids);
@@ -213,6 +232,23 @@ fn an_adopted_cluster_is_repaired_released_and_taken_back_although_its_agents_ar
         let lost = format!("{},{}", emptied.name, reinstalled.name);
         leader.quorate(&["recover", "-y", "--from", &leader.name, "--lost", &lost]).ok();
         assert_eq!(user_of_etcd(leader), NOBODY);
+        assert!(
+            leader.quorate(&["aside", "list"]).ok().contains(&format!("{:x}", ids[&leader.name]))
+        );
         verify_at(&[leader.endpoint()], &written);
+    });
+}
+
+#[test]
+#[ignore = "for `make torture`"]
+fn a_single_etcd_is_adopted_and_released() {
+    in_lab(|lab| {
+        lab.edit(|spec| spec.nodes = nodes(1));
+        let (ids, writer) = (set_up_by_hand(lab), lab.writer());
+        adopt(lab, &[]);
+        lab.healed();
+        release(lab);
+        assert_eq!(lab.ids(), ids);
+        verify_at(&lab.endpoints(), &writer.stop());
     });
 }

@@ -87,6 +87,7 @@ fn hosts_that_went_on_writing_behind_a_partition_join_only_when_a_person_says_so
         cut_off.open_firewall();
         leader.reports("both clusters", |it| it.mentions("both accept writes"));
         cut_off.reports("the old cluster", |it| it.mentions("before the recovery"));
+        leader.prints("RecoveredElsewhere");
         other.prints("RecoveredElsewhere");
         assert!(has_key(leader, "behind") && !has_key(cut_off, "behind"));
 
@@ -189,6 +190,32 @@ fn two_recoveries_that_did_not_know_of_each_other_are_not_mixed() {
         }
         healed_as_new_cluster(lab);
         assert!(!has_key(second, "given up"));
+        lab.verify_written(&written);
+    });
+}
+
+#[test]
+#[ignore = "for `make torture`"]
+fn an_etcd_with_an_intact_log_and_a_damaged_store_is_not_recovered_from() {
+    in_lab(|lab| {
+        for host in lab.three() {
+            *host.up_arguments.borrow_mut() = vec!["--engine=etcd".to_owned()];
+        }
+        lab.found();
+        let written = lab.verify(lab.writer());
+        let [damaged, good, lost] = lab.three();
+        lab.three().into_iter().for_each(Host::power_off);
+        let store = damaged.data().join("member/snap/db");
+        let mut bytes = std::fs::read(&store).unwrap();
+        bytes[8192..].fill(0);
+        std::fs::write(store, bytes).unwrap();
+        damaged.boot();
+        good.boot();
+        sleep(A_WHILE);
+        is_refused(&recover(damaged, &[lost]), "but its node fails");
+        recover(good, &[damaged, lost]).ok();
+        lost.boot();
+        healed_as_new_cluster(lab);
         lab.verify_written(&written);
     });
 }

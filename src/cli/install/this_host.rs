@@ -12,6 +12,7 @@ use crate::cli::cluster_args;
 use crate::engine::platform::sockets::{describe_listen_error, find_listening_process};
 use crate::execute::hosts::{AGENT_PORT, HostSpec, find_etcd_processes, is_host_home};
 use crate::execute::local::process_discovery::discover_processes_in;
+use crate::node::home::NodeHome;
 use crate::node::listen_urls::{self, HTTP_URLS_SETTING, METRICS_URLS_SETTING};
 use crate::render;
 
@@ -38,8 +39,22 @@ pub(super) fn check(installation: &Installation) -> anyhow::Result<Vec<Finding>>
              node running"
         )));
     }
-    let addresses = listen_addresses(installation).into_iter();
-    findings.extend(addresses.filter_map(|it| check_port(it, &own_pids)));
+    let mut addresses = listen_addresses(installation);
+    // The member's own port is in the way of the same port on all addresses, until it restarts.
+    for node in installation.wanted.nodes.iter().filter(|it| installation.own_nodes.contains(it.0))
+    {
+        for own in node.1.client_urls.iter().filter_map(|it| listen_urls::socket_address(it).ok()) {
+            if find_listening_process(own).is_some_and(|it| own_pids.contains(&it.0)) {
+                addresses.retain(|it| !(it.ip().is_unspecified() && it.port() == own.port()));
+            }
+        }
+    }
+    findings.extend(addresses.into_iter().filter_map(|it| check_port(it, &own_pids)));
+    if homes.iter().any(NodeHome::is_released) {
+        findings.push(Finding::Note(format!(
+            "the member here is released, and stays so until: quorate apply -f {CLUSTER_FILE}"
+        )));
+    }
     let was_adopted = homes.iter().any(|it| matches!(it.read_service(), Ok(Some(_))));
     if was_adopted || !installation.adopted.is_empty() {
         return Ok(findings);

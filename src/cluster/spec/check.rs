@@ -304,17 +304,10 @@ fn check_setting(name: &str, value: &str) -> CheckResult {
         Ok(_) if value.chars().any(char::is_control) => {
             refuse("it holds a control character".to_owned(), "write it on one line")
         }
-        Ok(_)
-            if matches!(
-                find_setting(name).map(|setting| setting.file_key),
-                Some(ConfigFileKey::ClientTls(_) | ConfigFileKey::PeerTls(_))
-            ) =>
-        {
-            refuse(
-                "TLS is not built yet, and etcd ignores this on http URLs".to_owned(),
-                "leave it out",
-            )
-        }
+        Ok(_) if is_tls_setting(name) => refuse(
+            "TLS is not built yet, and etcd ignores this on http URLs".to_owned(),
+            "leave it out",
+        ),
         Ok(_) => Ok(()),
     }
 }
@@ -356,7 +349,12 @@ pub fn reserved_settings() -> impl Iterator<Item = &'static str> {
 
 /// Whether a spec must not have this setting under `spec.options.settings`.
 pub fn is_reserved_setting(name: &str) -> bool {
-    find_reserved_setting(name).is_some()
+    find_reserved_setting(name).is_some() || is_tls_setting(name)
+}
+
+fn is_tls_setting(name: &str) -> bool {
+    let key = find_setting(name).map(|setting| setting.file_key);
+    matches!(key, Some(ConfigFileKey::ClientTls(_) | ConfigFileKey::PeerTls(_)))
 }
 
 fn find_reserved_setting(name: &str) -> Option<&'static (&'static str, &'static str)> {

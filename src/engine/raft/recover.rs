@@ -45,10 +45,16 @@ pub async fn copy_for_new_cluster(from: &Path, to: &Path, cluster: ClusterId) ->
     let own = ids.member.0;
     let mut own_info = applied.membership.membership().get_node(&own).cloned();
     while !unread.is_empty() {
-        let entries = old.read(unread.clone(), COPY_BATCH_BYTES).await?;
+        let mut entries = old.read(unread.clone(), COPY_BATCH_BYTES).await?;
         unread.start = entries.last().ok_or(io::ErrorKind::UnexpectedEof)?.index + 1;
-        for entry in &entries {
-            if let EntryPayload::Membership(list) = codec::from_log_entry(entry.clone())?.payload {
+        for entry in &mut entries {
+            let Entry { log_id, payload } = codec::from_log_entry(entry.clone())?;
+            let EntryPayload::Membership(list) = payload else { continue };
+            let is_committed = Some(entry.position()) <= found.bounds.committed.max(last_applied);
+            if list.get_node(&own).is_none() && own_info.is_some() && !is_committed {
+                // The member would end when it applies its own removal.
+                *entry = codec::to_log_entry(&Entry { log_id, payload: EntryPayload::Blank });
+            } else {
                 own_info = list.get_node(&own).cloned();
             }
         }

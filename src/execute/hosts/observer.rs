@@ -112,6 +112,8 @@ impl HostObserver {
     pub async fn preview(&mut self, wanted: &Wanted) -> Result<Observed, HostError> {
         let mut observed = self.observe_for(Some(wanted)).await?.observed;
         for (name, node) in &mut observed.nodes {
+            // Any file takes a release back, which restarts the members.
+            node.outdated |= self.spec.is_releasing;
             let is_new = self.spec.wanted.nodes.get(name) != wanted.nodes.get(name);
             if is_new && node.peer_url.is_none() && matches!(node.process, Process::Unknown(_)) {
                 (node.process, node.disk) = (Process::Stopped, Disk::Empty);

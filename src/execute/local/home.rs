@@ -172,7 +172,7 @@ impl ClusterHome {
 
     /// The home directory of one of the cluster's nodes.
     pub fn node_home(&self, node: &NodeName) -> NodeHome {
-        NodeHome::new(self.dir.join(&node.0)).with_linked_data()
+        NodeHome::new(self.dir.join(&node.0))
     }
 
     /// Creates the directory. Only its owner can read it, because it will hold the cluster's data.

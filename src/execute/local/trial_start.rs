@@ -12,7 +12,7 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
-use rustix::process::{Pid, Resource, Rlimit, getpgrp, prlimit};
+use rustix::process::{Pid, Resource, Rlimit, prlimit};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::time::{sleep, timeout};
@@ -87,8 +87,6 @@ async fn run_until_answer(command: &mut tokio::process::Command) -> io::Result<O
     let mut output = tempfile::tempfile()?;
     let mut child = command
         .current_dir(dir.path())
-        // In this process group, Ctrl-C ends the etcd together with this process.
-        .process_group(getpgrp().as_raw_nonzero().get())
         .stdout(Stdio::null())
         .stderr(output.try_clone()?)
         .kill_on_drop(true)

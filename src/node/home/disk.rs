@@ -46,6 +46,12 @@ impl NodeHome {
     }
 
     fn read_disk(&self) -> Result<Disk, HomeError> {
+        if let Some(point) = self.find_missing_mount()? {
+            let point = point.display();
+            return Ok(Disk::Unknown(format!(
+                "{point} is not mounted; mount its disk, or a new one"
+            )));
+        }
         let data = self.data_dir();
         if engine_files(&data)?.is_empty() {
             return Ok(find_misplaced_data(&data)?.map_or(Disk::Empty, Disk::Foreign));

@@ -124,10 +124,11 @@ pub struct NodeHome {
 }
 
 impl NodeHome {
-    /// The home in this directory, with its data in `data/`. Does not access the file system.
+    /// The home in this directory, with its data in `data/`, or where its link `data-dir` leads.
+    /// The directory need not exist.
     pub fn new(dir: impl Into<PathBuf>) -> Self {
         let dir = dir.into();
-        NodeHome { data: dir.join("data"), dir }
+        NodeHome { data: dir.join("data"), dir }.with_linked_data()
     }
 
     /// The same home, but with its data in another directory.

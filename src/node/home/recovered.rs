@@ -50,7 +50,8 @@ impl NodeHome {
         if let Err(error) = copy_data(&self.data, &draft, cluster).await {
             self.delete_recovery_draft()?;
             if error.kind() == io::ErrorKind::StorageFull {
-                return Err(refuse("its disk has no room for a copy; make room there".to_owned()));
+                let mebibytes = self.data_bytes()?.div_ceil(1 << 20);
+                return Err(refuse(format!("a copy needs {mebibytes} MiB; make room on its disk")));
             }
             return Err(io_error("recover from", &self.data)(error));
         }

@@ -31,6 +31,8 @@ pub struct Service {
     pub group_id: u32,
     /// Its data directory, as an absolute path.
     pub data_dir: PathBuf,
+    /// Where the file system of that directory is mounted; `None` for data in the home.
+    pub mount_point: Option<PathBuf>,
     /// The one file that has all settings which a spec decides; `None` if there is no such file.
     pub config_file: Option<ServiceConfigFile>,
     /// Its settings that a spec cannot have, such as `log-outputs`. It gets them back when it is
@@ -86,9 +88,30 @@ impl NodeHome {
         self.read_service().is_ok_and(|it| it.is_some_and(|it| it.state == ServiceState::Released))
     }
 
+    /// Where the file system is mounted that the data directory is on, or would be created on.
+    ///
+    /// # Errors
+    ///
+    /// [`HomeError::Io`] if the table of mounts cannot be read.
+    pub fn data_mount_point(&self) -> Result<PathBuf, HomeError> {
+        let path = Path::new("/proc/self/mountinfo");
+        let table = fs::read(path).map_err(io_error("read", path))?;
+        let table = String::from_utf8_lossy(&table);
+        let points = table.lines().filter_map(|line| line.split(' ').nth(4));
+        let points = points.map(|it| PathBuf::from(it.replace("\\040", " ")));
+        Ok(points.filter(|it| self.data.starts_with(it)).max().unwrap_or_default())
+    }
+
+    /// The mount point of adopted data, if nothing is mounted there at present. The data is then
+    /// unknown, and not lost.
+    pub(super) fn find_missing_mount(&self) -> Result<Option<PathBuf>, HomeError> {
+        let service = self.read_service()?.filter(|it| it.data_dir == self.data);
+        let Some(expected) = service.and_then(|it| it.mount_point) else { return Ok(None) };
+        Ok((!self.data_mount_point()?.starts_with(&expected)).then_some(expected))
+    }
+
     /// The same home, with its data where [`Self::link_data_dir`] has recorded it, if it has.
-    #[must_use]
-    pub fn with_linked_data(self) -> NodeHome {
+    pub(super) fn with_linked_data(self) -> NodeHome {
         match fs::read_link(self.dir.join(DATA_LINK)) {
             Ok(data) => self.with_data(data),
             Err(_) => self,

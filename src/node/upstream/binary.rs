@@ -92,6 +92,9 @@ impl EtcdBinary {
             .map_err(|e| bad_config_refusal(format!("{}: {e}", home.log_path().display())))?;
         let errors = log.try_clone().map_err(|e| bad_config_refusal(e.to_string()))?;
         let mut command = self.command(config)?;
+        // In its own process group, Ctrl-C in a terminal does not reach etcd directly. `quorate node`
+        // receives it and sends SIGTERM to etcd once.
+        command.process_group(0);
         if let Some((user, group)) = home.prepare_engine_user()? {
             command.uid(user).gid(group);
         }
@@ -117,14 +120,7 @@ impl EtcdBinary {
         };
         let own = self.version.default_flags().iter().filter(|flag| !given(flag));
         let mut command = command_without_settings(&self.path);
-        command
-            .args(flags)
-            .args(own)
-            .stdin(Stdio::null())
-            // In its own process group, so that Ctrl-C in a terminal does not reach etcd directly.
-            // `quorate node` receives it and sends SIGTERM to etcd once.
-            .process_group(0)
-            .kill_on_drop(false);
+        command.args(flags).args(own).stdin(Stdio::null()).kill_on_drop(false);
         Ok(command)
     }
 }

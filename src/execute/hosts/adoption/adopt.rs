@@ -6,7 +6,7 @@
 
 use super::{RunningEtcd, blocking_drop_in, write_system_file};
 use crate::clock::Clock;
-use crate::cluster::{Founding, Incarnation, NodeName, Timestamp};
+use crate::cluster::{Disk, Founding, Incarnation, NodeName, Timestamp};
 use crate::execute::hosts::systemd::systemctl;
 use crate::execute::hosts::{Agent, HostError, HostSpec};
 use crate::execute::local::LocalError;
@@ -25,6 +25,12 @@ pub(in crate::execute::hosts) struct AdoptionCheck {
     refusal: Option<String>,
 }
 
+impl AdoptionCheck {
+    fn is_recent(&self, spec: &HostSpec, now: Timestamp) -> bool {
+        self.file_text == spec.text && now.since(self.checked_at) < CHECK_INTERVAL_MS
+    }
+}
+
 impl Agent {
     /// Why this host is not ready to adopt the cluster of its file.
     pub(in crate::execute::hosts) fn adoption_veto(&self) -> Option<String> {
@@ -40,12 +46,9 @@ impl Agent {
         &mut self,
     ) -> Result<(), HostError> {
         let (spec, now) = (self.observer.spec(), Clock.steady_now());
-        let is_recent = |it: &AdoptionCheck| {
-            it.file_text == spec.text && now.since(it.checked_at) < CHECK_INTERVAL_MS
-        };
         if spec.adopted_cluster.is_none()
             || self.observer.record.founding.is_some()
-            || self.adoption_check.as_ref().is_some_and(is_recent)
+            || self.adoption_check.as_ref().is_some_and(|it| it.is_recent(spec, now))
         {
             return Ok(());
         }
@@ -90,12 +93,40 @@ impl Agent {
             match (service.state, is_releasing) {
                 (ServiceState::Managed, _) | (ServiceState::Released, true) => {}
                 (ServiceState::Releasing, true) => self.complete_release(&node, service)?,
+                (ServiceState::Released, false) => {
+                    let service = self.read_released_etcd(&node, service).await?;
+                    self.adopt(&node, service, &founding).await?;
+                }
                 (ServiceState::Found, _) | (_, false) => {
                     self.adopt(&node, service, &founding).await?;
                 }
             }
         }
         Ok(())
+    }
+
+    /// Reads a released etcd again, because people may have changed it since. Refuses to take it back
+    /// if it would lose a setting or its version.
+    async fn read_released_etcd(
+        &mut self,
+        node: &NodeName,
+        recorded: Service,
+    ) -> Result<Service, HostError> {
+        let (spec, now) = (self.observer.spec(), Clock.steady_now());
+        let last = self.adoption_check.as_ref().filter(|it| it.is_recent(spec, now));
+        if let Some(why) = last.and_then(|it| it.refusal.clone()) {
+            return Err(HostError::Refused(why));
+        }
+        let read = async {
+            let Some(wanted) = spec.wanted.nodes.get(node) else { return Ok(recorded) };
+            let Some(etcd) = RunningEtcd::find_at(wanted).await? else { return Ok(recorded) };
+            etcd.check_restart(spec, node, &self.options.engine).await?;
+            Ok(Service { unit: etcd.service.unit.clone().or(recorded.unit), ..etcd.service })
+        };
+        let read: Result<_, String> = read.await;
+        let (file_text, refusal) = (spec.text.clone(), read.as_ref().err().cloned());
+        self.adoption_check = Some(AdoptionCheck { file_text, checked_at: now, refusal });
+        read.map_err(HostError::Refused)
     }
 
     async fn adopt(
@@ -108,6 +139,9 @@ impl Agent {
         self.persist()?;
         let home = self.observer.home.node_home(node).link_data_dir(&service.data_dir)?;
         let data = home.data_dir();
+        if let Disk::Unknown(why) = home.disk() {
+            return Err(HostError::Refused(why));
+        }
         // Without intact data there is nothing to stamp, and the planner deals with what is there.
         if let Ok(Some(ids)) = wal::read_ids(&data)
             && Some(ids.cluster) == founding.cluster

@@ -145,12 +145,26 @@ impl RunningEtcd {
                 "spec.nodes has more nodes than the cluster; add them after the adoption".into()
             );
         }
-        let settings = wanted.options.settings();
-        if let Some((name, value)) =
-            self.kept_settings().iter().find(|it| !settings.contains_key(it.0))
-        {
+        self.check_restart(spec, node, engine).await
+    }
+
+    /// Checks that a restart with this spec and engine would keep this etcd's settings and version.
+    pub(super) async fn check_restart(
+        &self,
+        spec: &HostSpec,
+        node: &NodeName,
+        engine: &Engine,
+    ) -> Result<(), String> {
+        let mut settings = spec.wanted.options.settings();
+        if self.config.extra.get(ENABLE_V2).is_some_and(|it| it == "true") {
+            settings.entry(ENABLE_V2.to_owned()).or_default();
+        }
+        let missing = self.kept_settings().into_iter().filter(|it| !settings.contains_key(&it.0));
+        let missing =
+            missing.map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>().join(", ");
+        if !missing.is_empty() {
             return Err(format!(
-                "the etcd of {node} runs with {name}={value}, which the file lacks; add it to \
+                "the etcd of {node} runs with {missing}, which the file lacks; add that to \
                  spec.options on all hosts, with the value that all members are to have"
             ));
         }
@@ -207,7 +221,16 @@ impl RunningEtcd {
         let closed =
             self.config.listen_client_urls.iter().filter(|it| !socket(it).is_some_and(is_kept));
         lines.extend(closed.map(|url| format!("clients will no longer reach {node} at {url}")));
-        if self.service.unit.is_none() {
+        let listens_everywhere = self.further_listen_ip().is_some_and(|it| it.is_unspecified());
+        if !listens_everywhere && kept.iter().any(|it| it.0.is_unspecified()) {
+            lines.push(format!("{node} will listen for clients on all addresses of its host"));
+        }
+        if let Some(unit) = &self.service.unit {
+            lines.push(format!(
+                "if {unit} sets limits, priorities, a sandbox or variables such as GOMAXPROCS, give \
+                 them to quorate.service too"
+            ));
+        } else {
             lines.push(format!(
                 "no systemd unit runs the etcd of {node}; make sure that nothing starts it again \
                  when it ends, or at the next boot"
@@ -219,9 +242,9 @@ impl RunningEtcd {
 
 fn to_node(member: &Member) -> Result<NodeSpec, String> {
     let Member { id, name, .. } = member;
-    if !member.is_started() || member.role != Role::Voter {
+    if !member.has_client_urls() || member.role != Role::Voter {
         return Err(format!(
-            "member {id} is not a voter that has started; finish adding it, or remove it"
+            "member {id} is not a voter that has started; start, promote or remove it"
         ));
     }
     let peer = member.peer_urls.first().filter(|_| member.peer_urls.len() == 1);

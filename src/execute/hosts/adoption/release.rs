@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::os::unix::fs::{MetadataExt, chown};
+use std::io::Write as _;
+use std::os::unix::fs::{MetadataExt, fchown};
 use std::path::{Path, PathBuf};
 
 use super::cluster_file::ENABLE_V2;
@@ -36,7 +37,11 @@ impl Agent {
         let home = self.observer.home.node_home(node);
         let has_data = || matches!(home.disk(), Disk::Holds(it) if it.member == start.member);
         let is_due = spec.is_releasing && spec.wanted.nodes.contains_key(node) && has_data();
-        let Some(list) = survey.members.known().filter(|_| is_due) else { return Ok(None) };
+        if !is_due {
+            return Ok(None);
+        }
+        // There is no list while the only voter is stopped. The nodes of the spec then take its place.
+        let members = survey.members.known().map_or(&[][..], |it| &it.members);
         let recorded = home.read_service()?;
         let mut service =
             recorded.unwrap_or_else(|| service_as_this_user(&program, home.data_dir()));
@@ -45,8 +50,7 @@ impl Agent {
             return Ok(Some(not_now("it was started a moment ago")));
         }
         let data = home.data_dir();
-        let mut config =
-            render::node_config(&spec.wanted, &list.members, node, &data.to_string_lossy());
+        let mut config = render::node_config(&spec.wanted, members, node, &data.to_string_lossy());
         config.initial_cluster_state = InitialState::Existing;
         config.extra.extend(service.reserved_settings.clone());
         let binary = EtcdBinary::new(&program).await.map_err(|it| HostError::Refused(it.detail))?;
@@ -101,6 +105,7 @@ fn service_as_this_user(program: &Path, data_dir: PathBuf) -> Service {
         user_id: rustix::process::geteuid().as_raw(),
         group_id: rustix::process::getegid().as_raw(),
         data_dir,
+        mount_point: None,
         config_file: None,
         reserved_settings: BTreeMap::new(),
     }
@@ -149,10 +154,16 @@ fn replace_config(path: &Path, text: &str) -> Result<(), HostError> {
     if !backup.exists() {
         fs::hard_link(path, &backup).map_err(file_error("create", &backup))?;
     }
-    write_system_file(path, text)?;
-    let owned = chown(path, Some(old.uid()), Some(old.gid()));
-    let protected = owned.and_then(|()| fs::set_permissions(path, old.permissions()));
-    protected.map_err(file_error("protect", path))
+    let write = || {
+        let mut draft = tempfile::NamedTempFile::new_in(path.parent().unwrap_or(path))?;
+        draft.write_all(text.as_bytes())?;
+        fchown(&draft, Some(old.uid()), Some(old.gid()))?;
+        draft.as_file().set_permissions(old.permissions())?;
+        draft.as_file().sync_all()?;
+        draft.persist(path)?;
+        sync_parent(path)
+    };
+    write().map_err(file_error("write", path))
 }
 
 fn start_unit(unit: &str) -> Result<(), HostError> {

@@ -136,6 +136,10 @@ fn read_process(pid: u32) -> Result<(NodeConfig, Service), String> {
             data.data_dir().display()
         ));
     }
+    let parts = ["member", "member/wal", "member/snap"].map(|it| data.data_dir().join(it));
+    if let Some(link) = parts.iter().find(|it| it.is_symlink()) {
+        return Err(format!("has data behind the link {}; move the data there", link.display()));
+    }
     let program = fs::read_link(entry("exe")).map_err(unreadable)?;
     let unit = find_unit(pid);
     let as_flags: Option<BTreeSet<_>> =
@@ -148,7 +152,8 @@ fn read_process(pid: u32) -> Result<(NodeConfig, Service), String> {
     // etcd refuses a setting that is both a flag of its unit and a variable.
     let stays_a_flag =
         |name: &String| environment_file.is_some() && as_flags.iter().any(|it| it.contains(name));
-    reserved_settings.retain(|name, _| is_dropped_setting(name) && !stays_a_flag(name));
+    reserved_settings
+        .retain(|name, value| !value.is_empty() && is_dropped_setting(name) && !stays_a_flag(name));
     let id = |field| read_status(pid, field).ok_or("has ended");
     let service = Service {
         state: ServiceState::Found,
@@ -158,6 +163,9 @@ fn read_process(pid: u32) -> Result<(NodeConfig, Service), String> {
         user_id: id("Uid:")?,
         group_id: id("Gid:")?,
         data_dir: data.data_dir(),
+        mount_point: Some(
+            data.data_mount_point().map_err(|it| format!("has an unknown disk: {it}"))?,
+        ),
         config_file: yaml
             .map(ServiceConfigFile::Yaml)
             .or(environment_file.map(ServiceConfigFile::Environment)),

@@ -7,10 +7,14 @@ use futures_util::future::join_all;
 use serde::Serialize;
 
 use super::logs::{NodeLog, read_own_logs, request_log};
-use crate::cluster::{ClusterId, NodeName, ReadResult};
+use crate::cluster::{ClusterId, ExitKind, NodeName, ReadResult};
+use crate::execute::hosts::page::{AgedExit, NodePage};
 use crate::execute::hosts::survey::{NoPage, Place, Survey};
 use crate::execute::hosts::{HostObservation, HostObserver};
 use crate::wal::LogEnd;
+
+/// How long a failed start counts. An agent tries again at least once a minute.
+const FAILURE_MEMORY_MS: u64 = 120_000;
 
 /// What is left on one node.
 #[derive(Clone, Debug, Serialize)]
@@ -22,7 +26,7 @@ pub struct RecoveryNode {
     pub address: String,
     /// Whether this process runs on that host.
     pub this_host: bool,
-    /// Whether its data is unknown, so that a person has to give it up.
+    /// Whether its data is unknown or its node fails to start, so that a person has to give it up.
     pub unknown: bool,
     /// Where its log ends; `None` unless the log is intact and belongs to this cluster.
     pub log_end: Option<LogEnd>,
@@ -49,12 +53,20 @@ impl HostObserver {
         let cluster = self.record.founding.as_ref().map(|it| it.cluster.unwrap_or(it.cluster_id()));
         let nodes = survey.places.iter().map(|(name, place)| async move {
             let log = self.read_log_at(survey, place).await;
-            let (data, log_end) = describe_log(&log, cluster);
+            let (mut data, mut log_end) = describe_log(&log, cluster);
+            // The new cluster would fail in the same way, and the log does not show a damaged store.
+            let failure = survey.node_at(place).ok().and_then(find_start_failure);
+            let failure = log_end.zip(failure.filter(|_| !survey.statuses.contains_key(name)));
+            if let Some((end, exit)) = failure {
+                let detail: String = exit.detail.chars().take(200).collect();
+                data = format!("up to {end}, but its node fails ({}): {detail}", exit.kind);
+                log_end = None;
+            }
             RecoveryNode {
                 node: name.clone(),
                 address: place.address.clone(),
                 this_host: survey.is_own(place),
-                unknown: matches!(log, NodeLog::Unknown(_)),
+                unknown: failure.is_some() || matches!(log, NodeLog::Unknown(_)),
                 log_end,
                 data,
             }
@@ -62,7 +74,12 @@ impl HostObserver {
         let nodes = join_all(nodes).await;
         let remembered = self.host.members.values().map(|it| it.acknowledged_index);
         let reported = survey.statuses.values().map(|it| it.raft_index);
-        let no_data = "no host that answers has intact data; bring one back, or restore a backup";
+        let no_data = if survey.own_nodes.is_empty() {
+            "this host has no address of the cluster, so its data is not listed; give it its former \
+             address (ip address add), and change the spec after the recovery"
+        } else {
+            "no host that answers has usable data; repair or bring back one, or restore a backup"
+        };
         let has_no_data = nodes.iter().all(|it| it.log_end.is_none());
         RecoveryOptions {
             committed_index: remembered.chain(reported).max().unwrap_or(0),
@@ -82,6 +99,13 @@ impl HostObserver {
             Err(why) => NodeLog::Unknown(why.to_string()),
         }
     }
+}
+
+/// The recent end of a node that could not start from its data.
+fn find_start_failure(node: &NodePage) -> Option<&AgedExit> {
+    use ExitKind::{AddressInUse, BadConfig, DataDamaged, DiskFull, Unknown};
+    let exit = node.exit.as_ref().filter(|it| it.age_ms < FAILURE_MEMORY_MS)?;
+    matches!(exit.kind, AddressInUse | BadConfig | DataDamaged | DiskFull | Unknown).then_some(exit)
 }
 
 /// A log in words, and its end if the cluster could be recovered from it.
@@ -111,7 +135,8 @@ pub(super) fn find_refusal(survey: &Survey) -> Option<String> {
     }
     survey.places.iter().find_map(|(name, place)| match survey.page_at(place) {
         Err(NoPage::Recovered(_)) => Some(format!(
-            "{name} runs a recovered cluster already; `quorate status` says how this host joins it"
+            "{name} runs a recovered cluster already; `quorate status` says how this host joins \
+             it. If that cluster does not work, run `quorate down` there, and recover again"
         )),
         Err(_) if survey.statuses.contains_key(name) && !survey.is_own(place) => Some(format!(
             "the member of {name} answers, and its agent does not; start that agent, or stop the \

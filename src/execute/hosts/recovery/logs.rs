@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 
 use crate::client::peer;
-use crate::cluster::{ClusterId, NodeName};
+use crate::cluster::{ClusterId, Disk, NodeName};
 use crate::execute::hosts::AGENT_PORT;
 use crate::node::data::check_log;
 use crate::node::home::NodeHome;
@@ -53,6 +53,9 @@ pub(in crate::execute::hosts) async fn read_own_logs(homes: Vec<(NodeName, NodeH
 }
 
 fn read_log(home: &NodeHome) -> NodeLog {
+    if let Disk::Unknown(why) = home.disk() {
+        return NodeLog::Unknown(why);
+    }
     match check_log(&home.data_dir()) {
         Err(error) => NodeLog::Unknown(error.to_string()),
         Ok(None) => NodeLog::Missing,

@@ -4,7 +4,7 @@
 //! until a person decides, because hosts that were thought lost may have gone on acknowledging
 //! writes behind a partition.
 
-use std::time::Duration;
+use futures_util::future::join_all;
 
 use super::logs::{NodeLog, read_own_logs};
 use super::{RecoveredCluster, find_recovery};
@@ -12,14 +12,13 @@ use crate::client::Client;
 use crate::clock::Clock;
 use crate::cluster::{FoundingId, NodeName, Timestamp};
 use crate::execute::hosts::HostObserver;
-use crate::execute::hosts::survey::{NoPage, Survey};
+use crate::execute::hosts::survey::{ANSWER_TIMEOUT, NoPage, Survey};
 use crate::execute::membership::read_member_list;
 use crate::plan::{Obstacle, Step, WaitReason};
 use crate::wal::LogEnd;
 
 /// How long a log that was found to be newer is not read again.
 const RECHECK_INTERVAL_MS: u64 = 30_000;
-const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What this host does about a recovered cluster.
 #[derive(Clone, Debug)]
@@ -66,7 +65,7 @@ pub(super) fn recovered_clusters(
 
 impl RecoveredCluster {
     pub(super) async fn has_quorum(&self) -> bool {
-        let client = Client::new(QUORUM_TIMEOUT);
+        let client = Client::new(ANSWER_TIMEOUT);
         let list = read_member_list(&client, &self.client_urls, 0, None, Some(&self.founding));
         list.await.known().is_some()
     }
@@ -80,15 +79,23 @@ impl HostObserver {
         survey: &Survey,
     ) -> Option<Rejoin> {
         let own = self.record.founding.as_ref()?.id;
-        let newest = recovered_clusters(survey).max_by_key(|(_, it)| it.recoveries.len());
-        let Some((node, cluster)) = newest else {
+        let shown: Vec<_> = recovered_clusters(survey).collect();
+        if let Some((node, _)) =
+            shown.iter().find(|it| find_recovery(&it.1.recoveries, own).is_some())
+        {
+            self.host.recovered_on = Some(NodeName::clone(node));
+        }
+        // A recovery that has failed must neither be joined nor keep a host from joining another.
+        let asked = shown.iter().map(|it| async move { it.1.has_quorum().await.then_some(*it) });
+        let serving: Vec<_> = join_all(asked).await.into_iter().flatten().collect();
+        let Some(&(node, cluster)) = serving.iter().max_by_key(|it| it.1.recoveries.len()) else {
             // If every host answers and none has the recovered cluster, a person has deleted it.
             if survey.pages.values().all(Result::is_ok) {
                 self.host.recovered_on = None;
             }
             let node = self.host.recovered_on.as_ref()?;
             return Some(Rejoin::Hold(wait(format!(
-                "the agent of {node}, which has run a recovered cluster; if that is lost too, see \
+                "a quorum of the recovered cluster that {node} has shown; if that is lost too, see \
                  `quorate recover`"
             ))));
         };
@@ -97,14 +104,11 @@ impl HostObserver {
             Some(Rejoin::Hold(Step::Blocked { why }))
         };
         let Some(recovery) = find_recovery(&cluster.recoveries, own) else {
-            // Neither cluster replaces the other, so this one still starts its nodes.
-            survey.members.known()?;
             return blocked("this host belongs to another recovery of the same cluster".to_owned());
         };
-        self.host.recovered_on = Some(node.clone());
         let is_rival =
             |id| id != cluster.founding.id && find_recovery(&cluster.recoveries, id).is_none();
-        if let Some((other, _)) = recovered_clusters(survey).find(|it| is_rival(it.1.founding.id)) {
+        if let Some((other, _)) = serving.iter().find(|it| is_rival(it.1.founding.id)) {
             return blocked(format!("{other} runs another recovery of the same cluster"));
         }
         if survey.members.known().is_some() {
@@ -116,11 +120,6 @@ impl HostObserver {
         });
         if let Some(log) = &self.newer_log {
             return blocked(log.cause.clone());
-        }
-        if !cluster.has_quorum().await {
-            return Some(Rejoin::Hold(wait(format!(
-                "a quorum of the recovered cluster on {node}"
-            ))));
         }
         let Some(cause) = self.find_newer_entries(survey, recovery.log_end).await else {
             return Some(Rejoin::Join(Box::new(cluster.clone()), recovery.log_end));
