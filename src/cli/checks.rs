@@ -54,7 +54,7 @@ pub(super) fn check_engine_of_data(engine: &Engine, home: &ClusterHome) -> anyho
 ///
 /// An upstream etcd is started once for this check, because only etcd itself knows which settings
 /// it accepts. It runs in a temporary directory and without ports, so it does not affect the
-/// cluster. The check is left out if `up` has already used the same settings in this home.
+/// cluster. The check is left out if `up` has already used the same settings and engine here.
 pub(super) async fn check_settings(
     engine: &Engine,
     wanted: &Wanted,
@@ -92,7 +92,8 @@ pub(super) async fn check_settings(
             EtcdBinary::new(path).await.map_err(|it| BadInput(it.detail))?;
             let record_file = home.read_record()?;
             let last_wanted = record_file.and_then(|it| last_spec::read_wanted(home, &it).ok());
-            let is_unchanged = last_wanted.is_some_and(|it| it.options == wanted.options);
+            let is_unchanged = last_wanted.is_some_and(|it| it.options == wanted.options)
+                && home.last_invocation().and_then(|it| it.engine).is_none_or(|it| it == *path);
             if wanted.options.extra.is_empty() || is_unchanged {
                 return Ok(());
             }

@@ -16,6 +16,8 @@ use crate::plan::Step;
 
 /// How long the release of one member may take before the command stops waiting.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(120);
+/// How often the command says what a host is doing that takes longer than usual.
+const REPORT_INTERVAL: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 /// Give the members of a cluster on several hosts back to systemd
@@ -60,7 +62,7 @@ async fn release(home: &ClusterHome, is_confirmed: bool) -> anyhow::Result<ExitC
             println!("nothing was changed");
             return Ok(ExitCode::FAILURE);
         }
-        apply::put_in_force(home, &mut observer, &observation, &spec.releasing()?).await?;
+        apply::put_in_force(home, &mut observer, &observation, &spec.with_release(true)?).await?;
     }
     println!("the members restart one at a time");
     wait_for_members(&mut observer).await?;
@@ -73,6 +75,7 @@ async fn release(home: &ClusterHome, is_confirmed: bool) -> anyhow::Result<ExitC
 
 async fn wait_for_members(observer: &mut HostObserver) -> anyhow::Result<()> {
     let (mut released, mut progress_at) = (BTreeSet::new(), Clock.monotonic());
+    let mut reported_at = progress_at;
     loop {
         let observation = observer.observe().await?;
         let spec = observer.spec();
@@ -89,6 +92,13 @@ async fn wait_for_members(observer: &mut HostObserver) -> anyhow::Result<()> {
         let step = observation.next_step(&spec.wanted);
         if step == Step::Done && hosts.iter().all(|it| released.contains(&it.node)) {
             return Ok(());
+        }
+        if Clock.monotonic().since(reported_at.max(progress_at)) > REPORT_INTERVAL {
+            reported_at = Clock.monotonic();
+            for host in hosts.iter().filter(|it| !it.released) {
+                let step = host.step.as_deref().unwrap_or("no answer");
+                println!("the agent at {}: {step}", host.address);
+            }
         }
         if Clock.monotonic().since(progress_at) > MEMBER_TIMEOUT {
             bail!(

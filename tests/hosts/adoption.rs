@@ -58,7 +58,7 @@ fn set_up_by_hand(lab: &Lab) -> Ids {
         let (name, url) = (&host.name, format!("http://{}", host.address()));
         host.shell(&format!(
             "install -d -o {NOBODY} /var/lib/etcd /var/lib/disk; mount --bind /var/lib/disk /var/lib/etcd
-             printf '%s\n' GOMAXPROCS=2 ETCD_NAME={name} ETCD_DATA_DIR=/var/lib/etcd/{name} \
+             printf '%s\n' GOMAXPROCS=2 ETCD_NAME={name} ETCD_DATA_DIR=/var/lib/etcd/{name}/db \
                  ETCD_LISTEN_PEER_URLS={url}:2380 ETCD_INITIAL_ADVERTISE_PEER_URLS={url}:2380 \
                  ETCD_LISTEN_CLIENT_URLS={url}:2379,{url}:4001,http://localhost:2379 \
                  ETCD_ADVERTISE_CLIENT_URLS={url}:2379,{url}:4001 ETCD_INITIAL_CLUSTER={peers} \
@@ -172,7 +172,9 @@ fn nothing_is_adopted_with_a_wrong_file_or_while_an_agent_is_missing() {
         }
         assert_eq!(lab.three().map(etcd), processes);
         for host in lab.three() {
-            host.shell(&format!("test ! -e {BLOCK}; test \"$(ls -A /var/lib/etcd/*)\" = member"));
+            host.shell(&format!(
+                "test ! -e {BLOCK}; test \"$(ls -A /var/lib/etcd/*/db)\" = member"
+            ));
         }
         lab.three().iter().for_each(|it| it.write_file(&file));
         lab.rolled(|host| host.node().is_some());
@@ -226,6 +228,8 @@ fn an_adopted_cluster_is_repaired_released_and_taken_back_although_its_agents_ar
         assert_eq!(lab.healed(), ids);
         let written = lab.verify(writer);
 
+        release(lab);
+        etcd(leader).unwrap().kill_9();
         // The data of a recovery is written by the agent, and has to belong to etcd's user.
         emptied.power_off();
         reinstalled.power_off();

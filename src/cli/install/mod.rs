@@ -85,6 +85,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let changes = files::plan_changes(&installation)?;
 
     let mut findings = this_host::check(&installation)?;
+    findings.extend(runtime.block_on(this_host::check_engine_upgrade(&installation)));
     findings.extend(disk::check(installation.home.dir()));
     findings.extend(runtime.block_on(other_hosts::check(&installation)));
     if args.force {

@@ -11,9 +11,12 @@ use super::{Installation, systemd};
 use crate::cli::cluster_args;
 use crate::engine::platform::sockets::{describe_listen_error, find_listening_process};
 use crate::execute::hosts::{AGENT_PORT, HostSpec, find_etcd_processes, is_host_home};
+use crate::execute::local::Engine;
 use crate::execute::local::process_discovery::discover_processes_in;
 use crate::node::home::NodeHome;
 use crate::node::listen_urls::{self, HTTP_URLS_SETTING, METRICS_URLS_SETTING};
+use crate::node::upstream::EtcdBinary;
+use crate::node::upstream::messages::EtcdVersion;
 use crate::render;
 
 /// The usual data dir of an etcd, or the directory above it.
@@ -63,6 +66,21 @@ pub(super) fn check(installation: &Installation) -> anyhow::Result<Vec<Finding>>
     let severity = if is_host_home(home) { Finding::Warning } else { Finding::Error };
     findings.extend(describe_other_etcd(&own_pids).into_iter().map(severity));
     Ok(findings)
+}
+
+/// Compares the engine with the one that ran last. etcd can be upgraded by one minor version at a time.
+pub(super) async fn check_engine_upgrade(installation: &Installation) -> Option<Finding> {
+    let Engine::Upstream(new) = &installation.engine else { return None };
+    let old = EtcdBinary::new(&installation.home.last_invocation()?.engine?).await.ok()?.version();
+    let next = EtcdVersion(old.0, old.1 + 1);
+    (EtcdBinary::new(new).await.ok()?.version() > next).then(|| {
+        Finding::Error(format!(
+            "{} skips a version of etcd; upgrade all hosts to {}.{} first",
+            new.display(),
+            next.0,
+            next.1
+        ))
+    })
 }
 
 /// Compares the cluster file with the one that it replaces. An invalid one may always be replaced.

@@ -6,6 +6,7 @@ use super::page::{HostPage, NodePage};
 use super::spec::{HostSpec, NumberedSpec, describe_difference};
 use super::survey::{NoPage, Place, Survey};
 use crate::cluster::{HostId, NodeName, Observed, Process};
+use crate::node::home::ServiceState;
 
 /// What is known of the host of one node.
 #[derive(Clone, Debug, Serialize)]
@@ -83,6 +84,13 @@ pub(super) fn host_views(
                 "{url} does not answer this host: its node is starting, or the port is closed"
             ));
         }
+        let awaits_unit = |it: &NodePage| {
+            it.service == Some(ServiceState::Releasing) && it.process == Process::Stopped
+        };
+        if survey.node_at(place).is_ok_and(awaits_unit) {
+            view.problems.push("it is being released, and its unit does not run; see the journal there, or take the \
+                 release back with `quorate apply`".to_owned());
+        }
         if let Ok(page) = page {
             view.describe_file(page, survey, spec, in_force);
         }
@@ -105,7 +113,7 @@ impl HostView {
             return;
         };
         // `quorate release` changes the spec in force, and nobody should update a file for that.
-        let released = || HostSpec::parse(&file.text).and_then(|it| it.releasing());
+        let released = || HostSpec::parse(&file.text).and_then(|it| it.with_release(true));
         if file.text == spec.text || spec.is_releasing && released().is_ok_and(|it| it == *spec) {
             self.file = Some("in-force");
             return;

@@ -71,14 +71,14 @@ impl HostSpec {
         Ok(HostSpec { text, wanted, is_paused, adopted_cluster, is_releasing })
     }
 
-    /// The same spec with `hosts.release: true`.
+    /// The same spec with this value of `hosts.release`.
     ///
     /// # Errors
     ///
     /// It would be too long.
-    pub fn releasing(&self) -> Result<HostSpec, SpecError> {
+    pub fn with_release(&self, is_releasing: bool) -> Result<HostSpec, SpecError> {
         let mut cluster = parse_saved_spec(&self.text, "the spec in force")?;
-        cluster.spec.hosts.get_or_insert_default().release = Some(true);
+        cluster.spec.hosts.get_or_insert_default().release = Some(is_releasing);
         HostSpec::new(&cluster)
     }
 
@@ -137,6 +137,16 @@ impl Proposal {
 }
 
 impl NumberedSpec {
+    /// This spec, or its successor if it releases the cluster. A recovered cluster needs its agents.
+    pub(super) fn without_release(&self) -> Result<NumberedSpec, SpecError> {
+        let spec = HostSpec::parse(&self.text)?;
+        if !spec.is_releasing {
+            return Ok(self.clone());
+        }
+        let number = SpecNumber { counter: self.number.counter.saturating_add(1), ..self.number };
+        Ok(NumberedSpec { number, text: spec.with_release(false)?.text })
+    }
+
     /// How many more votes a text needs. `files` has the file of each voter's host, or `None` if
     /// the host is silent or its file has an error.
     pub(super) fn missing_votes(&self, text: &str, files: &[Option<&Proposal>]) -> usize {

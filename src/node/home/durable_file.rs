@@ -65,9 +65,13 @@ pub fn write_text(dir: &Path, name: &str, text: &str) -> Result<(), HomeError> {
 ///
 /// As of `mkdir(2)`, `open(2)` and `fsync(2)`.
 pub fn create_dirs(dir: &Path) -> io::Result<()> {
+    create_dirs_with_mode(dir, 0o700)
+}
+
+pub(super) fn create_dirs_with_mode(dir: &Path, mode: u32) -> io::Result<()> {
     let is_missing = |it: &&Path| !it.as_os_str().is_empty() && !it.is_dir();
     let missing: Vec<_> = dir.ancestors().take_while(is_missing).collect();
-    DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+    DirBuilder::new().recursive(true).mode(mode).create(dir)?;
     for created in missing {
         let parent = created.parent().filter(|it| !it.as_os_str().is_empty());
         File::open(parent.unwrap_or(Path::new(".")))?.sync_all()?;

@@ -187,6 +187,11 @@ impl NodeHome {
     /// [`HomeError::Io`].
     pub fn create_data_dir(&self) -> Result<(), HomeError> {
         use std::os::unix::fs::PermissionsExt;
+        // An adopted etcd runs as another user, who has to pass through the directories above.
+        if let (Some(_), Some(parent)) = (self.read_service()?, self.data.parent()) {
+            durable_file::create_dirs_with_mode(parent, 0o755)
+                .map_err(io_error("create", parent))?;
+        }
         create_dir(&self.data)?;
         let mode = fs::Permissions::from_mode(0o700);
         match fs::set_permissions(&self.data, mode) {

@@ -13,6 +13,7 @@ use super::rejoin::{Rejoin, recovered_clusters};
 use super::{RecoveredCluster, Recovery};
 use crate::cluster::{ClusterId, ClusterRecord, Founding, FoundingId, NodeName};
 use crate::execute::hosts::log_check::ShortLogs;
+use crate::execute::hosts::spec::NumberedSpec;
 use crate::execute::hosts::survey::Survey;
 use crate::execute::hosts::{Agent, HostError, HostObservation, HostSpec};
 use crate::execute::local::home::ClusterHome;
@@ -147,8 +148,9 @@ impl Agent {
 
     async fn stop_own_nodes(&self, survey: &Survey) -> Result<(), HostError> {
         for node in survey.own_nodes.keys() {
-            if self.observer.home.node_home(node).is_released() {
-                return Err(HostError::Refused(format!("{node} was released, and is left alone")));
+            let home = self.observer.home.node_home(node);
+            if home.is_released() && home.etcd_using_data().is_some() {
+                return Err(HostError::Refused(format!("{node} is released; stop its unit first")));
             }
             self.local.stop_node(node).await?;
         }
@@ -188,7 +190,7 @@ impl Agent {
         Ok(RecoveredCluster {
             founding,
             recoveries,
-            spec: host.spec.clone(),
+            spec: host.spec.as_ref().map(NumberedSpec::without_release).transpose()?,
             client_urls: Vec::new(),
         })
     }
