@@ -72,6 +72,7 @@ async fn recover(home: &ClusterHome, args: Args) -> anyhow::Result<ExitCode> {
     };
     let mut observer = HostObserver::open(home.clone())?;
     let (action, question) = if let Some(node) = args.join {
+        println!("at present: {}", observer.observe().await?.next_step(&observer.spec().wanted));
         let question = format!(
             "Stop this host's node and set its data aside? Writes that the cluster of {node} lacks \
              will not be served again."
@@ -178,8 +179,8 @@ fn describe_loss(options: &RecoveryOptions, from: &NodeName, end: LogEnd) -> Str
         }
         0 if options.committed_index == 0 => "It is unknown how many writes would be lost.".to_owned(),
         0 => format!(
-            "{from} has every entry that is known to be committed, up to index {}.\n\
-             Writes that only the other hosts have acknowledged since would be lost.",
+            "Any writes that the other hosts have acknowledged without {from} would be lost.\n\
+             Their number is unknown; {from} has the last entry known to be committed, index {}.",
             options.committed_index
         ),
         missing => format!(
@@ -196,7 +197,7 @@ async fn wait_for_new_cluster(home: &ClusterHome, request: &RecoveryRequest) -> 
     let (mut agent_seen_at, mut reported_at) = (started_at, started_at);
     // A node that has ended before this time belonged to the old cluster.
     let mut last_old_at = Clock.steady_now();
-    println!("the agent is stopping the node and preparing its data");
+    println!("the agent has the request; after Ctrl-C, `quorate status` shows if it was done");
     loop {
         if let Some(why) = RecoveryRequest::read(home).and_then(|it| it.refusal) {
             return Err(BadInput(format!("the data is unchanged: {why}")).into());

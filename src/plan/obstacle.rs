@@ -315,7 +315,8 @@ impl Obstacle {
             ),
             Obstacle::ReadRefused(_) => "let quorate read: give it a user, or turn auth off".into(),
             Obstacle::RecoveredElsewhere { node, .. } => format!(
-                "to set this host's data aside and join, run here: quorate recover --join {node}"
+                "choose the cluster to keep (docs/recover.md); for that of {node}, set this host's \
+                 data aside with: quorate recover --join {node}"
             ),
             Obstacle::RecoveryRequired(Loss::Quorum(_)) => {
                 "bring a lost data dir back (quorate aside list NODE); if data is damaged, put \

@@ -66,7 +66,7 @@ pub(super) fn host_views(
             lead: page.is_ok() && leader == Some(place),
             other_cluster: matches!(
                 page,
-                Err(NoPage::OtherCluster(_) | NoPage::Recovered(_) | NoPage::BeforeRecovery(_))
+                Err(NoPage::OtherCluster(_) | NoPage::Recovered(_) | NoPage::BeforeRecovery)
             ),
             released: survey.node_at(place).is_ok_and(NodePage::is_released),
             version: page.ok().map(|it| it.version.clone()),

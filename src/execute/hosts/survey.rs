@@ -108,9 +108,8 @@ pub(super) enum NoPage {
     TwoMachines,
     #[error("it belongs to a recovered cluster that this host is not a part of")]
     Recovered(Box<RecoveredCluster>),
-    /// The text is what its agent is doing.
-    #[error("it still belongs to the cluster from before the recovery; its agent says: {0}")]
-    BeforeRecovery(String),
+    #[error("it belongs to the cluster from before the recovery; see `quorate status` there")]
+    BeforeRecovery,
 }
 
 impl Survey {
@@ -332,7 +331,7 @@ async fn read_page(address: &str, scope: &SurveyScope<'_>) -> Result<HostPage, N
         return Ok(page);
     };
     if find_recovery(scope.recoveries, other.id).is_some() {
-        return Err(NoPage::BeforeRecovery(page.step));
+        return Err(NoPage::BeforeRecovery);
     }
     Err(match RecoveredCluster::related_on_page(&page, own.id, scope.recoveries) {
         Some(cluster) => NoPage::Recovered(Box::new(cluster)),

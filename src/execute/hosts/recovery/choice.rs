@@ -7,6 +7,7 @@ use futures_util::future::join_all;
 use serde::Serialize;
 
 use super::logs::{NodeLog, read_own_logs, request_log};
+use super::rejoin::recovered_clusters;
 use crate::cluster::{ClusterId, ExitKind, NodeName, ReadResult};
 use crate::execute::hosts::page::{AgedExit, NodePage};
 use crate::execute::hosts::survey::{NoPage, Place, Survey};
@@ -125,6 +126,10 @@ fn describe_log(log: &NodeLog, own: Option<ClusterId>) -> (String, Option<LogEnd
 /// Why a recovery could now leave two clusters that both accept writes.
 pub(super) fn find_refusal(survey: &Survey) -> Option<String> {
     match &survey.members {
+        ReadResult::Known(_) if recovered_clusters(survey).next().is_some() => {
+            let what = "a quorum answers here, and a recovered cluster exists too";
+            return Some(format!("{what}; `quorate status` says how to end one of them"));
+        }
         ReadResult::Known(_) => {
             return Some("a quorum answers, so there is nothing to recover".to_owned());
         }
@@ -185,7 +190,10 @@ impl RecoveryOptions {
         let best = self.best_node().unwrap_or(source);
         let instead = format!("recover from {} on {}", best.node, best.address);
         let Some(end) = source.log_end else {
-            return Err(format!("{from} has no usable data ({}); {instead}", source.data));
+            return Err(format!(
+                "{from} cannot be used ({}); bring it back, or {instead}",
+                source.data
+            ));
         };
         if let Some(newer) = best.log_end.filter(|it| *it > end) {
             return Err(format!(

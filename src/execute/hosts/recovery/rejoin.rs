@@ -104,6 +104,9 @@ impl HostObserver {
             Some(Rejoin::Hold(Step::Blocked { why }))
         };
         let Some(recovery) = find_recovery(&cluster.recoveries, own) else {
+            if survey.members.known().is_none() && self.home.nodes().is_ok_and(|it| it.is_empty()) {
+                return Some(Rejoin::Join(Box::new(cluster.clone()), LogEnd::default()));
+            }
             return blocked("this host belongs to another recovery of the same cluster".to_owned());
         };
         let is_rival =
