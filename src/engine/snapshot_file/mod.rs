@@ -1,0 +1,40 @@
+//! Snapshot files in etcd's format, which `etcdctl snapshot save` stores and `etcdutl` restores.
+//!
+//! ```text
+//! a bolt database, in pages                                      SHA-256 of the database
+//! ├─ bucket key      revision ─> key and value, or tombstone
+//! ├─ bucket lease    ID ─> TTL
+//! ├─ bucket meta     the compacted revision
+//! └─ buckets for members, alarms, users and roles
+//! ```
+//!
+//! `bolt/` reads and writes the pages, and `schema.rs` defines what etcd stores in them. Both
+//! directions are streamed. The snapshots that a leader sends to a follower have another format,
+//! which is in `src/engine/raft/snapshot/`.
+
+mod bolt;
+mod checksum;
+mod read;
+mod schema;
+mod write;
+
+use std::io;
+
+pub use checksum::{CHECKSUM_BYTES, Checksum, verify_checksum};
+pub use read::{AuthSummary, Summary, read_records, summarize};
+pub use schema::MAX_REVISION;
+pub use write::{MeasuredSnapshot, Snapshot};
+
+/// Why a snapshot file cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub enum FileError {
+    /// It is another kind of file. The text says which, if that is known.
+    #[error("it is not a snapshot of etcd: {0}")]
+    NotASnapshot(&'static str),
+    /// The file is incomplete or was changed. Use another copy.
+    #[error("it is damaged: {0}")]
+    Damaged(String),
+    /// The operating system could not read the file.
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
