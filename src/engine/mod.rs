@@ -22,6 +22,7 @@ pub mod mvcc;
 pub mod platform;
 pub mod raft;
 pub mod replica;
+pub mod snapshot_file;
 pub mod transport;
 pub mod watch;
 
