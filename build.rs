@@ -28,6 +28,11 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     }
     println!("cargo::rerun-if-changed=build.rs");
 
+    // The JSON gateway and reflection need the definitions at run time, with etcd's field names.
+    let mut compiler = protox::Compiler::new(["proto"])?;
+    let descriptors = compiler.open_files(FILES)?.encode_file_descriptor_set();
+    std::fs::write(format!("{}/descriptors.bin", std::env::var("OUT_DIR")?), descriptors)?;
+
     let mut files = protox::compile(FILES, ["proto"])?;
     // The generator would turn `peerURLs` into `peer_ur_ls`. Field names are not part of protobuf's
     // binary format, so they can be changed here.

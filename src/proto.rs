@@ -14,6 +14,9 @@
     reason = "generated; what deserves words has them in proto/"
 )]
 
+/// All definitions as an encoded `google.protobuf.FileDescriptorSet`, without their comments.
+pub const FILE_DESCRIPTOR_SET: &[u8] = tonic::include_file_descriptor_set!("descriptors");
+
 /// Users, roles and permissions, in the form in which they are stored.
 pub mod authpb {
     tonic::include_proto!("authpb");

@@ -17,11 +17,8 @@ use quorate::proto::etcdserverpb::{
     AuthStatusRequest, AuthenticateRequest, CompactionRequest, DeleteRangeRequest,
     DowngradeRequest, HashKvRequest, LeaseGrantRequest, LeaseRevokeRequest, MemberAddRequest,
     MemberListRequest, MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest,
-    MoveLeaderRequest, PutRequest, RangeRequest, RequestOp, SnapshotRequest, StatusRequest,
-    TxnRequest,
+    MoveLeaderRequest, PutRequest, RangeRequest, RequestOp, StatusRequest, TxnRequest,
 };
-use quorate::proto::v3electionpb::election_client::ElectionClient;
-use quorate::proto::v3lockpb::lock_client::LockClient;
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Request, Response, Status};
 
@@ -222,7 +219,6 @@ async fn what_is_not_built_says_so() {
     let words = "quorate does not serve this call yet";
     let no = Code::Unimplemented;
     let mut maintenance = MaintenanceClient::new(channel.clone());
-    refused(maintenance.snapshot(SnapshotRequest {}).await, no, words);
     refused(maintenance.downgrade(DowngradeRequest::default()).await, no, words);
     let mut auth = AuthClient::new(channel.clone());
     refused(auth.authenticate(AuthenticateRequest::default()).await, no, words);
@@ -230,11 +226,6 @@ async fn what_is_not_built_says_so() {
     let status = auth.auth_status(AuthStatusRequest {}).await.unwrap().into_inner();
     assert_eq!((status.enabled, status.auth_revision), (false, 1));
     assert_eq!(status.header.unwrap().member_id, MEMBER.0);
-    let mut lock = LockClient::new(channel.clone());
-    refused(lock.lock(quorate::proto::v3lockpb::LockRequest::default()).await, no, words);
-    let mut election = ElectionClient::new(channel.clone());
-    let request = quorate::proto::v3electionpb::LeaderRequest::default();
-    refused(election.observe(request).await, no, words);
     // Handed in by whoever has it.
     let mut watch = WatchClient::new(channel.clone());
     refused(watch.watch(futures_util::stream::pending()).await, no, words);

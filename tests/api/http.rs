@@ -94,9 +94,6 @@ async fn version_metrics_and_what_is_not_there() {
     assert_eq!(served.get("/v2/keys/x").await.0, 404);
     // gRPC is not spoken over HTTP/1.
     assert_eq!(served.http("POST", "/etcdserverpb.KV/Range", None).await.status, 404);
-    let gateway = served.http("POST", "/v3/kv/range", Some("{}")).await;
-    assert_eq!(gateway.status, 501);
-    assert!(gateway.body.contains("\"code\":12"), "{}", gateway.body);
 
     let mut kv = KvClient::new(served.channel().await);
     for key in ["a", "b"] {

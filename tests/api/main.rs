@@ -12,5 +12,7 @@ mod keys;
 mod leases;
 mod limits;
 mod maintenance;
+mod reflection;
+mod snapshot;
 mod support;
 mod whole;

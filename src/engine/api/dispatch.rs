@@ -1,5 +1,6 @@
-//! Passes each HTTP request to the service that handles it: a gRPC call by its path, and everything
-//! else to the routes in `http`. The checks that apply to all gRPC calls are made here.
+//! Passes each HTTP request to the service that handles it: a gRPC call by its path, JSON below
+//! `/v3/` through `gateway`, and everything else to the routes in `http`. The checks that apply to
+//! all gRPC calls are made here.
 //!
 //! Source: etcd's `api/v3rpc/interceptor.go`.
 
@@ -18,14 +19,15 @@ use tonic::server::Grpc;
 use tonic_prost::ProstCodec;
 
 use super::call_metrics::{CallCountingBody, CallTimer, MessageCountingBody};
+use super::concurrency::ConcurrencyService;
 use super::grpc_status::to_grpc_go_error;
-use super::http;
 use super::kv::KvService;
 use super::lease::LeaseService;
 use super::methods::{self, CallKind, LearnerAccess, Method, Service};
 use super::replica_access::Api;
 use super::unary::{self, UnaryRequest};
 use super::{cluster::ClusterService, health::HealthService, maintenance::MaintenanceService};
+use super::{gateway, http, reflection};
 use crate::engine::api_error::ApiError;
 use crate::engine::replica::Replica;
 use crate::proto::etcdserverpb::cluster_server::ClusterServer;
@@ -34,6 +36,8 @@ use crate::proto::etcdserverpb::lease_server::LeaseServer;
 use crate::proto::etcdserverpb::maintenance_server::MaintenanceServer;
 use crate::proto::etcdserverpb::{AuthStatusRequest, AuthStatusResponse};
 use crate::proto::health::health_server::HealthServer;
+use crate::proto::v3electionpb::election_server::ElectionServer;
+use crate::proto::v3lockpb::lock_server::LockServer;
 
 /// The future response to a request.
 pub(super) type ResponseFuture =
@@ -51,6 +55,8 @@ pub(super) struct Dispatcher<R> {
     cluster: ClusterServer<ClusterService<R>>,
     maintenance: MaintenanceServer<MaintenanceService<R>>,
     health: HealthServer<HealthService<R>>,
+    lock: LockServer<ConcurrencyService<R>>,
+    election: ElectionServer<ConcurrencyService<R>>,
     watch: Option<WatchHandler>,
     http: axum::Router,
     /// Whether gRPC calls are served. Some ports serve only metrics and health checks.
@@ -65,6 +71,7 @@ impl<R: Replica> Dispatcher<R> {
         let cluster = ClusterServer::new(ClusterService(Arc::clone(api)));
         let maintenance = MaintenanceServer::new(MaintenanceService(Arc::clone(api)));
         let health = HealthServer::new(HealthService(Arc::clone(api)));
+        let concurrency = || ConcurrencyService { api: Arc::clone(api), watch: watch.clone() };
         Dispatcher {
             api: Arc::clone(api),
             kv: kv.max_decoding_message_size(max_bytes),
@@ -72,6 +79,8 @@ impl<R: Replica> Dispatcher<R> {
             cluster: cluster.max_decoding_message_size(max_bytes),
             maintenance: maintenance.max_decoding_message_size(max_bytes),
             health: health.max_decoding_message_size(max_bytes),
+            lock: LockServer::new(concurrency()).max_decoding_message_size(max_bytes),
+            election: ElectionServer::new(concurrency()).max_decoding_message_size(max_bytes),
             watch,
             http: http::client_port_routes(Arc::clone(api)),
             serves_grpc: true,
@@ -84,10 +93,33 @@ impl<R: Replica> Dispatcher<R> {
         Dispatcher { http, serves_grpc: false, ..Dispatcher::new(api, None) }
     }
 
-    pub(super) fn handle_request(&self, request: Request<Incoming>) -> ResponseFuture {
-        if !self.serves_grpc || !is_grpc(&request) {
-            return self.handle_http(request);
+    pub(super) fn handle_request(self: &Arc<Self>, request: Request<Incoming>) -> ResponseFuture {
+        if self.serves_grpc && is_grpc(&request) {
+            return self.handle_grpc(request, |method, request| match method.path {
+                methods::RANGE | methods::PUT => self.handle_without_tonic(method, request),
+                _ => self.handle_by_tonic(method, request.map(Body::new)),
+            });
         }
+        let serves_gateway = self.serves_grpc && self.api.options().serves_gateway;
+        if serves_gateway && gateway::is_gateway_path(request.uri().path()) {
+            return Arc::clone(self).handle_json(request);
+        }
+        self.handle_http(request)
+    }
+
+    fn handle_json(self: Arc<Self>, request: Request<Incoming>) -> ResponseFuture {
+        let max_bytes = self.api.options().max_message_bytes();
+        let call_grpc =
+            move |call| self.handle_grpc(call, |method, call| self.handle_by_tonic(method, call));
+        Box::pin(async move { Ok(gateway::handle(request, max_bytes, call_grpc).await) })
+    }
+
+    /// Checks and counts a gRPC call, and lets `respond` answer it.
+    fn handle_grpc<B>(
+        &self,
+        request: Request<B>,
+        respond: impl FnOnce(&Method, Request<B>) -> ResponseFuture,
+    ) -> ResponseFuture {
         let path = request.uri().path();
         let Some((position, method)) = methods::find(path) else {
             return unknown_method_response(path);
@@ -100,10 +132,7 @@ impl<R: Replica> Dispatcher<R> {
         }
         let mut timer = CallTimer::new(Arc::clone(self.api.metrics()), position);
         let kind = method.kind;
-        let response = match method.path {
-            methods::RANGE | methods::PUT => self.handle_without_tonic(method, request),
-            _ => self.handle_by_tonic(method, request),
-        };
+        let response = respond(method, request);
         Box::pin(async move {
             let Ok(response) = response.await;
             let response = with_grpc_go_error(response);
@@ -119,7 +148,7 @@ impl<R: Replica> Dispatcher<R> {
         })
     }
 
-    fn handle_by_tonic(&self, method: &Method, request: Request<Incoming>) -> ResponseFuture {
+    fn handle_by_tonic(&self, method: &Method, request: Request<Body>) -> ResponseFuture {
         let metrics = self.api.metrics();
         let request = request.map(|body| MessageCountingBody::new(body, &metrics.received_bytes));
         // Cloning a service copies only a few pointers.
@@ -129,6 +158,9 @@ impl<R: Replica> Dispatcher<R> {
             Service::Cluster => self.cluster.clone().call(request),
             Service::Maintenance => self.maintenance.clone().call(request),
             Service::Health => self.health.clone().call(request),
+            Service::Lock => self.lock.clone().call(request),
+            Service::Election => self.election.clone().call(request),
+            Service::Reflection => reflection::handle(request.map(Body::new)),
             Service::AuthStatus => answer_auth_status(Arc::clone(&self.api), request),
             Service::Watch => match &self.watch {
                 Some(watch) => watch(request.map(Body::new)),
@@ -248,7 +280,7 @@ fn with_grpc_go_error(response: Response<Body>) -> Response<Body> {
 /// Handles `AuthStatus`. Authentication is not implemented, so it is reported as disabled.
 fn answer_auth_status<R: Replica>(
     api: Arc<Api<R>>,
-    request: Request<MessageCountingBody<Incoming>>,
+    request: Request<MessageCountingBody<Body>>,
 ) -> ResponseFuture {
     struct AuthStatus<R>(Arc<Api<R>>);
     impl<R: Replica> tonic::server::UnaryService<AuthStatusRequest> for AuthStatus<R> {

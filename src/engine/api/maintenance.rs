@@ -1,15 +1,15 @@
-//! The Maintenance service: status, alarms, hashes, defragmentation and leader transfer.
+//! The Maintenance service: status, alarms, hashes, snapshots, defragmentation and leader transfer.
 //!
 //! Source: etcd's `api/v3rpc/maintenance.go`.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures_util::stream::Empty;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
 use super::replica_access::{Api, Call, ETCD_VERSION, STORAGE_VERSION};
+use super::snapshot_stream::{self, SnapshotStream};
 use crate::cluster::MemberId;
 use crate::engine::api_error::ApiError;
 use crate::engine::apply::State;
@@ -21,8 +21,8 @@ use crate::proto::etcdserverpb::maintenance_server::Maintenance;
 use crate::proto::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, DefragmentResponse,
     DowngradeInfo, DowngradeRequest, DowngradeResponse, HashKvRequest, HashKvResponse, HashRequest,
-    HashResponse, MoveLeaderRequest, MoveLeaderResponse, SnapshotRequest, SnapshotResponse,
-    StatusRequest, StatusResponse,
+    HashResponse, MoveLeaderRequest, MoveLeaderResponse, SnapshotRequest, StatusRequest,
+    StatusResponse,
 };
 
 /// Implements `etcdserverpb.Maintenance`.
@@ -91,13 +91,13 @@ impl<R: Replica> Maintenance for MaintenanceService<R> {
         self.0.run_call(call.without_timeout(), work).await
     }
 
-    type SnapshotStream = Empty<Result<SnapshotResponse, Status>>;
+    type SnapshotStream = SnapshotStream;
 
     async fn snapshot(
         &self,
         _: Request<SnapshotRequest>,
     ) -> Result<Response<Self::SnapshotStream>, Status> {
-        Err(ApiError::NotImplemented.into())
+        Ok(Response::new(snapshot_stream::start(Arc::clone(&self.0)).await?))
     }
 
     async fn move_leader(

@@ -11,6 +11,9 @@ pub(super) enum Service {
     Maintenance,
     AuthStatus,
     Health,
+    Lock,
+    Election,
+    Reflection,
     /// A method of etcd that is not implemented yet.
     Unimplemented,
 }
@@ -141,7 +144,7 @@ pub(super) const ALL: &[Method] = &[
     unary("/etcdserverpb.Maintenance/MoveLeader", Service::Maintenance),
     method(
         "/etcdserverpb.Maintenance/Snapshot",
-        Service::Unimplemented,
+        Service::Maintenance,
         CallKind::ServerStream,
         LearnerAccess::Allowed,
     ),
@@ -164,18 +167,30 @@ pub(super) const ALL: &[Method] = &[
         CallKind::ServerStream,
         LearnerAccess::Refused,
     ),
-    unary("/v3electionpb.Election/Campaign", Service::Unimplemented),
-    unary("/v3electionpb.Election/Leader", Service::Unimplemented),
+    method(
+        "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
+        Service::Reflection,
+        CallKind::BidiStream,
+        LearnerAccess::Allowed,
+    ),
+    method(
+        "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo",
+        Service::Reflection,
+        CallKind::BidiStream,
+        LearnerAccess::Allowed,
+    ),
+    unary("/v3electionpb.Election/Campaign", Service::Election),
+    unary("/v3electionpb.Election/Leader", Service::Election),
     method(
         "/v3electionpb.Election/Observe",
-        Service::Unimplemented,
+        Service::Election,
         CallKind::ServerStream,
         LearnerAccess::Refused,
     ),
-    unary("/v3electionpb.Election/Proclaim", Service::Unimplemented),
-    unary("/v3electionpb.Election/Resign", Service::Unimplemented),
-    unary("/v3lockpb.Lock/Lock", Service::Unimplemented),
-    unary("/v3lockpb.Lock/Unlock", Service::Unimplemented),
+    unary("/v3electionpb.Election/Proclaim", Service::Election),
+    unary("/v3electionpb.Election/Resign", Service::Election),
+    unary("/v3lockpb.Lock/Lock", Service::Lock),
+    unary("/v3lockpb.Lock/Unlock", Service::Lock),
 ];
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 //!
 //! ```text
 //! socket ── ClientStream (protocol, :authority) ── Dispatcher ─┬─ kv, lease, cluster, ..  gRPC
+//!                                                              ├─ gateway                 JSON
 //!                                                              └─ http                    HTTP
 //!                     all services ── Api ── Replica::propose / read_barrier / read
 //! ```
@@ -15,7 +16,9 @@
 mod call_metrics;
 mod client_stream;
 mod cluster;
+mod concurrency;
 mod dispatch;
+mod gateway;
 mod grpc_status;
 mod grpc_timeout;
 mod hash_cache;
@@ -29,8 +32,10 @@ mod metrics;
 mod options;
 mod peer_urls;
 mod range_stream;
+mod reflection;
 mod replica_access;
 mod server;
+mod snapshot_stream;
 mod stream_scheduler;
 mod unary;
 pub mod watch;

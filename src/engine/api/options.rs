@@ -31,6 +31,8 @@ pub struct ApiOptions {
     pub keepalive_timeout: Duration,
     /// How long calls may continue after the server was told to stop.
     pub shutdown_grace: Duration,
+    /// `--enable-grpc-gateway`: whether the API is also served as JSON below `/v3/`.
+    pub serves_gateway: bool,
 }
 
 impl Default for ApiOptions {
@@ -47,6 +49,7 @@ impl Default for ApiOptions {
             keepalive_interval: Some(Duration::from_secs(2 * 60 * 60)),
             keepalive_timeout: Duration::from_secs(20),
             shutdown_grace: Duration::from_millis(500),
+            serves_gateway: true,
         }
     }
 }

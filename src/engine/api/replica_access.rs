@@ -9,7 +9,7 @@ use axum::http::HeaderMap;
 use bytes::Bytes;
 use prometheus::IntCounter;
 use prost::Message;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tonic::metadata::MetadataMap;
 use tonic::{Response, Status};
 
@@ -17,6 +17,7 @@ use super::grpc_timeout::parse_grpc_timeout;
 use super::hash_cache::HashCache;
 use super::metrics::Metrics;
 use super::options::ApiOptions;
+use super::snapshot_stream::MAX_CONCURRENT_SNAPSHOTS;
 use crate::clock::Clock;
 use crate::engine::api_error::ApiError;
 use crate::engine::apply::{self, Operation};
@@ -61,6 +62,8 @@ pub struct Api<R> {
     /// The size of the operations that are proposed and not committed yet.
     pending_bytes: AtomicUsize,
     pub(super) hash_cache: HashCache,
+    /// One permit for each snapshot that may be sent to a client at a time.
+    pub(super) snapshot_permits: Arc<Semaphore>,
 }
 
 /// The size of one operation in [`Api::pending_bytes`]. It is subtracted when this is dropped.
@@ -104,6 +107,7 @@ impl<R: Replica> Api<R> {
             is_activating_alarm: AtomicBool::new(false),
             pending_bytes: AtomicUsize::new(0),
             hash_cache: HashCache::default(),
+            snapshot_permits: Arc::new(Semaphore::new(MAX_CONCURRENT_SNAPSHOTS)),
         })
     }
 

@@ -23,7 +23,6 @@ pub(super) fn client_port_routes<R: Replica>(api: Arc<Api<R>>) -> Router {
         .route("/v2/members", any(members::handle_members::<R>))
         .route("/v2/members/", any(members::handle_members::<R>))
         .route("/v2/members/{rest}", any(members::handle_member::<R>))
-        .route("/v3/{*rest}", any(refuse_json_gateway))
         .with_state(api)
 }
 
@@ -87,14 +86,6 @@ async fn handle_metrics<R: Replica>(State(api): State<Arc<Api<R>>>) -> Response 
             error_response(StatusCode::INTERNAL_SERVER_ERROR, "the metrics could not be written")
         }
     }
-}
-
-/// Refuses requests for etcd's JSON gateway, which is not implemented. The body contains 12, gRPC's
-/// status code for "unimplemented".
-async fn refuse_json_gateway() -> Response {
-    let text = "quorate does not serve the JSON gateway yet";
-    let body = json!({ "error": text, "code": 12, "message": text });
-    json_response(StatusCode::NOT_IMPLEMENTED, body.to_string())
 }
 
 async fn not_found_response() -> Response {

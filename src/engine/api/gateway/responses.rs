@@ -1,0 +1,108 @@
+//! Turns the response of a gRPC call into JSON.
+//!
+//! ```text
+//! one response   {"header":…}                      an error   {"code":5,"message":"…"}
+//! in a stream    {"result":{"header":…}}, a line each         {"error":{"code":5,"message":"…"}}
+//! ```
+
+use std::convert::Infallible;
+
+use axum::http::{HeaderValue, Response, StatusCode, header};
+use bytes::Bytes;
+use futures_util::StreamExt;
+use http_body_util::{Full, StreamBody};
+use hyper::body::Frame;
+use prost_reflect::{DynamicMessage, MessageDescriptor, MethodDescriptor, SerializeOptions};
+use serde_json::json;
+use tonic::body::Body;
+use tonic::codec::{DecodeBuf, Decoder};
+use tonic::{Code, Status, Streaming};
+
+/// Translates the response of a method. A stream is translated while it is sent.
+pub(super) async fn to_json_response(
+    response: Response<Body>,
+    method: &MethodDescriptor,
+) -> Result<Response<Body>, Status> {
+    let refusal = Status::from_header_map(response.headers()).filter(|it| it.code() != Code::Ok);
+    let (decoder, body) = (JsonDecoder(method.output()), response.into_body());
+    let mut messages =
+        Streaming::new_response(decoder, body, StatusCode::OK, None, Some(usize::MAX));
+    match (refusal, method.is_server_streaming()) {
+        (Some(status), false) => Err(status),
+        (Some(status), true) => {
+            Ok(json_response(status.code(), Body::new(Full::new(stream_line(Err(status))))))
+        }
+        (None, false) => {
+            let json = messages.message().await?;
+            let json = json.ok_or_else(|| Status::internal("the call ended without a response"))?;
+            Ok(json_response(Code::Ok, Body::new(Full::<Bytes>::from(json))))
+        }
+        (None, true) => {
+            // Each line is one chunk of HTTP/1, because some clients parse chunk by chunk.
+            let lines = messages.map(|it| Ok::<_, Infallible>(Frame::data(stream_line(it))));
+            Ok(json_response(Code::Ok, Body::new(StreamBody::new(lines))))
+        }
+    }
+}
+
+pub(super) fn error_response(status: &Status) -> Response<Body> {
+    json_response(status.code(), Body::new(error_json(status).to_string()))
+}
+
+fn stream_line(message: Result<Vec<u8>, Status>) -> Bytes {
+    match message {
+        Ok(json) => [b"{\"result\":", &json[..], b"}\n"].concat().into(),
+        Err(status) => format!("{}\n", json!({ "error": error_json(&status) })).into(),
+    }
+}
+
+fn error_json(status: &Status) -> serde_json::Value {
+    json!({ "code": i32::from(status.code()), "message": status.message() })
+}
+
+fn json_response(code: Code, body: Body) -> Response<Body> {
+    let mut response = Response::new(body);
+    *response.status_mut() = http_status(code);
+    response
+        .headers_mut()
+        .insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    response
+}
+
+/// grpc-gateway's `HTTPStatusFromCode`.
+fn http_status(code: Code) -> StatusCode {
+    match code {
+        Code::Ok => StatusCode::OK,
+        Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => {
+            StatusCode::BAD_REQUEST
+        }
+        Code::Unauthenticated => StatusCode::UNAUTHORIZED,
+        Code::PermissionDenied => StatusCode::FORBIDDEN,
+        Code::NotFound => StatusCode::NOT_FOUND,
+        Code::AlreadyExists | Code::Aborted => StatusCode::CONFLICT,
+        Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
+        Code::Cancelled => StatusCode::from_u16(499).unwrap_or(StatusCode::REQUEST_TIMEOUT),
+        Code::Unknown | Code::Internal | Code::DataLoss => StatusCode::INTERNAL_SERVER_ERROR,
+        Code::Unimplemented => StatusCode::NOT_IMPLEMENTED,
+        Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
+        Code::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
+    }
+}
+
+/// Decodes messages of one type to their JSON text.
+struct JsonDecoder(MessageDescriptor);
+
+impl Decoder for JsonDecoder {
+    type Item = Vec<u8>;
+    type Error = Status;
+
+    fn decode(&mut self, bytes: &mut DecodeBuf<'_>) -> Result<Option<Vec<u8>>, Status> {
+        let message = DynamicMessage::decode(self.0.clone(), bytes);
+        let message = message.map_err(|it| Status::internal(it.to_string()))?;
+        let mut json = serde_json::Serializer::new(Vec::new());
+        let options = SerializeOptions::new().use_proto_field_name(true);
+        let written = message.serialize_with_options(&mut json, &options);
+        written.map_err(|it| Status::internal(it.to_string()))?;
+        Ok(Some(json.into_inner()))
+    }
+}

@@ -1,0 +1,164 @@
+//! `Snapshot`: streams this member's state as a file in etcd's format.
+//!
+//! ```text
+//! a thread writes the file ── blobs ──> a task, which detects a stalled client ──> response
+//! ```
+//!
+//! Source: etcd's `api/v3rpc/maintenance.go`.
+
+use std::io::{self, Write};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::stream::{BoxStream, poll_fn};
+use tokio::sync::mpsc;
+use tonic::Status;
+
+use super::replica_access::Api;
+use crate::clock::{Clock, Moment};
+use crate::engine::api_error::ApiError;
+use crate::engine::replica::Replica;
+use crate::engine::snapshot_file::Snapshot;
+use crate::proto::etcdserverpb::{ResponseHeader, SnapshotResponse};
+
+/// The most snapshots that are sent at a time, because each takes two threads. Further calls wait.
+pub(super) const MAX_CONCURRENT_SNAPSHOTS: usize = 4;
+/// The length of the file's pieces (etcd's `snapshotSendBufferSize`).
+const BLOB_BYTES: usize = 32 << 10;
+const MAX_QUEUED_BLOBS: usize = 8;
+/// A stream ends if its client reads nothing for this time, because a compaction frees no disk
+/// space while a snapshot exists.
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+/// While the member applies writes, a snapshot alternates between [`WORK_TIME`] and this pause, so
+/// that it leaves most of the processor to them.
+const PAUSE_TIME: Duration = Duration::from_millis(15);
+const WORK_TIME: Duration = Duration::from_millis(5);
+
+pub(super) type SnapshotStream = BoxStream<'static, Result<SnapshotResponse, Status>>;
+type Sender = mpsc::Sender<Result<SnapshotResponse, Status>>;
+
+/// Takes a snapshot and starts to send it.
+pub(super) async fn start<R: Replica>(api: Arc<Api<R>>) -> Result<SnapshotStream, ApiError> {
+    let permit = Arc::clone(&api.snapshot_permits).acquire_owned().await;
+    let permit = permit.map_err(|_| ApiError::Stopped)?;
+    // The barrier brings a follower up to date. It may fail, because a snapshot is also the way to
+    // rescue the data of a cluster that has lost its quorum.
+    let _ =
+        tokio::time::timeout(api.options().election_timeout, api.replica().read_barrier()).await;
+    let snapshot = api.replica().read(Snapshot::of).map_err(|_| ApiError::StorageFailed)?;
+
+    let (blob_sender, blobs) = mpsc::channel(MAX_QUEUED_BLOBS);
+    let (response_sender, mut responses) = mpsc::channel(MAX_QUEUED_BLOBS);
+    tokio::spawn(forward_blobs(Arc::clone(&api), blobs, response_sender));
+    tokio::task::spawn_blocking(move || {
+        let (_permit, revision) = (permit, snapshot.revision());
+        match write_blobs(&api, snapshot, &blob_sender) {
+            Ok(bytes) => tracing::info!(revision, bytes, "sent a snapshot to a client"),
+            Err(_) if blob_sender.is_closed() => tracing::info!("a snapshot was cancelled"),
+            Err(error) => {
+                tracing::error!(%error, "a snapshot could not be written");
+                // This fails only if the client is gone.
+                let _ = blob_sender.blocking_send(Err(ApiError::StorageFailed.into()));
+            }
+        }
+    });
+    Ok(Box::pin(poll_fn(move |context| responses.poll_recv(context))))
+}
+
+/// Passes the blobs on until the last one, or until the client leaves or stalls, or the server stops.
+async fn forward_blobs<R: Replica>(
+    api: Arc<Api<R>>,
+    mut blobs: mpsc::Receiver<Result<SnapshotResponse, Status>>,
+    responses: Sender,
+) {
+    let client = &responses;
+    // The future owns `blobs`, so that the thread ends when it is dropped.
+    let forward = async move {
+        while let Some(blob) = blobs.recv().await {
+            if client.send_timeout(blob, STALL_TIMEOUT).await.is_err() {
+                let text = format!("the client read nothing of the snapshot for {STALL_TIMEOUT:?}");
+                return Err(Status::aborted(text));
+            }
+        }
+        Ok(())
+    };
+    let result = tokio::select! {
+        result = forward => result,
+        () = responses.closed() => Ok(()),
+        () = api.wait_for_stop() => Err(ApiError::Stopped.into()),
+    };
+    if let Err(status) = result {
+        // This fails only if the client is gone.
+        let _ = responses.send(Err(status)).await;
+    }
+}
+
+/// Returns the length of the database.
+fn write_blobs<R: Replica>(api: &Api<R>, snapshot: Snapshot, sender: &Sender) -> io::Result<u64> {
+    let header = api.header(snapshot.revision());
+    let mut pacer = Pacer { resumed_at: Clock.monotonic(), applied: api.raft_status().applied };
+    let mut on_record = || {
+        pacer.pause_if_due(api);
+        if sender.is_closed() { Err(io::ErrorKind::BrokenPipe.into()) } else { Ok(()) }
+    };
+    let snapshot = snapshot.measure(&mut on_record)?;
+    let remaining_bytes = snapshot.database_bytes();
+    snapshot.write(BlobWriter { sender, header, remaining_bytes, blob: Vec::new() }, on_record)?;
+    Ok(remaining_bytes)
+}
+
+/// Slows a snapshot down while the member applies writes.
+struct Pacer {
+    resumed_at: Moment,
+    /// The applied index at the last check.
+    applied: u64,
+}
+
+impl Pacer {
+    fn pause_if_due<R: Replica>(&mut self, api: &Api<R>) {
+        if Clock.monotonic().since(self.resumed_at) >= WORK_TIME {
+            let applied = api.raft_status().applied;
+            if applied != self.applied {
+                std::thread::sleep(PAUSE_TIME);
+            }
+            *self = Pacer { resumed_at: Clock.monotonic(), applied };
+        }
+    }
+}
+
+/// Cuts the file into responses.
+struct BlobWriter<'a> {
+    sender: &'a Sender,
+    header: ResponseHeader,
+    /// As in etcd, this does not count the checksum.
+    remaining_bytes: u64,
+    blob: Vec<u8>,
+}
+
+impl Write for BlobWriter<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let room = BLOB_BYTES - self.blob.len();
+        let length = bytes.len().min(room);
+        self.blob.reserve_exact(room);
+        self.blob.extend_from_slice(&bytes[..length]);
+        if length == room {
+            self.flush()?;
+        }
+        Ok(length)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        if self.blob.is_empty() {
+            return Ok(());
+        }
+        self.remaining_bytes = self.remaining_bytes.saturating_sub(self.blob.len() as u64);
+        let response = SnapshotResponse {
+            header: Some(self.header),
+            remaining_bytes: self.remaining_bytes,
+            blob: std::mem::take(&mut self.blob).into(),
+            // The file names no storage version, so that every etcd accepts it.
+            version: String::new(),
+        };
+        self.sender.blocking_send(Ok(response)).map_err(|_| io::ErrorKind::BrokenPipe.into())
+    }
+}
