@@ -12,15 +12,15 @@
 //! and a snapshot gets all of them ([`State::metadata`]). The keys that are attached to a lease are
 //! not stored here, because the records of the keys contain their lease.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use prost::Message;
 
 use super::alarms::Alarms;
-use super::leases::Leases;
-use super::members::{MemberEntry, Members};
+use super::leases::{Leases, MAX_TTL_SECONDS};
+use super::members::{ConfiguredMember, MemberEntry, Members};
 use super::operation_counts::OperationCounts;
 use super::state::{EntryId, State};
 use crate::cluster::{Incarnation, MemberId};
@@ -229,6 +229,38 @@ impl State {
         let all = self.alarms.of_kind(0).into_iter();
         let alarms = all.map(|it| StoredAlarm { alarm: it.alarm, member: it.member_id }).collect();
         StoredAlarms { alarms }.encode_to_vec().into()
+    }
+}
+
+/// What a new cluster takes over from a snapshot file, besides the records of the keys.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RestoredState {
+    /// The revision of the store.
+    pub revision: i64,
+    /// The compacted revision; 0 for none.
+    pub compacted: i64,
+    /// The TTL of each lease in seconds, by ID.
+    pub leases: BTreeMap<i64, i64>,
+}
+
+impl RestoredState {
+    /// The metadata for [`State::open`], as of a membership entry with these members.
+    pub fn metadata(&self, entry: EntryId, members: Vec<ConfiguredMember>) -> Vec<(Bytes, Bytes)> {
+        let RestoredState { revision, compacted, .. } = *self;
+        let applied = Some(StoredEntryId { term: entry.term, index: entry.index });
+        let state = StoredState { format: FORMAT_VERSION, revision, compacted, applied };
+        let mut list = Members::default();
+        list.replace_list(members);
+        let members = list.iter().map(StoredMember::from_entry).collect();
+        let members = StoredMembers { members, removed: Vec::new() };
+        let mut metadata = vec![
+            (Bytes::from_static(STATE_NAME), state.encode_to_vec().into()),
+            (Bytes::from_static(MEMBERS_NAME), members.encode_to_vec().into()),
+        ];
+        for (&id, &ttl) in &self.leases {
+            metadata.push((lease_item_name(id), encode_lease(ttl.clamp(1, MAX_TTL_SECONDS))));
+        }
+        metadata
     }
 }
 

@@ -32,7 +32,7 @@ mod write;
 pub use check::ReadOnlyTxn;
 pub use leases::Lease;
 pub use members::{ConfiguredMember, MemberEntry};
-pub use metadata::{CheckpointDelta, OpenStateError, decode_snapshot_metadata};
+pub use metadata::{CheckpointDelta, OpenStateError, RestoredState, decode_snapshot_metadata};
 pub use operation::{Command, MemberAttributes, NotAnOperation, Operation, ProposalId};
 pub use operation_counts::OperationCounts;
 pub use quota::NO_QUOTA;

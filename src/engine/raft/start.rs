@@ -426,6 +426,22 @@ async fn append_founding_membership(
     if log.bounds().last.is_some() || log.last_vote().is_some() {
         return Ok(());
     }
+    let membership = founding_membership(ids, founders)?;
+    let entry = Entry { log_id: log_id(0, 0), payload: EntryPayload::Membership(membership) };
+    let (sender, persisted) = tokio::sync::oneshot::channel();
+    let done = Box::new(move |result| {
+        let _ = sender.send(result); // the receiver is awaited below
+    });
+    log.append(vec![codec::to_log_entry(&entry)], done).await?;
+    persisted.await.unwrap_or(Err(LogError::Closed))?;
+    Ok(())
+}
+
+/// The membership in which all founders vote. The member with these IDs has to be one of them.
+pub(super) fn founding_membership(
+    ids: MemberIds,
+    founders: Vec<FoundingMember>,
+) -> Result<Membership, StartError> {
     let invalid = |what: String| StartError::InvalidFoundingMembers(what);
     if !founders.iter().any(|it| it.id == ids.member) {
         return Err(invalid(format!("member {} is not among them", ids.member)));
@@ -435,16 +451,8 @@ async fn append_founding_membership(
         .into_iter()
         .map(|it| (it.id.0, MemberInfo { peer_urls: it.peer_urls, wants_vote: true }));
     let members: std::collections::BTreeMap<_, _> = members.collect();
-    let membership =
-        Membership::new(vec![voters], members).map_err(|it| invalid(it.to_string()))?;
-    let entry = Entry { log_id: log_id(0, 0), payload: EntryPayload::Membership(membership) };
-    let (sender, persisted) = tokio::sync::oneshot::channel();
-    let done = Box::new(move |result| {
-        let _ = sender.send(result); // the receiver is awaited below
-    });
-    log.append(vec![codec::to_log_entry(&entry)], done).await?;
-    persisted.await.unwrap_or(Err(LogError::Closed))?;
-    Ok(())
+
+    Membership::new(vec![voters], members).map_err(|it| invalid(it.to_string()))
 }
 
 #[cfg(test)]

@@ -1,0 +1,93 @@
+//! Reads a snapshot file with a progress bar, and stops at Ctrl-C.
+
+use std::fs::File;
+use std::io::{self, Read, Seek, SeekFrom};
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+
+use crate::cli::BadInput;
+use crate::cli::stop_signals::StopSignals;
+use crate::engine::snapshot_file::FileError;
+
+/// An open snapshot file. Its progress bar disappears when it is dropped.
+pub(super) struct InputFile {
+    file: File,
+    bar: ProgressBar,
+    is_interrupted: Arc<AtomicBool>,
+}
+
+impl InputFile {
+    /// Opens a file that will be read `passes` times. `activity` is the text before the bar.
+    pub(super) fn open(
+        path: &Path,
+        activity: &'static str,
+        passes: u64,
+    ) -> Result<InputFile, BadInput> {
+        let unreadable = |error| BadInput(format!("cannot read {}: {error}", path.display()));
+        let metadata = path.metadata().map_err(unreadable)?;
+        if !metadata.is_file() {
+            return Err(BadInput(format!(
+                "{} is not a regular file; name a snapshot, or member/snap/db in the data \
+                 directory of a stopped etcd",
+                path.display()
+            )));
+        }
+        let file = File::open(path).map_err(unreadable)?;
+        // A running etcd locks its database, and reuses pages while they would be read here.
+        if matches!(file.try_lock_shared(), Err(std::fs::TryLockError::WouldBlock)) {
+            let path = path.display();
+            return Err(BadInput(format!(
+                "an etcd is using {path}; run `quorate snapshot save` instead"
+            )));
+        }
+        let bar = progress_bar(activity, metadata.len().saturating_mul(passes));
+        Ok(InputFile { file, bar, is_interrupted: Arc::default() })
+    }
+
+    /// Makes reads fail after SIGINT or SIGTERM, so that the reader can clean up.
+    pub(super) fn fail_after_stop_signal(&self) -> io::Result<()> {
+        let (mut signals, is_interrupted) = (StopSignals::new()?, Arc::clone(&self.is_interrupted));
+        tokio::spawn(async move {
+            signals.wait_for_signal().await;
+            is_interrupted.store(true, Ordering::Relaxed);
+        });
+        Ok(())
+    }
+}
+
+impl Read for InputFile {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.is_interrupted.load(Ordering::Relaxed) {
+            return Err(io::Error::other("interrupted"));
+        }
+        self.file.read(buffer).inspect(|length| self.bar.inc(*length as u64))
+    }
+}
+
+impl Seek for InputFile {
+    fn seek(&mut self, position: SeekFrom) -> io::Result<u64> {
+        self.file.seek(position)
+    }
+}
+
+/// A bar on standard error, which is hidden unless that is a terminal.
+pub(super) fn progress_bar(activity: &'static str, length: u64) -> ProgressBar {
+    let style = ProgressStyle::with_template("{prefix} {bar:32} {percent:>3} %");
+    let style = style.unwrap_or_else(|_| ProgressStyle::default_bar()).progress_chars("━╸─");
+    ProgressBar::new(length)
+        .with_style(style)
+        .with_prefix(activity)
+        .with_finish(ProgressFinish::AndClear)
+}
+
+/// Counts a file with wrong content as bad input, and an error of the disk as a failure.
+pub(super) fn to_command_error(context: String, error: FileError) -> anyhow::Error {
+    match error {
+        FileError::Io(_) => anyhow::Error::new(error).context(context),
+        FileError::Damaged(_) => BadInput(format!("{context}: {error}; use another copy")).into(),
+        FileError::NotASnapshot(_) => BadInput(format!("{context}: {error}")).into(),
+    }
+}

@@ -1,0 +1,46 @@
+//! The command `quorate snapshot`, which saves, checks and restores snapshot files in etcd's format.
+
+mod input;
+mod restore;
+mod save;
+mod status;
+
+use std::process::ExitCode;
+
+/// Save, check and restore snapshots in etcd's file format
+///
+/// A snapshot has all keys with their history, and all leases. The files are those of etcdctl and
+/// etcdutl, so they also move data from etcd to Quorate and back.
+#[derive(Debug, clap::Args)]
+#[command(
+    after_help = "Exit codes: 0 done · 1 failed or interrupted · 2 bad input, such as a damaged file
+
+Examples:
+  quorate snapshot save backup.db --endpoints http://10.0.0.1:2379
+  quorate snapshot status backup.db
+  quorate snapshot restore backup.db --data-dir restored
+  quorate node --data-dir restored"
+)]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Command {
+    Save(save::Args),
+    Status(status::Args),
+    Restore(restore::Args),
+}
+
+pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
+    // The main thread blocks on files, so another one receives signals and serves the connection.
+    let runtime =
+        tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
+    match args.command {
+        Command::Save(args) => runtime.block_on(save::run(args))?,
+        Command::Status(args) => status::run(args)?,
+        Command::Restore(args) => runtime.block_on(restore::run(args))?,
+    }
+    Ok(ExitCode::SUCCESS)
+}

@@ -1,0 +1,146 @@
+//! The command `quorate snapshot restore`, which makes a member's data directory from a snapshot.
+
+use std::path::{Path, PathBuf};
+
+use clap::ArgAction;
+
+use super::input::{InputFile, to_command_error};
+use crate::cli::BadInput;
+use crate::cli::next_command::shell_quote;
+use crate::engine::mvcc::StoreError;
+use crate::engine::snapshot_file::{AuthSummary, Summary};
+use crate::node::home::NodeHome;
+use crate::node::restore::{RestoreError, RestoreOptions, Restored, restore};
+use crate::node::settings::read_settings;
+use crate::render::NodeConfig;
+
+/// Create the data directory of a new cluster's member from a snapshot
+///
+/// Takes a snapshot of Quorate or of etcd, and the flags of `etcdutl snapshot restore`. Run it once
+/// for each member, with the same file, initial cluster and token. Then start each member with
+/// `quorate node`. The data is for Quorate's own engine; for an upstream etcd, use etcdutl.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:
+  quorate snapshot restore backup.db --data-dir restored
+  quorate snapshot restore backup.db --name a --data-dir /var/lib/etcd/a \\
+    --initial-cluster a=http://10.0.0.1:2380,b=http://10.0.0.2:2380,c=http://10.0.0.3:2380 \\
+    --initial-cluster-token restore-1 --bump-revision 1000000000 --mark-compacted")]
+pub(super) struct Args {
+    /// The snapshot file
+    file: PathBuf,
+    /// The name of this member [default: default]
+    #[arg(long)]
+    name: Option<String>,
+    /// Where to write the data; it has to be empty or missing [default: NAME.etcd]
+    #[arg(long, value_name = "DIR")]
+    data_dir: Option<String>,
+    /// All members of the new cluster [default: only this one]
+    #[arg(long, value_name = "NAME=URL,...")]
+    initial_cluster: Option<String>,
+    /// Distinguishes the new cluster from earlier ones; use a new token for each restore [default: etcd-cluster]
+    #[arg(long, value_name = "TOKEN")]
+    initial_cluster_token: Option<String>,
+    /// The peer URLs of this member [default: as in --initial-cluster, or port 2380 of localhost]
+    #[arg(long, value_name = "URL,...")]
+    initial_advertise_peer_urls: Option<String>,
+    /// Add this to the revision, so that it does not go back for clients such as Kubernetes
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    bump_revision: u64,
+    /// Compact all earlier revisions, so that watchers read the keys again; goes with --bump-revision
+    #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true)]
+    #[arg(value_name = "BOOL", default_value = "false", default_missing_value = "true")]
+    mark_compacted: bool,
+    /// Accept a missing or wrong checksum, as in a file from the data directory of an etcd
+    #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true)]
+    #[arg(value_name = "BOOL", default_value = "false", default_missing_value = "true")]
+    skip_hash_check: bool,
+    /// Accept a snapshot with users or roles, and leave them out. Every client then has full access
+    #[arg(long)]
+    drop_auth: bool,
+    /// The node's home, if `quorate node` is given one
+    #[arg(long, value_name = "DIR")]
+    node_home: Option<PathBuf>,
+    /// A flag of etcdutl, which is refused with the same reason as in `quorate node`.
+    #[arg(long, hide = true)]
+    wal_dir: Option<String>,
+    /// A flag of etcdutl without effect, because no file is mapped.
+    #[arg(long = "initial-memory-map-size", hide = true)]
+    _memory_map_bytes: Option<u64>,
+}
+
+pub(super) async fn run(args: Args) -> anyhow::Result<()> {
+    if args.mark_compacted != (args.bump_revision > 0) {
+        let text = "give both --bump-revision, above 0, and --mark-compacted, or neither";
+        return Err(BadInput(text.to_owned()).into());
+    }
+    let config = node_config(&args)?;
+    let home = match &args.node_home {
+        Some(dir) => NodeHome::new(dir).with_data(&config.data_dir),
+        None => NodeHome::of_data_dir(&std::path::absolute(&config.data_dir)?),
+    };
+    let options = RestoreOptions {
+        skips_checksum: args.skip_hash_check,
+        drops_auth: args.drop_auth,
+        revision_bump: args.bump_revision,
+    };
+    let file = InputFile::open(&args.file, "restoring", if args.skip_hash_check { 2 } else { 3 })?;
+    file.fail_after_stop_signal()?;
+    let context = format!("cannot restore {}", args.file.display());
+    let Restored { stamp, revision, key_count, summary } =
+        restore(file, &home, &config, options).await.map_err(|error| match error {
+            RestoreError::Refused(reason) => BadInput(format!("{context}: {reason}")).into(),
+            RestoreError::File(error) => to_command_error(context, error),
+            RestoreError::Store(StoreError::Full(_)) => {
+                anyhow::anyhow!("{context}: the disk of {} is full; make room", config.data_dir)
+            }
+            other => anyhow::Error::new(other).context(context),
+        })?;
+    warn_of_omissions(&summary);
+    let (dir, leases) = (&config.data_dir, summary.leases.len());
+    println!("Restored revision {revision} to {dir} (keys: {key_count}, leases: {leases}).");
+    println!("It is member {} of the new cluster {}.", stamp.member, stamp.cluster);
+    println!("Start it with these flags, and those for its client URLs:");
+    println!("  {}", start_command(&config, args.node_home.as_deref()));
+    Ok(())
+}
+
+/// Reads the flags as `quorate node` does, so that both have the same checks and defaults.
+fn node_config(args: &Args) -> Result<NodeConfig, BadInput> {
+    let settings = [
+        ("name", &args.name),
+        ("data-dir", &args.data_dir),
+        ("initial-cluster", &args.initial_cluster),
+        ("initial-cluster-token", &args.initial_cluster_token),
+        ("initial-advertise-peer-urls", &args.initial_advertise_peer_urls),
+        ("wal-dir", &args.wal_dir),
+    ];
+    let flags = settings.iter().filter_map(|(name, it)| Some(format!("--{name}={}", it.as_ref()?)));
+    let settings = read_settings(&flags.collect::<Vec<_>>(), []);
+    settings.map(|it| it.config).map_err(|it| BadInput(it.to_string()))
+}
+
+fn warn_of_omissions(Summary { auth, alarms, unknown_entries, .. }: &Summary) {
+    if *auth != AuthSummary::default() {
+        eprintln!("warning: authentication ({auth}) was left out; every client has full access");
+    }
+    if *alarms > 0 {
+        eprintln!("warning: the old cluster had active alarms ({alarms}); the new one has none");
+    }
+    if *unknown_entries > 0 {
+        eprintln!(
+            "warning: entries of buckets that etcd 3.7 lacks ({unknown_entries}) were left out"
+        );
+    }
+}
+
+fn start_command(config: &NodeConfig, home: Option<&Path>) -> String {
+    let quote = |text: &str| shell_quote(Path::new(text));
+    let urls = quote(&config.initial_advertise_peer_urls.join(","));
+    let home = home.map(|it| format!(" --node-home {}", shell_quote(it))).unwrap_or_default();
+    format!(
+        "quorate node --name {} --data-dir {}{home} --listen-peer-urls {urls} \
+         --initial-advertise-peer-urls {urls}",
+        quote(&config.name),
+        quote(&config.data_dir)
+    )
+}
