@@ -36,7 +36,7 @@ impl Drop for Up<'_> {
 }
 
 /// Each command and arguments with which it prints something, on a machine that runs a cluster.
-const PRINTS: [(&str, &[&str]); 18] = [
+const PRINTS: [(&str, &[&str]); 19] = [
     ("init", &["hosts", "-f", "-"]),
     ("up", &["--help"]),
     ("status", &["-o", "yaml"]),
@@ -48,6 +48,7 @@ const PRINTS: [(&str, &[&str]); 18] = [
     ("render", &["-f", "hosts.yaml"]),
     ("inspect", &[]),
     ("aside", &["list"]),
+    ("snapshot", &["--help"]),
     ("node", &["--version"]),
     ("operator", &["--help"]),
     ("kubectl", &["--help"]),

@@ -37,6 +37,7 @@ mod plan;
 mod render;
 mod replace;
 mod screen;
+mod snapshot;
 mod status;
 mod stop_signals;
 mod up;
@@ -93,6 +94,7 @@ enum Command {
     Render(render::Args),
     Inspect(inspect::Args),
     Aside(aside::Args),
+    Snapshot(snapshot::Args),
     Node(node::Args),
     Operator(operator::Args),
     Kubectl(kubectl::Args),
@@ -165,6 +167,7 @@ fn parse_and_run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         Command::Render(args) => render::run(args),
         Command::Inspect(args) => inspect::run(args),
         Command::Aside(args) => aside::run(args),
+        Command::Snapshot(args) => snapshot::run(args),
         Command::Node(args) => node::run(args, is_etcd),
         Command::Operator(args) => operator::run(args),
         Command::Kubectl(args) => kubectl::run(args),

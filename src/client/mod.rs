@@ -16,9 +16,11 @@ mod error;
 mod keys;
 mod members;
 pub mod peer;
+mod snapshot;
 mod status;
 
 pub use channel::Client;
 pub use error::{ClientError, Refusal};
 pub use keys::GetResult;
+pub use snapshot::SnapshotDownload;
 pub use status::{HashKv, Status};

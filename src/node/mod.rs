@@ -24,6 +24,7 @@ pub mod notify;
 mod peer_address;
 pub mod prepare;
 mod quorum_answer;
+pub mod restore;
 pub mod run;
 pub mod settings;
 pub(crate) mod state_page;

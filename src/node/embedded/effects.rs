@@ -146,7 +146,7 @@ const SETTINGS: &[SettingSupport] = &[
     upstream_only("downgrade-check-time", &["5s"]),
     works("election-timeout"),
     ignored("enable-distributed-tracing", &["false"], NO_TRACING),
-    ignored("enable-grpc-gateway", &["false"], "the API's JSON form under /v3/ is not served yet"),
+    works("enable-grpc-gateway"),
     ignored("enable-lease-checkpoint", &["false"], "a new leader gives each lease its full time again"),
     ignored("enable-lease-checkpoint-persist", &["false"], "a new leader gives each lease its full time again"),
     ignored("enable-log-rotation", &["false"], "its log file grows; logrotate with copytruncate cuts it"),

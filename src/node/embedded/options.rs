@@ -199,6 +199,7 @@ impl EmbeddedOptions {
                 let most = u32::try_from(most).ok().filter(|it| *it > 0);
                 self.api.max_concurrent_streams = most.unwrap_or(u32::MAX);
             }
+            "enable-grpc-gateway" => self.api.serves_gateway = value == "true",
             "strict-reconfig-check" => self.raft.strict_reconfig_check = value == "true",
             // As in etcd, 0 means the default for the next two settings, and "never" for the two
             // after them.
