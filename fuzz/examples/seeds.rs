@@ -27,6 +27,8 @@ fn main() {
     write_log_seeds();
     write_peer_seeds();
     write_snapshot_seeds();
+    // This changes the number of entries in the first leaf with keys.
+    write_seed("snapshot_file", "count", [&[7, 10, 0][..], &with_length_prefix(&[1])].concat());
     write_spec_seeds();
 }
 

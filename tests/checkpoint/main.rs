@@ -8,5 +8,6 @@ mod breaks;
 mod cost;
 mod damage;
 mod importing;
+mod snapshot_file;
 mod support;
 mod writing;

@@ -16,15 +16,19 @@
 
 mod asks;
 mod chance;
+mod concurrency;
 mod corners;
 mod differences;
+mod gateway;
 #[allow(dead_code, reason = "here it is started with more said")]
 #[path = "../support/lone_etcd.rs"]
 mod lone_etcd;
+mod member;
 mod plain;
 #[path = "../support/ports.rs"]
 mod ports;
 mod side;
+mod snapshots;
 mod watches;
 
 use proptest::strategy::{Strategy, ValueTree};
