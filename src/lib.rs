@@ -31,4 +31,6 @@ pub mod operator;
 #[cfg(feature = "node")]
 pub mod proto;
 #[cfg(feature = "node")]
+pub mod tls;
+#[cfg(feature = "node")]
 pub mod wal;

@@ -311,7 +311,7 @@ fn what_is_no_member_ends_the_command_with_4_and_one_line() {
 #[test]
 fn what_cannot_be_meant_is_refused_before_anything_is_sent() {
     for (args, part) in [
-        (&["put", "--endpoints", "https://a:1"][..], "TLS"),
+        (&["put", "--endpoints", "https://127.0.0.1:1", "--cert=c"][..], "--key"),
         (&["put", "--connections", "2"], "--clients 1"),
         (&["put", "--key-size", "4"], "too short"),
         (&["put", "--total", "5", "--duration", "5s"], "cannot be used with"),

@@ -28,7 +28,7 @@ use crate::node::embedded::{LogLevel, LogOutput, LogSettings};
 /// the user. For example, openraft logs a warning for each message to a peer that is down.
 const LIBRARY_LEVELS: &str = "\
     openraft=error,openraft::core::heartbeat=off,openraft::replication=off,\
-    sled=warn,h2=warn,hyper=warn,hyper_util=warn,tower=warn,tonic=warn,\
+    rustls=off,sled=warn,h2=warn,hyper=warn,hyper_util=warn,tower=warn,tonic=warn,\
     kube_client=warn,kube_lease_manager=warn,kube_runtime=warn";
 
 /// Sets up the log of this process. Called once.

@@ -39,6 +39,7 @@ mod replace;
 mod screen;
 mod status;
 mod stop_signals;
+mod tls_args;
 mod up;
 mod up_shared;
 mod view;

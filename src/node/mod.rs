@@ -28,6 +28,7 @@ pub mod run;
 pub mod settings;
 pub(crate) mod state_page;
 pub mod state_reporter;
+pub mod tls;
 pub mod unverified_data;
 pub mod upstream;
 mod waiting;

@@ -16,7 +16,7 @@ use super::home::{HomeError, HomeLock, NodeHome, NodePhase, Stamp, UnverifiedDat
 use super::listen_urls;
 use super::peer_address::{self, find_data_origin};
 use super::quorum_answer::{find_quorum_answer, list_of_only_started_voter};
-use crate::client::{Client, peer};
+use super::tls::NodeTls;
 use crate::cluster::{
     ClusterId, Disk, ExitKind, FoundingId, Incarnation, Member, MemberId, MemberList,
     founding_cluster_id, founding_member_id,
@@ -105,6 +105,7 @@ pub async fn prepare_node(
     config: NodeConfig,
     request: StartRequest,
     engine: EngineKind,
+    tls: &NodeTls,
     mut report_phase: impl FnMut(NodePhase),
 ) -> Result<PreparedNode, StartRefusal> {
     lock_data(home, lock)?;
@@ -131,7 +132,7 @@ pub async fn prepare_node(
         home: home.dir().display().to_string(),
         data_origin: None,
     };
-    let mut live = find_quorum_answer(&other_peer_urls(&config)).await;
+    let mut live = find_quorum_answer(&other_peer_urls(&config), tls).await;
     let disk = home.disk();
     let (unverified, is_moved) =
         if request.is_manual() { find_unverified_data(home, &config)? } else { (None, false) };
@@ -146,7 +147,7 @@ pub async fn prepare_node(
         context.data_origin = Some(data_origin);
     }
     if live.is_none() && engine == EngineKind::Upstream && has_never_run(&disk, &context) {
-        live = list_of_only_started_voter(&other_peer_urls(&config), &context.peer_urls).await;
+        live = list_of_only_started_voter(&other_peer_urls(&config), &context.peer_urls, tls).await;
     }
     match decide_start(&disk, &context, live.as_ref()) {
         Decision::Refuse { kind, detail } => {
@@ -175,7 +176,7 @@ pub async fn prepare_node(
             // because from then on an empty disk counts as lost data.
             listen_urls::check_ports_free(&config)?;
             report_phase(NodePhase::Barrier);
-            let plan = founding_plan(&config, founding, cluster, member)?;
+            let plan = founding_plan(&config, founding, cluster, member, tls);
             let promise = || Ok(home.write_promise(lock, founding)?);
             barrier::wait_for_agreement(&plan, context.has_promised, promise).await?;
             report_phase(NodePhase::Preparing);
@@ -187,12 +188,12 @@ pub async fn prepare_node(
         Decision::JoinCluster { member, set_aside } => {
             let no_list = || refusal(ExitKind::NoPeers, "the member list is gone");
             let mut live = live.ok_or_else(no_list)?;
-            check_cluster_engine(engine, &live).await?;
+            check_cluster_engine(engine, &live, tls).await?;
             listen_urls::check_ports_free(&config)?;
-            let needed = required_bytes(home, &live, engine).await?;
+            let needed = required_bytes(home, &live, engine, tls).await?;
             if let Some(former) = set_aside {
                 // A quorum is asked again right before the member's data is moved (safety 6, 13).
-                let again = find_quorum_answer(&other_peer_urls(&config)).await;
+                let again = find_quorum_answer(&other_peer_urls(&config), tls).await;
                 let what = "no quorum answers any more; nothing was set aside";
                 let again = again.ok_or_else(|| refusal(ExitKind::NoPeers, what))?;
                 let same = Decision::JoinCluster { member, set_aside };
@@ -302,9 +303,14 @@ pub(super) fn wrong_engine_refusal(home: &NodeHome, engine: EngineKind) -> Start
 /// Refuses to join a cluster that runs the other engine, because the two have different protocols.
 /// The new member would wait for the leader for ever, and as a voter it would count for a quorum
 /// without ever answering.
-async fn check_cluster_engine(engine: EngineKind, live: &MemberList) -> Result<(), StartRefusal> {
+async fn check_cluster_engine(
+    engine: EngineKind,
+    live: &MemberList,
+    tls: &NodeTls,
+) -> Result<(), StartRefusal> {
+    let client = tls.peer_client();
     let urls = live.members.iter().flat_map(|it| &it.peer_urls);
-    let answers = join_all(urls.map(|url| peer::runs_upstream_etcd(url, PEER_TIMEOUT))).await;
+    let answers = join_all(urls.map(|url| client.runs_upstream_etcd(url, PEER_TIMEOUT))).await;
     let wrong = engine == EngineKind::Embedded;
     if !answers.into_iter().flatten().any(|is_upstream| is_upstream == wrong) {
         return Ok(());
@@ -397,22 +403,21 @@ fn founding_plan(
     founding: FoundingId,
     cluster: ClusterId,
     member: MemberId,
-) -> Result<FoundingPlan, StartRefusal> {
-    let listen = config.listen_peer_urls.iter().map(|url| listen_urls::socket_address(url));
-    let listen: Result<Vec<_>, _> = listen.collect();
-    let listen = listen.map_err(|e| refusal(ExitKind::BadConfig, e))?;
+    tls: &NodeTls,
+) -> FoundingPlan {
     let mut urls = BTreeMap::<_, Vec<_>>::new();
     for (name, url) in other_members(config) {
         urls.entry(name.clone()).or_default().push(url.clone());
     }
-    Ok(FoundingPlan {
+    FoundingPlan {
         founding,
         cluster,
         node: config.name.clone(),
         member,
-        listen_addresses: listen,
+        listen_urls: config.listen_peer_urls.clone(),
+        tls: tls.peers.clone(),
         other_peer_urls: urls,
-    })
+    }
 }
 
 /// The peer URLs of the other members in the initial cluster.
@@ -433,8 +438,9 @@ async fn required_bytes(
     home: &NodeHome,
     live: &MemberList,
     engine: EngineKind,
+    tls: &NodeTls,
 ) -> Result<u64, StartRefusal> {
-    let client = Client::new(PEER_TIMEOUT);
+    let client = tls.client();
     let endpoints = live.members.iter().filter_map(|m| m.client_urls.first());
     let statuses = join_all(endpoints.map(|url| client.status(url))).await;
     let size = statuses.into_iter().flatten().map(|s| s.db_size).max().ok_or_else(|| {

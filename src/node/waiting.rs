@@ -13,6 +13,7 @@ use super::listen_urls;
 use super::state_page::{self, build_response};
 use crate::clock::{Clock, Moment};
 use crate::render::NodeConfig;
+use crate::tls::{Listener, Tls};
 
 /// Limits how often the log says that the node still waits: first after 1 s, because most waits are
 /// shorter, then after 10 s more, and then with pauses that double up to 60 s.
@@ -51,17 +52,14 @@ impl WaitReminder {
 pub(super) struct HealthPages(JoinSet<Infallible>);
 
 impl HealthPages {
-    /// Opens the pages on all ports that are free. `https://` ports stay closed, because only the
-    /// engine has their certificate.
-    pub(super) fn open(config: &NodeConfig) -> HealthPages {
-        let extra = [listen_urls::HTTP_URLS_SETTING, listen_urls::METRICS_URLS_SETTING]
-            .map(|setting| listen_urls::extra_urls(config, setting))
-            .concat();
-        let urls = config.listen_client_urls.iter().chain(&extra);
+    /// Opens the pages on all ports that are free. `tls` is for those with `https://` URLs.
+    pub(super) fn open(config: &NodeConfig, tls: &Tls) -> HealthPages {
         let mut pages = JoinSet::new();
-        for address in urls.filter_map(|url| listen_urls::socket_address(url).ok()) {
+        for url in listen_urls::client_and_metrics_urls(config) {
+            let Ok(address) = listen_urls::socket_address(&url) else { continue };
             match state_page::listen(address) {
-                Ok(listener) => {
+                Ok(socket) => {
+                    let listener = Listener { socket, tls: listen_urls::tls_for(&url, tls) };
                     pages.spawn(state_page::serve_pages(listener, |request| async move {
                         answer_health_check(&request)
                     }));

@@ -21,16 +21,17 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("wal", &["cluster"]),
     ("plan", &["cluster"]),
     ("render", &["cluster"]),
-    ("client", &["cluster", "clock", "proto"]),
-    ("engine", &["cluster", "clock", "proto", "wal"]),
-    ("node", &["cluster", "clock", "proto", "wal", "render", "client", "engine"]),
+    ("tls", &["cluster", "clock"]),
+    ("client", &["cluster", "clock", "proto", "tls"]),
+    ("engine", &["cluster", "clock", "proto", "wal", "tls"]),
+    ("node", &["cluster", "clock", "proto", "wal", "render", "tls", "client", "engine"]),
     ("execute", &["cluster", "clock", "plan", "render", "client", "engine", "node"]),
     ("operator", &["cluster", "clock", "plan", "render", "client", "node", "execute"]),
     (
         "cli",
         &[
-            "cluster", "clock", "proto", "wal", "plan", "render", "client", "engine", "node",
-            "execute", "operator",
+            "cluster", "clock", "proto", "wal", "plan", "render", "tls", "client", "engine",
+            "node", "execute", "operator",
         ],
     ),
     ("main", &["cli"]),
@@ -52,6 +53,7 @@ const CRATES: &[(&str, &[&str])] = &[
     ("kube", &["operator", "execute/pods", "cli/crd"]),
     ("openraft", &["engine/raft"]),
     ("openraft_rt_tokio", &["engine/raft"]),
+    ("rustls", &["tls"]),
     ("sled", &["engine/checkpoint"]),
 ];
 

@@ -81,6 +81,8 @@ impl Seat {
 
     pub fn config(self, ports: Vec<TcpSocket>, watchers: Arc<dyn ChangeListener>) -> RaftConfig {
         RaftConfig {
+            tls_ports: Vec::new(),
+            tls: quorate::tls::Tls::default(),
             ids: self.ids,
             is_first_start: !self.dir.join("log").exists(),
             dir: self.dir,

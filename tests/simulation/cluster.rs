@@ -81,6 +81,8 @@ impl Seat {
         let dir = self.drive().join("data");
         let is_first = !self.has_run && matches!(read_ids(&dir.join("log")), Ok(None));
         RaftConfig {
+            tls_ports: Vec::new(),
+            tls: quorate::tls::Tls::default(),
             ids: self.ids,
             dir,
             is_first_start: is_first,

@@ -30,12 +30,14 @@ use crate::engine::apply::{MemberAttributes, OpenStateError, OperationCounts, St
 use crate::engine::checkpoint::{Checkpoint, CheckpointDirectory, DiskCheckpoint};
 use crate::engine::log::{self, Log, LogError, MemberIds};
 use crate::engine::mvcc::{RecordSource, StoreError};
+use crate::engine::platform::BoundPort;
 use crate::engine::platform::sockets::AddressInUse;
 use crate::engine::platform::{self, net, threads};
 use crate::engine::replica::RaftStatus;
 use crate::engine::transport::{
     Identity, InFlightLimit, PeerServer, Peers, TransportLimits, serve,
 };
+use crate::tls::Tls;
 
 /// Why a raft node cannot start.
 #[derive(Debug, thiserror::Error)]
@@ -128,7 +130,7 @@ struct OpenedData {
 /// [`StartError`].
 pub async fn start(config: RaftConfig) -> Result<RaftNode, StartError> {
     let RaftConfig { ids, dir, is_first_start, founders, initial_peer_urls, ports, .. } = config;
-    let RaftConfig { name, client_urls, options, change_listener, .. } = config;
+    let RaftConfig { name, client_urls, options, change_listener, tls_ports, tls, .. } = config;
     let openraft = options.openraft_config()?;
     let quota = options.quota_bytes;
     let started_at = Clock.monotonic();
@@ -169,7 +171,7 @@ pub async fn start(config: RaftConfig) -> Result<RaftNode, StartError> {
     let limits = transport_limits(&options);
     let identity =
         Identity { cluster: ids.cluster, member: ids.member, incarnation: ids.incarnation };
-    let peers = Peers::new(identity, limits.clone(), clock);
+    let peers = Peers::with_tls(identity, limits.clone(), clock, tls.clone());
     let snapshot_cache = Arc::new(OutgoingSnapshotCache::default());
     let network = PeerNetwork {
         shared: Arc::clone(&shared),
@@ -193,7 +195,7 @@ pub async fn start(config: RaftConfig) -> Result<RaftNode, StartError> {
     // The operations that were applied so far were counted by an earlier process, so the counts
     // begin at zero.
     shared.applied_state.write().state.set_operation_counts(OperationCounts::default());
-    let listeners = match net::listen(ports) {
+    let listeners = match listen_for_peers(ports, tls_ports, &tls) {
         Ok(listeners) => listeners,
         Err(taken) => {
             // Nothing is served yet, so it does not matter if openraft fails to shut down.
@@ -230,6 +232,17 @@ pub async fn start(config: RaftConfig) -> Result<RaftNode, StartError> {
     spawn_tasks(&tasks, &inner, published, initial_peer_urls);
     tasks.spawn_peer_server(serve_peers(listeners, &inner, &limits));
     Ok(RaftNode { inner, tasks })
+}
+
+/// Opens the peer ports, and returns each with its certificates if it has TLS.
+fn listen_for_peers(
+    ports: Vec<BoundPort>,
+    tls_ports: Vec<BoundPort>,
+    tls: &Tls,
+) -> Result<Vec<(net::Listener, Option<Tls>)>, AddressInUse> {
+    let plain = net::listen(ports)?.into_iter().map(|it| (it, None));
+    let encrypted = net::listen(tls_ports)?.into_iter().map(|it| (it, Some(tls.clone())));
+    Ok(plain.chain(encrypted).collect())
 }
 
 fn log_peer_port_open(shared: &RaftShared, started_at: Moment) {
@@ -272,15 +285,15 @@ fn spawn_tasks(
 
 /// Serves the peer port until the node stops.
 fn serve_peers(
-    listeners: Vec<net::Listener>,
+    listeners: Vec<(net::Listener, Option<Tls>)>,
     inner: &Arc<NodeInner>,
     limits: &TransportLimits,
 ) -> impl Future<Output = ()> + use<> {
-    let ports = listeners.into_iter().map(|listener| {
+    let ports = listeners.into_iter().map(|(listener, tls)| {
         let mut stopping = inner.stopping.subscribe();
         let activity = inner.network.peers.activity();
         let (service, limits, clock) = (Arc::clone(inner), limits.clone(), inner.shared.clock);
-        serve(listener, PeerServer { service, limits, activity, clock }, async move {
+        serve(listener, PeerServer { service, limits, activity, clock, tls }, async move {
             // An error means that the node was dropped.
             let _ = stopping.wait_for(|it| *it).await;
         })
