@@ -19,8 +19,8 @@ use crate::node::home::NodeHome;
 use crate::node::listen_urls;
 use crate::node::prepare::StartRequest;
 use crate::node::run::{Engine, NodeRun, run_node};
-use crate::node::settings;
 use crate::node::state_reporter::{ReportTargets, report_early_exit};
+use crate::node::{settings, tls};
 use crate::render::{NodeConfig, env_name};
 
 /// Run one member of a cluster
@@ -103,6 +103,8 @@ Environment:
 Examples:
   quorate node                                     one member on localhost's ports
   quorate node --config-file /etc/etcd/etcd.yaml
+  quorate node --cert-file server.pem --key-file server-key.pem --trusted-ca-file ca.pem \\
+    --listen-client-urls https://127.0.0.1:2379 --advertise-client-urls https://127.0.0.1:2379
   quorate node --exec /usr/bin/etcd --name etcd1 --data-dir /var/lib/etcd/etcd1 \\
     --initial-cluster etcd1=http://192.168.2.210:2380 --initial-cluster-state new";
 
@@ -257,6 +259,7 @@ fn read_setup(
         Engine::Upstream(path.clone())
     } else {
         let options = embedded::read_options(&config).map_err(|e| BadInput(e.to_string()))?;
+        tls::check_files(&config).map_err(|e| BadInput(e.to_string()))?;
         let json = log.json;
         *log = LogSettings { json, ..options.log.clone() };
         warnings.extend_from_slice(&options.warnings);

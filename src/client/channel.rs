@@ -10,6 +10,8 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use tonic::transport::{Channel, Endpoint};
 
 use super::ClientError;
+use super::connector::TlsConnector;
+use crate::tls::Tls;
 
 /// How long a read waits for one endpoint before the next endpoint is asked as well. It is longer
 /// than a healthy cluster takes to answer a linearizable read, and too short for a person to
@@ -20,6 +22,7 @@ const HEDGE_DELAY: Duration = Duration::from_millis(100);
 #[derive(Clone, Debug)]
 pub struct Client {
     timeout: Duration,
+    tls: Tls,
     connections: Arc<Mutex<Connections>>,
 }
 
@@ -53,7 +56,12 @@ impl Client {
     /// call that changes the member list can take twice as long or more, because it first looks for
     /// an endpoint that has a quorum.
     pub fn new(timeout: Duration) -> Client {
-        Client { timeout, connections: Arc::default() }
+        Client::with_tls(timeout, Tls::default())
+    }
+
+    /// As [`Client::new`], with these certificates for `https://` endpoints.
+    pub fn with_tls(timeout: Duration, tls: Tls) -> Client {
+        Client { timeout, tls, connections: Arc::default() }
     }
 
     /// The longest time that a call on one endpoint may take.
@@ -182,16 +190,25 @@ impl Client {
         Ok((connection.channel.clone(), connection.id, connection.answer_count))
     }
 
-    fn open_channel(&self, endpoint: &str) -> Result<Channel, Box<dyn StdError + Send + Sync>> {
-        if !endpoint.starts_with("http://") {
-            return Err("not an http:// URL".into());
-        }
+    /// A channel of its own, which connects at its first call. Its calls have no time limit, so it
+    /// can be used for streams.
+    ///
+    /// # Errors
+    ///
+    /// The endpoint is not an `http://` or `https://` URL.
+    pub fn open_channel(&self, endpoint: &str) -> Result<Channel, Box<dyn StdError + Send + Sync>> {
         // Connecting gets half of the time, so that a host that is gone is reported as unreachable
         // (nothing was sent) and not as a timeout (the request may have been carried out).
-        let channel = Endpoint::from_shared(endpoint.to_owned())?
-            .connect_timeout(self.timeout / 2)
-            .connect_lazy();
-        Ok(channel)
+        let timeout = self.timeout / 2;
+        let endpoint = Endpoint::from_shared(endpoint.to_owned())?;
+        match endpoint.uri().scheme_str() {
+            Some("http") => Ok(endpoint.connect_timeout(timeout).connect_lazy()),
+            Some("https") => {
+                let connector = TlsConnector { tls: self.tls.clone(), timeout };
+                Ok(endpoint.connect_with_connector_lazy(connector))
+            }
+            _ => Err("not an http:// or https:// URL".into()),
+        }
     }
 
     /// Records how a call on a connection ended. Drops the connection if it broke or could not be

@@ -9,9 +9,10 @@
 //! even without a quorum. Decisions are based on [`Client::linearizable_members`]; the answer of
 //! [`Client::local_members`] may be outdated (safety 5).
 //!
-//! [`peer`] reads from a member's peer port, over plain HTTP/1.
+//! [`peer`] reads from a member's peer port, over HTTP/1.
 
 mod channel;
+mod connector;
 mod error;
 mod keys;
 mod members;

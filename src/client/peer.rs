@@ -1,4 +1,4 @@
-//! Reads from a member's peer port over plain HTTP/1. A joining node knows only peer URLs, so it
+//! Reads from a member's peer port over HTTP/1. A joining node knows only peer URLs, so it
 //! first asks there for the other members and their client URLs.
 //!
 //! A member answers here from its local state, without a quorum, even if it is cut off or was
@@ -15,10 +15,10 @@ use hyper::{HeaderMap, Request, Uri};
 use hyper_util::rt::TokioIo;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use tokio::net::TcpStream;
 
 use super::ClientError;
 use crate::cluster::{ClusterId, Member, MemberId, Role};
+use crate::tls::{HttpVersions, Tls};
 
 /// The largest body that is read, in bytes. A longer one is a [`ClientError::BadAnswer`].
 pub const MAX_BODY_BYTES: usize = 1 << 20;
@@ -77,32 +77,102 @@ struct WireVersion {
     etcdcluster: String,
 }
 
-/// Reads `/members` of a member's peer URL.
-///
-/// # Errors
-///
-/// [`ClientError::Unreachable`], [`ClientError::Timeout`], [`ClientError::Interrupted`], or
-/// [`ClientError::BadAnswer`] if something other than an etcd member listens there.
-pub async fn members(peer_url: &str, timeout: Duration) -> Result<PeerMembers, ClientError> {
-    let request = GetRequest::new("members by the peer port", url_under(peer_url, "members"));
-    let answer = request.run(timeout).await?;
-    let members: Vec<WireMember> = request.parse_json(&answer)?;
-    let cluster = request.cluster_id(&answer)?;
-    let mut members: Vec<_> = members.into_iter().map(Member::from).collect();
-    members.sort_unstable_by_key(|it| it.id);
-    Ok(PeerMembers { cluster, members })
+/// Reads from peer ports that may require TLS.
+#[derive(Clone, Debug, Default)]
+pub struct PeerClient {
+    tls: Tls,
 }
 
-/// The ID of the cluster whose member answers at a peer URL. An upstream etcd that was restarted
-/// before it ever reached a quorum knows its cluster ID but no member list: its `/members` is
-/// `null`.
+impl PeerClient {
+    /// A client with these certificates for `https://` URLs.
+    pub fn new(tls: Tls) -> PeerClient {
+        PeerClient { tls }
+    }
+
+    /// Reads `/members` of a member's peer URL.
+    ///
+    /// # Errors
+    ///
+    /// [`ClientError::Unreachable`], [`ClientError::Timeout`], [`ClientError::Interrupted`], or
+    /// [`ClientError::BadAnswer`] if something other than an etcd member listens there.
+    pub async fn members(
+        &self,
+        peer_url: &str,
+        timeout: Duration,
+    ) -> Result<PeerMembers, ClientError> {
+        let request = GetRequest::new("members by the peer port", url_under(peer_url, "members"));
+        let answer = request.run(&self.tls, timeout).await?;
+        let members: Vec<WireMember> = request.parse_json(&answer)?;
+        let cluster = request.cluster_id(&answer)?;
+        let mut members: Vec<_> = members.into_iter().map(Member::from).collect();
+        members.sort_unstable_by_key(|it| it.id);
+        Ok(PeerMembers { cluster, members })
+    }
+
+    /// The ID of the cluster whose member answers at a peer URL. An upstream etcd that was
+    /// restarted before it ever reached a quorum knows its cluster ID but no member list: its
+    /// `/members` is `null`.
+    ///
+    /// # Errors
+    ///
+    /// As [`PeerClient::members`].
+    pub async fn cluster_id(
+        &self,
+        peer_url: &str,
+        timeout: Duration,
+    ) -> Result<ClusterId, ClientError> {
+        let request = GetRequest::new("members by the peer port", url_under(peer_url, "members"));
+        request.cluster_id(&request.run(&self.tls, timeout).await?)
+    }
+
+    /// Whether the member at this peer URL runs an upstream etcd. Only etcd answers `/raft/probing`
+    /// (in its `rafthttp`), and the embedded engine does not.
+    ///
+    /// # Errors
+    ///
+    /// As [`PeerClient::members`].
+    pub async fn runs_upstream_etcd(
+        &self,
+        peer_url: &str,
+        timeout: Duration,
+    ) -> Result<bool, ClientError> {
+        let request =
+            GetRequest::new("raft's probe by the peer port", url_under(peer_url, "raft/probing"));
+        match request.run(&self.tls, timeout).await?.status {
+            200 => Ok(true),
+            404 => Ok(false),
+            status => Err(request.bad_answer_error(&format!("the answer has status {status}"))),
+        }
+    }
+
+    /// Sends a GET for any URL on a connection of its own. Redirects are not followed.
+    ///
+    /// # Errors
+    ///
+    /// [`ClientError::Unreachable`] if nothing was sent, [`ClientError::Timeout`],
+    /// [`ClientError::Interrupted`], or [`ClientError::BadAnswer`] if the answer is not HTTP/1 or
+    /// its body has more than [`MAX_BODY_BYTES`] bytes.
+    pub async fn http_get(&self, url: &str, timeout: Duration) -> Result<HttpAnswer, ClientError> {
+        GetRequest::new("GET", url.to_owned()).run(&self.tls, timeout).await
+    }
+}
+
+/// [`PeerClient::members`] without certificates.
 ///
 /// # Errors
 ///
-/// As [`members`].
+/// Those of that method.
+pub async fn members(peer_url: &str, timeout: Duration) -> Result<PeerMembers, ClientError> {
+    PeerClient::default().members(peer_url, timeout).await
+}
+
+/// [`PeerClient::cluster_id`] without certificates.
+///
+/// # Errors
+///
+/// Those of that method.
 pub async fn cluster_id(peer_url: &str, timeout: Duration) -> Result<ClusterId, ClientError> {
-    let request = GetRequest::new("members by the peer port", url_under(peer_url, "members"));
-    request.cluster_id(&request.run(timeout).await?)
+    PeerClient::default().cluster_id(peer_url, timeout).await
 }
 
 /// Reads `/version` of a member's peer URL.
@@ -112,36 +182,18 @@ pub async fn cluster_id(peer_url: &str, timeout: Duration) -> Result<ClusterId, 
 /// As [`members`].
 pub async fn version(peer_url: &str, timeout: Duration) -> Result<MemberVersion, ClientError> {
     let request = GetRequest::new("version by the peer port", url_under(peer_url, "version"));
-    let version: WireVersion = request.parse_json(&request.run(timeout).await?)?;
+    let version: WireVersion = request.parse_json(&request.run(&Tls::default(), timeout).await?)?;
     let agreed = !matches!(version.etcdcluster.as_str(), "" | "not_decided");
     Ok(MemberVersion { server: version.etcdserver, cluster: agreed.then_some(version.etcdcluster) })
 }
 
-/// Whether the member at this peer URL runs an upstream etcd. Only etcd answers `/raft/probing` (in
-/// its `rafthttp`), and the embedded engine does not.
+/// [`PeerClient::http_get`] without certificates.
 ///
 /// # Errors
 ///
-/// As [`members`].
-pub async fn runs_upstream_etcd(peer_url: &str, timeout: Duration) -> Result<bool, ClientError> {
-    let request =
-        GetRequest::new("raft's probe by the peer port", url_under(peer_url, "raft/probing"));
-    match request.run(timeout).await?.status {
-        200 => Ok(true),
-        404 => Ok(false),
-        status => Err(request.bad_answer_error(&format!("the answer has status {status}"))),
-    }
-}
-
-/// Sends a GET for any `http://` URL on a connection of its own. Redirects are not followed.
-///
-/// # Errors
-///
-/// [`ClientError::Unreachable`] if nothing was sent, [`ClientError::Timeout`],
-/// [`ClientError::Interrupted`], or [`ClientError::BadAnswer`] if the answer is not HTTP/1 or its
-/// body has more than [`MAX_BODY_BYTES`] bytes.
+/// Those of that method.
 pub async fn http_get(url: &str, timeout: Duration) -> Result<HttpAnswer, ClientError> {
-    GetRequest::new("GET", url.to_owned()).run(timeout).await
+    PeerClient::default().http_get(url, timeout).await
 }
 
 /// Like [`http_get`], but asks the server to answer only when the page's `ETag` differs from
@@ -165,7 +217,7 @@ pub async fn http_get_if_changed(
         headers: headers.to_vec(),
         ..GetRequest::new("GET what is new", url.to_owned())
     };
-    let answer = request.run(wait + timeout).await?;
+    let answer = request.run(&Tls::default(), wait + timeout).await?;
     Ok((answer.status != 304).then_some(answer))
 }
 
@@ -185,8 +237,8 @@ impl GetRequest {
         GetRequest { what, url, headers: Vec::new() }
     }
 
-    async fn run(&self, timeout: Duration) -> Result<HttpAnswer, ClientError> {
-        tokio::time::timeout(timeout, self.run_without_timeout()).await.unwrap_or_else(|_| {
+    async fn run(&self, tls: &Tls, timeout: Duration) -> Result<HttpAnswer, ClientError> {
+        tokio::time::timeout(timeout, self.run_without_timeout(tls)).await.unwrap_or_else(|_| {
             Err(ClientError::Timeout {
                 call: self.what,
                 endpoint: self.url.clone(),
@@ -195,13 +247,12 @@ impl GetRequest {
         })
     }
 
-    async fn run_without_timeout(&self) -> Result<HttpAnswer, ClientError> {
+    async fn run_without_timeout(&self, tls: &Tls) -> Result<HttpAnswer, ClientError> {
         let uri: Uri = self.url.parse().map_err(|error| self.unreachable_error(error))?;
-        let (Some("http"), Some(authority)) = (uri.scheme_str(), uri.authority()) else {
-            return Err(self.unreachable_error("not an http:// URL"));
-        };
-        let host = authority.host().trim_matches(['[', ']']);
-        let stream = TcpStream::connect((host, authority.port_u16().unwrap_or(80)))
+        let authority =
+            uri.authority().ok_or_else(|| self.unreachable_error("not a URL with a host"))?;
+        let stream = tls
+            .connect(&uri, HttpVersions::Http1)
             .await
             .map_err(|error| self.unreachable_error(error))?;
         let path = uri.path_and_query().map_or("/", |it| it.as_str());

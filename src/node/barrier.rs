@@ -25,6 +25,7 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::error::Error;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -32,19 +33,19 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use http_body_util::Full;
+use hyper::Response;
 use hyper::body::Bytes;
-use hyper::service::service_fn;
-use hyper::{Request, Response};
-use hyper_util::rt::TokioIo;
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
-use super::notify;
 use super::waiting::WaitReminder;
-use crate::client::{ClientError, peer};
+use super::{listen_urls, notify, state_page};
+use crate::client::ClientError;
+use crate::client::peer::PeerClient;
 use crate::cluster::{ClusterId, ExitKind, FoundingId, MemberId};
-use crate::engine::platform::sockets::{self, AcceptErrorLogger};
+use crate::engine::platform::sockets;
+use crate::tls::{Listener, PLAIN_TEXT_REFUSAL, Tls};
 
 /// The HTTP path at which a node that waits at the barrier answers on its peer port.
 const FOUNDING_PATH: &str = "/quorate/founding";
@@ -85,8 +86,10 @@ pub struct FoundingPlan {
     pub node: String,
     /// The ID of the member that will run on this node.
     pub member: MemberId,
-    /// The addresses on which this node's peer port listens.
-    pub listen_addresses: Vec<SocketAddr>,
+    /// The URLs on which this node listens for peers.
+    pub listen_urls: Vec<String>,
+    /// The certificates for the `https://` peer URLs of this node and of the others.
+    pub tls: Tls,
     /// The peer URLs of the other nodes, by node name.
     pub other_peer_urls: BTreeMap<String, Vec<String>>,
 }
@@ -129,8 +132,8 @@ pub async fn wait_for_agreement(
     // The server stops when this is dropped, because the engine needs the port as soon as this
     // function returns.
     let mut server = JoinSet::new();
-    for address in &plan.listen_addresses {
-        let listener = TcpListener::bind(address).await.map_err(|e| port_refusal(*address, &e))?;
+    for url in &plan.listen_urls {
+        let listener = listen(url, &plan.tls).await?;
         server.spawn(serve_founding_answers(listener, plan.clone(), Arc::clone(&phase)));
     }
 
@@ -219,10 +222,14 @@ async fn ask_node(plan: &FoundingPlan, urls: &[String]) -> Result<PeerReply, Sta
 /// Asks a node at one URL which founding it takes part in. If it does not wait at the barrier, asks
 /// it for its cluster.
 async fn ask_url(plan: &FoundingPlan, url: &str) -> Result<PeerReply, StartRefusal> {
-    let answer = match peer::http_get(&format!("{url}{FOUNDING_PATH}"), ANSWER_TIMEOUT).await {
+    let client = PeerClient::new(plan.tls.clone());
+    let answer = match client.http_get(&format!("{url}{FOUNDING_PATH}"), ANSWER_TIMEOUT).await {
         Ok(answer) => answer,
         Err(error) => return Ok(PeerReply::NoAnswer(format!("{url} ({})", short_cause(&error)))),
     };
+    if answer.body.starts_with(PLAIN_TEXT_REFUSAL.as_bytes()) {
+        return Ok(PeerReply::NoAnswer(format!("{url} ({PLAIN_TEXT_REFUSAL})")));
+    }
     if let Ok(answer) = serde_json::from_slice::<FoundingAnswer>(&answer.body) {
         if answer.founding == plan.founding {
             return Ok(PeerReply::Founding(answer.phase));
@@ -235,7 +242,7 @@ async fn ask_url(plan: &FoundingPlan, url: &str) -> Result<PeerReply, StartRefus
             ),
         });
     }
-    match peer::cluster_id(url, ANSWER_TIMEOUT).await {
+    match client.cluster_id(url, ANSWER_TIMEOUT).await {
         Ok(cluster) if cluster == plan.cluster => Ok(PeerReply::RunningEngine(url.to_owned())),
         Ok(cluster) => Err(StartRefusal {
             kind: ExitKind::ClusterIdMismatch,
@@ -256,16 +263,17 @@ fn short_cause(error: &ClientError) -> String {
     match error {
         ClientError::Timeout { .. } => "no answer".to_owned(),
         error => {
-            let cause = std::error::Error::source(error);
+            let cause = std::iter::successors(error.source(), |&it| it.source()).last();
             let text = cause.map_or_else(|| error.to_string(), ToString::to_string);
-            text.split(" (os error").next().unwrap_or_default().to_lowercase()
+            text.split_once(" (os error").map_or_else(|| text.clone(), |(it, _)| it.to_lowercase())
         }
     }
 }
 
 /// The refusal to start if the cluster already exists and this node did not agree to its creation.
 async fn refuse_existing_cluster(plan: &FoundingPlan, url: &str) -> StartRefusal {
-    let ran = peer::members(url, ANSWER_TIMEOUT)
+    let ran = PeerClient::new(plan.tls.clone())
+        .members(url, ANSWER_TIMEOUT)
         .await
         .is_ok_and(|list| list.members.iter().any(|m| m.id == plan.member && m.has_client_urls()));
     let (kind, what) = if ran {
@@ -282,6 +290,18 @@ async fn refuse_existing_cluster(plan: &FoundingPlan, url: &str) -> StartRefusal
     StartRefusal { kind, detail: format!("{url} runs in cluster {} already: {what}", plan.cluster) }
 }
 
+async fn listen(url: &str, tls: &Tls) -> Result<Listener, StartRefusal> {
+    let bad_config = |detail| StartRefusal { kind: ExitKind::BadConfig, detail };
+    let address = listen_urls::socket_address(url).map_err(bad_config)?;
+    let tls = listen_urls::tls_for(url, tls);
+    if tls.as_ref().is_some_and(|it| !it.can_accept()) {
+        let what = "needs a usable peer-cert-file and peer-key-file, or peer-auto-tls";
+        return Err(bad_config(format!("TLS on {url} {what}")));
+    }
+    let socket = TcpListener::bind(address).await.map_err(|e| port_refusal(address, &e))?;
+    Ok(Listener { socket, tls })
+}
+
 fn port_refusal(address: SocketAddr, error: &io::Error) -> StartRefusal {
     StartRefusal {
         kind: ExitKind::AddressInUse,
@@ -291,39 +311,17 @@ fn port_refusal(address: SocketAddr, error: &io::Error) -> StartRefusal {
 
 /// Answers the other nodes on the peer port until the task is aborted.
 async fn serve_founding_answers(
-    listener: TcpListener,
+    listener: Listener,
     plan: FoundingPlan,
     phase: Arc<Mutex<FoundingPhase>>,
-) {
-    let mut connections = JoinSet::new();
-    let mut accept_errors = AcceptErrorLogger::default();
-    loop {
-        let stream = match listener.accept().await {
-            Ok((stream, _)) => stream,
-            Err(error) => {
-                accept_errors.log_error(&error);
-                tokio::time::sleep(ROUND_INTERVAL).await;
-                continue;
-            }
-        };
-        let (plan, phase) = (plan.clone(), Arc::clone(&phase));
-        let service = service_fn(move |request: Request<hyper::body::Incoming>| {
-            let answer = FoundingAnswer {
-                founding: plan.founding,
-                node: plan.node.clone(),
-                phase: *phase.lock().unwrap_or_else(PoisonError::into_inner),
-            };
-            async move { Ok::<_, Infallible>(build_response(request.uri().path(), &answer)) }
-        });
-        connections.spawn(async move {
-            // A peer that closes the connection early asks again.
-            let _ = hyper::server::conn::http1::Builder::new()
-                .keep_alive(false)
-                .serve_connection(TokioIo::new(stream), service)
-                .await;
-        });
-        while connections.try_join_next().is_some() {}
-    }
+) -> Infallible {
+    let FoundingPlan { founding, node, .. } = plan;
+    state_page::serve_pages(listener, move |request| {
+        let phase = *phase.lock().unwrap_or_else(PoisonError::into_inner);
+        let answer = FoundingAnswer { founding, node: node.clone(), phase };
+        std::future::ready(build_response(request.uri().path(), &answer))
+    })
+    .await
 }
 
 fn build_response(path: &str, answer: &FoundingAnswer) -> Response<Full<Bytes>> {

@@ -6,8 +6,9 @@ use super::barrier::StartRefusal;
 use crate::cluster::{ExitKind, checked_url};
 use crate::engine::platform::sockets::{AddressInUse, describe_listen_error};
 use crate::render::NodeConfig;
+use crate::tls::Tls;
 
-/// The socket address of a `http://HOST:PORT` URL.
+/// The socket address of an `http://HOST:PORT` or `https://HOST:PORT` URL.
 ///
 /// # Errors
 ///
@@ -16,11 +17,21 @@ pub fn socket_address(url: &str) -> Result<SocketAddr, String> {
     // Earlier releases accepted a slash at the end of the URL, so nodes with such a setting still
     // have to start.
     let checked = checked_url(url.trim_end_matches('/'), 2379)?;
-    let rest = checked.strip_prefix("http://").ok_or_else(|| {
-        let what = if checked.starts_with("unix") { "Unix sockets are not" } else { "TLS is not" };
-        format!("{url}: only http:// URLs can be served so far; {what} built yet")
+    let rest = checked.strip_prefix("http://").or_else(|| checked.strip_prefix("https://"));
+    let rest = rest.ok_or_else(|| {
+        format!("{url}: Unix sockets are not built yet; write an http:// or https:// URL")
     })?;
     resolve_address(rest).map_err(|e| format!("{url}: {e}"))
+}
+
+/// Whether a URL asks for TLS. This accepts every spelling that [`socket_address`] does.
+pub(super) fn is_https(url: &str) -> bool {
+    url.trim().split_once("://").is_some_and(|(scheme, _)| scheme.eq_ignore_ascii_case("https"))
+}
+
+/// The certificates for a port with this URL; `None` for plain text.
+pub(super) fn tls_for(url: &str, tls: &Tls) -> Option<Tls> {
+    is_https(url).then(|| tls.clone())
 }
 
 /// The socket address of `HOST:PORT`. A host name is resolved.
@@ -46,6 +57,13 @@ pub fn extra_urls(config: &NodeConfig, setting: &str) -> Vec<String> {
     listed.map(str::trim).filter(|url| !url.is_empty()).map(str::to_owned).collect()
 }
 
+/// All URLs on which a node listens, except those for peers.
+pub(super) fn client_and_metrics_urls(config: &NodeConfig) -> Vec<String> {
+    let [http, metrics] =
+        [HTTP_URLS_SETTING, METRICS_URLS_SETTING].map(|it| extra_urls(config, it));
+    [config.listen_client_urls.clone(), http, metrics].concat()
+}
+
 /// Checks that the engine can listen on all of its addresses. URLs that only an upstream etcd
 /// understands are skipped.
 ///
@@ -53,9 +71,8 @@ pub fn extra_urls(config: &NodeConfig, setting: &str) -> Vec<String> {
 ///
 /// [`ExitKind::AddressInUse`], with the process that uses the address.
 pub fn check_ports_free(config: &NodeConfig) -> Result<(), StartRefusal> {
-    let extra =
-        [HTTP_URLS_SETTING, METRICS_URLS_SETTING].map(|name| extra_urls(config, name)).concat();
-    let urls = config.listen_peer_urls.iter().chain(&config.listen_client_urls).chain(&extra);
+    let others = client_and_metrics_urls(config);
+    let urls = config.listen_peer_urls.iter().chain(&others);
     for address in urls.filter_map(|url| socket_address(url).ok()) {
         // The port is free again at once, because the listener is dropped.
         TcpListener::bind(address).map_err(|error| StartRefusal {
@@ -93,7 +110,10 @@ mod tests {
     #[test]
     fn urls_become_addresses_or_an_error_in_one_line() {
         assert_eq!(socket_address("http://127.0.0.1:2380").unwrap().port(), 2380);
-        assert!(socket_address("https://127.0.0.1:2380").unwrap_err().contains("TLS"));
+        assert!(
+            socket_address(" HTTPS://127.0.0.1:1/").is_ok() && is_https(" HTTPS://127.0.0.1:1/")
+        );
+        assert!(socket_address("unixs://a:1").unwrap_err().contains("Unix sockets"));
         assert!(socket_address("http://127.0.0.1").is_err());
     }
 }

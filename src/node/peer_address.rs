@@ -20,6 +20,7 @@ use super::decide::StartContext;
 use super::home::{HomeLock, NodeHome, StampCopy, UnverifiedData};
 use super::listen_urls;
 use super::prepare::{PEER_TIMEOUT, new_stamp, refusal, wrong_engine_refusal};
+use super::tls::NodeTls;
 use super::unverified_data::{DataOrigin, have_common_url};
 use crate::client::{ClientError, peer};
 use crate::cluster::{DataOwner, ExitKind, Member, MemberId, MemberList, founding_member_id};
@@ -246,11 +247,16 @@ pub(super) fn save_peer_urls(
 /// Asks the running etcd for the peer URLs of its member, and saves them in the data directory.
 /// `etcdctl member update` may have changed them, and when etcd no longer runs, they cannot be read
 /// from its data.
-pub(super) async fn save_changed_peer_urls(home: &NodeHome, lock: &HomeLock, config: &NodeConfig) {
+pub(super) async fn save_changed_peer_urls(
+    home: &NodeHome,
+    lock: &HomeLock,
+    config: &NodeConfig,
+    tls: &NodeTls,
+) {
     let Ok(Some(stamp_copy)) = home.read_stamp_copy() else { return };
     let member = stamp_copy.stamp.member;
     for url in &config.initial_advertise_peer_urls {
-        let Ok(list) = peer::members(url, PROBE_TIMEOUT).await else { continue };
+        let Ok(list) = tls.peer_client().members(url, PROBE_TIMEOUT).await else { continue };
         let own = list.members.iter().find(|it| it.id == member);
         // If the member was moved here and the user has trusted its data, the list may still have
         // the old address, which is not saved.

@@ -6,9 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures_util::future::join_all;
 
 use super::prepare::PEER_TIMEOUT;
+use super::tls::NodeTls;
 use super::unverified_data::have_common_url;
-use crate::client::Client;
-use crate::client::peer::{self, PeerMembers};
+use crate::client::peer::PeerMembers;
 use crate::cluster::{Member, MemberList, Role, quorum};
 
 /// The local member lists of the members that answered, by the peer URL that was asked.
@@ -19,15 +19,15 @@ type LocalMemberLists = BTreeMap<String, PeerMembers>;
 ///
 /// The linearizable read is only tried if the peer ports of a quorum answer. If all nodes of a
 /// cluster start at the same time, each of them would otherwise wait here until its read times out.
-pub(super) async fn find_quorum_answer(peers: &[String]) -> Option<MemberList> {
-    let lists = read_local_lists(peers.iter().cloned().collect()).await;
+pub(super) async fn find_quorum_answer(peers: &[String], tls: &NodeTls) -> Option<MemberList> {
+    let lists = read_local_lists(peers.iter().cloned().collect(), tls).await;
     let endpoints: BTreeSet<_> =
         all_members(&lists).flat_map(|it| it.client_urls.iter().cloned()).collect();
     let endpoints: Vec<_> = endpoints.into_iter().collect();
-    if endpoints.is_empty() || !does_quorum_answer(peers, &lists).await {
+    if endpoints.is_empty() || !does_quorum_answer(peers, &lists, tls).await {
         return None;
     }
-    Client::new(PEER_TIMEOUT).linearizable_members(&endpoints).await.ok()
+    tls.client().linearizable_members(&endpoints).await.ok()
 }
 
 /// The member list of a cluster with two voters, of which one has started and the other one is this
@@ -40,8 +40,9 @@ pub(super) async fn find_quorum_answer(peers: &[String]) -> Option<MemberList> {
 pub(super) async fn list_of_only_started_voter(
     peers: &[String],
     own_urls: &[String],
+    tls: &NodeTls,
 ) -> Option<MemberList> {
-    let lists = read_local_lists(peers.iter().cloned().collect()).await;
+    let lists = read_local_lists(peers.iter().cloned().collect(), tls).await;
     lists.into_iter().find_map(|(url, list)| {
         let voters: Vec<_> = list.members.iter().filter(|it| it.role == Role::Voter).collect();
         let is_voter_at = |other: bool| {
@@ -63,9 +64,9 @@ fn all_members(lists: &LocalMemberLists) -> impl Iterator<Item = &Member> {
 }
 
 /// Asks each of these peer URLs for the local member list. URLs that do not answer are left out.
-async fn read_local_lists(urls: BTreeSet<String>) -> LocalMemberLists {
+async fn read_local_lists(urls: BTreeSet<String>, tls: &NodeTls) -> LocalMemberLists {
     let asked = urls.into_iter().map(|url| async {
-        let answer = peer::members(&url, PEER_TIMEOUT).await.ok()?;
+        let answer = tls.peer_client().members(&url, PEER_TIMEOUT).await.ok()?;
         Some((url, answer))
     });
     join_all(asked).await.into_iter().flatten().collect()
@@ -74,10 +75,10 @@ async fn read_local_lists(urls: BTreeSet<String>) -> LocalMemberLists {
 /// Whether the peer ports of a quorum of started voters answer, according to at least one of these
 /// lists. Each port is asked only once. Members that were added and have not started cannot answer
 /// and do not count; the linearizable read that follows shows whether the others are a quorum.
-async fn does_quorum_answer(peers: &[String], lists: &LocalMemberLists) -> bool {
+async fn does_quorum_answer(peers: &[String], lists: &LocalMemberLists, tls: &NodeTls) -> bool {
     let listed = all_members(lists).flat_map(|it| &it.peer_urls);
     let not_yet_asked = listed.filter(|url| !peers.contains(url)).cloned().collect();
-    let others = read_local_lists(not_yet_asked).await;
+    let others = read_local_lists(not_yet_asked, tls).await;
     let answers = |url: &String| lists.contains_key(url) || others.contains_key(url);
     lists.values().any(|list| {
         let voters = list.members.iter().filter(|it| it.role == Role::Voter && it.is_started());
@@ -149,9 +150,9 @@ mod tests {
         for (listener, asked) in listeners.into_iter().zip(&asked) {
             tokio::spawn(serve_members(listener, urls.clone(), started, Arc::clone(asked)));
         }
-        let peers = &urls[..known];
-        let lists = read_local_lists(peers.iter().cloned().collect()).await;
-        let has_quorum = does_quorum_answer(peers, &lists).await;
+        let (peers, tls) = (&urls[..known], &NodeTls::default());
+        let lists = read_local_lists(peers.iter().cloned().collect(), tls).await;
+        let has_quorum = does_quorum_answer(peers, &lists, tls).await;
         (has_quorum, asked.iter().map(|it| it.load(Ordering::Relaxed)).collect())
     }
 
@@ -175,7 +176,13 @@ mod tests {
             let asked = Arc::new(AtomicUsize::new(0));
             tokio::spawn(serve_members(first, urls.clone(), started, asked));
             let ask = async |own: &String| {
-                list_of_only_started_voter(&urls[..1], std::slice::from_ref(own)).await.is_some()
+                list_of_only_started_voter(
+                    &urls[..1],
+                    std::slice::from_ref(own),
+                    &NodeTls::default(),
+                )
+                .await
+                .is_some()
             };
             (ask(&urls[1]).await, ask(&"http://127.0.0.1:1".to_owned()).await)
         };

@@ -10,10 +10,11 @@ use super::node_process::{NodeProcess, clean_exit};
 use super::notify;
 use super::prepare::{StartRequest, prepare_node};
 use super::state_reporter::{self, ReportTargets};
+use super::tls::NodeTls;
 use super::upstream::EtcdBinary;
 use super::waiting::HealthPages;
 use crate::clock::Clock;
-use crate::cluster::Exit;
+use crate::cluster::{Exit, ExitKind};
 use crate::render::NodeConfig;
 
 /// All that is needed to run a node once.
@@ -85,23 +86,26 @@ impl NodeProcess {
         if let Some(address) = run.report_targets.page {
             self.reporter.open_state_page(address)?;
         }
+        let engine_kind = match run.engine {
+            Engine::Embedded(_) => EngineKind::Embedded,
+            Engine::Upstream(_) => EngineKind::Upstream,
+        };
+        let tls = NodeTls::load(&run.config, self.home.dir(), engine_kind)
+            .map_err(|it| StartRefusal { kind: ExitKind::BadConfig, detail: it.to_string() })?;
+        let _file_watchers = tls.watch_files();
         let NodeProcess { home, lock, state, signals, reporter, .. } = self;
         let prepared = async {
             let mut pages = HealthPages::default();
             // The engine is checked first, so that nothing is changed if it cannot be run.
-            let (engine, engine_kind) = match &run.engine {
-                Engine::Embedded(options) => {
-                    (CheckedEngine::Embedded(options), EngineKind::Embedded)
-                }
-                Engine::Upstream(path) => {
-                    (CheckedEngine::Upstream(EtcdBinary::new(path).await?), EngineKind::Upstream)
-                }
+            let engine = match &run.engine {
+                Engine::Embedded(options) => CheckedEngine::Embedded(options),
+                Engine::Upstream(path) => CheckedEngine::Upstream(EtcdBinary::new(path).await?),
             };
             let report_phase = |phase| {
                 state.phase = phase;
                 reporter.report(state);
                 if phase == NodePhase::Barrier {
-                    pages = HealthPages::open(&run.config);
+                    pages = HealthPages::open(&run.config, &tls.clients);
                 }
             };
             let prepared = prepare_node(
@@ -110,6 +114,7 @@ impl NodeProcess {
                 run.config.clone(),
                 run.request,
                 engine_kind,
+                &tls,
                 report_phase,
             )
             .await;
@@ -126,8 +131,10 @@ impl NodeProcess {
         // This is reported now, because it may take long until the engine runs.
         self.publish_state();
         match engine {
-            CheckedEngine::Embedded(options) => self.run_embedded(options, &prepared).await,
-            CheckedEngine::Upstream(engine) => self.run_upstream(&engine, &prepared.config).await,
+            CheckedEngine::Embedded(options) => self.run_embedded(options, &prepared, &tls).await,
+            CheckedEngine::Upstream(engine) => {
+                self.run_upstream(&engine, &prepared.config, &tls).await
+            }
         }
     }
 }

@@ -34,11 +34,12 @@ use tokio::task::{AbortHandle, JoinSet};
 use super::barrier::StartRefusal;
 use crate::cluster::{ExitKind, NodeReport};
 use crate::engine::platform::sockets::{self, AcceptErrorLogger};
+use crate::tls::{self, HttpVersions, Listener};
 
 /// The largest number of open connections. For a further one, the oldest is closed, so that a
 /// liveness probe can always connect.
 const MAX_CONNECTIONS: usize = 32;
-/// How long the header of a request may take to arrive.
+/// How long the TLS handshake may take, and then the header of the request.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(3);
 /// The longest time that a client may wait for a change.
 const MAX_WAIT: Duration = Duration::from_secs(30);
@@ -108,19 +109,20 @@ pub(super) async fn serve_state(listener: TcpListener, published: PublishedRepor
     .await
 }
 
-/// Serves small pages over plain HTTP/1 until the future is dropped.
+/// Serves small pages over HTTP/1 until the future is dropped.
 pub(crate) async fn serve_pages<A>(
-    listener: TcpListener,
+    listener: impl Into<Listener>,
     answer: impl Fn(Request<Incoming>) -> A + Clone + Send + 'static,
 ) -> Infallible
 where
     A: Future<Output = Response<Full<Bytes>>> + Send + 'static,
 {
+    let listener: Listener = listener.into();
     let mut connections = JoinSet::new();
     let mut running: VecDeque<AbortHandle> = VecDeque::new();
     let mut accept_errors = AcceptErrorLogger::default();
     loop {
-        let stream = match listener.accept().await {
+        let stream = match listener.socket.accept().await {
             Ok((stream, _)) => stream,
             Err(error) => {
                 accept_errors.log_error(&error);
@@ -138,12 +140,19 @@ where
             let answer = answer(request);
             async move { Ok::<_, Infallible>(answer.await) }
         });
-        let connection = http1::Builder::new()
-            .timer(TokioTimer::new())
-            .header_read_timeout(HEADER_TIMEOUT)
-            .max_buf_size(MAX_HEADER_BYTES)
-            .keep_alive(false)
-            .serve_connection(TokioIo::new(stream), service);
+        let tls = listener.tls.clone();
+        let connection = async move {
+            let accepted = tls::accept(stream, tls.as_ref(), HttpVersions::Http1);
+            let stream = tokio::time::timeout(HEADER_TIMEOUT, accepted).await.ok()?.ok()?;
+            http1::Builder::new()
+                .timer(TokioTimer::new())
+                .header_read_timeout(HEADER_TIMEOUT)
+                .max_buf_size(MAX_HEADER_BYTES)
+                .keep_alive(false)
+                .serve_connection(TokioIo::new(stream), service)
+                .await
+                .ok()
+        };
         running.push_back(connections.spawn(async move {
             // A client whose connection breaks or times out asks again.
             let _ = tokio::time::timeout(CONNECTION_TIMEOUT, connection).await;

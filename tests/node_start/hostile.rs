@@ -58,13 +58,13 @@ fn say(url: &str, bytes: &[u8]) -> Vec<u8> {
 }
 
 /// What a process holds in memory, in KiB.
-fn resident(node: &Node) -> u64 {
+pub(crate) fn resident(node: &Node) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{}/status", node.pid())).expect("it runs");
     let line = status.lines().find_map(|it| it.strip_prefix("VmRSS:")).expect("VmRSS");
     line.trim().trim_end_matches(" kB").trim().parse().expect("a number")
 }
 
-fn noise(length: u32) -> Vec<u8> {
+pub(crate) fn noise(length: u32) -> Vec<u8> {
     (0..length).map(|it| (it.wrapping_mul(2_654_435_761) >> 24) as u8).collect()
 }
 

@@ -26,5 +26,6 @@ mod settings;
 #[path = "../support/small_disk.rs"]
 mod small_disk;
 mod support;
+mod tls;
 mod torn;
 mod unstamped;

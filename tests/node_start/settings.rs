@@ -11,7 +11,7 @@ use super::support::{Cluster, Engine, Node, QUORATE, bare, eventually};
 /// Runs a start that is refused in a directory of its own, where it must leave nothing; the one
 /// line a person reads.
 #[track_caller]
-fn refused(args: &[&str]) -> String {
+pub(crate) fn refused(args: &[&str]) -> String {
     let dir = tempfile::tempdir().expect("a directory");
     let mut command = bare("timeout");
     command.args(["60", QUORATE, "node", "--data-dir", "data"]).args(args).current_dir(dir.path());
@@ -32,17 +32,6 @@ fn refused(args: &[&str]) -> String {
 #[test]
 fn what_is_not_built_is_refused_at_start_by_name_with_the_way_out_and_nothing_is_created() {
     for (flag, value, what) in [
-        ("cert-file", "/etc/cert.pem", "TLS"),
-        ("key-file", "/etc/key.pem", "TLS"),
-        ("trusted-ca-file", "/etc/ca.pem", "TLS"),
-        ("client-cert-auth", "true", "TLS"),
-        ("auto-tls", "true", "TLS"),
-        ("peer-cert-file", "/etc/cert.pem", "TLS"),
-        ("peer-key-file", "/etc/key.pem", "TLS"),
-        ("peer-trusted-ca-file", "/etc/ca.pem", "TLS"),
-        ("peer-client-cert-auth", "true", "TLS"),
-        ("peer-auto-tls", "true", "TLS"),
-        ("peer-cert-allowed-cn", "me", "TLS"),
         ("auth-token", "jwt,sign-method=RS256", "tokens"),
         ("host-whitelist", "etcd1", "host names"),
         ("proxy", "on", "proxy"),

@@ -120,6 +120,8 @@ pub(crate) struct Node {
     pub(crate) peer: String,
     pub(crate) client: String,
     pub(crate) home: NodeHome,
+    /// Further flags for etcdctl, such as its certificates.
+    pub(crate) ctl_flags: Vec<String>,
     engine: Engine,
     wrapper: RefCell<Option<Child>>,
 }
@@ -217,6 +219,7 @@ impl Cluster {
             client: format!("http://{HOST}:{}", free_port()),
             name,
             engine,
+            ctl_flags: Vec::new(),
             wrapper: RefCell::new(None),
         };
         let nodes = names.into_iter().map(node).collect();
@@ -421,7 +424,8 @@ impl Node {
     }
 
     pub(crate) fn ctl(&self, args: &[&str]) -> Output {
-        Node::ctl_on(&self.client, args)
+        let flags: Vec<_> = self.ctl_flags.iter().map(String::as_str).collect();
+        Node::ctl_on(&self.client, &[&flags, args].concat())
     }
 
     pub(crate) fn ctl_on(endpoint: &str, args: &[&str]) -> Output {

@@ -157,7 +157,7 @@ async fn who_answers_is_checked_and_a_strangers_no_is_not_believed() {
         let error = peers.peer(&to(&url)).call(ECHO, b"", LONG).await.unwrap_err();
         assert!(matches!(error, CallError::Unreachable { .. }), "{error:?}");
     }
-    for url in ["https://127.0.0.1:1", "nonsense", ""] {
+    for url in ["unix://127.0.0.1:1", "nonsense", ""] {
         let error = peers.peer(&to(url)).call(ECHO, b"", LONG).await.unwrap_err();
         assert!(error_text(&error).contains("not an http:// URL"), "{error:?}");
     }

@@ -168,6 +168,7 @@ impl Port {
         let (stop, stopped) = oneshot::channel();
         let hearing = Arc::<PeerActivities>::default();
         let server = PeerServer {
+            tls: None,
             service: Arc::clone(&house),
             limits,
             activity: Arc::clone(&hearing),

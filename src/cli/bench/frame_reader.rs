@@ -11,7 +11,6 @@ use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, BytesMut};
 use tokio::io::AsyncReadExt;
-use tokio::net::TcpStream;
 
 use super::frames::{
     ACK_FLAG, CONTINUATION_FRAME, DATA_FRAME, END_HEADERS_FLAG, END_STREAM_FLAG, ErrorCode, Frame,
@@ -20,6 +19,7 @@ use super::frames::{
     RST_STREAM_FRAME, SETTINGS_FRAME, WINDOW_UPDATE_FRAME,
 };
 use super::header_decoder::HeaderDecoder;
+use crate::tls::Stream;
 
 /// The longest header block, in bytes, that is accepted. It limits the memory that a faulty member
 /// can make this client use.
@@ -74,7 +74,7 @@ impl FrameReader {
     /// the connection ends.
     pub(super) fn poll_frame(
         &mut self,
-        socket: &mut TcpStream,
+        socket: &mut Stream,
         context: &mut Context<'_>,
     ) -> Poll<Result<Frame, String>> {
         loop {
@@ -97,7 +97,7 @@ impl FrameReader {
         while let Some((header, rest)) = self.buffer.split_first_chunk::<FRAME_HEADER_BYTES>() {
             let [l0, l1, l2, kind, flags, stream @ ..] = *header;
             if !self.has_begun && kind != SETTINGS_FRAME {
-                return Err("an answer that is not HTTP/2 without TLS");
+                return Err("an answer that is not HTTP/2; a TLS port needs https://");
             }
             let length = usize::from(l0) << 16 | usize::from(l1) << 8 | usize::from(l2);
             if length > MAX_FRAME_BYTES {
@@ -355,6 +355,9 @@ mod tests {
             assert_eq!(read_frames(&input, 0), Err(*what));
         }
         let answer = b"HTTP/1.1 400 Bad Request\r\n\r\n";
-        assert_eq!(read_frames(answer, 0), Err("an answer that is not HTTP/2 without TLS"));
+        assert_eq!(
+            read_frames(answer, 0),
+            Err("an answer that is not HTTP/2; a TLS port needs https://")
+        );
     }
 }

@@ -1,5 +1,5 @@
 //! A minimal gRPC client for `quorate bench`, on top of the HTTP/2 client in `http2.rs`. It
-//! supports neither TLS nor compression. A call that fails is not repeated, because the load has to
+//! does not support compression. A call that fails is not repeated, because the load has to
 //! count it as an error.
 
 use std::sync::Arc;

@@ -31,6 +31,7 @@ const TE_FIELD_PREFIX: &[u8] = b"\x40\x02te";
 pub(super) struct HeaderEncoder {
     /// The host and the port of the member, for the field `:authority`.
     authority: Bytes,
+    uses_tls: bool,
     /// The fields in the dynamic table, each with its first bytes and its value. The oldest is
     /// first.
     entries: Vec<(&'static [u8], Bytes)>,
@@ -41,10 +42,11 @@ pub(super) struct HeaderEncoder {
 }
 
 impl HeaderEncoder {
-    pub(super) fn new(authority: &str) -> HeaderEncoder {
+    pub(super) fn new(authority: &str, uses_tls: bool) -> HeaderEncoder {
         let authority = Bytes::copy_from_slice(authority.as_bytes());
         HeaderEncoder {
             authority,
+            uses_tls,
             entries: Vec::new(),
             is_table_disabled: false,
             is_size_update_sent: false,
@@ -66,7 +68,8 @@ impl HeaderEncoder {
             self.entries.clear();
             block.put_u8(0x20); // The dynamic table has a size of 0 bytes from now on.
         }
-        block.put_slice(b"\x83\x86"); // `:method: POST` and `:scheme: http`, from the static table
+        // These are `:method: POST`, and `:scheme: https` or `http`, from the static table.
+        block.put_slice(if self.uses_tls { b"\x83\x87" } else { b"\x83\x86" });
         self.put_field(PATH_FIELD_PREFIX, path, &mut block);
         let authority = self.authority.clone();
         self.put_field(AUTHORITY_FIELD_PREFIX, &authority, &mut block);
@@ -113,7 +116,7 @@ mod tests {
     #[test]
     fn a_field_is_written_in_full_once_and_then_by_its_index() {
         let (range, put) = (Bytes::from_static(b"/kv/Range"), Bytes::from_static(b"/kv/Put"));
-        let mut encoder = HeaderEncoder::new("a:1");
+        let mut encoder = HeaderEncoder::new("a:1", false);
         let in_full =
             b"\x83\x86\x44\x09/kv/Range\x41\x03a:1\x5f\x10application/grpc\x40\x02te\x08trailers";
         assert_eq!(encoder.encode_request(&range), &in_full[..]);
@@ -125,7 +128,7 @@ mod tests {
     #[test]
     fn every_field_is_written_in_full_for_a_peer_without_a_table() {
         let path = Bytes::from_static(b"/x");
-        let mut encoder = HeaderEncoder::new("a");
+        let mut encoder = HeaderEncoder::new("a", false);
         encoder.set_peer_table_size(0);
         let in_full = b"\x83\x86\x00\x05:path\x02/x\x00\x0a:authority\x01a\
             \x00\x0ccontent-type\x10application/grpc\x00\x02te\x08trailers";

@@ -17,7 +17,6 @@ use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tokio::io::AsyncWrite;
-use tokio::net::TcpStream;
 
 use super::frame_reader::{FrameReader, MAX_HEADER_BLOCK_BYTES};
 use super::frames::{
@@ -29,6 +28,7 @@ use super::frames::{
 use super::header_decoder::ResponseHeaders;
 use super::header_encoder::HeaderEncoder;
 use super::options::Endpoint;
+use crate::tls::Stream;
 
 /// How many bytes the member may send on one stream before this client has to confirm them with a
 /// window update.
@@ -119,10 +119,8 @@ impl Http2Connection {
         timeout: Duration,
     ) -> io::Result<Arc<Http2Connection>> {
         let connecting = async {
-            let stream = TcpStream::connect(endpoint.address()).await?;
-            stream.set_nodelay(true)?;
-            let connection =
-                Arc::new(Http2Connection(Mutex::new(ConnectionState::new(endpoint.authority()))));
+            let stream = endpoint.connect().await?;
+            let connection = Arc::new(Http2Connection(Mutex::new(ConnectionState::new(endpoint))));
             tokio::spawn(run_connection(Arc::downgrade(&connection), stream));
             Ok(connection)
         };
@@ -214,7 +212,7 @@ impl Drop for ClientStream {
 }
 
 impl ConnectionState {
-    fn new(authority: &str) -> ConnectionState {
+    fn new(endpoint: &Endpoint) -> ConnectionState {
         let mut output = BytesMut::new();
         output.put_slice(PREFACE);
         let settings = [
@@ -225,7 +223,7 @@ impl ConnectionState {
         put_settings(&mut output, &settings);
         put_window_update(&mut output, 0, CONNECTION_WINDOW_BYTES - DEFAULT_WINDOW_BYTES);
         ConnectionState {
-            header_encoder: HeaderEncoder::new(authority),
+            header_encoder: HeaderEncoder::new(endpoint.authority(), endpoint.uses_tls()),
             output,
             sendable: VecDeque::new(),
             streams: HashMap::new(),
@@ -400,7 +398,7 @@ impl ConnectionState {
     /// An error ends the connection.
     fn exchange_frames(
         &mut self,
-        socket: &mut TcpStream,
+        socket: &mut Stream,
         reader: &mut FrameReader,
         context: &mut Context<'_>,
     ) -> Result<(), String> {
@@ -461,7 +459,7 @@ impl StreamState {
 
 /// The task of a connection. It reads from the socket and writes to it, until the connection ends
 /// or nobody uses it any more.
-async fn run_connection(connection: Weak<Http2Connection>, mut socket: TcpStream) {
+async fn run_connection(connection: Weak<Http2Connection>, mut socket: Stream) {
     let mut reader = FrameReader::new();
     let ended = poll_fn(|context| match connection.upgrade() {
         None => Poll::Ready(None),

@@ -85,12 +85,13 @@ pub(super) struct NoConnection(pub(super) String);
 /// # Errors
 ///
 /// [`NoConnection`] if one of them cannot be opened. The load does not run with fewer connections,
-/// because its results could not be compared with those of other runs.
+/// because its results could not be compared with those of other runs. Also fails if a TLS file cannot
+/// be used.
 pub(super) async fn connect_all(
     target: &TargetOptions,
-) -> Result<Vec<Arc<SharedConnection>>, NoConnection> {
+) -> anyhow::Result<Vec<Arc<SharedConnection>>> {
     let mut connections = Vec::new();
-    for endpoint in target.endpoint_per_connection() {
+    for endpoint in target.endpoint_per_connection()? {
         connections.push(connect_one(endpoint, target.timeout).await?);
     }
     Ok(connections)

@@ -43,6 +43,8 @@ use load::NoConnection;
   quorate bench put -o json | jq .latencyMs.p99
   quorate bench put --endpoints http://10.0.0.1:2379,http://10.0.0.2:2379 \\
     --connections 2 --clients 64
+  quorate bench put --endpoints https://10.0.0.1:2379 --cacert ca.pem \\
+    --cert client.pem --key client-key.pem
 
 Ctrl-C ends a load early; what was measured is printed all the same.
 `quorate up` prints the line that sets ETCDCTL_ENDPOINTS, which is read here, too.

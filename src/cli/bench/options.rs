@@ -1,14 +1,16 @@
 //! The command-line options that several loads of `quorate bench` share, and the parsers of their
 //! values.
 
-use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
+use std::{fmt, io};
 
 use hyper::Uri;
 
 use crate::cli::BadInput;
+use crate::cli::tls_args::TlsArgs;
 use crate::cluster::parse_duration_nanos;
+use crate::tls::{HttpVersions, Stream, Tls};
 
 /// The largest value, in bytes, that the user can choose with `--value-size`. By default, members
 /// accept only requests up to 1.5 MiB, but that limit can be raised.
@@ -26,9 +28,10 @@ pub(super) struct TargetOptions {
         value_name = "URL,..",
         value_delimiter = ',',
         env = "ETCDCTL_ENDPOINTS",
-        default_value = "http://127.0.0.1:2379"
+        default_value = "http://127.0.0.1:2379",
+        value_parser = check_endpoint
     )]
-    pub(super) endpoints: Vec<Endpoint>,
+    endpoints: Vec<String>,
     /// The number of connections. They are spread evenly over the endpoints, and the clients are
     /// spread evenly over the connections
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = parse_positive_count)]
@@ -36,12 +39,29 @@ pub(super) struct TargetOptions {
     /// An operation that takes longer than this counts as failed
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_positive_time)]
     pub(super) timeout: Duration,
+    #[command(flatten)]
+    tls: TlsArgs,
 }
 
 impl TargetOptions {
+    /// The URLs of the endpoints that get a connection.
+    pub(super) fn used_urls(&self) -> impl Iterator<Item = String> {
+        let used = self.endpoints.iter().take(self.connections);
+        used.map(|it| self.tls.endpoint_url(it))
+    }
+
     /// The endpoint of each connection. The endpoints are used in turn.
-    pub(super) fn endpoint_per_connection(&self) -> Vec<Endpoint> {
-        self.endpoints.iter().cycle().take(self.connections).cloned().collect()
+    pub(super) fn endpoint_per_connection(&self) -> Result<Vec<Endpoint>, BadInput> {
+        let endpoints: Result<Vec<Endpoint>, _> = self.used_urls().map(|it| it.parse()).collect();
+        let endpoints = endpoints.map_err(BadInput)?;
+        // Variables that are meant for another cluster do not disturb a load in plain text.
+        let tls = if endpoints.iter().any(Endpoint::uses_tls) {
+            self.tls.load()?
+        } else {
+            Tls::default()
+        };
+        let endpoints = endpoints.into_iter().map(|it| Endpoint { tls: tls.clone(), ..it });
+        Ok(endpoints.cycle().take(self.connections).collect())
     }
 
     /// Tells the user if some endpoints get no load, because there are fewer connections than
@@ -193,10 +213,11 @@ pub(super) struct OutputArg {
 
 /// A member's client URL, such as `http://127.0.0.1:2379`. The user may leave out the scheme, as in
 /// the endpoints of etcdctl.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub(super) struct Endpoint {
     authority: String,
-    address: String,
+    url: Uri,
+    tls: Tls,
 }
 
 impl Endpoint {
@@ -205,15 +226,18 @@ impl Endpoint {
         &self.authority
     }
 
-    /// The host and the port to connect to.
-    pub(super) fn address(&self) -> &str {
-        &self.address
+    pub(super) fn uses_tls(&self) -> bool {
+        self.url.scheme_str() == Some("https")
+    }
+
+    pub(super) async fn connect(&self) -> io::Result<Stream> {
+        self.tls.connect(&self.url, HttpVersions::Http2).await
     }
 }
 
 impl fmt::Display for Endpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "http://{}", self.authority)
+        write!(f, "{}://{}", self.url.scheme_str().unwrap_or_default(), self.authority)
     }
 }
 
@@ -223,13 +247,10 @@ impl FromStr for Endpoint {
     fn from_str(text: &str) -> Result<Endpoint, String> {
         const HINT: &str = "give a client URL such as http://127.0.0.1:2379";
         let text = text.trim();
-        if text.starts_with("https://") {
-            return Err("TLS is not built yet; give an http:// URL".to_owned());
-        }
         let url = if text.contains("://") { text.to_owned() } else { format!("http://{text}") };
         let uri: Uri = url.parse().map_err(|_| format!("not a URL; {HINT}"))?;
-        if uri.scheme_str() != Some("http") {
-            return Err(format!("not an http:// URL; {HINT}"));
+        if !matches!(uri.scheme_str(), Some("http" | "https")) {
+            return Err(format!("not an http:// or https:// URL; {HINT}"));
         }
         if !matches!(uri.path(), "" | "/") || uri.query().is_some() {
             return Err(format!("nothing may follow host and port; {HINT}"));
@@ -239,10 +260,15 @@ impl FromStr for Endpoint {
             return Err("a name and password mean nothing here; give host and port".to_owned());
         }
         let host = uri.host().filter(|host| !host.is_empty());
-        let host = host.ok_or_else(|| format!("no host; {HINT}"))?;
-        let port = uri.port_u16().ok_or_else(|| format!("no port; {HINT}"))?;
-        Ok(Endpoint { authority: authority.to_string(), address: format!("{host}:{port}") })
+        host.ok_or_else(|| format!("no host; {HINT}"))?;
+        uri.port_u16().ok_or_else(|| format!("no port; {HINT}"))?;
+        Ok(Endpoint { authority: authority.to_string(), url: uri, tls: Tls::default() })
     }
+}
+
+/// Checks an endpoint, and keeps it as text, because a missing scheme depends on other options.
+fn check_endpoint(text: &str) -> Result<String, String> {
+    text.parse::<Endpoint>().map(|_| text.trim().trim_end_matches('/').to_owned())
 }
 
 fn parse_positive_count(text: &str) -> Result<usize, String> {
@@ -306,7 +332,6 @@ mod tests {
         assert_eq!(read("127.0.0.1:1"), Ok("http://127.0.0.1:1".to_owned()));
         assert_eq!(read("http://[::1]:2379/"), Ok("http://[::1]:2379".to_owned()));
         for (text, part) in [
-            ("https://a:1", "TLS"),
             ("http://a", "no port"),
             ("unix://a:1", "http://"),
             ("http://a:1/v3", "follow"),

@@ -53,12 +53,7 @@ impl Report {
         Report {
             load,
             end: LoadEnd::Complete,
-            endpoints: target
-                .endpoints
-                .iter()
-                .take(target.connections)
-                .map(ToString::to_string)
-                .collect(),
+            endpoints: target.used_urls().collect(),
             connections: target.connections,
             further_fields: Map::new(),
             seconds: 0.0,

@@ -1,10 +1,10 @@
 //! Accepts client connections up to a limit, serves HTTP/1 and HTTP/2 on them, and shuts down
 //! gracefully.
 //!
-//! All listeners accept HTTP/1 and cleartext HTTP/2. A client that sends nothing for
-//! [`ApiOptions::header_timeout`] after it has connected is disconnected, so that unused
-//! connections do not count for the limit. HTTP/1 requests have timeouts of their own, and HTTP/2
-//! clients are pinged when they have sent nothing for some time.
+//! All listeners accept HTTP/1 and HTTP/2, either with TLS or without. A client has
+//! [`ApiOptions::header_timeout`] for its TLS handshake and its first bytes, and less near the
+//! limit, so that unused connections do not keep others out. HTTP/1 requests have
+//! timeouts of their own, and HTTP/2 clients are pinged when they have sent nothing for some time.
 
 use std::convert::Infallible;
 use std::future::poll_fn;
@@ -20,7 +20,7 @@ use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use rustix::net::sockopt;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::{JoinError, JoinSet};
 use tonic::body::Body;
@@ -34,6 +34,7 @@ use super::replica_access::Api;
 use super::stream_scheduler::StreamScheduler;
 use crate::engine::platform::sockets::{AcceptErrorLogger, ConnectionLimitLogger};
 use crate::engine::replica::Replica;
+use crate::tls::{self, HttpVersions, Listener, Stream, Tls};
 
 /// HTTP/2's flow control windows: how many bytes a client may send on one stream, and on all
 /// streams of a connection together, before the server has read them. The second one limits the
@@ -42,6 +43,8 @@ const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
 /// The largest header of an HTTP/1 request.
 const MAX_HTTP1_HEADER_BYTES: usize = 64 << 10;
+/// How long a new client may take for its first bytes near the limit of connections.
+const CROWDED_TIMEOUT: Duration = Duration::from_secs(2);
 /// The interval of TCP keepalive probes on a connection without traffic. It is the same as in Go.
 const TCP_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
 /// The most connections to a port that serves only metrics and health checks.
@@ -92,7 +95,11 @@ impl<R: Replica> Server<R> {
     /// Serves on all listeners until `shutdown` completes. Then the server accepts no further
     /// connections, ends long-lived streams, and waits up to [`ApiOptions::shutdown_grace`] for
     /// other calls to complete.
-    pub async fn serve(self, listeners: Vec<TcpListener>, shutdown: impl Future<Output = ()>) {
+    pub async fn serve(
+        self,
+        listeners: Vec<impl Into<Listener>>,
+        shutdown: impl Future<Output = ()>,
+    ) {
         let options = self.api.options().clone();
         let (stop, stopping) = watch::channel(false);
         let dispatcher = Dispatcher::new(&self.api, self.watch);
@@ -114,7 +121,7 @@ impl<R: Replica> Server<R> {
 
 /// Serves a replica on all listeners until `shutdown` completes; see [`Server::serve`].
 pub async fn serve<R: Replica>(
-    listeners: Vec<TcpListener>,
+    listeners: Vec<impl Into<Listener>>,
     api: Arc<Api<R>>,
     shutdown: impl Future<Output = ()>,
 ) {
@@ -123,7 +130,7 @@ pub async fn serve<R: Replica>(
 
 /// Serves only metrics and health checks (etcd's `--listen-metrics-urls`) until the future is
 /// dropped. This may begin before the node is ready. The readiness check then fails.
-pub async fn serve_metrics<R: Replica>(listeners: Vec<TcpListener>, api: Arc<Api<R>>) {
+pub async fn serve_metrics<R: Replica>(listeners: Vec<impl Into<Listener>>, api: Arc<Api<R>>) {
     let options = api.options().clone();
     let max_connections = options.max_connections.min(MAX_METRICS_CONNECTIONS);
     let options = ApiOptions { max_connections, ..options };
@@ -135,7 +142,7 @@ pub async fn serve_metrics<R: Replica>(listeners: Vec<TcpListener>, api: Arc<Api
 }
 
 fn spawn_acceptors<R: Replica>(
-    listeners: Vec<TcpListener>,
+    listeners: Vec<impl Into<Listener>>,
     dispatcher: Dispatcher<R>,
     options: &ApiOptions,
     lifecycle: &LifecycleSignals,
@@ -150,7 +157,7 @@ fn spawn_acceptors<R: Replica>(
             permits: Arc::clone(&permits),
             lifecycle: lifecycle.clone(),
         };
-        tasks.spawn(acceptor.accept(listener));
+        tasks.spawn(acceptor.accept(listener.into()));
     }
     tasks
 }
@@ -201,7 +208,7 @@ struct Acceptor<R> {
 
 impl<R: Replica> Acceptor<R> {
     /// Accepts connections until the server stops, and then waits until all of them have ended.
-    async fn accept(mut self, listener: TcpListener) {
+    async fn accept(mut self, listener: Listener) {
         let mut connections = JoinSet::new();
         let (mut accept_errors, mut connection_limit) =
             (AcceptErrorLogger::default(), ConnectionLimitLogger::default());
@@ -218,7 +225,7 @@ impl<R: Replica> Acceptor<R> {
                     log_if_panicked(ended);
                     continue;
                 }
-                accepted = async { (permit.await, listener.accept().await) } => accepted,
+                accepted = async { (permit.await, listener.socket.accept().await) } => accepted,
             };
             let (Ok(permit), accepted) = accepted else { break };
             match accepted {
@@ -228,6 +235,8 @@ impl<R: Replica> Acceptor<R> {
                         options: self.options.clone(),
                         lifecycle: self.lifecycle.clone(),
                         peer,
+                        tls: listener.tls.clone(),
+                        permits: Arc::clone(&self.permits),
                     };
                     connections.spawn(async move {
                         connection.run(stream).await;
@@ -267,12 +276,26 @@ fn is_transient(error: &io::Error) -> bool {
     )
 }
 
+/// Returns when three quarters of the permits are in use, but not before [`CROWDED_TIMEOUT`].
+async fn wait_until_crowded(permits: &Semaphore, max_connections: usize) {
+    loop {
+        tokio::time::sleep(CROWDED_TIMEOUT).await;
+        if permits.available_permits() <= max_connections / 4 {
+            return;
+        }
+    }
+}
+
 /// A client's connection.
 struct HttpConnection<R> {
     dispatcher: Arc<Dispatcher<R>>,
     options: ApiOptions,
     lifecycle: LifecycleSignals,
     peer: SocketAddr,
+    /// `None` on a port for plain text.
+    tls: Option<Tls>,
+    /// The permits for further connections.
+    permits: Arc<Semaphore>,
 }
 
 impl<R: Replica> HttpConnection<R> {
@@ -284,11 +307,13 @@ impl<R: Replica> HttpConnection<R> {
         let _ = sockopt::set_tcp_keepidle(&stream, TCP_KEEPALIVE_INTERVAL);
         let _ = sockopt::set_tcp_keepintvl(&stream, TCP_KEEPALIVE_INTERVAL);
 
+        let opening = async {
+            let stream = tls::accept(stream, self.tls.as_ref(), HttpVersions::Both).await?;
+            ClientStream::detect_protocol(stream).await
+        };
         let accepted = tokio::select! {
-            accepted = tokio::time::timeout(
-                self.options.header_timeout,
-                ClientStream::detect_protocol(stream),
-            ) => accepted,
+            accepted = tokio::time::timeout(self.options.header_timeout, opening) => accepted,
+            () = wait_until_crowded(&self.permits, self.options.max_connections) => return,
             _ = self.lifecycle.stopping.wait_for(|is| *is) => return,
         };
         let ended = match accepted {
@@ -297,7 +322,7 @@ impl<R: Replica> HttpConnection<R> {
                 return;
             }
             Ok(Err(error)) => {
-                tracing::debug!(%peer, %error, "a client has disconnected before it sent anything");
+                tracing::debug!(%peer, %error, "a client was disconnected before its first request");
                 return;
             }
             Ok(Ok((Protocol::Http1, stream))) => self.serve_http1(stream).await,
@@ -316,7 +341,7 @@ impl<R: Replica> HttpConnection<R> {
         }
     }
 
-    async fn serve_http1(&mut self, stream: ClientStream<TcpStream>) -> Result<(), hyper::Error> {
+    async fn serve_http1(&mut self, stream: ClientStream<Stream>) -> Result<(), hyper::Error> {
         let (dispatcher, lifecycle) = (Arc::clone(&self.dispatcher), self.lifecycle.clone());
         let service = service_fn(move |request: Request<Incoming>| {
             let (dispatcher, mut lifecycle) = (Arc::clone(&dispatcher), lifecycle.clone());
@@ -343,7 +368,7 @@ impl<R: Replica> HttpConnection<R> {
         connection.await
     }
 
-    async fn serve_http2(&mut self, stream: ClientStream<TcpStream>) -> Result<(), hyper::Error> {
+    async fn serve_http2(&mut self, stream: ClientStream<Stream>) -> Result<(), hyper::Error> {
         let dispatcher = Arc::clone(&self.dispatcher);
         let mut scheduler = StreamScheduler::new();
         let service = service_fn(move |request| dispatcher.handle_request(request));

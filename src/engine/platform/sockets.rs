@@ -90,7 +90,7 @@ impl ConnectionLimitLogger {
             tracing::warn!(
                 connections,
                 "the maximum number of client connections is reached, and new ones wait until one \
-                 ends; the maximum is half the limit of open files, and 10000 at most"
+                 ends; the maximum follows from the limit of open files, and is 50000 at most"
             );
         }
     }

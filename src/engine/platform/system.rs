@@ -96,19 +96,32 @@ pub(crate) mod disk {
 pub(crate) mod net {
     use std::io;
 
+    use hyper::Uri;
+
     use super::super::sockets::{self, AddressInUse};
     use crate::cluster::MemberId;
+    use crate::tls::{self, HttpVersions, Tls};
 
     /// A socket that is bound to an address but does not listen yet.
     pub type BoundPort = tokio::net::TcpSocket;
 
     pub(crate) type Listener = tokio::net::TcpListener;
 
-    pub(crate) type Stream = tokio::net::TcpStream;
+    /// A connection as a listener returns it, before [`accept`].
+    pub(crate) type Socket = tokio::net::TcpStream;
 
-    /// Connects to an address. Only the simulation needs the ID of the member that connects.
-    pub(crate) async fn connect(_: MemberId, host: &str, port: u16) -> io::Result<Stream> {
-        Stream::connect((host, port)).await
+    pub(crate) type Stream = tls::Stream;
+
+    /// Connects to a peer URL. Only the simulation needs the ID of the member that connects.
+    pub(crate) async fn connect(_: MemberId, url: &Uri, tls: &Tls) -> io::Result<Stream> {
+        tls.connect(url, HttpVersions::Http1).await
+    }
+
+    /// Performs the TLS handshake with a peer, if the port has TLS.
+    pub(crate) async fn accept(socket: Socket, tls: Option<&Tls>) -> io::Result<Stream> {
+        // Frames are written as a whole, and delaying them to fill a packet would only cost time.
+        socket.set_nodelay(true)?;
+        tls::accept(socket, tls, HttpVersions::Http1).await
     }
 
     pub(crate) fn listen(ports: Vec<BoundPort>) -> Result<Vec<Listener>, AddressInUse> {

@@ -8,6 +8,7 @@ use crate::cluster::MemberId;
 use crate::engine::log::MemberIds;
 use crate::engine::platform::BoundPort;
 use crate::engine::watch::ChangeListener;
+use crate::tls::Tls;
 
 /// A member with which the cluster is created.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,8 +36,12 @@ pub struct RaftConfig {
     /// The peer URLs of the initial cluster. A member that no leader contacts asks there whether it
     /// has been removed.
     pub initial_peer_urls: Vec<String>,
-    /// The peer port on each of its addresses. The node listens on them once it has read its data.
+    /// The peer ports for plain text. The node listens on them once it has read its data.
     pub ports: Vec<BoundPort>,
+    /// The peer ports for TLS.
+    pub tls_ports: Vec<BoundPort>,
+    /// The certificates for `tls_ports`, and for connections to `https://` peer URLs.
+    pub tls: Tls,
     /// The member's name, which it publishes to the cluster.
     pub name: String,
     /// The URLs at which clients reach this member, which it publishes to the cluster.

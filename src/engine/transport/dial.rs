@@ -14,6 +14,7 @@ use super::handshake::{self, Handshake, Identity, Refusal, RefusalKind};
 use super::{Lane, TransportLimits};
 use crate::cluster::Incarnation;
 use crate::engine::platform::net::{self, Stream};
+use crate::tls::{Tls, split_url};
 
 /// The maximum length of a refusal that is read, in bytes.
 const MAX_REFUSAL_BYTES: usize = 16 << 10;
@@ -40,13 +41,15 @@ pub(super) async fn connect(
     handshake: &Handshake,
     expected_incarnation: Option<Incarnation>,
     limit: Duration,
+    tls: &Tls,
 ) -> Result<EstablishedConnection, DialError> {
     let mut chosen_error = DialError::NoUrl;
     for n in 0..urls.len() {
         let url = &urls[(preferred + n) % urls.len()];
         let timed_out = || DialError::HandshakeTimeout { url: url.clone(), limit };
         let result =
-            tokio::time::timeout(limit, connect_to(url, handshake, expected_incarnation)).await;
+            tokio::time::timeout(limit, connect_to(url, handshake, expected_incarnation, tls))
+                .await;
         match result.unwrap_or_else(|_| Err(timed_out())) {
             Ok(connection) => return Ok(connection),
             Err(error) if error_importance(&error) >= error_importance(&chosen_error) => {
@@ -69,11 +72,12 @@ pub(super) async fn identify(
     url: &str,
     own: Identity,
     limits: &TransportLimits,
+    tls: &Tls,
 ) -> Result<Identity, DialError> {
     let (lane, silence_timeout) = (Lane::Calls, limits.silence_timeout);
     let handshake = Handshake { from: own, to: own.member, lane, silence_timeout };
     let result =
-        tokio::time::timeout(limits.connect_timeout, connect_to(url, &handshake, None)).await;
+        tokio::time::timeout(limits.connect_timeout, connect_to(url, &handshake, None, tls)).await;
     let timed_out =
         |_| DialError::HandshakeTimeout { url: url.to_owned(), limit: limits.connect_timeout };
     match result.map_err(timed_out)? {
@@ -102,18 +106,13 @@ async fn connect_to(
     url: &str,
     handshake: &Handshake,
     expected_incarnation: Option<Incarnation>,
+    tls: &Tls,
 ) -> Result<EstablishedConnection, DialError> {
     let invalid_url = || DialError::InvalidUrl { url: url.to_owned() };
     let uri: Uri = url.parse().map_err(|_| invalid_url())?;
-    let (Some("http"), Some(authority)) = (uri.scheme_str(), uri.authority()) else {
-        return Err(invalid_url());
-    };
-    let host = authority.host().trim_matches(['[', ']']);
+    let authority = split_url(&uri).and(uri.authority()).ok_or_else(invalid_url)?;
     let connect = |source| DialError::Connect { url: url.to_owned(), source };
-    let port = authority.port_u16().unwrap_or(80);
-    let stream = net::connect(handshake.from.member, host, port).await.map_err(connect)?;
-    // Frames are written as a whole, and delaying them to fill a packet would only cost time.
-    stream.set_nodelay(true).map_err(connect)?;
+    let stream = net::connect(handshake.from.member, &uri, tls).await.map_err(connect)?;
 
     let http = |source| DialError::Http { url: url.to_owned(), source };
     let mut request = Request::new(Empty::<Bytes>::new());

@@ -111,8 +111,8 @@ impl CallError {
 /// Why an attempt to connect failed.
 #[derive(Debug, thiserror::Error)]
 pub enum DialError {
-    /// The URL cannot be used: it is no `http://` URL with a host.
-    #[error("{url}: not an http:// URL with a host")]
+    /// The URL cannot be used: it is no `http://` or `https://` URL with a host.
+    #[error("{url}: not an http:// or https:// URL with a host")]
     InvalidUrl {
         /// The URL.
         url: String,
@@ -123,7 +123,7 @@ pub enum DialError {
     /// The member was removed from the peers, or this node is stopping.
     #[error("it was removed from the peers")]
     PeerRemoved,
-    /// The TCP connection failed.
+    /// The TCP connection or the TLS handshake failed.
     #[error("cannot connect to {url}")]
     Connect {
         /// The URL.

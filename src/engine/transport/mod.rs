@@ -12,7 +12,7 @@
 //! member learns of its removal. After the handshake, the TCP connection carries frames
 //! ([`frame`]). There is one connection for each of the three lanes `calls`, `append` and `bulk`.
 //! Other HTTP requests, such as one for `/members`, are answered with a page from the
-//! [`PeerService`].
+//! [`PeerService`]. On an `https://` URL, all of this happens inside of TLS.
 //!
 //! These rules always hold:
 //!
@@ -110,7 +110,7 @@ pub struct TransportLimits {
     pub max_bulk_body_bytes: usize,
     /// The maximum of unanswered calls for each lane, in each direction between two members.
     pub in_flight: [InFlightLimit; 3],
-    /// The time limit for the HTTP part of a connection to the peer port.
+    /// The time limit for the TLS handshake and the HTTP part of a connection to the peer port.
     pub handshake_timeout: Duration,
     /// The maximum number of connections to the peer port without a completed handshake. The oldest
     /// one is closed if there are more.

@@ -25,6 +25,7 @@ use super::handshake::{Handshake, Identity, Refusal};
 use super::{Lane, TransportLimits};
 use crate::clock::{Clock, Moment};
 use crate::cluster::{Incarnation, MemberId};
+use crate::tls::Tls;
 
 /// The address of a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -56,6 +57,7 @@ pub struct Peer(Arc<PeerTarget>);
 #[derive(Debug)]
 struct PeersShared {
     own: Identity,
+    tls: Tls,
     limits: TransportLimits,
     clock: Clock,
     activity: Arc<PeerActivities>,
@@ -124,8 +126,14 @@ enum ConnectionLookup {
 impl Peers {
     /// Creates the peers of a member. Connections are only opened by calls.
     pub fn new(own: Identity, limits: TransportLimits, clock: Clock) -> Peers {
+        Peers::with_tls(own, limits, clock, Tls::default())
+    }
+
+    /// As [`Peers::new`], with these certificates for `https://` URLs.
+    pub fn with_tls(own: Identity, limits: TransportLimits, clock: Clock, tls: Tls) -> Peers {
         let shared = PeersShared {
             own,
+            tls,
             limits,
             clock,
             activity: Arc::default(),
@@ -162,7 +170,9 @@ impl Peers {
     ///
     /// [`DialError`] if no other member of this cluster answers there.
     pub async fn identify(&self, url: &str) -> Result<MemberId, DialError> {
-        Ok(dial::identify(url, self.shared.own, &self.shared.limits).await?.member)
+        Ok(dial::identify(url, self.shared.own, &self.shared.limits, &self.shared.tls)
+            .await?
+            .member)
     }
 
     /// Closes all connections to a peer that was removed from the cluster, and removes what is
@@ -548,8 +558,9 @@ async fn run_connect_attempt(
             let state = target.state.lock();
             (state.urls.clone(), state.preferred_url, state.incarnation)
         };
+        let tls = target.shared.tls.clone();
         drop(target);
-        dial::connect(&urls, preferred_url, &handshake, expected_incarnation, limit).await
+        dial::connect(&urls, preferred_url, &handshake, expected_incarnation, limit, &tls).await
     };
     let Some(target) = target.upgrade() else { return };
     if let Some(result) = target.finish_attempt(lane, attempt_number, dial_result) {

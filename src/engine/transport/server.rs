@@ -24,8 +24,9 @@ use super::server_connection::{self, ConnectionTask};
 use super::{Lane, PeerService, TransportLimits};
 use crate::clock::Clock;
 use crate::cluster::MemberId;
-use crate::engine::platform::net::{Listener, Stream};
+use crate::engine::platform::net::{self, Listener, Socket, Stream};
 use crate::engine::platform::sockets::AcceptErrorLogger;
+use crate::tls::Tls;
 
 /// The maximum length of a request's headers, in bytes.
 const MAX_HEADER_BYTES: usize = 16 << 10;
@@ -49,6 +50,8 @@ pub struct PeerServer<D> {
     pub activity: Arc<PeerActivities>,
     /// The clock for all timeouts.
     pub clock: Clock,
+    /// The certificates of the port; `None` for plain text.
+    pub tls: Option<Tls>,
 }
 
 /// The open connections, before and after their handshake.
@@ -162,14 +165,14 @@ impl IncomingConnections {
 }
 
 impl<D: PeerService> ServerState<D> {
-    fn accept(self: &Arc<Self>, stream: Stream, tasks: &mut JoinSet<()>) {
+    fn accept(self: &Arc<Self>, socket: Socket, tasks: &mut JoinSet<()>) {
         let mut connections = self.connections.lock();
         connections.last_id += 1;
         let id = connections.last_id;
         let connection = IncomingConnection { shared: Arc::clone(self), id };
         // The lock is held until the connection is registered, because its task may end at once and
         // remove it.
-        let task = tasks.spawn(connection.serve(stream));
+        let task = tasks.spawn(connection.serve(socket));
         connections.half_open.insert(id, task);
         connections.close_oldest_half_open(self.server.limits.max_half_open);
     }
@@ -235,14 +238,10 @@ struct IncomingConnection<D> {
 }
 
 impl<D: PeerService> IncomingConnection<D> {
-    async fn serve(self, stream: Stream) {
-        // Frames are written as a whole, and delaying them to fill a packet would only cost time.
-        if stream.set_nodelay(true).is_err() {
-            return;
-        }
-        let PeerServer { service, limits, activity, clock } = &self.shared.server;
+    async fn serve(self, socket: Socket) {
+        let PeerServer { service, limits, activity, clock, .. } = &self.shared.server;
         let Ok(Some((handshake, stream, received_bytes))) =
-            tokio::time::timeout(limits.handshake_timeout, self.perform_handshake(stream)).await
+            tokio::time::timeout(limits.handshake_timeout, self.perform_handshake(socket)).await
         else {
             return;
         };
@@ -266,7 +265,8 @@ impl<D: PeerService> IncomingConnection<D> {
 
     /// Handles the HTTP part of the connection, which is a single request. Returns the upgraded
     /// connection if the request was a successful handshake.
-    async fn perform_handshake(&self, stream: Stream) -> Option<(Handshake, Stream, Bytes)> {
+    async fn perform_handshake(&self, socket: Socket) -> Option<(Handshake, Stream, Bytes)> {
+        let stream = net::accept(socket, self.shared.server.tls.as_ref()).await.ok()?;
         let accepted_handshake = Mutex::new(None);
         let service = service_fn(|mut request: Request<Incoming>| {
             let (response, handshake) = self.shared.response_to(self.id, &request);

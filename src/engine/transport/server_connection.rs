@@ -182,7 +182,7 @@ async fn exchange_frames<D: PeerService>(
                     return Err(ConnectionError::Silent(silence_timeout));
                 }
                 if let Err(refusal) = service.authorize(&handshake) {
-                    return Err(send_refusal(&mut writer, refusal, max_body, send_buffer).await);
+                    return Err(send_refusal(&mut writer, refusal, max_body, send_buffer));
                 }
             }
         }
@@ -209,7 +209,7 @@ fn encode_result(
 }
 
 /// Sends the reason for closing the connection, if this is possible without waiting.
-async fn send_refusal(
+fn send_refusal(
     writer: &mut (impl AsyncWriteExt + Unpin),
     refusal: Refusal,
     max_body_bytes: usize,
@@ -225,7 +225,7 @@ async fn send_refusal(
     {
         // If this fails, the other member gets the same refusal when it connects again.
         let _ = writer.write_all(&send_buffer).now_or_never();
-        let _ = writer.shutdown().await;
+        let _ = writer.shutdown().now_or_never();
     }
     ConnectionError::Refused(refusal)
 }

@@ -22,7 +22,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::net::{TcpListener, TcpSocket};
+use tokio::net::TcpSocket;
 use tokio::sync::{oneshot, watch};
 use tokio::task::{AbortHandle, JoinHandle};
 
@@ -36,15 +36,17 @@ use super::data::DataWatch;
 use super::home::{NodePhase, Stamp};
 use super::node_process::{NodeProcess, clean_exit};
 use super::prepare::{PreparedNode, founding_members, other_peer_urls};
+use super::tls::NodeTls;
 use super::waiting::WaitReminder;
 use super::{listen_urls, notify};
 use crate::clock::Clock;
 use crate::cluster::{Exit, ExitKind};
 use crate::engine::api::{Api, Metrics, Server, serve_metrics};
 use crate::engine::log::{LogError, MemberIds};
-use crate::engine::platform::sockets;
+use crate::engine::platform::{BoundPort, sockets};
 use crate::engine::raft::{self, RaftConfig, RaftExit, StartError};
 use crate::engine::watch::{WatchHub, WatchLimits};
+use crate::tls::{Listener, Tls};
 
 /// How often the data directory and the log are checked.
 const DATA_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -78,10 +80,29 @@ fn text_with_sources(error: &dyn std::error::Error) -> String {
 
 /// The open ports for clients and for metrics.
 struct ClientListeners {
-    clients: Vec<TcpListener>,
+    clients: Vec<Listener>,
     /// These ports are served before there is a quorum, so that a monitor can see why the node is
     /// not ready.
-    metrics: Vec<TcpListener>,
+    metrics: Vec<Listener>,
+}
+
+/// The peer ports, which are bound but do not listen yet.
+struct PeerPorts {
+    plain: Vec<BoundPort>,
+    encrypted: Vec<BoundPort>,
+    tls: Tls,
+}
+
+impl PeerPorts {
+    fn bind(urls: &[String], tls: &Tls) -> Result<PeerPorts, StartRefusal> {
+        let (mut plain, mut encrypted) = (Vec::new(), Vec::new());
+        for (socket, url) in bind_sockets(urls)?.into_iter().zip(urls) {
+            let ports = if listen_urls::is_https(url) { &mut encrypted } else { &mut plain };
+            #[allow(clippy::useless_conversion, reason = "it is one in a simulation")]
+            ports.push(socket.into());
+        }
+        Ok(PeerPorts { plain, encrypted, tls: tls.clone() })
+    }
 }
 
 /// The running server on the client ports.
@@ -113,6 +134,7 @@ impl NodeProcess {
         &mut self,
         options: &EmbeddedOptions,
         prepared: &PreparedNode,
+        tls: &NodeTls,
     ) -> Result<Exit, StartRefusal> {
         let config = &prepared.config;
         let metrics = Metrics::new().map_err(|error| StartRefusal {
@@ -126,10 +148,10 @@ impl NodeProcess {
         let clients = [&config.listen_client_urls[..], &options.http_urls].concat();
         // The peer ports refuse connections until the engine serves them, so that peers that ask
         // early get an error at once instead of waiting.
-        let peers = bind_sockets(&config.listen_peer_urls)?;
+        let peers = PeerPorts::bind(&config.listen_peer_urls, &tls.peers)?;
         let listeners = ClientListeners {
-            clients: sockets::listen(bind_sockets(&clients)?)?,
-            metrics: sockets::listen(bind_sockets(&options.metrics_urls)?)?,
+            clients: listen(&clients, &tls.clients)?,
+            metrics: listen(&options.metrics_urls, &tls.clients)?,
         };
         let hub = WatchHub::new(WatchLimits::default());
         let started =
@@ -230,7 +252,7 @@ async fn start_raft(
     options: &EmbeddedOptions,
     prepared: &PreparedNode,
     stamp: &Stamp,
-    ports: Vec<TcpSocket>,
+    ports: PeerPorts,
     hub: Arc<WatchHub>,
 ) -> Result<raft::RaftNode, StartRefusal> {
     let Stamp { cluster, member, incarnation, .. } = *stamp;
@@ -241,8 +263,9 @@ async fn start_raft(
         is_first_start: prepared.is_first_start,
         founders: founding_members(config, cluster, member),
         initial_peer_urls: other_peer_urls(config),
-        #[allow(clippy::useless_conversion, reason = "it is one in a simulation")]
-        ports: ports.into_iter().map(Into::into).collect(),
+        ports: ports.plain,
+        tls_ports: ports.encrypted,
+        tls: ports.tls,
         name: config.name.clone(),
         client_urls: config.advertise_client_urls.clone(),
         options: options.raft.clone(),
@@ -291,6 +314,14 @@ fn serve_clients(
         serve_when_ready.abort();
     });
     ClientServer { is_ready, stop: Some(stop), task, metrics }
+}
+
+/// Listens on each URL. `tls` is for those that begin with `https://`.
+fn listen(urls: &[String], tls: &Tls) -> Result<Vec<Listener>, StartRefusal> {
+    let sockets = sockets::listen(bind_sockets(urls)?)?.into_iter().zip(urls);
+    Ok(sockets
+        .map(|(socket, url)| Listener { socket, tls: listen_urls::tls_for(url, tls) })
+        .collect())
 }
 
 /// Binds a socket to the address of each URL. Connections are refused until `sockets::listen` is

@@ -14,8 +14,14 @@ use super::gates;
 use crate::cluster::{SettingError, parse_duration_nanos};
 use crate::engine::apply::NO_QUOTA;
 use crate::engine::{api, raft};
-use crate::node::listen_urls;
+use crate::node::{listen_urls, tls};
 use crate::render::NodeConfig;
+use crate::tls::TlsError;
+
+/// The open files that are kept for the log, the store and the peers, but at most half of all.
+const RESERVED_FILES: u64 = 4096;
+/// The most client connections, whatever the limit of open files is, because each takes memory.
+const MAX_CONNECTIONS: usize = 50_000;
 
 /// The options of the embedded engine.
 #[derive(Clone, Debug)]
@@ -96,6 +102,9 @@ pub enum OptionError {
     /// The engine cannot listen on a URL.
     #[error("{0}")]
     Url(String),
+    /// A TLS setting is invalid, or would have no effect.
+    #[error(transparent)]
+    Tls(#[from] TlsError),
     /// A feature gate is unknown to etcd, or its value is neither true nor false.
     #[error("feature-gates: {0}")]
     Gate(String),
@@ -134,7 +143,7 @@ pub fn read_options(config: &NodeConfig) -> Result<EmbeddedOptions, OptionError>
         http_urls,
         metrics_urls,
         log: LogSettings::default(),
-        warnings: Vec::new(),
+        warnings: tls::check_settings(config)?,
     };
     for (name, value) in &config.extra {
         options.apply_setting(name, value)?;
@@ -150,11 +159,11 @@ pub fn read_options(config: &NodeConfig) -> Result<EmbeddedOptions, OptionError>
 }
 
 impl EmbeddedOptions {
-    /// Limits client connections to half of the files that the process may open. The other half is
-    /// for the log, the store and the peers.
+    /// Limits client connections to the number of files that the process may open, less a reserve.
     pub fn limit_connections(&mut self, max_open_files: u64) {
-        let half = usize::try_from(max_open_files / 2).unwrap_or(usize::MAX).max(1);
-        self.api.max_connections = self.api.max_connections.min(half);
+        let available = max_open_files - RESERVED_FILES.min(max_open_files.div_ceil(2));
+        self.api.max_connections =
+            usize::try_from(available).unwrap_or(usize::MAX).clamp(1, MAX_CONNECTIONS);
     }
 
     fn apply_setting(&mut self, given: &str, value: &str) -> Result<(), OptionError> {
@@ -392,7 +401,7 @@ mod tests {
         ] {
             let text = read_settings(&[(name, value)]).unwrap_err().to_string();
             assert!(text.starts_with(&format!("{name}={value}: ")), "{text}");
-            assert!(text.contains("--exec"), "{text}");
+            assert!(text.contains("leave it out"), "{text}");
         }
         let secret =
             read_settings(&[("listen-metrics-urls", "http://127.0.0.1:1,https://127.0.0.1:2")]);

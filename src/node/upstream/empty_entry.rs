@@ -15,8 +15,8 @@ use std::collections::BTreeSet;
 use futures_util::future::join_all;
 use tokio::task::JoinHandle;
 
-use crate::client::{Client, peer};
 use crate::node::prepare::PEER_TIMEOUT;
+use crate::node::tls::NodeTls;
 
 /// The task that commits an empty entry; `None` if none was needed so far.
 #[derive(Debug, Default)]
@@ -25,21 +25,22 @@ pub(super) struct EmptyEntryTask(Option<JoinHandle<()>>);
 impl EmptyEntryTask {
     /// Starts to commit an empty entry in the cluster of these peers, unless that is already under
     /// way.
-    pub(super) fn start(&mut self, peers: Vec<String>) {
+    pub(super) fn start(&mut self, peers: Vec<String>, tls: &NodeTls) {
         if self.0.as_ref().is_none_or(JoinHandle::is_finished) {
-            self.0 = Some(tokio::spawn(commit_empty_entry(peers)));
+            self.0 = Some(tokio::spawn(commit_empty_entry(peers, tls.clone())));
         }
     }
 }
 
 /// Finds the client URLs through these peers, and commits an empty entry there.
-async fn commit_empty_entry(peers: Vec<String>) {
-    let asked = peers.iter().map(|url| peer::members(url, PEER_TIMEOUT));
+async fn commit_empty_entry(peers: Vec<String>, tls: NodeTls) {
+    let peer_client = tls.peer_client();
+    let asked = peers.iter().map(|url| peer_client.members(url, PEER_TIMEOUT));
     let lists = join_all(asked).await.into_iter().flatten();
     let endpoints: BTreeSet<_> =
         lists.flat_map(|it| it.members).flat_map(|it| it.client_urls).collect();
     let endpoints: Vec<_> = endpoints.into_iter().collect();
-    match Client::new(PEER_TIMEOUT).commit_empty_entry(&endpoints).await {
+    match tls.client().commit_empty_entry(&endpoints).await {
         Ok(()) => tracing::info!(
             "the engine waits for an entry after its snapshot; the cluster was given an empty one"
         ),

@@ -22,6 +22,7 @@ use crate::node::home::{NodePhase, ProcessRef};
 use crate::node::node_process::{NodeProcess, clean_exit};
 use crate::node::notify::{self, ReadinessSocket};
 use crate::node::prepare::other_peer_urls;
+use crate::node::tls::NodeTls;
 use crate::node::{listen_urls, peer_address};
 use crate::render::NodeConfig;
 use crate::wal;
@@ -50,6 +51,7 @@ impl NodeProcess {
         &mut self,
         engine: &EtcdBinary,
         config: &NodeConfig,
+        tls: &NodeTls,
     ) -> Result<Exit, StartRefusal> {
         self.lock.make_inheritable(&self.home)?;
         let from = self.log.end_position();
@@ -63,7 +65,7 @@ impl NodeProcess {
         self.state.phase = NodePhase::Running;
         self.publish_state();
         let (status, stop_requested) =
-            self.watch_engine(&mut child, config, from, socket.as_ref()).await?;
+            self.watch_engine(&mut child, config, tls, from, socket.as_ref()).await?;
         Ok(self.determine_exit(config, engine.version(), status, stop_requested, from))
     }
 
@@ -74,6 +76,7 @@ impl NodeProcess {
         &mut self,
         child: &mut Child,
         config: &NodeConfig,
+        tls: &NodeTls,
         from: u64,
         socket: Option<&ReadinessSocket>,
     ) -> Result<(ExitStatus, bool), StartRefusal> {
@@ -109,7 +112,7 @@ impl NodeProcess {
                     self.home.unmark_first_start_if_log_exists(&self.lock)?;
                 }
                 _ = peer_urls_check.tick(), if is_ready && !stop_requested => {
-                    peer_address::save_changed_peer_urls(&self.home, &self.lock, config).await;
+                    peer_address::save_changed_peer_urls(&self.home, &self.lock, config, tls).await;
                 }
                 _ = data_check.tick() => {
                     self.check_data_dir(&mut data);
@@ -122,7 +125,7 @@ impl NodeProcess {
                         );
                     }
                     if monitor.needs_log_entry() {
-                        empty_entry.start(other_peer_urls(config));
+                        empty_entry.start(other_peer_urls(config), tls);
                     }
                     self.rotate_log().await;
                 }

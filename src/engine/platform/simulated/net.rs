@@ -14,6 +14,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
+use hyper::Uri;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Sleep;
 
@@ -21,6 +22,7 @@ use super::{SimulationRun, with_run};
 use crate::clock::{Clock, Moment};
 use crate::cluster::MemberId;
 use crate::engine::platform::sockets::AddressInUse;
+use crate::tls::{Tls, split_url};
 
 /// The maximum number of bytes in flight in one direction of a connection.
 const MAX_IN_FLIGHT_BYTES: usize = 256 << 10;
@@ -177,7 +179,8 @@ pub fn disconnect(member: MemberId, is_silent: bool) {
     });
 }
 
-pub(crate) async fn connect(from: MemberId, host: &str, port: u16) -> io::Result<Stream> {
+pub(crate) async fn connect(from: MemberId, url: &Uri, _: &Tls) -> io::Result<Stream> {
+    let (host, port, _) = split_url(url).ok_or(ErrorKind::InvalidInput)?;
     let _ = host; // all members have the same address
     let (latency, count_before) = with_run(|run| {
         let latency = run.network.latency.clone();
@@ -388,16 +391,14 @@ impl Drop for Listener {
     }
 }
 
-impl Stream {
-    #[allow(
-        clippy::unnecessary_wraps,
-        clippy::unused_self,
-        reason = "the same signature as in `system.rs`"
-    )]
-    pub(crate) fn set_nodelay(&self, _: bool) -> io::Result<()> {
-        Ok(())
-    }
+pub(crate) type Socket = Stream;
 
+/// TLS is not simulated, because its random numbers do not follow from the seed.
+pub(crate) fn accept(socket: Socket, _: Option<&Tls>) -> std::future::Ready<io::Result<Stream>> {
+    std::future::ready(Ok(socket))
+}
+
+impl Stream {
     pub(crate) fn split(&mut self) -> (ReadHalf<'_>, WriteHalf) {
         (ReadHalf { id: self.incoming, sleep: &mut self.sleep }, WriteHalf(self.outgoing))
     }

@@ -1,0 +1,126 @@
+//! Explains why a TLS connection failed, and logs that without flooding the log.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use rustls::{AlertDescription, CertificateError, Error, InvalidMessage};
+
+use super::certificate::format_time;
+use super::verify::NameNotAllowed;
+use crate::clock::{Clock, Moment};
+
+/// The same reason is logged for the same host only once in this time, because clients and peers
+/// retry several times a second.
+const LOG_INTERVAL: Duration = Duration::from_secs(30);
+/// The most lines in one [`LOG_INTERVAL`], for all hosts together.
+const MAX_LOG_LINES: usize = 64;
+
+/// The two ends of a connection, for the log.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Ends {
+    Accepted { local: SocketAddr, remote: SocketAddr },
+    Opened { remote: SocketAddr },
+}
+
+impl Ends {
+    /// Logs why the connection is closed, and returns the reason as an error.
+    pub(super) fn report(self, reason: &str) -> io::Error {
+        match self {
+            Ends::Accepted { local, remote } if is_due(remote.ip(), local.port(), reason) => {
+                tracing::warn!(%remote, %local, "rejected a connection: {reason}");
+            }
+            Ends::Opened { remote } if is_due(remote.ip(), remote.port(), reason) => {
+                tracing::warn!(%remote, "a TLS connection to a member failed: {reason}");
+            }
+            _ => {}
+        }
+        io::Error::new(io::ErrorKind::InvalidData, reason)
+    }
+
+    /// Reports an error of TLS. Errors of the socket are returned unchanged, because every port
+    /// probe and every restart of a client causes them.
+    pub(super) fn report_if_tls(self, error: io::Error) -> io::Error {
+        match error.get_ref().and_then(|it| it.downcast_ref()) {
+            Some(cause) => self.report(&describe(cause)),
+            None => error,
+        }
+    }
+}
+
+fn is_due(host: IpAddr, server_port: u16, reason: &str) -> bool {
+    static LOGGED: Mutex<BTreeMap<(IpAddr, u16, String), Moment>> = Mutex::new(BTreeMap::new());
+    let (mut logged, now) = (LOGGED.lock(), Clock.monotonic());
+    logged.retain(|_, at| now.since(*at) < LOG_INTERVAL);
+    let key = (host, server_port, reason.to_owned());
+    let is_due = logged.len() < MAX_LOG_LINES && !logged.contains_key(&key);
+    if is_due {
+        logged.insert(key, now);
+    }
+    is_due
+}
+
+/// The cause of an error of rustls, in the terms of someone who manages certificates.
+pub(super) fn describe(error: &Error) -> String {
+    match error {
+        Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
+            "the other side does not speak TLS; if it serves plain text, use an http:// URL".into()
+        }
+        Error::NoCertificatesPresented => {
+            "the client sent no certificate; it needs one that a trusted CA has signed".into()
+        }
+        Error::InvalidCertificate(error) => describe_certificate_error(error),
+        Error::PeerIncompatible(why) => {
+            format!(
+                "the two sides have no TLS version, cipher suite or key type in common ({why:?})"
+            )
+        }
+        Error::AlertReceived(AlertDescription::CertificateRequired) => {
+            "the server requires a client certificate".into()
+        }
+        Error::AlertReceived(
+            alert @ (AlertDescription::BadCertificate
+            | AlertDescription::CertificateExpired
+            | AlertDescription::CertificateRevoked
+            | AlertDescription::CertificateUnknown
+            | AlertDescription::UnknownCA
+            | AlertDescription::UnsupportedCertificate),
+        ) => format!("the other side does not accept this side's certificate ({alert:?})"),
+        error => format!("TLS failed: {error}"),
+    }
+}
+
+fn describe_certificate_error(error: &CertificateError) -> String {
+    match error {
+        CertificateError::UnknownIssuer | CertificateError::BadSignature => {
+            "the certificate is not signed by a trusted CA".into()
+        }
+        CertificateError::Revoked => "the certificate is revoked".into(),
+        CertificateError::ExpiredContext { not_after, .. } => {
+            format!("the certificate expired at {}", format_time(not_after.as_secs()))
+        }
+        CertificateError::NotValidYetContext { not_before, .. } => {
+            let time = format_time(not_before.as_secs());
+            format!("the certificate is not valid before {time}; check the clocks")
+        }
+        CertificateError::Other(other) if other.0.is::<NameNotAllowed>() => other.to_string(),
+        // rustls passes these errors of its verifier on without a variant of its own.
+        CertificateError::Other(other) => match other.to_string().as_str() {
+            "UnsupportedCertVersion" => {
+                "the certificate is not of X.509 version 3; issue it again \
+                                         with an extension, such as extendedKeyUsage"
+                    .into()
+            }
+            "CaUsedAsEndEntity" => {
+                "the certificate is that of a CA; add it to the trusted CAs, or \
+                                    issue it again with CA:FALSE"
+                    .into()
+            }
+            text => format!("the certificate is invalid: {text}"),
+        },
+        // The text may contain names from the certificate.
+        error => error.to_string().replace(char::is_control, " "),
+    }
+}

@@ -1,0 +1,224 @@
+//! Begins connections, as server and as client. The callers set the time limits.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use hyper::Uri;
+use rustls::client::Resumption;
+use rustls::pki_types::ServerName;
+use rustls::server::NoServerSessionStorage;
+use rustls::sign::SingleCertAndKey;
+use rustls::{ClientConfig, ServerConfig};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio_rustls::{TlsAcceptor, TlsConnector};
+
+use super::context::Credentials;
+use super::failure::Ends;
+use super::files::KeyPair;
+use super::{Stream, Tls, source_address};
+
+/// The first byte that a TLS client sends (RFC 8446 §5.1). No HTTP request begins with it.
+const HANDSHAKE_RECORD: u8 = 0x16;
+/// How long, and how many bytes, a rejected client may still send before its socket is closed.
+const LINGER_TIME: Duration = Duration::from_millis(500);
+const MAX_LINGER_BYTES: u64 = 64 << 10;
+
+/// What a TLS port logs for a client without TLS, and answers to it with status 400.
+pub const PLAIN_TEXT_REFUSAL: &str = "plain text was sent to a TLS port; use an https:// URL";
+const TLS_REFUSAL: &str = "TLS was sent to a plain-text port; use an http:// URL";
+
+/// The versions of HTTP that one side offers in the handshake (ALPN).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HttpVersions {
+    /// Only HTTP/1.
+    Http1,
+    /// Only HTTP/2, which gRPC needs.
+    Http2,
+    /// Both. A client that offers both gets HTTP/1. Such clients are probes and monitors, and a
+    /// node that is not ready answers only over HTTP/1.
+    Both,
+}
+
+impl HttpVersions {
+    fn alpn_names(self) -> Vec<Vec<u8>> {
+        let names: &[&str] = match self {
+            HttpVersions::Http1 => &["http/1.1", "http/1.0"],
+            HttpVersions::Http2 => &["h2"],
+            HttpVersions::Both => &["http/1.1", "h2", "http/1.0"],
+        };
+        names.iter().map(|it| it.as_bytes().to_vec()).collect()
+    }
+}
+
+/// A listening socket, for either TLS or plain text.
+#[derive(Debug)]
+pub struct Listener {
+    /// The socket. Its connections are passed to [`accept`].
+    pub socket: TcpListener,
+    /// `None` for plain text.
+    pub tls: Option<Tls>,
+}
+
+impl From<TcpListener> for Listener {
+    fn from(socket: TcpListener) -> Listener {
+        Listener { socket, tls: None }
+    }
+}
+
+/// The host and the port of an `http://` or `https://` URL, and whether it is the latter.
+pub fn split_url(url: &Uri) -> Option<(&str, u16, bool)> {
+    let (default_port, uses_tls) = match url.scheme_str()? {
+        "http" => (80, false),
+        "https" => (443, true),
+        _ => return None,
+    };
+    Some((url.host()?.trim_matches(['[', ']']), url.port_u16().unwrap_or(default_port), uses_tls))
+}
+
+/// Waits for a client's first byte, and performs the handshake if the port has TLS.
+///
+/// # Errors
+///
+/// The client has disconnected, or is rejected. A rejection is logged with its reason.
+pub async fn accept(
+    mut socket: TcpStream,
+    tls: Option<&Tls>,
+    versions: HttpVersions,
+) -> io::Result<Stream> {
+    let mut first = [0];
+    if socket.peek(&mut first).await? == 0 {
+        return Err(io::ErrorKind::UnexpectedEof.into());
+    }
+    let reason = match (tls, first == [HANDSHAKE_RECORD]) {
+        (None, false) => return Ok(socket.into()),
+        // The future is large, and would otherwise take memory in the task of every connection.
+        (Some(tls), true) => return Box::pin(tls.accept(socket, versions)).await,
+        (None, true) => TLS_REFUSAL,
+        (Some(_), false) => PLAIN_TEXT_REFUSAL,
+    };
+    let ends = Ends::Accepted { local: socket.local_addr()?, remote: socket.peer_addr()? };
+    let error = ends.report(reason);
+    let answer = format!("HTTP/1.1 400 Bad Request\r\nconnection: close\r\n\r\n{reason}\n");
+    socket.write_all(answer.as_bytes()).await?;
+    close_after_answer(socket).await;
+    Err(error)
+}
+
+/// Reads what a rejected client still sends. Closing a socket with unread bytes resets the
+/// connection, and the client would report that instead of the reason.
+async fn close_after_answer(mut socket: TcpStream) {
+    let drain = async {
+        socket.shutdown().await?;
+        tokio::io::copy(&mut socket.take(MAX_LINGER_BYTES), &mut tokio::io::sink()).await
+    };
+    // The socket is closed whatever the result is.
+    let _ = tokio::time::timeout(LINGER_TIME, drain).await;
+}
+
+impl Tls {
+    async fn accept(&self, socket: TcpStream, versions: HttpVersions) -> io::Result<Stream> {
+        let remote = socket.peer_addr()?;
+        let ends = Ends::Accepted { local: socket.local_addr()?, remote };
+        self.wait_for_handshake_turn().await;
+        let credentials = self.credentials();
+        let acceptor = TlsAcceptor::from(Arc::new(self.server_config(&credentials, versions)?));
+        let stream = match acceptor.accept(socket).into_fallible().await {
+            Ok(stream) => stream,
+            Err((error, socket)) => {
+                let error = ends.report_if_tls(error);
+                close_after_answer(socket).await;
+                return Err(error);
+            }
+        };
+        let chain = stream.get_ref().1.peer_certificates();
+        if self.settings().checks_source_address
+            && let Some([leaf, ..]) = chain
+        {
+            source_address::check(leaf, remote.ip()).await.map_err(|why| ends.report(&why))?;
+        }
+        let certificate = self.register(&credentials, chain, None);
+        Ok(Stream::encrypted(stream.into(), certificate, ends))
+    }
+
+    /// Connects to an `http://` URL in plain text, or to an `https://` URL with TLS.
+    ///
+    /// # Errors
+    ///
+    /// The URL has another scheme, or the connection or the handshake fails. With TLS 1.3, a server
+    /// that refuses the client's certificate causes an error only at the first read.
+    pub async fn connect(&self, url: &Uri, versions: HttpVersions) -> io::Result<Stream> {
+        let (host, port, uses_tls) =
+            split_url(url).ok_or_else(|| io::Error::other("not an http:// or https:// URL"))?;
+        let socket = TcpStream::connect((host, port)).await?;
+        // Messages are written as a whole, and delaying them to fill a packet would only cost time.
+        socket.set_nodelay(true)?;
+        if uses_tls {
+            Box::pin(self.begin(socket, host, versions)).await
+        } else {
+            Ok(socket.into())
+        }
+    }
+
+    /// Performs the handshake as the client.
+    async fn begin(
+        &self,
+        socket: TcpStream,
+        host: &str,
+        versions: HttpVersions,
+    ) -> io::Result<Stream> {
+        let ends = Ends::Opened { remote: socket.peer_addr()? };
+        let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
+        let credentials = self.credentials();
+        let connector = TlsConnector::from(Arc::new(self.client_config(&credentials, versions)?));
+        let stream = connector.connect(name.clone(), socket).await;
+        let stream = stream.map_err(|error| ends.report_if_tls(error))?;
+        let chain = stream.get_ref().1.peer_certificates();
+        let certificate = self.register(&credentials, chain, Some(name));
+        Ok(Stream::encrypted(stream.into(), certificate, ends))
+    }
+
+    fn server_config(
+        &self,
+        credentials: &Credentials,
+        versions: HttpVersions,
+    ) -> io::Result<ServerConfig> {
+        let pair = credentials.server_pair.as_ref();
+        let pair = pair.ok_or_else(|| io::Error::other("the port has no certificate"))?;
+        let protocol = &self.settings().protocol;
+        let mut config = ServerConfig::builder_with_provider(Arc::clone(&protocol.provider))
+            .with_protocol_versions(&protocol.versions)
+            .map_err(io::Error::other)?
+            .with_client_cert_verifier(credentials.verifier.clone())
+            .with_cert_resolver(resolver(pair));
+        config.alpn_protocols = versions.alpn_names();
+        config.session_storage = Arc::new(NoServerSessionStorage {});
+        config.send_tls13_tickets = 0;
+        Ok(config)
+    }
+
+    fn client_config(
+        &self,
+        credentials: &Credentials,
+        versions: HttpVersions,
+    ) -> io::Result<ClientConfig> {
+        let protocol = &self.settings().protocol;
+        let builder = ClientConfig::builder_with_provider(Arc::clone(&protocol.provider))
+            .with_protocol_versions(&protocol.versions)
+            .map_err(io::Error::other)?
+            .dangerous()
+            .with_custom_certificate_verifier(credentials.verifier.clone());
+        let mut config = match &credentials.client_pair {
+            Some(pair) => builder.with_client_cert_resolver(resolver(pair)),
+            None => builder.with_no_client_auth(),
+        };
+        config.alpn_protocols = versions.alpn_names();
+        config.resumption = Resumption::disabled();
+        Ok(config)
+    }
+}
+
+fn resolver(pair: &KeyPair) -> Arc<SingleCertAndKey> {
+    Arc::new(Arc::clone(&pair.certified_key).into())
+}

@@ -1,0 +1,34 @@
+//! TLS for the ports of a node and for connections to members, with rustls.
+//!
+//! ```text
+//! TlsSettings ──load──> Tls ──┬── accept ───┬──> Stream
+//!                        ^    └── connect ──┘
+//!                   watch_files
+//! ```
+//!
+//! A [`Tls`] has the contents of one set of files, such as those for the peer port. Each handshake
+//! uses the contents that were loaded last. If the trusted CAs or the revocation list change, open
+//! connections are verified again, and closed if they fail. Sessions are never resumed, because
+//! that would skip the verification.
+//!
+//! Which certificates are accepted follows etcd's `client/pkg/transport`. `docs/tls.md` lists the
+//! differences.
+
+mod certificate;
+mod context;
+mod failure;
+mod files;
+mod handshake;
+mod protocol;
+mod self_signed;
+mod settings;
+mod source_address;
+mod stream;
+mod verify;
+
+pub use context::Tls;
+pub use handshake::{HttpVersions, Listener, PLAIN_TEXT_REFUSAL, accept, split_url};
+pub use protocol::ProtocolOptions;
+pub use self_signed::SelfSigned;
+pub use settings::{AllowedNames, KeyPairFiles, ServerTrust, TlsError, TlsFile, TlsSettings};
+pub use stream::Stream;
