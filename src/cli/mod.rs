@@ -40,6 +40,7 @@ mod screen;
 mod snapshot;
 mod status;
 mod stop_signals;
+mod tls_args;
 mod up;
 mod up_shared;
 mod view;
