@@ -57,7 +57,8 @@ fn changed_file(mut input: Input<'_>) -> Vec<u8> {
     while !input.is_empty() {
         let page = usize::from(input.u8()) % (file.len() / PAGE_BYTES);
         let offset = usize::from(u16::from_le_bytes([input.u8(), input.u8()])) % PAGE_BYTES;
-        for (old, new) in file[page * PAGE_BYTES + offset..].iter_mut().zip(input.prefixed_bytes()) {
+        for (old, new) in file[page * PAGE_BYTES + offset..].iter_mut().zip(input.prefixed_bytes())
+        {
             *old = *new;
         }
     }

@@ -195,6 +195,18 @@ async fn a_bumped_revision_hides_the_history_and_survives_a_move_to_etcd() {
 }
 
 #[tokio::test]
+async fn a_snapshot_is_saved_over_tls_from_the_endpoint_that_answers() {
+    let mut ours = Member::new(Quorate, "ours");
+    ours.client_url = ours.client_url.replace("http:", "https:");
+    ours.start(&["--auto-tls"]);
+    ours.wait_until(async || ours.log().contains("ready to serve")).await;
+    let stopped = Member::new(Quorate, "stopped").client_url.replace("http://", "");
+    let endpoints = format!("--endpoints={stopped},{}", ours.client_url);
+    ours.run(Quorate, &["snapshot", "save", "tls.db", &endpoints, "--insecure-skip-tls-verify"]);
+    assert_eq!(status(&ours, Quorate, "tls.db")[0], 1);
+}
+
+#[tokio::test]
 async fn files_with_users_or_damage_are_refused_and_leave_nothing_behind() {
     let mut etcd = Member::started(Etcd).await;
     etcd.run(Etcd, &["put", "k", "a value"]);

@@ -17,6 +17,7 @@ use super::status::{CHECK_PASSES, CheckedFile, check_file};
 use crate::cli::BadInput;
 use crate::cli::inspect::human_bytes;
 use crate::cli::stop_signals::StopSignals;
+use crate::cli::tls_args::TlsArgs;
 use crate::client::Client;
 use crate::cluster::{checked_url, parse_duration_nanos};
 
@@ -42,6 +43,8 @@ pub(super) struct Args {
     /// How long the download may take [default: no limit]
     #[arg(long, value_name = "TIME", env = "ETCDCTL_COMMAND_TIMEOUT", value_parser = parse_timeout)]
     command_timeout: Option<Duration>,
+    #[command(flatten)]
+    tls: TlsArgs,
 }
 
 fn parse_timeout(text: &str) -> Result<Duration, &'static str> {
@@ -50,10 +53,14 @@ fn parse_timeout(text: &str) -> Result<Duration, &'static str> {
 }
 
 pub(super) async fn run(args: Args) -> anyhow::Result<()> {
-    let endpoints = args.endpoints.iter().map(|it| checked_url(it, 2379));
+    let endpoints = args
+        .endpoints
+        .iter()
+        .map(|it| checked_url(&args.tls.endpoint_url(it.trim().trim_end_matches('/')), 2379));
     let endpoints: Result<Vec<_>, _> = endpoints.collect();
     let endpoints = endpoints.map_err(|it| BadInput(format!("--endpoints: {it}")))?;
-    let client = Client::new;
+    let tls = args.tls.load()?;
+    let client = |timeout| Client::with_tls(timeout, tls.clone());
     let mut signals = StopSignals::new()?;
     let mut partial = create_partial_file(&args.file)?;
     let save = async {
