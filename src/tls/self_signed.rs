@@ -7,7 +7,7 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::Path;
 use std::time::Duration;
 
-use rcgen::{CertificateParams, DnType, KeyPair, date_time_ymd};
+use rcgen::{CertificateParams, DnType, KeyPair, PKCS_ECDSA_P256_SHA256, date_time_ymd};
 
 use super::context::unix_time;
 use super::files::read_key_pair;
@@ -67,7 +67,8 @@ impl SelfSigned {
         let now = date_time_ymd(1970, 1, 1) + unix_time();
         params.not_before = now - CLOCK_TOLERANCE;
         params.not_after = now + YEAR * self.years;
-        let key = KeyPair::generate().map_err(io::Error::other)?;
+        // rcgen's default is P-384, with which a handshake takes several times as long.
+        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(io::Error::other)?;
         let certificate = params.self_signed(&key).map_err(io::Error::other)?;
 
         DirBuilder::new().recursive(true).mode(0o700).create(dir)?;

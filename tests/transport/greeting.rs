@@ -159,7 +159,7 @@ async fn who_answers_is_checked_and_a_strangers_no_is_not_believed() {
     }
     for url in ["unix://127.0.0.1:1", "nonsense", ""] {
         let error = peers.peer(&to(url)).call(ECHO, b"", LONG).await.unwrap_err();
-        assert!(error_text(&error).contains("not an http:// URL"), "{error:?}");
+        assert!(error_text(&error).contains("not an http:// or https:// URL"), "{error:?}");
     }
 }
 

@@ -30,6 +30,10 @@ fn params(name: &str, hosts: &[&str]) -> CertificateParams {
     params
 }
 
+fn new_key() -> KeyPair {
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap()
+}
+
 fn write(dir: &tempfile::TempDir, name: &str, contents: impl AsRef<[u8]>) -> String {
     let path = dir.path().join(name);
     fs::write(&path, contents).unwrap();
@@ -40,7 +44,7 @@ impl Ca {
     pub(crate) fn new(name: &str) -> Ca {
         let (dir, mut params) = (tempfile::tempdir().unwrap(), params(name, &[]));
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let issuer = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
+        let issuer = CertifiedIssuer::self_signed(params, new_key()).unwrap();
         let cert = write(&dir, "ca.pem", issuer.pem());
         let key = write(&dir, "ca-key.pem", issuer.key().serialize_pem());
         Ca { issuer, dir, own: Pair { cert, key } }
@@ -65,7 +69,7 @@ impl Ca {
         hosts: &[&str],
         change: impl FnOnce(&mut CertificateParams),
     ) -> Pair {
-        let (mut params, key) = (params(name, hosts), KeyPair::generate().unwrap());
+        let (mut params, key) = (params(name, hosts), new_key());
         change(&mut params);
         let certificate = params.signed_by(&key, &self.issuer).unwrap();
         Pair {
