@@ -36,7 +36,7 @@ impl Drop for Up<'_> {
 }
 
 /// Each command and arguments with which it prints something, on a machine that runs a cluster.
-const PRINTS: [(&str, &[&str]); 21] = [
+const PRINTS: [(&str, &[&str]); 22] = [
     ("init", &["hosts", "-f", "-"]),
     ("up", &["--help"]),
     ("status", &["-o", "yaml"]),
@@ -51,6 +51,7 @@ const PRINTS: [(&str, &[&str]); 21] = [
     ("render", &["-f", "hosts.yaml"]),
     ("inspect", &[]),
     ("aside", &["list"]),
+    ("snapshot", &["--help"]),
     ("node", &["--version"]),
     ("operator", &["--help"]),
     ("kubectl", &["--help"]),
