@@ -10,12 +10,12 @@ use crate::execute::local::Engine;
 
 /// Print the cluster file that takes over a running etcd cluster
 ///
-/// Run this as root on one host of an etcd cluster that was set up by hand. It reads the settings of
-/// the etcd that runs here and the list of its members, and changes nothing.
+/// Run this as root on one host of an etcd cluster that was set up by hand. It reads the settings
+/// of the etcd that runs here and the list of its members, and changes nothing.
 ///
 /// Then install the file on every host. Once all agents answer, they restart the members one at a
-/// time, the leader last, with the same binary, data directory and user. `quorate release` gives the
-/// cluster back.
+/// time, the leader last, with the same binary, data directory and user. `quorate release` gives
+/// the cluster back.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  quorate adopt > cluster.yaml      on one host\n  \
     quorate install -f cluster.yaml   on every host\n\n\

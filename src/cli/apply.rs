@@ -61,7 +61,8 @@ async fn apply_spec(home: &ClusterHome, spec: &HostSpec) -> anyhow::Result<ExitC
     Ok(ExitCode::SUCCESS)
 }
 
-/// An observation in which a quorum answers; `None` if there is none within the time of an election.
+/// An observation in which a quorum answers; `None` if there is none within the time of an
+/// election.
 pub(super) async fn observe_quorum(
     observer: &mut HostObserver,
 ) -> anyhow::Result<Option<HostObservation>> {

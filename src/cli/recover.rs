@@ -1,5 +1,5 @@
-//! The command `quorate recover`, which shows what is left of a cluster without a quorum, and has the
-//! agent of this host make a new cluster of it.
+//! The command `quorate recover`, which shows what is left of a cluster without a quorum, and has
+//! the agent of this host make a new cluster of it.
 
 use std::io::{IsTerminal, stdin};
 use std::process::ExitCode;
@@ -30,8 +30,8 @@ const AGENT_TIMEOUT: Duration = Duration::from_secs(15);
 /// options, this only shows what each host has, and the command that would recover the cluster.
 ///
 /// With --from, the data of that node becomes a cluster of one member with a new cluster ID. Writes
-/// that only the lost hosts had are gone. The former data is set aside, so the disk needs room for a
-/// copy. The other hosts join as new members when their agents answer.
+/// that only the lost hosts had are gone. The former data is set aside, so the disk needs room for
+/// a copy. The other hosts join as new members when their agents answer.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  \
     quorate recover                                   look, and change nothing\n  \

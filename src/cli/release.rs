@@ -22,9 +22,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 /// Give the members of a cluster on several hosts back to systemd
 ///
-/// Run this on one host of a healthy cluster whose engine is an upstream etcd. The agents restart the
-/// members one at a time, the leader last, as the units that ran them before `quorate adopt`, or as
-/// etcd.service. Each gets a config file with the present members and settings, and keeps its data.
+/// Run this on one host of a healthy cluster whose engine is an upstream etcd. The agents restart
+/// the members one at a time, the leader last, as the units that ran them before `quorate adopt`,
+/// or as etcd.service. Each gets a config file with the present members and settings, and keeps its
+/// data.
 ///
 /// From then on the agents change nothing, and can be removed. Ctrl-C only stops the waiting.
 #[derive(Debug, clap::Args)]

@@ -64,7 +64,8 @@ const IDLE_STEP: &str = "done";
 pub(super) const ALARM_ADVICE: &str =
     "writes are refused; remove the cause, then run `etcdctl alarm disarm`";
 
-/// The alarms that any member reports, in etcd's words. They outlive the member that has raised them.
+/// The alarms that any member reports, in etcd's words. They outlive the member that has raised
+/// them.
 pub(super) fn active_alarms(statuses: &BTreeMap<NodeName, LastStatus>) -> BTreeSet<String> {
     let errors = statuses.values().flat_map(|it| &it.status.errors);
     errors.filter(|it| it.contains("alarm:")).map(|it| it.trim().to_owned()).collect()

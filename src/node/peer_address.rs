@@ -2,9 +2,9 @@
 //! of the node with the address at which the cluster reaches the data's member.
 //!
 //! [`unverified_data`](super::unverified_data) decides with this information whether the node may
-//! start. If so, this module writes the stamp, a file that says whose data the node has, if the home
-//! has none. It also keeps the member's peer URLs in the copy of the stamp in the data directory up
-//! to date.
+//! start. If so, this module writes the stamp, a file that says whose data the node has, if the
+//! home has none. It also keeps the member's peer URLs in the copy of the stamp in the data
+//! directory up to date.
 
 use std::time::Duration;
 

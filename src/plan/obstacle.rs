@@ -325,9 +325,7 @@ impl Obstacle {
                     .into()
             }
             Obstacle::RecoveryRequired(Loss::OnlyVoter { .. }) => {
-                "if it still serves, copy its keys into a new cluster now: etcdctl make-mirror, or \
-                 for an upstream etcd, etcdctl snapshot save"
-                    .into()
+                "if it still serves, save its keys now: etcdctl snapshot save".into()
             }
             Obstacle::StartRefused { exit: ExitKind::BadConfig, .. } => {
                 "correct the spec; the node is started again at once".into()

@@ -52,8 +52,8 @@ pub fn print_yaml(config: &NodeConfig) -> Result<String, RenderError> {
     Ok(super::print_yaml(config)?.replacen(FILE_HEADER, HEADER, 1))
 }
 
-/// Prints a drop-in that makes a unit run `program` as this user and group, with the settings of one
-/// environment file and no others.
+/// Prints a drop-in that makes a unit run `program` as this user and group, with the settings of
+/// one environment file and no others.
 pub fn print_drop_in(program: &str, environment_file: &str, (user, group): (u32, u32)) -> String {
     let program = quote_word(program).replace('$', "$$");
     format!(

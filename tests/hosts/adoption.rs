@@ -1,5 +1,5 @@
-//! `quorate adopt` and `quorate release`, on the how-to's cluster of upstream etcds. A script stands
-//! in for systemd.
+//! `quorate adopt` and `quorate release`, on the how-to's cluster of upstream etcds. A script
+//! stands in for systemd.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;

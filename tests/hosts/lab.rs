@@ -59,7 +59,8 @@ pub(crate) fn require(holds: bool, seen: impl Debug) -> Result<(), String> {
 impl Lab {
     /// Hosts that are off and empty, and the how-to's spec.
     pub(crate) fn new(dir: PathBuf) -> Lab {
-        // The lab has its own name for the binary, so that a test can replace it and a build cannot.
+        // The lab has its own name for the binary, so that a test can replace it and a build
+        // cannot.
         let binary = std::env::var_os("QUORATE_TEST_BINARY").unwrap_or_else(|| QUORATE.into());
         let binary = fs::canonicalize(binary).expect("the program under test exists");
         if fs::hard_link(&binary, dir.join("quorate")).is_err() {

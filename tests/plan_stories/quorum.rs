@@ -193,8 +193,7 @@ fn safety_14_the_only_voter_is_never_replaced() {
          scale to 3 nodes first"
     );
     let lost = "blocked: n1 runs the only voter, and it is lost (DataGone) (RecoveryRequired); if \
-                it still serves, copy its keys into a new cluster now: etcdctl make-mirror, or for \
-                an upstream etcd, etcdctl snapshot save";
+                it still serves, save its keys now: etcdctl snapshot save";
     let mut gone = Paper::well(1);
     gone.node(1).data_gone = true;
     assert_eq!(gone.says(), lost);

@@ -46,7 +46,8 @@ impl SmallDisk {
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        // A killed process may hold a file for another moment, and a plain `umount` would then fail.
+        // A killed process may hold a file for another moment, and a plain `umount` would then
+        // fail.
         let _ = Command::new("umount").arg("--lazy").arg(&self.place).status();
     }
 }

@@ -85,8 +85,8 @@ pub(super) struct NoConnection(pub(super) String);
 /// # Errors
 ///
 /// [`NoConnection`] if one of them cannot be opened. The load does not run with fewer connections,
-/// because its results could not be compared with those of other runs. Also fails if a TLS file cannot
-/// be used.
+/// because its results could not be compared with those of other runs. Also fails if a TLS file
+/// cannot be used.
 pub(super) async fn connect_all(
     target: &TargetOptions,
 ) -> anyhow::Result<Vec<Arc<SharedConnection>>> {

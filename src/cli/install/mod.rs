@@ -148,8 +148,8 @@ async fn check_input(
     Ok(Installation { wanted, text, own_nodes, home, engine, adopted })
 }
 
-/// The running etcds that the file adopts on this host. There are none after the adoption, and none on
-/// a host that joins the cluster later.
+/// The running etcds that the file adopts on this host. There are none after the adoption, and none
+/// on a host that joins the cluster later.
 async fn find_etcds_to_adopt(
     spec: &HostSpec,
     own_nodes: &BTreeSet<NodeName>,
@@ -165,8 +165,8 @@ async fn find_etcds_to_adopt(
     Ok(found)
 }
 
-/// The nodes of this machine. Returns an error unless these are some of the nodes, but not all. They
-/// `may_be_all` if the cluster has shrunk to this host, or if a single etcd is adopted.
+/// The nodes of this machine. Returns an error unless these are some of the nodes, but not all.
+/// They `may_be_all` if the cluster has shrunk to this host, or if a single etcd is adopted.
 fn find_own_nodes(wanted: &Wanted, may_be_all: bool) -> Result<BTreeSet<NodeName>, SpecError> {
     let own_nodes = network::local_nodes(wanted);
     let (what, fix) = if own_nodes.is_empty() {

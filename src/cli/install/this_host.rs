@@ -68,7 +68,8 @@ pub(super) fn check(installation: &Installation) -> anyhow::Result<Vec<Finding>>
     Ok(findings)
 }
 
-/// Compares the engine with the one that ran last. etcd can be upgraded by one minor version at a time.
+/// Compares the engine with the one that ran last. etcd can be upgraded by one minor version at a
+/// time.
 pub(super) async fn check_engine_upgrade(installation: &Installation) -> Option<Finding> {
     let Engine::Upstream(new) = &installation.engine else { return None };
     let old = EtcdBinary::new(&installation.home.last_invocation()?.engine?).await.ok()?.version();

@@ -1,4 +1,5 @@
-//! The command `quorate snapshot`, which saves, checks and restores snapshot files in etcd's format.
+//! The command `quorate snapshot`, which saves, checks and restores snapshot files in etcd's
+//! format.
 
 mod input;
 mod restore;

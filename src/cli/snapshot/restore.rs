@@ -37,7 +37,8 @@ pub(super) struct Args {
     /// All members of the new cluster [default: only this one]
     #[arg(long, value_name = "NAME=URL,...")]
     initial_cluster: Option<String>,
-    /// Distinguishes the new cluster from earlier ones; use a new token for each restore [default: etcd-cluster]
+    /// Distinguishes the new cluster from earlier ones; use a new token for each restore [default:
+    /// etcd-cluster]
     #[arg(long, value_name = "TOKEN")]
     initial_cluster_token: Option<String>,
     /// The peer URLs of this member [default: as in --initial-cluster, or port 2380 of localhost]
@@ -46,7 +47,8 @@ pub(super) struct Args {
     /// Add this to the revision, so that it does not go back for clients such as Kubernetes
     #[arg(long, value_name = "N", default_value_t = 0)]
     bump_revision: u64,
-    /// Compact all earlier revisions, so that watchers read the keys again; goes with --bump-revision
+    /// Compact all earlier revisions, so that watchers read the keys again; goes with
+    /// --bump-revision
     #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true)]
     #[arg(value_name = "BOOL", default_value = "false", default_missing_value = "true")]
     mark_compacted: bool,

@@ -1,4 +1,5 @@
-//! gRPC's server reflection, from which tools such as grpcurl learn the services and their messages.
+//! gRPC's server reflection, from which tools such as grpcurl learn the services and their
+//! messages.
 
 use axum::http::Request;
 use futures_util::future::ready;

@@ -65,7 +65,8 @@ pub(super) async fn start<R: Replica>(api: Arc<Api<R>>) -> Result<SnapshotStream
     Ok(Box::pin(poll_fn(move |context| responses.poll_recv(context))))
 }
 
-/// Passes the blobs on until the last one, or until the client leaves or stalls, or the server stops.
+/// Passes the blobs on until the last one, or until the client leaves or stalls, or the server
+/// stops.
 async fn forward_blobs<R: Replica>(
     api: Arc<Api<R>>,
     mut blobs: mpsc::Receiver<Result<SnapshotResponse, Status>>,

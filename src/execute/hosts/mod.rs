@@ -13,7 +13,8 @@
 //!
 //! The first three are joined in `observer`, which commands such as `quorate status` use too.
 //! `crate::plan::authority` decides which agent may take a step, and the executor for local
-//! processes carries it out. `recovery` and `adoption` have what happens only if a person asks for it.
+//! processes carries it out. `recovery` and `adoption` have what happens only if a person asks for
+//! it.
 
 mod act;
 mod adoption;

@@ -25,7 +25,8 @@ pub struct HostView {
     pub silent_seconds: Option<u64>,
     /// Whether the agent answers and its node is the raft leader.
     pub lead: bool,
-    /// Whether an agent of another cluster answers there, or of this one before or after a recovery.
+    /// Whether an agent of another cluster answers there, or of this one before or after a
+    /// recovery.
     pub other_cluster: bool,
     /// Whether systemd runs its member, after `quorate release`.
     pub released: bool,

@@ -137,7 +137,8 @@ impl Proposal {
 }
 
 impl NumberedSpec {
-    /// This spec, or its successor if it releases the cluster. A recovered cluster needs its agents.
+    /// This spec, or its successor if it releases the cluster. A recovered cluster needs its
+    /// agents.
     pub(super) fn without_release(&self) -> Result<NumberedSpec, SpecError> {
         let spec = HostSpec::parse(&self.text)?;
         if !spec.is_releasing {

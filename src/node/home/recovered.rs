@@ -30,8 +30,8 @@ impl NodeHome {
     ///
     /// # Errors
     ///
-    /// [`HomeError::Io`] if the data is not the node's own, is in use or damaged, or if the disk has
-    /// no room for a copy. There is no draft then.
+    /// [`HomeError::Io`] if the data is not the node's own, is in use or damaged, or if the disk
+    /// has no room for a copy. There is no draft then.
     pub async fn write_recovery_draft(
         &self,
         lock: &HomeLock,

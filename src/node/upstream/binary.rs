@@ -92,8 +92,8 @@ impl EtcdBinary {
             .map_err(|e| bad_config_refusal(format!("{}: {e}", home.log_path().display())))?;
         let errors = log.try_clone().map_err(|e| bad_config_refusal(e.to_string()))?;
         let mut command = self.command(config)?;
-        // In its own process group, Ctrl-C in a terminal does not reach etcd directly. `quorate node`
-        // receives it and sends SIGTERM to etcd once.
+        // In its own process group, Ctrl-C in a terminal does not reach etcd directly. `quorate
+        // node` receives it and sends SIGTERM to etcd once.
         command.process_group(0);
         if let Some((user, group)) = home.prepare_engine_user()? {
             command.uid(user).gid(group);

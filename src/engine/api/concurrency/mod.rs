@@ -1,8 +1,9 @@
 //! The Lock and Election services, which are built from keys, leases and watches.
 //!
-//! Each client that wants a lock or a leadership creates the key `NAME/LEASE`. The keys form a queue
-//! in the order of their creation, and the first one is the owner. Go's `clientv3/concurrency` and
-//! `etcdctl lock` use the same keys, so they and the clients of these services exclude each other.
+//! Each client that wants a lock or a leadership creates the key `NAME/LEASE`. The keys form a
+//! queue in the order of their creation, and the first one is the owner. Go's
+//! `clientv3/concurrency` and `etcdctl lock` use the same keys, so they and the clients of these
+//! services exclude each other.
 //!
 //! Source: etcd's `api/v3lock`, `api/v3election` and `client/v3/concurrency`.
 

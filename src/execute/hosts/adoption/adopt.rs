@@ -105,8 +105,8 @@ impl Agent {
         Ok(())
     }
 
-    /// Reads a released etcd again, because people may have changed it since. Refuses to take it back
-    /// if it would lose a setting or its version.
+    /// Reads a released etcd again, because people may have changed it since. Refuses to take it
+    /// back if it would lose a setting or its version.
     async fn read_released_etcd(
         &mut self,
         node: &NodeName,
@@ -170,8 +170,8 @@ impl Agent {
     }
 }
 
-/// Keeps a unit from starting or restarting, and leaves its process alone. `systemctl mask` fails for
-/// a unit in /etc, and would also fail all units that require this one.
+/// Keeps a unit from starting or restarting, and leaves its process alone. `systemctl mask` fails
+/// for a unit in /etc, and would also fail all units that require this one.
 fn block_unit(unit: &str) -> Result<(), HostError> {
     let path = blocking_drop_in(unit);
     let text = format!(

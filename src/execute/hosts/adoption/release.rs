@@ -40,7 +40,8 @@ impl Agent {
         if !is_due {
             return Ok(None);
         }
-        // There is no list while the only voter is stopped. The nodes of the spec then take its place.
+        // There is no list while the only voter is stopped. The nodes of the spec then take its
+        // place.
         let members = survey.members.known().map_or(&[][..], |it| &it.members);
         let recorded = home.read_service()?;
         let mut service =
@@ -142,8 +143,8 @@ fn write_config(service: &Service, unit: &str, config: &NodeConfig) -> Result<Pa
     Ok(path)
 }
 
-/// Writes a config file with the owner and the mode of the one that it replaces. The file from before
-/// the first release is kept beside it.
+/// Writes a config file with the owner and the mode of the one that it replaces. The file from
+/// before the first release is kept beside it.
 fn replace_config(path: &Path, text: &str) -> Result<(), HostError> {
     let path = &path.canonicalize().unwrap_or_else(|_| path.to_owned());
     let Ok(old) = path.metadata() else { return write_system_file(path, text) };

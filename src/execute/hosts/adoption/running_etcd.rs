@@ -1,7 +1,7 @@
 //! Reads an etcd that runs on this machine without Quorate.
 //!
-//! Its settings are taken from its process, and not from a file at a known path, so that it does not
-//! matter whether they come from a unit, an environment file, flags or a config file.
+//! Its settings are taken from its process, and not from a file at a known path, so that it does
+//! not matter whether they come from a unit, an environment file, flags or a config file.
 
 use std::collections::BTreeSet;
 use std::fs;

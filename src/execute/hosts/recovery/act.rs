@@ -170,7 +170,8 @@ impl Agent {
         let (home, lock) = self.lock_node(&node)?;
         let log = read_own_logs(vec![(node.clone(), home.clone())]).await.remove(&node);
         let Some(NodeLog::Intact { end: log_end, .. }) = log else { return Err(unusable()) };
-        // The IDs are random, so that two recoveries that do not know of each other never share one.
+        // The IDs are random, so that two recoveries that do not know of each other never share
+        // one.
         let (id, cluster) = (FoundingId(getrandom::u64()?), ClusterId(getrandom::u64()?));
         // The page has to be served while the files are copied.
         let runtime = tokio::runtime::Handle::current();

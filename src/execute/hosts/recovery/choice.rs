@@ -1,5 +1,5 @@
-//! Finds out what is left of a cluster without a quorum, and checks a person's choice of the node to
-//! recover from.
+//! Finds out what is left of a cluster without a quorum, and checks a person's choice of the node
+//! to recover from.
 
 use std::collections::BTreeSet;
 
@@ -55,7 +55,8 @@ impl HostObserver {
         let nodes = survey.places.iter().map(|(name, place)| async move {
             let log = self.read_log_at(survey, place).await;
             let (mut data, mut log_end) = describe_log(&log, cluster);
-            // The new cluster would fail in the same way, and the log does not show a damaged store.
+            // The new cluster would fail in the same way, and the log does not show a damaged
+            // store.
             let failure = survey.node_at(place).ok().and_then(find_start_failure);
             let failure = log_end.zip(failure.filter(|_| !survey.statuses.contains_key(name)));
             if let Some((end, exit)) = failure {
