@@ -15,8 +15,8 @@ use crate::clock::Clock;
 use crate::cluster::{Exit, ExitKind, NodeName};
 use crate::execute::hosts::{HostObserver, RecoveryAction, RecoveryOptions, RecoveryRequest};
 use crate::execute::local::home::ClusterHome;
+use crate::node::data::LogEnd;
 use crate::node::home::ProcessRef;
-use crate::wal::LogEnd;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How often the command says what it still waits for.

@@ -19,7 +19,8 @@ use std::path::{Path, PathBuf};
 
 use crate::cluster::{ClusterId, Incarnation, MemberId};
 use crate::engine::log::{self, LogError};
-use crate::wal::{self, LogDefect, LogEnd, WalError, WalIds, WalReport};
+pub use crate::wal::LogEnd;
+use crate::wal::{self, LogDefect, WalError, WalIds, WalReport};
 
 /// The two engines that a node can run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -11,8 +11,9 @@ use crate::execute::hosts::systemd::systemctl;
 use crate::execute::hosts::{Agent, HostError, HostSpec};
 use crate::execute::local::LocalError;
 use crate::execute::local::test_abort::abort_if_requested;
+use crate::node::data::read_ids;
 use crate::node::home::{Service, ServiceState, Stamp};
-use crate::{render, wal};
+use crate::render;
 
 /// How often the running etcd is read again while the agents wait for each other.
 const CHECK_INTERVAL_MS: u64 = 1_000;
@@ -143,7 +144,7 @@ impl Agent {
             return Err(HostError::Refused(why));
         }
         // Without intact data there is nothing to stamp, and the planner deals with what is there.
-        if let Ok(Some(ids)) = wal::read_ids(&data)
+        if let Ok(Some(ids)) = read_ids(&data)
             && Some(ids.cluster) == founding.cluster
             && !home.is_locked()?
         {

@@ -15,6 +15,7 @@ use crate::cluster::{MemberId, MemberList, WantedNode};
 use crate::engine::platform::sockets::find_listening_process;
 use crate::execute::hosts::systemd;
 use crate::execute::membership::authorization_refusal;
+use crate::node::data::read_ids;
 use crate::node::home::{NodeHome, Service, ServiceConfigFile, ServiceState};
 use crate::node::listen_urls::socket_address;
 use crate::node::settings::read_settings;
@@ -88,7 +89,7 @@ impl RunningEtcd {
         };
         let members = client.linearizable_members(std::slice::from_ref(&url)).await;
         let members = members.map_err(unanswered)?;
-        let ids = crate::wal::read_ids(&service.data_dir).map_err(|it| it.to_string())?;
+        let ids = read_ids(&service.data_dir).map_err(|it| it.to_string())?;
         if ids.is_none_or(|it| (it.cluster, it.member) != (members.cluster, status.member)) {
             let dir = service.data_dir.display();
             return Err(format!(

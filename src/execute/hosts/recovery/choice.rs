@@ -12,7 +12,7 @@ use crate::cluster::{ClusterId, ExitKind, NodeName, ReadResult};
 use crate::execute::hosts::page::{AgedExit, NodePage};
 use crate::execute::hosts::survey::{NoPage, Place, Survey};
 use crate::execute::hosts::{HostObservation, HostObserver};
-use crate::wal::LogEnd;
+use crate::node::data::LogEnd;
 
 /// How long a failed start counts. An agent tries again at least once a minute.
 const FAILURE_MEMORY_MS: u64 = 120_000;

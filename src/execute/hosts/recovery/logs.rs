@@ -10,9 +10,8 @@ use tokio::sync::Mutex;
 use crate::client::peer;
 use crate::cluster::{ClusterId, Disk, NodeName};
 use crate::execute::hosts::AGENT_PORT;
-use crate::node::data::check_log;
+use crate::node::data::{LogEnd, check_log};
 use crate::node::home::NodeHome;
-use crate::wal::LogEnd;
 
 /// The HTTP path under which an agent serves its [`NodeLogs`].
 pub(in crate::execute::hosts) const LOGS_PATH: &str = "/logs";

@@ -22,7 +22,7 @@ pub use self::choice::{RecoveryNode, RecoveryOptions};
 use super::page::HostPage;
 use super::spec::NumberedSpec;
 use crate::cluster::{Founding, FoundingId, NodeName};
-use crate::wal::LogEnd;
+use crate::node::data::LogEnd;
 
 /// One past recovery.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

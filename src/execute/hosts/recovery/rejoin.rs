@@ -14,8 +14,8 @@ use crate::cluster::{FoundingId, NodeName, Timestamp};
 use crate::execute::hosts::HostObserver;
 use crate::execute::hosts::survey::{ANSWER_TIMEOUT, NoPage, Survey};
 use crate::execute::membership::read_member_list;
+use crate::node::data::LogEnd;
 use crate::plan::{Obstacle, Step, WaitReason};
-use crate::wal::LogEnd;
 
 /// How long a log that was found to be newer is not read again.
 const RECHECK_INTERVAL_MS: u64 = 30_000;
