@@ -282,15 +282,18 @@ fn role_word(role: Role) -> &'static str {
 
 /// The number of voters and of healthy voters, the size of a quorum, and how many voters may fail.
 ///
-/// If no quorum answers, the member list is unknown. The voters are then the members with which the
-/// cluster was created, or else those that the cluster file wants, and none of them counts as
-/// healthy.
+/// If no quorum answers, the member list is unknown. The voters are then the nodes that have run, or
+/// those that are to create the cluster, and none of them counts as healthy.
 pub(crate) fn member_counts(wanted: &Wanted, observed: &Observed) -> MemberCounts {
     if observed.members.known().is_some() {
         return MemberCounts::of(wanted, observed);
     }
-    let founded = observed.record.founding.as_ref().map(|f| f.nodes.len());
-    let voters = founded.unwrap_or(wanted.nodes.len());
+    let have_run = observed.nodes.values().filter(|it| it.peer_url.is_some()).count();
+    let voters = match &observed.record.founding {
+        Some(founding) if founding.cluster.is_none() => founding.nodes.len(),
+        Some(_) if have_run > 0 => have_run,
+        _ => wanted.nodes.len(),
+    };
     MemberCounts { voters, quorum: quorum(voters), ..MemberCounts::default() }
 }
 
@@ -317,8 +320,10 @@ pub(crate) fn health_sentence(
         ClusterHealth::Degraded => format!("{name} serves, but needs a person: {voters}."),
         ClusterHealth::NoQuorum => {
             let why = match &observed.members {
-                crate::cluster::ReadResult::Unknown(why)
-                | crate::cluster::ReadResult::Refused(why) => why.as_str(),
+                crate::cluster::ReadResult::Unknown(why) => why.as_str(),
+                crate::cluster::ReadResult::Refused(why) => {
+                    return format!("{name} may serve, but its members refuse to be asked: {why}.");
+                }
                 crate::cluster::ReadResult::Known(_) => "",
             };
             let (quorum, voters) = (counts.quorum, counts.voters);

@@ -313,7 +313,7 @@ impl Obstacle {
                  data",
                 comma_separated(silent)
             ),
-            Obstacle::ReadRefused(_) => "let quorate read: give it a user, or turn auth off".into(),
+            Obstacle::ReadRefused(_) => "quorate cannot log in yet: etcdctl auth disable".into(),
             Obstacle::RecoveredElsewhere { node, .. } => format!(
                 "choose the cluster to keep (docs/recover.md); for that of {node}, set this host's \
                  data aside with: quorate recover --join {node}"

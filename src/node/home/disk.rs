@@ -39,19 +39,13 @@ impl NodeHome {
     /// has left other files in it, because no engine has voted or acknowledged anything there.
     /// [`NodeHome::set_leftovers_aside`] moves such files away.
     pub fn disk(&self) -> Disk {
-        match self.read_disk() {
+        match self.read_disk().and_then(|it| self.unless_unmounted(it)) {
             Ok(disk) => disk,
             Err(error) => Disk::Unknown(text_with_source(&error)),
         }
     }
 
     fn read_disk(&self) -> Result<Disk, HomeError> {
-        if let Some(point) = self.find_missing_mount()? {
-            let point = point.display();
-            return Ok(Disk::Unknown(format!(
-                "{point} is not mounted; mount its disk, or a new one"
-            )));
-        }
         let data = self.data_dir();
         if engine_files(&data)?.is_empty() {
             return Ok(find_misplaced_data(&data)?.map_or(Disk::Empty, Disk::Foreign));

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::durable_file::sync_dir;
 use super::{HomeError, NodeHome, io_error, read_json, write_json};
+use crate::cluster::Disk;
 
 const SERVICE_FILE: &str = "service.json";
 /// The symbolic link to a data directory that has stayed where it was before the adoption.
@@ -102,12 +103,22 @@ impl NodeHome {
         Ok(points.filter(|it| self.data.starts_with(it)).max().unwrap_or_default())
     }
 
-    /// The mount point of adopted data, if nothing is mounted there at present. The data is then
-    /// unknown, and not lost.
-    pub(super) fn find_missing_mount(&self) -> Result<Option<PathBuf>, HomeError> {
+    /// What was found in the data directory, or unknown if that is not the member's data and the
+    /// disk on which it was adopted is not mounted.
+    pub(super) fn unless_unmounted(&self, found: Disk) -> Result<Disk, HomeError> {
         let service = self.read_service()?.filter(|it| it.data_dir == self.data);
-        let Some(expected) = service.and_then(|it| it.mount_point) else { return Ok(None) };
-        Ok((!self.data_mount_point()?.starts_with(&expected)).then_some(expected))
+        let expected = service.and_then(|it| it.mount_point).unwrap_or_default();
+        if matches!(found, Disk::Holds(_))
+            || expected.parent().is_none()
+            || self.data_mount_point()?.starts_with(&expected)
+        {
+            return Ok(found);
+        }
+        Ok(Disk::Unknown(format!(
+            "{} is not mounted; mount its disk or a new one, or delete the line mountPoint in {}",
+            expected.display(),
+            self.dir.join(SERVICE_FILE).display()
+        )))
     }
 
     /// The same home, with its data where [`Self::link_data_dir`] has recorded it, if it has.
