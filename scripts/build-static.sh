@@ -10,7 +10,7 @@ sh scripts/prepare.sh image >&2
 # Symbols would double the size of the binary. A backtrace without them still contains the
 # addresses. A single unit of code generation cannot use several cores, but makes the code smaller,
 # which is most of an agent's memory.
-RUSTFLAGS='' CARGO_PROFILE_RELEASE_STRIP=symbols \
-    cargo build --release --locked --bin quorate --target "$triple" \
+RUSTFLAGS='' cargo build --release --locked --bin quorate --target "$triple" \
+    --config 'profile.release.package.quorate.strip="symbols"' \
     --config profile.release.package.quorate.codegen-units=1 >&2
 echo "${CARGO_TARGET_DIR:-target}/$triple/release/quorate"

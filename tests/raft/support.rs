@@ -107,8 +107,7 @@ impl Seat {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
             let runtime = runtime.unwrap();
             runtime.block_on(async {
-                let address = (std::net::Ipv4Addr::LOCALHOST, seat.port).into();
-                let ports = vec![sockets::bind(address).unwrap()];
+                let ports = vec![bind_when_free(seat.port).await];
                 let node = start(seat.config(ports, watchers)).await;
                 let is_up = node.is_ok();
                 tell.send(node.map(|node| (node, Handle::current()))).unwrap();
@@ -126,6 +125,19 @@ impl Seat {
             stop: Some(stop),
             thread: Some(thread),
         })
+    }
+}
+
+/// Binds a member's port. A child process of another test has a copy of the former listener until
+/// it has started its program, so the port may be taken for a moment after a kill.
+async fn bind_when_free(port: u16) -> TcpSocket {
+    let begun = now();
+    loop {
+        match sockets::bind((std::net::Ipv4Addr::LOCALHOST, port).into()) {
+            Ok(socket) => return socket,
+            Err(error) => assert!(now().since(begun) < Duration::from_secs(5), "{error}"),
+        }
+        tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
 
