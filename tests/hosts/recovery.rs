@@ -180,6 +180,9 @@ fn two_recoveries_that_did_not_know_of_each_other_are_not_mixed() {
         recover(second, &[first, third]).ok();
         put(second, "given up");
         second.open_firewall();
+        // A host that gets an answer from only one of the two joins that one.
+        first.prints("another recovery");
+        second.prints("another recovery");
         third.boot();
         for host in lab.three() {
             host.reports("the other recovery", |it| it.mentions("another recovery"));
