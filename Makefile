@@ -24,7 +24,9 @@ WAITING   := node_start checkpoint
 OTHERS    := $(strip $(foreach t,$(sort $(notdir $(basename $(every)))),$(if $(filter scenarios% plan_model plan_stories durability torture hosts e2e simulation $(WAITING),$t),,--test $t)))
 # Clusters under test keep the processors busy: what they run is optimised a little. This changes what
 # is built of Quorate itself and nothing else.
-test walk simulate scenarios hosts smoke e2e-testbed torture upgrade: export CARGO_PROFILE_DEV_OPT_LEVEL := 1
+test scenarios hosts smoke e2e-testbed torture upgrade: export CARGO_PROFILE_DEV_OPT_LEVEL := 1
+# At level 1, rustc reuses generic code from unoptimised dependencies, which halves the simulation's speed.
+walk simulate: export CARGO_PROFILE_DEV_OPT_LEVEL := 2
 # The node on a simulated platform (src/engine/platform/), and the planner's walk, built as one.
 simulated   = cargo test --locked --no-default-features --features simulation
 # What is shipped and measured has no flags but the default ones.
