@@ -37,7 +37,7 @@ use parking_lot::Mutex;
 
 use self::layout::{CheckpointHeader, ContentChecksum, EntryHash, HEADER_KEY};
 use self::layout::{metadata_key, metadata_name, record_key, record_revision};
-use self::pool::{Db, LEAF_FANOUT, SledPool};
+use self::pool::{Db, SledPool};
 use self::record_cache::RecordCache;
 use self::watchdog::{ResultSender, WatchedThread};
 use super::durable_files::{create_dir_all, disk_usage, failed_to, sync_dir};
@@ -274,6 +274,7 @@ impl RecordSource for SledCheckpoint {
 /// Reads the records from a revision on, and sends them in chunks, until the last one or until the
 /// receiver is dropped.
 fn read_records(pool: &SledPool, from: Revision, sender: &ResultSender<Entries>) {
+    cache_advisor::mark_thread_as_scanning();
     let mut next = record_key(from).to_vec();
     loop {
         let chunk = pool.with_handle("read the records", |db| read_chunk(db, &next));
@@ -314,15 +315,6 @@ fn read_chunk(db: &Db, from: &[u8]) -> io::Result<Entries> {
         if found.len() >= MAX_CHUNK_RECORDS || bytes >= MAX_CHUNK_BYTES {
             break;
         }
-    }
-    // sled evicts only leaves that are registered with its cache. Each handle and each iterator has
-    // a list of the leaves that it has read, and registers them once there are 32. A chunk has
-    // fewer leaves, so an iterator would end without registering them, and after a scan the whole
-    // checkpoint would be in memory. Therefore a key of each leaf is read again with `get`, which
-    // adds the leaf to the list of the handle, and handles are reused. This can miss leaves that
-    // are less than half full after removals.
-    for (key, _) in found.iter().step_by(LEAF_FANOUT / 2) {
-        db.get(key)?;
     }
     Ok(found)
 }
@@ -475,14 +467,15 @@ mod tests {
     use super::*;
     use crate::proto::mvccpb::KeyValue;
 
-    /// A member scans all records when it starts. They must not stay in memory after that.
+    /// A member scans all records when it starts. They must not stay in memory after that, even if
+    /// they are in a few large leaves.
     #[test]
     fn a_scan_does_not_keep_all_records_in_memory() {
-        const RECORD_COUNT: i64 = 40 << 10;
+        const RECORD_COUNT: i64 = 1 << 10;
         let home = tempfile::tempdir().unwrap();
         let dir = home.path().join("store");
         let sled = SledCheckpoint::create(&dir).unwrap();
-        let value = Bytes::from(vec![b'v'; 1 << 10]);
+        let value = Bytes::from(vec![b'v'; 16 << 10]);
         let record = |main: i64| Record {
             revision: Revision { main, sub: 0 },
             kv: KeyValue { key: "k".into(), value: value.clone(), ..KeyValue::default() },

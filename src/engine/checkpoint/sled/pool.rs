@@ -22,7 +22,7 @@ use crate::engine::mvcc::StoreError;
 /// The maximum number of entries in a leaf, which sled reads and writes as a whole. With 32,
 /// reading a value of 256 bytes that is not cached takes two thirds as long as with 64. Smaller
 /// leaves are no faster, and make sled's index of leaves larger.
-pub(super) const LEAF_FANOUT: usize = 32;
+const LEAF_FANOUT: usize = 32;
 
 /// A handle of an open sled database.
 pub(super) type Db = ::sled::Db<LEAF_FANOUT>;
