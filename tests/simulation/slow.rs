@@ -125,5 +125,6 @@ fn leaders_are_elected_on_slow_disks_and_across_a_slow_network() {
         let (median, worst) = (all[all.len() / 2], all[all.len() - 1]);
         println!("{name}: a write succeeds after {median:.1?}, {worst:.1?} at worst");
         assert!(worst < Duration::from_secs(most), "{name}: {all:?}");
+        assert!(name != "fast disks" || median < Duration::from_millis(500), "{all:?}");
     }
 }

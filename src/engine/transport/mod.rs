@@ -189,6 +189,9 @@ pub trait PeerService: Send + Sync + 'static {
         body: Bytes,
     ) -> impl Future<Output = Result<Bytes, CallFailure>> + Send;
 
+    /// Called when the other member has closed or reset a connection that it had opened.
+    fn on_disconnected(&self, _from: &Handshake) {}
+
     /// The page for a GET of `path`. `None` is answered with status 404.
     fn http_page(&self, path: &str) -> Option<Page>;
 }

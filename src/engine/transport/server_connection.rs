@@ -81,10 +81,12 @@ pub(super) async fn run<D: PeerService>(
     stream: Stream,
     received_bytes: Bytes,
 ) -> ConnectionError {
-    match exchange_frames(service, task, stream, received_bytes).await {
-        Ok(never) => match never {},
-        Err(error) => error,
+    let handshake = task.handshake;
+    let Err(error) = exchange_frames(service, task, stream, received_bytes).await;
+    if matches!(error, ConnectionError::ClosedByPeer | ConnectionError::Io(_)) {
+        service.on_disconnected(&handshake);
     }
+    error
 }
 
 async fn exchange_frames<D: PeerService>(

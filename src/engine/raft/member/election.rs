@@ -9,6 +9,7 @@
 //! | Last event | Time until the next campaign |
 //! |---|---|
 //! | A message from the leader | the leader's lease and a random wait |
+//! | The same, if the leader then closes its connection | the leader's lease, in the order of IDs |
 //! | Start, a new vote, or a failed pre-vote | a random wait |
 //! | A campaign of this member | one to two election timeouts, at random |
 //! | A vote for another member, or a leader transfer | one election timeout |
@@ -41,7 +42,7 @@ use tokio::sync::Notify;
 
 use crate::clock::{Clock, Moment};
 use crate::engine::raft::node::NodeInner;
-use crate::engine::transport::Jitter;
+use crate::engine::transport::{Handshake, Jitter, Lane};
 
 /// Determines when the next campaign begins.
 #[derive(Debug)]
@@ -64,6 +65,8 @@ pub(crate) struct ElectionTimer {
 struct CampaignSchedule {
     /// The next campaign does not begin before this moment.
     due: Moment,
+    /// When the lease of the leader's last message ends.
+    lease_end: Moment,
     /// The random wait that is added to a leader's lease. It changes only with each campaign, so
     /// that a further message from the leader never makes the next campaign earlier.
     wait_after_lease: Duration,
@@ -94,6 +97,7 @@ impl ElectionTimer {
         let random_wait = (shortest, leader_lease);
         let schedule = CampaignSchedule {
             due: clock.monotonic().plus(jitter.random_between(random_wait)),
+            lease_end: Moment::default(),
             wait_after_lease: jitter.random_between(random_wait),
             vote_write_since: None,
             vote_write_duration: Duration::ZERO,
@@ -115,7 +119,22 @@ impl ElectionTimer {
     pub(crate) fn on_leader_message(&self) {
         let now = self.clock.monotonic();
         self.update_schedule(|schedule| {
-            schedule.due = now.plus(self.leader_lease + schedule.wait_after_lease);
+            schedule.lease_end = now.plus(self.leader_lease);
+            schedule.due = schedule.lease_end.plus(schedule.wait_after_lease);
+        });
+    }
+
+    /// Called when the leader has closed its connection, as the kernel does for a process that has
+    /// ended. The random wait is then left out, but the lease is not, and a leader that is alive
+    /// renews it over a new connection. `rank` is the number of other followers that campaign first.
+    fn on_leader_disconnected(&self, rank: u32) {
+        // The first term allows for voters that got the leader's last message a little later.
+        let wait = self.election_timeout / 100 + self.election_timeout / 10 * rank;
+        self.update_schedule(|schedule| {
+            // Otherwise an election or a leader transfer has begun since that message.
+            if schedule.due == schedule.lease_end.plus(schedule.wait_after_lease) {
+                schedule.due = schedule.due.min(schedule.lease_end.plus(wait));
+            }
         });
     }
 
@@ -277,6 +296,18 @@ impl NodeInner {
         }
     }
 
+    /// Brings the next campaign forward if this closed connection was one of the leader.
+    pub(crate) fn check_for_lost_leader(&self, closed: &Handshake) {
+        let (peer, own) = (closed.from.member, self.own_id());
+        // A connection for snapshots is also closed when it is idle.
+        if closed.lane == Lane::Bulk || self.leader() != Some(peer) {
+            return;
+        }
+        let membership = self.raft.server_metrics().borrow_watched().membership_config.clone();
+        let earlier = membership.voter_ids().map(|id| u32::from(id != peer.0 && id < own.0));
+        self.election_timer.on_leader_disconnected(earlier.sum());
+    }
+
     fn campaign_role(&self) -> CampaignRole {
         let server_metrics = self.raft.server_metrics();
         let it = server_metrics.borrow_watched();
@@ -350,6 +381,22 @@ mod tests {
             (1000 + vote_write_duration, 1001 + vote_write_duration),
             ElectionTimer::expect_other_leader,
         );
+    }
+
+    #[test]
+    fn a_closed_connection_skips_the_random_wait_but_not_the_lease_or_a_transfer() {
+        for (rank, delay) in [(0, 462), (1, 562)] {
+            let timer = timer();
+            assert_delay(&timer, (delay, delay), |it| {
+                it.on_leader_message();
+                it.on_leader_disconnected(rank);
+            });
+            assert_delay(&timer, (703, 904), ElectionTimer::on_leader_message);
+            assert_delay(&timer, (1000, 1000), |it| {
+                it.expect_other_leader();
+                it.on_leader_disconnected(rank);
+            });
+        }
     }
 
     #[tokio::test]

@@ -107,6 +107,10 @@ impl PeerService for NodeInner {
         Err(Refusal::new(RefusalKind::WrongIncarnation, what))
     }
 
+    fn on_disconnected(&self, from: &Handshake) {
+        self.check_for_lost_leader(from);
+    }
+
     async fn call(&self, from: &Handshake, method: u8, body: Bytes) -> Result<Bytes, CallFailure> {
         let was_removed = || self.shared.applied_state.read().state.is_removed(from.from.member);
         match method {
