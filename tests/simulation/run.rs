@@ -1,10 +1,11 @@
 //! One run: founds a cluster, lets clients and trouble at it, heals it and looks at what was said.
 
+use std::cell::RefCell;
 use std::collections::hash_map::DefaultHasher;
 use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use quorate::engine::platform::InjectedBug;
@@ -69,7 +70,26 @@ pub fn run(plan: &Plan) -> Outcome {
         Some(Flaw::Node(fault)) => Some(fault),
         _ => None,
     };
-    simulate(plan.seed, fault, go(plan))
+    record_panics();
+    let mut outcome = simulate(plan.seed, fault, go(plan));
+    outcome.violations.extend(PANICS.take());
+    outcome
+}
+
+thread_local! {
+    /// The panics in the run of this thread. tokio catches those of tasks, so the run continues.
+    static PANICS: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) };
+}
+
+fn record_panics() {
+    static INSTALL: Once = Once::new();
+    INSTALL.call_once(|| {
+        let print = std::panic::take_hook();
+        std::panic::set_hook(Box::new(move |panic| {
+            PANICS.with_borrow_mut(|it| it.push(panic.to_string()));
+            print(panic);
+        }));
+    });
 }
 
 /// Has something happen on a simulated platform of its own.

@@ -185,11 +185,11 @@ impl NodeInner {
     }
 
     async fn try_change(&self, change: &MembershipChange) -> Result<CommittedChange, ChangeError> {
-        if !self.is_leader() {
-            return Err(ApiError::NotLeader.into());
-        }
         let latest_membership =
             self.raft.server_metrics().borrow_watched().membership_config.clone();
+        if !self.may_change(&latest_membership) {
+            return Err(ApiError::NotLeader.into());
+        }
         // The checks below use the applied membership, so the last change must be applied first.
         if latest_membership.log_id() != self.shared.applied_state.read().membership.log_id() {
             return Err(ChangeError::Retry);
@@ -234,6 +234,12 @@ impl NodeInner {
         let response =
             self.raft.append_membership(membership, EntryPayload::Blank, [unchanged_since]).await;
         to_committed_change(response, id)
+    }
+
+    /// Whether this member may change this membership. A leader that has removed itself leads until
+    /// its successor is elected, but openraft allows it no further change.
+    fn may_change(&self, membership: &StoredMembership) -> bool {
+        self.is_leader() && membership.voter_ids().any(|id| id == self.own_id().0)
     }
 
     /// Checks whether a change is allowed, and returns the ID of the member that it concerns.
@@ -317,7 +323,9 @@ impl NodeInner {
         if voters.contains(&id) || latest_membership.get_node(&id.0).is_none() {
             return false;
         }
-        if !self.is_leader() || self.check_quorum_with_one_more_voter(&voters).is_err() {
+        if !self.may_change(&latest_membership)
+            || self.check_quorum_with_one_more_voter(&voters).is_err()
+        {
             return false;
         }
         let (mut voters, members) = voters_and_members(&latest_membership);
