@@ -47,12 +47,17 @@ use crate::engine::raft::node::NodeInner;
 const MAX_WAITING_READS: usize = 50_000;
 /// The pause after a failed attempt to get a read index.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
+/// How long a round waits for the voters that confirmed the last one, before it also asks the rest.
+/// Asking all of them at once would double the messages of each round.
+const HEDGE_DELAY: Duration = Duration::from_millis(3);
 
 /// The reads that wait for the next round.
 #[derive(Debug, Default)]
 pub(crate) struct ReadBarrier {
     waiting: Mutex<Vec<WaitingRead>>,
     read_added: Notify,
+    /// The voters that confirmed the leadership in the last round.
+    last_quorum: Mutex<Vec<u64>>,
 }
 
 #[derive(Debug)]
@@ -149,10 +154,18 @@ impl NodeInner {
         let mut others: Vec<_> = voters.iter().flatten().filter(|id| **id != own).collect();
         others.sort_unstable();
         others.dedup();
-        let mut answers: FuturesUnordered<_> = others
-            .into_iter()
-            .map(|id| async move { (*id, self.last_voted_term_of(MemberId(*id)).await) })
-            .collect();
+        let last_quorum = std::mem::take(&mut *self.read_barrier.last_quorum.lock());
+        let may_suffice = is_quorum(&last_quorum);
+        let ask = |&id: &u64| {
+            let is_delayed = may_suffice && !last_quorum.contains(&id);
+            async move {
+                if is_delayed {
+                    tokio::time::sleep(HEDGE_DELAY).await;
+                }
+                (id, self.last_voted_term_of(MemberId(id)).await)
+            }
+        };
+        let mut answers: FuturesUnordered<_> = others.into_iter().map(ask).collect();
         while !is_quorum(&confirmed_by) {
             match answers.next().await {
                 Some((id, Some(voted_term))) if voted_term <= term => confirmed_by.push(id),
@@ -160,6 +173,7 @@ impl NodeInner {
                 None => return false,
             }
         }
+        *self.read_barrier.last_quorum.lock() = confirmed_by;
         true
     }
 
