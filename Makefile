@@ -121,6 +121,7 @@ bench: prepare ## The benchmarks
 torture: prepare ## ROUNDS=25 rounds of faults under `up`, nodes without power, the deep walk, scenarios
 	QUORATE_WALK=deep $(MAKE) walk
 	cargo test --locked --test log -- --ignored --nocapture torture
+	cargo test --locked --test checkpoint -- --ignored endless_search
 	cargo test --locked --test node_start -- --ignored --nocapture ten_thousand
 	cargo test --locked --test durability -- --include-ignored --nocapture --test-threads=1
 	QUORATE_ROUNDS=$(ROUNDS) cargo test --locked --test torture -- --include-ignored --nocapture --test-threads=1

@@ -1,7 +1,7 @@
 //! The files of an installation: finds out which of them are missing or differ, and writes those.
 
 use std::fs::{self, File, Permissions};
-use std::io::{self, Write as _};
+use std::io;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::{env, fmt};
@@ -11,7 +11,7 @@ use anyhow::Context as _;
 use super::Installation;
 use crate::cli::BadInput;
 use crate::execute::local::Engine;
-use crate::node::home::create_dirs;
+use crate::node::home::{create_dirs, replace_file};
 
 /// The cluster file that the unit names.
 pub(super) const CLUSTER_FILE: &str = "/etc/quorate/cluster.yaml";
@@ -100,7 +100,7 @@ impl Change {
     pub(super) fn make(&self) -> io::Result<()> {
         match self {
             Change::CreateDir(path) => create_dirs(path),
-            Change::Write { path, content, mode } => replace_file(Path::new(path), content, *mode),
+            Change::Write { path, content, mode } => install_file(Path::new(path), content, *mode),
             Change::Remove(path) => fs::remove_file(path),
         }
     }
@@ -118,14 +118,10 @@ impl fmt::Display for Change {
 
 /// Writes a file under another name and renames it, so that nobody reads a part of it, and so that
 /// a running program can be replaced. The file is durable when this returns.
-fn replace_file(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
+fn install_file(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     let dir = path.parent().unwrap_or(path);
     fs::create_dir_all(dir)?;
-    let mut draft = tempfile::Builder::new().prefix(".quorate-install-").tempfile_in(dir)?;
-    draft.write_all(content)?;
-    draft.as_file().set_permissions(Permissions::from_mode(mode))?;
-    draft.as_file().sync_all()?;
-    draft.persist(path)?;
-    // The directory may be new, so the one above it is synced too.
-    dir.ancestors().take(2).try_for_each(|it| File::open(it)?.sync_all())
+    // The directory may be new, so the one above it is synced.
+    File::open(dir.parent().unwrap_or(dir))?.sync_all()?;
+    replace_file(path, content, |file| file.set_permissions(Permissions::from_mode(mode)))
 }

@@ -39,7 +39,8 @@ impl NodeHome {
     /// has left other files in it, because no engine has voted or acknowledged anything there.
     /// [`NodeHome::set_leftovers_aside`] moves such files away.
     pub fn disk(&self) -> Disk {
-        match self.read_disk().and_then(|it| self.unless_unmounted(it)) {
+        let found = self.read_disk().and_then(|it| self.unless_unlinked(it));
+        match found.and_then(|it| self.unless_unmounted(it)) {
             Ok(disk) => disk,
             Err(error) => Disk::Unknown(text_with_source(&error)),
         }

@@ -44,17 +44,33 @@ pub fn write_json<T: Serialize>(dir: &Path, name: &str, value: &T) -> Result<(),
 ///
 /// [`HomeError::Io`]; the old file is then unchanged.
 pub fn write_text(dir: &Path, name: &str, text: &str) -> Result<(), HomeError> {
-    let (path, draft) = (dir.join(name), dir.join(format!(".{name}.new")));
-    let write = || {
-        // The directory may belong to another user, who could have put a link under this name.
+    let path = dir.join(name);
+    replace_file(&path, text.as_bytes(), |_| Ok(())).map_err(io_error("write", &path))
+}
+
+/// As [`write_text`], for any content. `prepare` gets the new file while it is still empty, and can
+/// set its owner and mode.
+///
+/// # Errors
+///
+/// Those of the file system and of `prepare`.
+pub fn replace_file(
+    path: &Path,
+    content: &[u8],
+    prepare: impl FnOnce(&File) -> io::Result<()>,
+) -> io::Result<()> {
+    let name = path.file_name().unwrap_or_default().display();
+    let draft = path.with_file_name(format!(".{name}.new"));
+    // The directory may belong to another user, who could have put a link under this name.
+    let _ = fs::remove_file(&draft);
+    let mut file = File::create_new(&draft)?;
+    let written = prepare(&file).and_then(|()| file.write_all(content));
+    if let Err(error) = written.and_then(|()| file.sync_all()) {
         let _ = fs::remove_file(&draft);
-        let mut file = File::create_new(&draft)?;
-        file.write_all(text.as_bytes())?;
-        file.sync_all()?;
-        fs::rename(&draft, &path)
-    };
-    write().map_err(io_error("write", &path))?;
-    sync_dir(dir)
+        return Err(error);
+    }
+    fs::rename(&draft, path)?;
+    File::open(path.with_file_name("."))?.sync_all()
 }
 
 /// Creates a directory and all missing ones above it, accessible to their owner only. They are

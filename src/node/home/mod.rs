@@ -37,11 +37,11 @@ use std::path::{Path, PathBuf};
 
 pub use aside::SetAside;
 pub use disk::UnverifiedData;
-pub use durable_file::{create_dirs, read_json, write_json, write_text};
+pub use durable_file::{create_dirs, read_json, replace_file, write_json, write_text};
 pub use lock::{HomeLock, LockHolder};
 pub use log_file::{LogFile, MAX_LOG_BYTES};
 pub use process::ProcessRef;
-pub use service::{Service, ServiceConfigFile, ServiceState};
+pub use service::{Service, ServiceConfigFile, ServiceFormat, ServiceState};
 pub use state::{NodeState, Stamp, StampCopy};
 
 pub use crate::cluster::NodePhase;

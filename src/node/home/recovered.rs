@@ -79,8 +79,12 @@ impl NodeHome {
     ///
     /// # Errors
     ///
-    /// [`HomeError`] if the data cannot be read or moved.
+    /// [`HomeError`] if the data is in use, or cannot be read or moved.
     pub fn switch_to_cluster(&self, lock: &HomeLock, cluster: ClusterId) -> Result<(), HomeError> {
+        if !lock.lock_data(self)? {
+            let in_use = io::Error::other("another process uses it; stop that process");
+            return Err(io_error("set aside", &self.data)(in_use));
+        }
         // How the last process has ended says nothing about a member of the new cluster.
         self.remove_file("state.json")?;
         self.clear_promise(lock)?;

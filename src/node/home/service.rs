@@ -9,6 +9,7 @@ use std::{fs, io};
 use serde::{Deserialize, Serialize};
 
 use super::durable_file::sync_dir;
+use super::location::canonical_path;
 use super::{HomeError, NodeHome, io_error, read_json, write_json};
 use crate::cluster::Disk;
 
@@ -20,6 +21,9 @@ const DATA_LINK: &str = "data-dir";
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Service {
+    /// The format of the file.
+    #[serde(default)]
+    pub format: ServiceFormat,
     /// Who starts the etcd at present.
     pub state: ServiceState,
     /// Its systemd unit; `None` if it was started in another way.
@@ -39,6 +43,28 @@ pub struct Service {
     /// Its settings that a spec cannot have, such as `log-outputs`. It gets them back when it is
     /// released.
     pub reserved_settings: BTreeMap<String, String>,
+}
+
+/// The format number of `service.json`. Only format 1 can be read.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "u32", into = "u32")]
+pub struct ServiceFormat;
+
+impl From<ServiceFormat> for u32 {
+    fn from(_: ServiceFormat) -> u32 {
+        1
+    }
+}
+
+impl TryFrom<u32> for ServiceFormat {
+    type Error = String;
+
+    fn try_from(format: u32) -> Result<ServiceFormat, String> {
+        if format == u32::from(ServiceFormat) {
+            return Ok(ServiceFormat);
+        }
+        Err(format!("format {format} needs a later release of Quorate"))
+    }
 }
 
 /// Who starts the etcd of a [`Service`].
@@ -121,6 +147,20 @@ impl NodeHome {
         )))
     }
 
+    /// What was found in the data directory, or unknown if that is empty and `service.json` names
+    /// another one. The link to the data is then lost or cannot be read.
+    pub(super) fn unless_unlinked(&self, found: Disk) -> Result<Disk, HomeError> {
+        let service = self.read_service()?.filter(|it| it.state != ServiceState::Found);
+        match service.map(|it| canonical_path(&it.data_dir)) {
+            Some(data) if found == Disk::Empty && data != canonical_path(&self.data) => {
+                let (data, link) = (data.display(), self.dir.join(DATA_LINK));
+                let link = link.display();
+                Ok(Disk::Unknown(format!("{link} has to be a symbolic link to {data}; create it")))
+            }
+            _ => Ok(found),
+        }
+    }
+
     /// The same home, with its data where [`Self::link_data_dir`] has recorded it, if it has.
     pub(super) fn with_linked_data(self) -> NodeHome {
         match fs::read_link(self.dir.join(DATA_LINK)) {
@@ -178,4 +218,27 @@ fn change_owner(path: &Path, user: (u32, u32)) -> io::Result<()> {
         }
     }
     lchown(path, Some(user.0), Some(user.1))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn adopted_data_is_unknown_without_its_link_or_with_a_later_format() {
+        let root = tempfile::tempdir().unwrap();
+        let (dir, data) = (root.path(), root.path().join("elsewhere"));
+        let mut service = serde_json::json!({
+            "state": "Managed", "program": "etcd", "userId": 0, "groupId": 0, "dataDir": data,
+            "reservedSettings": {},
+        });
+        let is_unknown =
+            |why| matches!(NodeHome::new(dir).disk(), Disk::Unknown(it) if it.contains(why));
+        write_json(dir, SERVICE_FILE, &service).unwrap();
+        assert!(is_unknown("symbolic link"));
+        assert_eq!(NodeHome::new(dir).link_data_dir(&data).unwrap().disk(), Disk::Empty);
+        service["format"] = 2.into();
+        write_json(dir, SERVICE_FILE, &service).unwrap();
+        assert!(is_unknown("format 2"));
+    }
 }

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io::Write as _;
 use std::os::unix::fs::{MetadataExt, fchown};
 use std::path::{Path, PathBuf};
 
@@ -16,7 +15,7 @@ use crate::execute::hosts::{Agent, HostError};
 use crate::execute::local::test_abort::abort_if_requested;
 use crate::execute::local::{Engine, LocalError};
 use crate::execute::membership::not_now;
-use crate::node::home::{Service, ServiceConfigFile, ServiceState};
+use crate::node::home::{Service, ServiceConfigFile, ServiceFormat, ServiceState, replace_file};
 use crate::node::upstream::EtcdBinary;
 use crate::plan::StartNode;
 use crate::render::{self, InitialState, NodeConfig, released};
@@ -100,6 +99,7 @@ impl Agent {
 /// The service for a node that was never adopted. Only the agent's user can reach data in the home.
 fn service_as_this_user(program: &Path, data_dir: PathBuf) -> Service {
     Service {
+        format: ServiceFormat,
         state: ServiceState::Managed,
         unit: None,
         program: program.to_owned(),
@@ -155,16 +155,11 @@ fn replace_config(path: &Path, text: &str) -> Result<(), HostError> {
     if !backup.exists() {
         fs::hard_link(path, &backup).map_err(file_error("create", &backup))?;
     }
-    let write = || {
-        let mut draft = tempfile::NamedTempFile::new_in(path.parent().unwrap_or(path))?;
-        draft.write_all(text.as_bytes())?;
-        fchown(&draft, Some(old.uid()), Some(old.gid()))?;
-        draft.as_file().set_permissions(old.permissions())?;
-        draft.as_file().sync_all()?;
-        draft.persist(path)?;
-        sync_parent(path)
-    };
-    write().map_err(file_error("write", path))
+    let written = replace_file(path, text.as_bytes(), |file| {
+        fchown(file, Some(old.uid()), Some(old.gid()))?;
+        file.set_permissions(old.permissions())
+    });
+    written.map_err(file_error("write", path))
 }
 
 fn start_unit(unit: &str) -> Result<(), HostError> {

@@ -16,7 +16,7 @@ use crate::engine::platform::sockets::find_listening_process;
 use crate::execute::hosts::systemd;
 use crate::execute::membership::authorization_refusal;
 use crate::node::data::read_ids;
-use crate::node::home::{NodeHome, Service, ServiceConfigFile, ServiceState};
+use crate::node::home::{NodeHome, Service, ServiceConfigFile, ServiceFormat, ServiceState};
 use crate::node::listen_urls::socket_address;
 use crate::node::settings::read_settings;
 use crate::node::upstream::messages::{EtcdVersion, OLDEST_VERSION};
@@ -157,6 +157,7 @@ fn read_process(pid: u32) -> Result<(NodeConfig, Service), String> {
         .retain(|name, value| !value.is_empty() && is_dropped_setting(name) && !stays_a_flag(name));
     let id = |field| read_status(pid, field).ok_or("has ended");
     let service = Service {
+        format: ServiceFormat,
         state: ServiceState::Found,
         unit,
         // The kernel adds these words if the binary was replaced by an upgrade.
