@@ -57,6 +57,17 @@ impl Engine {
         matches!((major, minor), (Some(Ok(major)), Some(Ok(minor))) if (major, minor) >= (3, 5))
     }
 
+    /// The command that runs one member without `quorate up`.
+    #[allow(dead_code, reason = "only the race starts members by itself")]
+    pub(crate) fn member_command(&self) -> Command {
+        if !self.is_embedded() {
+            return Command::new(&self.name);
+        }
+        let mut command = Command::new(QUORATE);
+        command.arg("node");
+        command
+    }
+
     /// Describes a cluster of this engine, without starting it.
     pub(crate) fn declare_cluster(&self, nodes: u8) -> Cluster {
         Cluster::declared(nodes).on_engine(&self.arguments)
@@ -97,7 +108,11 @@ impl fmt::Display for Engine {
 
 /// The client URL of the leader. Waits until all members agree on it.
 pub(crate) fn find_leader_url(cluster: &Cluster) -> String {
-    let endpoints = cluster.endpoints();
+    find_leader_among(&cluster.endpoints())
+}
+
+/// As [`find_leader_url`], for the members with these client URLs.
+pub(crate) fn find_leader_among(endpoints: &[String]) -> String {
     eventually("one leader that all follow", SOON, || {
         let statuses =
             endpoints.iter().map(|it| wire::status(it)).collect::<Result<Vec<_>, _>>()?;
@@ -133,7 +148,6 @@ impl RunningLoad {
     }
 
     /// Ends the load early, and returns the report on the operations until then.
-    #[allow(dead_code, reason = "no load of the race ends early")]
     pub(crate) fn stop(self) -> serde_json::Value {
         let process = i32::try_from(self.0.id()).ok().and_then(Process::of);
         process.expect("a load runs until it is stopped").signal(Signal::INT);

@@ -33,8 +33,10 @@ mod measure;
 mod parts;
 mod plot;
 mod results;
+mod snapshot;
 #[path = "../../tests/support/mod.rs"]
 mod support;
+mod tls;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::ExitCode;

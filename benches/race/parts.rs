@@ -10,6 +10,7 @@ use crate::support::cluster::{Cluster, SOON};
 use crate::support::process::{Signal, all_of};
 use crate::support::wait::now;
 use crate::support::wire::local_keys;
+use crate::{snapshot, tls};
 
 /// The settings of a run, from the environment variables that `main.rs` lists.
 pub(crate) struct Settings {
@@ -37,7 +38,7 @@ impl fmt::Display for Settings {
 }
 
 /// Measured values, each with the ID of its row in the table.
-type Results = Vec<(&'static str, f64)>;
+pub(crate) type Results = Vec<(&'static str, f64)>;
 /// A function that measures one part with one engine.
 type MeasurePart = fn(&Engine, &Settings) -> Results;
 
@@ -45,7 +46,11 @@ type MeasurePart = fn(&Engine, &Settings) -> Results;
 pub(crate) const PARTS: &[(&str, MeasurePart)] = &[
     ("put", measure_put),
     ("get", measure_get),
+    ("cost", measure_cost),
     ("watch", measure_watch),
+    ("tls", tls::measure),
+    ("history", measure_history),
+    ("snapshot", snapshot::measure),
     ("full", measure_full_cluster),
     ("failover", measure_failover),
     ("seven", measure_seven_nodes),
@@ -54,7 +59,12 @@ pub(crate) const PARTS: &[(&str, MeasurePart)] = &[
 
 /// Runs a load with this many clients. Returns the throughput in operations per second, and the
 /// 99th percentile of the latency in milliseconds.
-fn run_clients(url: &str, settings: &Settings, clients: usize, args: &[&str]) -> (f64, f64) {
+pub(crate) fn run_clients(
+    url: &str,
+    settings: &Settings,
+    clients: usize,
+    args: &[&str],
+) -> (f64, f64) {
     let connections = settings.connections.min(clients).to_string();
     let (clients, time) = (clients.to_string(), format!("{}s", settings.seconds));
     let mut arguments = args.to_vec();
@@ -99,6 +109,53 @@ fn measure_get(engine: &Engine, settings: &Settings) -> Results {
     results
 }
 
+/// Measures the processor time that all members together spend on an operation of 100 clients.
+fn measure_cost(engine: &Engine, settings: &Settings) -> Results {
+    const MICROSECONDS_PER_TICK: f64 = 10_000.0;
+    let (cluster, _) = engine.start_cluster(3);
+    let url = find_leader_url(&cluster);
+    fill_keys(&url, settings.keys);
+    std::thread::sleep(Duration::from_secs(3));
+    let members: Vec<_> = cluster.spec.names().iter().map(|it| cluster.engine(it)).collect();
+    let ticks = || members.iter().map(|it| it.cpu_ticks()).sum::<u64>();
+    let (time, all) = (format!("{}s", settings.seconds), settings.keys.to_string());
+    let loads = [
+        ("cost-get", "range", "10", "10000"),
+        ("cost-get-all", "range", "10", &all),
+        ("cost-put", "put", "1", &all),
+        ("cost-put-100", "put", "100", &all),
+    ];
+    let costs = loads.map(|(row, load, connections, keys)| {
+        let mut args = vec![load, "--clients", "100", "--connections", connections];
+        args.extend(["--key-space", keys, "--duration", &time]);
+        let before = ticks();
+        let operations = report_value(&run_load(&url, &args), "/operations");
+        (row, as_f64(ticks() - before) * MICROSECONDS_PER_TICK / operations)
+    });
+    costs.into()
+}
+
+/// Measures a restart after three times as many random puts as there are keys.
+fn measure_history(engine: &Engine, settings: &Settings) -> Results {
+    let (cluster, _) = engine.start_cluster(3);
+    let url = find_leader_url(&cluster);
+    fill_keys(&url, settings.keys);
+    let (keys, total) = (settings.keys.to_string(), (3 * settings.keys).to_string());
+    run_load(&url, &["put", "--clients", "1000", "--total", &total, "--key-space", &keys]);
+    vec![("restart-history", restart(&cluster))]
+}
+
+/// Stops all members in order, and returns the seconds from their start until each answers a read.
+fn restart(cluster: &Cluster) -> f64 {
+    assert_eq!(cluster.interrupt_up(Signal::TERM), Some(0), "{}", cluster.printed());
+    let begun = now();
+    cluster.start_up(&[]);
+    for endpoint in &cluster.endpoints() {
+        time_of_first_success(std::slice::from_ref(endpoint), SOON, can_read);
+    }
+    begun.elapsed().as_secs_f64()
+}
+
 /// Measures how long 1,000 watchers of one key wait for its event. Each watcher has a stream of its
 /// own.
 fn measure_watch(engine: &Engine, settings: &Settings) -> Results {
@@ -117,7 +174,7 @@ fn measure_watch(engine: &Engine, settings: &Settings) -> Results {
 }
 
 /// Writes `keys` different keys with values of 256 B.
-fn fill_keys(url: &str, keys: u64) {
+pub(crate) fn fill_keys(url: &str, keys: u64) {
     let keys = keys.to_string();
     let arguments =
         ["put", "--sequential", "--clients", "100", "--total", &keys, "--key-space", &keys];
@@ -136,21 +193,13 @@ fn measure_full_cluster(engine: &Engine, settings: &Settings) -> Results {
     let mut results =
         vec![("up-3", ready_seconds), ("memory", as_f64(resident.max().unwrap_or(0)) / 1024.0)];
 
-    // All members stop in order and start again.
-    assert_eq!(cluster.interrupt_up(Signal::TERM), Some(0), "{}", cluster.printed());
-    let endpoints = cluster.endpoints();
-    let begun = now();
-    cluster.start_up(&[]);
-    for endpoint in &endpoints {
-        time_of_first_success(std::slice::from_ref(endpoint), SOON, can_read);
-    }
-    results.push(("restart", begun.elapsed().as_secs_f64()));
+    results.push(("restart", restart(&cluster)));
     cluster.healed();
 
     // First a follower loses its disk, then the leader.
     let lost =
         [cluster.follower(), cluster.leader()].map(|node| replace_lost_disk(&cluster, &node));
-    let keys = local_keys(&endpoints[0], "bench/").expect("it answers");
+    let keys = local_keys(&cluster.endpoints()[0], "bench/").expect("it answers");
     assert_eq!(keys.len(), usize::try_from(settings.keys).unwrap_or(0), "keys were lost");
     results.extend([("lost-disk", lost[0]), ("lost-disk", lost[1])]);
     results

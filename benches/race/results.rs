@@ -25,6 +25,8 @@ enum Goal {
     Ratio(f64, f64),
     /// A value below this number. The value of etcd does not matter.
     Below(f64),
+    /// At least this number. The value of etcd does not matter.
+    AtLeast(f64),
 }
 
 /// One value that is measured, which has a row in the table.
@@ -64,10 +66,30 @@ const ROWS: &[TableRow] = &[
     row("local-get-100-p99", "  p99", "ms", Lower, Goal::None),
     row("watch-1000", "watch, last of 1,000: p50", "ms", Lower, Goal::Ratio(1.0, NO_GOAL)),
     row("watch-1000-p99", "  p99", "ms", Lower, Goal::None),
-    row("memory", "RSS with the keys, largest member", "MiB", Lower, Goal::Ratio(0.5, 0.95)),
+    row("cost-put", "CPU per put, 1 connection", "µs", Lower, Goal::Ratio(NO_GOAL, 0.3)),
+    row("cost-put-100", "CPU per put, 100 connections", "µs", Lower, Goal::Ratio(NO_GOAL, 0.35)),
+    row("cost-get", "CPU per get, 10 connections", "µs", Lower, Goal::Ratio(NO_GOAL, 0.3)),
+    row("cost-get-all", "CPU per get, of all keys", "µs", Lower, Goal::Ratio(NO_GOAL, 0.3)),
+    row("tls-put-1", "TLS to plain: put, 1 client", "", Higher, Goal::AtLeast(0.85)),
+    row("tls-put-100", "TLS to plain: put, 100 clients", "", Higher, Goal::AtLeast(0.85)),
+    row("tls-get-1", "TLS to plain: get, 1 client", "", Higher, Goal::AtLeast(0.85)),
+    row("tls-get-100", "TLS to plain: get, 100 clients", "", Higher, Goal::AtLeast(0.85)),
+    row("tls-local-get", "TLS to plain: serializable get", "", Higher, Goal::AtLeast(0.85)),
+    row("tls-watch", "TLS to plain: 1,000 watchers", "", Higher, Goal::AtLeast(0.85)),
+    row("snapshot-time", "snapshot of 1 GiB", "s", Lower, Goal::None),
+    row("snapshot-memory", "RSS added by it", "MiB", Lower, Goal::Below(64.0)),
+    row("snapshot-puts", "puts during it, to those without", "", Higher, Goal::AtLeast(0.7)),
+    row("memory", "RSS with the keys, largest member", "MiB", Lower, Goal::Ratio(0.5, 0.6)),
     row("restart", "restart of all to ready with them", "s", Lower, Goal::Ratio(0.3, 0.5)),
+    row(
+        "restart-history",
+        "restart after 3 more puts per key",
+        "s",
+        Lower,
+        Goal::Ratio(0.25, 0.25),
+    ),
     row("lost-disk", "deleted data dir to three voters", "s", Lower, Goal::Below(6.0)),
-    row("failover", "leader kill -9 to the next write", "s", Lower, Goal::Ratio(0.7, NO_GOAL)),
+    row("failover", "leader kill -9 to the next write", "s", Lower, Goal::Below(0.5)),
     row("up-3", "up to three ready voters", "s", Lower, Goal::Below(1.5)),
     row("up-7", "up to seven ready voters", "s", Lower, Goal::Below(3.0)),
     row("idle", "idle, all processes, of one core", "%", Lower, Goal::Below(3.0)),
@@ -164,6 +186,10 @@ impl RaceResults {
         let mut all: Vec<_> =
             engines[..last].iter().map(|it| Series { title: it.title(), points: vec![] }).collect();
         for row in ROWS {
+            // These rows compare an engine with itself, so their ratio to etcd says little.
+            if row.unit.is_empty() || row.id == "snapshot-memory" {
+                continue;
+            }
             let is_continuation = row.description.starts_with(' ');
             name = if is_continuation { name } else { row.description.trim_end_matches(": p50") };
             let Some(by_engine) = self.0.get(row.id) else { continue };
@@ -256,6 +282,7 @@ impl TableRow {
         match (self.goal, self.better) {
             (Goal::None, _) => ("-".to_owned(), None),
             (Goal::Below(limit), _) => (format!("< {limit} {}", self.unit), Some(median < limit)),
+            (Goal::AtLeast(limit), _) => (format!(">= {limit}"), Some(median >= limit)),
             (Goal::Ratio(old, new), better) => {
                 let goal = if is_3_5_or_newer { new } else { old };
                 match better {
