@@ -15,6 +15,8 @@ pub mod plan;
 pub mod render;
 
 #[cfg(feature = "runtime")]
+pub mod backup;
+#[cfg(feature = "runtime")]
 pub mod cli;
 #[cfg(feature = "node")]
 pub mod client;

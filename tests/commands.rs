@@ -36,7 +36,7 @@ impl Drop for Up<'_> {
 }
 
 /// Each command and arguments with which it prints something, on a machine that runs a cluster.
-const PRINTS: [(&str, &[&str]); 22] = [
+const PRINTS: [(&str, &[&str]); 23] = [
     ("init", &["hosts", "-f", "-"]),
     ("up", &["--help"]),
     ("status", &["-o", "yaml"]),
@@ -52,6 +52,7 @@ const PRINTS: [(&str, &[&str]); 22] = [
     ("inspect", &[]),
     ("aside", &["list"]),
     ("snapshot", &["--help"]),
+    ("backup", &["list", "--store", "."]),
     ("node", &["--version"]),
     ("operator", &["--help"]),
     ("kubectl", &["--help"]),

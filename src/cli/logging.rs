@@ -29,7 +29,7 @@ use crate::node::embedded::{LogLevel, LogOutput, LogSettings};
 const LIBRARY_LEVELS: &str = "\
     openraft=error,openraft::core::heartbeat=off,openraft::replication=off,\
     rustls=off,sled=warn,h2=warn,hyper=warn,hyper_util=warn,tower=warn,tonic=warn,\
-    kube_client=warn,kube_lease_manager=warn,kube_runtime=warn";
+    kube_client=warn,kube_lease_manager=warn,kube_runtime=warn,object_store=warn";
 
 /// Sets up the log of this process. Called once.
 pub(super) fn init(log: &LogSettings) {

@@ -13,6 +13,7 @@ mod adopt;
 mod agent;
 mod apply;
 mod aside;
+mod backup;
 mod bench;
 mod checks;
 mod cluster_args;
@@ -102,6 +103,7 @@ enum Command {
     Inspect(inspect::Args),
     Aside(aside::Args),
     Snapshot(snapshot::Args),
+    Backup(backup::Args),
     Node(node::Args),
     Operator(operator::Args),
     Kubectl(kubectl::Args),
@@ -178,6 +180,7 @@ fn parse_and_run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         Command::Inspect(args) => inspect::run(args),
         Command::Aside(args) => aside::run(args),
         Command::Snapshot(args) => snapshot::run(args),
+        Command::Backup(args) => backup::run(args),
         Command::Node(args) => node::run(args, is_etcd),
         Command::Operator(args) => operator::run(args),
         Command::Kubectl(args) => kubectl::run(args),

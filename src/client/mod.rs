@@ -11,6 +11,7 @@
 //!
 //! [`peer`] reads from a member's peer port, over HTTP/1.
 
+mod backup_calls;
 mod channel;
 mod connector;
 mod error;
@@ -20,6 +21,7 @@ pub mod peer;
 mod snapshot;
 mod status;
 
+pub use backup_calls::{Watch, WatchEvent, WatchUpdate};
 pub use channel::Client;
 pub use error::{ClientError, Refusal};
 pub use keys::GetResult;

@@ -32,3 +32,9 @@ pub use protocol::ProtocolOptions;
 pub use self_signed::SelfSigned;
 pub use settings::{AllowedNames, KeyPairFiles, ServerTrust, TlsError, TlsFile, TlsSettings};
 pub use stream::Stream;
+
+/// Sets the cryptography for libraries that configure rustls themselves.
+pub fn install_default_provider() {
+    // This fails only if it is set already.
+    let _ = rustls::crypto::ring::default_provider().install_default();
+}

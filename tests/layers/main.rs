@@ -25,13 +25,14 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("client", &["cluster", "clock", "proto", "tls"]),
     ("engine", &["cluster", "clock", "proto", "wal", "tls"]),
     ("node", &["cluster", "clock", "proto", "wal", "render", "tls", "client", "engine"]),
+    ("backup", &["cluster", "clock", "proto", "tls", "client", "engine"]),
     ("execute", &["cluster", "clock", "plan", "render", "client", "engine", "node"]),
     ("operator", &["cluster", "clock", "plan", "render", "client", "node", "execute"]),
     (
         "cli",
         &[
             "cluster", "clock", "proto", "wal", "plan", "render", "tls", "client", "engine",
-            "node", "execute", "operator",
+            "node", "backup", "execute", "operator",
         ],
     ),
     ("main", &["cli"]),
@@ -51,6 +52,7 @@ const CRATES: &[(&str, &[&str])] = &[
     ("clap_complete", &["cli"]),
     ("k8s_openapi", &["operator", "execute/pods", "cli/crd"]),
     ("kube", &["operator", "execute/pods", "cli/crd"]),
+    ("object_store", &["backup/store"]),
     ("openraft", &["engine/raft"]),
     ("openraft_rt_tokio", &["engine/raft"]),
     ("rustls", &["tls"]),

@@ -3,7 +3,7 @@
 
 mod input;
 mod restore;
-mod save;
+pub(super) mod save;
 mod status;
 
 use std::process::ExitCode;

@@ -91,7 +91,7 @@ pub(super) async fn run(args: Args) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn create_partial_file(target: &Path) -> Result<NamedTempFile, BadInput> {
+pub(crate) fn create_partial_file(target: &Path) -> Result<NamedTempFile, BadInput> {
     let path = target.display().to_string();
     // The rename would replace a device or a link such as /dev/stdout instead of writing to it.
     if path == "-" || path.ends_with('/') || target.symlink_metadata().is_ok_and(|it| !it.is_file())
@@ -167,7 +167,7 @@ async fn check_download(path: &Path) -> anyhow::Result<CheckedFile> {
     Ok(checked)
 }
 
-fn persist(partial: NamedTempFile, target: &Path) -> std::io::Result<()> {
+pub(crate) fn persist(partial: NamedTempFile, target: &Path) -> std::io::Result<()> {
     partial.as_file().sync_all()?;
     partial.persist(target)?;
     File::open(parent_dir(target))?.sync_all()

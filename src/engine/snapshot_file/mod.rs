@@ -14,6 +14,7 @@
 
 mod bolt;
 mod checksum;
+mod merge;
 mod read;
 mod schema;
 mod write;
@@ -21,6 +22,7 @@ mod write;
 use std::io;
 
 pub use checksum::{CHECKSUM_BYTES, Checksum, verify_checksum};
+pub use merge::{AppendRecord, StoredRecord, merge, read_stored_records};
 pub use read::{AuthSummary, Summary, read_records, summarize};
 pub use schema::MAX_REVISION;
 pub use write::{MeasuredSnapshot, Snapshot};

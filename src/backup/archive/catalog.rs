@@ -1,0 +1,151 @@
+//! The objects of one timeline: what can be restored from them, and which of them have expired.
+
+use serde::{Deserialize, Serialize};
+
+use super::head::Head;
+use super::object::{Content, Object, Timeline};
+use crate::backup::FullState;
+use crate::cluster::Timestamp;
+
+const MILLIS_PER_DAY: u64 = 86_400_000;
+
+/// How long backups are kept. Whichever keeps more applies.
+#[derive(Clone, Copy, Debug)]
+pub struct Retention {
+    /// Each moment of this many days stays restorable.
+    pub days: u32,
+    /// This many fulls are kept, with all changes since.
+    pub fulls: u32,
+}
+
+/// Consecutive revisions, each of which can be restored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct RestorableRange {
+    /// The first revision, which is that of a full.
+    pub first_revision: i64,
+    /// The last revision.
+    pub last_revision: i64,
+    /// When the cluster had the first revision.
+    pub from: Timestamp,
+    /// The last time at which the cluster is known to have had the last revision.
+    pub until: Timestamp,
+}
+
+/// The listing of a timeline.
+#[derive(Debug)]
+pub struct Catalog {
+    /// The timeline that was listed.
+    pub timeline: Timeline,
+    pub(in crate::backup) head: Option<Head>,
+    /// Ascending by revision, like `segments`.
+    pub(in crate::backup) fulls: Vec<Object>,
+    pub(in crate::backup) segments: Vec<Object>,
+    /// The objects that are known to be damaged, each with the reason. They are in no other list.
+    pub(in crate::backup) damaged: Vec<(Object, String)>,
+}
+
+impl Catalog {
+    pub(in crate::backup) fn objects(&self) -> impl Iterator<Item = &Object> {
+        self.fulls.iter().chain(&self.segments).chain(self.damaged.iter().map(|it| &it.0))
+    }
+
+    /// The fulls that are not known to be damaged, the oldest first.
+    pub fn fulls(&self) -> Vec<FullState> {
+        self.fulls.iter().map(FullState::of).collect()
+    }
+
+    /// The stored size of all objects.
+    pub fn bytes(&self) -> u64 {
+        self.objects().fold(0, |sum, it| sum.saturating_add(it.bytes))
+    }
+
+    /// The time of the oldest object.
+    pub fn first_time(&self) -> Option<Timestamp> {
+        self.objects().map(|it| it.time).min()
+    }
+
+    /// The highest revision that was ever archived, even if its object is gone.
+    pub fn last_revision(&self) -> i64 {
+        let recorded = self.head.as_ref().map_or(0, |it| it.archived_revision);
+        self.objects().map(|it| it.revision).fold(recorded, i64::max)
+    }
+
+    /// What is known to be damaged or missing.
+    pub fn problems(&self) -> Vec<String> {
+        let mut problems: Vec<_> = self.damaged.iter().map(|it| it.1.clone()).collect();
+        let (timeline, head) = (self.timeline, self.head.as_ref());
+        let gapless = head.map_or(0, |it| it.last_gap_end)..self.last_revision();
+        for end in self.ranges().iter().map(|it| it.last_revision) {
+            if gapless.contains(&end) && !self.damaged.iter().any(|it| it.0.has_changes_of(end + 1))
+            {
+                problems.push(format!("the segment of {timeline} after revision {end} is missing"));
+            }
+        }
+        if let Some(FullState { revision, time, .. }) = head.and_then(|it| it.last_full)
+            && !self.objects().any(|it| matches!(it.content, Content::Full(_)) && it.time >= time)
+        {
+            problems.push(format!("the full of {timeline} with revision {revision} is missing"));
+        }
+        if self.head.is_none() {
+            problems.push(format!("{}/head.json is missing or damaged", self.timeline));
+        }
+        problems
+    }
+
+    pub(in crate::backup) fn mark_damaged(&mut self, object: Object, reason: String) {
+        self.fulls.retain(|it| *it != object);
+        self.segments.retain(|it| *it != object);
+        self.damaged.push((object, reason));
+    }
+
+    /// The segments that follow a revision without a gap. They may overlap.
+    pub(in crate::backup) fn segments_after(&self, revision: i64) -> impl Iterator<Item = &Object> {
+        let mut end = revision;
+        self.segments.iter().filter(move |it| {
+            let continues = it.has_changes_of(end + 1);
+            end = if continues { it.revision } else { end };
+            continues
+        })
+    }
+
+    /// All that can be restored, ascending.
+    pub fn ranges(&self) -> Vec<RestorableRange> {
+        let mut ranges = Vec::<RestorableRange>::new();
+        for full in &self.fulls {
+            if let Some(range) = ranges.last_mut().filter(|it| it.last_revision >= full.revision) {
+                range.until = range.until.max(full.time);
+                continue;
+            }
+            let last = self.segments_after(full.revision).last().unwrap_or(full);
+            let head = self.head.as_ref().filter(|it| it.position.revision == last.revision);
+            ranges.push(RestorableRange {
+                first_revision: full.revision,
+                last_revision: last.revision,
+                from: full.time,
+                until: head.map_or(last.time, |it| it.position.complete_until.max(last.time)),
+            });
+        }
+        ranges
+    }
+
+    /// The objects that are no longer needed, with the fulls first. The full from the time
+    /// `drilled` is kept, with everything after it.
+    pub(in crate::backup) fn expired(
+        &self,
+        retention: Retention,
+        drilled: Option<Timestamp>,
+        now: Timestamp,
+    ) -> Vec<Object> {
+        let start = now.0.saturating_sub(u64::from(retention.days) * MILLIS_PER_DAY);
+        // The beginning of the period is restored from the last full before it.
+        let by_age =
+            self.fulls.iter().take_while(|it| it.time.0 <= start).count().saturating_sub(1);
+        let by_count = self.fulls.len().saturating_sub(retention.fulls as usize);
+        let by_drill = self.fulls.iter().position(|it| Some(it.time) == drilled);
+        let (old, kept) = self.fulls.split_at(by_age.min(by_count).min(by_drill.unwrap_or(by_age)));
+        let Some(oldest_kept) = kept.first().filter(|_| !old.is_empty()) else { return Vec::new() };
+        let others = self.segments.iter().chain(self.damaged.iter().map(|it| &it.0));
+        old.iter().chain(others.filter(|it| it.revision <= oldest_kept.revision)).copied().collect()
+    }
+}

@@ -1,0 +1,133 @@
+//! Compresses objects with zstd, and encrypts them with age.
+
+use std::fs::File;
+use std::io::{self, BufReader, Read, Write};
+use std::path::Path;
+
+use age::{DecryptError, Decryptor, Encryptor, pq, x25519};
+
+use crate::backup::store::read_text_file;
+use crate::backup::{BackupError, Result};
+
+/// The fastest regular level, because the job often shares its processors with a member.
+const COMPRESSION_LEVEL: i32 = 1;
+
+type Recipient = Box<dyn age::Recipient + Send + Sync>;
+
+/// The public keys to which objects are encrypted, and the secret keys with which they are read.
+#[derive(Default)]
+pub struct Keys {
+    recipients: Vec<Recipient>,
+    identities: Vec<Box<dyn age::Identity + Send + Sync>>,
+    fingerprint: u32,
+}
+
+impl Keys {
+    /// Objects are encrypted to `recipients` and to the first key of the identity file. Its other
+    /// keys are former ones, which only decrypt.
+    ///
+    /// # Errors
+    ///
+    /// [`BackupError::Invalid`]. It never quotes a key.
+    pub fn load(recipients: &[String], identity_file: Option<&Path>) -> Result<Keys> {
+        let mut keys = Keys::default();
+        let mut public_keys = recipients.to_vec();
+        public_keys.extend(identity_file.map(|it| keys.read_identities(it)).transpose()?);
+        public_keys.sort();
+        public_keys.dedup();
+        keys.fingerprint = crc32c::crc32c(public_keys.concat().as_bytes());
+        let invalid = |what| BackupError::Invalid(format!("--recipient: {what}"));
+        for text in &public_keys {
+            let hint = "write a public key that begins with age1, as `age-keygen -y` prints it";
+            keys.recipients.push(parse_recipient(text.trim()).ok_or_else(|| invalid(hint))?);
+        }
+        let mixed = |_| invalid("either all keys have to be post-quantum keys, or none");
+        keys.encode(io::empty(), io::sink()).map_err(mixed)?;
+        Ok(keys)
+    }
+
+    /// Returns the public key of the first identity.
+    fn read_identities(&mut self, path: &Path) -> Result<String> {
+        if path.to_string_lossy().starts_with("AGE-SECRET-KEY-") {
+            let text = "--identity-file: name the file that has the key, not the key itself";
+            return Err(BackupError::Invalid(text.to_owned()));
+        }
+        let invalid = |what: &str| {
+            let path = path.display();
+            BackupError::Invalid(format!(
+                "--identity-file {path}: {what}; use a file of age-keygen"
+            ))
+        };
+        let (text, mut first) = (read_text_file("--identity-file", path)?, None);
+        for (line, number) in text.lines().map(str::trim).zip(1..) {
+            if let Ok(identity) = line.parse::<x25519::Identity>() {
+                first.get_or_insert_with(|| identity.to_public().to_string());
+                self.identities.push(Box::new(identity));
+            } else if let Ok(identity) = line.parse::<pq::Identity>() {
+                first.get_or_insert_with(|| identity.to_public().to_string());
+                self.identities.push(Box::new(identity));
+            } else if !line.is_empty() && !line.starts_with('#') {
+                return Err(invalid(&format!("line {number} is not a secret key of age")));
+            }
+        }
+        first.ok_or_else(|| invalid("it has no key"))
+    }
+
+    /// Whether new objects are encrypted.
+    pub fn encrypts(&self) -> bool {
+        !self.recipients.is_empty()
+    }
+
+    /// Whether new objects can be read with these keys.
+    pub fn can_read_own_objects(&self) -> bool {
+        !self.encrypts() || !self.identities.is_empty()
+    }
+
+    /// A number that changes when the recipients do.
+    pub(in crate::backup) fn fingerprint(&self) -> u32 {
+        self.fingerprint
+    }
+
+    pub(super) fn encode(&self, input: impl Read, output: impl Write) -> io::Result<()> {
+        if !self.encrypts() {
+            return zstd::stream::copy_encode(input, output, COMPRESSION_LEVEL);
+        }
+        let recipients = self.recipients.iter().map(|it| &**it as &dyn age::Recipient);
+        let encryptor = Encryptor::with_recipients(recipients).map_err(io::Error::other)?;
+        let mut encrypted = encryptor.wrap_output(output)?;
+        zstd::stream::copy_encode(input, &mut encrypted, COMPRESSION_LEVEL)?;
+        encrypted.finish().map(drop)
+    }
+
+    pub(super) fn decode(
+        &self,
+        name: &str,
+        file: File,
+        is_encrypted: bool,
+    ) -> Result<Box<dyn Read>> {
+        if !is_encrypted {
+            return Ok(Box::new(zstd::Decoder::new(file)?));
+        }
+        let identities = self.identities.iter().map(|it| &**it as &dyn age::Identity);
+        match Decryptor::new_buffered(BufReader::new(file)).and_then(|it| it.decrypt(identities)) {
+            Ok(decrypted) => Ok(Box::new(zstd::Decoder::new(decrypted)?)),
+            Err(DecryptError::NoMatchingKeys) if self.identities.is_empty() => {
+                Err(BackupError::Invalid(format!(
+                    "{name} is encrypted; give its key with --identity-file"
+                )))
+            }
+            Err(DecryptError::NoMatchingKeys) => Err(BackupError::Invalid(format!(
+                "--identity-file has the wrong key for {name}; add the key that the job had then"
+            ))),
+            Err(error) => Err(BackupError::Damaged(format!("{name} cannot be decrypted: {error}"))),
+        }
+    }
+}
+
+#[allow(deprecated, reason = "X25519 is the kind of key that age-keygen makes by default")]
+fn parse_recipient(text: &str) -> Option<Recipient> {
+    match text.parse::<x25519::Recipient>() {
+        Ok(recipient) => Some(Box::new(recipient)),
+        Err(_) => Some(Box::new(text.parse::<pq::Recipient>().ok()?)),
+    }
+}

@@ -1,0 +1,191 @@
+//! The format of backups in a store.
+//!
+//! ```text
+//! CLUSTER-ID/owner/NUMBER.json      the claims of jobs; the highest number is the owner's
+//! CLUSTER-ID/TIMELINE/head.json     how far the timeline is archived
+//! CLUSTER-ID/TIMELINE/full/REVISION-MEMBER-TIME-BYTES-CHECKSUM.db.zst.age     a snapshot file
+//! CLUSTER-ID/TIMELINE/log/FIRST-LAST-TIME-BYTES-CHECKSUM.zst.age              a segment of changes
+//! ```
+
+mod catalog;
+mod head;
+mod keys;
+mod object;
+mod segment;
+
+use std::fs::File;
+use std::io::{self, Read, Seek};
+
+use futures_util::future::join_all;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+pub use self::catalog::{Catalog, RestorableRange, Retention};
+pub(super) use self::head::{Head, Position};
+pub use self::keys::Keys;
+use self::object::ChecksumWriter;
+pub use self::object::Timeline;
+pub(super) use self::object::{Content, Object};
+pub(super) use self::segment::Change;
+use super::{BackupError, Result, Scratch, Store, block_on};
+use crate::cluster::ClusterId;
+use crate::engine::mvcc::Record;
+
+/// The number of this format. Each JSON object has it.
+const FORMAT: u64 = 1;
+/// A day has thousands of small segments, so this many of them are downloaded at a time.
+const CONCURRENT_DOWNLOADS: usize = 16;
+const SMALL_OBJECT_BYTES: u64 = 256 << 10;
+
+/// The backups of all clusters in a store.
+pub struct Archive {
+    /// Where the objects are.
+    pub store: Store,
+    /// What they are encrypted with.
+    pub keys: Keys,
+    /// Where they are put together and unpacked.
+    pub scratch: Scratch,
+}
+
+impl Archive {
+    /// The timelines of one cluster or of all, ascending.
+    ///
+    /// # Errors
+    ///
+    /// If the store cannot be listed.
+    pub fn timelines(&self, cluster: Option<ClusterId>) -> Result<Vec<Timeline>> {
+        let folders = cluster.map_or_else(|| self.store.children(""), |it| Ok(vec![it.into()]))?;
+        let mut timelines = Vec::new();
+        for cluster in folders.iter().filter_map(|it| it.parse::<ClusterId>().ok()) {
+            for name in self.store.children(&cluster.to_string())? {
+                timelines.extend(name.parse().map(|number| Timeline { cluster, number }));
+            }
+        }
+        timelines.sort_by_key(|it| (it.cluster, it.number));
+        Ok(timelines)
+    }
+
+    /// Lists a timeline. Objects with other names than those of this format are ignored.
+    ///
+    /// # Errors
+    ///
+    /// If the store cannot be read, or the timeline has a newer format.
+    pub fn catalog(&self, timeline: Timeline) -> Result<Catalog> {
+        // The head is read first, so that the listing has all objects that it counts.
+        let head = match self.read_json(&format!("{timeline}/head.json")) {
+            Err(BackupError::Damaged(_)) => None,
+            head => head?,
+        };
+        let (mut fulls, mut segments, mut damaged) = (Vec::new(), Vec::new(), Vec::new());
+        self.store.list(&timeline.to_string(), |name, size| {
+            match Object::parse(timeline, name) {
+                Some(object @ Object { bytes, .. }) if bytes != size => {
+                    let what = if size < bytes { "truncated" } else { "too long" };
+                    damaged.push((
+                        object,
+                        format!("{name} is {what}: it has {size} of {bytes} bytes"),
+                    ));
+                }
+                Some(object @ Object { content: Content::Full(_), .. }) => fulls.push(object),
+                Some(object) => segments.push(object),
+                None => {}
+            }
+        })?;
+        fulls.sort_unstable_by_key(|it| (it.revision, it.time));
+        segments.sort_unstable_by_key(|it| (it.revision, it.time));
+        Ok(Catalog { timeline, head, fulls, segments, damaged })
+    }
+
+    pub(super) fn write_head(&self, timeline: Timeline, head: &Head) -> Result<()> {
+        self.store.write(&format!("{timeline}/head.json"), encode_json(head)?)
+    }
+
+    pub(super) fn read_json<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>> {
+        let Some(bytes) = self.store.read(name)? else { return Ok(None) };
+        let damaged = |error| BackupError::Damaged(format!("{name} is damaged: {error}"));
+        let value: Value = serde_json::from_slice(&bytes).map_err(damaged)?;
+        if let Some(format) = value["format"].as_u64().filter(|it| *it > FORMAT) {
+            return Err(BackupError::Invalid(format!(
+                "{name} has format {format}, and this release reads format {FORMAT}; use a newer one"
+            )));
+        }
+        serde_json::from_value(value).map(Some).map_err(damaged)
+    }
+
+    /// Compresses and encrypts the content of an object into a file, and completes its name.
+    pub(super) fn encode(
+        &self,
+        timeline: Timeline,
+        object: Object,
+        content: impl Read,
+    ) -> Result<(Object, File)> {
+        let file = self.scratch.file()?;
+        let mut output = ChecksumWriter::new(timeline, &object, &file);
+        self.keys.encode(content, &mut output)?;
+        let (checksum, bytes) = (output.finish(), file.metadata()?.len());
+        Ok((Object { bytes, checksum, is_encrypted: self.keys.encrypts(), ..object }, file))
+    }
+
+    /// Downloads an object and verifies its checksum, which needs no key.
+    async fn download(&self, timeline: Timeline, object: &Object) -> Result<File> {
+        let (name, mut file) = (object.name(timeline), self.scratch.file()?);
+        let mut output = ChecksumWriter::new(timeline, object, &file);
+        self.store.download(&name, object.bytes, &mut output).await?;
+        if output.finish() != object.checksum {
+            return Err(BackupError::Damaged(format!(
+                "{name} has a wrong checksum: it was changed, or belongs to another cluster or \
+                 timeline"
+            )));
+        }
+        file.rewind()?;
+        Ok(file)
+    }
+
+    /// Downloads objects in order, as the iterator advances.
+    pub(super) fn download_all<'a>(
+        &'a self,
+        timeline: Timeline,
+        objects: &'a [Object],
+    ) -> impl Iterator<Item = (&'a Object, Result<File>)> {
+        let runs = objects.chunk_by(|one, next| one.bytes.max(next.bytes) <= SMALL_OBJECT_BYTES);
+        runs.flat_map(|it| it.chunks(CONCURRENT_DOWNLOADS)).flat_map(move |batch| {
+            batch.iter().zip(block_on(join_all(batch.iter().map(|it| self.download(timeline, it)))))
+        })
+    }
+
+    /// The snapshot file in a full.
+    pub(super) fn read_full(&self, timeline: Timeline, full: &Object) -> Result<File> {
+        let encoded = block_on(self.download(timeline, full))?;
+        let mut content = self.keys.decode(&full.name(timeline), encoded, full.is_encrypted)?;
+        let mut file = self.scratch.file()?;
+        io::copy(&mut content, &mut file)?;
+        Ok(file)
+    }
+
+    /// Calls `visit` once for each change after a revision, in segments that may overlap.
+    pub(super) fn read_changes(
+        &self,
+        timeline: Timeline,
+        segments: &[Object],
+        mut after: i64,
+        mut visit: impl FnMut(&Record, &Change) -> Result<()>,
+    ) -> Result<()> {
+        for (object, file) in self.download_all(timeline, segments) {
+            let name = object.name(timeline);
+            let content = self.keys.decode(&name, file?, object.is_encrypted)?;
+            segment::read_changes(&name, object, content, |record, change| {
+                if record.revision.main > after { visit(record, change) } else { Ok(()) }
+            })?;
+            after = after.max(object.revision);
+        }
+        Ok(())
+    }
+}
+
+/// A struct as JSON, with the number of the format.
+pub(super) fn encode_json(content: &impl Serialize) -> io::Result<Vec<u8>> {
+    let mut value = serde_json::to_value(content)?;
+    value["format"] = FORMAT.into();
+    Ok(serde_json::to_vec(&value)?)
+}

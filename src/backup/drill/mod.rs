@@ -1,0 +1,207 @@
+//! The drill, which proves that the backups of a timeline can be restored.
+//!
+//! It verifies the checksum of every object, restores the last good revision, starts a member from
+//! it, compares its hash with that of a live member, and writes a key to it.
+
+mod etcd_hash;
+mod member;
+
+use std::fs::File;
+use std::path::Path;
+
+use serde::{Deserialize, Serialize};
+
+use self::member::{DrillMember, SNAPSHOT_FILE};
+use super::archive::Content;
+use super::{
+    BackupError, Catalog, Point, Reader, RestorableRange, Result, Source, Timeline, block_on,
+};
+use crate::client::{HashKv, Refusal};
+use crate::clock::Clock;
+use crate::cluster::{MemberId, Timestamp};
+
+/// The result of a drill.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct DrillReport {
+    /// The timeline that was drilled.
+    #[serde(flatten)]
+    pub timeline: Timeline,
+    /// When the drill began.
+    pub time: Timestamp,
+    /// How many objects were checked.
+    pub objects: usize,
+    /// What is damaged or missing.
+    pub problems: Vec<String>,
+    /// What can be restored from the intact objects.
+    pub good: Vec<RestorableRange>,
+    /// The restore of the last good revision; `None` if there is none.
+    pub restore: Option<RestoreReport>,
+}
+
+/// The restore in a drill.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct RestoreReport {
+    /// The restored revision.
+    pub revision: i64,
+    /// When the full was taken from which it was restored.
+    pub full_time: Timestamp,
+    /// The size of the snapshot file.
+    pub bytes: u64,
+    /// The time from the start of the download until the member served.
+    pub millis: u64,
+    /// Whether it is what the cluster has.
+    pub comparison: Comparison,
+}
+
+/// The comparison of the restored keys and their history with a live member.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Comparison {
+    /// This member has the same hash.
+    Equal(MemberId),
+    /// This member has another hash.
+    Different(MemberId),
+    /// There was no hash to compare with, for this reason.
+    Skipped(String),
+}
+
+impl DrillReport {
+    /// Why the drill has failed; `None` if it has found nothing wrong.
+    pub fn failure(&self) -> Option<String> {
+        self.problems.first().cloned().or_else(|| match &self.restore {
+            None => Some(format!("{} has no full", self.timeline)),
+            Some(RestoreReport { comparison: Comparison::Different(member), revision, .. }) => {
+                Some(format!(
+                    "the backup differs from member {member} at revision {revision}; unless the \
+                     cluster was founded again or restored, compare its members with `etcdctl \
+                     endpoint hashkv --cluster`"
+                ))
+            }
+            Some(_) => None,
+        })
+    }
+
+    /// The restore, if it was equal to a live member.
+    pub fn proven_restore(&self) -> Option<&RestoreReport> {
+        self.restore.as_ref().filter(|it| matches!(it.comparison, Comparison::Equal(_)))
+    }
+}
+
+/// What a drill needs.
+pub struct Drill<'a> {
+    /// The timeline to drill.
+    pub reader: Reader<'a>,
+    /// The cluster to compare with.
+    pub source: Option<&'a Source>,
+    /// The `quorate` binary.
+    pub program: &'a Path,
+}
+
+impl Drill<'_> {
+    /// Runs the drill. It changes nothing in the store or in the cluster.
+    ///
+    /// # Errors
+    ///
+    /// If it cannot be carried out. Damage is no error, but part of the report.
+    pub fn run(mut self) -> Result<DrillReport> {
+        let time = Clock.now();
+        self.check_objects()?;
+        let catalog = &self.reader.catalog;
+        let (timeline, objects) = (catalog.timeline, catalog.objects().count());
+        let (problems, good) = (catalog.problems(), catalog.ranges());
+        let restore = good.last().map(|it| self.restore(it.last_revision)).transpose()?;
+        Ok(DrillReport { timeline, time, objects, problems, good, restore })
+    }
+
+    fn check_objects(&mut self) -> Result<()> {
+        let Reader { archive, catalog, progress } = &mut self.reader;
+        let (timeline, count) = (catalog.timeline, catalog.objects().count());
+        let (lists, mut damaged) = ([&mut catalog.fulls, &mut catalog.segments], Vec::new());
+        let mut number = 0;
+        for objects in lists.map(std::mem::take) {
+            for (object, file) in archive.download_all(timeline, &objects) {
+                number += 1;
+                progress(format!("checking object {number} of {count}"));
+                match file {
+                    Err(BackupError::Damaged(reason)) => damaged.push((*object, reason)),
+                    other => drop(other?),
+                }
+            }
+        }
+        // Meanwhile, objects may have expired, and the cluster may have compacted all that was
+        // listed.
+        *catalog = archive.catalog(timeline)?;
+        for (object, reason) in damaged {
+            if catalog.objects().any(|it| *it == object) {
+                catalog.mark_damaged(object, reason);
+            }
+        }
+        Ok(())
+    }
+
+    fn restore(&mut self, revision: i64) -> Result<RestoreReport> {
+        // This comes first, because the cluster may compact the revision during the restore.
+        (self.reader.progress)("asking a live member for its hash".to_owned());
+        let live = match self.source {
+            Some(it) => live_hash(it, &self.reader.catalog, revision).map_err(|it| it.to_string()),
+            None => Err("no --endpoints were given".to_owned()),
+        };
+        let (started, scratch) = (Clock.monotonic(), &self.reader.archive.scratch);
+        let dir = scratch.dir()?;
+        let file = File::create_new(dir.path().join(SNAPSHOT_FILE))?;
+        let resolved = self.reader.resolve(Point::Revision(revision))?;
+        let (compacted, full_time) = (self.reader.export(&resolved, &file)?, resolved.full.time);
+        drop(resolved);
+        (self.reader.progress)("restoring and starting a member".to_owned());
+        let restored = DrillMember::start(self.program, dir.path())?;
+        let millis = Clock.monotonic().since(started).as_millis().try_into().unwrap_or(u64::MAX);
+
+        (self.reader.progress)("comparing the hashes".to_owned());
+        let DrillMember { client, endpoint, .. } = &restored;
+        let comparison = match live {
+            Err(reason) => Comparison::Skipped(reason),
+            // etcd returns a stored hash for a revision to which it has compacted.
+            Ok((_, live)) if live.compact_revision.max(0) < compacted => {
+                Comparison::Skipped("the member's hash is from before a compaction".to_owned())
+            }
+            Ok((member, HashKv { hash, compact_revision, .. })) => {
+                if compact_revision > compacted {
+                    block_on(client.compact(endpoint, compact_revision))?;
+                }
+                // The API does not tell which engine a member has, so both ways to hash are tried.
+                let is_equal = hash == block_on(client.hash_kv(endpoint, revision))?.hash
+                    || hash == etcd_hash::etcd_hash(&file, compact_revision, scratch)?;
+                if is_equal { Comparison::Equal(member) } else { Comparison::Different(member) }
+            }
+        };
+        block_on(client.put(endpoint, b"drill", b"written"))?;
+        Ok(RestoreReport { revision, full_time, bytes: file.metadata()?.len(), millis, comparison })
+    }
+}
+
+/// Prefers another member than that of the last full, whose damage would be in the backup too.
+fn live_hash(source: &Source, catalog: &Catalog, revision: i64) -> Result<(MemberId, HashKv)> {
+    let (origin, mut members) =
+        (catalog.fulls.last().map(|it| it.content), source.healthy_members()?);
+    members.sort_by_key(|(_, it)| origin == Some(Content::Full(it.member)));
+    let (endpoint, status) = &members[0];
+    // etcd 3.4 hashes its compacted revision only if it is asked for the current one.
+    if status.revision == revision {
+        let hash = block_on(source.scan_client.hash_kv(endpoint, 0))?;
+        if hash.revision == revision {
+            return Ok((status.member, hash));
+        }
+    }
+    match block_on(source.scan_client.hash_kv(endpoint, revision)) {
+        Err(error)
+            if matches!(error.refusal(), Some(Refusal::Compacted | Refusal::FutureRevision)) =>
+        {
+            Err(BackupError::Cluster(format!(
+                "the cluster no longer has revision {revision}; check that the job is running"
+            )))
+        }
+        hash => Ok((status.member, hash?)),
+    }
+}

@@ -1,0 +1,121 @@
+//! Makes one job the owner of a cluster's place in the store.
+//!
+//! A job creates the claim with the next number, which only one job can do, and renews it while it
+//! runs. Before it writes or deletes, it checks that no later claim exists. Clocks only decide when
+//! a takeover is attempted, so a wrong clock does not lead to two owners.
+
+use std::io;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::Job;
+use crate::backup::archive::encode_json;
+use crate::backup::{Archive, BackupError, Result};
+use crate::clock::Clock;
+use crate::cluster::{ClusterId, Timestamp};
+
+/// A claim is valid for this much longer than two of the periods at which it is renewed.
+const RENEWAL_MARGIN: Duration = Duration::from_secs(2);
+
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct StoredClaim {
+    job: String,
+    renewed_at: Timestamp,
+    /// This is 0 once the job has ended.
+    valid_seconds: u64,
+}
+
+/// This job's claim.
+#[derive(Clone, Debug)]
+pub(super) struct Claim {
+    cluster: ClusterId,
+    number: u64,
+    id: String,
+    valid_seconds: u64,
+}
+
+impl Claim {
+    /// Takes the place, if necessary after the claim of a killed job has expired.
+    pub(super) fn take(job: &Job, cluster: ClusterId) -> Result<Claim> {
+        let archive = &job.archive;
+        let names = archive.store.children(&format!("{cluster}/owner"))?;
+        let numbers = names.iter().filter_map(|it| it.strip_suffix(".json")?.parse::<u32>().ok());
+        let last = numbers.max().map_or(0, u64::from);
+        let id = format!("{:016x}", getrandom::u64().map_err(io::Error::from)?);
+        let valid_seconds = (2 * job.upload_period() + RENEWAL_MARGIN).as_secs();
+        let claim = Claim { cluster, number: last + 1, id, valid_seconds };
+        if let Some(former) = claim.read(archive, last)? {
+            let age = Duration::from_millis(Clock.now().since(former.renewed_at));
+            let remaining = Duration::from_secs(former.valid_seconds).saturating_sub(age);
+            let deadline = Clock.monotonic().plus(remaining);
+            if !remaining.is_zero() {
+                tracing::info!(
+                    "waiting up to {remaining:.0?} to see whether the last job still runs"
+                );
+            }
+            while Clock.monotonic() < deadline {
+                std::thread::sleep(Duration::from_millis(250));
+                match claim.read(archive, last)? {
+                    Some(current) if current.valid_seconds == 0 => break,
+                    Some(current) if current != former => return Err(claim.owned_error(archive)),
+                    _ if job.is_stopping() => {
+                        return Err(BackupError::Store(
+                            "stopped before the backups began".to_owned(),
+                        ));
+                    }
+                    _ => {}
+                }
+            }
+        }
+        archive.store.create_private_folder(&cluster.to_string());
+        archive.store.write_if_absent(&claim.name(claim.number), claim.encode(valid_seconds)?)?;
+        claim.check(archive)?;
+        Ok(claim)
+    }
+
+    /// Fails with [`BackupError::Owned`] if another job has taken over, and with
+    /// [`BackupError::Damaged`] if the claim is gone, as in a store that was emptied.
+    pub(super) fn check(&self, archive: &Archive) -> Result<()> {
+        let own = self.read(archive, self.number)?;
+        if own.as_ref().is_some_and(|it| it.job != self.id)
+            || archive.store.read(&self.name(self.number + 1))?.is_some()
+        {
+            return Err(self.owned_error(archive));
+        }
+        let gone = || BackupError::Damaged(format!("{} has disappeared", self.name(self.number)));
+        own.map(drop).ok_or_else(gone)
+    }
+
+    pub(super) fn renew(&self, archive: &Archive) -> Result<()> {
+        self.check(archive)?;
+        archive.store.write(&self.name(self.number), self.encode(self.valid_seconds)?)
+    }
+
+    /// Lets the next job start without waiting.
+    pub(super) fn release(&self, archive: &Archive) -> Result<()> {
+        self.check(archive)?;
+        archive.store.write(&self.name(self.number), self.encode(0)?)
+    }
+
+    fn name(&self, number: u64) -> String {
+        format!("{}/owner/{number}.json", self.cluster)
+    }
+
+    fn encode(&self, valid_seconds: u64) -> io::Result<Vec<u8>> {
+        encode_json(&StoredClaim { job: self.id.clone(), renewed_at: Clock.now(), valid_seconds })
+    }
+
+    /// A damaged claim counts as none, also for its owner, which then stops using it.
+    fn read(&self, archive: &Archive, number: u64) -> Result<Option<StoredClaim>> {
+        match archive.read_json(&self.name(number)) {
+            Err(BackupError::Damaged(_)) => Ok(None),
+            claim => claim,
+        }
+    }
+
+    fn owned_error(&self, archive: &Archive) -> BackupError {
+        BackupError::Owned(format!("{}/{}", archive.store.location(), self.cluster))
+    }
+}

@@ -1,0 +1,271 @@
+//! Collects the changes of the cluster in scratch files, and passes them on for upload.
+
+use std::collections::{BTreeSet, HashMap};
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::time::Duration;
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+
+use super::connection::{self, Connection, Interruption, STALL_TIMEOUT};
+use super::session::Session;
+use super::uploader::Batch;
+use super::{Activity, POLL_PERIOD, RETRY_PAUSE};
+use crate::backup::archive::{Change, Content, Object, Position};
+use crate::backup::{BackupError, Result, block_on};
+use crate::client::{Status, WatchEvent, WatchUpdate};
+use crate::clock::{Clock, Moment};
+use crate::cluster::Timestamp;
+
+/// A segment ends with the revision that brings it to this size, before compression.
+const SEGMENT_BYTES: u64 = 8 << 20;
+/// How many segments are kept while the store fails, which makes 64 MiB.
+const MAX_QUEUED_BATCHES: usize = 8;
+const BUFFER_BYTES: usize = 256 << 10;
+/// How often the member is asked for its revision. A watch on a member that is frozen or cut off
+/// looks the same as one on an idle cluster.
+const PROBE_PERIOD: Duration = Duration::from_millis(500);
+const CONCURRENT_LEASE_CALLS: usize = 32;
+
+/// The segment that is being written.
+#[derive(Default)]
+struct OpenSegment {
+    /// `None` until a revision is complete.
+    object: Option<Object>,
+    file: Option<File>,
+    file_bytes: u64,
+    buffer: Vec<u8>,
+    /// The length up to the end of the last complete revision.
+    complete_bytes: u64,
+}
+
+impl OpenSegment {
+    fn bytes(&self) -> u64 {
+        self.file_bytes + self.buffer.len() as u64
+    }
+
+    fn write_buffer(&mut self, session: &Session) -> io::Result<()> {
+        let file = self.file.take().map_or_else(|| session.job.archive.scratch.file(), Ok)?;
+        self.file.insert(file).write_all_at(&self.buffer, self.file_bytes)?;
+        self.file_bytes = self.bytes();
+        self.buffer.clear();
+        Ok(())
+    }
+
+    fn discard_incomplete_revision(&mut self) {
+        self.file_bytes = self.file_bytes.min(self.complete_bytes);
+        self.buffer.truncate((self.complete_bytes - self.file_bytes).try_into().unwrap_or(0));
+    }
+}
+
+/// What a member had at a time. It counts once the watch has reached its revision.
+struct Probe {
+    time: Timestamp,
+    status: Status,
+}
+
+pub(super) struct Collector<'a> {
+    session: &'a Session,
+    position: Position,
+    segment: OpenSegment,
+    /// The CRC of the revision that is being received.
+    crc: u32,
+    /// The granted TTLs of the leases that were used lately.
+    lease_ttls: HashMap<i64, i64>,
+    queued_at: Moment,
+    next_auth_check_at: Moment,
+}
+
+impl Collector<'_> {
+    /// Follows the cluster until the job stops or the session ends. Returns the reason if the
+    /// cluster has left the timeline.
+    pub(super) fn run(session: &Session, connection: Connection) -> Result<Option<String>> {
+        let (job, position) = (&session.job, session.head.lock().position.clone());
+        let (segment, crc, lease_ttls, queued_at, next_auth_check_at) = Default::default();
+        let mut collector = Collector {
+            session,
+            position,
+            segment,
+            crc,
+            lease_ttls,
+            queued_at,
+            next_auth_check_at,
+        };
+        let mut connection = Ok(connection);
+        let reason = loop {
+            let result = connection.and_then(|it| collector.follow(it));
+            collector.segment.discard_incomplete_revision();
+            collector.crc = 0;
+            match result {
+                Ok(()) => break None,
+                Err(Interruption::Diverged(reason)) => break Some(reason),
+                Err(Interruption::Failed(error)) => job.report(Activity::Cluster, Some(&error)),
+            }
+            // The cluster may be lost, so what was received is stored without delay.
+            if collector.segment.object.is_some() && session.queue.lock().is_empty() {
+                collector.queue_batch()?;
+            }
+            if job.is_stopping() || session.is_over() {
+                break None;
+            }
+            std::thread::sleep(RETRY_PAUSE);
+            let cluster = session.timeline.cluster;
+            connection = Connection::open(&job.source, cluster, &mut collector.position);
+        };
+        collector.queue_batch()?;
+        Ok(reason)
+    }
+
+    fn follow(&mut self, mut connection: Connection) -> Result<(), Interruption> {
+        let job = &self.session.job;
+        let (mut probe, mut next_probe_at) = (None::<Probe>, Moment::default());
+        let (mut received_at, mut is_last_probe) = (Clock.monotonic(), false);
+        while !self.session.is_over() {
+            let now = Clock.monotonic();
+            if now >= next_probe_at || (probe.is_none() && job.is_stopping()) {
+                is_last_probe |= probe.is_none() && job.is_stopping();
+                probe.get_or_insert(self.probe(&connection.endpoint)?);
+                next_probe_at = Clock.monotonic().plus(PROBE_PERIOD);
+            }
+            let events = match connection.next_update(&self.position, POLL_PERIOD)? {
+                WatchUpdate::Events(events) => events,
+                WatchUpdate::Compacted(revision) => {
+                    self.skip_to(revision)?;
+                    return Err(
+                        BackupError::Cluster("a compaction has ended the watch".into()).into()
+                    );
+                }
+            };
+            let is_silent = events.is_empty();
+            self.add_events(&connection.endpoint, events)?;
+            if let Some(probe) = probe.take_if(|it| it.status.revision <= self.position.revision) {
+                self.position.complete_until = probe.time;
+                self.position.raft_index = probe.status.applied_index;
+
+                job.report(Activity::Cluster, None);
+                if is_last_probe {
+                    break;
+                }
+            }
+            if !is_silent || probe.is_none() {
+                received_at = Clock.monotonic();
+            } else if now.since(received_at) > STALL_TIMEOUT {
+                return Err(connection.stalled());
+            }
+            if self.segment.bytes() == self.segment.complete_bytes && self.is_batch_due() {
+                self.queue_batch()?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Leaves a gap for a compaction that has overtaken the watch. The timeline continues, because
+    /// the watch that reports it is still that of the same cluster.
+    fn skip_to(&mut self, compacted: i64) -> Result<()> {
+        if compacted > self.position.revision {
+            self.queue_batch()?;
+            self.position.revision = compacted;
+            self.position.digests.clear();
+            let batch =
+                Batch { segment: None, position: self.position.clone(), follows_compaction: true };
+            self.session.queue.lock().push_back(batch.into());
+        }
+        Ok(())
+    }
+
+    fn probe(&mut self, endpoint: &str) -> Result<Probe, Interruption> {
+        let (source, time) = (&self.session.job.source, Clock.now());
+        let status = block_on(source.current_status(endpoint))?;
+        connection::check_status(&status, self.session.timeline.cluster, &self.position)?;
+        // etcd writes a log entry for this call, so it is made less often.
+        if Clock.monotonic() >= self.next_auth_check_at {
+            self.position.auth = block_on(source.client.auth_revision(endpoint))?;
+            self.next_auth_check_at = Clock.monotonic().plus(self.session.job.upload_period());
+        }
+        Ok(Probe { time, status })
+    }
+
+    fn add_events(&mut self, endpoint: &str, events: Vec<WatchEvent>) -> Result<(), Interruption> {
+        let (time, keeps_changes) = (Clock.now(), self.session.job.archives_changes());
+        let ttls = if keeps_changes { self.lease_ttls(endpoint, &events)? } else { Vec::new() };
+        for (n, event) in events.into_iter().enumerate() {
+            let (revision, expected) = (event.kv.mod_revision, self.position.revision + 1);
+            if revision != expected {
+                let text = format!("the watch on {endpoint} has skipped revision {expected}");
+                return Err(Interruption::Diverged(text));
+            }
+            let digest = connection::add_to_digest(&mut self.crc, &event);
+            if keeps_changes {
+                let change = Change {
+                    kv: event.kv,
+                    is_deletion: event.is_deletion,
+                    lease_ttl: ttls[n],
+                    received_at: time.0,
+                    not_before: self.position.complete_until.0,
+                };
+                change.write_to(&mut self.segment.buffer)?;
+                if self.segment.buffer.len() >= BUFFER_BYTES {
+                    self.segment.write_buffer(self.session)?;
+                }
+            }
+            if let Some(digest) = digest {
+                connection::advance(&mut self.position, digest);
+                let content =
+                    self.segment.object.map_or(Content::Segment(revision), |it| it.content);
+                self.segment.object = keeps_changes.then(|| Object::new(content, revision, time));
+                self.segment.complete_bytes = self.segment.bytes();
+                if self.segment.bytes() >= SEGMENT_BYTES {
+                    self.queue_batch()?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// The TTL of the lease of each event, or 0.
+    fn lease_ttls(&mut self, endpoint: &str, events: &[WatchEvent]) -> Result<Vec<i64>> {
+        let (ids, client) = (events.iter().map(|it| it.kv.lease), &self.session.job.source.client);
+        let unknown: BTreeSet<_> =
+            ids.clone().filter(|it| *it != 0 && !self.lease_ttls.contains_key(it)).collect();
+        let ask = |id| async move {
+            Ok::<_, BackupError>((id, client.granted_ttl(endpoint, id).await?.unwrap_or(0)))
+        };
+        let answers = stream::iter(unknown).map(ask).buffer_unordered(CONCURRENT_LEASE_CALLS);
+        self.lease_ttls.extend(block_on(answers.try_collect::<Vec<_>>())?);
+        Ok(ids.map(|it| self.lease_ttls.get(&it).copied().unwrap_or(0)).collect())
+    }
+
+    fn is_batch_due(&self) -> bool {
+        let is_awaited = |time: Timestamp| time < self.position.complete_until;
+        self.session.queue.lock().is_empty()
+            && (Clock.monotonic().since(self.queued_at) >= self.session.job.upload_period()
+                || self.session.awaited_time.lock().take_if(|it| is_awaited(*it)).is_some())
+    }
+
+    /// Waits while a working store is behind. If the store fails, the last batch is replaced
+    /// instead, so that the watch stays current.
+    fn queue_batch(&mut self) -> Result<()> {
+        let session = self.session;
+        if self.segment.object.is_some() {
+            self.segment.write_buffer(session)?;
+        }
+        if let Some(file) = &self.segment.file {
+            file.set_len(self.segment.complete_bytes)?;
+        }
+        while session.queue.lock().len() > MAX_QUEUED_BATCHES
+            && !session.job.is_failing(Activity::Store)
+            && !session.is_over()
+        {
+            std::thread::sleep(POLL_PERIOD);
+        }
+        let OpenSegment { object, file, .. } = std::mem::take(&mut self.segment);
+        let mut queue = session.queue.lock();
+        queue.truncate(MAX_QUEUED_BATCHES);
+        let (segment, position) = (object.zip(file), self.position.clone());
+        queue.push_back(Batch { segment, position, follows_compaction: false }.into());
+        self.lease_ttls.clear();
+        self.queued_at = Clock.monotonic();
+        Ok(())
+    }
+}

@@ -1,0 +1,210 @@
+//! Takes fulls, deletes expired objects, and runs drills.
+//!
+//! What is due follows from the head, so a run that was missed while the job was down is made up
+//! for.
+
+use std::fs::File;
+use std::io::{Seek, Write};
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use super::session::Session;
+use super::{Activity, FullState, POLL_PERIOD, RETRY_PAUSE};
+use crate::backup::archive::{Content, Object};
+use crate::backup::{
+    BackupError, Comparison, Drill, DrillReport, Reader, Result, Schedule, block_on,
+};
+use crate::clock::Clock;
+use crate::cluster::Timestamp;
+use crate::engine::snapshot_file::{Checksum, read_records, verify_checksum};
+
+/// The pause after a failure doubles up to these, because each attempt loads a member.
+const MAX_FULL_PAUSE: Duration = Duration::from_secs(300);
+const MAX_DRILL_PAUSE: Duration = Duration::from_secs(6 * 3600);
+/// The most problems and ranges of a drill that the head keeps, because its size is limited.
+const MAX_REPORT_ENTRIES: usize = 20;
+/// The most objects that S3 deletes with one request.
+const DELETIONS_PER_REQUEST: usize = 1000;
+
+pub(super) fn take_fulls(session: &Session) {
+    repeat(session, Activity::Full, MAX_FULL_PAUSE, || {
+        if let Some(reason) = reason_for_full(session) {
+            tracing::info!("taking a full, because {reason}");
+            take_full(session)?;
+            session.job.report(Activity::Retention, delete_expired(session).err().as_ref());
+        }
+        Ok(())
+    });
+}
+
+pub(super) fn run_drills(session: &Session) {
+    repeat(session, Activity::Drill, MAX_DRILL_PAUSE, || {
+        if is_drill_due(session) { run_drill(session) } else { Ok(()) }
+    });
+}
+
+fn repeat(
+    session: &Session,
+    activity: Activity,
+    max_pause: Duration,
+    work: impl Fn() -> Result<()>,
+) {
+    let (job, mut pause, mut next_at) = (&session.job, RETRY_PAUSE, Clock.monotonic());
+    while !session.is_over() {
+        let is_possible = !job.is_failing(Activity::Store) && !job.is_failing(Activity::Cluster);
+        if is_possible && Clock.monotonic() >= next_at {
+            let result = work();
+            if !session.is_over() {
+                job.report(activity, result.as_ref().err());
+            }
+            pause = if result.is_ok() { RETRY_PAUSE } else { max_pause.min(2 * pause) };
+            next_at = Clock.monotonic().plus(pause);
+        }
+        std::thread::sleep(RETRY_PAUSE);
+    }
+}
+
+fn is_due(schedule: &Schedule, last: Timestamp) -> bool {
+    schedule.next_after(last).is_some_and(|it| it <= Clock.now())
+}
+
+fn reason_for_full(session: &Session) -> Option<&'static str> {
+    let (job, head) = (&session.job, session.head.lock());
+    let Some(last) = head.last_full else { return Some("the timeline has none") };
+    let (auth, recipients) = head.last_full_settings;
+    let reasons = [
+        (
+            job.archives_changes() && !session.is_position_restorable(&head),
+            "the changes have a gap",
+        ),
+        (auth != head.position.auth, "users or roles have changed"),
+        (recipients != job.archive.keys.fingerprint(), "the encryption keys have changed"),
+        (session.is_full_requested.load(Ordering::SeqCst), "the drill has failed"),
+        (is_due(&job.options.full_schedule, last.time), "it is scheduled"),
+    ];
+    reasons.into_iter().find_map(|(applies, reason)| applies.then_some(reason))
+}
+
+fn take_full(session: &Session) -> Result<()> {
+    let (archive, timeline) = (&session.job.archive, session.timeline);
+    let settings = (session.head.lock().position.auth, archive.keys.fingerprint());
+    let (full, file) = download_snapshot(session)?;
+    *session.awaited_time.lock() = Some(full.time);
+    let (full, file) = archive.encode(timeline, full, file)?;
+    // Only the collector notices if the cluster was replaced just before the snapshot.
+    while session.head.lock().position.complete_until <= full.time && !session.is_over() {
+        std::thread::sleep(POLL_PERIOD);
+    }
+    if session.is_over() {
+        return Err(BackupError::Cluster("the timeline has ended".to_owned()));
+    }
+    session.claim.check(archive)?;
+    archive.store.upload(&full.name(timeline), &file)?;
+    tracing::info!(revision = full.revision, bytes = full.bytes, "stored a full");
+    session.is_full_requested.store(false, Ordering::SeqCst);
+    let mut head = session.head.lock();
+    (head.last_full, head.last_full_settings) = (Some(FullState::of(&full)), settings);
+    head.archived_revision = head.archived_revision.max(full.revision);
+    drop(head);
+    session.publish_state();
+    Ok(())
+}
+
+fn download_snapshot(session: &Session) -> Result<(Object, File)> {
+    let source = &session.job.source;
+    let (endpoint, status) = source.best_member()?;
+    let unusable = |what: &str| BackupError::Cluster(format!("the snapshot of {endpoint}: {what}"));
+    if status.cluster != session.timeline.cluster {
+        return Err(unusable("it is of another cluster"));
+    }
+    let (mut file, mut time) = (session.job.archive.scratch.file()?, None);
+    let mut download = block_on(source.scan_client.snapshot(endpoint))?;
+    while let Some(piece) = block_on(download.next_piece())? {
+        time.get_or_insert_with(|| Clock.now());
+        file.write_all(&piece.blob)?;
+    }
+    let (Some(time), Checksum::Valid) = (time, verify_checksum(&mut file)?) else {
+        return Err(unusable("its checksum is wrong"));
+    };
+    // The revision is read from the file, because the member's may have advanced since its status.
+    let summary = read_records(&file, |_| Ok::<_, BackupError>(()))?;
+    file.rewind()?;
+    Ok((Object::new(Content::Full(status.member), summary.revision, time), file))
+}
+
+/// The names are built from the session's timeline, so nothing else in the store can be reached.
+fn delete_expired(session: &Session) -> Result<()> {
+    let (archive, options) = (&session.job.archive, &session.job.options);
+    // During a drill, this is left to the next full.
+    let Some(_lock) = session.objects_lock.try_lock() else { return Ok(()) };
+    let drilled = session.head.lock().drilled_full.filter(|_| options.drill_schedule.is_some());
+    let expired =
+        archive.catalog(session.timeline)?.expired(options.retention, drilled, Clock.now());
+    for objects in expired.chunks(DELETIONS_PER_REQUEST).take_while(|_| !session.is_over()) {
+        session.claim.check(archive)?;
+        archive.store.delete(objects.iter().map(|it| it.name(session.timeline)).collect())?;
+        tracing::info!(objects = objects.len(), "deleted expired backups");
+    }
+    Ok(())
+}
+
+/// The first full is drilled at once, and so is each full after a drill that proved nothing.
+fn is_drill_due(session: &Session) -> bool {
+    let (job, head) = (&session.job, session.head.lock());
+    let (Some(schedule), Some(full)) = (&job.options.drill_schedule, head.last_full) else {
+        return false;
+    };
+    let is_full_pending = head.last_full_settings.1 != job.archive.keys.fingerprint()
+        || (job.archives_changes() && !session.is_position_restorable(&head));
+    !is_full_pending
+        && head.last_drill.as_ref().is_none_or(|last| {
+            let has_passed = last.failure().is_none() && last.proven_restore().is_some();
+            is_due(schedule, last.time) || (!has_passed && full.time > last.time)
+        })
+}
+
+fn run_drill(session: &Session) -> Result<()> {
+    let (job, _lock) = (&session.job, session.objects_lock.lock());
+    let catalog = job.archive.catalog(session.timeline)?;
+    let last_revision = catalog.last_revision();
+    let reader = Reader { archive: &job.archive, catalog, progress: &drop };
+    let mut report =
+        Drill { reader, source: Some(&job.source), program: &job.options.program }.run()?;
+    log_drill(&report);
+    report.problems.truncate(MAX_REPORT_ENTRIES);
+    report.good.drain(..report.good.len().saturating_sub(MAX_REPORT_ENTRIES));
+    let mut head = session.head.lock();
+    let proven = report.proven_restore();
+    // If a new full did not help, further ones wait for the schedule.
+    let is_repetition = head.last_drill.as_ref().is_some_and(|last| {
+        last.failure().is_some()
+            && !job.options.drill_schedule.as_ref().is_some_and(|it| is_due(it, last.time))
+    });
+    if report.failure().is_some()
+        && !is_repetition
+        && proven.is_none_or(|it| it.revision < last_revision)
+    {
+        session.is_full_requested.store(true, Ordering::SeqCst);
+    }
+    head.drilled_full = proven.map(|it| it.full_time).or(head.drilled_full);
+    head.last_drill = Some(report);
+    drop(head);
+    session.publish_state();
+    Ok(())
+}
+
+fn log_drill(report: &DrillReport) {
+    if let Some(failure) = report.failure() {
+        let good =
+            report.good.iter().map(|it| format!("{}-{}", it.first_revision, it.last_revision));
+        let good_revisions = good.collect::<Vec<_>>().join(",");
+        tracing::error!(good_revisions, "the drill has failed: {failure}");
+    } else if let Some(restore) = &report.restore {
+        let (revision, bytes, millis) = (restore.revision, restore.bytes, restore.millis);
+        if let Comparison::Skipped(reason) = &restore.comparison {
+            tracing::warn!(revision, "the drill has restored, but could not compare: {reason}");
+        } else {
+            tracing::info!(revision, bytes, millis, "the drill has passed");
+        }
+    }
+}

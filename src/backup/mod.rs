@@ -1,0 +1,43 @@
+//! Continuous backups of a cluster of either engine, through etcd's API.
+//!
+//! ```text
+//! cluster ── snapshots and a watch ──> job/ ──> archive/ ──> store/: S3, GCS, Azure or a path
+//!    ^                                             │
+//!    └── hashes ── drill/ <── snapshot file <── restore.rs
+//! ```
+//!
+//! A watch event has all fields of the record that etcd stores for it. Changes are therefore merged
+//! into a snapshot file offline, and never replayed through a running member, where leases would
+//! expire meanwhile and shift the revisions.
+//!
+//! Compression, encryption and the snapshot format are blocking streams, so all functions here
+//! block. Their thread has to have entered a multi-threaded tokio runtime. Large data passes
+//! through files in a [`Scratch`] directory, which bounds the memory.
+
+mod archive;
+mod drill;
+mod error;
+mod job;
+mod restore;
+mod scratch;
+mod source;
+mod store;
+mod time;
+
+pub use archive::{Archive, Catalog, Keys, RestorableRange, Retention, Timeline};
+pub use drill::{Comparison, Drill, DrillReport, RestoreReport};
+pub use error::BackupError;
+pub use job::{FullState, Gap, Job, JobOptions, JobState, serve_pages};
+pub use restore::{Point, Reader, Resolved};
+pub use scratch::Scratch;
+pub use source::Source;
+pub use store::{Location, Service, Store, StoreOptions};
+pub use time::{Schedule, format_time};
+
+/// The result of most functions of this module.
+pub type Result<T, E = BackupError> = std::result::Result<T, E>;
+
+/// Waits for a future, on the runtime that this thread has entered.
+pub fn block_on<T>(future: impl Future<Output = T>) -> T {
+    tokio::runtime::Handle::current().block_on(future)
+}

@@ -1,0 +1,117 @@
+//! Reads the credentials of a store, and keeps them out of messages.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::Read;
+use std::path::Path;
+
+use super::options::{Location, Service, StoreOptions};
+use crate::backup::{BackupError, Result};
+use crate::cluster::text::{MAX_FILE_BYTES, decode_text};
+
+/// Shorter values are no real secrets, and would be found in ordinary words.
+const MIN_SECRET_BYTES: usize = 6;
+
+/// The variables of one service, such as `AWS_ACCESS_KEY_ID`. None of them is empty.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub(super) struct Variables(BTreeMap<String, String>);
+
+impl Variables {
+    pub(super) fn read(options: &StoreOptions) -> Result<Variables> {
+        let prefix = match options.location {
+            Location::Path(_) => return Ok(Variables::default()),
+            Location::Bucket { service: Service::S3, .. } => "AWS_",
+            Location::Bucket { service: Service::Gcs, .. } => "GOOGLE_",
+            Location::Bucket { service: Service::Azure, .. } => "AZURE_",
+        };
+        let mut variables = match &options.credentials_file {
+            Some(path) => parse(&read_text_file("--store-credentials", path)?).map_err(|what| {
+                BackupError::Invalid(format!("--store-credentials {}: {what}", path.display()))
+            })?,
+            None => std::env::vars_os()
+                .filter_map(|(name, it)| {
+                    Some((name.into_string().ok()?, it.to_str()?.trim().into()))
+                })
+                .collect(),
+        };
+        variables.retain(|name, value| name.starts_with(prefix) && !value.is_empty());
+        Ok(Variables(variables))
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.0.iter().map(|(name, value)| (name.as_str(), value.as_str()))
+    }
+
+    pub(super) fn endpoint(&self) -> Option<&str> {
+        let names = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AZURE_STORAGE_ENDPOINT"];
+        names.iter().find_map(|it| self.0.get(*it)).map(String::as_str)
+    }
+
+    /// Fails if `object_store` would ask the metadata service for credentials.
+    ///
+    /// Source: the function `build` of its three builders.
+    pub(super) fn require_credentials(&self, service: Service) -> Result<()> {
+        let choices: &[&[&str]] = match service {
+            Service::S3 => &[&["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"]],
+            Service::Gcs => &[&["GOOGLE_APPLICATION_CREDENTIALS"], &["GOOGLE_SERVICE_ACCOUNT_KEY"]],
+            Service::Azure => &[
+                &["AZURE_STORAGE_ACCOUNT_KEY"],
+                &["AZURE_STORAGE_SAS_TOKEN"],
+                &["AZURE_CLIENT_ID", "AZURE_CLIENT_SECRET", "AZURE_TENANT_ID"],
+            ],
+        };
+        if choices.iter().any(|names| names.iter().all(|it| self.0.contains_key(*it))) {
+            return Ok(());
+        }
+        Err(BackupError::Invalid(format!(
+            "--store has no credentials; set {} in the environment or in the file of \
+             --store-credentials, or add --cloud-identity to use the role of this machine or pod",
+            choices[0].join(" and ")
+        )))
+    }
+
+    pub(super) fn redact(&self, text: &str) -> String {
+        let secrets = self.iter().filter(|(name, value)| {
+            value.len() >= MIN_SECRET_BYTES
+                && ["KEY", "SECRET", "TOKEN"].iter().any(|it| name.contains(it))
+        });
+        secrets.fold(text.to_owned(), |text, (name, it)| text.replace(it, &format!("${name}")))
+    }
+}
+
+/// Reads lines of `NAME=VALUE`, an AWS credentials file with one profile, or the JSON key of a
+/// Google service account. Errors do not quote the text.
+fn parse(text: &str) -> Result<BTreeMap<String, String>, String> {
+    if text.trim_start().starts_with('{') {
+        return Ok([("GOOGLE_SERVICE_ACCOUNT_KEY".to_owned(), text.to_owned())].into());
+    }
+    let mut variables = BTreeMap::new();
+    for (line, number) in text.lines().map(str::trim).zip(1..) {
+        if line.is_empty() || line.starts_with(['#', ';', '[']) {
+            continue;
+        }
+        let pair = line.strip_prefix("export ").unwrap_or(line).split_once('=');
+        let (name, value) = pair.ok_or_else(|| format!("line {number} is not NAME=VALUE"))?;
+        let value = value.trim();
+        let quoted = |mark| Some(value.strip_prefix(mark)?.split_once(mark)?.0);
+        let bare = value.split_once(" #").map_or(value, |it| it.0.trim_end());
+        let value = quoted('"').or_else(|| quoted('\'')).unwrap_or(bare);
+        if value.contains(char::is_control) {
+            return Err(format!("line {number} has a control character; remove it"));
+        }
+        if variables.insert(name.trim().to_ascii_uppercase(), value.to_owned()).is_some() {
+            return Err(format!("line {number} sets a name again; keep one set of credentials"));
+        }
+    }
+    Ok(variables)
+}
+
+/// Reads a file of at most [`MAX_FILE_BYTES`]. `flag` names it in errors.
+pub(in crate::backup) fn read_text_file(flag: &str, path: &Path) -> Result<String> {
+    let invalid = |what: String| BackupError::Invalid(format!("{flag} {}: {what}", path.display()));
+    let mut bytes = Vec::new();
+    File::open(path)
+        .and_then(|it| it.take(MAX_FILE_BYTES as u64 + 1).read_to_end(&mut bytes))
+        .map_err(|it| invalid(it.to_string()))?;
+    decode_text(&bytes).map_err(|it| invalid(it.to_string()))
+}

@@ -1,0 +1,214 @@
+//! The options that the backup commands share.
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+
+use anyhow::bail;
+
+use crate::backup::{
+    Archive, Catalog, Keys, Location, Point, Scratch, Source, Store, StoreOptions,
+};
+use crate::cli::BadInput;
+use crate::cli::tls_args::TlsArgs;
+use crate::client::Client;
+use crate::cluster::{ClusterId, checked_url};
+
+#[derive(Debug, clap::Args)]
+#[command(next_help_heading = "Store")]
+pub(super) struct StoreArgs {
+    #[arg(long, value_name = "URL|DIR", env = "QUORATE_BACKUP_STORE")]
+    #[arg(help = "s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX, or a directory")]
+    store: String,
+    /// The URL of the server, if it is not that of the cloud
+    #[arg(long, value_name = "URL")]
+    store_endpoint: Option<String>,
+    /// The region of an S3 bucket [default: from the variables, or us-east-1]
+    #[arg(long, value_name = "REGION")]
+    store_region: Option<String>,
+    /// Verify the server with the CAs in this PEM file [default: the system's CAs]
+    #[arg(long, value_name = "FILE")]
+    store_cacert: Option<PathBuf>,
+    #[arg(long, value_name = "FILE")]
+    #[arg(help = "A file with lines such as AWS_ACCESS_KEY_ID=..., which is read at each use \
+                  [default: the environment]")]
+    store_credentials: Option<PathBuf>,
+    /// Without credentials, ask the cloud's metadata service for those of this machine or pod
+    #[arg(long)]
+    cloud_identity: bool,
+    /// A file of age-keygen. Its first key encrypts, and all of its keys decrypt
+    #[arg(long, value_name = "FILE", env = "QUORATE_BACKUP_IDENTITY_FILE", hide_env_values = true)]
+    identity_file: Option<PathBuf>,
+    /// Where to put temporary files, which take up to three times the size of the data [default:
+    /// TMPDIR, or /tmp]
+    #[arg(long, value_name = "DIR")]
+    scratch_dir: Option<PathBuf>,
+}
+
+/// Removes the scratch directory when the command ends.
+pub(super) struct ScratchGuard(Scratch);
+
+impl Drop for ScratchGuard {
+    fn drop(&mut self) {
+        self.0.remove();
+    }
+}
+
+impl StoreArgs {
+    pub(super) fn open(&self, recipients: &[String]) -> anyhow::Result<(Archive, ScratchGuard)> {
+        // clap would quote a wrong value, which may have a password in it.
+        let location = self.store.parse().map_err(|it| BadInput(format!("--store: {it}")))?;
+        if matches!(location, Location::Path(_))
+            && (self.store_endpoint.is_some() || self.store_credentials.is_some())
+        {
+            bail!(BadInput(format!(
+                "--store {location} is a directory, which has no endpoint or credentials; for a \
+                 bucket, write s3://BUCKET"
+            )));
+        }
+        let store = Store::open(StoreOptions {
+            location,
+            endpoint: self.store_endpoint.clone(),
+            region: self.store_region.clone(),
+            ca_file: self.store_cacert.clone(),
+            credentials_file: self.store_credentials.clone(),
+            uses_cloud_identity: self.cloud_identity,
+        })?;
+        let keys = Keys::load(recipients, self.identity_file.as_deref())?;
+        let scratch =
+            Scratch::create(&self.scratch_dir.clone().unwrap_or_else(std::env::temp_dir))?;
+        Ok((Archive { store, keys, scratch: scratch.clone() }, ScratchGuard(scratch)))
+    }
+}
+
+#[derive(Debug, clap::Args)]
+#[command(next_help_heading = "Cluster")]
+pub(super) struct SourceArgs {
+    /// The client URLs of all members
+    #[arg(long, value_name = "URL,...", value_delimiter = ',', env = "ETCDCTL_ENDPOINTS")]
+    endpoints: Vec<String>,
+    #[command(flatten)]
+    tls: TlsArgs,
+}
+
+impl SourceArgs {
+    pub(super) fn has_endpoints(&self) -> bool {
+        self.endpoints.iter().any(|it| !it.trim().is_empty())
+    }
+
+    pub(super) fn source(&self) -> anyhow::Result<Source> {
+        if !self.has_endpoints() {
+            bail!(BadInput("name the members of the cluster with --endpoints".to_owned()));
+        }
+        let url = |it: &String| {
+            checked_url(&self.tls.endpoint_url(it.trim().trim_end_matches('/')), 2379)
+        };
+        let endpoints: Result<Vec<_>, _> = self.endpoints.iter().map(url).collect();
+        let endpoints = endpoints.map_err(|it| BadInput(format!("--endpoints: {it}")))?;
+        let tls = self.tls.load()?;
+        Ok(Source::new(endpoints, |timeout| Client::with_tls(timeout, tls.clone())))
+    }
+}
+
+#[derive(Clone, Copy, Debug, clap::Args)]
+pub(super) struct TimelineArgs {
+    /// The cluster, if the store has backups of several
+    #[arg(long, value_name = "HEX")]
+    cluster_id: Option<ClusterId>,
+    /// The timeline, if the cluster has several; `quorate backup list` shows them
+    #[arg(long, value_name = "N")]
+    timeline: Option<u32>,
+}
+
+impl TimelineArgs {
+    /// Without `--cluster-id`, selects the running cluster.
+    pub(super) fn or_cluster_of(mut self, source: Option<&Source>) -> anyhow::Result<TimelineArgs> {
+        if let (None, Some(source)) = (self.cluster_id, source) {
+            self.cluster_id = Some(source.best_member()?.1.cluster);
+        }
+        Ok(self)
+    }
+
+    /// The selected timelines in which anything was archived, ascending.
+    pub(super) fn catalogs(self, archive: &Archive) -> anyhow::Result<Vec<Catalog>> {
+        let mut catalogs = Vec::new();
+        for timeline in archive.timelines(self.cluster_id)? {
+            if self.timeline.is_none_or(|it| it == timeline.number) {
+                catalogs
+                    .extend(Some(archive.catalog(timeline)?).filter(|it| it.last_revision() > 0));
+            }
+        }
+        Ok(catalogs)
+    }
+
+    /// As [`Self::catalogs`], but there is at least one, and all are of one cluster.
+    pub(super) fn of_one_cluster(self, archive: &Archive) -> anyhow::Result<Vec<Catalog>> {
+        let (catalogs, store) = (self.catalogs(archive)?, archive.store.location());
+        let mut clusters: Vec<_> =
+            catalogs.iter().map(|it| it.timeline.cluster.to_string()).collect();
+        clusters.dedup();
+        bail!(BadInput(match (clusters.len(), self.cluster_id, self.timeline) {
+            (1, ..) => return Ok(catalogs),
+            (0, None, None) => format!("{store} has no backups; check --store"),
+            (0, Some(cluster), None) => format!(
+                "{store} has no backups of cluster {cluster}; choose one from `quorate backup \
+                 list` with --cluster-id"
+            ),
+            (0, ..) => format!("{store} has no such --timeline; see `quorate backup list`"),
+            _ => format!(
+                "{store} has backups of the clusters {}; choose one with --cluster-id",
+                clusters.join(", ")
+            ),
+        }))
+    }
+
+    /// The timeline of a point. The newest one is no default, because after a disaster it is often
+    /// that of an empty cluster.
+    pub(super) fn catalog_at(self, archive: &Archive, point: Point) -> anyhow::Result<Catalog> {
+        let mut catalogs = self.of_one_cluster(archive)?;
+        if let Point::Time(time) = point {
+            let has_begun = |it: &Catalog| it.first_time().is_some_and(|it| it <= time);
+            return Ok(catalogs.swap_remove(catalogs.iter().rposition(has_begun).unwrap_or(0)));
+        }
+        if catalogs.len() > 1 {
+            let describe = |it: &Catalog| {
+                format!("{} (to revision {})", it.timeline.number, it.last_revision())
+            };
+            bail!(BadInput(format!(
+                "the cluster has the timelines {}; choose one with --timeline, or give --at with \
+                 a time",
+                catalogs.iter().map(describe).collect::<Vec<_>>().join(", ")
+            )));
+        }
+        Ok(catalogs.swap_remove(0))
+    }
+}
+
+#[derive(Debug, clap::Args)]
+pub(super) struct KeyArgs {
+    /// The key
+    #[arg(value_name = "KEY")]
+    name: OsString,
+    /// Take all keys that begin with KEY
+    #[arg(long)]
+    prefix: bool,
+}
+
+impl KeyArgs {
+    pub(super) fn matches(&self, key: &[u8]) -> bool {
+        let wanted = self.name.as_encoded_bytes();
+        if self.prefix { key.starts_with(wanted) } else { key == wanted }
+    }
+}
+
+/// How keys are printed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(super) enum KeyFormat {
+    /// Text for people.
+    Text,
+    /// A JSON object on each line, with key and value in base64.
+    Json,
+}
+
+/// The help of `--at`.
+pub(super) const POINT_HELP: &str =
+    "latest, a revision, a time such as 2026-03-01T14:30:00Z, or \"90m ago\"";

@@ -1,0 +1,50 @@
+//! The command `quorate backup export`, which writes a snapshot file from the backups.
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use anyhow::Context;
+
+use super::args::{POINT_HELP, StoreArgs, TimelineArgs};
+use super::{print_warnings, run_interruptibly};
+use crate::backup::{Point, Reader, Timeline};
+use crate::cli::inspect::human_bytes;
+use crate::cli::next_command::shell_quote;
+use crate::cli::snapshot::save::{create_partial_file, persist};
+
+/// Write a snapshot file with the state at a time or revision
+///
+/// Needs no cluster. `quorate snapshot restore` and `etcdutl snapshot restore` make a new cluster
+/// from the file. It is not encrypted, and only its owner can read it.
+#[derive(Debug, clap::Args)]
+pub(super) struct Args {
+    /// The file to write
+    file: PathBuf,
+    #[arg(long, value_name = "WHEN", default_value = "latest", help = POINT_HELP)]
+    at: Point,
+    #[command(flatten)]
+    timelines: TimelineArgs,
+    #[command(flatten)]
+    store: StoreArgs,
+}
+
+pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
+    let (archive, _scratch) = args.store.open(&[])?;
+    let partial = create_partial_file(&args.file)?;
+    let file = partial.as_file().try_clone()?;
+    let (Timeline { cluster, number }, revision) = run_interruptibly(move |bar| {
+        let catalog = args.timelines.catalog_at(&archive, args.at)?;
+        let mut reader = Reader { archive: &archive, catalog, progress: &|it| bar.set_message(it) };
+        let resolved = reader.resolve(args.at)?;
+        reader.export(&resolved, &file)?;
+        print_warnings(bar, &resolved.warnings);
+        Ok((reader.catalog.timeline, resolved.revision))
+    })?;
+    let (path, size) = (shell_quote(&args.file), human_bytes(partial.as_file().metadata()?.len()));
+    persist(partial, &args.file).with_context(|| format!("cannot write {path}"))?;
+    println!(
+        "Exported revision {revision} of cluster {cluster}, timeline {number}, to {path} ({size})."
+    );
+    println!("Restore it with: quorate snapshot restore {path} --data-dir DIR");
+    Ok(ExitCode::SUCCESS)
+}

@@ -1,0 +1,83 @@
+//! The command `quorate backup list`, which shows what can be restored.
+
+use std::process::ExitCode;
+
+use serde::Serialize;
+
+use super::args::{StoreArgs, TimelineArgs};
+use super::run_interruptibly;
+use crate::backup::{Catalog, FullState, RestorableRange, Timeline, format_time};
+use crate::cli::inspect::human_bytes;
+use crate::cli::status::OutputFormat;
+
+/// Show the backups in a store, and what can be restored from them
+///
+/// Needs no key and no cluster. It looks only at names and sizes; `quorate backup verify` checks
+/// the content.
+#[derive(Debug, clap::Args)]
+pub(super) struct Args {
+    /// The output format
+    #[arg(short, long, value_enum, default_value = "table")]
+    output: OutputFormat,
+    #[command(flatten)]
+    timelines: TimelineArgs,
+    #[command(flatten)]
+    store: StoreArgs,
+}
+
+#[derive(Serialize)]
+struct Listing {
+    #[serde(flatten)]
+    timeline: Timeline,
+    bytes: u64,
+    restorable: Vec<RestorableRange>,
+    fulls: Vec<FullState>,
+    problems: Vec<String>,
+}
+
+pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
+    let (archive, _scratch) = args.store.open(&[])?;
+    let store = archive.store.location().clone();
+    let catalogs = run_interruptibly(move |_| args.timelines.catalogs(&archive))?;
+    let to_listing = |it: &Catalog| Listing {
+        timeline: it.timeline,
+        bytes: it.bytes(),
+        restorable: it.ranges(),
+        fulls: it.fulls(),
+        problems: it.problems(),
+    };
+    let listings: Vec<_> = catalogs.iter().map(to_listing).collect();
+    if args.output.print_unless_table(&listings)? {
+        return Ok(ExitCode::SUCCESS);
+    }
+    if listings.is_empty() {
+        println!("No backups were found in {store}. `quorate backup run` takes them.");
+    }
+    for Listing { timeline, bytes, restorable, fulls, problems } in listings {
+        println!(
+            "Cluster {}, timeline {} ({})",
+            timeline.cluster,
+            timeline.number,
+            human_bytes(bytes)
+        );
+        for range in &restorable {
+            println!("  restorable  {}", describe_range(range));
+        }
+        for FullState { revision, time, bytes } in fulls {
+            println!(
+                "  full        revision {revision}, {}, {}",
+                format_time(time),
+                human_bytes(bytes)
+            );
+        }
+        for problem in problems {
+            println!("  damaged     {problem}");
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+pub(super) fn describe_range(range: &RestorableRange) -> String {
+    let (from, until) = (format_time(range.from), format_time(range.until));
+    format!("revisions {} to {}, {from} to {until}", range.first_revision, range.last_revision)
+}

@@ -1,0 +1,118 @@
+//! The command `quorate backup`, which takes, checks and reads continuous backups.
+
+mod args;
+mod export;
+mod find;
+mod get;
+mod list;
+mod run;
+mod verify;
+
+use std::os::unix::process::{CommandExt, parent_id};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::{bail, ensure};
+use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use rustix::process::{Signal, set_parent_process_death_signal};
+
+use super::stop_signals::StopSignals;
+use super::{BadInput, EXIT_HOME_LOCKED};
+use crate::backup::{BackupError, block_on};
+
+/// This binary. Unlike its path, this still works after an upgrade has replaced the file.
+const OWN_PROGRAM: &str = "/proc/self/exe";
+
+/// Back up a cluster continuously, and restore any moment of it
+///
+/// Works with Quorate and with etcd. A job stores snapshots, called fulls, and every change in
+/// between, in S3, GCS, Azure or a directory.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Exit codes: 0 done · 1 failed · 2 bad input, such as a wrong key · \
+3 done in part · 5 another job runs
+
+Examples:
+  quorate backup run --store /srv/backups --endpoints http://10.0.0.1:2379
+  quorate backup list --store /srv/backups
+  quorate backup export --store /srv/backups --at \"10m ago\" before.db
+  quorate snapshot restore before.db --data-dir restored")]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    command: Box<Command>,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Command {
+    Run(run::Args),
+    List(list::Args),
+    Verify(verify::Args),
+    Find(find::Args),
+    Get(get::Args),
+    Export(export::Args),
+    /// Runs another command for a drill, so that it is killed when its parent ends.
+    #[command(hide = true)]
+    Child {
+        parent: u32,
+        arguments: Vec<String>,
+    },
+}
+
+pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
+    let runtime =
+        tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
+    let entered = runtime.enter();
+    let result = match *args.command {
+        Command::Run(args) => run::run(args),
+        Command::List(args) => list::run(args),
+        Command::Verify(args) => verify::run(args),
+        Command::Find(args) => find::run(args),
+        Command::Get(args) => get::run(args),
+        Command::Export(args) => export::run(args),
+        Command::Child { parent, arguments } => run_as_child(parent, &arguments),
+    };
+    drop(entered);
+    // Interrupted threads end with the process. They would panic if the runtime ended first.
+    std::mem::forget(runtime);
+    result.or_else(|error| match error.downcast_ref() {
+        Some(BackupError::Invalid(_) | BackupError::Damaged(_)) => {
+            bail!(BadInput(error.to_string()))
+        }
+        Some(BackupError::Owned(_)) => {
+            eprintln!("error: {error}");
+            Ok(ExitCode::from(EXIT_HOME_LOCKED))
+        }
+        _ => Err(error),
+    })
+}
+
+fn run_as_child(parent: u32, arguments: &[String]) -> anyhow::Result<ExitCode> {
+    set_parent_process_death_signal(Some(Signal::KILL))?;
+    ensure!(parent_id() == parent, "the drill has ended");
+    Err(std::process::Command::new(OWN_PROGRAM).arg0("quorate").args(arguments).exec().into())
+}
+
+/// Runs `work` on another thread with a progress line, until it ends or a signal arrives.
+fn run_interruptibly<T: Send + 'static>(
+    work: impl FnOnce(&ProgressBar) -> anyhow::Result<T> + Send + 'static,
+) -> anyhow::Result<T> {
+    let mut signals = StopSignals::new()?;
+    let style = ProgressStyle::with_template("{spinner} {msg} ({elapsed})")?;
+    let bar = ProgressBar::new_spinner().with_style(style).with_finish(ProgressFinish::AndClear);
+    bar.set_message("listing the backups");
+    bar.enable_steady_tick(Duration::from_millis(100));
+    let shown = bar.clone();
+    let result = block_on(async {
+        tokio::select! {
+            result = tokio::task::spawn_blocking(move || work(&bar)) => result?,
+            () = signals.wait_for_signal() => bail!("interrupted"),
+        }
+    });
+    shown.finish_and_clear();
+    result
+}
+
+fn print_warnings(bar: &ProgressBar, warnings: &[String]) {
+    for warning in warnings {
+        bar.suspend(|| eprintln!("warning: {warning}"));
+    }
+}

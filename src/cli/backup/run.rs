@@ -1,0 +1,97 @@
+//! The command `quorate backup run`, which is the backup job.
+
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::bail;
+use clap::value_parser;
+use tokio::net::TcpListener;
+
+use super::OWN_PROGRAM;
+use super::args::{SourceArgs, StoreArgs};
+use crate::backup::{Job, JobOptions, Retention, Schedule, block_on, serve_pages};
+use crate::cli::stop_signals::StopSignals;
+use crate::cli::{BadInput, logging};
+use crate::node::embedded::LogSettings;
+
+/// How long the last changes may take to be stored after a signal.
+const STOP_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Back up a cluster until the job is stopped
+///
+/// Takes a full at once and then on a schedule, stores every change in between, deletes expired
+/// backups, and proves in drills that the backups can be restored. Run one job for each cluster.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Example:
+  age-keygen -o backup.key
+  quorate backup run --endpoints http://10.0.0.1:2379,http://10.0.0.2:2379,http://10.0.0.3:2379 \\
+    --store s3://backups/etcd --store-credentials s3.env --identity-file backup.key")]
+pub(super) struct Args {
+    /// When to take fulls, as in cron and in UTC
+    #[arg(long, value_name = "CRON", default_value = "0 3 * * *")]
+    full_schedule: Schedule,
+    /// The most seconds of writes that may be lost; with 0, only fulls are stored
+    #[arg(long, value_name = "N", default_value_t = 10, value_parser = value_parser!(u32).range(..=300))]
+    changes_seconds: u32,
+    /// Keep each moment of this many days restorable
+    #[arg(long, value_name = "N", default_value_t = 14)]
+    keep_days: u32,
+    /// Keep at least this many fulls, and all changes since
+    #[arg(long, value_name = "N", default_value_t = 7, value_parser = value_parser!(u32).range(1..))]
+    keep_fulls: u32,
+    /// When to restore the backup and compare it with the cluster
+    #[arg(long, value_name = "CRON", default_value = "0 5 * * 0")]
+    drill_schedule: Schedule,
+    /// Run no drills, so that the job needs no secret key
+    #[arg(long, conflicts_with = "drill_schedule")]
+    no_drill: bool,
+    /// Also encrypt to these public keys of age
+    #[arg(long, value_name = "KEY,...", value_delimiter = ',')]
+    recipient: Vec<String>,
+    /// Serve /state, /metrics and /livez at this address
+    #[arg(long, value_name = "HOST:PORT")]
+    state_listen: Option<String>,
+    /// The format of the log
+    #[arg(long, value_name = "FORMAT", value_parser = ["text", "json"], default_value = "text")]
+    log_format: String,
+    #[command(flatten)]
+    store: StoreArgs,
+    #[command(flatten)]
+    source: SourceArgs,
+}
+
+pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
+    let source = args.source.source()?;
+    let mut signals = StopSignals::new()?;
+    let (archive, _scratch) = args.store.open(&args.recipient)?;
+    let options = JobOptions {
+        full_schedule: args.full_schedule,
+        changes_seconds: args.changes_seconds,
+        retention: Retention { days: args.keep_days, fulls: args.keep_fulls },
+        drill_schedule: (!args.no_drill).then_some(args.drill_schedule),
+        program: OWN_PROGRAM.into(),
+    };
+    let job = Job::new(options, source, archive)?;
+    if let Some(address) = &args.state_listen {
+        let unusable =
+            |it| BadInput(format!("--state-listen {address}: {it}; give a free HOST:PORT"));
+        let listener = block_on(TcpListener::bind(address)).map_err(unusable)?;
+        tokio::spawn(serve_pages(listener, Arc::clone(&job)));
+    }
+    logging::init(&LogSettings { json: args.log_format == "json", ..LogSettings::default() });
+    let running = Arc::clone(&job);
+    let stop = async {
+        signals.wait_for_signal().await;
+        tracing::info!("storing the last changes");
+        job.stop();
+        signals.wait_for_signal_within(STOP_TIMEOUT).await;
+    };
+    block_on(async {
+        tokio::select! {
+            result = tokio::task::spawn_blocking(move || running.run()) => result??,
+            () = stop => bail!("the last changes are not stored; the next job fetches them again"),
+        }
+        Ok(ExitCode::SUCCESS)
+    })
+}

@@ -1,0 +1,199 @@
+//! Backups while the job, the store or the cluster fails.
+
+use std::fs;
+
+use quorate::proto::etcdserverpb::request_op::Request;
+use quorate::proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
+use rustix::process::Signal;
+
+use super::support::{Backups, etcdctl, put};
+use crate::member::{Engine, Member, succeeded};
+
+pub const EACH_SECOND: &str = "--full-schedule=* * * * * *";
+/// Neither drills nor scheduled fulls, which would depend on the time of the test.
+const QUIET: &[&str] = &["--no-drill", "--full-schedule=0 0 29 2 *"];
+
+#[tokio::test]
+async fn no_change_is_lost_to_a_killed_job_or_an_outage_of_store_or_cluster() {
+    let (mut live, backups) = (Member::started(Engine::Etcd).await, Backups::new());
+    let job = backups.start(&live, QUIET);
+    let timeline = job.wait_for(1, 1).timeline.unwrap();
+    let head_path = backups.path(&format!("store/{timeline}/head.json"));
+    let old_head = fs::read(&head_path).unwrap();
+    job.wait_for(1, put(&live, "a", "1").await);
+    drop(job);
+    // As if it was killed between a segment and the head. The next segment overlaps that one.
+    fs::write(head_path, old_head).unwrap();
+    // The watch that catches up gets fragments, which end within these transactions.
+    let large_put = |key: &'static str| {
+        let put =
+            PutRequest { key: key.into(), value: vec![7; 400_000].into(), ..PutRequest::default() };
+        RequestOp { request: Some(Request::RequestPut(put)) }
+    };
+    for _ in 0..3 {
+        let success = ["x", "y", "z"].map(large_put).into();
+        live.kv().txn(TxnRequest { success, ..TxnRequest::default() }).await.unwrap();
+    }
+    let job = backups.start(&live, QUIET);
+    job.wait_for(1, 5);
+    assert_eq!(fs::read_dir(backups.path("scratch")).unwrap().count(), 1);
+
+    let last = {
+        let _outage = backups.begin_outage();
+        assert!(!job.wait_until(|it| it.problems.contains_key("store")).ready);
+        put(&live, "a", "2").await
+    };
+    job.wait_for(1, last);
+    live.kill();
+    job.wait_until(|it| it.problems.contains_key("cluster"));
+    live.start(&[]).wait_ready().await;
+    let state = job.wait_for(1, put(&live, "a", "3").await);
+    assert_eq!(backups.objects(&state, "full").len(), 1);
+    backups.assert_equal_to(&live);
+}
+
+#[tokio::test]
+async fn a_second_job_is_refused_and_a_frozen_one_ends_after_a_takeover() {
+    let (live, backups) = (Member::started(Engine::Quorate).await, Backups::new());
+    // The longer period keeps the claim valid on a busy machine.
+    let first = backups.start(&live, &["--no-drill", "--changes-seconds=4"]);
+    first.wait_for(1, 1);
+    let mut second = backups.start(&live, QUIET);
+    second.assert_refused();
+    first.stop();
+
+    let mut frozen = backups.start(&live, QUIET);
+    frozen.wait_for(1, 1);
+    frozen.signal(Signal::STOP);
+    let owner = backups.start(&live, QUIET);
+    let state = owner.wait_for(1, put(&live, "a", "1").await);
+    frozen.signal(Signal::CONT);
+    frozen.assert_refused();
+    assert_eq!(backups.objects(&state, "log").len(), 1);
+}
+
+#[tokio::test]
+async fn another_history_under_the_same_id_neither_joins_nor_deletes_the_former_backups() {
+    let (mut live, backups) = (Member::started(Engine::Etcd).await, Backups::new());
+    let wipe = |member: &mut Member| {
+        member.kill();
+        fs::remove_dir_all(member.dir.path().join("data")).unwrap();
+    };
+    let job = backups.start(&live, QUIET);
+    job.wait_for(1, 1);
+    put(&live, "a", "former").await;
+    let former = job.wait_for(1, put(&live, "b", "same").await);
+    job.stop();
+    let former_objects = || ["full", "log"].map(|it| backups.objects(&former, it));
+    let before = former_objects();
+
+    // The new founding has the same last change, and a higher revision and raft index.
+    wipe(&mut live);
+    live.start(&[]).wait_ready().await;
+    put(&live, "a", "new").await;
+    for _ in 0..30 {
+        put(&live, "b", "same").await;
+    }
+    backups.expect(&format!("verify --endpoints={}", live.client_url), 1, "differs from member");
+    let job = backups.start(&live, &["--no-drill", EACH_SECOND, "--keep-days=0", "--keep-fulls=1"]);
+    let state = job.wait_for(2, 32);
+    assert!(state.last_gap.as_ref().unwrap().reason.contains("revision 2 has other changes"));
+    let note = backups.path(&format!("store/{}/log/note.txt", state.timeline.unwrap()));
+    job.wait_for(2, put(&live, "c", "1").await);
+    fs::write(&note, "").unwrap();
+    job.wait_until(|it| {
+        backups.objects(it, "log") == [note.clone()] && backups.objects(it, "full").len() == 1
+    });
+    backups.expect("export out.db", 2, "choose one with --timeline");
+    backups.run("export out.db --timeline=2");
+
+    // A restore to the very same keys and revision, while the job runs.
+    wipe(&mut live);
+    succeeded(live.restore(&backups.path("out.db"), &[]));
+    live.start(&[]).wait_ready().await;
+    job.wait_for(3, 33);
+    job.stop();
+
+    put(&live, "c", "2").await;
+    etcdctl(&live, &format!("compact {}", put(&live, "c", "3").await));
+    let gap = backups.start(&live, QUIET).wait_for(4, 35).last_gap.unwrap();
+    assert!(gap.after_revision == 33 && gap.reason.contains("compacted"), "{gap:?}");
+    assert_eq!(former_objects(), before);
+    assert_eq!(backups.run("get a --timeline=1"), "a\nformer\n");
+}
+
+#[tokio::test]
+async fn a_drill_names_a_damaged_object_and_what_is_still_good() {
+    let (live, backups) = (Member::started(Engine::Quorate).await, Backups::new());
+    let job = backups.start(&live, QUIET);
+    let state = job.wait_for(1, 1);
+    for value in ["2", "3", "4"] {
+        job.wait_for(1, put(&live, "a", value).await);
+    }
+    job.stop();
+    let segments = backups.objects(&state, "log");
+    let intact = fs::read(&segments[2]).unwrap();
+    fs::write(&segments[2], &intact[..10]).unwrap();
+    backups.expect("export out.db", 2, "is truncated");
+    fs::remove_file(&segments[2]).unwrap();
+    backups.expect("export out.db", 2, "after revision 3 is missing");
+    fs::write(&segments[2], vec![0; intact.len()]).unwrap();
+    backups.expect("export out.db", 2, "wrong checksum");
+    let report = backups.expect("verify", 1, "good      revisions 1 to 3");
+    assert!(report.contains("log/4-4-"), "{report}");
+
+    // The job's own drill finds it too, and a new full makes the latest state restorable again.
+    let job = backups.start(&live, &QUIET[1..]);
+    let drilled = job.wait_until(|it| it.last_drill.as_ref().is_some_and(|it| it.good.len() == 2));
+    assert!(!drilled.ready && drilled.problems["drill"].contains("log/4-4-"));
+    job.stop();
+    assert_eq!(backups.run("get a"), "a\n4\n");
+
+    fs::write(&segments[2], intact).unwrap();
+    let full = &backups.objects(&state, "full")[1];
+    fs::write(full, vec![0; fs::read(full).unwrap().len()]).unwrap();
+    backups.expect("get a", 0, "a\n4\nwarning: ");
+
+    let own = backups.path(&format!("store/{}", state.timeline.unwrap().cluster));
+    fs::rename(own, backups.path("store/abc")).unwrap();
+    backups.expect("export out.db", 2, "belongs to another cluster");
+    fs::write(backups.path("store/abc/1/head.json"), r#"{"format": 2}"#).unwrap();
+    backups.expect("list", 2, "has format 2");
+    assert!(!backups.path("out.db").exists());
+}
+
+#[tokio::test]
+#[ignore = "writes 100 MB"]
+async fn after_a_long_outage_of_the_store_the_gap_is_named_and_a_full_is_taken() {
+    let (live, backups) = (Member::started(Engine::Etcd).await, Backups::new());
+    let job = backups.start(&live, QUIET);
+    job.wait_for(1, 1);
+    let outage = backups.begin_outage();
+    for _ in 0..100 {
+        put(&live, "a", vec![7; 1 << 20]).await;
+    }
+    // No page shows when the job has received them.
+    std::thread::sleep(std::time::Duration::from_secs(5));
+    drop(outage);
+    let gap = job.wait_for(1, 101).last_gap.unwrap();
+    backups.run(&format!("export out.db --at={}", gap.after_revision));
+    backups.expect(&format!("export out.db --at={}", gap.after_revision + 1), 2, "cannot be");
+    backups.assert_equal_to(&live);
+}
+
+#[tokio::test]
+#[ignore = "writes 50 MB"]
+async fn a_compaction_that_overtakes_the_watch_leaves_a_gap_in_the_same_timeline() {
+    let (live, backups) = (Member::started(Engine::Etcd).await, Backups::new());
+    let job = backups.start(&live, QUIET);
+    job.wait_for(1, put(&live, "a", "").await);
+    job.signal(Signal::STOP);
+    for _ in 0..1500 {
+        put(&live, "a", vec![7; 32 << 10]).await;
+    }
+    etcdctl(&live, "compact 1502 --physical");
+    job.signal(Signal::CONT);
+    let gap = job.wait_for(1, 1502).last_gap.unwrap();
+    assert!(gap.reason.contains("compacted to revision 1502"), "{gap:?}");
+    backups.assert_equal_to(&live);
+}
