@@ -61,6 +61,7 @@ if [ "${1:-all}" = fuzz ]; then have c++ || want g++; fi
 if [ "${1:-all}" = all ]; then
     have etcd || want etcd-server
     have etcdctl || want etcd-client
+    have openssl || want openssl
     # Only root can use these tools. Other users' tests report what they skip.
     if [ "$(id -u)" = 0 ]; then
         have iptables || want iptables

@@ -11,7 +11,7 @@ use std::io::Cursor;
 use std::sync::{Arc, LazyLock};
 
 use libfuzzer_sys::fuzz_target;
-use quorate::engine::apply::{EntryId, NO_QUOTA, RestoredState, State};
+use quorate::engine::apply::{AuthData, EntryId, NO_QUOTA, RestoredState, State};
 use quorate::engine::checkpoint::{Batch, Checkpoint, MemoryCheckpoint};
 use quorate::engine::mvcc::{KeyRange, Record};
 use quorate::engine::snapshot_file::{FileError, Snapshot, Summary, read_records, summarize};
@@ -20,7 +20,10 @@ use quorate_fuzz::input::Input;
 const PAGE_BYTES: usize = 4096;
 
 static VALID_FILE: LazyLock<Vec<u8>> = LazyLock::new(|| {
-    let empty = RestoredState { revision: 1, compacted: 0, leases: [(7, 60), (-1, 5)].into() };
+    let mut auth = AuthData { is_enabled: true, change_count: 3, ..AuthData::default() };
+    auth.users.entry("root".to_owned()).or_default().roles.push("root".to_owned());
+    let empty =
+        RestoredState { revision: 1, compacted: 0, leases: [(7, 60), (-1, 5)].into(), auth };
     let mut state = open_state(&empty, Vec::new());
     for (n, length) in [0, 10, 3600, 5000, 1, 2500, 900, 3].into_iter().enumerate() {
         let mut txn = state.kv.begin_txn();
@@ -34,18 +37,20 @@ static VALID_FILE: LazyLock<Vec<u8>> = LazyLock::new(|| {
 
 fuzz_target!(|data: &[u8]| {
     let file = changed_file(Input(data));
-    let (Summary { revision, compacted, leases, .. }, keys) = match summarize(Cursor::new(&file)) {
-        Ok(accepted) => accepted,
-        Err(FileError::Io(error)) => panic!("{error}"),
-        Err(_) => return,
-    };
+    let (Summary { revision, compacted, leases, auth, .. }, keys) =
+        match summarize(Cursor::new(&file)) {
+            Ok(accepted) => accepted,
+            Err(FileError::Io(error)) => panic!("{error}"),
+            Err(_) => return,
+        };
     let mut records = Vec::new();
     let read = read_records(Cursor::new(&file), |record| {
         records.push(record);
         Ok::<_, FileError>(())
     });
     read.expect("it was accepted before");
-    let state = open_state(&RestoredState { revision, compacted, leases: leases.clone() }, records);
+    let state =
+        open_state(&RestoredState { revision, compacted, leases: leases.clone(), auth }, records);
     assert_eq!(state.kv.key_count(), keys);
     let (again, keys_again) = summarize(Cursor::new(write_file(&state))).expect("our own file");
     assert_eq!((again.revision, again.compacted, keys_again), (revision, compacted, keys));

@@ -46,6 +46,7 @@ mod stop_signals;
 mod tls_args;
 mod up;
 mod up_shared;
+mod user_args;
 mod view;
 
 use std::ffi::OsString;

@@ -258,7 +258,8 @@ fn read_setup(
     let engine = if let Some(path) = &args.exec {
         Engine::Upstream(path.clone())
     } else {
-        let options = embedded::read_options(&config).map_err(|e| BadInput(e.to_string()))?;
+        let mut options = embedded::read_options(&config).map_err(|e| BadInput(e.to_string()))?;
+        options.load_token_keys().map_err(|e| BadInput(e.to_string()))?;
         tls::check_files(&config).map_err(|e| BadInput(e.to_string()))?;
         let json = log.json;
         *log = LogSettings { json, ..options.log.clone() };

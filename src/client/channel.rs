@@ -9,8 +9,8 @@ use std::time::Duration;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tonic::transport::{Channel, Endpoint};
 
-use super::ClientError;
 use super::connector::TlsConnector;
+use super::{ClientError, Credentials, Token, TokenChannel};
 use crate::tls::Tls;
 
 /// How long a read waits for one endpoint before the next endpoint is asked as well. It is longer
@@ -22,7 +22,8 @@ const HEDGE_DELAY: Duration = Duration::from_millis(100);
 #[derive(Clone, Debug)]
 pub struct Client {
     timeout: Duration,
-    tls: Tls,
+    pub(super) tls: Tls,
+    pub(super) credentials: Option<Credentials>,
     connections: Arc<Mutex<Connections>>,
 }
 
@@ -61,7 +62,14 @@ impl Client {
 
     /// As [`Client::new`], with these certificates for `https://` endpoints.
     pub fn with_tls(timeout: Duration, tls: Tls) -> Client {
-        Client { timeout, tls, connections: Arc::default() }
+        Client { timeout, tls, credentials: None, connections: Arc::default() }
+    }
+
+    /// Makes the client log in before its first call, and again when its token is refused. Each login
+    /// has a timeout of its own.
+    #[must_use]
+    pub fn with_credentials(self, credentials: Option<Credentials>) -> Client {
+        Client { credentials, ..self }
     }
 
     /// The longest time that a call on one endpoint may take.
@@ -71,11 +79,12 @@ impl Client {
 
     /// Makes one call on one endpoint, and gives up after the client's timeout. `call` is its name
     /// in errors.
-    pub(super) async fn call<T, Fut>(
+    pub(super) async fn call_once<T, Fut>(
         &self,
         call: &'static str,
         endpoint: &str,
-        send: impl FnOnce(Channel) -> Fut,
+        token: Token,
+        send: impl FnOnce(TokenChannel) -> Fut,
     ) -> Result<T, ClientError>
     where
         Fut: Future<Output = Result<tonic::Response<T>, tonic::Status>>,
@@ -86,6 +95,7 @@ impl Client {
                 endpoint: endpoint.to_owned(),
                 source,
             })?;
+        let channel = TokenChannel::new(channel, token);
         let result = match tokio::time::timeout(self.timeout, send(channel)).await {
             Ok(Ok(response)) => Ok(response.into_inner()),
             Ok(Err(status)) => Err(ClientError::from_status(call, endpoint, status)),

@@ -156,6 +156,12 @@ pub enum Refusal {
     /// Authentication is enabled, and the call had no credentials or outdated ones.
     #[error("authentication is on and the call carried no valid credentials")]
     AuthRequired,
+    /// A login has failed.
+    #[error("the user name or the password is wrong")]
+    WrongPassword,
+    /// A login is not needed.
+    #[error("authentication is not enabled")]
+    AuthDisabled,
     /// The user lacks the permission for this call.
     #[error("permission denied")]
     PermissionDenied,
@@ -185,6 +191,14 @@ impl ClientError {
             ClientError::NoEndpoint { source, .. } => source.as_ref().and_then(|it| it.refusal()),
             _ => None,
         }
+    }
+
+    /// Whether the call was refused because its credentials are missing, wrong or insufficient.
+    pub fn is_unauthorized(&self) -> bool {
+        matches!(
+            self.refusal(),
+            Some(Refusal::AuthRequired | Refusal::WrongPassword | Refusal::PermissionDenied)
+        )
     }
 
     /// Whether a write or change that failed with this error may have been carried out, or may
@@ -230,6 +244,8 @@ impl ClientError {
             ClientError::Unreachable { .. } | ClientError::NoEndpoint { .. } => 0,
             ClientError::Timeout { .. } | ClientError::Interrupted { .. } => 1,
             ClientError::Other { .. } | ClientError::BadAnswer { .. } => 2,
+            // Every member would refuse the call for this reason, even one that is no learner.
+            ClientError::Refused { .. } if self.is_unauthorized() => 4,
             ClientError::Refused { .. } => 3,
         }
     }
@@ -277,6 +293,8 @@ impl Refusal {
     /// Recognises a refusal by its text, because etcd's texts are the same in all versions and its
     /// status codes are not.
     fn from_message(code: Code, message: &str) -> Option<Refusal> {
+        // etcd 3.4 has this prefix in some refusals of the Maintenance service.
+        let message = message.strip_prefix("auth: ").unwrap_or(message);
         let known = match message.strip_prefix("etcdserver: ").unwrap_or(message) {
             "member not found" => Refusal::MemberNotFound,
             "member ID already exist" => Refusal::MemberExists,
@@ -299,6 +317,8 @@ impl Refusal {
             "user name is empty" | "invalid auth token" | "revision of auth store is old" => {
                 Refusal::AuthRequired
             }
+            "authentication failed, invalid user ID or password" => Refusal::WrongPassword,
+            "authentication is not enabled" => Refusal::AuthDisabled,
             "permission denied" => Refusal::PermissionDenied,
             "mvcc: database space exceeded" => Refusal::NoSpace,
             "mvcc: required revision has been compacted" => Refusal::Compacted,

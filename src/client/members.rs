@@ -4,10 +4,8 @@
 //! member that is frozen or has no quorum would not answer the change either, and it would stay
 //! unknown whether the change was carried out.
 
-use tonic::transport::Channel;
-
 use super::status::require_header;
-use super::{Client, ClientError};
+use super::{Client, ClientError, TokenChannel};
 use crate::cluster::{ClusterId, Member, MemberId, MemberList, Role};
 use crate::proto::etcdserverpb as pb;
 use crate::proto::etcdserverpb::cluster_client::ClusterClient;
@@ -186,7 +184,7 @@ impl Client {
         &self,
         call: &'static str,
         endpoints: &'a [String],
-        send: impl Fn(Channel) -> Fut,
+        send: impl Fn(TokenChannel) -> Fut,
     ) -> Result<(&'a str, T), ClientError>
     where
         Fut: Future<Output = Result<tonic::Response<T>, tonic::Status>>,

@@ -15,13 +15,16 @@ mod channel;
 mod connector;
 mod error;
 mod keys;
+mod login;
 mod members;
 pub mod peer;
+mod public_pages;
 mod snapshot;
 mod status;
 
 pub use channel::Client;
 pub use error::{ClientError, Refusal};
 pub use keys::GetResult;
+pub use login::{Credentials, Token, TokenChannel};
 pub use snapshot::SnapshotDownload;
 pub use status::{HashKv, Status};

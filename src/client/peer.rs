@@ -221,7 +221,7 @@ pub async fn http_get_if_changed(
     Ok((answer.status != 304).then_some(answer))
 }
 
-fn url_under(peer_url: &str, path: &str) -> String {
+pub(super) fn url_under(peer_url: &str, path: &str) -> String {
     format!("{}/{path}", peer_url.trim_end_matches('/'))
 }
 

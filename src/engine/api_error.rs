@@ -114,7 +114,7 @@ api_errors! {
     /// The member has too many requests in progress, or has applied too little of what is
     /// committed.
     TooManyRequests = ResourceExhausted, "etcdserver: too many requests";
-    /// Authentication is not implemented, so it is never enabled.
+    /// A client wants to log in while authentication is disabled.
     AuthNotEnabled = FailedPrecondition, "etcdserver: authentication is not enabled";
     /// The authentication token is invalid.
     InvalidAuthToken = Unauthenticated, "etcdserver: invalid auth token";
@@ -154,4 +154,62 @@ api_errors! {
     /// The log or the checkpoint cannot be read or written. The member stops and reports the
     /// reason.
     StorageFailed = Internal, "etcdserver: storage failed";
+    /// Authentication cannot be enabled before the user root is added.
+    RootUserMissing = FailedPrecondition, "etcdserver: root user does not exist";
+    /// Authentication cannot be enabled before the user root has the role root.
+    RootRoleMissing = FailedPrecondition, "etcdserver: root user does not have root role";
+    /// There is a user with this name already.
+    UserExists = FailedPrecondition, "etcdserver: user name already exists";
+    /// The call has no credentials, or a new user has no name.
+    UserEmpty = InvalidArgument, "etcdserver: user name is empty";
+    /// There is no user with this name.
+    UserNotFound = FailedPrecondition, "etcdserver: user name not found";
+    /// There is a role with this name already.
+    RoleExists = FailedPrecondition, "etcdserver: role name already exists";
+    /// There is no role with this name.
+    RoleNotFound = FailedPrecondition, "etcdserver: role name not found";
+    /// A new role has no name.
+    RoleEmpty = InvalidArgument, "etcdserver: role name is empty";
+    /// The user is unknown, or the password is wrong.
+    AuthFailed = InvalidArgument, "etcdserver: authentication failed, invalid user ID or password";
+    /// A request to grant a permission contains none.
+    PermissionNotGiven = InvalidArgument, "etcdserver: permission not given";
+    /// The user's roles do not allow the request.
+    PermissionDenied = PermissionDenied, "etcdserver: permission denied";
+    /// The user does not have the role that is to be revoked.
+    RoleNotGranted = FailedPrecondition, "etcdserver: role is not granted to the user";
+    /// The role has no permission with exactly this range.
+    PermissionNotGranted = FailedPrecondition, "etcdserver: permission is not granted to the role";
+    /// The change would remove root, or the range of a permission is empty.
+    InvalidAuthChange = InvalidArgument, "etcdserver: invalid auth management";
+    /// A user or role has changed since the JWT was issued. The client has to log in again.
+    AuthOldRevision = InvalidArgument, "etcdserver: revision of auth store is old";
+    /// The user can only be identified by a certificate.
+    NoPasswordUser = Unknown, "auth: authentication failed, password was given for no password user";
+    /// This member cannot issue tokens, because `--auth-token` has no `priv-key`.
+    VerifyOnlyKey = Unknown, "auth: token signing attempted with verify-only key";
+    /// A new password is too long for bcrypt.
+    PasswordTooLong = Unknown, "bcrypt: password length exceeds 72 bytes";
+    /// The target of a downgrade is not a version.
+    WrongDowngradeFormat = InvalidArgument, "etcdserver: wrong downgrade target version format";
+    /// The target of a downgrade is not the previous minor version.
+    InvalidDowngradeTarget = InvalidArgument, "etcdserver: invalid downgrade target version";
+    /// A downgrade is enabled already.
+    DowngradeInProgress = FailedPrecondition, "etcdserver: cluster has a downgrade job in progress";
+    /// The action of a downgrade request does not exist.
+    UnknownMethod = Unknown, "etcdserver: unknown method";
+    /// Ends a watch stream that was opened without credentials.
+    AuthNowRequired = Unavailable, "quorate: authentication was enabled; open the stream again with credentials";
+    /// A request has only the hash of a password.
+    HashedPassword = InvalidArgument, "quorate: hashedPassword is not accepted; send the password itself";
+    /// The name of a new user or role is too long.
+    AuthNameTooLong = InvalidArgument, "quorate: the name is longer than 1024 bytes; choose a shorter one";
+    /// The users and roles have reached their size limit.
+    AuthStoreFull = ResourceExhausted, "quorate: users and roles would take more than 16 MiB; delete some first";
+    /// No token or salt could be drawn.
+    NoRandomness = Internal, "quorate: the operating system provided no random numbers";
+    /// A member does not know the data format that the request needs.
+    FormerRelease = FailedPrecondition, "quorate: a member runs a release without this feature; upgrade all members first";
+    /// It is unknown whether all members know the data format that the request needs.
+    FormatUnconfirmed = FailedPrecondition, "quorate: the first use of this feature needs all members, and one does not answer; start or remove it";
 }

@@ -13,9 +13,10 @@ use tokio::sync::watch;
 
 use super::api_error::ApiError;
 use super::apply::{
-    AppliedOperation, Command, ConfiguredMember, MemberAttributes, NO_QUOTA, Operation,
-    OperationResponse, ProposalId, State,
+    AppliedOperation, Caller, Command, ConfiguredMember, FormatRaise, MemberAttributes, NO_QUOTA,
+    Operation, OperationResponse, ProposalId, State,
 };
+use super::logins::Logins;
 use super::mvcc::{Record, RecordRef, RecordSource, Revision, StoreError};
 use super::replica::{RaftStatus, Replica};
 use crate::cluster::{ClusterId, MemberId, added_member_id};
@@ -37,6 +38,7 @@ pub struct InMemoryReplica {
     /// The error with which calls that need a quorum fail; `None` if they succeed.
     quorum_call_error: Mutex<Option<ApiError>>,
     listener: Option<Listener>,
+    logins: Logins,
 }
 
 /// Counters that replace the log.
@@ -71,6 +73,7 @@ impl InMemoryReplica {
             log_counters: Mutex::new(LogCounters { index: 0, serial: 0 }),
             quorum_call_error: Mutex::new(None),
             listener: None,
+            logins: Logins::default(),
         };
         let peer_urls = vec!["http://127.0.0.1:2380".to_owned()];
         let configured = ConfiguredMember { id: member, peer_urls, voter: true, wants_vote: false };
@@ -115,14 +118,24 @@ impl InMemoryReplica {
     ///
     /// The error with which the operation itself failed.
     pub fn apply(&self, operation: &Operation) -> Result<OperationResponse, ApiError> {
+        self.apply_as(None, operation)
+    }
+
+    fn apply_as(
+        &self,
+        caller: Option<&Caller>,
+        operation: &Operation,
+    ) -> Result<OperationResponse, ApiError> {
         let mut log = self.log_counters.lock();
         log.serial += 1;
-        let command = Command::new(ProposalId { proposer: 1, serial: log.serial }, operation);
+        let proposal_id = ProposalId { proposer: 1, serial: log.serial };
+        let command = Command::with_caller(proposal_id, caller, operation);
         let (index, term) = (log.index + 1, self.raft_status.borrow().term);
         let applied = self.state.write().apply(index, term, &command);
         let applied = applied.map_err(|_| ApiError::StorageFailed)?;
         log.index = index;
         self.record_applied(index);
+        self.logins.on_applied(&applied.result);
         if let Some(listener) = &self.listener {
             listener(&applied);
         }
@@ -186,9 +199,22 @@ impl Replica for InMemoryReplica {
         self.raft_status.subscribe()
     }
 
-    async fn propose(&self, operation: Operation) -> Result<OperationResponse, ApiError> {
+    async fn propose_as(
+        &self,
+        caller: Option<&Caller>,
+        operation: Operation,
+    ) -> Result<OperationResponse, ApiError> {
         self.check_quorum_available()?;
-        self.apply(&operation)
+        self.apply_as(caller, &operation)
+    }
+
+    async fn require_format(&self, format: u32) -> Result<(), ApiError> {
+        let raise = FormatRaise { format, confirmed_by: vec![self.member.0] };
+        self.propose(Operation::RaiseFormat(raise)).await.map(drop)
+    }
+
+    fn logins(&self) -> &Logins {
+        &self.logins
     }
 
     async fn read_barrier(&self) -> Result<(), ApiError> {

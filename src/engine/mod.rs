@@ -18,6 +18,7 @@ pub mod checkpoint;
 pub mod durations;
 pub mod lease;
 pub mod log;
+pub mod logins;
 pub mod mvcc;
 pub mod platform;
 pub mod raft;

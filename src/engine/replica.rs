@@ -8,8 +8,9 @@
 use std::future::Future;
 
 use super::api_error::ApiError;
-use super::apply::{Operation, OperationResponse, State};
+use super::apply::{Caller, Operation, OperationResponse, State};
 use super::durations::{DurationHistogram, DurationRecorder};
+use super::logins::Logins;
 use super::transport::Traffic;
 use crate::cluster::{ClusterId, MemberId};
 use crate::proto::etcdserverpb::Member;
@@ -95,10 +96,34 @@ pub trait Replica: Send + Sync + 'static {
     /// The error with which the operation itself failed, or the reason why it could not be
     /// committed in time. After [`ApiError::LeaderChanged`], [`ApiError::Stopped`],
     /// [`ApiError::Timeout`] and the other timeouts the operation may still be applied.
+    fn propose_as(
+        &self,
+        caller: Option<&Caller>,
+        operation: Operation,
+    ) -> impl Future<Output = Result<OperationResponse, ApiError>> + Send;
+
+    /// Proposes an operation of the member itself, which needs no permission.
+    ///
+    /// # Errors
+    ///
+    /// As [`Replica::propose_as`].
     fn propose(
         &self,
         operation: Operation,
-    ) -> impl Future<Output = Result<OperationResponse, ApiError>> + Send;
+    ) -> impl Future<Output = Result<OperationResponse, ApiError>> + Send {
+        async move { self.propose_as(Some(&Caller::Member(self.member_id().0)), operation).await }
+    }
+
+    /// Raises the data format of the cluster, unless it is high enough. This has to succeed before an
+    /// operation of that format is proposed, and cannot be undone.
+    ///
+    /// # Errors
+    ///
+    /// [`ApiError::FormerRelease`], [`ApiError::FormatUnconfirmed`], and those of a proposal.
+    fn require_format(&self, format: u32) -> impl Future<Output = Result<(), ApiError>> + Send;
+
+    /// The logins that this member knows.
+    fn logins(&self) -> &Logins;
 
     /// Returns once this member has applied every operation that any member had acknowledged before
     /// the call (Raft thesis §6.4). A local read after it is linearizable.

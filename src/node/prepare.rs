@@ -442,8 +442,8 @@ async fn required_bytes(
 ) -> Result<u64, StartRefusal> {
     let client = tls.client();
     let endpoints = live.members.iter().filter_map(|m| m.client_urls.first());
-    let statuses = join_all(endpoints.map(|url| client.status(url))).await;
-    let size = statuses.into_iter().flatten().map(|s| s.db_size).max().ok_or_else(|| {
+    let sizes = join_all(endpoints.map(|url| client.db_size(url))).await;
+    let size = sizes.into_iter().flatten().max().ok_or_else(|| {
         refusal(ExitKind::NoPeers, "no member says how much room its data needs; nothing was moved")
     })?;
     let needed = size.saturating_add(size / 5).saturating_add(engine.log_reserve_bytes());

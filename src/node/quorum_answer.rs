@@ -3,13 +3,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use futures_util::StreamExt;
 use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
 
 use super::prepare::PEER_TIMEOUT;
 use super::tls::NodeTls;
 use super::unverified_data::have_common_url;
 use crate::client::peer::PeerMembers;
-use crate::cluster::{Member, MemberList, Role, quorum};
+use crate::cluster::{Member, MemberId, MemberList, Role, quorum};
 
 /// The local member lists of the members that answered, by the peer URL that was asked.
 type LocalMemberLists = BTreeMap<String, PeerMembers>;
@@ -27,7 +29,42 @@ pub(super) async fn find_quorum_answer(peers: &[String], tls: &NodeTls) -> Optio
     if endpoints.is_empty() || !does_quorum_answer(peers, &lists, tls).await {
         return None;
     }
-    tls.client().linearizable_members(&endpoints).await.ok()
+    match tls.client().linearizable_members(&endpoints).await {
+        Err(error) if error.is_unauthorized() => find_answer_without_login(&lists, tls).await,
+        answer => answer.ok(),
+    }
+}
+
+/// The member list of a cluster with authentication, in which a node is no user. A member's health
+/// check makes the linearizable read, and then its peer port tells its list. The client URL may be
+/// that of a load balancer, so a list counts only if a quorum of its voters has told the same.
+async fn find_answer_without_login(lists: &LocalMemberLists, tls: &NodeTls) -> Option<MemberList> {
+    let members: BTreeMap<_, _> =
+        all_members(lists).filter(|it| it.is_started()).map(|it| (it.id, it)).collect();
+    let mut reads: FuturesUnordered<_> =
+        members.into_values().map(|it| read_list_if_healthy(it, tls)).collect();
+    let mut told = BTreeMap::new();
+    while let Some(answer) = reads.next().await {
+        let Some((id, PeerMembers { cluster, members })) = answer else { continue };
+        let ids: Vec<_> = members.iter().map(|it| it.id).collect();
+        told.insert(id, (cluster, ids));
+        let voters = members.iter().filter(|it| it.role == Role::Voter && it.is_started());
+        let agreeing = voters.clone().filter(|it| told.get(&it.id) == told.get(&id)).count();
+        if agreeing >= quorum(voters.count()) {
+            return Some(MemberList { cluster, members, leader: None });
+        }
+    }
+    None
+}
+
+async fn read_list_if_healthy(member: &Member, tls: &NodeTls) -> Option<(MemberId, PeerMembers)> {
+    for url in &member.client_urls {
+        if tls.client().is_healthy(url).await {
+            let lists = read_local_lists(member.peer_urls.iter().cloned().collect(), tls).await;
+            return Some((member.id, lists.into_values().next()?));
+        }
+    }
+    None
 }
 
 /// The member list of a cluster with two voters, of which one has started and the other one is this

@@ -13,11 +13,11 @@ use super::home::{HomeError, HomeLock, NodeHome, Stamp};
 use super::peer_address::check_listed_address;
 use super::prepare::new_stamp;
 use crate::cluster::{ClusterId, MemberId, founding_cluster_id, founding_member_id};
-use crate::engine::apply::RestoredState;
+use crate::engine::apply::{AuthData, RestoredState};
 use crate::engine::log::MemberIds;
 use crate::engine::mvcc::StoreError;
 use crate::engine::raft::{FoundingMember, RestoredData, StartError};
-use crate::engine::snapshot_file::{self, AuthSummary, Checksum, FileError, MAX_REVISION, Summary};
+use crate::engine::snapshot_file::{self, Checksum, FileError, MAX_REVISION, Summary};
 use crate::render::NodeConfig;
 
 /// The home that is used during a restore, inside the data directory. The node's own home is not
@@ -29,7 +29,7 @@ const TEMPORARY_HOME: &str = ".restore";
 pub struct RestoreOptions {
     /// Whether to accept a file whose checksum is missing or wrong.
     pub skips_checksum: bool,
-    /// Whether to accept a file with users or roles, which are then lost.
+    /// Whether to leave out the users and roles, and to disable authentication.
     pub drops_auth: bool,
     /// How much to add to the revision. Unless this is 0, all earlier revisions are compacted.
     pub revision_bump: u64,
@@ -85,8 +85,13 @@ pub async fn restore(
     check_empty(&data_dir)?;
     let former_home_lock = lock_former_home(home)?;
     let (summary, key_count) = check_file(&mut file, options)?;
-    let state = restored_state(&summary, options.revision_bump)?;
-    let cluster = restored_cluster_id(&founders, summary.hash, state.revision);
+    let mut state = restored_state(&summary, options.revision_bump)?;
+    if options.drops_auth {
+        state.auth = AuthData::default();
+    }
+    // A member without the users must not form a cluster with members that have them.
+    let content_hash = if state.auth == summary.auth { summary.hash } else { !summary.hash };
+    let cluster = restored_cluster_id(&founders, content_hash, state.revision);
     let stamp = new_stamp(cluster, member, None).map_err(|it| RestoreError::Refused(it.detail))?;
 
     let mut target = Target::create(&data_dir)?;
@@ -162,13 +167,6 @@ fn check_file(
             }
         }
     }
-    if summary.auth != AuthSummary::default() && !options.drops_auth {
-        return refuse(format!(
-            "it uses authentication ({}), which Quorate's engine does not have, so every client \
-             could read and write all keys; to restore it without users and roles, add --drop-auth",
-            summary.auth
-        ));
-    }
     Ok((summary, key_count))
 }
 
@@ -181,7 +179,12 @@ fn restored_state(summary: &Summary, bump: u64) -> Result<RestoredState, Restore
         ));
     }
     let compacted = if bump == 0 { summary.compacted } else { revision };
-    Ok(RestoredState { revision, compacted, leases: summary.leases.clone() })
+    Ok(RestoredState {
+        revision,
+        compacted,
+        leases: summary.leases.clone(),
+        auth: summary.auth.clone(),
+    })
 }
 
 /// Locks the home if a member has run in it before.

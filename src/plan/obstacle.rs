@@ -313,7 +313,9 @@ impl Obstacle {
                  data",
                 comma_separated(silent)
             ),
-            Obstacle::ReadRefused(_) => "quorate cannot log in yet: etcdctl auth disable".into(),
+            Obstacle::ReadRefused(_) => {
+                "quorate cannot log in yet: etcdctl --user root auth disable".into()
+            }
             Obstacle::RecoveredElsewhere { node, .. } => format!(
                 "choose the cluster to keep (docs/recover.md); for that of {node}, set this host's \
                  data aside with: quorate recover --join {node}"

@@ -9,10 +9,14 @@ use std::sync::Arc;
 
 use rustls::crypto::ring::sign::any_supported_type;
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
-use rustls::sign::CertifiedKey;
+use rustls::pki_types::{
+    CertificateDer, CertificateRevocationListDer, PrivateKeyDer, SubjectPublicKeyInfoDer,
+};
+use rustls::sign::{CertifiedKey, SigningKey};
+use x509_cert::Certificate;
 use x509_cert::crl::CertificateList;
 use x509_cert::der::Decode;
+use x509_cert::spki::SubjectPublicKeyInfoRef;
 
 use super::certificate::CertificateFields;
 use super::{KeyPairFiles, TlsError, TlsFile, failure};
@@ -49,12 +53,7 @@ pub(super) fn read_key_pair(files: &KeyPairFiles) -> Result<KeyPair, TlsError> {
     let chain = read_certificates(&file)?;
     let fields = CertificateFields::parse(&chain[0])
         .map_err(|e| file.error(format!("the certificate is damaged ({e}); copy it again")))?;
-    let key = any_supported_type(&read_private_key(&files.key)?).map_err(|_| {
-        files.key.error(
-            "this key is not supported; use RSA with 2048, 3072 or 4096 bits, ECDSA with P-256 or \
-             P-384, or Ed25519",
-        )
-    })?;
+    let key = read_signing_key(&files.key)?;
     let certified_key = Arc::new(CertifiedKey::new(chain, key));
     match certified_key.keys_match() {
         Ok(()) => Ok(KeyPair { certified_key, fields, file }),
@@ -73,6 +72,38 @@ pub(super) fn read_certificates(file: &TlsFile) -> Result<Vec<CertificateDer<'st
         return Err(file.error("it has no certificate; give a PEM file with BEGIN CERTIFICATE"));
     }
     Ok(certificates)
+}
+
+pub(super) fn read_signing_key(file: &TlsFile) -> Result<Arc<dyn SigningKey>, TlsError> {
+    any_supported_type(&read_private_key(file)?).map_err(|_| {
+        file.error(
+            "this key is not supported; use RSA with 2048, 3072 or 4096 bits, ECDSA with P-256 or \
+             P-384, or Ed25519",
+        )
+    })
+}
+
+/// Reads a public key, or that of a certificate, in the form of [`public_key_bits`].
+pub(super) fn read_public_key(file: &TlsFile) -> Result<Vec<u8>, TlsError> {
+    let text = pem_text(&read_bytes(file)?);
+    // The parser does not know the label of PKCS #1, whose content is the bare key.
+    let keys: Vec<SubjectPublicKeyInfoDer> =
+        parse_pem(file, &text.replace("RSA PUBLIC", "PUBLIC"))?;
+    let bits = match keys.first() {
+        Some(key) if text.contains("BEGIN RSA PUBLIC") => Some(key.to_vec()),
+        Some(key) => public_key_bits(key),
+        None => parse_pem::<CertificateDer>(file, &text)?.first().and_then(|it| {
+            let certificate = Certificate::from_der(it).ok()?;
+            let info = certificate.tbs_certificate().subject_public_key_info();
+            Some(info.subject_public_key.raw_bytes().to_vec())
+        }),
+    };
+    bits.ok_or_else(|| file.error("it has no public key; give a PEM file with BEGIN PUBLIC KEY"))
+}
+
+/// The key in a `SubjectPublicKeyInfo`, without the name of its algorithm.
+pub(super) fn public_key_bits(info: &[u8]) -> Option<Vec<u8>> {
+    Some(SubjectPublicKeyInfoRef::from_der(info).ok()?.subject_public_key.raw_bytes().to_vec())
 }
 
 fn read_private_key(file: &TlsFile) -> Result<PrivateKeyDer<'static>, TlsError> {
@@ -124,7 +155,7 @@ fn pem_text(bytes: &[u8]) -> String {
     text.split(['\r', '\n']).flat_map(|line| [line.trim(), "\n"]).collect()
 }
 
-fn read_bytes(file: &TlsFile) -> Result<Vec<u8>, TlsError> {
+pub(super) fn read_bytes(file: &TlsFile) -> Result<Vec<u8>, TlsError> {
     let unreadable = |e| file.error(format!("{e}; name a file that this user can read"));
     // Opening a pipe could block for ever.
     if !fs::metadata(&file.path).map_err(unreadable)?.is_file() {

@@ -24,6 +24,7 @@ mod self_signed;
 mod settings;
 mod source_address;
 mod stream;
+mod token_key;
 mod verify;
 
 pub use context::Tls;
@@ -32,3 +33,4 @@ pub use protocol::ProtocolOptions;
 pub use self_signed::SelfSigned;
 pub use settings::{AllowedNames, KeyPairFiles, ServerTrust, TlsError, TlsFile, TlsSettings};
 pub use stream::Stream;
+pub use token_key::{SignMethod, TokenKey};

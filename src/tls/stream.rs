@@ -9,6 +9,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf, ReadHalf, WriteHalf};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsStream;
 
+use super::certificate::CertificateFields;
 use super::context::RemoteCertificate;
 use super::failure::Ends;
 
@@ -43,6 +44,14 @@ impl Stream {
         ends: Ends,
     ) -> Stream {
         Stream(Transport::Encrypted(Box::new(Encrypted { stream, remote, ends })))
+    }
+
+    /// The common name in the certificate of the other side, which may be empty; `None` without a
+    /// certificate. A port asks for certificates only if it verifies them.
+    pub fn remote_common_name(&self) -> Option<String> {
+        let Transport::Encrypted(it) = &self.0 else { return None };
+        let certificate = it.stream.get_ref().1.peer_certificates()?.first()?;
+        Some(CertificateFields::parse(certificate).ok()?.common_name)
     }
 
     /// Splits the stream, so that a task can wait for a read and a write at the same time.

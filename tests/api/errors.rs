@@ -14,10 +14,10 @@ use quorate::proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate::proto::etcdserverpb::request_op::Request as Op;
 use quorate::proto::etcdserverpb::watch_client::WatchClient;
 use quorate::proto::etcdserverpb::{
-    AuthStatusRequest, AuthenticateRequest, CompactionRequest, DeleteRangeRequest,
-    DowngradeRequest, HashKvRequest, LeaseGrantRequest, LeaseRevokeRequest, MemberAddRequest,
-    MemberListRequest, MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest,
-    MoveLeaderRequest, PutRequest, RangeRequest, RequestOp, StatusRequest, TxnRequest,
+    AuthStatusRequest, CompactionRequest, DeleteRangeRequest, HashKvRequest, LeaseGrantRequest,
+    LeaseRevokeRequest, MemberAddRequest, MemberListRequest, MemberPromoteRequest,
+    MemberRemoveRequest, MemberUpdateRequest, MoveLeaderRequest, PutRequest, RangeRequest,
+    RequestOp, StatusRequest, TxnRequest,
 };
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Request, Response, Status};
@@ -218,11 +218,7 @@ async fn what_is_not_built_says_so() {
     let channel = served.channel().await;
     let words = "quorate does not serve this call yet";
     let no = Code::Unimplemented;
-    let mut maintenance = MaintenanceClient::new(channel.clone());
-    refused(maintenance.downgrade(DowngradeRequest::default()).await, no, words);
     let mut auth = AuthClient::new(channel.clone());
-    refused(auth.authenticate(AuthenticateRequest::default()).await, no, words);
-    refused(auth.auth_enable(quorate::proto::etcdserverpb::AuthEnableRequest {}).await, no, words);
     let status = auth.auth_status(AuthStatusRequest {}).await.unwrap().into_inner();
     assert_eq!((status.enabled, status.auth_revision), (false, 1));
     assert_eq!(status.header.unwrap().member_id, MEMBER.0);

@@ -70,7 +70,7 @@ impl Etcd {
                 plain(&mut it.header);
                 Answer::Done(OperationResponse::LeaseRevoke(it))
             }
-            Op::Do(Operation::Alarm(_) | Operation::Publish(_)) => {
+            Op::Do(_) => {
                 return Err(Status::unimplemented("not compared"));
             }
         })

@@ -5,6 +5,7 @@
 #![allow(clippy::unwrap_used, reason = "a test's helpers are tests too")]
 
 mod alarms;
+mod auth;
 mod batchings;
 mod etcd;
 mod kept;

@@ -146,6 +146,7 @@ impl Model {
             }
             Operation::Alarm(it) => OperationResponse::Alarm(self.alarm(it)),
             Operation::Publish(_) => OperationResponse::Published,
+            other => unreachable!("the model has no {other:?}"),
         };
         self.revision = self.current();
         self.writing = false;

@@ -149,7 +149,7 @@ async fn bad_requests_and_web_pages_are_refused_and_the_gateway_can_be_turned_of
         ("v3/kv/put", " ".repeat(2 * (1024 + (512 << 10)) + 1), 429, "longer than"),
         ("v3/kv/txn", nested(21), 200, "succeeded"),
         ("v3/kv/txn", nested(22), 400, "nested more than"),
-        ("v3/auth/enable", String::new(), 501, "does not serve"),
+        ("v3/auth/enable", String::new(), 400, "root user does not exist"),
         ("v3/kv/nothing", String::new(), 404, "Not Found"),
     ] {
         let mut call = Call::post(&ours, path, &json).await;

@@ -15,6 +15,7 @@
 #![allow(clippy::unwrap_used, reason = "a test's helpers are tests too")]
 
 mod asks;
+mod auth;
 mod chance;
 mod concurrency;
 mod corners;

@@ -226,12 +226,10 @@ async fn files_with_users_or_damage_are_refused_and_leave_nothing_behind() {
         assert_refused(ours.restore(&bad, &[]), reason);
     }
     etcd.run(Etcd, &["user", "add", "root", "--no-password"]);
-    assert_refused(ours.restore(&save(&etcd, Etcd, "user.db"), &[]), "(disabled, users: 1,");
     etcd.run(Etcd, &["auth", "enable"]);
     let database = etcd.dir.path().join("data/member/snap/db");
     assert_refused(ours.restore(&database, &["--skip-hash-check"]), "an etcd is using");
     etcd.kill();
-    assert_refused(ours.restore(&database, &["--skip-hash-check=true"]), "(enabled, users: 1,");
 
     let mut failing = Quorate.tool();
     failing.current_dir(&ours.dir).args([

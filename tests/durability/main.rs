@@ -13,6 +13,7 @@
 mod support;
 
 mod damage;
+mod data_format;
 mod load;
 mod nodes;
 mod probes;

@@ -31,11 +31,8 @@ pub(crate) fn refused(args: &[&str]) -> String {
 
 #[test]
 fn what_is_not_built_is_refused_at_start_by_name_with_the_way_out_and_nothing_is_created() {
-    for (flag, value, what) in [
-        ("auth-token", "jwt,sign-method=RS256", "tokens"),
-        ("host-whitelist", "etcd1", "host names"),
-        ("proxy", "on", "proxy"),
-    ] {
+    for (flag, value, what) in [("host-whitelist", "etcd1", "host names"), ("proxy", "on", "proxy")]
+    {
         let said = refused(&[&format!("--{flag}={value}")]);
         assert!(said.starts_with(&format!("{flag}={value}: ")), "{said}");
         assert!(said.contains(what) && said.contains("leave it out"), "{said}");

@@ -16,8 +16,7 @@ use crate::support::wire::block_on;
 
 #[test]
 fn safety_5_a_member_list_that_auth_refuses_is_told_and_nothing_is_touched() {
-    // The embedded engine has no authentication yet.
-    let mut cluster = Cluster::declared(3).on_engine(&["--engine".to_owned(), "etcd".to_owned()]);
+    let mut cluster = Cluster::declared(3);
     cluster.spec.remediation = vec![HASTY.to_owned()];
     cluster.write_spec();
     cluster.up();

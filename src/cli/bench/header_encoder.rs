@@ -25,6 +25,7 @@ const PATH_FIELD_PREFIX: &[u8] = b"\x44";
 const AUTHORITY_FIELD_PREFIX: &[u8] = b"\x41";
 const CONTENT_TYPE_FIELD_PREFIX: &[u8] = b"\x5f";
 const TE_FIELD_PREFIX: &[u8] = b"\x40\x02te";
+const TOKEN_FIELD_PREFIX: &[u8] = b"\x40\x05token";
 
 /// Encodes the headers of all requests on one connection.
 #[derive(Debug)]
@@ -32,6 +33,7 @@ pub(super) struct HeaderEncoder {
     /// The host and the port of the member, for the field `:authority`.
     authority: Bytes,
     uses_tls: bool,
+    token: Option<Bytes>,
     /// The fields in the dynamic table, each with its first bytes and its value. The oldest is
     /// first.
     entries: Vec<(&'static [u8], Bytes)>,
@@ -47,10 +49,15 @@ impl HeaderEncoder {
         HeaderEncoder {
             authority,
             uses_tls,
+            token: None,
             entries: Vec::new(),
             is_table_disabled: false,
             is_size_update_sent: false,
         }
+    }
+
+    pub(super) fn with_token(self, token: Option<&[u8]>) -> HeaderEncoder {
+        HeaderEncoder { token: token.map(Bytes::copy_from_slice), ..self }
     }
 
     /// Sets the size of the dynamic table, in bytes, that the peer allows. If it is below the
@@ -79,6 +86,9 @@ impl HeaderEncoder {
             &mut block,
         );
         self.put_field(TE_FIELD_PREFIX, &Bytes::from_static(b"trailers"), &mut block);
+        if let Some(token) = self.token.clone() {
+            self.put_field(TOKEN_FIELD_PREFIX, &token, &mut block);
+        }
         block
     }
 
@@ -98,6 +108,7 @@ impl HeaderEncoder {
                 PATH_FIELD_PREFIX => &b"\x05:path"[..],
                 AUTHORITY_FIELD_PREFIX => b"\x0a:authority",
                 CONTENT_TYPE_FIELD_PREFIX => b"\x0ccontent-type",
+                TOKEN_FIELD_PREFIX => b"\x05token",
                 _ => b"\x02te",
             };
             block.put_slice(name);

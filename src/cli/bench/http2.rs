@@ -223,7 +223,8 @@ impl ConnectionState {
         put_settings(&mut output, &settings);
         put_window_update(&mut output, 0, CONNECTION_WINDOW_BYTES - DEFAULT_WINDOW_BYTES);
         ConnectionState {
-            header_encoder: HeaderEncoder::new(endpoint.authority(), endpoint.uses_tls()),
+            header_encoder: HeaderEncoder::new(endpoint.authority(), endpoint.uses_tls())
+                .with_token(endpoint.token.as_bytes()),
             output,
             sendable: VecDeque::new(),
             streams: HashMap::new(),

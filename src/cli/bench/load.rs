@@ -91,7 +91,7 @@ pub(super) async fn connect_all(
     target: &TargetOptions,
 ) -> anyhow::Result<Vec<Arc<SharedConnection>>> {
     let mut connections = Vec::new();
-    for endpoint in target.endpoint_per_connection()? {
+    for endpoint in target.endpoint_per_connection().await? {
         connections.push(connect_one(endpoint, target.timeout).await?);
     }
     Ok(connections)

@@ -9,6 +9,8 @@ use hyper::Uri;
 
 use crate::cli::BadInput;
 use crate::cli::tls_args::TlsArgs;
+use crate::cli::user_args::UserArgs;
+use crate::client::{Client, Token};
 use crate::cluster::parse_duration_nanos;
 use crate::tls::{HttpVersions, Stream, Tls};
 
@@ -41,6 +43,11 @@ pub(super) struct TargetOptions {
     pub(super) timeout: Duration,
     #[command(flatten)]
     tls: TlsArgs,
+    #[command(flatten)]
+    user: UserArgs,
+    /// The token of the one login that all connections share.
+    #[arg(skip)]
+    token: tokio::sync::OnceCell<Token>,
 }
 
 impl TargetOptions {
@@ -51,7 +58,7 @@ impl TargetOptions {
     }
 
     /// The endpoint of each connection. The endpoints are used in turn.
-    pub(super) fn endpoint_per_connection(&self) -> Result<Vec<Endpoint>, BadInput> {
+    pub(super) async fn endpoint_per_connection(&self) -> anyhow::Result<Vec<Endpoint>> {
         let endpoints: Result<Vec<Endpoint>, _> = self.used_urls().map(|it| it.parse()).collect();
         let endpoints = endpoints.map_err(BadInput)?;
         // Variables that are meant for another cluster do not disturb a load in plain text.
@@ -60,7 +67,17 @@ impl TargetOptions {
         } else {
             Tls::default()
         };
-        let endpoints = endpoints.into_iter().map(|it| Endpoint { tls: tls.clone(), ..it });
+        let log_in = || async {
+            let client = Client::with_tls(self.timeout, tls.clone());
+            let url = self.used_urls().next().unwrap_or_default();
+            anyhow::Ok(client.with_credentials(self.user.credentials()?).log_in(&url).await?)
+        };
+        let token = self.token.get_or_try_init(log_in).await?;
+        let endpoints = endpoints.into_iter().map(|it| Endpoint {
+            tls: tls.clone(),
+            token: token.clone(),
+            ..it
+        });
         Ok(endpoints.cycle().take(self.connections).collect())
     }
 
@@ -218,6 +235,7 @@ pub(super) struct Endpoint {
     authority: String,
     url: Uri,
     tls: Tls,
+    pub(super) token: Token,
 }
 
 impl Endpoint {
@@ -262,7 +280,12 @@ impl FromStr for Endpoint {
         let host = uri.host().filter(|host| !host.is_empty());
         host.ok_or_else(|| format!("no host; {HINT}"))?;
         uri.port_u16().ok_or_else(|| format!("no port; {HINT}"))?;
-        Ok(Endpoint { authority: authority.to_string(), url: uri, tls: Tls::default() })
+        Ok(Endpoint {
+            authority: authority.to_string(),
+            url: uri,
+            tls: Tls::default(),
+            token: Token::default(),
+        })
     }
 }
 

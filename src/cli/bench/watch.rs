@@ -107,7 +107,7 @@ pub(super) async fn run(args: Args) -> anyhow::Result<ExitCode> {
 
     let mut stop = StopSignals::new()?;
     let connections = connect_all(&args.target).await?;
-    let first = args.target.endpoint_per_connection()?.into_iter().next();
+    let first = args.target.endpoint_per_connection().await?.into_iter().next();
     let first = first.ok_or_else(|| BadInput("--endpoints names none".to_owned()))?;
     let writer = connect_one(first, args.target.timeout).await?.client_for(PUT_PATH).await;
     let run_id = u64::from(std::process::id()) ^ Clock.now().0 << 20;

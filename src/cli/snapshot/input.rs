@@ -88,6 +88,8 @@ pub(super) fn to_command_error(context: String, error: FileError) -> anyhow::Err
     match error {
         FileError::Io(_) => anyhow::Error::new(error).context(context),
         FileError::Damaged(_) => BadInput(format!("{context}: {error}; use another copy")).into(),
-        FileError::NotASnapshot(_) => BadInput(format!("{context}: {error}")).into(),
+        FileError::NotASnapshot(_) | FileError::TooManyUsers => {
+            BadInput(format!("{context}: {error}")).into()
+        }
     }
 }

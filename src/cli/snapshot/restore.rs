@@ -8,7 +8,7 @@ use super::input::{InputFile, to_command_error};
 use crate::cli::BadInput;
 use crate::cli::next_command::shell_quote;
 use crate::engine::mvcc::StoreError;
-use crate::engine::snapshot_file::{AuthSummary, Summary};
+use crate::engine::snapshot_file::Summary;
 use crate::node::home::NodeHome;
 use crate::node::restore::{RestoreError, RestoreOptions, Restored, restore};
 use crate::node::settings::read_settings;
@@ -56,7 +56,7 @@ pub(super) struct Args {
     #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true)]
     #[arg(value_name = "BOOL", default_value = "false", default_missing_value = "true")]
     skip_hash_check: bool,
-    /// Accept a snapshot with users or roles, and leave them out. Every client then has full access
+    /// Leave out the users and roles, and disable authentication. Every client then has full access
     #[arg(long)]
     drop_auth: bool,
     /// The node's home, if `quorate node` is given one
@@ -97,9 +97,12 @@ pub(super) async fn run(args: Args) -> anyhow::Result<()> {
             }
             other => anyhow::Error::new(other).context(context),
         })?;
-    warn_of_omissions(&summary);
+    warn_of_omissions(&summary, args.drop_auth);
     let (dir, leases) = (&config.data_dir, summary.leases.len());
     println!("Restored revision {revision} to {dir} (keys: {key_count}, leases: {leases}).");
+    if summary.auth.is_enabled && !args.drop_auth {
+        println!("Authentication is enabled, with the users and passwords of the snapshot.");
+    }
     println!("It is member {} of the new cluster {}.", stamp.member, stamp.cluster);
     println!("Start it with these flags, and those for its client URLs:");
     println!("  {}", start_command(&config, args.node_home.as_deref()));
@@ -121,8 +124,8 @@ fn node_config(args: &Args) -> Result<NodeConfig, BadInput> {
     settings.map(|it| it.config).map_err(|it| BadInput(it.to_string()))
 }
 
-fn warn_of_omissions(Summary { auth, alarms, unknown_entries, .. }: &Summary) {
-    if *auth != AuthSummary::default() {
+fn warn_of_omissions(Summary { auth, alarms, unknown_entries, .. }: &Summary, drops_auth: bool) {
+    if drops_auth && !(auth.users.is_empty() && auth.roles.is_empty()) {
         eprintln!("warning: authentication ({auth}) was left out; every client has full access");
     }
     if *alarms > 0 {

@@ -18,7 +18,8 @@ use crate::cli::BadInput;
 use crate::cli::inspect::human_bytes;
 use crate::cli::stop_signals::StopSignals;
 use crate::cli::tls_args::TlsArgs;
-use crate::client::Client;
+use crate::cli::user_args::UserArgs;
+use crate::client::{Client, ClientError};
 use crate::cluster::{checked_url, parse_duration_nanos};
 
 /// How long a member may send nothing. Quorate's engine reads all its data before the first piece.
@@ -45,6 +46,8 @@ pub(super) struct Args {
     command_timeout: Option<Duration>,
     #[command(flatten)]
     tls: TlsArgs,
+    #[command(flatten)]
+    user: UserArgs,
 }
 
 fn parse_timeout(text: &str) -> Result<Duration, &'static str> {
@@ -60,7 +63,9 @@ pub(super) async fn run(args: Args) -> anyhow::Result<()> {
     let endpoints: Result<Vec<_>, _> = endpoints.collect();
     let endpoints = endpoints.map_err(|it| BadInput(format!("--endpoints: {it}")))?;
     let tls = args.tls.load()?;
-    let client = |timeout| Client::with_tls(timeout, tls.clone());
+    let credentials = args.user.credentials()?;
+    let client =
+        |timeout| Client::with_tls(timeout, tls.clone()).with_credentials(credentials.clone());
     let mut signals = StopSignals::new()?;
     let mut partial = create_partial_file(&args.file)?;
     let save = async {
@@ -71,7 +76,7 @@ pub(super) async fn run(args: Args) -> anyhow::Result<()> {
         tokio::time::timeout(limit, download)
             .await
             .map_err(too_slow)?
-            .map_err(|it| anyhow!(with_root_cause(&it)))?;
+            .map_err(|it| anyhow!(describe_failure(it)))?;
         Ok((endpoint, check_download(partial.path()).await?))
     };
     let saved = tokio::select! {
@@ -119,12 +124,15 @@ async fn choose_endpoint<'a>(client: &Client, endpoints: &'a [String]) -> anyhow
     for (endpoint, status) in endpoints.iter().zip(statuses) {
         match status {
             Ok(status) => answers.push((endpoint, status)),
-            Err(error) => failures.push(anyhow!(error)),
+            Err(error) => failures.push(error),
         }
     }
     let newest = answers.iter().max_by_key(|(_, it)| (it.applied_index, it.leader.is_some()));
     let Some((endpoint, status)) = newest else {
-        let failures: Vec<_> = failures.iter().map(with_root_cause).collect();
+        if let Some(position) = failures.iter().position(ClientError::is_unauthorized) {
+            bail!(describe_failure(failures.swap_remove(position).into()));
+        }
+        let failures: Vec<_> = failures.into_iter().map(|it| describe_failure(it.into())).collect();
         bail!("no member at --endpoints answers: {}", failures.join("; "));
     };
     if let Some((other, _)) = answers.iter().find(|(_, it)| it.cluster != status.cluster) {
@@ -139,7 +147,10 @@ async fn choose_endpoint<'a>(client: &Client, endpoints: &'a [String]) -> anyhow
 }
 
 /// An error with only its last cause, because those in between repeat it in tonic's terms.
-fn with_root_cause(error: &anyhow::Error) -> String {
+fn describe_failure(error: anyhow::Error) -> String {
+    if error.downcast_ref().is_some_and(ClientError::is_unauthorized) {
+        return format!("{error}; give --user with the role root, and that user's password");
+    }
     match error.source() {
         Some(_) => format!("{error}: {}", error.root_cause()),
         None => error.to_string(),

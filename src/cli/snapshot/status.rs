@@ -47,8 +47,8 @@ struct StatusView<'a> {
     compact_revision: i64,
     leases: usize,
     auth_enabled: bool,
-    users: u64,
-    roles: u64,
+    users: usize,
+    roles: usize,
     has_checksum: bool,
 }
 
@@ -95,8 +95,8 @@ pub(super) fn run(args: Args) -> anyhow::Result<()> {
         compact_revision: summary.compacted,
         leases: summary.leases.len(),
         auth_enabled: summary.auth.is_enabled,
-        users: summary.auth.users,
-        roles: summary.auth.roles,
+        users: summary.auth.users.len(),
+        roles: summary.auth.roles.len(),
         has_checksum,
     };
     if !format.print_unless_table(&view)? {

@@ -15,9 +15,8 @@ use hyper::body::Incoming;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::Service as _;
-use tonic::server::Grpc;
-use tonic_prost::ProstCodec;
 
+use super::auth::{Access, AuthService, Credentials};
 use super::call_metrics::{CallCountingBody, CallTimer, MessageCountingBody};
 use super::concurrency::ConcurrencyService;
 use super::grpc_status::to_grpc_go_error;
@@ -29,15 +28,22 @@ use super::unary::{self, UnaryRequest};
 use super::{cluster::ClusterService, health::HealthService, maintenance::MaintenanceService};
 use super::{gateway, http, reflection};
 use crate::engine::api_error::ApiError;
+use crate::engine::apply::Caller;
 use crate::engine::replica::Replica;
+use crate::proto::etcdserverpb::auth_server::AuthServer;
 use crate::proto::etcdserverpb::cluster_server::ClusterServer;
 use crate::proto::etcdserverpb::kv_server::KvServer;
 use crate::proto::etcdserverpb::lease_server::LeaseServer;
 use crate::proto::etcdserverpb::maintenance_server::MaintenanceServer;
-use crate::proto::etcdserverpb::{AuthStatusRequest, AuthStatusResponse};
 use crate::proto::health::health_server::HealthServer;
 use crate::proto::v3electionpb::election_server::ElectionServer;
 use crate::proto::v3lockpb::lock_server::LockServer;
+
+/// The largest request to the Auth service. It limits the memory of logins that wait for bcrypt.
+const MAX_AUTH_MESSAGE_BYTES: usize = 64 << 10;
+
+/// Answers a call that was admitted for this caller.
+type Respond<R, B> = fn(&Dispatcher<R>, &Method, Option<Caller>, Request<B>) -> ResponseFuture;
 
 /// The future response to a request.
 pub(super) type ResponseFuture =
@@ -50,6 +56,7 @@ pub(super) type WatchHandler = Arc<dyn Fn(Request<Body>) -> ResponseFuture + Sen
 /// Passes requests to the services. All connections share one dispatcher.
 pub(super) struct Dispatcher<R> {
     api: Arc<Api<R>>,
+    auth: AuthServer<AuthService<R>>,
     kv: KvServer<KvService<R>>,
     lease: LeaseServer<LeaseService<R>>,
     cluster: ClusterServer<ClusterService<R>>,
@@ -66,6 +73,7 @@ pub(super) struct Dispatcher<R> {
 impl<R: Replica> Dispatcher<R> {
     pub(super) fn new(api: &Arc<Api<R>>, watch: Option<WatchHandler>) -> Dispatcher<R> {
         let max_bytes = api.options().max_message_bytes();
+        let auth = AuthServer::new(AuthService(Arc::clone(api)));
         let kv = KvServer::new(KvService(Arc::clone(api)));
         let lease = LeaseServer::new(LeaseService(Arc::clone(api)));
         let cluster = ClusterServer::new(ClusterService(Arc::clone(api)));
@@ -74,6 +82,7 @@ impl<R: Replica> Dispatcher<R> {
         let concurrency = || ConcurrencyService { api: Arc::clone(api), watch: watch.clone() };
         Dispatcher {
             api: Arc::clone(api),
+            auth: auth.max_decoding_message_size(max_bytes.min(MAX_AUTH_MESSAGE_BYTES)),
             kv: kv.max_decoding_message_size(max_bytes),
             lease: lease.max_decoding_message_size(max_bytes),
             cluster: cluster.max_decoding_message_size(max_bytes),
@@ -93,32 +102,47 @@ impl<R: Replica> Dispatcher<R> {
         Dispatcher { http, serves_grpc: false, ..Dispatcher::new(api, None) }
     }
 
-    pub(super) fn handle_request(self: &Arc<Self>, request: Request<Incoming>) -> ResponseFuture {
+    /// Answers a request. `common_name` is that of the client's verified certificate.
+    pub(super) fn handle_request(
+        self: &Arc<Self>,
+        request: Request<Incoming>,
+        common_name: Option<&Arc<str>>,
+    ) -> ResponseFuture {
+        let common_name = common_name.filter(|_| self.api.options().auth.has_certificate_users);
         if self.serves_grpc && is_grpc(&request) {
-            return self.handle_grpc(request, |method, request| match method.path {
-                methods::RANGE | methods::PUT => self.handle_without_tonic(method, request),
-                _ => self.handle_by_tonic(method, request.map(Body::new)),
+            return self.handle_grpc(request, common_name, |this, method, caller, request| {
+                match method.path {
+                    methods::RANGE | methods::PUT => {
+                        this.handle_without_tonic(method, caller, request)
+                    }
+                    _ => this.handle_by_tonic(method, caller, request.map(Body::new)),
+                }
             });
         }
         let serves_gateway = self.serves_grpc && self.api.options().serves_gateway;
         if serves_gateway && gateway::is_gateway_path(request.uri().path()) {
+            if common_name.is_some_and(|it| !it.is_empty())
+                && self.api.replica().read(|it| it.auth().is_enabled())
+            {
+                return Box::pin(ready(Ok(http::common_name_refusal().map(Body::new))));
+            }
             return Arc::clone(self).handle_json(request);
         }
-        self.handle_http(request)
+        self.handle_http(request, common_name)
     }
 
     fn handle_json(self: Arc<Self>, request: Request<Incoming>) -> ResponseFuture {
         let max_bytes = self.api.options().max_message_bytes();
-        let call_grpc =
-            move |call| self.handle_grpc(call, |method, call| self.handle_by_tonic(method, call));
+        let call_grpc = move |call| self.handle_grpc(call, None, Self::handle_by_tonic);
         Box::pin(async move { Ok(gateway::handle(request, max_bytes, call_grpc).await) })
     }
 
     /// Checks and counts a gRPC call, and lets `respond` answer it.
-    fn handle_grpc<B>(
-        &self,
+    fn handle_grpc<B: Send + 'static>(
+        self: &Arc<Self>,
         request: Request<B>,
-        respond: impl FnOnce(&Method, Request<B>) -> ResponseFuture,
+        common_name: Option<&Arc<str>>,
+        respond: Respond<R, B>,
     ) -> ResponseFuture {
         let path = request.uri().path();
         let Some((position, method)) = methods::find(path) else {
@@ -132,7 +156,11 @@ impl<R: Replica> Dispatcher<R> {
         }
         let mut timer = CallTimer::new(Arc::clone(self.api.metrics()), position);
         let kind = method.kind;
-        let response = respond(method, request);
+        let credentials = self.api.credentials(request.headers(), common_name);
+        let response = match self.api.try_admit(method.access, &credentials) {
+            Ok(caller) => respond(self, method, caller, request),
+            Err(_) => Arc::clone(self).admit_and_respond(method, credentials, request, respond),
+        };
         Box::pin(async move {
             let Ok(response) = response.await;
             let response = with_grpc_go_error(response);
@@ -148,7 +176,37 @@ impl<R: Replica> Dispatcher<R> {
         })
     }
 
-    fn handle_by_tonic(&self, method: &Method, request: Request<Body>) -> ResponseFuture {
+    /// Handles a call that could not be admitted at once.
+    fn admit_and_respond<B: Send + 'static>(
+        self: Arc<Self>,
+        method: &'static Method,
+        credentials: Credentials,
+        mut request: Request<B>,
+        respond: Respond<R, B>,
+    ) -> ResponseFuture {
+        Box::pin(async move {
+            let caller = match (self.api.admit(method.access, &credentials).await, method.path) {
+                (Ok(caller), _) => caller,
+                // As in etcd, a transaction without any key needs no credentials.
+                (Err(ApiError::UserEmpty), methods::TXN) => None,
+                // As in etcd, the stream is opened, and each of its watches gets the error.
+                (Err(error), methods::WATCH) => {
+                    request.extensions_mut().insert(error);
+                    None
+                }
+                (Err(error), _) => return Ok(Status::from(error).into_http()),
+            };
+            respond(&self, method, caller, request).await
+        })
+    }
+
+    fn handle_by_tonic(
+        &self,
+        method: &Method,
+        caller: Option<Caller>,
+        request: Request<Body>,
+    ) -> ResponseFuture {
+        let request = with_caller(request, caller);
         let metrics = self.api.metrics();
         let request = request.map(|body| MessageCountingBody::new(body, &metrics.received_bytes));
         // Cloning a service copies only a few pointers.
@@ -161,12 +219,11 @@ impl<R: Replica> Dispatcher<R> {
             Service::Lock => self.lock.clone().call(request),
             Service::Election => self.election.clone().call(request),
             Service::Reflection => reflection::handle(request.map(Body::new)),
-            Service::AuthStatus => answer_auth_status(Arc::clone(&self.api), request),
+            Service::Auth => self.auth.clone().call(request),
             Service::Watch => match &self.watch {
                 Some(watch) => watch(request.map(Body::new)),
                 None => not_implemented_response(),
             },
-            Service::Unimplemented => not_implemented_response(),
         };
         if method.kind != CallKind::Unary {
             return response; // `CallCountingBody` counts the messages of a stream
@@ -185,7 +242,12 @@ impl<R: Replica> Dispatcher<R> {
     }
 
     /// Handles `Range` and `Put` without tonic if the request allows it (`unary.rs`).
-    fn handle_without_tonic(&self, method: &Method, request: Request<Incoming>) -> ResponseFuture {
+    fn handle_without_tonic(
+        &self,
+        method: &Method,
+        caller: Option<Caller>,
+        request: Request<Incoming>,
+    ) -> ResponseFuture {
         let (service, mut tonic) = (KvService(Arc::clone(&self.api)), self.kv.clone());
         let max_bytes = self.api.options().max_message_bytes();
         let is_range = method.path == methods::RANGE;
@@ -194,7 +256,8 @@ impl<R: Replica> Dispatcher<R> {
             let request = if is_range {
                 match unary::decode_request(request, max_bytes, metrics).await {
                     UnaryRequest::Decoded(headers, it) => {
-                        let result = service.range_with_headers(&headers, it).await;
+                        let result =
+                            service.range_with_headers(&headers, caller.as_ref(), it).await;
                         return Ok(unary::encode_response(result, metrics));
                     }
                     UnaryRequest::ForTonic(request) => request,
@@ -202,7 +265,7 @@ impl<R: Replica> Dispatcher<R> {
             } else {
                 match unary::decode_request(request, max_bytes, metrics).await {
                     UnaryRequest::Decoded(headers, it) => {
-                        let result = service.put_with_headers(&headers, it).await;
+                        let result = service.put_with_headers(&headers, caller.as_ref(), it).await;
                         return Ok(unary::encode_response(result, metrics));
                     }
                     UnaryRequest::ForTonic(request) => request,
@@ -210,7 +273,7 @@ impl<R: Replica> Dispatcher<R> {
             };
             let request =
                 request.map(|body| MessageCountingBody::new(body, &metrics.received_bytes));
-            let Ok(response) = tonic.call(request).await;
+            let Ok(response) = tonic.call(with_caller(request, caller)).await;
             Ok(response.map(|body| Body::new(MessageCountingBody::new(body, &metrics.sent_bytes))))
         })
     }
@@ -222,9 +285,6 @@ impl<R: Replica> Dispatcher<R> {
             return Err(ApiError::InvalidClientApiVersion);
         };
         self.api.metrics().count_client_request(method.kind, version);
-        if method.service == Service::Unimplemented {
-            return Ok(()); // every client is told that it is not implemented
-        }
         let raft_status = self.api.raft_status();
         if raft_status.is_learner && method.learner_access == LearnerAccess::Refused {
             return Err(ApiError::NotSupportedForLearner);
@@ -236,10 +296,30 @@ impl<R: Replica> Dispatcher<R> {
         Ok(())
     }
 
-    fn handle_http(&self, request: Request<Incoming>) -> ResponseFuture {
-        let mut http = self.http.clone();
-        Box::pin(async move { http.call(request).await.map(|it| it.map(Body::new)) })
+    fn handle_http(
+        &self,
+        request: Request<Incoming>,
+        common_name: Option<&Arc<str>>,
+    ) -> ResponseFuture {
+        let (api, mut routes) = (Arc::clone(&self.api), self.http.clone());
+        let access = http::access(request.method(), request.uri().path());
+        let credentials = api.credentials(request.headers(), common_name);
+        Box::pin(async move {
+            if access != Access::Public
+                && let Err(error) = api.admit(access, &credentials).await
+            {
+                return Ok(http::access_refusal(error).map(Body::new));
+            }
+            routes.call(request).await.map(|it| it.map(Body::new))
+        })
     }
+}
+
+fn with_caller<B>(mut request: Request<B>, caller: Option<Caller>) -> Request<B> {
+    if let Some(caller) = caller {
+        request.extensions_mut().insert(caller);
+    }
+    request
 }
 
 /// Whether a request is a gRPC call. As in grpc-go, a call has to use HTTP/2.
@@ -275,27 +355,4 @@ fn with_grpc_go_error(response: Response<Body>) -> Response<Body> {
         Some(status) => to_grpc_go_error(status).into_http(),
         None => response,
     }
-}
-
-/// Handles `AuthStatus`. Authentication is not implemented, so it is reported as disabled.
-fn answer_auth_status<R: Replica>(
-    api: Arc<Api<R>>,
-    request: Request<MessageCountingBody<Body>>,
-) -> ResponseFuture {
-    struct AuthStatus<R>(Arc<Api<R>>);
-    impl<R: Replica> tonic::server::UnaryService<AuthStatusRequest> for AuthStatus<R> {
-        type Response = AuthStatusResponse;
-        type Future = std::future::Ready<Result<tonic::Response<AuthStatusResponse>, Status>>;
-
-        fn call(&mut self, _: tonic::Request<AuthStatusRequest>) -> Self::Future {
-            let header = Some(self.0.current_header());
-            // etcd's auth store begins at revision 1.
-            let status = AuthStatusResponse { header, enabled: false, auth_revision: 1 };
-            std::future::ready(Ok(tonic::Response::new(status)))
-        }
-    }
-    Box::pin(async move {
-        let mut grpc = Grpc::new(ProstCodec::default());
-        Ok(grpc.unary(AuthStatus(api), request).await)
-    })
 }

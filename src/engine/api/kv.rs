@@ -10,10 +10,11 @@ use axum::http::HeaderMap;
 use futures_util::Stream;
 use tonic::{Request, Response, Status};
 
+use super::auth::split_request;
 use super::range_stream;
 use super::replica_access::Api;
 use crate::engine::api_error::ApiError;
-use crate::engine::apply::{self, Operation, OperationCounts, ReadOnlyTxn, check};
+use crate::engine::apply::{self, Caller, Operation, OperationCounts, ReadOnlyTxn, check};
 use crate::engine::replica::Replica;
 use crate::proto::etcdserverpb::kv_server::Kv;
 use crate::proto::etcdserverpb::{
@@ -31,8 +32,8 @@ impl<R: Replica> Kv for KvService<R> {
         &self,
         request: Request<RangeRequest>,
     ) -> Result<Response<RangeResponse>, Status> {
-        let (metadata, _, request) = request.into_parts();
-        self.range_with_headers(metadata.as_ref(), request).await
+        let (metadata, caller, request) = split_request(request);
+        self.range_with_headers(metadata.as_ref(), caller.as_ref(), request).await
     }
 
     type RangeStreamStream =
@@ -42,45 +43,46 @@ impl<R: Replica> Kv for KvService<R> {
         &self,
         request: Request<RangeRequest>,
     ) -> Result<Response<Self::RangeStreamStream>, Status> {
-        let (metadata, _, request) = request.into_parts();
+        let (metadata, caller, request) = split_request(request);
         check::check_range(&request)?;
         range_stream::check_streamable(&request)?;
         if !request.serializable {
             let call = self.0.start_call("RangeStream", &request.key, &metadata);
             self.0.run_call(call, self.0.read_barrier()).await?;
         }
-        Ok(Response::new(Box::pin(range_stream::stream_chunks(Arc::clone(&self.0), request))))
+        let chunks = range_stream::stream_chunks(Arc::clone(&self.0), caller, request);
+        Ok(Response::new(Box::pin(chunks)))
     }
 
     async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {
-        let (metadata, _, request) = request.into_parts();
-        self.put_with_headers(metadata.as_ref(), request).await
+        let (metadata, caller, request) = split_request(request);
+        self.put_with_headers(metadata.as_ref(), caller.as_ref(), request).await
     }
 
     async fn delete_range(
         &self,
         request: Request<DeleteRangeRequest>,
     ) -> Result<Response<DeleteRangeResponse>, Status> {
-        let (metadata, _, request) = request.into_parts();
+        let (metadata, caller, request) = split_request(request);
         let call = self.0.start_call("DeleteRange", &request.key, &metadata);
-        self.0.run_call(call, self.delete_range(request)).await
+        self.0.run_call(call, self.delete_range(caller.as_ref(), request)).await
     }
 
     async fn txn(&self, request: Request<TxnRequest>) -> Result<Response<TxnResponse>, Status> {
-        let (metadata, _, request) = request.into_parts();
+        let (metadata, caller, request) = split_request(request);
         let first_key = request.compare.first().map(|it| it.key.clone()).unwrap_or_default();
         let call = self.0.start_call("Txn", &first_key, &metadata);
-        self.0.run_call(call, self.txn(request)).await
+        self.0.run_call(call, self.txn(caller.as_ref(), request)).await
     }
 
     async fn compact(
         &self,
         request: Request<CompactionRequest>,
     ) -> Result<Response<CompactionResponse>, Status> {
-        let (metadata, _, request) = request.into_parts();
+        let (metadata, caller, request) = split_request(request);
         let is_physical = request.physical;
         let call = self.0.start_call("Compact", &prost::bytes::Bytes::new(), &metadata);
-        let response = self.0.run_call(call, self.compact(request)).await?;
+        let response = self.0.run_call(call, self.compact(caller.as_ref(), request)).await?;
         if is_physical {
             let call = self.0.start_call("Compact", &prost::bytes::Bytes::new(), &metadata);
             self.0
@@ -96,26 +98,32 @@ impl<R: Replica> KvService<R> {
     pub(super) async fn range_with_headers(
         &self,
         headers: &HeaderMap,
+        caller: Option<&Caller>,
         request: RangeRequest,
     ) -> Result<Response<RangeResponse>, Status> {
         let call = self.0.start_call_with_headers("Range", &request.key, headers);
-        self.0.run_call(call, self.0.range(&request)).await
+        self.0.run_call(call, self.0.range(caller, &request)).await
     }
 
     /// Handles `Put`. The headers are those of the HTTP request.
     pub(super) async fn put_with_headers(
         &self,
         headers: &HeaderMap,
+        caller: Option<&Caller>,
         request: PutRequest,
     ) -> Result<Response<PutResponse>, Status> {
         let call = self.0.start_call_with_headers("Put", &request.key, headers);
-        self.0.run_call(call, self.put(request)).await
+        self.0.run_call(call, self.put(caller, request)).await
     }
 
-    async fn put(&self, request: PutRequest) -> Result<PutResponse, ApiError> {
+    async fn put(
+        &self,
+        caller: Option<&Caller>,
+        request: PutRequest,
+    ) -> Result<PutResponse, ApiError> {
         check::check_put(&request)?;
         let apply::OperationResponse::Put(mut response) =
-            self.0.propose(Operation::Put(request)).await?
+            self.0.propose(caller, Operation::Put(request)).await?
         else {
             return Err(ApiError::UnexpectedResponse);
         };
@@ -125,10 +133,11 @@ impl<R: Replica> KvService<R> {
 
     async fn delete_range(
         &self,
+        caller: Option<&Caller>,
         request: DeleteRangeRequest,
     ) -> Result<DeleteRangeResponse, ApiError> {
         check::check_delete_range(&request)?;
-        let response = self.0.propose(Operation::DeleteRange(request)).await?;
+        let response = self.0.propose(caller, Operation::DeleteRange(request)).await?;
         let apply::OperationResponse::DeleteRange(mut response) = response else {
             return Err(ApiError::UnexpectedResponse);
         };
@@ -136,18 +145,29 @@ impl<R: Replica> KvService<R> {
         Ok(response)
     }
 
-    async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, ApiError> {
+    async fn txn(
+        &self,
+        caller: Option<&Caller>,
+        request: TxnRequest,
+    ) -> Result<TxnResponse, ApiError> {
         check::check_txn(&request, self.0.options().max_txn_ops)?;
         let mut response = if let Some(read_only) = ReadOnlyTxn::of(&request) {
             if !read_only.is_serializable() {
                 self.0.read_barrier().await?;
             }
             let mut counts = OperationCounts::default();
-            let response = self.0.read_state(|state| state.read_txn(&read_only, &mut counts));
+            let response = self.0.read_state(|state| {
+                state.authorize_txn(caller, &request)?;
+                state.read_txn(&read_only, &mut counts)
+            });
             self.0.metrics().count_read_txn(counts);
             response?
         } else {
-            match self.0.propose(Operation::Txn(request)).await? {
+            // A client without credentials must not be able to fill the log.
+            if caller.is_none() {
+                self.0.replica().read(|state| state.auth().check_authenticated(None))?;
+            }
+            match self.0.propose(caller, Operation::Txn(request)).await? {
                 apply::OperationResponse::Txn(response) => response,
                 _ => return Err(ApiError::UnexpectedResponse),
             }
@@ -156,8 +176,12 @@ impl<R: Replica> KvService<R> {
         Ok(response)
     }
 
-    async fn compact(&self, request: CompactionRequest) -> Result<CompactionResponse, ApiError> {
-        let response = self.0.propose(Operation::Compact(request)).await?;
+    async fn compact(
+        &self,
+        caller: Option<&Caller>,
+        request: CompactionRequest,
+    ) -> Result<CompactionResponse, ApiError> {
+        let response = self.0.propose(caller, Operation::Compact(request)).await?;
         let apply::OperationResponse::Compact(mut response) = response else {
             return Err(ApiError::UnexpectedResponse);
         };

@@ -12,10 +12,11 @@ use futures_util::future::{Either, pending};
 use futures_util::stream::try_unfold;
 use tonic::{Request, Response, Status, Streaming};
 
+use super::auth::split_request;
 use super::grpc_status::to_grpc_go_error;
 use super::replica_access::{Api, requires_leader};
 use crate::engine::api_error::ApiError;
-use crate::engine::apply::{self, Operation, check};
+use crate::engine::apply::{self, Caller, KeyAccess, Operation, check};
 use crate::engine::replica::Replica;
 use crate::proto::etcdserverpb::lease_server::Lease;
 use crate::proto::etcdserverpb::{
@@ -34,18 +35,18 @@ impl<R: Replica> Lease for LeaseService<R> {
         &self,
         request: Request<LeaseGrantRequest>,
     ) -> Result<Response<LeaseGrantResponse>, Status> {
-        let (metadata, _, request) = request.into_parts();
+        let (metadata, caller, request) = split_request(request);
         let call = self.0.start_call("LeaseGrant", &Bytes::new(), &metadata);
-        self.0.run_call(call, self.grant(request)).await
+        self.0.run_call(call, self.grant(caller.as_ref(), request)).await
     }
 
     async fn lease_revoke(
         &self,
         request: Request<LeaseRevokeRequest>,
     ) -> Result<Response<LeaseRevokeResponse>, Status> {
-        let (metadata, _, request) = request.into_parts();
+        let (metadata, caller, request) = split_request(request);
         let call = self.0.start_call("LeaseRevoke", &Bytes::new(), &metadata);
-        self.0.run_call(call, self.revoke(request)).await
+        self.0.run_call(call, self.revoke(caller.as_ref(), request)).await
     }
 
     type LeaseKeepAliveStream =
@@ -56,7 +57,8 @@ impl<R: Replica> Lease for LeaseService<R> {
         request: Request<Streaming<LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
         let requires_leader = requires_leader(request.metadata());
-        let renewals = RenewalStream { api: Arc::clone(&self.0), requests: request.into_inner() };
+        let (_, caller, requests) = split_request(request);
+        let renewals = RenewalStream { api: Arc::clone(&self.0), caller, requests };
         let end = Box::pin(wait_for_stream_end(Arc::clone(&self.0), requires_leader));
         let stream = try_unfold((renewals, end), |(mut renewals, mut end)| async move {
             let response = tokio::select! {
@@ -72,9 +74,9 @@ impl<R: Replica> Lease for LeaseService<R> {
         &self,
         request: Request<LeaseTimeToLiveRequest>,
     ) -> Result<Response<LeaseTimeToLiveResponse>, Status> {
-        let (metadata, _, request) = request.into_parts();
+        let (metadata, caller, request) = split_request(request);
         let call = self.0.start_call("LeaseTimeToLive", &Bytes::new(), &metadata);
-        self.0.run_call(call, self.time_to_live(request)).await
+        self.0.run_call(call, self.time_to_live(caller.as_ref(), request)).await
     }
 
     async fn lease_leases(
@@ -82,12 +84,16 @@ impl<R: Replica> Lease for LeaseService<R> {
         request: Request<LeaseLeasesRequest>,
     ) -> Result<Response<LeaseLeasesResponse>, Status> {
         let call = self.0.start_call("LeaseLeases", &Bytes::new(), request.metadata());
-        self.0.run_call(call, self.leases()).await
+        self.0.run_call(call, self.leases(request.extensions().get())).await
     }
 }
 
 impl<R: Replica> LeaseService<R> {
-    async fn grant(&self, mut request: LeaseGrantRequest) -> Result<LeaseGrantResponse, ApiError> {
+    async fn grant(
+        &self,
+        caller: Option<&Caller>,
+        mut request: LeaseGrantRequest,
+    ) -> Result<LeaseGrantResponse, ApiError> {
         check::check_lease_grant(&mut request, self.0.options().min_lease_ttl())?;
         while request.id == 0 {
             // The ID is positive, so that it looks the same in clients that print it as a signed
@@ -95,7 +101,7 @@ impl<R: Replica> LeaseService<R> {
             let random = getrandom::u64().map_err(|_| ApiError::StorageFailed)?;
             request.id = i64::try_from(random >> 1).unwrap_or(0);
         }
-        let response = self.0.propose(Operation::LeaseGrant(request)).await?;
+        let response = self.0.propose(caller, Operation::LeaseGrant(request)).await?;
         let apply::OperationResponse::LeaseGrant(mut response) = response else {
             return Err(ApiError::UnexpectedResponse);
         };
@@ -103,8 +109,12 @@ impl<R: Replica> LeaseService<R> {
         Ok(response)
     }
 
-    async fn revoke(&self, request: LeaseRevokeRequest) -> Result<LeaseRevokeResponse, ApiError> {
-        let response = self.0.propose(Operation::LeaseRevoke(request)).await?;
+    async fn revoke(
+        &self,
+        caller: Option<&Caller>,
+        request: LeaseRevokeRequest,
+    ) -> Result<LeaseRevokeResponse, ApiError> {
+        let response = self.0.propose(caller, Operation::LeaseRevoke(request)).await?;
         let apply::OperationResponse::LeaseRevoke(mut response) = response else {
             return Err(ApiError::UnexpectedResponse);
         };
@@ -114,26 +124,29 @@ impl<R: Replica> LeaseService<R> {
 
     async fn time_to_live(
         &self,
+        caller: Option<&Caller>,
         request: LeaseTimeToLiveRequest,
     ) -> Result<LeaseTimeToLiveResponse, ApiError> {
         let id = request.id;
         let time_to_live = self.0.replica().lease_time_to_live(id).await?;
         // As in etcd, a TTL of -1 means that the lease does not exist.
         let (ttl, granted_ttl) = time_to_live.unwrap_or((-1, 0));
-        let keys = |state: &apply::State| -> Vec<Bytes> {
-            state.lease(id).into_iter().flat_map(apply::Lease::keys).cloned().collect()
+        let keys = |state: &apply::State| -> Result<Vec<Bytes>, ApiError> {
+            state.auth().check_leases(caller, KeyAccess::Read, state.lease(id))?;
+            Ok(state.lease(id).into_iter().flat_map(apply::Lease::keys).cloned().collect())
         };
         let wants_keys = request.keys && time_to_live.is_some();
-        let keys = if wants_keys { self.0.replica().read(keys) } else { Vec::new() };
+        let keys = if wants_keys { self.0.replica().read(keys)? } else { Vec::new() };
         let header = Some(self.0.current_header());
         Ok(LeaseTimeToLiveResponse { header, id, ttl, granted_ttl, keys })
     }
 
-    async fn leases(&self) -> Result<LeaseLeasesResponse, ApiError> {
+    async fn leases(&self, caller: Option<&Caller>) -> Result<LeaseLeasesResponse, ApiError> {
         // After the read barrier, the list contains every lease whose grant was acknowledged by any
         // member. etcd does not wait for it, so its list may lack some.
         self.0.read_barrier().await?;
         let leases = self.0.replica().leases_by_expiry();
+        self.0.replica().read(|it| it.auth().check_leases(caller, KeyAccess::Read, it.leases()))?;
         let leases = leases.into_iter().map(|id| LeaseStatus { id }).collect();
         Ok(LeaseLeasesResponse { header: Some(self.0.current_header()), leases })
     }
@@ -143,6 +156,7 @@ impl<R: Replica> LeaseService<R> {
 /// read.
 struct RenewalStream<R> {
     api: Arc<Api<R>>,
+    caller: Option<Caller>,
     requests: Streaming<LeaseKeepAliveRequest>,
 }
 
@@ -153,6 +167,7 @@ impl<R: Replica> RenewalStream<R> {
         else {
             return Ok(None);
         };
+        self.api.replica().read(|state| state.authorize_lease_use(self.caller.as_ref(), id))?;
         // The revision is read before the renewal. Otherwise the lease might be revoked in between,
         // and the response would report it as renewed at a revision at which it no longer exists.
         let header = Some(self.api.current_header());

@@ -8,21 +8,21 @@ use bytes::Bytes;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
+use super::auth::split_request;
 use super::replica_access::{Api, Call, ETCD_VERSION, STORAGE_VERSION};
 use super::snapshot_stream::{self, SnapshotStream};
 use crate::cluster::MemberId;
 use crate::engine::api_error::ApiError;
 use crate::engine::apply::State;
-use crate::engine::apply::{self, NO_QUOTA, Operation};
+use crate::engine::apply::{self, Caller, NO_QUOTA, Operation};
 use crate::engine::mvcc::{KeyValueHash, ReadError};
 use crate::engine::replica::Replica;
 use crate::proto::etcdserverpb::alarm_request::AlarmAction;
 use crate::proto::etcdserverpb::maintenance_server::Maintenance;
 use crate::proto::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, DefragmentResponse,
-    DowngradeInfo, DowngradeRequest, DowngradeResponse, HashKvRequest, HashKvResponse, HashRequest,
-    HashResponse, MoveLeaderRequest, MoveLeaderResponse, SnapshotRequest, StatusRequest,
-    StatusResponse,
+    DowngradeRequest, DowngradeResponse, HashKvRequest, HashKvResponse, HashRequest, HashResponse,
+    MoveLeaderRequest, MoveLeaderResponse, SnapshotRequest, StatusRequest, StatusResponse,
 };
 
 /// Implements `etcdserverpb.Maintenance`.
@@ -35,8 +35,10 @@ impl<R: Replica> Maintenance for MaintenanceService<R> {
         &self,
         request: Request<AlarmRequest>,
     ) -> Result<Response<AlarmResponse>, Status> {
-        let (metadata, _, request) = request.into_parts();
-        self.0.run_call(self.start_call("Alarm", &metadata), self.alarm(request)).await
+        let (metadata, caller, request) = split_request(request);
+        self.0
+            .run_call(self.start_call("Alarm", &metadata), self.alarm(caller.as_ref(), request))
+            .await
     }
 
     async fn status(&self, _: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
@@ -95,9 +97,10 @@ impl<R: Replica> Maintenance for MaintenanceService<R> {
 
     async fn snapshot(
         &self,
-        _: Request<SnapshotRequest>,
+        request: Request<SnapshotRequest>,
     ) -> Result<Response<Self::SnapshotStream>, Status> {
-        Ok(Response::new(snapshot_stream::start(Arc::clone(&self.0)).await?))
+        let (_, caller, _) = split_request(request);
+        Ok(Response::new(snapshot_stream::start(Arc::clone(&self.0), caller).await?))
     }
 
     async fn move_leader(
@@ -117,9 +120,11 @@ impl<R: Replica> Maintenance for MaintenanceService<R> {
 
     async fn downgrade(
         &self,
-        _: Request<DowngradeRequest>,
+        request: Request<DowngradeRequest>,
     ) -> Result<Response<DowngradeResponse>, Status> {
-        Err(ApiError::NotImplemented.into())
+        let (metadata, caller, request) = split_request(request);
+        let work = self.0.downgrade(caller.as_ref(), request);
+        self.0.run_call(self.start_call("Downgrade", &metadata), work).await
     }
 }
 
@@ -129,13 +134,17 @@ impl<R: Replica> MaintenanceService<R> {
     }
 
     /// Handles `Alarm`. Alarms are listed after the read barrier, and changed through the log.
-    async fn alarm(&self, request: AlarmRequest) -> Result<AlarmResponse, ApiError> {
+    async fn alarm(
+        &self,
+        caller: Option<&Caller>,
+        request: AlarmRequest,
+    ) -> Result<AlarmResponse, ApiError> {
         if request.action() == AlarmAction::Get {
             self.0.read_barrier().await?;
             let alarms = self.0.replica().read(|state| state.alarms(request.alarm()));
             return Ok(AlarmResponse { header: Some(self.0.current_header()), alarms });
         }
-        let response = self.0.propose(Operation::Alarm(request)).await?;
+        let response = self.0.propose(caller, Operation::Alarm(request)).await?;
         let apply::OperationResponse::Alarm(mut response) = response else {
             return Err(ApiError::UnexpectedResponse);
         };
@@ -167,7 +176,7 @@ impl<R: Replica> MaintenanceService<R> {
             is_learner: raft_status.is_learner,
             storage_version: STORAGE_VERSION.to_owned(),
             db_size_quota: if quota == NO_QUOTA { -1 } else { to_i64(quota) },
-            downgrade_info: Some(DowngradeInfo::default()),
+            downgrade_info: Some(self.0.replica().read(State::downgrade)),
         }
     }
 

@@ -1,5 +1,7 @@
-//! The table of all gRPC methods. It says which service implements a method, and whether a learner
-//! may answer it.
+//! The table of all gRPC methods. It says which service implements a method, who may call it, and
+//! whether a learner may answer it.
+
+use super::auth::Access;
 
 /// The service that implements a method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -9,13 +11,11 @@ pub(super) enum Service {
     Lease,
     Cluster,
     Maintenance,
-    AuthStatus,
+    Auth,
     Health,
     Lock,
     Election,
     Reflection,
-    /// A method of etcd that is not implemented yet.
-    Unimplemented,
 }
 
 /// Which side may send more than one message.
@@ -54,9 +54,15 @@ pub(super) struct Method {
     pub(super) service: Service,
     pub(super) kind: CallKind,
     pub(super) learner_access: LearnerAccess,
+    /// Only root, unless the table says otherwise.
+    pub(super) access: Access,
 }
 
 impl Method {
+    const fn access(self, access: Access) -> Method {
+        Method { access, ..self }
+    }
+
     /// The names of the service and the method.
     pub(super) fn service_and_method(&self) -> (&'static str, &'static str) {
         self.path.trim_start_matches('/').split_once('/').unwrap_or_default()
@@ -80,7 +86,7 @@ const fn method(
     kind: CallKind,
     learner_access: LearnerAccess,
 ) -> Method {
-    Method { path, service, kind, learner_access }
+    Method { path, service, kind, learner_access, access: Access::Root }
 }
 
 const fn unary(path: &'static str, service: Service) -> Method {
@@ -91,54 +97,60 @@ const fn unary(path: &'static str, service: Service) -> Method {
 pub(super) const PUT: &str = "/etcdserverpb.KV/Put";
 pub(super) const RANGE: &str = "/etcdserverpb.KV/Range";
 
+// The methods whose services decide about calls that the dispatcher would refuse.
+pub(super) const TXN: &str = "/etcdserverpb.KV/Txn";
+pub(super) const WATCH: &str = "/etcdserverpb.Watch/Watch";
+
 /// All methods, sorted by path.
 pub(super) const ALL: &[Method] = &[
-    unary("/etcdserverpb.Auth/AuthDisable", Service::Unimplemented),
-    unary("/etcdserverpb.Auth/AuthEnable", Service::Unimplemented),
-    unary("/etcdserverpb.Auth/AuthStatus", Service::AuthStatus),
-    unary("/etcdserverpb.Auth/Authenticate", Service::Unimplemented),
-    unary("/etcdserverpb.Auth/RoleAdd", Service::Unimplemented),
-    unary("/etcdserverpb.Auth/RoleDelete", Service::Unimplemented),
-    unary("/etcdserverpb.Auth/RoleGet", Service::Unimplemented),
-    unary("/etcdserverpb.Auth/RoleGrantPermission", Service::Unimplemented),
-    unary("/etcdserverpb.Auth/RoleList", Service::Unimplemented),
-    unary("/etcdserverpb.Auth/RoleRevokePermission", Service::Unimplemented),
-    unary("/etcdserverpb.Auth/UserAdd", Service::Unimplemented),
-    unary("/etcdserverpb.Auth/UserChangePassword", Service::Unimplemented),
-    unary("/etcdserverpb.Auth/UserDelete", Service::Unimplemented),
-    unary("/etcdserverpb.Auth/UserGet", Service::Unimplemented),
-    unary("/etcdserverpb.Auth/UserGrantRole", Service::Unimplemented),
-    unary("/etcdserverpb.Auth/UserList", Service::Unimplemented),
-    unary("/etcdserverpb.Auth/UserRevokeRole", Service::Unimplemented),
-    unary("/etcdserverpb.Cluster/MemberAdd", Service::Cluster),
-    unary("/etcdserverpb.Cluster/MemberList", Service::Cluster),
-    unary("/etcdserverpb.Cluster/MemberPromote", Service::Cluster),
-    unary("/etcdserverpb.Cluster/MemberRemove", Service::Cluster),
-    unary("/etcdserverpb.Cluster/MemberUpdate", Service::Cluster),
+    unary("/etcdserverpb.Auth/AuthDisable", Service::Auth),
+    unary("/etcdserverpb.Auth/AuthEnable", Service::Auth),
+    unary("/etcdserverpb.Auth/AuthStatus", Service::Auth).access(Access::OptionalLogin),
+    unary("/etcdserverpb.Auth/Authenticate", Service::Auth).access(Access::Public),
+    unary("/etcdserverpb.Auth/RoleAdd", Service::Auth),
+    unary("/etcdserverpb.Auth/RoleDelete", Service::Auth),
+    unary("/etcdserverpb.Auth/RoleGet", Service::Auth).access(Access::Users),
+    unary("/etcdserverpb.Auth/RoleGrantPermission", Service::Auth),
+    unary("/etcdserverpb.Auth/RoleList", Service::Auth),
+    unary("/etcdserverpb.Auth/RoleRevokePermission", Service::Auth),
+    unary("/etcdserverpb.Auth/UserAdd", Service::Auth),
+    unary("/etcdserverpb.Auth/UserChangePassword", Service::Auth),
+    unary("/etcdserverpb.Auth/UserDelete", Service::Auth),
+    unary("/etcdserverpb.Auth/UserGet", Service::Auth).access(Access::Users),
+    unary("/etcdserverpb.Auth/UserGrantRole", Service::Auth),
+    unary("/etcdserverpb.Auth/UserList", Service::Auth),
+    unary("/etcdserverpb.Auth/UserRevokeRole", Service::Auth),
+    unary("/etcdserverpb.Cluster/MemberAdd", Service::Cluster).access(Access::Membership),
+    unary("/etcdserverpb.Cluster/MemberList", Service::Cluster).access(Access::Users),
+    unary("/etcdserverpb.Cluster/MemberPromote", Service::Cluster).access(Access::Membership),
+    unary("/etcdserverpb.Cluster/MemberRemove", Service::Cluster).access(Access::Membership),
+    unary("/etcdserverpb.Cluster/MemberUpdate", Service::Cluster).access(Access::Membership),
     unary("/etcdserverpb.KV/Compact", Service::Kv),
-    unary("/etcdserverpb.KV/DeleteRange", Service::Kv),
-    unary(PUT, Service::Kv),
-    method(RANGE, Service::Kv, CallKind::Unary, LearnerAccess::ByRequest),
+    unary("/etcdserverpb.KV/DeleteRange", Service::Kv).access(Access::Keys),
+    unary(PUT, Service::Kv).access(Access::Keys),
+    method(RANGE, Service::Kv, CallKind::Unary, LearnerAccess::ByRequest).access(Access::Keys),
     method(
         "/etcdserverpb.KV/RangeStream",
         Service::Kv,
         CallKind::ServerStream,
         LearnerAccess::Refused,
-    ),
-    unary("/etcdserverpb.KV/Txn", Service::Kv),
-    unary("/etcdserverpb.Lease/LeaseGrant", Service::Lease),
+    )
+    .access(Access::Keys),
+    unary(TXN, Service::Kv).access(Access::Keys),
+    unary("/etcdserverpb.Lease/LeaseGrant", Service::Lease).access(Access::Users),
     method(
         "/etcdserverpb.Lease/LeaseKeepAlive",
         Service::Lease,
         CallKind::BidiStream,
         LearnerAccess::Refused,
-    ),
-    unary("/etcdserverpb.Lease/LeaseLeases", Service::Lease),
-    unary("/etcdserverpb.Lease/LeaseRevoke", Service::Lease),
-    unary("/etcdserverpb.Lease/LeaseTimeToLive", Service::Lease),
-    unary("/etcdserverpb.Maintenance/Alarm", Service::Maintenance),
+    )
+    .access(Access::Users),
+    unary("/etcdserverpb.Lease/LeaseLeases", Service::Lease).access(Access::Users),
+    unary("/etcdserverpb.Lease/LeaseRevoke", Service::Lease).access(Access::Users),
+    unary("/etcdserverpb.Lease/LeaseTimeToLive", Service::Lease).access(Access::Users),
+    unary("/etcdserverpb.Maintenance/Alarm", Service::Maintenance).access(Access::Users),
     unary("/etcdserverpb.Maintenance/Defragment", Service::Maintenance),
-    unary("/etcdserverpb.Maintenance/Downgrade", Service::Unimplemented),
+    unary("/etcdserverpb.Maintenance/Downgrade", Service::Maintenance),
     unary("/etcdserverpb.Maintenance/Hash", Service::Maintenance),
     unary("/etcdserverpb.Maintenance/HashKV", Service::Maintenance),
     unary("/etcdserverpb.Maintenance/MoveLeader", Service::Maintenance),
@@ -153,44 +165,45 @@ pub(super) const ALL: &[Method] = &[
         Service::Maintenance,
         CallKind::Unary,
         LearnerAccess::Allowed,
-    ),
-    method(
-        "/etcdserverpb.Watch/Watch",
-        Service::Watch,
-        CallKind::BidiStream,
-        LearnerAccess::Refused,
-    ),
-    unary("/grpc.health.v1.Health/Check", Service::Health),
+    )
+    .access(Access::Users),
+    method(WATCH, Service::Watch, CallKind::BidiStream, LearnerAccess::Refused)
+        .access(Access::Keys),
+    unary("/grpc.health.v1.Health/Check", Service::Health).access(Access::Public),
     method(
         "/grpc.health.v1.Health/Watch",
         Service::Health,
         CallKind::ServerStream,
         LearnerAccess::Refused,
-    ),
+    )
+    .access(Access::Public),
     method(
         "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
         Service::Reflection,
         CallKind::BidiStream,
         LearnerAccess::Allowed,
-    ),
+    )
+    .access(Access::Public),
     method(
         "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo",
         Service::Reflection,
         CallKind::BidiStream,
         LearnerAccess::Allowed,
-    ),
-    unary("/v3electionpb.Election/Campaign", Service::Election),
-    unary("/v3electionpb.Election/Leader", Service::Election),
+    )
+    .access(Access::Public),
+    unary("/v3electionpb.Election/Campaign", Service::Election).access(Access::Keys),
+    unary("/v3electionpb.Election/Leader", Service::Election).access(Access::Keys),
     method(
         "/v3electionpb.Election/Observe",
         Service::Election,
         CallKind::ServerStream,
         LearnerAccess::Refused,
-    ),
-    unary("/v3electionpb.Election/Proclaim", Service::Election),
-    unary("/v3electionpb.Election/Resign", Service::Election),
-    unary("/v3lockpb.Lock/Lock", Service::Lock),
-    unary("/v3lockpb.Lock/Unlock", Service::Lock),
+    )
+    .access(Access::Keys),
+    unary("/v3electionpb.Election/Proclaim", Service::Election).access(Access::Keys),
+    unary("/v3electionpb.Election/Resign", Service::Election).access(Access::Keys),
+    unary("/v3lockpb.Lock/Lock", Service::Lock).access(Access::Keys),
+    unary("/v3lockpb.Lock/Unlock", Service::Lock).access(Access::Keys),
 ];
 
 #[cfg(test)]

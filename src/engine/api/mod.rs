@@ -10,14 +10,15 @@
 //!
 //! A service checks a request, passes it to the [`Replica`](super::replica::Replica), and completes
 //! the header of the response. The module [`apply`](super::apply) defines what each operation does
-//! to the state. Calls of etcd that are not implemented yet are answered with `Unimplemented`. The
-//! watch service is added to a server by [`Server::with_watch`].
+//! to the state. The watch service is added to a server by [`Server::with_watch`].
 
+mod auth;
 mod call_metrics;
 mod client_stream;
 mod cluster;
 mod concurrency;
 mod dispatch;
+mod downgrade;
 mod gateway;
 mod grpc_status;
 mod grpc_timeout;
@@ -40,6 +41,7 @@ mod stream_scheduler;
 mod unary;
 pub mod watch;
 
+pub use auth::{AuthOptions, Jwt, JwtSettings};
 #[cfg(feature = "runtime")]
 pub(crate) use client_stream::encode_string;
 #[cfg(fuzzing)]

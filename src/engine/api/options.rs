@@ -2,9 +2,13 @@
 
 use std::time::Duration;
 
+use super::auth::AuthOptions;
+
 /// Limits and timeouts of the API.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub struct ApiOptions {
+    /// The settings for authentication.
+    pub auth: AuthOptions,
     /// `--max-request-bytes`: the largest operation that is proposed, in bytes.
     pub max_request_bytes: usize,
     /// `--max-txn-ops`: the most operations in a transaction.
@@ -38,6 +42,7 @@ pub struct ApiOptions {
 impl Default for ApiOptions {
     fn default() -> ApiOptions {
         ApiOptions {
+            auth: AuthOptions::default(),
             max_request_bytes: 3 << 19, // 1.5 MiB
             max_txn_ops: 128,
             max_concurrent_streams: u32::MAX,

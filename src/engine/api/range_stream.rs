@@ -13,6 +13,7 @@ use tonic::Status;
 
 use super::replica_access::Api;
 use crate::engine::api_error::ApiError;
+use crate::engine::apply::Caller;
 use crate::engine::replica::Replica;
 use crate::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use crate::proto::etcdserverpb::{RangeRequest, RangeResponse, RangeStreamResponse};
@@ -44,6 +45,7 @@ pub(super) fn check_streamable(request: &RangeRequest) -> Result<(), Status> {
 
 /// The progress of a stream.
 struct StreamProgress {
+    caller: Option<Caller>,
     /// The part of the range that is still to be read. Its limit is the number of keys in the next
     /// chunk.
     request: RangeRequest,
@@ -59,10 +61,12 @@ struct StreamProgress {
 /// before.
 pub(super) fn stream_chunks<R: Replica>(
     api: Arc<Api<R>>,
+    caller: Option<Caller>,
     request: RangeRequest,
 ) -> impl Stream<Item = Result<RangeStreamResponse, Status>> + Send + 'static {
     let remaining_keys = (request.limit > 0).then_some(request.limit);
-    let progress = StreamProgress { request, remaining_keys, sent_keys: 0, first_revision: 0 };
+    let progress =
+        StreamProgress { caller, request, remaining_keys, sent_keys: 0, first_revision: 0 };
     try_unfold(Some(progress), move |progress| {
         let api = Arc::clone(&api);
         async move {
@@ -85,7 +89,7 @@ impl StreamProgress {
             return Err(ApiError::Stopped);
         }
         if self.request.count_only {
-            let mut response = api.read_range(&self.request)?;
+            let mut response = api.read_range(self.caller.as_ref(), &self.request)?;
             api.fill_header(&mut response.header);
             return Ok((response, None));
         }
@@ -95,7 +99,7 @@ impl StreamProgress {
         if let Some(remaining_keys) = self.remaining_keys {
             self.request.limit = self.request.limit.min(remaining_keys);
         }
-        let chunk = api.read_range(&self.request)?;
+        let chunk = api.read_range(self.caller.as_ref(), &self.request)?;
         if self.first_revision == 0 {
             self.first_revision = chunk.header.as_ref().map_or(0, |it| it.revision);
             if self.request.revision <= 0 {
@@ -122,7 +126,7 @@ impl StreamProgress {
         response.count = self.sent_keys;
         if next.is_some() {
             let rest = RangeRequest { count_only: true, limit: 0, ..self.request };
-            response.count += api.read_range(&rest)?.count;
+            response.count += api.read_range(self.caller.as_ref(), &rest)?.count;
         }
         Ok((response, None))
     }

@@ -13,6 +13,7 @@ use tokio::sync::{Semaphore, watch};
 use tonic::metadata::MetadataMap;
 use tonic::{Response, Status};
 
+use super::auth::PasswordHasher;
 use super::grpc_timeout::parse_grpc_timeout;
 use super::hash_cache::HashCache;
 use super::metrics::Metrics;
@@ -20,7 +21,7 @@ use super::options::ApiOptions;
 use super::snapshot_stream::MAX_CONCURRENT_SNAPSHOTS;
 use crate::clock::Clock;
 use crate::engine::api_error::ApiError;
-use crate::engine::apply::{self, Operation};
+use crate::engine::apply::{self, Caller, Operation};
 use crate::engine::replica::{RaftStatus, Replica};
 use crate::proto::etcdserverpb::alarm_request::AlarmAction;
 use crate::proto::etcdserverpb::{
@@ -62,6 +63,7 @@ pub struct Api<R> {
     /// The size of the operations that are proposed and not committed yet.
     pending_bytes: AtomicUsize,
     pub(super) hash_cache: HashCache,
+    pub(super) passwords: PasswordHasher,
     /// One permit for each snapshot that may be sent to a client at a time.
     pub(super) snapshot_permits: Arc<Semaphore>,
 }
@@ -99,7 +101,9 @@ impl<R: Replica> Api<R> {
     /// Creates the API of a replica. `metrics` may be shared with other parts of the member.
     pub fn new(replica: Arc<R>, options: ApiOptions, metrics: Arc<Metrics>) -> Arc<Api<R>> {
         let (stopping, _) = watch::channel(false);
+        replica.logins().set_token_ttl(options.auth.token_ttl);
         Arc::new(Api {
+            passwords: PasswordHasher::new(options.auth.bcrypt_cost),
             replica,
             options,
             metrics,
@@ -232,13 +236,17 @@ impl<R: Replica> Api<R> {
     /// # Errors
     ///
     /// The error of the request, or of the read barrier.
-    pub async fn range(&self, request: &RangeRequest) -> Result<RangeResponse, ApiError> {
+    pub async fn range(
+        &self,
+        caller: Option<&Caller>,
+        request: &RangeRequest,
+    ) -> Result<RangeResponse, ApiError> {
         apply::check::check_range(request)?;
         self.check_learner_may_read(request.serializable)?;
         if !request.serializable {
             self.read_barrier().await?;
         }
-        let mut response = self.read_range(request)?;
+        let mut response = self.read_range(caller, request)?;
         self.fill_header(&mut response.header);
         Ok(response)
     }
@@ -252,9 +260,16 @@ impl<R: Replica> Api<R> {
     }
 
     /// Reads a range from this member's own state, and counts the read.
-    pub(super) fn read_range(&self, request: &RangeRequest) -> Result<RangeResponse, ApiError> {
+    pub(super) fn read_range(
+        &self,
+        caller: Option<&Caller>,
+        request: &RangeRequest,
+    ) -> Result<RangeResponse, ApiError> {
         self.metrics.count_range();
-        self.read_state(|state| state.range(request))
+        self.read_state(|state| {
+            state.auth().check_read(caller, &request.key, &request.range_end)?;
+            state.range(request)
+        })
     }
 
     /// Reads this member's own state. Counts the read as slow if it takes long, for example because
@@ -289,6 +304,7 @@ impl<R: Replica> Api<R> {
     /// quota, this also activates the `NOSPACE` alarm.
     pub(super) async fn propose(
         self: &Arc<Self>,
+        caller: Option<&Caller>,
         operation: Operation,
     ) -> Result<apply::OperationResponse, ApiError> {
         let raft_status = self.replica.raft_status();
@@ -305,7 +321,7 @@ impl<R: Replica> Api<R> {
             return Err(ApiError::TooManyRequests);
         }
         let counted_proposal = self.metrics.count_proposal();
-        let result = self.replica.propose(operation).await;
+        let result = self.replica.propose_as(caller, operation).await;
         drop(pending_bytes);
         if !matches!(result, Err(error) if is_commit_failure(error)) {
             counted_proposal.mark_not_failed();
@@ -393,5 +409,9 @@ fn encoded_len(operation: &Operation) -> usize {
         Operation::LeaseRevoke(it) => it.encoded_len(),
         Operation::Alarm(it) => it.encoded_len(),
         Operation::Publish(it) => it.encoded_len(),
+        Operation::RaiseFormat(it) => it.encoded_len(),
+        Operation::Auth(it) => it.encoded_len(),
+        Operation::IssueToken(it) => it.encoded_len(),
+        Operation::Downgrade(it) => it.encoded_len(),
     }
 }

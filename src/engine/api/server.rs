@@ -236,6 +236,7 @@ impl<R: Replica> Acceptor<R> {
                         lifecycle: self.lifecycle.clone(),
                         peer,
                         tls: listener.tls.clone(),
+                        common_name: None,
                         permits: Arc::clone(&self.permits),
                     };
                     connections.spawn(async move {
@@ -294,6 +295,8 @@ struct HttpConnection<R> {
     peer: SocketAddr,
     /// `None` on a port for plain text.
     tls: Option<Tls>,
+    /// The common name of the client's certificate, once it is verified.
+    common_name: Option<Arc<str>>,
     /// The permits for further connections.
     permits: Arc<Semaphore>,
 }
@@ -309,6 +312,7 @@ impl<R: Replica> HttpConnection<R> {
 
         let opening = async {
             let stream = tls::accept(stream, self.tls.as_ref(), HttpVersions::Both).await?;
+            self.common_name = stream.remote_common_name().map(Arc::from);
             ClientStream::detect_protocol(stream).await
         };
         let accepted = tokio::select! {
@@ -343,15 +347,17 @@ impl<R: Replica> HttpConnection<R> {
 
     async fn serve_http1(&mut self, stream: ClientStream<Stream>) -> Result<(), hyper::Error> {
         let (dispatcher, lifecycle) = (Arc::clone(&self.dispatcher), self.lifecycle.clone());
+        let common_name = self.common_name.clone();
         let service = service_fn(move |request: Request<Incoming>| {
             let (dispatcher, mut lifecycle) = (Arc::clone(&dispatcher), lifecycle.clone());
+            let common_name = common_name.clone();
             async move {
                 // If the server stops before the node is ready, the request is handled all the
                 // same.
                 if !Dispatcher::<R>::is_probe(&request) {
                     lifecycle.wait_ready().await;
                 }
-                dispatcher.handle_request(request).await
+                dispatcher.handle_request(request, common_name.as_ref()).await
             }
         });
         let connection = http1::Builder::new()
@@ -371,7 +377,9 @@ impl<R: Replica> HttpConnection<R> {
     async fn serve_http2(&mut self, stream: ClientStream<Stream>) -> Result<(), hyper::Error> {
         let dispatcher = Arc::clone(&self.dispatcher);
         let mut scheduler = StreamScheduler::new();
-        let service = service_fn(move |request| dispatcher.handle_request(request));
+        let common_name = self.common_name.clone();
+        let service =
+            service_fn(move |request| dispatcher.handle_request(request, common_name.as_ref()));
         let connection = http2::Builder::new(scheduler.spawner())
             .timer(TokioTimer::new())
             .auto_date_header(false) // Go's server sends none, and clients have no use for it

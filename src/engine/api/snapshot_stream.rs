@@ -17,6 +17,7 @@ use tonic::Status;
 use super::replica_access::Api;
 use crate::clock::{Clock, Moment};
 use crate::engine::api_error::ApiError;
+use crate::engine::apply::Caller;
 use crate::engine::replica::Replica;
 use crate::engine::snapshot_file::Snapshot;
 use crate::proto::etcdserverpb::{ResponseHeader, SnapshotResponse};
@@ -38,14 +39,20 @@ pub(super) type SnapshotStream = BoxStream<'static, Result<SnapshotResponse, Sta
 type Sender = mpsc::Sender<Result<SnapshotResponse, Status>>;
 
 /// Takes a snapshot and starts to send it.
-pub(super) async fn start<R: Replica>(api: Arc<Api<R>>) -> Result<SnapshotStream, ApiError> {
+pub(super) async fn start<R: Replica>(
+    api: Arc<Api<R>>,
+    caller: Option<Caller>,
+) -> Result<SnapshotStream, ApiError> {
     let permit = Arc::clone(&api.snapshot_permits).acquire_owned().await;
     let permit = permit.map_err(|_| ApiError::Stopped)?;
     // The barrier brings a follower up to date. It may fail, because a snapshot is also the way to
     // rescue the data of a cluster that has lost its quorum.
     let _ =
         tokio::time::timeout(api.options().election_timeout, api.replica().read_barrier()).await;
-    let snapshot = api.replica().read(Snapshot::of).map_err(|_| ApiError::StorageFailed)?;
+    let snapshot = api.replica().read(|state| {
+        state.auth().check_root(caller.as_ref())?;
+        Snapshot::of(state).map_err(|_| ApiError::StorageFailed)
+    })?;
 
     let (blob_sender, blobs) = mpsc::channel(MAX_QUEUED_BLOBS);
     let (response_sender, mut responses) = mpsc::channel(MAX_QUEUED_BLOBS);

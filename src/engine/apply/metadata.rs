@@ -2,9 +2,10 @@
 //! They are part of the checkpoint, and the head of a snapshot.
 //!
 //! ```text
-//! apply/state       format, revision, compacted revision, last applied entry
+//! apply/state       format, revision, compacted revision, last applied entry, downgrade
 //! apply/members     all members, and the IDs of removed ones
 //! apply/alarms      the active alarms
+//! apply/auth        the users and roles; present exactly from format 2 on
 //! apply/lease/ID    one for each lease, ID as 8 bytes
 //! ```
 //!
@@ -19,6 +20,8 @@ use bytes::{Bytes, BytesMut};
 use prost::Message;
 
 use super::alarms::Alarms;
+use super::auth::{AuthData, AuthStore};
+use super::format::{AUTH_FORMAT, FIRST_FORMAT, LATEST_FORMAT};
 use super::leases::{Leases, MAX_TTL_SECONDS};
 use super::members::{ConfiguredMember, MemberEntry, Members};
 use super::operation_counts::OperationCounts;
@@ -27,14 +30,13 @@ use crate::cluster::{Incarnation, MemberId};
 use crate::engine::mvcc::{
     KeyValueHash, KeyValueHasher, Record, RecordRef, RecordSource, Revision, Store, StoreError,
 };
-
-/// The format version of the items that this version writes. It refuses items of a later format.
-const FORMAT_VERSION: u32 = 1;
+use crate::proto::etcdserverpb::DowngradeInfo;
 
 // The names of the items. The last one is a prefix, to which the ID of the lease is added.
 const STATE_NAME: &[u8] = b"apply/state";
 const MEMBERS_NAME: &[u8] = b"apply/members";
 const ALARMS_NAME: &[u8] = b"apply/alarms";
+const AUTH_NAME: &[u8] = b"apply/auth";
 const LEASE_NAME_PREFIX: &[u8] = b"apply/lease/";
 
 /// Why a state could not be opened.
@@ -49,7 +51,7 @@ pub enum OpenStateError {
         what: String,
     },
     /// A later version of Quorate wrote the state, and only that version can open it.
-    #[error("the state has format {found}; this version reads formats up to {FORMAT_VERSION}")]
+    #[error("the state has format {found}; this version reads formats up to {LATEST_FORMAT}")]
     Newer {
         /// Its format version.
         found: u32,
@@ -79,11 +81,12 @@ pub(super) struct DirtyMetadata {
     pub(super) leases: BTreeSet<i64>,
     pub(super) members: bool,
     pub(super) alarms: bool,
+    pub(super) auth: bool,
 }
 
 impl DirtyMetadata {
     pub(super) fn all() -> DirtyMetadata {
-        DirtyMetadata { leases: BTreeSet::new(), members: true, alarms: true }
+        DirtyMetadata { leases: BTreeSet::new(), members: true, alarms: true, auth: false }
     }
 }
 
@@ -131,6 +134,7 @@ impl State {
         mut visit: impl FnMut(i64, &RecordRef<'_>),
     ) -> Result<State, OpenStateError> {
         let mut stored: Option<StoredState> = None;
+        let mut auth: Option<AuthData> = None;
         let mut leases = Leases::default();
         let (mut members, mut alarms) = (Members::default(), Alarms::default());
         for (name, value) in metadata {
@@ -140,6 +144,8 @@ impl State {
                 members = decode_item::<StoredMembers>(&name, value)?.into_members();
             } else if name == ALARMS_NAME {
                 alarms = decode_item::<StoredAlarms>(&name, value)?.into_alarms();
+            } else if name == AUTH_NAME {
+                auth = Some(decode_item(&name, value)?);
             } else if let Some(id) = name.strip_prefix(LEASE_NAME_PREFIX) {
                 let id = id.try_into().map(i64::from_be_bytes);
                 let id = id.map_err(|_| damage_error(&name, "its name has no lease ID"))?;
@@ -152,12 +158,17 @@ impl State {
         let Some(stored) = stored else {
             let is_empty = members == Members::default()
                 && alarms == Alarms::default()
-                && leases == Leases::default();
+                && leases == Leases::default()
+                && auth.is_none();
             let missing = || damage_error(STATE_NAME, "it is missing");
             return if is_empty { Ok(State::new(records, quota)) } else { Err(missing()) };
         };
-        if stored.format > FORMAT_VERSION {
+        if stored.format > LATEST_FORMAT {
             return Err(OpenStateError::Newer { found: stored.format });
+        }
+        // Without this item, a protected cluster would be open to every client.
+        if stored.format >= AUTH_FORMAT && auth.is_none() {
+            return Err(damage_error(AUTH_NAME, "it is missing"));
         }
         // The newest record of a key decides which lease the key is attached to. A lease that no
         // longer exists is ignored.
@@ -168,7 +179,19 @@ impl State {
         let applied = stored.applied.map(|StoredEntryId { term, index }| EntryId { term, index });
         let dirty = DirtyMetadata::default();
         let operation_counts = OperationCounts::default();
-        Ok(State { kv, leases, members, alarms, applied, quota, dirty, operation_counts })
+        Ok(State {
+            kv,
+            leases,
+            members,
+            alarms,
+            auth: AuthStore::new(auth.unwrap_or_default()),
+            format: stored.format,
+            downgrade: stored.downgrade,
+            applied,
+            quota,
+            dirty,
+            operation_counts,
+        })
     }
 
     /// Returns the changes since the last call, with at most `max_removed` records to be deleted.
@@ -181,6 +204,9 @@ impl State {
         }
         if dirty.alarms {
             metadata.push((Bytes::from_static(ALARMS_NAME), Some(self.encode_alarms())));
+        }
+        if dirty.auth {
+            metadata.push((Bytes::from_static(AUTH_NAME), Some(self.encode_auth())));
         }
         for id in dirty.leases {
             metadata
@@ -199,6 +225,9 @@ impl State {
             (Bytes::from_static(MEMBERS_NAME), self.encode_members()),
             (Bytes::from_static(ALARMS_NAME), self.encode_alarms()),
         ];
+        if self.format >= AUTH_FORMAT {
+            metadata.push((Bytes::from_static(AUTH_NAME), self.encode_auth()));
+        }
         metadata.extend(
             self.leases.iter().map(|it| (lease_item_name(it.id()), encode_lease(it.ttl()))),
         );
@@ -216,7 +245,12 @@ impl State {
     fn encode_state(&self) -> Bytes {
         let applied = self.applied.map(|EntryId { term, index }| StoredEntryId { term, index });
         let (revision, compacted) = (self.kv.revision(), self.kv.compacted());
-        StoredState { format: FORMAT_VERSION, revision, compacted, applied }.encode_to_vec().into()
+        let (format, downgrade) = (self.format, self.downgrade.clone());
+        StoredState { format, revision, compacted, applied, downgrade }.encode_to_vec().into()
+    }
+
+    fn encode_auth(&self) -> Bytes {
+        self.auth.data().encode_to_vec().into()
     }
 
     fn encode_members(&self) -> Bytes {
@@ -241,6 +275,8 @@ pub struct RestoredState {
     pub compacted: i64,
     /// The TTL of each lease in seconds, by ID.
     pub leases: BTreeMap<i64, i64>,
+    /// The users and roles.
+    pub auth: AuthData,
 }
 
 impl RestoredState {
@@ -248,7 +284,8 @@ impl RestoredState {
     pub fn metadata(&self, entry: EntryId, members: Vec<ConfiguredMember>) -> Vec<(Bytes, Bytes)> {
         let RestoredState { revision, compacted, .. } = *self;
         let applied = Some(StoredEntryId { term: entry.term, index: entry.index });
-        let state = StoredState { format: FORMAT_VERSION, revision, compacted, applied };
+        let format = if self.auth == AuthData::default() { FIRST_FORMAT } else { AUTH_FORMAT };
+        let state = StoredState { format, revision, compacted, applied, downgrade: None };
         let mut list = Members::default();
         list.replace_list(members);
         let members = list.iter().map(StoredMember::from_entry).collect();
@@ -257,6 +294,9 @@ impl RestoredState {
             (Bytes::from_static(STATE_NAME), state.encode_to_vec().into()),
             (Bytes::from_static(MEMBERS_NAME), members.encode_to_vec().into()),
         ];
+        if format >= AUTH_FORMAT {
+            metadata.push((Bytes::from_static(AUTH_NAME), self.auth.encode_to_vec().into()));
+        }
         for (&id, &ttl) in &self.leases {
             metadata.push((lease_item_name(id), encode_lease(ttl.clamp(1, MAX_TTL_SECONDS))));
         }
@@ -309,6 +349,8 @@ struct StoredState {
     compacted: i64,
     #[prost(message, optional, tag = "4")]
     applied: Option<StoredEntryId>,
+    #[prost(message, optional, tag = "5")]
+    downgrade: Option<DowngradeInfo>,
 }
 
 #[derive(Clone, PartialEq, Message)]

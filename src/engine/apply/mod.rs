@@ -15,8 +15,10 @@
 //! ([`check`]).
 
 mod alarms;
+mod auth;
 pub mod check;
 mod duplicate_keys;
+mod format;
 mod leases;
 mod members;
 mod metadata;
@@ -29,7 +31,12 @@ mod state;
 mod txn;
 mod write;
 
+pub use auth::{
+    AuthChange, AuthData, AuthStore, Caller, IssuedToken, KeyAccess, Login, MAX_AUTH_BYTES, User,
+    UserPassword,
+};
 pub use check::ReadOnlyTxn;
+pub use format::{AUTH_FORMAT, FormatRaise, LATEST_FORMAT};
 pub use leases::Lease;
 pub use members::{ConfiguredMember, MemberEntry};
 pub use metadata::{CheckpointDelta, OpenStateError, RestoredState, decode_snapshot_metadata};
@@ -70,6 +77,12 @@ pub enum OperationResponse {
     Alarm(AlarmResponse),
     /// A member has published its attributes. No client waits for a response.
     Published,
+    /// Users or roles have changed, or authentication was enabled or disabled.
+    AuthChanged,
+    /// A simple token is valid from now on.
+    TokenIssued(IssuedToken),
+    /// The operation has succeeded, and there is nothing to report.
+    Done,
 }
 
 /// The outcome of applying one log entry.

@@ -1,7 +1,7 @@
 //! Operations, and their encoding as the commands in log entries:
 //!
 //! ```text
-//! kind u8 | proposer u64 | serial u64 | body (the protobuf message of that kind)
+//! kind u8 | proposer u64 | serial u64 | [caller] | body (the protobuf message of that kind)
 //! ```
 //!
 //! The member that proposed the operation finds the call that waits for its result by `proposer`
@@ -11,10 +11,16 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message;
 
+use super::auth::{AuthChange, Caller, EncodedChange, IssuedToken};
+use super::format::{FormatRaise, LATEST_FORMAT};
 use crate::proto::etcdserverpb::{
-    AlarmRequest, CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest,
-    PutRequest, TxnRequest,
+    AlarmRequest, CompactionRequest, DeleteRangeRequest, DowngradeInfo, LeaseGrantRequest,
+    LeaseRevokeRequest, PutRequest, TxnRequest,
 };
+
+/// Set in the kind of a command that has a caller. Like the kinds from 9 on, it needs
+/// [`AUTH_FORMAT`](super::AUTH_FORMAT).
+const HAS_CALLER: u8 = 0x80;
 
 /// One change of the replicated state.
 #[derive(Clone, Debug, PartialEq)]
@@ -35,6 +41,21 @@ pub enum Operation {
     Alarm(AlarmRequest),
     /// Set the attributes of a member.
     Publish(MemberAttributes),
+    /// Raise the data format of the cluster.
+    RaiseFormat(FormatRaise),
+    /// Change users or roles, or enable or disable authentication.
+    Auth(AuthChange),
+    /// Announce a simple token.
+    IssueToken(IssuedToken),
+    /// Enable or cancel a downgrade.
+    Downgrade(DowngradeInfo),
+}
+
+/// The caller in a command, where it is preceded by its length.
+#[derive(Clone, PartialEq, Message)]
+struct EncodedCaller {
+    #[prost(oneof = "Caller", tags = "1, 2, 3")]
+    caller: Option<Caller>,
 }
 
 /// What a member publishes about itself after each start (etcd's `membership.Attributes`).
@@ -78,8 +99,17 @@ impl Command {
     /// The size of the part before the body.
     const HEADER_BYTES: usize = 1 + 8 + 8;
 
-    /// Encodes an operation.
+    /// Encodes an operation of a client without credentials.
     pub fn new(proposal_id: ProposalId, operation: &Operation) -> Command {
+        Command::with_caller(proposal_id, None, operation)
+    }
+
+    /// Encodes an operation with the caller whose permissions are checked when it is applied.
+    pub fn with_caller(
+        proposal_id: ProposalId,
+        caller: Option<&Caller>,
+        operation: &Operation,
+    ) -> Command {
         let (kind, body): (u8, &dyn Encode) = match operation {
             Operation::Put(it) => (1, it),
             Operation::DeleteRange(it) => (2, it),
@@ -89,11 +119,19 @@ impl Command {
             Operation::LeaseRevoke(it) => (6, it),
             Operation::Alarm(it) => (7, it),
             Operation::Publish(it) => (8, it),
+            Operation::RaiseFormat(it) => (9, it),
+            Operation::Auth(it) => (10, &EncodedChange { change: Some(it.clone()) }),
+            Operation::IssueToken(it) => (11, it),
+            Operation::Downgrade(it) => (12, it),
         };
-        let mut bytes = BytesMut::with_capacity(Self::HEADER_BYTES + body.length());
-        bytes.put_u8(kind);
+        let caller = caller.map_or_else(Vec::new, |it| {
+            EncodedCaller { caller: Some(it.clone()) }.encode_length_delimited_to_vec()
+        });
+        let mut bytes = BytesMut::with_capacity(Self::HEADER_BYTES + caller.len() + body.length());
+        bytes.put_u8(if caller.is_empty() { kind } else { kind | HAS_CALLER });
         bytes.put_u64_le(proposal_id.proposer);
         bytes.put_u64_le(proposal_id.serial);
+        bytes.put_slice(&caller);
         body.encode_into(&mut bytes);
         Command(bytes.freeze())
     }
@@ -127,9 +165,17 @@ impl Command {
     ///
     /// [`NotAnOperation`] if the log is damaged, or if a later version wrote the command.
     pub fn operation(&self) -> Result<Operation, NotAnOperation> {
-        let body = self.0.slice(Self::HEADER_BYTES..);
+        self.decode().map(|(_, operation)| operation)
+    }
+
+    pub(super) fn decode(&self) -> Result<(Option<Caller>, Operation), NotAnOperation> {
+        let mut body = self.0.slice(Self::HEADER_BYTES..);
         let to_error = |e: prost::DecodeError| NotAnOperation(e.to_string());
-        Ok(match self.0[0] {
+        let caller = match self.0[0] & HAS_CALLER {
+            0 => None,
+            _ => EncodedCaller::decode_length_delimited(&mut body).map_err(to_error)?.caller,
+        };
+        let operation = match self.0[0] & !HAS_CALLER {
             1 => Operation::Put(Message::decode(body).map_err(to_error)?),
             2 => Operation::DeleteRange(Message::decode(body).map_err(to_error)?),
             3 => Operation::Txn(Message::decode(body).map_err(to_error)?),
@@ -138,8 +184,21 @@ impl Command {
             6 => Operation::LeaseRevoke(Message::decode(body).map_err(to_error)?),
             7 => Operation::Alarm(Message::decode(body).map_err(to_error)?),
             8 => Operation::Publish(Message::decode(body).map_err(to_error)?),
-            kind => return Err(NotAnOperation(format!("kind {kind}"))),
-        })
+            9 => match FormatRaise::decode(body).map_err(to_error)? {
+                it if it.format <= LATEST_FORMAT => Operation::RaiseFormat(it),
+                it => {
+                    return Err(NotAnOperation(format!("format {} of a later release", it.format)));
+                }
+            },
+            10 => match EncodedChange::decode(body).map_err(to_error)?.change {
+                Some(change) => Operation::Auth(change),
+                None => return Err(NotAnOperation("an unknown change of users".to_owned())),
+            },
+            11 => Operation::IssueToken(Message::decode(body).map_err(to_error)?),
+            12 => Operation::Downgrade(Message::decode(body).map_err(to_error)?),
+            _ => return Err(NotAnOperation(format!("kind {}", self.0[0]))),
+        };
+        Ok((caller, operation))
     }
 }
 

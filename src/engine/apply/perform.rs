@@ -1,12 +1,11 @@
 //! [`State::apply`]: applies the operation of a log entry.
 //!
-//! Source: `apply.go` and `uber_apply.go` in etcd's `etcdserver/apply/`. Authentication
-//! (`apply_auth.go`) is not implemented.
+//! Source: `apply.go` and `uber_apply.go` in etcd's `etcdserver/apply/`.
 
 use super::leases::{Leases, MAX_TTL_SECONDS};
 use super::operation_counts::OperationCounts;
 use super::{
-    AppliedOperation, ApplyError, Command, EntryId, KEYS_PER_COMPACTION_STEP, LeaseChange,
+    AppliedOperation, ApplyError, Caller, Command, EntryId, KEYS_PER_COMPACTION_STEP, LeaseChange,
     Operation, OperationError, OperationResponse, State, quota, revision_header, txn, write,
 };
 use crate::engine::api_error::ApiError;
@@ -49,12 +48,12 @@ impl State {
         command: &Command,
     ) -> Result<AppliedOperation, ApplyError> {
         self.check_next_index(index)?;
-        let operation =
-            command.operation().map_err(|source| ApplyError::Undecodable { index, source })?;
+        let (caller, operation) =
+            command.decode().map_err(|source| ApplyError::Undecodable { index, source })?;
         // This is checked first, because the operation changes the size of the store.
         let has_room = self.has_room_for(&operation);
         let mut effects = Effects::default();
-        let result = match self.perform_operation(operation, &mut effects) {
+        let result = match self.perform_operation(caller.as_ref(), operation, &mut effects) {
             Ok(_) if !has_room => Err(ApiError::NoSpace),
             Ok(response) => Ok(response),
             Err(OperationError::ApiError(error)) => Err(error),
@@ -67,9 +66,11 @@ impl State {
 
     fn perform_operation(
         &mut self,
+        caller: Option<&Caller>,
         operation: Operation,
         effects: &mut Effects,
     ) -> Result<OperationResponse, OperationError> {
+        self.authorize(caller, &operation)?;
         self.check_alarms(&operation)?;
         Ok(match operation {
             Operation::Put(it) => OperationResponse::Put(self.put(&it, effects)?),
@@ -90,12 +91,34 @@ impl State {
                 self.dirty.members = true;
                 OperationResponse::Published
             }
+            Operation::RaiseFormat(it) => {
+                self.raise_format(&it)?;
+                OperationResponse::Done
+            }
+            Operation::Auth(it) => {
+                let has_changed = self.auth.change(it)?;
+                self.dirty.auth |= has_changed;
+                if has_changed { OperationResponse::AuthChanged } else { OperationResponse::Done }
+            }
+            Operation::IssueToken(it) => OperationResponse::TokenIssued(it),
+            Operation::Downgrade(it) => {
+                self.downgrade = it.enabled.then_some(it);
+                OperationResponse::Done
+            }
         })
     }
 
     /// Refuses an operation that the active alarms forbid.
     fn check_alarms(&self, operation: &Operation) -> Result<(), ApiError> {
-        if matches!(operation, Operation::Alarm(_) | Operation::Publish(_)) {
+        // Logins have to work during an alarm, because only root can disarm it.
+        if matches!(
+            operation,
+            Operation::Alarm(_)
+                | Operation::Publish(_)
+                | Operation::Auth(_)
+                | Operation::IssueToken(_)
+                | Operation::RaiseFormat(_)
+        ) {
             return Ok(());
         }
         if self.alarms.is_active(AlarmType::Corrupt) {

@@ -25,7 +25,11 @@ pub(super) fn cost_bytes(operation: &Operation) -> u64 {
         | Operation::Compact(_)
         | Operation::LeaseRevoke(_)
         | Operation::Alarm(_)
-        | Operation::Publish(_) => 0,
+        | Operation::Publish(_)
+        | Operation::Auth(_)
+        | Operation::IssueToken(_)
+        | Operation::RaiseFormat(_)
+        | Operation::Downgrade(_) => 0,
     }
 }
 

@@ -5,7 +5,9 @@
 use std::sync::Arc;
 
 use super::alarms::Alarms;
+use super::auth::AuthStore;
 use super::check::ReadOnlyTxn;
+use super::format::FIRST_FORMAT;
 use super::leases::{Lease, Leases};
 use super::members::{ConfiguredMember, MemberEntry, Members};
 use super::metadata::DirtyMetadata;
@@ -15,7 +17,7 @@ use crate::cluster::MemberId;
 use crate::engine::api_error::ApiError;
 use crate::engine::mvcc::{RecordSource, Store};
 use crate::proto::etcdserverpb::{
-    AlarmMember, AlarmType, Member, RangeRequest, RangeResponse, TxnResponse,
+    AlarmMember, AlarmType, DowngradeInfo, Member, RangeRequest, RangeResponse, TxnResponse,
 };
 
 use super::Operation;
@@ -29,13 +31,16 @@ pub struct EntryId {
     pub index: u64,
 }
 
-/// The replicated state: keys, leases, members and alarms after the entry [`State::last_applied`].
+/// The replicated state: keys, leases, members, alarms and users after [`State::last_applied`].
 pub struct State {
     /// The keys and their history. Only [`State::apply`] may write to it.
     pub kv: Store,
     pub(super) leases: Leases,
     pub(super) members: Members,
     pub(super) alarms: Alarms,
+    pub(super) auth: AuthStore,
+    pub(super) format: u32,
+    pub(super) downgrade: Option<DowngradeInfo>,
     pub(super) applied: Option<EntryId>,
     /// The quota in bytes, as [`Store::bytes_in_use`] counts them. The quotas of the members may
     /// differ, because the quota changes only the answers and not the state.
@@ -55,6 +60,9 @@ impl State {
             leases: Leases::default(),
             members: Members::default(),
             alarms: Alarms::default(),
+            auth: AuthStore::default(),
+            format: FIRST_FORMAT,
+            downgrade: None,
             applied: None,
             quota,
             dirty: DirtyMetadata::all(),
@@ -138,6 +146,16 @@ impl State {
     /// member.
     pub fn alarms(&self, kind: AlarmType) -> Vec<AlarmMember> {
         self.alarms.of_kind(kind.into())
+    }
+
+    /// The users and roles.
+    pub fn auth(&self) -> &AuthStore {
+        &self.auth
+    }
+
+    /// Whether a downgrade is enabled, and to which version.
+    pub fn downgrade(&self) -> DowngradeInfo {
+        self.downgrade.clone().unwrap_or_default()
     }
 
     /// All members, sorted by ID.

@@ -23,6 +23,7 @@ use crate::engine::apply::{
 };
 use crate::engine::lease::Lessor;
 use crate::engine::log::MemberIds;
+use crate::engine::logins::Logins;
 use crate::engine::mvcc::Change;
 use crate::engine::platform::{self, InjectedBug};
 use crate::engine::watch::ChangeListener;
@@ -63,6 +64,7 @@ pub(super) struct RaftShared {
     /// became the leader.
     pub(super) lessor_changed: Notify,
     pub(super) change_listener: Arc<dyn ChangeListener>,
+    pub(super) logins: Logins,
     pub(super) exit: ExitSignal,
     /// Whether the applied membership says that this member was removed.
     pub(super) is_removed: watch::Sender<bool>,
@@ -169,6 +171,7 @@ impl RaftShared {
                 };
                 let applied = applied_state.state.apply(index, term, &command)?;
                 let AppliedOperation { proposal_id, result, changes, lease_change } = applied;
+                self.logins.on_applied(&result);
                 notifications.results.push((proposal_id, result));
                 notifications.changes.extend(changes);
                 if let Some(change) = lease_change {
@@ -212,6 +215,7 @@ impl RaftShared {
             // A snapshot comes with its own checkpoint, which contains the membership.
             *applied_state = AppliedState { state, membership, is_membership_unsaved: false };
             self.report_own_removal(&applied_state.state);
+            self.logins.report_permission_change();
             // Only followers receive snapshots, and only a leader tracks the expiry of leases.
             self.lessor.lock().stop_tracking();
             applied_state.last_applied().map_or((0, 0), |it| (it.index + 1, *it.leader_id))

@@ -148,6 +148,8 @@ impl RaftNode {
             while self.inner.read_barrier().await.is_err() {
                 self.inner.wait_before_retry().await;
             }
+            // The log does not say how old the tokens in it are, so they may have expired.
+            self.inner.shared.logins.forget_tokens();
             self.inner.wait_published().await;
         };
         tokio::select! {

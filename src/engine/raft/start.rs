@@ -29,6 +29,7 @@ use crate::clock::{Clock, Moment};
 use crate::engine::apply::{MemberAttributes, OpenStateError, OperationCounts, State};
 use crate::engine::checkpoint::{Checkpoint, CheckpointDirectory, DiskCheckpoint};
 use crate::engine::log::{self, Log, LogError, MemberIds};
+use crate::engine::logins::Logins;
 use crate::engine::mvcc::{RecordSource, StoreError};
 use crate::engine::platform::BoundPort;
 use crate::engine::platform::sockets::AddressInUse;
@@ -155,6 +156,7 @@ pub async fn start(config: RaftConfig) -> Result<RaftNode, StartError> {
         lessor: Mutex::default(),
         lessor_changed: Notify::new(),
         change_listener,
+        logins: Logins::default(),
         exit: ExitSignal::new(),
         is_removed: watch::Sender::new(is_removed),
         is_published: watch::Sender::new(false),

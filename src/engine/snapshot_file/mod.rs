@@ -12,6 +12,7 @@
 //! directions are streamed. The snapshots that a leader sends to a follower have another format,
 //! which is in `src/engine/raft/snapshot/`.
 
+mod auth;
 mod bolt;
 mod checksum;
 mod read;
@@ -21,7 +22,7 @@ mod write;
 use std::io;
 
 pub use checksum::{CHECKSUM_BYTES, Checksum, verify_checksum};
-pub use read::{AuthSummary, Summary, read_records, summarize};
+pub use read::{Summary, read_records, summarize};
 pub use schema::MAX_REVISION;
 pub use write::{MeasuredSnapshot, Snapshot};
 
@@ -34,6 +35,9 @@ pub enum FileError {
     /// The file is incomplete or was changed. Use another copy.
     #[error("it is damaged: {0}")]
     Damaged(String),
+    /// The users and roles exceed the size limit.
+    #[error("its users and roles take more than 64 MiB; delete some, and save it again")]
+    TooManyUsers,
     /// The operating system could not read the file.
     #[error(transparent)]
     Io(#[from] io::Error),

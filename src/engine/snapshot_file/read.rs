@@ -9,8 +9,12 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::schema::{self, StoredLease};
-use super::{FileError, bolt};
+use super::{FileError, auth, bolt};
+use crate::engine::apply::{AuthData, MAX_AUTH_BYTES};
 use crate::engine::mvcc::{Record, Revision};
+
+/// The limit for users and roles. It leaves room for the names, which a file stores twice.
+const MAX_FILE_AUTH_BYTES: usize = 4 * MAX_AUTH_BYTES;
 
 /// Everything in a snapshot file except the records of its keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -28,29 +32,11 @@ pub struct Summary {
     /// The granted TTL of each lease in seconds, by ID.
     pub leases: BTreeMap<i64, i64>,
     /// The users and roles.
-    pub auth: AuthSummary,
+    pub auth: AuthData,
     /// The number of active alarms.
     pub alarms: u64,
     /// The number of entries in buckets that etcd 3.4 to 3.7 do not have.
     pub unknown_entries: u64,
-}
-
-/// What a snapshot file contains for authentication. The default stands for nothing.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct AuthSummary {
-    /// Whether clients had to authenticate.
-    pub is_enabled: bool,
-    /// The number of users.
-    pub users: u64,
-    /// The number of roles.
-    pub roles: u64,
-}
-
-impl std::fmt::Display for AuthSummary {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let state = if self.is_enabled { "enabled" } else { "disabled" };
-        write!(f, "{state}, users: {}, roles: {}", self.users, self.roles)
-    }
 }
 
 /// Checks a whole file. Returns its summary, and the number of keys that exist at its revision. To
@@ -86,7 +72,7 @@ pub fn read_records<E: From<FileError>>(
     let mut summary = Summary { database_bytes: reader.database_bytes(), ..Summary::default() };
     // An empty store has revision 1, so every record is later.
     let mut last = Revision { main: 1, sub: i64::MAX };
-    let mut last_empty = 0;
+    let (mut last_empty, mut auth_bytes) = (0, 0);
     let (mut buckets, mut has_keys, mut has_meta) = (reader.buckets(), false, false);
     while let Some(bucket) = reader.next_entry(&mut buckets)? {
         has_keys |= bucket.key == schema::KEYS;
@@ -99,6 +85,12 @@ pub fn read_records<E: From<FileError>>(
             }
             summary.add_to_hash(&entry.key);
             summary.add_to_hash(&entry.value);
+            if matches!(&bucket.key[..], schema::USERS | schema::ROLES) {
+                auth_bytes += entry.key.len() + entry.value.len();
+                if auth_bytes > MAX_FILE_AUTH_BYTES {
+                    return Err(FileError::TooManyUsers.into());
+                }
+            }
             if bucket.key != schema::KEYS {
                 summary.add_entry(&bucket.key, &entry.key, &entry.value).ok_or_else(|| {
                     let name = bucket.key.escape_ascii();
@@ -165,9 +157,9 @@ impl Summary {
                 let version = Some(value).filter(|it| it.len() <= 64)?;
                 self.storage_version = Some(version.escape_ascii().to_string());
             }
-            (schema::AUTH, schema::AUTH_ENABLED) => self.auth.is_enabled = value != [0],
-            (schema::USERS, _) => self.auth.users += 1,
-            (schema::ROLES, _) => self.auth.roles += 1,
+            (schema::AUTH | schema::USERS | schema::ROLES, _) => {
+                auth::add_entry(&mut self.auth, bucket, key, value)?;
+            }
             (schema::ALARMS, _) => self.alarms += 1,
             _ if schema::BUCKETS.contains(&bucket) => {}
             _ => self.unknown_entries += 1,

@@ -26,9 +26,6 @@ pub(super) const FINISHED_COMPACTION: &[u8] = b"finishedCompactRev";
 pub(super) const SCHEDULED_COMPACTION: &[u8] = b"scheduledCompactRev";
 pub(super) const STORAGE_VERSION: &[u8] = b"storageVersion";
 
-/// A key in the bucket `auth`.
-pub(super) const AUTH_ENABLED: &[u8] = b"authEnabled";
-
 /// The highest revision that is accepted. It leaves room for more writes than a cluster can make.
 pub const MAX_REVISION: i64 = 1 << 62;
 

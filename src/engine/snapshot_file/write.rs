@@ -13,17 +13,18 @@ use std::ops::ControlFlow;
 use prost::Message;
 use ring::digest::{Context, SHA256};
 
-use super::bolt;
 use super::schema::{self, StoredLease};
-use crate::engine::apply::State;
+use super::{auth, bolt};
+use crate::engine::apply::{AuthData, State};
 use crate::engine::mvcc::{ReadError, Revision, StoreScan};
 
-/// The keys and leases of a state at one moment. Later writes do not change it. While it exists,
-/// compacted records are not deleted from disk.
+/// The keys, leases and users of a state at one moment. Later writes do not change it. While it
+/// exists, compacted records are not deleted from disk.
 #[derive(Debug)]
 pub struct Snapshot {
     scan: StoreScan,
     leases: Vec<StoredLease>,
+    auth: AuthData,
 }
 
 /// A snapshot whose size is known, so that it can be written.
@@ -41,7 +42,7 @@ impl Snapshot {
     /// [`ReadError`].
     pub fn of(state: &State) -> Result<Snapshot, ReadError> {
         let leases = state.leases().map(|it| StoredLease { id: it.id(), ttl: it.ttl() }).collect();
-        Ok(Snapshot { scan: state.kv.scan(0)?, leases })
+        Ok(Snapshot { scan: state.kv.scan(0)?, leases, auth: state.auth().data().clone() })
     }
 
     /// The revision of the store in the snapshot.
@@ -85,7 +86,7 @@ impl Snapshot {
                     writer.put(schema::FINISHED_COMPACTION, &revision)?;
                     writer.put(schema::SCHEDULED_COMPACTION, &revision)?;
                 }
-                _ => {}
+                _ => auth::write_entries(&self.auth, bucket, &mut writer)?,
             }
             writer.finish_bucket(bucket)?;
         }

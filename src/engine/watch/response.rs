@@ -23,7 +23,7 @@ pub struct EncodedWatchResponse {
     /// If not 0, the watch ends because the revisions that it has yet to read are compacted. The
     /// value is the oldest revision that can still be watched.
     pub compact_revision: i64,
-    /// Why a watch could not be created.
+    /// Why a watch could not be created, or was cancelled by the server.
     pub cancel_reason: String,
     /// Whether the response was split, and its next part follows.
     pub fragment: bool,

@@ -1,6 +1,6 @@
 //! The watches of one client stream: takes the requests of the client, and makes the responses.
 
-use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
@@ -131,19 +131,50 @@ impl WatchSession {
     /// Creates a watch, or queues a response that says why it was refused. The caller keeps `store`
     /// locked meanwhile.
     pub fn create_watch(&mut self, store: &Store, request: &WatchCreateRequest) {
-        let revision = store.revision();
-        let response =
-            EncodedWatchResponse { revision, created: true, ..EncodedWatchResponse::default() };
-        let response = match self.add_watch(store, request) {
-            Ok(watch_id) => EncodedWatchResponse { watch_id, ..response },
-            Err(cancel_reason) => EncodedWatchResponse {
-                watch_id: NO_WATCH_ID,
-                canceled: true,
-                cancel_reason,
-                ..response
-            },
-        };
-        self.responses.push_back(response);
+        match self.add_watch(store, request) {
+            Ok(watch_id) => self.responses.push_back(EncodedWatchResponse {
+                revision: store.revision(),
+                watch_id,
+                created: true,
+                ..EncodedWatchResponse::default()
+            }),
+            Err(reason) => self.refuse_watch(store, reason),
+        }
+    }
+
+    /// The keys that a request wants to watch.
+    pub fn range_of(request: &WatchCreateRequest) -> KeyRange {
+        // An empty key means the lowest possible key, as in etcd.
+        let key = if request.key.is_empty() { &b"\0"[..] } else { &request.key };
+        KeyRange::new(Bytes::copy_from_slice(key), Bytes::copy_from_slice(&request.range_end))
+    }
+
+    /// Queues the response to a request for a watch that is not created.
+    pub fn refuse_watch(&mut self, store: &Store, cancel_reason: String) {
+        self.responses.push_back(EncodedWatchResponse {
+            revision: store.revision(),
+            watch_id: NO_WATCH_ID,
+            created: true,
+            canceled: true,
+            cancel_reason,
+            ..EncodedWatchResponse::default()
+        });
+    }
+
+    /// Cancels the watches for whose keys `check` returns a reason, and drops their queued events.
+    /// Returns their watch IDs.
+    pub fn cancel_refused_watches(
+        &mut self,
+        store: &Store,
+        check: impl Fn(&KeyRange) -> Result<(), String>,
+    ) -> Vec<i64> {
+        let refusal = |it: &Watch| Some((it.id, check(&it.range).err()?));
+        let refused: BTreeMap<_, _> = self.watches.values().filter_map(refusal).collect();
+        self.responses.retain(|it| it.events.is_empty() || !refused.contains_key(&it.watch_id));
+        for (watch_id, reason) in &refused {
+            self.cancel_with_reason(store, *watch_id, reason.clone());
+        }
+        refused.into_keys().collect()
     }
 
     /// Creates a watch. Returns its watch ID, or the reason for the refusal in etcd's words.
@@ -152,10 +183,7 @@ impl WatchSession {
         if start_revision < 0 {
             return Err(ApiError::Compacted.to_string());
         }
-        // An empty key means the lowest possible key, as in etcd.
-        let key = if request.key.is_empty() { &b"\0"[..] } else { &request.key };
-        let (key, end) = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(&request.range_end));
-        let range = KeyRange::new(key, end);
+        let range = WatchSession::range_of(request);
         if matches!(&range, KeyRange::Span { from, to } if from >= to) {
             return Err("mvcc: watcher range is empty".to_owned());
         }
@@ -206,6 +234,10 @@ impl WatchSession {
 
     /// Cancels a watch. An unknown ID is ignored and gets no response.
     pub fn cancel_watch(&mut self, store: &Store, watch_id: i64) {
+        self.cancel_with_reason(store, watch_id, String::new());
+    }
+
+    fn cancel_with_reason(&mut self, store: &Store, watch_id: i64, cancel_reason: String) {
         let Some(watcher_id) = self.watcher_ids.get(&watch_id).copied() else { return };
         self.remove_watch(watcher_id);
         let revision = store.revision();
@@ -213,6 +245,7 @@ impl WatchSession {
             revision,
             watch_id,
             canceled: true,
+            cancel_reason,
             ..EncodedWatchResponse::default()
         });
     }

@@ -94,15 +94,15 @@ const NO_MEMBER_COMPARISON: &str =
 #[rustfmt::skip]
 const SETTINGS: &[SettingSupport] = &[
     works("advertise-client-urls"),
-    refused("auth-token", &["simple"], "other tokens than simple ones"),
-    ignored("auth-token-ttl", &["300"], "there are no users yet, and so no tokens"),
+    works_differently("auth-token", "every sign-method but ES512"),
+    works("auth-token-ttl"),
     works("auto-compaction-mode"),
     works("auto-compaction-retention"),
     works_differently("auto-tls", "the certificate is kept in the node's home"),
     upstream_only("backend-batch-interval", &["0s"]),
     upstream_only("backend-batch-limit", &["0"]),
     upstream_only("backend-bbolt-freelist-type", &["array", "map"]),
-    ignored("bcrypt-cost", &["10"], "there are no users yet, and so no passwords"),
+    works("bcrypt-cost"),
     upstream_only("bootstrap-defrag-threshold-megabytes", &["0"]),
     works("cert-file"),
     works_differently("cipher-suites", "only suites with ECDHE and either GCM or ChaCha20 are offered"),

@@ -30,6 +30,8 @@ pub struct EmbeddedOptions {
     pub raft: raft::RaftOptions,
     /// The options of the API on the client ports.
     pub api: api::ApiOptions,
+    /// `--auth-token`, for [`EmbeddedOptions::load_token_keys`].
+    jwt: Option<api::JwtSettings>,
     /// `--watch-progress-notify-interval`: how often an idle watch gets a progress notification.
     pub progress_interval: Duration,
     /// How much history automatic compaction keeps (`--auto-compaction-retention` and
@@ -138,6 +140,7 @@ pub fn read_options(config: &NodeConfig) -> Result<EmbeddedOptions, OptionError>
             ..raft::RaftOptions::default()
         },
         api: api::ApiOptions::default(),
+        jwt: None,
         progress_interval: Duration::from_mins(10),
         retention: parse_retention(&config.extra)?,
         http_urls,
@@ -154,11 +157,42 @@ pub fn read_options(config: &NodeConfig) -> Result<EmbeddedOptions, OptionError>
         options.api.keepalive_interval = None;
         options.api.keepalive_timeout = api::ApiOptions::default().keepalive_timeout;
     }
+    options.read_auth_settings(&config.extra)?;
     options.raft.check_timings()?;
     Ok(options)
 }
 
 impl EmbeddedOptions {
+    /// Reads the keys that `--auth-token` names. This is only possible on the node's own machine.
+    ///
+    /// # Errors
+    ///
+    /// The first file that cannot be used.
+    pub fn load_token_keys(&mut self) -> Result<(), TlsError> {
+        self.api.auth.jwt = self.jwt.as_ref().map(|it| it.load().map(Into::into)).transpose()?;
+        Ok(())
+    }
+
+    fn read_auth_settings(&mut self, all: &BTreeMap<String, String>) -> Result<(), OptionError> {
+        let auth = &mut self.api.auth;
+        for (name, value) in all {
+            match (name.as_str(), value.as_str()) {
+                ("auth-token", _) => self.jwt = api::JwtSettings::parse(value)?,
+                // As in etcd, 0 means the default.
+                ("auth-token-ttl", _) if value != "0" => {
+                    auth.token_ttl = Duration::from_secs(parse_number(name, value, 1)?);
+                }
+                ("bcrypt-cost", _) => match value.parse() {
+                    Ok(cost @ 4..=31) => auth.bcrypt_cost = cost,
+                    _ => self.warnings.push(format!("--{name} has to be 4 to 31; 10 is used")),
+                },
+                ("client-cert-auth", "true") => auth.has_certificate_users = true,
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
     /// Limits client connections to the number of files that the process may open, less a reserve.
     pub fn limit_connections(&mut self, max_open_files: u64) {
         let available = max_open_files - RESERVED_FILES.min(max_open_files.div_ceil(2));

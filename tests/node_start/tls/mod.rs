@@ -5,6 +5,7 @@ mod certificates;
 mod clusters;
 mod connections;
 mod settings;
+mod users;
 
 use std::error::Error;
 use std::time::Duration;

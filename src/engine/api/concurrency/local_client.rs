@@ -33,15 +33,18 @@ pub(super) struct LocalClient<R> {
     pub(super) api: Arc<Api<R>>,
     watch: Option<WatchHandler>,
     metadata: MetadataMap,
+    /// They contain the caller, whose permissions apply to all calls.
+    extensions: Extensions,
 }
 
 impl<R> ConcurrencyService<R> {
     /// Splits a request into its message and a client that acts for its sender.
     pub(super) fn accept<T>(&self, request: Request<T>) -> (LocalClient<R>, T) {
-        let (mut metadata, _, message) = request.into_parts();
+        let (mut metadata, extensions, message) = request.into_parts();
         // A client's key has to be removed from a queue even after its deadline.
         metadata.remove("grpc-timeout");
-        (LocalClient { api: Arc::clone(&self.api), watch: self.watch.clone(), metadata }, message)
+        let (api, watch) = (Arc::clone(&self.api), self.watch.clone());
+        (LocalClient { api, watch, metadata, extensions }, message)
     }
 }
 
@@ -85,7 +88,7 @@ impl<R: Replica> LocalClient<R> {
     }
 
     fn with_metadata<T>(&self, message: T) -> Request<T> {
-        Request::from_parts(self.metadata.clone(), Extensions::new(), message)
+        Request::from_parts(self.metadata.clone(), self.extensions.clone(), message)
     }
 }
 

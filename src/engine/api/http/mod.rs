@@ -12,8 +12,10 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::any;
 use serde_json::json;
 
+use super::auth::Access;
 use super::metrics::ScrapedState;
 use super::replica_access::{Api, CLUSTER_VERSION, ETCD_VERSION, STORAGE_VERSION};
+use crate::engine::api_error::ApiError;
 use crate::engine::replica::Replica;
 
 /// The routes on the client port.
@@ -35,6 +37,33 @@ pub(super) fn metrics_routes<R: Replica>(api: Arc<Api<R>>) -> Router {
 pub(super) fn is_probe(path: &str) -> bool {
     let first_segment = path.split('/').nth(1).unwrap_or_default();
     matches!(first_segment, "health" | "livez" | "readyz" | "metrics")
+}
+
+/// Who may request a page while authentication is enabled.
+pub(super) fn access(method: &Method, path: &str) -> Access {
+    match path {
+        _ if is_probe(path) || path == "/version" => Access::Public,
+        _ if !path.starts_with("/v2/members") => Access::Root,
+        _ if method == Method::GET => Access::Users,
+        _ => Access::Membership,
+    }
+}
+
+/// The response to a request that was not admitted.
+pub(super) fn access_refusal(error: ApiError) -> Response {
+    let status = match error {
+        ApiError::UserEmpty | ApiError::InvalidAuthToken => StatusCode::UNAUTHORIZED,
+        ApiError::PermissionDenied => StatusCode::FORBIDDEN,
+        _ => StatusCode::SERVICE_UNAVAILABLE,
+    };
+    json_response(status, json!({ "message": error.to_string() }).to_string())
+}
+
+/// etcd's response to a client of the JSON gateway whose certificate names a user.
+pub(super) fn common_name_refusal() -> Response {
+    let text = "CommonName of client sending a request against gateway will be ignored and not \
+                used as expected";
+    error_response(StatusCode::BAD_REQUEST, text)
 }
 
 /// The health checks and the metrics.

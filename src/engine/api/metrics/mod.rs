@@ -20,7 +20,7 @@ use prometheus::{
     Opts, Registry, TextEncoder,
 };
 
-use super::methods::{self, CallKind, Method, Service};
+use super::methods::{self, CallKind, Method};
 use crate::engine::apply::OperationCounts;
 use crate::engine::watch::WatchHub;
 use family::MetricFamilies;
@@ -72,8 +72,7 @@ struct CallMetrics {
     /// The number of calls that ended, by status code. All counters exist from the start, because
     /// Prometheus does not see the first error as an increase if its series begins with it.
     handled: [IntCounter; STATUS_CODE_COUNT],
-    /// `None` for a method that is not implemented.
-    durations: Option<Histogram>,
+    durations: Histogram,
 }
 
 /// Counts a proposal as pending until this is dropped. Then counts it as failed, unless
@@ -145,8 +144,7 @@ impl Registrar {
             CallMetrics {
                 started: started.with_label_values(&labels),
                 handled: array::from_fn(by_code),
-                durations: (method.service != Service::Unimplemented)
-                    .then(|| durations.with_label_values(&labels)),
+                durations: durations.with_label_values(&labels),
             }
         };
         Ok(methods::ALL.iter().map(call_metrics).collect())
@@ -226,9 +224,7 @@ impl Metrics {
     /// Counts the end of a call, with its status code and duration.
     pub(super) fn count_call_end(&self, method: usize, code: tonic::Code, took: Duration) {
         let Some(calls) = self.calls.get(method) else { return };
-        if let Some(durations) = &calls.durations {
-            durations.observe(took.as_secs_f64());
-        }
+        calls.durations.observe(took.as_secs_f64());
         let code = usize::try_from(i32::from(code)).unwrap_or(usize::MAX);
         if let Some(handled) = calls.handled.get(code) {
             handled.inc();

@@ -4,6 +4,7 @@
 //! Source: etcd's `api/v3rpc/watch.go`.
 
 mod codec;
+mod permissions;
 mod stream;
 
 use std::convert::Infallible;
@@ -19,6 +20,7 @@ use tonic::codegen::Service;
 use tonic::server::{Grpc, NamedService, StreamingService};
 
 use self::codec::{ResponseWithHeader, WatchCodec};
+use self::permissions::WatchPermissions;
 use self::stream::WatchStream;
 use super::replica_access::{Api, requires_leader};
 use crate::engine::replica::Replica;
@@ -86,11 +88,13 @@ impl<R: Replica> StreamingService<WatchRequest> for WatchService<R> {
 
     fn call(&mut self, request: tonic::Request<tonic::Streaming<WatchRequest>>) -> Self::Future {
         let requires_leader = requires_leader(request.metadata());
+        let permissions = WatchPermissions::new(request.extensions(), &**self.api.replica());
         let requests = request.into_inner();
         let stream = WatchStream::new(
             &self.api,
             &self.hub,
             requests,
+            permissions,
             requires_leader,
             self.progress_interval,
         );

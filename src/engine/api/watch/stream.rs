@@ -14,6 +14,7 @@ use super::super::grpc_status::to_grpc_go_error;
 use super::super::lease::wait_for_stream_end;
 use super::super::replica_access::Api;
 use super::codec::ResponseWithHeader;
+use super::permissions::WatchPermissions;
 use crate::engine::api_error::ApiError;
 use crate::engine::replica::Replica;
 use crate::engine::watch::{NextResponse, WatchHub, WatchSession};
@@ -27,6 +28,7 @@ const MAX_STORE_READS_PER_POLL: u32 = 8;
 pub struct WatchStream<R> {
     api: Arc<Api<R>>,
     session: WatchSession,
+    permissions: WatchPermissions,
     /// The requests of the client; `None` after it has closed its half of the stream. Its watches
     /// continue.
     requests: Option<Streaming<WatchRequest>>,
@@ -43,6 +45,7 @@ impl<R: Replica> WatchStream<R> {
         api: &Arc<Api<R>>,
         hub: &Arc<WatchHub>,
         requests: Streaming<WatchRequest>,
+        permissions: WatchPermissions,
         requires_leader: bool,
         progress_interval: Duration,
     ) -> WatchStream<R> {
@@ -54,6 +57,7 @@ impl<R: Replica> WatchStream<R> {
         WatchStream {
             api: Arc::clone(api),
             session: WatchSession::new(hub, api.options().max_message_bytes()),
+            permissions,
             requests: Some(requests),
             end: Box::pin(wait_for_stream_end(Arc::clone(api), requires_leader)),
             tick: Box::pin(sleep(progress_interval)),
@@ -76,7 +80,7 @@ impl<R: Replica> WatchStream<R> {
         let session = &mut self.session;
         match request.request_union {
             Some(RequestUnion::CreateRequest(it)) => {
-                self.api.replica().read(|state| session.create_watch(&state.kv, &it));
+                self.api.replica().read(|state| self.permissions.create_watch(state, session, &it));
             }
             Some(RequestUnion::CancelRequest(it)) => {
                 self.api.replica().read(|state| session.cancel_watch(&state.kv, it.watch_id));
@@ -108,7 +112,19 @@ impl<R: Replica> WatchStream<R> {
                 Ok(has_request) => has_request,
                 Err(status) => return Poll::Ready(Some(Err(status))),
             };
-            match self.session.next_response() {
+            let next = self.session.next_response();
+            // This comes after the events were taken, so none from after a revocation is sent.
+            if self.permissions.have_changed() {
+                let (permissions, session) = (&mut self.permissions, &mut self.session);
+                let cancelled =
+                    self.api.replica().read(|it| permissions.check_again(it, session))?;
+                match &next {
+                    NextResponse::Response(it)
+                        if it.events.is_empty() || !cancelled.contains(&it.watch_id) => {}
+                    _ => continue,
+                }
+            }
+            match next {
                 NextResponse::Response(response) => {
                     self.api.metrics().sent_events.inc_by(response.events.len() as u64);
                     let header = self.api.header(response.revision);
@@ -127,7 +143,8 @@ impl<R: Replica> WatchStream<R> {
                 }
                 NextResponse::Pending if has_request => {}
                 NextResponse::Pending => {
-                    if self.session.poll_ready(cx).is_pending() {
+                    if self.session.poll_ready(cx).is_pending() && !self.permissions.poll_change(cx)
+                    {
                         return Poll::Pending;
                     }
                 }

@@ -11,7 +11,7 @@ use openraft::async_runtime::WatchReceiver;
 
 use crate::cluster::MemberId;
 use crate::engine::api_error::ApiError;
-use crate::engine::apply::{Command, Operation, ProposalId};
+use crate::engine::apply::{Caller, Command, Operation, ProposalId};
 use crate::engine::lease::RenewalResult;
 use crate::engine::raft::member::methods;
 use crate::engine::raft::member::propose::ProposalOutcome;
@@ -91,11 +91,14 @@ impl NodeInner {
                 // forwarded, because the new leader has extended all leases. No caller waits for
                 // the result, so the proposal ID is empty. The lease is removed when the entry is
                 // applied.
-                let command = Command::new(ProposalId::default(), &revoke);
+                let caller = self.may_encode_callers().then_some(Caller::Member(self.own_id().0));
+                let command = Command::with_caller(ProposalId::default(), caller.as_ref(), &revoke);
                 let outcome =
                     tokio::time::timeout(self.request_time_limit(), self.append_as_leader(command))
                         .await;
-                if outcome == Ok(ProposalOutcome::Applied) {
+                let may_be_refused =
+                    caller.is_none() && self.shared.applied_state.read().state.auth().is_enabled();
+                if outcome == Ok(ProposalOutcome::Applied) && !may_be_refused {
                     self.shared.counters.expired_leases.add_one();
                 } else {
                     let retry_at = self.shared.clock.monotonic().plus(Duration::from_secs(1));

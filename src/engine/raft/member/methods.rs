@@ -39,6 +39,8 @@ pub(crate) const LOSS_CONFIRMED: &[u8] = &[1];
 
 /// Asks for the term of the last vote that the member has persisted.
 pub(crate) const LAST_VOTED_TERM: u8 = 15;
+/// Asks for the latest data format that the member knows.
+pub(crate) const LATEST_FORMAT: u8 = 16;
 
 /// The error for a message that cannot be decoded, or that is not for this member.
 pub(crate) const ERROR_MALFORMED: u16 = 1;

@@ -3,6 +3,7 @@
 
 pub(super) mod acknowledgements;
 pub(super) mod election;
+pub(super) mod format;
 pub(super) mod leadership;
 pub(super) mod membership;
 pub(super) mod methods;

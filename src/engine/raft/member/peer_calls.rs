@@ -6,7 +6,7 @@ use openraft::raft::TransferLeaderError;
 
 use crate::cluster::{Member, MemberId, Role};
 use crate::engine::api_error::ApiError;
-use crate::engine::apply::Command;
+use crate::engine::apply::{Command, LATEST_FORMAT};
 use crate::engine::raft::adapter::codec::{self, Decoder, Encoder, Malformed};
 use crate::engine::raft::adapter::state_machine::{Snapshot, SnapshotContent};
 use crate::engine::raft::adapter::types::Vote;
@@ -189,6 +189,7 @@ impl PeerService for NodeInner {
                 Ok(self.answer_lease_call(method, id).await)
             }
             methods::PING => Ok(Bytes::new()),
+            methods::LATEST_FORMAT => Ok(Bytes::copy_from_slice(&LATEST_FORMAT.to_le_bytes())),
             methods::LAST_VOTED_TERM => {
                 let mut encoder = Encoder::default();
                 encoder.u64(self.last_voted_term()?);

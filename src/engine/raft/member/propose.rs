@@ -14,7 +14,7 @@ use openraft::raft::ClientWriteResponse;
 
 use crate::clock::Moment;
 use crate::engine::api_error::ApiError;
-use crate::engine::apply::{Command, Operation};
+use crate::engine::apply::{AUTH_FORMAT, Caller, Command, Operation};
 use crate::engine::log;
 use crate::engine::raft::adapter::types::{LogCommand, RaftTypes};
 use crate::engine::raft::member::methods;
@@ -52,14 +52,29 @@ impl ProposalOutcome {
 }
 
 impl NodeInner {
-    /// Proposes an operation and returns the result of applying it on this member.
+    /// Proposes an operation of this member itself.
     pub(crate) async fn propose(&self, operation: &Operation) -> ProposalResult {
+        self.propose_as(Some(&Caller::Member(self.own_id().0)), operation).await
+    }
+
+    /// Whether all members can read a command with a caller. Until then, authentication is disabled.
+    pub(crate) fn may_encode_callers(&self) -> bool {
+        self.shared.applied_state.read().state.format() >= AUTH_FORMAT
+    }
+
+    /// Proposes an operation and returns the result of applying it on this member.
+    pub(crate) async fn propose_as(
+        &self,
+        caller: Option<&Caller>,
+        operation: &Operation,
+    ) -> ProposalResult {
         if self.is_stopping() {
             return Err(ApiError::Stopped);
         }
         let mut proposal =
             self.shared.pending_proposals.register().ok_or(ApiError::TooManyRequests)?;
-        let command = Command::new(proposal.proposal_id(), operation);
+        let caller = caller.filter(|_| self.may_encode_callers());
+        let command = Command::with_caller(proposal.proposal_id(), caller, operation);
         // This is checked here, because openraft would stop the node if the log refused the entry.
         if command.as_bytes().len() > log::Entry::MAX_PAYLOAD_BYTES {
             return Err(ApiError::RequestTooLarge);

@@ -4,7 +4,8 @@ use tokio::sync::watch;
 
 use crate::cluster::{ClusterId, MemberId};
 use crate::engine::api_error::ApiError;
-use crate::engine::apply::{Operation, OperationResponse, State};
+use crate::engine::apply::{Caller, Operation, OperationResponse, State};
+use crate::engine::logins::Logins;
 use crate::engine::raft::member::membership::MembershipChange;
 use crate::engine::raft::node::RaftNode;
 use crate::engine::replica::{RaftStatus, Replica, ReplicaMetrics, leases_by_ttl};
@@ -27,8 +28,20 @@ impl Replica for RaftNode {
         self.inner.raft_status.subscribe()
     }
 
-    async fn propose(&self, operation: Operation) -> Result<OperationResponse, ApiError> {
-        self.inner.propose(&operation).await
+    async fn propose_as(
+        &self,
+        caller: Option<&Caller>,
+        operation: Operation,
+    ) -> Result<OperationResponse, ApiError> {
+        self.inner.propose_as(caller, &operation).await
+    }
+
+    async fn require_format(&self, format: u32) -> Result<(), ApiError> {
+        self.inner.require_format(format).await
+    }
+
+    fn logins(&self) -> &Logins {
+        &self.inner.shared.logins
     }
 
     async fn read_barrier(&self) -> Result<(), ApiError> {
