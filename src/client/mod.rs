@@ -16,8 +16,10 @@ mod channel;
 mod connector;
 mod error;
 mod keys;
+mod login;
 mod members;
 pub mod peer;
+mod public_pages;
 mod snapshot;
 mod status;
 
@@ -25,5 +27,6 @@ pub use backup_calls::{Watch, WatchEvent, WatchUpdate};
 pub use channel::Client;
 pub use error::{ClientError, Refusal};
 pub use keys::GetResult;
+pub use login::{Credentials, Token, TokenChannel};
 pub use snapshot::SnapshotDownload;
 pub use status::{HashKv, Status};
