@@ -11,17 +11,22 @@
 //!
 //! [`peer`] reads from a member's peer port, over HTTP/1.
 
+mod backup_calls;
 mod channel;
 mod connector;
 mod error;
 mod keys;
+mod login;
 mod members;
 pub mod peer;
+mod public_pages;
 mod snapshot;
 mod status;
 
+pub use backup_calls::{Watch, WatchEvent, WatchUpdate};
 pub use channel::Client;
 pub use error::{ClientError, Refusal};
 pub use keys::GetResult;
+pub use login::{Credentials, Token, TokenChannel};
 pub use snapshot::SnapshotDownload;
 pub use status::{HashKv, Status};

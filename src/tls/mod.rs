@@ -24,6 +24,7 @@ mod self_signed;
 mod settings;
 mod source_address;
 mod stream;
+mod token_key;
 mod verify;
 
 pub use context::Tls;
@@ -32,3 +33,10 @@ pub use protocol::ProtocolOptions;
 pub use self_signed::SelfSigned;
 pub use settings::{AllowedNames, KeyPairFiles, ServerTrust, TlsError, TlsFile, TlsSettings};
 pub use stream::Stream;
+pub use token_key::{SignMethod, TokenKey};
+
+/// Sets the cryptography for libraries that configure rustls themselves.
+pub fn install_default_provider() {
+    // This fails only if it is set already.
+    let _ = rustls::crypto::ring::default_provider().install_default();
+}
