@@ -95,7 +95,9 @@ impl NodeInner {
                 let outcome =
                     tokio::time::timeout(self.request_time_limit(), self.append_as_leader(command))
                         .await;
-                if outcome == Ok(ProposalOutcome::Applied) {
+                // During a CORRUPT alarm, the entry is applied without revoking the lease.
+                let is_revoked = self.shared.applied_state.read().state.lease(id).is_none();
+                if outcome == Ok(ProposalOutcome::Applied) && is_revoked {
                     self.shared.counters.expired_leases.add_one();
                 } else {
                     let retry_at = self.shared.clock.monotonic().plus(Duration::from_secs(1));
