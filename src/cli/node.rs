@@ -19,9 +19,10 @@ use crate::node::home::NodeHome;
 use crate::node::listen_urls;
 use crate::node::prepare::StartRequest;
 use crate::node::run::{Engine, NodeRun, run_node};
+use crate::node::settings::{self, Settings};
 use crate::node::state_reporter::{ReportTargets, report_early_exit};
-use crate::node::{settings, tls};
-use crate::render::{NodeConfig, env_name};
+use crate::node::{data, tls};
+use crate::render::{InitialState, NodeConfig, env_name};
 
 /// Run one member of a cluster
 ///
@@ -99,10 +100,13 @@ Exit codes (the same reason is printed as one JSON line on standard error):
 Environment:
   QUORATE_LOG    the log filter, in the place of --log-level; also covers the libraries, to find a
                  fault: debug, or info,openraft=debug
+  QUORATE_DNS_SERVER  IP:PORT of the DNS server for --discovery-srv [default: the system's]
 
 Examples:
   quorate node                                     one member on localhost's ports
   quorate node --config-file /etc/etcd/etcd.yaml
+  quorate node --name etcd1 --discovery-srv example.com ...   find the other members in DNS
+  quorate node --force-new-cluster ...             after a lost quorum, go on as the only member
   quorate node --cert-file server.pem --key-file server-key.pem --trusted-ca-file ca.pem \\
     --listen-client-urls https://127.0.0.1:2379 --advertise-client-urls https://127.0.0.1:2379
   quorate node --exec /usr/bin/etcd --name etcd1 --data-dir /var/lib/etcd/etcd1 \\
@@ -129,7 +133,8 @@ pub(crate) fn run(mut args: Args, is_etcd: bool) -> anyhow::Result<ExitCode> {
     let mut report_targets =
         ReportTargets { page: None, termination_log: args.termination_log.clone() };
     let exit = match flags.and_then(|flags| read_setup(&args, &flags, is_etcd, &mut log)) {
-        Ok(NodeSetup { config, engine, state_page, previous_member, warnings }) => {
+        Ok(NodeSetup { settings, engine, state_page, previous_member }) => {
+            let Settings { config, discovery, forces_new_cluster, warnings } = settings;
             report_targets.page = state_page;
             let data = absolute(Path::new(&config.data_dir))?;
             let home = match named_home {
@@ -155,6 +160,8 @@ pub(crate) fn run(mut args: Args, is_etcd: bool) -> anyhow::Result<ExitCode> {
             let exit = runtime.block_on(run_node(NodeRun {
                 home,
                 config,
+                discovery,
+                forces_new_cluster,
                 request,
                 engine,
                 report_targets,
@@ -219,14 +226,12 @@ fn is_stderr(file: &Path) -> bool {
 
 /// The settings of the node, read from flags, environment variables and the config file.
 struct NodeSetup {
-    config: NodeConfig,
+    settings: Settings,
     engine: Engine,
     /// The address at which the node serves its state as a JSON page, if it is to do so.
     state_page: Option<SocketAddr>,
     /// The member that ran on this node before, if there was one.
     previous_member: Option<MemberId>,
-    /// Warnings about the settings, one line each.
-    warnings: Vec<String>,
 }
 
 /// Reads and checks the settings. Each error is one line.
@@ -245,10 +250,10 @@ fn read_setup(
     let state_page = state_page.transpose()?;
     let environment = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
-    let settings =
+    let mut settings =
         settings::read_settings(flags, environment).map_err(|e| BadInput(e.to_string()))?;
-    let (config, mut warnings) = (settings.config, settings.warnings);
-    *log = read_log_settings(&config);
+    let (config, warnings) = (&settings.config, &mut settings.warnings);
+    *log = read_log_settings(config);
     log.json |= is_etcd && !config.extra.contains_key(LOG_FORMAT_SETTING);
     let previous_member = args.previous_member.as_ref().filter(|it| !it.is_empty()).map(|it| {
         let invalid = |e| BadInput(format!("--has-run: {it:?} is not an ID in hex ({e})"));
@@ -258,8 +263,11 @@ fn read_setup(
     let engine = if let Some(path) = &args.exec {
         Engine::Upstream(path.clone())
     } else {
-        let options = embedded::read_options(&config).map_err(|e| BadInput(e.to_string()))?;
-        tls::check_files(&config).map_err(|e| BadInput(e.to_string()))?;
+        let options = embedded::read_options(config).map_err(|e| BadInput(e.to_string()))?;
+        if is_manual_founding(args, config) {
+            options.check_for_new_cluster().map_err(|e| BadInput(e.to_string()))?;
+        }
+        tls::check_files(config).map_err(|e| BadInput(e.to_string()))?;
         let json = log.json;
         *log = LogSettings { json, ..options.log.clone() };
         warnings.extend_from_slice(&options.warnings);
@@ -293,7 +301,14 @@ fn read_setup(
         }
         (engine, _) => engine,
     };
-    Ok(NodeSetup { config, engine, state_page, previous_member, warnings })
+    Ok(NodeSetup { settings, engine, state_page, previous_member })
+}
+
+/// Whether a person starts this node to create a cluster.
+fn is_manual_founding(args: &Args, config: &NodeConfig) -> bool {
+    args.founding_id.is_none()
+        && config.initial_cluster_state == InitialState::New
+        && matches!(data::read_ids(Path::new(&config.data_dir)), Ok(None))
 }
 
 /// Reads the format and the level of the log. With an upstream etcd, both apply also to the lines

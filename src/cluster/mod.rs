@@ -30,6 +30,6 @@ pub use record::{ClusterRecord, Evidence, Founding, LedgerEntry, LedgerReason, R
 pub use setting::{
     ConfigFileKey, Setting, SettingError, ValueKind, canonical_value, checked_url, find_setting,
     format_duration_nanos, is_bool_setting, is_known_setting, is_quote, known_settings,
-    parse_duration_nanos, similar_setting,
+    parse_duration_nanos, shown_value, similar_setting,
 };
 pub use wanted::{EngineOptions, RemediationLimits, Wanted, WantedNode};

@@ -2,8 +2,9 @@
 //! [embedded engine](crate::engine) or an upstream etcd until it ends.
 //!
 //! 1. `settings` reads the configuration from flags, environment variables and a file.
-//! 2. `node_process` locks the node's home. `prepare` finds out whose data is there, and asks the
-//!    peers for a member list that a quorum confirms.
+//! 2. `node_process` locks the node's home, and `discovery` finds the peers if the settings do not
+//!    list them. `prepare` finds out whose data is there, and asks the peers for a member list that
+//!    a quorum confirms.
 //! 3. `decide` refuses to start, or chooses how: from the node's data, as a member of a new
 //!    cluster, or as a new member of an existing one.
 //! 4. `prepare` sets old data aside, or waits for the other nodes of the new cluster.
@@ -16,7 +17,10 @@
 pub mod barrier;
 pub mod data;
 pub mod decide;
+pub mod discovery;
 pub mod embedded;
+mod force_new_cluster;
+mod founders;
 pub mod home;
 pub mod listen_urls;
 mod node_process;

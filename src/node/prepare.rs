@@ -4,7 +4,7 @@
 //! Everything happens under the node's lock. Data is moved away only after a quorum has confirmed
 //! that its member was removed. Data that was moved away earlier may be deleted to make room.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -12,6 +12,7 @@ use futures_util::future::join_all;
 use super::barrier::{self, FoundingPlan, StartRefusal};
 use super::data::{self, EngineKind};
 use super::decide::{Decision, StartContext, decide_start};
+use super::founders::{Founders, derive_founding_id};
 use super::home::{HomeError, HomeLock, NodeHome, NodePhase, Stamp, UnverifiedData};
 use super::listen_urls;
 use super::peer_address::{self, find_data_origin};
@@ -19,9 +20,7 @@ use super::quorum_answer::{find_quorum_answer, list_of_only_started_voter};
 use super::tls::NodeTls;
 use crate::cluster::{
     ClusterId, Disk, ExitKind, FoundingId, Incarnation, Member, MemberId, MemberList,
-    founding_cluster_id, founding_member_id,
 };
-use crate::engine::raft::FoundingMember;
 use crate::render::{InitialState, NodeConfig, initial_cluster_from_members};
 use crate::wal;
 
@@ -48,7 +47,7 @@ pub struct StartRequest {
 impl StartRequest {
     /// Whether a person started the node. The requests of `quorate up` and the operator always name
     /// a member, or the founding (the decision to create a cluster).
-    fn is_manual(&self) -> bool {
+    pub(super) fn is_manual(&self) -> bool {
         let StartRequest {
             founding,
             expected_member,
@@ -109,7 +108,7 @@ pub async fn prepare_node(
     mut report_phase: impl FnMut(NodePhase),
 ) -> Result<PreparedNode, StartRefusal> {
     lock_data(home, lock)?;
-    let founding_ids = founding_ids(&config);
+    let founding_ids = Founders::of(&config).map(|it| it.ids());
     let mut stamp = home.read_stamp()?;
     if stamp.is_none() && request.is_manual() {
         // If the home was lost, the copy of its stamp in the data directory shows whose data this
@@ -250,7 +249,7 @@ fn has_never_run(disk: &Disk, context: &StartContext) -> bool {
 }
 
 /// Locks the data directory, also against processes that use another home.
-fn lock_data(home: &NodeHome, lock: &HomeLock) -> Result<(), StartRefusal> {
+pub(super) fn lock_data(home: &NodeHome, lock: &HomeLock) -> Result<(), StartRefusal> {
     if lock.lock_data(home)? {
         return Ok(());
     }
@@ -356,47 +355,6 @@ pub(super) fn refusal(kind: ExitKind, detail: impl Into<String>) -> StartRefusal
     StartRefusal { kind, detail: detail.into() }
 }
 
-/// The IDs of the cluster and of this node's member if it starts as `new`; `None` if its name is
-/// not in the initial cluster.
-fn founding_ids(config: &NodeConfig) -> Option<(ClusterId, MemberId)> {
-    let token = config.initial_cluster_token.as_str();
-    let id_of = |name: &str| {
-        let own = config.initial_cluster.iter().filter(|(n, _)| n == name);
-        founding_member_id(own.map(|(_, url)| url.as_str()), token)
-    };
-    let names: BTreeSet<_> = config.initial_cluster.iter().map(|(n, _)| n.as_str()).collect();
-    let own = names.get(config.name.as_str()).map(|name| id_of(name))?;
-    Some((founding_cluster_id(names.into_iter().map(id_of)), own))
-}
-
-/// The members with which the cluster was created, according to the initial cluster in these
-/// settings. `None` if `member` was not created with these settings. The result is the same on each
-/// of these members, and does not depend on the names that they have now.
-pub(super) fn founding_members(
-    config: &NodeConfig,
-    cluster: ClusterId,
-    member: MemberId,
-) -> Option<Vec<FoundingMember>> {
-    if founding_ids(config) != Some((cluster, member)) {
-        return None;
-    }
-    let names: BTreeSet<_> = config.initial_cluster.iter().map(|(name, _)| name).collect();
-    let founder = |name: &String| {
-        let own = config.initial_cluster.iter().filter(|(n, _)| n == name);
-        let peer_urls: Vec<_> = own.map(|(_, url)| url.clone()).collect();
-        let urls = peer_urls.iter().map(String::as_str);
-        FoundingMember { id: founding_member_id(urls, &config.initial_cluster_token), peer_urls }
-    };
-    Some(names.into_iter().map(founder).collect())
-}
-
-/// The ID of the founding (the decision to create a cluster) if the request names none. It is a
-/// hash of the initial cluster and the token, so every node computes the same one.
-fn derive_founding_id(config: &NodeConfig) -> FoundingId {
-    let urls = config.initial_cluster.iter().map(|(_, url)| url.as_str());
-    FoundingId(founding_member_id(urls, &config.initial_cluster_token).0)
-}
-
 /// The input of the founding barrier, where the nodes of a new cluster wait for each other.
 fn founding_plan(
     config: &NodeConfig,
@@ -487,10 +445,11 @@ pub(super) fn new_stamp(
     member: MemberId,
     founding: Option<FoundingId>,
 ) -> Result<Stamp, StartRefusal> {
-    let mut bytes = [0; 8];
-    getrandom::fill(&mut bytes)
-        .map_err(|e| refusal(ExitKind::Unknown, format!("no random numbers: {e}")))?;
-    Ok(Stamp::new(cluster, member, Incarnation(u64::from_be_bytes(bytes)), founding))
+    Ok(Stamp::new(cluster, member, Incarnation(random_id()?), founding))
+}
+
+pub(super) fn random_id() -> Result<u64, StartRefusal> {
+    getrandom::u64().map_err(|e| refusal(ExitKind::Unknown, format!("no random numbers: {e}")))
 }
 
 /// Writes the stamp, which says whose data the node has, into the home and into a new, empty data

@@ -4,15 +4,15 @@
 //! stamp are written in this order. A node refuses data without a stamp, so it never starts from
 //! the remains of a restore that was killed.
 
-use std::collections::BTreeMap;
 use std::io::{self, Read, Seek};
 use std::path::{Path, PathBuf};
 use std::{fs, iter};
 
+use super::founders::{Founders, find_repeated_url};
 use super::home::{HomeError, HomeLock, NodeHome, Stamp};
 use super::peer_address::check_listed_address;
 use super::prepare::new_stamp;
-use crate::cluster::{ClusterId, MemberId, founding_cluster_id, founding_member_id};
+use crate::cluster::{ClusterId, founding_cluster_id, founding_member_id};
 use crate::engine::apply::RestoredState;
 use crate::engine::log::MemberIds;
 use crate::engine::mvcc::StoreError;
@@ -80,7 +80,7 @@ pub async fn restore(
     config: &NodeConfig,
     options: RestoreOptions,
 ) -> Result<Restored, RestoreError> {
-    let (member, founders) = founders(config)?;
+    let Founders { own: member, members: founders } = checked_founders(config)?;
     let data_dir = home.data_dir();
     check_empty(&data_dir)?;
     let former_home_lock = lock_former_home(home)?;
@@ -111,30 +111,18 @@ fn refuse<T>(reason: impl Into<String>) -> Result<T, RestoreError> {
     Err(RestoreError::Refused(reason.into()))
 }
 
-/// The ID of this member, and all members of the initial cluster.
-fn founders(config: &NodeConfig) -> Result<(MemberId, Vec<FoundingMember>), RestoreError> {
-    let mut urls_by_name = BTreeMap::<&str, Vec<String>>::new();
-    for (name, url) in &config.initial_cluster {
-        if urls_by_name.values().any(|urls| urls.contains(url)) {
-            return refuse(format!(
-                "--initial-cluster has {url} twice; give each member its own URL"
-            ));
-        }
-        urls_by_name.entry(name).or_default().push(url.clone());
+fn checked_founders(config: &NodeConfig) -> Result<Founders, RestoreError> {
+    if let Some(url) = find_repeated_url(&config.initial_cluster) {
+        return refuse(format!("--initial-cluster has {url} twice; give each member its own URL"));
     }
-    let Some(own_urls) = urls_by_name.get(config.name.as_str()) else {
+    let Some(founders) = Founders::of(config) else {
         let name = &config.name;
         return refuse(format!(
             "--initial-cluster has no member {name:?}; add it, or correct --name"
         ));
     };
     check_listed_address(config).map_err(|it| RestoreError::Refused(it.detail))?;
-    let id_of = |urls: &[String]| {
-        founding_member_id(urls.iter().map(String::as_str), &config.initial_cluster_token)
-    };
-    let member = id_of(own_urls);
-    let founder = |peer_urls: Vec<String>| FoundingMember { id: id_of(&peer_urls), peer_urls };
-    Ok((member, urls_by_name.into_values().map(founder).collect()))
+    Ok(founders)
 }
 
 /// Unlike in etcd, the ID also depends on the restored data. Raft assumes that members with the

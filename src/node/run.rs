@@ -4,15 +4,16 @@ use std::path::PathBuf;
 
 use super::barrier::StartRefusal;
 use super::data::EngineKind;
-use super::embedded;
-use super::home::{NodeHome, NodePhase};
+use super::discovery::{self, Discovery};
+use super::home::{HomeLock, NodeHome, NodePhase};
 use super::node_process::{NodeProcess, clean_exit};
 use super::notify;
-use super::prepare::{StartRequest, prepare_node};
+use super::prepare::{PreparedNode, StartRequest, prepare_node};
 use super::state_reporter::{self, ReportTargets};
 use super::tls::NodeTls;
 use super::upstream::EtcdBinary;
 use super::waiting::HealthPages;
+use super::{embedded, force_new_cluster};
 use crate::clock::Clock;
 use crate::cluster::{Exit, ExitKind};
 use crate::render::NodeConfig;
@@ -24,6 +25,10 @@ pub struct NodeRun {
     pub home: NodeHome,
     /// The node's configuration.
     pub config: NodeConfig,
+    /// Where the initial cluster is found, if the configuration does not list it.
+    pub discovery: Option<Discovery>,
+    /// `--force-new-cluster`.
+    pub forces_new_cluster: bool,
     /// What `quorate up`, the operator or a person asks for, in addition to the configuration.
     pub request: StartRequest,
     /// The engine to run.
@@ -75,6 +80,37 @@ pub async fn run_node(run: NodeRun) -> Exit {
     exit
 }
 
+impl NodeRun {
+    /// Prepares the home, with discovery before the usual checks and `--force-new-cluster` after.
+    async fn prepare(
+        &self,
+        lock: &HomeLock,
+        engine: EngineKind,
+        tls: &NodeTls,
+        report_phase: impl FnMut(NodePhase),
+    ) -> Result<PreparedNode, StartRefusal> {
+        let (home, mut config) = (&self.home, self.config.clone());
+        force_new_cluster::finish_switch(home, lock)?;
+        if self.forces_new_cluster {
+            force_new_cluster::check_allowed(self)?;
+        }
+        if let Some(discovery) = &self.discovery {
+            discovery.complete_config(&mut config, home, lock, tls).await?;
+        }
+        let prepared =
+            prepare_node(home, lock, config, self.request, engine, tls, report_phase).await?;
+        if self.discovery.is_some() && prepared.is_first_start {
+            discovery::save_result(home, &prepared)?;
+        }
+        if self.forces_new_cluster {
+            force_new_cluster::apply(home, lock, &prepared, engine, tls).await?;
+        } else {
+            force_new_cluster::clear_record(home)?;
+        }
+        Ok(prepared)
+    }
+}
+
 /// An engine that was found to be runnable.
 enum CheckedEngine<'a> {
     Embedded(&'a embedded::EmbeddedOptions),
@@ -93,7 +129,7 @@ impl NodeProcess {
         let tls = NodeTls::load(&run.config, self.home.dir(), engine_kind)
             .map_err(|it| StartRefusal { kind: ExitKind::BadConfig, detail: it.to_string() })?;
         let _file_watchers = tls.watch_files();
-        let NodeProcess { home, lock, state, signals, reporter, .. } = self;
+        let NodeProcess { lock, state, signals, reporter, .. } = self;
         let prepared = async {
             let mut pages = HealthPages::default();
             // The engine is checked first, so that nothing is changed if it cannot be run.
@@ -108,16 +144,7 @@ impl NodeProcess {
                     pages = HealthPages::open(&run.config, &tls.clients);
                 }
             };
-            let prepared = prepare_node(
-                home,
-                lock,
-                run.config.clone(),
-                run.request,
-                engine_kind,
-                &tls,
-                report_phase,
-            )
-            .await;
+            let prepared = Box::pin(run.prepare(lock, engine_kind, &tls, report_phase)).await;
             // The pages are closed, because the engine needs their ports.
             pages.close().await;
             Ok::<_, StartRefusal>((engine, prepared?))

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::cluster::{SettingError, is_bool_setting, is_known_setting};
+use crate::cluster::{SettingError, is_bool_setting, is_known_setting, shown_value};
 
 use super::{NodeConfig, RenderError};
 
@@ -62,11 +62,14 @@ pub fn flag_settings<S: AsRef<str>>(
 ) -> Result<BTreeMap<String, String>, RenderError> {
     let mut settings = BTreeMap::new();
     let mut args = args.into_iter();
+    let mut previous = String::new();
     while let Some(arg) = args.next() {
         let arg = arg.as_ref();
         let flag = arg.strip_prefix("--").or_else(|| arg.strip_prefix('-'));
         let flag = flag.filter(|flag| !flag.is_empty() && !flag.starts_with(['-', '=']));
-        let flag = flag.ok_or_else(|| RenderError::NotAFlag(arg.to_owned()))?;
+        // Such an argument is often the rest of a value that has a space and no quotes.
+        let flag =
+            flag.ok_or_else(|| RenderError::NotAFlag(shown_value(&previous, arg).to_owned()))?;
         let (name, value) = match flag.split_once('=') {
             Some((name, value)) => (name, Some(value.to_owned())),
             None => (flag, None),
@@ -82,6 +85,7 @@ pub fn flag_settings<S: AsRef<str>>(
                 next.ok_or_else(|| RenderError::MissingValue(name.to_owned()))?
             }
         };
+        name.clone_into(&mut previous);
         settings.insert(name.to_owned(), value);
     }
     Ok(settings)

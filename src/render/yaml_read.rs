@@ -73,12 +73,7 @@ pub fn yaml_settings(text: &str) -> Result<FileSettings, RenderError> {
                 let what = format!("{name} is a section; write its settings indented below it");
                 return Err(RenderError::Other(what));
             }
-            // Discovery is not supported. If this key were ignored, every node would create a
-            // cluster of its own.
-            ("discovery-config", value) if !has_no_effect(&value) => {
-                let what = "discovery-config is refused: list every node in initial-cluster";
-                return Err(RenderError::Other(what.to_owned()));
-            }
+            (DISCOVERY_SECTION, value) => found.insert_discovery("", &value, &field)?,
             (name, value) => match find_setting(flag_name(name)) {
                 Some(setting) => found.insert(setting.name, &value, &field)?,
                 None if probable_setting(name).is_some() => {
@@ -115,10 +110,32 @@ fn probable_setting(key: &str) -> Option<&'static str> {
 /// A section for the flags `socket-reuse-address` and `socket-reuse-port`.
 const SOCKET_SECTION: &str = "socket-options";
 
+/// The section for a discovery service with the v3 API.
+const DISCOVERY_SECTION: &str = "discovery-config";
+
+/// The paths of the keys in that section, each with the name of its flag.
+const DISCOVERY_KEYS: [(&str, &str); 13] = [
+    (".token", "discovery-token"),
+    (".client.endpoints", "discovery-endpoints"),
+    (".client.request-timeout", "discovery-request-timeout"),
+    (".client.dial-timeout", "discovery-dial-timeout"),
+    (".client.keepalive-time", "discovery-keepalive-time"),
+    (".client.keepalive-timeout", "discovery-keepalive-timeout"),
+    (".client.secure.cert", "discovery-cert"),
+    (".client.secure.key", "discovery-key"),
+    (".client.secure.cacert", "discovery-cacert"),
+    (".client.secure.insecure-transport", "discovery-insecure-transport"),
+    (".client.secure.insecure-skip-tls-verify", "discovery-insecure-skip-tls-verify"),
+    (".client.auth.username", "discovery-user"),
+    (".client.auth.password", "discovery-password"),
+];
+
 /// The section that was probably meant by an unknown key.
 fn probable_section(name: &str) -> Option<&'static str> {
     let is_near = |it: &&str| strsim::damerau_levenshtein(it, name) <= it.len() / 4;
-    [CLIENT_TLS_SECTION, PEER_TLS_SECTION, SOCKET_SECTION].into_iter().find(is_near)
+    [CLIENT_TLS_SECTION, PEER_TLS_SECTION, SOCKET_SECTION, DISCOVERY_SECTION]
+        .into_iter()
+        .find(is_near)
 }
 
 /// Keys that only some versions of etcd read, each as its section, the key and the name of the
@@ -172,6 +189,32 @@ fn unknown_key_error(section: &str, key: &str) -> RenderError {
 }
 
 impl FileSettings {
+    /// Adds the settings at and below this path in the section for discovery. An unknown key is
+    /// refused, because without discovery every node would create a cluster of its own.
+    fn insert_discovery(
+        &mut self,
+        path: &str,
+        value: &Value,
+        field: &FileField<'_>,
+    ) -> Result<(), RenderError> {
+        if let Some((_, name)) = DISCOVERY_KEYS.iter().find(|it| it.0 == path) {
+            return self.insert(name, value, field);
+        }
+        if let Value::Mapping(fields) = value {
+            return fields.iter().try_for_each(|(key, value)| {
+                let child = field.child(PathPart::Key(key_text(key)));
+                let path = format!("{path}.{}", child.key().to_ascii_lowercase());
+                self.insert_discovery(&path, value, &child)
+            });
+        }
+        if has_no_effect(value) || value.as_i64() == Some(0) {
+            return Ok(());
+        }
+        let known = DISCOVERY_KEYS.map(|it| &it.0[1..]).join(", ");
+        let what = format!("{DISCOVERY_SECTION}{path} is no setting; the section has {known}");
+        Err(RenderError::Other(what))
+    }
+
     /// Adds the setting `name` with the value of this field. `null` leaves the setting out.
     fn insert(
         &mut self,
@@ -220,6 +263,7 @@ impl FileSettings {
                 Some(number) => format_duration_nanos(number),
                 None => return Err(duration_error(name, &found(), value)),
             },
+            (ValueKind::List, Value::String(text)) if name == "discovery-endpoints" => text.clone(),
             (ValueKind::List, _) => return Err(bad("a list")),
         };
         self.settings.insert(name.to_owned(), text);

@@ -7,10 +7,14 @@ mod across;
 mod called_as_etcd;
 mod config;
 mod container;
+mod corruption;
 mod data;
+mod discovery;
 mod engine;
 #[path = "../support/files.rs"]
 mod files;
+mod flag_coverage;
+mod force_new_cluster;
 mod founding;
 mod hostile;
 mod inspect;

@@ -47,17 +47,8 @@ fn what_is_not_built_is_refused_at_start_by_name_with_the_way_out_and_nothing_is
         let said = refused(&[url, "--advertise-client-urls=https://127.0.0.1:1"]);
         assert!(said.contains("https://127.0.0.1:1") && said.contains("TLS"), "{said}");
     }
-    // Of these upstream's engine is no way out either: they go around what makes a start safe.
-    for (flag, why) in [
-        ("--discovery=http://d.example/1", "list every node in initial-cluster"),
-        ("--discovery-srv=d.example", "list every node in initial-cluster"),
-        ("--force-new-cluster", "quorate replace"),
-        ("--wal-dir=/elsewhere", "inside the data dir"),
-    ] {
-        let said = refused(&[flag]);
-        let name = flag.trim_start_matches('-').split('=').next().unwrap();
-        assert!(said.starts_with(&format!("{name} is refused: ")) && said.contains(why), "{said}");
-    }
+    let said = refused(&["--wal-dir=/elsewhere"]);
+    assert!(said.starts_with("wal-dir is refused: ") && said.contains("inside the data"), "{said}");
 }
 
 #[test]
@@ -93,13 +84,13 @@ fn settings_that_change_little_start_a_node_with_a_word_on_what_they_do_not_do()
         .arg("--backend-batch-limit", 100)
         .arg("--enable-v2=true", "--enable-pprof=true")
         .arg("--cipher-suites", "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256")
-        .arg("--experimental-corrupt-check-time", "240m")
-        .arg("--metrics", "extensive")
         .arg("--log-rotation-config-json", "{}")
-        .arg("--feature-gates", "CompactHashCheck=true,TxnModeWriteWithSharedBuffer=true")
+        .arg("--feature-gates", "PriorityRequest=true,TxnModeWriteWithSharedBuffer=true")
         .arg("--unsafe-no-fsync", "--force")
         // These do what they say, or what the engine does anyway.
         .arg("--logger", "zap")
+        .arg("--experimental-corrupt-check-time", "240m")
+        .arg("--metrics", "extensive")
         .arg("--compact-hash-check-time", "1m")
         .arg("--grpc-keepalive-interval", "0s")
         .arg("--grpc-keepalive-timeout", "0s")
@@ -117,17 +108,15 @@ fn settings_that_change_little_start_a_node_with_a_word_on_what_they_do_not_do()
         ("enable-v2", "of API 2 there is /v2/members, but no key space: /v2/keys answers 404"),
         ("enable-pprof", "no profiles"),
         ("cipher-suites", "nothing is encrypted"),
-        ("experimental-corrupt-check-time", "members are not compared by themselves"),
-        ("metrics", "the same metrics are served"),
         ("log-rotation-config-json", "its log file is not rotated"),
-        ("feature-gates CompactHashCheck=true", "members are not compared"),
+        ("feature-gates PriorityRequest=true", "requests are applied in their order"),
         ("unsafe-no-fsync", "every acknowledged write is on the disk"),
     ] {
         let warning = format!("warning: --{name} has no effect here: {what}");
         assert_eq!(said.matches(&warning).count(), 1, "{warning:?} is not in\n{said}");
     }
     assert!(said.contains("--force is no longer supported"), "{said}");
-    assert_eq!(said.matches("warning: ").count(), 12, "what works is no news:\n{said}");
+    assert_eq!(said.matches("warning: ").count(), 10, "what works is no news:\n{said}");
     assert!(Node::ctl_on(&http, &["get", "k"]).status.success(), "{http} is a client port");
     // Each line is on both outputs.
     let logged = fs::read_to_string(log).unwrap();

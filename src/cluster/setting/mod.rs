@@ -50,6 +50,12 @@ fn look_alike_hint(text: &str) -> String {
     found.map(|(_, it)| format!("; it holds {it}: {}", it.suggested_fix())).unwrap_or_default()
 }
 
+/// The value of a setting as a message may show it, which is without a password.
+pub fn shown_value<'a>(name: &str, value: &'a str) -> &'a str {
+    // The user may be given as `NAME:PASSWORD`.
+    if matches!(name, "discovery-password" | "discovery-user") { "(hidden)" } else { value }
+}
+
 impl SettingError {
     /// The name of the setting that was refused.
     pub fn name(&self) -> &str {
@@ -65,6 +71,10 @@ impl SettingError {
 
     /// The error for a value that the setting does not accept.
     pub fn bad_value(name: &str, value: &str, want: &'static str) -> SettingError {
-        SettingError::BadValue { name: name.to_owned(), value: value.to_owned(), want }
+        SettingError::BadValue {
+            name: name.to_owned(),
+            value: shown_value(name, value).to_owned(),
+            want,
+        }
     }
 }

@@ -119,7 +119,7 @@ const SETTINGS: &[(&str, ValueKind, ConfigFileKey, (u8, u8))] = &[
     ("discovery-cacert", Text, NotInFile, (6, 7)),
     ("discovery-cert", Text, NotInFile, (6, 7)),
     ("discovery-dial-timeout", Duration, NotInFile, (6, 7)),
-    ("discovery-endpoints", Text, NotInFile, (6, 7)),
+    ("discovery-endpoints", List, NotInFile, (6, 7)),
     ("discovery-fallback", Text, TopLevel, (4, 7)),
     ("discovery-insecure-skip-tls-verify", Bool, NotInFile, (6, 7)),
     ("discovery-insecure-transport", Bool, NotInFile, (6, 7)),

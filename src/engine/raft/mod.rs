@@ -49,6 +49,7 @@ mod recover;
 mod restore;
 mod snapshot;
 mod start;
+mod store_hash;
 mod stored_members;
 
 pub use crate::engine::watch::ChangeListener;
@@ -58,4 +59,5 @@ pub use node::RaftNode;
 pub use recover::copy_for_new_cluster;
 pub use restore::RestoredData;
 pub use start::{StartError, start};
+pub use store_hash::{HashAnswer, HashPage, HashRequest};
 pub use stored_members::stored_peer_urls;

@@ -18,6 +18,7 @@ use super::member::election::ElectionTimer;
 use super::member::read_barrier::ReadBarrier;
 use super::snapshot::checkpointer::Checkpointer;
 use super::snapshot::incoming::SnapshotReceiver;
+use super::store_hash::StoreHashes;
 use crate::clock::Moment;
 use crate::cluster::{Incarnation, MemberId};
 use crate::engine::log::Log;
@@ -40,6 +41,7 @@ pub(super) struct NodeInner {
     pub(super) raft: Raft,
     pub(super) log: Log,
     pub(super) snapshot_receiver: SnapshotReceiver,
+    pub(super) store_hashes: StoreHashes,
     pub(super) options: RaftOptions,
     pub(super) raft_status: watch::Sender<RaftStatus>,
     pub(super) read_barrier: ReadBarrier,

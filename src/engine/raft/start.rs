@@ -25,6 +25,7 @@ use super::node::{NodeInner, NodeTasks, RaftNode};
 use super::pending_proposals::PendingProposals;
 use super::snapshot::checkpointer::{self, Checkpointer, LogRetention};
 use super::snapshot::incoming::SnapshotReceiver;
+use super::store_hash::StoreHashes;
 use crate::clock::{Clock, Moment};
 use crate::engine::apply::{MemberAttributes, OpenStateError, OperationCounts, State};
 use crate::engine::checkpoint::{Checkpoint, CheckpointDirectory, DiskCheckpoint};
@@ -213,6 +214,7 @@ pub async fn start(config: RaftConfig) -> Result<RaftNode, StartError> {
         raft,
         log,
         snapshot_receiver: SnapshotReceiver::new(checkpoint_directory, options.quota_bytes),
+        store_hashes: StoreHashes::default(),
         options,
         raft_status: watch::Sender::new(raft_status),
         read_barrier: ReadBarrier::default(),

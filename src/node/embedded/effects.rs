@@ -10,6 +10,9 @@ pub enum Effect {
     Works(&'static str),
     /// It has no effect. It is accepted with a warning, which says what does not happen.
     Ignored(&'static str),
+    /// It has no effect, and its user might notice that only after some harm. A node that a person
+    /// starts for a new cluster refuses it. Others only warn, because earlier releases did.
+    Missing(&'static str),
     /// It has no effect, because it tunes a part that only an upstream etcd has.
     UpstreamOnly,
     /// It is refused, because the engine lacks this feature, and clients or operators would rely on
@@ -25,7 +28,9 @@ impl Effect {
             Effect::UpstreamOnly => Some(format!(
                 "--{given} is about a part that only upstream's engine has; it is ignored"
             )),
-            Effect::Ignored(what) => Some(format!("--{given} has no effect here: {what}")),
+            Effect::Ignored(what) | Effect::Missing(what) => {
+                Some(format!("--{given} has no effect here: {what}"))
+            }
             Effect::Works(_) | Effect::Refused(_) => None,
         }
     }
@@ -64,6 +69,10 @@ const fn ignored(
     SettingSupport { name, matching_values, effect: Effect::Ignored(what) }
 }
 
+const fn missing(name: &'static str, what: &'static str) -> SettingSupport {
+    SettingSupport { name, matching_values: &["false"], effect: Effect::Missing(what) }
+}
+
 const fn upstream_only(
     name: &'static str,
     matching_values: &'static [&'static str],
@@ -79,7 +88,7 @@ const fn refused(
     SettingSupport { name, matching_values, effect: Effect::Refused(missing) }
 }
 
-const NO_DISCOVERY: &str = "there is no discovery: initial-cluster lists every node";
+const POLLED: &str = "the service is polled, so discovery-request-timeout ends a dead connection";
 const NO_TRACING: &str = "no spans are sent";
 /// etcd's default for `log-rotation-config-json`. With this value alone, etcd does not rotate its
 /// log either.
@@ -88,8 +97,6 @@ const DEFAULT_LOG_ROTATION: &str =
 const NO_PROXY: &str = "there is no proxy";
 const NO_V2_KEYS: &str = "of API 2 there is /v2/members, but no key space: /v2/keys answers 404, \
                           and clients that keep keys there have to change to API 3";
-const NO_MEMBER_COMPARISON: &str =
-    "members are not compared by themselves; etcdctl endpoint hashkv --cluster compares them";
 
 #[rustfmt::skip]
 const SETTINGS: &[SettingSupport] = &[
@@ -111,51 +118,50 @@ const SETTINGS: &[SettingSupport] = &[
     works_differently("client-cert-file", "it is for the node's calls to the client ports of other members"),
     works_differently("client-crl-file", "open connections are closed too"),
     works("client-key-file"),
-    ignored("compact-hash-check-enabled", &["false"], NO_MEMBER_COMPARISON),
-    // In etcd, this setting has no effect without `compact-hash-check-enabled`.
-    ignored("compact-hash-check-time", &["0s", "1m"], NO_MEMBER_COMPARISON),
+    works("compact-hash-check-enabled"),
+    works("compact-hash-check-time"),
     upstream_only("compaction-batch-limit", &["0", "1000"]),
     upstream_only("compaction-sleep-interval", &["0s", "10ms"]),
-    ignored("corrupt-check-time", &["0s"], NO_MEMBER_COMPARISON),
+    works("corrupt-check-time"),
     ignored("cors", &["*"], "pages of other origins are never let in"),
     works("data-dir"),
     works_differently("debug", "the same as log-level=debug"),
-    refused("discovery", &[], "discovery"),
-    ignored("discovery-cacert", &[], NO_DISCOVERY),
-    ignored("discovery-cert", &[], NO_DISCOVERY),
-    ignored("discovery-dial-timeout", &["2s"], NO_DISCOVERY),
-    refused("discovery-endpoints", &[], "discovery"),
-    ignored("discovery-fallback", &["exit", "proxy"], NO_DISCOVERY),
-    ignored("discovery-insecure-skip-tls-verify", &["false"], NO_DISCOVERY),
-    ignored("discovery-insecure-transport", &["true"], NO_DISCOVERY),
-    ignored("discovery-keepalive-time", &["2s"], NO_DISCOVERY),
-    ignored("discovery-keepalive-timeout", &["6s"], NO_DISCOVERY),
-    ignored("discovery-key", &[], NO_DISCOVERY),
-    ignored("discovery-password", &[], NO_DISCOVERY),
-    ignored("discovery-proxy", &[], NO_DISCOVERY),
-    ignored("discovery-request-timeout", &["5s"], NO_DISCOVERY),
-    refused("discovery-srv", &[], "discovery"),
-    ignored("discovery-srv-name", &[], NO_DISCOVERY),
-    ignored("discovery-token", &[], NO_DISCOVERY),
-    ignored("discovery-user", &[], NO_DISCOVERY),
+    works("discovery"),
+    works("discovery-cacert"),
+    works("discovery-cert"),
+    works("discovery-dial-timeout"),
+    works("discovery-endpoints"),
+    works_differently("discovery-fallback", "there is no proxy, so a node always ends if the cluster is full"),
+    works("discovery-insecure-skip-tls-verify"),
+    works("discovery-insecure-transport"),
+    ignored("discovery-keepalive-time", &["2s"], POLLED),
+    ignored("discovery-keepalive-timeout", &["6s"], POLLED),
+    works("discovery-key"),
+    works("discovery-password"),
+    refused("discovery-proxy", &[], "HTTP proxy for discovery"),
+    works("discovery-request-timeout"),
+    works("discovery-srv"),
+    works("discovery-srv-name"),
+    works("discovery-token"),
+    works("discovery-user"),
     ignored("distributed-tracing-address", &["localhost:4317"], NO_TRACING),
     ignored("distributed-tracing-instance-id", &[], NO_TRACING),
     ignored("distributed-tracing-sampling-rate", &["0"], NO_TRACING),
     ignored("distributed-tracing-service-name", &["etcd"], NO_TRACING),
     upstream_only("downgrade-check-time", &["5s"]),
     works("election-timeout"),
-    ignored("enable-distributed-tracing", &["false"], NO_TRACING),
+    missing("enable-distributed-tracing", NO_TRACING),
     works("enable-grpc-gateway"),
-    ignored("enable-lease-checkpoint", &["false"], "a new leader gives each lease its full time again"),
-    ignored("enable-lease-checkpoint-persist", &["false"], "a new leader gives each lease its full time again"),
-    ignored("enable-log-rotation", &["false"], "its log file grows; logrotate with copytruncate cuts it"),
+    missing("enable-lease-checkpoint", "a new leader gives each lease its full time again"),
+    missing("enable-lease-checkpoint-persist", "a new leader gives each lease its full time again"),
+    missing("enable-log-rotation", "its log file grows; logrotate with copytruncate cuts it"),
     ignored("enable-pprof", &["false"], "no profiles are served at /debug/pprof/"),
     ignored("enable-v2", &["false"], NO_V2_KEYS),
     ignored("enable-v2v3", &[], NO_V2_KEYS),
     works_differently("feature-gates", "see below"),
-    refused("force-new-cluster", &["false"], "recovery from a lost quorum"),
+    works_differently("force-new-cluster", "it takes effect once, and gives the cluster a new ID"),
     works("grpc-keepalive-interval"),
-    upstream_only("grpc-keepalive-min-time", &["5s"]),
+    ignored("grpc-keepalive-min-time", &["5s"], "no client is disconnected for pinging too often"),
     works("grpc-keepalive-timeout"),
     works("heartbeat-interval"),
     refused("host-whitelist", &["*"], "limit to host names"),
@@ -163,7 +169,7 @@ const SETTINGS: &[SettingSupport] = &[
     works("initial-cluster"),
     works("initial-cluster-state"),
     works("initial-cluster-token"),
-    ignored("initial-corrupt-check", &["false"], "its own log is checked at every start, but not compared with that of others"),
+    works("initial-corrupt-check"),
     upstream_only("initial-election-tick-advance", &["true"]),
     works("key-file"),
     works_differently("listen-client-http-urls", "gRPC and HTTP are served there, and on the client URLs too"),
@@ -178,13 +184,13 @@ const SETTINGS: &[SettingSupport] = &[
     ignored("log-rotation-config-json", &[DEFAULT_LOG_ROTATION], "its log file is not rotated; logrotate with copytruncate cuts it"),
     ignored("logger", &["zap"], "log lines have the form of the logger zap, or that of log-format"),
     works("max-concurrent-streams"),
-    ignored("max-learners", &["1"], "there is one learner at a time"),
+    ignored("max-learners", &["1"], "a second learner is refused, with etcd's error"),
     works("max-request-bytes"),
     upstream_only("max-snapshots", &["5"]),
     works("max-txn-ops"),
     upstream_only("max-wals", &["5"]),
     ignored("memory-mlock", &["false"], "its memory is not locked"),
-    ignored("metrics", &["basic"], "the same metrics are served either way"),
+    works_differently("metrics", "the histograms of extensive are always served"),
     works("name"),
     upstream_only("next-cluster-version-compatible", &["false"]),
     works_differently("peer-auto-tls", "the certificate is kept in the node's home"),

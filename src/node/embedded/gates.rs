@@ -11,8 +11,7 @@ struct FeatureGate {
     /// The flag that switched the feature until etcd 3.5, without `experimental-`; `None` if there
     /// was none.
     flag: Option<&'static str>,
-    /// Whether the embedded engine always behaves as if the feature were on. If not, it always
-    /// behaves as if it were off.
+    /// Whether the embedded engine always behaves as if the feature were on.
     is_always_on: bool,
     /// Why switching the feature has no effect. Empty if there was a flag, because `effects` says
     /// it for the flag.
@@ -33,7 +32,7 @@ const fn gate(name: &'static str, is_always_on: bool, when_changed: &'static str
 
 #[rustfmt::skip]
 const FEATURE_GATES: &[FeatureGate] = &[
-    gate("AllAlpha", false, "each feature has to be named"),
+    gate("AllAlpha", false, "it turns on no feature but the two corruption checks"),
     gate("AllBeta", true, "each feature has to be named"),
     gate_with_former_flag("CompactHashCheck", "compact-hash-check-enabled", false),
     gate("FastLeaseKeepAlive", true, "a lease is renewed by the leader at once"),
@@ -58,14 +57,22 @@ impl FeatureGate {
     }
 }
 
-/// Checks the value of `--feature-gates`. Returns a warning for each feature that is switched to
-/// what the engine does not do.
+/// One `NAME=VALUE` in `--feature-gates`.
+#[derive(Debug)]
+pub(super) struct GateSwitch {
+    pub(super) name: &'static str,
+    pub(super) is_on: bool,
+    /// The effect of this value.
+    pub(super) effect: Effect,
+}
+
+/// Reads the value of `--feature-gates`.
 ///
 /// # Errors
 ///
 /// The same cases as in etcd: an unknown feature, or a value that is neither true nor false.
-pub(super) fn check_feature_gates(value: &str) -> Result<Vec<String>, String> {
-    let mut warnings = Vec::new();
+pub(super) fn parse_feature_gates(value: &str) -> Result<Vec<GateSwitch>, String> {
+    let mut switches = Vec::new();
     for part in value.split(',').filter(|it| !it.is_empty()) {
         let (name, switch) = part.split_once('=').unwrap_or((part, ""));
         let name = name.trim();
@@ -78,11 +85,10 @@ pub(super) fn check_feature_gates(value: &str) -> Result<Vec<String>, String> {
             "" => return Err(format!("missing bool value for {name}; write {name}=true")),
             other => return Err(format!("invalid value of {name}={other}; write true or false")),
         };
-        if is_on != gate.is_always_on {
-            warnings.extend(gate.effect().warning(&format!("feature-gates {name}={is_on}")));
-        }
+        let effect = if is_on == gate.is_always_on { Effect::Works("") } else { gate.effect() };
+        switches.push(GateSwitch { name: gate.name, is_on, effect });
     }
-    Ok(warnings)
+    Ok(switches)
 }
 
 fn suggestion(name: &str) -> String {
@@ -110,20 +116,21 @@ mod tests {
         // These values match what the engine does. Spaces and commas are as in etcd's own tests.
         let unchanged =
             "TxnModeWriteWithSharedBuffer=true,LeaseCheckpoint=false, FastLeaseKeepAlive=1,";
-        assert_eq!(check_feature_gates(unchanged), Ok(Vec::new()));
-        let warnings =
-            check_feature_gates("CompactHashCheck=true,InitialCorruptCheck=true,PriorityRequest=t")
-                .unwrap();
-        assert_eq!(warnings.len(), 3);
-        let begin = "--feature-gates CompactHashCheck=true has no effect here: members are not";
-        assert!(warnings[0].starts_with(begin), "{}", warnings[0]);
+        let effects = |value: &str| -> Vec<Effect> {
+            parse_feature_gates(value).unwrap().iter().map(|it| it.effect).collect()
+        };
+        assert_eq!(effects(unchanged), [Effect::Works(""); 3]);
+        assert!(matches!(
+            effects("CompactHashCheck=true,LeaseCheckpoint=true,PriorityRequest=t")[..],
+            [Effect::Works(_), Effect::Missing(_), Effect::Ignored(_)]
+        ));
         for (value, message) in [
             ("Nothing=true", "unrecognized feature gate: Nothing; etcd 3.7 has AllAlpha, "),
             ("leasecheckpoint=true", "unrecognized feature gate: leasecheckpoint; did you mean Le"),
             ("LeaseCheckpoint", "missing bool value for LeaseCheckpoint"),
             ("LeaseCheckpoint=on", "invalid value of LeaseCheckpoint=on"),
         ] {
-            let error = check_feature_gates(value).unwrap_err();
+            let error = parse_feature_gates(value).unwrap_err();
             assert!(error.starts_with(message), "{error}");
         }
         assert!(

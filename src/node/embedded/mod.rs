@@ -13,6 +13,7 @@
 //! start is decided in [`prepare`](super::prepare), and why the raft node ended is in [`RaftExit`].
 
 mod compaction;
+mod corruption;
 mod effects;
 mod gates;
 mod options;
@@ -27,15 +28,18 @@ use tokio::sync::{oneshot, watch};
 use tokio::task::{AbortHandle, JoinHandle};
 
 pub use compaction::Retention;
+use corruption::CorruptionChecker;
+pub use corruption::CorruptionChecks;
 pub use effects::{Effect, SettingSupport, setting_support};
 pub use gates::feature_gates;
 pub use options::{EmbeddedOptions, LogLevel, LogOutput, LogSettings, OptionError, read_options};
 
 use super::barrier::StartRefusal;
 use super::data::DataWatch;
+use super::founders::Founders;
 use super::home::{NodePhase, Stamp};
 use super::node_process::{NodeProcess, clean_exit};
-use super::prepare::{PreparedNode, founding_members, other_peer_urls};
+use super::prepare::{PreparedNode, other_peer_urls};
 use super::tls::NodeTls;
 use super::waiting::WaitReminder;
 use super::{listen_urls, notify};
@@ -45,6 +49,7 @@ use crate::engine::api::{Api, Metrics, Server, serve_metrics};
 use crate::engine::log::{LogError, MemberIds};
 use crate::engine::platform::{BoundPort, sockets};
 use crate::engine::raft::{self, RaftConfig, RaftExit, StartError};
+use crate::engine::replica::Replica;
 use crate::engine::watch::{WatchHub, WatchLimits};
 use crate::tls::{Listener, Tls};
 
@@ -170,7 +175,7 @@ impl NodeProcess {
         self.state.engine = Some(self.state.wrapper);
         self.state.phase = NodePhase::Running;
         self.publish_state();
-        let mut serving = serve_clients(&node, options, listeners, hub, metrics);
+        let mut serving = serve_clients(&node, options, listeners, hub, metrics, tls);
         let mut data = DataWatch::new(self.home.data_dir());
         let mut data_check = tokio::time::interval(DATA_CHECK_INTERVAL);
         let (mut is_ready, mut reminder) = (false, WaitReminder::new());
@@ -193,7 +198,7 @@ impl NodeProcess {
                     self.rotate_log().await;
                     if !is_ready {
                         notify::report_start_progress("waits for a quorum of the members");
-                        if reminder.is_due() {
+                        if node.raft_status().leader.is_none() && reminder.is_due() {
                             tracing::info!("waits for a quorum of the members; none answers yet");
                         }
                     }
@@ -257,11 +262,13 @@ async fn start_raft(
 ) -> Result<raft::RaftNode, StartRefusal> {
     let Stamp { cluster, member, incarnation, .. } = *stamp;
     let config = &prepared.config;
+    // The initial cluster counts only if this member was created with it.
+    let founders = Founders::of(config).filter(|it| it.ids() == (cluster, member));
     let node = raft::start(RaftConfig {
         ids: MemberIds { cluster, member, incarnation },
         dir,
         is_first_start: prepared.is_first_start,
-        founders: founding_members(config, cluster, member),
+        founders: founders.map(|it| it.members),
         initial_peer_urls: other_peer_urls(config),
         ports: ports.plain,
         tls_ports: ports.encrypted,
@@ -282,6 +289,7 @@ fn serve_clients(
     listeners: ClientListeners,
     hub: Arc<WatchHub>,
     metrics: Metrics,
+    tls: &NodeTls,
 ) -> ClientServer {
     let (stop, stopped) = oneshot::channel::<()>();
     let (ready, is_ready) = watch::channel(false);
@@ -291,15 +299,20 @@ fn serve_clients(
     let replica = Arc::new(node.clone());
     let api = Api::new(Arc::clone(&replica), limits, Arc::new(metrics));
     let metrics = tokio::spawn(serve_metrics(listeners.metrics, Arc::clone(&api))).abort_handle();
+    let checks = options.corruption_checks;
+    let checker = CorruptionChecker { node: node.clone(), peers: tls.peer_client(), checks };
     let serve_when_ready = async move {
-        if node.wait_ready().await.is_err() {
+        if node.wait_ready().await.is_err() || !checker.check_at_start().await {
             return; // `wait_exit` reports why.
         }
         tracing::info!("ready to serve client requests");
         ready.send_replace(true);
-        if let Some(retention) = retention {
-            compaction::compact_regularly(replica, retention).await;
-        }
+        let compact = async {
+            if let Some(retention) = retention {
+                compaction::compact_regularly(replica, retention).await;
+            }
+        };
+        tokio::join!(compact, checker.check_regularly());
     };
     let server = Server::new(Arc::clone(&api))
         .with_watch(crate::engine::api::watch::watch_service(api, hub, progress_interval))

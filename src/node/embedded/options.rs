@@ -9,6 +9,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::compaction::Retention;
+use super::corruption::CorruptionChecks;
 use super::effects::{Effect, setting_support};
 use super::gates;
 use crate::cluster::{SettingError, parse_duration_nanos};
@@ -39,10 +40,14 @@ pub struct EmbeddedOptions {
     pub http_urls: Vec<String>,
     /// `--listen-metrics-urls`: additional ports that only serve metrics and health checks.
     pub metrics_urls: Vec<String>,
+    /// When the members compare their stores.
+    pub corruption_checks: CorruptionChecks,
     /// How the node logs.
     pub log: LogSettings,
     /// One line for each setting that has no effect.
     pub warnings: Vec<String>,
+    /// The warning about a setting for which a new cluster is refused, if there is one.
+    missing_feature: Option<String>,
 }
 
 /// How the node logs, and where.
@@ -99,6 +104,9 @@ pub enum OptionError {
         /// The feature that the engine does not have.
         what: &'static str,
     },
+    /// A new cluster is to have a feature that the embedded engine does not have.
+    #[error("{0}; leave it out, or run an upstream etcd with --exec PATH")]
+    Missing(String),
     /// The engine cannot listen on a URL.
     #[error("{0}")]
     Url(String),
@@ -142,6 +150,8 @@ pub fn read_options(config: &NodeConfig) -> Result<EmbeddedOptions, OptionError>
         retention: parse_retention(&config.extra)?,
         http_urls,
         metrics_urls,
+        corruption_checks: CorruptionChecks::default(),
+        missing_feature: None,
         log: LogSettings::default(),
         warnings: tls::check_settings(config)?,
     };
@@ -164,6 +174,38 @@ impl EmbeddedOptions {
         let available = max_open_files - RESERVED_FILES.min(max_open_files.div_ceil(2));
         self.api.max_connections =
             usize::try_from(available).unwrap_or(usize::MAX).clamp(1, MAX_CONNECTIONS);
+    }
+
+    /// Checks the settings for a cluster that a person is about to create.
+    ///
+    /// # Errors
+    ///
+    /// A setting has the effect [`Effect::Missing`].
+    pub fn check_for_new_cluster(&self) -> Result<(), OptionError> {
+        self.missing_feature.clone().map_or(Ok(()), |it| Err(OptionError::Missing(it)))
+    }
+
+    fn warn_of(&mut self, given: &str, effect: Effect) {
+        self.warnings.extend(effect.warning(given));
+        if matches!(effect, Effect::Missing(_)) {
+            self.missing_feature = effect.warning(given);
+        }
+    }
+
+    fn apply_feature_gates(&mut self, value: &str) -> Result<(), OptionError> {
+        let mut switches = gates::parse_feature_gates(value).map_err(OptionError::Gate)?;
+        // As in etcd, a feature that is named overrides `AllAlpha`, in whichever order they are.
+        switches.sort_by_key(|it| it.name != "AllAlpha");
+        for gates::GateSwitch { name, is_on, effect } in switches {
+            if matches!(name, "AllAlpha" | "InitialCorruptCheck") {
+                self.corruption_checks.at_start = is_on;
+            }
+            if matches!(name, "AllAlpha" | "CompactHashCheck") {
+                self.corruption_checks.after_compaction = is_on;
+            }
+            self.warn_of(&format!("feature-gates {name}={is_on}"), effect);
+        }
+        Ok(())
     }
 
     fn apply_setting(&mut self, given: &str, value: &str) -> Result<(), OptionError> {
@@ -229,8 +271,15 @@ impl EmbeddedOptions {
             "log-level" => self.log.level = parse_log_level(given, value)?,
             "debug" if value == "true" => self.log.level = LogLevel::Debug,
             "log-output" | "log-outputs" => self.log.outputs = parse_log_outputs(value),
-            "feature-gates" => {
-                self.warnings.extend(gates::check_feature_gates(value).map_err(OptionError::Gate)?);
+            "feature-gates" => self.apply_feature_gates(value)?,
+            "initial-corrupt-check" => self.corruption_checks.at_start = value == "true",
+            "corrupt-check-time" => self.corruption_checks.interval = parse_duration(given, value)?,
+            "compact-hash-check-enabled" => {
+                self.corruption_checks.after_compaction = value == "true";
+            }
+            "compact-hash-check-time" => {
+                let interval = &mut self.corruption_checks.compaction_interval;
+                *interval = parse_duration(given, value)?.unwrap_or(*interval);
             }
             "log-format" => {
                 self.log.json = match value {
@@ -264,7 +313,7 @@ impl EmbeddedOptions {
             let (name, value) = (given.to_owned(), value.to_owned());
             return Err(OptionError::Unsupported { name, value, what });
         }
-        self.warnings.extend(known.effect.warning(given));
+        self.warn_of(given, known.effect);
         Ok(())
     }
 }
@@ -398,7 +447,6 @@ mod tests {
             ("peer-auto-tls", "true"),
             ("auth-token", "jwt,sign-method=RS256"),
             ("host-whitelist", "etcd1"),
-            ("discovery-srv", "example.com"),
         ] {
             let text = read_settings(&[(name, value)]).unwrap_err().to_string();
             assert!(text.starts_with(&format!("{name}={value}: ")), "{text}");

@@ -5,9 +5,9 @@ use std::fs::File;
 use std::io::{self, Read as _};
 
 use super::SettingsError;
-use crate::cluster::find_setting;
 use crate::cluster::text::{self, MAX_FILE_BYTES};
 use crate::cluster::yaml::{self, PathPart};
+use crate::cluster::{find_setting, shown_value};
 use crate::render::{
     EnvSettings, FileSettings, RenderError, env_file_variables, env_name, env_settings,
     is_env_file, yaml_settings,
@@ -65,7 +65,7 @@ impl ConfigFile {
             let what = format!(
                 "{name} is no variable of etcd's; write {}={}, or a YAML file with {}: …",
                 env_name(known.name),
-                value.trim(),
+                shown_value(known.name, value.trim()),
                 known.name
             );
             Some(RenderError::Syntax { line: at + 1, what })

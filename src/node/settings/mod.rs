@@ -10,8 +10,9 @@ mod validate;
 use std::path::Path;
 
 use self::config_file::ConfigFile;
-use self::validate::SettingFault;
+pub(super) use self::validate::SettingFault;
 use super::data;
+use super::discovery::Discovery;
 use crate::render::{NodeConfig, RenderError, env_name, env_settings, flag_settings};
 
 /// A configuration, with warnings about how it was given.
@@ -19,6 +20,10 @@ use crate::render::{NodeConfig, RenderError, env_name, env_settings, flag_settin
 pub struct Settings {
     /// The configuration, in which etcd's defaults are filled in.
     pub config: NodeConfig,
+    /// The settings about discovery. They are not in `config`, so that no engine gets them.
+    pub discovery: Option<Discovery>,
+    /// `--force-new-cluster`, which is not in `config` either.
+    pub forces_new_cluster: bool,
     /// The warnings, in one line each.
     pub warnings: Vec<String>,
 }
@@ -79,6 +84,12 @@ pub fn read_settings(
     let mut warnings = Vec::new();
     let (path_from_flag, flags) = split_flags(flags, &mut warnings);
     let flags = flag_settings(flags).map_err(without_location)?;
+    if flags.contains_key("discovery-password")
+        || flags.get("discovery-user").is_some_and(|it| it.contains(':'))
+    {
+        let what = "other users can read a password in a flag; use ETCD_DISCOVERY_PASSWORD";
+        warnings.push(what.to_owned());
+    }
     let mut path_from_variable = None;
     let environment = environment.into_iter().filter_map(|(name, value)| {
         if name == CONFIG_FILE_VARIABLE {
@@ -125,6 +136,12 @@ pub fn read_settings(
     });
     let mut config = config?;
     refuse_unsafe_settings(&config)?;
+    let forces_new_cluster =
+        config.extra.remove("force-new-cluster").is_some_and(|it| it == "true");
+    let discovery = Discovery::take_from(&mut config).unwrap_or_else(|fault| {
+        faults.push(fault);
+        None
+    });
     faults.extend(validate::normalise_urls(&mut config));
     faults.extend(validate::check_advertised_client_urls(&config, file.is_some()));
     warnings.extend(validate::peer_url_warning(&config));
@@ -144,7 +161,7 @@ pub fn read_settings(
         };
         warnings.extend(faults.into_iter().map(warning));
     }
-    Ok(Settings { config, warnings })
+    Ok(Settings { config, discovery, forces_new_cluster, warnings })
 }
 
 fn refused_by_etcd_error(
@@ -156,16 +173,8 @@ fn refused_by_etcd_error(
 
 /// Settings that would bypass the checks that make a start safe, each with the reason or with what
 /// to do instead.
-const UNSAFE_SETTINGS: [(&str, &str); 5] = [
-    ("wal-dir", "the log says whose data this is, so it stays inside the data dir"),
-    ("force-new-cluster", "creating the cluster again loses data; see quorate replace"),
-    ("discovery", "the members must be known in advance: list every node in initial-cluster"),
-    ("discovery-srv", "the members must be known in advance: list every node in initial-cluster"),
-    (
-        "discovery-endpoints",
-        "the members must be known in advance: list every node in initial-cluster",
-    ),
-];
+const UNSAFE_SETTINGS: [(&str, &str); 1] =
+    [("wal-dir", "the log says whose data this is, so it stays inside the data dir")];
 
 /// Why a setting is refused, whichever engine the node runs; `None` if it is not.
 pub fn refusal_reason(name: &str) -> Option<&'static str> {
@@ -250,9 +259,6 @@ mod tests {
 
     #[test]
     fn settings_that_bypass_the_checks_of_a_start_are_refused() {
-        let error = read_settings(&["--force-new-cluster".to_owned()], []).unwrap_err();
-        assert!(error.to_string().starts_with("force-new-cluster is refused: "), "{error}");
-        read_settings(&["--force-new-cluster=false".to_owned()], []).unwrap();
         let error = read_settings(&[], [env("ETCD_WAL_DIR", "/w")]).unwrap_err();
         assert!(error.to_string().contains("inside the data dir"), "{error}");
     }

@@ -6,17 +6,17 @@
 
 use std::collections::BTreeMap;
 
-use crate::cluster::{checked_url, is_quote};
+use crate::cluster::{checked_url, is_quote, shown_value};
 use crate::node::listen_urls::{HTTP_URLS_SETTING, METRICS_URLS_SETTING, extra_urls};
 use crate::render::NodeConfig;
 
 /// A setting with which etcd would not start.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct SettingFault {
+pub(in crate::node) struct SettingFault {
     /// The name of the setting.
-    pub(super) setting: String,
+    pub(in crate::node) setting: String,
     /// What is wrong, and what to write instead.
-    pub(super) what: String,
+    pub(in crate::node) what: String,
 }
 
 const DEFAULT_CLIENT_PORT: u16 = 2379;
@@ -107,8 +107,10 @@ pub(super) fn check_quotes(settings: &BTreeMap<String, String>) -> Vec<SettingFa
     let fault = |(name, value): (&String, &String)| {
         let bare = value.trim_matches(is_quote);
         let is_quoted = value.starts_with(is_quote) && value.ends_with(is_quote);
+        let (value, bare) = (shown_value(name, value), shown_value(name, bare));
         let what = format!("the quotes are part of the value {value}; write {bare}");
         is_quoted.then(|| SettingFault { setting: name.clone(), what })
     };
-    settings.iter().filter_map(fault).collect()
+    // A password may begin and end with any character.
+    settings.iter().filter(|(name, _)| *name != "discovery-password").filter_map(fault).collect()
 }

@@ -4,6 +4,7 @@ mod access;
 mod certificates;
 mod clusters;
 mod connections;
+mod discovery;
 mod settings;
 
 use std::error::Error;

@@ -211,7 +211,7 @@ impl PeerService for NodeInner {
                 let (server, cluster) = &self.options.versions;
                 Some(Page::version(server, Some(cluster)))
             }
-            _ => None,
+            _ => self.hash_page(path),
         }
     }
 }

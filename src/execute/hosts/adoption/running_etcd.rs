@@ -125,7 +125,11 @@ fn read_process(pid: u32) -> Result<(NodeConfig, Service), String> {
     };
     let unusable =
         |error| format!("has a setting that must be changed before an adoption: {error}");
-    let config = settings.map_err(unusable)?.config;
+    let settings = settings.map_err(unusable)?;
+    if settings.discovery.is_some() || settings.forces_new_cluster {
+        return Err("uses discovery or force-new-cluster; take that out, and restart it".to_owned());
+    }
+    let config = settings.config;
     let mut urls = config.listen_peer_urls.iter().chain(&config.listen_client_urls);
     if let Some(url) = urls.find(|it| !it.starts_with("http://")) {
         return Err(format!("listens at {url}; a spec can have only http:// URLs so far"));
