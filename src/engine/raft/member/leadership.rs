@@ -96,9 +96,10 @@ impl NodeInner {
                 let outcome =
                     tokio::time::timeout(self.request_time_limit(), self.append_as_leader(command))
                         .await;
-                let may_be_refused =
-                    caller.is_none() && self.shared.applied_state.read().state.auth().is_enabled();
-                if outcome == Ok(ProposalOutcome::Applied) && !may_be_refused {
+                // The entry is applied without revoking the lease during a CORRUPT alarm, or if
+                // authentication was enabled in between.
+                let is_revoked = self.shared.applied_state.read().state.lease(id).is_none();
+                if outcome == Ok(ProposalOutcome::Applied) && is_revoked {
                     self.shared.counters.expired_leases.add_one();
                 } else {
                     let retry_at = self.shared.clock.monotonic().plus(Duration::from_secs(1));
