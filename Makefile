@@ -4,7 +4,7 @@
 MAKEFLAGS += --no-print-directory
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
-.PHONY: help prepare prepare-build up verify lint tests test walk simulate scenarios hosts smoke e2e e2e-testbed image package fix generate bench torture upgrade mutants fuzz
+.PHONY: help prepare prepare-build up verify lint tests test walk simulate scenarios hosts clients smoke e2e e2e-testbed image package fix generate bench torture upgrade mutants fuzz
 
 # A toolchain that `prepare` has just installed is not yet on the caller's PATH.
 export PATH := $(or $(CARGO_HOME),$(HOME)/.cargo)/bin:$(PATH)
@@ -24,7 +24,7 @@ WAITING   := node_start checkpoint
 OTHERS    := $(strip $(foreach t,$(sort $(notdir $(basename $(every)))),$(if $(filter scenarios% plan_model plan_stories durability torture hosts e2e simulation $(WAITING),$t),,--test $t)))
 # Clusters under test keep the processors busy: what they run is optimised a little. This changes what
 # is built of Quorate itself and nothing else.
-test scenarios hosts smoke e2e-testbed torture upgrade: export CARGO_PROFILE_DEV_OPT_LEVEL := 1
+test scenarios hosts clients smoke e2e-testbed torture upgrade: export CARGO_PROFILE_DEV_OPT_LEVEL := 1
 # At level 1, rustc reuses generic code from unoptimised dependencies, which halves the simulation's speed.
 walk simulate: export CARGO_PROFILE_DEV_OPT_LEVEL := 2
 # The node on a simulated platform (src/engine/platform/), and the planner's walk, built as one.
@@ -90,6 +90,10 @@ scenarios: prepare ## Real clusters on this machine that get broken, on our engi
 
 hosts: prepare ## Clusters on several hosts, which are network namespaces: ARGS=--include-ignored for all tests
 	cargo test --locked --test hosts -- --test-threads=$(SCENARIO_THREADS) $(ARGS)
+
+clients: prepare ## Real clients and Kubernetes, on Quorate and on the newest etcd: QUORATE=another binary
+	@sh scripts/prepare.sh clients
+	@sh scripts/clients.sh $(ARGS)
 
 smoke: prepare ## The operator on a real Kubernetes in short, where there is a testbed: TESTBED=its directory
 	@sh scripts/e2e-testbed.sh --if-there smoke

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use prost::Message;
 use quorate::proto::etcdserverpb::auth_client::AuthClient;
 use quorate::proto::etcdserverpb::cluster_client::ClusterClient;
 use quorate::proto::etcdserverpb::kv_client::KvClient;
@@ -10,14 +11,15 @@ use quorate::proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate::proto::etcdserverpb::{
     AlarmRequest, AlarmResponse, AuthStatusRequest, AuthStatusResponse, CompactionRequest,
     CompactionResponse, DefragmentRequest, DefragmentResponse, DeleteRangeRequest,
-    DeleteRangeResponse, HashKvRequest, HashKvResponse, LeaseGrantRequest, LeaseGrantResponse,
-    LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest, LeaseLeasesResponse,
-    LeaseRevokeRequest, LeaseRevokeResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
-    MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
-    MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse,
-    MemberUpdateRequest, MemberUpdateResponse, MoveLeaderRequest, MoveLeaderResponse, PutRequest,
-    PutResponse, RangeRequest, RangeResponse, ResponseHeader, StatusRequest, StatusResponse,
-    TxnRequest, TxnResponse, WatchCreateRequest, WatchResponse,
+    DeleteRangeResponse, DowngradeRequest, DowngradeResponse, HashKvRequest, HashKvResponse,
+    HashRequest, HashResponse, LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest,
+    LeaseKeepAliveResponse, LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest,
+    LeaseRevokeResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, MemberAddRequest,
+    MemberAddResponse, MemberListRequest, MemberListResponse, MemberPromoteRequest,
+    MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse, MemberUpdateRequest,
+    MemberUpdateResponse, MoveLeaderRequest, MoveLeaderResponse, PutRequest, PutResponse,
+    RangeRequest, RangeResponse, ResponseHeader, StatusRequest, StatusResponse, TxnRequest,
+    TxnResponse, WatchCreateRequest, WatchResponse,
 };
 use tonic::transport::Channel;
 use tonic::{Code, Status};
@@ -28,6 +30,7 @@ macro_rules! calls {
         #[derive(Clone, Debug, PartialEq)]
         pub enum Ask {
             $($name($request),)*
+            RangeStream(RangeRequest),
             KeepAlive(LeaseKeepAliveRequest),
             Watch(WatchCreateRequest),
             /// The watch of this ID.
@@ -64,6 +67,7 @@ macro_rules! calls {
                     $(Ask::$name(it) => {
                         Reply::$name(self.$client.clone().$method(it).await?.into_inner())
                     })*
+                    Ask::RangeStream(it) => Reply::Range(self.range_stream(it).await?),
                     Ask::KeepAlive(it) => {
                         let requests = futures_util::stream::iter([it]);
                         let answers = self.lease.clone().lease_keep_alive(requests).await?;
@@ -93,6 +97,8 @@ calls! {
     MemberPromote: cluster.member_promote(MemberPromoteRequest) -> MemberPromoteResponse;
     Status: maintenance.status(StatusRequest) -> StatusResponse;
     Alarm: maintenance.alarm(AlarmRequest) -> AlarmResponse;
+    Hash: maintenance.hash(HashRequest) -> HashResponse;
+    Downgrade: maintenance.downgrade(DowngradeRequest) -> DowngradeResponse;
     HashKv: maintenance.hash_kv(HashKvRequest) -> HashKvResponse;
     Defragment: maintenance.defragment(DefragmentRequest) -> DefragmentResponse;
     MoveLeader: maintenance.move_leader(MoveLeaderRequest) -> MoveLeaderResponse;
@@ -117,6 +123,16 @@ impl Clients {
             maintenance: MaintenanceClient::new(channel.clone()),
             auth: AuthClient::new(channel.clone()),
         }
+    }
+
+    /// Joins the chunks as Go's client does, because each server chooses their sizes.
+    async fn range_stream(&self, request: RangeRequest) -> Result<RangeResponse, Status> {
+        let mut chunks = self.kv.clone().range_stream(request).await?.into_inner();
+        let mut joined = RangeResponse::default();
+        while let Some(chunk) = chunks.message().await? {
+            joined.merge(&chunk.range_response.unwrap().encode_to_vec()[..]).unwrap();
+        }
+        Ok(joined)
     }
 }
 

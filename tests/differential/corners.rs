@@ -4,10 +4,10 @@ use prost::bytes::Bytes;
 use quorate::proto::etcdserverpb::request_op::Request;
 use quorate::proto::etcdserverpb::{
     AlarmRequest, AuthStatusRequest, CompactionRequest, DefragmentRequest, DeleteRangeRequest,
-    HashKvRequest, LeaseGrantRequest, LeaseKeepAliveRequest, LeaseLeasesRequest,
-    LeaseRevokeRequest, LeaseTimeToLiveRequest, MemberAddRequest, MemberPromoteRequest,
-    MemberRemoveRequest, MemberUpdateRequest, MoveLeaderRequest, PutRequest, RangeRequest,
-    RequestOp, StatusRequest, TxnRequest, WatchCreateRequest,
+    DowngradeRequest, HashKvRequest, HashRequest, LeaseGrantRequest, LeaseKeepAliveRequest,
+    LeaseLeasesRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest, MemberAddRequest,
+    MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest, MoveLeaderRequest, PutRequest,
+    RangeRequest, RequestOp, StatusRequest, TxnRequest, WatchCreateRequest,
 };
 
 use crate::asks::Ask;
@@ -83,7 +83,11 @@ fn requests() -> Vec<Ask> {
     vec![
         compact(0),
         Ask::HashKv(HashKvRequest { revision: 0 }),
+        Ask::Hash(HashRequest {}),
         Ask::AuthStatus(AuthStatusRequest {}),
+        Ask::Downgrade(DowngradeRequest { action: 0, version: "no version".to_owned() }),
+        Ask::Downgrade(DowngradeRequest { action: 0, version: "3.1".to_owned() }),
+        Ask::Downgrade(DowngradeRequest { action: 1, version: "4.0.0".to_owned() }),
         // Sort options that there are not.
         Ask::Range(sorted(3, 0)),
         Ask::Range(sorted(1, 5)),

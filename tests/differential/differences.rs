@@ -171,12 +171,11 @@ const DIFFERENCES: &[Difference] = &[
                  of one cluster",
         of: ALL,
         how: Level(|_, ours, theirs| {
-            let (Ok(Reply::HashKv(ours)), Ok(Reply::HashKv(theirs))) =
-                (&mut ours.said, &mut theirs.said)
-            else {
-                return false;
-            };
-            theirs.hash = ours.hash;
+            match (&ours.said, &mut theirs.said) {
+                (Ok(Reply::HashKv(ours)), Ok(Reply::HashKv(theirs))) => theirs.hash = ours.hash,
+                (Ok(Reply::Hash(ours)), Ok(Reply::Hash(theirs))) => theirs.hash = ours.hash,
+                _ => return false,
+            }
             true
         }),
     },
@@ -232,11 +231,11 @@ const DIFFERENCES: &[Difference] = &[
         }),
     },
     Difference {
-        what: "whether auth is on",
+        what: "AuthStatus and Downgrade",
         reason: "etcd 3.4 cannot be asked; ours answers as later ones do",
         of: BEFORE_3_5,
         how: Level(|ask, ours, theirs| {
-            let met = matches!(ask, Ask::AuthStatus(_))
+            let met = matches!(ask, Ask::AuthStatus(_) | Ask::Downgrade(_))
                 && matches!(&theirs.said, Err(it) if it.code == tonic::Code::Unimplemented);
             if met {
                 theirs.said.clone_from(&ours.said);

@@ -1,9 +1,9 @@
 //! The very same requests, over gRPC, to a whole node of ours and to a real etcd: what either
 //! replies is compared field by field, headers, codes and texts of refusals included.
 //!
-//! `ETCD` names another binary than `etcd`. `SEED` is the first of the seeds, 1 if nothing is said,
-//! and `ROUNDS` how many of them follow each other, each on fresh servers: 3. A failure says its
-//! seed; with `SEED` set to it and `ROUNDS=1` exactly the same is asked again.
+//! `ETCD`, `ETCDUTL` and `QUORATE` name other programs than `etcd`, `etcdctl` and this build, as
+//! `make clients` does. `SEED` is the first seed (1), and `ROUNDS` the number of seeds (3), each of
+//! which gets fresh servers. A failure prints the values that repeat its requests.
 //!
 //! What may differ is listed in `differences`, and only there. The IDs of cluster and member, the
 //! term and the URLs are each server's own: they are compared as that, so they have to be the same
@@ -24,6 +24,7 @@ mod gateway;
 #[path = "../support/lone_etcd.rs"]
 mod lone_etcd;
 mod member;
+mod membership;
 mod plain;
 #[path = "../support/ports.rs"]
 mod ports;
@@ -67,7 +68,17 @@ impl Pair {
         }
     }
 
+    /// A range is also read as a stream, if this etcd has that call.
     async fn ask(&mut self, ask: Ask, met: &mut Met) {
+        if let Ask::Range(range) = &ask
+            && self.theirs.version >= (3, 7)
+        {
+            self.compare(Ask::RangeStream(range.clone()), met).await;
+        }
+        self.compare(ask, met).await;
+    }
+
+    async fn compare(&mut self, ask: Ask, met: &mut Met) {
         if ask.needs_level_watches() {
             self.level().await;
         }

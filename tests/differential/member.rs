@@ -20,15 +20,27 @@ pub enum Engine {
 }
 
 impl Engine {
-    /// The program that has the command `snapshot`.
+    /// The program that calls a running member.
     pub fn tool(self) -> Command {
         let mut command = Command::new(match self {
-            Engine::Quorate => env!("CARGO_BIN_EXE_quorate"),
-            Engine::Etcd => "etcdctl",
+            Engine::Quorate => program("QUORATE", env!("CARGO_BIN_EXE_quorate")),
+            Engine::Etcd => "etcdctl".to_owned(),
         });
         command.env_clear().env("PATH", std::env::var_os("PATH").unwrap());
         command
     }
+
+    /// The program that checks and restores snapshot files, which since etcd 3.5 is etcdutl.
+    pub fn file_tool(self) -> Command {
+        match (self, std::env::var_os("ETCDUTL")) {
+            (Engine::Etcd, Some(etcdutl)) => Command::new(etcdutl),
+            _ => self.tool(),
+        }
+    }
+}
+
+fn program(variable: &str, default: &str) -> String {
+    std::env::var(variable).unwrap_or_else(|_| default.to_owned())
 }
 
 pub struct Member {
@@ -62,13 +74,13 @@ impl Member {
     }
 
     pub fn restore(&self, file: &Path, flags: &[&str]) -> Output {
-        let mut command = self.engine.tool();
+        let mut command = self.engine.file_tool();
         self.add_identity(command.args(["snapshot", "restore"]).arg(file).args(flags));
         command.output().unwrap()
     }
 
     pub fn start(&mut self, flags: &[&str]) -> &mut Member {
-        let mut command = Command::new(std::env::var("ETCD").unwrap_or_else(|_| "etcd".to_owned()));
+        let mut command = Command::new(program("ETCD", "etcd"));
         if self.engine == Engine::Quorate {
             command = Engine::Quorate.tool();
             command.arg("node");

@@ -9,6 +9,7 @@ use quorate::proto::etcdserverpb::{RangeRequest, StatusRequest, WatchCreateReque
 use crate::asks::{Answer, Ask, Clients, Refusal, Reply};
 use crate::differences::Version;
 use crate::lone_etcd::{self, LoneEtcd};
+use crate::member::Engine;
 use crate::plain::{OWN, Own};
 use crate::watches::{PATIENCE, Watches};
 
@@ -45,7 +46,7 @@ impl Side {
 
     /// The whole node as users start it.
     pub async fn ours() -> Side {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
+        let mut command = Engine::Quorate.tool();
         command.arg("node");
         Side::of(command).await
     }

@@ -74,7 +74,8 @@ fn save(member: &Member, tool: Engine, name: &str) -> PathBuf {
 }
 
 fn status(member: &Member, tool: Engine, name: &str) -> [u64; 3] {
-    let json = member.run(tool, &["snapshot", "status", name, "-w", "json"]);
+    let args = ["snapshot", "status", name, "-w", "json"];
+    let json = succeeded(tool.file_tool().current_dir(&member.dir).args(args).output().unwrap());
     let json: Value = serde_json::from_str(&json).unwrap();
     ["revision", "hash", "totalSize"].map(|key| json[key].as_u64().unwrap())
 }

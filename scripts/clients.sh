@@ -1,0 +1,62 @@
+#!/bin/sh
+# Runs the tests in tests/clients/: real clients on the newest etcd and on Quorate. Builds and
+# installs what they need below the target directory. Arguments are passed to pytest.
+#
+#     QUORATE     the program to test [a build of this tree]
+#     KUBE_DIR    the directory with kube-apiserver, kube-controller-manager and kubectl [that of the
+#                 testbed]. Without them the test of Kubernetes is skipped
+#     TESTBED     the directory with `testbed`: ../shared/testbed
+set -eu
+[ -z "${QUORATE:-}" ] || QUORATE=$(realpath -e "$QUORATE")
+[ -z "${KUBE_DIR:-}" ] || KUBE_DIR=$(realpath -e "$KUBE_DIR")
+cd "$(dirname "$0")/.."
+PATH="${CARGO_HOME:-$HOME/.cargo}/bin:$PATH:/usr/local/go/bin"
+target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
+built=$target/clients
+suites=tests/clients
+
+for program in go node npm python3; do
+    command -v $program >/dev/null || {
+        echo "clients: error: $program is missing; install Go 1.26, Node 20 and Python 3.11, or later ones" >&2
+        exit 1
+    }
+done
+mkdir -p "$built/node"
+
+ETCD_DIR=$(sh scripts/build-etcd.sh)
+etcd_3_5=$(sh scripts/build-etcd.sh 3.5.37)
+etcd_3_6=$(sh scripts/build-etcd.sh 3.6.18)
+
+testbed=${TESTBED:-../shared/testbed}/testbed
+if [ -z "${KUBE_DIR:-}" ] && [ -x "$testbed" ]; then
+    KUBE_DIR=${TESTBED_HOME:-/var/lib/quorate-testbed}/cache/bin
+    [ -x "$KUBE_DIR/kube-apiserver" ] || "$testbed" build
+fi
+
+# The copy of a lock file shows that its packages are installed.
+if ! cmp -s $suites/requirements.txt "$built/requirements.txt"; then
+    python3 -m venv --clear "$built/python"
+    "$built/python/bin/pip" install --quiet --requirement $suites/requirements.txt
+    cp $suites/requirements.txt "$built"
+fi
+cp $suites/node/*.js* "$built/node"
+if ! cmp -s $suites/node/package-lock.json "$built/package-lock.json"; then
+    npm ci --prefix "$built/node" --ignore-scripts --no-audit --no-fund
+    cp $suites/node/package-lock.json "$built"
+fi
+CGO_ENABLED=0 go test -C $suites/go -c -o "$built/go.test"
+
+# Builds a test program and links NAME.test to it: build_test NAME CARGO_ARGUMENTS...
+build_test() {
+    name=$1
+    shift
+    cargo test --locked --no-run --message-format=json-render-diagnostics "$@" >"$built/$name.json"
+    ln -sf "$(sed -n 's/.*"kind":\["test"\].*"executable":"\([^"]*\)".*/\1/p' "$built/$name.json")" "$built/$name.test"
+}
+build_test rust --manifest-path $suites/rust/Cargo.toml --target-dir "$built/rust"
+build_test differential --test differential
+
+export QUORATE="${QUORATE:-$target/debug/quorate}" CLIENTS_DIR="$built" KUBE_DIR
+export ETCD_DIR OLDER_ETCD_DIRS="$etcd_3_5:$etcd_3_6"
+cd $suites
+exec "$built/python/bin/python" -B -m pytest "$@"

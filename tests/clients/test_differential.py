@@ -1,0 +1,19 @@
+"""Runs `tests/differential/` with the releases of etcd that `make verify` does not have."""
+
+import os
+import subprocess
+from pathlib import Path
+
+import pytest
+from cluster import NEWEST_ETCD
+
+RELEASES = [*map(Path, os.environ["OLDER_ETCD_DIRS"].split(":")), NEWEST_ETCD]
+
+
+@pytest.mark.parametrize("release", RELEASES, ids=lambda directory: directory.name)
+def test_quorate_agrees_with(release):
+    command = [Path(os.environ["CLIENTS_DIR"]) / "differential.test"]
+    if release != NEWEST_ETCD:
+        command.append("snapshots::")
+    programs = {"ETCD": release / "etcd", "ETCDUTL": release / "etcdutl"}
+    subprocess.run(command, env=os.environ | programs, check=True)
