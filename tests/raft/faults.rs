@@ -35,6 +35,7 @@ async fn a_follower_that_is_gone_does_not_slow_the_others_and_catches_up_when_it
     assert!(without < with_all * 10 + Duration::from_secs(5));
     let back = away.start();
     back.ready().await;
+    assert!(back.raft_status().leader.is_some(), "a ready member knows the leader");
     assert_eq!(back.local("b99").unwrap(), "v");
     agree(&members.iter().chain([&back]).collect::<Vec<_>>()).await;
 }
@@ -74,6 +75,39 @@ async fn an_emptied_disk_under_an_old_id_is_not_spoken_to_and_ends_as_stale() {
     assert!(matches!(emptied.ended().await, RaftExit::StaleData(_)));
     emptied.kill();
     members[0].put("k", "v").await.unwrap();
+}
+
+#[tokio::test]
+async fn the_data_of_an_earlier_founding_ends_only_the_member_that_has_it() {
+    let root = tempdir().unwrap();
+    let mut seats = Vec::new();
+    let members = cluster(root.path(), 3, &options()).await;
+    agree(&members.iter().collect::<Vec<_>>()).await;
+    for member in members {
+        seats.push(member.shutdown().await);
+    }
+    let earlier = seats.pop().unwrap();
+    for seat in &mut seats {
+        take_away(&seat.dir);
+        seat.ids.incarnation.0 += 1000;
+    }
+    let mut third = earlier.clone();
+    third.dir.set_extension("later");
+    third.ids.incarnation.0 += 1000;
+    let members = [seats[0].start(), seats[1].start(), third.start()];
+    for member in &members {
+        member.ready().await;
+    }
+    agree(&members.each_ref()).await;
+    let [one, two, three] = members;
+    three.shutdown().await;
+
+    let stale = earlier.start();
+    assert!(matches!(stale.ended().await, RaftExit::StaleData(_)));
+    // The others reach it meanwhile, and it refuses them.
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    put_somewhere(&[&one], "k", "v").await;
+    put_somewhere(&[&two], "k", "w").await;
 }
 
 #[tokio::test]

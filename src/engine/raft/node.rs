@@ -50,6 +50,8 @@ pub(super) struct NodeInner {
     pub(super) membership_change_lock: tokio::sync::Mutex<()>,
     /// Which member last sent a message as the leader, and when.
     pub(super) last_leader_message: Mutex<Option<(MemberId, Moment)>>,
+    /// Notified if a leader sends a message while `raft_status` names none.
+    pub(super) leader_returned: tokio::sync::Notify,
     /// Since when the current leader is known; `None` while there is none.
     pub(super) leader_since: Mutex<Option<Moment>>,
     /// The incarnation (the random ID of its data) with which each member first connected. It
@@ -139,7 +141,7 @@ impl RaftNode {
     }
 
     /// Returns once this member can serve clients: it has applied everything that the cluster had
-    /// committed when it started, and its name is published.
+    /// committed when it started, its name is published, and it knows the leader.
     ///
     /// # Errors
     ///
@@ -153,6 +155,8 @@ impl RaftNode {
             // The log does not say how old the tokens in it are, so they may have expired.
             self.inner.shared.logins.forget_tokens();
             self.inner.wait_published().await;
+            // Clients that require a leader would be refused before, and give up their watches.
+            let _ = self.inner.raft_status.subscribe().wait_for(|it| it.leader.is_some()).await;
         };
         tokio::select! {
             biased;

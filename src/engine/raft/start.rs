@@ -223,6 +223,7 @@ pub async fn start(config: RaftConfig) -> Result<RaftNode, StartError> {
         election_timer,
         membership_change_lock: tokio::sync::Mutex::default(),
         last_leader_message: Mutex::default(),
+        leader_returned: Notify::new(),
         leader_since: Mutex::default(),
         unpublished_incarnations: Mutex::default(),
         stopping: watch::Sender::new(false),

@@ -64,6 +64,9 @@ impl NodeInner {
             *self.last_leader_message.lock() =
                 Some((from.from.member, self.shared.clock.monotonic()));
             self.election_timer.on_leader_message();
+            if self.raft_status.borrow().leader.is_none() {
+                self.leader_returned.notify_one();
+            }
         }
         let answer = self.raft.append_entries(request).await.map_err(openraft_stopped_failure)?;
         Ok(codec::encode_append_response(&answer))

@@ -45,6 +45,7 @@ impl NodeInner {
                 changed = server_metrics.changed() => if changed.is_err() {
                     return; // openraft has stopped
                 },
+                () = self.leader_returned.notified() => {}
                 _ = ticks.tick() => {}
             }
             let (leader, term, state, is_voter, is_only_voter) = {
@@ -152,6 +153,7 @@ impl NodeInner {
         let mut server_metrics = self.raft.server_metrics();
         let metrics = self.raft.metrics();
         let mut has_openraft_stopped = false;
+        let mut data_refused_by = BTreeSet::new();
         loop {
             if let Some(failure) = self.log.failure() {
                 if !self.is_stopping() {
@@ -182,7 +184,10 @@ impl NodeInner {
                     // receive it through the log.
                     RefusalKind::Removed => self.shared.exit.report(RaftExit::Removed),
                     RefusalKind::WrongIncarnation if by != self.own_id() => {
-                        self.shared.exit.report(RaftExit::StaleData(refusal.detail));
+                        data_refused_by.insert(by);
+                        if self.is_data_stale(&data_refused_by) {
+                            self.shared.exit.report(RaftExit::StaleData(refusal.detail));
+                        }
                     }
                     _ => {}
                 }
@@ -208,6 +213,18 @@ impl NodeInner {
                 () = tokio::time::sleep(LOG_CHECK_INTERVAL) => {}
             }
         }
+    }
+
+    /// Whether this member's data is stale, given that these peers know the member by other data.
+    ///
+    /// If the cluster has committed this incarnation, such a peer has the data of another cluster
+    /// with the same IDs, as from an earlier founding. Only the side without a quorum ends then.
+    fn is_data_stale(&self, refused_by: &BTreeSet<MemberId>) -> bool {
+        let state = &self.shared.applied_state.read().state;
+        let committed = state.member(self.own_id()).and_then(|it| it.incarnation);
+        let voters = || state.members().filter(|it| it.voter);
+        committed != Some(self.shared.ids.incarnation)
+            || voters().filter(|it| refused_by.contains(&it.id)).count() >= quorum(voters().count())
     }
 
     /// Publishes this member's name, client URLs and incarnation to the cluster, unless they are
