@@ -3,7 +3,7 @@
 //!
 //! Source: etcd's `api/v3rpc/key.go` and `v3_server.go`.
 
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 
 use axum::http::HeaderMap;
@@ -102,7 +102,9 @@ impl<R: Replica> KvService<R> {
         request: RangeRequest,
     ) -> Result<Response<RangeResponse>, Status> {
         let call = self.0.start_call_with_headers("Range", &request.key, headers);
-        self.0.run_call(call, self.0.range(caller, &request)).await
+        // Passed by value, the large future would be stored and copied several times.
+        let work = pin!(self.0.range(caller, &request));
+        self.0.run_call(call, work).await
     }
 
     /// Handles `Put`. The headers are those of the HTTP request.
@@ -113,7 +115,8 @@ impl<R: Replica> KvService<R> {
         request: PutRequest,
     ) -> Result<Response<PutResponse>, Status> {
         let call = self.0.start_call_with_headers("Put", &request.key, headers);
-        self.0.run_call(call, self.put(caller, request)).await
+        let work = pin!(self.put(caller, request));
+        self.0.run_call(call, work).await
     }
 
     async fn put(

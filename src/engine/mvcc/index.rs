@@ -8,25 +8,22 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::ops::Bound;
 
+use indexmap::IndexMap;
+
 use super::range::KeyRange;
-use super::revision::Revision;
+use super::revision::{RecordRef, Revision};
 
-/// One change of a key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct IndexEntry {
-    pub(super) revision: Revision,
-    pub(super) is_delete: bool,
-    /// The size of its record in bytes, as the quota counts it.
-    pub(super) size: u64,
-}
+/// The most keys that an [`IndexLoader`] collects before it moves them to the index.
+const MAX_COLLECTED_KEYS: usize = if cfg!(test) { 4 } else { 200_000 };
 
-/// An [`IndexEntry`] packed into sixteen bytes. The smaller integers suffice, because a transaction
-/// has fewer than 2^31 changes, and a record is smaller than 4 GiB.
+/// One change of a key, in sixteen bytes. The smaller integers suffice, because a transaction has
+/// fewer than 2^31 changes, and a record is smaller than 4 GiB.
 #[derive(Clone, Copy, Debug)]
 struct PackedEntry {
     main: i64,
     /// The `sub` of the revision, and [`DELETED_BIT`] for a deletion.
     sub_and_deleted: u32,
+    /// The size of its record in bytes, as the quota counts it.
     size: u32,
 }
 
@@ -34,11 +31,11 @@ struct PackedEntry {
 const DELETED_BIT: u32 = 1 << 31;
 
 impl PackedEntry {
-    fn new(entry: IndexEntry) -> PackedEntry {
-        let sub = u32::try_from(entry.revision.sub).unwrap_or(DELETED_BIT - 1) & !DELETED_BIT;
-        let sub_and_deleted = if entry.is_delete { sub | DELETED_BIT } else { sub };
-        let size = u32::try_from(entry.size).unwrap_or(u32::MAX);
-        PackedEntry { main: entry.revision.main, sub_and_deleted, size }
+    fn of(record: &RecordRef<'_>) -> PackedEntry {
+        let sub = u32::try_from(record.revision.sub).unwrap_or(DELETED_BIT - 1) & !DELETED_BIT;
+        let sub_and_deleted = if record.tombstone { sub | DELETED_BIT } else { sub };
+        let size = u32::try_from(record.size()).unwrap_or(u32::MAX);
+        PackedEntry { main: record.revision.main, sub_and_deleted, size }
     }
 
     fn revision(self) -> Revision {
@@ -108,6 +105,63 @@ struct KeyHistory {
     entries: IndexEntries,
 }
 
+impl KeyHistory {
+    fn of(record: &RecordRef<'_>) -> KeyHistory {
+        let generation = if record.tombstone {
+            Generation { create_revision: 0, version: 0 }
+        } else {
+            Generation { create_revision: record.create_revision, version: record.version }
+        };
+        KeyHistory { generation, entries: IndexEntries::One(PackedEntry::of(record)) }
+    }
+
+    fn append(&mut self, later: &KeyHistory) {
+        later.entries.as_slice().iter().for_each(|it| self.entries.push(*it));
+        self.generation = later.generation;
+    }
+
+    fn is_live(&self) -> bool {
+        self.generation.version > 0
+    }
+}
+
+/// Builds an index from all records of a store. It groups them by key in a hash table, because a
+/// search of the tree for each record would take half of a member's start.
+#[derive(Default)]
+pub(super) struct IndexLoader {
+    index: KeyIndex,
+    collected: IndexMap<Box<[u8]>, KeyHistory>,
+}
+
+impl IndexLoader {
+    /// Adds a record, which must be later than all others.
+    pub(super) fn add(&mut self, record: &RecordRef<'_>) {
+        let change = KeyHistory::of(record);
+        if let Some(history) = self.collected.get_mut(record.key) {
+            return history.append(&change);
+        }
+        if self.collected.len() == MAX_COLLECTED_KEYS {
+            self.move_collected();
+        }
+        self.collected.insert(record.key.into(), change);
+    }
+
+    pub(super) fn finish(mut self) -> KeyIndex {
+        self.move_collected();
+        self.index
+    }
+
+    fn move_collected(&mut self) {
+        let IndexLoader { index, collected } = self;
+        if index.keys.is_empty() {
+            index.live_key_count = collected.values().filter(|it| it.is_live()).count();
+            index.keys = collected.drain(..).collect();
+        } else {
+            collected.drain(..).for_each(|(key, history)| index.append(key, history));
+        }
+    }
+}
+
 /// The changes of all keys.
 ///
 /// A compaction hides the compacted changes from all readers at once. They are removed from memory
@@ -138,26 +192,24 @@ impl KeyIndex {
         self.live_key_count
     }
 
-    /// Adds a change of a key, and sets the generation that the key has after it. The change must
-    /// be later than all others in the index.
-    pub(super) fn insert(&mut self, key: &[u8], entry: IndexEntry, generation: Generation) {
-        let packed = PackedEntry::new(entry);
-        let mut was_live = false;
+    /// Adds a record, which must be later than all others in the index.
+    pub(super) fn insert(&mut self, record: &RecordRef<'_>) {
         // The key is copied even if the index has it already, because the copy costs less than a
         // second search of the tree.
-        match self.keys.entry(key.into()) {
+        self.append(record.key.into(), KeyHistory::of(record));
+    }
+
+    fn append(&mut self, key: Box<[u8]>, later: KeyHistory) {
+        self.live_key_count += usize::from(later.is_live());
+        match self.keys.entry(key) {
             Entry::Occupied(mut known) => {
-                let history = known.get_mut();
-                was_live = history.generation.version > 0;
-                history.entries.push(packed);
-                history.generation = generation;
+                self.live_key_count -= usize::from(known.get().is_live());
+                known.get_mut().append(&later);
             }
             Entry::Vacant(vacant) => {
-                vacant.insert(KeyHistory { generation, entries: IndexEntries::One(packed) });
+                vacant.insert(later);
             }
         }
-        let is_live = generation.version > 0;
-        self.live_key_count = self.live_key_count + usize::from(is_live) - usize::from(was_live);
     }
 
     /// The current generation of a key; `None` if the key does not exist.
@@ -295,5 +347,30 @@ impl KeyIndex {
         for key in empty {
             self.keys.remove(&key);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_loaded_index_equals_one_that_was_built_record_by_record() {
+        let (mut loader, mut expected) = (IndexLoader::default(), KeyIndex::default());
+        for main in 2..200_i64 {
+            let record = RecordRef {
+                revision: Revision { main, sub: 0 },
+                tombstone: main % 3 == 0,
+                key: &(main * main % 13).to_le_bytes(),
+                value: b"",
+                create_revision: 2,
+                version: main,
+                lease: 0,
+            };
+            loader.add(&record);
+            expected.insert(&record);
+        }
+        assert!(expected.keys.len() > MAX_COLLECTED_KEYS);
+        assert_eq!(format!("{:?}", loader.finish()), format!("{expected:?}"));
     }
 }

@@ -6,7 +6,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use super::error::{ReadError, StoreError};
-use super::index::{Generation, IndexEntry, KeyIndex};
+use super::index::{IndexLoader, KeyIndex};
 use super::range::KeyRange;
 use super::revision::{Record, RecordRef, Revision};
 use super::scan::{KeyValueHash, RetainedRecords, StoreScan};
@@ -119,6 +119,7 @@ impl Store {
         mut visit: impl FnMut(&RecordRef<'_>),
     ) -> Result<Store, StoreError> {
         let mut store = Store::new(Arc::clone(&source));
+        let mut index = IndexLoader::default();
         let mut order_error = None;
         let mut last = Revision::default();
         source.scan(Revision::default(), revision, &mut |record| {
@@ -128,13 +129,15 @@ impl Store {
                 return ControlFlow::Break(());
             }
             last = record.revision;
-            store.add_to_index(&record);
+            index.add(&record);
+            store.bytes += record.size();
             visit(&record);
             ControlFlow::Continue(())
         })?;
         if let Some(what) = order_error {
             return Err(StoreError::Damaged(what));
         }
+        store.index = index.finish();
         store.revision = revision;
         store.last_taken = Revision { main: revision, sub: i64::MAX };
         store.index.compact(compacted);
@@ -392,15 +395,8 @@ impl Store {
     }
 
     pub(super) fn add_to_index(&mut self, record: &RecordRef<'_>) {
-        let size = record.size();
-        let entry = IndexEntry { revision: record.revision, is_delete: record.tombstone, size };
-        let generation = if record.tombstone {
-            Generation { create_revision: 0, version: 0 }
-        } else {
-            Generation { create_revision: record.create_revision, version: record.version }
-        };
-        self.index.insert(record.key, entry, generation);
-        self.bytes += size;
+        self.index.insert(record);
+        self.bytes += record.size();
     }
 }
 

@@ -371,9 +371,11 @@ impl Checkpoint for SledCheckpoint {
                     new_state.header.content_checksum.remove(EntryHash::of_record(*at));
                 }
             }
-            let mut entries = ::sled::Batch::default();
+            let (mut entries, mut value) = (::sled::Batch::default(), Vec::new());
             for record in batch.puts.iter().filter(|it| !removes.contains(&it.revision)) {
-                let (key, value) = (record_key(record.revision), record.encode());
+                let key = record_key(record.revision);
+                value.clear();
+                record.borrowed().encode_parts(|part| value.extend_from_slice(part));
                 // If a log entry is applied again after a restart, its records exist already.
                 if record.revision > new_state.last_revision || !db.contains_key(key)? {
                     new_state.header.content_checksum.add(EntryHash::of_record(record.revision));

@@ -28,8 +28,9 @@ const LEAF_FANOUT: usize = 32;
 pub(super) type Db = ::sled::Db<LEAF_FANOUT>;
 
 /// The size of sled's cache in bytes. It limits only the leaves that were not modified since the
-/// database was opened. Modified leaves stay in memory until [`SledPool::reopen`].
-const CACHE_BYTES: usize = 16 << 20;
+/// database was opened. Modified leaves stay in memory until [`SledPool::reopen`]. Scans do not
+/// fill it, so only a member whose clients read many keys uses this memory.
+const CACHE_BYTES: usize = 64 << 20;
 
 /// The interval at which sled flushes by itself, about 200 days. It must never do so, but switching
 /// this off with `None` is not possible: sled would then flush at the end of every iterator.

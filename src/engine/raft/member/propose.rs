@@ -138,10 +138,10 @@ impl NodeInner {
                 let Some(peer) = self.network.peer(leader, None) else {
                     return ProposalOutcome::NotAppended;
                 };
-                match peer
-                    .call(methods::PROPOSE, command.as_bytes(), self.request_time_limit())
-                    .await
-                {
+                let call =
+                    peer.call(methods::PROPOSE, command.as_bytes(), self.request_time_limit());
+                // The box keeps the future of each proposal on the leader small.
+                match Box::pin(call).await {
                     Ok(answer) => ProposalOutcome::decode(&answer),
                     Err(error) => outcome_of_failure(&error),
                 }
