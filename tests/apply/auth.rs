@@ -76,7 +76,7 @@ fn range() -> impl Strategy<Value = (bytes::Bytes, bytes::Bytes)> {
 proptest! {
     #[test]
     fn a_range_is_permitted_exactly_if_each_of_its_keys_is(
-        grants in vec((0..2, range()), 0..8),
+        grants in vec((0..2_u8, range()), 0..8),
         requests in vec(range(), 20),
     ) {
         let (mut state, mut granted) = (protected_state(), Vec::new());

@@ -207,7 +207,7 @@ async fn a_snapshot_is_saved_over_tls_from_the_endpoint_that_answers() {
 }
 
 #[tokio::test]
-async fn files_with_users_or_damage_are_refused_and_leave_nothing_behind() {
+async fn damaged_files_are_refused_and_leave_nothing_behind_and_users_can_be_dropped() {
     let mut etcd = Member::started(Etcd).await;
     etcd.run(Etcd, &["put", "k", "a value"]);
     let intact = fs::read(save(&etcd, Etcd, "plain.db")).unwrap();

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use crate::engine::api_error::ApiError;
-use crate::engine::mvcc::RecordRef;
+use crate::engine::mvcc::{KeyRange, RecordRef};
 
 /// The largest time to live of a lease, in seconds.
 pub(super) const MAX_TTL_SECONDS: i64 = 9_000_000_000;
@@ -38,6 +38,12 @@ impl Lease {
     /// The attached keys, ascending. They are deleted when the lease is revoked.
     pub fn keys(&self) -> impl ExactSizeIterator<Item = &Bytes> {
         self.keys.iter()
+    }
+
+    /// The smallest range that contains all attached keys; `None` if there are none.
+    pub(super) fn key_span(&self) -> Option<KeyRange> {
+        let to = [&self.keys.last()?[..], &[0]].concat().into();
+        Some(KeyRange::Span { from: self.keys.first()?.clone(), to })
     }
 }
 

@@ -29,6 +29,7 @@ impl Player {
         match method {
             "Authenticate" => response["token"].take().as_str().unwrap().clone_into(token),
             // These depend on the server or on the time.
+            "RangeStream" => response["rangeResponse"]["header"] = Value::Null,
             "MemberList" | "Status" | "LeaseTimeToLive" => response = Value::Null,
             _ => {}
         }

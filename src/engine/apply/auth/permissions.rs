@@ -71,8 +71,12 @@ impl AuthStore {
         leases: impl IntoIterator<Item = &'a Lease>,
     ) -> Checked {
         self.check(caller, |roles| {
-            let mut keys = leases.into_iter().flat_map(Lease::keys);
-            keys.all(|key| self.grants(roles, access, &KeyRange::One(key.clone())))
+            let grants = |range| self.grants(roles, access, &range);
+            leases.into_iter().all(|lease| {
+                // The keys usually lie within one permission, and then their number does not matter.
+                lease.key_span().is_none_or(grants)
+                    || lease.keys().all(|key| grants(KeyRange::One(key.clone())))
+            })
         })
     }
 
