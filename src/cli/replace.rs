@@ -9,7 +9,9 @@ use super::cluster_args::ClusterArg;
 use super::observer::{ClusterState, Observer};
 use super::{BadInput, next_command};
 use crate::clock::Clock;
-use crate::cluster::{Health, Member, MemberId, NodeName, Observed, ReplaceRequest, Role, Wanted};
+use crate::cluster::{
+    Health, Member, MemberId, NodeName, Observed, ReadResult, ReplaceRequest, Role, Wanted,
+};
 use crate::execute::local::home::ClusterHome;
 use crate::plan::{self, Step, next_step};
 
@@ -61,6 +63,11 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     if !hosts.is_empty() && !hosts.iter().any(|it| it.this_host) {
         let what = "has no node on this host, so no agent would read the request; use another host";
         return Err(BadInput(format!("{} {what}", wanted.name)).into());
+    }
+    // A recorded request would be carried out whenever authentication is disabled.
+    if let ReadResult::Refused(why) = &observed.members {
+        let why = plan::Obstacle::ReadRefused(why.clone());
+        anyhow::bail!("nothing was requested; {}", Step::Blocked { why });
     }
     runtime.block_on(async {
         let member = plan::member_of(&wanted, &observed, &node);

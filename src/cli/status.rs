@@ -202,7 +202,7 @@ fn print_table(view: &StatusView) {
         println!("spec:       {problem}; the last good spec stays in force");
     }
     println!("home:       {}", view.home);
-    println!("not set up: TLS, authentication, backups (not built yet)");
+    println!("unmanaged:  TLS, authentication, backups (a cluster file cannot declare them yet)");
 }
 
 /// Prints a table of the hosts, and below it what a person should look at.

@@ -319,7 +319,8 @@ impl Refusal {
             }
             "authentication failed, invalid user ID or password" => Refusal::WrongPassword,
             "authentication is not enabled" => Refusal::AuthDisabled,
-            "permission denied" => Refusal::PermissionDenied,
+            // The second text is for a certificate that names no user.
+            "permission denied" | "user name not found" => Refusal::PermissionDenied,
             "mvcc: database space exceeded" => Refusal::NoSpace,
             "mvcc: required revision has been compacted" => Refusal::Compacted,
             "mvcc: required revision is a future revision" => Refusal::FutureRevision,

@@ -92,6 +92,13 @@ impl Client {
         let send = |channel| async { AuthClient::new(channel).authenticate(request).await };
         let token = match self.call_once(CALL_NAME, endpoint, Token::default(), send).await {
             Err(error) if error.refusal() == Some(Refusal::AuthDisabled) => Token::default(),
+            Err(ClientError::Timeout { endpoint, after, .. }) => {
+                return Err(ClientError::Timeout {
+                    call: "login, which needs a quorum,",
+                    endpoint,
+                    after,
+                });
+            }
             answer => {
                 let mut token: AsciiMetadataValue =
                     answer?.token.parse().map_err(|_| ClientError::BadAnswer {

@@ -198,8 +198,8 @@ api_errors! {
     DowngradeInProgress = FailedPrecondition, "etcdserver: cluster has a downgrade job in progress";
     /// The action of a downgrade request does not exist.
     UnknownMethod = Unknown, "etcdserver: unknown method";
-    /// Ends a watch stream that was opened without credentials.
-    AuthNowRequired = Unavailable, "quorate: authentication was enabled; open the stream again with credentials";
+    /// Ends a watch stream after authentication was enabled, or its user got a new password.
+    NewLoginRequired = Unavailable, "quorate: the stream has no valid credentials any more; log in and open it again";
     /// A request has only the hash of a password.
     HashedPassword = InvalidArgument, "quorate: hashedPassword is not accepted; send the password itself";
     /// The name of a new user or role is too long.

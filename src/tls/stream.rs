@@ -72,7 +72,10 @@ impl Stream {
 
 impl Encrypted {
     fn check_still_trusted(&self) -> io::Result<()> {
-        self.remote.rejection.get().map_or(Ok(()), |reason| Err(self.ends.report(reason)))
+        let Some(reason) = self.remote.rejection.get() else { return Ok(()) };
+        Err(self
+            .ends
+            .report(&format!("it was opened before the TLS files changed, and now {reason}")))
     }
 
     fn poll_read(

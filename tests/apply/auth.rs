@@ -64,6 +64,11 @@ fn entries_that_were_proposed_before_a_change_are_refused_after_it_and_after_a_r
         assert_eq!(apply(&mut state, Some(&root), &operation), Some(ApiError::InvalidAuthToken));
         assert_eq!(apply(&mut state, Some(&alice), &operation), Some(ApiError::PermissionDenied));
     }
+    let compact = Operation::Compact(pb::CompactionRequest::default());
+    for (name, error) in [("", ApiError::UserEmpty), ("stranger", ApiError::UserNotFound)] {
+        let caller = Caller::Certificate(name.into());
+        assert_eq!(apply(&mut state, Some(&caller), &compact), Some(error));
+    }
     metadata.retain(|(name, _)| name != "apply/auth");
     assert!(open(metadata).is_err(), "lost users must not leave the cluster open");
 }

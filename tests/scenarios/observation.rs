@@ -48,6 +48,9 @@ fn safety_5_a_member_list_that_auth_refuses_is_told_and_nothing_is_touched() {
         let all_run = engines.iter().all(|engine| engine.is_alive());
         if all_run { Ok(()) } else { Err("a member was stopped") }
     });
+    assert!(
+        cluster.quorate(&["replace", &names[0], "-y"]).text().contains("nothing was requested")
+    );
     cluster.etcdctl_says(3, &["--user", "root:secret", "auth", "disable"]);
     assert_eq!(cluster.healed(), before);
     cluster.verify_all(&promised);

@@ -22,6 +22,7 @@ use crate::clock::Moment;
 use crate::cluster::{Incarnation, MemberId};
 use crate::engine::log::Log;
 use crate::engine::replica::RaftStatus;
+use crate::engine::transport::RefusalKind;
 
 /// A running raft node. Clones refer to the same node. When the last clone is dropped, the node
 /// stops at once, as if its process had been killed; use [`RaftNode::shutdown`] for an orderly
@@ -157,6 +158,12 @@ impl RaftNode {
             () = ready => Ok(()),
             end = self.wait_exit() => Err(end),
         }
+    }
+
+    /// The last refusal by a peer, if its reason was that the peer belongs to another cluster.
+    pub fn cluster_mismatch(&self) -> Option<String> {
+        let (_, refusal) = self.inner.network.peers.last_refusal().borrow().clone()?;
+        (refusal.kind == RefusalKind::ClusterIdMismatch).then_some(refusal.detail)
     }
 
     /// The index of the first entry that the log still contains.

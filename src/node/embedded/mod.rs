@@ -194,7 +194,8 @@ impl NodeProcess {
                     if !is_ready {
                         notify::report_start_progress("waits for a quorum of the members");
                         if reminder.is_due() {
-                            tracing::info!("waits for a quorum of the members; none answers yet");
+                            let why = node.cluster_mismatch().unwrap_or("none answers yet".into());
+                            tracing::info!("waits for a quorum of the members; {why}");
                         }
                     }
                 }

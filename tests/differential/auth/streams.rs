@@ -5,6 +5,9 @@ use std::time::Duration;
 use super::{BAD_TOKEN, DENIED, FAST_HASHES, Session, enable_auth, next, start};
 use crate::member::Engine::Quorate;
 
+const LOG_IN_AGAIN: &str =
+    "Unavailable: quorate: the stream has no valid credentials any more; log in and open it again";
+
 #[tokio::test]
 async fn a_watch_ends_with_its_permission_and_the_others_on_its_stream_go_on() {
     let member = start(Quorate, &[FAST_HASHES]).await;
@@ -12,7 +15,7 @@ async fn a_watch_ends_with_its_permission_and_the_others_on_its_stream_go_on() {
     let mut anonymous = Session::new(&member, "").open("Watch", &watches[..1]).await.unwrap();
     next(&mut anonymous).await.unwrap();
     let root = enable_auth(&member).await;
-    assert!(next(&mut anonymous).await.unwrap_err().starts_with("Unavailable: quorate: auth"));
+    assert_eq!(next(&mut anonymous).await.unwrap_err(), LOG_IN_AGAIN);
 
     root.ok("RoleGrantPermission", "name: app, perm: {key: `k`}").await;
     let mut stream = Session::log_in(&member, "alice").await.open("Watch", &watches).await.unwrap();
@@ -25,7 +28,7 @@ async fn a_watch_ends_with_its_permission_and_the_others_on_its_stream_go_on() {
     assert_eq!(next(&mut stream).await.unwrap_err(), DENIED);
     assert_eq!(next(&mut stream).await.unwrap()["watchId"], "1");
     root.ok("UserChangePassword", "name: alice, password: new").await;
-    assert_eq!(next(&mut stream).await.unwrap_err(), BAD_TOKEN);
+    assert_eq!(next(&mut stream).await.unwrap_err(), LOG_IN_AGAIN);
 }
 
 #[tokio::test]

@@ -41,7 +41,11 @@ impl<R: Replica> Api<R> {
 
     async fn check_password(&self, user: &str, password: &str) -> Result<Login, ApiError> {
         loop {
-            let (hash, _) = self.password_hash(user)?;
+            let (hash, _) = self.password_hash(user).inspect_err(|error| {
+                if *error == ApiError::NoPasswordUser {
+                    tracing::warn!(user, "a login was refused, because the user has no password");
+                }
+            })?;
             if !self.passwords.verify(password, hash.clone()).await? {
                 // An unknown name is not logged, because it may be a password in the wrong field.
                 let user = if hash.is_empty() { "(unknown)" } else { user };

@@ -53,7 +53,7 @@ pub(super) fn access(method: &Method, path: &str) -> Access {
 pub(super) fn access_refusal(error: ApiError) -> Response {
     let status = match error {
         ApiError::UserEmpty | ApiError::InvalidAuthToken => StatusCode::UNAUTHORIZED,
-        ApiError::PermissionDenied => StatusCode::FORBIDDEN,
+        ApiError::PermissionDenied | ApiError::UserNotFound => StatusCode::FORBIDDEN,
         _ => StatusCode::SERVICE_UNAVAILABLE,
     };
     json_response(status, json!({ "message": error.to_string() }).to_string())

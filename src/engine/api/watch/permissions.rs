@@ -76,12 +76,12 @@ impl WatchPermissions {
         self.changes.mark_unchanged();
         let was_enabled = std::mem::replace(&mut self.was_enabled, state.auth().is_enabled());
         let cancelled = session.cancel_refused_watches(&state.kv, |range| self.check(state, range));
-        let needs_login = !cancelled.is_empty()
-            || state.auth().check_authenticated(self.caller.as_ref()).is_err();
-        // A client that has a password gets no token while authentication is disabled. After this
-        // error it logs in and resumes its watches, which it would not do with cancelled ones.
-        if needs_login && !was_enabled {
-            return Err(ApiError::AuthNowRequired);
+        let has_lost_login = self.admission_error.is_none()
+            && state.auth().check_authenticated(self.caller.as_ref()).is_err();
+        // After this error, a client with a valid password logs in and resumes its watches, which it
+        // would not do with cancelled ones.
+        if has_lost_login || !was_enabled && !cancelled.is_empty() {
+            return Err(ApiError::NewLoginRequired);
         }
         Ok(cancelled)
     }

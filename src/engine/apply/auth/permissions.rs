@@ -43,15 +43,15 @@ impl AuthStore {
     }
 
     pub(crate) fn check_root(&self, caller: Option<&Caller>) -> Checked {
-        self.check(caller, |_| false)
+        self.check_root_or(caller, |_| false)
     }
 
     pub(crate) fn check_root_or_role(&self, caller: Option<&Caller>, role: &String) -> Checked {
-        self.check(caller, |roles| roles.contains(role))
+        self.check_root_or(caller, |roles| roles.contains(role))
     }
 
     pub(crate) fn check_root_or_user(&self, caller: Option<&Caller>, user: &str) -> Checked {
-        self.check(caller, |_| caller.and_then(Caller::name) == Some(user))
+        self.check_root_or(caller, |_| caller.and_then(Caller::name) == Some(user))
     }
 
     /// Checks the right to read the range of a request.
@@ -84,6 +84,21 @@ impl AuthStore {
         self.check(caller, |roles| {
             self.grants(roles, KeyAccess::Write, range)
                 && (!prev_kv || self.grants(roles, KeyAccess::Read, range))
+        })
+    }
+
+    /// For calls that concern no keys, etcd has other errors if a certificate names no user.
+    fn check_root_or(
+        &self,
+        caller: Option<&Caller>,
+        suffice: impl FnOnce(&[String]) -> bool,
+    ) -> Checked {
+        self.check(caller, suffice).map_err(|error| match caller {
+            Some(Caller::Certificate(name)) if name.is_empty() => ApiError::UserEmpty,
+            Some(Caller::Certificate(name)) if !self.data.users.contains_key(name) => {
+                ApiError::UserNotFound
+            }
+            _ => error,
         })
     }
 
