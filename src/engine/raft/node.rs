@@ -98,6 +98,21 @@ impl NodeInner {
         self.raft.server_metrics().borrow_watched().current_leader.map(MemberId)
     }
 
+    /// Reports the leader that has just confirmed a read barrier. Its first heartbeat may come later,
+    /// and until then a restarted follower would refuse clients that require a leader.
+    fn record_confirmed_leader(&self) {
+        let Some(leader) = self.leader() else { return };
+        let now = self.shared.clock.monotonic();
+        *self.last_leader_message.lock() = Some((leader, now));
+        self.raft_status.send_if_modified(|it| {
+            let is_new = it.leader.replace(leader) != Some(leader);
+            if is_new {
+                *self.leader_since.lock() = Some(now);
+            }
+            is_new
+        });
+    }
+
     /// Whether this member is the leader, as far as raft knows.
     pub(super) fn is_leader(&self) -> bool {
         self.leader() == Some(self.own_id())
@@ -151,6 +166,7 @@ impl RaftNode {
             }
             // The log does not say how old the tokens in it are, so they may have expired.
             self.inner.shared.logins.forget_tokens();
+            self.inner.record_confirmed_leader();
             self.inner.wait_published().await;
         };
         tokio::select! {

@@ -40,6 +40,15 @@ async fn three_nodes_keep_their_users_through_kill_9_and_log_no_secret() {
     for member in &members {
         wait_ready(member).await;
     }
+    let status = Session::new(&members[0], "").ok("Status", "").await;
+    let list = Session::new(&members[0], "").ok("MemberList", "").await;
+    let follower =
+        list["members"].as_array().unwrap().iter().find(|it| it["ID"] != status["leader"]).unwrap();
+    let follower = members.iter_mut().find(|it| it.peer_url == follower["peerURLs"][0]).unwrap();
+    // A restarted follower knows the leader as soon as it serves, or resumed watches would end.
+    follower.kill();
+    wait_ready(follower.start(&flags)).await;
+    assert!(Session::new(follower, "").ok("Status", "").await["leader"].is_string());
     for (member, command) in members.iter().cycle().zip(commands) {
         etcdctl(member, command);
     }
