@@ -64,6 +64,11 @@ fn entries_that_were_proposed_before_a_change_are_refused_after_it_and_after_a_r
         assert_eq!(apply(&mut state, Some(&root), &operation), Some(ApiError::InvalidAuthToken));
         assert_eq!(apply(&mut state, Some(&alice), &operation), Some(ApiError::PermissionDenied));
     }
+    let compact = Operation::Compact(pb::CompactionRequest::default());
+    for (name, error) in [("", ApiError::UserEmpty), ("stranger", ApiError::UserNotFound)] {
+        let caller = Caller::Certificate(name.into());
+        assert_eq!(apply(&mut state, Some(&caller), &compact), Some(error));
+    }
     metadata.retain(|(name, _)| name != "apply/auth");
     assert!(open(metadata).is_err(), "lost users must not leave the cluster open");
 }
@@ -76,7 +81,7 @@ fn range() -> impl Strategy<Value = (bytes::Bytes, bytes::Bytes)> {
 proptest! {
     #[test]
     fn a_range_is_permitted_exactly_if_each_of_its_keys_is(
-        grants in vec((0..2, range()), 0..8),
+        grants in vec((0..2_u8, range()), 0..8),
         requests in vec(range(), 20),
     ) {
         let (mut state, mut granted) = (protected_state(), Vec::new());

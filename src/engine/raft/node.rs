@@ -23,6 +23,7 @@ use crate::clock::Moment;
 use crate::cluster::{Incarnation, MemberId};
 use crate::engine::log::Log;
 use crate::engine::replica::RaftStatus;
+use crate::engine::transport::RefusalKind;
 
 /// A running raft node. Clones refer to the same node. When the last clone is dropped, the node
 /// stops at once, as if its process had been killed; use [`RaftNode::shutdown`] for an orderly
@@ -101,6 +102,21 @@ impl NodeInner {
         self.raft.server_metrics().borrow_watched().current_leader.map(MemberId)
     }
 
+    /// Reports the leader that has just confirmed a read barrier. Its first heartbeat may come later,
+    /// and until then a restarted follower would refuse clients that require a leader.
+    fn record_confirmed_leader(&self) {
+        let Some(leader) = self.leader() else { return };
+        let now = self.shared.clock.monotonic();
+        *self.last_leader_message.lock() = Some((leader, now));
+        self.raft_status.send_if_modified(|it| {
+            let is_new = it.leader.replace(leader) != Some(leader);
+            if is_new {
+                *self.leader_since.lock() = Some(now);
+            }
+            is_new
+        });
+    }
+
     /// Whether this member is the leader, as far as raft knows.
     pub(super) fn is_leader(&self) -> bool {
         self.leader() == Some(self.own_id())
@@ -154,15 +170,20 @@ impl RaftNode {
             }
             // The log does not say how old the tokens in it are, so they may have expired.
             self.inner.shared.logins.forget_tokens();
+            self.inner.record_confirmed_leader();
             self.inner.wait_published().await;
-            // Clients that require a leader would be refused before, and give up their watches.
-            let _ = self.inner.raft_status.subscribe().wait_for(|it| it.leader.is_some()).await;
         };
         tokio::select! {
             biased;
             () = ready => Ok(()),
             end = self.wait_exit() => Err(end),
         }
+    }
+
+    /// The last refusal by a peer, if its reason was that the peer belongs to another cluster.
+    pub fn cluster_mismatch(&self) -> Option<String> {
+        let (_, refusal) = self.inner.network.peers.last_refusal().borrow().clone()?;
+        (refusal.kind == RefusalKind::ClusterIdMismatch).then_some(refusal.detail)
     }
 
     /// The index of the first entry that the log still contains.
