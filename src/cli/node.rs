@@ -21,8 +21,8 @@ use crate::node::prepare::StartRequest;
 use crate::node::run::{Engine, NodeRun, run_node};
 use crate::node::settings::{self, Settings};
 use crate::node::state_reporter::{ReportTargets, report_early_exit};
-use crate::node::{data, tls};
-use crate::render::{InitialState, NodeConfig, env_name};
+use crate::node::tls;
+use crate::render::{NodeConfig, env_name};
 
 /// Run one member of a cluster
 ///
@@ -264,9 +264,6 @@ fn read_setup(
         Engine::Upstream(path.clone())
     } else {
         let options = embedded::read_options(config).map_err(|e| BadInput(e.to_string()))?;
-        if is_manual_founding(args, config) {
-            options.check_for_new_cluster().map_err(|e| BadInput(e.to_string()))?;
-        }
         tls::check_files(config).map_err(|e| BadInput(e.to_string()))?;
         let json = log.json;
         *log = LogSettings { json, ..options.log.clone() };
@@ -302,13 +299,6 @@ fn read_setup(
         (engine, _) => engine,
     };
     Ok(NodeSetup { settings, engine, state_page, previous_member })
-}
-
-/// Whether a person starts this node to create a cluster.
-fn is_manual_founding(args: &Args, config: &NodeConfig) -> bool {
-    args.founding_id.is_none()
-        && config.initial_cluster_state == InitialState::New
-        && matches!(data::read_ids(Path::new(&config.data_dir)), Ok(None))
 }
 
 /// Reads the format and the level of the log. With an upstream etcd, both apply also to the lines

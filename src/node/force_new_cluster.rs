@@ -4,28 +4,23 @@
 //! which is the commit point: after a crash before it, the old data is unchanged, and after a crash
 //! behind it, the next start puts the copy in place, with or without the flag.
 //!
-//! The record stays for as long as the flag does, so that the flag takes effect only once. It is
-//! kept in the data directory, because a container may lose the node's home at every restart.
-
-use std::fs;
+//! The record stays for as long as the flag does, so that the flag takes effect only once.
 
 use serde::{Deserialize, Serialize};
 
 use super::barrier::StartRefusal;
 use super::data::{self, EngineKind};
 use super::founders::derive_founding_id;
-use super::home::{HomeError, HomeLock, NodeHome, read_json, write_json};
+use super::home::{HomeError, HomeLock, NodeHome};
 use super::notify;
 use super::prepare::{PreparedNode, lock_data, other_peer_urls, random_id, refusal};
 use super::quorum_answer::find_quorum_answer;
+use super::record_file::RecordFile;
 use super::run::NodeRun;
 use super::tls::NodeTls;
 use crate::cluster::{ClusterId, Disk, ExitKind};
 use crate::engine::raft;
 use crate::render::InitialState;
-
-/// The name begins with a dot, so that the file is not set aside with the engine's files.
-const RECORD_FILE: &str = ".quorate-forced.json";
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -36,21 +31,16 @@ enum Record {
     AppliedTo(ClusterId),
 }
 
-fn read_record(home: &NodeHome) -> Result<Option<Record>, HomeError> {
-    read_json(&home.data_dir().join(RECORD_FILE))
-}
-
-fn write_record(home: &NodeHome, record: Record) -> Result<(), HomeError> {
-    write_json(&home.data_dir(), RECORD_FILE, &record)
+impl RecordFile for Record {
+    const FILE_NAME: &'static str = ".quorate-forced.json";
 }
 
 /// Completes the switch to the new cluster, if one has begun.
 pub(super) fn finish_switch(home: &NodeHome, lock: &HomeLock) -> Result<(), StartRefusal> {
-    // If the data directory cannot be read, the checks of the start report that.
-    if !home.data_dir().join(RECORD_FILE).exists() {
+    if !Record::exists(home) {
         return Ok(());
     }
-    let Some(Record::SwitchingTo(cluster)) = read_record(home)? else { return Ok(()) };
+    let Some(Record::SwitchingTo(cluster)) = Record::read(home)? else { return Ok(()) };
     lock_data(home, lock)?;
     // The log is moved last, so with it the new data is complete.
     if matches!(data::read_ids(&home.data_dir()), Ok(Some(ids)) if ids.cluster == cluster) {
@@ -58,7 +48,7 @@ pub(super) fn finish_switch(home: &NodeHome, lock: &HomeLock) -> Result<(), Star
     } else {
         home.switch_to_cluster(lock, cluster)?;
     }
-    write_record(home, Record::AppliedTo(cluster))?;
+    Record::AppliedTo(cluster).write(home)?;
     tracing::warn!(
         "this member is now the only one of the new cluster {cluster}; take force-new-cluster out \
          of its settings, and add the other members again, with empty data dirs"
@@ -86,11 +76,7 @@ pub(super) fn check_allowed(run: &NodeRun) -> Result<(), StartRefusal> {
 
 /// Records a start without the flag, after which the flag takes effect again.
 pub(super) fn clear_record(home: &NodeHome) -> Result<(), HomeError> {
-    let path = home.data_dir().join(RECORD_FILE);
-    if !path.exists() {
-        return Ok(());
-    }
-    fs::remove_file(&path).map_err(|source| HomeError::Io { action: "remove", path, source })
+    if Record::exists(home) { Record::remove(home) } else { Ok(()) }
 }
 
 /// Applies the flag to a node that has passed all checks of a normal start.
@@ -105,9 +91,9 @@ pub(super) async fn apply(
     let current = home.read_stamp()?.ok_or_else(no_stamp)?.cluster;
     if prepared.is_first_start {
         // A joining node may have got the flag with a copy of the first member's settings.
-        write_record(home, Record::AppliedTo(current))?;
+        Record::AppliedTo(current).write(home)?;
     }
-    if read_record(home)? == Some(Record::AppliedTo(current)) {
+    if Record::read(home)? == Some(Record::AppliedTo(current)) {
         tracing::warn!(
             "force-new-cluster is ignored, because it has been set since this node became a member \
              of cluster {current}; to use it again, first start the node once without it"
@@ -130,6 +116,6 @@ pub(super) async fn apply(
     tracing::info!("copying the data of cluster {current} for the new cluster {cluster}");
     notify::report_start_progress("copies its data for a new cluster");
     home.write_recovery_draft(lock, cluster, derive_founding_id(&prepared.config)).await?;
-    write_record(home, Record::SwitchingTo(cluster))?;
+    Record::SwitchingTo(cluster).write(home)?;
     finish_switch(home, lock)
 }

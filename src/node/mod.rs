@@ -28,6 +28,7 @@ pub mod notify;
 mod peer_address;
 pub mod prepare;
 mod quorum_answer;
+mod record_file;
 pub mod restore;
 pub mod run;
 pub mod settings;

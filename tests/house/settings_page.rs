@@ -70,7 +70,6 @@ fn without_refusal(effect: Effect) -> String {
         Effect::Works("") => "works".to_owned(),
         Effect::Works(how) => format!("works: {how}"),
         Effect::Ignored(what) => format!("no effect: {what}"),
-        Effect::Missing(what) => format!("**refused** for a new cluster, else no effect: {what}"),
         Effect::UpstreamOnly => {
             "no effect: it tunes a part that only upstream's engine has".to_owned()
         }

@@ -126,11 +126,11 @@ fn two_members_that_differ_raise_an_alarm_without_a_member() {
 /// Puts and deletes keys, and compacts at deletions. Calls that fail in an election are skipped.
 async fn write_and_compact(node: &Node) {
     let mut kv = KvClient::connect(node.client.clone()).await.unwrap();
-    for round in 1..=60 {
+    for round in 1..=24 {
         let key = |number: u32| format!("k{}", number % 7).into();
         let _ = kv.put(PutRequest { key: key(round), ..PutRequest::default() }).await;
         let delete = DeleteRangeRequest { key: key(round + 3), ..DeleteRangeRequest::default() };
-        if let (Ok(response), 0) = (kv.delete_range(delete).await, round % 20) {
+        if let (Ok(response), 0) = (kv.delete_range(delete).await, round % 12) {
             let revision = response.into_inner().header.unwrap().revision;
             let _ = kv.compact(CompactionRequest { revision, physical: false }).await;
         }

@@ -196,6 +196,7 @@ fn wrong_settings_are_refused_with_the_fix_and_without_the_password() {
         ("ETCD_NAME=a\nDISCOVERY_PASSWORD=sesame", "write ETCD_DISCOVERY_PASSWORD"),
         ("discovery-config: {client: {auth: {password: [sesame]}}}", "is not text"),
         ("discovery-config: {client: {endpoints: ['127.9.3.1:1']}}", "it needs discovery-token"),
+        ("discovery: http://127.9.3.1:1/t\ndiscovery-proxy: 127.9.3.1:1", "only reached directly"),
         ("discovery-config: {password: sesame}", "client.auth.password"),
     ] {
         fs::write(&file, contents).unwrap();

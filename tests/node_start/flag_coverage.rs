@@ -6,7 +6,6 @@ use quorate::cluster::known_settings;
 use quorate::node::embedded::{Effect, setting_support};
 
 use super::settings::refused;
-use super::support::{Cluster, Engine};
 
 /// The flags with which etcd's own tests start members, apart from the groups `discovery*` and
 /// `distributed-tracing-*`, and from those in the lists below.
@@ -33,8 +32,10 @@ const TUNING: &str = "
     txn-mode-write-with-shared-buffer unsafe-no-fsync v2-deprecation warning-apply-duration";
 
 /// Settings whose feature fails with an error when it is first used.
-const FAILING_VISIBLY: &str =
-    "cors enable-pprof enable-v2 enable-v2v3 max-learners socket-reuse-port";
+const FAILING_VISIBLY: &str = "cors enable-pprof enable-v2 max-learners socket-reuse-port";
+
+/// These are not refused, because earlier releases accepted them. The warning names the risk.
+const FORMERLY_ACCEPTED: &str = "enable-lease-checkpoint enable-lease-checkpoint-persist";
 
 /// Settings for the details of a feature that is refused.
 const DETAILS: &str = "
@@ -44,35 +45,24 @@ const DETAILS: &str = "
     proxy-read-timeout proxy-refresh-interval proxy-write-timeout";
 
 #[test]
-fn common_settings_work_and_only_harmless_ones_are_ignored() {
+fn common_settings_work_and_only_the_listed_ones_are_ignored() {
     for name in COMMON.split_whitespace() {
         assert!(matches!(setting_support(name).unwrap().effect, Effect::Works(_)), "{name}");
     }
-    let harmless: BTreeSet<_> =
-        [TUNING, FAILING_VISIBLY, DETAILS].into_iter().flat_map(str::split_whitespace).collect();
+    let listed: BTreeSet<_> = [TUNING, FAILING_VISIBLY, FORMERLY_ACCEPTED, DETAILS]
+        .into_iter()
+        .flat_map(str::split_whitespace)
+        .collect();
     for setting in known_settings().map(|name| setting_support(name).unwrap()) {
         let is_ignored = matches!(setting.effect, Effect::Ignored(_) | Effect::UpstreamOnly);
-        assert!(!is_ignored || harmless.contains(setting.name), "{setting:?}");
+        assert!(!is_ignored || listed.contains(setting.name), "{setting:?}");
     }
 }
 
 #[test]
-fn a_feature_whose_absence_is_silent_is_refused_for_a_new_cluster_and_a_warning_with_data() {
-    for flag in [
-        "--enable-distributed-tracing",
-        "--enable-log-rotation",
-        "--experimental-enable-lease-checkpoint",
-        "--feature-gates=LeaseCheckpointPersist=true",
-    ] {
-        let error = refused(&[flag]);
-        let name = flag.split('=').next().unwrap();
+fn a_feature_whose_absence_would_go_unnoticed_is_refused() {
+    for name in ["enable-distributed-tracing", "enable-log-rotation"] {
+        let error = refused(&[&format!("--{name}")]);
         assert!(error.starts_with(name) && error.contains("leave it out"), "{error}");
     }
-    let cluster = Cluster::running(Engine::Embedded, 1);
-    let node = &cluster.nodes[0];
-    node.stop();
-    let start = cluster.start(node).set("ETCD_ENABLE_LOG_ROTATION", "true");
-    node.run(start.arg("--discovery-token", "unused"));
-    node.serves();
-    assert_eq!(node.said().matches("warning: ").count(), 2, "{}", node.said());
 }

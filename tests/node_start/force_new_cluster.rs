@@ -89,7 +89,10 @@ fn an_interrupted_switch_is_completed_by_the_next_start(engine: Engine) {
     tokio::runtime::Runtime::new().unwrap().block_on(draft).unwrap();
     drop(lock);
     let data = node.home.data_dir();
-    fs::write(data.join(".quorate-forced.json"), r#"{"switchingTo": "7"}"#).unwrap();
+    let record = data.join(".quorate-forced.json");
+    fs::write(&record, r#"{"format": 2, "record": {}}"#).unwrap();
+    node.refuses(forced(&cluster, node)).says("it has format 2");
+    fs::write(&record, r#"{"format": 1, "record": {"switchingTo": "7"}}"#).unwrap();
     fs::remove_file(data.join("quorate-stamp.json")).unwrap();
     node.run(cluster.start(node));
     node.serves();

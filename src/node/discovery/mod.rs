@@ -16,16 +16,15 @@ use serde::{Deserialize, Serialize};
 pub use self::settings::Discovery;
 use self::settings::Source;
 use super::barrier::StartRefusal;
-use super::home::{HomeError, HomeLock, NodeHome, read_json, write_json};
+use super::home::{HomeError, HomeLock, NodeHome};
 use super::prepare::{PreparedNode, lock_data, refusal};
+use super::record_file::RecordFile;
 use super::tls::NodeTls;
 use super::waiting::{HealthPages, WaitReminder};
 use super::{listen_urls, notify};
 use crate::cluster::{Disk, ExitKind, MemberId};
 use crate::render::{InitialState, NodeConfig};
 
-/// The name begins with a dot, so that the file is not taken for an engine's data.
-const RECORD_FILE: &str = ".quorate-discovery.json";
 /// The pause between two attempts doubles from the first value to the second.
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
 const MAX_PAUSE: Duration = Duration::from_secs(2);
@@ -35,8 +34,7 @@ const MAX_MEMBERS: usize = 100;
 /// Pairs of a member's name and one of its peer URLs.
 type InitialCluster = Vec<(String, String)>;
 
-/// What a node remembers of its discovery. It is kept in the data directory, because a container
-/// may lose the node's home at every restart.
+/// What a node remembers of its discovery.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 enum Record {
@@ -46,14 +44,8 @@ enum Record {
     Started { member: MemberId, members: InitialCluster },
 }
 
-impl Record {
-    fn read(home: &NodeHome) -> Result<Option<Record>, HomeError> {
-        read_json(&home.data_dir().join(RECORD_FILE))
-    }
-
-    fn write(&self, home: &NodeHome) -> Result<(), HomeError> {
-        write_json(&home.data_dir(), RECORD_FILE, self)
-    }
+impl RecordFile for Record {
+    const FILE_NAME: &'static str = ".quorate-discovery.json";
 }
 
 /// Why an attempt has not found the initial cluster.

@@ -9,6 +9,7 @@ use crate::cluster::{ExitKind, MemberId, checked_url, founding_member_id};
 use crate::node::founders::find_repeated_url;
 use crate::node::home::NodeHome;
 use crate::node::prepare::refusal;
+use crate::node::record_file::RecordFile;
 use crate::render::{InitialState, NodeConfig};
 
 /// The largest answer of a discovery service that is read.

@@ -10,9 +10,6 @@ pub enum Effect {
     Works(&'static str),
     /// It has no effect. It is accepted with a warning, which says what does not happen.
     Ignored(&'static str),
-    /// It has no effect, and its user might notice that only after some harm. A node that a person
-    /// starts for a new cluster refuses it. Others only warn, because earlier releases did.
-    Missing(&'static str),
     /// It has no effect, because it tunes a part that only an upstream etcd has.
     UpstreamOnly,
     /// It is refused, because the engine lacks this feature, and clients or operators would rely on
@@ -28,9 +25,7 @@ impl Effect {
             Effect::UpstreamOnly => Some(format!(
                 "--{given} is about a part that only upstream's engine has; it is ignored"
             )),
-            Effect::Ignored(what) | Effect::Missing(what) => {
-                Some(format!("--{given} has no effect here: {what}"))
-            }
+            Effect::Ignored(what) => Some(format!("--{given} has no effect here: {what}")),
             Effect::Works(_) | Effect::Refused(_) => None,
         }
     }
@@ -69,10 +64,6 @@ const fn ignored(
     SettingSupport { name, matching_values, effect: Effect::Ignored(what) }
 }
 
-const fn missing(name: &'static str, what: &'static str) -> SettingSupport {
-    SettingSupport { name, matching_values: &["false"], effect: Effect::Missing(what) }
-}
-
 const fn upstream_only(
     name: &'static str,
     matching_values: &'static [&'static str],
@@ -89,6 +80,8 @@ const fn refused(
 }
 
 const POLLED: &str = "the service is polled, so discovery-request-timeout ends a dead connection";
+const NO_LEASE_CHECKPOINTS: &str = "a new leader gives each lease its full time again, so a lease \
+                                    expires only if one leader lasts that long";
 const NO_TRACING: &str = "no spans are sent";
 /// etcd's default for `log-rotation-config-json`. With this value alone, etcd does not rotate its
 /// log either.
@@ -150,14 +143,14 @@ const SETTINGS: &[SettingSupport] = &[
     ignored("distributed-tracing-service-name", &["etcd"], NO_TRACING),
     upstream_only("downgrade-check-time", &["5s"]),
     works("election-timeout"),
-    missing("enable-distributed-tracing", NO_TRACING),
+    refused("enable-distributed-tracing", &["false"], "distributed tracing"),
     works("enable-grpc-gateway"),
-    missing("enable-lease-checkpoint", "a new leader gives each lease its full time again"),
-    missing("enable-lease-checkpoint-persist", "a new leader gives each lease its full time again"),
-    missing("enable-log-rotation", "its log file grows; logrotate with copytruncate cuts it"),
+    ignored("enable-lease-checkpoint", &["false"], NO_LEASE_CHECKPOINTS),
+    ignored("enable-lease-checkpoint-persist", &["false"], NO_LEASE_CHECKPOINTS),
+    refused("enable-log-rotation", &["false"], "log rotation"),
     ignored("enable-pprof", &["false"], "no profiles are served at /debug/pprof/"),
     ignored("enable-v2", &["false"], NO_V2_KEYS),
-    ignored("enable-v2v3", &[], NO_V2_KEYS),
+    refused("enable-v2v3", &[], "key space of API 2"),
     works_differently("feature-gates", "see below"),
     works_differently("force-new-cluster", "it takes effect once, and gives the cluster a new ID"),
     works("grpc-keepalive-interval"),

@@ -13,9 +13,8 @@ struct FeatureGate {
     flag: Option<&'static str>,
     /// Whether the embedded engine always behaves as if the feature were on.
     is_always_on: bool,
-    /// Why switching the feature has no effect. Empty if there was a flag, because `effects` says
-    /// it for the flag.
-    when_changed: &'static str,
+    /// The effect of switching the feature. If there was a flag, that of the flag counts instead.
+    when_changed: Effect,
 }
 
 const fn gate_with_former_flag(
@@ -23,16 +22,16 @@ const fn gate_with_former_flag(
     flag: &'static str,
     is_always_on: bool,
 ) -> FeatureGate {
-    FeatureGate { name, flag: Some(flag), is_always_on, when_changed: "" }
+    FeatureGate { name, flag: Some(flag), is_always_on, when_changed: Effect::Works("") }
 }
 
-const fn gate(name: &'static str, is_always_on: bool, when_changed: &'static str) -> FeatureGate {
-    FeatureGate { name, flag: None, is_always_on, when_changed }
+const fn gate(name: &'static str, is_always_on: bool, why_ignored: &'static str) -> FeatureGate {
+    FeatureGate { name, flag: None, is_always_on, when_changed: Effect::Ignored(why_ignored) }
 }
 
 #[rustfmt::skip]
 const FEATURE_GATES: &[FeatureGate] = &[
-    gate("AllAlpha", false, "it turns on no feature but the two corruption checks"),
+    FeatureGate { name: "AllAlpha", flag: None, is_always_on: false, when_changed: Effect::Works("only for the two corruption checks") },
     gate("AllBeta", true, "each feature has to be named"),
     gate_with_former_flag("CompactHashCheck", "compact-hash-check-enabled", false),
     gate("FastLeaseKeepAlive", true, "a lease is renewed by the leader at once"),
@@ -53,7 +52,7 @@ pub fn feature_gates() -> impl Iterator<Item = (&'static str, Effect)> {
 impl FeatureGate {
     fn effect(&self) -> Effect {
         let flag_effect = self.flag.and_then(setting_support).map(|it| it.effect);
-        flag_effect.unwrap_or(Effect::Ignored(self.when_changed))
+        flag_effect.unwrap_or(self.when_changed)
     }
 }
 
@@ -122,7 +121,7 @@ mod tests {
         assert_eq!(effects(unchanged), [Effect::Works(""); 3]);
         assert!(matches!(
             effects("CompactHashCheck=true,LeaseCheckpoint=true,PriorityRequest=t")[..],
-            [Effect::Works(_), Effect::Missing(_), Effect::Ignored(_)]
+            [Effect::Works(_), Effect::Ignored(_), Effect::Ignored(_)]
         ));
         for (value, message) in [
             ("Nothing=true", "unrecognized feature gate: Nothing; etcd 3.7 has AllAlpha, "),

@@ -46,8 +46,6 @@ pub struct EmbeddedOptions {
     pub log: LogSettings,
     /// One line for each setting that has no effect.
     pub warnings: Vec<String>,
-    /// The warning about a setting for which a new cluster is refused, if there is one.
-    missing_feature: Option<String>,
 }
 
 /// How the node logs, and where.
@@ -104,9 +102,6 @@ pub enum OptionError {
         /// The feature that the engine does not have.
         what: &'static str,
     },
-    /// A new cluster is to have a feature that the embedded engine does not have.
-    #[error("{0}; leave it out, or run an upstream etcd with --exec PATH")]
-    Missing(String),
     /// The engine cannot listen on a URL.
     #[error("{0}")]
     Url(String),
@@ -151,7 +146,6 @@ pub fn read_options(config: &NodeConfig) -> Result<EmbeddedOptions, OptionError>
         http_urls,
         metrics_urls,
         corruption_checks: CorruptionChecks::default(),
-        missing_feature: None,
         log: LogSettings::default(),
         warnings: tls::check_settings(config)?,
     };
@@ -176,22 +170,6 @@ impl EmbeddedOptions {
             usize::try_from(available).unwrap_or(usize::MAX).clamp(1, MAX_CONNECTIONS);
     }
 
-    /// Checks the settings for a cluster that a person is about to create.
-    ///
-    /// # Errors
-    ///
-    /// A setting has the effect [`Effect::Missing`].
-    pub fn check_for_new_cluster(&self) -> Result<(), OptionError> {
-        self.missing_feature.clone().map_or(Ok(()), |it| Err(OptionError::Missing(it)))
-    }
-
-    fn warn_of(&mut self, given: &str, effect: Effect) {
-        self.warnings.extend(effect.warning(given));
-        if matches!(effect, Effect::Missing(_)) {
-            self.missing_feature = effect.warning(given);
-        }
-    }
-
     fn apply_feature_gates(&mut self, value: &str) -> Result<(), OptionError> {
         let mut switches = gates::parse_feature_gates(value).map_err(OptionError::Gate)?;
         // As in etcd, a feature that is named overrides `AllAlpha`, in whichever order they are.
@@ -203,7 +181,7 @@ impl EmbeddedOptions {
             if matches!(name, "AllAlpha" | "CompactHashCheck") {
                 self.corruption_checks.after_compaction = is_on;
             }
-            self.warn_of(&format!("feature-gates {name}={is_on}"), effect);
+            self.warnings.extend(effect.warning(&format!("feature-gates {name}={is_on}")));
         }
         Ok(())
     }
@@ -313,7 +291,7 @@ impl EmbeddedOptions {
             let (name, value) = (given.to_owned(), value.to_owned());
             return Err(OptionError::Unsupported { name, value, what });
         }
-        self.warn_of(given, known.effect);
+        self.warnings.extend(known.effect.warning(given));
         Ok(())
     }
 }
