@@ -79,6 +79,15 @@ pub(super) fn clear_record(home: &NodeHome) -> Result<(), HomeError> {
     if Record::exists(home) { Record::remove(home) } else { Ok(()) }
 }
 
+fn draft_refusal(error: HomeError) -> StartRefusal {
+    let StartRefusal { kind, detail } = error.into();
+    // The copies of both engines report this case only in the text of an I/O error.
+    if detail.contains("its member was removed") {
+        return refusal(ExitKind::Removed, format!("{detail}; use another member, or a snapshot"));
+    }
+    refusal(kind, detail)
+}
+
 /// Applies the flag to a node that has passed all checks of a normal start.
 pub(super) async fn apply(
     home: &NodeHome,
@@ -115,7 +124,8 @@ pub(super) async fn apply(
     let cluster = ClusterId(random_id()?);
     tracing::info!("copying the data of cluster {current} for the new cluster {cluster}");
     notify::report_start_progress("copies its data for a new cluster");
-    home.write_recovery_draft(lock, cluster, derive_founding_id(&prepared.config)).await?;
+    let founding = derive_founding_id(&prepared.config);
+    home.write_recovery_draft(lock, cluster, founding).await.map_err(draft_refusal)?;
     Record::SwitchingTo(cluster).write(home)?;
     finish_switch(home, lock)
 }

@@ -123,6 +123,22 @@ fn two_members_that_differ_raise_an_alarm_without_a_member() {
     assert_eq!(wait_for_alarm(&cluster.nodes[1]), "alarm:CORRUPT \n");
 }
 
+#[test]
+fn the_store_of_an_earlier_cluster_with_the_same_ids_is_refused() {
+    let cluster = Cluster::running(Engine::Embedded, 1);
+    let node = &cluster.nodes[0];
+    let (store, earlier) = (node.home.data_dir().join("store"), cluster.dir().join("earlier"));
+    node.stop();
+    fs::rename(&store, &earlier).unwrap();
+    fs::remove_dir_all(node.home.dir()).unwrap();
+    node.run(cluster.start(node));
+    node.serves();
+    node.stop();
+    fs::remove_dir_all(&store).unwrap();
+    fs::rename(earlier, store).unwrap();
+    node.refuses(cluster.start(node)).is(ExitKind::StaleData).says("own store back");
+}
+
 /// Puts and deletes keys, and compacts at deletions. Calls that fail in an election are skipped.
 async fn write_and_compact(node: &Node) {
     let mut kv = KvClient::connect(node.client.clone()).await.unwrap();

@@ -106,3 +106,17 @@ fn an_interrupted_switch_is_completed_by_the_next_start(engine: Engine) {
     assert_eq!(node.ask(&["get", "k"]), "k\nv\n");
     assert_eq!(node.home.set_asides().unwrap().len(), 2);
 }
+
+#[test]
+fn a_member_that_has_applied_its_removal_ends_as_removed() {
+    let cluster = Cluster::running(Engine::Embedded, 2);
+    let leads =
+        |node: &&Node| node.status().is_some_and(|it| it["leader"] == it["header"]["member_id"]);
+    // A follower may be disconnected before it learns that its removal is committed.
+    let leader = eventually("a leader", || cluster.nodes.iter().find(leads));
+    let other = cluster.nodes.iter().find(|it| it.name != leader.name).unwrap();
+    Cluster::remove(other, Cluster::founder(leader));
+    leader.ended().is(ExitKind::Removed);
+    kill(other);
+    leader.refuses(forced(&cluster, leader)).is(ExitKind::Removed).says("use another member");
+}

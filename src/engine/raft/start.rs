@@ -62,6 +62,9 @@ pub enum StartError {
         /// The IDs that the log contains.
         found: MemberIds,
     },
+    /// The checkpoint has another incarnation for this member than its log has.
+    #[error("{} and the log beside it are not of the same data; put this member's own store back, or replace the member", .0.display())]
+    ForeignCheckpoint(PathBuf),
     /// Acknowledged entries are missing: they were purged from the log, but the checkpoint ends
     /// before them. The member has to be replaced.
     #[error("the log begins after entry {purged}, the checkpoint ends at entry {applied}")]
@@ -366,6 +369,11 @@ fn open_data(
     };
     let checkpoint_directory = CheckpointDirectory::new(dir.join("store"));
     let (checkpoint, applied_state) = open_checkpoint(&checkpoint_directory, &log, quota)?;
+    // With the incarnations in such a checkpoint, this member would end its intact peers as stale.
+    let published = applied_state.state.member(ids.member).and_then(|it| it.incarnation);
+    if published.is_some_and(|it| it != ids.incarnation) {
+        return Err(StartError::ForeignCheckpoint(dir.join("store")));
+    }
     Ok(OpenedData {
         log,
         checkpoint_directory,

@@ -67,7 +67,7 @@ impl From<StartError> for StartRefusal {
         let kind = match &error {
             damage if damage.is_damage() => ExitKind::DataDamaged,
             full if full.is_full() => ExitKind::DiskFull,
-            StartError::ForeignLog { .. } => ExitKind::StaleData,
+            StartError::ForeignLog { .. } | StartError::ForeignCheckpoint(_) => ExitKind::StaleData,
             StartError::Log(LogError::Missing(_)) => ExitKind::DataLost,
             StartError::AddressInUse(_) => ExitKind::AddressInUse,
             StartError::Timings(_) | StartError::InvalidFoundingMembers(_) => ExitKind::BadConfig,
