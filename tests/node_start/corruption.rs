@@ -123,14 +123,30 @@ fn two_members_that_differ_raise_an_alarm_without_a_member() {
     assert_eq!(wait_for_alarm(&cluster.nodes[1]), "alarm:CORRUPT \n");
 }
 
+#[test]
+fn the_store_of_an_earlier_cluster_with_the_same_ids_is_refused() {
+    let cluster = Cluster::running(Engine::Embedded, 1);
+    let node = &cluster.nodes[0];
+    let (store, earlier) = (node.home.data_dir().join("store"), cluster.dir().join("earlier"));
+    node.stop();
+    fs::rename(&store, &earlier).unwrap();
+    fs::remove_dir_all(node.home.dir()).unwrap();
+    node.run(cluster.start(node));
+    node.serves();
+    node.stop();
+    fs::remove_dir_all(&store).unwrap();
+    fs::rename(earlier, store).unwrap();
+    node.refuses(cluster.start(node)).is(ExitKind::StaleData).says("own store back");
+}
+
 /// Puts and deletes keys, and compacts at deletions. Calls that fail in an election are skipped.
 async fn write_and_compact(node: &Node) {
     let mut kv = KvClient::connect(node.client.clone()).await.unwrap();
-    for round in 1..=60 {
+    for round in 1..=24 {
         let key = |number: u32| format!("k{}", number % 7).into();
         let _ = kv.put(PutRequest { key: key(round), ..PutRequest::default() }).await;
         let delete = DeleteRangeRequest { key: key(round + 3), ..DeleteRangeRequest::default() };
-        if let (Ok(response), 0) = (kv.delete_range(delete).await, round % 20) {
+        if let (Ok(response), 0) = (kv.delete_range(delete).await, round % 12) {
             let revision = response.into_inner().header.unwrap().revision;
             let _ = kv.compact(CompactionRequest { revision, physical: false }).await;
         }

@@ -89,7 +89,10 @@ fn an_interrupted_switch_is_completed_by_the_next_start(engine: Engine) {
     tokio::runtime::Runtime::new().unwrap().block_on(draft).unwrap();
     drop(lock);
     let data = node.home.data_dir();
-    fs::write(data.join(".quorate-forced.json"), r#"{"switchingTo": "7"}"#).unwrap();
+    let record = data.join(".quorate-forced.json");
+    fs::write(&record, r#"{"format": 2, "record": {}}"#).unwrap();
+    node.refuses(forced(&cluster, node)).says("it has format 2");
+    fs::write(&record, r#"{"format": 1, "record": {"switchingTo": "7"}}"#).unwrap();
     fs::remove_file(data.join("quorate-stamp.json")).unwrap();
     node.run(cluster.start(node));
     node.serves();
@@ -102,4 +105,18 @@ fn an_interrupted_switch_is_completed_by_the_next_start(engine: Engine) {
     assert_ne!(cluster_id(node), ClusterId(7));
     assert_eq!(node.ask(&["get", "k"]), "k\nv\n");
     assert_eq!(node.home.set_asides().unwrap().len(), 2);
+}
+
+#[test]
+fn a_member_that_has_applied_its_removal_ends_as_removed() {
+    let cluster = Cluster::running(Engine::Embedded, 2);
+    let leads =
+        |node: &&Node| node.status().is_some_and(|it| it["leader"] == it["header"]["member_id"]);
+    // A follower may be disconnected before it learns that its removal is committed.
+    let leader = eventually("a leader", || cluster.nodes.iter().find(leads));
+    let other = cluster.nodes.iter().find(|it| it.name != leader.name).unwrap();
+    Cluster::remove(other, Cluster::founder(leader));
+    leader.ended().is(ExitKind::Removed);
+    kill(other);
+    leader.refuses(forced(&cluster, leader)).is(ExitKind::Removed).says("use another member");
 }

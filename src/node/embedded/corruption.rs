@@ -27,8 +27,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const PEER_GRACE: Duration = Duration::from_secs(5);
 /// The pause before an undecided initial check is repeated.
 const INITIAL_RETRY_PAUSE: Duration = Duration::from_secs(1);
-/// How often the check after one compaction is tried while a member gives no hash.
-const ATTEMPTS_PER_COMPACTION: u32 = 3;
 /// As in etcd, an alarm has this ID if it is unknown which member is corrupt.
 const UNKNOWN_MEMBER: MemberId = MemberId(0);
 
@@ -157,16 +155,18 @@ impl CorruptionChecker {
         if !self.checks.after_compaction {
             return;
         }
-        let (mut last_compacted, mut attempts_left) = (0, 0);
+        let (mut last_compacted, mut is_checked, mut intervals) = (0, true, 0_u64);
         loop {
             sleep(self.checks.compaction_interval).await;
             let compacted = self.node.read(|it| it.kv.compacted());
             if compacted != last_compacted {
-                (last_compacted, attempts_left) = (compacted, ATTEMPTS_PER_COMPACTION);
+                (last_compacted, is_checked, intervals) = (compacted, false, 0);
             }
-            if attempts_left > 0 && self.is_leader() {
-                let is_complete = self.check_and_raise_alarms("compaction").await;
-                attempts_left = if is_complete { 0 } else { attempts_left - 1 };
+            if !is_checked && self.is_leader() {
+                intervals += 1;
+                // While a member gives no hash, the pause doubles, because a check reads all data.
+                is_checked =
+                    intervals.is_power_of_two() && self.check_and_raise_alarms("compaction").await;
             }
         }
     }
