@@ -12,7 +12,7 @@ use crate::backup::{Result, Scratch};
 use crate::engine::snapshot_file::read_stored_records;
 
 /// The keys are divided into groups of about this many records, to bound the memory.
-const RECORDS_PER_PASS: usize = 200_000;
+const RECORDS_PER_PASS: usize = 100_000;
 
 /// The hash at the file's last revision, as if it were compacted to `compacted`.
 pub(super) fn etcd_hash(file: &File, compacted: i64, scratch: &Scratch) -> Result<u32> {

@@ -113,5 +113,6 @@ pub(in crate::backup) fn read_text_file(flag: &str, path: &Path) -> Result<Strin
     File::open(path)
         .and_then(|it| it.take(MAX_FILE_BYTES as u64 + 1).read_to_end(&mut bytes))
         .map_err(|it| invalid(it.to_string()))?;
-    decode_text(&bytes).map_err(|it| invalid(it.to_string()))
+    let text = decode_text(&bytes).map_err(|it| invalid(it.to_string()))?;
+    Ok(text.replace("\r\n", "\n").replace('\r', "\n"))
 }

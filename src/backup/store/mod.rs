@@ -4,14 +4,16 @@ mod credentials;
 mod options;
 
 use std::fs::{self, DirBuilder, File};
-use std::io::{self, Read, Seek, Write};
+use std::io::{self, BufReader, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use object_store::path::Path;
-use object_store::{Error, MultipartUpload, ObjectStore, ObjectStoreExt, PutMode};
+use object_store::{
+    Error, GetOptions, GetResultPayload, MultipartUpload, ObjectStore, ObjectStoreExt, PutMode,
+};
 use parking_lot::Mutex;
 
 use self::credentials::Variables;
@@ -21,7 +23,8 @@ use super::error::root_cause;
 use super::{BackupError, Result, block_on};
 
 /// How much of an object is transferred with one request. S3 needs at least 5 MiB.
-const PART_BYTES: u64 = 6 << 20;
+const PART_BYTES: u64 = 5 << 20;
+const BUFFER_BYTES: usize = 64 << 10;
 /// The most parts that S3 accepts for an object.
 const MAX_PARTS: u64 = 10_000;
 /// The largest object that is read into memory.
@@ -86,7 +89,7 @@ impl Store {
     pub(super) fn read(&self, name: &str) -> Result<Option<Bytes>> {
         let failed = |error| self.error("read", name, &error);
         match block_on(self.client()?.get(&name.into())) {
-            Err(Error::NotFound { .. }) => Ok(None),
+            Err(error) if is_object_missing(&error) => Ok(None),
             Ok(object) if object.meta.size > MAX_SMALL_OBJECT_BYTES => {
                 Err(BackupError::Damaged(format!("{name} is larger than 1 MiB")))
             }
@@ -135,13 +138,28 @@ impl Store {
         mut output: impl Write,
     ) -> Result<()> {
         let failed = |error| match error {
-            Error::NotFound { .. } => BackupError::Damaged(format!("{name} is missing")),
+            error if is_object_missing(&error) => {
+                BackupError::Damaged(format!("{name} is missing"))
+            }
             error => self.error("read", name, &error),
         };
         for start in (0..bytes.div_ceil(PART_BYTES)).map(|it| it * PART_BYTES) {
-            let range = start..bytes.min(start + PART_BYTES);
-            output
-                .write_all(&self.client()?.get_range(&name.into(), range).await.map_err(failed)?)?;
+            let end = bytes.min(start + PART_BYTES);
+            let options = GetOptions { range: Some((start..end).into()), ..GetOptions::default() };
+            match self.client()?.get_opts(&name.into(), options).await.map_err(failed)?.payload {
+                GetResultPayload::File(mut file, _) => {
+                    file.seek(SeekFrom::Start(start))?;
+                    io::copy(
+                        &mut BufReader::with_capacity(BUFFER_BYTES, file.take(end - start)),
+                        &mut output,
+                    )?;
+                }
+                GetResultPayload::Stream(mut pieces) => {
+                    while let Some(piece) = pieces.try_next().await.map_err(failed)? {
+                        output.write_all(&piece)?;
+                    }
+                }
+            }
         }
         Ok(())
     }
@@ -152,7 +170,8 @@ impl Store {
         loop {
             match block_on(results.next()) {
                 None => return Ok(()),
-                Some(Ok(_) | Err(Error::NotFound { .. })) => {}
+                Some(Ok(_)) => {}
+                Some(Err(error)) if is_object_missing(&error) => {}
                 Some(Err(error)) => return Err(self.error("delete from", "", &error)),
             }
         }
@@ -190,9 +209,10 @@ impl Store {
         };
         if let Some((_, answer)) = cause.split_once("status code: ") {
             let (status, body) = answer.split_once(':').unwrap_or((answer, ""));
-            let code = body.split_once("<Code>").and_then(|it| it.1.split_once('<'));
-            let code = code.map(|it| format!(" ({:.64})", it.0)).unwrap_or_default();
-            if status.starts_with("401") || status.starts_with("403") || code.contains("Token") {
+            let code = error_code(body).map(|it| format!(" ({it:.64})")).unwrap_or_default();
+            if ["401", "403"].iter().any(|it| status.starts_with(it))
+                || ["Token", "User"].iter().any(|it| code.contains(it))
+            {
                 hint = "check that the credentials are valid and may list, read, write and delete";
             } else if status.starts_with("404") {
                 hint = "create the bucket, or correct --store";
@@ -202,6 +222,19 @@ impl Store {
         let cause = self.client.lock().0.redact(&cause);
         BackupError::Store(format!("cannot {action} {}/{name}: {cause}; {hint}", self.location()))
     }
+}
+
+/// The code in the XML of an error, such as `AccessDenied`.
+fn error_code(answer: &str) -> Option<&str> {
+    Some(answer.split_once("<Code>")?.1.split_once('<')?.0)
+}
+
+/// The status 404 can also mean that the bucket or the user does not exist.
+fn is_object_missing(error: &Error) -> bool {
+    let is_about_other =
+        |code: &str| ["Bucket", "Container", "User"].iter().any(|it| code.contains(it));
+    matches!(error, Error::NotFound { .. })
+        && !error_code(&root_cause(error)).is_some_and(is_about_other)
 }
 
 /// A missing directory is never created, because it may be on a volume that is not mounted.

@@ -10,6 +10,7 @@ use crate::backup::{
 };
 use crate::cli::BadInput;
 use crate::cli::tls_args::TlsArgs;
+use crate::cli::user_args::UserArgs;
 use crate::client::Client;
 use crate::cluster::{ClusterId, checked_url};
 
@@ -88,6 +89,8 @@ pub(super) struct SourceArgs {
     endpoints: Vec<String>,
     #[command(flatten)]
     tls: TlsArgs,
+    #[command(flatten)]
+    user: UserArgs,
 }
 
 impl SourceArgs {
@@ -104,8 +107,10 @@ impl SourceArgs {
         };
         let endpoints: Result<Vec<_>, _> = self.endpoints.iter().map(url).collect();
         let endpoints = endpoints.map_err(|it| BadInput(format!("--endpoints: {it}")))?;
-        let tls = self.tls.load()?;
-        Ok(Source::new(endpoints, |timeout| Client::with_tls(timeout, tls.clone())))
+        let (tls, credentials) = (self.tls.load()?, self.user.credentials()?);
+        Ok(Source::new(endpoints, |timeout| {
+            Client::with_tls(timeout, tls.clone()).with_credentials(credentials.clone())
+        }))
     }
 }
 

@@ -51,7 +51,7 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
         return Ok(ExitCode::SUCCESS);
     }
     if listings.is_empty() {
-        println!("No backups were found in {store}. `quorate backup run` takes them.");
+        println!("No backups were found in {store}. Give the same --store as to the job.");
     }
     for Listing { timeline, bytes, restorable, fulls, problems } in listings {
         println!(

@@ -93,3 +93,26 @@ async fn with_fulls_only_the_timeline_outlasts_a_compaction() {
     assert_eq!(backups.expect("get a", 0, ""), "a\n2\n");
     assert!(!backups.path(&format!("store/{timeline}/log")).exists());
 }
+
+#[tokio::test]
+async fn a_cluster_with_authentication_is_backed_up_with_its_users() {
+    let (live, backups) = (Member::started(Engine::Quorate).await, Backups::new());
+    for command in
+        ["user add root:secret", "role add root", "user grant-role root root", "auth enable"]
+    {
+        etcdctl(&live, command);
+    }
+    backups.expect(&format!("run --endpoints={}", live.client_url), 1, "--user with the role root");
+    let job = backups.start(&live, &["--user=root:secret"]);
+    let first = job.wait_until(|it| it.last_drill.is_some());
+    assert!(first.last_drill.unwrap().proven_restore().is_some(), "{}", job.log());
+    etcdctl(&live, "user add app:other --user=root:secret");
+    job.wait_until(|it| it.last_full.unwrap().time > first.last_full.unwrap().time);
+    etcdctl(&live, "put a 1 --user=root:secret");
+    job.stop();
+
+    backups.expect("export out.db", 0, "revision 2 ");
+    let file = fs::File::open(backups.path("out.db")).unwrap();
+    let auth = quorate::engine::snapshot_file::summarize(file).unwrap().0.auth;
+    assert_eq!((auth.is_enabled, auth.users.len()), (true, 2));
+}
