@@ -6,12 +6,14 @@ use std::time::Duration;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 
 use super::{BackupError, Result, block_on};
-use crate::client::{Client, Refusal, Status};
+use crate::client::{Client, ClientError, Refusal, Status};
 
 /// Short enough to change to another member before the changes are overdue.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// A member reads all its data before it returns a hash, or the first piece of a snapshot.
 pub(super) const SCAN_TIMEOUT: Duration = Duration::from_secs(600);
+/// For the second attempt to log in. A password with a high bcrypt cost takes seconds to check.
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long the other members may take once one has answered.
 const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -25,7 +27,7 @@ pub struct Source {
 }
 
 impl Source {
-    /// `new_client` makes a client with the given timeout.
+    /// `new_client` makes a client with the given timeout. The clients have to share their login.
     pub fn new(endpoints: Vec<String>, new_client: impl Fn(Duration) -> Client) -> Source {
         Source {
             endpoints,
@@ -80,7 +82,15 @@ impl Source {
 
     /// A status that includes every write that was acknowledged before this call.
     pub(super) async fn current_status(&self, endpoint: &str) -> Result<Status> {
-        self.client.get(endpoint, &[0], false).await.map_err(|error| match error.refusal() {
+        let mut read = self.client.get(endpoint, &[0], false).await;
+        if matches!(read, Err(ClientError::Timeout { call: "login", .. }))
+            && let Ok(login) =
+                tokio::time::timeout(LOGIN_TIMEOUT, self.scan_client.log_in(endpoint)).await
+        {
+            login?;
+            read = self.client.get(endpoint, &[0], false).await;
+        }
+        read.map_err(|error| match error.refusal() {
             Some(Refusal::AuthRequired | Refusal::PermissionDenied) => {
                 BackupError::Cluster(format!("{error}; name a --user with the role root"))
             }

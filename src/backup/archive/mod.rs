@@ -107,7 +107,7 @@ impl Archive {
         let value: Value = serde_json::from_slice(&bytes).map_err(damaged)?;
         if let Some(format) = value["format"].as_u64().filter(|it| *it > FORMAT) {
             return Err(BackupError::Invalid(format!(
-                "{name} has format {format}, and this release reads format {FORMAT}; use a newer one"
+                "{name} has format {format}, and this release reads format {FORMAT}; upgrade"
             )));
         }
         serde_json::from_value(value).map(Some).map_err(damaged)

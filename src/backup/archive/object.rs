@@ -61,7 +61,8 @@ impl Object {
 
     /// Whether this is a segment with the changes of a revision.
     pub(in crate::backup) fn has_changes_of(&self, revision: i64) -> bool {
-        matches!(self.content, Content::Segment(first) if (first..=self.revision).contains(&revision))
+        revision <= self.revision
+            && matches!(self.content, Content::Segment(first) if first <= revision)
     }
 
     fn stem(&self, timeline: Timeline) -> String {

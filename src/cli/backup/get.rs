@@ -27,7 +27,7 @@ const CONCURRENT_PUTS: usize = 8;
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   quorate backup get --store /srv/backups --prefix /app/ --at \"10m ago\"
-  quorate backup get --store /srv/backups --prefix /app/ --at 4710 --put --endpoints 10.0.0.1:2379")]
+  quorate backup get --store /srv/backups --prefix /app/ --at 4710 --put --endpoints HOST:2379")]
 pub(super) struct Args {
     #[command(flatten)]
     keys: KeyArgs,

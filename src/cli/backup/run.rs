@@ -32,13 +32,15 @@ pub(super) struct Args {
     #[arg(long, value_name = "CRON", default_value = "0 3 * * *")]
     full_schedule: Schedule,
     /// The most seconds of writes that may be lost; with 0, only fulls are stored
-    #[arg(long, value_name = "N", default_value_t = 10, value_parser = value_parser!(u32).range(..=300))]
+    #[arg(long, value_name = "N", default_value_t = 10)]
+    #[arg(value_parser = value_parser!(u32).range(..=300))]
     changes_seconds: u32,
     /// Keep each moment of this many days restorable
     #[arg(long, value_name = "N", default_value_t = 14)]
     keep_days: u32,
     /// Keep at least this many fulls, and all changes since
-    #[arg(long, value_name = "N", default_value_t = 7, value_parser = value_parser!(u32).range(1..))]
+    #[arg(long, value_name = "N", default_value_t = 7)]
+    #[arg(value_parser = value_parser!(u32).range(1..))]
     keep_fulls: u32,
     /// When to restore the backup and compare it with the cluster
     #[arg(long, value_name = "CRON", default_value = "0 5 * * 0")]

@@ -96,7 +96,8 @@ async fn with_fulls_only_the_timeline_outlasts_a_compaction() {
 
 #[tokio::test]
 async fn a_cluster_with_authentication_is_backed_up_with_its_users() {
-    let (live, backups) = (Member::started(Engine::Quorate).await, Backups::new());
+    let (mut live, backups) = (Member::new(Engine::Quorate, "only"), Backups::new());
+    live.start(&["--bcrypt-cost=4"]).wait_ready().await;
     for command in
         ["user add root:secret", "role add root", "user grant-role root root", "auth enable"]
     {
