@@ -150,8 +150,11 @@ class Cluster(ExitStack):
         if self.has_auth:
             self.flags += ["--bcrypt-cost=4"]
 
-    def found(self, size):
+    def found(self, size, snapshot):
         for member in [self.new_member() for _ in range(size)]:
+            if snapshot:
+                restore = [os.environ["QUORATE"], "snapshot", "restore", snapshot]
+                subprocess.run(restore + self.identity(member), cwd=self.directory, check=True)
             self.start(member)
         anonymous = self.tool().using(user="")
         wait_for(lambda: anonymous.json("endpoint health"))
@@ -164,15 +167,19 @@ class Cluster(ExitStack):
         self.members.append(Member(f"m{len(self.members)}", self.scheme))
         return self.members[-1]
 
-    def start(self, member, state="new"):
-        flags = as_flags(
+    def identity(self, member):
+        return as_flags(
             name=member.name,
             data_dir=member.name,
+            initial_advertise_peer_urls=member.peer_url,
+            initial_cluster=",".join(f"{it.name}={it.peer_url}" for it in self.members),
+        )
+
+    def start(self, member, state="new"):
+        flags = self.identity(member) + as_flags(
             listen_client_urls=member.url,
             advertise_client_urls=member.url,
             listen_peer_urls=member.peer_url,
-            initial_advertise_peer_urls=member.peer_url,
-            initial_cluster=",".join(f"{it.name}={it.peer_url}" for it in self.members),
             initial_cluster_state=state,
         )
         member.process = self.spawn(member.name, ENGINES[self.engine] + flags + self.flags)

@@ -18,11 +18,11 @@ def start_cluster(tmp_path):
     """A function that starts clusters, which end with the test."""
     with ExitStack() as clusters:
 
-        def start(engine, security="plain", size=3, flags=()):
+        def start(engine, security="plain", size=3, flags=(), snapshot=None):
             directory = Path(tempfile.mkdtemp(prefix=f"{engine}-", dir=tmp_path))
             print(f"The logs are in {directory}")
             cluster = clusters.enter_context(Cluster(engine, directory, security, flags))
-            cluster.found(size)
+            cluster.found(size, snapshot)
             return cluster
 
         yield start

@@ -210,11 +210,29 @@ def test_users_get_the_rights_of_their_roles(start_cluster, engine, program, sec
     anonymous("put app/a 2", error="permission denied")
 
 
-def test_a_downgrade_is_answered(start_cluster, engine):
+def test_a_watch_and_a_lock_outlast_a_kill_of_each_member(start_cluster, engine):
+    cluster = start_cluster(engine, "tls")
+    ctl = cluster.tool()
+    with ctl.start("watch key --rev=1") as watch, ctl.start("lock mutex --ttl=30") as owner:
+        [lock] = owner.read_lines(1)
+        for member in cluster.members:
+            member.kill()
+            put_once = f'version("{member.name}") = "0"\n\nput {member.name} 1\nput key {member.name}'
+            wait_for(lambda: ctl("txn", stdin=f"{put_once}\n\n\n"))
+            assert watch.read_lines(3) == ["PUT", "key", member.name]
+            cluster.start(member)
+            cluster.wait_until_healthy()
+        assert owner.poll() is None and ctl("get mutex --prefix --keys-only") == lock
+
+
+def test_a_downgrade_is_enabled_and_cancelled(start_cluster, engine):
     ctl = start_cluster(engine, size=1).tool()
-    ctl("downgrade cancel")
     ctl("downgrade validate 3.4", error="invalid downgrade target version")
-    ctl("downgrade enable 3.4", error="invalid downgrade target version")
+    assert "validate success" in ctl("downgrade validate 3.6")
+    ctl("downgrade enable 3.6")
+    assert ctl.json("endpoint status")[0]["Status"]["downgradeInfo"]["targetVersion"] == "3.6.0"
+    ctl("downgrade cancel")
+    assert ctl.json("endpoint status")[0]["Status"]["downgradeInfo"] == {}
 
 
 def test_the_load_checks_run_without_errors(start_cluster, engine):

@@ -141,6 +141,19 @@ def test_controllers_work_before_and_after_the_leader_is_killed(start_cluster, e
     assert re.search(from_cache, kubernetes.get("/metrics").text)
 
 
+def test_kubernetes_moves_from_etcd_with_a_snapshot(start_cluster):
+    read = "get namespaces,secrets,clusterroles -o yaml"
+    with start_cluster("etcd", "tls", size=1) as etcd:
+        kubectl = Kubernetes(etcd).kubectl
+        kubectl("create namespace shop")
+        kubectl("create secret generic moved --from-literal=key=value")
+        objects = kubectl(read)
+        etcd.tool()("snapshot save saved.db")
+    kubectl = Kubernetes(start_cluster("quorate", "tls", snapshot=etcd.path("saved.db"))).kubectl
+    assert kubectl(read) == objects
+    kubectl("delete secret moved")
+
+
 def create_config_map(kubernetes, session, name):
     body, start = {"metadata": {"name": name}}, time.monotonic()
     response = session.post(kubernetes.url + CONFIG_MAPS, json=body, timeout=TIMEOUT_SECONDS)
