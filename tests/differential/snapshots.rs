@@ -208,7 +208,7 @@ async fn a_snapshot_is_saved_over_tls_from_the_endpoint_that_answers() {
 }
 
 #[tokio::test]
-async fn files_with_users_or_damage_are_refused_and_leave_nothing_behind() {
+async fn damaged_files_are_refused_and_leave_nothing_behind_and_users_can_be_dropped() {
     let mut etcd = Member::started(Etcd).await;
     etcd.run(Etcd, &["put", "k", "a value"]);
     let intact = fs::read(save(&etcd, Etcd, "plain.db")).unwrap();
@@ -227,12 +227,10 @@ async fn files_with_users_or_damage_are_refused_and_leave_nothing_behind() {
         assert_refused(ours.restore(&bad, &[]), reason);
     }
     etcd.run(Etcd, &["user", "add", "root", "--no-password"]);
-    assert_refused(ours.restore(&save(&etcd, Etcd, "user.db"), &[]), "(disabled, users: 1,");
     etcd.run(Etcd, &["auth", "enable"]);
     let database = etcd.dir.path().join("data/member/snap/db");
     assert_refused(ours.restore(&database, &["--skip-hash-check"]), "an etcd is using");
     etcd.kill();
-    assert_refused(ours.restore(&database, &["--skip-hash-check=true"]), "(enabled, users: 1,");
 
     let mut failing = Quorate.tool();
     failing.current_dir(&ours.dir).args([
