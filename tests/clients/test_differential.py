@@ -14,6 +14,6 @@ RELEASES = [*map(Path, os.environ["OLDER_ETCD_DIRS"].split(":")), NEWEST_ETCD]
 def test_quorate_agrees_with(release):
     command = [Path(os.environ["CLIENTS_DIR"]) / "differential.test"]
     if release != NEWEST_ETCD:
-        command.append("snapshots::")
+        command.append("snapshots")
     programs = {"ETCD": release / "etcd", "ETCDUTL": release / "etcdutl"}
     subprocess.run(command, env=os.environ | programs, check=True)

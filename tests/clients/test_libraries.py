@@ -8,7 +8,7 @@ import pytest
 
 BUILT = Path(os.environ["CLIENTS_DIR"])
 SUITES = {
-    "golang": (BUILT / "go.test", "-test.v"),
+    "golang": (BUILT / "go.test", "-test.v -test.timeout=100s"),
     "rust": (BUILT / "rust.test", "--test-threads=1"),
     "nodejs": ("node", shlex.quote(str(BUILT / "node/etcd3.test.js"))),
 }

@@ -88,6 +88,7 @@ fn requests() -> Vec<Ask> {
         Ask::Downgrade(DowngradeRequest { action: 0, version: "no version".to_owned() }),
         Ask::Downgrade(DowngradeRequest { action: 0, version: "3.1".to_owned() }),
         Ask::Downgrade(DowngradeRequest { action: 1, version: "4.0.0".to_owned() }),
+        Ask::Range(sorted(0, 3)),
         // Sort options that there are not.
         Ask::Range(sorted(3, 0)),
         Ask::Range(sorted(1, 5)),

@@ -27,7 +27,9 @@ async fn change_a_learner(engine: Engine, urls: &[String]) -> [Vec<etcdserverpb:
     let mut updated = client.member_update(update).await.unwrap().into_inner().members;
     if engine == Etcd {
         // etcd 3.4 lists an updated learner as a voter.
-        updated.iter_mut().for_each(|it| it.is_learner = true);
+        for listed in &mut updated {
+            listed.is_learner = true;
+        }
     }
     member.run(Etcd, &["put", "k", "v"]);
     let removed = client.member_remove(MemberRemoveRequest { id }).await.unwrap().into_inner();
