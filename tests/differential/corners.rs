@@ -88,7 +88,7 @@ fn requests() -> Vec<Ask> {
         Ask::Downgrade(DowngradeRequest { action: 0, version: "no version".to_owned() }),
         Ask::Downgrade(DowngradeRequest { action: 0, version: "3.1".to_owned() }),
         Ask::Downgrade(DowngradeRequest { action: 1, version: "4.0.0".to_owned() }),
-        Ask::Range(sorted(0, 3)),
+        Ask::Range(RangeRequest { keys_only: true, ..sorted(0, 3) }),
         // Sort options that there are not.
         Ask::Range(sorted(3, 0)),
         Ask::Range(sorted(1, 5)),
@@ -100,7 +100,7 @@ fn requests() -> Vec<Ask> {
         txn(vec![range(get("a")); 6]),
         txn(vec![range(get("a")); 7]),
         txn(vec![write(put("a", 0)), write(put("a", 0))]),
-        txn(vec![write(put("c", 0)), Request::RequestDeleteRange(delete("a"))]),
+        txn(vec![write(put("c", 0)), Request::RequestDeleteRange(delete("b"))]),
         txn(vec![write(put("c", 99))]),
         txn(vec![
             Request::RequestDeleteRange(delete("a")),

@@ -318,6 +318,17 @@ const DIFFERENCES: &[Difference] = &[
         }),
     },
     Difference {
+        what: "ranges without values",
+        reason: "etcd 3.7 reads them from its index, which has no leases; ours tells the leases as \
+                 earlier ones do",
+        of: |version| version >= (3, 7),
+        how: Unasked(|ask, _| match ask {
+            Ask::Range(it) | Ask::RangeStream(it) => std::mem::take(&mut it.keys_only),
+            Ask::Txn(it) => ask_for_values(it),
+            _ => false,
+        }),
+    },
+    Difference {
         what: "sort targets that there are not",
         reason: "the process of etcd 3.4 ends of them; later ones refuse them as ours does",
         of: BEFORE_3_5,
@@ -456,6 +467,15 @@ fn deletes(it: &mut TxnRequest) -> bool {
         Request::RequestDeleteRange(_) => true,
         Request::RequestTxn(it) => deletes(it),
         _ => false,
+    })
+}
+
+/// Turns `keys_only` off in every range; false if none had it.
+fn ask_for_values(it: &mut TxnRequest) -> bool {
+    operations(it).fold(false, |changed, op| match op {
+        Request::RequestRange(it) => std::mem::take(&mut it.keys_only) | changed,
+        Request::RequestTxn(it) => ask_for_values(it) | changed,
+        _ => changed,
     })
 }
 
