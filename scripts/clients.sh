@@ -51,7 +51,7 @@ build_test() {
     name=$1
     shift
     cargo test --locked --no-run --message-format=json-render-diagnostics "$@" >"$built/$name.json"
-    ln -sf "$(sed -n 's/.*"kind":\["test"\].*"executable":"\([^"]*\)".*/\1/p' "$built/$name.json")" "$built/$name.test"
+    ln -sf "$(sed -n 's/.*"test":true},"features".*"executable":"\([^"]*\)".*/\1/p' "$built/$name.json")" "$built/$name.test"
 }
 build_test rust --manifest-path $suites/rust/Cargo.toml --target-dir "$built/rust"
 build_test differential --test differential

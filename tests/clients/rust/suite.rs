@@ -1,5 +1,7 @@
 //! The crate `etcd-client`, on the cluster that etcdctl's variables name.
 
+#![cfg(test)]
+
 use std::time::Duration;
 use std::{env, fs};
 
