@@ -115,10 +115,14 @@ impl Job {
             });
             match result {
                 Ok(reason) => ended = reason,
-                Err(error @ BackupError::Owned(_)) => return Err(error),
+
                 Err(error) if self.is_stopping() => return Err(error),
                 Err(error @ BackupError::Cluster(_)) => {
                     self.report(Activity::Cluster, Some(&error));
+                }
+                Err(BackupError::Owned(place)) => {
+                    let error = BackupError::Store(format!("the claim on {place} was replaced"));
+                    self.report(Activity::Store, Some(&error));
                 }
                 Err(error) => self.report(Activity::Store, Some(&error)),
             }
@@ -126,7 +130,12 @@ impl Job {
                 return Ok(());
             }
             std::thread::sleep(RETRY_PAUSE);
-            opened = Session::open(self, ended.as_deref());
+            // A claim is also lost if a volume is mounted again. Only this shows whether another
+            // job really runs.
+            opened = match Session::open(self, ended.as_deref()) {
+                Err(error @ BackupError::Owned(_)) => return Err(error),
+                opened => opened,
+            };
         }
     }
 

@@ -139,6 +139,10 @@ fn choose_timeline(job: &Job, cluster: ClusterId, ended: Option<&str>) -> Result
         head.last_gap = Some(Gap { after_revision: catalog.last_revision(), time, reason });
         let too_high = || BackupError::Invalid(format!("--store: {last} is no timeline; move it"));
         timeline.number = last.number.checked_add(1).ok_or_else(too_high)?;
+    } else if job.state().timeline.is_some_and(|it| it.cluster == cluster) {
+        let reason = "all earlier backups have disappeared; check that the store is mounted";
+        tracing::error!("{reason}");
+        head.last_gap = Some(Gap { after_revision: 0, time: Clock.now(), reason: reason.into() });
     }
     let (complete_until, (endpoint, status)) = (Clock.now(), job.source.best_member()?);
     let (revision, raft_index) = (status.revision, status.applied_index);

@@ -60,7 +60,8 @@ impl Store {
         check_directory(self.location()).map_err(BackupError::Store)?;
         let variables = Variables::read(&self.options)?;
         let mut current = self.client.lock();
-        if current.0 != variables {
+        // The client of a directory resolves symbolic links only when it is made.
+        if current.0 != variables || matches!(self.location(), Location::Path(_)) {
             *current = (variables.clone(), self.options.build_client(&variables)?);
         }
         Ok(Arc::clone(&current.1))

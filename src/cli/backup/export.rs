@@ -1,6 +1,8 @@
 //! The command `quorate backup export`, which writes a snapshot file from the backups.
 
-use std::path::PathBuf;
+use std::fs::File;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::Context;
@@ -8,9 +10,11 @@ use anyhow::Context;
 use super::args::{POINT_HELP, StoreArgs, TimelineArgs};
 use super::{print_warnings, run_interruptibly};
 use crate::backup::{Point, Reader, Timeline};
+use crate::cli::BadInput;
 use crate::cli::inspect::human_bytes;
 use crate::cli::next_command::shell_quote;
 use crate::cli::snapshot::save::{create_partial_file, persist};
+use crate::engine::snapshot_file::{FileError, read_stored_records};
 
 /// Write a snapshot file with the state at a time or revision
 ///
@@ -31,6 +35,7 @@ pub(super) struct Args {
 pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let (archive, _scratch) = args.store.open(&[])?;
     let partial = create_partial_file(&args.file)?;
+    check_replaceable(&args.file)?;
     let file = partial.as_file().try_clone()?;
     let (Timeline { cluster, number }, revision) = run_interruptibly(move |bar| {
         let catalog = args.timelines.catalog_at(&archive, args.at)?;
@@ -47,4 +52,17 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
     );
     println!("Restore it with: quorate snapshot restore {path} --data-dir DIR");
     Ok(ExitCode::SUCCESS)
+}
+
+/// Only a snapshot or an empty file is replaced, so that a typing error cannot destroy the key.
+fn check_replaceable(path: &Path) -> anyhow::Result<()> {
+    if path.metadata().is_ok_and(|it| it.len() > 0) {
+        let file = File::open(path).with_context(|| format!("cannot read {}", path.display()))?;
+        let stop_at_first_record = |_| Err(ErrorKind::Interrupted.into());
+        if let Err(FileError::NotASnapshot(_)) = read_stored_records(file, stop_at_first_record) {
+            let text = format!("{} exists and is no snapshot; name another file", path.display());
+            return Err(BadInput(text).into());
+        }
+    }
+    Ok(())
 }

@@ -121,7 +121,12 @@ fn put_keys(
 ) -> anyhow::Result<ExitCode> {
     let (total, endpoint) = (keys.len(), source.best_member()?.0);
     let put = |kv: anyhow::Result<KeyValue>| async move {
-        anyhow::Ok(put_key(source.client(), endpoint, &kv?, overwrites).await?)
+        let kv = kv?;
+        let outcome = put_key(source.client(), endpoint, &kv, overwrites).await?;
+        if matches!(outcome, Outcome::HasOtherValue | Outcome::LeaseEnded) {
+            print_warnings(bar, &[format!("left out {}", printable(&kv.key))]);
+        }
+        anyhow::Ok(outcome)
     };
     let mut outcomes = stream::iter(keys).map(put).buffer_unordered(CONCURRENT_PUTS);
     let [mut written, mut unchanged, mut different, mut expired] = [0_usize; 4];

@@ -7,13 +7,14 @@ use serde::Serialize;
 use super::args::{StoreArgs, TimelineArgs};
 use super::run_interruptibly;
 use crate::backup::{Catalog, FullState, RestorableRange, Timeline, format_time};
+use crate::cli::EXIT_DEGRADED;
 use crate::cli::inspect::human_bytes;
 use crate::cli::status::OutputFormat;
 
 /// Show the backups in a store, and what can be restored from them
 ///
 /// Needs no key and no cluster. It looks only at names and sizes; `quorate backup verify` checks
-/// the content.
+/// the content. The exit code is 3 if something is damaged or missing.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
     /// The output format
@@ -47,8 +48,10 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
         problems: it.problems(),
     };
     let listings: Vec<_> = catalogs.iter().map(to_listing).collect();
+    let is_intact = listings.iter().all(|it| it.problems.is_empty());
+    let code = if is_intact { ExitCode::SUCCESS } else { ExitCode::from(EXIT_DEGRADED) };
     if args.output.print_unless_table(&listings)? {
-        return Ok(ExitCode::SUCCESS);
+        return Ok(code);
     }
     if listings.is_empty() {
         println!("No backups were found in {store}. Give the same --store as to the job.");
@@ -74,7 +77,7 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
             println!("  damaged     {problem}");
         }
     }
-    Ok(ExitCode::SUCCESS)
+    Ok(code)
 }
 
 pub(super) fn describe_range(range: &RestorableRange) -> String {

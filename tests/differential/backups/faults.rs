@@ -53,6 +53,25 @@ async fn no_change_is_lost_to_a_killed_job_or_an_outage_of_store_or_cluster() {
 }
 
 #[tokio::test]
+async fn an_unmounted_store_is_reported_and_continued_when_it_is_back() {
+    let (live, backups) = (Member::started(Engine::Quorate).await, Backups::new());
+    let job = backups.start(&live, QUIET);
+    job.wait_for(1, 1);
+    let mount = |dir: &str| {
+        fs::remove_file(backups.path("store")).unwrap();
+        job.wait_until(|it| it.problems.contains_key("store"));
+        std::os::unix::fs::symlink(dir, backups.path("store")).unwrap();
+    };
+    fs::create_dir(backups.path("empty")).unwrap();
+    mount("empty");
+    let gap = job.wait_for(1, put(&live, "a", "1").await).last_gap.unwrap();
+    assert!(gap.reason.contains("disappeared"), "{gap:?}");
+    mount("volume");
+    job.wait_for(1, put(&live, "a", "2").await);
+    backups.expect("list", 0, "revisions 1 to 3");
+}
+
+#[tokio::test]
 async fn a_second_job_is_refused_and_a_frozen_one_ends_after_a_takeover() {
     let (live, backups) = (Member::started(Engine::Quorate).await, Backups::new());
     // The longer period keeps the claim valid on a busy machine.
@@ -136,6 +155,7 @@ async fn a_drill_names_a_damaged_object_and_what_is_still_good() {
     fs::write(&segments[2], &intact[..10]).unwrap();
     backups.expect("export out.db", 2, "is truncated");
     fs::remove_file(&segments[2]).unwrap();
+    backups.expect("list", 3, "is missing");
     backups.expect("export out.db", 2, "after revision 3 is missing");
     fs::write(&segments[2], vec![0; intact.len()]).unwrap();
     backups.expect("export out.db", 2, "wrong checksum");

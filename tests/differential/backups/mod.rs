@@ -72,6 +72,7 @@ async fn back_up_and_restore(engine: Engine, other_engine: Engine) {
     assert!(keys.iter().map(|it| &it.value[..]).eq([&b"second"[..], b"\0\xff", b"held", b""]));
     assert_eq!(format!("{:016x}", keys[2].lease), lease);
 
+    backups.expect("export key", 2, "is no snapshot");
     backups.replace_key();
     backups.expect("export wrong.db", 2, "wrong key");
     fs::remove_file(backups.path("key")).unwrap();
