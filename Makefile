@@ -119,13 +119,15 @@ generate: prepare ## Write crds/ anew from the Rust types, and what is made from
 	@$(OUT)/debug/quorate crd > crds/.new && mv crds/.new crds/etcdclusters.quorate.dev.yaml
 	@sh scripts/generated.sh
 
-bench: prepare ## The benchmarks
-	$(plain) cargo bench --locked $(ARGS)
+bench: prepare ## The benchmarks. The race builds the newest etcd with Go, unless QUORATE_RACE_BASELINES is set
+	@etcds=$${QUORATE_RACE_BASELINES:-$$(sh scripts/build-etcd.sh)/etcd} && \
+		QUORATE_RACE_BASELINES=$$etcds $(plain) cargo bench --locked $(ARGS)
 
 torture: prepare ## ROUNDS=25 rounds of faults under `up`, nodes without power, the deep walk, scenarios
 	QUORATE_WALK=deep $(MAKE) walk
 	cargo test --locked --test log -- --ignored --nocapture torture
 	cargo test --locked --test checkpoint -- --ignored endless_search
+	cargo test --locked --test differential -- --ignored backups::
 	cargo test --locked --test node_start -- --ignored --nocapture ten_thousand
 	cargo test --locked --test durability -- --include-ignored --nocapture --test-threads=1
 	QUORATE_ROUNDS=$(ROUNDS) cargo test --locked --test torture -- --include-ignored --nocapture --test-threads=1

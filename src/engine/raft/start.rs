@@ -231,12 +231,8 @@ pub async fn start(config: RaftConfig) -> Result<RaftNode, StartError> {
         unpublished_incarnations: Mutex::default(),
         stopping: watch::Sender::new(false),
     });
-    let published = MemberAttributes {
-        member: ids.member.0,
-        name,
-        client_urls,
-        incarnation: ids.incarnation.0,
-    };
+    let (member, incarnation) = (ids.member.0, ids.incarnation.0);
+    let published = MemberAttributes { member, name, client_urls, incarnation };
     spawn_tasks(&tasks, &inner, published, initial_peer_urls);
     tasks.spawn_peer_server(serve_peers(listeners, &inner, &limits));
     Ok(RaftNode { inner, tasks })
