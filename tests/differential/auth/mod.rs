@@ -149,6 +149,9 @@ fn describe(status: Status) -> String {
 async fn wait_ready(member: &Member) {
     let read = async || Session::new(member, "").call("Range", "key: `k`").await;
     member.wait_until(async || read().await.err().is_none_or(|it| it == NO_USER)).await;
+    // A new member is a learner until the leader has promoted it.
+    let status = async || Session::new(member, "").call("AuthStatus", "").await;
+    member.wait_until(async || !status().await.is_err_and(|it| it.contains("learner"))).await;
 }
 
 async fn start(engine: Engine, flags: &[&str]) -> Member {
