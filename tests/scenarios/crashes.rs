@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::support::cluster::{Cluster, SOON};
 use crate::support::process::{Process, Ran, Signal, kill_all_of};
-use crate::support::up::QUORATE;
+use crate::support::up::{QUORATE, engine_arguments};
 use crate::support::wait::{eventually, now};
 use crate::support::wire::Member;
 
@@ -318,7 +318,13 @@ fn founders_that_had_agreed_and_never_ran_still_take_part() {
             return;
         }
     }
-    assert!(caught > 0, "no founder was ever killed between its word and its engine");
+    // With an upstream etcd, the promise is removed well before the log is written, so a run may
+    // never meet that moment.
+    let is_upstream = !engine_arguments().is_empty();
+    assert!(
+        caught > 0 || is_upstream,
+        "no founder was ever killed between its word and its engine"
+    );
 }
 
 /// Whether an engine has begun a log in this home.
