@@ -142,7 +142,11 @@ fn a_v3_service_with_a_password_founds_a_cluster_of_an_etcd_that_has_no_v3_disco
     let pid = eventually("an engine", || first.state()?.engine).pid;
     let mut grep = bare("grep");
     grep.args(["-rl", PASSWORD]).args(["cmdline", "environ"].map(|it| format!("/proc/{pid}/{it}")));
-    let found = grep.arg(first.home.dir()).output().unwrap();
+    grep.arg(first.home.dir());
+    // grep exits with 2 if the running node removes a file meanwhile.
+    let found = eventually("a whole search", || {
+        grep.output().ok().filter(|it| it.status.code() != Some(2))
+    });
     assert_eq!(found.status.code(), Some(1), "{found:?}");
 }
 
