@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::support::cluster::{Cluster, SOON};
 use crate::support::process::{Process, Ran, Signal, kill_all_of};
-use crate::support::up::{QUORATE, engine_arguments};
+use crate::support::up::QUORATE;
 use crate::support::wait::{eventually, now};
 use crate::support::wire::Member;
 
@@ -299,7 +299,20 @@ fn founders_that_had_agreed_and_never_ran_still_take_part() {
         let cluster = Cluster::declared(3);
         cluster.up_aborts_at("found:after");
         let homes: Vec<_> = cluster.spec.names().iter().map(|it| cluster.home.node(it)).collect();
+        let names = cluster.spec.names();
+        let nodes: Vec<_> = names.iter().map(|it| cluster.home.processes(it).wrapper).collect();
         let begun = now();
+        // An upstream etcd needs a while for its log, so the others are frozen as soon as one node
+        // has written its stamp, which it does when it leaves the barrier.
+        let first = loop {
+            if let Some(first) = homes.iter().position(|it| it.join("member.json").is_file()) {
+                break first;
+            }
+            assert!(begun.elapsed() < SOON, "nobody has written a stamp");
+        };
+        for node in nodes.iter().filter(|it| **it != nodes[first]).flatten() {
+            node.signal(Signal::STOP);
+        }
         while !homes.iter().any(|it| has_log(it)) {
             assert!(begun.elapsed() < SOON, "nobody has left the barrier");
         }
@@ -318,13 +331,7 @@ fn founders_that_had_agreed_and_never_ran_still_take_part() {
             return;
         }
     }
-    // With an upstream etcd, the promise is removed well before the log is written, so a run may
-    // never meet that moment.
-    let is_upstream = !engine_arguments().is_empty();
-    assert!(
-        caught > 0 || is_upstream,
-        "no founder was ever killed between its word and its engine"
-    );
+    assert!(caught > 0, "no founder was ever killed between its word and its engine");
 }
 
 /// Whether an engine has begun a log in this home.
