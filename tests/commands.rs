@@ -36,7 +36,7 @@ impl Drop for Up<'_> {
 }
 
 /// Each command and arguments with which it prints something, on a machine that runs a cluster.
-const PRINTS: [(&str, &[&str]); 23] = [
+const PRINTS: [(&str, &[&str]); 25] = [
     ("init", &["hosts", "-f", "-"]),
     ("up", &["--help"]),
     ("status", &["-o", "yaml"]),
@@ -48,6 +48,8 @@ const PRINTS: [(&str, &[&str]); 23] = [
     ("release", &["--help"]),
     ("recover", &["--help"]),
     ("down", &["--help"]),
+    ("cert", &["--help"]),
+    ("rotate-ca", &["--help"]),
     ("render", &["-f", "hosts.yaml"]),
     ("inspect", &[]),
     ("aside", &["list"]),

@@ -34,3 +34,5 @@ mod reconciler;
 mod refusals;
 #[path = "scenarios/spec_changes.rs"]
 mod spec_changes;
+#[path = "scenarios/tls.rs"]
+mod tls;

@@ -3,12 +3,12 @@
 
 use super::cluster_args::SpecSource;
 use super::{BadInput, last_spec, next_command};
-use crate::cluster::spec::SpecError;
+use crate::cluster::spec::{ClusterSpec, SpecError};
 use crate::cluster::{Disk, Wanted};
 use crate::execute::local::home::ClusterHome;
 use crate::execute::local::network::ExistingMember;
 use crate::execute::local::process_discovery::discover_processes;
-use crate::execute::local::{Engine, network, trial_start};
+use crate::execute::local::{Engine, LocalError, LocalExecutor, network, trial_start};
 use crate::node::data::{self, EngineKind};
 use crate::node::embedded;
 use crate::node::upstream::EtcdBinary;
@@ -92,7 +92,8 @@ pub(super) async fn check_settings(
             EtcdBinary::new(path).await.map_err(|it| BadInput(it.detail))?;
             let record_file = home.read_record()?;
             let last_wanted = record_file.and_then(|it| last_spec::read_wanted(home, &it).ok());
-            let is_unchanged = last_wanted.is_some_and(|it| it.options == wanted.options)
+            let is_unchanged = last_wanted
+                .is_some_and(|it| it.options.settings() == wanted.options.settings())
                 && home.last_invocation().and_then(|it| it.engine).is_none_or(|it| it == *path);
             if wanted.options.extra.is_empty() || is_unchanged {
                 return Ok(());
@@ -106,6 +107,22 @@ pub(super) async fn check_settings(
         }
     }
     Ok(())
+}
+
+/// Returns an error if the spec names certificates that the nodes could not use.
+pub(super) fn check_issuer(
+    spec: &ClusterSpec,
+    wanted: &Wanted,
+    home: &ClusterHome,
+    source: Option<SpecSource<'_>>,
+) -> anyhow::Result<()> {
+    match LocalExecutor::new(home.clone(), Engine::Embedded).check_issuer(spec, wanted) {
+        Err(LocalError::Certificates(error)) => {
+            let (what, fix) = error.0.rsplit_once("; ").unwrap_or((&error.0, "correct the files"));
+            Err(SpecSource::spec_error(source, SpecError::at("spec.tls.issuer.files", what, fix)))
+        }
+        result => Ok(result?),
+    }
 }
 
 /// Prints a warning for each of etcd's settings that the embedded engine accepts but ignores. The

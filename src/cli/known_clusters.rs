@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 
 use super::cluster_args::{HOMES_DIR, LoadedSpec, canonical_file_path};
 use super::{BadInput, last_spec, next_command};
+use crate::cluster::tls::with_scheme;
 use crate::cluster::{Disk, FoundingId};
 use crate::execute::hosts::is_host_home;
 use crate::execute::local::home::{ClusterHome, RecordFile, UpInvocation};
@@ -149,7 +150,7 @@ fn configured_peer_urls(home: &ClusterHome, record_file: &RecordFile) -> BTreeSe
     from_spec.unwrap_or_else(|| {
         let ports = &record_file.ports;
         let founding = record_file.record.founding.iter().filter(|_| ports.is_empty());
-        founding.flat_map(|it| it.nodes.values().cloned()).collect()
+        founding.flat_map(|it| it.nodes.values()).map(|url| with_scheme(url, false)).collect()
     })
 }
 

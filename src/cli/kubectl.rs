@@ -12,8 +12,9 @@ use futures_util::StreamExt;
 
 use super::status::OutputFormat;
 use super::view::align_columns;
-use super::{BadInput, EXIT_DEGRADED, EXIT_NO_QUORUM, confirm, print};
+use super::{BadInput, EXIT_DEGRADED, EXIT_NO_QUORUM, cert, confirm, print};
 use crate::cluster::{NodeName, Role};
+use crate::execute::pods::ROTATE_CA_ANNOTATION;
 use crate::execute::pods::resource::ClusterObject;
 use crate::execute::pods::status::{ClusterStatus, MemberStatus};
 use crate::operator::cluster_client::ClusterClient;
@@ -48,6 +49,24 @@ enum Command {
         /// The output format
         #[arg(short, long, value_enum, default_value = "table")]
         output: OutputFormat,
+    },
+    /// Issue a client certificate from a cluster's own CA
+    ///
+    /// Writes tls.crt, tls.key and ca.crt into a new directory, and prints etcdctl's variables for
+    /// them. This needs the permission to read the Secrets NAME-ca and NAME-root.
+    Cert {
+        /// The cluster
+        name: String,
+        #[command(flatten)]
+        certificate: cert::CertificateArgs,
+    },
+    /// Ask the operator to replace a cluster's own CA, and all certificates that it manages
+    ///
+    /// The former CA stays trusted for spec.tls.formerCaDays, by default 30. Within that time, every
+    /// client has to load the new files. If a key has leaked, set that field to 0.
+    RotateCa {
+        /// The cluster
+        name: String,
     },
     /// Show the steps that the operator will take next
     Plan {
@@ -107,6 +126,19 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
             Command::Status { name: None, output } => print_clusters(&client, output).await,
             Command::Status { name: Some(name), output } => {
                 print_cluster(&client, &name, output).await
+            }
+            Command::Cert { name, certificate } => {
+                let spec = find_cluster(&client, &name).await?.spec;
+                certificate.issue(&spec, &client.read_authority(&name).await?)
+            }
+            Command::RotateCa { name } => {
+                let spec = find_cluster(&client, &name).await?.spec;
+                let authority = cert::own_authority(&spec, &client.read_authority(&name).await?)?;
+                client.annotate(&name, ROTATE_CA_ANNOTATION, &authority.fingerprint()).await?;
+                println!(
+                    "a new CA is requested; `kubectl quorate status {name}` shows the progress"
+                );
+                Ok(ExitCode::SUCCESS)
             }
             Command::Plan { name } => print_plan(&client, &name).await,
             Command::Replace { name, node, yes } => {
@@ -184,6 +216,9 @@ async fn print_cluster(
             ]);
         }
         print_rows(&rows);
+        if let Some(tls) = &status.tls {
+            println!("tls: {}", cert::describe_tls(tls));
+        }
         let activity = current_activity(&status);
         if !activity.is_empty() {
             println!("now: {activity}");

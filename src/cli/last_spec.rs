@@ -22,11 +22,12 @@ pub(super) fn write_spec(home: &ClusterHome, spec: &EtcdCluster) -> anyhow::Resu
 }
 
 /// The desired state of the cluster: the copy with its defaults filled in, and with the ports that
-/// `up` chose and wrote into `record_file`.
+/// `up` chose and wrote into `record_file`, in the present stage of TLS.
 pub(super) fn read_wanted(home: &ClusterHome, record_file: &RecordFile) -> anyhow::Result<Wanted> {
     let (spec, text) = read_spec(home)?;
     let source = SpecSource { path: &home.dir().join(FILE_NAME), text: &text };
-    Ok(cluster_args::resolve_spec(&spec, Some(source), Some(record_file))?.0)
+    let (wanted, _) = cluster_args::resolve_spec(&spec, Some(source), Some(record_file))?;
+    Ok(home.wanted_in_stage(&wanted, &home.read_tls_status()?.unwrap_or_default().stage))
 }
 
 /// The spec as it was written, without its defaults filled in, and its text.

@@ -15,6 +15,7 @@ mod apply;
 mod aside;
 mod backup;
 mod bench;
+mod cert;
 mod checks;
 mod cluster_args;
 mod cluster_file;
@@ -100,6 +101,8 @@ enum Command {
     Recover(recover::Args),
     Down(down::Args),
     Replace(replace::Args),
+    Cert(cert::Args),
+    RotateCa(cert::RotateArgs),
     Render(render::Args),
     Inspect(inspect::Args),
     Aside(aside::Args),
@@ -177,6 +180,8 @@ fn parse_and_run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         Command::Recover(args) => recover::run(args),
         Command::Down(args) => down::run(args),
         Command::Replace(args) => replace::run(args),
+        Command::Cert(args) => cert::run(args),
+        Command::RotateCa(args) => cert::rotate(args),
         Command::Render(args) => render::run(args),
         Command::Inspect(args) => inspect::run(args),
         Command::Aside(args) => aside::run(args),

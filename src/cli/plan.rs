@@ -114,7 +114,18 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     }
     let engine = checks::choose_engine(&home, args.engine.as_deref())?;
     checks::check_engine_of_data(&engine, &home)?;
-    let observed = check_and_observe(&home, &wanted, &engine, loaded.source())?;
+    let mut tls = home.read_tls_status()?.unwrap_or_default();
+    let goal = spec.spec.tls_goal().unwrap_or_default();
+    if !is_founded {
+        tls.stage = goal.clone();
+    } else if tls.previous_stage.is_none() {
+        tls.advance(&goal, &spec.node_names());
+    }
+    if tls.stage != goal {
+        eprintln!("note: spec.tls is reached in several stages; the plan shows the next one");
+    }
+    let (plain, wanted) = (&wanted, home.wanted_in_stage(&wanted, &tls.stage));
+    let observed = check_and_observe(&home, plain, &wanted, &engine, loaded.source())?;
     let steps: Vec<PlanRow> =
         simulate(&wanted, &observed, MAX_STEPS).into_iter().map(PlanRow::from).collect();
     if args.output.print_unless_table(&steps)? {
@@ -143,14 +154,15 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
 /// plan is shown only if `up` would accept the cluster file.
 fn check_and_observe(
     home: &ClusterHome,
+    without_tls: &Wanted,
     wanted: &Wanted,
     engine: &Engine,
     source: Option<SpecSource<'_>>,
 ) -> anyhow::Result<Observed> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
-        checks::check_settings(engine, wanted, home, source).await?;
-        checks::warn_of_ignored_settings(engine, wanted);
+        checks::check_settings(engine, without_tls, home, source).await?;
+        checks::warn_of_ignored_settings(engine, without_tls);
         if is_host_home(home) {
             return Ok(HostObserver::open(home.clone())?.preview(wanted).await?);
         }

@@ -39,6 +39,10 @@ pub(crate) struct Args {
     /// The cluster file; - reads standard input
     #[arg(short, long, value_name = "FILE")]
     file: PathBuf,
+    /// With spec.tls: the directory on each host that has ca.crt, server.pem and peer.pem. The last two
+    /// have a certificate and its key; that of peer.pem has the common name quorate-peer
+    #[arg(long, value_name = "DIR", default_value = "/etc/etcd/tls")]
+    tls_dir: String,
     /// Render only this node
     #[arg(long, value_name = "NODE")]
     node: Option<String>,
@@ -99,11 +103,18 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let wanted = cluster
         .resolve(&BTreeMap::new())
         .map_err(|error| cluster_args::SpecSource::spec_error(loaded.source(), error))?;
+    let wanted = wanted.with_tls(&cluster.spec.tls_goal().unwrap_or_default(), &args.tls_dir);
+    if wanted.options.tls.is_some() {
+        eprintln!("note: each node needs its certificates in {}; see --help", args.tls_dir);
+    }
     let nodes = selected_nodes(&wanted, &file, args.node.as_deref())?;
     let data_root = args.data_root.trim_end_matches('/');
     let mut rendered = Vec::new();
     for node in nodes {
-        let config = node_config(&wanted, &[], &node, &format!("{data_root}/{node}"));
+        let mut config = node_config(&wanted, &[], &node, &format!("{data_root}/{node}"));
+        if wanted.options.tls.is_some() {
+            config = config.for_upstream(None);
+        }
         let text = args.format.to_text(&config).map_err(|error| BadInput(error.to_string()))?;
         rendered.push((node, text));
     }

@@ -12,8 +12,10 @@ use crossterm::QueueableCommand;
 use crossterm::cursor::MoveToPreviousLine;
 use crossterm::terminal::{Clear, ClearType};
 
+use super::cert;
 use super::view::{self, MemberView};
 use crate::clock::Clock;
+use crate::cluster::tls::{TlsMode, TlsStatus, with_scheme};
 use crate::cluster::{ExitKind, Health, NodeName, Observed, Wanted};
 use crate::execute::{Outcome, Turn};
 use crate::plan::Step;
@@ -29,6 +31,10 @@ pub(super) struct Screen {
     table: Vec<String>,
     /// The client URLs for etcdctl, separated by commas.
     endpoints: String,
+    /// etcdctl's variables for its certificates, with a space before them; empty without TLS.
+    tls_variables: String,
+    /// What was last printed about TLS.
+    last_tls: String,
     /// The text of the last step or failure. It is not printed again if the next turn has the same.
     last_event: String,
     /// Why the cluster file is not used at present, if it is not.
@@ -49,6 +55,8 @@ impl Screen {
             drawn_lines: 0,
             table: Vec::new(),
             endpoints: String::new(),
+            tls_variables: String::new(),
+            last_tls: String::new(),
             last_event: String::new(),
             spec_problem: None,
             is_ready_announced: false,
@@ -64,8 +72,24 @@ impl Screen {
     /// Uses a new desired state from now on. The user is told when the cluster has reached it.
     pub(super) fn set_wanted(&mut self, wanted: &Wanted) {
         let urls: Vec<_> = wanted.nodes.values().filter_map(|n| n.client_urls.first()).collect();
-        self.endpoints = urls.into_iter().map(String::as_str).collect::<Vec<_>>().join(",");
+        let has_tls =
+            wanted.options.tls.as_ref().is_some_and(|it| it.stage.client != TlsMode::Disabled);
+        self.endpoints =
+            urls.into_iter().map(|it| with_scheme(it, has_tls)).collect::<Vec<_>>().join(",");
         self.is_ready_announced = false;
+    }
+
+    /// Prints the state of TLS if it has changed. `client_dir` has the certificate for etcdctl.
+    pub(super) fn show_tls(&mut self, status: &TlsStatus, client_dir: &Path) {
+        self.tls_variables = match status.stage.client {
+            TlsMode::Disabled => String::new(),
+            _ => format!(" {}", cert::etcdctl_variables(client_dir)),
+        };
+        let text = cert::describe_tls(status);
+        if text != self.last_tls {
+            self.print_event(&format!("TLS: {text}"));
+            self.last_tls = text;
+        }
     }
 
     /// Why the present cluster file is not used, if it is not.
@@ -93,7 +117,9 @@ impl Screen {
                 if !self.is_ready_announced {
                     self.is_ready_announced = true;
                     self.print_event(&view::ready_sentence(wanted, turn, members));
-                    self.print_line(&format!("export ETCDCTL_ENDPOINTS={}", self.endpoints));
+                    let Screen { endpoints, tls_variables, .. } = self;
+                    let line = format!("export ETCDCTL_ENDPOINTS={endpoints}{tls_variables}");
+                    self.print_line(&line);
                 }
                 "done".clone_into(&mut self.last_event);
             }

@@ -10,6 +10,7 @@ use super::cluster_args::ClusterArg;
 use super::observer::{ClusterState, Observer};
 use super::view::{self, ClusterHealth, MemberView};
 use super::{EXIT_DEGRADED, EXIT_NO_QUORUM};
+use crate::cluster::tls::TlsStatus;
 use crate::cluster::yaml::to_yaml_text;
 use crate::cluster::{ClusterId, NodeName};
 use crate::execute::hosts::HostView;
@@ -91,6 +92,8 @@ struct StatusView {
     up: Option<UpState>,
     /// Why `up` does not use the present cluster file, if it does not.
     spec_problem: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    tls: Option<TlsStatus>,
     members: Vec<MemberView>,
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     alarms: BTreeSet<String>,
@@ -111,7 +114,8 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let up = home.read_up_state()?;
     let mut observer = Observer::open(&home, &record_file)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let status = status_view(runtime.block_on(observer.observe())?, &home, up);
+    let status =
+        status_view(runtime.block_on(observer.observe())?, &home, up, home.read_tls_status()?);
     if !args.output.print_unless_table(&status)? {
         print_table(&status);
     }
@@ -122,7 +126,12 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     }))
 }
 
-fn status_view(state: ClusterState, home: &ClusterHome, up: Option<UpState>) -> StatusView {
+fn status_view(
+    state: ClusterState,
+    home: &ClusterHome,
+    up: Option<UpState>,
+    tls: Option<TlsStatus>,
+) -> StatusView {
     let ClusterState { wanted, observed, statuses, step: next, hosts, is_paused, awaits_adoption } =
         state;
     let counts = view::member_counts(&wanted, &observed);
@@ -130,6 +139,11 @@ fn status_view(state: ClusterState, home: &ClusterHome, up: Option<UpState>) -> 
     let health = match ClusterHealth::of(&observed, &next, up.is_some()) {
         ClusterHealth::Healthy | ClusterHealth::Working if is_unmanaged => ClusterHealth::Degraded,
         _ if awaits_adoption => ClusterHealth::Working,
+        ClusterHealth::Healthy => match &tls {
+            Some(it) if it.problem.is_some() => ClusterHealth::Degraded,
+            Some(it) if it.previous_stage.is_some() => ClusterHealth::Working,
+            _ => ClusterHealth::Healthy,
+        },
         health => health,
     };
     StatusView {
@@ -147,6 +161,7 @@ fn status_view(state: ClusterState, home: &ClusterHome, up: Option<UpState>) -> 
         quorum: counts.quorum,
         tolerance: counts.tolerance,
         spec_problem: up.as_ref().and_then(|u| u.spec_problem.clone()),
+        tls,
         members: view::member_views(&observed, &statuses),
         alarms: active_alarms(&statuses),
         step: next.to_string(),
@@ -186,6 +201,8 @@ fn print_table(view: &StatusView) {
     {
         println!("recovery:   `quorate recover` shows what is left, and changes nothing");
     }
+    let tls = view.tls.as_ref().map(super::cert::describe_tls);
+    println!("tls:        {}", tls.as_deref().unwrap_or("none (see spec.tls)"));
     for alarm in &view.alarms {
         println!("alarm:      {alarm}: {ALARM_ADVICE}");
     }
@@ -202,7 +219,6 @@ fn print_table(view: &StatusView) {
         println!("spec:       {problem}; the last good spec stays in force");
     }
     println!("home:       {}", view.home);
-    println!("unmanaged:  TLS, authentication, backups (a cluster file cannot declare them yet)");
 }
 
 /// Prints a table of the hosts, and below it what a person should look at.

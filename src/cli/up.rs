@@ -18,12 +18,14 @@ use super::up_shared::{
 };
 use super::{BadInput, EXIT_HOME_LOCKED, checks, known_clusters, last_spec, next_command, view};
 use crate::clock::Clock;
+use crate::cluster::spec::EtcdCluster;
 use crate::cluster::{Observed, Wanted};
 use crate::execute::hosts::is_host_home;
 use crate::execute::local::home::{ClusterHome, ClusterHomeError};
 use crate::execute::local::process_discovery::{describe_processes, discover_processes_in};
 use crate::execute::local::{Engine, LocalError, LocalExecutor};
 use crate::execute::{Turn, take_turn};
+use crate::tls::managed::BundleName;
 
 /// Run a cluster on this machine or on several hosts, and keep it as its file describes
 ///
@@ -104,6 +106,10 @@ fn run_on_this_machine(args: Args) -> anyhow::Result<ExitCode> {
     let recorded = home.read_record()?;
     let (wanted, _) = cluster_args::resolve_spec(spec, source, recorded.as_ref())?;
     cluster_args::refuse_remote_addresses(spec, &wanted, source)?;
+    // A cluster that exists starts with the certificates that it has.
+    if recorded.as_ref().is_none_or(|it| it.record.founding.is_none()) {
+        checks::check_issuer(&spec.spec, &wanted, &home, source)?;
+    }
     let engine = checks::choose_engine(&home, args.engine.as_deref())?;
     checks::check_engine_of_data(&engine, &home)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -151,7 +157,7 @@ fn run_on_this_machine(args: Args) -> anyhow::Result<ExitCode> {
         known_clusters::remove_hints_to_copies(&home);
     }
     checks::note_kubernetes_only_fields(&spec.kubernetes_only_fields());
-    drop(loaded);
+    let spec = loaded.spec;
     let state_writer = UpStateWriter::new(args.file.as_deref(), &engine);
     runtime.block_on(async {
         let up = UpSession {
@@ -163,6 +169,7 @@ fn run_on_this_machine(args: Args) -> anyhow::Result<ExitCode> {
             engine,
             state_writer,
             home,
+            spec,
             wanted,
         };
         up.run(stop).await
@@ -172,6 +179,9 @@ fn run_on_this_machine(args: Args) -> anyhow::Result<ExitCode> {
 /// A running `quorate up`, from the start of the members to Ctrl-C.
 struct UpSession {
     home: ClusterHome,
+    /// The spec in force.
+    spec: EtcdCluster,
+    /// The same with its defaults filled in, in the present stage of TLS.
     wanted: Wanted,
     executor: LocalExecutor,
     /// The path of the cluster file as the user wrote it. `None` for the default cluster.
@@ -234,9 +244,25 @@ impl UpSession {
     async fn run_turn(&mut self) -> Result<Turn, LocalError> {
         self.executor.update_record(None)?;
         self.follow_cluster_file().await;
+        self.reconcile_tls().await?;
         let turn = take_turn(&mut self.executor, &self.wanted).await?;
         self.executor.update_record(Some(&turn.seen))?;
         Ok(turn)
+    }
+
+    async fn reconcile_tls(&mut self) -> Result<(), LocalError> {
+        let spec = &self.spec.spec;
+        let (wanted, status) = Box::pin(self.executor.reconcile_tls(spec, &self.wanted)).await?;
+        if let Some(status) = status {
+            let bundle =
+                if spec.tls_issuer().is_own() { BundleName::Client } else { BundleName::Root };
+            self.screen.show_tls(&status, &self.home.bundle_dir(&bundle));
+        }
+        if wanted != self.wanted {
+            self.screen.set_wanted(&wanted);
+            self.wanted = wanted;
+        }
+        Ok(())
     }
 
     /// Applies the cluster file if it has changed. If the new content is invalid, the previous
@@ -278,14 +304,19 @@ impl UpSession {
         let recorded = self.home.read_record()?;
         let (wanted, record_file) = cluster_args::resolve_spec(&spec, source, recorded.as_ref())?;
         cluster_args::refuse_remote_addresses(&spec, &wanted, source)?;
+        // This is no `BadInput`, so that the same spec is tried again once the files are corrected.
+        checks::check_issuer(&spec.spec, &wanted, &self.home, source)
+            .map_err(|it| anyhow::anyhow!("{it:#}"))?;
         checks::check_settings(&self.engine, &wanted, &self.home, source).await?;
         if recorded.as_ref() != Some(&record_file) {
             self.home.write_record(&record_file)?;
         }
         last_spec::write_spec(&self.home, &spec)?;
         write_home_hint(&self.home, spec.needs_ports(), &wanted);
-        let changed = wanted != self.wanted;
-        self.wanted = wanted;
+        let stage = self.wanted.options.tls.clone().map(|it| it.stage).unwrap_or_default();
+        let wanted = self.home.wanted_in_stage(&wanted, &stage);
+        let changed = wanted != self.wanted || spec.spec.tls != self.spec.spec.tls;
+        (self.spec, self.wanted) = (spec, wanted);
         Ok(changed)
     }
 

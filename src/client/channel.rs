@@ -65,6 +65,11 @@ impl Client {
         Client { timeout, tls, credentials: None, connections: Arc::default() }
     }
 
+    /// Uses other certificates from now on, on new connections.
+    pub fn set_tls(&mut self, tls: Tls) {
+        (self.tls, self.connections) = (tls, Arc::default());
+    }
+
     /// Makes the client log in before its first call, and again when its token is refused. Each login
     /// has a timeout of its own.
     #[must_use]

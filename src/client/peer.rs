@@ -145,6 +145,25 @@ impl PeerClient {
         }
     }
 
+    /// Reads `/version` of a member's peer URL.
+    ///
+    /// # Errors
+    ///
+    /// As [`PeerClient::members`].
+    pub async fn version(
+        &self,
+        peer_url: &str,
+        timeout: Duration,
+    ) -> Result<MemberVersion, ClientError> {
+        let request = GetRequest::new("version by the peer port", url_under(peer_url, "version"));
+        let version: WireVersion = request.parse_json(&request.run(&self.tls, timeout).await?)?;
+        let agreed = !matches!(version.etcdcluster.as_str(), "" | "not_decided");
+        Ok(MemberVersion {
+            server: version.etcdserver,
+            cluster: agreed.then_some(version.etcdcluster),
+        })
+    }
+
     /// Sends a GET for any URL on a connection of its own. Redirects are not followed.
     ///
     /// # Errors
@@ -175,16 +194,13 @@ pub async fn cluster_id(peer_url: &str, timeout: Duration) -> Result<ClusterId, 
     PeerClient::default().cluster_id(peer_url, timeout).await
 }
 
-/// Reads `/version` of a member's peer URL.
+/// [`PeerClient::version`] without certificates.
 ///
 /// # Errors
 ///
 /// As [`members`].
 pub async fn version(peer_url: &str, timeout: Duration) -> Result<MemberVersion, ClientError> {
-    let request = GetRequest::new("version by the peer port", url_under(peer_url, "version"));
-    let version: WireVersion = request.parse_json(&request.run(&Tls::default(), timeout).await?)?;
-    let agreed = !matches!(version.etcdcluster.as_str(), "" | "not_decided");
-    Ok(MemberVersion { server: version.etcdserver, cluster: agreed.then_some(version.etcdcluster) })
+    PeerClient::default().version(peer_url, timeout).await
 }
 
 /// [`PeerClient::http_get`] without certificates.

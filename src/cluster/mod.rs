@@ -17,6 +17,7 @@ mod record;
 mod setting;
 pub mod spec;
 pub mod text;
+pub mod tls;
 mod wanted;
 pub mod yaml;
 

@@ -3,6 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::tls::TlsReport;
 use super::{DataOwner, Disk, Exit, Incarnation, MemberId};
 
 /// How far a node has come.
@@ -48,6 +49,9 @@ pub struct NodeReport {
     /// What the node's data directory held after the engine had ended. `None` while the node runs,
     /// and if it ended before it could lock its home.
     pub disk: Option<Disk>,
+    /// Which certificates the running node has loaded; `None` if it has none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tls: Option<TlsReport>,
 }
 
 impl NodeReport {
@@ -130,6 +134,7 @@ mod tests {
             stamp: Some(owner()),
             incarnation: Some(Incarnation(7)),
             disk: None,
+            tls: None,
         }
     }
 

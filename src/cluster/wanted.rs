@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::NodeName;
+use super::tls::WantedTls;
 
 /// The cluster that the spec asks for.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -49,6 +50,9 @@ pub struct EngineOptions {
     pub max_request_bytes: Option<u64>,
     /// An address for `--listen-client-urls` besides that of the node.
     pub client_listen_ip: Option<IpAddr>,
+    /// `None` for plain text. The reconciler sets this, because it depends on how far the members
+    /// have moved towards `spec.tls`.
+    pub tls: Option<WantedTls>,
     /// Every other setting of the engine, by its flag name without dashes.
     pub extra: BTreeMap<String, String>,
 }

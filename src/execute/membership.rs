@@ -204,6 +204,9 @@ pub(super) async fn read_member_list(
 /// Why a member rejected a call for lack of authentication or permission; `None` for any other
 /// error (safety 5).
 pub(super) fn authorization_refusal(error: &ClientError) -> Option<String> {
+    if let Some(why) = crate::tls::find_rejection(error) {
+        return Some(format!("TLS fails, because {why}"));
+    }
     let why = error.refusal()?;
     matches!(why, Refusal::AuthRequired | Refusal::PermissionDenied).then(|| why.to_string())
 }

@@ -1,6 +1,7 @@
 //! Takes one turn for a cluster: observes it, plans one step, and carries it out. The executor for
 //! local processes and the one for pods share this; neither decides which step to take.
 
+pub(crate) mod certificates;
 mod history;
 pub mod hosts;
 pub mod local;

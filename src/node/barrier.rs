@@ -132,7 +132,7 @@ pub async fn wait_for_agreement(
     // The server stops when this is dropped, because the engine needs the port as soon as this
     // function returns.
     let mut server = JoinSet::new();
-    for url in &plan.listen_urls {
+    for url in &listen_urls::one_per_port(&plan.listen_urls) {
         let listener = listen(url, &plan.tls).await?;
         server.spawn(serve_founding_answers(listener, plan.clone(), Arc::clone(&phase)));
     }

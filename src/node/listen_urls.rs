@@ -3,6 +3,7 @@
 use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
 
 use super::barrier::StartRefusal;
+use crate::cluster::tls::with_scheme;
 use crate::cluster::{ExitKind, checked_url};
 use crate::engine::platform::sockets::{AddressInUse, describe_listen_error};
 use crate::render::NodeConfig;
@@ -27,6 +28,17 @@ pub fn socket_address(url: &str) -> Result<SocketAddr, String> {
 /// Whether a URL asks for TLS. This accepts every spelling that [`socket_address`] does.
 pub(super) fn is_https(url: &str) -> bool {
     url.trim().split_once("://").is_some_and(|(scheme, _)| scheme.eq_ignore_ascii_case("https"))
+}
+
+/// Whether this is an `http://` URL whose port also serves TLS, because `urls` has it with both
+/// schemes.
+pub(super) fn shares_port_with_tls(url: &str, urls: &[String]) -> bool {
+    url.starts_with("http://") && urls.contains(&with_scheme(url, true))
+}
+
+/// One URL for each port to open. For a port with both schemes, it is that with `https://`.
+pub(super) fn one_per_port(urls: &[String]) -> Vec<String> {
+    urls.iter().filter(|url| !shares_port_with_tls(url, urls)).cloned().collect()
 }
 
 /// The certificates for a port with this URL; `None` for plain text.

@@ -10,6 +10,7 @@ use super::data::DataWatch;
 use super::home::{HomeLock, LogFile, NodeHome, NodePhase, NodeState, ProcessRef};
 use super::notify;
 use super::state_reporter::StateReporter;
+use super::tls::NodeTls;
 use crate::clock::Clock;
 use crate::cluster::{Exit, ExitKind, MemberId};
 
@@ -73,6 +74,7 @@ impl NodeProcess {
             data_gone: false,
             complaint: None,
             exit: None,
+            tls: None,
         };
         home.write_state(&state)?;
         let reporter = StateReporter::new(home.clone(), &state);
@@ -125,6 +127,15 @@ impl NodeProcess {
     /// Reports the node's current state, in `state.json` and on its state page.
     pub(super) fn publish_state(&self) {
         self.reporter.report(&self.state);
+    }
+
+    /// Publishes which certificates are loaded, if that has changed.
+    pub(super) fn publish_tls(&mut self, tls: &NodeTls) {
+        let report = tls.report();
+        if report != self.state.tls {
+            self.state.tls = report;
+            self.publish_state();
+        }
     }
 }
 

@@ -23,6 +23,7 @@ use super::prepare::{PEER_TIMEOUT, new_stamp, refusal, wrong_engine_refusal};
 use super::tls::NodeTls;
 use super::unverified_data::{DataOrigin, have_common_url};
 use crate::client::{ClientError, peer};
+use crate::cluster::tls::with_scheme;
 use crate::cluster::{DataOwner, ExitKind, Member, MemberId, MemberList, founding_member_id};
 use crate::engine::raft;
 use crate::render::{DEFAULT_PEER_URL, NodeConfig};
@@ -111,11 +112,12 @@ pub(super) fn is_reached_at(config: &NodeConfig, urls: &[String]) -> bool {
     listen.iter().any(is_any) || have_common_address(listen, urls)
 }
 
-/// Whether two lists of URLs have an address in common. A host name equals the IP address that it
-/// resolves to.
+/// Whether two lists of URLs have an address in common, whatever their schemes are. A host name
+/// equals the IP address that it resolves to.
 fn have_common_address(some: &[String], others: &[String]) -> bool {
     let address = |url: &String| listen_urls::socket_address(url).ok();
-    have_common_url(some, others)
+    let plain = |urls: &[String]| urls.iter().map(|it| with_scheme(it, false)).collect::<Vec<_>>();
+    have_common_url(&plain(some), &plain(others))
         || some
             .iter()
             .filter_map(address)

@@ -68,6 +68,7 @@ pub async fn run_node(run: NodeRun) -> Exit {
         }
     };
     node.state.phase = NodePhase::Ended;
+    node.state.tls = None;
     node.state.exit = Some(exit.clone());
     node.publish_state();
     notify::report_exit(&exit);
@@ -128,6 +129,7 @@ impl NodeProcess {
         };
         let tls = NodeTls::load(&run.config, self.home.dir(), engine_kind)
             .map_err(|it| StartRefusal { kind: ExitKind::BadConfig, detail: it.to_string() })?;
+        self.publish_tls(&tls);
         let _file_watchers = tls.watch_files();
         let NodeProcess { lock, state, signals, reporter, .. } = self;
         let prepared = async {

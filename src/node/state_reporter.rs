@@ -132,6 +132,7 @@ pub fn report_early_exit(home: Option<&NodeHome>, exit: &Exit, report_targets: &
             data_gone: false,
             complaint: None,
             exit: Some(exit.clone()),
+            tls: None,
         };
         home.write_state(&state).ok()
     };
@@ -162,6 +163,7 @@ pub(super) fn report_exit_without_lock(
         stamp: stamp.map(|it| it.data_owner()),
         incarnation: stamp.map(|it| it.incarnation),
         disk: None,
+        tls: None,
     };
     write_termination_log(log, &report);
 }
@@ -180,6 +182,7 @@ fn node_report(home: &NodeHome, state: &NodeState) -> NodeReport {
         stamp: stamp.map(|it| it.data_owner()),
         incarnation: stamp.map(|it| it.incarnation),
         disk: None,
+        tls: state.tls.clone(),
     }
 }
 

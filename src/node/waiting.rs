@@ -55,7 +55,7 @@ impl HealthPages {
     /// Opens the pages on all ports that are free. `tls` is for those with `https://` URLs.
     pub(super) fn open(config: &NodeConfig, tls: &Tls) -> HealthPages {
         let mut pages = JoinSet::new();
-        for url in listen_urls::client_and_metrics_urls(config) {
+        for url in listen_urls::one_per_port(&listen_urls::client_and_metrics_urls(config)) {
             let Ok(address) = listen_urls::socket_address(&url) else { continue };
             match state_page::listen(address) {
                 Ok(socket) => {

@@ -2,13 +2,14 @@
 //! and writes requests for the operator. It changes no member or pod itself.
 
 use futures_util::{AsyncBufReadExt, Stream, StreamExt};
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Pod, Secret};
 use kube::api::{ListParams, LogParams, Patch, PatchParams};
 use kube::{Api, Client};
 use serde_json::json;
 
 use crate::execute::pods::resource::ClusterObject;
-use crate::execute::pods::{MEMBER_CONTAINER, REPLACE_ANNOTATION};
+use crate::execute::pods::{MEMBER_CONTAINER, REPLACE_ANNOTATION, bundle_of, secret_name};
+use crate::tls::managed::{BundleName, Bundles};
 
 /// Why a call to the API server failed.
 #[derive(Debug, thiserror::Error)]
@@ -89,7 +90,37 @@ impl ClusterClient {
         cluster: &str,
         node: &str,
     ) -> Result<(), ClusterClientError> {
-        let request = json!({"metadata": {"annotations": {REPLACE_ANNOTATION: node}}});
+        self.annotate(cluster, REPLACE_ANNOTATION, node).await
+    }
+
+    /// Reads a cluster's own CA with its key, and the CAs that its members trust.
+    ///
+    /// # Errors
+    ///
+    /// [`ClusterClientError::Api`].
+    pub async fn read_authority(&self, cluster: &str) -> Result<Bundles, ClusterClientError> {
+        let secrets: Api<Secret> = Api::namespaced(self.kube.clone(), &self.namespace);
+        let mut bundles = Bundles::default();
+        for name in [BundleName::Ca, BundleName::Root] {
+            let secret = secrets.get_opt(&secret_name(cluster, &name)).await;
+            let secret = secret.map_err(api_error("read the cluster's Secrets"))?;
+            bundles.0.extend(secret.map(|it| (name, bundle_of(&it))));
+        }
+        Ok(bundles)
+    }
+
+    /// Writes a request for the operator as an annotation of the cluster.
+    ///
+    /// # Errors
+    ///
+    /// [`ClusterClientError::Api`].
+    pub async fn annotate(
+        &self,
+        cluster: &str,
+        key: &str,
+        value: &str,
+    ) -> Result<(), ClusterClientError> {
+        let request = json!({"metadata": {"annotations": {key: value}}});
         let patched =
             self.clusters().patch(cluster, &PatchParams::default(), &Patch::Merge(request)).await;
         patched.map(drop).map_err(api_error("write the request on the cluster"))

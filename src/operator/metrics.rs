@@ -22,6 +22,8 @@ pub(super) struct Metrics {
     refusals: IntCounterVec,
     members: IntGaugeVec,
     operation_since: IntGaugeVec,
+    certificate_expiry: IntGaugeVec,
+    plain_text_clients: IntGaugeVec,
     writes: IntGaugeVec,
 }
 
@@ -56,6 +58,16 @@ impl Metrics {
                 "Since when the present operation is under way, in Unix time; 0 for none",
                 &["cluster"],
             )?,
+            certificate_expiry: gauge(
+                "quorate_certificate_expiry_timestamp_seconds",
+                "When the first of the cluster's certificates expires, in Unix time",
+                &["cluster"],
+            )?,
+            plain_text_clients: gauge(
+                "quorate_plain_text_clients",
+                "Addresses that call in plain text although the members offer TLS",
+                &["cluster"],
+            )?,
             writes: gauge(
                 "quorate_api_writes",
                 "Writes to the API server for this cluster since the operator took it up",
@@ -63,7 +75,7 @@ impl Metrics {
             )?,
             registry,
         };
-        let all: [Box<dyn prometheus::core::Collector>; 8] = [
+        let all: [Box<dyn prometheus::core::Collector>; _] = [
             Box::new(metrics.is_leader.clone()),
             Box::new(metrics.turns.clone()),
             Box::new(metrics.errors.clone()),
@@ -71,6 +83,8 @@ impl Metrics {
             Box::new(metrics.refusals.clone()),
             Box::new(metrics.members.clone()),
             Box::new(metrics.operation_since.clone()),
+            Box::new(metrics.certificate_expiry.clone()),
+            Box::new(metrics.plain_text_clients.clone()),
             Box::new(metrics.writes.clone()),
         ];
         for one in all {
@@ -112,6 +126,13 @@ impl Metrics {
             let count = i64::try_from(count).unwrap_or(i64::MAX);
             self.members.with_label_values(&[cluster, health]).set(count);
         }
+        let tls = status.tls.unwrap_or_default();
+        match tls.next_expiry.and_then(|it| it.parse::<k8s_openapi::jiff::Timestamp>().ok()) {
+            Some(at) => self.certificate_expiry.with_label_values(&[cluster]).set(at.as_second()),
+            None => drop(self.certificate_expiry.remove_label_values(&[cluster])),
+        }
+        let clients = i64::try_from(tls.plain_text_clients.len()).unwrap_or(i64::MAX);
+        self.plain_text_clients.with_label_values(&[cluster]).set(clients);
         let since = status.operation.map_or(0, |o| o.since.0.as_second());
         self.operation_since.with_label_values(&[cluster]).set(since);
         let writes = i64::try_from(executor.writes()).unwrap_or(i64::MAX);
@@ -123,6 +144,8 @@ impl Metrics {
     pub(super) fn remove_cluster(&self, cluster: &str) {
         // Removing a value that was never set fails, which does no harm.
         let _ = self.operation_since.remove_label_values(&[cluster]);
+        let _ = self.certificate_expiry.remove_label_values(&[cluster]);
+        let _ = self.plain_text_clients.remove_label_values(&[cluster]);
         let _ = self.writes.remove_label_values(&[cluster]);
         for health in HEALTH_VALUES {
             let _ = self.members.remove_label_values(&[cluster, health]);

@@ -21,6 +21,7 @@ mod flags;
 mod node;
 pub mod released;
 mod systemd;
+mod tls;
 mod yaml_print;
 mod yaml_read;
 

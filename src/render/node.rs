@@ -41,7 +41,7 @@ pub fn node_config(
         let cluster = initial_cluster_from_members(members, &node.0, own, node_of);
         (cluster, InitialState::Existing)
     };
-    NodeConfig {
+    let mut config = NodeConfig {
         name: node.0.clone(),
         data_dir: data_dir.to_owned(),
         listen_peer_urls: peer_urls.iter().map(|url| listen_url(url)).collect(),
@@ -53,7 +53,11 @@ pub fn node_config(
         initial_cluster_state,
         initial_cluster_token: wanted.token.clone(),
         extra: wanted.options.settings(),
+    };
+    if let Some(tls) = &wanted.options.tls {
+        config.add_tls(tls);
     }
+    config
 }
 
 /// The URLs of the live member with this node's name.

@@ -70,3 +70,9 @@ pub(super) fn format_time(seconds: u64) -> String {
     let time = DateTime::from_unix_duration(Duration::from_secs(seconds));
     time.map_or_else(|_| format!("{seconds} s after 1970"), |it| it.to_string())
 }
+
+/// The SHA-256 digest of a certificate, in hexadecimal.
+pub(super) fn fingerprint(certificate: &[u8]) -> String {
+    let digest = ring::digest::digest(&ring::digest::SHA256, certificate);
+    digest.as_ref().iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().concat()
+}

@@ -1,5 +1,6 @@
 //! Keeps the contents of a set of TLS files, and replaces them when the files change.
 
+use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -10,11 +11,13 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use tokio::sync::Semaphore;
 
-use super::certificate::format_time;
+use super::certificate::{fingerprint, format_time};
 use super::files::{FileVersion, KeyPair, read_key_pair};
+use super::plain_text::{CallerGuard, PlainTextCallers};
 use super::verify::Verifier;
 use super::{TlsError, TlsSettings, failure};
 use crate::clock::{Clock, Moment};
+use crate::cluster::tls::TlsReport;
 
 /// How often the files are checked. They are read when they have changed and then stayed the same
 /// for this time, so that a CA file that is half written closes no connections.
@@ -40,6 +43,7 @@ struct Shared {
     credentials: Mutex<Arc<Credentials>>,
     connections: Mutex<Vec<Weak<RemoteCertificate>>>,
     handshake_turns: Semaphore,
+    plain_text_callers: PlainTextCallers,
 }
 
 /// The contents of all files at one time.
@@ -48,7 +52,7 @@ pub(super) struct Credentials {
     pub(super) server_pair: Option<KeyPair>,
     pub(super) client_pair: Option<KeyPair>,
     pub(super) verifier: Arc<Verifier>,
-    file_versions: Vec<Option<FileVersion>>,
+    pub(super) file_versions: Vec<Option<FileVersion>>,
 }
 
 /// The certificate of the other side of an open connection.
@@ -82,12 +86,13 @@ impl Tls {
         Ok(Tls::new(settings, credentials))
     }
 
-    fn new(settings: TlsSettings, credentials: Credentials) -> Tls {
+    pub(super) fn new(settings: TlsSettings, credentials: Credentials) -> Tls {
         Tls(Arc::new(Shared {
             settings,
             credentials: Mutex::new(Arc::new(credentials)),
             connections: Mutex::default(),
             handshake_turns: Semaphore::new(HANDSHAKES_PER_ROUND),
+            plain_text_callers: PlainTextCallers::default(),
         }))
     }
 
@@ -99,6 +104,29 @@ impl Tls {
     /// The settings from which this was loaded.
     pub fn settings(&self) -> &TlsSettings {
         &self.0.settings
+    }
+
+    /// What is loaded at present, and who calls in plain text.
+    pub fn report(&self) -> TlsReport {
+        let credentials = self.credentials();
+        let leaf = credentials.server_pair.iter().filter_map(|it| it.certified_key.cert.first());
+        TlsReport {
+            cas: credentials.verifier.ca_fingerprints(),
+            needs_restart_for_cas: false,
+            certificates: leaf.map(|it| fingerprint(it)).collect(),
+            plain_text_clients: self.0.plain_text_callers.list(),
+        }
+    }
+
+    /// Whether a connection to this address of the machine may be plain text.
+    pub(super) fn allows_plain_text(&self, local: SocketAddr) -> bool {
+        self.settings().plain_text_addresses.iter().any(|it| {
+            it.port() == local.port() && (it.ip().is_unspecified() || it.ip() == local.ip())
+        })
+    }
+
+    pub(super) fn register_plain_text_caller(&self, address: IpAddr) -> CallerGuard {
+        self.0.plain_text_callers.register(address)
     }
 
     pub(super) fn credentials(&self) -> Arc<Credentials> {

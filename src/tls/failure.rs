@@ -18,6 +18,23 @@ const LOG_INTERVAL: Duration = Duration::from_secs(30);
 /// The most lines in one [`LOG_INTERVAL`], for all hosts together.
 const MAX_LOG_LINES: usize = 64;
 
+/// The reason if a handshake is answered in plain text.
+pub const NO_TLS_REASON: &str =
+    "the other side does not speak TLS; if it serves plain text, use an http:// URL";
+
+/// Why one side has ended a connection in the handshake.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct Rejection(String);
+
+/// The reason, if this error or one of its causes is a failure of TLS and not of the network.
+pub fn find_rejection(error: &(dyn std::error::Error + 'static)) -> Option<String> {
+    std::iter::successors(Some(error), |it| it.source()).find_map(|it| {
+        let rejection = it.downcast_ref::<io::Error>()?.get_ref()?.downcast_ref::<Rejection>()?;
+        Some(rejection.0.clone())
+    })
+}
+
 /// The two ends of a connection, for the log.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Ends {
@@ -37,7 +54,7 @@ impl Ends {
             }
             _ => {}
         }
-        io::Error::new(io::ErrorKind::InvalidData, reason)
+        io::Error::new(io::ErrorKind::InvalidData, Rejection(reason.to_owned()))
     }
 
     /// Reports an error of TLS. Errors of the socket are returned unchanged, because every port
@@ -65,9 +82,7 @@ fn is_due(host: IpAddr, server_port: u16, reason: &str) -> bool {
 /// The cause of an error of rustls, in the terms of someone who manages certificates.
 pub(super) fn describe(error: &Error) -> String {
     match error {
-        Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
-            "the other side does not speak TLS; if it serves plain text, use an http:// URL".into()
-        }
+        Error::InvalidMessage(InvalidMessage::InvalidContentType) => NO_TLS_REASON.into(),
         Error::NoCertificatesPresented => {
             "the client sent no certificate; it needs one that a trusted CA has signed".into()
         }

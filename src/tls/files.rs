@@ -49,11 +49,20 @@ impl FileVersion {
 }
 
 pub(super) fn read_key_pair(files: &KeyPairFiles) -> Result<KeyPair, TlsError> {
+    parse_key_pair(files, &read_bytes(&files.certificate)?, &read_bytes(&files.key)?)
+}
+
+/// Parses the contents of the two files. `files` names them in errors.
+pub(super) fn parse_key_pair(
+    files: &KeyPairFiles,
+    certificate: &[u8],
+    key: &[u8],
+) -> Result<KeyPair, TlsError> {
     let file = files.certificate.clone();
-    let chain = read_certificates(&file)?;
+    let chain = parse_certificates(&file, certificate)?;
     let fields = CertificateFields::parse(&chain[0])
         .map_err(|e| file.error(format!("the certificate is damaged ({e}); copy it again")))?;
-    let key = read_signing_key(&files.key)?;
+    let key = parse_signing_key(&files.key, key)?;
     let certified_key = Arc::new(CertifiedKey::new(chain, key));
     match certified_key.keys_match() {
         Ok(()) => Ok(KeyPair { certified_key, fields, file }),
@@ -67,7 +76,14 @@ pub(super) fn read_key_pair(files: &KeyPairFiles) -> Result<KeyPair, TlsError> {
 
 /// Reads at least one certificate.
 pub(super) fn read_certificates(file: &TlsFile) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let certificates = parse_pem(file, &pem_text(&read_bytes(file)?))?;
+    parse_certificates(file, &read_bytes(file)?)
+}
+
+pub(super) fn parse_certificates(
+    file: &TlsFile,
+    content: &[u8],
+) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    let certificates = parse_pem(file, &pem_text(content))?;
     if certificates.is_empty() {
         return Err(file.error("it has no certificate; give a PEM file with BEGIN CERTIFICATE"));
     }
@@ -75,7 +91,11 @@ pub(super) fn read_certificates(file: &TlsFile) -> Result<Vec<CertificateDer<'st
 }
 
 pub(super) fn read_signing_key(file: &TlsFile) -> Result<Arc<dyn SigningKey>, TlsError> {
-    any_supported_type(&read_private_key(file)?).map_err(|_| {
+    parse_signing_key(file, &read_bytes(file)?)
+}
+
+fn parse_signing_key(file: &TlsFile, content: &[u8]) -> Result<Arc<dyn SigningKey>, TlsError> {
+    any_supported_type(&parse_private_key(file, content)?).map_err(|_| {
         file.error(
             "this key is not supported; use RSA with 2048, 3072 or 4096 bits, ECDSA with P-256 or \
              P-384, or Ed25519",
@@ -106,8 +126,8 @@ pub(super) fn public_key_bits(info: &[u8]) -> Option<Vec<u8>> {
     Some(SubjectPublicKeyInfoRef::from_der(info).ok()?.subject_public_key.raw_bytes().to_vec())
 }
 
-fn read_private_key(file: &TlsFile) -> Result<PrivateKeyDer<'static>, TlsError> {
-    let text = pem_text(&read_bytes(file)?);
+fn parse_private_key(file: &TlsFile, content: &[u8]) -> Result<PrivateKeyDer<'static>, TlsError> {
+    let text = pem_text(content);
     if text.contains("BEGIN ENCRYPTED") || text.contains("4,ENCRYPTED") {
         return Err(file.error("the key has a passphrase; remove it with openssl pkey"));
     }
@@ -149,7 +169,7 @@ fn parse_pem<T: PemObject>(file: &TlsFile, text: &str) -> Result<Vec<T>, TlsErro
 
 /// The text of a file without indentation and byte order marks, which come from copying it out of
 /// YAML or from joining files. Comments between the blocks may be in any encoding.
-fn pem_text(bytes: &[u8]) -> String {
+pub(super) fn pem_text(bytes: &[u8]) -> String {
     let text = decode_text(bytes).unwrap_or_else(|_| String::from_utf8_lossy(bytes).into_owned());
     let text = text.replace('\u{feff}', "").replace("----------BEGIN", "-----\n-----BEGIN");
     text.split(['\r', '\n']).flat_map(|line| [line.trim(), "\n"]).collect()

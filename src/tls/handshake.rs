@@ -95,6 +95,12 @@ pub async fn accept(
         (None, false) => return Ok(socket.into()),
         // The future is large, and would otherwise take memory in the task of every connection.
         (Some(tls), true) => return Box::pin(tls.accept(socket, versions)).await,
+        (Some(tls), false) if tls.allows_plain_text(socket.local_addr()?) => {
+            // Probes and monitors begin with GET, and are no callers of the API.
+            let address = socket.peer_addr()?.ip();
+            let caller = (first != *b"G").then(|| tls.register_plain_text_caller(address));
+            return Ok(Stream::plain(socket, caller));
+        }
         (None, true) => TLS_REFUSAL,
         (Some(_), false) => PLAIN_TEXT_REFUSAL,
     };
@@ -169,6 +175,7 @@ impl Tls {
         versions: HttpVersions,
     ) -> io::Result<Stream> {
         let ends = Ends::Opened { remote: socket.peer_addr()? };
+        let host = self.settings().server_name.as_deref().unwrap_or(host);
         let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
         let credentials = self.credentials();
         let connector = TlsConnector::from(Arc::new(self.client_config(&credentials, versions)?));

@@ -19,6 +19,8 @@ mod context;
 mod failure;
 mod files;
 mod handshake;
+pub mod managed;
+mod plain_text;
 mod protocol;
 mod self_signed;
 mod settings;
@@ -28,6 +30,7 @@ mod token_key;
 mod verify;
 
 pub use context::Tls;
+pub use failure::{NO_TLS_REASON, find_rejection};
 pub use handshake::{HttpVersions, Listener, PLAIN_TEXT_REFUSAL, accept, split_url};
 pub use protocol::ProtocolOptions;
 pub use self_signed::SelfSigned;

@@ -1,6 +1,7 @@
 //! Which files and rules one set of TLS connections uses.
 
 use std::fmt::Display;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use super::ProtocolOptions;
@@ -19,6 +20,11 @@ impl TlsError {
     pub fn new(setting: &str, value: impl Display, what: impl Display) -> TlsError {
         TlsError { setting: setting.to_owned(), value: value.to_string(), what: what.to_string() }
     }
+
+    /// The text for a file that no setting names.
+    pub fn without_setting(&self) -> String {
+        format!("{}: {}", self.value, self.what)
+    }
 }
 
 /// A file with certificates, a key or a revocation list.
@@ -31,6 +37,15 @@ pub struct TlsFile {
 }
 
 impl TlsFile {
+    /// Reads the file.
+    ///
+    /// # Errors
+    ///
+    /// It cannot be read, is no regular file, or is larger than 4 MiB.
+    pub fn read(&self) -> Result<Vec<u8>, TlsError> {
+        super::files::read_bytes(self)
+    }
+
     /// An error about this file.
     pub fn error(&self, what: impl Display) -> TlsError {
         TlsError::new(self.setting, self.path.display(), what)
@@ -88,6 +103,10 @@ pub struct TlsSettings {
     pub checks_source_address: bool,
     /// Which servers are trusted.
     pub server_trust: ServerTrust,
+    /// The name under which servers are verified, instead of the host in their URL.
+    pub server_name: Option<String>,
+    /// The listen addresses that serve plain text as well.
+    pub plain_text_addresses: Vec<SocketAddr>,
     /// The versions and cipher suites.
     pub protocol: ProtocolOptions,
 }

@@ -12,6 +12,7 @@ use tokio_rustls::TlsStream;
 use super::certificate::CertificateFields;
 use super::context::RemoteCertificate;
 use super::failure::Ends;
+use super::plain_text::CallerGuard;
 
 /// An open connection. One task has to do both the reading and the writing. As long as it reads, it
 /// does not have to flush.
@@ -20,7 +21,7 @@ pub struct Stream(Transport);
 
 #[derive(Debug)]
 enum Transport {
-    Plain(TcpStream),
+    Plain { socket: TcpStream, _caller: Option<CallerGuard> },
     Encrypted(Box<Encrypted>),
 }
 
@@ -33,11 +34,15 @@ struct Encrypted {
 
 impl From<TcpStream> for Stream {
     fn from(socket: TcpStream) -> Stream {
-        Stream(Transport::Plain(socket))
+        Stream::plain(socket, None)
     }
 }
 
 impl Stream {
+    pub(super) fn plain(socket: TcpStream, caller: Option<CallerGuard>) -> Stream {
+        Stream(Transport::Plain { socket, _caller: caller })
+    }
+
     pub(super) fn encrypted(
         stream: TlsStream<TcpStream>,
         remote: Arc<RemoteCertificate>,
@@ -61,7 +66,7 @@ impl Stream {
 
     fn writer(&mut self) -> io::Result<Pin<&mut (dyn AsyncWrite + Unpin)>> {
         match &mut self.0 {
-            Transport::Plain(socket) => Ok(Pin::new(socket)),
+            Transport::Plain { socket, .. } => Ok(Pin::new(socket)),
             Transport::Encrypted(it) => {
                 it.check_still_trusted()?;
                 Ok(Pin::new(&mut it.stream))
@@ -106,7 +111,7 @@ impl AsyncRead for Stream {
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         match &mut self.0 {
-            Transport::Plain(socket) => Pin::new(socket).poll_read(context, into),
+            Transport::Plain { socket, .. } => Pin::new(socket).poll_read(context, into),
             Transport::Encrypted(it) => it.poll_read(context, into),
         }
     }

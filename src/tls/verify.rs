@@ -18,7 +18,7 @@ use rustls::{
     SignatureScheme,
 };
 
-use super::certificate::CertificateFields;
+use super::certificate::{CertificateFields, fingerprint};
 use super::{AllowedNames, ServerTrust, TlsError, TlsSettings, files};
 
 /// The CAs of the operating system. Most processes never need them, so they are read on first use.
@@ -85,6 +85,24 @@ impl Verifier {
             allowed_names: settings.allowed_names.clone(),
             server_trust: settings.server_trust,
         })
+    }
+
+    /// A verifier with these CAs and no further rules; `None` if there are none, or one is damaged.
+    pub(super) fn trusting(certificates: &[CertificateDer<'static>]) -> Option<Verifier> {
+        let mut roots = RootCertStore::empty();
+        certificates.iter().try_for_each(|it| roots.add(it.clone())).ok()?;
+        let (roots, provider) = (Arc::new(roots), Arc::new(ring::default_provider()));
+        let builder = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), provider);
+        let cas = TrustedCas {
+            certificates: certificates.to_vec(),
+            roots,
+            client_verifier: builder.build().ok()?,
+        };
+        Some(Verifier { cas: Some(cas), ..Verifier::default() })
+    }
+
+    pub(super) fn ca_fingerprints(&self) -> Option<BTreeSet<String>> {
+        Some(self.cas.as_ref()?.certificates.iter().map(|it| fingerprint(it)).collect())
     }
 
     /// Whether this verifier may refuse a certificate that `former` has accepted.

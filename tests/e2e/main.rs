@@ -52,4 +52,5 @@ mod quorum;
 mod restarts;
 mod rolling;
 mod smoke;
+mod tls;
 mod tools;

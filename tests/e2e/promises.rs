@@ -1,8 +1,11 @@
 //! The writer in the cluster, seen from the test.
 
 use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::Secret;
 use kube::Api;
 use kube::api::LogParams;
+use kube::api::{Patch, PatchParams};
+use quorate::execute::pods::bundle_of;
 use serde::Deserialize;
 use serde_json::json;
 
@@ -10,6 +13,7 @@ use super::bed::Bed;
 use super::wait::{seconds, until};
 
 const NAME: &str = "writer";
+const ROOT_SECRET: &str = "c-root";
 const PORT: u16 = 8000;
 
 /// One writer.
@@ -56,11 +60,13 @@ impl Writer {
                 "automountServiceAccountToken": false,
                 "terminationGracePeriodSeconds": 0,
                 "securityContext": {"runAsNonRoot": true, "seccompProfile": {"type": "RuntimeDefault"}},
+                "volumes": [{"name": "tls", "secret": {"secretName": ROOT_SECRET, "optional": true}}],
                 "containers": [{
                     "name": NAME,
                     "image": bed.writer,
                     "imagePullPolicy": "IfNotPresent",
                     "args": [format!("{cluster}-peers.{namespace}.svc"), "2379"],
+                    "volumeMounts": [{"name": "tls", "mountPath": "/tls"}],
                     "securityContext": {
                         "allowPrivilegeEscalation": false,
                         "readOnlyRootFilesystem": true,
@@ -74,6 +80,11 @@ impl Writer {
         }
         bed.apply(pod, "v1", "Pod").await;
         let writer = Writer { bed: bed.clone(), namespace: namespace.to_owned() };
+        let clusters = bed.api("quorate.dev/v1alpha1", "EtcdCluster", Some(namespace));
+        let object = clusters.get(cluster).await.expect("the cluster");
+        if object.data["status"]["tls"]["stage"]["client"] == "Required" {
+            writer.use_tls(true).await;
+        }
         until("the writer's first writes", seconds(180), async || {
             let report = writer.ask::<Report>("report").await?;
             if report.acked < 20 { Err(format!("{report:?}")) } else { Ok(()) }
@@ -81,6 +92,26 @@ impl Writer {
         .await;
         writer.mark().await;
         writer
+    }
+
+    /// Has the writer connect anew, in plain text or with the present certificate of root.
+    pub(crate) async fn use_tls(&self, uses_tls: bool) {
+        let mut expected = None;
+        if uses_tls {
+            let secrets: Api<Secret> = Api::namespaced(self.bed.kube.clone(), &self.namespace);
+            let secret = secrets.get(ROOT_SECRET).await.expect("the certificate of root");
+            expected = bundle_of(&secret).0.remove("tls.crt");
+            // This makes the kubelet update the mounted Secret at once.
+            let patch =
+                json!({"metadata": {"annotations": {"tls": secret.metadata.resource_version}}});
+            let pods = self.bed.api("v1", "Pod", Some(&self.namespace));
+            pods.patch(NAME, &PatchParams::default(), &Patch::Merge(patch)).await.expect("patched");
+        }
+        until("the writer to have its certificate", seconds(180), async || {
+            let used = self.ask::<Option<String>>(&format!("tls/{uses_tls}")).await?;
+            if used == expected { Ok(()) } else { Err("it has another".to_owned()) }
+        })
+        .await;
     }
 
     async fn ask<T: for<'de> Deserialize<'de>>(&self, path: &str) -> Result<T, String> {

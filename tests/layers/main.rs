@@ -26,8 +26,8 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("engine", &["cluster", "clock", "proto", "wal", "tls"]),
     ("node", &["cluster", "clock", "proto", "wal", "render", "tls", "client", "engine"]),
     ("backup", &["cluster", "clock", "proto", "tls", "client", "engine"]),
-    ("execute", &["cluster", "clock", "plan", "render", "client", "engine", "node"]),
-    ("operator", &["cluster", "clock", "plan", "render", "client", "node", "execute"]),
+    ("execute", &["cluster", "clock", "plan", "render", "tls", "client", "engine", "node"]),
+    ("operator", &["cluster", "clock", "plan", "render", "tls", "client", "node", "execute"]),
     (
         "cli",
         &[

@@ -123,7 +123,12 @@ impl Writer {
 
     /// Goes on with other endpoints.
     pub(crate) fn use_endpoints(&self, endpoints: &[String]) {
-        let clients = endpoints.iter().map(|it| (it.clone(), KvClient::new(channel(it))));
+        self.use_channels(endpoints.iter().map(|it| (it.clone(), channel(it))).collect());
+    }
+
+    /// Goes on with other endpoints, on these connections to them.
+    pub(crate) fn use_channels(&self, channels: Vec<(String, Channel)>) {
+        let clients = channels.into_iter().map(|(url, it)| (url, KvClient::new(it)));
         *self.shared.endpoints.write().unwrap_or_else(PoisonError::into_inner) = clients.collect();
     }
 

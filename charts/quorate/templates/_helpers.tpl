@@ -64,6 +64,14 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
   # Applied, which asks for both; deleted with their cluster, through the owner reference.
   resources: [services, serviceaccounts]
   verbs: [get, create, patch]
+- apiGroups: [""]
+  # Certificates and passwords. Each is read by its name: no list and no watch.
+  resources: [secrets]
+  verbs: [get, create, patch]
+- apiGroups: [cert-manager.io]
+  # Applied, if a cluster names an issuer of cert-manager.
+  resources: [certificates]
+  verbs: [create, patch]
 - apiGroups: [policy]
   # Listed to name a second one, under which no member can be evicted.
   resources: [poddisruptionbudgets]

@@ -62,5 +62,11 @@ spec:
     - {key: quorate.dev/cluster, operator: Exists}
   podTargetLabels: [quorate.dev/cluster, quorate.dev/node]
   podMetricsEndpoints:
-  - {port: client, path: /metrics, interval: {{ .Values.metrics.podMonitor.interval }}}
+  - port: client
+    path: /metrics
+    interval: {{ .Values.metrics.podMonitor.interval }}
+    # A member whose client port requires TLS has the port `metrics` instead.
+    relabelings:
+    - {action: drop, sourceLabels: [__meta_kubernetes_pod_annotation_quorate_dev_client_tls], regex: Required}
+  - {port: metrics, path: /metrics, interval: {{ .Values.metrics.podMonitor.interval }}}
 {{- end }}

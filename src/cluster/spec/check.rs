@@ -51,6 +51,7 @@ impl EtcdCluster {
             check_token(token)?;
         }
         spec.options.as_ref().map_or(Ok(()), check_options)?;
+        spec.check_tls()?;
         spec.remediation.as_ref().map_or(Ok(()), check_remediation)?;
         spec.hosts.as_ref().map_or(Ok(()), HostsSpec::check)?;
         kubernetes::check_kubernetes_fields(spec)
@@ -135,7 +136,7 @@ fn check_dns_label(path: &str, name: &str, max_length: usize) -> CheckResult {
 }
 
 /// Returns the address in a canonical form, so that two spellings of the same address are equal.
-fn checked_address(path: &str, address: &str) -> Result<String, SpecError> {
+pub(super) fn checked_address(path: &str, address: &str) -> Result<String, SpecError> {
     let refuse =
         |what: &str, fix: &str| Err(SpecError::at(path, format!("{address:?} {what}"), fix));
     if address.contains("://") {
@@ -304,10 +305,9 @@ fn check_setting(name: &str, value: &str) -> CheckResult {
         Ok(_) if value.chars().any(char::is_control) => {
             refuse("it holds a control character".to_owned(), "write it on one line")
         }
-        Ok(_) if is_tls_setting(name) => refuse(
-            "TLS is not built yet, and etcd ignores this on http URLs".to_owned(),
-            "leave it out",
-        ),
+        Ok(_) if is_tls_setting(name) => {
+            refuse("Quorate sets the files for TLS itself".to_owned(), "write spec.tls")
+        }
         Ok(_) => Ok(()),
     }
 }

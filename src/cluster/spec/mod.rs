@@ -24,6 +24,7 @@ mod kubernetes;
 mod look_alikes;
 mod read;
 mod resolve;
+mod tls;
 
 use std::collections::BTreeMap;
 
@@ -42,6 +43,10 @@ pub use kubernetes::{
 };
 pub use read::{parse_cluster_file, parse_saved_spec};
 pub use resolve::{NodePorts, check_same_cluster, default_local_cluster, remote_address_error};
+pub use tls::{
+    CertManagerSpec, ClientCertificates, ClientTlsSpec, IssuerSpec, OwnIssuerSpec, PeerTlsSpec,
+    TlsFilesSpec, TlsSecretsSpec, TlsSpec,
+};
 
 /// The `apiVersion` of every cluster file.
 pub const API_VERSION: &str = "quorate.dev/v1alpha1";
@@ -175,6 +180,11 @@ pub struct ClusterSpec {
     /// engine.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub options: Option<OptionsSpec>,
+    /// TLS between the members and for clients; `{}` requires it everywhere. Default: none, but a new
+    /// cluster on Kubernetes gets the peer mode `Required` and the client mode `Preferred`, unless it
+    /// names another image of Quorate than the operator's.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tls: Option<TlsSpec>,
     /// Which repairs are made without a person, and how soon.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub remediation: Option<RemediationSpec>,

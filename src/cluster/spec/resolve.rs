@@ -116,6 +116,7 @@ impl EtcdCluster {
     /// A value is not possible, or the spec has `replicas` and `ports` lacks a node.
     pub fn resolve(&self, ports: &BTreeMap<NodeName, NodePorts>) -> Result<Wanted, SpecError> {
         self.check_values()?;
+        self.spec.tls_issuer().check_platform(false)?;
         let mut nodes = BTreeMap::new();
         for (at, name) in self.node_names().into_iter().enumerate() {
             let node = match &self.spec.nodes {
@@ -134,6 +135,7 @@ impl EtcdCluster {
     /// A value is not possible, or the spec names hosts.
     pub fn check_on_kubernetes(&self) -> Result<(), SpecError> {
         self.check_values()?;
+        self.spec.tls_issuer().check_platform(true)?;
         if self.spec.nodes.is_some() {
             let what = "nodes is for hosts outside of Kubernetes";
             return Err(SpecError::at("spec.nodes", what, "write replicas: 3 instead"));
@@ -200,6 +202,7 @@ impl EtcdCluster {
         };
         EngineOptions {
             client_listen_ip: self.spec.hosts.as_ref().and_then(super::HostsSpec::client_listen_ip),
+            tls: None,
             heartbeat_interval_ms: options.heartbeat_interval_ms,
             election_timeout_ms: options.election_timeout_ms,
             snapshot_count: options.snapshot_count,

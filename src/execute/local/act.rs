@@ -16,6 +16,7 @@ use super::network;
 use super::process::{self, ExpectedIds};
 use super::test_abort;
 use super::{LocalError, LocalExecutor};
+use crate::cluster::tls::with_scheme;
 use crate::cluster::{
     Disk, Exit, ExitKind, Founding, FoundingId, Member, MemberId, NodeName, Observed, Process,
     Role, Timestamp, Wanted,
@@ -63,7 +64,7 @@ impl LocalExecutor {
                 self.stop_expected_member(node, *member, *why).await
             }
             Step::MoveLeader { from, to } => {
-                let leader = Self::endpoint_of(seen, *from);
+                let leader = self.endpoint_of(seen, *from);
                 Ok(self.membership_client().move_leader(leader, *from, *to).await)
             }
             Step::Remove { member, node, why } => {
@@ -445,7 +446,7 @@ impl LocalExecutor {
         }
         Ok(self
             .membership_client()
-            .remove_member(Self::endpoint_of(seen, member).as_ref(), member)
+            .remove_member(self.endpoint_of(seen, member).as_ref(), member)
             .await)
     }
 
@@ -496,10 +497,12 @@ impl LocalExecutor {
         Ok(Outcome::Done)
     }
 
-    /// The first client URL of a member.
-    fn endpoint_of(seen: &Observed, member: MemberId) -> Option<String> {
+    /// The first client URL of a member, with the scheme under which it has answered.
+    fn endpoint_of(&self, seen: &Observed, member: MemberId) -> Option<String> {
         let list = seen.members.known()?;
-        list.members.iter().find(|m| m.id == member)?.client_urls.first().cloned()
+        let url = list.members.iter().find(|m| m.id == member)?.client_urls.first()?;
+        let is_same = |it: &&String| with_scheme(it, false) == with_scheme(url, false);
+        Some(self.endpoints.iter().find(is_same).unwrap_or(url).clone())
     }
 }
 

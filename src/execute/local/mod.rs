@@ -13,6 +13,8 @@ mod observe;
 mod process;
 pub mod process_discovery;
 pub(super) mod test_abort;
+mod tls;
+pub mod tls_files;
 pub mod trial_start;
 mod unreported_exits;
 
@@ -29,12 +31,14 @@ pub(super) use unreported_exits::UnreportedExits;
 use crate::client::Client;
 use crate::clock::Clock;
 use crate::cluster::{Exit, NodeName, Observed, Timestamp, Wanted};
+use crate::execute::certificates::Certificates;
 use crate::execute::history::ObservationHistory;
 use crate::execute::membership::{self, MembershipClient};
 use crate::execute::{Executor, Outcome};
 use crate::node::home::HomeError;
 use crate::plan::Step;
 use crate::render::RenderError;
+use crate::tls::managed::CertificateError;
 use home::{ClusterHome, ClusterHomeError, RecordFile};
 
 /// How long a change of the member list may take. If it takes longer, it is unknown whether it was
@@ -86,6 +90,9 @@ pub enum LocalError {
     /// No port is free on this machine.
     #[error("no free port on 127.0.0.1")]
     NoPort(#[source] io::Error),
+    /// The cluster cannot get its certificates. The text says what to do.
+    #[error(transparent)]
+    Certificates(#[from] CertificateError),
     /// The system's random numbers cannot be read.
     #[error("no random numbers from the system")]
     NoRandomness(#[source] getrandom::Error),
@@ -113,6 +120,7 @@ pub struct LocalExecutor {
     client: Client,
     /// For Status calls, which have a shorter timeout.
     status_client: Client,
+    certificates: Certificates,
     clock: Clock,
     history: ObservationHistory,
     /// Client URLs of the members that knew a leader, from the last observation in which any did.
@@ -135,6 +143,7 @@ impl LocalExecutor {
             engine,
             client: Client::new(MEMBERSHIP_CALL_TIMEOUT),
             status_client: Client::new(STATUS_TIMEOUT),
+            certificates: Certificates::default(),
             clock: Clock,
             history: ObservationHistory::default(),
             endpoints: Vec::new(),

@@ -6,14 +6,17 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, ToSocketAddrs};
 
 use futures_util::future::join_all;
+use tokio::time::timeout;
 
 use super::LocalError;
 use super::process_discovery::discover_processes;
-use crate::client::peer;
+use crate::client::{ClientError, peer};
 use crate::cluster::spec::NodePorts;
+use crate::cluster::tls::with_scheme;
 use crate::cluster::{ClusterId, NodeName, Wanted, founding_cluster_id, founding_member_id};
 use crate::engine::platform::sockets;
 use crate::node::listen_urls;
+use crate::tls::{HttpVersions, NO_TLS_REASON, ServerTrust, Tls, TlsSettings, find_rejection};
 
 /// The lowest port that is given to a node.
 const LOWEST_PORT: u16 = 10_240;
@@ -88,12 +91,16 @@ pub fn local_nodes(wanted: &Wanted) -> BTreeSet<NodeName> {
 
 /// A member of some cluster already answers at the address of a wanted node.
 #[derive(Clone, Debug, thiserror::Error)]
-#[error("a member of cluster {cluster} answers at {url} already{}", holder_text(holder.as_ref()))]
+#[error(
+    "a member{} answers at {url} already{}",
+    cluster.map(|it| format!(" of cluster {it}")).unwrap_or_default(),
+    holder_text(holder.as_ref())
+)]
 pub struct ExistingMember {
     /// The peer URL at which the member answers.
     pub url: String,
-    /// The cluster that the member belongs to.
-    pub cluster: ClusterId,
+    /// The cluster that the member belongs to; `None` if it requires TLS.
+    pub cluster: Option<ClusterId>,
     /// The pid and the command of the process that listens at this URL, if they can be found out.
     pub holder: Option<(u32, String)>,
 }
@@ -111,10 +118,7 @@ fn holder_text(holder: Option<&(u32, String)>) -> String {
 /// does not prevent the founding: that node reports that its address is in use, and the other
 /// founding nodes wait for it.
 pub async fn find_existing_member(wanted: &Wanted) -> Option<ExistingMember> {
-    let calls = wanted.nodes.values().map(|node| async {
-        let cluster = peer::cluster_id(&node.peer_url, super::STATUS_TIMEOUT).await.ok()?;
-        Some((node.peer_url.clone(), cluster))
-    });
+    let calls = wanted.nodes.values().map(|node| async { ask_for_member(&node.peer_url).await });
     let answers: Vec<_> = join_all(calls).await.into_iter().flatten().collect();
     if answers.is_empty() {
         return None;
@@ -129,13 +133,33 @@ pub async fn find_existing_member(wanted: &Wanted) -> Option<ExistingMember> {
     });
     let found = members.into_iter().find(|it| {
         let is_node = |pid| node_processes.iter().any(|node| node.process.pid == pid);
-        it.cluster == own_cluster || it.holder.as_ref().is_none_or(|holder| is_node(holder.0))
+        it.cluster == Some(own_cluster) || it.holder.as_ref().is_none_or(|holder| is_node(holder.0))
     })?;
     // If no process holds the port, the member may have ended since it answered, so it is asked
     // again.
-    let still_answers =
-        found.holder.is_some() || peer::cluster_id(&found.url, super::STATUS_TIMEOUT).await.is_ok();
+    let still_answers = found.holder.is_some() || ask_for_member(&found.url).await.is_some();
     still_answers.then_some(found)
+}
+
+/// The URL under which a member answers at this address, and its cluster unless it requires TLS.
+async fn ask_for_member(peer_url: &str) -> Option<(String, Option<ClusterId>)> {
+    let [plain, encrypted] = [false, true].map(|uses_tls| with_scheme(peer_url, uses_tls));
+    match peer::cluster_id(&plain, super::STATUS_TIMEOUT).await {
+        Ok(cluster) => Some((plain, Some(cluster))),
+        Err(ClientError::Unreachable { .. } | ClientError::Timeout { .. }) => None,
+        Err(_) => {
+            let settings =
+                TlsSettings { server_trust: ServerTrust::Unverified, ..TlsSettings::default() };
+            let (tls, url) = (Tls::load(settings).ok()?, encrypted.parse().ok()?);
+            let handshake = timeout(super::STATUS_TIMEOUT, tls.connect(&url, HttpVersions::Http1));
+            // With TLS 1.2, the missing client certificate already fails the handshake.
+            let speaks_tls =
+                handshake.await.ok()?.err().is_none_or(|error| {
+                    find_rejection(&error).is_some_and(|why| why != NO_TLS_REASON)
+                });
+            speaks_tls.then_some((encrypted, None))
+        }
+    }
 }
 
 /// Whether an address of this host belongs to this machine.

@@ -13,7 +13,9 @@ use futures_util::future::join_all;
 
 use super::process::{self, ProcessReading};
 use super::{LocalError, LocalExecutor};
-use crate::client::{Status, peer};
+use crate::client::Status;
+use crate::client::peer::PeerClient;
+use crate::cluster::tls::TlsReport;
 use crate::cluster::{
     DataOwner, Disk, Exit, Founding, FoundingId, Health, NodeName, Observed, ObservedNode, Process,
     Timestamp, Wanted,
@@ -67,6 +69,12 @@ impl LocalNode {
         past_barrier.map_or(0, |it| it.read_mib)
     }
 
+    /// Which certificates the running engine has loaded.
+    pub(in crate::execute) fn tls(&self) -> Option<&TlsReport> {
+        let is_running = matches!(self.process(), Process::Running { .. });
+        self.reading.state.as_ref().filter(|_| is_running)?.tls.as_ref()
+    }
+
     /// Whether the data directory was deleted under the running engine.
     pub(in crate::execute) fn is_data_gone(&self) -> bool {
         self.reading.state.as_ref().is_some_and(|it| it.data_gone)
@@ -105,6 +113,9 @@ impl LocalExecutor {
             (name, local_node)
         };
         let local_nodes: BTreeMap<_, _> = names.into_iter().map(read).collect();
+        if local_nodes.values().any(|it| it.config.as_ref().is_some_and(NodeConfig::uses_tls)) {
+            self.load_certificates();
+        }
 
         let endpoints: BTreeMap<_, _> = local_nodes
             .iter()
@@ -118,7 +129,8 @@ impl LocalExecutor {
         let is_in_cluster = |s: &Status| expected.is_none_or(|cluster| s.cluster == cluster);
         // These nodes gave no Status, but do not count as silent: some are still starting, the
         // others rejected the call for lack of permission.
-        let mut starting_or_refused = nodes_answering_peers(&local_nodes, &statuses).await;
+        let mut starting_or_refused =
+            nodes_answering_peers(&self.certificates.peer_client, &local_nodes, &statuses).await;
         starting_or_refused.extend(refused.keys().cloned());
         let endpoints_with_leader: Vec<_> = endpoints
             .iter()
@@ -225,7 +237,8 @@ impl LocalExecutor {
                 .config
                 .as_ref()
                 .and_then(|c| c.initial_advertise_peer_urls.first().cloned()),
-            outdated: is_outdated(wanted, name, &self.home.node_home(name), &local_node),
+            outdated: is_outdated(wanted, name, &self.home.node_home(name), &local_node)
+                || local_node.tls().is_some_and(|it| it.needs_restart(&self.certificates.cas)),
             unhealthy_since: since.unhealthy,
             process: local_node.reading.process,
             disk: local_node.disk,
@@ -240,6 +253,7 @@ impl LocalExecutor {
 /// takes a quorum. If that proposal is lost, etcd repeats it after 7 s. Such a node is still
 /// starting and not silent. A frozen node answers on neither port.
 async fn nodes_answering_peers(
+    client: &PeerClient,
     local_nodes: &BTreeMap<NodeName, LocalNode>,
     statuses: &BTreeMap<NodeName, Status>,
 ) -> BTreeSet<NodeName> {
@@ -250,7 +264,7 @@ async fn nodes_answering_peers(
     let calls = without_status.filter_map(|(name, local_node)| {
         let url = local_node.config.as_ref()?.initial_advertise_peer_urls.first()?;
         Some(async move {
-            let answers = peer::version(url, super::STATUS_TIMEOUT).await.is_ok();
+            let answers = client.version(url, super::STATUS_TIMEOUT).await.is_ok();
             answers.then(|| name.clone())
         })
     });
@@ -260,11 +274,10 @@ async fn nodes_answering_peers(
 /// The client URL of a running node, from the configuration with which it was started. If that is
 /// unknown, from the spec.
 fn client_url(wanted: &Wanted, name: &NodeName, local_node: &LocalNode) -> Option<String> {
-    let urls = match &local_node.config {
-        Some(config) => &config.advertise_client_urls,
-        None => &wanted.nodes.get(name)?.client_urls,
-    };
-    urls.first().cloned()
+    match &local_node.config {
+        Some(config) => config.reconciler_url(),
+        None => wanted.nodes.get(name)?.client_urls.first().cloned(),
+    }
 }
 
 /// Reads the process, the data directory and the configuration of one node from its home.

@@ -36,6 +36,10 @@ impl PodExecutor {
             let refusal = self.record_intent(plan, |_| ()).await?;
             return Ok(refusal.unwrap_or_else(|| not_now("the cluster is paused")));
         }
+        if matches!(step, Step::Found { .. }) && !self.tls.certificates.allow(&self.tls_stage()) {
+            let refusal = self.record_intent(plan, |_| ()).await?;
+            return Ok(refusal.unwrap_or_else(|| not_now("there are no usable certificates")));
+        }
         // A destructive step is carried out only if it is still the one to take (safety 6).
         let latest;
         let plan = if membership::is_destructive(step) {

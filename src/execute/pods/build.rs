@@ -11,13 +11,16 @@ use sha1::{Digest, Sha1};
 
 use super::naming::{
     CLUSTER_LABEL, FOUNDING_ID_ANNOTATION, FOUNDING_NODES_ANNOTATION, NODE_LABEL, ObjectNames,
-    PLACE_ANNOTATION, ROLE_LABEL, STATE_PORT, TOKEN_ANNOTATION, client_ports, peer_port,
+    PLACE_ANNOTATION, ROLE_LABEL, STATE_PORT, TOKEN_ANNOTATION, client_ports, metrics_port,
+    peer_port,
 };
 use super::resource::ClusterObject;
 use super::status::NodePlace;
 use super::template::NODE_HOME;
+use super::tls::STAGE_ANNOTATION;
 use super::volumes::missing_argo_cd_annotations;
 use crate::cluster::spec::{ClusterSpec, Storage};
+use crate::cluster::tls::TlsMode;
 use crate::cluster::{Founding, FoundingId, MemberId, NodeName};
 use crate::render::{self, NodeConfig};
 
@@ -64,7 +67,7 @@ impl ObjectBuilder<'_> {
         &self.object.spec
     }
 
-    fn metadata(&self, name: &str) -> Value {
+    pub(super) fn metadata(&self, name: &str) -> Value {
         json!({
             "name": name,
             "namespace": self.names.namespace,
@@ -200,7 +203,9 @@ impl ObjectBuilder<'_> {
         let mut annotations = self.spec().inherited_metadata().annotations;
         annotations.extend(missing_argo_cd_annotations(&annotations));
         let mut annotations = json!(annotations);
+        let tls = self.object.status.as_ref().and_then(|it| it.tls.as_ref());
         for (key, value) in [
+            (STAGE_ANNOTATION, json!(tls.map(|it| json!(it.stage).to_string()))),
             (PLACE_ANNOTATION, json!(place.pod)),
             (TOKEN_ANNOTATION, json!(token)),
             (FOUNDING_ID_ANNOTATION, json!(founding.map(|f| f.id.to_string()))),
@@ -228,16 +233,15 @@ impl ObjectBuilder<'_> {
         .map(Some)
     }
 
-    /// A node's configuration in its pod, where it listens on all addresses and not only on the
-    /// advertised ones.
-    pub(super) fn pod_config(&self, config: NodeConfig) -> NodeConfig {
-        let any = |port: u16| format!("http://0.0.0.0:{port}");
-        NodeConfig {
-            listen_peer_urls: vec![any(peer_port(self.spec()))],
-            listen_client_urls: client_ports(self.spec()).into_iter().map(any).collect(),
-            data_dir: format!("{NODE_HOME}/data"),
-            ..config
+    /// A node's configuration in its pod. It listens on all addresses, as every node does that
+    /// advertises a host name.
+    pub(super) fn pod_config(&self, mut config: NodeConfig) -> NodeConfig {
+        // The kubelet's probes cannot present a client certificate.
+        if config.client_tls_mode() == TlsMode::Required {
+            let url = format!("http://0.0.0.0:{}", metrics_port(self.spec()));
+            config.extra.insert("listen-metrics-urls".to_owned(), url);
         }
+        NodeConfig { data_dir: format!("{NODE_HOME}/data"), ..config }
     }
 
     /// The ConfigMap with the configuration of one start. Its name contains the pod name and a

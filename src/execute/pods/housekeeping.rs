@@ -38,7 +38,7 @@ use crate::plan::member_of;
 /// On the `EtcdCluster` resource: the node whose member somebody wants to be replaced.
 pub const REPLACE_ANNOTATION: &str = "quorate.dev/replace";
 /// The name of the operator as a field manager in server-side apply.
-const FIELD_MANAGER: &str = "quorate";
+pub(super) const FIELD_MANAGER: &str = "quorate";
 /// How often objects that nobody else should change are read again.
 const SUPPORTING_OBJECTS_RECHECK_MS: u64 = 60_000;
 /// How long a founding node that waits for the others is protected from eviction.
@@ -66,6 +66,7 @@ impl PodExecutor {
         inherited?;
         self.apply_supporting_objects(wanted, seen, raw).await?;
         self.annotate_and_expand_volumes(raw).await?;
+        self.annotate_with_tls(raw).await?;
         self.delete_unused_pods(seen, raw).await
     }
 
@@ -487,7 +488,7 @@ fn config_maps_of(pod: &Pod) -> Vec<String> {
 }
 
 /// Whether the existing object has all values of the wanted one. It may have others too.
-fn is_applied(wanted: &Value, live: &Value) -> bool {
+pub(super) fn is_applied(wanted: &Value, live: &Value) -> bool {
     match (wanted, live) {
         (Value::Object(wanted), Value::Object(live)) => wanted.iter().all(|(key, value)| {
             live.get(key).map_or(value.is_null(), |live| is_applied(value, live))

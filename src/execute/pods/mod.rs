@@ -35,6 +35,8 @@ mod start;
 mod state_pages;
 pub mod status;
 mod template;
+mod tls;
+mod tls_secrets;
 mod turn;
 mod volumes;
 
@@ -59,6 +61,8 @@ pub use report::{SPEC_REFUSED, kubectl_advice};
 use resource::ClusterObject;
 pub use state_pages::StatePages;
 use status::{ClusterStatus, NodePlace};
+pub use tls::ROTATE_CA_ANNOTATION;
+pub use tls_secrets::{bundle_of, secret_name};
 pub use turn::TurnInput;
 
 use crate::client::Client;
@@ -66,6 +70,7 @@ use crate::clock::Clock;
 use crate::cluster::spec::{ClusterSpec, SpecError};
 use crate::cluster::{Incarnation, NodeName, Timestamp};
 use crate::execute::history::ObservationHistory;
+use crate::tls::managed::CertificateError;
 
 /// How long a change of the member list may take. If it takes longer, it is unknown whether it was
 /// applied.
@@ -94,6 +99,9 @@ pub enum PodsError {
     /// An object cannot be made from the spec.
     #[error(transparent)]
     Build(#[from] BuildError),
+    /// The cluster cannot get its certificates. The text says what to do.
+    #[error(transparent)]
+    Certificates(#[from] CertificateError),
     /// The system's random numbers cannot be read.
     #[error("no random numbers from the system")]
     NoRandomness(#[source] getrandom::Error),
@@ -128,6 +136,7 @@ pub struct PodExecutor {
     draft_places: BTreeMap<NodeName, NodePlace>,
     /// The incarnation of each node's data, as of the last housekeeping.
     incarnations: BTreeMap<NodeName, Incarnation>,
+    tls: tls::ClusterTls,
     times: StateTimes,
     cache: ApiCache,
     operator_check: OtherOperatorCheck,
@@ -228,6 +237,7 @@ impl PodExecutor {
             spec_check: SpecCheck::default(),
             draft_places: BTreeMap::new(),
             incarnations: BTreeMap::new(),
+            tls: tls::ClusterTls::default(),
             times: StateTimes::default(),
             cache: ApiCache {
                 objects: None,

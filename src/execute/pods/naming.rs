@@ -50,6 +50,7 @@ pub const MEMBER_CONTAINER: &str = "etcd";
 pub(super) const STATE_PORT: u16 = 2378;
 const CLIENT_PORT: u16 = 2379;
 const PEER_PORT: u16 = 2380;
+const METRICS_PORT: u16 = 2381;
 
 /// The characters of the random part of a pod name. There are no vowels, so that it never forms a
 /// word.
@@ -96,11 +97,11 @@ impl ObjectNames {
     }
 
     /// The host name of a pod inside the Kubernetes network.
-    fn host_name(&self, pod: &str) -> String {
+    pub(super) fn host_name(&self, pod: &str) -> String {
         format!("{pod}.{}.{}.svc", self.peer_service(), self.namespace)
     }
 
-    /// The peer URL and the client URLs of the member in a pod.
+    /// The peer URL and the client URLs of the member in a pod, without TLS.
     pub(super) fn member_addresses(&self, spec: &ClusterSpec, pod: &str) -> WantedNode {
         let host = self.host_name(pod);
         WantedNode {
@@ -118,6 +119,12 @@ pub(super) fn peer_port(spec: &ClusterSpec) -> u16 {
 /// The ports for connections from clients.
 pub(super) fn client_ports(spec: &ClusterSpec) -> Vec<u16> {
     spec.client_ports.clone().unwrap_or_else(|| vec![CLIENT_PORT])
+}
+
+/// The plain-text port for probes and metrics, which a member has if its client ports require TLS.
+pub(super) fn metrics_port(spec: &ClusterSpec) -> u16 {
+    let is_free = |port: &u16| *port != peer_port(spec) && !client_ports(spec).contains(port);
+    (METRICS_PORT..u16::MAX).find(is_free).unwrap_or(METRICS_PORT)
 }
 
 /// Chooses a place for a new member of a node. `volume` is an existing claim that is used again;

@@ -13,8 +13,10 @@ use super::interpret::{self, PodState};
 use super::naming::{DIGEST_ANNOTATION, new_place};
 use super::raw_observation::RawObservation;
 use super::status::NodePlace;
+use super::tls::TLS_DIR;
 use super::{PodExecutor, PodsError, housekeeping, random};
 use crate::cluster::spec::{SpecError, Storage, UpdateStrategy};
+use crate::cluster::tls::with_scheme;
 use crate::cluster::{
     DataOwner, Disk, Health, MemberId, NodeName, NodePhase, Observed, ObservedNode, Process,
     Timestamp, Wanted, WantedNode, founding_member_id,
@@ -36,7 +38,7 @@ impl PodExecutor {
                 Some((node, at))
             })
             .collect();
-        let mut wanted = file.resolve_on_kubernetes(&places)?;
+        let mut wanted = file.resolve_on_kubernetes(&places)?.with_tls(&self.tls_stage(), TLS_DIR);
         let founding = self.status().founding.as_ref().filter(|it| it.cluster.is_none());
         let corrected = founding.and_then(|_| self.object.spec.token.clone());
         wanted.token = corrected.unwrap_or_else(|| self.cluster_token());
@@ -55,6 +57,12 @@ impl PodExecutor {
             let short: String = uid.chars().filter(|c| *c != '-').take(8).collect();
             format!("{}-{short}", self.names.cluster)
         })
+    }
+
+    /// The URLs of the member in a place, in the present stage of TLS.
+    pub(super) fn addresses_of(&self, node: &NodeName, place: &NodePlace) -> WantedNode {
+        self.tls_stage()
+            .addresses(node, &self.names.member_addresses(&self.object.spec, &place.pod))
     }
 
     /// A node's place: the one that was chosen for its new member, or the present one.
@@ -111,7 +119,9 @@ impl PodExecutor {
         // with the spec.
         let Some(member) = self.member_of(place) else { return false };
         let url = self.names.member_addresses(&self.object.spec, &place.pod).peer_url;
-        place.started && list.members.iter().all(|m| m.id != member && !m.peer_urls.contains(&url))
+        let is_here = |it: &String| with_scheme(it, false) == url;
+        place.started
+            && list.members.iter().all(|m| m.id != member && !m.peer_urls.iter().any(is_here))
     }
 
     /// Whether the node needs a new place, because this one's member was removed and nothing can
@@ -128,8 +138,8 @@ impl PodExecutor {
         let url = self.names.member_addresses(&self.object.spec, &place.pod).peer_url;
         place.member.or_else(|| {
             let founding = self.status().founding.as_ref()?;
-            let is_founder = founding.nodes.values().any(|it| *it == url);
-            is_founder.then(|| founding_member_id([url.as_str()], &founding.token))
+            let url = founding.nodes.values().find(|it| with_scheme(it, false) == url)?;
+            Some(founding_member_id([url.as_str()], &founding.token))
         })
     }
 
@@ -275,9 +285,7 @@ impl PodExecutor {
             promised: None,
             disk: self.node_disk(name, place, &process, pod_state, raw),
             data_gone: is_running && (volume_lost || report.is_some_and(|w| w.data_gone)),
-            peer_url: place
-                .started
-                .then(|| self.names.member_addresses(&self.object.spec, &place.pod).peer_url),
+            peer_url: place.started.then(|| self.addresses_of(name, place).peer_url),
             outdated: !is_draft
                 && self.should_restart_outdated_pod(wanted, name, place, is_running, raw),
             exit,
@@ -398,13 +406,15 @@ impl PodExecutor {
             && (on_delete
                 || self.is_only_copy_in_pod()
                 || housekeeping::is_volume_being_deleted(place, raw));
+        let tls = raw.reports.get(name).and_then(|it| it.tls.as_ref()).filter(|_| is_running);
+        let has_former_cas = tls.is_some_and(|it| it.needs_restart(&self.tls.certificates.cas));
         !must_stay
-            && self.is_pod_outdated(wanted, name, place, raw)
+            && (has_former_cas || self.is_pod_outdated(wanted, name, place, raw))
             && !self.was_made_by_other_operator(place, raw)
     }
 
     /// Whether a pod differs from the one that would be created now.
-    fn is_pod_outdated(
+    pub(super) fn is_pod_outdated(
         &self,
         wanted: &Wanted,
         name: &NodeName,

@@ -69,7 +69,9 @@ impl PodExecutor {
         let conflict = || Some(("TwoBudgets", self.problems.budget_conflict.clone()?));
         let other_operator = || Some((TWO_OPERATORS, self.problems.other_operator.clone()?));
         let conflict = || conflict().or_else(other_operator);
-        let rest = || version_mismatch().or_else(only_copy).or_else(refused_expansion);
+        let expiry = || Some(("Certificates", self.tls.status.as_ref()?.problem.clone()?));
+        let rest =
+            || expiry().or_else(version_mismatch).or_else(only_copy).or_else(refused_expansion);
         conflict().or_else(|| self.problems.lasting_failure.clone()).or_else(rest)
     }
 

@@ -12,13 +12,16 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use hyper::header::ETAG;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
+use kube::ResourceExt;
 use kube::api::{Api, ListParams};
 
 use super::interpret::{self, PodState};
 use super::naming::{NODE_LABEL, STATE_PORT};
+use super::tls::CLIENT_TLS_ANNOTATION;
 use super::{PodExecutor, PodsError, StatePages, with_retries};
 use crate::client::{Status, peer};
 use crate::clock::Clock;
+use crate::cluster::tls::with_scheme;
 use crate::cluster::{MemberList, NodeName, NodeReport, Process, ReadResult, Timestamp};
 use crate::execute::membership::{authorization_refusal, read_member_list};
 
@@ -154,8 +157,9 @@ impl PodExecutor {
                 pod_states.get(*n).is_some_and(|s| matches!(s.process, Process::Running { .. }))
             })
             .filter_map(|(n, ip)| {
-                let port = client_port(pods.get(&self.status().places.get(n)?.pod)?)?;
-                Some((n.clone(), format!("http://{ip}:{port}")))
+                let pod = pods.get(&self.status().places.get(n)?.pod)?;
+                let has_tls = pod.annotations().contains_key(CLIENT_TLS_ANNOTATION);
+                Some((n.clone(), with_scheme(&format!("{ip}:{}", client_port(pod)?), has_tls)))
             })
             .collect();
 
@@ -216,9 +220,11 @@ impl PodExecutor {
     ) -> Vec<NodeName> {
         let port = super::naming::peer_port(&self.object.spec);
         let calls = silent.filter_map(|node| {
-            let url = format!("http://{}:{port}", addresses.get(node)?);
+            let has_tls = self.addresses_of(node, self.place(node)?).peer_url.starts_with("https");
+            let url = with_scheme(&format!("{}:{port}", addresses.get(node)?), has_tls);
+            let client = &self.tls.certificates.peer_client;
             Some(async move {
-                let answers = peer::version(&url, super::STATUS_TIMEOUT).await.is_ok();
+                let answers = client.version(&url, super::STATUS_TIMEOUT).await.is_ok();
                 answers.then(|| node.clone())
             })
         });
@@ -295,7 +301,7 @@ impl PodExecutor {
     }
 }
 
-fn with_name<K: kube::ResourceExt>(object: K) -> Option<(String, K)> {
+fn with_name<K: ResourceExt>(object: K) -> Option<(String, K)> {
     Some((object.meta().name.clone()?, object))
 }
 
@@ -372,6 +378,6 @@ fn is_out_of_service(node: &Node) -> bool {
 }
 
 /// The node that a pod or a claim belongs to.
-pub(super) fn node_of<K: kube::ResourceExt>(object: &K) -> Option<NodeName> {
+pub(super) fn node_of<K: ResourceExt>(object: &K) -> Option<NodeName> {
     object.labels().get(NODE_LABEL).cloned().map(NodeName)
 }

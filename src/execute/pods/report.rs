@@ -137,6 +137,7 @@ impl PodExecutor {
         status.replicas = u32::try_from(seen.nodes.len()).unwrap_or(u32::MAX);
         status.selector = self.names.label_selector();
         status.members = self.member_statuses(plan);
+        status.tls.clone_from(&self.tls.status);
         // A member whose volume is being deleted still serves.
         let serves = |m: &&MemberStatus| matches!(&*m.health, "Healthy" | "DataGone");
         let is_ready = |m: &&MemberStatus| m.role == Some(Role::Voter) && serves(m);
@@ -221,7 +222,8 @@ impl PodExecutor {
             | Step::Wait { .. }
             | Step::Done => {
                 let refused = self.problems.refused_client_service.as_ref();
-                self.spec_check.error.as_ref().or(refused).map(blocked_by_spec)
+                let by_spec = self.spec_check.error.as_ref().or(refused).map(blocked_by_spec);
+                by_spec.or_else(|| self.blocked_by_certificates())
             }
         }
     }

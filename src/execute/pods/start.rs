@@ -115,7 +115,7 @@ impl PodExecutor {
     fn wanted_with_node(&self, wanted: &Wanted, node: &NodeName) -> Wanted {
         let mut all = wanted.clone();
         if let Some(place) = self.place(node) {
-            let at = || self.names.member_addresses(&self.object.spec, &place.pod);
+            let at = || self.addresses_of(node, place);
             all.nodes.entry(node.clone()).or_insert_with(at);
         }
         all

@@ -16,6 +16,7 @@ use serde::ser::Error as _;
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::{Value, json};
 
+use crate::cluster::tls::TlsStatus;
 use crate::cluster::{
     ClusterId, ClusterRecord, Founding, FoundingId, Incarnation, LedgerEntry, MemberId, NodeName,
     ReplaceRequest, Role, Timestamp,
@@ -70,6 +71,9 @@ pub struct ClusterStatus {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["name"]))]
     pub members: Vec<MemberStatus>,
+    /// The state of TLS; absent if the cluster has never had it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tls: Option<TlsStatus>,
     /// How the cluster was founded: its token, its first nodes and their peer URLs. Written before
     /// the first node starts, and never removed.
     #[serde(skip_serializing_if = "Option::is_none")]

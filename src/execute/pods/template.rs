@@ -7,12 +7,17 @@ use serde_json::{Value, json};
 use super::build::{BuildError, ObjectBuilder, PodStart, hex_digest, to_object};
 use super::naming::{
     CLUSTER_LABEL, DIGEST_ANNOTATION, FIRST_START_ANNOTATION, MEMBER_CONTAINER,
-    MEMBER_ID_ANNOTATION, NODE_LABEL, ROLE_LABEL, STATE_PORT, client_ports, peer_port,
+    MEMBER_ID_ANNOTATION, NODE_LABEL, ROLE_LABEL, STATE_PORT, client_ports, metrics_port,
+    peer_port,
 };
 use super::status::NodePlace;
+use super::tls::{CLIENT_TLS_ANNOTATION, TLS_DIR};
+use super::tls_secrets::secret_name;
 use crate::cluster::NodeName;
 use crate::cluster::spec::{Engine, Storage};
+use crate::cluster::tls::TlsMode;
 use crate::render::{InitialState, NodeConfig};
+use crate::tls::managed::BundleName;
 
 /// The directory of a node's home in its pod.
 pub(super) const NODE_HOME: &str = "/var/lib/quorate";
@@ -90,6 +95,10 @@ impl ObjectBuilder<'_> {
         let mut annotations = inherited.annotations;
         annotations.extend(template.annotations);
         annotations.insert(DIGEST_ANNOTATION.to_owned(), self.pod_digest(config));
+        if config.client_tls_mode() != TlsMode::Disabled {
+            let mode = format!("{:?}", config.client_tls_mode());
+            annotations.insert(CLIENT_TLS_ANNOTATION.to_owned(), mode);
+        }
         if start.is_first {
             annotations.insert(FIRST_START_ANNOTATION.to_owned(), "true".to_owned());
         }
@@ -105,9 +114,33 @@ impl ObjectBuilder<'_> {
                     "annotations": annotations,
                     "ownerReferences": [self.owner_reference()],
                 },
-                "spec": self.pod_spec(&place.pod, config_map, volume, start),
+                "spec": self.with_tls(self.pod_spec(&place.pod, config_map, volume, start), config),
             }),
         )
+    }
+
+    /// Adds to a pod spec what the TLS in its configuration needs. The digest leaves this out, because
+    /// it covers the configuration.
+    fn with_tls(&self, mut spec: Value, config: &NodeConfig) -> Value {
+        let push = |list: &mut Value, item| {
+            if let Value::Array(items) = list {
+                items.push(item);
+            }
+        };
+        if config.uses_tls() {
+            let name = secret_name(&self.names.cluster, &BundleName::Members);
+            let secret = json!({"secretName": name, "defaultMode": 0o440});
+            push(&mut spec["volumes"], json!({"name": "tls", "secret": secret}));
+            // A mount with `subPath` would never get new certificates.
+            let mount = json!({"name": "tls", "mountPath": TLS_DIR, "readOnly": true});
+            push(&mut spec["containers"][0]["volumeMounts"], mount);
+        }
+        if config.client_tls_mode() == TlsMode::Required {
+            let (container, port) = (&mut spec["containers"][0], metrics_port(self.spec()));
+            push(&mut container["ports"], json!({"name": "metrics", "containerPort": port}));
+            container["readinessProbe"]["httpGet"]["port"] = json!(port);
+        }
+        spec
     }
 
     fn pod_spec(

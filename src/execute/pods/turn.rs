@@ -4,7 +4,7 @@
 //! 2. If the record of the cluster was lost, restore it from the volume claims, and write it into
 //!    the status (`housekeeping.rs`). Then choose the places, and resolve the spec with them: the
 //!    addresses of the members follow from the places of their nodes, and whether a node needs a
-//!    new place follows from what was read.
+//!    new place follows from what was read. Their schemes follow from the stage of TLS (`tls.rs`).
 //! 3. Conclude the observation for the planner (`observe.rs`), and plan a step on it.
 //! 4. Do the housekeeping (`housekeeping.rs`).
 //! 5. Write the step into the status (`report.rs`), and carry it out (`act.rs`).
@@ -55,6 +55,7 @@ impl PodExecutor {
     /// [`PodsError`]. It is [`PodsError::Spec`] if the spec cannot be resolved.
     pub async fn read_cluster(&mut self) -> Result<TurnInput, PodsError> {
         self.choose_spec()?;
+        self.load_certificates().await?;
         let raw = self.read_raw_observation().await?;
         self.prepare_input(raw, false).await
     }
@@ -68,7 +69,8 @@ impl PodExecutor {
     ///
     /// As [`PodExecutor::read_cluster`].
     pub async fn read_members(&mut self) -> Result<TurnInput, PodsError> {
-        let Some(objects) = self.recent_api_objects() else { return self.read_cluster().await };
+        let objects = self.recent_api_objects().filter(|_| self.tls.certificates.are_settled());
+        let Some(objects) = objects else { return self.read_cluster().await };
         let raw = self.read_raw_observation_with(objects).await?;
         self.prepare_input(raw, true).await
     }
@@ -82,6 +84,9 @@ impl PodExecutor {
     ) -> Result<TurnInput, PodsError> {
         self.restore_record_from_volumes(&raw).await?;
         self.choose_places(&raw)?;
+        if !has_reused_objects {
+            Box::pin(self.reconcile_tls(&raw)).await?;
+        }
         let wanted = self.resolve_spec()?;
         Ok(TurnInput { wanted, raw, has_reused_objects })
     }

@@ -100,6 +100,7 @@ struct PeerPorts {
 
 impl PeerPorts {
     fn bind(urls: &[String], tls: &Tls) -> Result<PeerPorts, StartRefusal> {
+        let urls = &listen_urls::one_per_port(urls);
         let (mut plain, mut encrypted) = (Vec::new(), Vec::new());
         for (socket, url) in bind_sockets(urls)?.into_iter().zip(urls) {
             let ports = if listen_urls::is_https(url) { &mut encrypted } else { &mut plain };
@@ -195,6 +196,7 @@ impl NodeProcess {
                 }
                 _ = data_check.tick() => {
                     self.check_data_dir(&mut data);
+                    self.publish_tls(tls);
                     self.rotate_log().await;
                     if !is_ready {
                         notify::report_start_progress("waits for a quorum of the members");
@@ -332,6 +334,7 @@ fn serve_clients(
 
 /// Listens on each URL. `tls` is for those that begin with `https://`.
 fn listen(urls: &[String], tls: &Tls) -> Result<Vec<Listener>, StartRefusal> {
+    let urls = &listen_urls::one_per_port(urls);
     let sockets = sockets::listen(bind_sockets(urls)?)?.into_iter().zip(urls);
     Ok(sockets
         .map(|(socket, url)| Listener { socket, tls: listen_urls::tls_for(url, tls) })

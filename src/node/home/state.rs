@@ -4,6 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::ProcessRef;
+use crate::cluster::tls::TlsReport;
 use crate::cluster::{ClusterId, DataOwner, Exit, FoundingId, Incarnation, MemberId, NodePhase};
 
 /// The contents of `state.json`: which processes run a node, or ran it last. Only `quorate node`
@@ -31,6 +32,9 @@ pub struct NodeState {
     pub complaint: Option<Exit>,
     /// How the node ended; `None` while it runs.
     pub exit: Option<Exit>,
+    /// Which certificates the running node has loaded; `None` if it has none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tls: Option<TlsReport>,
 }
 
 /// The version of the format in which the stamp, the record of whose data this is, is written.

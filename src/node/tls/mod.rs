@@ -15,6 +15,7 @@ use super::data::EngineKind;
 use super::prepare::PEER_TIMEOUT;
 use crate::client::Client;
 use crate::client::peer::PeerClient;
+use crate::cluster::tls::TlsReport;
 use crate::render::NodeConfig;
 use crate::tls::{ServerTrust, Tls, TlsError, TlsSettings};
 
@@ -30,6 +31,8 @@ pub struct NodeTls {
     pub(super) peers: Tls,
     /// For connections to the client ports of other members.
     calls: Tls,
+    /// The report at the start of an upstream etcd, which never reads its CA files again.
+    at_upstream_start: Option<TlsReport>,
 }
 
 /// Reads the files that the settings name, so that a bad one is refused before anything is created.
@@ -62,7 +65,22 @@ impl NodeTls {
         let clients = load(PortSettings::for_clients(config), "client")?;
         let peers = load(PortSettings::for_peers(config), "peer")?;
         let calls = Tls::load(call_settings(clients.settings(), peers.settings()))?;
-        Ok(NodeTls { clients, peers, calls })
+        let mut tls = NodeTls { clients, peers, calls, at_upstream_start: None };
+        tls.at_upstream_start = tls.report().filter(|_| engine == EngineKind::Upstream);
+        Ok(tls)
+    }
+
+    /// What the engine's ports use at present; `None` without TLS.
+    pub(super) fn report(&self) -> Option<TlsReport> {
+        let (mut report, peers) = (self.clients.report(), self.peers.report());
+        report.certificates.extend(peers.certificates);
+        report.cas = match (&self.at_upstream_start, report.cas, peers.cas) {
+            (Some(start), ..) => start.cas.clone(),
+            (None, Some(of_clients), Some(of_peers)) => Some(&of_clients & &of_peers),
+            (None, of_clients, of_peers) => of_clients.or(of_peers),
+        };
+        report.needs_restart_for_cas = self.at_upstream_start.is_some();
+        (!report.certificates.is_empty()).then_some(report)
     }
 
     /// Reloads files that change, until the returned tasks are dropped.

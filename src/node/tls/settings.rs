@@ -89,9 +89,18 @@ impl<'a> PortSettings<'a> {
         // Nodes without TLS have always started with any value of these settings.
         let protocol =
             if self.has_https_url() { protocol(self.config)? } else { ProtocolOptions::default() };
+        let urls = &self.listen_urls;
+        let shared = urls.iter().filter(|it| listen_urls::shares_port_with_tls(it, urls));
+        let plain_text_addresses =
+            shared.filter_map(|it| listen_urls::socket_address(it).ok()).collect();
         if self.is_self_signed() {
             let server_trust = ServerTrust::Unverified;
-            return Ok(TlsSettings { server_trust, protocol, ..TlsSettings::default() });
+            return Ok(TlsSettings {
+                server_trust,
+                plain_text_addresses,
+                protocol,
+                ..TlsSettings::default()
+            });
         }
         Ok(TlsSettings {
             server_pair,
@@ -101,6 +110,8 @@ impl<'a> PortSettings<'a> {
             allowed_names: self.allowed_names()?,
             checks_source_address: self.checks_source_address,
             server_trust: ServerTrust::CaFilesOrSystem,
+            server_name: None,
+            plain_text_addresses,
             protocol,
         })
     }
@@ -146,20 +157,8 @@ impl<'a> PortSettings<'a> {
         } else if !self.is_set(ca) {
             self.refuse_any(&need_ca, &format!("certificates cannot be verified; add {ca}"))?;
         }
-        self.check_one_scheme_per_port()?;
         self.self_signed()?;
         self.read().map(drop)
-    }
-
-    fn check_one_scheme_per_port(&self) -> Result<(), TlsError> {
-        for address in self.listen_urls.iter().filter_map(|it| it.strip_prefix("https://")) {
-            if self.listen_urls.contains(&format!("http://{address}")) {
-                let urls = format!("http://{address},https://{address}");
-                let what = "a port serves either TLS or plain text; use two ports";
-                return Err(TlsError::new(self.names.listen_urls, urls, what));
-            }
-        }
-        Ok(())
     }
 
     /// Warns of each port that gives access to the data without the certificate that others need.

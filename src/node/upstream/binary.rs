@@ -113,6 +113,7 @@ impl EtcdBinary {
     ///
     /// [`StartRefusal`] if the configuration cannot be written as flags.
     pub fn command(&self, config: &NodeConfig) -> Result<Command, StartRefusal> {
+        let config = config.clone().for_upstream(Some(self.version.1));
         let flags = config.to_flags().map_err(|e| bad_config_refusal(e.to_string()))?;
         let given = |flag: &str| {
             let name = flag.trim_start_matches('-').split('=').next().unwrap_or_default();

@@ -116,6 +116,7 @@ impl NodeProcess {
                 }
                 _ = data_check.tick() => {
                     self.check_data_dir(&mut data);
+                    self.publish_tls(tls);
                     self.home.unmark_first_start_if_log_exists(&self.lock)?;
                     self.report_complaint(monitor.check_for_complaint(&self.log));
                     is_ready |= monitor.serves();

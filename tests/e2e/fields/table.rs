@@ -95,6 +95,14 @@ fn cluster(bed: &Names) -> Vec<Field> {
             "nodes",
             "write replicas: 3 instead",
         ),
+        field("tls")
+            .by(&[
+                "tls::a_cluster_moves_to_tls_and_back_without_a_failed_write",
+                "tls::certificates_and_the_ca_change_without_a_restart_or_a_failed_write",
+                "tls::unusable_certificates_found_nothing_and_never_reach_a_running_member",
+            ])
+            .refused(json!({"tls": {"issuer": {"own": {}, "certManager": {"name": "a"}}}}), "tls.issuer", "only one")
+            .not_followed(json!({"client": {"names": ["a:1"]}}), "tls.client.names[0]", "DNS name"),
         field("token")
             .by(&["fields::what_is_set_on_a_running_cluster_takes_effect"])
             .wrong(json!("other"), "cannot be changed")
@@ -127,7 +135,8 @@ fn cluster(bed: &Names) -> Vec<Field> {
                     ("/peers/spec/ports/2/port", json!(4001)),
                     (
                         "/env/ETCD_LISTEN_CLIENT_URLS",
-                        json!("http://0.0.0.0:4001,http://0.0.0.0:2379"),
+                        json!("http://0.0.0.0:4001,http://0.0.0.0:2379,\
+                               https://0.0.0.0:4001,https://0.0.0.0:2379"),
                     ),
                 ],
             )

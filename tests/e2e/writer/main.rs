@@ -1,6 +1,7 @@
 //! A client inside the cluster's network: it writes all the time, remembers what it was promised,
 //! and can say of each member whether it kept every promise. It speaks etcd's API through the
-//! generated code alone, so that nothing here passes through the product's own client.
+//! generated code alone, so that nothing here passes through the product's own client, except for
+//! the handshake of TLS.
 //!
 //! `quorate-e2e-writer SERVICE PORT` finds the members by the addresses of a headless Service, and
 //! prints `acked NUMBER MILLISECONDS` or `failed NUMBER WHY` for each key. Over HTTP on port 8000:
@@ -8,6 +9,7 @@
 //! key is written meanwhile), `/pause`, `/resume`, `/remove/ID` takes a member off the list, as a
 //! person would by hand, and `/put/BYTES` and `/txn/OPERATIONS` try one request of that size.
 //! `/free/1` deletes the key that `/put` writes, and ends the alarm that no space is left.
+//! `/tls/true` connects anew with the certificate in `/tls`, and `/tls/false` in plain text.
 //!
 //! `quorate-e2e-writer faults ADDRESS` is something else: a bad way to the API server.
 
@@ -117,6 +119,7 @@ async fn write_to(service: &str, port: u16) -> ExitCode {
         .route("/put/{bytes}", get(put_large))
         .route("/txn/{operations}", get(txn_long))
         .route("/free/{keys}", get(free))
+        .route("/tls/{uses_tls}", get(use_tls))
         .with_state(writer);
     let served = match tokio::net::TcpListener::bind("0.0.0.0:8000").await {
         Ok(listener) => axum::serve(listener, router).await,
@@ -260,6 +263,10 @@ async fn report(State(writer): State<Arc<Writer>>) -> String {
 async fn mark(State(writer): State<Arc<Writer>>) -> String {
     *lock(&writer.span) = (Span::default(), Instant::now());
     text(&"marked")
+}
+
+async fn use_tls(State(writer): State<Arc<Writer>>, Path(uses_tls): Path<bool>) -> String {
+    text(&writer.endpoints.use_tls(uses_tls).await)
 }
 
 async fn pause(State(writer): State<Arc<Writer>>) -> String {

@@ -41,7 +41,6 @@ fn incomplete_settings_and_bad_files_are_refused_by_name_without_showing_the_key
     let locked = ca.write("locked", secret.replace("PRIVATE", "ENCRYPTED PRIVATE"));
     let (empty, huge) = (ca.write("empty", ""), ca.write("huge", vec![b' '; 5 << 20]));
     let address = format!("{HOST}:{}", free_port());
-    let both_schemes = format!("http://{address},https://{address}");
     let trusted = ("peer-trusted-ca-file", ca.own.cert.as_str());
     for (changes, expected) in [
         (&[("peer-key-file", ca.own.key.as_str())][..], "not the key of the first certificate"),
@@ -64,7 +63,6 @@ fn incomplete_settings_and_bad_files_are_refused_by_name_without_showing_the_key
             "combined",
         ),
         (&[("peer-auto-tls", "true")], "combined"),
-        (&[("listen-peer-urls", &both_schemes)], "use two ports"),
         (&[("tls-min-version", "TLS1.1")], "write TLS1.2 or TLS1.3"),
         (&[("tls-min-version", "TLS1.3"), ("tls-max-version", "TLS1.2")], "above"),
         (&[("cipher-suites", "AES")], "there is no cipher suite AES"),

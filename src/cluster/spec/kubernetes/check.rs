@@ -283,7 +283,7 @@ fn is_dns_subdomain(name: &str) -> bool {
 }
 
 /// Checks the name of a Kubernetes object.
-fn check_object_name(path: &str, name: &str) -> CheckResult {
+pub(in crate::cluster::spec) fn check_object_name(path: &str, name: &str) -> CheckResult {
     if !is_dns_subdomain(name) {
         let fix = "use lower-case letters, digits, dashes and dots, at most 253";
         return Err(SpecError::at(path, format!("{name:?} cannot be a name"), fix));

@@ -1,0 +1,100 @@
+//! What the executors share about a cluster's certificates: the connections that they make with
+//! them, and what they report of them.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use crate::client::peer::PeerClient;
+use crate::clock::Clock;
+use crate::cluster::spec::ClusterSpec;
+use crate::cluster::tls::{TlsStage, TlsStatus};
+use crate::tls::Tls;
+use crate::tls::managed::{Bundles, CertificateRequest, Purpose, RotationPhase};
+
+/// A certificate that expires within this time is reported as a problem.
+const EXPIRY_NOTICE: Duration = Duration::from_hours(21 * 24);
+
+/// The certificates of a cluster as they were last read or written.
+#[derive(Debug, Default)]
+pub(super) struct Certificates {
+    pub(super) bundles: Bundles,
+    /// The fingerprints of the CAs that the members are to trust.
+    pub(super) cas: BTreeSet<String>,
+    /// For the client ports, as the user root.
+    pub(super) root: Tls,
+    pub(super) peer_client: PeerClient,
+    next_expiry: Option<(Duration, String)>,
+    /// The phase and the issuing CA after the last attempt to reconcile them, or why it failed.
+    pub(super) outcome: Option<Result<(RotationPhase, Option<String>), String>>,
+}
+
+impl Certificates {
+    /// Uses these bundles from now on. Returns whether they differ from the former ones.
+    pub(super) fn replace(&mut self, bundles: Bundles, server_name: Option<String>) -> bool {
+        if bundles == self.bundles {
+            return false;
+        }
+        // If a bundle is missing or damaged, the former certificates are the best that there is.
+        if let Ok(root) = bundles.connector(&Purpose::Root, server_name.clone()) {
+            self.root = root;
+        }
+        if let Ok(peer) = bundles.connector(&Purpose::Peer, server_name) {
+            self.peer_client = PeerClient::new(peer);
+        }
+        (self.cas, self.next_expiry) = (bundles.ca_fingerprints(), bundles.next_expiry());
+        self.bundles = bundles;
+        true
+    }
+
+    /// Why the certificates are not as the spec wants them.
+    pub(super) fn error(&self) -> Option<&String> {
+        self.outcome.as_ref()?.as_ref().err()
+    }
+
+    /// Whether members may be founded with `goal`, or be moved towards it.
+    pub(super) fn allow(&self, goal: &TlsStage) -> bool {
+        !goal.uses_tls() || matches!(self.outcome, Some(Ok(_)))
+    }
+
+    /// Whether nothing is expected to change soon.
+    pub(super) fn are_settled(&self) -> bool {
+        use RotationPhase::{KeepingFormerCa, Settled};
+        matches!(self.outcome, None | Some(Ok((KeepingFormerCa | Settled, _))))
+    }
+
+    /// Fills in all of `status` but its stages and the plain-text clients.
+    pub(super) fn report(&self, status: &mut TlsStatus, goal: &TlsStage) {
+        status.phase = match &self.outcome {
+            Some(Err(_)) => "Blocked".to_owned(),
+            _ if !status.has_reached(goal) => "Moving".to_owned(),
+            Some(Ok((phase, _))) => format!("{phase:?}"),
+            None => "Settled".to_owned(),
+        };
+        match &self.outcome {
+            Some(Ok((_, ca))) => status.ca.clone_from(ca),
+            Some(Err(_)) => {}
+            None => status.ca = None,
+        }
+        let expiry = self.next_expiry.as_ref().filter(|_| status.uses_tls());
+        status.next_expiry = expiry.map(|(_, text)| text.clone());
+        let soon = expiry.filter(|(at, _)| *at < unix_time() + EXPIRY_NOTICE);
+        let soon = soon.map(|(_, at)| format!("a certificate or its CA expires at {at}; renew it"));
+        status.problem = self.error().cloned().or(soon);
+    }
+}
+
+/// The part of a request that follows from the spec alone.
+pub(super) fn request_for(spec: &ClusterSpec) -> CertificateRequest {
+    CertificateRequest {
+        names: spec.tls_names().to_vec(),
+        // These are for clients on a member's own host, and for forwarded ports.
+        optional_names: ["localhost", "127.0.0.1", "::1"].map(str::to_owned).into(),
+        former_ca_days: spec.former_ca_days(),
+        ..CertificateRequest::default()
+    }
+}
+
+/// The time since the Unix epoch.
+pub(crate) fn unix_time() -> Duration {
+    Duration::from_millis(Clock.now().0)
+}

@@ -1,0 +1,141 @@
+//! `spec.tls`: a cluster moves to TLS, changes its CA and its issuer, and moves back.
+
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+use quorate::client::Client;
+use quorate::execute::local::tls_files::{read_bundle, write_bundle};
+use quorate::tls::managed::{Authority, BundleName, Bundles, Purpose};
+use serde_json::Value;
+
+use crate::support::cluster::{Cluster, SOON, etcdctl};
+use crate::support::process::{Ran, kill_all_of};
+use crate::support::spec::write_whole;
+use crate::support::wait::eventually;
+use crate::support::wire::block_on;
+use crate::support::writer::Writer;
+
+fn declare(cluster: &Cluster, tls: &str) {
+    write_whole(&cluster.home.manifest(), &format!("{}  tls: {tls}\n", cluster.spec.yaml()));
+}
+
+/// Waits until `quorate status` succeeds with these modes and this phase, and returns its report.
+#[track_caller]
+fn reaches(cluster: &Cluster, expected: [&str; 3]) -> Value {
+    eventually(&format!("{expected:?}"), SOON * 3, || {
+        // Reading the file first saves starting a process for each attempt.
+        let file = fs::read_to_string(cluster.home.path().join("tls.json")).unwrap_or_default();
+        let tls = &serde_json::from_str::<Value>(&file).unwrap_or_default()["status"];
+        if [&tls["stage"]["peer"], &tls["stage"]["client"], &tls["phase"]] != expected {
+            return Err(file);
+        }
+        let ran = cluster.quorate(&["status", "-o", "json"]);
+        let status: Value = serde_json::from_str(&ran.stdout).map_err(|_| ran.text())?;
+        if ran.code == Some(0) { Ok(status) } else { Err(ran.text()) }
+    })
+}
+
+fn tls_endpoints(cluster: &Cluster) -> Vec<String> {
+    cluster.endpoints().iter().map(|it| it.replace("http:", "https:")).collect()
+}
+
+/// Connects the writer anew, with the certificate in `dir`.
+fn use_tls(writer: &Writer, cluster: &Cluster, dir: &Path) {
+    let bundles = Bundles([(BundleName::Root, read_bundle(dir).unwrap().unwrap())].into());
+    let client = Client::with_tls(SOON, bundles.connector(&Purpose::Root, None).unwrap());
+    let open = |url: String| (url.clone(), client.open_channel(&url).unwrap());
+    writer.use_channels(block_on(async { tls_endpoints(cluster).into_iter().map(open).collect() }));
+    writer.goes_on(10);
+}
+
+/// A put with an unmodified etcdctl, which has the CAs of one directory and the pair of another.
+fn put(cluster: &Cluster, cas: &Path, pair: &Path) -> Ran {
+    let flags = [("cacert", cas, "ca.crt"), ("cert", pair, "tls.crt"), ("key", pair, "tls.key")];
+    let [a, b, c] = flags.map(|(flag, dir, file)| format!("--{flag}={}", dir.join(file).display()));
+    etcdctl(3, &tls_endpoints(cluster), &[&a, &b, &c, "--command-timeout=3s", "put", "a", "b"])
+}
+
+#[test]
+fn a_cluster_moves_to_tls_changes_its_ca_and_moves_back_without_a_failed_write() {
+    let cluster = Cluster::ready(3);
+    let (members, writer) = (cluster.members(), cluster.writer());
+    let (client, alice) =
+        (cluster.home.path().join("tls/client"), cluster.home.dir().join("alice"));
+    declare(&cluster, "{client: {mode: Preferred}}");
+    let first = reaches(&cluster, ["Required", "Preferred", "Settled"]);
+    assert!(cluster.members().values().all(|it| it.peer_urls[0].starts_with("https://")));
+    cluster.quorate(&["cert", "alice", "--out", alice.to_str().unwrap()]).ok();
+    use_tls(&writer, &cluster, &alice);
+
+    cluster.quorate(&["rotate-ca"]).ok();
+    let second = reaches(&cluster, ["Required", "Preferred", "KeepingFormerCa"]);
+    assert_ne!(first["tls"]["ca"], second["tls"]["ca"]);
+    // A client that knows nothing of the new CA still connects.
+    put(&cluster, &alice, &alice).ok();
+    use_tls(&writer, &cluster, &client);
+
+    declare(&cluster, "{formerCaDays: 0}");
+    reaches(&cluster, ["Required", "Required", "Settled"]);
+    put(&cluster, &client, &client).ok();
+    assert_ne!(put(&cluster, &client, &alice).code, Some(0), "the former CA is still trusted");
+    assert!(cluster.list().is_err(), "plain text is still served");
+
+    declare(&cluster, "{peer: {mode: Disabled}, client: {mode: Preferred}}");
+    eventually("plain text to be served again", SOON * 3, || cluster.list());
+    writer.use_endpoints(&cluster.endpoints());
+    cluster.write_spec();
+    reaches(&cluster, ["Disabled", "Disabled", "Settled"]);
+    assert_eq!(cluster.healed(), members);
+    cluster.verify(writer).none_failed();
+}
+
+#[test]
+fn certificates_of_another_ca_found_nothing_and_right_ones_give_a_cluster_that_heals() {
+    let cluster = Cluster::declared(3);
+    let dir = cluster.home.dir().join("pki");
+    let now = Duration::from_millis(quorate::clock::Clock.now().0);
+    let hosts = cluster.spec.nodes.iter().map(|(_, address)| address.clone()).collect();
+    let issue = |purpose, name| {
+        let ca = Bundles([(BundleName::Ca, Authority::create(None, now).unwrap())].into());
+        let issued = Authority::of(&ca).unwrap().unwrap().issue(&purpose, &hosts, None, &ca, now);
+        write_bundle(&dir.join(name), &issued.unwrap()).unwrap();
+    };
+    issue(Purpose::Server, "server");
+    issue(Purpose::Peer, "peer");
+    issue(Purpose::Root, "root");
+    fs::copy(dir.join("root/ca.crt"), dir.join("peer/ca.crt")).unwrap();
+    declare(&cluster, &format!("{{issuer: {{files: {{directory: {}}}}}}}", dir.display()));
+    let refused = cluster.quorate(&["up", "-f", cluster.home.manifest().to_str().unwrap()]);
+    assert_eq!(refused.code, Some(2), "{}", refused.text());
+    assert!(refused.text().contains("peer: the certificate is not signed by a trusted CA"));
+    assert!(!cluster.home.path().join("cluster.json").exists());
+
+    issue(Purpose::Peer, "peer");
+    cluster.up();
+    let required = ["Required", "Required", "Settled"];
+    let before = reaches(&cluster, required);
+    put(&cluster, &dir.join("server"), &dir.join("root")).ok();
+    fs::remove_dir_all(cluster.data("etcd2")).unwrap();
+    cluster.with_up(|up| up.wait_for_line("promote", SOON));
+    assert_eq!(reaches(&cluster, required)["clusterId"], before["clusterId"]);
+}
+
+#[test]
+#[ignore = "restarts every member several times; `make torture` runs it"]
+fn a_move_to_tls_goes_on_after_all_processes_were_killed_at_each_peer_url() {
+    let cluster = Cluster::ready(3);
+    let (members, writer) = (cluster.members(), cluster.writer());
+    cluster.kill_up();
+    declare(&cluster, "{client: {mode: Preferred}}");
+    for _ in 0..3 {
+        cluster.up_aborts_at("update-peer-urls:after");
+        kill_all_of(&cluster.home.path());
+    }
+    cluster.start_up(&[]);
+    reaches(&cluster, ["Required", "Preferred", "Settled"]);
+    for (node, member) in members {
+        assert_eq!(cluster.member_id(&node), member.id);
+    }
+    cluster.verify(writer);
+}
