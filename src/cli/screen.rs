@@ -35,6 +35,8 @@ pub(super) struct Screen {
     tls_variables: String,
     /// What was last printed about TLS.
     last_tls: String,
+    /// Whether another stage of TLS may follow, so that the cluster is not ready yet.
+    is_tls_moving: bool,
     /// The text of the last step or failure. It is not printed again if the next turn has the same.
     last_event: String,
     /// Why the cluster file is not used at present, if it is not.
@@ -57,6 +59,7 @@ impl Screen {
             endpoints: String::new(),
             tls_variables: String::new(),
             last_tls: String::new(),
+            is_tls_moving: false,
             last_event: String::new(),
             spec_problem: None,
             is_ready_announced: false,
@@ -85,6 +88,7 @@ impl Screen {
             TlsMode::Disabled => String::new(),
             _ => format!(" {}", cert::etcdctl_variables(client_dir)),
         };
+        self.is_tls_moving = status.previous_stage.is_some();
         let text = cert::describe_tls(status);
         if text != self.last_tls {
             self.print_event(&format!("TLS: {text}"));
@@ -114,7 +118,7 @@ impl Screen {
         self.report_exits(&turn.seen);
         match (&turn.step, &turn.outcome) {
             (Step::Done, _) => {
-                if !self.is_ready_announced {
+                if !self.is_ready_announced && !self.is_tls_moving {
                     self.is_ready_announced = true;
                     self.print_event(&view::ready_sentence(wanted, turn, members));
                     let Screen { endpoints, tls_variables, .. } = self;

@@ -59,7 +59,7 @@ fn put(cluster: &Cluster, cas: &Path, pair: &Path) -> Ran {
 #[test]
 fn a_cluster_moves_to_tls_changes_its_ca_and_moves_back_without_a_failed_write() {
     let cluster = Cluster::ready(3);
-    let (members, writer) = (cluster.members(), cluster.writer());
+    let (members, writer) = (cluster.members(), Writer::start(&cluster.endpoints(), 10));
     let (client, alice) =
         (cluster.home.path().join("tls/client"), cluster.home.dir().join("alice"));
     declare(&cluster, "{client: {mode: Preferred}}");
@@ -125,7 +125,7 @@ fn certificates_of_another_ca_found_nothing_and_right_ones_give_a_cluster_that_h
 #[ignore = "restarts every member several times; `make torture` runs it"]
 fn a_move_to_tls_goes_on_after_all_processes_were_killed_at_each_peer_url() {
     let cluster = Cluster::ready(3);
-    let (members, writer) = (cluster.members(), cluster.writer());
+    let (members, writer) = (cluster.members(), Writer::start(&cluster.endpoints(), 10));
     cluster.kill_up();
     declare(&cluster, "{client: {mode: Preferred}}");
     for _ in 0..3 {

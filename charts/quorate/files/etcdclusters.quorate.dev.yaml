@@ -505,6 +505,119 @@ spec:
                 x-kubernetes-validations:
                 - message: keep one of volumeClaimTemplate and emptyDir
                   rule: '!(has(self.volumeClaimTemplate) && has(self.emptyDir))'
+              tls:
+                description: 'TLS between the members and for clients; `{}` requires it everywhere. Default: none, but a new cluster on Kubernetes gets the peer mode `Required` and the client mode `Preferred`, unless it names another image of Quorate than the operator''s.'
+                properties:
+                  client:
+                    description: TLS on the client ports.
+                    properties:
+                      certificates:
+                        description: 'Whether a client that uses TLS needs a certificate: `Required` or `None`. Default: `Required`.'
+                        enum:
+                        - Required
+                        - None
+                        type: string
+                      mode:
+                        description: '`Required`, `Disabled`, or `Preferred`, with which each port serves both TLS and plain text. Default: `Required`.'
+                        enum:
+                        - Disabled
+                        - Preferred
+                        - Required
+                        type: string
+                      names:
+                        description: 'Further DNS names and IP addresses under which clients reach the cluster, such as that of a load balancer. Default: none.'
+                        items:
+                          maxLength: 253
+                          minLength: 1
+                          type: string
+                        maxItems: 64
+                        type: array
+                    type: object
+                  formerCaDays:
+                    description: 'For how many days a CA is still trusted after the members have changed to another one, so that clients can get new certificates. Write 0 if its key has leaked. Default: 30.'
+                    format: int32
+                    maximum: 3650
+                    minimum: 0
+                    type: integer
+                  issuer:
+                    description: 'Who issues the certificates. It can be changed while the cluster runs. Default: `own`.'
+                    properties:
+                      certManager:
+                        description: An issuer of cert-manager. It has to fill in `ca.crt`, and should serve only this cluster. Kubernetes only.
+                        properties:
+                          group:
+                            description: 'The API group of an external issuer. Default: `cert-manager.io`.'
+                            maxLength: 253
+                            minLength: 1
+                            type: string
+                          kind:
+                            description: 'Its kind, such as `ClusterIssuer`. Default: `Issuer`.'
+                            maxLength: 63
+                            minLength: 1
+                            type: string
+                          name:
+                            description: The name of the issuer.
+                            maxLength: 253
+                            minLength: 1
+                            type: string
+                        required:
+                        - name
+                        type: object
+                      files:
+                        description: Files that you renew. Not on Kubernetes.
+                        properties:
+                          directory:
+                            description: The absolute path of a directory with the directories `server`, `peer` and `root`. Each has `tls.crt`, `tls.key` and `ca.crt`.
+                            maxLength: 4096
+                            minLength: 1
+                            type: string
+                        required:
+                        - directory
+                        type: object
+                      own:
+                        description: Quorate creates a CA for this cluster, and issues and renews all certificates. Write `{}`.
+                        type: object
+                      secrets:
+                        description: Secrets with `tls.crt`, `tls.key` and `ca.crt`, which you renew. Kubernetes only.
+                        properties:
+                          peer:
+                            description: The certificate between the members, valid for `*.NAME-peers.NAMESPACE.svc` as server and as client, with the common name `quorate-peer`.
+                            maxLength: 253
+                            minLength: 1
+                            type: string
+                          root:
+                            description: The client certificate of the operator and the backup job, with the common name `root`.
+                            maxLength: 253
+                            minLength: 1
+                            type: string
+                          server:
+                            description: The certificate of the client ports, valid for `*.NAME-peers.NAMESPACE.svc` and for the names that clients use.
+                            maxLength: 253
+                            minLength: 1
+                            type: string
+                        required:
+                        - server
+                        - peer
+                        - root
+                        type: object
+                    type: object
+                    x-kubernetes-validations:
+                    - message: give only one of own, certManager and secrets
+                      rule: '[has(self.own), has(self.certManager), has(self.secrets)].filter(it, it).size() <= 1'
+                    - message: files is for hosts outside of Kubernetes; write secrets instead
+                      rule: '!has(self.files)'
+                  peer:
+                    description: TLS between the members, which always verify each other's certificates.
+                    properties:
+                      mode:
+                        description: '`Required`, `Disabled`, or `Preferred`, with which the members use TLS and the embedded engine also accepts plain text. Default: `Required`.'
+                        enum:
+                        - Disabled
+                        - Preferred
+                        - Required
+                        type: string
+                    type: object
+                type: object
               token:
                 description: 'The cluster token, from which the IDs of the founding members are derived. It cannot be changed. Default: the cluster''s name; on Kubernetes with a dash and 8 characters of the object''s UID after it.'
                 maxLength: 63
@@ -715,6 +828,89 @@ spec:
               selector:
                 description: The label selector for the cluster's pods, for `kubectl scale` and autoscalers.
                 type: string
+              tls:
+                description: The state of TLS; absent if the cluster has never had it.
+                properties:
+                  ca:
+                    description: The SHA-256 fingerprint of the issuing CA.
+                    type: string
+                  nextExpiry:
+                    description: When the first of the certificates expires.
+                    type: string
+                  phase:
+                    description: '`Moving` between plain text and TLS, `TrustingNewCa`, `ReplacingCertificates`, `KeepingFormerCa`, `RemovingFormerCa`, `Blocked` or `Settled`.'
+                    type: string
+                  plainTextClients:
+                    description: The addresses that are connected in plain text to a `Preferred` client port, or were in the last five minutes. Only the embedded engine reports them, at most 16 for each member.
+                    items:
+                      type: string
+                    type: array
+                  previousStage:
+                    description: How the members are set up that have not been restarted yet.
+                    properties:
+                      client:
+                        description: The mode of the client ports.
+                        enum:
+                        - Disabled
+                        - Preferred
+                        - Required
+                        type: string
+                      clientCertificates:
+                        description: Whether a client that uses TLS needs a certificate.
+                        type: boolean
+                      peer:
+                        description: The mode of the peer ports.
+                        enum:
+                        - Disabled
+                        - Preferred
+                        - Required
+                        type: string
+                      plainPeers:
+                        description: The nodes whose peer URLs begin with http, while the peer ports are `Preferred`.
+                        items:
+                          type: string
+                        type: array
+                    required:
+                    - peer
+                    - client
+                    - clientCertificates
+                    type: object
+                  problem:
+                    description: What is wrong with the certificates, and what to do.
+                    type: string
+                  stage:
+                    description: How the members are set up, or are being restarted to be.
+                    properties:
+                      client:
+                        description: The mode of the client ports.
+                        enum:
+                        - Disabled
+                        - Preferred
+                        - Required
+                        type: string
+                      clientCertificates:
+                        description: Whether a client that uses TLS needs a certificate.
+                        type: boolean
+                      peer:
+                        description: The mode of the peer ports.
+                        enum:
+                        - Disabled
+                        - Preferred
+                        - Required
+                        type: string
+                      plainPeers:
+                        description: The nodes whose peer URLs begin with http, while the peer ports are `Preferred`.
+                        items:
+                          type: string
+                        type: array
+                    required:
+                    - peer
+                    - client
+                    - clientCertificates
+                    type: object
+                required:
+                - stage
+                type: object
               votingMembers:
                 description: The number of voting members.
                 format: int32

@@ -106,7 +106,7 @@ pub struct IssuerSpec {
 
 /// The cluster's own CA, which has no settings.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[schemars(inline)]
+#[schemars(inline, extend("properties" = {}))]
 pub struct OwnIssuerSpec {}
 
 /// An issuer of cert-manager.

@@ -134,6 +134,7 @@ impl LocalExecutor {
         let known = stored.completed_from(&self.certificates.bundles);
         let next = managed::reconcile(&known, &self.home.read_issuer(spec)?, request, unix_time())?;
         self.home.write_bundles(&next.bundles, &stored)?;
+        self.load_certificates();
         Ok((next.phase, next.ca))
     }
 

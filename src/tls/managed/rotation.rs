@@ -17,7 +17,7 @@ use super::{
     Purpose,
 };
 use crate::cluster::tls::{CA_FILE, PEER_COMMON_NAME, TlsReport};
-use crate::tls::certificate::{fingerprint, format_time};
+use crate::tls::certificate::{CertificateFields, fingerprint, format_time};
 
 /// The file in the members' bundle that says since which second each former CA is unused.
 pub(super) const FORMER_CAS_FILE: &str = "former-cas.json";
@@ -235,8 +235,14 @@ fn issue_due(
     request: &CertificateRequest,
     now: Duration,
 ) -> Result<Offer, CertificateError> {
+    // A clock that was years ahead has left a CA that is not valid yet, beside one that is.
+    let is_valid = |it: CertificateFields| (it.not_before..it.not_after).contains(&now);
+    let is_clock_plausible =
+        bundles.trusted_cas().iter().any(|it| CertificateFields::parse(it).is_ok_and(is_valid));
+    let is_due =
+        |it: &Authority| it.is_due(now) || now < it.fields.not_before && is_clock_plausible;
     let authority = match Authority::of(bundles)? {
-        Some(it) if !it.is_due(now) && replaces != Some(&it.fingerprint()) => it,
+        Some(it) if !is_due(&it) && replaces != Some(&it.fingerprint()) => it,
         former => {
             let bundle = Authority::create(former.as_ref(), now)?;
             bundles.0.insert(BundleName::Ca, bundle.clone());

@@ -4,6 +4,12 @@ use serde_json::{Map, Value, json};
 
 use super::Bed;
 
+const TLS_MOVE: &[&str] = &["tls::a_cluster_moves_to_tls_and_back_without_a_failed_write"];
+const TLS_ROTATION: &[&str] =
+    &["tls::certificates_and_the_ca_change_without_a_restart_or_a_failed_write"];
+const TLS_SECRETS: &[&str] =
+    &["tls::unusable_certificates_found_nothing_and_never_reach_a_running_member"];
+
 /// One field of the spec, or a group of which the row stands for all.
 pub(super) struct Field {
     /// As `docs/crd.md` writes it, without `spec.`.
@@ -95,14 +101,18 @@ fn cluster(bed: &Names) -> Vec<Field> {
             "nodes",
             "write replicas: 3 instead",
         ),
-        field("tls")
-            .by(&[
-                "tls::a_cluster_moves_to_tls_and_back_without_a_failed_write",
-                "tls::certificates_and_the_ca_change_without_a_restart_or_a_failed_write",
-                "tls::unusable_certificates_found_nothing_and_never_reach_a_running_member",
-            ])
-            .refused(json!({"tls": {"issuer": {"own": {}, "certManager": {"name": "a"}}}}), "tls.issuer", "only one")
-            .not_followed(json!({"client": {"names": ["a:1"]}}), "tls.client.names[0]", "DNS name"),
+        field("tls.peer.mode").by(TLS_MOVE).wrong(json!("On"), "Unsupported value"),
+        field("tls.client.mode").by(TLS_MOVE),
+        field("tls.client.certificates").by(TLS_SECRETS),
+        field("tls.client.names").by(TLS_ROTATION).not_followed(json!(["a:1"]), "tls.client.names[0]", "DNS name"),
+        field("tls.formerCaDays").by(TLS_ROTATION),
+        field("tls.issuer.secrets.server").by(TLS_SECRETS),
+        field("tls.issuer.secrets.peer").by(TLS_SECRETS),
+        field("tls.issuer.secrets.root").by(TLS_SECRETS),
+        field("tls.issuer.files.directory").refused(json!({"tls": {"issuer": {"files": {"directory": "/a"}}}}), "tls.issuer", "write secrets"),
+        field("tls.issuer.certManager.name").refused(json!({"tls": {"issuer": {"own": {}, "certManager": {"name": "a"}}}}), "tls.issuer", "only one"),
+        field("tls.issuer.certManager.kind").wrong(json!(""), "at least 1"),
+        field("tls.issuer.certManager.group").wrong(json!(""), "at least 1"),
         field("token")
             .by(&["fields::what_is_set_on_a_running_cluster_takes_effect"])
             .wrong(json!("other"), "cannot be changed")

@@ -76,6 +76,8 @@ fn certificates_are_renewed_in_time_also_while_a_node_is_silent() {
         assert_eq!(renewed.next_expiry().unwrap().0, day(number + 90));
         assert_ne!(peer(&renewed), peer(&first.bundles));
         assert_eq!(renewed.ca_fingerprints().len(), cas);
+        // If the clock was wrong on that day, correcting it is enough.
+        assert_eq!(on_day(1, &renewed, None).bundles.next_expiry().unwrap().0, day(91));
     }
 }
 
