@@ -576,6 +576,7 @@ spec:
                         type: object
                       own:
                         description: Quorate creates a CA for this cluster, and issues and renews all certificates. Write `{}`.
+                        properties: {}
                         type: object
                       secrets:
                         description: Secrets with `tls.crt`, `tls.key` and `ca.crt`, which you renew. Kubernetes only.

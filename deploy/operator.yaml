@@ -1,7 +1,7 @@
 # The Quorate operator in one file: kubectl apply -f deploy/operator.yaml
 # Generated from charts/quorate by scripts/generate-deploy.sh; do not edit.
-# inputs: sha256 1a2ca55a6750da3987b526cae9c48ab04931fe398ea87f87297aae0ef917658f
-# content: sha256 26af94aa0b1a16fd5cf0bbf674b9a76f69a60c04e4212d8fe18770788909d5c6
+# inputs: sha256 1cb53594461b18292e5c2ce0ac5bc22a28efa1b71f032ddbd3d648bbf4d5848d
+# content: sha256 86db4950e560ef5316d258440d7c2e6fbd39c00513afe29b5af3af8381f2e42e
 apiVersion: v1
 kind: Namespace
 metadata:
@@ -629,6 +629,7 @@ spec:
                         type: object
                       own:
                         description: Quorate creates a CA for this cluster, and issues and renews all certificates. Write `{}`.
+                        properties: {}
                         type: object
                       secrets:
                         description: Secrets with `tls.crt`, `tls.key` and `ca.crt`, which you renew. Kubernetes only.
