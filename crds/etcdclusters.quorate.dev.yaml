@@ -52,6 +52,386 @@ spec:
           spec:
             description: What the cluster should be. Give either `nodes` or `replicas`, not both.
             properties:
+              auth:
+                description: 'Users and roles; `{}` enables authentication with root as the only user. Default: Quorate leaves users, roles and authentication as they are.'
+                properties:
+                  enabled:
+                    description: 'Whether clients need a user. This needs `tls` with client certificates. Default: true.'
+                    type: boolean
+                  prune:
+                    description: 'Whether users and roles that were never declared here are deleted. Default: false.'
+                    type: boolean
+                  roles:
+                    description: 'The roles. The role `root` may do everything, and is not declared. Default: none.'
+                    items:
+                      description: A role.
+                      properties:
+                        name:
+                          description: The role's name.
+                          maxLength: 64
+                          minLength: 1
+                          type: string
+                        permissions:
+                          description: 'The keys that its users may read or write. Default: none.'
+                          items:
+                            description: Access to some keys. Give one of `key`, `prefix` and `from`.
+                            properties:
+                              access:
+                                description: '`Read`, `Write` or `ReadWrite`.'
+                                enum:
+                                - Read
+                                - Write
+                                - ReadWrite
+                                type: string
+                              from:
+                                description: The first key of a range.
+                                maxLength: 1024
+                                minLength: 1
+                                type: string
+                              key:
+                                description: A single key.
+                                maxLength: 1024
+                                minLength: 1
+                                type: string
+                              prefix:
+                                description: All keys that begin with this text. The empty text stands for all keys.
+                                maxLength: 1024
+                                type: string
+                              to:
+                                description: 'The first key after the range that `from` begins. Default: the range has no end.'
+                                maxLength: 1024
+                                minLength: 1
+                                type: string
+                            required:
+                            - access
+                            type: object
+                            x-kubernetes-validations:
+                            - message: give one of key, prefix and from
+                              rule: '(has(self.key) ? 1 : 0) + (has(self.prefix) ? 1 : 0) + (has(self.from) ? 1 : 0) == 1'
+                          maxItems: 128
+                          type: array
+                      required:
+                      - name
+                      type: object
+                    maxItems: 128
+                    type: array
+                    x-kubernetes-list-map-keys:
+                    - name
+                    x-kubernetes-list-type: map
+                  users:
+                    description: 'The users. The user `root` is Quorate''s own, and is not declared. Default: none.'
+                    items:
+                      description: A user. One without a password gets a client certificate instead.
+                      properties:
+                        name:
+                          description: 'The user''s name: lower-case letters, digits, dashes and dots, because it becomes a part of the name of a Secret or directory.'
+                          maxLength: 64
+                          minLength: 1
+                          type: string
+                        passwordFile:
+                          description: The absolute path of a file with its password. Not on Kubernetes.
+                          maxLength: 4096
+                          minLength: 1
+                          type: string
+                        passwordSecret:
+                          description: The Secret with its password. Kubernetes only.
+                          properties:
+                            key:
+                              description: 'The key in the Secret. Default: `password`.'
+                              maxLength: 253
+                              minLength: 1
+                              type: string
+                            name:
+                              description: The name of the Secret.
+                              maxLength: 253
+                              minLength: 1
+                              type: string
+                          required:
+                          - name
+                          type: object
+                        roles:
+                          description: 'Its roles, each one of `roles`, or `root`. Default: none.'
+                          items:
+                            maxLength: 64
+                            minLength: 1
+                            type: string
+                          maxItems: 128
+                          type: array
+                      required:
+                      - name
+                      type: object
+                    maxItems: 128
+                    type: array
+                    x-kubernetes-list-map-keys:
+                    - name
+                    x-kubernetes-list-type: map
+                type: object
+              backup:
+                description: 'Continuous backups. Default: none.'
+                properties:
+                  changesSeconds:
+                    description: 'The most seconds of writes that may be lost. With 0, only fulls are stored. Default: 10.'
+                    format: int32
+                    maximum: 300
+                    minimum: 0
+                    type: integer
+                  drillSchedule:
+                    description: 'When the backup is restored and compared with a live member, or `never`. The first full is drilled at once. Default: `0 5 * * 0`.'
+                    maxLength: 256
+                    minLength: 1
+                    type: string
+                  encryption:
+                    description: 'The keys of age to which the backups are encrypted. Default: they are only compressed.'
+                    properties:
+                      identityFile:
+                        description: The absolute path of such a file. Not on Kubernetes.
+                        maxLength: 4096
+                        minLength: 1
+                        type: string
+                      identitySecret:
+                        description: A Secret with a file of `age-keygen`. Its first key encrypts, and all decrypt. Kubernetes only.
+                        maxLength: 253
+                        minLength: 1
+                        type: string
+                      recipients:
+                        description: 'Further public keys, each of which begins with `age1`. Default: none.'
+                        items:
+                          maxLength: 4096
+                          minLength: 1
+                          type: string
+                        maxItems: 16
+                        type: array
+                    type: object
+                  fullSchedule:
+                    description: 'When a full is taken, as in cron and in UTC. The first one is taken at once. Default: `0 3 * * *`.'
+                    maxLength: 256
+                    minLength: 1
+                    type: string
+                  keep:
+                    description: How long backups are kept. The limit that keeps more applies.
+                    properties:
+                      days:
+                        description: 'Each moment of this many days stays restorable. Default: 14.'
+                        format: int32
+                        maximum: 36500
+                        minimum: 0
+                        type: integer
+                      fulls:
+                        description: 'At least this many fulls are kept, with all changes since. Default: 7.'
+                        format: int32
+                        maximum: 36500
+                        minimum: 1
+                        type: integer
+                    type: object
+                  resources:
+                    description: 'The resources of the job''s container. A drill needs as much memory as a member, and ephemeral storage for three times the data. Kubernetes only. Default: `spec.resources`.'
+                    properties:
+                      limits:
+                        additionalProperties:
+                          maxLength: 32
+                          pattern: ^([0-9]+(\.[0-9]*)?|\.[0-9]+)(n|u|m|k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE][+-]?[0-9]+)?$
+                          type: string
+                        description: The most that the container may use.
+                        maxProperties: 8
+                        type: object
+                      requests:
+                        additionalProperties:
+                          maxLength: 32
+                          pattern: ^([0-9]+(\.[0-9]*)?|\.[0-9]+)(n|u|m|k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE][+-]?[0-9]+)?$
+                          type: string
+                        description: 'What is reserved for the container, such as {cpu: 500m, memory: 512Mi}.'
+                        maxProperties: 8
+                        type: object
+                    type: object
+                    x-kubernetes-validations:
+                    - message: a request cannot be more than its limit
+                      rule: '!has(self.requests) || !has(self.limits) || self.requests.all(name, !(name in self.limits) || !isQuantity(self.requests[name]) || !isQuantity(self.limits[name]) || quantity(self.requests[name]).compareTo(quantity(self.limits[name])) <= 0)'
+                  store:
+                    description: Where the backups go. Give one of its fields.
+                    properties:
+                      azure:
+                        description: A container of Azure Blob Storage.
+                        properties:
+                          bucket:
+                            description: The name of the bucket or container.
+                            maxLength: 222
+                            minLength: 1
+                            pattern: ^[-._A-Za-z0-9]+$
+                            type: string
+                          caFile:
+                            description: The absolute path of a file with such CAs. Not on Kubernetes.
+                            maxLength: 4096
+                            minLength: 1
+                            type: string
+                          caSecret:
+                            description: 'A Secret whose `ca.crt` verifies the server. Kubernetes only. Default: the public CAs.'
+                            maxLength: 253
+                            minLength: 1
+                            type: string
+                          cloudIdentity:
+                            description: 'Whether the role of the machine or pod is used instead of credentials. Default: false.'
+                            type: boolean
+                          credentialsFile:
+                            description: 'The absolute path of a credentials file. Not on Kubernetes. Default: the environment of `quorate up`.'
+                            maxLength: 4096
+                            minLength: 1
+                            type: string
+                          credentialsSecret:
+                            description: A Secret with keys such as `AWS_ACCESS_KEY_ID`, or with a credentials file. Kubernetes only.
+                            maxLength: 253
+                            minLength: 1
+                            type: string
+                          endpoint:
+                            description: 'The URL of the server. Default: that of the cloud.'
+                            maxLength: 512
+                            minLength: 1
+                            type: string
+                          prefix:
+                            description: 'The folder in it. Default: none.'
+                            maxLength: 512
+                            type: string
+                          region:
+                            description: 'The region of an S3 bucket. Default: `us-east-1`.'
+                            maxLength: 63
+                            minLength: 1
+                            type: string
+                          serviceAccountName:
+                            description: 'The service account that has this role. Kubernetes only. Default: that of the members.'
+                            maxLength: 253
+                            minLength: 1
+                            type: string
+                        required:
+                        - bucket
+                        type: object
+                      gcs:
+                        description: A bucket of Google Cloud Storage.
+                        properties:
+                          bucket:
+                            description: The name of the bucket or container.
+                            maxLength: 222
+                            minLength: 1
+                            pattern: ^[-._A-Za-z0-9]+$
+                            type: string
+                          caFile:
+                            description: The absolute path of a file with such CAs. Not on Kubernetes.
+                            maxLength: 4096
+                            minLength: 1
+                            type: string
+                          caSecret:
+                            description: 'A Secret whose `ca.crt` verifies the server. Kubernetes only. Default: the public CAs.'
+                            maxLength: 253
+                            minLength: 1
+                            type: string
+                          cloudIdentity:
+                            description: 'Whether the role of the machine or pod is used instead of credentials. Default: false.'
+                            type: boolean
+                          credentialsFile:
+                            description: 'The absolute path of a credentials file. Not on Kubernetes. Default: the environment of `quorate up`.'
+                            maxLength: 4096
+                            minLength: 1
+                            type: string
+                          credentialsSecret:
+                            description: A Secret with keys such as `AWS_ACCESS_KEY_ID`, or with a credentials file. Kubernetes only.
+                            maxLength: 253
+                            minLength: 1
+                            type: string
+                          endpoint:
+                            description: 'The URL of the server. Default: that of the cloud.'
+                            maxLength: 512
+                            minLength: 1
+                            type: string
+                          prefix:
+                            description: 'The folder in it. Default: none.'
+                            maxLength: 512
+                            type: string
+                          region:
+                            description: 'The region of an S3 bucket. Default: `us-east-1`.'
+                            maxLength: 63
+                            minLength: 1
+                            type: string
+                          serviceAccountName:
+                            description: 'The service account that has this role. Kubernetes only. Default: that of the members.'
+                            maxLength: 253
+                            minLength: 1
+                            type: string
+                        required:
+                        - bucket
+                        type: object
+                      path:
+                        description: The absolute path of a directory that exists. Not on Kubernetes.
+                        maxLength: 4096
+                        minLength: 1
+                        type: string
+                      s3:
+                        description: A bucket of Amazon S3, or of another server with its API.
+                        properties:
+                          bucket:
+                            description: The name of the bucket or container.
+                            maxLength: 222
+                            minLength: 1
+                            pattern: ^[-._A-Za-z0-9]+$
+                            type: string
+                          caFile:
+                            description: The absolute path of a file with such CAs. Not on Kubernetes.
+                            maxLength: 4096
+                            minLength: 1
+                            type: string
+                          caSecret:
+                            description: 'A Secret whose `ca.crt` verifies the server. Kubernetes only. Default: the public CAs.'
+                            maxLength: 253
+                            minLength: 1
+                            type: string
+                          cloudIdentity:
+                            description: 'Whether the role of the machine or pod is used instead of credentials. Default: false.'
+                            type: boolean
+                          credentialsFile:
+                            description: 'The absolute path of a credentials file. Not on Kubernetes. Default: the environment of `quorate up`.'
+                            maxLength: 4096
+                            minLength: 1
+                            type: string
+                          credentialsSecret:
+                            description: A Secret with keys such as `AWS_ACCESS_KEY_ID`, or with a credentials file. Kubernetes only.
+                            maxLength: 253
+                            minLength: 1
+                            type: string
+                          endpoint:
+                            description: 'The URL of the server. Default: that of the cloud.'
+                            maxLength: 512
+                            minLength: 1
+                            type: string
+                          prefix:
+                            description: 'The folder in it. Default: none.'
+                            maxLength: 512
+                            type: string
+                          region:
+                            description: 'The region of an S3 bucket. Default: `us-east-1`.'
+                            maxLength: 63
+                            minLength: 1
+                            type: string
+                          serviceAccountName:
+                            description: 'The service account that has this role. Kubernetes only. Default: that of the members.'
+                            maxLength: 253
+                            minLength: 1
+                            type: string
+                        required:
+                        - bucket
+                        type: object
+                      volumeClaim:
+                        description: The name of a volume claim of yours. Kubernetes only.
+                        maxLength: 253
+                        minLength: 1
+                        type: string
+                    type: object
+                    x-kubernetes-validations:
+                    - message: give one of s3, gcs, azure and volumeClaim
+                      rule: '!has(self.path) && [has(self.s3), has(self.gcs), has(self.azure), has(self.volumeClaim)].filter(it, it).size() == 1'
+                required:
+                - store
+                type: object
+                x-kubernetes-validations:
+                - fieldPath: .encryption
+                  message: 'drills have to decrypt the backups; name an identitySecret, or write drillSchedule: never'
+                  rule: '!has(self.encryption) || has(self.encryption.identitySecret) || has(self.drillSchedule) && self.drillSchedule == ''never'''
               clientPorts:
                 description: 'The ports that clients connect to. Default: 2379.'
                 items:
@@ -456,6 +836,243 @@ spec:
                 x-kubernetes-validations:
                 - message: a request cannot be more than its limit
                   rule: '!has(self.requests) || !has(self.limits) || self.requests.all(name, !(name in self.limits) || !isQuantity(self.requests[name]) || !isQuantity(self.limits[name]) || quantity(self.requests[name]).compareTo(quantity(self.limits[name])) <= 0)'
+              restore:
+                description: 'The backup from which the cluster is founded. After the founding it has no effect, and can only be left out. Default: the cluster is founded empty.'
+                properties:
+                  at:
+                    description: 'The state to restore. Default: the last archived revision.'
+                    properties:
+                      revision:
+                        description: Exactly this revision.
+                        format: int64
+                        maximum: 9007199254740991
+                        minimum: 1
+                        type: integer
+                      time:
+                        description: A time with its offset, such as `2026-03-01T14:30:00Z`.
+                        maxLength: 64
+                        minLength: 1
+                        type: string
+                    type: object
+                    x-kubernetes-validations:
+                    - message: give either time or revision, not both
+                      rule: '!(has(self.time) && has(self.revision))'
+                  bumpRevision:
+                    description: 'How much is added to the revision, with all earlier ones marked as compacted. Write 1000000000 if clients of the former cluster watch or cache keys. Default: 0.'
+                    format: int64
+                    maximum: 9007199254740991
+                    minimum: 0
+                    type: integer
+                  from:
+                    description: Where the backups are.
+                    properties:
+                      cluster:
+                        description: 'The ID of that cluster, in quotes. Default: the only one in the store.'
+                        maxLength: 16
+                        minLength: 1
+                        pattern: ^[0-9a-fA-F]+$
+                        type: string
+                      identityFile:
+                        description: The absolute path of such a file. Not on Kubernetes.
+                        maxLength: 4096
+                        minLength: 1
+                        type: string
+                      identitySecret:
+                        description: A Secret with the file of `age-keygen` that decrypts the backups. Kubernetes only.
+                        maxLength: 253
+                        minLength: 1
+                        type: string
+                      store:
+                        description: The store, as in `spec.backup` of the cluster that was backed up. Give one of its fields.
+                        properties:
+                          azure:
+                            description: A container of Azure Blob Storage.
+                            properties:
+                              bucket:
+                                description: The name of the bucket or container.
+                                maxLength: 222
+                                minLength: 1
+                                pattern: ^[-._A-Za-z0-9]+$
+                                type: string
+                              caFile:
+                                description: The absolute path of a file with such CAs. Not on Kubernetes.
+                                maxLength: 4096
+                                minLength: 1
+                                type: string
+                              caSecret:
+                                description: 'A Secret whose `ca.crt` verifies the server. Kubernetes only. Default: the public CAs.'
+                                maxLength: 253
+                                minLength: 1
+                                type: string
+                              cloudIdentity:
+                                description: 'Whether the role of the machine or pod is used instead of credentials. Default: false.'
+                                type: boolean
+                              credentialsFile:
+                                description: 'The absolute path of a credentials file. Not on Kubernetes. Default: the environment of `quorate up`.'
+                                maxLength: 4096
+                                minLength: 1
+                                type: string
+                              credentialsSecret:
+                                description: A Secret with keys such as `AWS_ACCESS_KEY_ID`, or with a credentials file. Kubernetes only.
+                                maxLength: 253
+                                minLength: 1
+                                type: string
+                              endpoint:
+                                description: 'The URL of the server. Default: that of the cloud.'
+                                maxLength: 512
+                                minLength: 1
+                                type: string
+                              prefix:
+                                description: 'The folder in it. Default: none.'
+                                maxLength: 512
+                                type: string
+                              region:
+                                description: 'The region of an S3 bucket. Default: `us-east-1`.'
+                                maxLength: 63
+                                minLength: 1
+                                type: string
+                              serviceAccountName:
+                                description: 'The service account that has this role. Kubernetes only. Default: that of the members.'
+                                maxLength: 253
+                                minLength: 1
+                                type: string
+                            required:
+                            - bucket
+                            type: object
+                          gcs:
+                            description: A bucket of Google Cloud Storage.
+                            properties:
+                              bucket:
+                                description: The name of the bucket or container.
+                                maxLength: 222
+                                minLength: 1
+                                pattern: ^[-._A-Za-z0-9]+$
+                                type: string
+                              caFile:
+                                description: The absolute path of a file with such CAs. Not on Kubernetes.
+                                maxLength: 4096
+                                minLength: 1
+                                type: string
+                              caSecret:
+                                description: 'A Secret whose `ca.crt` verifies the server. Kubernetes only. Default: the public CAs.'
+                                maxLength: 253
+                                minLength: 1
+                                type: string
+                              cloudIdentity:
+                                description: 'Whether the role of the machine or pod is used instead of credentials. Default: false.'
+                                type: boolean
+                              credentialsFile:
+                                description: 'The absolute path of a credentials file. Not on Kubernetes. Default: the environment of `quorate up`.'
+                                maxLength: 4096
+                                minLength: 1
+                                type: string
+                              credentialsSecret:
+                                description: A Secret with keys such as `AWS_ACCESS_KEY_ID`, or with a credentials file. Kubernetes only.
+                                maxLength: 253
+                                minLength: 1
+                                type: string
+                              endpoint:
+                                description: 'The URL of the server. Default: that of the cloud.'
+                                maxLength: 512
+                                minLength: 1
+                                type: string
+                              prefix:
+                                description: 'The folder in it. Default: none.'
+                                maxLength: 512
+                                type: string
+                              region:
+                                description: 'The region of an S3 bucket. Default: `us-east-1`.'
+                                maxLength: 63
+                                minLength: 1
+                                type: string
+                              serviceAccountName:
+                                description: 'The service account that has this role. Kubernetes only. Default: that of the members.'
+                                maxLength: 253
+                                minLength: 1
+                                type: string
+                            required:
+                            - bucket
+                            type: object
+                          path:
+                            description: The absolute path of a directory that exists. Not on Kubernetes.
+                            maxLength: 4096
+                            minLength: 1
+                            type: string
+                          s3:
+                            description: A bucket of Amazon S3, or of another server with its API.
+                            properties:
+                              bucket:
+                                description: The name of the bucket or container.
+                                maxLength: 222
+                                minLength: 1
+                                pattern: ^[-._A-Za-z0-9]+$
+                                type: string
+                              caFile:
+                                description: The absolute path of a file with such CAs. Not on Kubernetes.
+                                maxLength: 4096
+                                minLength: 1
+                                type: string
+                              caSecret:
+                                description: 'A Secret whose `ca.crt` verifies the server. Kubernetes only. Default: the public CAs.'
+                                maxLength: 253
+                                minLength: 1
+                                type: string
+                              cloudIdentity:
+                                description: 'Whether the role of the machine or pod is used instead of credentials. Default: false.'
+                                type: boolean
+                              credentialsFile:
+                                description: 'The absolute path of a credentials file. Not on Kubernetes. Default: the environment of `quorate up`.'
+                                maxLength: 4096
+                                minLength: 1
+                                type: string
+                              credentialsSecret:
+                                description: A Secret with keys such as `AWS_ACCESS_KEY_ID`, or with a credentials file. Kubernetes only.
+                                maxLength: 253
+                                minLength: 1
+                                type: string
+                              endpoint:
+                                description: 'The URL of the server. Default: that of the cloud.'
+                                maxLength: 512
+                                minLength: 1
+                                type: string
+                              prefix:
+                                description: 'The folder in it. Default: none.'
+                                maxLength: 512
+                                type: string
+                              region:
+                                description: 'The region of an S3 bucket. Default: `us-east-1`.'
+                                maxLength: 63
+                                minLength: 1
+                                type: string
+                              serviceAccountName:
+                                description: 'The service account that has this role. Kubernetes only. Default: that of the members.'
+                                maxLength: 253
+                                minLength: 1
+                                type: string
+                            required:
+                            - bucket
+                            type: object
+                          volumeClaim:
+                            description: The name of a volume claim of yours. Kubernetes only.
+                            maxLength: 253
+                            minLength: 1
+                            type: string
+                        type: object
+                        x-kubernetes-validations:
+                        - message: give one of s3, gcs, azure and volumeClaim
+                          rule: '!has(self.path) && [has(self.s3), has(self.gcs), has(self.azure), has(self.volumeClaim)].filter(it, it).size() == 1'
+                      timeline:
+                        description: 'Its timeline. Default: the only one, or the one that was written at `at.time`.'
+                        format: int32
+                        maximum: 2147483647
+                        minimum: 1
+                        type: integer
+                    required:
+                    - store
+                    type: object
+                required:
+                - from
+                type: object
               storage:
                 description: 'Where the members keep their data. Default: a volume of 1Gi for each member. Kubernetes only.'
                 properties:
@@ -644,6 +1261,9 @@ spec:
             x-kubernetes-validations:
             - message: give either nodes or replicas, not both and not neither
               rule: has(self.nodes) != has(self.replicas)
+            - fieldPath: .auth
+              message: 'authentication needs client certificates, because Quorate logs in with one; write tls: {}'
+              rule: '!has(self.auth) || has(self.auth.enabled) && !self.auth.enabled || has(self.tls) && (!has(self.tls.client) || (!has(self.tls.client.mode) || self.tls.client.mode != ''Disabled'') && (!has(self.tls.client.certificates) || self.tls.client.certificates != ''None''))'
             - fieldPath: .image
               message: 'the engine Etcd runs out of an image: name one under image'
               rule: '!(has(self.engine) && self.engine == ''Etcd'') || has(self.image)'
@@ -663,6 +1283,98 @@ spec:
                 items:
                   type: string
                 type: array
+              auth:
+                description: The state of users and roles; absent without `spec.auth`.
+                properties:
+                  enabled:
+                    description: Whether authentication was enabled when it was last checked.
+                    type: boolean
+                  passwords:
+                    additionalProperties:
+                      type: string
+                    description: For each user with a password, the version of the Secret or file with which it has last logged in. The version is empty before that.
+                    type: object
+                  phase:
+                    description: '`Applying`, `Applied` or `Blocked`.'
+                    enum:
+                    - Applying
+                    - Applied
+                    - Blocked
+                    type: string
+                  problem:
+                    description: What cannot be applied, and what to do.
+                    type: string
+                  roles:
+                    description: The roles that Quorate manages.
+                    items:
+                      type: string
+                    type: array
+                  users:
+                    description: The users that Quorate manages.
+                    items:
+                      type: string
+                    type: array
+                type: object
+              backup:
+                description: The state of the backups; absent without `spec.backup`.
+                properties:
+                  lastDrill:
+                    description: The last drill.
+                    properties:
+                      summary:
+                        description: What happened, in one sentence.
+                        type: string
+                      time:
+                        description: When it began.
+                        type: string
+                    required:
+                    - time
+                    - summary
+                    type: object
+                  lastFull:
+                    description: The last full.
+                    properties:
+                      summary:
+                        description: What happened, in one sentence.
+                        type: string
+                      time:
+                        description: When it began.
+                        type: string
+                    required:
+                    - time
+                    - summary
+                    type: object
+                  lastGap:
+                    description: The last time that changes could not be archived. The gap lasts until the next full.
+                    properties:
+                      summary:
+                        description: What happened, in one sentence.
+                        type: string
+                      time:
+                        description: When it began.
+                        type: string
+                    required:
+                    - time
+                    - summary
+                    type: object
+                  pod:
+                    description: The pod of the job, in which `/quorate backup` needs no options for the store.
+                    type: string
+                  problem:
+                    description: What fails, and what to do. Absent while the job starts or takes its first full.
+                    type: string
+                  ready:
+                    description: Whether the backups are up to date, and nothing fails.
+                    type: boolean
+                  restorableUntil:
+                    description: All writes before this time can be restored. While the backups are ready, it is updated only every five minutes.
+                    type: string
+                  timeline:
+                    description: The timeline that is being written.
+                    format: int32
+                    minimum: 0
+                    type: integer
+                type: object
               blocked:
                 description: Why the operator cannot continue, and what would help.
                 properties:
@@ -681,10 +1393,10 @@ spec:
                 - unblock
                 type: object
               clusterId:
-                description: The cluster's ID. It is set once a quorum has answered with it, and never changes.
+                description: The cluster's ID. It is set once a quorum has answered with it, and changes only by a recovery.
                 type: string
               conditions:
-                description: The conditions Ready, Available, Progressing, Degraded, Paused and `RecoveryRequired`.
+                description: The conditions Ready, Available, Progressing, Degraded, Paused and `RecoveryRequired`, and `BackupReady` if the spec has backups.
                 items:
                   properties:
                     lastTransitionTime:
@@ -724,7 +1436,7 @@ spec:
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               founding:
-                description: 'How the cluster was founded: its token, its first nodes and their peer URLs. Written before the first node starts, and never removed.'
+                description: 'How the cluster was founded: its token, its first nodes and their peer URLs. Written before the first node starts, and removed only by a recovery.'
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               givenUp:
@@ -817,6 +1529,16 @@ spec:
                 format: int32
                 minimum: 0
                 type: integer
+              recovery:
+                description: 'The last recovery from a lost quorum: the cluster that it has ended, what was left of it, and the data that a person has chosen.'
+                type: object
+                x-kubernetes-preserve-unknown-fields: true
+              remains:
+                description: What is left on each node, once no quorum has answered for ten seconds.
+                items:
+                  type: object
+                  x-kubernetes-preserve-unknown-fields: true
+                type: array
               replicas:
                 description: The number of nodes.
                 format: int32
@@ -927,6 +1649,9 @@ spec:
         - fieldPath: .spec.token
           message: the token is part of the members' identity and cannot be changed
           rule: '!(has(oldSelf.status) && has(oldSelf.status.clusterId)) || (has(self.spec.token) == has(oldSelf.spec.token) && (!has(self.spec.token) || self.spec.token == oldSelf.spec.token))'
+        - fieldPath: .spec.restore
+          message: restore is read only when a cluster is founded; create another EtcdCluster with it, or see kubectl quorate recover
+          rule: '!(has(oldSelf.status) && has(oldSelf.status.clusterId)) || (!has(self.spec.restore) || has(oldSelf.spec.restore) && self.spec.restore == oldSelf.spec.restore)'
         - fieldPath: .spec.engine
           message: the engines do not read each other's data; the engine of a cluster cannot be changed
           rule: '!(has(oldSelf.status) && has(oldSelf.status.clusterId)) || ((has(self.spec.engine) && self.spec.engine == ''Etcd'') == (has(oldSelf.spec.engine) && oldSelf.spec.engine == ''Etcd''))'

@@ -112,6 +112,11 @@ if [ -z "${QUORATE_E2E_ARCHIVES:-}" ]; then
         QUORATE_E2E_FORMER=quorate:former
         export QUORATE_E2E_FORMER
     fi
+    if [ -z "$if_there" ]; then
+        pack "$(sh scripts/build-versitygw.sh)" versitygw:e2e
+        QUORATE_E2E_S3=versitygw:e2e
+        export QUORATE_E2E_S3
+    fi
     # The image of an etcd is made from the etcd of the testbed.
     etcd=${TESTBED_HOME:-/var/lib/quorate-testbed}/cache/bin/etcd
     if [ -x "$etcd" ]; then

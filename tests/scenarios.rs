@@ -10,6 +10,10 @@
 
 mod support;
 
+#[path = "scenarios/auth.rs"]
+mod auth;
+#[path = "scenarios/backups.rs"]
+mod backups;
 #[path = "scenarios/crashes.rs"]
 mod crashes;
 #[path = "scenarios/disks.rs"]

@@ -70,6 +70,10 @@ metrics:
     enabled: false
     interval: 30s
     labels: {}
+  # Alerts for backups that are late or fail, and for certificates that expire within 21 days.
+  prometheusRule:
+    enabled: false
+    labels: {}
 
 nodeSelector: {}
 tolerations: []

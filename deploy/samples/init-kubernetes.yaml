@@ -23,6 +23,13 @@ spec:
       # It may grow later, if the class can; never shrink.
       size: 10Gi
 
+  # Clients need a certificate, which is in the Secret my-cluster-client, and connect with https.
+  # tls: {}
+
+  # A full backup each night and all changes in between, tested each week.
+  # backup:
+  #   store: {s3: {bucket: my-backups, region: eu-central-1, credentialsSecret: s3}}
+
   # resources:
   #   requests: {cpu: 500m, memory: 1Gi}
   #   limits: {memory: 2Gi}

@@ -21,6 +21,12 @@ spec:
   # clientPorts: [2379]
   # peerPort: 2380
 
+  # TLS with a CA of the cluster's own. `quorate up` then prints etcdctl's variables for it.
+  # tls: {}
+
+  # A full backup each night and all changes in between, into a directory that exists.
+  # backup: {store: {path: /srv/backups}}
+
   options:
     settings:
       # Any flag of etcd, without its dashes and in quotes. Without these two every former value of

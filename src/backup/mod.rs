@@ -22,6 +22,7 @@ mod restore;
 mod scratch;
 mod source;
 mod store;
+mod temporary_member;
 mod time;
 
 pub use archive::{Archive, Catalog, Keys, RestorableRange, Retention, Timeline};
@@ -30,9 +31,10 @@ pub use error::BackupError;
 pub use job::{FullState, Gap, Job, JobOptions, JobState, serve_pages};
 pub use restore::{Point, Reader, Resolved};
 pub use scratch::Scratch;
-pub use source::Source;
+pub use source::{Endpoints, Source};
 pub use store::{Location, Service, Store, StoreOptions};
-pub use time::{Schedule, format_time};
+pub use temporary_member::TemporaryMember;
+pub use time::{Schedule, format_time, parse_time};
 
 /// The result of most functions of this module.
 pub type Result<T, E = BackupError> = std::result::Result<T, E>;

@@ -10,7 +10,7 @@ use super::{Archive, BackupError, Catalog, Result};
 use crate::clock::Clock;
 use crate::cluster::{Timestamp, parse_duration_nanos};
 use crate::engine::mvcc::Record;
-use crate::engine::snapshot_file::{merge, read_records};
+use crate::engine::snapshot_file::{MAX_REVISION, merge, read_records};
 
 /// The TTL of a lease that was gone before the job could ask for it. Without a lease, its keys
 /// would never expire.
@@ -187,15 +187,16 @@ impl Reader<'_> {
         })
     }
 
-    /// Writes a snapshot file to the empty `output`, and returns its compacted revision.
+    /// Writes a snapshot file to the empty `output`, and returns the compacted revision of its full.
+    /// Unless `bump` is 0, it is added to the revision, and all earlier ones are compacted.
     ///
     /// # Errors
     ///
     /// If a segment cannot be read, or `output` cannot be written.
-    pub fn export(&self, resolved: &Resolved, output: &File) -> Result<i64> {
+    pub fn export(&self, resolved: &Resolved, output: &File, bump: u64) -> Result<i64> {
         (self.progress)("writing the snapshot file".to_owned());
         let summary = read_records(&resolved.snapshot, |_| Ok::<_, BackupError>(()))?;
-        merge(&resolved.snapshot, output, |append| {
+        merge(&resolved.snapshot, output, raised_revision(resolved.revision, bump)?, |append| {
             // Of the leases in segments, only those that still have a key at the end are needed.
             let mut leased_keys = HashMap::<Box<[u8]>, (i64, i64)>::new();
             self.read_changes(&resolved.segments, summary.revision, |record, change| {
@@ -257,4 +258,14 @@ impl Reader<'_> {
         }
         Ok(())
     }
+}
+
+/// The revision of a snapshot file after a bump; `None` if there is none.
+pub(super) fn raised_revision(revision: i64, bump: u64) -> Result<Option<i64>> {
+    let raised = revision.saturating_add_unsigned(bump);
+    if raised > MAX_REVISION {
+        let most = MAX_REVISION - revision;
+        return Err(BackupError::Invalid(format!("--bump-revision may be at most {most}")));
+    }
+    Ok((bump > 0).then_some(raised))
 }

@@ -55,7 +55,12 @@ impl Scratch {
         tempfile::tempfile_in(&self.dir)
     }
 
-    pub(super) fn dir(&self) -> io::Result<tempfile::TempDir> {
+    /// A directory, which is deleted when it is dropped.
+    ///
+    /// # Errors
+    ///
+    /// If it cannot be created.
+    pub fn dir(&self) -> io::Result<tempfile::TempDir> {
         tempfile::tempdir_in(&self.dir)
     }
 

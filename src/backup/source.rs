@@ -1,12 +1,19 @@
 //! The cluster that is backed up, and the choice among its members.
 
 use std::cmp::Reverse;
+use std::fs::File;
+use std::io::{Seek, Write};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
 
+use super::store::read_text_file;
 use super::{BackupError, Result, block_on};
 use crate::client::{Client, ClientError, Refusal, Status};
+use crate::clock::Clock;
+use crate::cluster::Timestamp;
+use crate::engine::snapshot_file::{Checksum, Summary, read_records, verify_checksum};
 
 /// Short enough to change to another member before the changes are overdue.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
@@ -17,10 +24,32 @@ const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long the other members may take once one has answered.
 const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(500);
 
+/// The client URLs of a cluster's members.
+#[derive(Clone, Debug)]
+pub enum Endpoints {
+    /// These URLs.
+    Fixed(Vec<String>),
+    /// Those in this file, separated by commas or white space. It is read at each choice of a
+    /// member, so members can be replaced while the job runs.
+    File(PathBuf),
+}
+
+impl Endpoints {
+    fn read(&self) -> Result<Vec<String>> {
+        let path = match self {
+            Endpoints::Fixed(urls) => return Ok(urls.clone()),
+            Endpoints::File(path) => path,
+        };
+        let text = read_text_file("--endpoints-file", path);
+        let text = text.map_err(|it| BackupError::Cluster(it.to_string()))?;
+        Ok(text.replace(',', " ").split_whitespace().map(str::to_owned).collect())
+    }
+}
+
 /// A running cluster.
 #[derive(Clone, Debug)]
 pub struct Source {
-    endpoints: Vec<String>,
+    endpoints: Endpoints,
     pub(super) client: Client,
     /// For snapshots and hashes. It has its own connections, so they do not delay the watch.
     pub(super) scan_client: Client,
@@ -28,7 +57,7 @@ pub struct Source {
 
 impl Source {
     /// `new_client` makes a client with the given timeout. The clients have to share their login.
-    pub fn new(endpoints: Vec<String>, new_client: impl Fn(Duration) -> Client) -> Source {
+    pub fn new(endpoints: Endpoints, new_client: impl Fn(Duration) -> Client) -> Source {
         Source {
             endpoints,
             client: new_client(CALL_TIMEOUT),
@@ -46,15 +75,16 @@ impl Source {
     /// # Errors
     ///
     /// If no member has a quorum, or the endpoints are of different clusters.
-    pub fn best_member(&self) -> Result<(&str, Status)> {
+    pub fn best_member(&self) -> Result<(String, Status)> {
         Ok(self.healthy_members()?.swap_remove(0))
     }
 
     /// The members that have a quorum, the best one first. There is at least one.
-    pub(super) fn healthy_members(&self) -> Result<Vec<(&str, Status)>> {
-        let ask = |it| async move { self.current_status(it).await.map(|status| (it, status)) };
+    pub(super) fn healthy_members(&self) -> Result<Vec<(String, Status)>> {
+        let ask =
+            |it: String| async move { self.current_status(&it).await.map(|status| (it, status)) };
         let mut answers: FuturesUnordered<_> =
-            self.endpoints.iter().map(String::as_str).map(ask).collect();
+            self.endpoints.read()?.into_iter().map(ask).collect();
         let (mut members, mut failures, mut limit) = (Vec::new(), Vec::new(), SCAN_TIMEOUT);
         while let Ok(Some(answer)) = block_on(tokio::time::timeout(limit, answers.next())) {
             match answer {
@@ -66,6 +96,8 @@ impl Source {
             }
         }
         let Some((first, status)) = members.first() else {
+            // The order of the answers varies, and a changed text is reported as a new problem.
+            failures.sort();
             let failures = failures.join("; ");
             return Err(BackupError::Cluster(format!(
                 "no member at --endpoints serves: {failures}"
@@ -98,4 +130,25 @@ impl Source {
         })?;
         Ok(self.client.status(endpoint).await?)
     }
+}
+
+/// Downloads and checks a member's snapshot. Returns its summary, and when it was taken.
+pub(super) fn download_snapshot(
+    client: &Client,
+    endpoint: &str,
+    file: &mut File,
+) -> Result<(Summary, Timestamp)> {
+    let (mut download, mut time) = (block_on(client.snapshot(endpoint))?, None);
+    while let Some(piece) = block_on(download.next_piece())? {
+        time.get_or_insert_with(|| Clock.now());
+        file.write_all(&piece.blob)?;
+    }
+    let (Some(time), Checksum::Valid) = (time, verify_checksum(file)?) else {
+        return Err(BackupError::Cluster(format!(
+            "the snapshot of {endpoint} has a wrong checksum"
+        )));
+    };
+    let summary = read_records(&*file, |_| Ok::<_, BackupError>(()))?;
+    file.rewind()?;
+    Ok((summary, time))
 }

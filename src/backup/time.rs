@@ -38,7 +38,7 @@ pub fn format_time(time: Timestamp) -> String {
 }
 
 /// Reads a time as in RFC 3339. It has to have an offset.
-pub(super) fn parse_time(text: &str) -> Option<Timestamp> {
+pub fn parse_time(text: &str) -> Option<Timestamp> {
     from_jiff(text.parse().ok()?)
 }
 

@@ -125,6 +125,27 @@ pub(super) fn check_issuer(
     }
 }
 
+/// Returns an error if the spec asks for a restore that the founded cluster of this home has not
+/// had. Ignoring it would let the user believe that the data was restored.
+pub(super) fn check_restore(
+    spec: &ClusterSpec,
+    home: &ClusterHome,
+    source: Option<SpecSource<'_>>,
+) -> anyhow::Result<()> {
+    let founding = home.read_record()?.and_then(|it| it.record.founding);
+    let Some(founding) = founding.filter(|it| it.cluster.is_some() && spec.restore.is_some())
+    else {
+        return Ok(());
+    };
+    let last = last_spec::read_spec(home).ok().map(|it| it.0.spec.restore);
+    if last.map_or(founding.is_restore(), |it| it == spec.restore) {
+        return Ok(());
+    }
+    let what = "this is read only when a cluster is founded, and this home has one";
+    let fix = "leave it out, restore into another --home, or see `quorate recover`";
+    Err(SpecSource::spec_error(source, SpecError::at("spec.restore", what, fix)))
+}
+
 /// Prints a warning for each of etcd's settings that the embedded engine accepts but ignores. The
 /// nodes also write these warnings into their logs, where users may not see them.
 pub(super) fn warn_of_ignored_settings(engine: &Engine, wanted: &Wanted) {

@@ -317,7 +317,8 @@ pub(crate) fn resolve_spec(
     if spec.needs_ports() {
         network::allocate_ports(&mut ports, spec.node_names())?;
     }
-    let wanted = spec.resolve(&ports).map_err(|error| SpecSource::spec_error(source, error))?;
+    let mut wanted = spec.resolve(&ports).map_err(|error| SpecSource::spec_error(source, error))?;
+    wanted.is_restored |= recorded.is_some_and(|it| it.recovery.is_some());
     let mut record_file =
         recorded.cloned().unwrap_or_else(|| RecordFile::new(&wanted.name, &wanted.token));
     record_file.ports = ports;

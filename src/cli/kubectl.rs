@@ -12,7 +12,7 @@ use futures_util::StreamExt;
 
 use super::status::OutputFormat;
 use super::view::align_columns;
-use super::{BadInput, EXIT_DEGRADED, EXIT_NO_QUORUM, cert, confirm, print};
+use super::{BadInput, EXIT_DEGRADED, EXIT_NO_QUORUM, cert, confirm, print, recover, view};
 use crate::cluster::{NodeName, Role};
 use crate::execute::pods::ROTATE_CA_ANNOTATION;
 use crate::execute::pods::resource::ClusterObject;
@@ -86,6 +86,7 @@ enum Command {
         #[arg(short, long)]
         yes: bool,
     },
+    Recover(recover::kubernetes::Args),
     /// Print the log of a node's member
     Logs {
         /// The cluster
@@ -144,6 +145,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
             Command::Replace { name, node, yes } => {
                 request_replacement(&client, &name, &node, yes).await
             }
+            Command::Recover(args) => recover::kubernetes::run(&client, args).await,
             Command::Logs { name, node, follow, previous, tail } => {
                 let object = find_cluster(&client, &name).await?;
                 let member = find_member(&object, &node)?;
@@ -219,6 +221,9 @@ async fn print_cluster(
         if let Some(tls) = &status.tls {
             println!("tls: {}", cert::describe_tls(tls));
         }
+        for (label, text) in view::security_lines(status.auth.as_ref(), status.backup.as_ref()) {
+            println!("{label}: {text}");
+        }
         let activity = current_activity(&status);
         if !activity.is_empty() {
             println!("now: {activity}");
@@ -244,7 +249,7 @@ fn role_word(role: Role) -> &'static str {
     }
 }
 
-fn is_condition_true(status: &ClusterStatus, kind: &str) -> bool {
+pub(super) fn is_condition_true(status: &ClusterStatus, kind: &str) -> bool {
     status.condition(kind).is_some_and(|condition| condition.status == "True")
 }
 
@@ -259,7 +264,7 @@ fn cluster_summary(name: &str, status: &ClusterStatus) -> String {
 }
 
 /// What the operator does now, or why it waits for a person to act. Empty if it does nothing.
-fn current_activity(status: &ClusterStatus) -> String {
+pub(super) fn current_activity(status: &ClusterStatus) -> String {
     match (&status.blocked, &status.operation) {
         (Some(blocked), _) => {
             format!("{}: {}; {}", blocked.reason, blocked.message, blocked.unblock)
@@ -315,7 +320,10 @@ async fn request_replacement(
 }
 
 /// Reads a cluster from the API server. An error if there is none with this name.
-async fn find_cluster(client: &ClusterClient, name: &str) -> anyhow::Result<ClusterObject> {
+pub(super) async fn find_cluster(
+    client: &ClusterClient,
+    name: &str,
+) -> anyhow::Result<ClusterObject> {
     let cluster = client.get(name).await?;
     cluster.ok_or_else(|| {
         let namespace = client.namespace();

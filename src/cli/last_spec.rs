@@ -8,6 +8,7 @@ use super::BadInput;
 use super::cluster_args::{self, SpecSource};
 use crate::cluster::Wanted;
 use crate::cluster::spec::{EtcdCluster, parse_saved_spec};
+use crate::cluster::tls::TlsStatus;
 use crate::cluster::yaml::to_yaml_text;
 use crate::execute::local::home::{ClusterHome, RecordFile};
 
@@ -27,7 +28,7 @@ pub(super) fn read_wanted(home: &ClusterHome, record_file: &RecordFile) -> anyho
     let (spec, text) = read_spec(home)?;
     let source = SpecSource { path: &home.dir().join(FILE_NAME), text: &text };
     let (wanted, _) = cluster_args::resolve_spec(&spec, Some(source), Some(record_file))?;
-    Ok(home.wanted_in_stage(&wanted, &home.read_tls_status()?.unwrap_or_default().stage))
+    Ok(home.wanted_in_stage(&wanted, &home.read_status::<TlsStatus>()?.unwrap_or_default().stage))
 }
 
 /// The spec as it was written, without its defaults filled in, and its text.

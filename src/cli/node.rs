@@ -74,7 +74,11 @@ pub(crate) struct Args {
     /// node runs on a copy of the same data. If two do, acknowledged writes are lost.
     #[arg(long = "trust-data", value_name = "HEX")]
     trusted_member: Option<MemberId>,
-    /// Serve the node's state as JSON at this address: GET /state and /livez
+    /// The snapshot with which the cluster begins. For `quorate up` and the operator, which found
+    /// such a cluster with one node.
+    #[arg(long = "restore-from", value_name = "FILE", hide = true, requires = "founding_id")]
+    restore_file: Option<PathBuf>,
+    /// Serve the node's state as JSON at this address: GET /state, /log and /livez
     #[arg(long, value_name = "HOST:PORT")]
     state_listen: Option<String>,
     /// Write the exit reason, one line of JSON, to this file when the node ends
@@ -162,6 +166,7 @@ pub(crate) fn run(mut args: Args, is_etcd: bool) -> anyhow::Result<ExitCode> {
                 config,
                 discovery,
                 forces_new_cluster,
+                restore_file: args.restore_file.clone(),
                 request,
                 engine,
                 report_targets,

@@ -9,6 +9,7 @@ use serde::Serialize;
 use super::cluster_args::{self, HomeArg, SpecSource};
 use super::status::OutputFormat;
 use super::{agent, checks, view};
+use crate::cluster::tls::TlsStatus;
 use crate::cluster::{Observed, ReadResult, Wanted};
 use crate::execute::Executor;
 use crate::execute::hosts::{HostObserver, is_host_home};
@@ -114,7 +115,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     }
     let engine = checks::choose_engine(&home, args.engine.as_deref())?;
     checks::check_engine_of_data(&engine, &home)?;
-    let mut tls = home.read_tls_status()?.unwrap_or_default();
+    let mut tls = home.read_status::<TlsStatus>()?.unwrap_or_default();
     let goal = spec.spec.tls_goal().unwrap_or_default();
     if !is_founded {
         tls.stage = goal.clone();

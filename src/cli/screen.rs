@@ -4,7 +4,7 @@
 //! On a terminal, there is also a table of the members. It stays below these lines and is updated
 //! in place. If the output goes to a file or a pipe, there is no table.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{IsTerminal, Write, stdout};
 use std::path::Path;
 
@@ -15,6 +15,8 @@ use crossterm::terminal::{Clear, ClearType};
 use super::cert;
 use super::view::{self, MemberView};
 use crate::clock::Clock;
+use crate::cluster::auth::{AuthPhase, AuthStatus};
+use crate::cluster::backup::BackupStatus;
 use crate::cluster::tls::{TlsMode, TlsStatus, with_scheme};
 use crate::cluster::{ExitKind, Health, NodeName, Observed, Wanted};
 use crate::execute::{Outcome, Turn};
@@ -33,10 +35,10 @@ pub(super) struct Screen {
     endpoints: String,
     /// etcdctl's variables for its certificates, with a space before them; empty without TLS.
     tls_variables: String,
-    /// What was last printed about TLS.
-    last_tls: String,
-    /// Whether another stage of TLS may follow, so that the cluster is not ready yet.
-    is_tls_moving: bool,
+    /// What was last printed about TLS, the users and the backups, by its label.
+    last_states: BTreeMap<&'static str, String>,
+    /// The labels of what keeps the cluster from being ready, although the planner may be done.
+    unfinished: BTreeSet<&'static str>,
     /// The text of the last step or failure. It is not printed again if the next turn has the same.
     last_event: String,
     /// Why the cluster file is not used at present, if it is not.
@@ -58,8 +60,8 @@ impl Screen {
             table: Vec::new(),
             endpoints: String::new(),
             tls_variables: String::new(),
-            last_tls: String::new(),
-            is_tls_moving: false,
+            last_states: BTreeMap::new(),
+            unfinished: BTreeSet::new(),
             last_event: String::new(),
             spec_problem: None,
             is_ready_announced: false,
@@ -88,11 +90,35 @@ impl Screen {
             TlsMode::Disabled => String::new(),
             _ => format!(" {}", cert::etcdctl_variables(client_dir)),
         };
-        self.is_tls_moving = status.previous_stage.is_some();
-        let text = cert::describe_tls(status);
-        if text != self.last_tls {
-            self.print_event(&format!("TLS: {text}"));
-            self.last_tls = text;
+        self.set_unfinished("TLS", status.previous_stage.is_some());
+        self.show_state("TLS", cert::describe_tls(status));
+    }
+
+    /// Prints what has changed in the state of the users and of the backups.
+    pub(super) fn show_security(
+        &mut self,
+        auth: Option<&AuthStatus>,
+        backup: Option<&BackupStatus>,
+    ) {
+        self.set_unfinished("auth", auth.is_some_and(|it| it.phase != AuthPhase::Applied));
+        for (label, text) in view::security_lines(auth, backup) {
+            self.show_state(label, text);
+        }
+    }
+
+    fn show_state(&mut self, label: &'static str, text: String) {
+        if self.last_states.get(label) != Some(&text) {
+            self.print_event(&format!("{label}: {text}"));
+            self.last_states.insert(label, text);
+        }
+    }
+
+    fn set_unfinished(&mut self, label: &'static str, is_unfinished: bool) {
+        if is_unfinished {
+            self.unfinished.insert(label);
+            self.is_ready_announced = false;
+        } else {
+            self.unfinished.remove(label);
         }
     }
 
@@ -118,7 +144,7 @@ impl Screen {
         self.report_exits(&turn.seen);
         match (&turn.step, &turn.outcome) {
             (Step::Done, _) => {
-                if !self.is_ready_announced && !self.is_tls_moving {
+                if !self.is_ready_announced && self.unfinished.is_empty() {
                     self.is_ready_announced = true;
                     self.print_event(&view::ready_sentence(wanted, turn, members));
                     let Screen { endpoints, tls_variables, .. } = self;

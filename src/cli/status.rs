@@ -10,6 +10,8 @@ use super::cluster_args::ClusterArg;
 use super::observer::{ClusterState, Observer};
 use super::view::{self, ClusterHealth, MemberView};
 use super::{EXIT_DEGRADED, EXIT_NO_QUORUM};
+use crate::cluster::auth::{AuthPhase, AuthStatus};
+use crate::cluster::backup::BackupStatus;
 use crate::cluster::tls::TlsStatus;
 use crate::cluster::yaml::to_yaml_text;
 use crate::cluster::{ClusterId, NodeName};
@@ -94,6 +96,10 @@ struct StatusView {
     spec_problem: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     tls: Option<TlsStatus>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    auth: Option<AuthStatus>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    backup: Option<BackupStatus>,
     members: Vec<MemberView>,
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     alarms: BTreeSet<String>,
@@ -114,8 +120,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let up = home.read_up_state()?;
     let mut observer = Observer::open(&home, &record_file)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let status =
-        status_view(runtime.block_on(observer.observe())?, &home, up, home.read_tls_status()?);
+    let status = status_view(runtime.block_on(observer.observe())?, &home, up)?;
     if !args.output.print_unless_table(&status)? {
         print_table(&status);
     }
@@ -130,8 +135,13 @@ fn status_view(
     state: ClusterState,
     home: &ClusterHome,
     up: Option<UpState>,
-    tls: Option<TlsStatus>,
-) -> StatusView {
+) -> anyhow::Result<StatusView> {
+    let (tls, auth) = (home.read_status::<TlsStatus>()?, home.read_status::<AuthStatus>()?);
+    let mut backup = home.read_status::<BackupStatus>()?;
+    if let Some(backup) = backup.as_mut().filter(|_| up.is_none()) {
+        (backup.ready, backup.problem) =
+            (false, Some("the job runs only with `quorate up`".to_owned()));
+    }
     let ClusterState { wanted, observed, statuses, step: next, hosts, is_paused, awaits_adoption } =
         state;
     let counts = view::member_counts(&wanted, &observed);
@@ -139,14 +149,17 @@ fn status_view(
     let health = match ClusterHealth::of(&observed, &next, up.is_some()) {
         ClusterHealth::Healthy | ClusterHealth::Working if is_unmanaged => ClusterHealth::Degraded,
         _ if awaits_adoption => ClusterHealth::Working,
-        ClusterHealth::Healthy => match &tls {
-            Some(it) if it.problem.is_some() => ClusterHealth::Degraded,
-            Some(it) if it.previous_stage.is_some() => ClusterHealth::Working,
+        ClusterHealth::Healthy => match (&tls, auth.as_ref().map(|it| it.phase)) {
+            (Some(TlsStatus { problem: Some(_), .. }), _) | (_, Some(AuthPhase::Blocked)) => {
+                ClusterHealth::Degraded
+            }
+            (Some(TlsStatus { previous_stage: Some(_), .. }), _)
+            | (_, Some(AuthPhase::Applying)) => ClusterHealth::Working,
             _ => ClusterHealth::Healthy,
         },
         health => health,
     };
-    StatusView {
+    Ok(StatusView {
         cluster: wanted.name.clone(),
         home: home.dir().display().to_string(),
         health,
@@ -162,6 +175,8 @@ fn status_view(
         tolerance: counts.tolerance,
         spec_problem: up.as_ref().and_then(|u| u.spec_problem.clone()),
         tls,
+        auth,
+        backup,
         members: view::member_views(&observed, &statuses),
         alarms: active_alarms(&statuses),
         step: next.to_string(),
@@ -169,7 +184,7 @@ fn status_view(
         up,
         paused: (!hosts.is_empty()).then_some(is_paused),
         hosts,
-    }
+    })
 }
 
 fn print_table(view: &StatusView) {
@@ -197,12 +212,14 @@ fn print_table(view: &StatusView) {
         None => println!("under way:  nothing: no `quorate up` looks after this cluster"),
     }
     println!("next:       {}", view.step);
-    if !view.hosts.is_empty() && view.cluster_id.is_some() && view.health == ClusterHealth::NoQuorum
-    {
+    if view.cluster_id.is_some() && view.health == ClusterHealth::NoQuorum {
         println!("recovery:   `quorate recover` shows what is left, and changes nothing");
     }
     let tls = view.tls.as_ref().map(super::cert::describe_tls);
     println!("tls:        {}", tls.as_deref().unwrap_or("none (see spec.tls)"));
+    for (label, text) in view::security_lines(view.auth.as_ref(), view.backup.as_ref()) {
+        println!("{:11} {text}", format!("{label}:"));
+    }
     for alarm in &view.alarms {
         println!("alarm:      {alarm}: {ALARM_ADVICE}");
     }

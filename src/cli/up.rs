@@ -18,7 +18,7 @@ use super::up_shared::{
 };
 use super::{BadInput, EXIT_HOME_LOCKED, checks, known_clusters, last_spec, next_command, view};
 use crate::clock::Clock;
-use crate::cluster::spec::EtcdCluster;
+use crate::cluster::spec::{AuthSpec, EtcdCluster};
 use crate::cluster::{Observed, Wanted};
 use crate::execute::hosts::is_host_home;
 use crate::execute::local::home::{ClusterHome, ClusterHomeError};
@@ -106,6 +106,7 @@ fn run_on_this_machine(args: Args) -> anyhow::Result<ExitCode> {
     let recorded = home.read_record()?;
     let (wanted, _) = cluster_args::resolve_spec(spec, source, recorded.as_ref())?;
     cluster_args::refuse_remote_addresses(spec, &wanted, source)?;
+    checks::check_restore(&spec.spec, &home, source)?;
     // A cluster that exists starts with the certificates that it has.
     if recorded.as_ref().is_none_or(|it| it.record.founding.is_none()) {
         checks::check_issuer(&spec.spec, &wanted, &home, source)?;
@@ -172,7 +173,7 @@ fn run_on_this_machine(args: Args) -> anyhow::Result<ExitCode> {
             spec,
             wanted,
         };
-        up.run(stop).await
+        Box::pin(up.run(stop)).await
     })
 }
 
@@ -223,6 +224,10 @@ impl UpSession {
                 Err(LocalError::ExistingMember(member)) => {
                     return Err(checks::address_in_use_error(&member));
                 }
+                // Nothing is founded yet, so there is nothing to manage.
+                Err(LocalError::Restore(why)) => {
+                    return Err(BadInput(format!("spec.restore: {why}")).into());
+                }
                 // A failed turn needs no cleanup, because the next turn reads the state of the
                 // cluster again.
                 Err(error) => {
@@ -244,18 +249,37 @@ impl UpSession {
     async fn run_turn(&mut self) -> Result<Turn, LocalError> {
         self.executor.update_record(None)?;
         self.follow_cluster_file().await;
+        let (spec, report) = (&self.spec.spec, &mut |it: &str| self.screen.print_event(it));
+        let restore = Box::pin(self.executor.prepare_restore(spec, &self.wanted, report));
+        self.wanted.is_restored = restore.await?;
         self.reconcile_tls().await?;
         let turn = take_turn(&mut self.executor, &self.wanted).await?;
         self.executor.update_record(Some(&turn.seen))?;
+        if let Err(error) = Box::pin(self.reconcile_auth_and_backup(&turn)).await {
+            self.screen.report_failure(&format!("{:#}", anyhow::Error::from(error)));
+        }
         Ok(turn)
+    }
+
+    async fn reconcile_auth_and_backup(&mut self, turn: &Turn) -> Result<(), LocalError> {
+        let spec = &self.spec.spec;
+        let backup = self.executor.reconcile_backup(spec.backup.as_ref()).await;
+        let (auth, changes) = self.executor.reconcile_auth(spec, turn).await?;
+        for change in changes {
+            self.screen.print_event(&change.to_string());
+        }
+        self.screen.show_security(auth.as_ref(), backup.as_ref().ok().and_then(Option::as_ref));
+        backup.map(drop)
     }
 
     async fn reconcile_tls(&mut self) -> Result<(), LocalError> {
         let spec = &self.spec.spec;
         let (wanted, status) = Box::pin(self.executor.reconcile_tls(spec, &self.wanted)).await?;
         if let Some(status) = status {
-            let bundle =
-                if spec.tls_issuer().is_own() { BundleName::Client } else { BundleName::Root };
+            // The certificate for applications names no user, and other issuers provide none.
+            let has_users = spec.auth.as_ref().is_some_and(AuthSpec::is_enabled);
+            let needs_root = has_users || !spec.tls_issuer().is_own();
+            let bundle = if needs_root { BundleName::Root } else { BundleName::Client };
             self.screen.show_tls(&status, &self.home.bundle_dir(&bundle));
         }
         if wanted != self.wanted {
@@ -304,6 +328,7 @@ impl UpSession {
         let recorded = self.home.read_record()?;
         let (wanted, record_file) = cluster_args::resolve_spec(&spec, source, recorded.as_ref())?;
         cluster_args::refuse_remote_addresses(&spec, &wanted, source)?;
+        checks::check_restore(&spec.spec, &self.home, source)?;
         // This is no `BadInput`, so that the same spec is tried again once the files are corrected.
         checks::check_issuer(&spec.spec, &wanted, &self.home, source)
             .map_err(|it| anyhow::anyhow!("{it:#}"))?;
@@ -315,7 +340,10 @@ impl UpSession {
         write_home_hint(&self.home, spec.needs_ports(), &wanted);
         let stage = self.wanted.options.tls.clone().map(|it| it.stage).unwrap_or_default();
         let wanted = self.home.wanted_in_stage(&wanted, &stage);
-        let changed = wanted != self.wanted || spec.spec.tls != self.spec.spec.tls;
+        let wanted = Wanted { is_restored: self.wanted.is_restored, ..wanted };
+        let (new, old) = (&spec.spec, &self.spec.spec);
+        let changed = wanted != self.wanted
+            || (&new.tls, &new.auth, &new.backup) != (&old.tls, &old.auth, &old.backup);
         (self.spec, self.wanted) = (spec, wanted);
         Ok(changed)
     }
@@ -355,8 +383,12 @@ impl UpSession {
         );
         let nodes = nodes_in_stop_order(&self.home, observed)?;
         let mut report = |what: &str| self.screen.print_event(what);
+        let in_order = async {
+            self.executor.stop_backup_job().await;
+            stop_nodes(&self.executor, &nodes, false, &mut report).await
+        };
         tokio::select! {
-            result = stop_nodes(&self.executor, &nodes, false, &mut report) => result?,
+            result = in_order => result?,
             () = stop.wait_for_signal() => {
                 stop_nodes(&self.executor, &nodes, true, &mut |_| ()).await?;
             }

@@ -8,6 +8,8 @@ use crossterm::style::{Color, Stylize};
 use crossterm::terminal;
 use serde::Serialize;
 
+use crate::cluster::auth::AuthStatus;
+use crate::cluster::backup::BackupStatus;
 use crate::cluster::{
     DataOwner, Disk, ExitKind, Health, MemberId, NodeName, Observed, ObservedNode, Process, Role,
     Wanted, quorum,
@@ -341,4 +343,34 @@ pub(crate) fn ready_sentence(wanted: &Wanted, turn: &Turn, members: &[MemberView
         "ready: {} of {} voters healthy, quorum {}, leader {leader}",
         counts.healthy, counts.voters, counts.quorum
     )
+}
+
+/// The state of a cluster's users and backups, as lines with their labels.
+pub(super) fn security_lines(
+    auth: Option<&AuthStatus>,
+    backup: Option<&BackupStatus>,
+) -> Vec<(&'static str, String)> {
+    let mut lines = Vec::new();
+    if let Some(AuthStatus { enabled, phase, users, roles, problem, .. }) = auth {
+        let switch = if *enabled { "enabled" } else { "disabled" };
+        let problem = problem.as_ref().map(|it| format!("; {it}")).unwrap_or_default();
+        let (users, roles) = (users.len(), roles.len());
+        lines.push((
+            "auth",
+            format!("{switch} ({phase:?}); users: {users}, roles: {roles}{problem}"),
+        ));
+    }
+    if let Some(it) = backup {
+        lines.push(("backup", it.describe()));
+        for (label, event) in [
+            ("last full", &it.last_full),
+            ("last drill", &it.last_drill),
+            ("last gap", &it.last_gap),
+        ] {
+            lines.extend(
+                event.as_ref().map(|it| (label, format!("{:.19}Z, {}", it.time, it.summary))),
+            );
+        }
+    }
+    lines
 }

@@ -201,6 +201,19 @@ impl Client {
         }
     }
 
+    /// The first of these endpoints that answers a linearizable read, which a learner does not.
+    ///
+    /// # Errors
+    ///
+    /// [`ClientError::NoEndpoint`].
+    pub async fn endpoint_with_quorum<'a>(
+        &self,
+        endpoints: &'a [String],
+    ) -> Result<&'a str, ClientError> {
+        const CALL_NAME: &str = "read";
+        Ok(self.first_success(CALL_NAME, endpoints, |it| self.quorum_read(CALL_NAME, it)).await?.0)
+    }
+
     /// Makes a linearizable read, which only succeeds if the endpoint has a quorum.
     async fn quorum_read(
         &self,

@@ -11,6 +11,7 @@
 //!
 //! [`peer`] reads from a member's peer port, over HTTP/1.
 
+mod auth;
 mod backup_calls;
 mod channel;
 mod connector;
@@ -23,6 +24,7 @@ mod public_pages;
 mod snapshot;
 mod status;
 
+pub use auth::LoginResult;
 pub use backup_calls::{Watch, WatchEvent, WatchUpdate};
 pub use channel::Client;
 pub use error::{ClientError, Refusal};

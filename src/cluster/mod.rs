@@ -7,6 +7,8 @@
 //!
 //! Nothing here does I/O or reads a clock.
 
+pub mod auth;
+pub mod backup;
 mod etcd_ids;
 mod exit;
 mod id;

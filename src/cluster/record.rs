@@ -32,15 +32,29 @@ pub struct Founding {
 }
 
 impl Founding {
-    /// A founding with the wanted nodes, none of which has been started.
+    /// A founding with the wanted nodes, none of which has been started. One from a snapshot gets
+    /// a token of its own, so that members of the former cluster are refused (safety 40).
     pub fn new(id: FoundingId, wanted: &Wanted) -> Founding {
+        let suffix = if wanted.is_restored { restore_suffix(id) } else { String::new() };
+        let founders = wanted.at_founding();
         Founding {
             id,
-            token: wanted.token.clone(),
-            nodes: wanted.nodes.iter().map(|(n, w)| (n.clone(), w.peer_url.clone())).collect(),
+            token: format!("{}{suffix}", wanted.token),
+            nodes: founders.nodes.iter().map(|(n, w)| (n.clone(), w.peer_url.clone())).collect(),
             started: BTreeSet::new(),
             cluster: None,
         }
+    }
+
+    /// Whether the cluster is founded from a snapshot. The token tells that, so that it is known
+    /// wherever the founding is recorded.
+    pub fn is_restore(&self) -> bool {
+        self.spec_token() != self.token
+    }
+
+    /// The token as the spec has it.
+    pub fn spec_token(&self) -> &str {
+        self.token.strip_suffix(&restore_suffix(self.id)).unwrap_or(&self.token)
     }
 
     /// The ID that the cluster gets. It follows from the peer URLs and the token.
@@ -48,6 +62,10 @@ impl Founding {
         let member_id = |url: &String| founding_member_id([url.as_str()], &self.token);
         founding_cluster_id(self.nodes.values().map(member_id))
     }
+}
+
+fn restore_suffix(id: FoundingId) -> String {
+    format!("-restored-{id}")
 }
 
 /// The only reasons for which a member may be replaced (safety 9).

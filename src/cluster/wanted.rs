@@ -4,12 +4,17 @@
 //! of the cluster file, `EtcdCluster`, from which they are made.
 
 use core::net::IpAddr;
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
 use super::NodeName;
 use super::tls::WantedTls;
+
+/// How long the first node may take to download and restore a snapshot, which shows no progress
+/// from outside.
+const RESTORE_TIMEOUT_SECONDS: u64 = 6 * 3600;
 
 /// The cluster that the spec asks for.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -24,6 +29,23 @@ pub struct Wanted {
     pub options: EngineOptions,
     /// Which repairs `quorate up` and the operator make without a person, and how soon.
     pub remediation: RemediationLimits,
+    /// Whether the cluster is to be founded from a snapshot. This has no effect once it is founded.
+    pub is_restored: bool,
+}
+
+impl Wanted {
+    /// The cluster as it is founded. A snapshot is restored on the first node alone, and the others
+    /// join it (safety 40).
+    pub fn at_founding(&self) -> Cow<'_, Wanted> {
+        if !self.is_restored {
+            return Cow::Borrowed(self);
+        }
+        let mut alone = self.clone();
+        alone.nodes = alone.nodes.into_iter().take(1).collect();
+        alone.remediation.unhealthy_seconds =
+            self.remediation.unhealthy_seconds.max(RESTORE_TIMEOUT_SECONDS);
+        Cow::Owned(alone)
+    }
 }
 
 /// The addresses of one wanted node.

@@ -89,6 +89,7 @@ pub(super) fn request_for(spec: &ClusterSpec) -> CertificateRequest {
         names: spec.tls_names().to_vec(),
         // These are for clients on a member's own host, and for forwarded ports.
         optional_names: ["localhost", "127.0.0.1", "::1"].map(str::to_owned).into(),
+        users: spec.certificate_users(),
         former_ca_days: spec.former_ca_days(),
         ..CertificateRequest::default()
     }

@@ -1,12 +1,15 @@
 //! Takes one turn for a cluster: observes it, plans one step, and carries it out. The executor for
 //! local processes and the one for pods share this; neither decides which step to take.
 
+mod auth;
+pub mod backup;
 pub(crate) mod certificates;
 mod history;
 pub mod hosts;
 pub mod local;
 mod membership;
 pub mod pods;
+pub mod recovery;
 
 use crate::cluster::{Observed, Wanted};
 use crate::plan::{Step, next_step, reason_for_step};

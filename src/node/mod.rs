@@ -30,6 +30,7 @@ pub mod prepare;
 mod quorum_answer;
 mod record_file;
 pub mod restore;
+mod restored_founding;
 pub mod run;
 pub mod settings;
 pub(crate) mod state_page;

@@ -95,13 +95,7 @@ pub async fn restore(
     let stamp = new_stamp(cluster, member, None).map_err(|it| RestoreError::Refused(it.detail))?;
 
     let mut target = Target::create(&data_dir)?;
-    let mut data = RestoredData::create(&data_dir)?;
-    let append = |record| data.append(record).map_err(RestoreError::Store);
-    if snapshot_file::read_records(&mut file, append)? != summary {
-        return refuse("it has changed while it was read; restore a copy of it");
-    }
-    let ids = MemberIds { cluster, member, incarnation: stamp.incarnation };
-    data.finish(&state, ids, founders).await?;
+    import_file(&mut file, &data_dir, &summary, &state, &stamp, founders).await?;
     target.home.write_stamp_copy(&target.lock, &stamp, &config.initial_advertise_peer_urls)?;
     if let Some(lock) = &former_home_lock {
         // With the stamp of the former member, the node would refuse the new data as stale.
@@ -110,6 +104,23 @@ pub async fn restore(
     }
     target.is_complete = true;
     Ok(Restored { stamp, revision: state.revision, key_count, summary })
+}
+
+/// Writes the checkpoint and the log of the member in `stamp`, from a file that was checked before.
+pub(super) async fn import_file(
+    file: impl Read + Seek,
+    data_dir: &Path,
+    summary: &Summary,
+    state: &RestoredState,
+    &Stamp { cluster, member, incarnation, .. }: &Stamp,
+    founders: Vec<FoundingMember>,
+) -> Result<(), RestoreError> {
+    let mut data = RestoredData::create(data_dir)?;
+    let append = |record| data.append(record).map_err(RestoreError::Store);
+    if snapshot_file::read_records(file, append)? != *summary {
+        return refuse("it has changed while it was read; restore a copy of it");
+    }
+    Ok(data.finish(state, MemberIds { cluster, member, incarnation }, founders).await?)
 }
 
 fn refuse<T>(reason: impl Into<String>) -> Result<T, RestoreError> {
@@ -138,7 +149,7 @@ fn restored_cluster_id(founders: &[FoundingMember], file_hash: u32, revision: i6
     founding_cluster_id(founders.iter().map(|it| it.id).chain([content]))
 }
 
-fn check_file(
+pub(super) fn check_file(
     file: &mut (impl Read + Seek),
     options: RestoreOptions,
 ) -> Result<(Summary, usize), RestoreError> {
@@ -158,7 +169,7 @@ fn check_file(
     Ok((summary, key_count))
 }
 
-fn restored_state(summary: &Summary, bump: u64) -> Result<RestoredState, RestoreError> {
+pub(super) fn restored_state(summary: &Summary, bump: u64) -> Result<RestoredState, RestoreError> {
     let revision = summary.revision.saturating_add_unsigned(bump);
     if revision > MAX_REVISION {
         return refuse(format!(
@@ -183,8 +194,8 @@ fn lock_former_home(home: &NodeHome) -> Result<Option<HomeLock>, RestoreError> {
     }
     if home.config_env_path().exists() {
         return refuse(format!(
-            "{dir} belongs to `quorate up`, which does not start from restored data; choose \
-             another --data-dir, and run it with `quorate node`"
+            "{dir} belongs to `quorate up`, which restores with spec.restore or `quorate recover`; \
+             choose another --data-dir, and run it with `quorate node`"
         ));
     }
     match home.try_lock()? {

@@ -9,6 +9,7 @@ use super::home::{HomeLock, NodeHome, NodePhase};
 use super::node_process::{NodeProcess, clean_exit};
 use super::notify;
 use super::prepare::{PreparedNode, StartRequest, prepare_node};
+use super::restored_founding::restore_founder;
 use super::state_reporter::{self, ReportTargets};
 use super::tls::NodeTls;
 use super::upstream::EtcdBinary;
@@ -16,7 +17,7 @@ use super::waiting::HealthPages;
 use super::{embedded, force_new_cluster};
 use crate::clock::Clock;
 use crate::cluster::{Exit, ExitKind};
-use crate::render::NodeConfig;
+use crate::render::{InitialState, NodeConfig};
 
 /// All that is needed to run a node once.
 #[derive(Clone, Debug)]
@@ -29,6 +30,8 @@ pub struct NodeRun {
     pub discovery: Option<Discovery>,
     /// `--force-new-cluster`.
     pub forces_new_cluster: bool,
+    /// The snapshot file with which the node begins if it founds the cluster.
+    pub restore_file: Option<PathBuf>,
     /// What `quorate up`, the operator or a person asks for, in addition to the configuration.
     pub request: StartRequest,
     /// The engine to run.
@@ -149,7 +152,20 @@ impl NodeProcess {
             let prepared = Box::pin(run.prepare(lock, engine_kind, &tls, report_phase)).await;
             // The pages are closed, because the engine needs their ports.
             pages.close().await;
-            Ok::<_, StartRefusal>((engine, prepared?))
+            let mut prepared = prepared?;
+            let is_founding = prepared.config.initial_cluster_state == InitialState::New;
+            if let Some(file) = &run.restore_file
+                && prepared.is_first_start
+                && is_founding
+            {
+                let etcd = match &engine {
+                    CheckedEngine::Embedded(_) => None,
+                    CheckedEngine::Upstream(etcd) => Some(etcd),
+                };
+                Box::pin(restore_founder(&run.home, lock, &prepared.config, file, etcd)).await?;
+                prepared.is_first_start = false;
+            }
+            Ok::<_, StartRefusal>((engine, prepared))
         };
         let (engine, prepared) = tokio::select! {
             result = prepared => result?,

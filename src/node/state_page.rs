@@ -3,6 +3,7 @@
 //!
 //! ```text
 //! GET /state   the report, as one line of JSON, with an ETag
+//! GET /log     where the raft log ends, as JSON; this reads the whole log
 //! GET /livez   200 while the process can do its work; neither a quorum nor an engine is needed
 //! ```
 //!
@@ -32,6 +33,7 @@ use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
 
 use super::barrier::StartRefusal;
+use super::home::NodeHome;
 use crate::cluster::{ExitKind, NodeReport};
 use crate::engine::platform::sockets::{self, AcceptErrorLogger};
 use crate::tls::{self, HttpVersions, Listener};
@@ -101,10 +103,14 @@ pub(crate) fn listen(address: SocketAddr) -> Result<TcpListener, StartRefusal> {
 }
 
 /// Serves the state page until the future is dropped.
-pub(super) async fn serve_state(listener: TcpListener, published: PublishedReport) -> Infallible {
+pub(super) async fn serve_state(
+    listener: TcpListener,
+    published: PublishedReport,
+    home: NodeHome,
+) -> Infallible {
     serve_pages(listener, move |request| {
-        let published = published.clone();
-        async move { answer_with_report(&request, &published).await }
+        let (published, home) = (published.clone(), home.clone());
+        async move { answer_with_report(&request, &published, &home).await }
     })
     .await
 }
@@ -163,9 +169,10 @@ where
 async fn answer_with_report(
     request: &Request<Incoming>,
     published: &PublishedReport,
+    home: &NodeHome,
 ) -> Response<Full<Bytes>> {
     let (path, headers) = (request.uri().path(), request.headers());
-    let is_known_path = matches!(path, "/state" | "/livez");
+    let is_known_path = matches!(path, "/state" | "/log" | "/livez");
     let text = |status, body: &str| build_response(status, "text/plain", body.to_owned());
     match path {
         _ if is_known_path && request.method() != Method::GET => {
@@ -187,8 +194,12 @@ async fn answer_with_report(
             }
             response
         }
+        "/log" => {
+            let log = serde_json::json!(home.read_log().await).to_string();
+            build_response(StatusCode::OK, "application/json", log)
+        }
         "/livez" => text(StatusCode::OK, "ok\n"),
-        _ => text(StatusCode::NOT_FOUND, "there are /state and /livez\n"),
+        _ => text(StatusCode::NOT_FOUND, "there are /state, /log and /livez\n"),
     }
 }
 

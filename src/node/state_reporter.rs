@@ -61,7 +61,11 @@ impl StateReporter {
         let named =
             |it: StartRefusal| StartRefusal { detail: format!("the state page: {it}"), ..it };
         let listener = state_page::listen(address).map_err(named)?;
-        self.page.spawn(state_page::serve_state(listener, self.published.clone()));
+        self.page.spawn(state_page::serve_state(
+            listener,
+            self.published.clone(),
+            self.home.clone(),
+        ));
         Ok(())
     }
 

@@ -427,6 +427,9 @@ async fn run_turn(
     if let Some((reason, why)) = executor.most_important_problem() {
         context.events.report_warning(executor.object(), reason, &why).await;
     }
+    if let Some(why) = executor.backups().and_then(|(_, it)| it.status.problem.as_ref()) {
+        context.events.report_warning(executor.object(), "BackupFailing", why).await;
+    }
     Ok(Some(TakenTurn { turn: result?, state_pages: input.into_state_pages() }))
 }
 
@@ -459,6 +462,9 @@ fn requeue_after(turn: &Turn, object: &ClusterObject, is_watched: bool) -> Durat
         return REQUEUE_WHEN_BLOCKED;
     }
     match &turn.step {
+        Step::Done if object.status.as_ref().is_some_and(|it| it.operation.is_some()) => {
+            REQUEUE_WHILE_WAITING
+        }
         Step::Done if is_watched => REQUEUE_WHEN_DONE_AND_WATCHED,
         Step::Done => REQUEUE_WHEN_DONE,
         Step::Blocked { .. } => REQUEUE_WHEN_BLOCKED,

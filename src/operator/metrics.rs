@@ -7,6 +7,7 @@ use prometheus::{
 };
 
 use super::controller::TurnError;
+use crate::execute::backup::Deadline;
 use crate::execute::pods::PodExecutor;
 use crate::execute::{Outcome, Turn, step_kind};
 use crate::plan::Step;
@@ -24,6 +25,9 @@ pub(super) struct Metrics {
     operation_since: IntGaugeVec,
     certificate_expiry: IntGaugeVec,
     plain_text_clients: IntGaugeVec,
+    backup_ready: IntGaugeVec,
+    backup_done_at: IntGaugeVec,
+    backup_missed_at: IntGaugeVec,
     writes: IntGaugeVec,
 }
 
@@ -68,6 +72,21 @@ impl Metrics {
                 "Addresses that call in plain text although the members offer TLS",
                 &["cluster"],
             )?,
+            backup_ready: gauge(
+                "quorate_cluster_backup_ready",
+                "1 while the cluster's backups are up to date, and nothing fails",
+                &["cluster"],
+            )?,
+            backup_done_at: gauge(
+                "quorate_cluster_backup_last_timestamp_seconds",
+                "When changes were last archived, a full was taken or a drill ran, in Unix time",
+                &["cluster", "kind"],
+            )?,
+            backup_missed_at: gauge(
+                "quorate_cluster_backup_deadline_timestamp_seconds",
+                "From when on the next changes, full or drill count as missed, in Unix time",
+                &["cluster", "kind"],
+            )?,
             writes: gauge(
                 "quorate_api_writes",
                 "Writes to the API server for this cluster since the operator took it up",
@@ -85,6 +104,9 @@ impl Metrics {
             Box::new(metrics.operation_since.clone()),
             Box::new(metrics.certificate_expiry.clone()),
             Box::new(metrics.plain_text_clients.clone()),
+            Box::new(metrics.backup_ready.clone()),
+            Box::new(metrics.backup_done_at.clone()),
+            Box::new(metrics.backup_missed_at.clone()),
             Box::new(metrics.writes.clone()),
         ];
         for one in all {
@@ -137,6 +159,27 @@ impl Metrics {
         self.operation_since.with_label_values(&[cluster]).set(since);
         let writes = i64::try_from(executor.writes()).unwrap_or(i64::MAX);
         self.writes.with_label_values(&[cluster]).set(writes);
+        let Some((spec, report)) = executor.backups() else { return self.remove_backups(cluster) };
+        self.backup_ready.with_label_values(&[cluster]).set(report.status.ready.into());
+        for Deadline { kind, last, missed_at } in report.deadlines(spec) {
+            for (gauge, time) in [(&self.backup_done_at, last), (&self.backup_missed_at, missed_at)]
+            {
+                match time {
+                    Some(at) => {
+                        gauge.with_label_values(&[cluster, kind]).set((at.0 / 1000).cast_signed());
+                    }
+                    None => drop(gauge.remove_label_values(&[cluster, kind])),
+                }
+            }
+        }
+    }
+
+    fn remove_backups(&self, cluster: &str) {
+        let _ = self.backup_ready.remove_label_values(&[cluster]);
+        for kind in Deadline::KINDS {
+            let _ = self.backup_done_at.remove_label_values(&[cluster, kind]);
+            let _ = self.backup_missed_at.remove_label_values(&[cluster, kind]);
+        }
     }
 
     /// Removes the metrics that describe the state of a cluster, because it no longer exists. Its
@@ -147,6 +190,7 @@ impl Metrics {
         let _ = self.certificate_expiry.remove_label_values(&[cluster]);
         let _ = self.plain_text_clients.remove_label_values(&[cluster]);
         let _ = self.writes.remove_label_values(&[cluster]);
+        self.remove_backups(cluster);
         for health in HEALTH_VALUES {
             let _ = self.members.remove_label_values(&[cluster, health]);
         }

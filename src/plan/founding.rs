@@ -176,9 +176,8 @@ fn continue_founding(wanted: &Wanted, observed: &Observed, founding: &Founding) 
 
 /// Whether the founding has the nodes, peer URLs and token of the spec.
 fn matches_spec(wanted: &Wanted, founding: &Founding) -> bool {
-    founding.token == wanted.token
-        && founding.nodes.len() == wanted.nodes.len()
-        && wanted.nodes.iter().all(|(n, w)| founding.nodes.get(n) == Some(&w.peer_url))
+    let expected = Founding::new(founding.id, wanted);
+    founding.token == expected.token && founding.nodes == expected.nodes
 }
 
 /// Gives up the present founding, if there is one: stops the nodes that wait at its barrier, one in

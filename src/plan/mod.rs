@@ -96,7 +96,7 @@ pub fn next_step(wanted: &Wanted, observed: &Observed) -> Step {
     let Some(list) = observed.members.known() else {
         return match &observed.record.founding {
             Some(founding) if founding.cluster.is_some() => outage::next_step(wanted, observed),
-            founding => founding::next_step(wanted, observed, founding.as_ref()),
+            founding => founding::next_step(&wanted.at_founding(), observed, founding.as_ref()),
         };
     };
     let view = ClusterView::new(wanted, observed, list);

@@ -310,11 +310,13 @@ impl Obstacle {
             }
             Obstacle::QuorumLost { silent, .. } => format!(
                 "end the processes of {} if they hang (kill -9): they are started again from their \
-                 data",
+                 data; if most data is gone for good, see what is left with: quorate recover",
                 comma_separated(silent)
             ),
             Obstacle::ReadRefused(_) => {
-                "quorate cannot log in yet: etcdctl --user root auth disable".into()
+                "quorate logs in as root with a client certificate; without spec.tls, turn \
+                 authentication off first: etcdctl --user root auth disable"
+                    .into()
             }
             Obstacle::RecoveredElsewhere { node, .. } => format!(
                 "choose the cluster to keep (docs/recover.md); for that of {node}, set this host's \
@@ -323,7 +325,7 @@ impl Obstacle {
             Obstacle::RecoveryRequired(Loss::Quorum(_)) => {
                 "bring a lost data dir back (quorate aside list NODE); if data is damaged, put \
                  back the version of quorate that ran last: it is looked at again every minute; or \
-                 restore a snapshot into a new cluster"
+                 see what a recovery would lose with: quorate recover"
                     .into()
             }
             Obstacle::RecoveryRequired(Loss::OnlyVoter { .. }) => {

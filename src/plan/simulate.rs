@@ -211,13 +211,8 @@ impl SimulatedCluster<'_> {
 
     fn found_cluster(&mut self, nodes: &[NodeName]) {
         let wanted = self.wanted;
-        let founding = self.observed.record.founding.get_or_insert_with(|| Founding {
-            id: FoundingId(0),
-            token: wanted.token.clone(),
-            nodes: wanted.nodes.iter().map(|(n, w)| (n.clone(), w.peer_url.clone())).collect(),
-            started: std::collections::BTreeSet::new(),
-            cluster: None,
-        });
+        let new = || Founding::new(FoundingId(0), wanted);
+        let founding = self.observed.record.founding.get_or_insert_with(new);
         founding.started.extend(nodes.iter().cloned());
         let founding = founding.clone();
         let members = founding.nodes.iter().map(|(name, url)| Member {

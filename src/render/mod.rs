@@ -14,6 +14,7 @@
 //! A value that a format cannot represent is refused, never changed. Nothing here does I/O: the
 //! functions take and return text.
 
+pub mod backup;
 mod config;
 mod env;
 mod error;

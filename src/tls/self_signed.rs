@@ -24,6 +24,8 @@ const CLOCK_TOLERANCE: Duration = Duration::from_hours(1);
 pub struct SelfSigned {
     /// The setting that asks for it, for errors.
     pub setting: &'static str,
+    /// The common name of its subject.
+    pub common_name: &'static str,
     /// The host names and IP addresses for which it is valid.
     pub hosts: Vec<String>,
     /// How long it is valid, at most [`SelfSigned::MAX_YEARS`].
@@ -63,7 +65,7 @@ impl SelfSigned {
 
     fn create(&self, dir: &Path, files: &KeyPairFiles) -> io::Result<()> {
         let mut params = CertificateParams::new(self.hosts.clone()).map_err(io::Error::other)?;
-        params.distinguished_name.push(DnType::CommonName, "quorate");
+        params.distinguished_name.push(DnType::CommonName, self.common_name);
         let now = date_time_ymd(1970, 1, 1) + unix_time();
         params.not_before = now - CLOCK_TOLERANCE;
         params.not_after = now + YEAR * self.years;

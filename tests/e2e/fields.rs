@@ -33,7 +33,8 @@ fn every_field_of_the_definition_has_a_row_and_each_row_shows_something() {
     let rows = table(&Names { next: String::new() });
     // A row for a list or a group stands for what is in it.
     let covers = |row: &Field, leaf: &str| {
-        leaf.strip_prefix(row.path).is_some_and(|rest| rest.is_empty() || rest.starts_with("[]"))
+        leaf.strip_prefix(row.path)
+            .is_some_and(|rest| rest.is_empty() || rest.starts_with(['[', '.']))
     };
     for leaf in &fields {
         let count = rows.iter().filter(|row| covers(row, leaf)).count();

@@ -13,6 +13,7 @@
 //! | `QUORATE_E2E_NEXT` | the same under another name, to change to: `quorate:next` |
 //! | `QUORATE_E2E_WRITER` | an image with the writer as its entrypoint: `quorate-e2e-writer:dev` |
 //! | `QUORATE_E2E_ENGINE` | `etcd`: the clusters run the upstream etcd of the image `QUORATE_E2E_ETCD` |
+//! | `QUORATE_E2E_S3` | an image with versitygw as its entrypoint, for the tests of backups |
 //! | `QUORATE_E2E_AUDIT` | the API server's audit log of the operator's calls, at level Metadata |
 //! | `QUORATE_E2E_QUIET` | how many seconds ten clusters are watched doing nothing: 60 |
 //! | `QUORATE_E2E_TESTBED` | a command that can break machines: `testbed` |
@@ -35,6 +36,8 @@ mod wait;
 mod watch;
 
 mod admission;
+mod auth;
+mod backup;
 mod clients;
 mod deletions;
 mod drains;

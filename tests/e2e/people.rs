@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
 use k8s_openapi::api::core::v1::Node;
-use kube::api::{DeleteParams, ListParams};
+use kube::api::{DeleteParams, ListParams, PostParams};
 use kube::{Api, ResourceExt};
 use quorate::execute::pods::resource::ClusterObject;
 use serde_json::{Value, json};
@@ -27,7 +27,14 @@ async fn each_sample_becomes_ready_or_is_refused_with_the_reason() {
             let mut sample: Value = serde_yaml::from_str(&text).expect("YAML");
             sample["metadata"]["namespace"] = json!(it.namespace);
             let name = file.file_name().expect("a name").to_string_lossy().into_owned();
-            if sample["spec"]["nodes"].is_null() {
+            if !sample["spec"]["restore"].is_null() || !sample["spec"]["backup"].is_null() {
+                // These name a store outside of the testbed, so they are only validated.
+                let clusters =
+                    it.bed.api("quorate.dev/v1alpha1", "EtcdCluster", Some(&it.namespace));
+                let dry_run = PostParams { dry_run: true, ..PostParams::default() };
+                let object = serde_json::from_value(sample).expect("an object");
+                clusters.create(&dry_run, &object).await.expect("it is taken");
+            } else if sample["spec"]["nodes"].is_null() {
                 becomes_ready(it, &name, sample).await;
             } else {
                 let refused = it.try_apply(sample).await.expect_err("hosts are not for Kubernetes");
@@ -77,13 +84,13 @@ async fn becomes_ready(it: &Scenario, file: &str, mut sample: Value) {
 }
 
 /// Runs the plugin, as kubectl would.
-fn plugin(it: &Scenario, arguments: &[&str]) -> Output {
+pub(crate) fn plugin(it: &Scenario, arguments: &[&str]) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
     command.args(["kubectl", "-n", &it.namespace]).args(arguments).stdin(Stdio::null());
     command.output().expect("it runs")
 }
 
-fn said(it: &Scenario, arguments: &[&str]) -> String {
+pub(crate) fn said(it: &Scenario, arguments: &[&str]) -> String {
     let done = plugin(it, arguments);
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     assert!(done.status.success(), "{arguments:?}: {}", text(&done.stderr));

@@ -149,6 +149,12 @@ impl Writer {
         .await;
     }
 
+    /// After a recovery: how many of the last acknowledged writes are gone. The writer is paused.
+    pub(crate) async fn follow_recovery(&self) -> usize {
+        let lost = async || self.ask::<Result<usize, String>>("recovered").await?;
+        until("the writer to reach the new cluster", seconds(60), lost).await.0
+    }
+
     /// Takes a member off the list by hand.
     pub(crate) async fn remove(&self, id: &str) {
         let removed: Result<(), String> =

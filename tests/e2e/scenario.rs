@@ -429,6 +429,12 @@ impl Scenario {
         .await;
     }
 
+    /// Creates or changes a Secret.
+    pub(crate) async fn store_secret(&self, name: &str, texts: Value) {
+        let metadata = json!({"name": name, "namespace": self.namespace});
+        self.bed.apply(json!({"metadata": metadata, "stringData": texts}), "v1", "Secret").await;
+    }
+
     /// Asks for another member on a node, as a person would.
     pub(crate) async fn ask_to_replace(&self, node: &str) {
         self.watch.note(&format!("ask for another member on {node}"));

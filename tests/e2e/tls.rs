@@ -117,8 +117,7 @@ fn issue(it: &Scenario, purpose: &Purpose, days: u32) -> Bundle {
 }
 
 async fn store(it: &Scenario, name: &str, bundle: &Bundle) {
-    let metadata = json!({"name": name, "namespace": it.namespace});
-    it.bed.apply(json!({"metadata": metadata, "stringData": bundle.0}), "v1", "Secret").await;
+    it.store_secret(name, json!(bundle.0)).await;
 }
 
 #[tokio::test]

@@ -39,6 +39,8 @@ struct Seen {
     by_test: BTreeSet<String>,
     /// The test deletes the cluster: all may go.
     is_ending: bool,
+    /// The test has asked for a recovery, which founds the cluster once more.
+    allows_recovery: bool,
     story: Vec<(Instant, String)>,
     faults: Vec<String>,
 }
@@ -53,6 +55,7 @@ impl Watch {
             clusters: BTreeMap::new(),
             by_test: BTreeSet::new(),
             is_ending: false,
+            allows_recovery: false,
             story: Vec::new(),
             faults: Vec::new(),
         }));
@@ -78,6 +81,11 @@ impl Watch {
     /// The test deletes the whole cluster, or (`false`) makes it anew.
     pub(crate) fn is_ending(&self, is: bool) {
         self.seen().is_ending = is;
+    }
+
+    /// The test asks for one recovery.
+    pub(crate) fn allow_recovery(&self) {
+        self.seen().allows_recovery = true;
     }
 
     /// The test does something, which the story is to tell.
@@ -273,6 +281,15 @@ impl Seen {
         };
         if health(&status) != health(&old) {
             self.tell(format!("{name} members {}", health(&status).join(" ")));
+        }
+        let recovery = status.recovery.as_ref().map(|it| it.former_founding);
+        if recovery.is_some() && recovery == old.founding.as_ref().map(|it| it.id) {
+            self.tell(format!("{name} is recovered"));
+            if !std::mem::take(&mut self.allows_recovery) {
+                self.fault(format!("{name} is recovered although nobody has asked for it"));
+            }
+            self.clusters.insert(name, status);
+            return;
         }
         if old.cluster_id.is_some() && status.cluster_id != old.cluster_id {
             self.fault(format!(

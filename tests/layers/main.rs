@@ -26,7 +26,10 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("engine", &["cluster", "clock", "proto", "wal", "tls"]),
     ("node", &["cluster", "clock", "proto", "wal", "render", "tls", "client", "engine"]),
     ("backup", &["cluster", "clock", "proto", "tls", "client", "engine"]),
-    ("execute", &["cluster", "clock", "plan", "render", "tls", "client", "engine", "node"]),
+    (
+        "execute",
+        &["cluster", "clock", "plan", "render", "tls", "client", "engine", "node", "backup"],
+    ),
     ("operator", &["cluster", "clock", "plan", "render", "tls", "client", "node", "execute"]),
     (
         "cli",

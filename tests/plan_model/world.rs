@@ -262,6 +262,7 @@ impl World {
             nodes: nodes.collect(),
             options: EngineOptions::default(),
             remediation: RemediationLimits::default(),
+            is_restored: false,
         }
     }
 

@@ -181,7 +181,8 @@ fn a_lost_quorum_says_what_is_known_of_every_node() {
          answers and has a leader, n3 answers and has no leader, n4 runs; lost: n5 has no data, n6 \
          has damaged data, n7 was removed from the list, n8 holds data that is not ours, n9 runs, \
          its data dir deleted (QuorumLost); end the processes of n1, n9 if they hang (kill -9): \
-         they are started again from their data"
+         they are started again from their data; if most data is gone for good, see what is left \
+         with: quorate recover"
     );
     node(&mut paper, 1, Process::Unknown("EIO".to_owned()), Health::NotAsked);
     paper.node(1).disk = Disk::Unknown("EIO".to_owned());

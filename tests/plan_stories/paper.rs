@@ -94,6 +94,7 @@ impl Paper {
             nodes: (1..=size).map(|i| (name(i), wanted_node(i))).collect(),
             options: EngineOptions::default(),
             remediation: RemediationLimits::default(),
+            is_restored: false,
         };
         let seen = Observed {
             now: NOW,

@@ -1,7 +1,7 @@
 //! Processes that die.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::thread::sleep;
 use std::time::Duration;
 
@@ -317,8 +317,7 @@ fn founders_that_had_agreed_and_never_ran_still_take_part() {
             assert!(begun.elapsed() < SOON, "nobody has left the barrier");
         }
         kill_all_of(&cluster.home.path());
-        let waits = |home: &&PathBuf| home.join("promise.json").is_file() && !has_log(home);
-        if !homes.iter().any(|it| waits(&it)) {
+        if homes.iter().all(|it| has_log(it)) {
             continue;
         }
         caught += 1;

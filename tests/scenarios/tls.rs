@@ -11,13 +11,12 @@ use serde_json::Value;
 
 use crate::support::cluster::{Cluster, SOON, etcdctl};
 use crate::support::process::{Ran, kill_all_of};
-use crate::support::spec::write_whole;
 use crate::support::wait::eventually;
 use crate::support::wire::block_on;
 use crate::support::writer::Writer;
 
 fn declare(cluster: &Cluster, tls: &str) {
-    write_whole(&cluster.home.manifest(), &format!("{}  tls: {tls}\n", cluster.spec.yaml()));
+    cluster.declare(&[&format!("tls: {tls}")]);
 }
 
 /// Waits until `quorate status` succeeds with these modes and this phase, and returns its report.
@@ -36,7 +35,7 @@ fn reaches(cluster: &Cluster, expected: [&str; 3]) -> Value {
     })
 }
 
-fn tls_endpoints(cluster: &Cluster) -> Vec<String> {
+pub(super) fn tls_endpoints(cluster: &Cluster) -> Vec<String> {
     cluster.endpoints().iter().map(|it| it.replace("http:", "https:")).collect()
 }
 

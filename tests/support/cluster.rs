@@ -10,7 +10,7 @@ use super::history::History;
 use super::home::Home;
 use super::process::{NodeProcesses, Process, Ran, Signal};
 use super::report::Report;
-use super::spec::{Addresses, Spec};
+use super::spec::{Addresses, Spec, write_whole};
 use super::up::{QUORATE, Up, engine_arguments};
 use super::wait::eventually;
 use super::wire::{self, List, Member};
@@ -190,6 +190,12 @@ impl Cluster {
     /// Makes the spec the test now has the one that `up` reads.
     pub(crate) fn write_spec(&self) {
         self.spec.write(&self.home.manifest());
+    }
+
+    /// As [`Cluster::write_spec`], with further fields of `spec`, one on each line.
+    pub(crate) fn declare(&self, fields: &[&str]) {
+        let text = format!("{}  {}\n", self.spec.yaml(), fields.join("\n  "));
+        write_whole(&self.home.manifest(), &text);
     }
 
     /// Runs a command of the program under test on this home.

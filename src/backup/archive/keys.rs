@@ -6,7 +6,7 @@ use std::path::Path;
 
 use age::{DecryptError, Decryptor, Encryptor, pq, x25519};
 
-use crate::backup::store::read_text_file;
+use crate::backup::store::{files_at, read_text_file};
 use crate::backup::{BackupError, Result};
 
 /// The fastest regular level, because the job often shares its processors with a member.
@@ -58,7 +58,9 @@ impl Keys {
                 "--identity-file {path}: {what}; use a file of age-keygen"
             ))
         };
-        let (text, mut first) = (read_text_file("--identity-file", path)?, None);
+        let files = files_at("--identity-file", path)?;
+        let texts = files.iter().map(|it| read_text_file("--identity-file", it));
+        let (text, mut first) = (texts.collect::<Result<Vec<_>>>()?.join("\n"), None);
         for (line, number) in text.lines().map(str::trim).zip(1..) {
             if let Ok(identity) = line.parse::<x25519::Identity>() {
                 first.get_or_insert_with(|| identity.to_public().to_string());

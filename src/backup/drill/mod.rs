@@ -4,15 +4,14 @@
 //! it, compares its hash with that of a live member, and writes a key to it.
 
 mod etcd_hash;
-mod member;
 
 use std::fs::File;
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use self::member::{DrillMember, SNAPSHOT_FILE};
 use super::archive::Content;
+use super::temporary_member::{SNAPSHOT_FILE, TemporaryMember};
 use super::{
     BackupError, Catalog, Point, Reader, RestorableRange, Result, Source, Timeline, block_on,
 };
@@ -152,14 +151,14 @@ impl Drill<'_> {
         let dir = scratch.dir()?;
         let file = File::create_new(dir.path().join(SNAPSHOT_FILE))?;
         let resolved = self.reader.resolve(Point::Revision(revision))?;
-        let (compacted, full_time) = (self.reader.export(&resolved, &file)?, resolved.full.time);
+        let (compacted, full_time) = (self.reader.export(&resolved, &file, 0)?, resolved.full.time);
         drop(resolved);
         (self.reader.progress)("restoring and starting a member".to_owned());
-        let restored = DrillMember::start(self.program, dir.path())?;
+        let restored = TemporaryMember::from_snapshot(self.program, dir.path())?;
         let millis = Clock.monotonic().since(started).as_millis().try_into().unwrap_or(u64::MAX);
 
         (self.reader.progress)("comparing the hashes".to_owned());
-        let DrillMember { client, endpoint, .. } = &restored;
+        let TemporaryMember { client, endpoint, .. } = &restored;
         let comparison = match live {
             Err(reason) => Comparison::Skipped(reason),
             // etcd returns a stored hash for a revision to which it has compacted.

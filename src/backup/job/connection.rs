@@ -63,9 +63,9 @@ impl Connection {
         // versions of etcd leave out its deletions.
         let mut start = position.revision.saturating_sub(COMPARED_REVISIONS).max(1);
         'watch: loop {
-            let watch = block_on(source.client.watch_all(endpoint, start))?;
+            let watch = block_on(source.client.watch_all(&endpoint, start))?;
             let mut connection =
-                Connection { endpoint: endpoint.into(), watch, unread: Vec::new() };
+                Connection { endpoint: endpoint.clone(), watch, unread: Vec::new() };
             let (mut compared, mut crc) = (start, 0);
             while compared < position.revision {
                 let events = match connection.receive(STALL_TIMEOUT)? {

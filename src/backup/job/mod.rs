@@ -49,6 +49,8 @@ pub struct JobOptions {
     pub drill_schedule: Option<Schedule>,
     /// The `quorate` binary, which runs the member of a drill.
     pub program: PathBuf,
+    /// Whether a failure at the start is retried like a later one.
+    pub retries_start: bool,
 }
 
 /// What can fail independently.
@@ -104,7 +106,13 @@ impl Job {
     /// If the cluster or the store cannot be used at the start, or another job owns the place.
     /// Later failures are shown on the state page and retried.
     pub fn run(self: &Arc<Job>) -> Result<()> {
-        let (mut opened, mut ended) = (Ok(Session::open(self, None)?), None);
+        let mut ended = None;
+        let mut opened = match Session::open(self, None) {
+            Err(error) if !self.options.retries_start || matches!(error, BackupError::Owned(_)) => {
+                return Err(error);
+            }
+            opened => opened,
+        };
         if !self.archive.keys.encrypts() {
             tracing::warn!("the backups are not encrypted; add --identity-file or --recipient");
         }
@@ -115,7 +123,6 @@ impl Job {
             });
             match result {
                 Ok(reason) => ended = reason,
-
                 Err(error) if self.is_stopping() => return Err(error),
                 Err(error @ BackupError::Cluster(_)) => {
                     self.report(Activity::Cluster, Some(&error));
@@ -124,7 +131,11 @@ impl Job {
                     let error = BackupError::Store(format!("the claim on {place} was replaced"));
                     self.report(Activity::Store, Some(&error));
                 }
-                Err(error) => self.report(Activity::Store, Some(&error)),
+                Err(error) => {
+                    // The cluster has answered, because it is asked before the store.
+                    self.report(Activity::Cluster, None);
+                    self.report(Activity::Store, Some(&error));
+                }
             }
             if self.is_stopping() {
                 return Ok(());

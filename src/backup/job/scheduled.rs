@@ -4,19 +4,16 @@
 //! for.
 
 use std::fs::File;
-use std::io::{Seek, Write};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::session::Session;
 use super::{Activity, FullState, POLL_PERIOD, RETRY_PAUSE};
 use crate::backup::archive::{Content, Object};
-use crate::backup::{
-    BackupError, Comparison, Drill, DrillReport, Reader, Result, Schedule, block_on,
-};
+use crate::backup::source::download_snapshot;
+use crate::backup::{BackupError, Comparison, Drill, DrillReport, Reader, Result, Schedule};
 use crate::clock::Clock;
 use crate::cluster::Timestamp;
-use crate::engine::snapshot_file::{Checksum, read_records, verify_checksum};
 
 /// The pause after a failure doubles up to these, because each attempt loads a member.
 const MAX_FULL_PAUSE: Duration = Duration::from_secs(300);
@@ -88,7 +85,7 @@ fn reason_for_full(session: &Session) -> Option<&'static str> {
 fn take_full(session: &Session) -> Result<()> {
     let (archive, timeline) = (&session.job.archive, session.timeline);
     let settings = (session.head.lock().position.auth, archive.keys.fingerprint());
-    let (full, file) = download_snapshot(session)?;
+    let (full, file) = download_full(session)?;
     *session.awaited_time.lock() = Some(full.time);
     let (full, file) = archive.encode(timeline, full, file)?;
     // Only the collector notices if the cluster was replaced just before the snapshot.
@@ -110,25 +107,15 @@ fn take_full(session: &Session) -> Result<()> {
     Ok(())
 }
 
-fn download_snapshot(session: &Session) -> Result<(Object, File)> {
+fn download_full(session: &Session) -> Result<(Object, File)> {
     let source = &session.job.source;
     let (endpoint, status) = source.best_member()?;
-    let unusable = |what: &str| BackupError::Cluster(format!("the snapshot of {endpoint}: {what}"));
     if status.cluster != session.timeline.cluster {
-        return Err(unusable("it is of another cluster"));
+        return Err(BackupError::Cluster(format!("{endpoint} is of another cluster")));
     }
-    let (mut file, mut time) = (session.job.archive.scratch.file()?, None);
-    let mut download = block_on(source.scan_client.snapshot(endpoint))?;
-    while let Some(piece) = block_on(download.next_piece())? {
-        time.get_or_insert_with(|| Clock.now());
-        file.write_all(&piece.blob)?;
-    }
-    let (Some(time), Checksum::Valid) = (time, verify_checksum(&mut file)?) else {
-        return Err(unusable("its checksum is wrong"));
-    };
+    let mut file = session.job.archive.scratch.file()?;
     // The revision is read from the file, because the member's may have advanced since its status.
-    let summary = read_records(&file, |_| Ok::<_, BackupError>(()))?;
-    file.rewind()?;
+    let (summary, time) = download_snapshot(&source.scan_client, &endpoint, &mut file)?;
     Ok((Object::new(Content::Full(status.member), summary.revision, time), file))
 }
 

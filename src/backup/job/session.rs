@@ -146,7 +146,7 @@ fn choose_timeline(job: &Job, cluster: ClusterId, ended: Option<&str>) -> Result
     }
     let (complete_until, (endpoint, status)) = (Clock.now(), job.source.best_member()?);
     let (revision, raft_index) = (status.revision, status.applied_index);
-    let auth = block_on(job.source.client.auth_revision(endpoint))?;
+    let auth = block_on(job.source.client.auth_revision(&endpoint))?;
     head.position = Position { revision, complete_until, raft_index, auth, ..Position::default() };
     let connection = match Connection::open(&job.source, cluster, &mut head.position) {
         Ok(connection) => connection,

@@ -1,9 +1,10 @@
 //! Reads the credentials of a store, and keeps them out of messages.
 
 use std::collections::BTreeMap;
+use std::ffi::OsStr;
 use std::fs::File;
-use std::io::Read;
-use std::path::Path;
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
 
 use super::options::{Location, Service, StoreOptions};
 use crate::backup::{BackupError, Result};
@@ -25,9 +26,7 @@ impl Variables {
             Location::Bucket { service: Service::Azure, .. } => "AZURE_",
         };
         let mut variables = match &options.credentials_file {
-            Some(path) => parse(&read_text_file("--store-credentials", path)?).map_err(|what| {
-                BackupError::Invalid(format!("--store-credentials {}: {what}", path.display()))
-            })?,
+            Some(path) => read_credentials(path, prefix)?,
             None => std::env::vars_os()
                 .filter_map(|(name, it)| {
                     Some((name.into_string().ok()?, it.to_str()?.trim().into()))
@@ -77,6 +76,44 @@ impl Variables {
         });
         secrets.fold(text.to_owned(), |text, (name, it)| text.replace(it, &format!("${name}")))
     }
+}
+
+/// Reads a file of credentials, or a directory such as a mounted Secret. There, a file whose name
+/// begins with `prefix` has the value of that variable.
+fn read_credentials(path: &Path, prefix: &str) -> Result<BTreeMap<String, String>> {
+    const FLAG: &str = "--store-credentials";
+    let mut variables = BTreeMap::new();
+    for file in files_at(FLAG, path)? {
+        let name = file.file_name().unwrap_or_default().to_string_lossy();
+        let text = read_text_file(FLAG, &file)?;
+        if file != path && name.starts_with(prefix) && !text.trim_start().starts_with('{') {
+            variables.insert(name.into_owned(), text.trim().to_owned());
+            continue;
+        }
+        match parse(&text) {
+            Ok(found) => variables.extend(found),
+            // A Secret may also have keys for other programs.
+            Err(_) if file != path => {}
+            Err(what) => {
+                return Err(BackupError::Invalid(format!("{FLAG} {}: {what}", path.display())));
+            }
+        }
+    }
+    Ok(variables)
+}
+
+/// The file at `path`, or the files in that directory by their names, without hidden ones.
+pub(in crate::backup) fn files_at(flag: &str, path: &Path) -> Result<Vec<PathBuf>> {
+    if !path.is_dir() {
+        return Ok(vec![path.to_owned()]);
+    }
+    let list = || -> io::Result<Vec<_>> { path.read_dir()?.map(|it| Ok(it?.path())).collect() };
+    let unlisted = |it| BackupError::Invalid(format!("{flag} {}: {it}", path.display()));
+    let mut files = list().map_err(unlisted)?;
+    let is_hidden = |it: &OsStr| it.as_encoded_bytes().starts_with(b".");
+    files.retain(|it| it.is_file() && !it.file_name().is_some_and(is_hidden));
+    files.sort();
+    Ok(files)
 }
 
 /// Reads lines of `NAME=VALUE`, an AWS credentials file with one profile, or the JSON key of a

@@ -17,7 +17,7 @@ use object_store::{
 use parking_lot::Mutex;
 
 use self::credentials::Variables;
-pub(super) use self::credentials::read_text_file;
+pub(super) use self::credentials::{files_at, read_text_file};
 pub use self::options::{Location, Service, StoreOptions};
 use super::error::root_cause;
 use super::{BackupError, Result, block_on};

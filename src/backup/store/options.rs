@@ -192,7 +192,7 @@ impl StoreOptions {
         }
         let is_plain = endpoint.is_some_and(|it| it.starts_with("http://"));
         let options = ClientOptions::new().with_timeout(REQUEST_TIMEOUT).with_allow_http(is_plain);
-        let Some(path) = &self.ca_file else { return Ok(options) };
+        let Some(path) = &self.ca_file else { return Ok(with_public_cas(options)) };
         let cas = Certificate::from_pem_bundle(read_text_file("--store-cacert", path)?.as_bytes());
         let cas = cas.ok().filter(|it| !it.is_empty()).ok_or_else(|| {
             BackupError::Invalid(format!("--store-cacert {}: no PEM certificate", path.display()))
@@ -200,4 +200,14 @@ impl StoreOptions {
         let options = options.with_no_system_certificates(true);
         Ok(cas.into_iter().fold(options, ClientOptions::with_root_certificate))
     }
+}
+
+/// Trusts Mozilla's CAs if the system has none, as in the container image.
+fn with_public_cas(options: ClientOptions) -> ClientOptions {
+    if !rustls_native_certs::load_native_certs().certs.is_empty() {
+        return options;
+    }
+    let cas = webpki_root_certs::TLS_SERVER_ROOT_CERTS.iter();
+    cas.filter_map(|it| Certificate::from_der(it).ok())
+        .fold(options.with_no_system_certificates(true), ClientOptions::with_root_certificate)
 }

@@ -108,6 +108,17 @@ pub(super) fn check_host_spec(
         let what = "a cluster on several hosts needs their addresses".to_owned();
         return refuse("spec.replicas".to_owned(), what, "name the hosts under spec.nodes");
     }
+    let given = &spec.spec;
+    let unsupported = [
+        ("tls", given.tls.is_some()),
+        ("auth", given.auth.is_some()),
+        ("backup", given.backup.is_some()),
+        ("restore", given.restore.is_some()),
+    ];
+    if let Some((field, _)) = unsupported.into_iter().find(|it| it.1) {
+        let what = "the agents of several hosts cannot follow this".to_owned();
+        return refuse(format!("spec.{field}"), what, "leave it out");
+    }
     for (index, name) in spec.node_names().iter().enumerate() {
         let Some(node) = wanted.nodes.get(name) else { continue };
         if is_loopback(&node.peer_url) {
@@ -222,7 +233,7 @@ pub(super) fn run(
             () = stop.wait_for_signal() => return Ok(AgentEnd::Exit(ExitCode::SUCCESS)),
         };
         match opened {
-            Ok(session) => session.run(stop).await,
+            Ok(session) => Box::pin(session.run(stop)).await,
             Err(end) => Ok(end),
         }
     });

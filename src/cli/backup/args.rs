@@ -6,9 +6,10 @@ use std::path::PathBuf;
 use anyhow::bail;
 
 use crate::backup::{
-    Archive, Catalog, Keys, Location, Point, Scratch, Source, Store, StoreOptions,
+    Archive, Catalog, Endpoints, Keys, Location, Point, Scratch, Source, Store, StoreOptions,
 };
 use crate::cli::BadInput;
+use crate::cli::cluster_args::HomeArg;
 use crate::cli::tls_args::TlsArgs;
 use crate::cli::user_args::UserArgs;
 use crate::client::Client;
@@ -18,23 +19,30 @@ use crate::cluster::{ClusterId, checked_url};
 #[command(next_help_heading = "Store")]
 pub(super) struct StoreArgs {
     #[arg(long, value_name = "URL|DIR", env = "QUORATE_BACKUP_STORE")]
-    #[arg(help = "s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX, or a directory")]
-    store: String,
+    #[arg(help = "s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX, or a directory \
+                  [default: that in spec.backup of the local cluster, with its key and members]")]
+    store: Option<String>,
+    /// Without --store: the home of that cluster [default: the one of the current directory]
+    #[arg(long, value_name = "DIR")]
+    home: Option<PathBuf>,
     /// The URL of the server, if it is not that of the cloud
-    #[arg(long, value_name = "URL")]
+    #[arg(long, value_name = "URL", env = "QUORATE_BACKUP_STORE_ENDPOINT", hide_env_values = true)]
     store_endpoint: Option<String>,
     /// The region of an S3 bucket [default: from the variables, or us-east-1]
-    #[arg(long, value_name = "REGION")]
+    #[arg(long, value_name = "REGION", env = "QUORATE_BACKUP_STORE_REGION")]
     store_region: Option<String>,
     /// Verify the server with the CAs in this PEM file [default: the system's CAs]
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", env = "QUORATE_BACKUP_STORE_CACERT")]
     store_cacert: Option<PathBuf>,
-    #[arg(long, value_name = "FILE")]
-    #[arg(help = "A file with lines such as AWS_ACCESS_KEY_ID=..., which is read at each use \
-                  [default: the environment]")]
+    #[arg(long, value_name = "FILE", env = "QUORATE_BACKUP_STORE_CREDENTIALS")]
+    #[arg(
+        help = "A file with lines such as AWS_ACCESS_KEY_ID=..., or a mounted Secret; it is read \
+                  at each use \
+                  [default: the environment]"
+    )]
     store_credentials: Option<PathBuf>,
     /// Without credentials, ask the cloud's metadata service for those of this machine or pod
-    #[arg(long)]
+    #[arg(long, env = "QUORATE_BACKUP_CLOUD_IDENTITY")]
     cloud_identity: bool,
     /// A file of age-keygen. Its first key encrypts, and all of its keys decrypt
     #[arg(long, value_name = "FILE", env = "QUORATE_BACKUP_IDENTITY_FILE", hide_env_values = true)]
@@ -46,7 +54,7 @@ pub(super) struct StoreArgs {
 }
 
 /// Removes the scratch directory when the command ends.
-pub(super) struct ScratchGuard(Scratch);
+pub(in crate::cli) struct ScratchGuard(pub(in crate::cli) Scratch);
 
 impl Drop for ScratchGuard {
     fn drop(&mut self) {
@@ -55,9 +63,19 @@ impl Drop for ScratchGuard {
 }
 
 impl StoreArgs {
+    /// The cluster whose spec has to name the store; `None` if the options do.
+    pub(super) fn home_with_store(&self) -> Option<HomeArg> {
+        self.store.is_none().then(|| HomeArg { home: self.home.clone() })
+    }
+
     pub(super) fn open(&self, recipients: &[String]) -> anyhow::Result<(Archive, ScratchGuard)> {
         // clap would quote a wrong value, which may have a password in it.
-        let location = self.store.parse().map_err(|it| BadInput(format!("--store: {it}")))?;
+        let location = self
+            .store
+            .as_deref()
+            .unwrap_or_default()
+            .parse()
+            .map_err(|it| BadInput(format!("--store: {it}")))?;
         if matches!(location, Location::Path(_))
             && (self.store_endpoint.is_some() || self.store_credentials.is_some())
         {
@@ -87,6 +105,9 @@ pub(super) struct SourceArgs {
     /// The client URLs of all members
     #[arg(long, value_name = "URL,...", value_delimiter = ',', env = "ETCDCTL_ENDPOINTS")]
     endpoints: Vec<String>,
+    /// Without --endpoints: a file with these URLs, which is read again when a member is chosen
+    #[arg(long, value_name = "FILE", env = "QUORATE_BACKUP_ENDPOINTS_FILE")]
+    endpoints_file: Option<PathBuf>,
     #[command(flatten)]
     tls: TlsArgs,
     #[command(flatten)]
@@ -95,6 +116,10 @@ pub(super) struct SourceArgs {
 
 impl SourceArgs {
     pub(super) fn has_endpoints(&self) -> bool {
+        self.has_fixed_endpoints() || self.endpoints_file.is_some()
+    }
+
+    fn has_fixed_endpoints(&self) -> bool {
         self.endpoints.iter().any(|it| !it.trim().is_empty())
     }
 
@@ -105,9 +130,16 @@ impl SourceArgs {
         let url = |it: &String| {
             checked_url(&self.tls.endpoint_url(it.trim().trim_end_matches('/')), 2379)
         };
-        let endpoints: Result<Vec<_>, _> = self.endpoints.iter().map(url).collect();
-        let endpoints = endpoints.map_err(|it| BadInput(format!("--endpoints: {it}")))?;
+        let endpoints = match &self.endpoints_file {
+            Some(file) if !self.has_fixed_endpoints() => Endpoints::File(file.clone()),
+            _ => {
+                let urls: Result<Vec<_>, _> = self.endpoints.iter().map(url).collect();
+                Endpoints::Fixed(urls.map_err(|it| BadInput(format!("--endpoints: {it}")))?)
+            }
+        };
         let (tls, credentials) = (self.tls.load()?, self.user.credentials()?);
+        // The job runs for longer than its certificate is valid.
+        tokio::spawn(tls.clone().watch_files("calls to members"));
         Ok(Source::new(endpoints, |timeout| {
             Client::with_tls(timeout, tls.clone()).with_credentials(credentials.clone())
         }))

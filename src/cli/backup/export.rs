@@ -26,10 +26,13 @@ pub(super) struct Args {
     file: PathBuf,
     #[arg(long, value_name = "WHEN", default_value = "latest", help = POINT_HELP)]
     at: Point,
+    /// Add this to the revision, and mark all earlier revisions as compacted
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    bump_revision: u64,
     #[command(flatten)]
     timelines: TimelineArgs,
     #[command(flatten)]
-    store: StoreArgs,
+    pub(super) store: StoreArgs,
 }
 
 pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
@@ -41,7 +44,7 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
         let catalog = args.timelines.catalog_at(&archive, args.at)?;
         let mut reader = Reader { archive: &archive, catalog, progress: &|it| bar.set_message(it) };
         let resolved = reader.resolve(args.at)?;
-        reader.export(&resolved, &file)?;
+        reader.export(&resolved, &file, args.bump_revision)?;
         print_warnings(bar, &resolved.warnings);
         Ok((reader.catalog.timeline, resolved.revision))
     })?;
@@ -55,7 +58,7 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
 }
 
 /// Only a snapshot or an empty file is replaced, so that a typing error cannot destroy the key.
-fn check_replaceable(path: &Path) -> anyhow::Result<()> {
+pub(in crate::cli) fn check_replaceable(path: &Path) -> anyhow::Result<()> {
     if path.metadata().is_ok_and(|it| it.len() > 0) {
         let file = File::open(path).with_context(|| format!("cannot read {}", path.display()))?;
         let stop_at_first_record = |_| Err(ErrorKind::Interrupted.into());

@@ -28,7 +28,7 @@ pub(super) struct Args {
     #[command(flatten)]
     timelines: TimelineArgs,
     #[command(flatten)]
-    store: StoreArgs,
+    pub(super) store: StoreArgs,
 }
 
 pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {

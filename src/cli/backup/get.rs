@@ -45,7 +45,7 @@ pub(super) struct Args {
     #[command(flatten)]
     timelines: TimelineArgs,
     #[command(flatten)]
-    store: StoreArgs,
+    pub(super) store: StoreArgs,
     #[command(flatten)]
     source: SourceArgs,
 }
@@ -119,7 +119,7 @@ fn put_keys(
     overwrites: bool,
     bar: &ProgressBar,
 ) -> anyhow::Result<ExitCode> {
-    let (total, endpoint) = (keys.len(), source.best_member()?.0);
+    let (total, endpoint) = (keys.len(), &source.best_member()?.0);
     let put = |kv: anyhow::Result<KeyValue>| async move {
         let kv = kv?;
         let outcome = put_key(source.client(), endpoint, &kv, overwrites).await?;

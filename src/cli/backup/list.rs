@@ -23,7 +23,7 @@ pub(super) struct Args {
     #[command(flatten)]
     timelines: TimelineArgs,
     #[command(flatten)]
-    store: StoreArgs,
+    pub(super) store: StoreArgs,
 }
 
 #[derive(Serialize)]

@@ -3,6 +3,7 @@
 mod args;
 mod export;
 mod find;
+mod from_home;
 mod get;
 mod list;
 mod run;
@@ -16,17 +17,20 @@ use anyhow::{bail, ensure};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use rustix::process::{Signal, set_parent_process_death_signal};
 
+pub(super) use self::args::ScratchGuard;
+pub(super) use self::export::check_replaceable;
 use super::stop_signals::StopSignals;
 use super::{BadInput, EXIT_HOME_LOCKED};
 use crate::backup::{BackupError, block_on};
 
 /// This binary. Unlike its path, this still works after an upgrade has replaced the file.
-const OWN_PROGRAM: &str = "/proc/self/exe";
+pub(super) const OWN_PROGRAM: &str = "/proc/self/exe";
 
 /// Back up a cluster continuously, and restore any moment of it
 ///
 /// Works with Quorate and with etcd. A job stores snapshots, called fulls, and every change in
-/// between, in S3, GCS, Azure or a directory.
+/// between, in S3, GCS, Azure or a directory. `quorate up` and the operator run it for a cluster
+/// whose spec has `backup`. In the directory of such a cluster, the commands need no --store.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Exit codes: 0 done · 1 failed · 2 bad input, such as a wrong key · \
 3 done in part · 5 another job runs
@@ -49,7 +53,7 @@ enum Command {
     Find(find::Args),
     Get(get::Args),
     Export(export::Args),
-    /// Runs another command for a drill, so that it is killed when its parent ends.
+    /// Runs another command so that it is stopped when its parent ends.
     #[command(hide = true)]
     Child {
         parent: u32,
@@ -58,10 +62,19 @@ enum Command {
 }
 
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
-    let runtime =
-        tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
-    let entered = runtime.enter();
-    let result = match *args.command {
+    let store = match &*args.command {
+        Command::Run(run::Args { store, .. })
+        | Command::List(list::Args { store, .. })
+        | Command::Verify(verify::Args { store, .. })
+        | Command::Find(find::Args { store, .. })
+        | Command::Get(get::Args { store, .. })
+        | Command::Export(export::Args { store, .. }) => Some(store),
+        Command::Child { .. } => None,
+    };
+    if let Some(home) = store.and_then(args::StoreArgs::home_with_store) {
+        return Err(from_home::run_again_with_spec(home));
+    }
+    run_blocking(|| match *args.command {
         Command::Run(args) => run::run(args),
         Command::List(args) => list::run(args),
         Command::Verify(args) => verify::run(args),
@@ -69,7 +82,17 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         Command::Get(args) => get::run(args),
         Command::Export(args) => export::run(args),
         Command::Child { parent, arguments } => run_as_child(parent, &arguments),
-    };
+    })
+}
+
+/// Runs a command that uses the blocking functions of [`crate::backup`].
+pub(super) fn run_blocking(
+    command: impl FnOnce() -> anyhow::Result<ExitCode>,
+) -> anyhow::Result<ExitCode> {
+    let runtime =
+        tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
+    let entered = runtime.enter();
+    let result = command();
     drop(entered);
     // Interrupted threads end with the process. They would panic if the runtime ended first.
     std::mem::forget(runtime);
@@ -86,13 +109,13 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
 }
 
 fn run_as_child(parent: u32, arguments: &[String]) -> anyhow::Result<ExitCode> {
-    set_parent_process_death_signal(Some(Signal::KILL))?;
-    ensure!(parent_id() == parent, "the drill has ended");
+    set_parent_process_death_signal(Some(Signal::TERM))?;
+    ensure!(parent_id() == parent, "the parent process has ended");
     Err(std::process::Command::new(OWN_PROGRAM).arg0("quorate").args(arguments).exec().into())
 }
 
 /// Runs `work` on another thread with a progress line, until it ends or a signal arrives.
-fn run_interruptibly<T: Send + 'static>(
+pub(super) fn run_interruptibly<T: Send + 'static>(
     work: impl FnOnce(&ProgressBar) -> anyhow::Result<T> + Send + 'static,
 ) -> anyhow::Result<T> {
     let mut signals = StopSignals::new()?;

@@ -13,6 +13,7 @@ use super::args::{SourceArgs, StoreArgs};
 use crate::backup::{Job, JobOptions, Retention, Schedule, block_on, serve_pages};
 use crate::cli::stop_signals::StopSignals;
 use crate::cli::{BadInput, logging};
+use crate::cluster::spec::BackupSpec;
 use crate::node::embedded::LogSettings;
 
 /// How long the last changes may take to be stored after a signal.
@@ -29,10 +30,10 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(15);
     --store s3://backups/etcd --store-credentials s3.env --identity-file backup.key")]
 pub(super) struct Args {
     /// When to take fulls, as in cron and in UTC
-    #[arg(long, value_name = "CRON", default_value = "0 3 * * *")]
+    #[arg(long, value_name = "CRON", default_value = BackupSpec::DEFAULT_FULL_SCHEDULE)]
     full_schedule: Schedule,
     /// The most seconds of writes that may be lost; with 0, only fulls are stored
-    #[arg(long, value_name = "N", default_value_t = 10)]
+    #[arg(long, value_name = "N", default_value_t = BackupSpec::DEFAULT_CHANGES_SECONDS)]
     #[arg(value_parser = value_parser!(u32).range(..=300))]
     changes_seconds: u32,
     /// Keep each moment of this many days restorable
@@ -43,7 +44,7 @@ pub(super) struct Args {
     #[arg(value_parser = value_parser!(u32).range(1..))]
     keep_fulls: u32,
     /// When to restore the backup and compare it with the cluster
-    #[arg(long, value_name = "CRON", default_value = "0 5 * * 0")]
+    #[arg(long, value_name = "CRON", default_value = BackupSpec::DEFAULT_DRILL_SCHEDULE)]
     drill_schedule: Schedule,
     /// Run no drills, so that the job needs no secret key
     #[arg(long, conflicts_with = "drill_schedule")]
@@ -51,6 +52,9 @@ pub(super) struct Args {
     /// Also encrypt to these public keys of age
     #[arg(long, value_name = "KEY,...", value_delimiter = ',')]
     recipient: Vec<String>,
+    /// Keep trying if the cluster or the store fails at the start, instead of ending
+    #[arg(long)]
+    retry_start: bool,
     /// Serve /state, /metrics and /livez at this address
     #[arg(long, value_name = "HOST:PORT")]
     state_listen: Option<String>,
@@ -58,7 +62,7 @@ pub(super) struct Args {
     #[arg(long, value_name = "FORMAT", value_parser = ["text", "json"], default_value = "text")]
     log_format: String,
     #[command(flatten)]
-    store: StoreArgs,
+    pub(super) store: StoreArgs,
     #[command(flatten)]
     source: SourceArgs,
 }
@@ -73,6 +77,7 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
         retention: Retention { days: args.keep_days, fulls: args.keep_fulls },
         drill_schedule: (!args.no_drill).then_some(args.drill_schedule),
         program: OWN_PROGRAM.into(),
+        retries_start: args.retry_start,
     };
     let job = Job::new(options, source, archive)?;
     if let Some(address) = &args.state_listen {

@@ -1,6 +1,7 @@
 //! The command `quorate snapshot`, which saves, checks and restores snapshot files in etcd's
 //! format.
 
+mod extract;
 mod input;
 mod restore;
 pub(super) mod save;
@@ -30,6 +31,7 @@ pub(crate) struct Args {
 #[derive(Debug, clap::Subcommand)]
 enum Command {
     Save(save::Args),
+    Extract(extract::Args),
     Status(status::Args),
     Restore(restore::Args),
 }
@@ -40,6 +42,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
     match args.command {
         Command::Save(args) => runtime.block_on(save::run(args))?,
+        Command::Extract(args) => return super::backup::run_blocking(|| extract::run(args)),
         Command::Status(args) => status::run(args)?,
         Command::Restore(args) => runtime.block_on(restore::run(args))?,
     }

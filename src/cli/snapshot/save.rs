@@ -113,7 +113,7 @@ pub(crate) fn create_partial_file(target: &Path) -> Result<NamedTempFile, BadInp
     })
 }
 
-fn parent_dir(file: &Path) -> &Path {
+pub(super) fn parent_dir(file: &Path) -> &Path {
     file.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 

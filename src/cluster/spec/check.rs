@@ -52,9 +52,59 @@ impl EtcdCluster {
         }
         spec.options.as_ref().map_or(Ok(()), check_options)?;
         spec.check_tls()?;
+        spec.check_auth()?;
+        spec.check_backup_and_restore()?;
         spec.remediation.as_ref().map_or(Ok(()), check_remediation)?;
         spec.hosts.as_ref().map_or(Ok(()), HostsSpec::check)?;
         kubernetes::check_kubernetes_fields(spec)
+    }
+}
+
+/// Where a spec is followed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Platform {
+    Kubernetes,
+    Hosts,
+}
+
+impl Platform {
+    /// Refuses the one of two fields that this platform does not have. Each comes with its name
+    /// and whether it is given. It is not ignored, because it says where data or a secret is.
+    pub(super) fn check_alternatives(
+        self,
+        parent: &str,
+        on_kubernetes: (&str, bool),
+        on_hosts: (&str, bool),
+    ) -> CheckResult {
+        let ((field, is_given), (instead, _), what) = match self {
+            Platform::Kubernetes => (on_hosts, on_kubernetes, "this is for hosts outside of"),
+            Platform::Hosts => (on_kubernetes, on_hosts, "this needs"),
+        };
+        if !is_given {
+            return Ok(());
+        }
+        let (what, fix) = (format!("{what} Kubernetes"), format!("write {instead} instead"));
+        Err(SpecError::at(format!("{parent}.{field}"), what, fix))
+    }
+}
+
+impl ClusterSpec {
+    /// Refuses the fields that only the other platform could follow.
+    pub(super) fn check_platform(&self, platform: Platform) -> CheckResult {
+        self.tls_issuer().check_platform(platform == Platform::Kubernetes)?;
+        self.check_auth_platform(platform)?;
+        self.check_store_platform(platform)
+    }
+}
+
+/// Refuses a relative path, whose meaning would depend on where `quorate up` is started.
+pub(super) fn check_absolute_path(path: &str, file: Option<&str>) -> CheckResult {
+    match file {
+        Some(file) if !file.starts_with('/') || file.contains(char::is_control) => {
+            let what = format!("{file:?} is not an absolute path");
+            Err(SpecError::at(path, what, "write one that begins with /"))
+        }
+        _ => Ok(()),
     }
 }
 
@@ -247,7 +297,7 @@ fn check_options(options: &OptionsSpec) -> CheckResult {
 
 /// 2^53 - 1, the largest whole number that is exact in every reader of JSON, because some read all
 /// numbers as 64-bit floating point.
-const MAX_JSON_INTEGER: u64 = 9_007_199_254_740_991;
+pub(super) const MAX_JSON_INTEGER: u64 = 9_007_199_254_740_991;
 
 pub(super) fn check_range(path: &str, value: Option<u64>, min: u64, max: u64) -> CheckResult {
     match value {

@@ -17,6 +17,8 @@
 //! of the Kubernetes resource definition is generated from the same types, and their doc comments
 //! become its descriptions.
 
+mod auth;
+mod backup;
 mod check;
 mod error;
 mod hosts;
@@ -24,6 +26,7 @@ mod kubernetes;
 mod look_alikes;
 mod read;
 mod resolve;
+mod store;
 mod tls;
 
 use std::collections::BTreeMap;
@@ -31,6 +34,10 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+pub use auth::{AuthSpec, PasswordSecretSpec, PermissionSpec, RoleSpec, UserSpec};
+pub use backup::{
+    BackupSpec, EncryptionSpec, KeepSpec, NEVER, RestorePointSpec, RestoreSourceSpec, RestoreSpec,
+};
 pub use check::{is_reserved_setting, reserved_settings};
 pub use error::SpecError;
 pub use hosts::HostsSpec;
@@ -43,6 +50,7 @@ pub use kubernetes::{
 };
 pub use read::{parse_cluster_file, parse_saved_spec};
 pub use resolve::{NodePorts, check_same_cluster, default_local_cluster, remote_address_error};
+pub use store::{BucketSpec, IdentitySource, StoreSpec};
 pub use tls::{
     CertManagerSpec, ClientCertificates, ClientTlsSpec, IssuerSpec, OwnIssuerSpec, PeerTlsSpec,
     TlsFilesSpec, TlsSecretsSpec, TlsSpec,
@@ -98,6 +106,16 @@ pub struct Metadata {
         "rule": "has(self.token) == has(oldSelf.token) && (!has(self.token) || self.token == oldSelf.token)",
         "message": "the token is part of the members' identity and cannot be changed",
         "fieldPath": ".token"
+    },
+    {
+        "rule": "!has(self.restore) || has(oldSelf.restore) && self.restore == oldSelf.restore",
+        "message": "restore is read only when a cluster is founded; create another EtcdCluster with it, or see kubectl quorate recover",
+        "fieldPath": ".restore"
+    },
+    {
+        "rule": "!has(self.auth) || has(self.auth.enabled) && !self.auth.enabled || has(self.tls) && (!has(self.tls.client) || (!has(self.tls.client.mode) || self.tls.client.mode != 'Disabled') && (!has(self.tls.client.certificates) || self.tls.client.certificates != 'None'))",
+        "message": "authentication needs client certificates, because Quorate logs in with one; write tls: {}",
+        "fieldPath": ".auth"
     },
     {
         "rule": "(has(self.engine) && self.engine == 'Etcd') == (has(oldSelf.engine) && oldSelf.engine == 'Etcd')",
@@ -185,6 +203,17 @@ pub struct ClusterSpec {
     /// names another image of Quorate than the operator's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<TlsSpec>,
+    /// Users and roles; `{}` enables authentication with root as the only user. Default: Quorate
+    /// leaves users, roles and authentication as they are.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub auth: Option<AuthSpec>,
+    /// Continuous backups. Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup: Option<BackupSpec>,
+    /// The backup from which the cluster is founded. After the founding it has no effect, and can
+    /// only be left out. Default: the cluster is founded empty.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restore: Option<RestoreSpec>,
     /// Which repairs are made without a person, and how soon.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub remediation: Option<RemediationSpec>,

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::check::{DEFAULT_PEER_PORT, ports_on_host};
+use super::check::{DEFAULT_PEER_PORT, Platform, ports_on_host};
 use super::{API_VERSION, ClusterSpec, EtcdCluster, KIND, Metadata, NodeSpec, SpecError};
 use crate::cluster::{
     EngineOptions, NodeName, RemediationLimits, Wanted, WantedNode, canonical_value,
@@ -116,7 +116,7 @@ impl EtcdCluster {
     /// A value is not possible, or the spec has `replicas` and `ports` lacks a node.
     pub fn resolve(&self, ports: &BTreeMap<NodeName, NodePorts>) -> Result<Wanted, SpecError> {
         self.check_values()?;
-        self.spec.tls_issuer().check_platform(false)?;
+        self.spec.check_platform(Platform::Hosts)?;
         let mut nodes = BTreeMap::new();
         for (at, name) in self.node_names().into_iter().enumerate() {
             let node = match &self.spec.nodes {
@@ -135,7 +135,7 @@ impl EtcdCluster {
     /// A value is not possible, or the spec names hosts.
     pub fn check_on_kubernetes(&self) -> Result<(), SpecError> {
         self.check_values()?;
-        self.spec.tls_issuer().check_platform(true)?;
+        self.spec.check_platform(Platform::Kubernetes)?;
         if self.spec.nodes.is_some() {
             let what = "nodes is for hosts outside of Kubernetes";
             return Err(SpecError::at("spec.nodes", what, "write replicas: 3 instead"));
@@ -177,6 +177,7 @@ impl EtcdCluster {
             nodes,
             options: self.options(),
             remediation: self.remediation(default),
+            is_restored: self.spec.restore.is_some(),
         }
     }
 

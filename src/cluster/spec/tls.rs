@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::check::{CheckResult, checked_address};
+use super::check::{CheckResult, check_absolute_path, checked_address};
 use super::kubernetes::check_object_name;
 use super::{ClusterSpec, SpecError};
 use crate::cluster::tls::{TlsMode, TlsStage};
@@ -241,14 +241,8 @@ impl IssuerSpec {
                 check_object_name(&format!("spec.tls.issuer.secrets.{field}"), name)?;
             }
         }
-        match files {
-            Some(TlsFilesSpec { directory }) if !directory.starts_with('/') => Err(SpecError::at(
-                "spec.tls.issuer.files.directory",
-                format!("{directory:?} is not an absolute path"),
-                "write one that begins with /",
-            )),
-            _ => Ok(()),
-        }
+        let directory = files.as_ref().map(|it| it.directory.as_str());
+        check_absolute_path("spec.tls.issuer.files.directory", directory)
     }
 
     /// Refuses an issuer that this platform does not have. It is not ignored like other such fields,

@@ -11,7 +11,7 @@ use ring::digest::{Context, SHA256};
 
 use super::schema::{self, StoredLease};
 use super::{FileError, bolt};
-use crate::engine::mvcc::Record;
+use crate::engine::mvcc::{Record, Revision};
 use crate::proto::mvccpb::KeyValue;
 
 const BUFFER_BYTES: usize = 256 << 10;
@@ -20,7 +20,8 @@ const BUFFER_BYTES: usize = 256 << 10;
 pub type AppendRecord<'a> = &'a mut dyn FnMut(&Record) -> io::Result<()>;
 
 /// Copies `input` to the empty `output`. `add_changes` is called once, to append records. It
-/// returns all leases of the copy, as TTLs by ID.
+/// returns all leases of the copy, as TTLs by ID. With `raised_revision`, the copy has that revision
+/// and is compacted to it, in the way of etcdutl's `--bump-revision` and `--mark-compacted`.
 ///
 /// # Errors
 ///
@@ -28,6 +29,7 @@ pub type AppendRecord<'a> = &'a mut dyn FnMut(&Record) -> io::Result<()>;
 pub fn merge<E: From<FileError> + From<io::Error>>(
     input: impl Read + Seek,
     mut output: impl Read + Write + Seek,
+    raised_revision: Option<i64>,
     mut add_changes: impl FnMut(AppendRecord<'_>) -> Result<BTreeMap<i64, i64>, E>,
 ) -> Result<(), E> {
     let mut reader = bolt::Reader::open(input)?;
@@ -39,10 +41,13 @@ pub fn merge<E: From<FileError> + From<io::Error>>(
     // The meta pages of an empty database reserve the room for the real ones.
     buffered.write_all(&bolt::Writer::new(io::sink()).finish()?.encode_pages())?;
     let (mut writer, mut leases) = (bolt::Writer::new(&mut buffered), Vec::new());
+    let raised = raised_revision.map(|it| schema::encode_revision(Revision::first_of(it)));
     for name in schema::BUCKETS {
         let mut entries = buckets.remove(name).unwrap_or_default();
         while let Some(entry) = reader.next_entry(&mut entries)? {
-            if is_copied(name, &entry.key) {
+            let is_replaced = raised.is_some()
+                && (name, &entry.key[..]) == (schema::META, schema::SCHEDULED_COMPACTION);
+            if is_copied(name, &entry.key) && !is_replaced {
                 writer.put(&entry.key, &entry.value)?;
             }
         }
@@ -56,6 +61,11 @@ pub fn merge<E: From<FileError> + From<io::Error>>(
             for &(id, ttl) in &leases {
                 writer.put(&id.to_be_bytes(), &StoredLease { id, ttl }.encode_to_vec())?;
             }
+        }
+        match (name, &raised) {
+            (schema::KEYS, Some(revision)) => writer.put(revision, b"")?,
+            (schema::META, Some(revision)) => writer.put(schema::SCHEDULED_COMPACTION, revision)?,
+            _ => {}
         }
         writer.finish_bucket(name)?;
     }

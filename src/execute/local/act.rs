@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use super::network;
 use super::process::{self, ExpectedIds};
+use super::restore::SNAPSHOT_FILE;
 use super::test_abort;
 use super::{LocalError, LocalExecutor};
 use crate::cluster::tls::with_scheme;
@@ -177,7 +178,7 @@ impl LocalExecutor {
             };
             // A node may be started again if it has promised to found this cluster with the others,
             // and its engine has not run since.
-            let has_promised = self.home.node_home(name).read_promise()? == Some(id);
+            let has_promised = self.home.node_home(name).promised_founding()? == Some(id);
             if !founding.started.insert(name.clone()) && !has_promised {
                 return Ok(not_now(format!("{name} was started before")));
             }
@@ -386,7 +387,11 @@ impl LocalExecutor {
             .collect();
         home.write_config_env(&text)?;
         let before = home.read_state()?;
-        let child = process::spawn_node(&home, &self.engine, &environment, ids)?;
+        let founding = self.home.read_record()?.and_then(|it| it.record.founding);
+        let restores = founding.is_some_and(|it| it.is_restore() && it.cluster.is_none());
+        let snapshot = restores.then(|| self.home.dir().join(SNAPSHOT_FILE));
+        let child =
+            process::spawn_node(&home, &self.engine, &environment, ids, snapshot.as_deref())?;
         self.unreported_exits.reap(name.clone(), child, ids.member);
         // The planner starts a node only after its lock was found free, so a process that survived
         // SIGKILL has ended by now.

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use super::lock::UpLock;
 use crate::cluster::spec::NodePorts;
-use crate::cluster::{ClusterRecord, Exit, NodeName, ReplaceRequest, Timestamp};
+use crate::cluster::{ClusterId, ClusterRecord, Exit, NodeName, ReplaceRequest, Timestamp};
 use crate::node::home::{NodeHome, ProcessRef, create_dirs};
 
 /// The version of the format of `cluster.json`. A file with a higher version is refused.
@@ -91,10 +91,23 @@ pub struct RecordFile {
     /// the home exists.
     #[serde(default)]
     pub ports: BTreeMap<NodeName, NodePorts>,
+    /// The last recovery from a lost quorum, if there was one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub recovery: Option<RecoveryRecord>,
     /// How the cluster was founded, which members were replaced lately, and which requests are
     /// open.
     #[serde(flatten)]
     pub record: ClusterRecord,
+}
+
+/// A recovery of a cluster on one machine. Until its founding succeeds, that starts from a snapshot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct RecoveryRecord {
+    /// Counts the recoveries of this home, from 1.
+    pub number: u32,
+    /// The former cluster, until all of its data is set aside.
+    pub ended_cluster: Option<ClusterId>,
 }
 
 impl RecordFile {
@@ -105,6 +118,7 @@ impl RecordFile {
             name: name.to_owned(),
             token: token.to_owned(),
             ports: BTreeMap::new(),
+            recovery: None,
             record: ClusterRecord::default(),
         }
     }

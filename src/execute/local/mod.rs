@@ -5,6 +5,8 @@
 //! was started, is lost when `quorate up` restarts. Delays then start over.
 
 mod act;
+mod auth;
+mod backup;
 pub mod home;
 pub mod home_hints;
 mod lock;
@@ -12,6 +14,8 @@ pub mod network;
 mod observe;
 mod process;
 pub mod process_discovery;
+mod restore;
+pub mod status_files;
 pub(super) mod test_abort;
 mod tls;
 pub mod tls_files;
@@ -26,11 +30,14 @@ use std::time::Duration;
 pub use observe::LastStatus;
 pub(super) use observe::{read_config, read_node};
 pub use process::Engine;
+pub use restore::{LocalRecoveryRequest, Remains};
 pub(super) use unreported_exits::UnreportedExits;
 
 use crate::client::Client;
 use crate::clock::Clock;
+use crate::cluster::spec::RestoreSpec;
 use crate::cluster::{Exit, NodeName, Observed, Timestamp, Wanted};
+use crate::execute::auth::AuthReconciler;
 use crate::execute::certificates::Certificates;
 use crate::execute::history::ObservationHistory;
 use crate::execute::membership::{self, MembershipClient};
@@ -93,6 +100,9 @@ pub enum LocalError {
     /// The cluster cannot get its certificates. The text says what to do.
     #[error(transparent)]
     Certificates(#[from] CertificateError),
+    /// No snapshot can be made for a restore or a recovery. The text says what to do.
+    #[error("{0}")]
+    Restore(String),
     /// The system's random numbers cannot be read.
     #[error("no random numbers from the system")]
     NoRandomness(#[source] getrandom::Error),
@@ -121,6 +131,10 @@ pub struct LocalExecutor {
     /// For Status calls, which have a shorter timeout.
     status_client: Client,
     certificates: Certificates,
+    auth: AuthReconciler,
+    backup: backup::BackupJob,
+    /// The `spec.restore` for which this process has made the snapshot.
+    exported: Option<RestoreSpec>,
     clock: Clock,
     history: ObservationHistory,
     /// Client URLs of the members that knew a leader, from the last observation in which any did.
@@ -144,6 +158,9 @@ impl LocalExecutor {
             client: Client::new(MEMBERSHIP_CALL_TIMEOUT),
             status_client: Client::new(STATUS_TIMEOUT),
             certificates: Certificates::default(),
+            auth: AuthReconciler::default(),
+            backup: backup::BackupJob::default(),
+            exported: None,
             clock: Clock,
             history: ObservationHistory::default(),
             endpoints: Vec::new(),

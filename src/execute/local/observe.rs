@@ -296,7 +296,7 @@ pub(in crate::execute) fn read_node(home: &NodeHome) -> LocalNode {
             None
         }
     };
-    let promised = home.read_promise().ok().flatten();
+    let promised = home.promised_founding().ok().flatten();
     LocalNode { reading, disk, config, stamp: stamped_owner(home), promised }
 }
 

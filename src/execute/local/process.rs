@@ -115,15 +115,11 @@ pub(super) fn spawn_node(
     engine: &Engine,
     environment: &BTreeMap<String, String>,
     ids: ExpectedIds,
+    restore_file: Option<&Path>,
 ) -> Result<Child, LocalError> {
-    // This link leads to the running program even after its file was replaced by another version.
-    let own_program = Path::new("/proc/self/exe");
-    let quorate = std::env::current_exe().map_err(io_error("find", own_program))?;
-    let program = if quorate.exists() { &quorate } else { own_program };
     let log = open_log(&home.log_path())?;
     let errors = log.try_clone().map_err(io_error("open", &home.log_path()))?;
-    let mut command = Command::new(program);
-    command.arg0(&quorate);
+    let mut command = own_command()?;
     command.arg("node").arg("--node-home").arg(home.dir());
     if let Engine::Upstream(path) = engine {
         command.arg("--exec").arg(path);
@@ -138,28 +134,39 @@ pub(super) fn spawn_node(
             command.arg(flag).arg(value);
         }
     }
-    for (name, _) in std::env::vars_os() {
-        if name.to_string_lossy().starts_with("ETCD") {
-            command.env_remove(name);
-        }
-    }
-    // With these variables, a node that stops would tell systemd that `quorate up` itself stops.
-    for name in notify::MANAGER_VARIABLES {
-        command.env_remove(name);
+    if let Some(file) = restore_file {
+        command.arg("--restore-from").arg(file);
     }
     command
         .envs(environment)
         .current_dir(home.dir())
-        .stdin(Stdio::null())
         .stdout(log)
         .stderr(errors)
-        .process_group(0)
-        .kill_on_drop(false)
         .spawn()
         .map_err(|source| LocalError::Spawn { node: home.dir().to_owned(), source })
 }
 
-fn open_log(path: &Path) -> Result<File, LocalError> {
+/// Runs this program in a process group of its own, without the variables that configure it.
+pub(super) fn own_command() -> Result<Command, LocalError> {
+    // This link leads to the running program even after its file was replaced by another version.
+    let own_program = Path::new("/proc/self/exe");
+    let quorate = std::env::current_exe().map_err(io_error("find", own_program))?;
+    let program = if quorate.exists() { &quorate } else { own_program };
+    let mut command = Command::new(program);
+    for (name, _) in std::env::vars_os() {
+        if ["ETCD", "QUORATE_BACKUP_"].iter().any(|it| name.to_string_lossy().starts_with(it)) {
+            command.env_remove(name);
+        }
+    }
+    // With these variables, a child that stops would tell systemd that `quorate up` itself stops.
+    for name in notify::MANAGER_VARIABLES {
+        command.env_remove(name);
+    }
+    command.arg0(&quorate).stdin(Stdio::null()).process_group(0).kill_on_drop(false);
+    Ok(command)
+}
+
+pub(super) fn open_log(path: &Path) -> Result<File, LocalError> {
     let file = OpenOptions::new().create(true).append(true).mode(0o600).open(path);
     Ok(file.map_err(io_error("open", path))?)
 }

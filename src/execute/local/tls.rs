@@ -8,6 +8,7 @@ use super::{LocalError, LocalExecutor, network, process};
 use crate::cluster::spec::ClusterSpec;
 use crate::cluster::tls::{TlsStage, TlsStatus, nodes_in_moving_order};
 use crate::cluster::{Process, Wanted};
+use crate::execute::auth::{CERTIFICATES_NEEDED, needs_certificates};
 use crate::execute::certificates::{request_for, unix_time};
 use crate::plan::{Step, next_step};
 use crate::tls::managed::{
@@ -28,7 +29,7 @@ impl LocalExecutor {
         wanted: &Wanted,
     ) -> Result<(Wanted, Option<TlsStatus>), LocalError> {
         let goal = spec.tls_goal().unwrap_or_default();
-        let recorded = self.home.read_tls_status()?;
+        let recorded = self.home.read_status::<TlsStatus>()?;
         if recorded.is_none() && !goal.uses_tls() {
             return Ok((wanted.clone(), None));
         }
@@ -50,19 +51,27 @@ impl LocalExecutor {
             (status.stage, status.previous_stage) = (goal.clone(), None);
         }
         status.turn_back_if_nearer(&goal);
+        let mut is_held_for_auth = false;
         if !status.has_reached(&goal) && self.certificates.allow(&goal) {
             let present = self.home.wanted_in_stage(wanted, &status.stage);
             let seen = self.read_observation(&present).await?;
             if next_step(&present, &seen) == Step::Done {
-                status.advance(&goal, &nodes_in_moving_order(&seen));
+                match needs_certificates(&self.client, &self.endpoints, &status.stage, &goal).await
+                {
+                    Some(false) => status.advance(&goal, &nodes_in_moving_order(&seen)),
+                    answer => is_held_for_auth = answer.is_some() && spec.auth.is_none(),
+                }
             }
         }
         self.certificates.report(&mut status, &goal);
+        if is_held_for_auth {
+            status.problem = Some(CERTIFICATES_NEEDED.to_owned());
+        }
         let clients: BTreeSet<_> =
             request.loaded.iter().flatten().flat_map(|it| &it.plain_text_clients).collect();
         status.plain_text_clients = clients.into_iter().map(ToString::to_string).collect();
         if status != recorded {
-            match self.home.write_tls_status(status.clone()) {
+            match self.home.write_status(Some(&status)) {
                 // A stage has to be recorded before it begins, but a full disk must not stop repairs
                 // for the sake of a report.
                 Err(error) if status.stage != recorded.stage => return Err(error),

@@ -14,27 +14,16 @@ use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use serde::{Deserialize, Serialize};
-
 use super::LocalError;
 use super::home::ClusterHome;
 use crate::cluster::Wanted;
 use crate::cluster::spec::ClusterSpec;
-use crate::cluster::tls::{TlsStage, TlsStatus};
-use crate::node::home::{create_dirs, read_json, replace_file, write_json, write_text};
+use crate::cluster::tls::TlsStage;
+use crate::node::home::{create_dirs, replace_file, write_text};
 use crate::tls::TlsFile;
 use crate::tls::managed::{Bundle, BundleName, Bundles, CertificateError, Issuer, Purpose};
 
-const STATUS_FILE: &str = "tls.json";
-const STATUS_FORMAT: u32 = 1;
 const ROTATION_FILE: &str = "rotate-ca";
-
-/// The content of `tls.json`. It is not in `tls/`, which people delete to get new certificates.
-#[derive(Serialize, Deserialize)]
-struct StatusFile {
-    format: u32,
-    status: TlsStatus,
-}
 
 impl ClusterHome {
     /// The directory of a bundle.
@@ -47,27 +36,6 @@ impl ClusterHome {
             BundleName::Client => dir.join("client"),
             BundleName::User(user) => dir.join("users").join(user),
         }
-    }
-
-    /// Reads `tls.json`; `None` if the cluster has never had TLS.
-    ///
-    /// # Errors
-    ///
-    /// The file cannot be read, or a later version has written it.
-    pub fn read_tls_status(&self) -> Result<Option<TlsStatus>, LocalError> {
-        let path = self.dir().join(STATUS_FILE);
-        match read_json::<StatusFile>(&path)? {
-            Some(file) if file.format > STATUS_FORMAT => {
-                let what = "has the format of a newer quorate: use that one";
-                Err(CertificateError(format!("{} {what}", path.display())).into())
-            }
-            file => Ok(file.map(|it| it.status)),
-        }
-    }
-
-    pub(in crate::execute) fn write_tls_status(&self, status: TlsStatus) -> Result<(), LocalError> {
-        self.check_lock()?;
-        Ok(write_json(self.dir(), STATUS_FILE, &StatusFile { format: STATUS_FORMAT, status })?)
     }
 
     /// The wanted cluster in this stage, with the certificates of this home.

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::founding::refusal_to_stop_founding_node;
 use super::naming::{MEMBER_ID_ANNOTATION, ROLE_LABEL};
-use super::status::{ClusterStatus, NodePlace};
+use super::status::ClusterStatus;
 use super::turn::TurnPlan;
 use super::{PodExecutor, PodsError};
 use crate::clock::Clock;
@@ -250,20 +250,18 @@ impl PodExecutor {
     /// disruption budget no longer counts it.
     async fn label_as_learner(&mut self, node: &NodeName) -> Result<(), PodsError> {
         let Some(place) = self.status().places.get(node).cloned() else { return Ok(()) };
-        self.patch_pod_metadata(&place, json!({"labels": {ROLE_LABEL: "learner"}})).await
+        self.patch_pod_metadata(&place.pod, json!({"labels": {ROLE_LABEL: "learner"}})).await
     }
 
     /// Changes labels and annotations of a pod.
     pub(super) async fn patch_pod_metadata(
         &mut self,
-        place: &NodePlace,
+        pod: &str,
         metadata: Value,
     ) -> Result<(), PodsError> {
         let patch = json!({"metadata": metadata});
-        let patched = self
-            .api::<Pod>()
-            .patch(&place.pod, &PatchParams::default(), &Patch::Merge(patch))
-            .await;
+        let patched =
+            self.api::<Pod>().patch(pod, &PatchParams::default(), &Patch::Merge(patch)).await;
         self.writes.count_write();
         match patched {
             Ok(_) => Ok(()),

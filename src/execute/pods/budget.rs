@@ -283,6 +283,7 @@ mod tests {
             nodes: BTreeMap::new(),
             options: EngineOptions::default(),
             remediation: RemediationLimits::on_kubernetes(),
+            is_restored: false,
         };
         let answers = |caught_up, progress_at| Health::Answers {
             member: MemberId(3),

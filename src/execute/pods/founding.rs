@@ -9,14 +9,17 @@
 //! together with the record of the founding.
 
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
+use kube::ResourceExt;
 use kube::api::{DeleteParams, ListParams, Preconditions};
 
 use super::act::has_status_code;
-use super::naming::{FIRST_START_ANNOTATION, FOUNDING_ID_ANNOTATION};
+use super::naming::{FIRST_START_ANNOTATION, FOUNDING_ID_ANNOTATION, SET_ASIDE_AT_ANNOTATION};
+use super::observe::is_termination_overdue;
 use super::raw_observation::RawObservation;
 use super::status::NodePlace;
 use super::turn::TurnPlan;
 use super::{PodExecutor, PodsError, interpret, raw_observation};
+use crate::clock::Clock;
 use crate::cluster::spec::{SpecError, Storage, quantity_bytes};
 use crate::cluster::{Founding, FoundingId, NodeName, NodePhase, Process, Timestamp};
 use crate::execute::Outcome;
@@ -102,14 +105,19 @@ impl PodExecutor {
             .list(&all_of_cluster)
             .await
             .map_err(PodsError::api_error("list pods"))?;
-        if let Some(pod) = pods.items.first() {
+        // A person who asks for a recovery gives up the data and the machines that are lost.
+        let (is_recovering, now) = (self.status().is_recovering(), Clock.now());
+        let is_given_up = |pod: &Pod| is_recovering && is_termination_overdue(pod, now);
+        if let Some(pod) = pods.items.iter().find(|pod| !is_given_up(pod)) {
             let name = pod.metadata.name.clone().unwrap_or_default();
             return Ok(Some(format!("the pod {name} is still there")));
         }
         let claims = self.api::<PersistentVolumeClaim>().list(&all_of_cluster).await;
         let claims = claims.map_err(PodsError::api_error("list volumes"))?;
-        let with_data =
-            claims.items.iter().find(|claim| interpret::volume_data_owner(claim).is_some());
+        let with_data = claims.items.iter().find(|claim| {
+            let is_set_aside = claim.annotations().contains_key(SET_ASIDE_AT_ANNOTATION);
+            interpret::volume_data_owner(claim).is_some() && !(is_recovering && is_set_aside)
+        });
         Ok(with_data.map(|claim| {
             format!("the volume {} holds data", claim.metadata.name.clone().unwrap_or_default())
         }))

@@ -46,10 +46,8 @@ const FOUNDING_NODE_PROTECTION_MS: u64 = 60_000;
 
 impl PodExecutor {
     /// Does the housekeeping for one turn, before its step is carried out.
-    pub(super) async fn do_housekeeping(
-        &mut self,
-        TurnPlan { wanted, seen, raw, .. }: TurnPlan<'_>,
-    ) -> Result<(), PodsError> {
+    pub(super) async fn do_housekeeping(&mut self, plan: TurnPlan<'_>) -> Result<(), PodsError> {
+        let TurnPlan { wanted, seen, raw, .. } = plan;
         self.record_incarnations(raw);
         // A policy that requires a label refuses every other change of an object that lacks it. An
         // error is returned later, because the changes that follow are more important.
@@ -58,6 +56,7 @@ impl PodExecutor {
         // data be deleted.
         self.protect_volumes_from_argo_cd(raw).await?;
         if self.object.spec.is_paused() {
+            Box::pin(self.reconcile_backup_job(raw)).await;
             return Ok(());
         }
         self.update_record(wanted, seen, raw).await?;
@@ -67,6 +66,8 @@ impl PodExecutor {
         self.apply_supporting_objects(wanted, seen, raw).await?;
         self.annotate_and_expand_volumes(raw).await?;
         self.annotate_with_tls(raw).await?;
+        Box::pin(self.reconcile_auth(plan)).await?;
+        Box::pin(self.reconcile_backup_job(raw)).await;
         self.delete_unused_pods(seen, raw).await
     }
 
@@ -107,13 +108,18 @@ impl PodExecutor {
         status.deleted_volumes = self.deleted_volumes(seen, raw);
         let is_written = self.write_status(status).await?.is_none();
         if requested.is_some() && is_written {
-            let patch = json!({"metadata": {"annotations": {REPLACE_ANNOTATION: Value::Null}}});
-            let api = self.api::<ClusterObject>();
-            let name = self.names.cluster.clone();
-            let patched = api.patch(&name, &PatchParams::default(), &Patch::Merge(patch)).await;
-            self.writes.count_write();
-            self.set_object(patched.map_err(PodsError::api_error("take up a replace request"))?);
+            self.remove_request(REPLACE_ANNOTATION).await?;
         }
+        Ok(())
+    }
+
+    /// Removes the annotation with a request that has been taken up.
+    pub(super) async fn remove_request(&mut self, annotation: &str) -> Result<(), PodsError> {
+        let patch = Patch::Merge(json!({"metadata": {"annotations": {annotation: Value::Null}}}));
+        let api = self.api::<ClusterObject>();
+        let patched = api.patch(&self.names.cluster, &PatchParams::default(), &patch).await;
+        self.writes.count_write();
+        self.set_object(patched.map_err(PodsError::api_error("take up a request"))?);
         Ok(())
     }
 
@@ -280,7 +286,7 @@ impl PodExecutor {
                 if let Some(ran) = ran {
                     metadata["annotations"] = json!({MEMBER_ID_ANNOTATION: ran});
                 }
-                self.patch_pod_metadata(&place, metadata).await?;
+                self.patch_pod_metadata(&place.pod, metadata).await?;
             }
         }
         Ok(())
@@ -403,7 +409,7 @@ impl PodExecutor {
         if let Some(founding) = &self.status().founding {
             return self.check_volume_origin(founding).map_err(PodsError::Spec);
         }
-        if raw.claims.is_empty() {
+        if raw.claims.is_empty() || self.status().is_recovering() {
             return Ok(());
         }
         let Some((founding, places)) = founding_and_places_on_volumes(raw) else { return Ok(()) };
@@ -411,6 +417,12 @@ impl PodExecutor {
             return self.give_up_founding(founding.id).await.map(drop);
         }
         self.check_volume_origin(&founding)?;
+        if self.object.spec.restore.is_some() && founding.cluster.is_some() {
+            let message = "spec.restore is not used, because the volumes of this name hold data, \
+                           from which the members start; to restore, choose another name";
+            self.problems.notice =
+                Some(Notice { reason: "NotRestored", message: message.to_owned() });
+        }
         let mut status = self.status().clone();
         status.founding = Some(founding);
         status.places = places;

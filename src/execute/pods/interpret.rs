@@ -3,6 +3,7 @@
 
 use k8s_openapi::api::core::v1::{ContainerState, ContainerStatus, PersistentVolumeClaim, Pod};
 
+use super::backup_pods::RESTORE_CONTAINER;
 use super::naming::{
     CLUSTER_ID_ANNOTATION, FOUNDING_ID_ANNOTATION, INCARNATION_ANNOTATION, MEMBER_CONTAINER,
     MEMBER_ID_ANNOTATION,
@@ -10,6 +11,7 @@ use super::naming::{
 use crate::cluster::{
     DataOwner, Exit, ExitKind, Incarnation, MemberId, NodePhase, NodeReport, Process, Timestamp,
 };
+use crate::execute::backup::error_in_output;
 
 /// Reasons for which a container waits and that only a change of the spec can remove.
 const PERMANENT_WAIT_REASONS: &[&str] = &[
@@ -127,6 +129,30 @@ pub(super) fn pod_state(
     pod_state
 }
 
+/// Why the only container of a backup job's pod does not run, and when it has ended if it has.
+/// `None` while it runs or starts.
+pub(super) fn job_failure(pod: &Pod) -> Option<(String, Option<Timestamp>)> {
+    let status = pod.status.as_ref()?;
+    if status.phase.as_deref() == Some("Failed") {
+        let why = status.message.as_deref().unwrap_or("no reason is given");
+        return Some((format!("the job's pod has failed: {why}"), Some(Timestamp(0))));
+    }
+    let Some(container) = status.container_statuses.iter().flatten().next() else {
+        return Some((format!("the job's pod has no machine: {}", scheduling_failure(pod)?), None));
+    };
+    let state = container.state.as_ref().filter(|it| it.running.is_none())?;
+    match termination(state).or_else(|| termination(container.last_state.as_ref()?)) {
+        Some((at, code, message)) => {
+            let message = message.map(|it| it.replace("spec.resources", "spec.backup.resources"));
+            Some((
+                message.unwrap_or_else(|| format!("the job has ended with code {code}")),
+                Some(at),
+            ))
+        }
+        None => Some((permanent_wait_reason(container)?, None)),
+    }
+}
+
 /// Whether the container with the member runs.
 pub(super) fn is_container_running(pod: &Pod) -> bool {
     let main = pod.status.iter().flat_map(|s| s.container_statuses.iter().flatten());
@@ -164,6 +190,9 @@ fn init_container_failure(container: &ContainerStatus) -> Option<String> {
     let reason = last.reason.as_deref().unwrap_or("Error");
     let message = last.message.as_deref().unwrap_or_default().trim();
     let code = last.exit_code;
+    if let Some(error) = error_in_output(message, true).filter(|_| name == RESTORE_CONTAINER) {
+        return Some(format!("there is no snapshot to start from: {error}"));
+    }
     Some(format!(
         "its init container {name} ({image}) fails: {reason}, exit code {code}: {message}"
     ))

@@ -18,6 +18,9 @@
 //! its state on an HTTP page, its state page.
 
 mod act;
+mod auth;
+mod backup;
+mod backup_pods;
 mod budget;
 mod build;
 mod founding;
@@ -29,6 +32,7 @@ mod observe;
 mod other_operator;
 mod problems;
 mod raw_observation;
+mod recovery;
 mod report;
 pub mod resource;
 mod start;
@@ -57,6 +61,7 @@ use other_operator::OtherOperatorCheck;
 pub use problems::Notice;
 use problems::Problems;
 use raw_observation::ApiObjects;
+pub use recovery::RECOVER_ANNOTATION;
 pub use report::{SPEC_REFUSED, kubectl_advice};
 use resource::ClusterObject;
 pub use state_pages::StatePages;
@@ -69,6 +74,7 @@ use crate::client::Client;
 use crate::clock::Clock;
 use crate::cluster::spec::{ClusterSpec, SpecError};
 use crate::cluster::{Incarnation, NodeName, Timestamp};
+use crate::execute::auth::AuthReconciler;
 use crate::execute::history::ObservationHistory;
 use crate::tls::managed::CertificateError;
 
@@ -137,6 +143,9 @@ pub struct PodExecutor {
     /// The incarnation of each node's data, as of the last housekeeping.
     incarnations: BTreeMap<NodeName, Incarnation>,
     tls: tls::ClusterTls,
+    auth: AuthReconciler,
+    backup: backup::BackupJob,
+    outage: recovery::Outage,
     times: StateTimes,
     cache: ApiCache,
     operator_check: OtherOperatorCheck,
@@ -238,6 +247,9 @@ impl PodExecutor {
             draft_places: BTreeMap::new(),
             incarnations: BTreeMap::new(),
             tls: tls::ClusterTls::default(),
+            auth: AuthReconciler::default(),
+            backup: backup::BackupJob::default(),
+            outage: recovery::Outage::default(),
             times: StateTimes::default(),
             cache: ApiCache {
                 objects: None,

@@ -41,7 +41,9 @@ impl PodExecutor {
         let mut wanted = file.resolve_on_kubernetes(&places)?.with_tls(&self.tls_stage(), TLS_DIR);
         let founding = self.status().founding.as_ref().filter(|it| it.cluster.is_none());
         let corrected = founding.and_then(|_| self.object.spec.token.clone());
-        wanted.token = corrected.unwrap_or_else(|| self.cluster_token());
+        let recorded = || Some(self.status().founding.as_ref()?.spec_token().to_owned());
+        wanted.token = corrected.or_else(recorded).unwrap_or_else(|| self.cluster_token());
+        wanted.is_restored |= self.status().is_recovering();
         Ok(wanted)
     }
 
@@ -442,7 +444,7 @@ impl PodExecutor {
 }
 
 /// Whether a pod should have been deleted for a while.
-fn is_termination_overdue(pod: &Pod, now: Timestamp) -> bool {
+pub(super) fn is_termination_overdue(pod: &Pod, now: Timestamp) -> bool {
     let until = pod.metadata.deletion_timestamp.as_ref();
     until.is_some_and(|at| now.since(interpret::to_timestamp(&at.0)) > TERMINATION_OVERDUE_MS)
 }

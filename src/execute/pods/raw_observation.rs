@@ -317,7 +317,7 @@ pub(super) fn pod_address(pod: &Pod) -> Option<String> {
 }
 
 /// The client port of the pod's member. The spec may name another one by now.
-fn client_port(pod: &Pod) -> Option<i32> {
+pub(super) fn client_port(pod: &Pod) -> Option<i32> {
     let containers = pod.spec.iter().flat_map(|s| &s.containers);
     let ports = containers.flat_map(|c| c.ports.iter().flatten());
     ports.into_iter().find(|p| p.name.as_deref() == Some("client")).map(|p| p.container_port)

@@ -1,7 +1,7 @@
 //! Writes the status of the `EtcdCluster` resource from an observation and the step that was
 //! planned on it.
 
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use kube::api::PostParams;
 
 use super::act::has_status_code;
@@ -13,7 +13,9 @@ use super::turn::TurnPlan;
 use super::{PodExecutor, PodsError};
 use crate::clock::Clock;
 use crate::cluster::spec::SpecError;
-use crate::cluster::{Health, Member, MemberId, NodeName, Observed, ObservedNode, Process, Role};
+use crate::cluster::{
+    Health, Member, MemberId, NodeName, Observed, ObservedNode, Process, Role, Wanted,
+};
 use crate::execute::Outcome;
 use crate::execute::membership::not_now;
 use crate::plan::{Obstacle, RemoveReason, Step, StopReason, WaitReason, member_of, simulate};
@@ -138,6 +140,8 @@ impl PodExecutor {
         status.selector = self.names.label_selector();
         status.members = self.member_statuses(plan);
         status.tls.clone_from(&self.tls.status);
+        status.backup = self.backup.report.as_ref().map(|it| it.status.clone());
+        status.remains.clone_from(&self.outage.remains);
         // A member whose volume is being deleted still serves.
         let serves = |m: &&MemberStatus| matches!(&*m.health, "Healthy" | "DataGone");
         let is_ready = |m: &&MemberStatus| m.role == Some(Role::Voter) && serves(m);
@@ -157,8 +161,11 @@ impl PodExecutor {
         status.current_version = versions.min().or(status.current_version);
         let now = to_kubernetes_time(seen.now);
         status.blocked = self.blocked_status(step);
-        let kind = operation_of_step(step);
-        let text = self.describe_step(step, raw);
+        let (kind, text) = if *step == Step::Done && self.is_applying_auth() {
+            (Some(("ApplyingAuth", None)), "apply the users and roles".to_owned())
+        } else {
+            (operation_of_step(step), self.describe_step(wanted, step, raw))
+        };
         status.operation = kind.map(|(kind, member)| {
             let same = status.operation.as_ref().filter(|o| o.kind == kind && o.member == member);
             Operation {
@@ -198,8 +205,31 @@ impl PodExecutor {
                 last_transition_time: now.clone(),
             });
         }
+        self.set_backup_condition(&mut status, now);
         status.set_about();
         status
+    }
+
+    /// The backups have a condition of their own, because the cluster serves without them.
+    fn set_backup_condition(&self, status: &mut ClusterStatus, now: Time) {
+        const KIND: &str = "BackupReady";
+        let Some(backup) = &status.backup else {
+            return status.conditions.retain(|it| it.type_ != KIND);
+        };
+        let (is, reason) = match &backup.problem {
+            Some(_) => ("False", "Failing"),
+            None if backup.ready => ("True", "UpToDate"),
+            None => ("False", "Starting"),
+        };
+        let message = backup.describe();
+        status.set_condition(Condition {
+            type_: KIND.to_owned(),
+            status: is.to_owned(),
+            reason: reason.to_owned(),
+            message,
+            observed_generation: self.object.metadata.generation,
+            last_transition_time: now,
+        });
     }
 
     /// Why the operator cannot continue: what blocks the planner, or else a refused spec.
@@ -223,14 +253,22 @@ impl PodExecutor {
             | Step::Done => {
                 let refused = self.problems.refused_client_service.as_ref();
                 let by_spec = self.spec_check.error.as_ref().or(refused).map(blocked_by_spec);
-                by_spec.or_else(|| self.blocked_by_certificates())
+                by_spec
+                    .or_else(|| self.blocked_by_certificates())
+                    .or_else(|| self.blocked_by_auth())
             }
         }
     }
 
     /// A step as a sentence. If the step waits for pods, the sentence contains why they wait.
-    fn describe_step(&self, step: &Step, raw: &RawObservation) -> String {
-        let text = step.to_string();
+    fn describe_step(&self, wanted: &Wanted, step: &Step, raw: &RawObservation) -> String {
+        let is_restoring = wanted.is_restored && self.status().cluster_id.is_none();
+        let text = match step {
+            Step::Wait { .. } if is_restoring => {
+                "wait for the first node to restore the snapshot".to_owned()
+            }
+            _ => step.to_string(),
+        };
         if !matches!(step, Step::Wait { .. }) {
             return text;
         }
@@ -286,6 +324,7 @@ pub fn kubectl_advice(cluster: &str, advice: &str) -> String {
     let volumes = "bring a lost volume back (kubectl get pv)";
     advice
         .replace("quorate replace ", &command)
+        .replace("with: quorate recover", &format!("with: kubectl quorate recover {cluster}"))
         .replace("bring a lost data dir back (quorate aside list NODE)", volumes)
 }
 
@@ -359,6 +398,7 @@ fn cluster_phase(status: &ClusterStatus, step: &Step, is_paused: bool) -> &'stat
         Step::Blocked { why: Obstacle::RecoveryRequired(_) } => "RecoveryRequired",
         Step::Blocked { .. } => "Blocked",
         Step::Done if status.blocked.is_some() => "Blocked",
+        Step::Done if status.operation.is_some() => "Progressing",
         Step::Done => "Ready",
         Step::Found { .. }
         | Step::Start { .. }
@@ -399,7 +439,7 @@ fn cluster_conditions(
             why.clone()
         }
     };
-    let is_done = *step == Step::Done;
+    let is_done = *step == Step::Done && status.operation.is_none();
     let blocked = status.blocked.as_ref();
     let is_progressing = !is_done && !matches!(step, Step::Blocked { .. }) && !is_paused;
     let under_way = status.operation.as_ref().map(|o| o.step.clone()).unwrap_or_default();

@@ -4,8 +4,6 @@
 //! A place is the pod name and the volume of one member. At the founding barrier, the nodes of a
 //! new cluster wait until all of them are there.
 
-use std::collections::BTreeSet;
-
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Pod};
 use kube::api::{ListParams, PostParams};
 
@@ -51,17 +49,7 @@ impl PodExecutor {
                 if let Some(why) = self.reason_against_founding().await? {
                     return Ok(not_now(why));
                 }
-                Founding {
-                    id: FoundingId(random()?),
-                    token: wanted.token.clone(),
-                    nodes: wanted
-                        .nodes
-                        .iter()
-                        .map(|(n, w)| (n.clone(), w.peer_url.clone()))
-                        .collect(),
-                    started: BTreeSet::new(),
-                    cluster: None,
-                }
+                Founding::new(FoundingId(random()?), wanted)
             }
         };
         for node in nodes {

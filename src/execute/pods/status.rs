@@ -16,11 +16,14 @@ use serde::ser::Error as _;
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::{Value, json};
 
+use crate::cluster::auth::AuthStatus;
+use crate::cluster::backup::BackupStatus;
 use crate::cluster::tls::TlsStatus;
 use crate::cluster::{
     ClusterId, ClusterRecord, Founding, FoundingId, Incarnation, LedgerEntry, MemberId, NodeName,
     ReplaceRequest, Role, Timestamp,
 };
+use crate::execute::recovery::{NodeRemains, SnapshotOrigin};
 
 /// The status of an `EtcdCluster`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -34,7 +37,8 @@ pub struct ClusterStatus {
     /// The generation of the resource that this status describes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
-    /// The cluster's ID. It is set once a quorum has answered with it, and never changes.
+    /// The cluster's ID. It is set once a quorum has answered with it, and changes only by a
+    /// recovery.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<String>")]
     pub cluster_id: Option<ClusterId>,
@@ -74,8 +78,23 @@ pub struct ClusterStatus {
     /// The state of TLS; absent if the cluster has never had it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tls: Option<TlsStatus>,
+    /// The state of users and roles; absent without `spec.auth`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub auth: Option<AuthStatus>,
+    /// The state of the backups; absent without `spec.backup`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backup: Option<BackupStatus>,
+    /// What is left on each node, once no quorum has answered for ten seconds.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schemars(schema_with = "any_objects_schema")]
+    pub remains: Vec<NodeRemains>,
+    /// The last recovery from a lost quorum: the cluster that it has ended, what was left of it,
+    /// and the data that a person has chosen.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "any_object_schema")]
+    pub recovery: Option<Recovery>,
     /// How the cluster was founded: its token, its first nodes and their peer URLs. Written before
-    /// the first node starts, and never removed.
+    /// the first node starts, and removed only by a recovery.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "any_object_schema")]
     pub founding: Option<Founding>,
@@ -106,7 +125,8 @@ pub struct ClusterStatus {
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(schema_with = "any_object_schema")]
     pub places: BTreeMap<NodeName, NodePlace>,
-    /// The conditions Ready, Available, Progressing, Degraded, Paused and `RecoveryRequired`.
+    /// The conditions Ready, Available, Progressing, Degraded, Paused and `RecoveryRequired`, and
+    /// `BackupReady` if the spec has backups.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "conditions_schema")]
     pub conditions: Vec<Condition>,
@@ -142,6 +162,32 @@ pub struct Blocked {
     pub message: String,
     /// What would help.
     pub unblock: String,
+}
+
+impl Blocked {
+    /// Splits a sentence that has the form "what is wrong; what to do".
+    pub(super) fn from_sentence(reason: &str, sentence: &str, default_fix: &str) -> Blocked {
+        let (what, fix) = sentence.rsplit_once("; ").unwrap_or((sentence, default_fix));
+        Blocked { reason: reason.to_owned(), message: what.to_owned(), unblock: fix.to_owned() }
+    }
+}
+
+/// A recovery from a lost quorum.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Recovery {
+    /// Counts the recoveries of this resource, from 1.
+    pub number: u32,
+    /// The cluster that had lost its quorum.
+    pub former_cluster: ClusterId,
+    /// The founding that the request has named.
+    pub former_founding: FoundingId,
+    /// The timeline to which the former cluster was last backed up.
+    pub timeline: Option<u32>,
+    /// What was left on its nodes.
+    pub nodes: Vec<NodeRemains>,
+    /// The data with which the new cluster begins.
+    pub origin: SnapshotOrigin,
 }
 
 /// A node and its member.

@@ -122,11 +122,6 @@ impl ObjectBuilder<'_> {
     /// Adds to a pod spec what the TLS in its configuration needs. The digest leaves this out, because
     /// it covers the configuration.
     fn with_tls(&self, mut spec: Value, config: &NodeConfig) -> Value {
-        let push = |list: &mut Value, item| {
-            if let Value::Array(items) = list {
-                items.push(item);
-            }
-        };
         if config.uses_tls() {
             let name = secret_name(&self.names.cluster, &BundleName::Members);
             let secret = json!({"secretName": name, "defaultMode": 0o440});
@@ -151,9 +146,6 @@ impl ObjectBuilder<'_> {
         start: PodStart,
     ) -> Value {
         let template = self.spec().pod_template.clone().unwrap_or_default();
-        let security = template.security_context.clone().unwrap_or_default();
-        let user = security.run_as_user.unwrap_or(DEFAULT_USER_ID);
-        let group = security.run_as_group.unwrap_or(user);
         let data = if let Some(claim) = volume {
             json!({"name": "data", "persistentVolumeClaim": {"claimName": claim}})
         } else {
@@ -183,7 +175,7 @@ impl ObjectBuilder<'_> {
                 "securityContext": container_security_context(),
             }));
         }
-        json!({
+        self.with_restore(json!({
             "restartPolicy": "Always",
             "hostname": pod,
             "subdomain": self.names.peer_service(),
@@ -192,14 +184,7 @@ impl ObjectBuilder<'_> {
             "enableServiceLinks": false,
             "terminationGracePeriodSeconds":
                 template.termination_grace_period_seconds.unwrap_or(TERMINATION_GRACE_SECONDS),
-            "securityContext": {
-                "runAsNonRoot": true,
-                "runAsUser": user,
-                "runAsGroup": group,
-                "fsGroup": security.fs_group.unwrap_or(group),
-                "fsGroupChangePolicy": "OnRootMismatch",
-                "seccompProfile": {"type": "RuntimeDefault"},
-            },
+            "securityContext": self.pod_security_context(),
             "nodeSelector": template.node_selector,
             "affinity": template.affinity.clone().or_else(|| Some(self.default_affinity())),
             "tolerations": template.tolerations,
@@ -209,6 +194,21 @@ impl ObjectBuilder<'_> {
             "initContainers": init,
             "containers": [self.container(config_map, start)],
             "volumes": volumes,
+        }))
+    }
+
+    pub(super) fn pod_security_context(&self) -> Value {
+        let template = self.spec().pod_template.as_ref();
+        let security = template.and_then(|it| it.security_context.clone()).unwrap_or_default();
+        let user = security.run_as_user.unwrap_or(DEFAULT_USER_ID);
+        let group = security.run_as_group.unwrap_or(user);
+        json!({
+            "runAsNonRoot": true,
+            "runAsUser": user,
+            "runAsGroup": group,
+            "fsGroup": security.fs_group.unwrap_or(group),
+            "fsGroupChangePolicy": "OnRootMismatch",
+            "seccompProfile": {"type": "RuntimeDefault"},
         })
     }
 
@@ -304,9 +304,17 @@ impl ObjectBuilder<'_> {
     }
 }
 
+/// Appends an item to a list, which may be absent.
+pub(super) fn push(list: &mut Value, item: Value) {
+    match list {
+        Value::Array(items) => items.push(item),
+        absent => *absent = json!([item]),
+    }
+}
+
 /// The security context of a container, as the Pod Security level `restricted` demands it, with a
 /// root file system that is read-only.
-fn container_security_context() -> Value {
+pub(super) fn container_security_context() -> Value {
     json!({
         "allowPrivilegeEscalation": false,
         "readOnlyRootFilesystem": true,

@@ -15,6 +15,7 @@ use crate::clock::Clock;
 use crate::cluster::spec::Engine;
 use crate::cluster::tls::{TlsMode, TlsStage, TlsStatus, nodes_in_moving_order};
 use crate::cluster::{Process, Timestamp};
+use crate::execute::auth::needs_certificates;
 use crate::execute::certificates::{Certificates, request_for, unix_time};
 use crate::plan::{Step, next_step};
 use crate::tls::managed::{self, BundleName, Bundles, CertificateRequest, RotationPhase};
@@ -42,6 +43,8 @@ pub(super) struct ClusterTls {
     /// `None` if the cluster has never had TLS, and is not to have it.
     pub(super) status: Option<TlsStatus>,
     pub(super) certificates: Certificates,
+    /// Whether the members keep their client certificates only because authentication is enabled.
+    pub(super) is_held_for_auth: bool,
     /// When the certificates were last reconciled, for which generation and request of a new CA.
     checked: Option<(Timestamp, Option<i64>, Option<String>)>,
     /// The digest of the Certificates of cert-manager that were last applied, and when.
@@ -102,6 +105,7 @@ impl PodExecutor {
     pub(super) async fn reconcile_tls(&mut self, raw: &RawObservation) -> Result<(), PodsError> {
         let goal = self.tls_goal();
         self.tls.status = self.recorded_tls(raw, &goal);
+        self.tls.is_held_for_auth = false;
         let Some(recorded) = self.tls.status.clone() else { return Ok(()) };
         if self.object.spec.is_paused() {
             return Ok(());
@@ -124,7 +128,14 @@ impl PodExecutor {
             let mut places = self.status().places.iter();
             let is_current = places.all(|(node, it)| !self.is_pod_outdated(&wanted, node, it, raw));
             if is_current && next_step(&wanted, &seen) == Step::Done {
-                status.advance(&goal, &nodes_in_moving_order(&seen));
+                let client = &self.clients.members;
+                if needs_certificates(client, &raw.endpoints, &status.stage, &goal).await
+                    == Some(false)
+                {
+                    status.advance(&goal, &nodes_in_moving_order(&seen));
+                } else {
+                    self.tls.is_held_for_auth = true;
+                }
             }
         }
         self.tls.certificates.report(&mut status, &goal);
@@ -174,7 +185,7 @@ impl PodExecutor {
                 && pod.annotations().get(REFRESH_ANNOTATION) != Some(digest)
             {
                 let metadata = json!({"annotations": {REFRESH_ANNOTATION: digest}});
-                self.patch_pod_metadata(place, metadata).await?;
+                self.patch_pod_metadata(&place.pod, metadata).await?;
             }
         }
         Ok(())
@@ -251,12 +262,7 @@ impl PodExecutor {
     /// Set while the spec's issuer provides no usable certificates. No cluster is founded then.
     pub(super) fn blocked_by_certificates(&self) -> Option<Blocked> {
         let error = self.tls.certificates.error()?;
-        let (what, fix) = error.rsplit_once("; ").unwrap_or((error, "correct spec.tls.issuer"));
-        Some(Blocked {
-            reason: "CertificatesUnusable".to_owned(),
-            message: what.to_owned(),
-            unblock: fix.to_owned(),
-        })
+        Some(Blocked::from_sentence("CertificatesUnusable", error, "correct spec.tls.issuer"))
     }
 }
 

@@ -6,7 +6,8 @@
 //!    addresses of the members follow from the places of their nodes, and whether a node needs a
 //!    new place follows from what was read. Their schemes follow from the stage of TLS (`tls.rs`).
 //! 3. Conclude the observation for the planner (`observe.rs`), and plan a step on it.
-//! 4. Do the housekeeping (`housekeeping.rs`).
+//! 4. Take up a request for a recovery (`recovery.rs`), and do the housekeeping (`housekeeping.rs`),
+//!    which includes the users (`auth.rs`) and the backup job (`backup.rs`).
 //! 5. Write the step into the status (`report.rs`), and carry it out (`act.rs`).
 //!
 //! A place is the pod name and the volume of one member.
@@ -69,7 +70,10 @@ impl PodExecutor {
     ///
     /// As [`PodExecutor::read_cluster`].
     pub async fn read_members(&mut self) -> Result<TurnInput, PodsError> {
-        let objects = self.recent_api_objects().filter(|_| self.tls.certificates.are_settled());
+        let is_quiet = self.tls.certificates.are_settled()
+            && !self.is_auth_due()
+            && !self.is_backup_job_missing();
+        let objects = self.recent_api_objects().filter(|_| is_quiet);
         let Some(objects) = objects else { return self.read_cluster().await };
         let raw = self.read_raw_observation_with(objects).await?;
         self.prepare_input(raw, true).await
@@ -87,6 +91,7 @@ impl PodExecutor {
         if !has_reused_objects {
             Box::pin(self.reconcile_tls(&raw)).await?;
         }
+        self.poll_backup_job().await;
         let wanted = self.resolve_spec()?;
         Ok(TurnInput { wanted, raw, has_reused_objects })
     }
@@ -129,6 +134,9 @@ impl Executor for PodTurn<'_> {
                 *step == Step::Done && self.executor.build_status(plan) == *self.executor.status();
             let read_again = || not_now("what has changed is read again first");
             return Ok(if is_unchanged { Outcome::Done } else { read_again() });
+        }
+        if Box::pin(self.executor.follow_recovery(plan)).await? {
+            return Ok(not_now("a recovery has ended this cluster"));
         }
         self.executor.do_housekeeping(plan).await?;
         self.executor.carry_out_step(plan).await

@@ -281,8 +281,11 @@ impl PodExecutor {
         let claims = self.api::<PersistentVolumeClaim>();
         let listed =
             claims.list(all_of_cluster).await.map_err(PodsError::api_error("list volumes"))?;
-        let in_use: BTreeSet<_> =
+        let mut in_use: BTreeSet<_> =
             self.status().places.values().filter_map(|p| p.volume.clone()).collect();
+        // The volumes that the last recovery has left may have writes that exist nowhere else.
+        let former = self.status().recovery.iter().flat_map(|it| &it.nodes);
+        in_use.extend(former.filter_map(|it| it.location.clone()));
         let mut aside: BTreeMap<NodeName, Vec<(Timestamp, PersistentVolumeClaim)>> =
             BTreeMap::new();
         for claim in listed.items {

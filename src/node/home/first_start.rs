@@ -12,6 +12,7 @@ use std::io;
 use std::path::PathBuf;
 
 use super::{HomeError, HomeLock, NodeHome, create_dir, durable_file, io_error, write_text};
+use crate::cluster::FoundingId;
 use crate::node::data;
 
 const MARKER_FILE: &str = "first-start";
@@ -61,6 +62,21 @@ impl NodeHome {
     /// Whether etcd was started here and has never written a log.
     pub fn has_started_without_log(&self) -> bool {
         self.member_dir().join(MARKER_FILE).exists() && !self.has_log()
+    }
+
+    /// The founding in which the node may still take part: the one that it has agreed to, or the one
+    /// for which etcd was started and has never written a log.
+    ///
+    /// # Errors
+    ///
+    /// [`HomeError`] if the promise or the stamp cannot be read.
+    pub fn promised_founding(&self) -> Result<Option<FoundingId>, HomeError> {
+        match self.read_promise()? {
+            None if self.has_started_without_log() => {
+                Ok(self.read_stamp()?.and_then(|it| it.founding))
+            }
+            promise => Ok(promise),
+        }
     }
 
     fn member_dir(&self) -> PathBuf {

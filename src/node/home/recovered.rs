@@ -15,9 +15,9 @@ use super::{
     HomeError, HomeLock, NodeHome, STAMP_FILE, Stamp, StampCopy, create_dirs, io_error, read_json,
     write_json,
 };
-use crate::cluster::{ClusterId, Disk, FoundingId};
+use crate::cluster::{ClusterId, Disk, FoundingId, Incarnation, MemberId};
 use crate::engine::raft;
-use crate::node::data::{self, EngineKind};
+use crate::node::data::{self, DataIds, EngineKind};
 use crate::wal;
 
 impl NodeHome {
@@ -58,6 +58,28 @@ impl NodeHome {
         let stamp = Stamp::new(cluster, old.stamp.member, old.stamp.incarnation, Some(founding));
         write_json(&draft, STAMP_COPY_FILE, &StampCopy { stamp, ..old })?;
         write_json(&draft, STAMP_FILE, &stamp)
+    }
+
+    /// Gives this empty home a copy of a stopped member's data, as a cluster in which that member
+    /// is the only voter. Returns the member. This blocks the thread while it copies files.
+    ///
+    /// # Errors
+    ///
+    /// [`HomeError::Io`] if the data is in use or damaged, or if the disk has no room for a copy.
+    pub async fn copy_as_only_member(&self, source: &Path) -> Result<MemberId, HomeError> {
+        let failed = |error| io_error("copy", source)(error);
+        let in_use = || failed(io::Error::other("a member uses it; stop that member first"));
+        let lock = self.try_lock()?.ok_or_else(in_use)?;
+        if !lock.lock_data(&self.clone().with_data(source))? {
+            return Err(in_use());
+        }
+        let cluster = ClusterId(getrandom::u64().map_err(|it| failed(it.into()))?);
+        let ids = copy_data(source, &self.data, cluster).await.map_err(failed)?;
+        let stamp =
+            Stamp::new(cluster, ids.member, ids.incarnation.unwrap_or(Incarnation(0)), None);
+        self.write_stamp(&lock, &stamp)?;
+        self.write_stamp_copy(&lock, &stamp, &[])?;
+        Ok(ids.member)
     }
 
     /// Deletes the draft, if there is one.
@@ -102,6 +124,17 @@ impl NodeHome {
         }
         match self.disk() {
             Disk::Holds(owner) if owner.cluster == cluster => Ok(()),
+            _ => self.set_any_data_aside(lock),
+        }
+    }
+
+    /// Sets the data aside, whichever member of an ended cluster it belongs to.
+    ///
+    /// # Errors
+    ///
+    /// [`HomeError`] if the data cannot be read or moved.
+    pub fn set_any_data_aside(&self, lock: &HomeLock) -> Result<(), HomeError> {
+        match self.disk() {
             Disk::Holds(owner) | Disk::Stale { log: owner } | Disk::Damaged { stamp: owner } => {
                 self.set_aside(lock, owner.member).map(drop)
             }
@@ -113,20 +146,21 @@ impl NodeHome {
     }
 }
 
-async fn copy_data(from: &Path, to: &Path, cluster: ClusterId) -> io::Result<()> {
+async fn copy_data(from: &Path, to: &Path, cluster: ClusterId) -> io::Result<DataIds> {
     let ids = data::read_ids(from).map_err(io::Error::other)?.ok_or(io::ErrorKind::NotFound)?;
     match ids.engine {
         EngineKind::Embedded => {
             copy_dir(&from.join("store"), &to.join("store"))?;
-            raft::copy_for_new_cluster(from, to, cluster).await
+            raft::copy_for_new_cluster(from, to, cluster).await?;
         }
         EngineKind::Upstream => {
             copy_dir(&from.join("member/snap"), &to.join("member/snap"))?;
             create_dirs(&wal::wal_dir(to))?;
             wal::copy_for_new_cluster(from, to, cluster)?;
-            File::open(wal::wal_dir(to))?.sync_all()
+            File::open(wal::wal_dir(to))?.sync_all()?;
         }
     }
+    Ok(ids)
 }
 
 /// Copies a directory with all that is in it. The copy is durable when this returns.

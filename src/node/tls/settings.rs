@@ -132,7 +132,7 @@ impl<'a> PortSettings<'a> {
             urls.filter_map(|url| Some(split_url(&url.parse().ok()?)?.0.to_owned())).collect();
         hosts.sort();
         hosts.dedup();
-        Ok(Some(SelfSigned { setting: self.names.auto_tls, hosts, years }))
+        Ok(Some(SelfSigned { setting: self.names.auto_tls, common_name: "quorate", hosts, years }))
     }
 
     /// Refuses settings that would have no effect. etcd ignores most of them, and its user then

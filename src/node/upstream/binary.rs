@@ -36,8 +36,7 @@ impl EtcdBinary {
     /// [`StartRefusal`] if it is not found, cannot be run, is no etcd, or is older than 3.4.
     pub async fn new(path: &Path) -> Result<Self, StartRefusal> {
         let on_path = std::env::var_os("PATH").unwrap_or_default();
-        let dirs = std::env::split_paths(&on_path).chain(FALLBACK_DIRS.map(PathBuf::from));
-        let path = &find_program(path, dirs).ok_or_else(|| {
+        let path = &find_program(path, search_dirs(&on_path)).ok_or_else(|| {
             let dirs = FALLBACK_DIRS.join(", ");
             let name = path.display();
             bad_config_refusal(format!(
@@ -67,6 +66,28 @@ impl EtcdBinary {
             )));
         }
         Ok(EtcdBinary { path: path.to_owned(), version })
+    }
+
+    /// Where the binary is.
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// The program that restores snapshots for this etcd: `etcdutl`, or `etcdctl` before 3.5. One
+    /// beside the binary is preferred, because it has the same version.
+    ///
+    /// # Errors
+    ///
+    /// [`StartRefusal`] if there is none.
+    pub fn snapshot_tool(&self) -> Result<Command, StartRefusal> {
+        let name = if self.version.1 < 5 { "etcdctl" } else { "etcdutl" };
+        let on_path = std::env::var_os("PATH").unwrap_or_default();
+        let beside = self.path.parent().map(Path::to_owned);
+        let tool = find_program(Path::new(name), beside.into_iter().chain(search_dirs(&on_path)));
+        let etcd = self.path.display();
+        let missing =
+            || bad_config_refusal(format!("a restore needs {name}; put it beside {etcd}"));
+        Ok(command_without_settings(&tool.ok_or_else(missing)?))
     }
 
     /// The version of the binary.
@@ -128,6 +149,10 @@ impl EtcdBinary {
 
 fn bad_config_refusal(detail: String) -> StartRefusal {
     StartRefusal { kind: ExitKind::BadConfig, detail }
+}
+
+fn search_dirs(on_path: &OsString) -> impl Iterator<Item = PathBuf> {
+    std::env::split_paths(on_path).chain(FALLBACK_DIRS.map(PathBuf::from))
 }
 
 /// The path of the program with this name. A name with a slash is already a path.

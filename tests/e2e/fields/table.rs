@@ -10,6 +10,11 @@ const TLS_ROTATION: &[&str] =
 const TLS_SECRETS: &[&str] =
     &["tls::unusable_certificates_found_nothing_and_never_reach_a_running_member"];
 
+const AUTH: &[&str] = &["auth::users_and_roles_follow_the_spec_without_a_failed_write"];
+const BACKUP: &[&str] = &["backup::a_cluster_that_loses_all_volumes_comes_back_from_s3"];
+const RESTORE: &[&str] = &["backup::a_restore_founds_nothing_until_the_backup_is_readable"];
+const VOLUME: &[&str] = &["backup::a_cluster_that_loses_its_quorum_is_recovered_from_one_volume"];
+
 /// One field of the spec, or a group of which the row stands for all.
 pub(super) struct Field {
     /// As `docs/crd.md` writes it, without `spec.`.
@@ -70,6 +75,9 @@ fn field(path: &'static str) -> Field {
 /// The whole table.
 pub(super) fn table(bed: &Names) -> Vec<Field> {
     let mut all = cluster(bed);
+    all.extend(auth());
+    all.extend(backup());
+    all.extend(restore());
     all.extend(storage());
     all.extend(options());
     all.extend(remediation());
@@ -187,6 +195,46 @@ fn cluster(bed: &Names) -> Vec<Field> {
         field("podDisruptionBudget.enabled")
             .by(&["fields::what_is_set_on_a_running_cluster_takes_effect"])
             .wrong(json!(1), "boolean"),
+    ]
+}
+
+fn auth() -> Vec<Field> {
+    let both =
+        json!([{"name": "a", "permissions": [{"key": "a", "prefix": "a", "access": "Read"}]}]);
+    let both = json!({"tls": {}, "auth": {"roles": both}});
+    vec![
+        field("auth.enabled").by(AUTH).refused(json!({"auth": {"enabled": true}}), "auth", "tls"),
+        field("auth.roles").by(AUTH).refused(both, "auth.roles[0].permissions[0]", "one of key"),
+        field("auth.users").by(AUTH),
+        field("auth.prune").by(AUTH),
+    ]
+}
+
+fn backup() -> Vec<Field> {
+    let two_stores =
+        json!({"backup": {"store": {"gcs": {"bucket": "a"}, "azure": {"bucket": "a"}}}});
+    let with = |name: &str, value| json!({"backup": {"store": {"volumeClaim": "a"}, name: value}});
+    vec![
+        field("backup.store").by(BACKUP).refused(two_stores, "backup.store", "give one of"),
+        field("backup.fullSchedule").by(VOLUME),
+        field("backup.changesSeconds").refused(
+            with("changesSeconds", json!(301)),
+            "backup.changesSeconds",
+            "300",
+        ),
+        field("backup.keep").refused(with("keep", json!({"fulls": 0})), "backup.keep.fulls", "1"),
+        field("backup.encryption").by(BACKUP),
+        field("backup.drillSchedule").by(VOLUME),
+        field("backup.resources").by(VOLUME),
+    ]
+}
+
+fn restore() -> Vec<Field> {
+    let restore = json!({"restore": {"from": {"store": {"volumeClaim": "a"}}}});
+    vec![
+        field("restore.from").by(RESTORE).refused(restore, "restore", "another EtcdCluster"),
+        field("restore.at").by(RESTORE),
+        field("restore.bumpRevision").by(RESTORE),
     ]
 }
 

@@ -9,6 +9,7 @@
 //! key is written meanwhile), `/pause`, `/resume`, `/remove/ID` takes a member off the list, as a
 //! person would by hand, and `/put/BYTES` and `/txn/OPERATIONS` try one request of that size.
 //! `/free/1` deletes the key that `/put` writes, and ends the alarm that no space is left.
+//! `/recovered` follows a new cluster, and counts the last acknowledged keys that it lacks.
 //! `/tls/true` connects anew with the certificate in `/tls`, and `/tls/false` in plain text.
 //!
 //! `quorate-e2e-writer faults ADDRESS` is something else: a bad way to the API server.
@@ -119,6 +120,7 @@ async fn write_to(service: &str, port: u16) -> ExitCode {
         .route("/put/{bytes}", get(put_large))
         .route("/txn/{operations}", get(txn_long))
         .route("/free/{keys}", get(free))
+        .route("/recovered", get(recovered))
         .route("/tls/{uses_tls}", get(use_tls))
         .with_state(writer);
     let served = match tokio::net::TcpListener::bind("0.0.0.0:8000").await {
@@ -316,4 +318,12 @@ async fn verify(State(writer): State<Arc<Writer>>, Path(members): Path<usize>) -
     let verified = verify::verify(&writer.endpoints, &promised, members).await;
     writer.is_paused.store(was_paused, Ordering::SeqCst);
     text(&verified)
+}
+
+/// Only the keys after the last one that the cluster has are given up. An earlier key that is
+/// missing still fails the next verification.
+async fn recovered(State(writer): State<Arc<Writer>>) -> String {
+    writer.members.reset();
+    let lost = verify::last_number(&writer.endpoints).await;
+    text(&lost.map(|last| lock(&writer.acked).split_off(&(last + 1)).len()))
 }

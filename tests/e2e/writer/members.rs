@@ -43,6 +43,11 @@ impl Members {
         }
     }
 
+    /// Forgets all that was seen.
+    pub(crate) fn reset(&self) {
+        *lock(&self.0) = Seen::default();
+    }
+
     /// The clusters that answered, each list that was seen, and what was wrong.
     pub(crate) fn told(&self) -> (BTreeSet<String>, Vec<String>, Vec<String>) {
         let seen = lock(&self.0);

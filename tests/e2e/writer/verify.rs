@@ -126,3 +126,11 @@ async fn holds(channel: Channel, promised: &BTreeSet<usize>) -> Result<(), Strin
         first(&wrong)
     ))
 }
+
+/// The highest number of a key that the cluster has.
+pub(crate) async fn last_number(endpoints: &Endpoints) -> Result<usize, String> {
+    let (_, channel) = endpoints.all().pop().ok_or("no address")?;
+    let held = local(channel, RangeRequest { keys_only: true, ..all_keys() }).await?;
+    let last = String::from_utf8_lossy(&held.kvs.last().ok_or("no key")?.key).into_owned();
+    last.trim_start_matches(PREFIX).parse().map_err(|_| last)
+}

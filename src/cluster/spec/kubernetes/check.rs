@@ -18,7 +18,7 @@ pub(in crate::cluster::spec) fn check_kubernetes_fields(spec: &ClusterSpec) -> C
     check_image(spec)?;
     check_version(spec)?;
     spec.storage.as_ref().map_or(Ok(()), check_storage)?;
-    spec.resources.as_ref().map_or(Ok(()), check_resources)?;
+    spec.resources.as_ref().map_or(Ok(()), |it| check_resources("spec.resources", it))?;
     spec.pod_template.as_ref().map_or(Ok(()), check_pod)?;
     if let Some(service) = &spec.client_service {
         check_annotations("spec.clientService.annotations", &service.annotations)?;
@@ -130,9 +130,12 @@ fn check_quantity(path: &str, text: &str, example: &str) -> CheckResult {
     Ok(())
 }
 
-fn check_resources(resources: &ResourcesSpec) -> CheckResult {
+pub(in crate::cluster::spec) fn check_resources(
+    parent: &str,
+    resources: &ResourcesSpec,
+) -> CheckResult {
     for (field, quantities) in [("requests", &resources.requests), ("limits", &resources.limits)] {
-        let at = format!("spec.resources.{field}");
+        let at = format!("{parent}.{field}");
         check_entry_count(&at, quantities.len(), 8)?;
         for (name, quantity) in quantities {
             let path = format!("{at}.{name}");
@@ -156,7 +159,7 @@ fn check_resources(resources: &ResourcesSpec) -> CheckResult {
     for (name, request) in &resources.requests {
         let Some(limit) = resources.limits.get(name) else { continue };
         if quantity_nanos(request) > quantity_nanos(limit) {
-            let path = format!("spec.resources.requests.{name}");
+            let path = format!("{parent}.requests.{name}");
             let what = format!("{request} is more than the limit of {limit}");
             return Err(SpecError::at(path, what, "ask for less, or raise the limit"));
         }
@@ -291,7 +294,11 @@ pub(in crate::cluster::spec) fn check_object_name(path: &str, name: &str) -> Che
     Ok(())
 }
 
-fn check_entry_count(path: &str, count: usize, max: usize) -> CheckResult {
+pub(in crate::cluster::spec) fn check_entry_count(
+    path: &str,
+    count: usize,
+    max: usize,
+) -> CheckResult {
     if count > max {
         let what = format!("{count} entries are more than {max}");
         return Err(SpecError::at(path, what, "name fewer"));

@@ -16,7 +16,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-pub(super) use check::{check_kubernetes_fields, check_object_name};
+pub(super) use check::{
+    check_entry_count, check_kubernetes_fields, check_object_name, check_resources,
+};
 pub use quantity::{quantity_bytes, quantity_nanos};
 pub(super) use schema::{IMAGE_PATTERN, VERSION_PATTERN};
 

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::choice::find_refusal;
-use super::logs::{NodeLog, read_own_logs};
+use super::logs::read_own_logs;
 use super::rejoin::{Rejoin, recovered_clusters};
 use super::{RecoveredCluster, Recovery};
 use crate::cluster::{ClusterId, ClusterRecord, Founding, FoundingId, NodeName};
@@ -18,7 +18,7 @@ use crate::execute::hosts::survey::Survey;
 use crate::execute::hosts::{Agent, HostError, HostObservation, HostSpec};
 use crate::execute::local::home::ClusterHome;
 use crate::execute::local::test_abort::abort_if_requested;
-use crate::node::home::{HomeError, ProcessRef, read_json, write_json};
+use crate::node::home::{HomeError, NodeLog, ProcessRef, read_json, write_json};
 
 const REQUEST_FILE: &str = "recover.json";
 

@@ -6,13 +6,14 @@ use std::collections::BTreeSet;
 use futures_util::future::join_all;
 use serde::Serialize;
 
-use super::logs::{NodeLog, read_own_logs, request_log};
+use super::logs::{read_own_logs, request_log};
 use super::rejoin::recovered_clusters;
-use crate::cluster::{ClusterId, ExitKind, NodeName, ReadResult};
+use crate::cluster::{ExitKind, NodeName, ReadResult};
 use crate::execute::hosts::page::{AgedExit, NodePage};
 use crate::execute::hosts::survey::{NoPage, Place, Survey};
 use crate::execute::hosts::{HostObservation, HostObserver};
 use crate::node::data::LogEnd;
+use crate::node::home::NodeLog;
 
 /// How long a failed start counts. An agent tries again at least once a minute.
 const FAILURE_MEMORY_MS: u64 = 120_000;
@@ -54,7 +55,7 @@ impl HostObserver {
         let cluster = self.record.founding.as_ref().map(|it| it.cluster.unwrap_or(it.cluster_id()));
         let nodes = survey.places.iter().map(|(name, place)| async move {
             let log = self.read_log_at(survey, place).await;
-            let (mut data, mut log_end) = describe_log(&log, cluster);
+            let (mut data, mut log_end) = log.describe(cluster);
             // The new cluster would fail in the same way, and the log does not show a damaged
             // store.
             let failure = survey.node_at(place).ok().and_then(find_start_failure);
@@ -108,20 +109,6 @@ fn find_start_failure(node: &NodePage) -> Option<&AgedExit> {
     use ExitKind::{AddressInUse, BadConfig, DataDamaged, DiskFull, Unknown};
     let exit = node.exit.as_ref().filter(|it| it.age_ms < FAILURE_MEMORY_MS)?;
     matches!(exit.kind, AddressInUse | BadConfig | DataDamaged | DiskFull | Unknown).then_some(exit)
-}
-
-/// A log in words, and its end if the cluster could be recovered from it.
-fn describe_log(log: &NodeLog, own: Option<ClusterId>) -> (String, Option<LogEnd>) {
-    let text = match log {
-        NodeLog::Intact { cluster, end } if Some(*cluster) == own => {
-            return ("intact".to_owned(), Some(*end));
-        }
-        NodeLog::Intact { cluster, .. } => format!("of another cluster ({cluster})"),
-        NodeLog::Damaged(end) => format!("damaged after {end}"),
-        NodeLog::Missing => "none".to_owned(),
-        NodeLog::Unknown(why) => format!("unknown: {why}"),
-    };
-    (text, None)
 }
 
 /// Why a recovery could now leave two clusters that both accept writes.

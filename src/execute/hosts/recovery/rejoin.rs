@@ -6,7 +6,7 @@
 
 use futures_util::future::join_all;
 
-use super::logs::{NodeLog, read_own_logs};
+use super::logs::read_own_logs;
 use super::{RecoveredCluster, find_recovery};
 use crate::client::Client;
 use crate::clock::Clock;
@@ -15,6 +15,7 @@ use crate::execute::hosts::HostObserver;
 use crate::execute::hosts::survey::{ANSWER_TIMEOUT, NoPage, Survey};
 use crate::execute::membership::read_member_list;
 use crate::node::data::LogEnd;
+use crate::node::home::NodeLog;
 use crate::plan::{Obstacle, Step, WaitReason};
 
 /// How long a log that was found to be newer is not read again.

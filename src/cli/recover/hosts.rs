@@ -1,5 +1,4 @@
-//! The command `quorate recover`, which shows what is left of a cluster without a quorum, and has
-//! the agent of this host make a new cluster of it.
+//! `quorate recover` on one of several hosts. It asks the agent of this host for the recovery.
 
 use std::io::{IsTerminal, stdin};
 use std::process::ExitCode;
@@ -7,10 +6,11 @@ use std::time::Duration;
 
 use anyhow::bail;
 
-use super::agent::HostHomeArg;
-use super::status::{ALARM_ADVICE, OutputFormat, active_alarms};
-use super::view::align_columns;
-use super::{BadInput, EXIT_NO_QUORUM, apply, next_command};
+use super::choice::ChoiceArgs;
+use super::{POLL_INTERVAL, PROGRESS_INTERVAL};
+use crate::cli::status::{ALARM_ADVICE, active_alarms};
+use crate::cli::view::align_columns;
+use crate::cli::{BadInput, EXIT_NO_QUORUM, apply, confirm, next_command};
 use crate::clock::Clock;
 use crate::cluster::{Exit, ExitKind, NodeName};
 use crate::execute::hosts::{HostObserver, RecoveryAction, RecoveryOptions, RecoveryRequest};
@@ -18,60 +18,24 @@ use crate::execute::local::home::ClusterHome;
 use crate::node::data::LogEnd;
 use crate::node::home::ProcessRef;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// How often the command says what it still waits for.
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 /// How long the agent may be down before the command stops waiting. systemd restarts it sooner.
 const AGENT_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Make a new cluster of what is left after a lost quorum
-///
-/// For a cluster on several hosts, when most of them will not come back with their data. Without
-/// options, this only shows what each host has, and the command that would recover the cluster.
-///
-/// With --from, the data of that node becomes a cluster of one member with a new cluster ID. Writes
-/// that only the lost hosts had are gone. The former data is set aside, so the disk needs room for
-/// a copy. The other hosts join as new members when their agents answer.
-#[derive(Debug, clap::Args)]
-#[command(after_help = "Examples:\n  \
-    quorate recover                                   look, and change nothing\n  \
-    quorate recover --from etcd1 --lost etcd2,etcd3   on the host of etcd1\n  \
-    quorate recover --join etcd1                      on a host that returns with newer data\n\n\
-    Exit codes: 0 a quorum answers · 1 failed · 2 refused, nothing changed · \
-    4 only looked, and no quorum answers")]
-pub(crate) struct Args {
-    /// Recover from the data of this node, which has to be on this host
-    #[arg(long, value_name = "NODE")]
-    from: Option<String>,
-    /// The nodes whose hosts do not answer. You confirm that they are off, and give up their data
-    #[arg(long, value_name = "NODE,...", value_delimiter = ',', requires = "from")]
-    lost: Vec<String>,
-    /// Set this host's data aside, even if it is newer, and join the recovered cluster of this node
-    #[arg(long, value_name = "NODE", conflicts_with = "from")]
+pub(super) async fn recover(
+    home: &ClusterHome,
+    args: ChoiceArgs,
     join: Option<String>,
-    /// Act without asking for confirmation
-    #[arg(short, long)]
-    yes: bool,
-    /// The output format of what is left
-    #[arg(short, long, value_enum, default_value = "table", conflicts_with_all = ["from", "join"])]
-    output: OutputFormat,
-    #[command(flatten)]
-    home: HostHomeArg,
-}
-
-pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
-    let home = args.home.find("see `quorate status` and `quorate aside list` for what is left")?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(recover(&home, args))
-}
-
-async fn recover(home: &ClusterHome, args: Args) -> anyhow::Result<ExitCode> {
+) -> anyhow::Result<ExitCode> {
+    if args.from_backup {
+        let what = "--from-backup is not available on several hosts; see docs/recover.md";
+        return Err(BadInput(what.to_owned()).into());
+    }
     let Some(founding) = home.read_record()?.and_then(|it| it.record.founding) else {
         let what = "this host has never been a part of the cluster; run this on one that has";
         return Err(BadInput(what.to_owned()).into());
     };
     let mut observer = HostObserver::open(home.clone())?;
-    let (action, question) = if let Some(node) = args.join {
+    let (action, question) = if let Some(node) = join {
         println!("at present: {}", observer.observe().await?.next_step(&observer.spec().wanted));
         let question = format!(
             "Stop this host's node and set its data aside? Writes that the cluster of {node} lacks \
@@ -104,7 +68,7 @@ async fn recover(home: &ClusterHome, args: Args) -> anyhow::Result<ExitCode> {
         let what = "no agent runs on this host; start it (systemctl start quorate), and try again";
         return Err(BadInput(what.to_owned()).into());
     }
-    if !args.yes && !super::confirm(&question, stdin().is_terminal())? {
+    if !args.yes && !confirm(&question, stdin().is_terminal())? {
         println!("nothing was changed");
         return Ok(ExitCode::FAILURE);
     }

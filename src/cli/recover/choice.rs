@@ -1,0 +1,142 @@
+//! The options with which a person chooses the data for a recovery, and what is shown before that.
+
+use std::io::{IsTerminal, stdin};
+
+use crate::backup::{Point, format_time};
+use crate::cli::BadInput;
+use crate::cli::status::OutputFormat;
+use crate::cli::view::align_columns;
+use crate::cluster::backup::BackupStatus;
+use crate::cluster::spec::RestorePointSpec;
+use crate::cluster::{FoundingId, NodeName};
+use crate::execute::recovery::{NodeRemains, RecoveryChoice, RecoverySource};
+use crate::node::data::LogEnd;
+
+/// What is printed after a recovery.
+pub(super) const CLIENT_ADVICE: &str = "the other nodes join it now. Its revisions are above all \
+    former ones, which count as compacted, so clients that watch keys read them again";
+
+#[derive(Debug, clap::Args)]
+#[command(group(clap::ArgGroup::new("source").conflicts_with("output")))]
+pub(super) struct ChoiceArgs {
+    /// Recover from the data of this node
+    #[arg(long, value_name = "NODE", group = "source")]
+    pub(super) from: Option<String>,
+    /// Recover from the backups of spec.backup
+    #[arg(long, group = "source")]
+    pub(super) from_backup: bool,
+    /// The state in the backups: a revision, a time such as 2026-03-01T14:30:00Z, or "90m ago"
+    /// [default: latest]
+    #[arg(long, value_name = "WHEN", conflicts_with = "from", requires = "source")]
+    at: Option<Point>,
+    /// The timeline of the backups [default: the one that was written last, or at that time]
+    #[arg(long, value_name = "N", conflicts_with = "from", requires = "source")]
+    timeline: Option<u32>,
+    /// The nodes that do not answer or have newer data. You confirm that they are off, and give up
+    /// their data
+    #[arg(long, value_name = "NODE,...", value_delimiter = ',', requires = "source")]
+    pub(super) lost: Vec<String>,
+    /// Act without asking for confirmation
+    #[arg(short, long)]
+    pub(super) yes: bool,
+    /// The output format of what is left
+    #[arg(short, long, value_enum, default_value = "table")]
+    pub(super) output: OutputFormat,
+}
+
+impl ChoiceArgs {
+    /// Whether a recovery is asked for, and not only a look.
+    pub(super) fn has_source(&self) -> bool {
+        self.from.is_some() || self.from_backup
+    }
+
+    /// The choice that ends this founding; `None` if the person only looks.
+    pub(super) fn to_choice(&self, founding: FoundingId) -> Option<RecoveryChoice> {
+        let mut at = RestorePointSpec::default();
+        match self.at {
+            Some(Point::Time(time)) => at.time = Some(format_time(time)),
+            Some(Point::Revision(revision)) => at.revision = Some(revision.unsigned_abs()),
+            Some(Point::Latest) | None => {}
+        }
+        let backup =
+            self.from_backup.then_some(RecoverySource::Backup { at, timeline: self.timeline });
+        let source = self.from.as_deref().map(|it| RecoverySource::Node(it.into())).or(backup)?;
+        let lost = self.lost.iter().map(|it| NodeName::from(it.trim())).collect();
+        Some(RecoveryChoice { founding, source, lost })
+    }
+
+    /// Says what the choice loses, and has the person type the cluster's name unless `-y` is given.
+    pub(super) fn confirm(&self, name: &str, choice: &RecoveryChoice) -> anyhow::Result<bool> {
+        let loss = match &choice.source {
+            RecoverySource::Node(node) => format!("that never reached {node}"),
+            RecoverySource::Backup { at, .. } => match (&at.time, at.revision) {
+                (Some(time), _) => format!("after {time}"),
+                (None, Some(revision)) => format!("after revision {revision}"),
+                (None, None) => "that the backups lack".to_owned(),
+            },
+        };
+        println!("This ends the cluster {name} and founds a new one. Writes {loss} are LOST.");
+        if self.yes {
+            return Ok(true);
+        }
+        if !stdin().is_terminal() {
+            return Err(BadInput("nobody can be asked here; say yes with -y".to_owned()).into());
+        }
+        eprint!("Type the cluster's name to go on: ");
+        let mut answer = String::new();
+        stdin().read_line(&mut answer)?;
+        let is_confirmed = answer.trim() == name;
+        if !is_confirmed {
+            println!("nothing was changed");
+        }
+        Ok(is_confirmed)
+    }
+}
+
+/// Prints what each node has.
+pub(super) fn print_nodes(nodes: &[NodeRemains]) {
+    let mut rows = vec![["NODE", "LAST TERM", "LAST INDEX", "DATA"].map(str::to_owned)];
+    for it in nodes {
+        let number =
+            |of: fn(LogEnd) -> u64| it.log_end.map_or("-".to_owned(), |it| of(it).to_string());
+        rows.push([
+            it.node.to_string(),
+            number(|it| it.term),
+            number(|it| it.index),
+            it.data.clone(),
+        ]);
+    }
+    println!("{}\n", align_columns(&rows).join("\n"));
+}
+
+/// Prints the ways to go on, from the one that loses least. `command` is the command without a
+/// choice, and `backup` is `None` if the spec has no backups.
+pub(super) fn print_ways(nodes: &[NodeRemains], backup: Option<&BackupStatus>, command: &str) {
+    println!("If most nodes get their data back, the quorum returns and nothing is lost.");
+    let unknown: Vec<_> =
+        nodes.iter().filter(|it| it.unknown).map(|it| it.node.0.as_str()).collect();
+    let lost = if unknown.is_empty() {
+        String::new()
+    } else {
+        println!("If not, first make sure that {} cannot serve clients.", unknown.join(" and "));
+        format!(" --lost {}", unknown.join(","))
+    };
+    let best = nodes.iter().rev().filter(|it| it.log_end.is_some()).max_by_key(|it| it.log_end);
+    if let Some(NodeRemains { node, .. }) = best {
+        println!("\nThe newest data that is left loses only writes that never reached {node}:");
+        println!("  {command} --from {node}{lost}");
+    }
+    let Some(backup) = backup else {
+        return println!("\nThe spec has no backup. A backup of yours can found another cluster.");
+    };
+    match &backup.restorable_until {
+        Some(until) => {
+            println!("\nThe backups have all writes until {until}, and lose later ones:");
+        }
+        None => println!("\nIt is unknown how far the backups reach; they lose all later writes:"),
+    }
+    println!("  {command} --from-backup{lost}");
+    if let Some(drill) = &backup.last_drill {
+        println!("Their last drill, at {}: {}", drill.time, drill.summary);
+    }
+}

@@ -1,0 +1,123 @@
+//! `kubectl quorate recover`, which asks the operator for a recovery.
+
+use std::process::ExitCode;
+
+use anyhow::bail;
+use serde_json::json;
+
+use super::choice::{CLIENT_ADVICE, ChoiceArgs, print_nodes, print_ways};
+use super::{POLL_INTERVAL, PROGRESS_INTERVAL};
+use crate::cli::kubectl::{current_activity, find_cluster, is_condition_true};
+use crate::cli::{BadInput, EXIT_NO_QUORUM};
+use crate::clock::Clock;
+use crate::cluster::FoundingId;
+use crate::execute::pods::RECOVER_ANNOTATION;
+use crate::operator::cluster_client::ClusterClient;
+
+/// Make a new cluster of what is left after a lost quorum
+///
+/// For when most volumes will not come back. Without options, this only shows what each node and
+/// the backups have, and the commands that would recover the cluster.
+///
+/// With --from or --from-backup, the operator deletes the members' pods and founds a cluster with a
+/// new ID from that data, on new volumes. Later writes are gone. The former volumes are kept, so if
+/// the recovery fails, you can choose again.
+///
+/// Exit codes: 0 a quorum answers · 1 failed · 2 refused, nothing changed · 4 only looked, and no
+/// quorum answers
+#[derive(Debug, clap::Args)]
+pub(in crate::cli) struct Args {
+    /// The cluster
+    name: String,
+    #[command(flatten)]
+    choice: ChoiceArgs,
+}
+
+pub(in crate::cli) async fn run(client: &ClusterClient, args: Args) -> anyhow::Result<ExitCode> {
+    let Args { name, choice: args } = args;
+    let object = find_cluster(client, &name).await?;
+    let status = object.status.clone().unwrap_or_default();
+    let has_quorum = is_condition_true(&status, "Available");
+    let code = ExitCode::from(if has_quorum { 0 } else { EXIT_NO_QUORUM });
+    let lost = status.lost_cluster().zip(status.founding.as_ref()).filter(|_| !has_quorum);
+    let Some((lost, founding)) = lost else {
+        let why = match status.cluster_id {
+            _ if has_quorum => "a quorum answers, so there is nothing to recover",
+            Some(_) => "the outage has just begun, or no operator runs; look again in 15 seconds",
+            None => "the cluster is being founded; `kubectl quorate status` says how far it is",
+        };
+        if args.has_source() {
+            bail!(BadInput(why.to_owned()));
+        }
+        if !args.output.print_unless_table(&json!({"nodes": [], "refusal": why}))? {
+            println!("{why}");
+        }
+        return Ok(code);
+    };
+    let Some(choice) = args.to_choice(founding.id) else {
+        let view = json!({"cluster": lost.id, "nodes": lost.nodes, "backup": status.backup});
+        if !args.output.print_unless_table(&view)? {
+            print_nodes(lost.nodes);
+            let command = format!("kubectl quorate recover {name} -n {}", client.namespace());
+            print_ways(lost.nodes, status.backup.as_ref(), &command);
+        }
+        return Ok(code);
+    };
+    if object.spec.is_paused() {
+        bail!(BadInput("the cluster is paused; set spec.paused to false first".to_owned()));
+    }
+    choice.check(&object.spec, lost).map_err(BadInput)?;
+    print_nodes(lost.nodes);
+    if !args.confirm(&name, &choice)? {
+        return Ok(ExitCode::FAILURE);
+    }
+    client.annotate(&name, RECOVER_ANNOTATION, &json!(choice).to_string()).await?;
+    println!("the operator has the request, and goes on with it after Ctrl-C");
+    wait_for_new_cluster(client, &name, choice.founding).await?;
+    println!("{CLIENT_ADVICE}");
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn wait_for_new_cluster(
+    client: &ClusterClient,
+    name: &str,
+    former: FoundingId,
+) -> anyhow::Result<()> {
+    let started_at = Clock.monotonic();
+    let mut reported_at = started_at;
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let object = find_cluster(client, name).await?;
+        let is_pending =
+            object.metadata.annotations.is_some_and(|it| it.contains_key(RECOVER_ANNOTATION));
+        let status = object.status.unwrap_or_default();
+        let is_ended = status.recovery.as_ref().is_some_and(|it| it.former_founding == former);
+        if !is_ended && !is_pending {
+            let command = format!("kubectl describe etcdcluster {name} -n {}", client.namespace());
+            bail!(BadInput(format!(
+                "the operator has refused; its last Event says why: {command}"
+            )));
+        }
+        if let Some(cluster) = status.cluster_id.filter(|_| is_ended) {
+            println!("the recovered cluster {cluster} answers");
+            return Ok(());
+        }
+        if let Some(blocked) = status.blocked.as_ref().filter(|_| is_ended) {
+            bail!(
+                "{}. The operator keeps trying. To choose other data, or after a change of \
+                 spec.backup, run this command again",
+                blocked.message
+            );
+        }
+        let now = Clock.monotonic();
+        if now.since(reported_at) >= PROGRESS_INTERVAL {
+            let what = if is_ended {
+                current_activity(&status)
+            } else {
+                "waiting for the operator".into()
+            };
+            println!("{} s: {what}", now.since(started_at).as_secs());
+            reported_at = now;
+        }
+    }
+}

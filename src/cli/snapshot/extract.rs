@@ -1,0 +1,63 @@
+//! The command `quorate snapshot extract`, which makes a snapshot of a member that does not run.
+
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use anyhow::Context;
+
+use super::save::{create_partial_file, parent_dir, persist};
+use crate::backup::{Scratch, TemporaryMember, block_on};
+use crate::cli::BadInput;
+use crate::cli::backup::{OWN_PROGRAM, ScratchGuard, check_replaceable, run_interruptibly};
+use crate::node::data::{self, EngineKind};
+use crate::node::home::NodeHome;
+use crate::node::upstream::EtcdBinary;
+
+/// Make a snapshot of the data directory of a stopped member
+///
+/// Needs no quorum. The snapshot has every entry of the member's log, also those that it did not
+/// know to be committed. A copy of the data runs for a moment as a cluster of its own on loopback,
+/// so the directory of FILE needs room for three times the data.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Example:\n  quorate snapshot extract /var/lib/etcd/etcd1 rescued.db")]
+pub(super) struct Args {
+    /// The member's data directory
+    data_dir: PathBuf,
+    /// The file to write
+    file: PathBuf,
+    /// The etcd binary that has written the data, if it is not of Quorate's engine [default: etcd]
+    #[arg(long, value_name = "PATH")]
+    exec: Option<PathBuf>,
+    /// Add this to the revision, and mark all earlier revisions as compacted
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    bump_revision: u64,
+}
+
+pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
+    let (source, path) = (args.data_dir.display().to_string(), args.file.display().to_string());
+    let ids = data::read_ids(&args.data_dir).map_err(|it| BadInput(it.to_string()))?;
+    let no_data = || BadInput(format!("{source} has no member's log; name a data directory"));
+    let mut flags = Vec::new();
+    if ids.ok_or_else(no_data)?.engine == EngineKind::Upstream {
+        let etcd = block_on(EtcdBinary::new(args.exec.as_deref().unwrap_or(Path::new("etcd"))));
+        let etcd = etcd.map_err(|it| BadInput(format!("{it}; name an etcd with --exec")))?;
+        flags.push(format!("--exec={}", std::path::absolute(etcd.path())?.display()));
+    }
+    let partial = create_partial_file(&args.file)?;
+    check_replaceable(&args.file)?;
+    let scratch = Scratch::create(&std::path::absolute(parent_dir(&args.file))?)?;
+    let (_guard, output) = (ScratchGuard(scratch.clone()), partial.as_file().try_clone()?);
+    let revision = run_interruptibly(move |bar| {
+        bar.set_message("copying the data");
+        let dir = scratch.dir()?;
+        let member = block_on(NodeHome::new(dir.path()).copy_as_only_member(&args.data_dir))?;
+        flags.extend([format!("--expect-member={member}"), "--node-home=.".to_owned()]);
+        bar.set_message("starting a member from the copy");
+        let member = TemporaryMember::from_data(Path::new(OWN_PROGRAM), dir.path(), &flags)?;
+        bar.set_message("writing the snapshot file");
+        Ok(member.save_snapshot(&scratch, &output, args.bump_revision)?)
+    })?;
+    persist(partial, &args.file).with_context(|| format!("cannot write {path}"))?;
+    println!("Extracted revision {revision} of {source} to {path}.");
+    Ok(ExitCode::SUCCESS)
+}

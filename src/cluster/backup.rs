@@ -1,0 +1,57 @@
+//! What a reconciler reports of a cluster's backups. Times are written as in RFC 3339.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// The state of a cluster's backups.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+#[schemars(inline)]
+pub struct BackupStatus {
+    /// Whether the backups are up to date, and nothing fails.
+    pub ready: bool,
+    /// What fails, and what to do. Absent while the job starts or takes its first full.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub problem: Option<String>,
+    /// The pod of the job, in which `/quorate backup` needs no options for the store.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pod: Option<String>,
+    /// The timeline that is being written.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub timeline: Option<u32>,
+    /// All writes before this time can be restored. While the backups are ready, it is updated only
+    /// every five minutes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub restorable_until: Option<String>,
+    /// The last full.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_full: Option<BackupEvent>,
+    /// The last drill.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_drill: Option<BackupEvent>,
+    /// The last time that changes could not be archived. The gap lasts until the next full.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_gap: Option<BackupEvent>,
+}
+
+/// A full, a drill or a gap.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
+pub struct BackupEvent {
+    /// When it began.
+    pub time: String,
+    /// What happened, in one sentence.
+    pub summary: String,
+}
+
+impl BackupStatus {
+    /// The state in one sentence.
+    pub fn describe(&self) -> String {
+        match (&self.problem, &self.restorable_until) {
+            (None, _) if self.ready => "up to date".to_owned(),
+            (None, _) => "the job is starting, or takes its first full".to_owned(),
+            (Some(problem), None) => format!("nothing is known to be restorable: {problem}"),
+            (Some(problem), Some(until)) => format!("restorable until {until}: {problem}"),
+        }
+    }
+}

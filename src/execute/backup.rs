@@ -1,0 +1,169 @@
+//! What both executors report of a backup job: they read its state page, and turn that into a
+//! status that changes only when something has happened.
+
+use std::time::Duration;
+
+use crate::backup::{Comparison, DrillReport, JobState, Schedule, format_time, parse_time};
+use crate::client::peer;
+use crate::clock::Clock;
+use crate::cluster::Timestamp;
+use crate::cluster::backup::{BackupEvent, BackupStatus};
+use crate::cluster::spec::BackupSpec;
+use crate::render::backup::with_field_names;
+
+const PAGE_TIMEOUT: Duration = Duration::from_millis(800);
+/// How much older than the job's value `restorableUntil` may be while that value advances.
+const STATUS_PRECISION_MS: u64 = 300_000;
+/// A value of the job that is this much older than `changesSeconds` has stopped advancing.
+const STANDSTILL_MS: u64 = 5_000;
+/// How long a job that runs may fail to answer before that is reported.
+const SILENCE_MS: u64 = 15_000;
+
+/// What is known of the backups.
+#[derive(Clone, Debug, Default)]
+pub struct BackupReport {
+    /// What is shown to people.
+    pub status: BackupStatus,
+    /// The last value of `restorableUntil` that the job has reported.
+    restorable_until: Option<Timestamp>,
+    silent_since: Option<Timestamp>,
+}
+
+/// When one kind of backup work was last done, and from when on it counts as missed.
+#[derive(Clone, Copy, Debug)]
+pub struct Deadline {
+    /// `changes`, `full` or `drill`.
+    pub kind: &'static str,
+    /// When it was last done.
+    pub last: Option<Timestamp>,
+    /// Ten times `changesSeconds` later, or the second scheduled time after it.
+    pub missed_at: Option<Timestamp>,
+}
+
+impl Deadline {
+    /// All values of `kind`.
+    pub const KINDS: [&str; 3] = ["changes", "full", "drill"];
+}
+
+impl BackupReport {
+    /// Continues a status that was written before.
+    pub(super) fn new(status: BackupStatus) -> BackupReport {
+        let restorable_until = status.restorable_until.as_deref().and_then(parse_time);
+        BackupReport { status, restorable_until, silent_since: None }
+    }
+
+    /// Reads the state page at `HOST:PORT`. Returns whether the job has answered.
+    pub(super) async fn poll(&mut self, address: &str, spec: &BackupSpec, on_pod: bool) -> bool {
+        let answer = peer::http_get(&format!("http://{address}/state"), PAGE_TIMEOUT).await;
+        let Some(state) = answer.ok().and_then(|it| serde_json::from_slice(&it.body).ok()) else {
+            self.note_silence("the job does not answer; look at its log");
+            return false;
+        };
+        self.silent_since = None;
+        self.take_state(&state, spec, on_pod);
+        true
+    }
+
+    /// Notes that there is no job to ask. That becomes the problem if it lasts, and if there is no
+    /// more exact one.
+    pub(super) fn note_silence(&mut self, why: &str) {
+        let now = Clock.steady_now();
+        if now.since(*self.silent_since.get_or_insert(now)) >= SILENCE_MS {
+            let known = self.status.problem.take();
+            self.fail(known.unwrap_or_else(|| why.to_owned()));
+        }
+    }
+
+    /// Notes why no job runs.
+    pub(super) fn fail(&mut self, problem: String) {
+        (self.status.ready, self.status.problem) = (false, Some(problem));
+        self.status.restorable_until = self.restorable_until.map(format_time);
+    }
+
+    fn take_state(&mut self, state: &JobState, spec: &BackupSpec, on_pod: bool) {
+        let status = &mut self.status;
+        let problem = state.problems.values().next().map(|it| with_field_names(it, on_pod));
+        let overdue = || "the last changes are not stored yet; check the job's log".to_owned();
+        status.ready = state.ready;
+        status.problem =
+            problem.or_else(|| state.restorable_until.filter(|_| !state.ready).map(|_| overdue()));
+        // A job that has not reached its store knows nothing of the earlier backups.
+        let Some(timeline) = state.timeline else {
+            status.restorable_until = self.restorable_until.map(format_time);
+            return;
+        };
+        status.timeline = Some(timeline.number);
+        let event = |time, summary| BackupEvent { time: format_time(time), summary };
+        status.last_full = state.last_full.map(|it| {
+            event(it.time, format!("revision {}, {} stored", it.revision, mebibytes(it.bytes)))
+        });
+        status.last_drill = state.last_drill.as_ref().map(|it| event(it.time, describe_drill(it)));
+        status.last_gap = state.last_gap.as_ref().map(|it| {
+            event(it.time, format!("after revision {}: {}", it.after_revision, it.reason))
+        });
+        if let Some((problem, drill)) = status.problem.as_mut().zip(state.last_drill.as_ref())
+            && drill.failure().is_some_and(|it| it == *problem)
+        {
+            *problem = describe_drill(drill);
+        }
+        self.restorable_until = state.restorable_until;
+        let shown = status.restorable_until.as_deref().and_then(parse_time);
+        let max_age = u64::from(spec.changes_seconds()) * 1000 + STANDSTILL_MS;
+        let is_precise_enough = state.restorable_until.zip(shown).is_some_and(|(exact, shown)| {
+            exact.since(shown) < STATUS_PRECISION_MS && Clock.now().since(exact) < max_age
+        });
+        if !is_precise_enough {
+            status.restorable_until = state.restorable_until.map(format_time);
+        }
+    }
+
+    /// The times for metrics and alerts.
+    pub fn deadlines(&self, spec: &BackupSpec) -> [Deadline; 3] {
+        let scheduled = |kind, event: &Option<BackupEvent>, schedule: &str| {
+            let last = event.as_ref().and_then(|it| parse_time(&it.time));
+            let second_time = || {
+                let schedule: Schedule = schedule.parse().ok()?;
+                schedule.next_after(schedule.next_after(last?)?)
+            };
+            Deadline { kind, last, missed_at: second_time() }
+        };
+        let (last, seconds) = (self.restorable_until, u64::from(spec.changes_seconds()));
+        let missed_at = last.filter(|_| seconds > 0).map(|it| Timestamp(it.0 + seconds * 10_000));
+        let [changes, full, drill] = Deadline::KINDS;
+        [
+            Deadline { kind: changes, last, missed_at },
+            scheduled(full, &self.status.last_full, spec.full_schedule()),
+            scheduled(drill, &self.status.last_drill, spec.drill_schedule()),
+        ]
+    }
+}
+
+fn describe_drill(drill: &DrillReport) -> String {
+    let Some(restore) = drill.restore.as_ref().filter(|_| drill.failure().is_none()) else {
+        let good =
+            drill.good.iter().map(|it| format!("{} to {}", it.first_revision, it.last_revision));
+        let good = Some(good.collect::<Vec<_>>().join(", ")).filter(|it| !it.is_empty());
+        return format!(
+            "the drill has failed: {}; revisions that are still good: {}",
+            drill.failure().unwrap_or_default(),
+            good.as_deref().unwrap_or("none")
+        );
+    };
+    let (size, seconds) = (mebibytes(restore.bytes), restore.millis.div_ceil(1000));
+    match &restore.comparison {
+        Comparison::Skipped(why) => format!("restored {size} in {seconds} s, not compared: {why}"),
+        Comparison::Equal(_) | Comparison::Different(_) => {
+            format!("restored {size} in {seconds} s, equal at revision {}", restore.revision)
+        }
+    }
+}
+
+fn mebibytes(bytes: u64) -> String {
+    format!("{} MiB", bytes.div_ceil(1 << 20))
+}
+
+/// The error with which a command of `quorate` has ended, from the end of its output.
+pub(super) fn error_in_output(output: &str, on_pod: bool) -> Option<String> {
+    let line = output.lines().rev().find_map(|it| it.strip_prefix("error: "))?;
+    Some(with_field_names(line, on_pod))
+}

@@ -1,0 +1,220 @@
+//! The choice that a person makes after a lost quorum, on one machine or on Kubernetes, and its
+//! checks (safety 40).
+//!
+//! Either way, a snapshot file is made, from the data of a node or from the backups, and a new
+//! cluster is founded from it.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::spec::{ClusterSpec, RestorePointSpec, RestoreSpec};
+use crate::cluster::{ClusterId, FoundingId, MemberList, NodeName, Observed, ReadResult, quorum};
+use crate::node::data::LogEnd;
+use crate::node::home::NodeLog;
+use crate::plan::Step;
+
+/// What each recovery adds to the revision. etcd's manual names this number as more than a cluster
+/// writes between two backups.
+const REVISION_BUMP: u64 = 1_000_000_000;
+
+/// What is left on one node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct NodeRemains {
+    /// The node's name.
+    pub node: NodeName,
+    /// Where its log ends; `None` unless the log is known to be intact and of this cluster.
+    pub log_end: Option<LogEnd>,
+    /// Whether it may have data that cannot be looked at or kept, so that a person has to give it up.
+    pub unknown: bool,
+    /// What is known of its data, in words.
+    pub data: String,
+    /// The directory or volume claim from which a recovery could read the data.
+    pub location: Option<String>,
+}
+
+impl NodeRemains {
+    /// `location` is where the data of this log is.
+    pub(super) fn of(node: NodeName, log: &NodeLog, cluster: ClusterId, location: String) -> Self {
+        let (data, log_end) = log.describe(Some(cluster));
+        let unknown = matches!(log, NodeLog::Unknown(_));
+        let location = (unknown || log_end.is_some()).then_some(location);
+        NodeRemains { node, log_end, unknown, data, location }
+    }
+
+    /// A node whose member runs, and whose data is lost when it stops.
+    pub(super) fn only_in_process(node: NodeName) -> Self {
+        let data = "lost when its member stops; try `quorate snapshot save` on it first".to_owned();
+        NodeRemains { node, log_end: None, unknown: true, data, location: None }
+    }
+}
+
+/// The data with which a recovered cluster begins.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum RecoverySource {
+    /// All entries in the log of this node.
+    Node(NodeName),
+    /// The backups of `spec.backup`.
+    Backup {
+        /// The state to restore.
+        at: RestorePointSpec,
+        /// The timeline, if the person has named one.
+        timeline: Option<u32>,
+    },
+}
+
+/// What a person has decided.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecoveryChoice {
+    /// The founding of the cluster that the person has looked at. The choice ends no other one.
+    pub founding: FoundingId,
+    /// The data to continue with.
+    pub source: RecoverySource,
+    /// The nodes whose data the person has given up.
+    #[serde(default)]
+    pub lost: BTreeSet<NodeName>,
+}
+
+/// How the snapshot file for a founding is made.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", rename_all_fields = "camelCase")]
+pub enum SnapshotOrigin {
+    /// It is exported from backups.
+    Backup(Box<RestoreSpec>),
+    /// It is extracted from a stopped member.
+    Data {
+        /// The member's data directory or volume claim.
+        location: String,
+        /// How much is added to the revision.
+        bump_revision: u64,
+    },
+}
+
+/// The cluster that is to be ended.
+#[derive(Clone, Copy, Debug)]
+pub struct LostCluster<'a> {
+    /// Its ID.
+    pub id: ClusterId,
+    /// What is left on its nodes.
+    pub nodes: &'a [NodeRemains],
+    /// The timeline to which it was last backed up, if that is known.
+    pub timeline: Option<u32>,
+    /// How many recoveries have come before this one.
+    pub earlier_recoveries: u32,
+}
+
+impl RecoveryChoice {
+    /// Checks the choice, and returns how its snapshot is made.
+    ///
+    /// # Errors
+    ///
+    /// Why it is refused, with what to do instead.
+    pub fn check(
+        &self,
+        spec: &ClusterSpec,
+        lost: LostCluster<'_>,
+    ) -> Result<SnapshotOrigin, String> {
+        let find = |name: &NodeName| {
+            let node = lost.nodes.iter().find(|it| it.node == *name);
+            node.ok_or_else(|| format!("there is no node {name}; name one from the table"))
+        };
+        self.lost.iter().try_for_each(|it| find(it).map(drop))?;
+        // The backups of a recovered cluster may end before the revisions that an earlier recovery
+        // has given out, so each recovery jumps further than the one before.
+        let bump_revision = REVISION_BUMP * (u64::from(lost.earlier_recoveries) + 1);
+        let (source, origin) = match &self.source {
+            RecoverySource::Node(name) if self.lost.contains(name) => {
+                return Err(format!("{name} is named by both --from and --lost; choose one"));
+            }
+            RecoverySource::Node(name) => {
+                let node = find(name)?;
+                let unusable = || format!("{name} cannot be used ({}); choose another", node.data);
+                let location = node.location.clone().ok_or_else(unusable)?;
+                (Some(node), SnapshotOrigin::Data { location, bump_revision })
+            }
+            RecoverySource::Backup { at, timeline } => {
+                let backup = spec.backup.as_ref();
+                let backup =
+                    backup.ok_or("the spec has no backup; add it, or recover --from a node")?;
+                // A time selects its timeline by itself.
+                let timeline = timeline.or(lost.timeline.filter(|_| at.time.is_none()));
+                let restore = RestoreSpec {
+                    from: backup.to_source(lost.id, timeline),
+                    at: Some(at.clone()),
+                    bump_revision: Some(bump_revision),
+                };
+                (None, SnapshotOrigin::Backup(Box::new(restore)))
+            }
+        };
+        let is_chosen = |it: &NodeRemains| source.is_some_and(|source| source.node == it.node);
+        for other in lost.nodes.iter().filter(|it| !is_chosen(it) && !self.lost.contains(&it.node))
+        {
+            let NodeRemains { node, data, .. } = other;
+            if other.unknown {
+                return Err(format!(
+                    "{node} ({data}) may have newer data, and may still serve clients; make sure \
+                     that it is off, and name it in --lost"
+                ));
+            }
+            if source.is_some_and(|it| other.log_end > it.log_end) {
+                return Err(format!(
+                    "{node} has a newer log; recover from it, or name it in --lost"
+                ));
+            }
+        }
+        Ok(origin)
+    }
+}
+
+/// Why the cluster may not be ended now. `step` is planned on this observation.
+pub fn find_refusal(seen: &Observed, step: &Step, nodes: &[NodeRemains]) -> Option<String> {
+    let intact = nodes.iter().filter(|it| it.log_end.is_some()).count();
+    refusal_by_answer(&seen.members).or_else(|| {
+        let may_return = intact >= quorum(nodes.len()) && !matches!(step, Step::Blocked { .. });
+        may_return.then(|| {
+            format!("most nodes have their data, and may only be starting ({step}); wait for that")
+        })
+    })
+}
+
+fn refusal_by_answer(members: &ReadResult<MemberList>) -> Option<String> {
+    match members {
+        ReadResult::Known(_) => Some("a quorum answers, so there is nothing to recover".to_owned()),
+        ReadResult::Refused(why) => {
+            Some(format!("the members do not say whether they have a quorum: {why}"))
+        }
+        ReadResult::Unknown(_) => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nodes_with_newer_or_unknown_data_have_to_be_given_up_by_name() {
+        let id = ClusterId(7);
+        let intact = |term, index| NodeLog::Intact { cluster: id, end: LogEnd { term, index } };
+        let silent = NodeLog::Unknown("silent".to_owned());
+        let nodes =
+            [("a", intact(2, 90)), ("b", intact(3, 50)), ("c", silent), ("d", NodeLog::Missing)]
+                .map(|(name, log)| NodeRemains::of(name.into(), &log, id, name.to_owned()));
+        let cluster = LostCluster { id, nodes: &nodes, timeline: None, earlier_recoveries: 1 };
+        let check = |source, lost: &[&str]| {
+            let lost = lost.iter().copied().map(NodeName::from).collect();
+            RecoveryChoice { founding: FoundingId(1), source, lost }
+                .check(&ClusterSpec::default(), cluster)
+        };
+        let from = |name: &str| RecoverySource::Node(name.into());
+        assert!(check(from("a"), &["c"]).unwrap_err().starts_with("b has a newer log"));
+        assert!(check(from("b"), &[]).unwrap_err().starts_with("c (unknown: silent) may have"));
+        assert!(check(from("c"), &["b"]).unwrap_err().starts_with("a has a newer log"));
+        assert!(check(from("d"), &["a", "b", "c"]).unwrap_err().contains("cannot be used"));
+        let backup = RecoverySource::Backup { at: RestorePointSpec::default(), timeline: None };
+        assert!(check(backup, &["c"]).unwrap_err().contains("no backup"));
+        let expected = SnapshotOrigin::Data { location: "b".into(), bump_revision: 2_000_000_000 };
+        assert_eq!(check(from("b"), &["c"]), Ok(expected));
+    }
+}

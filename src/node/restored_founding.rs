@@ -1,0 +1,102 @@
+//! Gives the only founding node of a cluster the content of a snapshot file (safety 40).
+//!
+//! The data is written beside the data directory, and takes its place by one rename. Until then the
+//! node keeps its promise, so it starts over after a crash.
+
+use std::fs::File;
+use std::io::Seek;
+use std::path::Path;
+use std::process::Stdio;
+
+use super::barrier::StartRefusal;
+use super::founders::Founders;
+use super::home::{HomeLock, NodeHome, Stamp};
+use super::prepare::{lock_data, refusal};
+use super::restore::{RestoreError, RestoreOptions, check_file, import_file, restored_state};
+use super::upstream::EtcdBinary;
+use crate::cluster::ExitKind;
+use crate::engine::mvcc::StoreError;
+use crate::render::NodeConfig;
+
+/// Restores `file` for a node that has left the founding barrier, and has only its stamp. `etcd` is
+/// the engine if it is an upstream one.
+pub(super) async fn restore_founder(
+    home: &NodeHome,
+    lock: &HomeLock,
+    config: &NodeConfig,
+    file: &Path,
+    etcd: Option<&EtcdBinary>,
+) -> Result<(), StartRefusal> {
+    let no_stamp = || refusal(ExitKind::Unknown, format!("{} has no stamp", home.dir().display()));
+    let stamp = home.read_stamp()?.ok_or_else(no_stamp)?;
+    let draft = home.empty_restore_draft()?;
+    tracing::info!(file = %file.display(), "restoring a snapshot");
+    // The state page has to be served meanwhile.
+    let (runtime, imports) = (tokio::runtime::Handle::current(), etcd.is_none());
+    let (path, dir, own_config) = (file.to_owned(), draft.clone(), config.clone());
+    let read =
+        move || runtime.block_on(read_file(&path, &own_config, imports.then_some((&dir, &stamp))));
+    let result = tokio::task::spawn_blocking(read).await;
+    result.map_err(|it| refusal(ExitKind::Unknown, it.to_string()))?.map_err(|error| {
+        let is_full = matches!(error, RestoreError::Store(StoreError::Full(_)));
+        let kind = if is_full { ExitKind::DiskFull } else { ExitKind::BadConfig };
+        refusal(kind, format!("the snapshot cannot be restored: {error}"))
+    })?;
+    if let Some(etcd) = etcd {
+        restore_with_etcdutl(etcd, config, file, &draft).await?;
+    }
+    home.commit_restore_draft(lock, &stamp, &config.initial_advertise_peer_urls)?;
+    lock_data(home, lock)?;
+    Ok(home.clear_promise(lock)?)
+}
+
+/// Checks the file, and with a `target` imports it into that directory for the embedded engine.
+async fn read_file(
+    path: &Path,
+    config: &NodeConfig,
+    target: Option<(&Path, &Stamp)>,
+) -> Result<(), RestoreError> {
+    let refuse = |why: &str| RestoreError::Refused(why.to_owned());
+    let unreadable = |it| refuse(&format!("{}: {it}", path.display()));
+    let mut file = File::open(path).map_err(unreadable)?;
+    let options = RestoreOptions::default();
+    let (summary, _) = check_file(&mut file, options)?;
+    if summary.auth.is_enabled && config.extra.get("client-cert-auth").is_none_or(|it| it != "true")
+    {
+        return Err(refuse(
+            "it has authentication enabled, and without client certificates Quorate could not log \
+             in; write tls: {} into the spec",
+        ));
+    }
+    let Some((dir, stamp)) = target else { return Ok(()) };
+    let founders = Founders::of(config).ok_or_else(|| refuse("the own name is not listed"))?;
+    file.rewind().map_err(unreadable)?;
+    let state = restored_state(&summary, options.revision_bump)?;
+    import_file(&mut file, dir, &summary, &state, stamp, founders.members).await
+}
+
+async fn restore_with_etcdutl(
+    etcd: &EtcdBinary,
+    config: &NodeConfig,
+    file: &Path,
+    dir: &Path,
+) -> Result<(), StartRefusal> {
+    let members = config.initial_cluster.iter().map(|(name, url)| format!("{name}={url}"));
+    let mut command = etcd.snapshot_tool()?;
+    command.args(["snapshot", "restore"]).arg(file).arg("--data-dir").arg(dir).args([
+        format!("--name={}", config.name),
+        format!("--initial-cluster={}", members.collect::<Vec<_>>().join(",")),
+        format!("--initial-cluster-token={}", config.initial_cluster_token),
+        format!("--initial-advertise-peer-urls={}", config.initial_advertise_peer_urls.join(",")),
+    ]);
+    let why = match command.stdin(Stdio::null()).kill_on_drop(true).output().await {
+        Ok(output) if output.status.success() => return Ok(()),
+        Ok(output) => {
+            String::from_utf8_lossy(&output.stderr).trim().lines().last().map(str::to_owned)
+        }
+        Err(error) => Some(error.to_string()),
+    };
+    let tool = command.as_std().get_program().display();
+    let what = format!("{tool} cannot restore the snapshot: {}", why.unwrap_or_default());
+    Err(refusal(ExitKind::BadConfig, what))
+}

@@ -1,0 +1,61 @@
+//! `spec.auth`: users and roles are created, changed and deleted, and the operator keeps its access.
+
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::Secret;
+use quorate::cluster::auth::{AuthPhase, AuthStatus};
+use quorate::execute::pods::bundle_of;
+use serde_json::json;
+
+use super::scenario::{Scenario, scenario};
+use super::wait::{seconds, until};
+
+async fn applied(it: &Scenario, holds: impl Fn(&AuthStatus) -> bool) -> (AuthStatus, Duration) {
+    until("spec.auth to be applied", seconds(120), async || {
+        it.settled(3).await?;
+        match it.status().await.auth {
+            Some(auth) if auth.phase == AuthPhase::Applied && holds(&auth) => Ok(auth),
+            other => Err(format!("{other:?}")),
+        }
+    })
+    .await
+}
+
+#[tokio::test]
+async fn users_and_roles_follow_the_spec_without_a_failed_write() {
+    scenario("auth", async |it| {
+        it.make(json!({"replicas": 3, "tls": {}})).await;
+        let role = json!({"name": "app", "permissions": [{"prefix": "/app/", "access": "Read"}]});
+        let alice = json!({"name": "alice", "roles": ["app"]});
+        let bob = json!({"name": "bob", "roles": ["app"], "passwordSecret": {"name": "bob"}});
+        it.patch(json!({"auth": {"roles": [role], "users": [alice, bob]}})).await;
+        until("the missing password to be named", seconds(60), async || {
+            match it.status().await.blocked {
+                Some(why) if why.reason == "AuthNotApplied" && why.message.contains("bob") => {
+                    Ok(())
+                }
+                other => Err(format!("{other:?}")),
+            }
+        })
+        .await;
+        it.store_secret("bob", json!({"password": "first"})).await;
+        let (first, _) = applied(it, |auth| auth.enabled).await;
+        let secret = it.api::<Secret>().get("c-user-alice").await.expect("alice's certificate");
+        assert!(bundle_of(&secret).0.contains_key("tls.key"));
+
+        // The version in the status is that with which the operator has logged in as bob.
+        it.store_secret("bob", json!({"password": "second"})).await;
+        let (_, took) = applied(it, |auth| auth.passwords["bob"] != first.passwords["bob"]).await;
+        println!("  a new password is in force after {took:.1?}");
+
+        let member = it.member(&it.leader().await).await;
+        it.ask_to_replace(&member.name.0).await;
+        it.replaced(&member).await;
+        it.patch(json!({"auth": {"users": [], "prune": true}})).await;
+        applied(it, |auth| auth.users.is_empty()).await;
+        it.patch(json!({"auth": {"enabled": false}})).await;
+        applied(it, |auth| !auth.enabled).await;
+        it.writer().none_failed("authentication on and off, and a new member").await;
+    })
+    .await;
+}

@@ -1,0 +1,232 @@
+//! `spec.backup`, `spec.restore` and `kubectl quorate recover`, with a real S3 server in a pod.
+
+use age::secrecy::ExposeSecret;
+use kube::ResourceExt;
+use quorate::cluster::backup::BackupStatus;
+use quorate::execute::pods::status::MemberStatus;
+use serde_json::{Value, json};
+use tokio::time::Instant;
+
+use super::bed::variable;
+use super::people::{plugin, said};
+use super::scenario::{CLUSTER, Scenario, scenario};
+use super::wait::{seconds, until};
+
+const WRITES_PER_SECOND: usize = 50;
+
+/// Starts an S3 server, and returns the store on it; `None` if there is no image of one.
+async fn start_s3(it: &Scenario) -> Option<Value> {
+    let Some(image) = variable("QUORATE_E2E_S3") else {
+        println!("SKIPPED: QUORATE_E2E_S3 names no image of an S3 server");
+        return None;
+    };
+    let metadata = json!({"name": "s3", "namespace": it.namespace, "labels": {"app": "s3"}});
+    let spec = json!({
+        "terminationGracePeriodSeconds": 0,
+        "securityContext": {"runAsNonRoot": true, "seccompProfile": {"type": "RuntimeDefault"}},
+        "volumes": [{"name": "bucket", "emptyDir": {}}],
+        "containers": [{
+            "name": "s3",
+            "image": image,
+            "args": ["--access=id", "--secret=right", "--port=:7070", "--quiet", "posix", "/data"],
+            "volumeMounts": [{"name": "bucket", "mountPath": "/data/bucket"}],
+            "securityContext": {"allowPrivilegeEscalation": false, "capabilities": {"drop": ["ALL"]}},
+        }],
+    });
+    it.bed.apply(json!({"metadata": metadata, "spec": spec}), "v1", "Pod").await;
+    let spec = json!({"clusterIP": "None", "selector": {"app": "s3"}});
+    it.bed.apply(json!({"metadata": metadata, "spec": spec}), "v1", "Service").await;
+    set_credentials(it, "right").await;
+    create_key(it, "key").await;
+    let endpoint = format!("http://s3.{}.svc:7070", it.namespace);
+    Some(json!({"s3": {"bucket": "bucket", "endpoint": endpoint, "credentialsSecret": "s3"}}))
+}
+
+async fn set_credentials(it: &Scenario, secret: &str) {
+    it.store_secret("s3", json!({"AWS_ACCESS_KEY_ID": "id", "AWS_SECRET_ACCESS_KEY": secret}))
+        .await;
+}
+
+#[allow(deprecated, reason = "this is the kind of key that age-keygen makes")]
+async fn create_key(it: &Scenario, name: &str) {
+    let key = age::x25519::Identity::generate().to_string();
+    it.store_secret(name, json!({"key.txt": key.expose_secret()})).await;
+}
+
+async fn backups_are(it: &Scenario, holds: impl Fn(&BackupStatus) -> bool) -> BackupStatus {
+    let (status, took) =
+        until("the backups", seconds(240), async || match it.status().await.backup {
+            Some(backup) if holds(&backup) => Ok(backup),
+            other => Err(format!("{other:?}")),
+        })
+        .await;
+    println!("  backup after {took:.1?}: {}", status.describe());
+    status
+}
+
+async fn is_proven(it: &Scenario) -> BackupStatus {
+    backups_are(it, |backup| backup.ready && backup.last_drill.is_some()).await
+}
+
+/// Runs `quorate` in a pod, and returns what it has printed.
+fn run_in(it: &Scenario, pod: &str, args: &[&str]) -> String {
+    let mut kubectl = std::process::Command::new("kubectl");
+    kubectl.args(["-n", &it.namespace, "exec", pod, "--", "/quorate"]).args(args);
+    let done = kubectl.output().expect("kubectl runs");
+    assert!(done.status.success(), "{args:?}: {}", String::from_utf8_lossy(&done.stderr));
+    String::from_utf8_lossy(&done.stdout).into_owned()
+}
+
+/// The revision of the member in this pod.
+async fn revision_of(it: &Scenario, pod: &str) -> u64 {
+    let metrics = it.bed.ask(&it.namespace, pod, 2379, "metrics").await.expect("its metrics");
+    let value =
+        metrics.lines().find_map(|it| it.strip_prefix("etcd_debugging_mvcc_current_revision "));
+    value.and_then(|it| it.parse().ok()).expect("a revision")
+}
+
+/// Deletes the volumes and pods of these members while the writer writes, and waits until the
+/// operator has seen that the quorum is gone.
+async fn lose(it: &Scenario, members: &[MemberStatus]) {
+    assert_eq!(it.writer().report().await.faults, [""; 0]);
+    it.pods().await.iter().for_each(|pod| it.watch.by_test(pod.uid()));
+    let mut pods = Vec::new();
+    for member in members {
+        pods.push(it.pod(&member.name.0).await);
+        it.delete_volume(member.volume.as_ref().expect("a volume")).await;
+    }
+    futures_util::future::join_all(pods.iter().map(|pod| it.delete_pod(pod))).await;
+    it.writer().pause().await;
+    until("the operator to wait for a person", seconds(180), async || {
+        match it.status().await.blocked {
+            Some(why) if why.unblock.contains("kubectl quorate recover") => Ok(()),
+            other => Err(format!("{other:?}")),
+        }
+    })
+    .await;
+    let looked = plugin(it, &["recover", CLUSTER]);
+    println!("{}", String::from_utf8_lossy(&looked.stdout));
+    assert_eq!(looked.status.code(), Some(4));
+}
+
+/// Recovers the cluster, and returns how many acknowledged writes it lacks.
+async fn recover(it: &Scenario, source: &[&str]) -> usize {
+    let (former, begun) = (it.status().await.cluster_id, Instant::now());
+    it.watch.allow_recovery();
+    said(it, &[&["recover", CLUSTER, "--yes"], source].concat());
+    it.settles(3, seconds(240)).await;
+    it.reached("recovery to three ready voters", begun, seconds(60));
+    assert_ne!(it.status().await.cluster_id, former);
+    let lost = it.writer().follow_recovery().await;
+    println!("  {lost} acknowledged writes are lost, at {WRITES_PER_SECOND} a second");
+    it.writer().resume().await;
+    it.writer().goes_on(20).await;
+    lost
+}
+
+#[tokio::test]
+async fn a_cluster_that_loses_all_volumes_comes_back_from_s3() {
+    scenario("backup", async |it| {
+        let Some(store) = start_s3(it).await else { return };
+        set_credentials(it, "wrong").await;
+        let backup = json!({"store": store, "encryption": {"identitySecret": "key"}});
+        it.make(json!({"replicas": 3, "tls": {}, "auth": {}, "backup": backup})).await;
+        let is_refused = |it: &BackupStatus| it.describe().contains("check that the credentials");
+        backups_are(it, is_refused).await;
+        let status = it.status().await;
+        assert_eq!(status.condition("BackupReady").expect("a condition").status, "False");
+        set_credentials(it, "right").await;
+        is_proven(it).await;
+        let refused = plugin(it, &["recover", CLUSTER, "--from-backup", "--yes"]);
+        assert_eq!(refused.status.code(), Some(2), "a quorum answers");
+        it.writer().goes_on(12 * WRITES_PER_SECOND).await;
+        it.writer().none_failed("a full and a drill").await;
+
+        lose(it, &status.members).await;
+        let lost = recover(it, &["--from-backup"]).await;
+        assert!(lost <= 10 * WRITES_PER_SECOND, "more than ten seconds of writes are lost");
+        let pod = is_proven(it).await.pod.expect("the pod of the job");
+        assert_eq!(run_in(it, &pod, &["backup", "list"]).matches("Cluster ").count(), 2);
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_cluster_that_loses_its_quorum_is_recovered_from_one_volume() {
+    scenario("recover", async |it| {
+        let metadata = json!({"name": "backups", "namespace": it.namespace});
+        let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
+        it.bed.apply(json!({"metadata": metadata, "spec": spec}), "v1", "PersistentVolumeClaim").await;
+        let backup = json!({
+            "store": {"volumeClaim": "backups"},
+            "fullSchedule": "* * * * *",
+            "drillSchedule": "never",
+            "resources": {"limits": {"memory": "200Mi"}},
+        });
+        it.make(json!({"replicas": 3, "backup": backup})).await;
+        let first = backups_are(it, |backup| backup.ready).await;
+        let second = backups_are(it, |backup| backup.last_full != first.last_full).await;
+        assert_eq!(second.last_drill, None);
+        let pods = it.bed.api("v1", "Pod", Some(&it.namespace));
+        let pod = pods.get(&second.pod.expect("a pod")).await.expect("the pod of the job");
+        assert_eq!(pod.data["spec"]["containers"][0]["resources"]["limits"]["memory"], "200Mi");
+
+        let (leader, mut others) = (it.leader().await, it.status().await.members);
+        let kept = it.member(&leader).await.volume.expect("a volume");
+        others.retain(|member| member.name.0 != leader);
+        lose(it, &others).await;
+        assert_eq!(recover(it, &["--from", &leader]).await, 0);
+        assert!(it.volumes().await.iter().any(|volume| volume.name_any() == kept));
+
+        it.patch(json!({"backup": null})).await;
+        until("the job to end", seconds(60), async || match it.status().await.backup {
+            None => Ok(()),
+            other => Err(format!("{other:?}")),
+        })
+        .await;
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_restore_founds_nothing_until_the_backup_is_readable() {
+    scenario("restore", async |it| {
+        let Some(store) = start_s3(it).await else { return };
+        let backup = json!({"store": store, "encryption": {"identitySecret": "key"}});
+        it.make(json!({"replicas": 3, "backup": backup})).await;
+        is_proven(it).await;
+        let pod = it.pod(&it.leader().await).await.name_any();
+        let revision = revision_of(it, &pod).await + 10;
+        it.writer().goes_on(12 * WRITES_PER_SECOND).await;
+
+        create_key(it, "other").await;
+        let mut spec = json!({"replicas": 3, "restore": {
+            "from": {"store": store, "identitySecret": "other"},
+            "at": {"revision": revision},
+            "bumpRevision": 1_000_000,
+        }});
+        it.apply_as("r", spec.clone()).await;
+        let status = async || it.object_of("r").await.and_then(|it| it.status).unwrap_or_default();
+        until("the wrong key to be named", seconds(120), async || match status().await.blocked {
+            Some(why) if why.message.contains("identitySecret") => {
+                println!("  {}: {}; {}", why.reason, why.message, why.unblock);
+                Ok(())
+            }
+            other => Err(format!("{other:?}")),
+        })
+        .await;
+        assert_eq!(status().await.cluster_id, None);
+
+        spec["restore"]["from"]["identitySecret"] = json!("key");
+        let begun = it.apply_as("r", spec).await;
+        until("three voters", seconds(240), async || it.settled_of("r", 3).await).await;
+        it.reached("restore to three ready voters", begun, seconds(60));
+        assert_ne!(status().await.cluster_id, it.status().await.cluster_id);
+        for pod in it.pods_of("r").await {
+            assert_eq!(revision_of(it, &pod.name_any()).await, revision + 1_000_000);
+            assert!(!json!(pod.spec).to_string().contains("store-credentials"));
+        }
+        it.writer().none_failed("a restore beside the cluster").await;
+    })
+    .await;
+}

@@ -1,0 +1,59 @@
+//! `spec.auth`: users and roles follow the cluster file, and `up` keeps its access.
+
+use std::fs;
+
+use crate::support::cluster::{Cluster, SOON, etcdctl};
+use crate::support::spec::write_whole;
+use crate::support::wait::eventually;
+use crate::tls::tls_endpoints;
+
+/// Repeats a command of etcdctl with the certificate in `tls/PAIR` until it prints these words.
+#[track_caller]
+fn expect(cluster: &Cluster, pair: &str, command: &str, words: &str) -> String {
+    let dir = cluster.home.path().join("tls").join(pair);
+    let flags = [("cacert", "ca.crt"), ("cert", "tls.crt"), ("key", "tls.key")]
+        .map(|(flag, file)| format!("--{flag}={}", dir.join(file).display()));
+    let args: Vec<_> = flags.iter().map(String::as_str).chain(command.split(' ')).collect();
+    eventually(&format!("{command} to print {words}"), SOON, || {
+        let text = etcdctl(3, &tls_endpoints(cluster), &args).text();
+        if text.contains(words) { Ok(text) } else { Err(text) }
+    })
+}
+
+#[test]
+fn users_and_roles_follow_the_file_and_a_member_is_replaced_with_authentication_enabled() {
+    let cluster = Cluster::declared(3);
+    let password = cluster.home.dir().join("password");
+    write_whole(&password, "first-secret\r\n");
+    let declare = |prefix: &str, alice: &str, more: &str| {
+        let role = format!("{{name: app, permissions: [{{prefix: {prefix}, access: Write}}]}}");
+        let bob = format!("{{name: bob, roles: [app], passwordFile: {}}}", password.display());
+        let auth = format!("auth: {{roles: [{role}], users: [{alice}{bob}], {more}}}");
+        cluster.declare(&["tls: {}", &auth]);
+    };
+    declare("/a/", "{name: alice, roles: [app]}, ", "");
+    cluster.up();
+    expect(&cluster, "users/alice", "put /a/1 1", "OK");
+    expect(&cluster, "users/alice", "put /b/1 1", "permission denied");
+    expect(&cluster, "client", "--user=bob:first-secret put /a/1 1", "OK");
+    expect(&cluster, "root", "user add carol:by-hand", "carol");
+
+    // What is changed while no `up` runs is found by comparison.
+    cluster.kill_up();
+    write_whole(&password, "second-secret");
+    declare("/b/", "", "");
+    fs::remove_dir_all(cluster.data("etcd2")).unwrap();
+    cluster.up();
+    cluster.told_in_order(&["remove", "promote"]);
+    expect(&cluster, "client", "--user=bob:second-secret put /b/1 1", "OK");
+    expect(&cluster, "client", "--user=bob:second-secret put /a/1 1", "permission denied");
+    expect(&cluster, "client", "--user=bob:first-secret put /b/1 1", "authentication failed");
+    expect(&cluster, "root", "user get alice", "not found");
+    expect(&cluster, "root", "user get carol", "User: carol");
+
+    declare("/b/", "", "prune: true, enabled: false");
+    expect(&cluster, "root", "user get carol", "not found");
+    expect(&cluster, "users/alice", "put /c/1 1", "OK");
+    let state = fs::read_to_string(cluster.home.path().join("auth.json")).unwrap();
+    assert!(!(cluster.printed() + &state).contains("-secret"));
+}

@@ -1,0 +1,137 @@
+//! `spec.backup`, `spec.restore` and `quorate recover` on one machine.
+
+use std::fs;
+use std::path::Path;
+
+use age::secrecy::ExposeSecret;
+use serde_json::Value;
+
+use crate::support::cluster::{Cluster, SOON, verify_at};
+use crate::support::process::kill_all_of;
+use crate::support::wait::eventually;
+use crate::support::wire;
+use crate::support::writer::PREFIX;
+
+#[allow(deprecated, reason = "this is the kind of key that age-keygen makes")]
+fn create_key(file: &Path) {
+    fs::write(file, age::x25519::Identity::generate().to_string().expose_secret()).unwrap();
+}
+
+/// Waits until the backups are up to date and have passed a drill.
+#[track_caller]
+fn wait_for_drill(cluster: &Cluster) {
+    eventually("a drill", SOON, || {
+        let ran = cluster.quorate(&["status", "-o", "json"]);
+        let backup = &serde_json::from_str::<Value>(&ran.stdout).unwrap_or_default()["backup"];
+        let has_passed = backup["ready"] == true && backup["lastDrill"].is_object();
+        if has_passed { Ok(()) } else { Err(ran.text()) }
+    });
+}
+
+/// Waits until the backups have all that the cluster has, and returns its revision.
+#[track_caller]
+fn wait_for_archive(cluster: &Cluster) -> i64 {
+    let leader = cluster.spec.client_url(&cluster.leader());
+    let revision = eventually("the revision", SOON, || wire::status(&leader)).revision;
+    eventually("the changes to be archived", SOON, || {
+        let text = cluster.quorate(&["backup", "list"]).text();
+        if text.contains(&format!(" to {revision}, ")) { Ok(revision) } else { Err(text) }
+    })
+}
+
+/// Waits until a cluster with another ID than `former` is healthy.
+#[track_caller]
+fn wait_for_new_cluster(cluster: &Cluster, former: u64) -> u64 {
+    eventually("a new cluster", SOON, || {
+        let id = cluster.list()?.cluster;
+        let (code, report) = cluster.try_status()?;
+        if id != former && code == Some(0) { Ok(id) } else { Err(format!("{report:#?}")) }
+    })
+}
+
+#[track_caller]
+fn wait_for_blocked(cluster: &Cluster) {
+    cluster.with_up(|up| up.wait_for_line("quorate recover", SOON));
+}
+
+#[test]
+fn backups_give_a_new_cluster_at_a_revision_and_bring_back_one_that_has_lost_all_data() {
+    let cluster = Cluster::declared(3);
+    let [store, key, wrong_key] = ["store", "key", "wrong"].map(|it| cluster.home.dir().join(it));
+    create_key(&key);
+    create_key(&wrong_key);
+    let source = |key: &Path| {
+        (
+            format!("store: {{path: {}}}", store.display()),
+            format!("identityFile: {}", key.display()),
+        )
+    };
+    let (to, identity) = source(&key);
+    cluster.declare(&[&format!("backup: {{{to}, encryption: {{{identity}}}, changesSeconds: 1}}")]);
+    cluster.start_up(&[]);
+    cluster.told_in_order(&["nothing is known to be restorable"]);
+    fs::create_dir(&store).unwrap();
+    wait_for_drill(&cluster);
+    let (id, writer) = (cluster.answered().cluster, cluster.writer());
+    writer.goes_on(30);
+    let written = writer.stop();
+    let revision = wait_for_archive(&cluster);
+    cluster.etcdctl_says(3, &["del", "--prefix", PREFIX]);
+    wait_for_archive(&cluster);
+
+    let copy = Cluster::declared(3);
+    let declare = |key: &Path| {
+        let (from, identity) = source(key);
+        copy.declare(&[&format!(
+            "restore: {{from: {{{from}, {identity}}}, at: {{revision: {revision}}}}}"
+        )]);
+    };
+    declare(&wrong_key);
+    let refused = copy.quorate(&["up", "-f", copy.home.manifest().to_str().unwrap()]);
+    assert_eq!(refused.code, Some(2), "{}", refused.text());
+    assert!(refused.text().contains("identityFile"), "{}", refused.text());
+    assert!(!copy.data("etcd1").exists());
+    declare(&key);
+    copy.up();
+    copy.verify_all(&written);
+    assert_ne!(copy.answered().cluster, id);
+    assert_eq!(wire::status(&copy.endpoints()[0]).unwrap().revision, revision);
+    drop(copy);
+
+    assert_eq!(cluster.quorate(&["recover", "--from-backup", "--yes"]).code, Some(2));
+    kill_all_of(&cluster.home.path());
+    for node in cluster.spec.names() {
+        fs::remove_dir_all(cluster.data(&node)).unwrap();
+    }
+    cluster.start_up(&[]);
+    wait_for_blocked(&cluster);
+    let looked = cluster.quorate(&["recover"]);
+    assert!(looked.code == Some(4) && looked.stdout.contains("--from-backup"), "{looked:#?}");
+    cluster.quorate(&["recover", "--from-backup", "--at", &revision.to_string(), "--yes"]).ok();
+    wait_for_new_cluster(&cluster, id);
+    verify_at(&cluster.endpoints(), &written);
+    assert_eq!(wire::status(&cluster.endpoints()[0]).unwrap().revision, revision + 1_000_000_000);
+    wait_for_archive(&cluster);
+}
+
+#[test]
+fn a_recovery_from_one_node_goes_on_after_up_was_killed_and_loses_no_write() {
+    let cluster = Cluster::ready(3);
+    let (id, writer) = (cluster.answered().cluster, cluster.writer());
+    writer.goes_on(30);
+    let written = cluster.verify(writer);
+    kill_all_of(&cluster.home.path());
+    for node in ["etcd1", "etcd3"] {
+        fs::remove_dir_all(cluster.data(node)).unwrap();
+    }
+    cluster.start_up(&[("QUORATE_TEST_ABORT", "recover:decided")]);
+    wait_for_blocked(&cluster);
+    assert_eq!(cluster.quorate(&["recover", "--from", "etcd1", "--yes"]).code, Some(2));
+    cluster.quorate(&["recover", "--from", "etcd2", "--yes"]);
+    cluster.up_has_aborted("recover:decided");
+    cluster.up_aborts_at("recover:after");
+    cluster.up();
+    wait_for_new_cluster(&cluster, id);
+    verify_at(&cluster.endpoints(), &written);
+    assert!(cluster.quorate(&["aside", "list"]).stdout.contains("etcd2"));
+}
