@@ -8,9 +8,10 @@ use std::process::ExitCode;
 use super::cluster_args::ClusterArg;
 use super::next_command::shell_quote;
 use super::{BadInput, last_spec};
-use crate::cluster::spec::ClusterSpec;
+use crate::cluster::spec::{AuthSpec, ClusterSpec};
 use crate::cluster::tls::{CA_FILE, TlsStatus};
 use crate::execute::certificates::unix_time;
+use crate::execute::hosts::is_host_home;
 use crate::execute::local::home::ClusterHome;
 use crate::execute::local::tls_files::write_bundle;
 use crate::tls::managed::{Authority, BundleName, Bundles, CERTIFICATE_FILE, KEY_FILE, Purpose};
@@ -64,6 +65,11 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
 
 pub(crate) fn rotate(args: RotateArgs) -> anyhow::Result<ExitCode> {
     let (home, spec, bundles) = read_cluster(&args.cluster.for_changing_command())?;
+    if is_host_home(&home) {
+        let what = "all hosts need the same CA; run `quorate create-ca --replace -f FILE` on one, \
+                    and copy its file to the others";
+        return Err(BadInput(what.to_owned()).into());
+    }
     home.request_ca_rotation(&own_authority(&spec, &bundles)?.fingerprint())?;
     if home.read_up_state()?.is_some() {
         println!("a new CA is requested; `quorate status` shows the progress");
@@ -124,6 +130,14 @@ pub(super) fn etcdctl_variables(dir: &Path) -> String {
     let present = files.into_iter().filter(|(_, file)| dir.join(file).exists());
     let assign = |(name, file)| format!("ETCDCTL_{name}={}", shell_quote(&dir.join(file)));
     present.map(assign).collect::<Vec<_>>().join(" ")
+}
+
+/// The directory of the certificate that `quorate up` offers for etcdctl.
+pub(super) fn admin_bundle_dir(spec: &ClusterSpec, home: &ClusterHome) -> PathBuf {
+    // The certificate for applications names no user, and other issuers provide none.
+    let has_users = spec.auth.as_ref().is_some_and(AuthSpec::is_enabled);
+    let needs_root = has_users || !spec.tls_issuer().is_own();
+    home.bundle_dir(if needs_root { &BundleName::Root } else { &BundleName::Client })
 }
 
 /// The state of a cluster's TLS in one line.

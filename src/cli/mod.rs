@@ -22,6 +22,7 @@ mod cluster_file;
 mod completions;
 mod copy_self;
 mod crd;
+mod create_ca;
 mod down;
 mod etcd;
 mod init;
@@ -102,6 +103,7 @@ enum Command {
     Down(down::Args),
     Replace(replace::Args),
     Cert(cert::Args),
+    CreateCa(create_ca::Args),
     RotateCa(cert::RotateArgs),
     Render(render::Args),
     Inspect(inspect::Args),
@@ -181,6 +183,7 @@ fn parse_and_run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         Command::Down(args) => down::run(args),
         Command::Replace(args) => replace::run(args),
         Command::Cert(args) => cert::run(args),
+        Command::CreateCa(args) => create_ca::run(args),
         Command::RotateCa(args) => cert::rotate(args),
         Command::Render(args) => render::run(args),
         Command::Inspect(args) => inspect::run(args),

@@ -16,16 +16,17 @@ use super::up_shared::{
     IDLE_PAUSE, UpStateWriter, nodes_in_stop_order, pause_before_next_turn, stop_nodes,
     write_home_hint,
 };
-use super::{BadInput, EXIT_HOME_LOCKED, checks, known_clusters, last_spec, next_command, view};
+use super::{
+    BadInput, EXIT_HOME_LOCKED, cert, checks, known_clusters, last_spec, next_command, view,
+};
 use crate::clock::Clock;
-use crate::cluster::spec::{AuthSpec, EtcdCluster};
+use crate::cluster::spec::EtcdCluster;
 use crate::cluster::{Observed, Wanted};
 use crate::execute::hosts::is_host_home;
 use crate::execute::local::home::{ClusterHome, ClusterHomeError};
 use crate::execute::local::process_discovery::{describe_processes, discover_processes_in};
 use crate::execute::local::{Engine, LocalError, LocalExecutor};
 use crate::execute::{Turn, take_turn};
-use crate::tls::managed::BundleName;
 
 /// Run a cluster on this machine or on several hosts, and keep it as its file describes
 ///
@@ -276,11 +277,7 @@ impl UpSession {
         let spec = &self.spec.spec;
         let (wanted, status) = Box::pin(self.executor.reconcile_tls(spec, &self.wanted)).await?;
         if let Some(status) = status {
-            // The certificate for applications names no user, and other issuers provide none.
-            let has_users = spec.auth.as_ref().is_some_and(AuthSpec::is_enabled);
-            let needs_root = has_users || !spec.tls_issuer().is_own();
-            let bundle = if needs_root { BundleName::Root } else { BundleName::Client };
-            self.screen.show_tls(&status, &self.home.bundle_dir(&bundle));
+            self.screen.show_tls(&status, &cert::admin_bundle_dir(spec, &self.home));
         }
         if wanted != self.wanted {
             self.screen.set_wanted(&wanted);

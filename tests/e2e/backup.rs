@@ -24,12 +24,15 @@ async fn start_s3(it: &Scenario) -> Option<Value> {
     let spec = json!({
         "terminationGracePeriodSeconds": 0,
         "securityContext": {"runAsNonRoot": true, "seccompProfile": {"type": "RuntimeDefault"}},
-        "volumes": [{"name": "bucket", "emptyDir": {}}],
+        "volumes": [{"name": "data", "emptyDir": {}}, {"name": "bucket", "emptyDir": {}}],
         "containers": [{
             "name": "s3",
             "image": image,
             "args": ["--access=id", "--secret=right", "--port=:7070", "--quiet", "posix", "/data"],
-            "volumeMounts": [{"name": "bucket", "mountPath": "/data/bucket"}],
+            "volumeMounts": [
+                {"name": "data", "mountPath": "/data"},
+                {"name": "bucket", "mountPath": "/data/bucket"},
+            ],
             "securityContext": {"allowPrivilegeEscalation": false, "capabilities": {"drop": ["ALL"]}},
         }],
     });

@@ -45,3 +45,4 @@ mod power;
 mod recovery;
 mod repair;
 mod rounds;
+mod security;

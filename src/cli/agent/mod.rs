@@ -16,6 +16,7 @@ use crate::cluster::Wanted;
 use crate::cluster::spec::{EtcdCluster, SpecError};
 use crate::execute::hosts::{AGENT_PORT, Agent, AgentOptions, HostSpec, Mark, is_host_home};
 use crate::execute::local::home::{ClusterHome, ClusterHomeError};
+use crate::execute::local::tls_files::shared_ca_path;
 use crate::execute::local::{Engine, home_hints, network};
 use session::AgentSession;
 
@@ -108,16 +109,10 @@ pub(super) fn check_host_spec(
         let what = "a cluster on several hosts needs their addresses".to_owned();
         return refuse("spec.replicas".to_owned(), what, "name the hosts under spec.nodes");
     }
-    let given = &spec.spec;
-    let unsupported = [
-        ("tls", given.tls.is_some()),
-        ("auth", given.auth.is_some()),
-        ("backup", given.backup.is_some()),
-        ("restore", given.restore.is_some()),
-    ];
-    if let Some((field, _)) = unsupported.into_iter().find(|it| it.1) {
-        let what = "the agents of several hosts cannot follow this".to_owned();
-        return refuse(format!("spec.{field}"), what, "leave it out");
+    if spec.spec.restore.is_some() && spec.spec.hosts.as_ref().is_some_and(|it| it.adopt.is_some())
+    {
+        let what = "an adopted cluster keeps its data".to_owned();
+        return refuse("spec.restore".to_owned(), what, "leave out either this or hosts.adopt");
     }
     for (index, name) in spec.node_names().iter().enumerate() {
         let Some(node) = wanted.nodes.get(name) else { continue };
@@ -197,7 +192,15 @@ fn is_unused(home: &ClusterHome) -> bool {
 /// Deletes the files that an agent has written into an unused home, and the home if it is then
 /// empty.
 fn discard_unused_home(home: &ClusterHome) -> anyhow::Result<()> {
-    for name in [last_spec::FILE_NAME, "cluster.json", "host.json", "up.json", "up.lock"] {
+    for name in [
+        last_spec::FILE_NAME,
+        "cluster.json",
+        "host.json",
+        "tls.json",
+        "auth.json",
+        "up.json",
+        "up.lock",
+    ] {
         let path = home.dir().join(name);
         if path.exists() {
             std::fs::remove_file(path)?;
@@ -280,7 +283,8 @@ async fn open_session(
         return Ok(Err(AgentEnd::Renamed));
     }
     let problem = spec.as_ref().err().cloned();
-    let options = AgentOptions { engine: engine.clone(), mark, trusts_data };
+    let ca_file = shared_ca_path(&canonical_file_path(file), &name);
+    let options = AgentOptions { engine: engine.clone(), mark, ca_file, trusts_data };
     let agent = Agent::open(home.clone(), spec, options)?;
     Ok(Ok(AgentSession::new(agent, home, engine, file, bytes, problem)))
 }

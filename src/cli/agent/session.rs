@@ -10,11 +10,11 @@ use crate::cli::cluster_file::{ClusterFileChange, ClusterFileWatcher};
 use crate::cli::screen::Screen;
 use crate::cli::stop_signals::StopSignals;
 use crate::cli::up_shared::{self, IDLE_PAUSE, UpStateWriter};
-use crate::cli::{BadInput, last_spec, view};
+use crate::cli::{BadInput, cert, last_spec, view};
 use crate::clock::Clock;
-use crate::cluster::{Process, Timestamp};
+use crate::cluster::{Process, Timestamp, Wanted};
 use crate::execute::Turn;
-use crate::execute::hosts::{Agent, HostObservation};
+use crate::execute::hosts::{Agent, HostObservation, ServiceStatus};
 use crate::execute::local::Engine;
 use crate::execute::local::home::{ClusterHome, ClusterHomeError};
 use crate::plan::Step;
@@ -39,6 +39,8 @@ pub(super) struct AgentSession {
     state_writer: UpStateWriter,
     /// The text of the spec that was last written into the home for other commands.
     saved_spec: Option<String>,
+    /// What the screen shows as wanted. It also changes with the stage of TLS.
+    shown_wanted: Option<Wanted>,
     /// The present problems of hosts, each with when it began, or `None` once it was printed.
     problems: BTreeMap<String, Option<Timestamp>>,
     /// The last planned step, and since when it has been planned.
@@ -63,6 +65,7 @@ impl AgentSession {
             file_watcher: ClusterFileWatcher::new(file, bytes),
             file: file.to_owned(),
             saved_spec: None,
+            shown_wanted: None,
             problems: BTreeMap::new(),
             last_step: None,
             agent,
@@ -82,6 +85,7 @@ impl AgentSession {
         if let Err(error) = self.agent.persist() {
             self.screen.report_failure(&format!("{:#}", anyhow::Error::from(error)));
         }
+        self.agent.stop_backup_job().await;
         if is_machine_shutting_down().await {
             self.screen.print_final_event("the machine is shutting down; stopping its node");
             let nodes = up_shared::nodes_in_stop_order(&self.home, None)?;
@@ -170,7 +174,9 @@ impl AgentSession {
             if self.saved_spec.replace(spec.text.clone()).is_some() {
                 self.screen.print_event("the spec has changed; following it");
             }
-            self.screen.set_wanted(&spec.wanted);
+        }
+        if self.shown_wanted.as_ref() != Some(&spec.wanted) {
+            self.screen.set_wanted(self.shown_wanted.insert(spec.wanted.clone()));
         }
         self.state_writer.write(&self.home, step, self.screen.spec_problem(), self.agent.local())
     }
@@ -199,6 +205,11 @@ impl AgentSession {
                 self.problems.insert(line, since);
             }
         }
+        let ServiceStatus { tls, auth, backup } = self.agent.service_status();
+        if let Some(tls) = tls {
+            self.screen.show_tls(tls, &cert::admin_bundle_dir(&observer.spec().given, &self.home));
+        }
+        self.screen.show_security(auth.as_ref(), backup.as_ref());
         let members = view::member_views(&turn.seen, &observation.statuses());
         self.screen.show_turn(&observer.spec().wanted, turn, &members);
     }

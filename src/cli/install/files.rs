@@ -11,6 +11,7 @@ use anyhow::Context as _;
 use super::Installation;
 use crate::cli::BadInput;
 use crate::execute::local::Engine;
+use crate::execute::local::tls_files::shared_ca_path;
 use crate::node::home::{create_dirs, replace_file};
 
 /// The cluster file that the unit names.
@@ -31,11 +32,12 @@ const ENGINE_LINE_PREFIX: &str = "Environment=ENGINE_OPTION=--engine=";
 
 const EXECUTABLE_MODE: u32 = 0o755;
 const TEXT_MODE: u32 = 0o644;
+const SECRET_MODE: u32 = 0o600;
 
 /// One change of the file system.
 pub(super) enum Change {
     CreateDir(PathBuf),
-    Write { path: &'static str, content: Vec<u8>, mode: u32 },
+    Write { path: PathBuf, content: Vec<u8>, mode: u32 },
     Remove(&'static str),
 }
 
@@ -43,6 +45,10 @@ pub(super) enum Change {
 pub(super) fn plan_changes(installation: &Installation) -> anyhow::Result<Vec<Change>> {
     let homes_dir = installation.home.dir().parent().filter(|it| !it.is_dir());
     let mut changes = Vec::from_iter(homes_dir.map(|it| Change::CreateDir(it.to_owned())));
+    if let Some(ca) = &installation.ca {
+        let path = shared_ca_path(Path::new(CLUSTER_FILE), &installation.wanted.name);
+        changes.extend(Change::write(path, ca.as_str(), SECRET_MODE));
+    }
     changes.extend(Change::write(CLUSTER_FILE, installation.text.as_str(), TEXT_MODE));
     changes.extend(Change::write(ENGINE_DROP_IN, engine_drop_in(&installation.engine)?, TEXT_MODE));
 
@@ -88,19 +94,19 @@ fn engine_drop_in(engine: &Engine) -> Result<String, BadInput> {
 impl Change {
     /// The change that gives a file this content; `None` if it has it. An equal binary must not be
     /// written again, because its new modification time would make the agent restart its node.
-    fn write(path: &'static str, content: impl Into<Vec<u8>>, mode: u32) -> Option<Change> {
-        let content = content.into();
+    fn write(path: impl AsRef<Path>, content: impl Into<Vec<u8>>, mode: u32) -> Option<Change> {
+        let (path, content) = (path.as_ref(), content.into());
         let owner_bits = mode & 0o700;
         let is_in_place = fs::read(path).is_ok_and(|it| it == content)
             && fs::metadata(path)
                 .is_ok_and(|it| it.permissions().mode() & owner_bits == owner_bits);
-        (!is_in_place).then_some(Change::Write { path, content, mode })
+        (!is_in_place).then(|| Change::Write { path: path.to_owned(), content, mode })
     }
 
     pub(super) fn make(&self) -> io::Result<()> {
         match self {
             Change::CreateDir(path) => create_dirs(path),
-            Change::Write { path, content, mode } => install_file(Path::new(path), content, *mode),
+            Change::Write { path, content, mode } => install_file(path, content, *mode),
             Change::Remove(path) => fs::remove_file(path),
         }
     }
@@ -110,7 +116,7 @@ impl fmt::Display for Change {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Change::CreateDir(path) => write!(f, "create {}", path.display()),
-            Change::Write { path, .. } => write!(f, "write {path}"),
+            Change::Write { path, .. } => write!(f, "write {}", path.display()),
             Change::Remove(path) => write!(f, "remove {path}"),
         }
     }

@@ -12,7 +12,7 @@ mod systemd;
 mod this_host;
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::Context as _;
@@ -24,7 +24,9 @@ use crate::cluster::spec::SpecError;
 use crate::cluster::{NodeName, Wanted};
 use crate::execute::hosts::{HostSpec, RunningEtcd, is_host_home};
 use crate::execute::local::home::ClusterHome;
+use crate::execute::local::tls_files::{read_shared_ca, shared_ca_path};
 use crate::execute::local::{Engine, network};
+use crate::tls::managed::{AUTHORITY_FILE, BundleName};
 
 /// Check this host, and run its agent under systemd
 ///
@@ -65,6 +67,8 @@ struct Installation {
     wanted: Wanted,
     /// The text of the cluster file, with its comments.
     text: String,
+    /// The text of the CA file beside it, if there is one.
+    ca: Option<String>,
     /// The nodes whose addresses belong to this machine; never empty.
     own_nodes: BTreeSet<NodeName>,
     home: ClusterHome,
@@ -145,7 +149,25 @@ async fn check_input(
     checks::check_settings(&engine, &wanted, &home, source).await?;
     checks::warn_of_ignored_settings(&engine, &wanted);
     let text = source.map(|it| it.text.to_owned()).unwrap_or_default();
-    Ok(Installation { wanted, text, own_nodes, home, engine, adopted })
+    let ca = source.map(|it| read_ca(&host_spec, it.path, &home)).transpose()?.flatten();
+    Ok(Installation { wanted, text, ca, own_nodes, home, engine, adopted })
+}
+
+/// Reads the CA beside the cluster file. It may be missing if the cluster needs none, or if this
+/// host has it already.
+fn read_ca(spec: &HostSpec, file: &Path, home: &ClusterHome) -> Result<Option<String>, BadInput> {
+    let uses_tls = spec.given.tls_goal().is_some_and(|it| it.uses_tls());
+    if !uses_tls || !spec.given.tls_issuer().is_own() {
+        return Ok(None);
+    }
+    let [given, installed] =
+        [file, Path::new(files::CLUSTER_FILE)].map(|it| shared_ca_path(it, &spec.wanted.name));
+    let ca = read_shared_ca(&given).map_err(|it| BadInput(it.0))?;
+    if ca.is_none() && !installed.exists() && !home.bundle_dir(&BundleName::Ca).exists() {
+        let fix = "run `quorate create-ca` once, and copy its file to every host";
+        return Err(BadInput(format!("spec.tls needs {}; {fix}", given.display())));
+    }
+    Ok(ca.and_then(|mut it| it.0.remove(AUTHORITY_FILE)))
 }
 
 /// The running etcds that the file adopts on this host. There are none after the adoption, and none

@@ -27,7 +27,7 @@ pub(super) async fn recover(
     join: Option<String>,
 ) -> anyhow::Result<ExitCode> {
     if args.from_backup {
-        let what = "--from-backup is not available on several hosts; see docs/recover.md";
+        let what = "on several hosts, backups are restored with spec.restore; see docs/recover.md";
         return Err(BadInput(what.to_owned()).into());
     }
     let Some(founding) = home.read_record()?.and_then(|it| it.record.founding) else {

@@ -8,7 +8,7 @@ use super::agent::Agent;
 use super::founding::FoundingStep;
 use super::observation::{HostObservation, keep_peer_ports_without_quorum};
 use super::page::NodePage;
-use super::spec::{HostSpec, NumberedSpec, SpecNumber};
+use super::spec::HostSpec;
 use super::survey::Survey;
 use super::takeover::takeover_step;
 use crate::clock::Clock;
@@ -205,7 +205,9 @@ impl Agent {
             && host.spec.as_ref().is_some_and(|it| host.file.is_open(it))
             && let Ok(file) = HostSpec::parse(&host.file.text)
         {
+            let tls = wanted.options.tls.take();
             wanted.options = file.wanted.options;
+            wanted.options.tls = tls;
         }
         wanted
     }
@@ -255,7 +257,8 @@ impl Agent {
     }
 
     async fn take_part_in_founding(&mut self, step: &FoundingStep) -> Result<Outcome, HostError> {
-        let HostSpec { text, wanted, .. } = self.observer.spec().clone();
+        let (first, wanted) =
+            (self.observer.spec().to_first(), self.observer.spec().wanted.clone());
         let founding = match step {
             FoundingStep::Other(_) => return Ok(Outcome::Done),
             FoundingStep::Start(nodes, id) => return self.start_founders(nodes, *id).await,
@@ -274,11 +277,14 @@ impl Agent {
                     self.persist()?;
                     return Ok(not_now(member.to_string()));
                 }
+                if let Some(refusal) = self.export_backup().await {
+                    return Ok(refusal);
+                }
                 draw_founding(&wanted)?
             }
         };
         self.observer.record.founding = Some(founding);
-        self.observer.host.spec = Some(NumberedSpec { number: SpecNumber::default(), text });
+        self.observer.host.spec = Some(first);
         self.persist()?;
         if matches!(step, FoundingStep::Adopt(_)) {
             return Ok(Outcome::Done);
@@ -291,6 +297,9 @@ impl Agent {
         nodes: &[NodeName],
         id: FoundingId,
     ) -> Result<Outcome, HostError> {
+        if let Some(refusal) = self.export_backup().await {
+            return Ok(refusal);
+        }
         self.options.mark.write(self.observer.host.host_id).map_err(HostError::Mark)?;
         for node in nodes {
             self.record_programs(node)?;
@@ -301,7 +310,7 @@ impl Agent {
 
 fn draw_founding(wanted: &Wanted) -> Result<Founding, HostError> {
     // No agent knows when another starts its node, so all count as started at once.
-    let started = wanted.nodes.keys().cloned().collect();
+    let started = wanted.at_founding().nodes.keys().cloned().collect();
     Ok(Founding { started, ..Founding::new(FoundingId(getrandom::u64()?), wanted) })
 }
 

@@ -2,6 +2,7 @@
 //! then takes the planned step if that step is its own.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 
 use super::HostError;
 use super::adoption::adopt::AdoptionCheck;
@@ -11,10 +12,10 @@ use super::observation::HostObservation;
 use super::observer::HostObserver;
 use super::page::{AgedLedgerEntry, AgedRequest, HostPage, PAGE_FORMAT};
 use super::server::PageServer;
-use super::spec::{HostSpec, NumberedSpec, Proposal, SpecNumber};
+use super::services::Services;
+use super::spec::{HostSpec, Proposal};
 use super::survey::{ANSWER_TIMEOUT, NoPage, Survey};
 use super::takeover::LeaderWatch;
-use crate::client::peer;
 use crate::clock::Clock;
 use crate::cluster::{NodeName, Process, Timestamp};
 use crate::execute::local::home::{ClusterHome, RecordFile};
@@ -33,6 +34,8 @@ pub struct AgentOptions {
     pub engine: Engine,
     /// Where the host records, outside of the home, that it has had a home.
     pub mark: Mark,
+    /// The file with the cluster's own CA.
+    pub ca_file: PathBuf,
     /// Whether a node may start from data that lacks acknowledged writes, until a quorum answers.
     pub trusts_data: bool,
 }
@@ -50,6 +53,7 @@ pub struct Agent {
     pub(super) adoption_check: Option<AdoptionCheck>,
     /// What the agent has done besides the planner's steps, until it is printed.
     pub(super) events: Vec<String>,
+    pub(super) services: Services,
     /// Whether a quorum has answered in the last observation.
     has_quorum: bool,
     server: PageServer,
@@ -103,6 +107,7 @@ impl Agent {
             started_at: Clock.steady_now(),
             adoption_check: None,
             events: Vec::new(),
+            services: Services::default(),
             has_quorum: false,
             server: PageServer::default(),
             leader_watch: LeaderWatch::default(),
@@ -169,7 +174,9 @@ impl Agent {
             observation = self.observe().await?;
         }
         let step = self.plan(&observation);
-        let outcome = self.carry_out(&observation, &step).await?;
+        let outcome = self.carry_out(&observation, &step).await;
+        Box::pin(self.follow_spec(&observation, &step)).await;
+        let outcome = outcome?;
         self.last_step = match &outcome {
             Outcome::Done => step.to_string(),
             Outcome::NotNow(why) => format!("{step}: not now, {why}"),
@@ -187,8 +194,10 @@ impl Agent {
         self.reload_record()?;
         self.observer.update_own_addresses().await?;
         self.look_for_etcd_to_adopt().await?;
-        self.problems = Vec::from_iter(self.server.follow_addresses(&self.observer.source));
+        self.renew_certificates();
+        self.problems = Vec::from_iter(self.server.follow(&self.observer));
         let observation = self.observer.observe().await?;
+        self.services.note_other_hosts(&observation.survey);
         let (survey, now) = (&observation.survey, observation.observed.now);
         self.observer.source.lock().authority.observe(survey.leading_term(), now);
         self.leader_watch.observe(survey, now);
@@ -279,13 +288,13 @@ impl Agent {
     /// Finds out which engines of this host answer. An upstream etcd that is starting answers only
     /// on its peer port, and must not count as silent.
     async fn note_answering_nodes(&mut self, survey: &Survey) {
-        let mut answering = BTreeSet::new();
+        let (mut answering, peers) = (BTreeSet::new(), &self.observer.certificates.peer_client);
         for (name, place) in survey.places.iter().filter(|(_, it)| survey.is_own(it)) {
             let Ok(node) = survey.node_at(place) else { continue };
             if matches!(node.process, Process::Running { .. })
                 && node.exit.is_none()
                 && (survey.statuses.contains_key(name)
-                    || peer::version(&place.peer_url, ANSWER_TIMEOUT / 2).await.is_ok())
+                    || peers.version(&place.peer_url, ANSWER_TIMEOUT / 2).await.is_ok())
             {
                 answering.insert(place.node.clone());
             }
@@ -304,9 +313,7 @@ impl Agent {
         let successor = match &host.spec {
             Some(in_force) => in_force.successor(term, applied, &survey.voters_files()),
             // Every host has lost its `host.json`, so the files are all that is left.
-            None => {
-                Some(NumberedSpec { number: SpecNumber::default(), text: host.file.text.clone() })
-            }
+            None => HostSpec::parse(&host.file.text).ok().as_ref().map(HostSpec::to_first),
         };
         let Some(spec) = successor.filter(|it| HostSpec::parse(&it.text).is_ok()) else {
             return false;
@@ -319,6 +326,9 @@ impl Agent {
     fn founding_veto(&self) -> Option<String> {
         if self.observer.spec().adopted_cluster.is_some() {
             return self.adoption_veto();
+        }
+        if let Some(why) = self.observer.certificates.error() {
+            return Some(why.clone());
         }
         let (mark, home) = (&self.options.mark, self.observer.home.dir().display());
         if let Some(member) = &self.observer.host.unmanaged_member {
@@ -353,6 +363,8 @@ impl Agent {
         let requests = record.requests.iter().map(|(node, it)| {
             (node.clone(), AgedRequest { member: it.member, age_ms: now.since(it.at) })
         });
+        let problems = self.problems.iter().chain(self.services.problems());
+        let problems = problems.chain(self.observer.certificates.error());
         let page = HostPage {
             format: PAGE_FORMAT,
             version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -380,11 +392,13 @@ impl Agent {
                 .map(|(a, at)| (a.clone(), now.since(*at)))
                 .collect(),
             unattended_leader: self.leader_watch.unattended_leader(now),
-            problems: self.problems.iter().cloned().chain(self.short_logs.problems()).collect(),
+            problems: problems.cloned().chain(self.short_logs.problems()).collect(),
             ledger: ledger.collect(),
             adopted: record.adopted.clone(),
             requests: requests.collect(),
             members: host.members.clone(),
+            certificates: self.services.certificates.clone(),
+            backup: self.services.own_backup.clone(),
         };
         let mut source = self.observer.source.lock();
         source.nodes.short_logs = self.short_logs.members().collect();

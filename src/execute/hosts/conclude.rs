@@ -10,7 +10,7 @@
 
 use std::collections::BTreeMap;
 
-use super::page::NodePage;
+use super::page::{NodePage, StartSettings};
 use super::survey::{Place, Survey};
 use crate::client::Status;
 use crate::cluster::{
@@ -19,7 +19,7 @@ use crate::cluster::{
 };
 use crate::execute::history::ObservationHistory;
 use crate::node::home::ServiceState;
-use crate::render::client_listen_urls;
+use crate::render::node_config;
 
 /// How long a member has to answer on a host whose agent runs no node before its home counts as
 /// deleted. For a moment this is normal, because the two are not asked at exactly the same time.
@@ -174,17 +174,10 @@ impl<'a> Facts<'a> {
         let survey = self.survey;
         let runs = matches!(page.process, Process::Running { .. });
         let started = page.started_with.as_ref();
-        let is_outdated = self.wanted.nodes.get(name).is_some_and(|wanted| {
-            let listen =
-                client_listen_urls(&wanted.client_urls, self.wanted.options.client_listen_ip);
-            started.map_or(runs, |it| {
-                page.has_newer_program
-                    || !it.peer_urls.contains(&wanted.peer_url)
-                    || it.client_urls != wanted.client_urls
-                    || it.listen_client_urls.as_ref().is_some_and(|it| *it != listen)
-                    || it.settings != self.wanted.options.settings()
-            })
-        });
+        let is_outdated = self.wanted.nodes.contains_key(name) && {
+            let wanted = StartSettings::of(node_config(self.wanted, &[], name, ""));
+            started.map_or(runs, |it| page.has_newer_program || it.differ_from(&wanted))
+        };
         let founding = self.record.founding.as_ref().filter(|_| survey.members.known().is_some());
         let process = if founding.is_some_and(|it| page.resumes_founding(it.id)) {
             // Its agent is about to start it, so its empty disk is no evidence.

@@ -9,7 +9,8 @@
 //! makes a new one, so it can still take part in the earlier founding if an engine of that one
 //! turns out to have started.
 //!
-//! A file that adopts a running cluster takes the first two steps only (safety 38).
+//! A file that adopts a running cluster takes the first two steps only (safety 38). With
+//! `spec.restore`, only the first node is started, and the others join it (safety 40).
 
 use super::page::HostPage;
 use super::spec::HostSpec;
@@ -36,7 +37,7 @@ pub(super) enum FoundingStep {
 impl FoundingStep {
     /// The same as a step of the planner, for people.
     pub(super) fn to_step(&self, wanted: &Wanted) -> Step {
-        let nodes = wanted.nodes.keys().cloned().collect();
+        let nodes = wanted.at_founding().nodes.keys().cloned().collect();
         match self {
             FoundingStep::Draw | FoundingStep::Join(_) => Step::Found { nodes, founding: None },
             FoundingStep::Start(_, id) => Step::Found { nodes, founding: Some(*id) },
@@ -73,7 +74,7 @@ pub(super) fn next_step(
         let is_for_file = |it: &&HostPage| it.spec.as_ref().is_some_and(|it| it.text == file.text);
         survey.page_at(place).ok().filter(is_for_file)?.founding.as_ref()
     };
-    let what = WaitReason::Starting(file.wanted.nodes.keys().cloned().collect());
+    let what = WaitReason::Starting(file.wanted.at_founding().nodes.keys().cloned().collect());
     let wait = FoundingStep::Other(Step::Wait { what, since: None });
     // If the first host was reinstalled, it continues with the founding that the others show.
     let chosen = places.iter().find_map(founding_at);
@@ -95,7 +96,8 @@ pub(super) fn next_step(
     };
     let is_stopped =
         |it: &&&Place| survey.node_at(it).is_ok_and(|it| it.process == Process::Stopped);
-    let stopped: Vec<_> = own_places().filter(is_stopped).map(|it| it.node.clone()).collect();
+    let founders = own_places().filter(|it| founding.nodes.contains_key(&it.node));
+    let stopped: Vec<_> = founders.filter(is_stopped).map(|it| it.node.clone()).collect();
     if stopped.is_empty() || !places.iter().all(has_chosen) {
         return wait;
     }
@@ -153,6 +155,11 @@ fn check_host(file: &HostSpec, place: &Place, survey: &Survey) -> Result<(), Str
     }
     if page.is_upstream && survey.pages().any(|it| !it.is_upstream) {
         return Err("it runs an upstream etcd and others do not; give all the same --engine".into());
+    }
+    if file.first_stage().uses_tls()
+        && survey.pages().any(|it| it.issuing_ca() != page.issuing_ca())
+    {
+        return Err("the hosts do not all have the same CA; copy it again".into());
     }
     let node = survey.node_at(place)?;
     match (&node.process, &node.disk) {

@@ -9,6 +9,7 @@
 //! conclude   turn the answers into the planner's observation
 //! agent      persist what was learned, and publish it on the own page
 //! act        plan, and carry out the step if it falls to this agent
+//! services   look after TLS, users and backups
 //! ```
 //!
 //! The first three are joined in `observer`, which commands such as `quorate status` use too.
@@ -19,6 +20,7 @@
 mod act;
 mod adoption;
 mod agent;
+mod agent_client;
 mod conclude;
 mod files;
 mod founding;
@@ -31,10 +33,12 @@ mod page;
 mod recovery;
 mod report;
 mod server;
+mod services;
 mod spec;
 mod survey;
 pub mod systemd;
 mod takeover;
+mod tls;
 
 use std::error::Error as _;
 use std::path::PathBuf;
@@ -47,6 +51,7 @@ pub use observer::HostObserver;
 pub use page::AGENT_PORT;
 pub use recovery::{RecoveryAction, RecoveryNode, RecoveryOptions, RecoveryRequest};
 pub use report::HostView;
+pub use services::ServiceStatus;
 pub use spec::HostSpec;
 
 use super::local::LocalError;

@@ -63,6 +63,10 @@ impl HostObservation {
             }
         }
         match self.next_step(&spec.wanted) {
+            _ if spec.wanted.options.tls.is_some() => {
+                Err("nobody would renew its certificates; take tls out of the spec first"
+                    .to_owned())
+            }
             _ if spec.is_paused => Err("the cluster is paused; end the pause first".to_owned()),
             Step::Done => Ok(()),
             step => Err(format!("the cluster is not as wanted ({step}); see `quorate status`")),

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use super::HostError;
+use super::agent_client::AgentClient;
 use super::conclude::{Facts, Interpreter};
 use super::files::{ApplyRequest, HostFile};
 use super::founding;
@@ -18,17 +19,20 @@ use super::page::NodePage;
 use super::recovery::rejoin::NewerLog;
 use super::report::{self, HostView};
 use super::server::PageSource;
-use super::spec::{HostSpec, Proposal, SpecNumber};
+use super::spec::{HostSpec, NumberedSpec, Progress, Proposal, SpecRank};
 use super::survey::{Places, Survey, SurveyScope, Surveyor, find_places};
 use crate::clock::Clock;
+use crate::cluster::tls::TlsMode;
 use crate::cluster::{
     ClusterRecord, Disk, Founding, NodeName, Observed, Process, Timestamp, Wanted, quorum,
 };
+use crate::execute::certificates::Certificates;
 use crate::execute::local::home::ClusterHome;
 use crate::execute::local::network::host_of;
 use crate::execute::membership::record_cluster_id;
 use crate::node::home::ProcessRef;
 use crate::plan::authority::Authority;
+use crate::tls::managed::BundleName;
 
 /// How often the machine's addresses are looked up while the host has a node.
 const ADDRESS_CHECK_INTERVAL_MS: u64 = 3_000;
@@ -45,12 +49,15 @@ pub struct HostObserver {
     pub(super) record: ClusterRecord,
     pub(super) source: Arc<Mutex<PageSource>>,
     pub(super) newer_log: Option<NewerLog>,
+    /// The certificates with which this host calls members and agents.
+    pub(super) certificates: Certificates,
+    pub(super) agents: AgentClient,
     /// The spec in force, or this host's file until the cluster is founded.
     spec: HostSpec,
     /// Whether an engine of the cluster has run, according to the last survey.
     is_founded: bool,
     /// The last spec that was seen on the pages of most voters.
-    committed_spec: Option<SpecNumber>,
+    committed_spec: Option<SpecRank>,
     addresses_checked_at: Option<Timestamp>,
     /// The client URL with which each node runs, according to the last page of its agent.
     client_urls: BTreeMap<NodeName, String>,
@@ -71,8 +78,10 @@ impl HostObserver {
         let spec = HostSpec::parse(host.spec.as_ref().map_or(&host.file.text, |it| &it.text))?;
         let mut source = PageSource::new(OwnNodes::new(home.clone()));
         source.nodes.is_releasing = spec.is_releasing;
-        Ok(HostObserver {
+        let mut observer = HostObserver {
             spec,
+            certificates: Certificates::default(),
+            agents: AgentClient::default(),
             newer_log: None,
             record: home.read_record()?.map(|it| it.record).unwrap_or_default(),
             home,
@@ -85,7 +94,39 @@ impl HostObserver {
             surveyor: Surveyor::new(),
             interpreter: Interpreter::default(),
             tracker: MemberTracker::default(),
-        })
+        };
+        observer.follow_progress();
+        Ok(observer)
+    }
+
+    /// How far the cluster has come with the spec that [`Self::spec`] returns.
+    pub(super) fn progress(&self) -> Progress {
+        let in_force = self.host.spec.as_ref().filter(|it| it.text == self.spec.text);
+        in_force.map_or_else(|| self.spec.to_first().progress, |it| it.progress.clone())
+    }
+
+    /// Brings the wanted nodes into the present stage of TLS, and into that of a restore.
+    fn follow_progress(&mut self) {
+        let stage = self.progress().stage;
+        self.agents.requires_tls = stage.peer == TlsMode::Required;
+        self.spec.wanted = self.home.wanted_in_stage(&self.spec.wanted, &stage);
+        self.spec.wanted.is_restored = match &self.record.founding {
+            Some(founding) if self.is_founded => {
+                founding.is_restore() && founding.cluster.is_none()
+            }
+            _ => self.spec.given.restore.is_some(),
+        };
+    }
+
+    /// Reads this host's certificates. If that fails, the calls that need them do too.
+    pub(super) fn load_certificates(&mut self) {
+        let names = [BundleName::Members, BundleName::Root];
+        let Ok(bundles) = self.home.read_bundles(names.into()) else { return };
+        if self.certificates.replace(bundles.completed_from(&self.certificates.bundles), None) {
+            self.surveyor.set_tls(&self.certificates.root);
+            self.agents.with_certificate = Some(self.certificates.peer_client.clone());
+            self.source.lock().nodes.cas.clone_from(&self.certificates.cas);
+        }
     }
 
     /// The spec in force, or this host's file until the cluster is founded.
@@ -124,6 +165,7 @@ impl HostObserver {
 
     /// Asks all hosts. The nodes are compared with `wanted`, or else with the spec in force.
     async fn observe_for(&mut self, wanted: Option<&Wanted>) -> Result<HostObservation, HostError> {
+        self.load_certificates();
         let mut surveys = 0;
         let survey = loop {
             self.update_own_addresses().await?;
@@ -160,9 +202,9 @@ impl HostObserver {
     /// have done so with a newer one. No later lead agent then goes back to an older spec (safety
     /// 33).
     fn check_spec_committed(&mut self, survey: &Survey) -> bool {
-        let (own, voters) = (self.host.spec.as_ref().map(|it| it.number), survey.voters());
+        let (own, voters) = (self.host.spec.as_ref().map(NumberedSpec::rank), survey.voters());
         let pages = voters.iter().filter_map(|it| survey.page_of(*it));
-        let stored = pages.filter(|page| page.spec_number() == own).count();
+        let stored = pages.filter(|page| page.spec_rank() == own).count();
         if stored >= quorum(voters.len()) {
             self.committed_spec = own;
         }
@@ -170,7 +212,7 @@ impl HostObserver {
         // lets a replacement go on if one of the two remaining voters loses its agent.
         self.committed_spec == own
             && stored >= voters.len().div_ceil(2).max(1)
-            && survey.pages().all(|page| page.spec_number() <= own)
+            && survey.pages().all(|page| page.spec_rank() <= own)
     }
 
     /// Asks the agents to make `spec` the successor of the spec in force, for as long as `process`
@@ -243,6 +285,7 @@ impl HostObserver {
             own_nodes,
             own_addresses,
             own_page,
+            agents: &self.agents,
         };
         self.surveyor.survey(scope, begun_at).await
     }
@@ -250,9 +293,9 @@ impl HostObserver {
     /// Takes the founding, the newest spec and the records from the pages.
     fn learn_from(&mut self, survey: &Survey) -> Result<(), HostError> {
         let client_urls = survey.places.iter().filter_map(|(name, place)| {
-            let url = survey.node_at(place).ok()?.started_with.as_ref()?.client_urls.first()?;
+            let url = survey.node_at(place).ok()?.started_with.as_ref()?.reconciler_url()?;
             // A clone shows the URL of its original, whose answers must not count for it.
-            (host_of(url) == Some(&place.address)).then(|| (name.clone(), url.clone()))
+            (host_of(&url) == Some(&place.address)).then(|| (name.clone(), url))
         });
         self.client_urls = client_urls.collect();
         self.learn_founding(survey);
@@ -271,7 +314,7 @@ impl HostObserver {
             // A spec that only a newer release can read is not taken. This agent then goes on
             // running its node, but does not act as the lead agent.
             if let Some(spec) = &page.spec
-                && self.host.spec.as_ref().is_none_or(|own| own.number < spec.number)
+                && self.host.spec.as_ref().is_none_or(|own| own.rank() < spec.rank())
                 && HostSpec::parse(&spec.text).is_ok()
             {
                 self.host.spec = Some(spec.clone());
@@ -284,6 +327,7 @@ impl HostObserver {
             self.source.lock().nodes.is_releasing = self.spec.is_releasing;
             self.forget_own_addresses();
         }
+        self.follow_progress();
         Ok(())
     }
 

@@ -50,6 +50,8 @@ pub(super) struct OwnNodes {
     pub(super) short_logs: BTreeSet<MemberId>,
     /// Whether the spec in force gives the nodes to systemd.
     pub(super) is_releasing: bool,
+    /// The fingerprints of the CAs that the nodes are to trust.
+    pub(super) cas: BTreeSet<String>,
     /// The binaries with which a node would be started now. Empty outside of an agent.
     programs: Vec<PathBuf>,
     unreported_exits: UnreportedExits,
@@ -66,6 +68,7 @@ impl OwnNodes {
             stopping: None,
             short_logs: BTreeSet::new(),
             is_releasing: false,
+            cas: BTreeSet::new(),
             programs: Vec::new(),
             unreported_exits: UnreportedExits::default(),
             history: ObservationHistory::default(),
@@ -114,7 +117,9 @@ impl OwnNodes {
             service,
             data_gone: node.is_data_gone(),
             read_mib: node.read_mib(),
-            has_newer_program: self.has_newer_program(home.dir()),
+            has_newer_program: self.has_newer_program(home.dir())
+                || node.tls().is_some_and(|it| it.needs_restart(&self.cas)),
+            tls: node.tls().cloned(),
             answers_locally: self.answering.contains(name),
             disk: match node.disk {
                 Disk::Holds(log) if self.short_logs.contains(&log.member) => Disk::Stale { log },
@@ -123,12 +128,7 @@ impl OwnNodes {
             process,
             stamp: node.stamp,
             promised: node.promised,
-            started_with: node.config.map(|it| StartSettings {
-                peer_urls: it.initial_advertise_peer_urls,
-                client_urls: it.advertise_client_urls,
-                listen_client_urls: Some(it.listen_client_urls),
-                settings: it.extra,
-            }),
+            started_with: node.config.map(StartSettings::of),
         }
     }
 

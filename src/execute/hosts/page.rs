@@ -9,12 +9,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::recovery::Recovery;
-use super::spec::{NumberedSpec, Proposal, SpecNumber};
+use super::spec::{NumberedSpec, Proposal, SpecRank};
+use crate::cluster::backup::BackupStatus;
+use crate::cluster::tls::{TlsReport, with_scheme};
 use crate::cluster::{
     DataOwner, Disk, ExitKind, Founding, FoundingId, HostId, LedgerReason, MemberId, NodeName,
     Process,
 };
 use crate::node::home::ServiceState;
+use crate::render::NodeConfig;
 
 /// The port on which agents serve their pages.
 pub const AGENT_PORT: u16 = 2378;
@@ -79,11 +82,30 @@ pub(super) struct HostPage {
     pub(super) adopted: BTreeSet<MemberId>,
     pub(super) requests: BTreeMap<NodeName, AgedRequest>,
     pub(super) members: KnownMembers,
+    /// The host's certificates; `None` if its cluster needs none.
+    pub(super) certificates: Option<HostCertificates>,
+    /// The state of the host's backup job; `None` if the job of another host does the work.
+    pub(super) backup: Option<BackupStatus>,
+}
+
+/// The certificates of one host. CAs are named by their fingerprints.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(super) struct HostCertificates {
+    /// The CA that issues them; `None` if that fails.
+    pub(super) ca: Option<String>,
+    /// The same, once the host's nodes have loaded its certificates.
+    pub(super) ca_in_use: Option<String>,
 }
 
 impl HostPage {
-    pub(super) fn spec_number(&self) -> Option<SpecNumber> {
-        self.spec.as_ref().map(|it| it.number)
+    pub(super) fn spec_rank(&self) -> Option<SpecRank> {
+        self.spec.as_ref().map(NumberedSpec::rank)
+    }
+
+    /// The CA that issues this host's certificates, if it has usable ones.
+    pub(super) fn issuing_ca(&self) -> Option<&String> {
+        self.certificates.as_ref()?.ca.as_ref()
     }
 
     /// Whether the page shows that an engine of the cluster has run, so that writes may have been
@@ -111,13 +133,17 @@ pub(super) struct NodePage {
     pub(super) read_mib: u64,
     /// What the node was last started with; `None` if it never was.
     pub(super) started_with: Option<StartSettings>,
-    /// Whether a binary was replaced since the node was started (safety 37).
+    /// Whether a binary was replaced since the node was started (safety 37), or CAs that its engine
+    /// reads only then.
     pub(super) has_newer_program: bool,
     /// Whether the engine answers the agent of its own host.
     pub(super) answers_locally: bool,
     /// Who starts an etcd that was adopted or is released.
     #[serde(default)]
     pub(super) service: Option<ServiceState>,
+    /// The certificates that its engine has loaded.
+    #[serde(default)]
+    pub(super) tls: Option<TlsReport>,
 }
 
 impl NodePage {
@@ -152,8 +178,45 @@ pub(super) struct StartSettings {
     pub(super) client_urls: Vec<String>,
     #[serde(default)]
     pub(super) listen_client_urls: Option<Vec<String>>,
-    /// The settings of the engine, by their flag names.
+    #[serde(default)]
+    pub(super) listen_peer_urls: Option<Vec<String>>,
+    /// The settings of the engine, by their flag names. Certificates are named without their
+    /// directory, because each host can have its home elsewhere.
     pub(super) settings: BTreeMap<String, String>,
+}
+
+impl StartSettings {
+    pub(super) fn of(config: NodeConfig) -> StartSettings {
+        let without_home =
+            |(name, value): (String, String)| match value.rsplit_once("/tls/members/") {
+                Some((_, file)) => (name, file.to_owned()),
+                None => (name, value),
+            };
+        StartSettings {
+            peer_urls: config.initial_advertise_peer_urls,
+            client_urls: config.advertise_client_urls,
+            listen_client_urls: Some(config.listen_client_urls),
+            listen_peer_urls: Some(config.listen_peer_urls),
+            settings: config.extra.into_iter().map(without_home).collect(),
+        }
+    }
+
+    /// Whether a node that was started with these settings has to restart to get the `wanted` ones.
+    pub(super) fn differ_from(&self, wanted: &StartSettings) -> bool {
+        let differ = |has: &Option<Vec<String>>, wants| has.is_some() && has != wants;
+        wanted.peer_urls.iter().any(|it| !self.peer_urls.contains(it))
+            || self.client_urls != wanted.client_urls
+            || differ(&self.listen_client_urls, &wanted.listen_client_urls)
+            || differ(&self.listen_peer_urls, &wanted.listen_peer_urls)
+            || self.settings != wanted.settings
+    }
+
+    /// As [`NodeConfig::reconciler_url`].
+    pub(super) fn reconciler_url(&self) -> Option<String> {
+        let offers_tls =
+            self.listen_client_urls.iter().flatten().any(|it| it.starts_with("https:"));
+        Some(with_scheme(self.client_urls.first()?, offers_tls))
+    }
 }
 
 /// How a node's process ended, and how long ago.

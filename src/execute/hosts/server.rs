@@ -1,14 +1,16 @@
 //! Serves the agent's page on each address of this host that the cluster uses.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 use std::sync::Arc;
 
 use hyper::{Method, StatusCode};
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 
+use super::HostObserver;
 use super::own_nodes::OwnNodes;
 use super::page::{AGENT_PORT, FOUNDED_QUERY, HostPage, PAGE_PATH};
 use super::recovery::logs::{LOGS_PATH, read_own_logs};
@@ -16,6 +18,8 @@ use crate::clock::Clock;
 use crate::cluster::Timestamp;
 use crate::node::state_page::{build_response, listen, serve_pages};
 use crate::plan::authority::Authority;
+use crate::tls::Listener;
+use crate::tls::managed::Bundles;
 
 /// How long a host founds no cluster after a host of an existing one has asked for its page. That
 /// host may be rebooting meanwhile. A restart of this agent ends the veto.
@@ -71,41 +75,66 @@ impl PageSource {
     }
 }
 
-/// The tasks that serve the page, by the address on which each listens.
+/// The ports on which the page is served.
 #[derive(Debug, Default)]
-pub(super) struct PageServer(BTreeMap<IpAddr, JoinHandle<Infallible>>);
+pub(super) struct PageServer {
+    /// The socket and its task on each address. The socket stays open while the task is replaced.
+    ports: BTreeMap<IpAddr, (TcpListener, Option<JoinHandle<Infallible>>)>,
+    /// The certificates with which the tasks were started, and whether they refuse plain text.
+    tls: (Bundles, bool),
+}
 
 impl PageServer {
     /// Listens on the present addresses of this host's nodes, and on no others. Returns why a port
     /// could not be opened; the next call tries again.
-    pub(super) fn follow_addresses(&mut self, source: &Arc<Mutex<PageSource>>) -> Option<String> {
+    pub(super) fn follow(&mut self, observer: &HostObserver) -> Option<String> {
+        let source = &observer.source;
         let parse = |host: &String| host.trim_matches(['[', ']']).parse().ok();
         let ips: Option<BTreeSet<IpAddr>> =
             source.lock().nodes.addresses.values().map(parse).collect();
         // Like a node, an agent with a host name listens on all addresses, because a machine often
         // resolves its own name to a loopback address.
         let ips = ips.unwrap_or_else(|| BTreeSet::from([Ipv4Addr::UNSPECIFIED.into()]));
-        self.0.extract_if(.., |ip, _| !ips.contains(ip)).for_each(|(_, task)| task.abort());
-        let mut problem = None;
-        for ip in ips {
-            if self.0.contains_key(&ip) {
-                continue;
-            }
-            match listen(SocketAddr::new(ip, AGENT_PORT)) {
-                Ok(listener) => {
-                    self.0.insert(ip, tokio::spawn(serve_page(listener, Arc::clone(source))));
-                }
-                Err(refusal) => problem = Some(format!("the page is not served: {refusal}")),
-            }
+        let (bundles, requires_tls) =
+            (&observer.certificates.bundles, observer.agents.requires_tls);
+        let has_changed = (&self.tls.0, self.tls.1) != (bundles, requires_tls);
+        if has_changed {
+            self.tls = (bundles.clone(), requires_tls);
         }
-        problem
+        self.ports.retain(|ip, (_, task)| {
+            task.take_if(|_| has_changed || !ips.contains(ip)).iter().for_each(JoinHandle::abort);
+            ips.contains(ip)
+        });
+        let results =
+            ips.into_iter().map(|ip| self.serve_on(SocketAddr::new(ip, AGENT_PORT), source));
+        results.filter_map(Result::err).last().map(|why| format!("the page is not served: {why}"))
+    }
+
+    fn serve_on(
+        &mut self,
+        address: SocketAddr,
+        source: &Arc<Mutex<PageSource>>,
+    ) -> Result<(), String> {
+        let (socket, task) = match self.ports.entry(address.ip()) {
+            Entry::Occupied(port) => port.into_mut(),
+            Entry::Vacant(port) => {
+                let socket = listen(address).map_err(|it| it.to_string())?.into_std();
+                port.insert((socket.map_err(|it| it.to_string())?, None))
+            }
+        };
+        if task.is_none() {
+            let (bundles, requires_tls) = &self.tls;
+            // A host without certificates serves plain text, which the others recognise as the cause.
+            let tls = bundles.acceptor(Vec::from_iter((!requires_tls).then_some(address))).ok();
+            let socket = socket.try_clone().and_then(tokio::net::TcpListener::from_std);
+            let listener = Listener { socket: socket.map_err(|it| it.to_string())?, tls };
+            *task = Some(tokio::spawn(serve_page(listener, Arc::clone(source))));
+        }
+        Ok(())
     }
 }
 
-async fn serve_page(
-    listener: tokio::net::TcpListener,
-    source: Arc<Mutex<PageSource>>,
-) -> Infallible {
+async fn serve_page(listener: Listener, source: Arc<Mutex<PageSource>>) -> Infallible {
     serve_pages(listener, move |request| {
         let (source, uri) = (Arc::clone(&source), request.uri().clone());
         let is_get = request.method() == Method::GET;

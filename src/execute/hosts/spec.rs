@@ -8,9 +8,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use crate::cluster::auth::AuthStatus;
 use crate::cluster::spec::{
     ClusterSpec, EtcdCluster, HostsSpec, Metadata, SpecError, parse_saved_spec,
 };
+use crate::cluster::tls::{TlsStage, TlsStatus};
 use crate::cluster::yaml::to_yaml_text;
 use crate::cluster::{ClusterId, Wanted, quorum};
 
@@ -22,7 +24,9 @@ const MAX_SPEC_BYTES: usize = 64 << 10;
 pub struct HostSpec {
     /// The spec as YAML, in a form that does not depend on comments, layout or the order of nodes.
     pub text: String,
-    /// The spec with its defaults filled in.
+    /// The fields of that text.
+    pub given: ClusterSpec,
+    /// The spec with its defaults filled in. An observer's is in the present stage of TLS.
     pub wanted: Wanted,
     /// Whether the agents are to leave the members alone.
     pub is_paused: bool,
@@ -57,10 +61,15 @@ impl HostSpec {
             options: given.options,
             remediation: given.remediation,
             paused: is_paused.then_some(true),
+            tls: given.tls,
+            auth: given.auth,
+            backup: given.backup,
+            restore: given.restore,
             ..ClusterSpec::default()
         };
         let metadata = Metadata { name: wanted.name.clone(), namespace: None };
-        let refuse = |what| SpecError::at("spec.options.settings", what, "shorten the values");
+        let refuse = |what| SpecError::at("spec", what, "shorten options.settings or auth");
+        let given = spec.clone();
         let text = to_yaml_text(&EtcdCluster { metadata, spec, ..cluster.clone() })
             .map_err(|error| refuse(error.to_string()))?;
         if text.len() > MAX_SPEC_BYTES {
@@ -68,7 +77,7 @@ impl HostSpec {
                 "a spec for several hosts may have {MAX_SPEC_BYTES} bytes"
             )));
         }
-        Ok(HostSpec { text, wanted, is_paused, adopted_cluster, is_releasing })
+        Ok(HostSpec { text, given, wanted, is_paused, adopted_cluster, is_releasing })
     }
 
     /// The same spec with this value of `hosts.release`.
@@ -80,6 +89,17 @@ impl HostSpec {
         let mut cluster = parse_saved_spec(&self.text, "the spec in force")?;
         cluster.spec.hosts.get_or_insert_default().release = Some(is_releasing);
         HostSpec::new(&cluster)
+    }
+
+    /// The stage of TLS in which a cluster with this spec begins. One that is adopted has none.
+    pub(super) fn first_stage(&self) -> TlsStage {
+        self.given.tls_goal().filter(|_| self.adopted_cluster.is_none()).unwrap_or_default()
+    }
+
+    /// This spec as the first one in force.
+    pub(super) fn to_first(&self) -> NumberedSpec {
+        let progress = Progress { stage: self.first_stage(), ..Progress::default() };
+        NumberedSpec { number: SpecNumber::default(), text: self.text.clone(), progress }
     }
 
     /// Reads the text of a spec that an agent has written.
@@ -118,6 +138,41 @@ pub(super) struct SpecNumber {
 pub(super) struct NumberedSpec {
     pub(super) number: SpecNumber,
     pub(super) text: String,
+    #[serde(default)]
+    pub(super) progress: Progress,
+}
+
+/// How far the lead agents have come with `spec.tls` and `spec.auth`. It is passed on and confirmed
+/// with the spec, but has a number of its own, so that it does not end the votes for a successor.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(super) struct Progress {
+    pub(super) number: SpecNumber,
+    /// As in [`TlsStatus`].
+    pub(super) stage: TlsStage,
+    pub(super) previous_stage: Option<TlsStage>,
+    /// Whether the move towards the spec waits because authentication needs the certificates.
+    pub(super) is_held_for_auth: bool,
+    pub(super) auth: Option<AuthStatus>,
+}
+
+impl Progress {
+    /// The stages as a status without a report.
+    pub(super) fn tls(&self) -> TlsStatus {
+        let Progress { stage, previous_stage, .. } = self.clone();
+        TlsStatus { stage, previous_stage, ..TlsStatus::default() }
+    }
+}
+
+/// The order of specs in force: by their numbers, and then by those of their progress.
+pub(super) type SpecRank = (SpecNumber, SpecNumber);
+
+impl SpecNumber {
+    /// The number that the lead agent of this raft term gives out next.
+    pub(super) fn next(self, term: u64) -> SpecNumber {
+        // The raft term is lower than that of the number if all hosts got older data back.
+        SpecNumber { term: term.max(self.term), counter: self.counter.saturating_add(1) }
+    }
 }
 
 /// The spec in a host's file, or one that `quorate apply` asks for.
@@ -137,6 +192,10 @@ impl Proposal {
 }
 
 impl NumberedSpec {
+    pub(super) fn rank(&self) -> SpecRank {
+        (self.number, self.progress.number)
+    }
+
     /// This spec, or its successor if it releases the cluster. A recovered cluster needs its
     /// agents.
     pub(super) fn without_release(&self) -> Result<NumberedSpec, SpecError> {
@@ -144,8 +203,8 @@ impl NumberedSpec {
         if !spec.is_releasing {
             return Ok(self.clone());
         }
-        let number = SpecNumber { counter: self.number.counter.saturating_add(1), ..self.number };
-        Ok(NumberedSpec { number, text: spec.with_release(false)?.text })
+        let text = spec.with_release(false)?.text;
+        Ok(NumberedSpec { number: self.number.next(0), text, progress: self.progress.clone() })
     }
 
     /// How many more votes a text needs. `files` has the file of each voter's host, or `None` if
@@ -166,10 +225,8 @@ impl NumberedSpec {
         let has_majority = |it: &&Proposal| self.missing_votes(&it.text, files) == 0;
         let elected = || files.iter().copied().flatten().find(has_majority);
         let chosen = applied.find(|it| it.is_open(self)).or_else(elected)?;
-        // The raft term is lower than that of the spec if all hosts got older data back.
-        let term = term.max(self.number.term);
-        let number = SpecNumber { term, counter: self.number.counter.saturating_add(1) };
-        Some(NumberedSpec { number, text: chosen.text.clone() })
+        let (text, progress) = (chosen.text.clone(), self.progress.clone());
+        Some(NumberedSpec { number: self.number.next(term), text, progress })
     }
 }
 
@@ -181,7 +238,7 @@ mod tests {
     #[test]
     fn only_changes_of_the_spec_in_force_are_votes_and_silent_hosts_count_against_them() {
         let number = SpecNumber { term: 4, counter: 2 };
-        let in_force = NumberedSpec { number, text: "old".into() };
+        let in_force = NumberedSpec { number, text: "old".into(), progress: Progress::default() };
         let file = |text: &str, against| Proposal { text: text.into(), against };
         let (new, typo) = (file("new", Some(number)), file("nwe", Some(number)));
         let (stale, first) = (file("new", Some(SpecNumber::default())), file("new", None));

@@ -6,18 +6,20 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 
+use super::agent_client::AgentClient;
 use super::page::{
     AGENT_PORT, FOUNDED_QUERY, HostPage, KnownMembers, NodePage, PAGE_FORMAT, PAGE_PATH,
 };
 use super::recovery::{RecoveredCluster, Recovery, find_recovery};
 use super::spec::Proposal;
-use crate::client::{Client, ClientError, Status, peer};
+use crate::client::{Client, ClientError, Status};
 use crate::clock::Clock;
 use crate::cluster::{
     Founding, MemberId, MemberList, NodeName, ReadResult, Role, Timestamp, Wanted,
 };
 use crate::execute::local::network::host_of;
 use crate::execute::membership::{authorization_refusal, read_member_list};
+use crate::tls::Tls;
 
 /// How long an agent or a member may take to answer. All are asked at the same time. While a host
 /// is silent, every survey takes this long, and has to leave time to read the member list and to
@@ -67,9 +69,9 @@ pub(super) fn find_places(
     for (name, node) in own_nodes {
         let started = node.started_with.as_ref();
         if let Some((peer, client)) =
-            started.and_then(|it| it.peer_urls.first().zip(it.client_urls.first()))
+            started.and_then(|it| it.peer_urls.first().zip(it.reconciler_url()))
         {
-            add(name, peer, client, None);
+            add(name, peer, &client, None);
         }
     }
     places
@@ -102,6 +104,10 @@ pub(super) enum NoPage {
     Silent,
     #[error("the answer on port {AGENT_PORT} is no page that this version of quorate can read")]
     Unreadable,
+    #[error("the agent there requires TLS; give this host the cluster's file and its CA")]
+    NeedsTls,
+    #[error("TLS with the agent there fails ({0}); give all hosts the same file and CA")]
+    Untrusted(String),
     #[error("the agent there belongs to another cluster ({0})")]
     OtherCluster(String),
     #[error("two machines answer at this address in turn; switch one of them off")]
@@ -194,6 +200,7 @@ pub(super) struct SurveyScope<'a> {
     pub(super) own_addresses: BTreeSet<String>,
     /// The page of this process, if it is an agent.
     pub(super) own_page: Option<HostPage>,
+    pub(super) agents: &'a AgentClient,
 }
 
 /// Makes surveys, and keeps the connections to the members between them.
@@ -211,6 +218,12 @@ impl Surveyor {
             list_client: Client::new(ANSWER_TIMEOUT * 3),
             instances: BTreeMap::new(),
         }
+    }
+
+    /// Calls the members with this certificate from now on.
+    pub(super) fn set_tls(&mut self, root: &Tls) {
+        self.status_client.set_tls(root.clone());
+        self.list_client.set_tls(root.clone());
     }
 
     pub(super) async fn survey(&mut self, scope: SurveyScope<'_>, begun_at: Timestamp) -> Survey {
@@ -310,11 +323,11 @@ async fn read_pages(scope: &SurveyScope<'_>) -> BTreeMap<String, Result<HostPage
 }
 
 async fn read_page(address: &str, scope: &SurveyScope<'_>) -> Result<HostPage, NoPage> {
-    let mut url = format!("http://{address}:{AGENT_PORT}{PAGE_PATH}");
+    let mut path = PAGE_PATH.to_owned();
     if scope.founding.is_some_and(|it| it.cluster.is_some()) {
-        url.extend(["?", FOUNDED_QUERY, &scope.wanted.name]);
+        path.extend(["?", FOUNDED_QUERY, &scope.wanted.name]);
     }
-    let answer = peer::http_get(&url, ANSWER_TIMEOUT).await.map_err(|_| NoPage::Silent)?;
+    let answer = scope.agents.get(address, &path, ANSWER_TIMEOUT).await?;
     let page = serde_json::from_slice::<HostPage>(&answer.body).ok();
     let page = page.filter(|it| it.format == PAGE_FORMAT).ok_or(NoPage::Unreadable)?;
     if page.cluster != scope.wanted.name {

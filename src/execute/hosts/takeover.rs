@@ -34,7 +34,7 @@ impl LeaderWatch {
 fn can_lead(survey: &Survey, member: MemberId) -> bool {
     let Some(page) = survey.page_of(member) else { return false };
     if page.observation_age_ms > UNATTENDED_LEADER_DWELL_MS
-        || survey.pages().any(|it| it.spec_number() > page.spec_number())
+        || survey.pages().any(|it| it.spec_rank() > page.spec_rank())
     {
         return false;
     }

@@ -5,8 +5,9 @@ use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
 
 use super::{LocalError, LocalExecutor};
+use crate::cluster::ClusterId;
 use crate::cluster::auth::{AuthChange, AuthStatus};
-use crate::cluster::spec::ClusterSpec;
+use crate::cluster::spec::{AuthSpec, ClusterSpec};
 use crate::cluster::tls::TlsStatus;
 use crate::execute::Turn;
 use crate::execute::auth::{AuthTarget, Declared, Password, verifies_certificates};
@@ -41,22 +42,31 @@ impl LocalExecutor {
         }
         let Some(list) = turn.seen.members.known() else { return Ok((Some(status), Vec::new())) };
         let tls = self.home.read_status::<TlsStatus>()?;
-        let target = AuthTarget {
-            client: &self.client,
-            endpoints: &self.endpoints,
-            cluster: list.cluster,
-            may_enable: turn.step == Step::Done && verifies_certificates(tls.as_ref()),
-        };
-        let passwords = auth.users.iter().filter_map(|user| {
-            Some((user.name.clone(), read_password(user.password_file.as_ref()?)))
-        });
-        let declared = Declared { spec: auth.clone(), passwords: passwords.collect() };
+        let may_enable = turn.step == Step::Done && verifies_certificates(tls.as_ref());
         let before = status.clone();
-        let made = self.auth.reconcile(target, declared, &mut status).await;
+        let made = self.apply_auth(auth, list.cluster, may_enable, &mut status).await;
         if status != before {
             self.home.write_status(Some(&status))?;
         }
         Ok((Some(status), made))
+    }
+
+    /// Makes the changes that are due, with the passwords in this machine's files. The caller has
+    /// recorded the declared names in `status`.
+    pub(in crate::execute) async fn apply_auth(
+        &mut self,
+        auth: &AuthSpec,
+        cluster: ClusterId,
+        may_enable: bool,
+        status: &mut AuthStatus,
+    ) -> Vec<AuthChange> {
+        let target =
+            AuthTarget { client: &self.client, endpoints: &self.endpoints, cluster, may_enable };
+        let passwords = auth.users.iter().filter_map(|user| {
+            Some((user.name.clone(), read_password(user.password_file.as_ref()?)))
+        });
+        let declared = Declared { spec: auth.clone(), passwords: passwords.collect() };
+        self.auth.reconcile(target, declared, status).await
     }
 }
 

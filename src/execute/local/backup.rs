@@ -1,4 +1,4 @@
-//! Runs the backup job of a cluster on one machine, as a child process that ends with `quorate up`.
+//! Runs the backup job of a cluster as a child process that ends with `quorate up`.
 //!
 //! ```text
 //! HOME/backup.json        the state of the backups, for `quorate status`
@@ -34,6 +34,8 @@ const CHECK_INTERVAL_MS: u64 = 900;
 const RESTART_PAUSE_MS: u64 = 5_000;
 /// How long the job may take to store its last changes. It gives up by itself after 15 s.
 const STOP_TIMEOUT_MS: u64 = 20_000;
+/// The exit code of a job that has found another one at work.
+const EXIT_OWNED: i32 = 5;
 /// How much of the log is searched for the reason why the job has ended.
 const LOG_TAIL_BYTES: u64 = 4096;
 
@@ -45,6 +47,8 @@ pub(super) struct BackupJob {
     failed: Option<(CommandLine, Timestamp)>,
     report: Option<BackupReport>,
     checked_at: Option<Timestamp>,
+    /// Whether the job has ended because another one backs up the cluster to the same place.
+    is_standby: bool,
 }
 
 #[derive(Debug)]
@@ -112,6 +116,26 @@ impl LocalExecutor {
         &mut self,
         backup: Option<&BackupSpec>,
     ) -> Result<Option<BackupStatus>, LocalError> {
+        let nodes = if backup.is_some() { self.home.nodes()? } else { Vec::new() };
+        let configs = nodes.iter().map(|it| read_config(&self.home.node_home(it)));
+        let urls: Vec<_> = configs.filter_map(|it| it.ok()??.reconciler_url()).collect();
+        let status = self.run_backup_job(backup, &urls).await?;
+        self.home.update_status(status.as_ref())?;
+        Ok(status)
+    }
+
+    /// Whether the job of another host does the work.
+    pub(in crate::execute) fn is_backup_standby(&self) -> bool {
+        self.backup.is_standby
+    }
+
+    /// As [`Self::reconcile_backup`], for the members at these URLs, and without recording the
+    /// state.
+    pub(in crate::execute) async fn run_backup_job(
+        &mut self,
+        backup: Option<&BackupSpec>,
+        endpoints: &[String],
+    ) -> Result<Option<BackupStatus>, LocalError> {
         let now = Clock.steady_now();
         if self.backup.checked_at.is_some_and(|at| now.since(at) < CHECK_INTERVAL_MS) {
             return Ok(self.backup.report.as_ref().map(|it| it.status.clone()));
@@ -123,26 +147,25 @@ impl LocalExecutor {
         let wanted = backup.map(|it| self.home.backup_job_command(it)).transpose()?;
         let known = self.backup.report.take();
         let mut report = known.unwrap_or_else(|| {
-            BackupReport::new(BackupStatus { ready: false, ..recorded.clone().unwrap_or_default() })
+            BackupReport::new(BackupStatus { ready: false, ..recorded.unwrap_or_default() })
         });
-        if let Err(error) = self.supervise_job(wanted, &mut report) {
+        if let Err(error) = self.supervise_job(wanted, endpoints, &mut report) {
             let cause = std::error::Error::source(&error).map(|it| format!(": {it}"));
             report.fail(format!("{error}{}", cause.unwrap_or_default()));
         }
-        if let Some((job, backup)) = self.backup.running.as_ref().zip(backup) {
-            report.poll(&job.page.to_string(), backup, false).await;
+        if let Some((job, backup)) = self.backup.running.as_ref().zip(backup)
+            && report.poll(&job.page.to_string(), backup, false).await
+        {
+            self.backup.is_standby &= !report.status.ready && report.status.problem.is_none();
         }
         self.backup.report = backup.map(|_| report);
-        let status = self.backup.report.as_ref().map(|it| it.status.clone());
-        if status != recorded {
-            self.home.write_status(status.as_ref())?;
-        }
-        Ok(status)
+        Ok(self.backup.report.as_ref().map(|it| it.status.clone()))
     }
 
     fn supervise_job(
         &mut self,
         wanted: Option<CommandLine>,
+        endpoints: &[String],
         report: &mut BackupReport,
     ) -> Result<(), LocalError> {
         let (now, mut log) = (Clock.steady_now(), LogFile::new(self.home.backup_log()));
@@ -160,6 +183,7 @@ impl LocalExecutor {
                     report.fail(
                         error.and_then(|it| error_in_output(&it, false)).unwrap_or_else(unknown),
                     );
+                    self.backup.is_standby = status.code() == Some(EXIT_OWNED);
                     self.backup.failed = Some((job.command, now));
                 }
                 Ok(None) | Err(_) => {
@@ -171,7 +195,7 @@ impl LocalExecutor {
             }
         }
         let Some(command) = wanted else { return Ok(()) };
-        self.write_backup_endpoints()?;
+        self.write_backup_endpoints(endpoints)?;
         if log.is_too_long() {
             log.rotate().map_err(io_error("rotate", &self.home.backup_log()))?;
         }
@@ -184,10 +208,7 @@ impl LocalExecutor {
         Ok(())
     }
 
-    fn write_backup_endpoints(&self) -> Result<(), LocalError> {
-        let configs =
-            self.home.nodes()?.into_iter().map(|it| read_config(&self.home.node_home(&it)));
-        let urls: Vec<_> = configs.filter_map(|it| it.ok()??.reconciler_url()).collect();
+    fn write_backup_endpoints(&self, urls: &[String]) -> Result<(), LocalError> {
         let text = urls.join("\n") + "\n";
         if std::fs::read(self.home.dir().join(ENDPOINTS_FILE)).ok().as_deref()
             != Some(text.as_bytes())

@@ -12,7 +12,7 @@ use super::home::{ClusterHome, RecoveryRecord, io_error};
 use super::test_abort::abort_if_requested;
 use super::{Engine, LocalError, LocalExecutor};
 use crate::cluster::backup::BackupStatus;
-use crate::cluster::spec::ClusterSpec;
+use crate::cluster::spec::{ClusterSpec, RestoreSpec};
 use crate::cluster::{ClusterId, ClusterRecord, Disk, NodeName, Observed, Wanted};
 use crate::execute::backup::error_in_output;
 use crate::execute::recovery::{
@@ -151,11 +151,20 @@ impl LocalExecutor {
         self.set_former_data_aside(wanted).await?;
         let file = self.read_record_file(wanted)?;
         if file.record.founding.is_some_and(|it| it.cluster.is_some()) {
-            return self.home.remove_file(SNAPSHOT_FILE).map(|()| false);
+            return self.delete_snapshot().map(|()| false);
         }
         let Some(restore) = spec.restore.as_ref().filter(|_| file.recovery.is_none()) else {
             return Ok(file.recovery.is_some());
         };
+        self.export_backup(restore, report).await.map(|()| true)
+    }
+
+    /// Makes the snapshot for `spec.restore`, unless that is done or a node has data.
+    pub(in crate::execute) async fn export_backup(
+        &mut self,
+        restore: &RestoreSpec,
+        report: &mut dyn FnMut(&str),
+    ) -> Result<(), LocalError> {
         let is_empty = |node: &NodeName| self.home.node_home(node).disk() == Disk::Empty;
         if self.exported.as_ref() != Some(restore) && self.home.nodes()?.iter().all(is_empty) {
             report("reading the backup of spec.restore");
@@ -163,7 +172,12 @@ impl LocalExecutor {
             self.make_snapshot(&origin, report).await?;
             self.exported = Some(restore.clone());
         }
-        Ok(true)
+        Ok(())
+    }
+
+    /// Deletes the snapshot of a cluster that is founded.
+    pub(in crate::execute) fn delete_snapshot(&self) -> Result<(), LocalError> {
+        self.home.remove_file(SNAPSHOT_FILE)
     }
 
     async fn make_snapshot(

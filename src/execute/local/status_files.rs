@@ -56,6 +56,18 @@ impl ClusterHome {
         }
     }
 
+    /// As [`Self::write_status`], unless the file has this status already. A file that cannot be
+    /// read is replaced.
+    pub(in crate::execute) fn update_status<T: StoredStatus + PartialEq>(
+        &self,
+        status: Option<&T>,
+    ) -> Result<(), LocalError> {
+        if self.read_status::<T>().is_ok_and(|it| it.as_ref() == status) {
+            return Ok(());
+        }
+        self.write_status(status)
+    }
+
     /// Writes a status durably, or removes its file.
     pub(in crate::execute) fn write_status<T: StoredStatus>(
         &self,

@@ -12,7 +12,7 @@ use crate::execute::auth::{CERTIFICATES_NEEDED, needs_certificates};
 use crate::execute::certificates::{request_for, unix_time};
 use crate::plan::{Step, next_step};
 use crate::tls::managed::{
-    self, BundleName, Bundles, CertificateError, CertificateRequest, RotationPhase,
+    self, BundleName, Bundles, CertificateError, CertificateRequest, Issuer, Reconciled,
 };
 
 impl LocalExecutor {
@@ -41,7 +41,11 @@ impl LocalExecutor {
         let request = self.certificate_request(spec, wanted)?;
         // On the way back to plain text, the spec may no longer name the issuer.
         self.certificates.outcome = (goal.uses_tls() || status.uses_tls() && self.has_own_ca())
-            .then(|| self.renew_certificates(spec, &request).map_err(|it| it.0));
+            .then(|| {
+                let renewed = self.renew_certificates(&self.home.read_issuer(spec)?, &request)?;
+                Ok((renewed.phase, renewed.ca))
+            })
+            .map(|it| it.map_err(|CertificateError(why)| why));
 
         let founding = self.read_record_file(wanted)?.record.founding;
         if founding.is_none_or(|it| it.cluster.is_none()) {
@@ -56,8 +60,7 @@ impl LocalExecutor {
             let present = self.home.wanted_in_stage(wanted, &status.stage);
             let seen = self.read_observation(&present).await?;
             if next_step(&present, &seen) == Step::Done {
-                match needs_certificates(&self.client, &self.endpoints, &status.stage, &goal).await
-                {
+                match self.needs_certificates(&self.endpoints, &status.stage, &goal).await {
                     Some(false) => status.advance(&goal, &nodes_in_moving_order(&seen)),
                     answer => is_held_for_auth = answer.is_some() && spec.auth.is_none(),
                 }
@@ -103,12 +106,13 @@ impl LocalExecutor {
         Ok(if uses_tls { goal.clone() } else { TlsStage::default() })
     }
 
-    fn has_own_ca(&self) -> bool {
+    pub(in crate::execute) fn has_own_ca(&self) -> bool {
         let bundles = self.home.read_bundles([BundleName::Ca, BundleName::Members].into());
         bundles.is_ok_and(|it| it.trusts_own_ca())
     }
 
-    fn certificate_request(
+    /// The certificates for the nodes of `wanted` and of this home.
+    pub(in crate::execute) fn certificate_request(
         &self,
         spec: &ClusterSpec,
         wanted: &Wanted,
@@ -134,17 +138,28 @@ impl LocalExecutor {
         Ok(request)
     }
 
-    fn renew_certificates(
+    /// Writes the certificates that are due into the home.
+    pub(in crate::execute) fn renew_certificates(
         &mut self,
-        spec: &ClusterSpec,
+        issuer: &Issuer,
         request: &CertificateRequest,
-    ) -> Result<(RotationPhase, Option<String>), CertificateError> {
+    ) -> Result<Reconciled, CertificateError> {
         let stored = self.home.read_bundles(request.bundle_names())?;
         let known = stored.completed_from(&self.certificates.bundles);
-        let next = managed::reconcile(&known, &self.home.read_issuer(spec)?, request, unix_time())?;
+        let next = managed::reconcile(&known, issuer, request, unix_time())?;
         self.home.write_bundles(&next.bundles, &stored)?;
         self.load_certificates();
-        Ok((next.phase, next.ca))
+        Ok(next)
+    }
+
+    /// [`needs_certificates`] for the members at these endpoints.
+    pub(in crate::execute) async fn needs_certificates(
+        &self,
+        endpoints: &[String],
+        stage: &TlsStage,
+        goal: &TlsStage,
+    ) -> Option<bool> {
+        needs_certificates(&self.client, endpoints, stage, goal).await
     }
 
     /// Reads the certificates with which the members are called. If that fails, the calls do too.

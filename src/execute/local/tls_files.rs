@@ -21,7 +21,9 @@ use crate::cluster::spec::ClusterSpec;
 use crate::cluster::tls::TlsStage;
 use crate::node::home::{create_dirs, replace_file, write_text};
 use crate::tls::TlsFile;
-use crate::tls::managed::{Bundle, BundleName, Bundles, CertificateError, Issuer, Purpose};
+use crate::tls::managed::{
+    AUTHORITY_FILE, Authority, Bundle, BundleName, Bundles, CertificateError, Issuer, Purpose,
+};
 
 const ROTATION_FILE: &str = "rotate-ca";
 
@@ -96,6 +98,26 @@ impl ClusterHome {
         let dirs = [(Purpose::Server, "server"), (Purpose::Peer, "peer"), (Purpose::Root, "root")];
         dirs.into_iter().map(read).collect::<Result<_, _>>().map(Issuer::External)
     }
+}
+
+/// The file with the CA of a cluster on several hosts, which each of them has beside its cluster
+/// file.
+pub fn shared_ca_path(cluster_file: &Path, cluster: &str) -> PathBuf {
+    cluster_file.with_file_name(format!("{cluster}.ca.pem"))
+}
+
+/// Reads such a file; `None` if there is none.
+///
+/// # Errors
+///
+/// It cannot be read, or has no CA with its key.
+pub fn read_shared_ca(path: &Path) -> Result<Option<Bundle>, CertificateError> {
+    let Some(content) = read_file(path)? else { return Ok(None) };
+    let mut bundle = Bundle::default();
+    bundle.add_file(AUTHORITY_FILE, &content);
+    let fix = "copy it again from where `quorate create-ca` has written it";
+    let damaged = |_| CertificateError(format!("{} has no CA with its key; {fix}", path.display()));
+    Authority::read(&bundle).map(|_| Some(bundle)).map_err(damaged)
 }
 
 fn read_file(path: &Path) -> Result<Option<Vec<u8>>, CertificateError> {

@@ -21,6 +21,7 @@ use crate::cluster::{ClusterId, Disk, NodeName, ObservedNode, Process, Timestamp
 use crate::execute::backup::BackupReport;
 use crate::execute::recovery::{LostCluster, NodeRemains, RecoveryChoice, find_refusal};
 use crate::node::home::NodeLog;
+use crate::plan::Step;
 
 /// On the `EtcdCluster` resource: a person's choice for a recovery, as JSON.
 pub const RECOVER_ANNOTATION: &str = "quorate.dev/recover";
@@ -95,7 +96,10 @@ impl PodExecutor {
             return;
         };
         let since = seen.now.since(*self.outage.read_at.get_or_insert(seen.now));
-        if since < OUTAGE_MS && (!is_requested || self.outage.remains.is_empty()) {
+        // The status of a blocked cluster names the command, which needs what is read here.
+        let is_blocked = matches!(plan.step, Step::Blocked { .. });
+        let is_needed = if self.outage.remains.is_empty() { is_blocked } else { is_requested };
+        if since < OUTAGE_MS && !is_needed {
             return;
         }
         let places = self.status().places.iter().filter(|(_, it)| it.started);

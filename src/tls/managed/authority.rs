@@ -26,7 +26,7 @@ const CLOCK_TOLERANCE: Duration = DAY;
 /// The only file of the CA's bundle, so that a crash cannot separate the key from the certificate.
 /// After a rotation it has a second certificate, the same CA as the former one has signed it. With
 /// that in the chain, a client that has not loaded the new CA yet still accepts the members.
-pub(super) const AUTHORITY_FILE: &str = "authority.pem";
+pub const AUTHORITY_FILE: &str = "authority.pem";
 
 /// A CA with its private key.
 pub struct Authority {
@@ -73,7 +73,12 @@ impl Authority {
         bundles.0.get(&BundleName::Ca).map(Authority::read).transpose()
     }
 
-    pub(super) fn read(bundle: &Bundle) -> Result<Authority, CertificateError> {
+    /// Reads the bundle of a CA.
+    ///
+    /// # Errors
+    ///
+    /// It is damaged.
+    pub fn read(bundle: &Bundle) -> Result<Authority, CertificateError> {
         let read = || -> Result<Authority, String> {
             let leaf = bundle.leaf([AUTHORITY_FILE; 2])?;
             let key =

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -218,14 +219,30 @@ impl Bundles {
         purpose: &Purpose,
         server_name: Option<String>,
     ) -> Result<Tls, CertificateError> {
+        self.to_tls(purpose, TlsSettings { server_name, ..TlsSettings::default() })
+    }
+
+    /// Accepts clients of the cluster's CAs, with the certificate of the peer ports. Connections to
+    /// the `plain_text_addresses` may also be plain text.
+    ///
+    /// # Errors
+    ///
+    /// As [`Bundles::connector`].
+    pub fn acceptor(&self, plain_text_addresses: Vec<SocketAddr>) -> Result<Tls, CertificateError> {
+        self.to_tls(&Purpose::Peer, TlsSettings { plain_text_addresses, ..TlsSettings::default() })
+    }
+
+    fn to_tls(&self, purpose: &Purpose, settings: TlsSettings) -> Result<Tls, CertificateError> {
         let missing = || CertificateError("the cluster has no certificates yet".to_owned());
         let verifier = Verifier::trusting(&self.trusted_cas()).ok_or_else(missing)?;
+        let pair = self.leaf(purpose).ok_or_else(missing)?.pair;
         let credentials = Credentials {
-            client_pair: Some(self.leaf(purpose).ok_or_else(missing)?.pair),
+            server_pair: purpose.is_for_port().then(|| pair.clone()),
+            client_pair: Some(pair),
             verifier: Arc::new(verifier),
             ..Credentials::default()
         };
-        Ok(Tls::new(TlsSettings { server_name, ..TlsSettings::default() }, credentials))
+        Ok(Tls::new(settings, credentials))
     }
 }
 

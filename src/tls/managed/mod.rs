@@ -13,7 +13,7 @@ mod authority;
 mod bundle;
 mod rotation;
 
-pub use authority::Authority;
+pub use authority::{AUTHORITY_FILE, Authority};
 pub use bundle::{Bundle, BundleName, Bundles, CERTIFICATE_FILE, KEY_FILE, Purpose};
 pub use rotation::{CertificateRequest, Issuer, Reconciled, RotationPhase, reconcile};
 

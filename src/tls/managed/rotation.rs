@@ -30,6 +30,9 @@ pub enum Issuer {
         /// The fingerprint of a CA that a person has asked to replace.
         replaces: Option<String>,
     },
+    /// The cluster's own CA on several hosts. Only a person replaces it, because all hosts need the
+    /// same one.
+    Shared(Bundle),
     /// Somebody else. Each bundle comes with a phrase that names it in errors.
     External(BTreeMap<Purpose, (String, Bundle)>),
 }
@@ -50,6 +53,9 @@ pub struct CertificateRequest {
     /// The report of each running node that uses TLS; `None` if it is unknown. Stopped nodes are
     /// left out, because they read the files when they start.
     pub loaded: Vec<Option<TlsReport>>,
+    /// [`Reconciled::ca_in_use`] of each other host that keeps certificates of its own, with an
+    /// empty text for one that is still changing them; `None` if that is unknown.
+    pub other_hosts: Vec<Option<String>>,
 }
 
 impl CertificateRequest {
@@ -114,6 +120,8 @@ pub struct Reconciled {
     pub phase: RotationPhase,
     /// The fingerprint of the issuing CA.
     pub ca: Option<String>,
+    /// The same, once the running nodes present the certificates of these bundles and no others.
+    pub ca_in_use: Option<String>,
 }
 
 /// What the issuer has: its CAs, and the certificates that differ from the stored ones.
@@ -136,7 +144,14 @@ pub fn reconcile(
 ) -> Result<Reconciled, CertificateError> {
     let mut bundles = stored.clone();
     let offer = match issuer {
-        Issuer::Own { replaces } => issue_due(&mut bundles, replaces.as_deref(), request, now)?,
+        Issuer::Own { replaces } => {
+            let authority = renew_authority(&mut bundles, replaces.as_deref(), now)?;
+            issue_due(&authority, &bundles, request, now)?
+        }
+        Issuer::Shared(ca) => {
+            bundles.0.insert(BundleName::Ca, ca.clone());
+            issue_due(&Authority::read(ca)?, &bundles, request, now)?
+        }
         Issuer::External(given) => check_external(stored, given, request, now)?,
     };
     let mut cas = stored.trusted_cas();
@@ -158,10 +173,15 @@ pub fn reconcile(
     let if_unknown = cas.iter().all(|it| offer.cas.contains(it));
     let served = [Purpose::Server, Purpose::Peer].map(|it| bundles.leaf(&it));
     let served = served.iter().flatten().map(|it| fingerprint(&it.chain()[0])).collect();
+    let ca = offer.cas.first().map(|it| fingerprint(it));
+    let are_loaded = request.all_report(if_unknown, &|it| it.certificates.is_subset(&served));
+    let ca_in_use = ca.clone().filter(|_| are_loaded && !is_any_held_back);
+    let has_followed =
+        |host: &Option<String>| if host.is_some() { *host == ca } else { if_unknown };
     let phase = if is_any_held_back || !offer.cas.iter().all(|it| request.all_trust(it, if_unknown))
     {
         RotationPhase::TrustingNewCa
-    } else if request.all_report(if_unknown, &|it| it.certificates.is_subset(&served)) {
+    } else if are_loaded && request.other_hosts.iter().all(has_followed) {
         let members = bundles.0.entry(BundleName::Members).or_default();
         retire_former_cas(members, &mut cas, &offer, request, now)
     } else {
@@ -171,7 +191,7 @@ pub fn reconcile(
         let bundle = bundles.0.entry(purpose.location().0).or_default();
         bundle.add_file(CA_FILE, to_pem(&cas).as_bytes());
     }
-    Ok(Reconciled { bundles, phase, ca: offer.cas.first().map(|it| fingerprint(it)) })
+    Ok(Reconciled { bundles, phase, ca, ca_in_use })
 }
 
 /// Whether `new` can take the place of `present` without cutting anybody off.
@@ -228,27 +248,35 @@ fn retire_former_cas(
     }
 }
 
-/// Creates a CA in `bundles` if one is due, and issues the certificates that are.
-fn issue_due(
+/// Returns the cluster's CA, and creates one in `bundles` if that is due.
+fn renew_authority(
     bundles: &mut Bundles,
     replaces: Option<&str>,
-    request: &CertificateRequest,
     now: Duration,
-) -> Result<Offer, CertificateError> {
+) -> Result<Authority, CertificateError> {
     // A clock that was years ahead has left a CA that is not valid yet, beside one that is.
     let is_valid = |it: CertificateFields| (it.not_before..it.not_after).contains(&now);
     let is_clock_plausible =
         bundles.trusted_cas().iter().any(|it| CertificateFields::parse(it).is_ok_and(is_valid));
     let is_due =
         |it: &Authority| it.is_due(now) || now < it.fields.not_before && is_clock_plausible;
-    let authority = match Authority::of(bundles)? {
-        Some(it) if !is_due(&it) && replaces != Some(&it.fingerprint()) => it,
+    match Authority::of(bundles)? {
+        Some(it) if !is_due(&it) && replaces != Some(&it.fingerprint()) => Ok(it),
         former => {
             let bundle = Authority::create(former.as_ref(), now)?;
             bundles.0.insert(BundleName::Ca, bundle.clone());
-            Authority::read(&bundle)?
+            Authority::read(&bundle)
         }
-    };
+    }
+}
+
+/// Issues the certificates that are due.
+fn issue_due(
+    authority: &Authority,
+    bundles: &Bundles,
+    request: &CertificateRequest,
+    now: Duration,
+) -> Result<Offer, CertificateError> {
     if now < authority.fields.not_before {
         let time = format_time(authority.fields.not_before.as_secs());
         let fix = "correct this machine's clock, or rotate the CA if the clock is right";

@@ -122,7 +122,7 @@ impl Agent {
                     |what| HostError::Refused(format!("{node} {what}; see `quorate status`"));
                 let cluster =
                     cluster.ok_or_else(|| refuse("shows no recovered cluster to join"))?;
-                if !cluster.has_quorum().await {
+                if !cluster.has_quorum(&self.observer.certificates.root).await {
                     return Err(refuse("belongs to a recovered cluster that has no quorum"));
                 }
                 self.stop_own_nodes(survey).await?;

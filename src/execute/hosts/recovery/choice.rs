@@ -98,7 +98,7 @@ impl HostObserver {
             return logs.remove(node).unwrap_or(NodeLog::Missing);
         }
         match survey.page_at(place) {
-            Ok(_) => request_log(&place.address, node).await,
+            Ok(_) => request_log(&self.agents, &place.address, node).await,
             Err(why) => NodeLog::Unknown(why.to_string()),
         }
     }

@@ -4,9 +4,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::client::peer;
 use crate::cluster::NodeName;
-use crate::execute::hosts::AGENT_PORT;
+use crate::execute::hosts::agent_client::AgentClient;
 use crate::node::home::{NodeHome, NodeLog};
 
 /// The HTTP path under which an agent serves its [`NodeLogs`].
@@ -25,9 +24,8 @@ pub(in crate::execute::hosts) async fn read_own_logs(homes: Vec<(NodeName, NodeH
 }
 
 /// Asks the agent at this address for the log of one of its nodes.
-pub(super) async fn request_log(address: &str, node: &NodeName) -> NodeLog {
-    let url = format!("http://{address}:{AGENT_PORT}{LOGS_PATH}");
-    let answer = peer::http_get(&url, READ_TIMEOUT);
+pub(super) async fn request_log(agents: &AgentClient, address: &str, node: &NodeName) -> NodeLog {
+    let answer = agents.get(address, LOGS_PATH, READ_TIMEOUT);
     let logs = answer.await.ok().and_then(|it| serde_json::from_slice::<NodeLogs>(&it.body).ok());
     let log = logs.and_then(|mut it| it.remove(node));
     log.unwrap_or_else(|| NodeLog::Unknown("its agent has not said where it ends".to_owned()))

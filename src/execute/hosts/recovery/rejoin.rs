@@ -17,6 +17,7 @@ use crate::execute::membership::read_member_list;
 use crate::node::data::LogEnd;
 use crate::node::home::NodeLog;
 use crate::plan::{Obstacle, Step, WaitReason};
+use crate::tls::Tls;
 
 /// How long a log that was found to be newer is not read again.
 const RECHECK_INTERVAL_MS: u64 = 30_000;
@@ -65,8 +66,8 @@ pub(super) fn recovered_clusters(
 }
 
 impl RecoveredCluster {
-    pub(super) async fn has_quorum(&self) -> bool {
-        let client = Client::new(ANSWER_TIMEOUT);
+    pub(super) async fn has_quorum(&self, root: &Tls) -> bool {
+        let client = Client::with_tls(ANSWER_TIMEOUT, root.clone());
         let list = read_member_list(&client, &self.client_urls, 0, None, Some(&self.founding));
         list.await.known().is_some()
     }
@@ -87,7 +88,9 @@ impl HostObserver {
             self.host.recovered_on = Some(NodeName::clone(node));
         }
         // A recovery that has failed must neither be joined nor keep a host from joining another.
-        let asked = shown.iter().map(|it| async move { it.1.has_quorum().await.then_some(*it) });
+        let root = &self.certificates.root;
+        let asked =
+            shown.iter().map(|it| async move { it.1.has_quorum(root).await.then_some(*it) });
         let serving: Vec<_> = join_all(asked).await.into_iter().flatten().collect();
         let Some(&(node, cluster)) = serving.iter().max_by_key(|it| it.1.recoveries.len()) else {
             // If every host answers and none has the recovered cluster, a person has deleted it.

@@ -1,0 +1,54 @@
+//! The command `quorate create-ca`, which writes the CA of a cluster on several hosts.
+
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use anyhow::Context as _;
+
+use super::BadInput;
+use super::cluster_args::{self, canonical_file_path};
+use crate::execute::certificates::unix_time;
+use crate::execute::local::tls_files::{read_shared_ca, shared_ca_path};
+use crate::node::home::replace_file;
+use crate::tls::managed::{AUTHORITY_FILE, Authority};
+
+/// Create the CA for a cluster with `spec.tls` on several hosts
+///
+/// Writes NAME.ca.pem beside the cluster file. Run this once, and copy both files to every host.
+/// Each agent issues and renews its own certificates with it. The file has the CA's key, so whoever
+/// reads it can become root or a member. On one machine and on Kubernetes, this is not needed.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:\n  quorate create-ca\n  \
+    quorate create-ca --replace -f /etc/quorate/cluster.yaml")]
+pub(crate) struct Args {
+    /// The cluster file
+    #[arg(short, long, value_name = "FILE", default_value = "cluster.yaml")]
+    file: PathBuf,
+    /// Replace the existing CA, which signs the new one and stays trusted for spec.tls.formerCaDays
+    #[arg(long)]
+    replace: bool,
+}
+
+pub(crate) fn run(Args { file, replace }: Args) -> anyhow::Result<ExitCode> {
+    let name = cluster_args::read_spec(Some(&file))?.spec.metadata.name;
+    let path = shared_ca_path(&canonical_file_path(&file), &name);
+    let (former, shown) = (read_shared_ca(&path).map_err(|it| BadInput(it.0))?, path.display());
+    if former.is_some() != replace {
+        return Err(BadInput(if replace {
+            format!("there is no {shown} to replace; run this on a host that has it")
+        } else {
+            format!("{shown} exists already; copy it to the other hosts, or give --replace")
+        })
+        .into());
+    }
+    let former = former.as_ref().map(Authority::read).transpose()?;
+    let bundle = Authority::create(former.as_ref(), unix_time())?;
+    let text = bundle.0.get(AUTHORITY_FILE).context("the new CA is empty")?;
+    replace_file(&path, text.as_bytes(), |it| it.set_permissions(Permissions::from_mode(0o600)))
+        .with_context(|| format!("cannot write {shown}"))?;
+    let fingerprint = Authority::read(&bundle)?.fingerprint();
+    println!("wrote {shown} (CA {fingerprint:.12}); copy it beside the cluster file of every host");
+    Ok(ExitCode::SUCCESS)
+}

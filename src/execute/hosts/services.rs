@@ -1,0 +1,178 @@
+//! What an agent does after each step for `spec.tls`, `spec.auth`, `spec.backup` and `spec.restore`.
+//!
+//! | Field | Who does the work |
+//! |---|---|
+//! | `tls` | Each agent keeps its own certificates, and the lead agent begins each stage |
+//! | `auth` | The lead agent |
+//! | `backup` | Each agent runs a job. Of jobs that share a store, one works and the others wait |
+//! | `restore` | The agent of the first node |
+//!
+//! What the lead agent decides takes effect only after most agents have stored it with the spec
+//! (safety 33).
+
+use super::HostError;
+use super::agent::Agent;
+use super::observation::HostObservation;
+use super::page::HostCertificates;
+use super::spec::Progress;
+use super::survey::Survey;
+use super::tls::OtherHosts;
+use crate::clock::Clock;
+use crate::cluster::Timestamp;
+use crate::cluster::auth::AuthStatus;
+use crate::cluster::backup::BackupStatus;
+use crate::cluster::tls::TlsStatus;
+use crate::execute::Outcome;
+use crate::execute::auth::verifies_certificates;
+use crate::execute::membership::not_now;
+use crate::plan::Step;
+
+/// The pause before a backup that could not be exported is read again.
+const EXPORT_RETRY_MS: u64 = 10_000;
+
+/// The state of a cluster's TLS, users and backups, as one host sees it.
+#[derive(Clone, Debug, Default)]
+pub struct ServiceStatus {
+    /// `None` if the cluster uses no TLS.
+    pub tls: Option<TlsStatus>,
+    /// `None` without `spec.auth`.
+    pub auth: Option<AuthStatus>,
+    /// `None` without `spec.backup`.
+    pub backup: Option<BackupStatus>,
+}
+
+/// What an agent keeps of this work between turns.
+#[derive(Debug, Default)]
+pub(super) struct Services {
+    pub(super) certificates: Option<HostCertificates>,
+    pub(super) other_hosts: OtherHosts,
+    /// The state of this host's job; `None` if that of another host does the work.
+    pub(super) own_backup: Option<BackupStatus>,
+    status: ServiceStatus,
+    /// What has failed after the last step.
+    failure: Option<String>,
+    /// Why the backup of `spec.restore` could not be exported, and when.
+    export_failure: Option<(String, Timestamp)>,
+}
+
+impl Services {
+    pub(super) fn note_other_hosts(&mut self, survey: &Survey) {
+        self.other_hosts = OtherHosts::of(survey);
+    }
+
+    /// What a person should look at on this host.
+    pub(super) fn problems(&self) -> impl Iterator<Item = &String> {
+        self.failure.iter().chain(self.export_failure.as_ref().map(|it| &it.0))
+    }
+}
+
+impl Agent {
+    /// The state after the last turn.
+    pub fn service_status(&self) -> &ServiceStatus {
+        &self.services.status
+    }
+
+    /// Has this host's backup job store its last changes, and waits until it has ended.
+    pub async fn stop_backup_job(&mut self) {
+        self.local.stop_backup_job().await;
+    }
+
+    /// Does the work that is due after this step. A failure is only reported, because repairs have
+    /// to go on.
+    pub(super) async fn follow_spec(&mut self, observation: &HostObservation, step: &Step) {
+        let progressed = self.make_progress(observation, *step == Step::Done).await;
+        let reported = self.run_job_and_report(observation).await;
+        self.services.failure = progressed.and(reported).err().map(|it| it.with_cause());
+    }
+
+    /// As the lead agent, takes the next step with TLS and with the users.
+    async fn make_progress(
+        &mut self,
+        observation: &HostObservation,
+        is_done: bool,
+    ) -> Result<(), HostError> {
+        let (survey, spec) = (&observation.survey, self.observer.spec());
+        let may_act = observation.is_spec_committed && !spec.is_paused && !spec.is_releasing;
+        let Some(term) = survey.leading_term().filter(|_| may_act) else { return Ok(()) };
+        let former = self.observer.progress();
+        let mut progress = former.clone();
+        self.advance_tls(observation, is_done, &mut progress).await;
+        progress.auth = self.advance_auth(survey, is_done, &progress).await;
+        if let Some(in_force) = self.observer.host.spec.as_mut().filter(|_| progress != former) {
+            in_force.progress = Progress { number: former.number.next(term), ..progress };
+            self.persist()?;
+        }
+        Ok(())
+    }
+
+    async fn advance_auth(
+        &mut self,
+        survey: &Survey,
+        is_done: bool,
+        progress: &Progress,
+    ) -> Option<AuthStatus> {
+        let auth = self.observer.spec().given.auth.clone()?;
+        let mut status = progress.auth.clone().unwrap_or_default();
+        status.add_declared(&auth);
+        // Other agents have to know new names before they are created (safety 41).
+        if let (true, Some((place, leader))) =
+            (progress.auth.as_ref() == Some(&status), survey.own_leader())
+        {
+            let may_enable = is_done && verifies_certificates(Some(&progress.tls()));
+            self.local.set_endpoints(vec![place.client_url.clone()], None);
+            let made = self.local.apply_auth(&auth, leader.cluster, may_enable, &mut status).await;
+            self.events.extend(made.iter().map(ToString::to_string));
+        }
+        Some(status)
+    }
+
+    async fn run_job_and_report(&mut self, observation: &HostObservation) -> Result<(), HostError> {
+        let (survey, spec) = (&observation.survey, self.observer.spec().given.clone());
+        let tls = self.report_tls(survey);
+        let has_auth = spec.auth.is_some();
+        let auth = has_auth.then(|| self.observer.progress().auth.unwrap_or_default());
+        // The job's command depends on the first of these files.
+        let home = self.observer.home.clone();
+        let recorded = home.update_status(tls.as_ref()).and(home.update_status(auth.as_ref()));
+
+        // A host that was removed, or was left behind by a recovery, takes no backups.
+        let mut places =
+            self.observer.spec().wanted.nodes.keys().filter_map(|it| survey.places.get(it));
+        let is_member = observation.rejoin.is_none() && places.any(|it| survey.is_own(it));
+        let endpoints: Vec<_> = survey.places.values().map(|it| it.client_url.clone()).collect();
+        let own = self
+            .local
+            .run_backup_job(spec.backup.as_ref().filter(|_| is_member), &endpoints)
+            .await?;
+        self.services.own_backup = own.clone().filter(|_| !self.local.is_backup_standby());
+        let others = survey.pages.iter().filter(|it| !survey.own_addresses.contains(it.0));
+        let working =
+            others.filter_map(|it| it.1.as_ref().ok()?.backup.clone()).max_by_key(|it| it.ready);
+        let backup = self.services.own_backup.clone().or(working.filter(|_| own.is_some())).or(own);
+        self.services.status = ServiceStatus { tls, auth, backup };
+        recorded.and(home.update_status(self.services.status.backup.as_ref()))?;
+
+        if !self.observer.spec().wanted.is_restored {
+            self.services.export_failure = None;
+            self.local.delete_snapshot()?;
+        }
+        Ok(())
+    }
+
+    /// Makes the snapshot if the cluster is to be founded from a backup. Returns why it cannot be
+    /// founded now.
+    pub(super) async fn export_backup(&mut self) -> Option<Outcome> {
+        let spec = self.observer.spec();
+        let restore = spec.given.restore.clone().filter(|_| spec.wanted.is_restored)?;
+        let is_recent = |it: &(String, Timestamp)| Clock.steady_now().since(it.1) < EXPORT_RETRY_MS;
+        if !self.services.export_failure.as_ref().is_some_and(is_recent) {
+            let mut lines = Vec::new();
+            let result =
+                self.local.export_backup(&restore, &mut |it| lines.push(it.to_owned())).await;
+            let failure = |why| (format!("spec.restore: {why}"), Clock.steady_now());
+            self.events.extend(lines.into_iter().filter(|_| result.is_ok()));
+            self.services.export_failure = result.err().map(failure);
+        }
+        self.services.export_failure.as_ref().map(|it| not_now(it.0.clone()))
+    }
+}

@@ -1,0 +1,204 @@
+//! `spec.tls`, `spec.auth`, `spec.backup` and `spec.restore` on several hosts.
+
+use std::fs;
+
+use quorate::client::Client;
+use quorate::execute::local::tls_files::read_bundle;
+use quorate::tls::managed::{BundleName, Bundles, Purpose};
+
+use crate::agent::Status;
+use crate::apart::in_lab;
+use crate::host::Host;
+use crate::lab::{A_WHILE, CLUSTER, Lab, require, wait_for};
+use crate::support::cluster::{SOON, etcdctl};
+use crate::support::spec::write_whole;
+use crate::support::wire::block_on;
+use crate::support::writer::Writer;
+
+impl Host {
+    fn ca_file(&self) -> std::path::PathBuf {
+        self.disk().join(format!("etc/{CLUSTER}.ca.pem"))
+    }
+
+    /// Runs `quorate create-ca`, and returns the text of its file.
+    fn create_ca(&self, flags: &[&str]) -> String {
+        self.quorate(&[&["create-ca"], flags].concat()).ok();
+        fs::read_to_string(self.ca_file()).unwrap()
+    }
+
+    /// Repeats a command of etcdctl with the certificate in `tls/PAIR` until it prints these words.
+    #[track_caller]
+    fn answers(&self, pair: &str, command: &str, words: &str) {
+        let dir = self.home().join("tls").join(pair);
+        let flags = [("cacert", "ca.crt"), ("cert", "tls.crt"), ("key", "tls.key")]
+            .map(|(flag, file)| format!("--{flag}={}", dir.join(file).display()));
+        let args: Vec<_> = flags.iter().map(String::as_str).chain(command.split(' ')).collect();
+        wait_for(&format!("{command} to print {words}"), || {
+            let text = etcdctl(3, &[self.endpoint().replace("http:", "https:")], &args).text();
+            require(text.contains(words), text)
+        });
+    }
+
+    #[track_caller]
+    fn is_healthy(&self) -> Status {
+        self.reports("three voters", |it| it.code == Some(0) && it.json["healthy"] == 3)
+    }
+
+    /// Waits until the cluster is healthy with this mode of the client ports and this phase.
+    #[track_caller]
+    fn reaches(&self, client: &str, phase: &str) -> Status {
+        self.reports(&format!("{client} {phase}"), |it| {
+            let tls = &it.json["tls"];
+            it.code == Some(0) && tls["stage"]["client"] == client && tls["phase"] == phase
+        })
+    }
+}
+
+fn with_fields(lab: &Lab, fields: &[&str]) -> String {
+    format!("{}  {}\n", lab.yaml(), fields.join("\n  "))
+}
+
+fn install(host: &Host, file: &str, ca: &str) {
+    host.install(file);
+    write_whole(&host.ca_file(), ca);
+}
+
+#[test]
+fn hosts_with_one_ca_have_users_and_backups_and_are_restored_after_all_were_lost() {
+    in_lab(|lab| {
+        let store = lab.dir.join("store");
+        fs::create_dir(&store).unwrap();
+        let store = format!("store: {{path: {}}}", store.display());
+        let role = "{name: app, permissions: [{prefix: /app/, access: ReadWrite}]}";
+        let auth = format!("auth: {{roles: [{role}], users: [{{name: alice, roles: [app]}}]}}");
+        let backup = format!("backup: {{{store}, changesSeconds: 1, drillSchedule: never}}");
+        let file = with_fields(lab, &["tls: {}", &auth, &backup]);
+        let hosts @ [first, second, third] = lab.three();
+        hosts.iter().for_each(|host| host.install(&file));
+        first.prints("quorate create-ca");
+        let ca = first.create_ca(&[]);
+        write_whole(&second.ca_file(), &ca);
+        third.create_ca(&[]);
+        first.prints("give all hosts the same file and CA");
+        lab.runs_nothing(A_WHILE);
+        write_whole(&third.ca_file(), &ca);
+        let id = second.is_healthy().json["clusterId"].clone();
+        assert!(second.page().is_err(), "the page is served in plain text");
+        second.answers("users/alice", "put /other x", "permission denied");
+        second.answers("users/alice", "put /app/a first", "OK");
+
+        // The host whose job works is reinstalled, and another one takes the backups meanwhile.
+        let is_owner = |it: &&Host| {
+            fs::read_to_string(it.home().join("backup.log"))
+                .is_ok_and(|it| it.contains("stored a full"))
+        };
+        let owner = wait_for("a full", || hosts.into_iter().find(is_owner).ok_or("there is none"));
+        let other = hosts.into_iter().find(|it| it.name != owner.name).unwrap();
+        other.reports("the backups of another host", |it| it.json["backup"]["ready"] == true);
+        owner.power_off();
+        other.answers("users/alice", "put /app/b second", "OK");
+        wait_for("the write to be archived", || {
+            let text = other.quorate(&["backup", "get", "/app/b"]).text();
+            require(text.contains("second"), text)
+        });
+        install(owner, &file, &ca);
+        owner.answers("users/alice", "get /app/a", "first");
+        assert_eq!(owner.is_healthy().json["clusterId"], id);
+
+        hosts.iter().for_each(|host| host.power_off());
+        let restore = |at: &str| {
+            with_fields(
+                lab,
+                &["tls: {}", &auth, &format!("restore: {{from: {{{store}}}, at: {{{at}}}}}")],
+            )
+        };
+        hosts.iter().for_each(|host| install(host, &restore("revision: 999"), &ca));
+        third.reports("the unusable revision", |it| it.mentions("spec.restore: "));
+        assert!(hosts.iter().all(|host| host.node().is_none()));
+        hosts.iter().for_each(|host| host.write_file(&restore("")));
+        assert_ne!(third.is_healthy().json["clusterId"], id);
+        third.answers("users/alice", "get /app/b", "second");
+    });
+}
+
+/// Connects the writer anew, with the certificate of root that this host has now.
+fn use_tls(writer: &Writer, lab: &Lab, host: &Host) {
+    let root = read_bundle(&host.home().join("tls/root")).unwrap().unwrap();
+    let tls = Bundles([(BundleName::Root, root)].into()).connector(&Purpose::Root, None);
+    let client = Client::with_tls(SOON, tls.unwrap());
+    let urls = lab.endpoints().into_iter().map(|it| it.replace("http:", "https:"));
+    let open = |url: String| (url.clone(), client.open_channel(&url).unwrap());
+    writer.use_channels(block_on(async { urls.map(open).collect() }));
+    writer.goes_on(10);
+}
+
+#[test]
+#[ignore = "restarts every member eight times; for `make torture`"]
+fn hosts_move_to_tls_change_their_ca_and_move_back_without_a_failed_write() {
+    in_lab(|lab| {
+        let (ids, writer) = (lab.found(), lab.writer());
+        let hosts @ [first, second, third] = lab.three();
+        let apply = |fields: &[&str]| first.quorate_on("apply", &with_fields(lab, fields)).ok();
+        let ca = first.create_ca(&[]);
+        write_whole(&second.ca_file(), &ca);
+        apply(&["tls: {client: {mode: Preferred}}"]);
+        first.reports("the host without the CA", |it| it.mentions("quorate create-ca"));
+        lab.stays(&ids, A_WHILE);
+        write_whole(&third.ca_file(), &ca);
+        wait_for_move(second, "Required");
+        let before = second.reaches("Preferred", "Settled");
+        use_tls(&writer, lab, first);
+        apply(&["tls: {formerCaDays: 0}"]);
+        second.reaches("Required", "Settled");
+
+        let ca = first.create_ca(&["--replace"]);
+        first.reports("the hosts with the former CA", |it| it.mentions("has another CA"));
+        writer.goes_on(40);
+        use_tls(&writer, lab, first);
+        hosts.iter().for_each(|host| write_whole(&host.ca_file(), &ca));
+        for host in hosts {
+            host.reports("the new CA", |it| it.json["tls"]["ca"] != before.json["tls"]["ca"]);
+            host.reaches("Required", "Settled");
+            let cas = fs::read_to_string(host.home().join("tls/members/ca.crt")).unwrap();
+            assert_eq!(cas.matches("BEGIN CERTIFICATE").count(), 1);
+        }
+
+        apply(&["tls: {peer: {mode: Disabled}, client: {mode: Preferred}}"]);
+        wait_for_move(second, "Disabled");
+        writer.use_endpoints(&lab.endpoints());
+        apply(&[]);
+        second.reports("plain text", |it| it.code == Some(0) && it.json["tls"].is_null());
+        assert_eq!(lab.healed(), ids);
+        lab.verify(writer).none_failed();
+    });
+}
+
+/// Waits until the peer ports have this mode. Each of the stages gets the usual time.
+fn wait_for_move(host: &Host, peer: &str) {
+    let mut last = serde_json::Value::Null;
+    while last["stage"]["peer"] != peer || !last["previousStage"].is_null() {
+        let stages = |tls: &serde_json::Value| [tls["stage"].clone(), tls["previousStage"].clone()];
+        last = host.reports("the next stage", |it| stages(&it.json["tls"]) != stages(&last)).json["tls"].clone();
+    }
+}
+
+#[test]
+#[ignore = "for `make torture`"]
+fn hosts_with_tls_and_users_recover_from_a_lost_quorum() {
+    in_lab(|lab| {
+        let file = with_fields(lab, &["tls: {}", "auth: {}"]);
+        let [survivor, returning, reinstalled] = lab.three();
+        survivor.install(&file);
+        let ca = survivor.create_ca(&[]);
+        [returning, reinstalled].iter().for_each(|host| install(host, &file, &ca));
+        let id = survivor.is_healthy().json["clusterId"].clone();
+        survivor.answers("root", "put a kept", "OK");
+        [returning, reinstalled].iter().for_each(|host| host.power_off());
+        survivor.quorate(&["recover", "-y", "--from", "etcd1", "--lost", "etcd2,etcd3"]).ok();
+        returning.boot();
+        install(reinstalled, &file, &ca);
+        assert_ne!(reinstalled.is_healthy().json["clusterId"], id);
+        returning.answers("root", "get a", "kept");
+        returning.answers("client", "get a", "Error");
+    });
+}
