@@ -5,9 +5,25 @@ const { createHash } = require('node:crypto');
 const { on, once } = require('node:events');
 const { readFileSync } = require('node:fs');
 const { test } = require('node:test');
+const { setImmediate } = require('node:timers/promises');
 const etcd = require('etcd3');
+const etcdUtil = require('etcd3/lib/util');
 
 const { env } = process;
+
+// If the response to a keep-alive arrives after its lease was revoked, etcd3 restarts the timeout that
+// it has just cancelled. That timer would keep this process alive for the lease's TTL.
+const { debounce } = etcdUtil;
+etcdUtil.debounce = (milliseconds, action) => {
+  const timer = debounce(milliseconds, action);
+  let isCancelled = false;
+  const restart = () => isCancelled || timer();
+  restart.cancel = () => {
+    isCancelled = true;
+    timer.cancel();
+  };
+  return restart;
+};
 
 function connect(t, user = env.ETCDCTL_USER) {
   const options = { hosts: env.ETCDCTL_ENDPOINTS.split(',') };
@@ -54,6 +70,16 @@ test('a watch sees a key come and go with its lease', async (t) => {
   assert.equal(String((await deleted)[1].value), '1');
   await watcher.cancel();
   await assert.rejects(client.put('a').lease(await lease.grant()).exec(), etcd.EtcdLeaseInvalidError);
+});
+
+test('a keep-alive is answered although its stream is closed at once', async (t) => {
+  const lease = connect(t).lease(600);
+  const answered = once(lease, 'keepaliveSucceeded');
+  await once(lease, 'keepaliveFired');
+  await setImmediate();
+  lease.release();
+  assert.equal((await answered)[0].TTL, '600');
+  await lease.revoke();
 });
 
 test('locks and software transactions exclude each other', async (t) => {
