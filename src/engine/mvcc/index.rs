@@ -1,11 +1,12 @@
 //! The key index: the revisions at which each key changed. It is always in memory as a whole.
 //! Values are not in it, but are read from the records.
 //!
-//! Most keys have changed only once. Such a change is stored in the map itself, without an
-//! allocation of its own.
+//! Many keys were put only once. Such a key takes sixteen bytes in the map, and its history needs no
+//! allocation. The size matters, because ascending keys leave the nodes of the map half empty.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::num::NonZeroU32;
 use std::ops::Bound;
 
 use indexmap::IndexMap;
@@ -23,8 +24,9 @@ struct PackedEntry {
     main: i64,
     /// The `sub` of the revision, and [`DELETED_BIT`] for a deletion.
     sub_and_deleted: u32,
-    /// The size of its record in bytes, as the quota counts it.
-    size: u32,
+    /// The size of its record in bytes, as the quota counts it. It is never 0, so a [`KeyHistory`]
+    /// needs no room for its tag.
+    size: NonZeroU32,
 }
 
 /// The bit of [`PackedEntry::sub_and_deleted`] that marks a deletion.
@@ -35,6 +37,7 @@ impl PackedEntry {
         let sub = u32::try_from(record.revision.sub).unwrap_or(DELETED_BIT - 1) & !DELETED_BIT;
         let sub_and_deleted = if record.tombstone { sub | DELETED_BIT } else { sub };
         let size = u32::try_from(record.size()).unwrap_or(u32::MAX);
+        let size = NonZeroU32::new(size).unwrap_or(NonZeroU32::MIN);
         PackedEntry { main: record.revision.main, sub_and_deleted, size }
     }
 
@@ -68,24 +71,6 @@ impl IndexEntries {
             IndexEntries::Many(entries) => entries.push(entry),
         }
     }
-
-    /// The position of the newest change at or before the revision `main`.
-    fn position_at(&self, main: i64) -> Option<usize> {
-        let end = self.as_slice().partition_point(|it| it.main <= main);
-        end.checked_sub(1)
-    }
-
-    /// The changes that remain after a compaction at `compacted`.
-    ///
-    /// Of the changes up to that revision only the newest remains, and only if it is not a
-    /// deletion. A deletion at exactly that revision remains too, because a watch that starts there
-    /// has to report it (etcd's `mvcc/key_index.go`).
-    fn retained(&self, compacted: i64) -> &[PackedEntry] {
-        let entries = self.as_slice();
-        let Some(newest) = self.position_at(compacted) else { return entries };
-        let is_retained = !entries[newest].is_delete() || entries[newest].main == compacted;
-        &entries[if is_retained { newest } else { newest + 1 }..]
-    }
 }
 
 /// The current generation of a key, which lasts from its creation to its deletion (etcd's
@@ -98,30 +83,98 @@ pub(super) struct Generation {
     pub(super) version: i64,
 }
 
-#[derive(Debug)]
-struct KeyHistory {
-    /// The current generation. Its numbers are 0 while the key is deleted.
-    generation: Generation,
-    entries: IndexEntries,
-}
-
-impl KeyHistory {
-    fn of(record: &RecordRef<'_>) -> KeyHistory {
-        let generation = if record.tombstone {
+impl Generation {
+    /// The generation after this record. Its numbers are 0 after a deletion.
+    fn of(record: &RecordRef<'_>) -> Generation {
+        if record.tombstone {
             Generation { create_revision: 0, version: 0 }
         } else {
             Generation { create_revision: record.create_revision, version: record.version }
-        };
-        KeyHistory { generation, entries: IndexEntries::One(PackedEntry::of(record)) }
+        }
     }
 
-    fn append(&mut self, later: &KeyHistory) {
-        later.entries.as_slice().iter().for_each(|it| self.entries.push(*it));
-        self.generation = later.generation;
+    fn created_by(entry: PackedEntry) -> Generation {
+        Generation { create_revision: entry.main, version: 1 }
+    }
+}
+
+/// The changes of one key, and its current generation.
+#[derive(Debug)]
+enum KeyHistory {
+    /// The only change has created the key, so the generation follows from it.
+    Created(PackedEntry),
+    Changed(Box<(Generation, IndexEntries)>),
+}
+
+const _: () = assert!(size_of::<KeyHistory>() == size_of::<PackedEntry>());
+
+impl KeyHistory {
+    /// A history of one change.
+    fn new(generation: Generation, entry: PackedEntry) -> KeyHistory {
+        if generation == Generation::created_by(entry) {
+            KeyHistory::Created(entry)
+        } else {
+            KeyHistory::Changed(Box::new((generation, IndexEntries::One(entry))))
+        }
+    }
+
+    /// Adds a change, after which the key has this generation.
+    fn push(&mut self, generation: Generation, entry: PackedEntry) {
+        match self {
+            KeyHistory::Created(first) => {
+                *self = KeyHistory::from_entries(generation, &[*first, entry]);
+            }
+            KeyHistory::Changed(changed) => {
+                changed.0 = generation;
+                changed.1.push(entry);
+            }
+        }
+    }
+
+    /// `entries` must not be empty.
+    fn from_entries(generation: Generation, entries: &[PackedEntry]) -> KeyHistory {
+        match entries {
+            [one] => KeyHistory::new(generation, *one),
+            many => KeyHistory::Changed(Box::new((generation, IndexEntries::Many(many.to_vec())))),
+        }
+    }
+
+    /// The current generation. Its numbers are 0 while the key is deleted.
+    fn generation(&self) -> Generation {
+        match self {
+            KeyHistory::Created(entry) => Generation::created_by(*entry),
+            KeyHistory::Changed(changed) => changed.0,
+        }
     }
 
     fn is_live(&self) -> bool {
-        self.generation.version > 0
+        self.generation().version > 0
+    }
+
+    /// The changes, oldest first; never empty.
+    fn entries(&self) -> &[PackedEntry] {
+        match self {
+            KeyHistory::Created(entry) => std::slice::from_ref(entry),
+            KeyHistory::Changed(changed) => changed.1.as_slice(),
+        }
+    }
+
+    /// The position of the newest change at or before the revision `main`.
+    fn position_at(&self, main: i64) -> Option<usize> {
+        let end = self.entries().partition_point(|it| it.main <= main);
+        end.checked_sub(1)
+    }
+
+    /// The changes that remain after a compaction at `compacted`.
+    ///
+    /// Of the changes up to that revision only the newest remains, and only if it is not a
+    /// deletion. A deletion at exactly that revision remains too, because a watch that starts there
+    /// has to report it (etcd's `mvcc/key_index.go`).
+    fn retained(&self, compacted: i64) -> &[PackedEntry] {
+        let entries = self.entries();
+        let Some(newest) = self.position_at(compacted) else { return entries };
+        let is_retained = !entries[newest].is_delete() || entries[newest].main == compacted;
+        &entries[if is_retained { newest } else { newest + 1 }..]
     }
 }
 
@@ -136,14 +189,14 @@ pub(super) struct IndexLoader {
 impl IndexLoader {
     /// Adds a record, which must be later than all others.
     pub(super) fn add(&mut self, record: &RecordRef<'_>) {
-        let change = KeyHistory::of(record);
+        let (generation, entry) = (Generation::of(record), PackedEntry::of(record));
         if let Some(history) = self.collected.get_mut(record.key) {
-            return history.append(&change);
+            return history.push(generation, entry);
         }
         if self.collected.len() == MAX_COLLECTED_KEYS {
             self.move_collected();
         }
-        self.collected.insert(record.key.into(), change);
+        self.collected.insert(record.key.into(), KeyHistory::new(generation, entry));
     }
 
     pub(super) fn finish(mut self) -> KeyIndex {
@@ -157,7 +210,9 @@ impl IndexLoader {
             index.live_key_count = collected.values().filter(|it| it.is_live()).count();
             index.keys = collected.drain(..).collect();
         } else {
-            collected.drain(..).for_each(|(key, history)| index.append(key, history));
+            for (key, history) in collected.drain(..) {
+                index.append(key, history.generation(), history.entries());
+            }
         }
     }
 }
@@ -196,25 +251,27 @@ impl KeyIndex {
     pub(super) fn insert(&mut self, record: &RecordRef<'_>) {
         // The key is copied even if the index has it already, because the copy costs less than a
         // second search of the tree.
-        self.append(record.key.into(), KeyHistory::of(record));
+        self.append(record.key.into(), Generation::of(record), &[PackedEntry::of(record)]);
     }
 
-    fn append(&mut self, key: Box<[u8]>, later: KeyHistory) {
-        self.live_key_count += usize::from(later.is_live());
+    fn append(&mut self, key: Box<[u8]>, generation: Generation, later: &[PackedEntry]) {
+        self.live_key_count += usize::from(generation.version > 0);
         match self.keys.entry(key) {
             Entry::Occupied(mut known) => {
                 self.live_key_count -= usize::from(known.get().is_live());
-                known.get_mut().append(&later);
+                for entry in later {
+                    known.get_mut().push(generation, *entry);
+                }
             }
             Entry::Vacant(vacant) => {
-                vacant.insert(later);
+                vacant.insert(KeyHistory::from_entries(generation, later));
             }
         }
     }
 
     /// The current generation of a key; `None` if the key does not exist.
     pub(super) fn generation(&self, key: &[u8]) -> Option<Generation> {
-        self.keys.get(key).map(|it| it.generation).filter(|it| it.version > 0)
+        self.keys.get(key).map(KeyHistory::generation).filter(|it| it.version > 0)
     }
 
     /// The keys of a range that exist at the revision `main`, ascending, each with the revision of
@@ -226,8 +283,7 @@ impl KeyIndex {
     ) -> impl Iterator<Item = (&'a [u8], Revision)> + 'a {
         let keys = range.bounds().map(|bounds| self.keys.range::<[u8], _>(bounds));
         keys.into_iter().flatten().filter_map(move |(key, history)| {
-            let entries = history.entries.as_slice();
-            let entry = entries[history.entries.position_at(main)?];
+            let entry = history.entries()[history.position_at(main)?];
             (!entry.is_delete()).then(|| (&key[..], entry.revision()))
         })
     }
@@ -239,14 +295,14 @@ impl KeyIndex {
         if main <= self.compacted {
             return None;
         }
-        let entries = &self.keys.get(key)?.entries;
-        let entry = entries.as_slice()[entries.position_at(main - 1)?];
+        let history = self.keys.get(key)?;
+        let entry = history.entries()[history.position_at(main - 1)?];
         (!entry.is_delete()).then(|| entry.revision())
     }
 
     /// Whether a key changed at exactly this revision and the change is not compacted.
     pub(super) fn contains(&self, key: &[u8], revision: Revision) -> bool {
-        let entries = self.keys.get(key).map(|it| it.entries.retained(self.compacted));
+        let entries = self.keys.get(key).map(|it| it.retained(self.compacted));
         entries.is_some_and(|it| it.binary_search_by_key(&revision, |it| it.revision()).is_ok())
     }
 
@@ -268,7 +324,7 @@ impl KeyIndex {
         let keys = range.bounds().map(|bounds| self.keys.range::<[u8], _>(bounds));
         let mut found = Vec::new();
         for (_, history) in keys.into_iter().flatten() {
-            let entries = history.entries.retained(self.compacted);
+            let entries = history.retained(self.compacted);
             let begin = entries.partition_point(|it| it.main < from);
             let wanted = entries[begin..].iter().take_while(|it| it.main <= to);
             found.extend(wanted.map(|it| it.revision()));
@@ -284,7 +340,7 @@ impl KeyIndex {
     /// The revisions at or below the compacted one that compaction kept, ascending.
     pub(super) fn retained_revisions(&self) -> Vec<Revision> {
         let retained = |history: &KeyHistory| {
-            let entries = history.entries.retained(self.compacted);
+            let entries = history.retained(self.compacted);
             entries[..entries.partition_point(|it| it.main <= self.compacted)].to_vec()
         };
         let entries = self.keys.values().flat_map(retained);
@@ -320,19 +376,19 @@ impl KeyIndex {
         for (key, history) in self.keys.range_mut::<[u8], _>((from, Bound::Unbounded)).take(keys) {
             count += 1;
             last = Some(key);
-            let retained = history.entries.retained(self.compacted);
-            let all = history.entries.as_slice();
+            let retained = history.retained(self.compacted);
+            let all = history.entries();
             let compacted = &all[..all.len() - retained.len()];
             if compacted.is_empty() {
                 continue;
             }
             for it in compacted {
-                removed(it.revision(), u64::from(it.size));
+                removed(it.revision(), u64::from(it.size.get()));
             }
-            match retained {
-                [] => empty.push(key.clone()),
-                [one] => history.entries = IndexEntries::One(*one),
-                rest => history.entries = IndexEntries::Many(rest.to_vec()),
+            if retained.is_empty() {
+                empty.push(key.clone());
+            } else {
+                *history = KeyHistory::from_entries(history.generation(), retained);
             }
         }
         self.removal = match last {
