@@ -8,6 +8,11 @@ use std::process::ExitCode;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
+/// Replaces the allocator of glibc, which keeps most of the memory that sled frees after many writes.
+#[cfg(all(target_env = "gnu", not(tokio_unstable)))]
+#[global_allocator]
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+
 fn main() -> ExitCode {
     // With this feature, all files are kept in memory. Nobody would notice before the data is lost.
     if cfg!(feature = "simulation") {
