@@ -139,6 +139,7 @@ impl CheckpointWriter {
             flush_durations,
             flush_due: None,
             unflushed_bytes: 0,
+            was_flushed_under_load: false,
         };
         let thread = Thread::start("checkpoint", thread_state.run(received));
         let thread = thread.map_err(|error| StoreError::Io(format!("start a thread: {error}")))?;
@@ -269,6 +270,9 @@ struct WriterThread {
     flush_due: Option<Moment>,
     /// The number of bytes written since the last flush.
     unflushed_bytes: usize,
+    /// Whether the last flush has kept memory that a pause would release. If no write follows, no
+    /// further flush is due that could release it.
+    was_flushed_under_load: bool,
 }
 
 impl WriterThread {
@@ -312,6 +316,10 @@ impl WriterThread {
                 }
                 Ok(WriterCommand::Flush(reply)) => self.flush_and_reply(reply, false)?,
                 Ok(WriterCommand::ReleaseMemory(reply)) => self.flush_and_reply(reply, true)?,
+                Err(RecvTimeoutError::Timeout) if self.flush_due.is_none() => {
+                    self.was_flushed_under_load = false;
+                    self.checkpoint.release_memory(ReleasePolicy::Idle)?;
+                }
                 Err(RecvTimeoutError::Timeout) => {
                     self.flush(ReleasePolicy::Idle)?;
                 }
@@ -322,12 +330,13 @@ impl WriterThread {
         }
     }
 
-    /// Waits for the next command. It times out when a flush is due.
+    /// Waits for the next command. It times out when a flush or a release of memory is due.
     async fn receive(
         &self,
         commands: &mut Queue<WriterCommand>,
     ) -> Result<WriterCommand, RecvTimeoutError> {
         match self.flush_due {
+            None if self.was_flushed_under_load => commands.recv_timeout(self.flush_interval).await,
             None => commands.recv().await.ok_or(RecvTimeoutError::Disconnected),
             Some(due) => commands.recv_timeout(due.since(Clock.monotonic())).await,
         }
@@ -358,6 +367,7 @@ impl WriterThread {
             (self.flush_due, self.unflushed_bytes) = (None, 0);
             self.status_sender.send_modify(|it| it.durable = it.written);
             self.checkpoint.release_memory(when)?;
+            self.was_flushed_under_load = when == ReleasePolicy::UnderLoad;
         }
         Ok(self.status_sender.borrow().durable)
     }
