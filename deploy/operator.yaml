@@ -1,7 +1,7 @@
 # The Quorate operator in one file: kubectl apply -f deploy/operator.yaml
 # Generated from charts/quorate by scripts/generate-deploy.sh; do not edit.
-# inputs: sha256 a0eba0045a794c48b183963dfe74fb7f4956f602e9edb31a85e22b9955cdf01b
-# content: sha256 f35ed03db14b74616127912a111ed7a832421dcb3ceed1c4523e0ef65da3aab5
+# inputs: sha256 a4df803d4a5a261b3f03fe0bf6bb2808bfac9ae7e82bf43eb82db0407e18cdde
+# content: sha256 61bf5e7b3bf0f65006973bb2eef37f7083f75a22914fac072af17e6ddcf4be33
 apiVersion: v1
 kind: Namespace
 metadata:
@@ -1339,6 +1339,9 @@ spec:
               auth:
                 description: The state of users and roles; absent without `spec.auth`.
                 properties:
+                  clusterId:
+                    description: The ID of the cluster in which they were deleted.
+                    type: string
                   enabled:
                     description: Whether authentication was enabled when it was last checked.
                     type: boolean
@@ -1357,6 +1360,16 @@ spec:
                   problem:
                     description: What cannot be applied, and what to do.
                     type: string
+                  removedRoles:
+                    description: The last roles that were removed from the spec. A recovery can bring them back.
+                    items:
+                      type: string
+                    type: array
+                  removedUsers:
+                    description: The same for users.
+                    items:
+                      type: string
+                    type: array
                   roles:
                     description: The roles that Quorate manages.
                     items:
@@ -1410,6 +1423,11 @@ spec:
                     - time
                     - summary
                     type: object
+                  logIndex:
+                    description: The index of the raft log up to which all writes could be restored at that time.
+                    format: int64
+                    minimum: 0
+                    type: integer
                   pod:
                     description: The pod of the job, in which `/quorate backup` needs no options for the store.
                     type: string
@@ -1420,7 +1438,7 @@ spec:
                     description: Whether the backups are up to date, and nothing fails.
                     type: boolean
                   restorableUntil:
-                    description: All writes before this time can be restored. While the backups are ready, it is updated only every five minutes.
+                    description: All writes before this time can be restored. On Kubernetes, it is updated only every five minutes while the backups are ready.
                     type: string
                   timeline:
                     description: The timeline that is being written.

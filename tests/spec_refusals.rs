@@ -57,7 +57,7 @@ fn what_is_wrong_is_told_with_its_line_its_field_and_the_fix() {
             "  nodes:",
             "  colour: red\n  nodes:".into(),
             "c.yaml:5: spec.colour: ",
-            "the fields here are clientPorts, clientService,",
+            "the fields here are auth, backup, clientPorts,",
         ),
         // A key twice.
         (
@@ -528,5 +528,44 @@ fn what_is_wrong_about_pods_is_told_in_the_same_way() {
         let place = format!("c.yaml:5: spec.{place}");
         // A key with dots in it is told by the line of the map it stands in.
         assert!(line.starts_with(&place) && line.contains(rest), "{place:?} … {rest:?}: {line}");
+    }
+}
+
+#[test]
+fn users_backups_and_restores_that_cannot_work_are_refused_with_the_field_and_the_fix() {
+    let auth = |text: &str| format!("tls: {{}}\n  auth: {{{text}}}");
+    let permission = |text: &str| auth(&format!("roles: [{{name: a, permissions: [{text}]}}]"));
+    let backup = |text: &str| format!("backup: {{store: {{path: /b}}, {text}}}");
+    let bucket = |text: &str| format!("backup: {{store: {{s3: {{{text}}}}}}}");
+    let restore = |text: &str| format!("restore: {{from: {{store: {{path: /b}}}}, {text}}}");
+    for (fields, path, fix) in [
+        ("auth: {}".to_owned(), "auth", "write tls: {}"),
+        (auth("users: [{name: root}]"), "auth.users[0].name", "leave it out"),
+        (auth("users: [{name: a}, {name: a}]"), "auth.users[1].name", "merge"),
+        (auth("users: [{name: ../a}]"), "auth.users[0].name", "lower-case"),
+        (auth("users: [{name: a, roles: [b]}]"), "auth.users[0].roles[0]", "add it"),
+        (permission("{access: Read}"), "auth.roles[0].permissions[0]", "one of key"),
+        (permission("{from: b, to: a, access: Read}"), "auth.roles[0].permissions[0].to", "after"),
+        ("backup: {store: {}}".to_owned(), "backup.store", "one of s3"),
+        ("backup: {store: {path: b}}".to_owned(), "backup.store.path", "/"),
+        (bucket("bucket: 's3://a/b'"), "backup.store.s3.bucket", "name alone"),
+        (
+            bucket("bucket: a, endpoint: 'http://a:hunter2@b'"),
+            "backup.store.s3.endpoint",
+            "without",
+        ),
+        (backup("fullSchedule: 0 3 30 2 *"), "backup.fullSchedule", "minute, hour"),
+        (backup("encryption: {recipients: [age1a]}"), "backup.encryption", "drillSchedule: never"),
+        (
+            backup("encryption: {identityFile: AGE-SECRET-KEY-hunter2}"),
+            "backup.encryption.identityFile",
+            "name the place",
+        ),
+        (restore("at: {time: '2026-03-01 14:30'}"), "restore.at.time", "with its offset"),
+        (restore("at: {time: '2026-03-01T14:30:00Z', revision: 1}"), "restore.at", "keep one"),
+    ] {
+        let error = line(&format!("{GOOD}  {fields}\n"));
+        assert!(error.contains(&format!(" spec.{path}: ")) && error.contains(fix), "{error}");
+        assert!(!error.contains("hunter2"), "{error}");
     }
 }

@@ -25,6 +25,12 @@ spec:
   # Part of the members' identity; never changed once the cluster runs. Give each cluster its own.
   # token: my-cluster
 
+  # TLS between the members and for clients. Run `quorate create-ca`, and copy its file to each host.
+  # tls: {}
+
+  # A full backup each night and all changes in between, into a directory that each host has.
+  # backup: {store: {path: /srv/backups}}
+
   options:
     settings:
       # Any flag of etcd, without its dashes and in quotes. Without these two every former value of

@@ -1,6 +1,6 @@
 //! Reads the state of a cluster at a time or revision from its backups.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs::File;
 use std::str::FromStr;
 
@@ -9,7 +9,7 @@ use super::time::{format_time, parse_time};
 use super::{Archive, BackupError, Catalog, Result};
 use crate::clock::Clock;
 use crate::cluster::{Timestamp, parse_duration_nanos};
-use crate::engine::mvcc::Record;
+use crate::engine::mvcc::{Record, Revision};
 use crate::engine::snapshot_file::{MAX_REVISION, merge, read_records};
 
 /// The TTL of a lease that was gone before the job could ask for it. Without a lease, its keys
@@ -196,7 +196,11 @@ impl Reader<'_> {
     pub fn export(&self, resolved: &Resolved, output: &File, bump: u64) -> Result<i64> {
         (self.progress)("writing the snapshot file".to_owned());
         let summary = read_records(&resolved.snapshot, |_| Ok::<_, BackupError>(()))?;
-        merge(&resolved.snapshot, output, raised_revision(resolved.revision, bump)?, |append| {
+        let raised = raised_revision(resolved.revision, bump)?;
+        // etcd would compact the history at its start, but count its room towards the quota.
+        let current = raised.map(|_| self.current_records(resolved)).transpose()?;
+        let is_kept = |it| current.as_ref().is_none_or(|current| current.contains(&it));
+        merge(&resolved.snapshot, output, raised, is_kept, |append| {
             // Of the leases in segments, only those that still have a key at the end are needed.
             let mut leased_keys = HashMap::<Box<[u8]>, (i64, i64)>::new();
             self.read_changes(&resolved.segments, summary.revision, |record, change| {
@@ -217,6 +221,20 @@ impl Reader<'_> {
             Ok::<_, BackupError>(leases)
         })?;
         Ok(summary.compacted)
+    }
+
+    /// The revisions of the records that hold the keys' values at the resolved revision.
+    fn current_records(&self, resolved: &Resolved) -> Result<BTreeSet<Revision>> {
+        let mut last = HashMap::<Box<[u8]>, Revision>::new();
+        self.read_records(resolved, |record| {
+            if record.tombstone {
+                last.remove(&record.kv.key[..]);
+            } else {
+                last.insert(record.kv.key[..].into(), record.revision);
+            }
+            Ok(())
+        })?;
+        Ok(last.into_values().collect())
     }
 
     /// Calls `visit` for each record up to the resolved revision, ascending.

@@ -79,6 +79,17 @@ impl Source {
         Ok(self.healthy_members()?.swap_remove(0))
     }
 
+    /// Whether authentication is enabled, and a number that changes with the users and roles. etcd
+    /// 3.4 has no revision for them, so there it is a checksum of their names.
+    pub(super) async fn auth_version(&self, endpoint: &str) -> Result<(bool, u64)> {
+        let (is_enabled, revision) = self.client.auth_state(endpoint).await?;
+        if let Some(revision) = revision {
+            return Ok((is_enabled, revision));
+        }
+        let accounts = self.client.read_accounts(endpoint, |_| false).await?;
+        Ok((is_enabled, crc32c::crc32c(format!("{accounts:?}").as_bytes()).into()))
+    }
+
     /// The members that have a quorum, the best one first. There is at least one.
     pub(super) fn healthy_members(&self) -> Result<Vec<(String, Status)>> {
         let ask =

@@ -105,7 +105,7 @@ impl TemporaryMember {
         let (summary, _) = download_snapshot(&self.client, &self.endpoint, &mut file)?;
         drop(self);
         let leases = |_: AppendRecord<'_>| Ok::<_, BackupError>(summary.leases.clone());
-        merge(&file, output, raised_revision(summary.revision, bump)?, leases)?;
+        merge(&file, output, raised_revision(summary.revision, bump)?, |_| true, leases)?;
         Ok(summary.revision)
     }
 }

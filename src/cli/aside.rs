@@ -98,7 +98,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         }
         Action::Prune { cluster, node, keep } => {
             let (node, home) = find_node(cluster, &node)?;
-            let deleted = home.prune_set_asides(keep)?;
+            let deleted = home.prune_all_set_asides(keep)?;
             for name in &deleted {
                 println!("deleted {name} of {node}");
             }

@@ -1,6 +1,8 @@
 //! The checks that `quorate up` makes before it starts anything, and that `quorate plan` makes too.
 //! The settings are checked again whenever the cluster file changes.
 
+use std::path::Path;
+
 use super::cluster_args::SpecSource;
 use super::{BadInput, last_spec, next_command};
 use crate::cluster::spec::{ClusterSpec, SpecError};
@@ -132,6 +134,7 @@ pub(super) fn check_restore(
     home: &ClusterHome,
     source: Option<SpecSource<'_>>,
 ) -> anyhow::Result<()> {
+    check_store(spec, home, source)?;
     let founding = home.read_record()?.and_then(|it| it.record.founding);
     let Some(founding) = founding.filter(|it| it.cluster.is_some() && spec.restore.is_some())
     else {
@@ -144,6 +147,23 @@ pub(super) fn check_restore(
     let what = "this is read only when a cluster is founded, and this home has one";
     let fix = "leave it out, restore into another --home, or see `quorate recover`";
     Err(SpecSource::spec_error(source, SpecError::at("spec.restore", what, fix)))
+}
+
+/// Refuses backups into the home, because they would be deleted with it.
+pub(super) fn check_store(
+    spec: &ClusterSpec,
+    home: &ClusterHome,
+    source: Option<SpecSource<'_>>,
+) -> anyhow::Result<()> {
+    let resolved = |path: &Path| path.canonicalize().unwrap_or_else(|_| path.to_owned());
+    let store = spec.backup.as_ref().and_then(|it| it.store.path.as_ref());
+    if store.is_some_and(|it| resolved(Path::new(it)).starts_with(resolved(home.dir()))) {
+        let what = "this is inside the cluster's home, and would be deleted with it";
+        let error =
+            SpecError::at("spec.backup.store.path", what, "name a directory on another disk");
+        return Err(SpecSource::spec_error(source, error));
+    }
+    Ok(())
 }
 
 /// Prints a warning for each of etcd's settings that the embedded engine accepts but ignores. The

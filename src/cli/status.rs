@@ -149,6 +149,9 @@ fn status_view(
     let health = match ClusterHealth::of(&observed, &next, up.is_some()) {
         ClusterHealth::Healthy | ClusterHealth::Working if is_unmanaged => ClusterHealth::Degraded,
         _ if awaits_adoption => ClusterHealth::Working,
+        ClusterHealth::Healthy if backup.as_ref().is_some_and(|it| it.problem.is_some()) => {
+            ClusterHealth::Degraded
+        }
         ClusterHealth::Healthy => match (&tls, auth.as_ref().map(|it| it.phase)) {
             (Some(TlsStatus { problem: Some(_), .. }), _) | (_, Some(AuthPhase::Blocked)) => {
                 ClusterHealth::Degraded

@@ -8,10 +8,14 @@ use std::fmt;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::ClusterId;
 use super::spec::AuthSpec;
 
 /// The name of the user and of the role that may do everything.
 pub const ROOT: &str = "root";
+
+/// How many removed users are remembered, and how many roles.
+const MAX_REMOVED_NAMES: usize = 256;
 
 /// What a role may do with some keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -119,7 +123,7 @@ pub enum AuthPhase {
 /// The state of a cluster's users and roles. The names are the reconciler's memory: they are
 /// recorded before they are created, so that they are deleted when the spec no longer has them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
+#[serde(default, rename_all = "camelCase")]
 #[schemars(inline)]
 pub struct AuthStatus {
     /// Whether authentication was enabled when it was last checked.
@@ -134,6 +138,16 @@ pub struct AuthStatus {
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     #[schemars(with = "Vec<String>")]
     pub users: BTreeSet<String>,
+    /// The last roles that were removed from the spec. A recovery can bring them back.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub removed_roles: Vec<String>,
+    /// The same for users.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub removed_users: Vec<String>,
+    /// The ID of the cluster in which they were deleted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<String>")]
+    pub cluster_id: Option<ClusterId>,
     /// For each user with a password, the version of the Secret or file with which it has last
     /// logged in. The version is empty before that.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
@@ -155,14 +169,36 @@ impl AuthStatus {
         }
     }
 
+    /// Has the removed users and roles deleted again if this is another cluster than before, because
+    /// it may have been recovered from older data. Returns whether it is another one.
+    pub fn follow_cluster(&mut self, id: ClusterId) -> bool {
+        let is_other = self.cluster_id.replace(id) != Some(id);
+        if is_other {
+            self.roles.extend(self.removed_roles.drain(..));
+            self.users.extend(self.removed_users.drain(..));
+        }
+        is_other
+    }
+
     /// Forgets the names that the spec does not declare, once they are deleted in the cluster.
     pub fn forget_undeclared(&mut self, spec: &AuthSpec) {
         let user = |name: &String| spec.users.iter().find(|it| it.name == *name);
-        self.roles.retain(|name| spec.roles.iter().any(|it| it.name == *name));
-        self.users.retain(|name| user(name).is_some());
+        let is_role = |name: &String| spec.roles.iter().any(|it| it.name == *name);
+        move_undeclared(&mut self.roles, &mut self.removed_roles, is_role);
+        move_undeclared(&mut self.users, &mut self.removed_users, |name| user(name).is_some());
         self.passwords
             .retain(|name, _| user(name).is_some_and(super::spec::UserSpec::has_password));
     }
+}
+
+fn move_undeclared(
+    names: &mut BTreeSet<String>,
+    removed: &mut Vec<String>,
+    is_declared: impl Fn(&String) -> bool,
+) {
+    removed.retain(|it| !names.contains(it));
+    removed.extend(names.extract_if(.., |it| !is_declared(it)));
+    removed.drain(..removed.len().saturating_sub(MAX_REMOVED_NAMES));
 }
 
 /// The changes that turn the `present` users and roles into the declared ones. Access is granted

@@ -19,10 +19,13 @@ pub struct BackupStatus {
     /// The timeline that is being written.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub timeline: Option<u32>,
-    /// All writes before this time can be restored. While the backups are ready, it is updated only
-    /// every five minutes.
+    /// All writes before this time can be restored. On Kubernetes, it is updated only every five
+    /// minutes while the backups are ready.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub restorable_until: Option<String>,
+    /// The index of the raft log up to which all writes could be restored at that time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub log_index: Option<u64>,
     /// The last full.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_full: Option<BackupEvent>,

@@ -88,6 +88,8 @@ pub(super) struct AuthReconciler {
     last_state: Option<(ClusterId, Option<u64>)>,
     /// The passwords with which users have logged in since somebody else last changed anything.
     verified: BTreeMap<String, String>,
+    /// The position in `verified` of the password that was last tried again.
+    last_recheck: usize,
 }
 
 impl fmt::Debug for AuthReconciler {
@@ -118,6 +120,9 @@ impl AuthReconciler {
         declared: Declared,
         status: &mut AuthStatus,
     ) -> Vec<AuthChange> {
+        if status.follow_cluster(target.cluster) {
+            self.last_pass = None;
+        }
         let is_same = self.last_pass.as_ref().is_some_and(|it| it.0 == declared);
         if is_same && !self.is_due(&declared.spec, status) {
             return Vec::new();
@@ -154,6 +159,12 @@ impl AuthReconciler {
         status.enabled = is_enabled;
         if self.last_state.replace((target.cluster, revision)) != Some((target.cluster, revision)) {
             self.verified.clear();
+        } else if revision.is_none() && status.phase == AuthPhase::Applied {
+            // etcd 3.4 does not show changes by hand. A login is slow, so each check tries one user.
+            self.last_recheck =
+                (self.last_recheck + 1).checked_rem(self.verified.len()).unwrap_or(0);
+            let user = self.verified.keys().nth(self.last_recheck).cloned();
+            self.verified.retain(|it, _| Some(it) != user.as_ref());
         }
         let mut pass = Pass { client, endpoint, declared, made, started_at: None };
         if is_enabled && !spec.is_enabled() {

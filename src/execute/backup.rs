@@ -95,7 +95,7 @@ impl BackupReport {
         status.timeline = Some(timeline.number);
         let event = |time, summary| BackupEvent { time: format_time(time), summary };
         status.last_full = state.last_full.map(|it| {
-            event(it.time, format!("revision {}, {} stored", it.revision, mebibytes(it.bytes)))
+            event(it.time, format!("revision {}, {} stored", it.revision, describe_size(it.bytes)))
         });
         status.last_drill = state.last_drill.as_ref().map(|it| event(it.time, describe_drill(it)));
         status.last_gap = state.last_gap.as_ref().map(|it| {
@@ -112,7 +112,9 @@ impl BackupReport {
         let is_precise_enough = state.restorable_until.zip(shown).is_some_and(|(exact, shown)| {
             exact.since(shown) < STATUS_PRECISION_MS && Clock.now().since(exact) < max_age
         });
-        if !is_precise_enough {
+        // Each change of the status on Kubernetes is a write to the API server.
+        if !(on_pod && state.ready && is_precise_enough) {
+            status.log_index = state.restorable_index;
             status.restorable_until = state.restorable_until.map(format_time);
         }
     }
@@ -149,7 +151,7 @@ fn describe_drill(drill: &DrillReport) -> String {
             good.as_deref().unwrap_or("none")
         );
     };
-    let (size, seconds) = (mebibytes(restore.bytes), restore.millis.div_ceil(1000));
+    let (size, seconds) = (describe_size(restore.bytes), restore.millis.div_ceil(1000));
     match &restore.comparison {
         Comparison::Skipped(why) => format!("restored {size} in {seconds} s, not compared: {why}"),
         Comparison::Equal(_) | Comparison::Different(_) => {
@@ -158,8 +160,9 @@ fn describe_drill(drill: &DrillReport) -> String {
     }
 }
 
-fn mebibytes(bytes: u64) -> String {
-    format!("{} MiB", bytes.div_ceil(1 << 20))
+fn describe_size(bytes: u64) -> String {
+    let (shift, unit) = if bytes < 1 << 20 { (10, "KiB") } else { (20, "MiB") };
+    format!("{} {unit}", bytes.div_ceil(1 << shift))
 }
 
 /// The error with which a command of `quorate` has ended, from the end of its output.

@@ -18,6 +18,9 @@ use crate::plan::Step;
 /// writes between two backups.
 const REVISION_BUMP: u64 = 1_000_000_000;
 
+/// What a person names in `--lost` to recover from a node although the backups are newer.
+const LOST_BACKUP: &str = "backup";
+
 /// What is left on one node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -41,6 +44,11 @@ impl NodeRemains {
         let unknown = matches!(log, NodeLog::Unknown(_));
         let location = (unknown || log_end.is_some()).then_some(location);
         NodeRemains { node, log_end, unknown, data, location }
+    }
+
+    /// Whether its log is known to end before this committed index.
+    pub fn is_behind(&self, index: Option<u64>) -> bool {
+        self.log_end.zip(index).is_some_and(|(end, index)| end.index < index)
     }
 
     /// A node whose member runs, and whose data is lost when it stops.
@@ -101,6 +109,8 @@ pub struct LostCluster<'a> {
     pub nodes: &'a [NodeRemains],
     /// The timeline to which it was last backed up, if that is known.
     pub timeline: Option<u32>,
+    /// The log index up to which the backups are known to reach.
+    pub backup_index: Option<u64>,
     /// How many recoveries have come before this one.
     pub earlier_recoveries: u32,
 }
@@ -120,7 +130,8 @@ impl RecoveryChoice {
             let node = lost.nodes.iter().find(|it| it.node == *name);
             node.ok_or_else(|| format!("there is no node {name}; name one from the table"))
         };
-        self.lost.iter().try_for_each(|it| find(it).map(drop))?;
+        let mut nodes = self.lost.iter().filter(|it| it.0 != LOST_BACKUP);
+        nodes.try_for_each(|it| find(it).map(drop))?;
         // The backups of a recovered cluster may end before the revisions that an earlier recovery
         // has given out, so each recovery jumps further than the one before.
         let bump_revision = REVISION_BUMP * (u64::from(lost.earlier_recoveries) + 1);
@@ -132,6 +143,12 @@ impl RecoveryChoice {
                 let node = find(name)?;
                 let unusable = || format!("{name} cannot be used ({}); choose another", node.data);
                 let location = node.location.clone().ok_or_else(unusable)?;
+                if node.is_behind(lost.backup_index) && !self.lost.contains(&LOST_BACKUP.into()) {
+                    return Err(format!(
+                        "the backups are newer than the log of {name}; recover --from-backup, or \
+                         give them up with --lost {LOST_BACKUP}"
+                    ));
+                }
                 (Some(node), SnapshotOrigin::Data { location, bump_revision })
             }
             RecoverySource::Backup { at, timeline } => {
@@ -201,13 +218,30 @@ mod tests {
         let nodes =
             [("a", intact(2, 90)), ("b", intact(3, 50)), ("c", silent), ("d", NodeLog::Missing)]
                 .map(|(name, log)| NodeRemains::of(name.into(), &log, id, name.to_owned()));
-        let cluster = LostCluster { id, nodes: &nodes, timeline: None, earlier_recoveries: 1 };
+        let cluster = LostCluster {
+            id,
+            nodes: &nodes,
+            timeline: None,
+            backup_index: None,
+            earlier_recoveries: 1,
+        };
         let check = |source, lost: &[&str]| {
             let lost = lost.iter().copied().map(NodeName::from).collect();
             RecoveryChoice { founding: FoundingId(1), source, lost }
                 .check(&ClusterSpec::default(), cluster)
         };
         let from = |name: &str| RecoverySource::Node(name.into());
+        let behind_backups = |lost: &[&str]| {
+            let lost = nodes[1..]
+                .iter()
+                .map(|it| it.node.clone())
+                .chain(lost.iter().copied().map(NodeName::from));
+            let source = RecoverySource::Node(nodes[0].node.clone());
+            RecoveryChoice { founding: FoundingId(1), source, lost: lost.collect() }
+                .check(&ClusterSpec::default(), LostCluster { backup_index: Some(999), ..cluster })
+        };
+        assert!(behind_backups(&[]).unwrap_err().contains("the backups are newer"));
+        assert!(behind_backups(&["backup"]).is_ok());
         assert!(check(from("a"), &["c"]).unwrap_err().starts_with("b has a newer log"));
         assert!(check(from("b"), &[]).unwrap_err().starts_with("c (unknown: silent) may have"));
         assert!(check(from("c"), &["b"]).unwrap_err().starts_with("a has a newer log"));

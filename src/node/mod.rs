@@ -39,3 +39,5 @@ pub mod tls;
 pub mod unverified_data;
 pub mod upstream;
 mod waiting;
+
+pub use restored_founding::check_without_certificates;

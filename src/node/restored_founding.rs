@@ -16,6 +16,7 @@ use super::restore::{RestoreError, RestoreOptions, check_file, import_file, rest
 use super::upstream::EtcdBinary;
 use crate::cluster::ExitKind;
 use crate::engine::mvcc::StoreError;
+use crate::engine::snapshot_file::Summary;
 use crate::render::NodeConfig;
 
 /// Restores `file` for a node that has left the founding barrier, and has only its stamp. `etcd` is
@@ -50,6 +51,29 @@ pub(super) async fn restore_founder(
     Ok(home.clear_promise(lock)?)
 }
 
+/// Checks that a cluster without client certificates can be founded from this snapshot.
+///
+/// # Errors
+///
+/// The file is damaged, or has authentication enabled.
+pub fn check_without_certificates(path: &Path) -> Result<(), RestoreError> {
+    open_checked(path, false).map(drop)
+}
+
+/// Returns the file at its beginning, with its summary.
+fn open_checked(path: &Path, has_certificates: bool) -> Result<(File, Summary), RestoreError> {
+    let unreadable = |it| RestoreError::Refused(format!("{}: {it}", path.display()));
+    let mut file = File::open(path).map_err(unreadable)?;
+    let (summary, _) = check_file(&mut file, RestoreOptions::default())?;
+    if summary.auth.is_enabled && !has_certificates {
+        let why = "it has authentication enabled, and without client certificates Quorate could \
+                   not log in; write tls: {} into the spec";
+        return Err(RestoreError::Refused(why.to_owned()));
+    }
+    file.rewind().map_err(unreadable)?;
+    Ok((file, summary))
+}
+
 /// Checks the file, and with a `target` imports it into that directory for the embedded engine.
 async fn read_file(
     path: &Path,
@@ -57,21 +81,11 @@ async fn read_file(
     target: Option<(&Path, &Stamp)>,
 ) -> Result<(), RestoreError> {
     let refuse = |why: &str| RestoreError::Refused(why.to_owned());
-    let unreadable = |it| refuse(&format!("{}: {it}", path.display()));
-    let mut file = File::open(path).map_err(unreadable)?;
-    let options = RestoreOptions::default();
-    let (summary, _) = check_file(&mut file, options)?;
-    if summary.auth.is_enabled && config.extra.get("client-cert-auth").is_none_or(|it| it != "true")
-    {
-        return Err(refuse(
-            "it has authentication enabled, and without client certificates Quorate could not log \
-             in; write tls: {} into the spec",
-        ));
-    }
+    let has_certificates = config.extra.get("client-cert-auth").is_some_and(|it| it == "true");
+    let (mut file, summary) = open_checked(path, has_certificates)?;
     let Some((dir, stamp)) = target else { return Ok(()) };
     let founders = Founders::of(config).ok_or_else(|| refuse("the own name is not listed"))?;
-    file.rewind().map_err(unreadable)?;
-    let state = restored_state(&summary, options.revision_bump)?;
+    let state = restored_state(&summary, RestoreOptions::default().revision_bump)?;
     import_file(&mut file, dir, &summary, &state, stamp, founders.members).await
 }
 

@@ -12,6 +12,7 @@ use quorate::engine::checkpoint::{
     SendError, WriterLimits,
 };
 use quorate::engine::mvcc::{Record, RecordRef, RecordSource, Revision, StoreError};
+use tokio::sync::Notify;
 
 use crate::support::{batch, last_said, revisions};
 
@@ -23,6 +24,7 @@ struct Gated {
     opened: Condvar,
     fails: AtomicBool,
     flushes: AtomicUsize,
+    idle_release: Notify,
 }
 
 impl Gated {
@@ -80,7 +82,10 @@ impl Checkpoint for Gated {
         Ok(())
     }
 
-    fn release_memory(&self, _: ReleasePolicy) -> Result<(), StoreError> {
+    fn release_memory(&self, when: ReleasePolicy) -> Result<(), StoreError> {
+        if when == ReleasePolicy::Idle {
+            self.idle_release.notify_one();
+        }
         Ok(())
     }
 
@@ -133,6 +138,18 @@ async fn a_flush_comes_by_itself_also_when_batches_never_pause() {
         tokio::time::sleep(Duration::from_millis(1)).await;
         assert!(last < 100_000, "it never flushed");
     }
+}
+
+#[tokio::test]
+async fn memory_is_released_in_a_pause_even_if_the_last_write_is_already_flushed() {
+    let gated = Arc::new(Gated::default());
+    gated.open(true);
+    // Without an interval, each write is flushed at once, as when a flush is due under load.
+    let limits = WriterLimits { flush_interval: Duration::ZERO, max_backlog_bytes: 1 << 20 };
+    let writer = CheckpointWriter::start(gated.clone(), limits).unwrap();
+    writer.send(batch(1..=3)).unwrap();
+    let released = tokio::time::timeout(Duration::from_secs(30), gated.idle_release.notified());
+    released.await.expect("memory is released");
 }
 
 #[tokio::test]

@@ -179,7 +179,8 @@ async fn a_cluster_that_loses_its_quorum_is_recovered_from_one_volume() {
         others.retain(|member| member.name.0 != leader);
         lose(it, &others).await;
         assert_eq!(recover(it, &["--from", &leader]).await, 0);
-        assert!(it.volumes().await.iter().any(|volume| volume.name_any() == kept));
+        let kept = it.volumes().await.into_iter().find(|volume| volume.name_any() == kept);
+        assert!(kept.expect("the former volume").annotations().contains_key("quorate.dev/recovered-from"));
 
         it.patch(json!({"backup": null})).await;
         until("the job to end", seconds(60), async || match it.status().await.backup {
@@ -215,6 +216,12 @@ async fn a_restore_founds_nothing_until_the_backup_is_readable() {
                 println!("  {}: {}; {}", why.reason, why.message, why.unblock);
                 Ok(())
             }
+            other => Err(format!("{other:?}")),
+        })
+        .await;
+        it.apply_as("r", json!({"replicas": 3})).await;
+        until("the removal to be refused", seconds(60), async || match status().await.blocked {
+            Some(why) if why.message.contains("was removed before") => Ok(()),
             other => Err(format!("{other:?}")),
         })
         .await;

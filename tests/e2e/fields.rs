@@ -44,7 +44,8 @@ fn every_field_of_the_definition_has_a_row_and_each_row_shows_something() {
         let path = row.path;
         assert!(fields.iter().any(|leaf| covers(row, leaf)), "there is no spec.{path}");
         let takes_effect = row.set.is_some() || !row.by.is_empty();
-        assert!(takes_effect || !row.refused.is_empty(), "nothing is shown of spec.{path}");
+        let is_refused = !row.refused.is_empty() || !row.not_followed.is_empty();
+        assert!(takes_effect || is_refused, "nothing is shown of spec.{path}");
         for scenario in row.by {
             let (file, test) = scenario.split_once("::").expect("file::test");
             let file = format!("{}/tests/e2e/{file}.rs", env!("CARGO_MANIFEST_DIR"));

@@ -74,7 +74,9 @@ fn hosts_with_one_ca_have_users_and_backups_and_are_restored_after_all_were_lost
         let backup = format!("backup: {{{store}, changesSeconds: 1, drillSchedule: never}}");
         let file = with_fields(lab, &["tls: {}", &auth, &backup]);
         let hosts @ [first, second, third] = lab.three();
-        hosts.iter().for_each(|host| host.install(&file));
+        for host in hosts {
+            host.install(&file);
+        }
         first.prints("quorate create-ca");
         let ca = first.create_ca(&[]);
         write_whole(&second.ca_file(), &ca);
@@ -105,17 +107,23 @@ fn hosts_with_one_ca_have_users_and_backups_and_are_restored_after_all_were_lost
         owner.answers("users/alice", "get /app/a", "first");
         assert_eq!(owner.is_healthy().json["clusterId"], id);
 
-        hosts.iter().for_each(|host| host.power_off());
+        for host in hosts {
+            host.power_off();
+        }
         let restore = |at: &str| {
             with_fields(
                 lab,
                 &["tls: {}", &auth, &format!("restore: {{from: {{{store}}}, at: {{{at}}}}}")],
             )
         };
-        hosts.iter().for_each(|host| install(host, &restore("revision: 999"), &ca));
+        for host in hosts {
+            install(host, &restore("revision: 999"), &ca);
+        }
         third.reports("the unusable revision", |it| it.mentions("spec.restore: "));
         assert!(hosts.iter().all(|host| host.node().is_none()));
-        hosts.iter().for_each(|host| host.write_file(&restore("")));
+        for host in hosts {
+            host.write_file(&restore(""));
+        }
         assert_ne!(third.is_healthy().json["clusterId"], id);
         third.answers("users/alice", "get /app/b", "second");
     });
@@ -155,7 +163,9 @@ fn hosts_move_to_tls_change_their_ca_and_move_back_without_a_failed_write() {
         first.reports("the hosts with the former CA", |it| it.mentions("has another CA"));
         writer.goes_on(40);
         use_tls(&writer, lab, first);
-        hosts.iter().for_each(|host| write_whole(&host.ca_file(), &ca));
+        for host in hosts {
+            write_whole(&host.ca_file(), &ca);
+        }
         for host in hosts {
             host.reports("the new CA", |it| it.json["tls"]["ca"] != before.json["tls"]["ca"]);
             host.reaches("Required", "Settled");
@@ -190,10 +200,14 @@ fn hosts_with_tls_and_users_recover_from_a_lost_quorum() {
         let [survivor, returning, reinstalled] = lab.three();
         survivor.install(&file);
         let ca = survivor.create_ca(&[]);
-        [returning, reinstalled].iter().for_each(|host| install(host, &file, &ca));
+        for host in [returning, reinstalled] {
+            install(host, &file, &ca);
+        }
         let id = survivor.is_healthy().json["clusterId"].clone();
         survivor.answers("root", "put a kept", "OK");
-        [returning, reinstalled].iter().for_each(|host| host.power_off());
+        for host in [returning, reinstalled] {
+            host.power_off();
+        }
         survivor.quorate(&["recover", "-y", "--from", "etcd1", "--lost", "etcd2,etcd3"]).ok();
         returning.boot();
         install(reinstalled, &file, &ca);

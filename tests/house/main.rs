@@ -220,8 +220,8 @@ fn each_environment_variable_is_on_the_page_of_whoever_reads_it() {
     let of_options = of_options.iter().map(|it| it.trim_start_matches("env = \"").to_owned());
     let mut read: BTreeSet<_> = words_in("src", "QUORATE_", is_inside);
     read.extend(of_options);
-    // These are the prefix alone, and variables that only tests set.
-    read.retain(|name| name != "QUORATE_" && !name.starts_with("QUORATE_TEST_"));
+    // These are prefixes, and variables that only tests set.
+    read.retain(|name| !name.ends_with('_') && !name.starts_with("QUORATE_TEST_"));
     let missing: Vec<_> = read.difference(&listed).collect();
     assert!(missing.is_empty(), "{PAGES:?} lack {missing:?}");
     for name in listed {

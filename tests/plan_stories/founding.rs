@@ -217,3 +217,11 @@ fn safety_01_the_spec_may_change_while_all_wait_at_the_barrier() {
         "{step}"
     );
 }
+
+#[test]
+fn safety_40_a_cluster_is_restored_on_its_first_node_alone() {
+    let mut paper = Paper::blank(3);
+    assert_eq!(paper.says(), "found the cluster with n1, n2, n3");
+    paper.wanted.is_restored = true;
+    assert_eq!(paper.says(), "found the cluster with n1");
+}

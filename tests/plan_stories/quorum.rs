@@ -193,7 +193,8 @@ fn safety_14_the_only_voter_is_never_replaced() {
          scale to 3 nodes first"
     );
     let lost = "blocked: n1 runs the only voter, and it is lost (DataGone) (RecoveryRequired); if \
-                it still serves, save its keys now: etcdctl snapshot save";
+                it still serves, save its keys now: etcdctl snapshot save; then see what is left \
+                with: quorate recover";
     let mut gone = Paper::well(1);
     gone.node(1).data_gone = true;
     assert_eq!(gone.says(), lost);

@@ -3,6 +3,7 @@
 use std::fs;
 
 use crate::support::cluster::{Cluster, SOON, etcdctl};
+use crate::support::process::kill_all_of;
 use crate::support::spec::write_whole;
 use crate::support::wait::eventually;
 use crate::tls::tls_endpoints;
@@ -56,4 +57,31 @@ fn users_and_roles_follow_the_file_and_a_member_is_replaced_with_authentication_
     expect(&cluster, "users/alice", "put /c/1 1", "OK");
     let state = fs::read_to_string(cluster.home.path().join("auth.json")).unwrap();
     assert!(!(cluster.printed() + &state).contains("-secret"));
+}
+
+#[test]
+fn a_recovery_from_the_backups_does_not_bring_back_a_removed_user() {
+    let cluster = Cluster::declared(1);
+    let store = cluster.home.dir().join("store");
+    fs::create_dir(&store).unwrap();
+    let backup = format!("backup: {{store: {{path: {}}}, changesSeconds: 1}}", store.display());
+    let read = |file: &str| fs::read_to_string(cluster.home.path().join(file)).unwrap_or_default();
+    cluster.declare(&["tls: {}", "auth: {users: [{name: alice, roles: [root]}]}"]);
+    cluster.up();
+    cluster.declare(&["tls: {}", "auth: {users: [{name: alice, roles: [root]}]}", &backup]);
+    eventually("a full", SOON, || read("backup.log").find("stored a full").ok_or("there is none"));
+    // The job is ended before the user is removed, so that no later full lacks that user.
+    cluster.declare(&["tls: {}", "auth: {users: [{name: alice, roles: [root]}]}"]);
+    eventually("the job to end", SOON, || read("backup.log").find("last changes").ok_or("it runs"));
+    cluster.declare(&["tls: {}", "auth: {}"]);
+    eventually("the removal", SOON, || read("auth.json").find("removedUsers").ok_or("not yet"));
+
+    kill_all_of(&cluster.home.path());
+    fs::remove_dir_all(cluster.data("etcd1")).unwrap();
+    cluster.declare(&["tls: {}", "auth: {}", &backup]);
+    cluster.start_up(&[]);
+    cluster.with_up(|up| up.wait_for_line("quorate recover", SOON));
+    cluster.quorate(&["recover", "--from-backup", "--yes"]).ok();
+    cluster.with_up(|up| up.wait_for_line("delete the user alice", SOON));
+    expect(&cluster, "users/alice", "put a b", "permission denied");
 }

@@ -73,6 +73,13 @@ fn backups_give_a_new_cluster_at_a_revision_and_bring_back_one_that_has_lost_all
     fs::create_dir(&store).unwrap();
     wait_for_drill(&cluster);
     let (id, writer) = (cluster.answered().cluster, cluster.writer());
+    // The job goes on with a new key, and the former one is no longer needed for the restores.
+    create_key(&key);
+    eventually("a full with the new key", SOON, || {
+        let log = fs::read_to_string(cluster.home.path().join("backup.log")).unwrap();
+        let rest = log.split_once("the encryption keys have changed").unwrap_or_default().1;
+        if rest.contains("stored a full") { Ok(()) } else { Err(log.clone()) }
+    });
     writer.goes_on(30);
     let written = writer.stop();
     let revision = wait_for_archive(&cluster);
@@ -119,7 +126,7 @@ fn a_recovery_from_one_node_goes_on_after_up_was_killed_and_loses_no_write() {
     let cluster = Cluster::ready(3);
     let (id, writer) = (cluster.answered().cluster, cluster.writer());
     writer.goes_on(30);
-    let written = cluster.verify(writer);
+    let (written, former) = (cluster.verify(writer), cluster.member_id("etcd2"));
     kill_all_of(&cluster.home.path());
     for node in ["etcd1", "etcd3"] {
         fs::remove_dir_all(cluster.data(node)).unwrap();
@@ -133,5 +140,9 @@ fn a_recovery_from_one_node_goes_on_after_up_was_killed_and_loses_no_write() {
     cluster.up();
     wait_for_new_cluster(&cluster, id);
     verify_at(&cluster.endpoints(), &written);
-    assert!(cluster.quorate(&["aside", "list"]).stdout.contains("etcd2"));
+    // A repair sets newer data aside, which does not displace that of the former cluster.
+    cluster.quorate(&["replace", "etcd2", "--yes"]).ok();
+    wait_for_new_cluster(&cluster, id);
+    cluster.told_in_order(&["remove", "promote", "ready"]);
+    assert!(cluster.quorate(&["aside", "list"]).stdout.contains(&format!("{former:x}")));
 }

@@ -1286,6 +1286,9 @@ spec:
               auth:
                 description: The state of users and roles; absent without `spec.auth`.
                 properties:
+                  clusterId:
+                    description: The ID of the cluster in which they were deleted.
+                    type: string
                   enabled:
                     description: Whether authentication was enabled when it was last checked.
                     type: boolean
@@ -1304,6 +1307,16 @@ spec:
                   problem:
                     description: What cannot be applied, and what to do.
                     type: string
+                  removedRoles:
+                    description: The last roles that were removed from the spec. A recovery can bring them back.
+                    items:
+                      type: string
+                    type: array
+                  removedUsers:
+                    description: The same for users.
+                    items:
+                      type: string
+                    type: array
                   roles:
                     description: The roles that Quorate manages.
                     items:
@@ -1357,6 +1370,11 @@ spec:
                     - time
                     - summary
                     type: object
+                  logIndex:
+                    description: The index of the raft log up to which all writes could be restored at that time.
+                    format: int64
+                    minimum: 0
+                    type: integer
                   pod:
                     description: The pod of the job, in which `/quorate backup` needs no options for the store.
                     type: string
@@ -1367,7 +1385,7 @@ spec:
                     description: Whether the backups are up to date, and nothing fails.
                     type: boolean
                   restorableUntil:
-                    description: All writes before this time can be restored. While the backups are ready, it is updated only every five minutes.
+                    description: All writes before this time can be restored. On Kubernetes, it is updated only every five minutes while the backups are ready.
                     type: string
                   timeline:
                     description: The timeline that is being written.

@@ -23,6 +23,11 @@ pub struct Keys {
 }
 
 impl Keys {
+    /// A value that changes when the first key is replaced, or a key is added or removed.
+    pub fn version(&self) -> (u32, usize) {
+        (self.fingerprint, self.identities.len())
+    }
+
     /// Objects are encrypted to `recipients` and to the first key of the identity file. Its other
     /// keys are former ones, which only decrypt.
     ///

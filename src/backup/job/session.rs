@@ -111,6 +111,8 @@ impl Session {
         }
         if let Some((revision, until)) = restorable.filter(|it| it.0 >= state.restorable_revision) {
             (state.restorable_revision, state.restorable_until) = (revision, Some(until));
+            let has_changes = self.job.archives_changes() && revision == head.position.revision;
+            state.restorable_index = has_changes.then_some(head.position.raft_index);
         }
         (state.timeline, state.last_full) = (Some(self.timeline), head.last_full);
         state.last_drill.clone_from(&head.last_drill);
@@ -146,7 +148,7 @@ fn choose_timeline(job: &Job, cluster: ClusterId, ended: Option<&str>) -> Result
     }
     let (complete_until, (endpoint, status)) = (Clock.now(), job.source.best_member()?);
     let (revision, raft_index) = (status.revision, status.applied_index);
-    let auth = block_on(job.source.client.auth_revision(&endpoint))?;
+    let auth = Some(block_on(job.source.auth_version(&endpoint))?);
     head.position = Position { revision, complete_until, raft_index, auth, ..Position::default() };
     let connection = match Connection::open(&job.source, cluster, &mut head.position) {
         Ok(connection) => connection,

@@ -30,6 +30,9 @@ pub struct JobState {
     pub restorable_revision: i64,
     /// All writes that were acknowledged before this time can be restored.
     pub restorable_until: Option<Timestamp>,
+    /// The index of the raft log up to which all writes can be restored, if that is known.
+    #[serde(default)]
+    pub restorable_index: Option<u64>,
     /// The last full.
     pub last_full: Option<FullState>,
     /// The last drill that could be carried out.

@@ -169,6 +169,7 @@ pub(super) async fn check_file(
     let (wanted, _) = cluster_args::resolve_spec(&spec, source, recorded.as_ref())?;
     check_host_spec(&spec, &wanted, source)?;
     check_engine_for_handover(&spec, engine, source)?;
+    checks::check_store(&spec.spec, home, source)?;
     checks::check_settings(engine, &wanted, home, source).await?;
     checks::warn_of_ignored_settings(engine, &wanted);
     let mut ignored = spec.kubernetes_only_fields();
@@ -205,6 +206,10 @@ fn discard_unused_home(home: &ClusterHome) -> anyhow::Result<()> {
         if path.exists() {
             std::fs::remove_file(path)?;
         }
+    }
+    let certificates = home.dir().join("tls");
+    if certificates.exists() {
+        std::fs::remove_dir_all(certificates)?;
     }
     home_hints::remove_hint(home.dir());
     // The directory stays if it is a mount point or has other files.

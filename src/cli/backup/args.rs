@@ -2,6 +2,7 @@
 
 use std::ffi::OsString;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use anyhow::bail;
 
@@ -14,6 +15,9 @@ use crate::cli::tls_args::TlsArgs;
 use crate::cli::user_args::UserArgs;
 use crate::client::Client;
 use crate::cluster::{ClusterId, checked_url};
+
+/// How often a job reads its identity file again.
+const KEY_CHECK_INTERVAL: Duration = Duration::from_secs(3);
 
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Store")]
@@ -66,6 +70,20 @@ impl StoreArgs {
     /// The cluster whose spec has to name the store; `None` if the options do.
     pub(super) fn home_with_store(&self) -> Option<HomeArg> {
         self.store.is_none().then(|| HomeArg { home: self.home.clone() })
+    }
+
+    /// Returns when the identity file has other keys than those with this version.
+    pub(super) async fn wait_for_other_keys(&self, recipients: &[String], version: (u32, usize)) {
+        loop {
+            tokio::time::sleep(KEY_CHECK_INTERVAL).await;
+            // A pipe can be read only once.
+            let file = self.identity_file.as_deref().filter(|it| it.is_file() || it.is_dir());
+            if file.is_some()
+                && Keys::load(recipients, file).is_ok_and(|it| it.version() != version)
+            {
+                return;
+            }
+        }
     }
 
     pub(super) fn open(&self, recipients: &[String]) -> anyhow::Result<(Archive, ScratchGuard)> {

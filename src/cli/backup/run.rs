@@ -1,6 +1,7 @@
 //! The command `quorate backup run`, which is the backup job.
 
-use std::process::ExitCode;
+use std::os::unix::process::CommandExt as _;
+use std::process::{Command, ExitCode};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -70,7 +71,8 @@ pub(super) struct Args {
 pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let source = args.source.source()?;
     let mut signals = StopSignals::new()?;
-    let (archive, _scratch) = args.store.open(&args.recipient)?;
+    let (archive, scratch) = args.store.open(&args.recipient)?;
+    let other_keys = args.store.wait_for_other_keys(&args.recipient, archive.keys.version());
     let options = JobOptions {
         full_schedule: args.full_schedule,
         changes_seconds: args.changes_seconds,
@@ -88,17 +90,26 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
     }
     logging::init(&LogSettings { json: args.log_format == "json", ..LogSettings::default() });
     let running = Arc::clone(&job);
+    let mut has_other_keys = false;
     let stop = async {
-        signals.wait_for_signal().await;
+        has_other_keys = tokio::select! {
+            () = signals.wait_for_signal() => false,
+            () = other_keys => true,
+        };
         tracing::info!("storing the last changes");
         job.stop();
         signals.wait_for_signal_within(STOP_TIMEOUT).await;
     };
-    block_on(async {
+    let result = block_on(async {
         tokio::select! {
-            result = tokio::task::spawn_blocking(move || running.run()) => result??,
+            result = tokio::task::spawn_blocking(move || running.run()) => Ok(result??),
             () = stop => bail!("the last changes are not stored; the next job fetches them again"),
         }
-        Ok(ExitCode::SUCCESS)
-    })
+    });
+    if !has_other_keys {
+        return result.map(|()| ExitCode::SUCCESS);
+    }
+    tracing::info!("the identity file has changed; starting again");
+    drop(scratch);
+    Err(Command::new(OWN_PROGRAM).arg0("quorate").args(std::env::args_os().skip(1)).exec().into())
 }

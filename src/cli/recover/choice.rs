@@ -122,16 +122,24 @@ pub(super) fn print_ways(nodes: &[NodeRemains], backup: Option<&BackupStatus>, c
         format!(" --lost {}", unknown.join(","))
     };
     let best = nodes.iter().rev().filter(|it| it.log_end.is_some()).max_by_key(|it| it.log_end);
-    if let Some(NodeRemains { node, .. }) = best {
-        println!("\nThe newest data that is left loses only writes that never reached {node}:");
-        println!("  {command} --from {node}{lost}");
+    match best {
+        Some(best) if best.is_behind(backup.and_then(|it| it.log_index)) => {
+            println!("\nThe backups are newer than the data of every node that is left.");
+        }
+        Some(NodeRemains { node, .. }) => {
+            println!("\nThe newest data that is left loses only writes that never reached {node}:");
+            println!("  {command} --from {node}{lost}");
+        }
+        None => {}
     }
     let Some(backup) = backup else {
         return println!("\nThe spec has no backup. A backup of yours can found another cluster.");
     };
     match &backup.restorable_until {
         Some(until) => {
-            println!("\nThe backups have all writes until {until}, and lose later ones:");
+            println!(
+                "\nThe backups have all writes at least until {until}, and may lack later ones:"
+            );
         }
         None => println!("\nIt is unknown how far the backups reach; they lose all later writes:"),
     }

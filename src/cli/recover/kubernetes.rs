@@ -37,7 +37,8 @@ pub(in crate::cli) async fn run(client: &ClusterClient, args: Args) -> anyhow::R
     let Args { name, choice: args } = args;
     let object = find_cluster(client, &name).await?;
     let status = object.status.clone().unwrap_or_default();
-    let has_quorum = is_condition_true(&status, "Available");
+    // The condition stays true for some seconds, so that an election does not change it.
+    let has_quorum = is_condition_true(&status, "Available") && status.remains.is_empty();
     let code = ExitCode::from(if has_quorum { 0 } else { EXIT_NO_QUORUM });
     let lost = status.lost_cluster().zip(status.founding.as_ref()).filter(|_| !has_quorum);
     let Some((lost, founding)) = lost else {

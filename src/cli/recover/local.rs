@@ -40,6 +40,9 @@ pub(super) async fn recover(
             let backup = spec.backup.as_ref().map(|_| remains.backup.clone().unwrap_or_default());
             let command = next_command::command_for_home(home.dir(), "recover");
             match &remains.refusal {
+                Some(_) if up.is_none() && seen.members.known().is_none() => {
+                    println!("`quorate up` does not run; start it, and the quorum may return");
+                }
                 Some(refusal) => println!("{refusal}"),
                 None => print_ways(&remains.nodes, backup.as_ref(), &command),
             }
@@ -60,7 +63,7 @@ pub(super) async fn recover(
     }
     let former = choice.founding;
     LocalRecoveryRequest { process: ProcessRef::current()?, choice, refusal: None }.write(home)?;
-    println!("`quorate up` has the request; after Ctrl-C, `quorate status` shows if it was done");
+    println!("`quorate up` has the request; Ctrl-C cancels it until the snapshot is complete");
     wait_for_new_cluster(home, former).await?;
     println!("{CLIENT_ADVICE}");
     Ok(ExitCode::SUCCESS)

@@ -22,6 +22,7 @@ pub type AppendRecord<'a> = &'a mut dyn FnMut(&Record) -> io::Result<()>;
 /// Copies `input` to the empty `output`. `add_changes` is called once, to append records. It
 /// returns all leases of the copy, as TTLs by ID. With `raised_revision`, the copy has that revision
 /// and is compacted to it, in the way of etcdutl's `--bump-revision` and `--mark-compacted`.
+/// Records for which `is_kept` is false are left out.
 ///
 /// # Errors
 ///
@@ -30,6 +31,7 @@ pub fn merge<E: From<FileError> + From<io::Error>>(
     input: impl Read + Seek,
     mut output: impl Read + Write + Seek,
     raised_revision: Option<i64>,
+    is_kept: impl Fn(Revision) -> bool,
     mut add_changes: impl FnMut(AppendRecord<'_>) -> Result<BTreeMap<i64, i64>, E>,
 ) -> Result<(), E> {
     let mut reader = bolt::Reader::open(input)?;
@@ -47,14 +49,16 @@ pub fn merge<E: From<FileError> + From<io::Error>>(
         while let Some(entry) = reader.next_entry(&mut entries)? {
             let is_replaced = raised.is_some()
                 && (name, &entry.key[..]) == (schema::META, schema::SCHEDULED_COMPACTION);
-            if is_copied(name, &entry.key) && !is_replaced {
+            let revision = (name == schema::KEYS).then(|| schema::decode_revision(&entry.key));
+            let is_left_out = revision.flatten().is_some_and(|(it, _)| !is_kept(it));
+            if is_copied(name, &entry.key) && !is_replaced && !is_left_out {
                 writer.put(&entry.key, &entry.value)?;
             }
         }
         if name == schema::KEYS {
             leases.extend(add_changes(&mut |record| {
                 let (key, value) = schema::encode_record(&record.borrowed());
-                writer.put(&key, &value)
+                if is_kept(record.revision) { writer.put(&key, &value) } else { Ok(()) }
             })?);
         } else if name == schema::LEASES {
             leases.sort_by_key(|(id, _)| id.to_be_bytes());

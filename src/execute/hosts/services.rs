@@ -129,8 +129,11 @@ impl Agent {
     async fn run_job_and_report(&mut self, observation: &HostObservation) -> Result<(), HostError> {
         let (survey, spec) = (&observation.survey, self.observer.spec().given.clone());
         let tls = self.report_tls(survey);
-        let has_auth = spec.auth.is_some();
-        let auth = has_auth.then(|| self.observer.progress().auth.unwrap_or_default());
+        let auth = spec.auth.as_ref().map(|declared| {
+            let mut status = self.observer.progress().auth.unwrap_or_default();
+            status.add_declared(declared);
+            status
+        });
         // The job's command depends on the first of these files.
         let home = self.observer.home.clone();
         let recorded = home.update_status(tls.as_ref()).and(home.update_status(auth.as_ref()));
@@ -167,8 +170,10 @@ impl Agent {
         let is_recent = |it: &(String, Timestamp)| Clock.steady_now().since(it.1) < EXPORT_RETRY_MS;
         if !self.services.export_failure.as_ref().is_some_and(is_recent) {
             let mut lines = Vec::new();
-            let result =
-                self.local.export_backup(&restore, &mut |it| lines.push(it.to_owned())).await;
+            let result = self
+                .local
+                .export_backup(&spec.given, &restore, &mut |it| lines.push(it.to_owned()))
+                .await;
             let failure = |why| (format!("spec.restore: {why}"), Clock.steady_now());
             self.events.extend(lines.into_iter().filter(|_| result.is_ok()));
             self.services.export_failure = result.err().map(failure);

@@ -104,7 +104,9 @@ pub(super) enum NoPage {
     Silent,
     #[error("the answer on port {AGENT_PORT} is no page that this version of quorate can read")]
     Unreadable,
-    #[error("the agent there requires TLS; give this host the cluster's file and its CA")]
+    #[error(
+        "this host has no certificate to call it; give this host the cluster's file and its CA"
+    )]
     NeedsTls,
     #[error("TLS with the agent there fails ({0}); give all hosts the same file and CA")]
     Untrusted(String),

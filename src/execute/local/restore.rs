@@ -18,6 +18,7 @@ use crate::execute::backup::error_in_output;
 use crate::execute::recovery::{
     LostCluster, NodeRemains, RecoveryChoice, RecoverySource, SnapshotOrigin, find_refusal,
 };
+use crate::node::check_without_certificates;
 use crate::node::home::{HomeError, ProcessRef, read_json, write_json};
 use crate::plan::next_step;
 use crate::render::backup::CommandLine;
@@ -85,6 +86,7 @@ impl Remains {
             id: self.cluster,
             nodes: &self.nodes,
             timeline: self.backup.as_ref().and_then(|it| it.timeline),
+            backup_index: self.backup.as_ref().and_then(|it| it.log_index),
             earlier_recoveries: self.earlier_recoveries,
         };
         self.refusal.clone().map_or_else(|| choice.check(spec, lost), Err)
@@ -156,12 +158,13 @@ impl LocalExecutor {
         let Some(restore) = spec.restore.as_ref().filter(|_| file.recovery.is_none()) else {
             return Ok(file.recovery.is_some());
         };
-        self.export_backup(restore, report).await.map(|()| true)
+        self.export_backup(spec, restore, report).await.map(|()| true)
     }
 
     /// Makes the snapshot for `spec.restore`, unless that is done or a node has data.
     pub(in crate::execute) async fn export_backup(
         &mut self,
+        spec: &ClusterSpec,
         restore: &RestoreSpec,
         report: &mut dyn FnMut(&str),
     ) -> Result<(), LocalError> {
@@ -169,7 +172,7 @@ impl LocalExecutor {
         if self.exported.as_ref() != Some(restore) && self.home.nodes()?.iter().all(is_empty) {
             report("reading the backup of spec.restore");
             let origin = SnapshotOrigin::Backup(Box::new(restore.clone()));
-            self.make_snapshot(&origin, report).await?;
+            self.make_snapshot(spec, &origin, report).await?;
             self.exported = Some(restore.clone());
         }
         Ok(())
@@ -182,6 +185,7 @@ impl LocalExecutor {
 
     async fn make_snapshot(
         &self,
+        spec: &ClusterSpec,
         origin: &SnapshotOrigin,
         report: &mut dyn FnMut(&str),
     ) -> Result<(), LocalError> {
@@ -206,6 +210,12 @@ impl LocalExecutor {
                 error_in_output(&errors, false).unwrap_or_else(unknown),
             ));
         }
+        if !spec.tls_goal().is_some_and(|it| it.client_certificates) {
+            let path = self.home.dir().join(SNAPSHOT_FILE);
+            let checked = tokio::task::spawn_blocking(move || check_without_certificates(&path));
+            let checked = checked.await.map_err(|it| LocalError::Restore(it.to_string()))?;
+            checked.map_err(|it| LocalError::Restore(format!("the snapshot is unusable: {it}")))?;
+        }
         let warnings = errors.lines().filter(|it| it.starts_with("warning: "));
         result.lines().take(1).chain(warnings).for_each(report);
         Ok(())
@@ -224,7 +234,7 @@ impl LocalExecutor {
         if let RecoverySource::Node(node) = &choice.source {
             self.stop_node(node).await?;
         }
-        self.make_snapshot(&origin, report).await?;
+        self.make_snapshot(spec, &origin, report).await?;
         // That can take minutes, in which the quorum may have come back.
         if self.read_observation(wanted).await?.members.known().is_some() {
             return Err(LocalError::Restore("a quorum answers again".to_owned()));
@@ -262,6 +272,7 @@ impl LocalExecutor {
             let lock =
                 lock.ok_or_else(|| LocalError::Unstoppable { node: home.dir().to_owned() })?;
             home.set_any_data_aside(&lock)?;
+            home.keep_set_asides()?;
             home.remove_node_files(&lock)?;
             abort_if_requested("recover", "after");
         }

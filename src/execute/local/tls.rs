@@ -146,7 +146,12 @@ impl LocalExecutor {
     ) -> Result<Reconciled, CertificateError> {
         let stored = self.home.read_bundles(request.bundle_names())?;
         let known = stored.completed_from(&self.certificates.bundles);
-        let next = managed::reconcile(&known, issuer, request, unix_time())?;
+        let mut next = managed::reconcile(&known, issuer, request, unix_time())?;
+        // If no node has run here, nothing depends on a former CA, which may have been a mistake.
+        if next.bundles != stored && self.home.nodes().is_ok_and(|it| it.is_empty()) {
+            next.bundles.0.retain(|name, _| *name == BundleName::Ca);
+            next = managed::reconcile(&next.bundles, issuer, request, unix_time())?;
+        }
         self.home.write_bundles(&next.bundles, &stored)?;
         self.load_certificates();
         Ok(next)

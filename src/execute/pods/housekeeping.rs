@@ -407,12 +407,15 @@ impl PodExecutor {
         raw: &RawObservation,
     ) -> Result<(), PodsError> {
         if let Some(founding) = &self.status().founding {
+            self.check_unfinished_restore(raw)?;
             return self.check_volume_origin(founding).map_err(PodsError::Spec);
         }
         if raw.claims.is_empty() || self.status().is_recovering() {
             return Ok(());
         }
-        let Some((founding, places)) = founding_and_places_on_volumes(raw) else { return Ok(()) };
+        let Some((founding, places)) = founding_and_places_on_volumes(raw) else {
+            return Ok(self.check_unfinished_restore(raw)?);
+        };
         if founding::was_never_started(&founding, raw) {
             return self.give_up_founding(founding.id).await.map(drop);
         }

@@ -7,9 +7,11 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt;
 use serde_json::json;
 
+use super::interpret::volume_data_owner;
 use super::naming::{ROLE_LABEL, SET_ASIDE_AT_ANNOTATION, STATE_PORT};
 use super::raw_observation::{RawObservation, pod_address};
 use super::status::{ClusterStatus, NodePlace, Recovery};
@@ -17,6 +19,7 @@ use super::turn::TurnPlan;
 use super::{Notice, PodExecutor, PodsError, StateTimes};
 use crate::client::peer;
 use crate::cluster::backup::BackupStatus;
+use crate::cluster::spec::SpecError;
 use crate::cluster::{ClusterId, Disk, NodeName, ObservedNode, Process, Timestamp};
 use crate::execute::backup::BackupReport;
 use crate::execute::recovery::{LostCluster, NodeRemains, RecoveryChoice, find_refusal};
@@ -25,6 +28,9 @@ use crate::plan::Step;
 
 /// On the `EtcdCluster` resource: a person's choice for a recovery, as JSON.
 pub const RECOVER_ANNOTATION: &str = "quorate.dev/recover";
+/// On a volume claim: the ID of the cluster that a recovery has ended. The volume may have writes
+/// that exist nowhere else, so only a person deletes it.
+const KEPT_ANNOTATION: &str = "quorate.dev/recovered-from";
 /// How long no quorum has to answer before the logs are read, and how often that is repeated.
 const OUTAGE_MS: u64 = 10_000;
 /// How long a node may take to read its log. The turn waits for it.
@@ -54,7 +60,9 @@ impl ClusterStatus {
                 (self.cluster_id?, &self.remains, self.backup.as_ref().and_then(|it| it.timeline))
             }
         };
-        (!nodes.is_empty()).then_some(LostCluster { id, nodes, timeline, earlier_recoveries })
+        let backup_index = self.backup.as_ref().and_then(|it| it.log_index);
+        let lost = LostCluster { id, nodes, timeline, backup_index, earlier_recoveries };
+        (!nodes.is_empty()).then_some(lost)
     }
 }
 
@@ -168,6 +176,35 @@ impl PodExecutor {
         Ok(true)
     }
 
+    /// Refuses to go on if what a founding from a snapshot was to start with is no longer known.
+    pub(super) fn check_unfinished_restore(&self, raw: &RawObservation) -> Result<(), SpecError> {
+        let status = self.status();
+        if status.is_recovering() {
+            return Ok(());
+        }
+        if let Some(founding) = &status.founding {
+            let is_open = founding.is_restore() && founding.cluster.is_none();
+            if is_open && self.object.spec.restore.is_none() {
+                let what = "this was removed before the cluster was founded from it";
+                let fix =
+                    "put it back; for an empty cluster, delete the EtcdCluster and its claims";
+                return Err(SpecError::at("spec.restore", what, fix));
+            }
+            return Ok(());
+        }
+        let kept = raw.claims.iter().filter(|(_, it)| is_kept_by_recovery(it));
+        let names: Vec<_> = kept.map(|(name, _)| name.as_str()).collect();
+        if names.is_empty() {
+            return Ok(());
+        }
+        let what = format!("the volumes {} are left from an unfinished recovery", names.join(", "));
+        let fix = format!(
+            "to recover from them, remove their annotation {SET_ASIDE_AT_ANNOTATION}; to restore a \
+             backup, create a cluster of another name with spec.restore"
+        );
+        Err(SpecError::at("", what, fix))
+    }
+
     async fn remove_former_members(&mut self, raw: &RawObservation) -> Result<(), PodsError> {
         for (name, pod) in raw.pods.iter() {
             // Without ready pods, a Service falls back on terminating ones that it selects.
@@ -179,11 +216,18 @@ impl PodExecutor {
         for (name, claim) in raw.claims.iter() {
             if !claim.annotations().contains_key(SET_ASIDE_AT_ANNOTATION) {
                 let now = raw.now.0.to_string();
-                self.annotate_volume(name, json!({SET_ASIDE_AT_ANNOTATION: now})).await?;
+                let cluster = volume_data_owner(claim).map(|it| it.cluster);
+                let annotations = json!({SET_ASIDE_AT_ANNOTATION: now, KEPT_ANNOTATION: cluster});
+                self.annotate_volume(name, annotations).await?;
             }
         }
         Ok(())
     }
+}
+
+/// Whether a recovery has left this volume.
+pub(super) fn is_kept_by_recovery(claim: &PersistentVolumeClaim) -> bool {
+    claim.annotations().contains_key(KEPT_ANNOTATION)
 }
 
 async fn read_remains(

@@ -15,6 +15,7 @@ use super::naming::{
     SYNC_OPTIONS_ANNOTATION, TOKEN_ANNOTATION,
 };
 use super::raw_observation::{RawObservation, node_of};
+use super::recovery::is_kept_by_recovery;
 use super::status::NodePlace;
 use super::{PodExecutor, PodsError, interpret};
 use crate::clock::Clock;
@@ -261,6 +262,7 @@ impl PodExecutor {
             let name = claim.metadata.name.as_ref();
             name.is_some_and(|name| !in_use.contains(name))
                 && interpret::volume_deleted_at(claim).is_none()
+                && !is_kept_by_recovery(claim)
         });
         let oldest = spare.min_by_key(|it| it.metadata.creation_timestamp.as_ref().map(|at| at.0));
         if let Some(claim) = oldest {
@@ -281,17 +283,17 @@ impl PodExecutor {
         let claims = self.api::<PersistentVolumeClaim>();
         let listed =
             claims.list(all_of_cluster).await.map_err(PodsError::api_error("list volumes"))?;
-        let mut in_use: BTreeSet<_> =
+        let in_use: BTreeSet<_> =
             self.status().places.values().filter_map(|p| p.volume.clone()).collect();
-        // The volumes that the last recovery has left may have writes that exist nowhere else.
-        let former = self.status().recovery.iter().flat_map(|it| &it.nodes);
-        in_use.extend(former.filter_map(|it| it.location.clone()));
         let mut aside: BTreeMap<NodeName, Vec<(Timestamp, PersistentVolumeClaim)>> =
             BTreeMap::new();
         for claim in listed.items {
             let name = claim.metadata.name.clone().unwrap_or_default();
             let Some(node) = node_of(&claim) else { continue };
-            if in_use.contains(&name) || claim.metadata.deletion_timestamp.is_some() {
+            if in_use.contains(&name)
+                || claim.metadata.deletion_timestamp.is_some()
+                || is_kept_by_recovery(&claim)
+            {
                 continue;
             }
             if self.has_never_held_data(&claim) {

@@ -33,6 +33,9 @@ const UNFINISHED_FILE: &str = "unfinished";
 /// A file that records which member's data was restored, and which member's data it replaced.
 const RESTORED_FILE: &str = "restored.json";
 
+/// A file with the names of the set-asides that only a person deletes.
+const KEPT_FILE: &str = "kept.json";
+
 /// What is remembered when data that was set aside is restored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -197,6 +200,26 @@ impl NodeHome {
         self.aside_dirs().iter().map(|dir| durable_file::disk_usage_bytes(dir)).sum()
     }
 
+    /// Exempts all present set-asides from [`NodeHome::prune_set_asides`]. After a recovery, they may
+    /// have writes that exist nowhere else.
+    ///
+    /// # Errors
+    ///
+    /// [`HomeError::Io`].
+    pub fn keep_set_asides(&self) -> Result<(), HomeError> {
+        let names: Vec<_> = self.set_asides()?.into_iter().map(|it| it.name).collect();
+        write_json(self.dir(), KEPT_FILE, &names)
+    }
+
+    /// As [`NodeHome::prune_set_asides`], and also for those that a recovery has left.
+    ///
+    /// # Errors
+    ///
+    /// [`HomeError::Io`].
+    pub fn prune_all_set_asides(&self, keep: usize) -> Result<Vec<String>, HomeError> {
+        self.delete_oldest(self.set_asides()?, keep)
+    }
+
     /// Deletes data that was set aside, beginning with the oldest, until `keep` directories are
     /// left. Returns the names of the deleted ones.
     ///
@@ -204,7 +227,13 @@ impl NodeHome {
     ///
     /// [`HomeError::Io`].
     pub fn prune_set_asides(&self, keep: usize) -> Result<Vec<String>, HomeError> {
-        let asides = self.set_asides()?;
+        let kept: Vec<String> = read_json(&self.dir().join(KEPT_FILE))?.unwrap_or_default();
+        let mut asides = self.set_asides()?;
+        asides.retain(|it| !kept.contains(&it.name));
+        self.delete_oldest(asides, keep)
+    }
+
+    fn delete_oldest(&self, asides: Vec<SetAside>, keep: usize) -> Result<Vec<String>, HomeError> {
         let surplus = asides.len().saturating_sub(keep);
         let mut gone = Vec::new();
         for aside in asides.into_iter().take(surplus) {

@@ -19,6 +19,11 @@ async fn no_change_is_lost_to_a_killed_job_or_an_outage_of_store_or_cluster() {
     let job = backups.start(&live, QUIET);
     let timeline = job.wait_for(1, 1).timeline.unwrap();
     let head_path = backups.path(&format!("store/{timeline}/head.json"));
+    // A head from before the full does not say which users that has, so it would be taken again.
+    let has_full = |head: &[u8]| {
+        serde_json::from_slice::<serde_json::Value>(head).unwrap()["lastFull"].is_object()
+    };
+    job.wait_until(|_| has_full(&fs::read(&head_path).unwrap()));
     let old_head = fs::read(&head_path).unwrap();
     job.wait_for(1, put(&live, "a", "1").await);
     drop(job);

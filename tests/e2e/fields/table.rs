@@ -109,6 +109,7 @@ fn cluster(bed: &Names) -> Vec<Field> {
             "nodes",
             "write replicas: 3 instead",
         ),
+        field("hosts").not_followed(json!({"clientListenAddress": "0.0.0.0"}), "hosts", "outside of Kubernetes"),
         field("tls.peer.mode").by(TLS_MOVE).wrong(json!("On"), "Unsupported value"),
         field("tls.client.mode").by(TLS_MOVE),
         field("tls.client.certificates").by(TLS_SECRETS),
