@@ -36,7 +36,7 @@ impl Drop for Up<'_> {
 }
 
 /// Each command and arguments with which it prints something, on a machine that runs a cluster.
-const PRINTS: [(&str, &[&str]); 25] = [
+const PRINTS: [(&str, &[&str]); 26] = [
     ("init", &["hosts", "-f", "-"]),
     ("up", &["--help"]),
     ("status", &["-o", "yaml"]),
@@ -44,6 +44,7 @@ const PRINTS: [(&str, &[&str]); 25] = [
     ("plan", &["-f", "cluster.yaml"]),
     ("apply", &["--help"]),
     ("install", &["--help"]),
+    ("create-ca", &["--help"]),
     ("adopt", &["--help"]),
     ("release", &["--help"]),
     ("recover", &["--help"]),
