@@ -172,7 +172,8 @@ fn parse_pem<T: PemObject>(file: &TlsFile, text: &str) -> Result<Vec<T>, TlsErro
 pub(super) fn pem_text(bytes: &[u8]) -> String {
     let text = decode_text(bytes).unwrap_or_else(|_| String::from_utf8_lossy(bytes).into_owned());
     let text = text.replace('\u{feff}', "").replace("----------BEGIN", "-----\n-----BEGIN");
-    text.split(['\r', '\n']).flat_map(|line| [line.trim(), "\n"]).collect()
+    // Some parsers take the lines before an empty one for headers.
+    text.replace("\r\n", "\n").split(['\r', '\n']).flat_map(|line| [line.trim(), "\n"]).collect()
 }
 
 pub(super) fn read_bytes(file: &TlsFile) -> Result<Vec<u8>, TlsError> {

@@ -79,7 +79,7 @@ fn hosts_with_one_ca_have_users_and_backups_and_are_restored_after_all_were_lost
         }
         first.prints("quorate create-ca");
         let ca = first.create_ca(&[]);
-        write_whole(&second.ca_file(), &ca);
+        write_whole(&second.ca_file(), &ca.replace('\n', "\r\n"));
         third.create_ca(&[]);
         first.prints("give all hosts the same file and CA");
         lab.runs_nothing(A_WHILE);
