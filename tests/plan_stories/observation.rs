@@ -31,7 +31,8 @@ fn safety_05_members_that_refuse_to_be_asked_take_a_person() {
     paper.seen.members = ReadResult::Refused("etcdserver: user name is empty".to_owned());
     paper.loses(3);
     let blocked = "blocked: the members answer, and refuse to be asked: etcdserver: user name is \
-                   empty (ReadRefused); quorate cannot log in yet: etcdctl --user root auth disable";
+                   empty (ReadRefused); quorate logs in as root with a client certificate; without \
+                   spec.tls, turn authentication off first: etcdctl --user root auth disable";
     assert_eq!(paper.says(), blocked);
     paper.stops(2);
     assert_eq!(paper.says(), "start n2 as existing");

@@ -69,7 +69,7 @@ fn two_lost_disks_of_three_destroy_nothing_and_heal_when_the_data_comes_back() {
     assert_eq!(report.row("etcd1").disk.as_deref(), Some("holds"), "{report:#?}");
     let told = format!("{} {}", report.sentence, report.step.clone().unwrap_or_default());
     assert!(told.contains("etcd2") && told.contains("etcd3"), "who would help? {told}");
-    says(&cluster, &["RecoveryRequired", "bring a lost data dir back", "restore a snapshot"]);
+    says(&cluster, &["RecoveryRequired", "bring a lost data dir back", "quorate recover"]);
 
     let owned = property(&cluster);
     let survivor = cluster.engine("etcd1");
@@ -282,7 +282,7 @@ fn a_cluster_of_one_is_rolled_but_never_replaced_or_founded_again() {
     });
     let report = no_quorum(&cluster);
     assert_eq!(report.row("etcd1").disk.as_deref(), Some("empty"), "{report:#?}");
-    says(&cluster, &["RecoveryRequired", "restore a snapshot"]);
+    says(&cluster, &["RecoveryRequired", "quorate recover"]);
     throughout("the absence of a second cluster", Duration::from_secs(5), || {
         let data = cluster.data("etcd1").join("member").exists();
         if data { Err("founded again") } else { Ok(()) }
