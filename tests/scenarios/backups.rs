@@ -10,7 +10,7 @@ use crate::support::cluster::{Cluster, SOON, verify_at};
 use crate::support::process::kill_all_of;
 use crate::support::wait::eventually;
 use crate::support::wire;
-use crate::support::writer::PREFIX;
+use crate::support::writer::{PREFIX, Written};
 
 #[allow(deprecated, reason = "this is the kind of key that age-keygen makes")]
 fn create_key(file: &Path) {
@@ -47,6 +47,13 @@ fn wait_for_new_cluster(cluster: &Cluster, former: u64) -> u64 {
         let (code, report) = cluster.try_status()?;
         if id != former && code == Some(0) { Ok(id) } else { Err(format!("{report:#?}")) }
     })
+}
+
+/// The write gives the members a revision to compare, because etcd hashes none that is compacted.
+#[track_caller]
+fn verify_recovered(cluster: &Cluster, written: &Written) {
+    cluster.etcdctl_says(3, &["put", "recovered", "yes"]);
+    verify_at(&cluster.endpoints(), written);
 }
 
 #[track_caller]
@@ -116,8 +123,8 @@ fn backups_give_a_new_cluster_at_a_revision_and_bring_back_one_that_has_lost_all
     assert!(looked.code == Some(4) && looked.stdout.contains("--from-backup"), "{looked:#?}");
     cluster.quorate(&["recover", "--from-backup", "--at", &revision.to_string(), "--yes"]).ok();
     wait_for_new_cluster(&cluster, id);
-    verify_at(&cluster.endpoints(), &written);
     assert_eq!(wire::status(&cluster.endpoints()[0]).unwrap().revision, revision + 1_000_000_000);
+    verify_recovered(&cluster, &written);
     wait_for_archive(&cluster);
 }
 
@@ -139,7 +146,7 @@ fn a_recovery_from_one_node_goes_on_after_up_was_killed_and_loses_no_write() {
     cluster.up_aborts_at("recover:after");
     cluster.up();
     wait_for_new_cluster(&cluster, id);
-    verify_at(&cluster.endpoints(), &written);
+    verify_recovered(&cluster, &written);
     // A repair sets newer data aside, which does not displace that of the former cluster.
     cluster.quorate(&["replace", "etcd2", "--yes"]).ok();
     wait_for_new_cluster(&cluster, id);
