@@ -136,10 +136,21 @@ impl MembershipClient<'_> {
 
     /// Promotes a learner to a voter.
     pub(super) async fn promote_learner(&self, member: MemberId) -> Outcome {
-        to_outcome(
-            self.client.promote_learner(self.endpoints, member).await,
-            &[Refusal::NotLearner],
-        )
+        let endpoints = self.endpoints_with_leader_first().await;
+        to_outcome(self.client.promote_learner(&endpoints, member).await, &[Refusal::NotLearner])
+    }
+
+    /// An etcd that follows passes a promotion on to the leader without the caller's user, so with
+    /// authentication it never succeeds there.
+    async fn endpoints_with_leader_first(&self) -> Vec<String> {
+        let mut endpoints = self.endpoints.to_vec();
+        for (at, endpoint) in self.endpoints.iter().enumerate().skip(1) {
+            if self.client.status(endpoint).await.is_ok_and(|it| it.leader == Some(it.member)) {
+                endpoints.swap(0, at);
+                break;
+            }
+        }
+        endpoints
     }
 
     /// Replaces a member's peer URLs.

@@ -329,8 +329,9 @@ impl Obstacle {
                     .into()
             }
             Obstacle::RecoveryRequired(Loss::OnlyVoter { .. }) => {
-                "if it still serves, save its keys now: etcdctl snapshot save; then see what is left \
- with: quorate recover".into()
+                "if it still serves, save its keys now: etcdctl snapshot save; then see what is \
+                 left with: quorate recover"
+                    .into()
             }
             Obstacle::StartRefused { exit: ExitKind::BadConfig, .. } => {
                 "correct the spec; the node is started again at once".into()
