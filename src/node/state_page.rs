@@ -155,6 +155,8 @@ where
                 .header_read_timeout(HEADER_TIMEOUT)
                 .max_buf_size(MAX_HEADER_BYTES)
                 .keep_alive(false)
+                // A client such as `nc` shuts down its side right after the request.
+                .half_close(true)
                 .serve_connection(TokioIo::new(stream), service)
                 .await
                 .ok()

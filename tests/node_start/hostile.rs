@@ -14,6 +14,7 @@ use quorate::engine::transport::{Handshake, Identity, Lane};
 use quorate::node::embedded::raise_file_limit;
 use quorate::proto::etcdserverpb::PutRequest;
 use quorate::proto::etcdserverpb::kv_client::KvClient;
+use rustix::process::Signal;
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 use tonic::Code::{Cancelled, Internal, InvalidArgument, ResourceExhausted, Unknown};
@@ -171,6 +172,31 @@ fn garbage_on_either_port_ends_its_own_connection_only() {
     neighbour.stop();
     let after = resident(node);
     assert!(after < before + GROWTH, "{before} KiB before, {after} after");
+}
+
+#[test]
+fn a_client_that_shuts_down_its_side_after_a_request_is_answered() {
+    let cluster = Cluster::running(Engine::Embedded, 1);
+    let node = &cluster.nodes[0];
+    let pages = [
+        (&node.peer, "/version", "etcdserver"),
+        (&node.client, "/version", "etcdserver"),
+        (&node.client, "/health", "true"),
+        (&node.client, "/metrics", "process_virtual_memory_bytes"),
+    ];
+    // While the node is stopped, each request and the end of its input arrive together.
+    node.signal(Signal::STOP);
+    let streams = pages.map(|(url, path, _)| {
+        let mut stream = connect(url);
+        write!(stream, "GET {path} HTTP/1.1\r\nHost: x\r\n\r\n").expect("sent");
+        stream.shutdown(std::net::Shutdown::Write).expect("ours");
+        stream
+    });
+    node.signal(Signal::CONT);
+    for (mut stream, (url, path, expected)) in streams.into_iter().zip(pages) {
+        let answer = String::from_utf8_lossy(&until_closed(&mut stream)).into_owned();
+        assert!(answer.contains(expected), "{url}{path}: {answer:?}");
+    }
 }
 
 #[test]

@@ -14,7 +14,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::http::{Request, Response};
+use axum::http::{Method, Request, Response};
 use hyper::body::Incoming;
 use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
@@ -345,16 +345,22 @@ impl<R: Replica> HttpConnection<R> {
         }
     }
 
-    async fn serve_http1(&mut self, stream: ClientStream<Stream>) -> Result<(), hyper::Error> {
+    async fn serve_http1(&mut self, mut stream: ClientStream<Stream>) -> Result<(), hyper::Error> {
         let (dispatcher, lifecycle) = (Arc::clone(&self.dispatcher), self.lifecycle.clone());
-        let common_name = self.common_name.clone();
+        let (common_name, eof_delay) = (self.common_name.clone(), stream.eof_delay());
         let service = service_fn(move |request: Request<Incoming>| {
             let (dispatcher, mut lifecycle) = (Arc::clone(&dispatcher), lifecycle.clone());
             let common_name = common_name.clone();
+            let is_probe = Dispatcher::<R>::is_probe(&request);
+            // Any other request may wait without a limit, for a lock or for the node to be ready.
+            let is_answered_soon =
+                is_probe || (request.method() == Method::GET && *lifecycle.is_ready.borrow());
+            let eof_guard = is_answered_soon.then(|| eof_delay.begin());
             async move {
+                let _eof_guard = eof_guard;
                 // If the server stops before the node is ready, the request is handled all the
                 // same.
-                if !Dispatcher::<R>::is_probe(&request) {
+                if !is_probe {
                     lifecycle.wait_ready().await;
                 }
                 dispatcher.handle_request(request, common_name.as_ref()).await

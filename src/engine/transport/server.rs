@@ -281,6 +281,8 @@ impl<D: PeerService> IncomingConnection<D> {
             .header_read_timeout(self.shared.server.limits.handshake_timeout)
             .max_buf_size(MAX_HEADER_BYTES)
             .keep_alive(false)
+            // A client such as `nc` shuts down its side right after the request.
+            .half_close(true)
             .serve_connection(TokioIo::new(stream), service)
             .with_upgrades()
             .await;

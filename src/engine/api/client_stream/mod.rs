@@ -9,18 +9,21 @@
 //! system call.
 
 mod authority_filter;
+mod eof_delay;
 #[cfg(fuzzing)]
 pub mod fuzzing;
 mod hpack;
 
 use std::io;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 
 use authority_filter::AuthorityFilter;
 pub(super) use authority_filter::Protocol;
+use eof_delay::EofDelay;
 #[cfg(feature = "runtime")]
 pub(crate) use hpack::encode_string;
 
@@ -41,6 +44,8 @@ pub(super) struct ClientStream<S> {
     read_position: usize,
     /// Bytes that are still to be written to `stream`.
     unwritten: Vec<u8>,
+    /// `None` for HTTP/2.
+    eof_delay: Option<Arc<EofDelay>>,
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> ClientStream<S> {
@@ -53,8 +58,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ClientStream<S> {
         let (mut filter, mut filtered) = (AuthorityFilter::new(), Vec::new());
         loop {
             if let Some(protocol) = filter.protocol() {
-                let unwritten = Vec::new();
-                let stream = ClientStream { stream, filter, filtered, read_position: 0, unwritten };
+                let (unwritten, eof_delay) = Default::default();
+                let stream = ClientStream {
+                    stream,
+                    filter,
+                    filtered,
+                    read_position: 0,
+                    unwritten,
+                    eof_delay,
+                };
                 return Ok((protocol, stream));
             }
             let mut buffer = [0; READ_SIZE_BYTES];
@@ -64,6 +76,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ClientStream<S> {
                 length => filter.filter(&buffer[..length], &mut filtered),
             }
         }
+    }
+
+    /// The handle with which the end of the client's input can be delayed.
+    pub(super) fn eof_delay(&mut self) -> Arc<EofDelay> {
+        Arc::clone(self.eof_delay.get_or_insert_default())
     }
 }
 
@@ -86,7 +103,12 @@ impl<S: AsyncRead + Unpin> AsyncRead for ClientStream<S> {
                 if this.read_position > 0 {
                     (this.filtered, this.read_position) = (Vec::new(), 0);
                 }
-                return Pin::new(&mut this.stream).poll_read(context, into);
+                let room = into.remaining();
+                ready!(Pin::new(&mut this.stream).poll_read(context, into))?;
+                return match &this.eof_delay {
+                    Some(delay) if into.remaining() == room => delay.poll(context).map(Ok),
+                    _ => Poll::Ready(Ok(())),
+                };
             }
             this.filtered.clear();
             this.read_position = 0;
@@ -192,9 +214,15 @@ mod tests {
                 [flushed, rest].concat()
             });
             let filter = AuthorityFilter::new();
-            let (filtered, unwritten) = (Vec::new(), Vec::new());
-            let mut stream =
-                ClientStream { stream: ours, filter, filtered, read_position: 0, unwritten };
+            let (filtered, unwritten, eof_delay) = Default::default();
+            let mut stream = ClientStream {
+                stream: ours,
+                filter,
+                filtered,
+                read_position: 0,
+                unwritten,
+                eof_delay,
+            };
             let mut wanted = Vec::new();
             for (n, size) in (0_u8..).zip(sizes) {
                 let piece = vec![n; size];
