@@ -27,6 +27,7 @@
 
 #![allow(clippy::expect_used, clippy::unwrap_used, reason = "a bench that cannot go on ends here")]
 
+mod backup;
 mod engine;
 mod environment;
 mod measure;

@@ -10,7 +10,7 @@ use crate::support::cluster::{Cluster, SOON};
 use crate::support::process::{Signal, all_of};
 use crate::support::wait::now;
 use crate::support::wire::local_keys;
-use crate::{snapshot, tls};
+use crate::{backup, snapshot, tls};
 
 /// The settings of a run, from the environment variables that `main.rs` lists.
 pub(crate) struct Settings {
@@ -51,6 +51,7 @@ pub(crate) const PARTS: &[(&str, MeasurePart)] = &[
     ("tls", tls::measure),
     ("history", measure_history),
     ("snapshot", snapshot::measure),
+    ("backup", backup::measure),
     ("full", measure_full_cluster),
     ("failover", measure_failover),
     ("seven", measure_seven_nodes),

@@ -79,6 +79,12 @@ const ROWS: &[TableRow] = &[
     row("snapshot-time", "snapshot of 1 GiB", "s", Lower, Goal::None),
     row("snapshot-memory", "RSS added by it", "MiB", Lower, Goal::Below(64.0)),
     row("snapshot-puts", "puts during it, to those without", "", Higher, Goal::AtLeast(0.7)),
+    row("backup-time", "full of 1 GiB, no load", "s", Lower, Goal::None),
+    row("backup-busy-time", "full of 1 GiB, 100 clients put", "s", Lower, Goal::None),
+    row("backup-puts", "puts during it, to those around it", "", Higher, Goal::AtLeast(0.9)),
+    row("backup-changes", "puts with the job, to no job", "", Higher, Goal::None),
+    row("backup-memory", "RSS of the backup job", "MiB", Lower, Goal::Below(64.0)),
+    row("backup-restore", "restore of 1 GiB to three voters", "s", Lower, Goal::Below(60.0)),
     row("memory", "RSS with the keys, largest member", "MiB", Lower, Goal::Ratio(0.5, 0.6)),
     row("restart", "restart of all to ready with them", "s", Lower, Goal::Ratio(0.3, 0.5)),
     row(
@@ -187,7 +193,7 @@ impl RaceResults {
             engines[..last].iter().map(|it| Series { title: it.title(), points: vec![] }).collect();
         for row in ROWS {
             // These rows compare an engine with itself, so their ratio to etcd says little.
-            if row.unit.is_empty() || row.id == "snapshot-memory" {
+            if row.unit.is_empty() || row.id.ends_with("-memory") {
                 continue;
             }
             let is_continuation = row.description.starts_with(' ');

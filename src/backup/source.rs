@@ -13,6 +13,7 @@ use super::{BackupError, Result, block_on};
 use crate::client::{Client, ClientError, Refusal, Status};
 use crate::clock::Clock;
 use crate::cluster::Timestamp;
+use crate::engine::pacer::Pacer;
 use crate::engine::snapshot_file::{Checksum, Summary, read_records, verify_checksum};
 
 /// Short enough to change to another member before the changes are overdue.
@@ -144,22 +145,26 @@ impl Source {
 }
 
 /// Downloads and checks a member's snapshot. Returns its summary, and when it was taken.
+///
+/// Only the checks are paced. Quorate's engine paces the download itself, and the database of an
+/// etcd grows for as long as a snapshot is open.
 pub(super) fn download_snapshot(
     client: &Client,
     endpoint: &str,
     file: &mut File,
+    pacer: &mut Pacer<impl Fn() -> i64>,
 ) -> Result<(Summary, Timestamp)> {
     let (mut download, mut time) = (block_on(client.snapshot(endpoint))?, None);
     while let Some(piece) = block_on(download.next_piece())? {
         time.get_or_insert_with(|| Clock.now());
         file.write_all(&piece.blob)?;
     }
-    let (Some(time), Checksum::Valid) = (time, verify_checksum(file)?) else {
+    let (Some(time), Checksum::Valid) = (time, verify_checksum(&mut pacer.reader(&*file))?) else {
         return Err(BackupError::Cluster(format!(
             "the snapshot of {endpoint} has a wrong checksum"
         )));
     };
-    let summary = read_records(&*file, |_| Ok::<_, BackupError>(()))?;
+    let summary = read_records(pacer.reader(&*file), |_| Ok::<_, BackupError>(()))?;
     file.rewind()?;
     Ok((summary, time))
 }

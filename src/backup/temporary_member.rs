@@ -17,6 +17,7 @@ use super::{BackupError, Result, Scratch, block_on};
 use crate::client::{Client, Refusal};
 use crate::clock::Clock;
 use crate::cluster::auth::ROOT;
+use crate::engine::pacer::Pacer;
 use crate::engine::snapshot_file::{AppendRecord, merge};
 use crate::tls::{SelfSigned, Tls, TlsError, TlsSettings};
 
@@ -102,7 +103,9 @@ impl TemporaryMember {
     /// The member fails, or a file cannot be written.
     pub fn save_snapshot(self, scratch: &Scratch, output: &File, bump: u64) -> Result<i64> {
         let mut file = scratch.file()?;
-        let (summary, _) = download_snapshot(&self.client, &self.endpoint, &mut file)?;
+        // This member has no clients, so its revision is constant and the pacer never pauses.
+        let mut pacer = Pacer::new(|| 0);
+        let (summary, _) = download_snapshot(&self.client, &self.endpoint, &mut file, &mut pacer)?;
         drop(self);
         let leases = |_: AppendRecord<'_>| Ok::<_, BackupError>(summary.leases.clone());
         merge(&file, output, raised_revision(summary.revision, bump)?, |_| true, leases)?;

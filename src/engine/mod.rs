@@ -20,6 +20,7 @@ pub mod lease;
 pub mod log;
 pub mod logins;
 pub mod mvcc;
+pub mod pacer;
 pub mod platform;
 pub mod raft;
 pub mod replica;

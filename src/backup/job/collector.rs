@@ -4,6 +4,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -139,6 +140,7 @@ impl Collector<'_> {
             };
             let is_silent = events.is_empty();
             self.add_events(&connection.endpoint, events)?;
+            self.session.received_revision.store(self.position.revision, Ordering::Relaxed);
             if let Some(probe) = probe.take_if(|it| it.status.revision <= self.position.revision) {
                 self.position.complete_until = probe.time;
                 self.position.raft_index = probe.status.applied_index;

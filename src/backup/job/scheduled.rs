@@ -14,6 +14,7 @@ use crate::backup::source::download_snapshot;
 use crate::backup::{BackupError, Comparison, Drill, DrillReport, Reader, Result, Schedule};
 use crate::clock::Clock;
 use crate::cluster::Timestamp;
+use crate::engine::pacer::Pacer;
 
 /// The pause after a failure doubles up to these, because each attempt loads a member.
 const MAX_FULL_PAUSE: Duration = Duration::from_secs(300);
@@ -85,9 +86,10 @@ fn reason_for_full(session: &Session) -> Option<&'static str> {
 fn take_full(session: &Session) -> Result<()> {
     let (archive, timeline) = (&session.job.archive, session.timeline);
     let settings = (session.head.lock().position.auth, archive.keys.fingerprint());
-    let (full, file) = download_full(session)?;
+    let mut pacer = Pacer::new(|| session.received_revision.load(Ordering::Relaxed));
+    let (full, file) = download_full(session, &mut pacer)?;
     *session.awaited_time.lock() = Some(full.time);
-    let (full, file) = archive.encode(timeline, full, file)?;
+    let (full, file) = archive.encode(timeline, full, pacer.reader(file))?;
     // Only the collector notices if the cluster was replaced just before the snapshot.
     while session.head.lock().position.complete_until <= full.time && !session.is_over() {
         std::thread::sleep(POLL_PERIOD);
@@ -96,7 +98,7 @@ fn take_full(session: &Session) -> Result<()> {
         return Err(BackupError::Cluster("the timeline has ended".to_owned()));
     }
     session.claim.check(archive)?;
-    archive.store.upload(&full.name(timeline), &file)?;
+    archive.store.upload(&full.name(timeline), pacer.reader(file))?;
     tracing::info!(revision = full.revision, bytes = full.bytes, "stored a full");
     session.is_full_requested.store(false, Ordering::SeqCst);
     let mut head = session.head.lock();
@@ -107,7 +109,7 @@ fn take_full(session: &Session) -> Result<()> {
     Ok(())
 }
 
-fn download_full(session: &Session) -> Result<(Object, File)> {
+fn download_full(session: &Session, pacer: &mut Pacer<impl Fn() -> i64>) -> Result<(Object, File)> {
     let source = &session.job.source;
     let (endpoint, status) = source.best_member()?;
     if status.cluster != session.timeline.cluster {
@@ -115,7 +117,7 @@ fn download_full(session: &Session) -> Result<(Object, File)> {
     }
     let mut file = session.job.archive.scratch.file()?;
     // The revision is read from the file, because the member's may have advanced since its status.
-    let (summary, time) = download_snapshot(&source.scan_client, &endpoint, &mut file)?;
+    let (summary, time) = download_snapshot(&source.scan_client, &endpoint, &mut file, pacer)?;
     Ok((Object::new(Content::Full(status.member), summary.revision, time), file))
 }
 

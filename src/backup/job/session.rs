@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
 use parking_lot::Mutex;
 use tokio::task::{JoinHandle, spawn_blocking};
@@ -25,6 +25,8 @@ pub(super) struct Session {
     pub(super) head: Mutex<Head>,
     /// All changes after this revision are stored, up to the position in the head.
     pub(super) unbroken_from: Mutex<i64>,
+    /// The last revision that the watch has delivered. Fulls are paced by its growth.
+    pub(super) received_revision: AtomicI64,
     /// The first batch stays here until it is stored.
     pub(super) queue: Mutex<VecDeque<Arc<Batch>>>,
     /// A full waits for the head to be complete until this time.
@@ -48,6 +50,7 @@ impl Session {
             job: Arc::clone(job),
             claim,
             timeline,
+            received_revision: AtomicI64::new(head.position.revision),
             head: Mutex::new(head),
             unbroken_from: Mutex::new(unbroken_from),
             queue: Mutex::default(),

@@ -113,17 +113,18 @@ impl Store {
     }
 
     /// Writes a file as an object, which appears only when it is complete.
-    pub(super) fn upload(&self, name: &str, mut file: &File) -> Result<()> {
+    pub(super) fn upload(&self, name: &str, mut file: impl Read + Seek) -> Result<()> {
+        let bytes = file.seek(SeekFrom::End(0))?;
         file.rewind()?;
-        let bytes = file.metadata()?.len();
         if bytes <= PART_BYTES {
             return self.write(name, read_part(file, bytes)?);
         }
         let failed = |error| self.error("write", name, &error);
         let part_bytes = PART_BYTES.max(bytes.div_ceil(MAX_PARTS));
-        let send = |upload: &mut dyn MultipartUpload| {
+        let mut send = |upload: &mut dyn MultipartUpload| {
             for _ in 0..bytes.div_ceil(part_bytes) {
-                block_on(upload.put_part(read_part(file, part_bytes)?.into())).map_err(failed)?;
+                block_on(upload.put_part(read_part(&mut file, part_bytes)?.into()))
+                    .map_err(failed)?;
             }
             block_on(upload.complete()).map(drop).map_err(failed)
         };
@@ -248,7 +249,7 @@ fn check_directory(location: &Location) -> Result<(), String> {
     }
 }
 
-fn read_part(file: &File, bytes: u64) -> io::Result<Vec<u8>> {
+fn read_part(file: impl Read, bytes: u64) -> io::Result<Vec<u8>> {
     let mut part = Vec::with_capacity(bytes.try_into().map_err(io::Error::other)?);
     file.take(bytes).read_to_end(&mut part)?;
     Ok(part)

@@ -15,9 +15,9 @@ use tokio::sync::mpsc;
 use tonic::Status;
 
 use super::replica_access::Api;
-use crate::clock::{Clock, Moment};
 use crate::engine::api_error::ApiError;
-use crate::engine::apply::Caller;
+use crate::engine::apply::{Caller, State};
+use crate::engine::pacer::Pacer;
 use crate::engine::replica::Replica;
 use crate::engine::snapshot_file::Snapshot;
 use crate::proto::etcdserverpb::{ResponseHeader, SnapshotResponse};
@@ -30,10 +30,6 @@ const MAX_QUEUED_BLOBS: usize = 8;
 /// A stream ends if its client reads nothing for this time, because a compaction frees no disk
 /// space while a snapshot exists.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
-/// While the member applies writes, a snapshot alternates between [`WORK_TIME`] and this pause, so
-/// that it leaves most of the processor to them.
-const PAUSE_TIME: Duration = Duration::from_millis(15);
-const WORK_TIME: Duration = Duration::from_millis(5);
 
 pub(super) type SnapshotStream = BoxStream<'static, Result<SnapshotResponse, Status>>;
 type Sender = mpsc::Sender<Result<SnapshotResponse, Status>>;
@@ -104,34 +100,15 @@ async fn forward_blobs<R: Replica>(
 /// Returns the length of the database.
 fn write_blobs<R: Replica>(api: &Api<R>, snapshot: Snapshot, sender: &Sender) -> io::Result<u64> {
     let header = api.header(snapshot.revision());
-    let mut pacer = Pacer { resumed_at: Clock.monotonic(), applied: api.raft_status().applied };
+    let mut pacer = Pacer::new(|| api.replica().read(State::revision));
     let mut on_record = || {
-        pacer.pause_if_due(api);
+        pacer.pause_if_due();
         if sender.is_closed() { Err(io::ErrorKind::BrokenPipe.into()) } else { Ok(()) }
     };
     let snapshot = snapshot.measure(&mut on_record)?;
     let remaining_bytes = snapshot.database_bytes();
     snapshot.write(BlobWriter { sender, header, remaining_bytes, blob: Vec::new() }, on_record)?;
     Ok(remaining_bytes)
-}
-
-/// Slows a snapshot down while the member applies writes.
-struct Pacer {
-    resumed_at: Moment,
-    /// The applied index at the last check.
-    applied: u64,
-}
-
-impl Pacer {
-    fn pause_if_due<R: Replica>(&mut self, api: &Api<R>) {
-        if Clock.monotonic().since(self.resumed_at) >= WORK_TIME {
-            let applied = api.raft_status().applied;
-            if applied != self.applied {
-                std::thread::sleep(PAUSE_TIME);
-            }
-            *self = Pacer { resumed_at: Clock.monotonic(), applied };
-        }
-    }
 }
 
 /// Cuts the file into responses.

@@ -1,0 +1,97 @@
+//! Slows down bulk work, such as a snapshot, while clients write.
+//!
+//! The work alternates with pauses that grow with the cluster's rate of writes. It runs at full
+//! speed beside a quiet cluster, and still ends in a bounded time beside a busy one. A low thread
+//! priority would give no such bound, and would not reach across containers.
+
+use std::io::{self, Read, Seek, SeekFrom};
+use std::time::Duration;
+
+use crate::clock::{Clock, Moment};
+
+/// How long the work runs between two pauses, if it can be interrupted that often.
+const WORK_TIME: Duration = Duration::from_millis(5);
+/// A longer stretch of work was mostly a wait for the network or the disk, so the rest of it does
+/// not lengthen the pause.
+const MAX_COUNTED_WORK_TIME: Duration = Duration::from_millis(20);
+/// At this rate, a pause is as long as the work before it.
+const EQUAL_PAUSE_WRITES_PER_SECOND: f64 = 500.0;
+/// The longest pause, as a multiple of the work before it.
+const MAX_PAUSE_FACTOR: f64 = 9.0;
+
+/// Pauses the thread that does the work. `F` returns the cluster's revision.
+pub struct Pacer<F> {
+    read_revision: F,
+    /// The revision at the start of the last pause.
+    revision: i64,
+    paused_at: Moment,
+    resumed_at: Moment,
+}
+
+impl<F: Fn() -> i64> Pacer<F> {
+    /// A pacer for work that begins now.
+    pub fn new(read_revision: F) -> Pacer<F> {
+        let (revision, now) = (read_revision(), Clock.monotonic());
+        Pacer { read_revision, revision, paused_at: now, resumed_at: now }
+    }
+
+    /// Sleeps if a pause is due. The work calls this after each small step.
+    pub fn pause_if_due(&mut self) {
+        let now = Clock.monotonic();
+        let worked = now.since(self.resumed_at);
+        if worked >= WORK_TIME {
+            let revision = (self.read_revision)();
+            let writes = revision.saturating_sub(self.revision);
+            std::thread::sleep(pause_after(worked, writes, now.since(self.paused_at)));
+            (self.revision, self.paused_at, self.resumed_at) = (revision, now, Clock.monotonic());
+        }
+    }
+
+    /// Paces the work that is done with what is read from `input`.
+    pub fn reader<R>(&mut self, input: R) -> PacedReader<'_, F, R> {
+        PacedReader { pacer: self, input }
+    }
+}
+
+/// The pause after work of this length, if the cluster has had `writes` within `period`.
+fn pause_after(worked: Duration, writes: i64, period: Duration) -> Duration {
+    let writes = f64::from(u32::try_from(writes.max(0)).unwrap_or(u32::MAX));
+    let rate = writes / period.max(WORK_TIME).as_secs_f64();
+    let factor = MAX_PAUSE_FACTOR.min(rate / EQUAL_PAUSE_WRITES_PER_SECOND);
+    worked.min(MAX_COUNTED_WORK_TIME).mul_f64(factor)
+}
+
+/// A reader that pauses before a read if that is due.
+pub struct PacedReader<'a, F, R> {
+    pacer: &'a mut Pacer<F>,
+    input: R,
+}
+
+impl<F: Fn() -> i64, R: Read> Read for PacedReader<'_, F, R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.pacer.pause_if_due();
+        self.input.read(buffer)
+    }
+}
+
+impl<F, R: Seek> Seek for PacedReader<'_, F, R> {
+    fn seek(&mut self, position: SeekFrom) -> io::Result<u64> {
+        self.input.seek(position)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pause_grows_with_the_rate_of_writes_up_to_a_limit() {
+        let pause_micros = |worked_millis, writes_per_second| {
+            let worked = Duration::from_millis(worked_millis);
+            pause_after(worked, writes_per_second, Duration::from_secs(1)).as_micros()
+        };
+        let rates = [-1, 0, 125, 500, 2000, 20_000, i64::MAX];
+        assert_eq!(rates.map(|it| pause_micros(8, it)), [0, 0, 2000, 8000, 32_000, 72_000, 72_000]);
+        assert_eq!(pause_micros(60_000, 500), 20_000, "a slow upload is not slowed down as much");
+    }
+}
