@@ -7,7 +7,7 @@ use std::io::{self, BufReader, Read};
 use serde::de::{DeserializeOwned, Error};
 use serde::{Deserialize, Serialize};
 
-use super::home::{HomeError, NodeHome, write_json};
+use super::home::{HomeError, NodeHome, sync_dir, write_json};
 
 const FORMAT_VERSION: u32 = 1;
 /// How much of a file is read. `serde_json` limits its nesting to 128 levels.
@@ -44,9 +44,15 @@ pub(super) trait RecordFile: Serialize + DeserializeOwned {
         home.data_dir().join(Self::FILE_NAME).exists()
     }
 
+    /// The removal is durable when this returns.
     fn remove(home: &NodeHome) -> Result<(), HomeError> {
         let path = home.data_dir().join(Self::FILE_NAME);
-        fs::remove_file(&path).map_err(|source| HomeError::Io { action: "remove", path, source })
+        fs::remove_file(&path).map_err(|source| HomeError::Io {
+            action: "remove",
+            path,
+            source,
+        })?;
+        sync_dir(&home.data_dir())
     }
 }
 

@@ -96,7 +96,7 @@ pub(super) fn create_dirs_with_mode(dir: &Path, mode: u32) -> io::Result<()> {
 }
 
 /// Makes all entries that were created, renamed or removed in a directory durable.
-pub(super) fn sync_dir(dir: &Path) -> Result<(), HomeError> {
+pub(in crate::node) fn sync_dir(dir: &Path) -> Result<(), HomeError> {
     File::open(dir).and_then(|d| d.sync_all()).map_err(io_error("sync", dir))
 }
 

@@ -39,6 +39,7 @@ use std::path::{Path, PathBuf};
 
 pub use aside::SetAside;
 pub use disk::UnverifiedData;
+pub(super) use durable_file::sync_dir;
 pub use durable_file::{create_dirs, read_json, replace_file, write_json, write_text};
 pub use lock::{HomeLock, LockHolder};
 pub use log_end::NodeLog;
