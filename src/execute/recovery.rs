@@ -20,6 +20,8 @@ const REVISION_BUMP: u64 = 1_000_000_000;
 
 /// What a person names in `--lost` to recover from a node although the backups are newer.
 const LOST_BACKUP: &str = "backup";
+/// Takes the place of [`LOST_BACKUP`] if a node has that name.
+const LOST_BACKUP_FIELD: &str = "spec.backup";
 
 /// What is left on one node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,6 +56,12 @@ impl NodeRemains {
     /// A node whose member runs, and whose data is lost when it stops.
     pub(super) fn only_in_process(node: NodeName) -> Self {
         let data = "lost when its member stops; try `quorate snapshot save` on it first".to_owned();
+        NodeRemains { node, log_end: None, unknown: true, data, location: None }
+    }
+
+    /// A node whose member does not run, and whose data is deleted with its pod.
+    pub(super) fn only_in_pod(node: NodeName) -> Self {
+        let data = "lost when its pod is deleted; try to get that pod running first".to_owned();
         NodeRemains { node, log_end: None, unknown: true, data, location: None }
     }
 }
@@ -130,7 +138,9 @@ impl RecoveryChoice {
             let node = lost.nodes.iter().find(|it| it.node == *name);
             node.ok_or_else(|| format!("there is no node {name}; name one from the table"))
         };
-        let mut nodes = self.lost.iter().filter(|it| it.0 != LOST_BACKUP);
+        let backups =
+            if find(&LOST_BACKUP.into()).is_ok() { LOST_BACKUP_FIELD } else { LOST_BACKUP };
+        let mut nodes = self.lost.iter().filter(|it| it.0 != backups);
         nodes.try_for_each(|it| find(it).map(drop))?;
         // The backups of a recovered cluster may end before the revisions that an earlier recovery
         // has given out, so each recovery jumps further than the one before.
@@ -143,10 +153,10 @@ impl RecoveryChoice {
                 let node = find(name)?;
                 let unusable = || format!("{name} cannot be used ({}); choose another", node.data);
                 let location = node.location.clone().ok_or_else(unusable)?;
-                if node.is_behind(lost.backup_index) && !self.lost.contains(&LOST_BACKUP.into()) {
+                if node.is_behind(lost.backup_index) && !self.lost.contains(&backups.into()) {
                     return Err(format!(
                         "the backups are newer than the log of {name}; recover --from-backup, or \
-                         give them up with --lost {LOST_BACKUP}"
+                         give them up with --lost {backups}"
                     ));
                 }
                 (Some(node), SnapshotOrigin::Data { location, bump_revision })
@@ -250,5 +260,28 @@ mod tests {
         assert!(check(backup, &["c"]).unwrap_err().contains("no backup"));
         let expected = SnapshotOrigin::Data { location: "b".into(), bump_revision: 2_000_000_000 };
         assert_eq!(check(from("b"), &["c"]), Ok(expected));
+    }
+
+    #[test]
+    fn a_node_named_backup_and_the_backups_are_given_up_separately() {
+        let id = ClusterId(7);
+        let intact = NodeLog::Intact { cluster: id, end: LogEnd { term: 2, index: 90 } };
+        let nodes = [("a", intact), ("backup", NodeLog::Unknown("silent".to_owned()))]
+            .map(|(name, log)| NodeRemains::of(name.into(), &log, id, name.to_owned()));
+        let backup_index = Some(91);
+        let cluster =
+            LostCluster { id, nodes: &nodes, timeline: None, backup_index, earlier_recoveries: 0 };
+        let check = |lost: &[&str]| {
+            let lost = lost.iter().copied().map(NodeName::from).collect();
+            RecoveryChoice {
+                founding: FoundingId(1),
+                source: RecoverySource::Node("a".into()),
+                lost,
+            }
+            .check(&ClusterSpec::default(), cluster)
+        };
+        assert!(check(&["backup"]).unwrap_err().ends_with("--lost spec.backup"));
+        assert!(check(&["spec.backup"]).unwrap_err().starts_with("backup (unknown: silent)"));
+        assert!(check(&["backup", "spec.backup"]).is_ok());
     }
 }

@@ -45,6 +45,15 @@ async fn start_s3(it: &Scenario) -> Option<Value> {
     Some(json!({"s3": {"bucket": "bucket", "endpoint": endpoint, "credentialsSecret": "s3"}}))
 }
 
+/// Creates the claim `backups`, and returns the store on it.
+async fn create_claim(it: &Scenario) -> Value {
+    let metadata = json!({"name": "backups", "namespace": it.namespace});
+    let spec =
+        json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
+    it.bed.apply(json!({"metadata": metadata, "spec": spec}), "v1", "PersistentVolumeClaim").await;
+    json!({"volumeClaim": "backups"})
+}
+
 async fn set_credentials(it: &Scenario, secret: &str) {
     it.store_secret("s3", json!({"AWS_ACCESS_KEY_ID": "id", "AWS_SECRET_ACCESS_KEY": secret}))
         .await;
@@ -69,6 +78,31 @@ async fn backups_are(it: &Scenario, holds: impl Fn(&BackupStatus) -> bool) -> Ba
 
 async fn is_proven(it: &Scenario) -> BackupStatus {
     backups_are(it, |backup| backup.ready && backup.last_drill.is_some()).await
+}
+
+async fn end_backups(it: &Scenario) {
+    it.patch(json!({"backup": null})).await;
+    until("the job to end", seconds(60), async || match it.status().await.backup {
+        None => Ok(()),
+        other => Err(format!("{other:?}")),
+    })
+    .await;
+}
+
+/// Waits until the cluster of this name is blocked with these words, and has founded nothing.
+async fn restore_is_blocked(it: &Scenario, name: &str, words: &str) {
+    let status = async || it.object_of(name).await.and_then(|it| it.status).unwrap_or_default();
+    until(&format!("{name} to say {words:?}"), seconds(120), async || {
+        match status().await.blocked {
+            Some(why) if why.message.contains(words) => {
+                println!("  {}: {}; {}", why.reason, why.message, why.unblock);
+                Ok(())
+            }
+            other => Err(format!("{other:?}")),
+        }
+    })
+    .await;
+    assert_eq!(status().await.cluster_id, None);
 }
 
 /// Runs `quorate` in a pod, and returns what it has printed.
@@ -157,11 +191,8 @@ async fn a_cluster_that_loses_all_volumes_comes_back_from_s3() {
 #[tokio::test]
 async fn a_cluster_that_loses_its_quorum_is_recovered_from_one_volume() {
     scenario("recover", async |it| {
-        let metadata = json!({"name": "backups", "namespace": it.namespace});
-        let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
-        it.bed.apply(json!({"metadata": metadata, "spec": spec}), "v1", "PersistentVolumeClaim").await;
         let backup = json!({
-            "store": {"volumeClaim": "backups"},
+            "store": create_claim(it).await,
             "fullSchedule": "* * * * *",
             "drillSchedule": "never",
             "resources": {"limits": {"memory": "200Mi"}},
@@ -174,20 +205,25 @@ async fn a_cluster_that_loses_its_quorum_is_recovered_from_one_volume() {
         let pod = pods.get(&second.pod.expect("a pod")).await.expect("the pod of the job");
         assert_eq!(pod.data["spec"]["containers"][0]["resources"]["limits"]["memory"], "200Mi");
 
+        // A new cluster with this image would get no TLS by default, but a recovered one keeps it.
+        it.patch(json!({"image": it.bed.next})).await;
+        it.settles(3, seconds(120)).await;
+        let stage = it.status().await.tls.expect("TLS by default").stage;
+
         let (leader, mut others) = (it.leader().await, it.status().await.members);
         let kept = it.member(&leader).await.volume.expect("a volume");
         others.retain(|member| member.name.0 != leader);
         lose(it, &others).await;
         assert_eq!(recover(it, &["--from", &leader]).await, 0);
+        assert_eq!(it.status().await.tls.map(|it| it.stage), Some(stage));
         let kept = it.volumes().await.into_iter().find(|volume| volume.name_any() == kept);
-        assert!(kept.expect("the former volume").annotations().contains_key("quorate.dev/recovered-from"));
+        assert!(
+            kept.expect("the former volume")
+                .annotations()
+                .contains_key("quorate.dev/recovered-from")
+        );
 
-        it.patch(json!({"backup": null})).await;
-        until("the job to end", seconds(60), async || match it.status().await.backup {
-            None => Ok(()),
-            other => Err(format!("{other:?}")),
-        })
-        .await;
+        end_backups(it).await;
     })
     .await;
 }
@@ -211,21 +247,14 @@ async fn a_restore_founds_nothing_until_the_backup_is_readable() {
         }});
         it.apply_as("r", spec.clone()).await;
         let status = async || it.object_of("r").await.and_then(|it| it.status).unwrap_or_default();
-        until("the wrong key to be named", seconds(120), async || match status().await.blocked {
-            Some(why) if why.message.contains("identitySecret") => {
-                println!("  {}: {}; {}", why.reason, why.message, why.unblock);
-                Ok(())
-            }
-            other => Err(format!("{other:?}")),
-        })
-        .await;
+        restore_is_blocked(it, "r", "identitySecret").await;
         it.apply_as("r", json!({"replicas": 3})).await;
-        until("the removal to be refused", seconds(60), async || match status().await.blocked {
-            Some(why) if why.message.contains("was removed before") => Ok(()),
-            other => Err(format!("{other:?}")),
-        })
-        .await;
-        assert_eq!(status().await.cluster_id, None);
+        restore_is_blocked(it, "r", "was removed before").await;
+        // A new resource finds the unfinished founding on the volume, and starts no empty member.
+        it.delete_as("r").await;
+        it.apply_as("r", json!({"replicas": 3})).await;
+        restore_is_blocked(it, "r", "was removed before").await;
+        assert_eq!(it.pods_of("r").await, []);
 
         spec["restore"]["from"]["identitySecret"] = json!("key");
         let begun = it.apply_as("r", spec).await;
@@ -237,6 +266,81 @@ async fn a_restore_founds_nothing_until_the_backup_is_readable() {
             assert!(!json!(pod.spec).to_string().contains("store-credentials"));
         }
         it.writer().none_failed("a restore beside the cluster").await;
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_drill_finds_damage_and_a_truncated_or_foreign_backup_founds_nothing() {
+    scenario("damage", async |it| {
+        if !it.bed.breaks_machines() {
+            return println!("SKIPPED: the files of a volume cannot be reached");
+        }
+        let store = create_claim(it).await;
+        let backup = json!({"store": store, "changesSeconds": 2, "drillSchedule": "* * * * *"});
+        it.make(json!({"replicas": 3, "backup": backup})).await;
+        is_proven(it).await;
+        it.writer().goes_on(4 * WRITES_PER_SECOND).await;
+        let id = it.status().await.cluster_id.expect("an ID").to_string();
+        let (machine, path) = it.files("backups").await;
+        let in_store = |script: &str| {
+            let script = format!("set -e; cd $(find {path} -type d -name {id})/..; {script}");
+            it.bed.testbed(&["node", "exec", &machine, "sh", "-c", &script])
+        };
+
+        let segment = in_store(&format!("ls -t {id}/1/log/*.zst | head -1")).trim().to_owned();
+        in_store(&format!("printf damage | dd of={segment} bs=1 seek=8 conv=notrunc status=none"));
+        let failed = backups_are(it, |backup| backup.describe().contains(&segment)).await;
+        assert_eq!(
+            it.status().await.condition("BackupReady").expect("a condition").status,
+            "False"
+        );
+        let summary = failed.last_drill.expect("a drill").summary;
+        println!("  {summary}");
+        assert!(summary.contains("wrong checksum") && summary.contains("still good"), "{summary}");
+
+        end_backups(it).await;
+        in_store(&format!("cp -a {id} abc123; truncate -s -10 {id}/1/full/*"));
+        let sources = [("t", &*id, "is truncated"), ("f", "abc123", "belongs to another cluster")];
+        for (name, cluster, words) in sources {
+            let restore = json!({"from": {"store": store, "cluster": cluster}});
+            it.apply_as(name, json!({"replicas": 3, "restore": restore})).await;
+            restore_is_blocked(it, name, words).await;
+        }
+        it.writer().none_failed("damaged backups").await;
+    })
+    .await;
+}
+
+#[tokio::test]
+#[ignore = "a measurement, for QUORATE_E2E_PROFILE=release"]
+async fn figures_of_the_restore_of_one_gibibyte() {
+    scenario("large", async |it| {
+        let Some(store) = start_s3(it).await else { return };
+        let options = json!({"quotaBackendBytes": 4_u64 << 30});
+        it.make(json!({"replicas": 3, "options": options})).await;
+        let pod = it.pod(&it.leader().await).await.name_any();
+        let fill = "bench put --endpoints http://127.0.0.1:2379 --sequential --clients 32 \
+                    --total 65536 --value-size 16384 --prefix large/";
+        run_in(it, &pod, &fill.split(' ').collect::<Vec<_>>());
+        let filled = revision_of(it, &pod).await;
+        it.writer().mark().await;
+        let encryption = json!({"identitySecret": "key"});
+        let backup = json!({"store": store, "encryption": encryption, "drillSchedule": "never"});
+        it.patch(json!({"backup": backup})).await;
+        backups_are(it, |backup| backup.ready).await;
+        it.writer().none_failed("a full of 1 GiB").await;
+
+        let restore = json!({"from": {"store": store, "identitySecret": "key"}});
+        let spec = json!({"replicas": 3, "options": options, "restore": restore});
+        for name in ["r1", "r2", "r3"] {
+            let begun = it.apply_as(name, spec.clone()).await;
+            until("three voters", seconds(360), async || it.settled_of(name, 3).await).await;
+            it.reached("restore of 1 GiB to three ready voters", begun, seconds(60));
+            for pod in it.pods_of(name).await {
+                assert!(revision_of(it, &pod.name_any()).await >= filled);
+            }
+        }
     })
     .await;
 }

@@ -470,12 +470,17 @@ impl Scenario {
 
     /// Deletes the cluster, and waits until it and its pods are gone.
     pub(crate) async fn delete(&self) {
+        self.delete_as(CLUSTER).await;
+    }
+
+    /// The same for a cluster of another name.
+    pub(crate) async fn delete_as(&self, name: &str) {
         self.watch.is_ending(true);
         self.watch.note("delete the cluster");
         let clusters = self.api::<ClusterObject>();
-        clusters.delete(CLUSTER, &DeleteParams::default()).await.expect("deleted");
+        clusters.delete(name, &DeleteParams::default()).await.expect("deleted");
         until("the cluster and its pods to go", seconds(60), async || {
-            match (self.object().await.is_some(), self.pods().await.len()) {
+            match (self.object_of(name).await.is_some(), self.pods_of(name).await.len()) {
                 (false, 0) => Ok(()),
                 (is_there, pods) => Err(format!("the cluster is there: {is_there}; {pods} pods")),
             }

@@ -47,6 +47,7 @@ fn story_37_a_recovery_keeps_the_uncommitted_tail_and_lost_hosts_return_as_new_m
     in_lab(|lab| {
         // The log is purged, so that the data is partly in a snapshot.
         lab.set_snapshot_count(50);
+        lab.set_remediation("keepAside: 1");
         let (ids, writer) = (lab.found(), lab.writer());
         let [survivor, returning, reinstalled] = lab.leader_first();
         fill(survivor, 300);
@@ -65,7 +66,10 @@ fn story_37_a_recovery_keeps_the_uncommitted_tail_and_lost_hosts_return_as_new_m
         returning.boot();
         reinstalled.install(&lab.yaml());
         healed_as_new_cluster(lab);
-        lab.replaced(&ids, &[returning, reinstalled]);
+        let recovered = lab.replaced(&ids, &[returning, reinstalled]);
+        // A repair sets newer data aside, which does not displace that of the former cluster.
+        survivor.quorate(&["replace", &returning.name, "-y"]).ok();
+        lab.replaced(&recovered, &[returning]);
         lab.verify_written(&written);
         for host in [survivor, returning] {
             let kept = host.quorate(&["aside", "list"]).ok();

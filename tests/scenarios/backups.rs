@@ -141,6 +141,13 @@ fn a_recovery_from_one_node_goes_on_after_up_was_killed_and_loses_no_write() {
     cluster.start_up(&[("QUORATE_TEST_ABORT", "recover:decided")]);
     wait_for_blocked(&cluster);
     assert_eq!(cluster.quorate(&["recover", "--from", "etcd1", "--yes"]).code, Some(2));
+    // Data that cannot be read cannot be set aside either, so the cluster must not be ended.
+    let unreadable = cluster.data("etcd3");
+    let _ = fs::remove_dir_all(&unreadable);
+    std::os::unix::fs::symlink(&unreadable, &unreadable).unwrap();
+    let refused = cluster.quorate(&["recover", "--from", "etcd2", "--lost", "etcd3", "--yes"]);
+    assert!(refused.text().contains("the data of etcd3 cannot be set aside"), "{refused:#?}");
+    fs::remove_file(&unreadable).unwrap();
     cluster.quorate(&["recover", "--from", "etcd2", "--yes"]);
     cluster.up_has_aborted("recover:decided");
     cluster.up_aborts_at("recover:after");

@@ -110,8 +110,14 @@ pub(super) fn print_nodes(nodes: &[NodeRemains]) {
 }
 
 /// Prints the ways to go on, from the one that loses least. `command` is the command without a
-/// choice, and `backup` is `None` if the spec has no backups.
-pub(super) fn print_ways(nodes: &[NodeRemains], backup: Option<&BackupStatus>, command: &str) {
+/// choice, and `backup` is `None` if the spec has no backups. They reach at least the log index
+/// `backup_index`.
+pub(super) fn print_ways(
+    nodes: &[NodeRemains],
+    backup: Option<&BackupStatus>,
+    backup_index: Option<u64>,
+    command: &str,
+) {
     println!("If most nodes get their data back, the quorum returns and nothing is lost.");
     let unknown: Vec<_> =
         nodes.iter().filter(|it| it.unknown).map(|it| it.node.0.as_str()).collect();
@@ -123,7 +129,7 @@ pub(super) fn print_ways(nodes: &[NodeRemains], backup: Option<&BackupStatus>, c
     };
     let best = nodes.iter().rev().filter(|it| it.log_end.is_some()).max_by_key(|it| it.log_end);
     match best {
-        Some(best) if best.is_behind(backup.and_then(|it| it.log_index)) => {
+        Some(best) if best.is_behind(backup_index) => {
             println!("\nThe backups are newer than the data of every node that is left.");
         }
         Some(NodeRemains { node, .. }) => {

@@ -60,7 +60,7 @@ pub(in crate::cli) async fn run(client: &ClusterClient, args: Args) -> anyhow::R
         if !args.output.print_unless_table(&view)? {
             print_nodes(lost.nodes);
             let command = format!("kubectl quorate recover {name} -n {}", client.namespace());
-            print_ways(lost.nodes, status.backup.as_ref(), &command);
+            print_ways(lost.nodes, status.backup.as_ref(), lost.backup_index, &command);
         }
         return Ok(code);
     };

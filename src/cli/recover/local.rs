@@ -44,7 +44,10 @@ pub(super) async fn recover(
                     println!("`quorate up` does not run; start it, and the quorum may return");
                 }
                 Some(refusal) => println!("{refusal}"),
-                None => print_ways(&remains.nodes, backup.as_ref(), &command),
+                None => {
+                    let index = backup.as_ref().and_then(|it| it.log_index);
+                    print_ways(&remains.nodes, backup.as_ref(), index, &command);
+                }
             }
         }
         return Ok(ExitCode::from(if seen.members.known().is_some() { 0 } else { EXIT_NO_QUORUM }));

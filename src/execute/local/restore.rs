@@ -228,8 +228,18 @@ impl LocalExecutor {
         LocalRecoveryRequest { process, choice, .. }: &LocalRecoveryRequest,
         report: &mut dyn FnMut(&str),
     ) -> Result<(), LocalError> {
-        let (_, remains) = self.read_remains(wanted).await?;
+        let (seen, remains) = self.read_remains(wanted).await?;
         let origin = remains.check(spec, choice).map_err(LocalError::Restore)?;
+        // The new cluster is founded only once the data of every node is set aside.
+        for (name, node) in seen.nodes.iter().filter(|(_, it)| !it.data_gone) {
+            if let Disk::Unknown(why) = &node.disk {
+                return Err(LocalError::Restore(format!(
+                    "the data of {name} cannot be set aside ({why}); repair {}, or move it out of \
+                     the home",
+                    self.home.node_home(name).data_dir().display()
+                )));
+            }
+        }
         report("making a snapshot for `quorate recover`");
         if let RecoverySource::Node(node) = &choice.source {
             self.stop_node(node).await?;

@@ -359,7 +359,7 @@ impl PodExecutor {
     }
 
     /// Whether nobody has changed the `EtcdCluster` resource since it was read or written here.
-    async fn is_cluster_object_current(&self) -> Result<bool, PodsError> {
+    pub(super) async fn is_cluster_object_current(&self) -> Result<bool, PodsError> {
         let live = self.api::<ClusterObject>().get_opt(&self.names.cluster).await;
         let live = live.map_err(PodsError::api_error("read the cluster"))?;
         Ok(live.is_some_and(|live| {
@@ -429,7 +429,9 @@ impl PodExecutor {
         let mut status = self.status().clone();
         status.founding = Some(founding);
         status.places = places;
-        self.write_status(status).await?;
+        if self.write_status(status).await?.is_none() {
+            self.check_unfinished_restore(raw)?;
+        }
         Ok(())
     }
 }

@@ -54,15 +54,23 @@ impl ClusterStatus {
     /// the former one while the last recovery has not succeeded.
     pub fn lost_cluster(&self) -> Option<LostCluster<'_>> {
         let earlier_recoveries = self.recovery.as_ref().map_or(0, |it| it.number);
-        let (id, nodes, timeline) = match self.recovery.as_ref().filter(|_| self.is_recovering()) {
-            Some(it) => (it.former_cluster, &it.nodes, it.timeline),
-            None => {
-                (self.cluster_id?, &self.remains, self.backup.as_ref().and_then(|it| it.timeline))
-            }
+        let lost = match self.recovery.as_ref().filter(|_| self.is_recovering()) {
+            Some(it) => LostCluster {
+                id: it.former_cluster,
+                nodes: &it.nodes,
+                timeline: it.timeline,
+                backup_index: it.backup_index,
+                earlier_recoveries,
+            },
+            None => LostCluster {
+                id: self.cluster_id?,
+                nodes: &self.remains,
+                timeline: self.backup.as_ref().and_then(|it| it.timeline),
+                backup_index: self.backup.as_ref().and_then(|it| it.log_index),
+                earlier_recoveries,
+            },
         };
-        let backup_index = self.backup.as_ref().and_then(|it| it.log_index);
-        let lost = LostCluster { id, nodes, timeline, backup_index, earlier_recoveries };
-        (!nodes.is_empty()).then_some(lost)
+        (!lost.nodes.is_empty()).then_some(lost)
     }
 }
 
@@ -76,6 +84,10 @@ impl PodExecutor {
             return Ok(false);
         }
         if self.status().is_recovering() && self.status().founding.is_none() {
+            // Another operator may have founded the new cluster since this status was read.
+            if !self.is_cluster_object_current().await? {
+                return Ok(true);
+            }
             self.remove_former_members(plan.raw).await?;
         }
         let Some(request) = request else { return Ok(false) };
@@ -140,6 +152,8 @@ impl PodExecutor {
             former_cluster: lost.id,
             former_founding: choice.founding,
             timeline: lost.timeline,
+            backup_index: lost.backup_index,
+            founded_with_tls: self.was_founded_with_tls(),
             origin: choice.check(&self.object.spec, lost)?,
             nodes: lost.nodes.to_vec(),
         }))
@@ -184,7 +198,8 @@ impl PodExecutor {
         }
         if let Some(founding) = &status.founding {
             let is_open = founding.is_restore() && founding.cluster.is_none();
-            if is_open && self.object.spec.restore.is_none() {
+            // A first node that answers has its data, and needs the snapshot no longer.
+            if is_open && self.object.spec.restore.is_none() && raw.members.known().is_none() {
                 let what = "this was removed before the cluster was founded from it";
                 let fix =
                     "put it back; for an empty cluster, delete the EtcdCluster and its claims";
@@ -242,6 +257,9 @@ async fn read_remains(
     let claim = match claim.filter(|_| !node.data_gone) {
         Some(claim) => claim,
         None if is_running => return NodeRemains::only_in_process(name.clone()),
+        None if may_have_data_in_pod(place, node, raw) => {
+            return NodeRemains::only_in_pod(name.clone());
+        }
         None => return NodeRemains::of(name.clone(), &NodeLog::Missing, cluster, String::new()),
     };
     let address = raw.pods.get(&place.pod).and_then(pod_address);
@@ -256,4 +274,42 @@ async fn read_remains(
         None => NodeLog::Unknown("its pod does not answer".to_owned()),
     };
     NodeRemains::of(name.clone(), &log, cluster, claim)
+}
+
+/// Whether a node whose member does not run may have data that is deleted with its pod: in an
+/// `emptyDir`, or on a volume whose deletion waits for the pod.
+fn may_have_data_in_pod(place: &NodePlace, node: &ObservedNode, raw: &RawObservation) -> bool {
+    let pod = raw.pods.get(&place.pod).filter(|it| it.metadata.deletion_timestamp.is_none());
+    let is_bound_to_pod = place.volume.as_ref().is_none_or(|volume| {
+        raw.claims.get(volume).is_some_and(|it| it.metadata.deletion_timestamp.is_some())
+    });
+    pod.and_then(pod_address).is_some()
+        && is_bound_to_pod
+        && node.disk != Disk::Empty
+        && !node.data_gone
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::FoundingId;
+    use crate::execute::recovery::SnapshotOrigin;
+
+    #[test]
+    fn a_second_attempt_knows_how_far_the_backups_of_the_former_cluster_reach() {
+        let recovery = Recovery {
+            number: 1,
+            former_cluster: ClusterId(7),
+            former_founding: FoundingId(1),
+            timeline: Some(2),
+            backup_index: Some(90),
+            founded_with_tls: Some(true),
+            nodes: vec![NodeRemains::only_in_pod("a".into())],
+            origin: SnapshotOrigin::Data { location: "claim".to_owned(), bump_revision: 1 },
+        };
+        let backup = Some(BackupStatus::default());
+        let status = ClusterStatus { recovery: Some(recovery), backup, ..ClusterStatus::default() };
+        let lost = status.lost_cluster().unwrap();
+        assert_eq!((lost.id, lost.timeline, lost.backup_index), (ClusterId(7), Some(2), Some(90)));
+    }
 }

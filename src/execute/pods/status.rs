@@ -184,6 +184,10 @@ pub struct Recovery {
     pub former_founding: FoundingId,
     /// The timeline to which the former cluster was last backed up.
     pub timeline: Option<u32>,
+    /// The log index up to which its backups were known to reach.
+    pub backup_index: Option<u64>,
+    /// Whether it was founded with TLS, which decides the default of `spec.tls`.
+    pub founded_with_tls: Option<bool>,
     /// What was left on its nodes.
     pub nodes: Vec<NodeRemains>,
     /// The data with which the new cluster begins.

@@ -70,8 +70,11 @@ impl PodExecutor {
         spec.tls_goal().or_else(|| has_default.then(default)).unwrap_or_default()
     }
 
-    fn was_founded_with_tls(&self) -> Option<bool> {
-        let founding = self.status().founding.as_ref()?;
+    /// A cluster that is being recovered has the answer of the former one.
+    pub(super) fn was_founded_with_tls(&self) -> Option<bool> {
+        let Some(founding) = &self.status().founding else {
+            return self.status().recovery.as_ref()?.founded_with_tls;
+        };
         Some(founding.nodes.values().any(|it| it.starts_with("https://")))
     }
 

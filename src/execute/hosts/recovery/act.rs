@@ -216,6 +216,7 @@ impl Agent {
         for node in self.observer.home.nodes()? {
             let (home, lock) = self.lock_node(&node)?;
             home.switch_to_cluster(&lock, cluster)?;
+            home.keep_set_asides()?;
         }
         abort_if_requested("recover", "after");
         let source = new.recoveries.last().map(|it| format!(" from {} at {}", it.node, it.log_end));
