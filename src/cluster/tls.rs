@@ -174,6 +174,10 @@ pub struct TlsReport {
     pub cas: Option<BTreeSet<String>>,
     /// Whether its engine reads the CAs only when it starts, as an upstream etcd does.
     pub needs_restart_for_cas: bool,
+    /// Whether a client port with both schemes serves only TLS until the next start, which is a bug
+    /// of some versions of etcd.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub refuses_plain_text: bool,
     /// The certificates that its ports present.
     pub certificates: BTreeSet<String>,
     /// Who has recently called in plain text on a client port that also serves TLS.
@@ -181,10 +185,11 @@ pub struct TlsReport {
 }
 
 impl TlsReport {
-    /// Whether only a restart makes the node trust exactly these CAs, which are unknown if empty.
+    /// Whether only a restart makes the node serve all its URLs, and trust exactly these CAs, which
+    /// are unknown if empty.
     pub fn needs_restart(&self, cas: &BTreeSet<String>) -> bool {
         let differs = !cas.is_empty() && self.cas.as_ref().is_some_and(|it| it != cas);
-        self.needs_restart_for_cas && differs
+        self.refuses_plain_text || self.needs_restart_for_cas && differs
     }
 }
 

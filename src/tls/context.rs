@@ -113,6 +113,7 @@ impl Tls {
         TlsReport {
             cas: credentials.verifier.ca_fingerprints(),
             needs_restart_for_cas: false,
+            refuses_plain_text: false,
             certificates: leaf.map(|it| fingerprint(it)).collect(),
             plain_text_clients: self.0.plain_text_callers.list(),
         }

@@ -409,9 +409,9 @@ impl PodExecutor {
                 || self.is_only_copy_in_pod()
                 || housekeeping::is_volume_being_deleted(place, raw));
         let tls = raw.reports.get(name).and_then(|it| it.tls.as_ref()).filter(|_| is_running);
-        let has_former_cas = tls.is_some_and(|it| it.needs_restart(&self.tls.certificates.cas));
+        let needs_restart = tls.is_some_and(|it| it.needs_restart(&self.tls.certificates.cas));
         !must_stay
-            && (has_former_cas || self.is_pod_outdated(wanted, name, place, raw))
+            && (needs_restart || self.is_pod_outdated(wanted, name, place, raw))
             && !self.was_made_by_other_operator(place, raw)
     }
 

@@ -33,6 +33,8 @@ pub struct NodeTls {
     calls: Tls,
     /// The report at the start of an upstream etcd, which never reads its CA files again.
     at_upstream_start: Option<TlsReport>,
+    /// See [`TlsReport::refuses_plain_text`].
+    pub(super) refuses_plain_text: bool,
 }
 
 /// Reads the files that the settings name, so that a bad one is refused before anything is created.
@@ -65,7 +67,8 @@ impl NodeTls {
         let clients = load(PortSettings::for_clients(config), "client")?;
         let peers = load(PortSettings::for_peers(config), "peer")?;
         let calls = Tls::load(call_settings(clients.settings(), peers.settings()))?;
-        let mut tls = NodeTls { clients, peers, calls, at_upstream_start: None };
+        let mut tls =
+            NodeTls { clients, peers, calls, at_upstream_start: None, refuses_plain_text: false };
         tls.at_upstream_start = tls.report().filter(|_| engine == EngineKind::Upstream);
         Ok(tls)
     }
@@ -80,6 +83,7 @@ impl NodeTls {
             (None, of_clients, of_peers) => of_clients.or(of_peers),
         };
         report.needs_restart_for_cas = self.at_upstream_start.is_some();
+        report.refuses_plain_text = self.refuses_plain_text;
         (!report.certificates.is_empty()).then_some(report)
     }
 

@@ -5,6 +5,7 @@ mod binary;
 mod empty_entry;
 pub mod log_monitor;
 pub mod messages;
+mod plain_text;
 
 use std::process::ExitStatus;
 use std::time::Duration;
@@ -64,8 +65,9 @@ impl NodeProcess {
         self.state.engine = child.id().and_then(|pid| ProcessRef::of(pid).ok());
         self.state.phase = NodePhase::Running;
         self.publish_state();
-        let (status, stop_requested) =
-            self.watch_engine(&mut child, config, tls, from, socket.as_ref()).await?;
+        let (status, stop_requested) = self
+            .watch_engine(&mut child, engine.version(), config, tls, from, socket.as_ref())
+            .await?;
         Ok(self.determine_exit(config, engine.version(), status, stop_requested, from))
     }
 
@@ -75,6 +77,7 @@ impl NodeProcess {
     async fn watch_engine(
         &mut self,
         child: &mut Child,
+        version: EtcdVersion,
         config: &NodeConfig,
         tls: &NodeTls,
         from: u64,
@@ -92,7 +95,9 @@ impl NodeProcess {
                 None => std::future::pending().await,
             }
         };
-        tokio::pin!(ready);
+        let plain_text_check = plain_text::is_refused(version, &config.listen_client_urls);
+        let (mut tls, mut is_plain_text_checked) = (tls.clone(), false);
+        tokio::pin!(ready, plain_text_check);
         loop {
             tokio::select! {
                 status = child.wait() => {
@@ -111,12 +116,22 @@ impl NodeProcess {
                     is_ready = true;
                     self.home.unmark_first_start_if_log_exists(&self.lock)?;
                 }
+                is_refused = &mut plain_text_check, if !is_plain_text_checked && !stop_requested => {
+                    (tls.refuses_plain_text, is_plain_text_checked) = (is_refused, true);
+                    self.publish_tls(&tls);
+                    if is_refused {
+                        tracing::warn!(
+                            "etcd closes plain-text connections on a port that also has TLS, and \
+                             needs a restart; etcd 3.4.25, 3.5.8 and later do not have this bug"
+                        );
+                    }
+                }
                 _ = peer_urls_check.tick(), if is_ready && !stop_requested => {
-                    peer_address::save_changed_peer_urls(&self.home, &self.lock, config, tls).await;
+                    peer_address::save_changed_peer_urls(&self.home, &self.lock, config, &tls).await;
                 }
                 _ = data_check.tick() => {
                     self.check_data_dir(&mut data);
-                    self.publish_tls(tls);
+                    self.publish_tls(&tls);
                     self.home.unmark_first_start_if_log_exists(&self.lock)?;
                     self.report_complaint(monitor.check_for_complaint(&self.log));
                     is_ready |= monitor.serves();
@@ -126,7 +141,7 @@ impl NodeProcess {
                         );
                     }
                     if monitor.needs_log_entry() {
-                        empty_entry.start(other_peer_urls(config), tls);
+                        empty_entry.start(other_peer_urls(config), &tls);
                     }
                     self.rotate_log().await;
                 }
