@@ -166,7 +166,7 @@ fn describe_size(bytes: u64) -> String {
 }
 
 /// The error with which a command of `quorate` has ended, from the end of its output.
-pub(super) fn error_in_output(output: &str, on_pod: bool) -> Option<String> {
+pub fn error_in_output(output: &str, on_pod: bool) -> Option<String> {
     let line = output.lines().rev().find_map(|it| it.strip_prefix("error: "))?;
     Some(with_field_names(line, on_pod))
 }

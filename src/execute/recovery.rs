@@ -18,10 +18,11 @@ use crate::plan::Step;
 /// writes between two backups.
 const REVISION_BUMP: u64 = 1_000_000_000;
 
-/// What a person names in `--lost` to recover from a node although the backups are newer.
-const LOST_BACKUP: &str = "backup";
-/// Takes the place of [`LOST_BACKUP`] if a node has that name.
-const LOST_BACKUP_FIELD: &str = "spec.backup";
+/// What a person names in `--lost` to recover from a node although the backups are newer. It differs
+/// from the names of all `nodes`.
+pub fn name_of_backups<'a>(mut nodes: impl Iterator<Item = &'a NodeName>) -> NodeName {
+    NodeName::from(if nodes.any(|it| it.0 == "backup") { "spec.backup" } else { "backup" })
+}
 
 /// What is left on one node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -138,9 +139,8 @@ impl RecoveryChoice {
             let node = lost.nodes.iter().find(|it| it.node == *name);
             node.ok_or_else(|| format!("there is no node {name}; name one from the table"))
         };
-        let backups =
-            if find(&LOST_BACKUP.into()).is_ok() { LOST_BACKUP_FIELD } else { LOST_BACKUP };
-        let mut nodes = self.lost.iter().filter(|it| it.0 != backups);
+        let backups = name_of_backups(lost.nodes.iter().map(|it| &it.node));
+        let mut nodes = self.lost.iter().filter(|it| **it != backups);
         nodes.try_for_each(|it| find(it).map(drop))?;
         // The backups of a recovered cluster may end before the revisions that an earlier recovery
         // has given out, so each recovery jumps further than the one before.
@@ -153,7 +153,7 @@ impl RecoveryChoice {
                 let node = find(name)?;
                 let unusable = || format!("{name} cannot be used ({}); choose another", node.data);
                 let location = node.location.clone().ok_or_else(unusable)?;
-                if node.is_behind(lost.backup_index) && !self.lost.contains(&backups.into()) {
+                if node.is_behind(lost.backup_index) && !self.lost.contains(&backups) {
                     return Err(format!(
                         "the backups are newer than the log of {name}; recover --from-backup, or \
                          give them up with --lost {backups}"

@@ -71,6 +71,12 @@ impl Catalog {
         self.objects().map(|it| it.revision).fold(recorded, i64::max)
     }
 
+    /// The index of the raft log up to which all writes can be restored; `None` if that is unknown.
+    pub fn log_index(&self) -> Option<u64> {
+        let (position, range) = (&self.head.as_ref()?.position, self.ranges().pop()?);
+        (range.last_revision >= position.revision).then_some(position.raft_index)
+    }
+
     /// What is known to be damaged or missing.
     pub fn problems(&self) -> Vec<String> {
         let mut problems: Vec<_> = self.damaged.iter().map(|it| it.1.clone()).collect();

@@ -27,6 +27,9 @@ const BUFFER_BYTES: usize = 256 << 10;
 /// How often the member is asked for its revision. A watch on a member that is frozen or cut off
 /// looks the same as one on an idle cluster.
 const PROBE_PERIOD: Duration = Duration::from_millis(500);
+/// The session ends if the cluster is out of reach for this long. That releases the claim, so that the
+/// job of another host can take over if only this one is cut off.
+const MAX_OUTAGE: Duration = Duration::from_secs(15);
 const CONCURRENT_LEASE_CALLS: usize = 32;
 
 /// The segment that is being written.
@@ -75,6 +78,8 @@ pub(super) struct Collector<'a> {
     /// The granted TTLs of the leases that were used lately.
     lease_ttls: HashMap<i64, i64>,
     queued_at: Moment,
+    /// When a member with a quorum has last answered.
+    probed_at: Moment,
     next_auth_check_at: Moment,
 }
 
@@ -91,6 +96,7 @@ impl Collector<'_> {
             crc,
             lease_ttls,
             queued_at,
+            probed_at: Clock.monotonic(),
             next_auth_check_at,
         };
         let mut connection = Ok(connection);
@@ -107,7 +113,8 @@ impl Collector<'_> {
             if collector.segment.object.is_some() && session.queue.lock().is_empty() {
                 collector.queue_batch()?;
             }
-            if job.is_stopping() || session.is_over() {
+            let is_cut_off = Clock.monotonic().since(collector.probed_at) >= MAX_OUTAGE;
+            if job.is_stopping() || session.is_over() || is_cut_off {
                 break None;
             }
             std::thread::sleep(RETRY_PAUSE);
@@ -179,6 +186,7 @@ impl Collector<'_> {
     fn probe(&mut self, endpoint: &str) -> Result<Probe, Interruption> {
         let (source, time) = (&self.session.job.source, Clock.now());
         let status = block_on(source.current_status(endpoint))?;
+        self.probed_at = Clock.monotonic();
         connection::check_status(&status, self.session.timeline.cluster, &self.position)?;
         // etcd writes a log entry for this call, so it is made less often.
         if Clock.monotonic() >= self.next_auth_check_at {

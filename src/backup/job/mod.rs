@@ -123,6 +123,12 @@ impl Job {
             });
             match result {
                 Ok(reason) => ended = reason,
+                // The last session has stored all that it had received.
+                Err(BackupError::Cluster(_))
+                    if self.is_stopping() && self.state().timeline.is_some() =>
+                {
+                    return Ok(());
+                }
                 Err(error) if self.is_stopping() => return Err(error),
                 Err(error @ BackupError::Cluster(_)) => {
                     self.report(Activity::Cluster, Some(&error));

@@ -27,11 +27,13 @@ pub(super) struct Args {
 }
 
 #[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
 struct Listing {
     #[serde(flatten)]
     timeline: Timeline,
     bytes: u64,
     restorable: Vec<RestorableRange>,
+    log_index: Option<u64>,
     fulls: Vec<FullState>,
     problems: Vec<String>,
 }
@@ -44,6 +46,7 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
         timeline: it.timeline,
         bytes: it.bytes(),
         restorable: it.ranges(),
+        log_index: it.log_index(),
         fulls: it.fulls(),
         problems: it.problems(),
     };
@@ -56,7 +59,7 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
     if listings.is_empty() {
         println!("No backups were found in {store}. Give the same --store as to the job.");
     }
-    for Listing { timeline, bytes, restorable, fulls, problems } in listings {
+    for Listing { timeline, bytes, restorable, fulls, problems, .. } in listings {
         println!(
             "Cluster {}, timeline {} ({})",
             timeline.cluster,

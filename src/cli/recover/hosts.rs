@@ -1,11 +1,14 @@
 //! `quorate recover` on one of several hosts. It asks the agent of this host for the recovery.
 
+use std::collections::BTreeSet;
 use std::io::{IsTerminal, stdin};
 use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::bail;
+use serde::Serialize;
 
+use super::backups::BackupReach;
 use super::choice::ChoiceArgs;
 use super::{POLL_INTERVAL, PROGRESS_INTERVAL};
 use crate::cli::status::{ALARM_ADVICE, active_alarms};
@@ -15,11 +18,43 @@ use crate::clock::Clock;
 use crate::cluster::{Exit, ExitKind, NodeName};
 use crate::execute::hosts::{HostObserver, RecoveryAction, RecoveryOptions, RecoveryRequest};
 use crate::execute::local::home::ClusterHome;
+use crate::execute::recovery::name_of_backups;
 use crate::node::data::LogEnd;
 use crate::node::home::ProcessRef;
 
 /// How long the agent may be down before the command stops waiting. systemd restarts it sooner.
 const AGENT_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// What a recovery could start from.
+#[derive(Serialize)]
+struct Remains {
+    #[serde(flatten)]
+    options: RecoveryOptions,
+    /// `None` if the spec has no backups, or if no recovery is possible.
+    backup: Option<BackupReach>,
+}
+
+impl Remains {
+    /// The word for the backups in `--lost`.
+    fn name_of_backups(&self) -> NodeName {
+        name_of_backups(self.options.nodes.iter().map(|it| &it.node))
+    }
+
+    /// Checks a choice, and takes the backups out of `lost`. Returns where the log of `from` ends.
+    fn check_choice(
+        &self,
+        from: &NodeName,
+        lost: &mut BTreeSet<NodeName>,
+    ) -> Result<LogEnd, String> {
+        let backups = self.name_of_backups();
+        let are_given_up = lost.remove(&backups);
+        let end = self.options.check_choice(from, lost)?;
+        match self.backup.as_ref().filter(|_| !are_given_up).and_then(|it| it.find_objection(end)) {
+            Some(objection) => Err(format!("{objection}, or give them up with --lost {backups}")),
+            None => Ok(end),
+        }
+    }
+}
 
 pub(super) async fn recover(
     home: &ClusterHome,
@@ -49,18 +84,24 @@ pub(super) async fn recover(
             None => observer.observe().await?,
         };
         let options = observer.recovery_options(&observation).await;
+        let has_backups = observer.spec().given.backup.is_some() && options.refusal.is_none();
+        let backup = match founding.cluster.filter(|_| has_backups) {
+            Some(cluster) => Some(BackupReach::read(home, cluster).await),
+            None => None,
+        };
+        let remains = Remains { options, backup };
         let Some(from) = args.from.map(NodeName) else {
-            if !args.output.print_unless_table(&options)? {
-                print_nodes(&options);
-                print_advice(&options, &next_command::command_for_home(home.dir(), "recover"));
+            if !args.output.print_unless_table(&remains)? {
+                print_nodes(&remains.options);
+                print_advice(&remains, &next_command::command_for_home(home.dir(), "recover"));
             }
             let has_quorum = observation.observed.members.known().is_some();
             return Ok(ExitCode::from(if has_quorum { 0 } else { EXIT_NO_QUORUM }));
         };
-        let lost = args.lost.iter().map(|it| NodeName(it.trim().to_owned())).collect();
-        let end = options.check_choice(&from, &lost).map_err(BadInput)?;
-        print_nodes(&options);
-        println!("{}", describe_loss(&options, &from, end));
+        let mut lost = args.lost.iter().map(|it| NodeName(it.trim().to_owned())).collect();
+        let end = remains.check_choice(&from, &mut lost).map_err(BadInput)?;
+        print_nodes(&remains.options);
+        println!("{}", describe_loss(&remains.options, &from, end));
         let question = format!("Make a new cluster of the data of {from}?");
         (RecoveryAction::Recover { from, lost }, question)
     };
@@ -109,13 +150,18 @@ fn print_nodes(options: &RecoveryOptions) {
     println!("{}\n", align_columns(&rows).join("\n"));
 }
 
-fn print_advice(options: &RecoveryOptions, command: &str) {
+fn print_advice(remains: &Remains, command: &str) {
+    let options = &remains.options;
     if let Some(refusal) = &options.refusal {
         return println!("{refusal}");
     }
     let Some((best, end)) = options.best_node().and_then(|it| Some((it, it.log_end?))) else {
         return;
     };
+    if let Some(objection) = remains.backup.as_ref().and_then(|it| it.find_objection(end)) {
+        let backups = remains.name_of_backups();
+        return println!("{objection}, or recover --from {} with {backups} in --lost", best.node);
+    }
     println!("{}", describe_loss(options, &best.node, end));
     let lost: Vec<_> =
         options.nodes.iter().filter(|it| it.unknown).map(|it| it.node.0.as_str()).collect();

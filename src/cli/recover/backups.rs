@@ -1,0 +1,102 @@
+//! Asks the store how far the backups reach, before a recovery on several hosts.
+//!
+//! The job that wrote them may have run on a lost host, so no agent that is left knows.
+
+use std::process::Stdio;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::backup::{RestorableRange, format_time};
+use crate::cli::backup::OWN_PROGRAM;
+use crate::cluster::ClusterId;
+use crate::execute::backup::error_in_output;
+use crate::execute::local::home::ClusterHome;
+use crate::node::data::LogEnd;
+
+/// The store may be out of reach for the same reason as the lost hosts.
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How far the backups of a cluster reach.
+#[derive(Debug, Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct BackupReach {
+    /// The index of the raft log up to which they have all writes.
+    log_index: Option<u64>,
+    restorable_until: Option<String>,
+    /// Why the store could not be read.
+    problem: Option<String>,
+}
+
+/// A timeline in the output of `quorate backup list`.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Listing {
+    restorable: Vec<RestorableRange>,
+    log_index: Option<u64>,
+}
+
+impl BackupReach {
+    /// Lists the store of `spec.backup`.
+    pub(super) async fn read(home: &ClusterHome, cluster: ClusterId) -> BackupReach {
+        match list(home, cluster).await {
+            Ok(None) => BackupReach::default(),
+            Ok(Some(Listing { restorable, log_index })) => {
+                let restorable_until = restorable.last().map(|it| format_time(it.until));
+                BackupReach { log_index, restorable_until, problem: None }
+            }
+            Err(problem) => BackupReach { problem: Some(problem), ..BackupReach::default() },
+        }
+    }
+
+    /// Why a recovery from the log with this end may lose writes that the backups have, and how to
+    /// keep them; `None` if it does not.
+    pub(super) fn find_objection(&self, end: LogEnd) -> Option<String> {
+        if let Some(problem) = &self.problem {
+            return Some(format!(
+                "the backups may be newer, and cannot be read ({problem}); repair that"
+            ));
+        }
+        let index = self.log_index.filter(|it| *it > end.index)?;
+        Some(format!(
+            "the backups are newer: they reach index {index}, at {}, and the log ends at {}; restore \
+             them with spec.restore (docs/recover.md)",
+            self.restorable_until.as_deref().unwrap_or("an unknown time"),
+            end.index
+        ))
+    }
+}
+
+/// The last timeline of the cluster; `None` if the store has none.
+async fn list(home: &ClusterHome, cluster: ClusterId) -> Result<Option<Listing>, String> {
+    let mut command = tokio::process::Command::new(OWN_PROGRAM);
+    command.args(["backup", "list", "--output=json", &format!("--cluster-id={cluster}")]);
+    // This variable of the shell would take the place of the store in the spec.
+    command.arg("--home").arg(home.dir()).env_remove("QUORATE_BACKUP_STORE");
+    command.stdin(Stdio::null()).kill_on_drop(true);
+    let output = tokio::time::timeout(TIMEOUT, command.output()).await;
+    let output = output.map_err(|_| format!("the store has not answered in {TIMEOUT:?}"))?;
+    let output = output.map_err(|it| it.to_string())?;
+    let mut listings: Vec<Listing> = serde_json::from_slice(&output.stdout).map_err(|_| {
+        let error = error_in_output(&String::from_utf8_lossy(&output.stderr), false);
+        error.unwrap_or_else(|| format!("`quorate backup list` has ended ({})", output.status))
+    })?;
+    Ok(listings.pop())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn backups_that_are_newer_or_unknown_are_an_objection() {
+        let end = LogEnd { term: 2, index: 90 };
+        let objection = |log_index, problem: Option<&str>| {
+            let problem = problem.map(str::to_owned);
+            BackupReach { log_index, problem, restorable_until: None }.find_objection(end)
+        };
+        assert_eq!([objection(None, None), objection(Some(90), None)], [None, None]);
+        assert!(objection(Some(91), None).unwrap().starts_with("the backups are newer"));
+        assert!(objection(None, Some("refused")).unwrap().contains("cannot be read (refused)"));
+    }
+}
