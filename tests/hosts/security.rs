@@ -86,10 +86,12 @@ fn hosts_with_one_ca_have_users_and_backups_and_are_restored_after_all_were_lost
         write_whole(&third.ca_file(), &ca);
         let id = second.is_healthy().json["clusterId"].clone();
         assert!(second.page().is_err(), "the page is served in plain text");
+        let cas = fs::read_to_string(third.home().join("tls/members/ca.crt")).unwrap();
+        assert_eq!(cas.matches("BEGIN CERTIFICATE").count(), 1, "the unused CA is still trusted");
         second.answers("users/alice", "put /other x", "permission denied");
         second.answers("users/alice", "put /app/a first", "OK");
 
-        // The host whose job works is reinstalled, and another one takes the backups meanwhile.
+        // The host whose job works is cut off from the others, but not from the store.
         let is_owner = |it: &&Host| {
             fs::read_to_string(it.home().join("backup.log"))
                 .is_ok_and(|it| it.contains("stored a full"))
@@ -97,12 +99,21 @@ fn hosts_with_one_ca_have_users_and_backups_and_are_restored_after_all_were_lost
         let owner = wait_for("a full", || hosts.into_iter().find(is_owner).ok_or("there is none"));
         let other = hosts.into_iter().find(|it| it.name != owner.name).unwrap();
         other.reports("the backups of another host", |it| it.json["backup"]["ready"] == true);
-        owner.power_off();
+        owner.isolate();
         other.answers("users/alice", "put /app/b second", "OK");
         wait_for("the write to be archived", || {
             let text = other.quorate(&["backup", "get", "/app/b"]).text();
             require(text.contains("second"), text)
         });
+        let others: Vec<_> =
+            hosts.iter().map(|it| &*it.name).filter(|it| *it != owner.name).collect();
+        let refused =
+            owner.quorate(&["recover", "-y", "--from", &owner.name, "--lost", &others.join(",")]);
+        assert!(
+            refused.code == Some(2) && refused.stderr.contains("the backups are newer"),
+            "{refused:#?}"
+        );
+        owner.power_off();
         install(owner, &file, &ca);
         owner.answers("users/alice", "get /app/a", "first");
         assert_eq!(owner.is_healthy().json["clusterId"], id);
@@ -159,7 +170,7 @@ fn hosts_move_to_tls_change_their_ca_and_move_back_without_a_failed_write() {
         apply(&["tls: {formerCaDays: 0}"]);
         second.reaches("Required", "Settled");
 
-        let ca = first.create_ca(&["--replace"]);
+        let (former_ca, ca) = (ca, first.create_ca(&["--replace"]));
         first.reports("the hosts with the former CA", |it| it.mentions("has another CA"));
         writer.goes_on(40);
         use_tls(&writer, lab, first);
@@ -172,6 +183,11 @@ fn hosts_move_to_tls_change_their_ca_and_move_back_without_a_failed_write() {
             let cas = fs::read_to_string(host.home().join("tls/members/ca.crt")).unwrap();
             assert_eq!(cas.matches("BEGIN CERTIFICATE").count(), 1);
         }
+        write_whole(&first.ca_file(), &former_ca);
+        first.reports("the outdated file", |it| it.mentions("has a CA that was replaced"));
+        let cas = fs::read_to_string(first.home().join("tls/members/ca.crt")).unwrap();
+        assert_eq!(cas.matches("BEGIN CERTIFICATE").count(), 1);
+        write_whole(&first.ca_file(), &ca);
 
         apply(&["tls: {peer: {mode: Disabled}, client: {mode: Preferred}}"]);
         wait_for_move(second, "Disabled");
@@ -214,5 +230,12 @@ fn hosts_with_tls_and_users_recover_from_a_lost_quorum() {
         assert_ne!(reinstalled.is_healthy().json["clusterId"], id);
         returning.answers("root", "get a", "kept");
         returning.answers("client", "get a", "Error");
+
+        let auth = "auth: {users: [{name: bob, passwordFile: /nonexistent}]}";
+        survivor.quorate_on("apply", &with_fields(lab, &["tls: {}", auth])).ok();
+        survivor.reports("the missing password of each host", |it| {
+            let hosts = it.json["hosts"].as_array().into_iter().flatten();
+            hosts.filter(|it| it["problems"].to_string().contains("/nonexistent")).count() == 3
+        });
     });
 }

@@ -24,6 +24,7 @@ use crate::cluster::backup::BackupStatus;
 use crate::cluster::tls::TlsStatus;
 use crate::execute::Outcome;
 use crate::execute::auth::verifies_certificates;
+use crate::execute::local::auth::find_password_problems;
 use crate::execute::membership::not_now;
 use crate::plan::Step;
 
@@ -51,6 +52,8 @@ pub(super) struct Services {
     status: ServiceStatus,
     /// What has failed after the last step.
     failure: Option<String>,
+    /// What would fail if this host had to do the work of another, such as a missing file.
+    standby_problems: Vec<String>,
     /// Why the backup of `spec.restore` could not be exported, and when.
     export_failure: Option<(String, Timestamp)>,
 }
@@ -62,7 +65,8 @@ impl Services {
 
     /// What a person should look at on this host.
     pub(super) fn problems(&self) -> impl Iterator<Item = &String> {
-        self.failure.iter().chain(self.export_failure.as_ref().map(|it| &it.0))
+        let export_failure = self.export_failure.as_ref().map(|it| &it.0);
+        self.failure.iter().chain(export_failure).chain(&self.standby_problems)
     }
 }
 
@@ -151,6 +155,12 @@ impl Agent {
         let others = survey.pages.iter().filter(|it| !survey.own_addresses.contains(it.0));
         let working =
             others.filter_map(|it| it.1.as_ref().ok()?.backup.clone()).max_by_key(|it| it.ready);
+        // The other hosts show the job that works, so this is where they learn of one that does not.
+        let own_problem = self.services.own_backup.as_ref().and_then(|it| it.problem.as_ref());
+        let hidden = own_problem.filter(|_| working.as_ref().is_some_and(|it| it.ready));
+        let passwords = spec.auth.iter().flat_map(find_password_problems);
+        self.services.standby_problems =
+            passwords.chain(hidden.map(|it| format!("its backup job fails: {it}"))).collect();
         let backup = self.services.own_backup.clone().or(working.filter(|_| own.is_some())).or(own);
         self.services.status = ServiceStatus { tls, auth, backup };
         recorded.and(home.update_status(self.services.status.backup.as_ref()))?;

@@ -13,7 +13,7 @@ use crate::cluster::tls::{TlsReport, TlsStatus, nodes_in_moving_order};
 use crate::execute::auth::CERTIFICATES_NEEDED;
 use crate::execute::local::network::host_of;
 use crate::execute::local::tls_files::read_shared_ca;
-use crate::tls::managed::{BundleName, CertificateError, Issuer, Reconciled};
+use crate::tls::managed::{Authority, BundleName, CertificateError, Issuer, Reconciled};
 
 /// What the other hosts have shown of their certificates in the last survey.
 #[derive(Debug)]
@@ -82,6 +82,8 @@ impl Agent {
         let mut request = request.map_err(|it| CertificateError(it.to_string()))?;
         request.loaded.extend(self.services.other_hosts.loaded.iter().cloned());
         request.other_hosts.clone_from(&self.services.other_hosts.cas_in_use);
+        let is_founded = self.observer.record.founding.is_some();
+        request.is_unused = !is_founded || !self.observer.progress().tls().uses_tls();
         let issuer = self.read_issuer()?;
         self.local.renew_certificates(&issuer, &request)
     }
@@ -93,9 +95,25 @@ impl Agent {
         if !spec.tls_issuer().is_own() {
             return home.read_issuer(spec);
         }
+        let read_copy = || {
+            home.read_bundles([BundleName::Ca].into()).map(|mut it| it.0.remove(&BundleName::Ca))
+        };
         let ca = match read_shared_ca(path)? {
-            None => home.read_bundles([BundleName::Ca].into())?.0.remove(&BundleName::Ca),
-            ca => ca,
+            None => read_copy()?,
+            Some(ca) => {
+                // A damaged copy is no reason to refuse the file, which is what repairs it.
+                let present = read_copy().ok().flatten().and_then(|it| Authority::read(&it).ok());
+                let given = Authority::read(&ca)?;
+                // To trust a replaced CA again would undo the revocation of its certificates.
+                if let Some(present) = present.filter(|it| it.supersedes(&given)) {
+                    return Err(CertificateError(format!(
+                        "{} has a CA that was replaced by {:.12}; copy the newer file from another host",
+                        path.display(),
+                        present.fingerprint()
+                    )));
+                }
+                Some(ca)
+            }
         };
         ca.map(Issuer::Shared).ok_or_else(|| {
             let fix = "run `quorate create-ca` once, and copy its file to every host";
@@ -141,8 +159,9 @@ impl Agent {
         let differs = |page: &HostPage| tls.ca.is_some() && page.issuing_ca() != tls.ca.as_ref();
         let other = survey.pages.iter().find(|(_, page)| page.as_ref().is_ok_and(differs));
         if let Some((address, _)) = other.filter(|it| !survey.own_addresses.contains(it.0)) {
-            let problem =
-                format!("{address} has another CA than this host, or none; give all the same");
+            let problem = format!(
+                "{address} has another CA than this host, or none; give all hosts the newest one"
+            );
             tls.problem.get_or_insert(problem);
         }
         if progress.is_held_for_auth && spec.auth.is_none() {

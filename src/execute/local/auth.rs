@@ -70,6 +70,12 @@ impl LocalExecutor {
     }
 }
 
+/// What is wrong with the password files of these users on this machine.
+pub(in crate::execute) fn find_password_problems(auth: &AuthSpec) -> Vec<String> {
+    let files = auth.users.iter().filter_map(|user| user.password_file.as_deref());
+    files.filter_map(|path| read_password(path).err()).collect()
+}
+
 /// The version of the password is the time at which its file was last changed.
 fn read_password(path: &str) -> Result<Password, String> {
     let read = || -> io::Result<_> {

@@ -5,7 +5,7 @@
 //! was started, is lost when `quorate up` restarts. Delays then start over.
 
 mod act;
-mod auth;
+pub(super) mod auth;
 mod backup;
 pub mod home;
 pub mod home_hints;

@@ -102,6 +102,11 @@ impl Authority {
         fingerprint(&self.certificate)
     }
 
+    /// Whether `other` is one of the CAs that this one has replaced, as far as their ages tell.
+    pub fn supersedes(&self, other: &Authority) -> bool {
+        !self.cross_signed.is_empty() && other.fields.not_before < self.fields.not_before
+    }
+
     pub(super) fn is_due(&self, now: Duration) -> bool {
         now >= self.fields.not_before + CLOCK_TOLERANCE + DAY * CA_RENEWAL_DAYS
     }

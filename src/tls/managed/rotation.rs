@@ -56,6 +56,9 @@ pub struct CertificateRequest {
     /// [`Reconciled::ca_in_use`] of each other host that keeps certificates of its own, with an
     /// empty text for one that is still changing them; `None` if that is unknown.
     pub other_hosts: Vec<Option<String>>,
+    /// Whether no member uses the stored certificates, so that a former CA is dropped at once. It
+    /// may be one that was created by mistake.
+    pub is_unused: bool,
 }
 
 impl CertificateRequest {
@@ -154,7 +157,7 @@ pub fn reconcile(
         }
         Issuer::External(given) => check_external(stored, given, request, now)?,
     };
-    let mut cas = stored.trusted_cas();
+    let mut cas = if request.is_unused { Vec::new() } else { stored.trusted_cas() };
     for ca in &offer.cas {
         if !cas.contains(ca) {
             cas.push(ca.clone());
