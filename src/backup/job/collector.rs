@@ -113,7 +113,9 @@ impl Collector<'_> {
             if collector.segment.object.is_some() && session.queue.lock().is_empty() {
                 collector.queue_batch()?;
             }
-            let is_cut_off = Clock.monotonic().since(collector.probed_at) >= MAX_OUTAGE;
+            // A single etcd may not answer while it hashes for a drill, which a new session would repeat.
+            let is_cut_off = Clock.monotonic().since(collector.probed_at) >= MAX_OUTAGE
+                && !session.objects_lock.is_locked();
             if job.is_stopping() || session.is_over() || is_cut_off {
                 break None;
             }
