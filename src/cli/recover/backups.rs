@@ -21,8 +21,9 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct BackupReach {
-    /// The index of the raft log up to which they have all writes.
+    /// The index of the raft log up to which they have all writes; `None` if that is unknown.
     log_index: Option<u64>,
+    /// `None` if nothing can be restored.
     restorable_until: Option<String>,
     /// Why the store could not be read.
     problem: Option<String>,
@@ -57,11 +58,15 @@ impl BackupReach {
                 "the backups may be newer, and cannot be read ({problem}); repair that"
             ));
         }
-        let index = self.log_index.filter(|it| *it > end.index)?;
+        let until = self.restorable_until.as_deref()?;
+        let what = match self.log_index {
+            Some(index) if index <= end.index => return None,
+            Some(index) => format!("are newer: they reach index {index}, at {until}"),
+            None => format!("may be newer: they reach {until}, at an unknown index"),
+        };
         Some(format!(
-            "the backups are newer: they reach index {index}, at {}, and the log ends at {}; restore \
-             them with spec.restore (docs/recover.md)",
-            self.restorable_until.as_deref().unwrap_or("an unknown time"),
+            "the backups {what}, and the log ends at {}; restore them with spec.restore \
+             (docs/recover.md)",
             end.index
         ))
     }
@@ -93,9 +98,12 @@ mod tests {
         let end = LogEnd { term: 2, index: 90 };
         let objection = |log_index, problem: Option<&str>| {
             let problem = problem.map(str::to_owned);
-            BackupReach { log_index, problem, restorable_until: None }.find_objection(end)
+            let restorable_until = Some("2026-03-01T14:30:00Z".to_owned());
+            BackupReach { log_index, restorable_until, problem }.find_objection(end)
         };
-        assert_eq!([objection(None, None), objection(Some(90), None)], [None, None]);
+        assert_eq!(BackupReach::default().find_objection(end), None, "there are no backups");
+        assert_eq!(objection(Some(90), None), None);
+        assert!(objection(None, None).unwrap().starts_with("the backups may be newer"));
         assert!(objection(Some(91), None).unwrap().starts_with("the backups are newer"));
         assert!(objection(None, Some("refused")).unwrap().contains("cannot be read (refused)"));
     }
