@@ -40,6 +40,7 @@ const SET_UP_HOST: &str = r#"
 
 /// Starts what the installed unit and its drop-ins say.
 const SYSTEMCTL: &str = r#"#!/bin/sh
+echo "$*" >>/run/calls
 cd /run/properties
 case $1 in
 show) cat "$5.$4" 2>/dev/null || true ;;
@@ -166,6 +167,23 @@ fn all_that_is_in_the_way_is_reported_at_once_and_can_be_overridden() {
             assert_has(&refused, &[&format!("error: {finding}")]);
             assert_has(&forced, &[&format!("warning: {finding}")]);
         }
+    });
+}
+
+#[test]
+fn the_port_of_a_process_that_ends_during_the_checks_is_not_in_the_way() {
+    on_new_host(|| {
+        // The port stays taken for one whole attempt. The next one begins by asking for the agent.
+        let taken = TcpListener::bind("192.0.2.1:2378").unwrap();
+        let holder = thread::spawn(move || {
+            run(
+                "timeout 30 sh -c 'until [ $(grep -sc MainPID calls) -ge 2 ]; do sleep 0.02; done'",
+                0,
+            );
+            drop(taken);
+        });
+        run_without_change(&format!("{INSTALL} --check"), 0);
+        holder.join().unwrap();
     });
 }
 

@@ -14,6 +14,10 @@ pub(super) enum Finding {
 }
 
 impl Finding {
+    pub(super) fn is_error(&self) -> bool {
+        matches!(self, Finding::Error(_))
+    }
+
     /// Turns an error into a warning.
     pub(super) fn tolerate(self) -> Finding {
         match self {

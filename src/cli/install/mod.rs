@@ -98,7 +98,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     for finding in &findings {
         eprintln!("{finding}");
     }
-    if findings.iter().any(|it| matches!(it, Finding::Error(_))) {
+    if findings.iter().any(Finding::is_error) {
         eprintln!("note: nothing was changed; --force installs in spite of these errors");
         return Ok(ExitCode::from(EXIT_BAD_INPUT));
     }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use super::files::CLUSTER_FILE;
 use super::finding::Finding;
@@ -21,10 +22,26 @@ use crate::render;
 
 /// The usual data dir of an etcd, or the directory above it.
 const ETCD_DIR: &str = "/var/lib/etcd";
+/// How often the checks are made before their errors count, and the pause between two attempts.
+const ATTEMPTS: usize = 5;
+const RETRY_PAUSE: Duration = Duration::from_millis(300);
 
 /// Makes all checks of this module. The cluster's own agent and node are in nobody's way, because
 /// they run during an upgrade.
 pub(super) fn check(installation: &Installation) -> anyhow::Result<Vec<Finding>> {
+    // Processes and ports are read one after the other. If the agent or the node starts or ends in
+    // between, its port seems to belong to another process. So only errors that last are reported.
+    for _ in 1..ATTEMPTS {
+        let findings = check_once(installation)?;
+        if !findings.iter().any(Finding::is_error) {
+            return Ok(findings);
+        }
+        std::thread::sleep(RETRY_PAUSE);
+    }
+    check_once(installation)
+}
+
+fn check_once(installation: &Installation) -> anyhow::Result<Vec<Finding>> {
     let home = &installation.home;
     let agent = home.read_up_state()?.map(|it| it.process.pid);
     let service = systemd::agent_pid();
