@@ -153,9 +153,13 @@ impl RecoveryChoice {
                 let node = find(name)?;
                 let unusable = || format!("{name} cannot be used ({}); choose another", node.data);
                 let location = node.location.clone().ok_or_else(unusable)?;
-                if node.is_behind(lost.backup_index) && !self.lost.contains(&backups) {
+                let is_unknown = spec.backup.is_some() && lost.backup_index.is_none();
+                if (is_unknown || node.is_behind(lost.backup_index))
+                    && !self.lost.contains(&backups)
+                {
+                    let are = if is_unknown { "reach an unknown index, and may be" } else { "are" };
                     return Err(format!(
-                        "the backups are newer than the log of {name}; recover --from-backup, or \
+                        "the backups {are} newer than the log of {name}; recover --from-backup, or \
                          give them up with --lost {backups}"
                     ));
                 }
@@ -260,6 +264,33 @@ mod tests {
         assert!(check(backup, &["c"]).unwrap_err().contains("no backup"));
         let expected = SnapshotOrigin::Data { location: "b".into(), bump_revision: 2_000_000_000 };
         assert_eq!(check(from("b"), &["c"]), Ok(expected));
+    }
+
+    #[test]
+    fn backups_that_reach_an_unknown_index_have_to_be_given_up() {
+        let id = ClusterId(7);
+        let intact = NodeLog::Intact { cluster: id, end: LogEnd { term: 2, index: 90 } };
+        let nodes = [NodeRemains::of("a".into(), &intact, id, "a".to_owned())];
+        let spec = serde_yaml::from_str("backup: {store: {path: /backups}}").unwrap();
+        let check = |backup_index, lost: &[&str]| {
+            let lost = lost.iter().copied().map(NodeName::from).collect();
+            let cluster = LostCluster {
+                id,
+                nodes: &nodes,
+                timeline: None,
+                backup_index,
+                earlier_recoveries: 0,
+            };
+            RecoveryChoice {
+                founding: FoundingId(1),
+                source: RecoverySource::Node("a".into()),
+                lost,
+            }
+            .check(&spec, cluster)
+        };
+        assert!(check(None, &[]).unwrap_err().contains("may be newer than the log of a"));
+        assert!(check(None, &["backup"]).is_ok());
+        assert!(check(Some(90), &[]).is_ok());
     }
 
     #[test]

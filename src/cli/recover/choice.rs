@@ -9,7 +9,7 @@ use crate::cli::view::align_columns;
 use crate::cluster::backup::BackupStatus;
 use crate::cluster::spec::RestorePointSpec;
 use crate::cluster::{FoundingId, NodeName};
-use crate::execute::recovery::{NodeRemains, RecoveryChoice, RecoverySource};
+use crate::execute::recovery::{NodeRemains, RecoveryChoice, RecoverySource, name_of_backups};
 use crate::node::data::LogEnd;
 
 /// What is printed after a recovery.
@@ -121,16 +121,26 @@ pub(super) fn print_ways(
     println!("If most nodes get their data back, the quorum returns and nothing is lost.");
     let unknown: Vec<_> =
         nodes.iter().filter(|it| it.unknown).map(|it| it.node.0.as_str()).collect();
-    let lost = if unknown.is_empty() {
-        String::new()
-    } else {
+    if !unknown.is_empty() {
         println!("If not, first make sure that {} cannot serve clients.", unknown.join(" and "));
-        format!(" --lost {}", unknown.join(","))
+    }
+    let lost_option = |names: &[&str]| {
+        if names.is_empty() { String::new() } else { format!(" --lost {}", names.join(",")) }
     };
+    let lost = lost_option(&unknown);
     let best = nodes.iter().rev().filter(|it| it.log_end.is_some()).max_by_key(|it| it.log_end);
     match best {
         Some(best) if best.is_behind(backup_index) => {
             println!("\nThe backups are newer than the data of every node that is left.");
+        }
+        Some(NodeRemains { node, .. }) if backup.is_some() && backup_index.is_none() => {
+            let backups = name_of_backups(nodes.iter().map(|it| &it.node));
+            let lost = lost_option(&[unknown.as_slice(), &[&backups.0]].concat());
+            println!(
+                "\nThe backups may have writes that never reached {node}, which has the newest \
+                 data of all nodes.\nIf `quorate backup list` shows that they are older:"
+            );
+            println!("  {command} --from {node}{lost}");
         }
         Some(NodeRemains { node, .. }) => {
             println!("\nThe newest data that is left loses only writes that never reached {node}:");
