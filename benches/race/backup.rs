@@ -39,8 +39,10 @@ pub(crate) fn measure(engine: &Engine, settings: &Settings) -> Results {
             &["put", "--clients", "100", "--key-space", "1000", "--duration", time],
         )
     };
-    let time = format!("{}s", 2 * settings.seconds);
+    let time = format!("{}s", 6 * settings.seconds);
     let measure_rate = || report_value(&put(&time).report(), "/opsPerSecond");
+    // This builds up the history that the cluster has from then on.
+    put("15s").report();
     // The speed of a machine drifts, so the rate without a full is measured before and after it.
     let before = measure_rate();
     // The job takes a full when the roles have changed.
@@ -72,6 +74,8 @@ pub(crate) fn measure(engine: &Engine, settings: &Settings) -> Results {
 fn declare_cluster(engine: &Engine) -> Cluster {
     let mut cluster = engine.declare_cluster(3).patient(TIMEOUT);
     cluster.spec.options.push(format!("quotaBackendBytes: {}", 8_u64 << 30));
+    // Without compactions, the growing history would slow the puts down, with or without a full.
+    cluster.spec.options.push("settings: {auto-compaction-retention: 10s}".to_owned());
     cluster.write_spec();
     cluster
 }

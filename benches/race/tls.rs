@@ -25,8 +25,9 @@ pub(crate) fn measure(engine: &Engine, settings: &Settings) -> Results {
         // The clusters take short turns, so that changes of the machine's speed affect both alike.
         let mut rates = [0.0; 2];
         for _ in 0..settings.seconds {
-            for (rate, cluster) in rates.iter_mut().zip(&clusters) {
-                *rate += report_value(&run_load(&cluster.leader_url, &args), "/opsPerSecond");
+            for turn in [0, 1, 1, 0] {
+                let report = run_load(&clusters[turn].leader_url, &args);
+                rates[turn] += report_value(&report, "/opsPerSecond");
             }
         }
         (row, rates[1] / rates[0])
@@ -34,7 +35,7 @@ pub(crate) fn measure(engine: &Engine, settings: &Settings) -> Results {
     ratios.into()
 }
 
-/// Three members that run without `quorate up`, which cannot set up TLS.
+/// Three members that run without `quorate up`, so that they can have a port for plain text.
 struct Members {
     processes: Vec<Child>,
     leader_url: String,

@@ -16,9 +16,9 @@ const WORK_TIME: Duration = Duration::from_millis(5);
 const MAX_COUNTED_WORK_TIME: Duration = Duration::from_millis(20);
 /// At this rate, a pause is as long as the work before it.
 const EQUAL_PAUSE_WRITES_PER_SECOND: f64 = 500.0;
-/// The longest pause, as a multiple of the work before it. With 9, a snapshot of 1 GiB took minutes
-/// under load, and the puts meanwhile were no faster.
-const MAX_PAUSE_FACTOR: f64 = 3.0;
+/// The longest pause, as a multiple of the work before it. On a machine that clients keep busy, the
+/// rate of writes falls by about the share of a core that the work takes, which is then a tenth.
+const MAX_PAUSE_FACTOR: f64 = 9.0;
 
 /// Pauses the thread that does the work. `F` returns the cluster's revision.
 pub struct Pacer<F> {
@@ -92,7 +92,7 @@ mod tests {
             pause_after(worked, writes_per_second, Duration::from_secs(1)).as_micros()
         };
         let rates = [-1, 0, 125, 500, 1000, 20_000, i64::MAX];
-        assert_eq!(rates.map(|it| pause_micros(8, it)), [0, 0, 2000, 8000, 16_000, 24_000, 24_000]);
+        assert_eq!(rates.map(|it| pause_micros(8, it)), [0, 0, 2000, 8000, 16_000, 72_000, 72_000]);
         assert_eq!(pause_micros(60_000, 500), 20_000, "a slow upload is not slowed down as much");
     }
 }

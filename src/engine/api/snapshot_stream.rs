@@ -15,6 +15,7 @@ use tokio::sync::mpsc;
 use tonic::Status;
 
 use super::replica_access::Api;
+use crate::clock::Clock;
 use crate::engine::api_error::ApiError;
 use crate::engine::apply::{Caller, State};
 use crate::engine::pacer::Pacer;
@@ -30,6 +31,9 @@ const MAX_QUEUED_BLOBS: usize = 8;
 /// A stream ends if its client reads nothing for this time, because a compaction frees no disk
 /// space while a snapshot exists.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+/// The client receives nothing while the file is measured, and may give up. So after this time, the
+/// measuring continues at full speed.
+const MAX_PACED_SILENCE: Duration = Duration::from_secs(60);
 
 pub(super) type SnapshotStream = BoxStream<'static, Result<SnapshotResponse, Status>>;
 type Sender = mpsc::Sender<Result<SnapshotResponse, Status>>;
@@ -101,13 +105,17 @@ async fn forward_blobs<R: Replica>(
 fn write_blobs<R: Replica>(api: &Api<R>, snapshot: Snapshot, sender: &Sender) -> io::Result<u64> {
     let header = api.header(snapshot.revision());
     let mut pacer = Pacer::new(|| api.replica().read(State::revision));
-    let mut on_record = || {
-        pacer.pause_if_due();
+    let mut on_record = |may_pause| {
+        if may_pause {
+            pacer.pause_if_due();
+        }
         if sender.is_closed() { Err(io::ErrorKind::BrokenPipe.into()) } else { Ok(()) }
     };
-    let snapshot = snapshot.measure(&mut on_record)?;
+    let paced_until = Clock.monotonic().plus(MAX_PACED_SILENCE);
+    let snapshot = snapshot.measure(|| on_record(Clock.monotonic() < paced_until))?;
     let remaining_bytes = snapshot.database_bytes();
-    snapshot.write(BlobWriter { sender, header, remaining_bytes, blob: Vec::new() }, on_record)?;
+    let writer = BlobWriter { sender, header, remaining_bytes, blob: Vec::new() };
+    snapshot.write(writer, || on_record(true))?;
     Ok(remaining_bytes)
 }
 
