@@ -31,10 +31,14 @@ pub(crate) fn measure(engine: &Engine, settings: &Settings) -> Results {
 
     let put =
         |time: &str| RunningLoad::start(&url, &["put", "--clients", "100", "--duration", time]);
-    let alone = report_value(&put(&format!("{}s", settings.seconds)).report(), "/opsPerSecond");
+    let time = format!("{}s", 3 * settings.seconds);
+    let measure_rate = || report_value(&put(&time).report(), "/opsPerSecond");
+    // The speed of a machine drifts, so the rate alone is measured before and after the snapshot.
+    let before = measure_rate();
     let load = put("600s");
     download(&url);
     let meanwhile = report_value(&load.stop(), "/opsPerSecond");
+    let alone = f64::midpoint(before, measure_rate());
     vec![
         ("snapshot-time", seconds),
         ("snapshot-memory", as_f64(added_kib) / 1024.0),
