@@ -24,6 +24,30 @@ pub fn name_of_backups<'a>(mut nodes: impl Iterator<Item = &'a NodeName>) -> Nod
     NodeName::from(if nodes.any(|it| it.0 == "backup") { "spec.backup" } else { "backup" })
 }
 
+/// Why backups may have writes that a log lacks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NewerBackups {
+    /// They reach this index, and the log ends before it.
+    Reach(u64),
+    /// It is unknown how far they reach.
+    Unknown,
+}
+
+impl NewerBackups {
+    /// Compares the backups with the end of a log. They reach at least `backup_index`, if that is
+    /// known. Returns `None` if nothing speaks against a recovery from the log.
+    pub fn find(
+        has_backups: bool,
+        backup_index: Option<u64>,
+        log_end: Option<LogEnd>,
+    ) -> Option<NewerBackups> {
+        match backup_index {
+            Some(index) => log_end.filter(|it| it.index < index).map(|_| Self::Reach(index)),
+            None => has_backups.then_some(Self::Unknown),
+        }
+    }
+}
+
 /// What is left on one node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -47,11 +71,6 @@ impl NodeRemains {
         let unknown = matches!(log, NodeLog::Unknown(_));
         let location = (unknown || log_end.is_some()).then_some(location);
         NodeRemains { node, log_end, unknown, data, location }
-    }
-
-    /// Whether its log is known to end before this committed index.
-    pub fn is_behind(&self, index: Option<u64>) -> bool {
-        self.log_end.zip(index).is_some_and(|(end, index)| end.index < index)
     }
 
     /// A node whose member runs, and whose data is lost when it stops.
@@ -153,11 +172,14 @@ impl RecoveryChoice {
                 let node = find(name)?;
                 let unusable = || format!("{name} cannot be used ({}); choose another", node.data);
                 let location = node.location.clone().ok_or_else(unusable)?;
-                let is_unknown = spec.backup.is_some() && lost.backup_index.is_none();
-                if (is_unknown || node.is_behind(lost.backup_index))
+                if let Some(newer) =
+                    NewerBackups::find(spec.backup.is_some(), lost.backup_index, node.log_end)
                     && !self.lost.contains(&backups)
                 {
-                    let are = if is_unknown { "reach an unknown index, and may be" } else { "are" };
+                    let are = match newer {
+                        NewerBackups::Reach(_) => "are",
+                        NewerBackups::Unknown => "reach an unknown index, and may be",
+                    };
                     return Err(format!(
                         "the backups {are} newer than the log of {name}; recover --from-backup, or \
                          give them up with --lost {backups}"

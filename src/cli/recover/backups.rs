@@ -12,6 +12,7 @@ use crate::cli::backup::OWN_PROGRAM;
 use crate::cluster::ClusterId;
 use crate::execute::backup::error_in_output;
 use crate::execute::local::home::ClusterHome;
+use crate::execute::recovery::NewerBackups;
 use crate::node::data::LogEnd;
 
 /// The store may be out of reach for the same reason as the lost hosts.
@@ -59,10 +60,13 @@ impl BackupReach {
             ));
         }
         let until = self.restorable_until.as_deref()?;
-        let what = match self.log_index {
-            Some(index) if index <= end.index => return None,
-            Some(index) => format!("are newer: they reach index {index}, at {until}"),
-            None => format!("may be newer: they reach {until}, at an unknown index"),
+        let what = match NewerBackups::find(true, self.log_index, Some(end))? {
+            NewerBackups::Reach(index) => {
+                format!("are newer: they reach index {index}, at {until}")
+            }
+            NewerBackups::Unknown => {
+                format!("may be newer: they reach {until}, at an unknown index")
+            }
         };
         Some(format!(
             "the backups {what}, and the log ends at {}; restore them with spec.restore \

@@ -9,7 +9,9 @@ use crate::cli::view::align_columns;
 use crate::cluster::backup::BackupStatus;
 use crate::cluster::spec::RestorePointSpec;
 use crate::cluster::{FoundingId, NodeName};
-use crate::execute::recovery::{NodeRemains, RecoveryChoice, RecoverySource, name_of_backups};
+use crate::execute::recovery::{
+    NewerBackups, NodeRemains, RecoveryChoice, RecoverySource, name_of_backups,
+};
 use crate::node::data::LogEnd;
 
 /// What is printed after a recovery.
@@ -109,58 +111,110 @@ pub(super) fn print_nodes(nodes: &[NodeRemains]) {
     println!("{}\n", align_columns(&rows).join("\n"));
 }
 
-/// Prints the ways to go on, from the one that loses least. `command` is the command without a
-/// choice, and `backup` is `None` if the spec has no backups. They reach at least the log index
-/// `backup_index`.
-pub(super) fn print_ways(
+/// The ways to go on, from the one that loses least. `command` is the command without a choice, and
+/// `backup` is `None` if the spec has no backups. They reach at least the log index `backup_index`.
+pub(super) fn describe_ways(
     nodes: &[NodeRemains],
     backup: Option<&BackupStatus>,
     backup_index: Option<u64>,
     command: &str,
-) {
-    println!("If most nodes get their data back, the quorum returns and nothing is lost.");
+) -> String {
+    let mut lines = vec![
+        "If most nodes get their data back, the quorum returns and nothing is lost.".to_owned(),
+    ];
     let unknown: Vec<_> =
         nodes.iter().filter(|it| it.unknown).map(|it| it.node.0.as_str()).collect();
     if !unknown.is_empty() {
-        println!("If not, first make sure that {} cannot serve clients.", unknown.join(" and "));
+        let names = unknown.join(" and ");
+        lines.push(format!("If not, first make sure that {names} cannot serve clients."));
     }
     let lost_option = |names: &[&str]| {
         if names.is_empty() { String::new() } else { format!(" --lost {}", names.join(",")) }
     };
     let lost = lost_option(&unknown);
     let best = nodes.iter().rev().filter(|it| it.log_end.is_some()).max_by_key(|it| it.log_end);
-    match best {
-        Some(best) if best.is_behind(backup_index) => {
-            println!("\nThe backups are newer than the data of every node that is left.");
-        }
-        Some(NodeRemains { node, .. }) if backup.is_some() && backup_index.is_none() => {
-            let backups = name_of_backups(nodes.iter().map(|it| &it.node));
-            let lost = lost_option(&[unknown.as_slice(), &[&backups.0]].concat());
-            println!(
-                "\nThe backups may have writes that never reached {node}, which has the newest \
-                 data of all nodes.\nIf `quorate backup list` shows that they are older:"
-            );
-            println!("  {command} --from {node}{lost}");
-        }
-        Some(NodeRemains { node, .. }) => {
-            println!("\nThe newest data that is left loses only writes that never reached {node}:");
-            println!("  {command} --from {node}{lost}");
-        }
-        None => {}
+    if let Some(NodeRemains { node, log_end, .. }) = best {
+        lines.push(match NewerBackups::find(backup.is_some(), backup_index, *log_end) {
+            Some(NewerBackups::Reach(_)) => {
+                "\nThe backups are newer than the data of every node that is left.".to_owned()
+            }
+            Some(NewerBackups::Unknown) => {
+                let backups = name_of_backups(nodes.iter().map(|it| &it.node));
+                let lost = lost_option(&[unknown.as_slice(), &[&backups.0]].concat());
+                format!(
+                    "\nThe backups may have writes that never reached {node}, which has the newest \
+                     data of all nodes.\nIf `quorate backup list` shows that they are older:\n  \
+                     {command} --from {node}{lost}"
+                )
+            }
+            None => format!(
+                "\nThe newest data that is left loses only writes that never reached {node}:\n  \
+                 {command} --from {node}{lost}"
+            ),
+        });
     }
     let Some(backup) = backup else {
-        return println!("\nThe spec has no backup. A backup of yours can found another cluster.");
+        lines.push("\nThe spec has no backup. A backup of yours can found another cluster.".into());
+        return lines.join("\n");
     };
-    match &backup.restorable_until {
+    lines.push(match &backup.restorable_until {
         Some(until) => {
-            println!(
+            format!(
                 "\nThe backups have all writes at least until {until}, and may lack later ones:"
-            );
+            )
         }
-        None => println!("\nIt is unknown how far the backups reach; they lose all later writes:"),
-    }
-    println!("  {command} --from-backup{lost}");
+        None => "\nIt is unknown how far the backups reach; they lose all later writes:".to_owned(),
+    });
+    lines.push(format!("  {command} --from-backup{lost}"));
     if let Some(drill) = &backup.last_drill {
-        println!("Their last drill, at {}: {}", drill.time, drill.summary);
+        lines.push(format!("Their last drill, at {}: {}", drill.time, drill.summary));
+    }
+    lines.join("\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::{Args, FromArgMatches};
+
+    use super::*;
+    use crate::cluster::ClusterId;
+    use crate::execute::recovery::LostCluster;
+
+    #[test]
+    fn each_suggested_command_is_accepted() {
+        let node = |name: &str, log_end: Option<LogEnd>| NodeRemains {
+            node: name.into(),
+            log_end,
+            unknown: log_end.is_none(),
+            data: String::new(),
+            location: Some(name.to_owned()),
+        };
+        let nodes = [node("a", Some(LogEnd { term: 2, index: 90 })), node("b", None)];
+        let spec = serde_yaml::from_str("backup: {store: {path: /backups}}").unwrap();
+        let from_backup = "--from-backup --lost b";
+        for (backup_index, expected) in [
+            (Some(90), &["--from a --lost b", from_backup][..]),
+            (Some(91), &[from_backup]),
+            (None, &["--from a --lost b,backup", from_backup]),
+        ] {
+            let ways = describe_ways(&nodes, Some(&BackupStatus::default()), backup_index, "run");
+            let options: Vec<_> = ways.lines().filter_map(|it| it.strip_prefix("  run ")).collect();
+            assert_eq!(options, expected);
+            for options in options {
+                let parser =
+                    ChoiceArgs::augment_args(clap::Command::new("run").no_binary_name(true));
+                let matches = parser.try_get_matches_from(options.split(' ')).unwrap();
+                let choice =
+                    ChoiceArgs::from_arg_matches(&matches).unwrap().to_choice(FoundingId(1));
+                let cluster = LostCluster {
+                    id: ClusterId(7),
+                    nodes: &nodes,
+                    timeline: None,
+                    backup_index,
+                    earlier_recoveries: 0,
+                };
+                assert_eq!(choice.unwrap().check(&spec, cluster).err(), None, "{options}");
+            }
+        }
     }
 }

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use anyhow::bail;
 use serde_json::json;
 
-use super::choice::{CLIENT_ADVICE, ChoiceArgs, print_nodes, print_ways};
+use super::choice::{CLIENT_ADVICE, ChoiceArgs, describe_ways, print_nodes};
 use super::{POLL_INTERVAL, PROGRESS_INTERVAL};
 use crate::cli::kubectl::{current_activity, find_cluster, is_condition_true};
 use crate::cli::{BadInput, EXIT_NO_QUORUM};
@@ -60,7 +60,8 @@ pub(in crate::cli) async fn run(client: &ClusterClient, args: Args) -> anyhow::R
         if !args.output.print_unless_table(&view)? {
             print_nodes(lost.nodes);
             let command = format!("kubectl quorate recover {name} -n {}", client.namespace());
-            print_ways(lost.nodes, status.backup.as_ref(), lost.backup_index, &command);
+            let backup = status.backup.as_ref();
+            println!("{}", describe_ways(lost.nodes, backup, lost.backup_index, &command));
         }
         return Ok(code);
     };

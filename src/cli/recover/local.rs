@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use anyhow::bail;
 
-use super::choice::{CLIENT_ADVICE, ChoiceArgs, print_nodes, print_ways};
+use super::choice::{CLIENT_ADVICE, ChoiceArgs, describe_ways, print_nodes};
 use super::{POLL_INTERVAL, PROGRESS_INTERVAL};
 use crate::cli::{BadInput, EXIT_NO_QUORUM, last_spec, next_command};
 use crate::clock::Clock;
@@ -46,7 +46,7 @@ pub(super) async fn recover(
                 Some(refusal) => println!("{refusal}"),
                 None => {
                     let index = backup.as_ref().and_then(|it| it.log_index);
-                    print_ways(&remains.nodes, backup.as_ref(), index, &command);
+                    println!("{}", describe_ways(&remains.nodes, backup.as_ref(), index, &command));
                 }
             }
         }
