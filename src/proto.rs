@@ -17,6 +17,10 @@
 /// All definitions as an encoded `google.protobuf.FileDescriptorSet`, without their comments.
 pub const FILE_DESCRIPTOR_SET: &[u8] = tonic::include_file_descriptor_set!("descriptors");
 
+/// The key of the gRPC metadata with which a watch stream accepts a short delay of its events, so
+/// that they come in fewer responses. It is Quorate's own, and etcd ignores it.
+pub const BATCHED_WATCH_KEY: &str = "quorate-batched-watch";
+
 /// Users, roles and permissions, in the form in which they are stored.
 pub mod authpb {
     tonic::include_proto!("authpb");

@@ -3,8 +3,10 @@
 use bytes::Bytes;
 use futures_util::stream::poll_fn;
 use tokio::sync::mpsc;
+use tonic::metadata::MetadataValue;
 
 use super::{Client, ClientError, Refusal};
+use crate::proto::BATCHED_WATCH_KEY;
 use crate::proto::etcdserverpb as pb;
 use crate::proto::etcdserverpb::auth_client::AuthClient;
 use crate::proto::etcdserverpb::kv_client::KvClient;
@@ -49,7 +51,8 @@ pub struct Watch {
 }
 
 impl Client {
-    /// Watches all keys from a revision on.
+    /// Watches all keys from a revision on. Quorate's engine delays events by some milliseconds while
+    /// it is busy, to send them in batches.
     ///
     /// # Errors
     ///
@@ -68,7 +71,9 @@ impl Client {
             // The channel is new, so it is open and has room.
             let _ = sender.try_send(pb::WatchRequest { request_union: Some(create) });
             let mut client = WatchClient::new(channel).max_decoding_message_size(MAX_ANSWER_BYTES);
-            let answer = client.watch(poll_fn(move |context| receiver.poll_recv(context))).await?;
+            let mut call = tonic::Request::new(poll_fn(move |context| receiver.poll_recv(context)));
+            call.metadata_mut().insert(BATCHED_WATCH_KEY, MetadataValue::from_static("true"));
+            let answer = client.watch(call).await?;
             Ok(answer.map(|responses| (sender, responses)))
         };
         let (sender, responses) = self.call(WATCH_CALL_NAME, endpoint, send).await?;
@@ -171,7 +176,8 @@ impl Watch {
         if response.events.is_empty() {
             return Ok(WatchUpdate::Events(Vec::new()));
         }
-        let mut events = Vec::from_iter(self.held_back.take());
+        let mut events = Vec::with_capacity(response.events.len() + 1);
+        events.extend(self.held_back.take());
         for event in response.events {
             let is_deletion = event.r#type() == EventType::Delete;
             let kv = event.kv.ok_or_else(|| ended("an event has no key"))?;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use quorate::engine::api::ApiOptions;
 use quorate::engine::apply::Operation;
 use quorate::engine::watch::WatchLimits;
+use quorate::proto::BATCHED_WATCH_KEY;
 use quorate::proto::etcdserverpb::request_op::Request;
 use quorate::proto::etcdserverpb::watch_create_request::FilterType;
 use quorate::proto::etcdserverpb::{
@@ -42,6 +43,29 @@ async fn a_watch_from_now_on_hears_each_change_of_its_key_and_nothing_else() {
     let kv = answer.events[0].kv.as_ref().unwrap();
     assert_eq!((kv.create_revision, kv.version, kv.value.len()), (0, 0, 0));
     stream.is_silent().await;
+}
+
+#[tokio::test]
+async fn a_batched_stream_gets_all_events_in_at_most_fifty_responses_a_second() {
+    let served = Served::start().await;
+    let stream = Watching::open_with_flag(served.channel().await, Some(BATCHED_WATCH_KEY), None);
+    let mut stream = stream.await.unwrap();
+    stream.created(watch("a")).await;
+    let begun = tokio::time::Instant::now();
+    for _ in 0..100 {
+        served.put("a", "");
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+    let (mut revisions, mut responses) = (Vec::new(), 0);
+    while revisions.len() < 100 {
+        let events = stream.next().await.events;
+        revisions.extend(events.into_iter().map(|it| it.kv.unwrap().mod_revision));
+        responses += 1;
+    }
+    assert_eq!(revisions, (2..102).collect::<Vec<_>>());
+    assert!(responses <= begun.elapsed().as_millis() / 20 + 1, "{responses} responses");
+    stream.progress().await;
+    assert_eq!(revision(&stream.next().await), 101, "requests are still answered");
 }
 
 #[tokio::test]

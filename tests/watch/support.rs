@@ -122,13 +122,22 @@ impl Watching {
         requires_leader: bool,
         first: Option<WatchRequest>,
     ) -> Result<Watching, Status> {
+        Watching::open_with_flag(channel, requires_leader.then_some("hasleader"), first).await
+    }
+
+    /// `flag` is a key of the metadata that is set to `true`.
+    pub(crate) async fn open_with_flag(
+        channel: Channel,
+        flag: Option<&'static str>,
+        first: Option<WatchRequest>,
+    ) -> Result<Watching, Status> {
         let (requests, receiver) = mpsc::channel(1024);
         if let Some(first) = first {
             requests.send(first).await.unwrap();
         }
         let mut request = Request::new(ReceiverStream::new(receiver));
-        if requires_leader {
-            request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
+        if let Some(flag) = flag {
+            request.metadata_mut().insert(flag, MetadataValue::from_static("true"));
         }
         let mut client = WatchClient::new(channel).max_decoding_message_size(usize::MAX);
         let answers = client.watch(request).await?.into_inner();

@@ -2,7 +2,7 @@
 //!
 //! Each change is a protobuf message, after its length as a big-endian `u32`.
 
-use std::io::{self, BufRead, BufReader, Read, Write};
+use std::io::{self, BufRead, BufReader, Read};
 
 use bytes::Bytes;
 use prost::Message;
@@ -34,11 +34,9 @@ pub(in crate::backup) struct Change {
 }
 
 impl Change {
-    pub(in crate::backup) fn write_to(&self, output: &mut impl Write) -> io::Result<()> {
-        let bytes = self.encode_to_vec();
-        let length = u32::try_from(bytes.len()).map_err(io::Error::other)?.to_be_bytes();
-        output.write_all(&length)?;
-        output.write_all(&bytes)
+    pub(in crate::backup) fn write_to(&self, output: &mut Vec<u8>) -> io::Result<()> {
+        output.extend(u32::try_from(self.encoded_len()).map_err(io::Error::other)?.to_be_bytes());
+        self.encode(output).map_err(io::Error::other)
     }
 
     fn read_from(input: &mut impl BufRead) -> io::Result<Option<Change>> {

@@ -25,6 +25,7 @@ use self::stream::WatchStream;
 use super::replica_access::{Api, requires_leader};
 use crate::engine::replica::Replica;
 use crate::engine::watch::WatchHub;
+use crate::proto::BATCHED_WATCH_KEY;
 use crate::proto::etcdserverpb::WatchRequest;
 
 /// The shortest interval of progress notifications (etcd's `minWatchProgressInterval`).
@@ -89,6 +90,7 @@ impl<R: Replica> StreamingService<WatchRequest> for WatchService<R> {
     fn call(&mut self, request: tonic::Request<tonic::Streaming<WatchRequest>>) -> Self::Future {
         let requires_leader = requires_leader(request.metadata());
         let permissions = WatchPermissions::new(request.extensions(), &**self.api.replica());
+        let is_batched = request.metadata().contains_key(BATCHED_WATCH_KEY);
         let requests = request.into_inner();
         let stream = WatchStream::new(
             &self.api,
@@ -96,6 +98,7 @@ impl<R: Replica> StreamingService<WatchRequest> for WatchService<R> {
             requests,
             permissions,
             requires_leader,
+            is_batched,
             self.progress_interval,
         );
         std::future::ready(Ok(tonic::Response::new(stream)))

@@ -3,7 +3,7 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures_util::Stream;
@@ -23,6 +23,9 @@ use crate::proto::etcdserverpb::watch_request::RequestUnion;
 
 /// How often the stream may read the store before other tasks on its thread may run.
 const MAX_STORE_READS_PER_POLL: u32 = 8;
+/// How long a batched stream collects events after it has sent some. A busy member applies entries
+/// a thousand times a second, and each response costs both ends system calls and thread switches.
+const BATCH_PAUSE: Duration = Duration::from_millis(20);
 
 /// The watch stream of one client.
 pub struct WatchStream<R> {
@@ -37,7 +40,19 @@ pub struct WatchStream<R> {
     /// Completes when the next progress notifications are due.
     tick: Pin<Box<Sleep>>,
     progress_interval: Duration,
+    batching: Batching,
     has_ended: bool,
+}
+
+/// The state of a stream between its pauses.
+enum Batching {
+    /// The client wants each event at once.
+    Off,
+    /// The next event is sent at once, because none was sent since the last pause.
+    Idle,
+    /// A pause begins as soon as there is nothing more to send.
+    Sending,
+    Paused(Pin<Box<Sleep>>),
 }
 
 impl<R: Replica> WatchStream<R> {
@@ -47,6 +62,7 @@ impl<R: Replica> WatchStream<R> {
         requests: Streaming<WatchRequest>,
         permissions: WatchPermissions,
         requires_leader: bool,
+        is_batched: bool,
         progress_interval: Duration,
     ) -> WatchStream<R> {
         // Up to a tenth is added at random, so that streams which began at the same time do not all
@@ -62,6 +78,7 @@ impl<R: Replica> WatchStream<R> {
             end: Box::pin(wait_for_stream_end(Arc::clone(api), requires_leader)),
             tick: Box::pin(sleep(progress_interval)),
             progress_interval,
+            batching: if is_batched { Batching::Idle } else { Batching::Off },
             has_ended: false,
         }
     }
@@ -106,6 +123,10 @@ impl<R: Replica> WatchStream<R> {
         }
         let mut store_reads = 0;
         loop {
+            if let Batching::Paused(pause) = &mut self.batching {
+                ready!(pause.as_mut().poll(cx));
+                self.batching = Batching::Idle;
+            }
             // A response is sent after each request, so that no response has to wait until all
             // requests are handled.
             let has_request = match self.poll_request(cx) {
@@ -127,6 +148,9 @@ impl<R: Replica> WatchStream<R> {
             match next {
                 NextResponse::Response(response) => {
                     self.api.metrics().sent_events.inc_by(response.events.len() as u64);
+                    if !response.events.is_empty() && matches!(self.batching, Batching::Idle) {
+                        self.batching = Batching::Sending;
+                    }
                     let header = self.api.header(response.revision);
                     return Poll::Ready(Some(Ok(ResponseWithHeader { header, response })));
                 }
@@ -142,6 +166,9 @@ impl<R: Replica> WatchStream<R> {
                     }
                 }
                 NextResponse::Pending if has_request => {}
+                NextResponse::Pending if matches!(self.batching, Batching::Sending) => {
+                    self.batching = Batching::Paused(Box::pin(sleep(BATCH_PAUSE)));
+                }
                 NextResponse::Pending => {
                     if self.session.poll_ready(cx).is_pending() && !self.permissions.poll_change(cx)
                     {
