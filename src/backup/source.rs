@@ -14,7 +14,7 @@ use crate::client::{Client, ClientError, Refusal, Status};
 use crate::clock::Clock;
 use crate::cluster::Timestamp;
 use crate::engine::pacer::Pacer;
-use crate::engine::snapshot_file::{Checksum, Summary, read_records, verify_checksum};
+use crate::engine::snapshot_file::{Checksum, ChecksumVerifier, Summary, read_records};
 
 /// Short enough to change to another member before the changes are overdue.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
@@ -146,7 +146,7 @@ impl Source {
 
 /// Downloads and checks a member's snapshot. Returns its summary, and when it was taken.
 ///
-/// Only the checks are paced. Quorate's engine paces the download itself, and the database of an
+/// Only the check of the records is paced. Quorate's engine paces the download itself, and the database of an
 /// etcd grows for as long as a snapshot is open.
 pub(super) fn download_snapshot(
     client: &Client,
@@ -155,11 +155,13 @@ pub(super) fn download_snapshot(
     pacer: &mut Pacer<impl Fn() -> i64>,
 ) -> Result<(Summary, Timestamp)> {
     let (mut download, mut time) = (block_on(client.snapshot(endpoint))?, None);
+    let mut verifier = ChecksumVerifier::default();
     while let Some(piece) = block_on(download.next_piece())? {
         time.get_or_insert_with(|| Clock.now());
+        verifier.update(&piece.blob);
         file.write_all(&piece.blob)?;
     }
-    let (Some(time), Checksum::Valid) = (time, verify_checksum(&mut pacer.reader(&*file))?) else {
+    let (Some(time), Checksum::Valid) = (time, verifier.finish()) else {
         return Err(BackupError::Cluster(format!(
             "the snapshot of {endpoint} has a wrong checksum"
         )));

@@ -16,12 +16,10 @@ const WORK_TIME: Duration = Duration::from_millis(5);
 const MAX_COUNTED_WORK_TIME: Duration = Duration::from_millis(20);
 /// At this rate, a pause is as long as the work before it.
 const EQUAL_PAUSE_WRITES_PER_SECOND: f64 = 500.0;
-/// The longest pause, as a multiple of the work before it. On a machine that clients keep busy, the
-/// rate of writes falls by about the share of a core that the work takes, which is then a tenth.
-const MAX_PAUSE_FACTOR: f64 = 9.0;
 
 /// Pauses the thread that does the work. `F` returns the cluster's revision.
 pub struct Pacer<F> {
+    max_pause_factor: f64,
     read_revision: F,
     /// The revision at the start of the last pause.
     revision: i64,
@@ -30,10 +28,11 @@ pub struct Pacer<F> {
 }
 
 impl<F: Fn() -> i64> Pacer<F> {
-    /// A pacer for work that begins now.
-    pub fn new(read_revision: F) -> Pacer<F> {
+    /// A pacer for work that begins now. A pause is at most `max_pause_factor` times as long as the
+    /// work before it.
+    pub fn new(max_pause_factor: f64, read_revision: F) -> Pacer<F> {
         let (revision, now) = (read_revision(), Clock.monotonic());
-        Pacer { read_revision, revision, paused_at: now, resumed_at: now }
+        Pacer { max_pause_factor, read_revision, revision, paused_at: now, resumed_at: now }
     }
 
     /// Sleeps if a pause is due. The work calls this after each small step.
@@ -43,7 +42,7 @@ impl<F: Fn() -> i64> Pacer<F> {
         if worked >= WORK_TIME {
             let revision = (self.read_revision)();
             let writes = revision.saturating_sub(self.revision);
-            std::thread::sleep(pause_after(worked, writes, now.since(self.paused_at)));
+            std::thread::sleep(self.pause_after(worked, writes, now.since(self.paused_at)));
             (self.revision, self.paused_at, self.resumed_at) = (revision, now, Clock.monotonic());
         }
     }
@@ -52,14 +51,14 @@ impl<F: Fn() -> i64> Pacer<F> {
     pub fn reader<R>(&mut self, input: R) -> PacedReader<'_, F, R> {
         PacedReader { pacer: self, input }
     }
-}
 
-/// The pause after work of this length, if the cluster has had `writes` within `period`.
-fn pause_after(worked: Duration, writes: i64, period: Duration) -> Duration {
-    let writes = f64::from(u32::try_from(writes.max(0)).unwrap_or(u32::MAX));
-    let rate = writes / period.max(WORK_TIME).as_secs_f64();
-    let factor = MAX_PAUSE_FACTOR.min(rate / EQUAL_PAUSE_WRITES_PER_SECOND);
-    worked.min(MAX_COUNTED_WORK_TIME).mul_f64(factor)
+    /// The pause after work of this length, if the cluster has had `writes` within `period`.
+    fn pause_after(&self, worked: Duration, writes: i64, period: Duration) -> Duration {
+        let writes = f64::from(u32::try_from(writes.max(0)).unwrap_or(u32::MAX));
+        let rate = writes / period.max(WORK_TIME).as_secs_f64();
+        let factor = self.max_pause_factor.min(rate / EQUAL_PAUSE_WRITES_PER_SECOND);
+        worked.min(MAX_COUNTED_WORK_TIME).mul_f64(factor)
+    }
 }
 
 /// A reader that pauses before a read if that is due.
@@ -89,7 +88,9 @@ mod tests {
     fn a_pause_grows_with_the_rate_of_writes_up_to_a_limit() {
         let pause_micros = |worked_millis, writes_per_second| {
             let worked = Duration::from_millis(worked_millis);
-            pause_after(worked, writes_per_second, Duration::from_secs(1)).as_micros()
+            Pacer::new(9.0, || 0)
+                .pause_after(worked, writes_per_second, Duration::from_secs(1))
+                .as_micros()
         };
         let rates = [-1, 0, 125, 500, 1000, 20_000, i64::MAX];
         assert_eq!(rates.map(|it| pause_micros(8, it)), [0, 0, 2000, 8000, 16_000, 72_000, 72_000]);

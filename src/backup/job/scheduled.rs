@@ -19,6 +19,9 @@ use crate::engine::pacer::Pacer;
 /// The pause after a failure doubles up to these, because each attempt loads a member.
 const MAX_FULL_PAUSE: Duration = Duration::from_secs(300);
 const MAX_DRILL_PAUSE: Duration = Duration::from_secs(6 * 3600);
+/// Limits the work on a downloaded full to a twentieth of a core beside busy clients. The job may
+/// share its processors with a member, and it archives changes at the same time.
+const MAX_PAUSE_FACTOR: f64 = 19.0;
 /// The most problems and ranges of a drill that the head keeps, because its size is limited.
 const MAX_REPORT_ENTRIES: usize = 20;
 /// The most objects that S3 deletes with one request.
@@ -86,7 +89,8 @@ fn reason_for_full(session: &Session) -> Option<&'static str> {
 fn take_full(session: &Session) -> Result<()> {
     let (archive, timeline) = (&session.job.archive, session.timeline);
     let settings = (session.head.lock().position.auth, archive.keys.fingerprint());
-    let mut pacer = Pacer::new(|| session.received_revision.load(Ordering::Relaxed));
+    let mut pacer =
+        Pacer::new(MAX_PAUSE_FACTOR, || session.received_revision.load(Ordering::Relaxed));
     let (full, file) = download_full(session, &mut pacer)?;
     *session.awaited_time.lock() = Some(full.time);
     let (full, file) = archive.encode(timeline, full, pacer.reader(file))?;

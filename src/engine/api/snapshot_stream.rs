@@ -27,16 +27,22 @@ use crate::proto::etcdserverpb::{ResponseHeader, SnapshotResponse};
 pub(super) const MAX_CONCURRENT_SNAPSHOTS: usize = 4;
 /// The length of the file's pieces (etcd's `snapshotSendBufferSize`).
 const BLOB_BYTES: usize = 32 << 10;
-const MAX_QUEUED_BLOBS: usize = 8;
+/// How many blobs the thread hands over at a time. Each handover wakes the member's main thread,
+/// and then the client.
+const BLOBS_PER_GROUP: usize = 8;
 /// A stream ends if its client reads nothing for this time, because a compaction frees no disk
 /// space while a snapshot exists.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+/// Limits a snapshot to a tenth of a core beside busy clients. Longer pauses would delay the freeing
+/// of disk space for too long.
+const MAX_PAUSE_FACTOR: f64 = 9.0;
 /// The client receives nothing while the file is measured, and may give up. So after this time, the
 /// measuring continues at full speed.
 const MAX_PACED_SILENCE: Duration = Duration::from_secs(60);
 
 pub(super) type SnapshotStream = BoxStream<'static, Result<SnapshotResponse, Status>>;
-type Sender = mpsc::Sender<Result<SnapshotResponse, Status>>;
+type Blob = Result<SnapshotResponse, Status>;
+type Sender = mpsc::Sender<Vec<Blob>>;
 
 /// Takes a snapshot and starts to send it.
 pub(super) async fn start<R: Replica>(
@@ -54,8 +60,8 @@ pub(super) async fn start<R: Replica>(
         Snapshot::of(state).map_err(|_| ApiError::StorageFailed)
     })?;
 
-    let (blob_sender, blobs) = mpsc::channel(MAX_QUEUED_BLOBS);
-    let (response_sender, mut responses) = mpsc::channel(MAX_QUEUED_BLOBS);
+    let (blob_sender, blobs) = mpsc::channel(2);
+    let (response_sender, mut responses) = mpsc::channel(BLOBS_PER_GROUP);
     tokio::spawn(forward_blobs(Arc::clone(&api), blobs, response_sender));
     tokio::task::spawn_blocking(move || {
         let (_permit, revision) = (permit, snapshot.revision());
@@ -65,7 +71,7 @@ pub(super) async fn start<R: Replica>(
             Err(error) => {
                 tracing::error!(%error, "a snapshot could not be written");
                 // This fails only if the client is gone.
-                let _ = blob_sender.blocking_send(Err(ApiError::StorageFailed.into()));
+                let _ = blob_sender.blocking_send(vec![Err(ApiError::StorageFailed.into())]);
             }
         }
     });
@@ -76,16 +82,19 @@ pub(super) async fn start<R: Replica>(
 /// stops.
 async fn forward_blobs<R: Replica>(
     api: Arc<Api<R>>,
-    mut blobs: mpsc::Receiver<Result<SnapshotResponse, Status>>,
-    responses: Sender,
+    mut blobs: mpsc::Receiver<Vec<Blob>>,
+    responses: mpsc::Sender<Blob>,
 ) {
     let client = &responses;
     // The future owns `blobs`, so that the thread ends when it is dropped.
     let forward = async move {
-        while let Some(blob) = blobs.recv().await {
-            if client.send_timeout(blob, STALL_TIMEOUT).await.is_err() {
-                let text = format!("the client read nothing of the snapshot for {STALL_TIMEOUT:?}");
-                return Err(Status::aborted(text));
+        while let Some(group) = blobs.recv().await {
+            for blob in group {
+                if client.send_timeout(blob, STALL_TIMEOUT).await.is_err() {
+                    let text =
+                        format!("the client read nothing of the snapshot for {STALL_TIMEOUT:?}");
+                    return Err(Status::aborted(text));
+                }
             }
         }
         Ok(())
@@ -104,7 +113,7 @@ async fn forward_blobs<R: Replica>(
 /// Returns the length of the database.
 fn write_blobs<R: Replica>(api: &Api<R>, snapshot: Snapshot, sender: &Sender) -> io::Result<u64> {
     let header = api.header(snapshot.revision());
-    let mut pacer = Pacer::new(|| api.replica().read(State::revision));
+    let mut pacer = Pacer::new(MAX_PAUSE_FACTOR, || api.replica().read(State::revision));
     let mut on_record = |may_pause| {
         if may_pause {
             pacer.pause_if_due();
@@ -114,7 +123,8 @@ fn write_blobs<R: Replica>(api: &Api<R>, snapshot: Snapshot, sender: &Sender) ->
     let paced_until = Clock.monotonic().plus(MAX_PACED_SILENCE);
     let snapshot = snapshot.measure(|| on_record(Clock.monotonic() < paced_until))?;
     let remaining_bytes = snapshot.database_bytes();
-    let writer = BlobWriter { sender, header, remaining_bytes, blob: Vec::new() };
+    let writer =
+        BlobWriter { sender, header, remaining_bytes, blob: Vec::new(), group: Vec::new() };
     snapshot.write(writer, || on_record(true))?;
     Ok(remaining_bytes)
 }
@@ -126,6 +136,21 @@ struct BlobWriter<'a> {
     /// As in etcd, this does not count the checksum.
     remaining_bytes: u64,
     blob: Vec<u8>,
+    /// The complete blobs that are not sent yet.
+    group: Vec<Blob>,
+}
+
+impl BlobWriter<'_> {
+    fn finish_blob(&mut self) {
+        self.remaining_bytes = self.remaining_bytes.saturating_sub(self.blob.len() as u64);
+        self.group.push(Ok(SnapshotResponse {
+            header: Some(self.header),
+            remaining_bytes: self.remaining_bytes,
+            blob: std::mem::take(&mut self.blob).into(),
+            // The file names no storage version, so that every etcd accepts it.
+            version: String::new(),
+        }));
+    }
 }
 
 impl Write for BlobWriter<'_> {
@@ -135,23 +160,19 @@ impl Write for BlobWriter<'_> {
         self.blob.reserve_exact(room);
         self.blob.extend_from_slice(&bytes[..length]);
         if length == room {
+            self.finish_blob();
+        }
+        if self.group.len() == BLOBS_PER_GROUP {
             self.flush()?;
         }
         Ok(length)
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        if self.blob.is_empty() {
-            return Ok(());
+        if !self.blob.is_empty() {
+            self.finish_blob();
         }
-        self.remaining_bytes = self.remaining_bytes.saturating_sub(self.blob.len() as u64);
-        let response = SnapshotResponse {
-            header: Some(self.header),
-            remaining_bytes: self.remaining_bytes,
-            blob: std::mem::take(&mut self.blob).into(),
-            // The file names no storage version, so that every etcd accepts it.
-            version: String::new(),
-        };
-        self.sender.blocking_send(Ok(response)).map_err(|_| io::ErrorKind::BrokenPipe.into())
+        let group = std::mem::take(&mut self.group);
+        self.sender.blocking_send(group).map_err(|_| io::ErrorKind::BrokenPipe.into())
     }
 }

@@ -22,7 +22,7 @@ mod write;
 
 use std::io;
 
-pub use checksum::{CHECKSUM_BYTES, Checksum, verify_checksum};
+pub use checksum::{CHECKSUM_BYTES, Checksum, ChecksumVerifier, verify_checksum};
 pub use merge::{AppendRecord, StoredRecord, merge, read_stored_records};
 pub use read::{Summary, read_records, summarize};
 pub use schema::MAX_REVISION;
