@@ -1,15 +1,17 @@
 //! The part `backup` of the benchmark `race`: what a full of 1 GiB costs a cluster of three members,
 //! and how long its restore takes.
 
+use std::fmt;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use age::secrecy::ExposeSecret;
+use rustix::process::Signal;
 
 use crate::engine::{Engine, RunningLoad, find_leader_url, run_load};
-use crate::measure::{as_f64, report_value};
+use crate::measure::as_f64;
 use crate::parts::{Results, Settings};
 use crate::support::cluster::Cluster;
 use crate::support::home::Home;
@@ -18,7 +20,12 @@ use crate::support::up::QUORATE;
 use crate::support::wait::{eventually, now};
 use crate::support::wire;
 
-const TIMEOUT: Duration = Duration::from_mins(15);
+const TIMEOUT: Duration = Duration::from_mins(25);
+/// Is not measured at the start of a turn. In this time a member fills its buffers for the stopped
+/// job, or the job fetches the changes that it has missed.
+const SETTLING_TIME: Duration = Duration::from_millis(300);
+/// Well below the job's timeouts, so that it keeps its connections.
+const STOPPED_TIME: Duration = Duration::from_millis(900);
 
 pub(crate) fn measure(engine: &Engine, settings: &Settings) -> Results {
     let backups = Home::new();
@@ -30,31 +37,28 @@ pub(crate) fn measure(engine: &Engine, settings: &Settings) -> Results {
     let revision = wire::status(&url).expect("the leader answers").revision;
 
     let (job, begun) = (Job::start(&cluster, backups.dir()), now());
-    job.wait_for_fulls(1);
+    job.wait_for_log("stored a full", 1);
     let quiet_seconds = begun.elapsed().as_secs_f64();
 
-    let put = |time: &str| {
-        RunningLoad::start(
-            &url,
-            &["put", "--clients", "100", "--key-space", "1000", "--duration", time],
-        )
-    };
-    let time = format!("{}s", 6 * settings.seconds);
-    let measure_rate = || report_value(&put(&time).report(), "/opsPerSecond");
+    let put = ["put", "--clients", "100", "--key-space", "1000", "--duration", "1800s"];
+    let load = RunningLoad::start(&url, &put);
     // This builds up the history that the cluster has from then on.
-    put("15s").report();
-    // The speed of a machine drifts, so the rate without a full is measured before and after it.
-    let before = measure_rate();
+    std::thread::sleep(Duration::from_secs(15));
+    let changes = job.compare_rates(&url, |turns| turns >= 5 * settings.seconds);
     // The job takes a full when the roles have changed.
     cluster.etcdctl_says(3, &["role", "add", "any"]);
-    let (load, begun) = (put("900s"), now());
-    job.wait_for_fulls(2);
-    let busy_seconds = begun.elapsed().as_secs_f64();
-    let meanwhile = report_value(&load.stop(), "/opsPerSecond");
-    let (after, job_kib) = (measure_rate(), job.process.peak_kib());
+    job.wait_for_log("taking a full", 2);
+    let begun = now();
+    let full = job.compare_rates(&url, |_| {
+        assert!(begun.elapsed() < TIMEOUT, "the full has not ended");
+        job.count_in_log("stored a full") >= 2
+    });
+    let busy_seconds = begun.elapsed().saturating_sub(full.stopped_time).as_secs_f64();
+    let job_kib = job.process.peak_kib();
+    assert_eq!(job.count_in_log("taking a full"), 2, "the changes have no gap");
+    load.stop();
     drop(job);
-    let without_job = measure_rate();
-    eprintln!("  puts a second: {before:.0} {meanwhile:.0} {after:.0} {without_job:.0}");
+    eprintln!("  puts a second: changes {changes}; full {full}");
     drop(cluster);
 
     let (restored, dir, begun) = (declare_cluster(engine), backups.dir().display(), now());
@@ -65,8 +69,8 @@ pub(crate) fn measure(engine: &Engine, settings: &Settings) -> Results {
         ("backup-time", quiet_seconds),
         ("backup-busy-time", busy_seconds),
         ("backup-memory", as_f64(job_kib) / 1024.0),
-        ("backup-puts", meanwhile / f64::midpoint(before, after)),
-        ("backup-changes", after / without_job),
+        ("backup-puts", full.ratio()),
+        ("backup-changes", changes.ratio()),
         ("backup-restore", begun.elapsed().as_secs_f64()),
     ]
 }
@@ -110,12 +114,77 @@ impl Job {
         Job { child, process, log }
     }
 
-    fn wait_for_fulls(&self, count: usize) {
-        eventually("a full", TIMEOUT, || {
-            let text = fs::read_to_string(&self.log).unwrap_or_default();
-            assert!(self.process.is_alive(), "the job has ended: {text}");
-            if text.matches("stored a full").count() >= count { Ok(()) } else { Err(text) }
+    fn count_in_log(&self, message: &str) -> usize {
+        let text = fs::read_to_string(&self.log).unwrap_or_default();
+        assert!(self.process.is_alive(), "the job has ended: {text}");
+        text.matches(message).count()
+    }
+
+    fn wait_for_log(&self, message: &str, count: usize) {
+        eventually(message, TIMEOUT, || match self.count_in_log(message) {
+            found if found >= count => Ok(()),
+            _ => Err(fs::read_to_string(&self.log).unwrap_or_default()),
         });
+    }
+
+    /// Measures the rate of puts in turns with the job running and stopped, until `is_done` returns
+    /// true for the number of turns. The speed of a machine drifts too much within the minutes of a
+    /// full to compare it with the time before or after.
+    fn compare_rates(&self, url: &str, is_done: impl Fn(u64) -> bool) -> Rates {
+        let mut rates = Rates::default();
+        for turn in (0..).take_while(|it| !is_done(*it)) {
+            self.process.signal(Signal::STOP);
+            let stopped_at = now();
+            rates.stopped.measure(url, STOPPED_TIME);
+            self.process.signal(Signal::CONT);
+            rates.stopped_time += stopped_at.elapsed();
+            // The length varies, so that the turns do not keep step with the compactions.
+            rates.running.measure(url, Duration::from_millis(1500 + turn * 617 % 1000));
+        }
+        rates
+    }
+}
+
+/// The puts in several turns.
+#[derive(Default)]
+struct Puts {
+    count: u64,
+    time: Duration,
+}
+
+impl Puts {
+    fn measure(&mut self, url: &str, time: Duration) {
+        let observe = || (wire::status(url).expect("the leader answers").revision, now());
+        std::thread::sleep(SETTLING_TIME);
+        let (first, begun) = observe();
+        std::thread::sleep(time);
+        let (last, ended) = observe();
+        self.count += last.abs_diff(first);
+        self.time += ended - begun;
+    }
+
+    fn rate(&self) -> f64 {
+        as_f64(self.count) / self.time.as_secs_f64()
+    }
+}
+
+/// The puts while the job ran, and while it was stopped.
+#[derive(Default)]
+struct Rates {
+    running: Puts,
+    stopped: Puts,
+    stopped_time: Duration,
+}
+
+impl Rates {
+    fn ratio(&self) -> f64 {
+        self.running.rate() / self.stopped.rate()
+    }
+}
+
+impl fmt::Display for Rates {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:.0} with the job, {:.0} without", self.running.rate(), self.stopped.rate())
     }
 }
 
