@@ -21,8 +21,9 @@ use crate::support::wait::{eventually, now};
 use crate::support::wire;
 
 const TIMEOUT: Duration = Duration::from_mins(25);
-/// Is not measured at the start of a turn. In this time a member fills its buffers for the stopped
-/// job, or the job fetches the changes that it has missed.
+/// Is not measured at the start of a turn, because the job first fetches the changes that it has
+/// missed, and a snapshot first fills the buffers of a stopped job. The member's work for the watch
+/// goes on for longer, so the comparison leaves out most of it.
 const SETTLING_TIME: Duration = Duration::from_millis(300);
 /// Well below the job's timeouts, so that it keeps its connections.
 const STOPPED_TIME: Duration = Duration::from_millis(900);
@@ -44,16 +45,22 @@ pub(crate) fn measure(engine: &Engine, settings: &Settings) -> Results {
     let load = RunningLoad::start(&url, &put);
     // This builds up the history that the cluster has from then on.
     std::thread::sleep(Duration::from_secs(15));
-    let changes = job.compare_rates(&url, |turns| turns >= 5 * settings.seconds);
+    let changes = job.compare_rates(&url, Puts::default(), |turns| turns >= 5 * settings.seconds);
     // The job takes a full when the roles have changed.
     cluster.etcdctl_says(3, &["role", "add", "any"]);
     job.wait_for_log("taking a full", 2);
     let begun = now();
-    let full = job.compare_rates(&url, |_| {
+    let is_stored = || {
         assert!(begun.elapsed() < TIMEOUT, "the full has not ended");
         job.count_in_log("stored a full") >= 2
-    });
-    let busy_seconds = begun.elapsed().saturating_sub(full.stopped_time).as_secs_f64();
+    };
+    // A member reads all its data before it sends any, and stopping the job would not stop that.
+    let mut running = Puts::default();
+    while !job.is_downloading() && !is_stored() {
+        running.measure(&url, Duration::from_secs(1));
+    }
+    let full = job.compare_rates(&url, running, |_| is_stored());
+    let busy_seconds = begun.elapsed().as_secs_f64();
     let job_kib = job.process.peak_kib();
     assert_eq!(job.count_in_log("taking a full"), 2, "the changes have no gap");
     load.stop();
@@ -127,17 +134,21 @@ impl Job {
         });
     }
 
+    /// Whether the job has a scratch file that is too large for a segment of changes.
+    fn is_downloading(&self) -> bool {
+        let files = fs::read_dir(format!("/proc/{}/fd", self.process.pid)).expect("the job runs");
+        files.flatten().any(|it| fs::metadata(it.path()).is_ok_and(|it| it.len() > 16 << 20))
+    }
+
     /// Measures the rate of puts in turns with the job running and stopped, until `is_done` returns
     /// true for the number of turns. The speed of a machine drifts too much within the minutes of a
-    /// full to compare it with the time before or after.
-    fn compare_rates(&self, url: &str, is_done: impl Fn(u64) -> bool) -> Rates {
-        let mut rates = Rates::default();
+    /// full to compare it with the time before or after. `running` is what was measured already.
+    fn compare_rates(&self, url: &str, running: Puts, is_done: impl Fn(u64) -> bool) -> Rates {
+        let mut rates = Rates { running, stopped: Puts::default() };
         for turn in (0..).take_while(|it| !is_done(*it)) {
             self.process.signal(Signal::STOP);
-            let stopped_at = now();
             rates.stopped.measure(url, STOPPED_TIME);
             self.process.signal(Signal::CONT);
-            rates.stopped_time += stopped_at.elapsed();
             // The length varies, so that the turns do not keep step with the compactions.
             rates.running.measure(url, Duration::from_millis(1500 + turn * 617 % 1000));
         }
@@ -169,11 +180,9 @@ impl Puts {
 }
 
 /// The puts while the job ran, and while it was stopped.
-#[derive(Default)]
 struct Rates {
     running: Puts,
     stopped: Puts,
-    stopped_time: Duration,
 }
 
 impl Rates {

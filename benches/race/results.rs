@@ -80,7 +80,7 @@ const ROWS: &[TableRow] = &[
     row("snapshot-memory", "RSS added by it", "MiB", Lower, Goal::Below(64.0)),
     row("snapshot-puts", "puts during it, to those without", "", Higher, Goal::AtLeast(0.7)),
     row("backup-time", "full of 1 GiB, no load", "s", Lower, Goal::None),
-    row("backup-busy-time", "full of 1 GiB, 100 clients put", "s", Lower, Goal::None),
+    row("backup-busy-time", "full beside 100 clients, with stops", "s", Lower, Goal::None),
     row("backup-puts", "puts during it, to a stopped job", "", Higher, Goal::AtLeast(0.9)),
     row("backup-changes", "puts between fulls, to a stopped job", "", Higher, Goal::None),
     row("backup-memory", "RSS of the backup job", "MiB", Lower, Goal::Below(64.0)),
