@@ -1,7 +1,7 @@
 # The Quorate operator in one file: kubectl apply -f deploy/operator.yaml
 # Generated from charts/quorate by scripts/generate-deploy.sh; do not edit.
-# inputs: sha256 a4df803d4a5a261b3f03fe0bf6bb2808bfac9ae7e82bf43eb82db0407e18cdde
-# content: sha256 61bf5e7b3bf0f65006973bb2eef37f7083f75a22914fac072af17e6ddcf4be33
+# inputs: sha256 0eeabaa544d8e24db3b0e13e367a8b1d103301711b778b9ff72b505acb80b046
+# content: sha256 bd15aa5de29e62850eb93f7a69aadb1d4caabaeeb53cdfc276975d9095948233
 apiVersion: v1
 kind: Namespace
 metadata:
@@ -1817,17 +1817,18 @@ rules:
   resources: [configmaps]
   verbs: [list, create, delete]
 - apiGroups: [""]
-  # Applied, which asks for both; deleted with their cluster, through the owner reference.
+  # Applying needs create and patch. Setting the owner of an existing one needs delete.
   resources: [services, serviceaccounts]
-  verbs: [get, create, patch]
+  verbs: [get, create, patch, delete]
 - apiGroups: [""]
   # Certificates and passwords. Each is read by its name: no list and no watch.
+  # A change of deletionPolicy changes the owner of the CA's Secret, which needs delete.
   resources: [secrets]
-  verbs: [get, create, patch]
+  verbs: [get, create, patch, delete]
 - apiGroups: [cert-manager.io]
-  # Applied, if a cluster names an issuer of cert-manager.
+  # Applied, if a cluster names an issuer of cert-manager. Setting their owner needs delete.
   resources: [certificates]
-  verbs: [create, patch]
+  verbs: [create, patch, delete]
 - apiGroups: [policy]
   # Listed to name a second one, under which no member can be evicted.
   resources: [poddisruptionbudgets]

@@ -16,9 +16,14 @@ use super::operator::NAME;
 type Right = (String, String, String);
 
 /// Granted although no call ever shows it: each with the reason.
-const UNSEEN: [(&str, &str, &str); 5] = [
+const UNSEEN: [(&str, &str, &str); 9] = [
     // Asked for by the admission of owner references that block deletion, inside of another call.
     ("quorate.dev", "etcdclusters/finalizers", "update"),
+    // The same admission checks these when the owner of an existing object changes.
+    ("", "secrets", "delete"),
+    ("", "services", "delete"),
+    ("", "serviceaccounts", "delete"),
+    ("cert-manager.io", "certificates", "delete"),
     // Asked for inside of a patch that applies what is not there yet.
     ("", "services", "create"),
     ("", "serviceaccounts", "create"),

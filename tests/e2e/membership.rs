@@ -1,12 +1,13 @@
 //! More and fewer members, no more volumes than they have, and a cluster that is deleted and made
 //! again.
 
-use k8s_openapi::api::core::v1::ResourceQuota;
+use k8s_openapi::api::core::v1::{ResourceQuota, Secret};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use kube::ResourceExt;
+use kube::api::{DynamicObject, ListParams, Patch, PatchParams};
+use kube::{Api, ResourceExt};
 use serde_json::json;
 
-use super::scenario::scenario;
+use super::scenario::{Scenario, scenario};
 use super::wait::{seconds, until};
 
 #[tokio::test]
@@ -33,6 +34,14 @@ async fn a_deleted_cluster_keeps_its_volumes_and_is_adopted_or_loses_them_as_its
         let before = it.status().await;
         let kept: Vec<_> = it.volumes().await.iter().map(ResourceExt::uid).collect();
         it.writer().pause().await;
+        // Objects without an owner are also left by `kubectl delete --cascade=orphan`, or restored
+        // from a backup of the namespace. The next cluster has to adopt them.
+        let orphaned = Patch::Merge(json!({"metadata": {"ownerReferences": null}}));
+        for (api, object) in supporting_objects(it).await {
+            api.patch(&object.name_any(), &PatchParams::default(), &orphaned)
+                .await
+                .expect("patched");
+        }
         it.delete().await;
         let left: Vec<_> = it.volumes().await.iter().map(ResourceExt::uid).collect();
         assert_eq!(left, kept, "Retain keeps every volume");
@@ -49,8 +58,12 @@ async fn a_deleted_cluster_keeps_its_volumes_and_is_adopted_or_loses_them_as_its
         it.writer().resume().await;
         it.writer().verify(3).await;
 
-        it.patch(json!({"deletionPolicy": "Delete"})).await;
-        it.settles(3, seconds(30)).await;
+        for (policy, owners) in [("Delete", 1), ("Retain", 0), ("Delete", 1)] {
+            it.patch(json!({"deletionPolicy": policy})).await;
+            it.settles(3, seconds(30)).await;
+            let ca = it.api::<Secret>().get("c-ca").await.expect("the CA's Secret");
+            assert_eq!(ca.owner_references().len(), owners, "{policy}");
+        }
         it.writer().pause().await;
         it.delete().await;
         until("the volumes to go", seconds(30), async || match it.volumes().await.len() {
@@ -58,8 +71,26 @@ async fn a_deleted_cluster_keeps_its_volumes_and_is_adopted_or_loses_them_as_its
             left => Err(format!("{left} are left")),
         })
         .await;
+        until("the other objects to go", seconds(60), async || {
+            let left: Vec<_> =
+                supporting_objects(it).await.iter().map(|it| it.1.name_any()).collect();
+            if left.is_empty() { Ok(()) } else { Err(format!("{left:?} are left")) }
+        })
+        .await;
     })
     .await;
+}
+
+/// The Services, service accounts and Secrets of the cluster, each with its API.
+async fn supporting_objects(it: &Scenario) -> Vec<(Api<DynamicObject>, DynamicObject)> {
+    let (mut objects, selector) =
+        (Vec::new(), ListParams::default().labels("quorate.dev/cluster=c"));
+    for kind in ["Service", "ServiceAccount", "Secret"] {
+        let api = it.bed.api("v1", kind, Some(&it.namespace));
+        let listed = api.list(&selector).await.expect("listed");
+        objects.extend(listed.into_iter().map(|object| (api.clone(), object)));
+    }
+    objects
 }
 
 #[tokio::test]

@@ -37,7 +37,9 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{- end -}}
 
 {{/* What the operator may do in a namespace that it looks after: every verb is one that it uses,
-     and no resource is named by a wildcard. */}}
+     and no resource is named by a wildcard. Where the admission plugin
+     OwnerReferencesPermissionEnforcement is on, as in OpenShift, changing the owner of an existing
+     object needs the right to delete it. */}}
 {{- define "quorate.rules" -}}
 - apiGroups: [quorate.dev]
   resources: [etcdclusters]
@@ -61,17 +63,18 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
   resources: [configmaps]
   verbs: [list, create, delete]
 - apiGroups: [""]
-  # Applied, which asks for both; deleted with their cluster, through the owner reference.
+  # Applying needs create and patch. Setting the owner of an existing one needs delete.
   resources: [services, serviceaccounts]
-  verbs: [get, create, patch]
+  verbs: [get, create, patch, delete]
 - apiGroups: [""]
   # Certificates and passwords. Each is read by its name: no list and no watch.
+  # A change of deletionPolicy changes the owner of the CA's Secret, which needs delete.
   resources: [secrets]
-  verbs: [get, create, patch]
+  verbs: [get, create, patch, delete]
 - apiGroups: [cert-manager.io]
-  # Applied, if a cluster names an issuer of cert-manager.
+  # Applied, if a cluster names an issuer of cert-manager. Setting their owner needs delete.
   resources: [certificates]
-  verbs: [create, patch]
+  verbs: [create, patch, delete]
 - apiGroups: [policy]
   # Listed to name a second one, under which no member can be evicted.
   resources: [poddisruptionbudgets]
