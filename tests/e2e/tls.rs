@@ -58,11 +58,12 @@ async fn a_cluster_moves_to_tls_and_back_without_a_failed_write() {
         it.writer().none_failed("the move to TLS").await;
 
         // The volumes say that the members use TLS, and the CA stays with them.
+        it.writer().pause().await;
         it.delete().await;
         it.apply(json!({"replicas": 3, "tls": {}})).await;
         assert_eq!(reaches(it, [Required, Required], "Settled").await.ca, status.ca);
         it.writer().use_tls(true).await;
-        it.writer().mark().await;
+        it.writer().resume().await;
 
         it.patch(json!({"tls": {"client": {"mode": "Preferred"}}})).await;
         reaches(it, [Required, Preferred], "Settled").await;
