@@ -146,8 +146,8 @@ impl Source {
 
 /// Downloads and checks a member's snapshot. Returns its summary, and when it was taken.
 ///
-/// Only the check of the records is paced. Quorate's engine paces the download itself, and the database of an
-/// etcd grows for as long as a snapshot is open.
+/// The download and its checksum are not paced. Quorate's engine paces the download itself, and the
+/// database of an etcd grows for as long as a snapshot is open.
 pub(super) fn download_snapshot(
     client: &Client,
     endpoint: &str,

@@ -51,8 +51,8 @@ pub struct Watch {
 }
 
 impl Client {
-    /// Watches all keys from a revision on. Quorate's engine delays events by some milliseconds while
-    /// it is busy, to send them in batches.
+    /// Watches all keys from a revision on. Quorate's engine delays an event by up to 20 ms after
+    /// an earlier one, to send them in batches.
     ///
     /// # Errors
     ///
