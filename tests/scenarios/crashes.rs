@@ -192,7 +192,7 @@ fn a_start_that_reads_longer_than_the_delay_is_waited_for() {
     assert_eq!(cluster.interrupt_up(Signal::INT), Some(0));
 
     // Nothing is to be replaced for a silence that is as short.
-    cluster.spec.remediation = vec!["unhealthySeconds: 2".to_owned(), "enabled: false".to_owned()];
+    cluster.spec.remediation = vec!["unhealthySeconds: 3".to_owned(), "enabled: false".to_owned()];
     cluster.write_spec();
     cluster.start_up(&[]);
     let took = slowed_until_they_run(&cluster);
@@ -204,34 +204,44 @@ fn a_start_that_reads_longer_than_the_delay_is_waited_for() {
     assert!(!printed.contains("by force"), "a start was ended: {printed}");
 }
 
-/// Gives the nodes a small part of the processor's time for as long as they prepare, and tells how
-/// long the longest did.
+/// Slows down the starts of all nodes, and returns how long the longest one took.
 fn slowed_until_they_run(cluster: &Cluster) -> Duration {
-    let begun = now();
-    let mut took = Duration::ZERO;
+    let homes: Vec<_> = cluster.spec.names().iter().map(|it| cluster.home.node(it)).collect();
+    let took: Option<Vec<_>> = std::thread::scope(|scope| {
+        let starts: Vec<_> = homes.iter().map(|it| scope.spawn(|| slow_down_start(it))).collect();
+        starts.into_iter().map(|it| it.join().expect("the thread does not panic")).collect()
+    });
+    let longest = took.and_then(|it| it.into_iter().max());
+    longest.unwrap_or_else(|| panic!("the nodes do not run: {}", cluster.printed()))
+}
+
+/// Pauses a starting node for each MiB that it has read, like a slow disk. Returns how long the
+/// start took, or `None` if it does not end.
+///
+/// The node is paused only after it has made progress. With pauses by the clock, a busy machine may
+/// give it no processor in between, and the start then really hangs.
+fn slow_down_start(home: &Path) -> Option<Duration> {
+    const PAUSE_PER_MIB: Duration = Duration::from_millis(50);
+    const MAX_PAUSE: Duration = Duration::from_millis(300);
+    let (begun, mut read_before) = (now(), 0);
     while begun.elapsed() < SOON {
-        let nodes = cluster.spec.names().into_iter().map(|it| cluster.home.node(&it));
-        let states = nodes.filter_map(|it| fs::read(it.join("state.json")).ok());
-        let states = states.filter_map(|it| serde_json::from_slice::<serde_json::Value>(&it).ok());
-        let phases: Vec<_> =
-            states.map(|it| (it["phase"].clone(), it["wrapper"].clone())).collect();
-        if phases.len() == 3 && phases.iter().all(|it| it.0 == "running") {
-            return took;
+        let state = fs::read(home.join("state.json")).unwrap_or_default();
+        let state: serde_json::Value = serde_json::from_slice(&state).unwrap_or_default();
+        if state["phase"] == "running" {
+            return Some(begun.elapsed());
         }
-        let prepare = phases.iter().filter(|it| it.0 == "preparing");
-        let pids = prepare.filter_map(|it| i32::try_from(it.1["pid"].as_i64()?).ok());
-        let slowed: Vec<_> = pids.filter_map(Process::of).collect();
-        for it in &slowed {
-            it.signal(Signal::STOP);
+        let pid = state["wrapper"]["pid"].as_i64().filter(|_| state["phase"] == "preparing");
+        if let Some(node) = pid.and_then(|it| Process::of(it.try_into().ok()?))
+            && let Some(read) = node.read_mib().filter(|it| *it > read_before)
+        {
+            node.signal(Signal::STOP);
+            sleep(MAX_PAUSE.min(PAUSE_PER_MIB * (read - read_before)));
+            node.signal(Signal::CONT);
+            read_before = read;
         }
-        sleep(Duration::from_millis(96));
-        for it in &slowed {
-            it.signal(Signal::CONT);
-        }
-        sleep(Duration::from_millis(4));
-        took = begun.elapsed();
+        sleep(Duration::from_millis(2));
     }
-    panic!("the nodes do not run: {}", cluster.printed());
+    None
 }
 
 /// Founding is interrupted right after the first, then after the second node was started, and
