@@ -142,6 +142,12 @@ struct StatePageWatcher {
 }
 
 impl StatePageWatcher {
+    /// The pages, unless one of them has changed or could not be read. A page that hangs is noticed
+    /// only when its long poll times out, after about 20 s.
+    fn unchanged_pages(&self) -> Option<&StatePages> {
+        (!self.task.is_finished()).then_some(&self.state_pages)
+    }
+
     /// Keeps the present watcher if it still waits for a change of the same pages, and starts a new
     /// one otherwise.
     fn continue_or_start(
@@ -151,7 +157,7 @@ impl StatePageWatcher {
         context: &Arc<Context>,
     ) -> StatePageWatcher {
         if let Some(state_page_watcher) =
-            state_page_watcher.filter(|it| it.state_pages == *state_pages && !it.task.is_finished())
+            state_page_watcher.filter(|it| it.unchanged_pages() == Some(state_pages))
         {
             return state_page_watcher;
         }
@@ -335,7 +341,8 @@ async fn reconcile(object: Arc<ClusterObject>, context: Arc<Context>) -> Result<
     let is_as_read = executor.object().resource_version() == object.resource_version();
     let may_reuse_objects = was_done && !has_changed && is_as_read;
     let begun = Clock.monotonic();
-    let result = run_turn(executor, &context, may_reuse_objects).await;
+    let unchanged_pages = state_page_watcher.as_ref().and_then(StatePageWatcher::unchanged_pages);
+    let result = run_turn(executor, &context, may_reuse_objects, unchanged_pages).await;
     let turn = result.as_ref().map(|taken| taken.as_ref().map(|it| &it.turn));
     context.metrics.record_turn(&key, Clock.monotonic().since(begun), turn);
     let lasting_failure =
@@ -385,15 +392,16 @@ fn is_done(turn: &Turn) -> bool {
 }
 
 /// Takes one turn, and reports problems as events; `None` if the resource is gone. With
-/// `may_reuse_objects` it first takes a turn that asks only the members and reads nothing from the
-/// API server. If that finds a change, a full turn follows.
+/// `may_reuse_objects` it first takes a turn that asks only the members: it reads nothing from the
+/// API server, and does not read `unchanged_pages` again. If that finds a change, a full turn
+/// follows.
 async fn run_turn(
     executor: &mut PodExecutor,
     context: &Context,
     may_reuse_objects: bool,
+    unchanged_pages: Option<&StatePages>,
 ) -> Result<Option<TakenTurn>, TurnError> {
-    if may_reuse_objects {
-        let input = executor.read_members().await?;
+    if may_reuse_objects && let Some(input) = executor.read_members(unchanged_pages).await? {
         let turn = executor.take_turn(&input).await?;
         if is_done(&turn) {
             return Ok(Some(TakenTurn { turn, state_pages: input.into_state_pages() }));

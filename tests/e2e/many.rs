@@ -51,9 +51,13 @@ async fn ten_clusters_at_once_become_ready_and_then_cost_nothing() {
             assert!(written.is_empty(), "a quiet cluster costs no write: {written:#?}");
         }
         println!(
-            "  operator with ten clusters: {memory:.0} MiB (< 40), {:.1} % of a core (< 1)",
+            "  operator with ten clusters: {memory:.0} MiB (< 40), {:.2} % of a core (< 1)",
             cores * 100.0
         );
+        // A debug build is larger and slower, so the limits do not apply to it.
+        if variable("QUORATE_E2E_PROFILE").is_some_and(|it| it == "release") {
+            assert!(memory < 40.0 && cores < 0.01, "the idle operator costs too much");
+        }
         assert!(written.abs() < 0.5, "a quiet cluster costs no write");
     })
     .await;

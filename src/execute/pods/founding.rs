@@ -18,7 +18,7 @@ use super::observe::is_termination_overdue;
 use super::raw_observation::RawObservation;
 use super::status::NodePlace;
 use super::turn::TurnPlan;
-use super::{PodExecutor, PodsError, interpret, raw_observation};
+use super::{PodExecutor, PodsError, interpret, raw_observation, state_pages};
 use crate::clock::Clock;
 use crate::cluster::spec::{SpecError, Storage, quantity_bytes};
 use crate::cluster::{Founding, FoundingId, NodeName, NodePhase, Process, Timestamp};
@@ -316,7 +316,7 @@ pub(super) async fn refusal_to_stop_founding_node(
     now: Timestamp,
 ) -> Option<Outcome> {
     let report = match raw_observation::pod_address(pod) {
-        Some(address) => raw_observation::read_report(&address).await,
+        Some(address) => state_pages::read_report(&address).await,
         None => None,
     };
     match interpret::pod_state(Some(pod), report.as_ref(), None, now).process {

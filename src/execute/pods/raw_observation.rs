@@ -7,26 +7,21 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::future::join_all;
-use hyper::header::ETAG;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use kube::ResourceExt;
 use kube::api::{Api, ListParams};
 
 use super::interpret::{self, PodState};
-use super::naming::{NODE_LABEL, STATE_PORT};
+use super::naming::NODE_LABEL;
 use super::tls::CLIENT_TLS_ANNOTATION;
 use super::{PodExecutor, PodsError, StatePages, with_retries};
-use crate::client::{Status, peer};
+use crate::client::Status;
 use crate::clock::Clock;
 use crate::cluster::tls::with_scheme;
 use crate::cluster::{MemberList, NodeName, NodeReport, Process, ReadResult, Timestamp};
 use crate::execute::membership::{authorization_refusal, read_member_list};
-
-/// How long a node may take to return its state page.
-pub(super) const STATE_PAGE_TIMEOUT: Duration = Duration::from_millis(800);
 
 /// The age after which pods and claims are read again, even if no watch has reported a change.
 const MAX_API_OBJECTS_AGE_MS: u64 = 30_000;
@@ -123,14 +118,15 @@ impl PodExecutor {
     /// Reads all that one turn needs.
     pub(super) async fn read_raw_observation(&mut self) -> Result<RawObservation, PodsError> {
         let objects = self.read_api_objects().await?;
-        self.read_raw_observation_with(objects).await
+        self.read_raw_observation_with(objects, None).await
     }
 
-    /// The same with pods and claims that were read before: reads only what a turn needs beside
-    /// them.
+    /// Reads what a turn needs beside the given pods and claims. With `unchanged_pages`, the state
+    /// pages are not read again.
     pub(super) async fn read_raw_observation_with(
         &self,
         ApiObjects { pods, claims, .. }: ApiObjects,
+        unchanged_pages: Option<&StatePages>,
     ) -> Result<RawObservation, PodsError> {
         let addresses: BTreeMap<NodeName, String> = self
             .status()
@@ -138,8 +134,12 @@ impl PodExecutor {
             .iter()
             .filter_map(|(node, place)| Some((node.clone(), pod_address(pods.get(&place.pod)?)?)))
             .collect();
-        let (reports, pages) = read_reports(&addresses).await;
-        let state_pages = (pages.len() == self.status().places.len()).then_some(StatePages(pages));
+        let pages = match unchanged_pages {
+            Some(pages) => pages.clone(),
+            None => StatePages::read(&addresses).await,
+        };
+        let reports = pages.reports();
+        let state_pages = Some(pages).filter(|it| it.cover_all_nodes(self.status().places.len()));
         let now = Clock.now();
         let pod_states: BTreeMap<_, _> = self
             .status()
@@ -321,40 +321,6 @@ pub(super) fn client_port(pod: &Pod) -> Option<i32> {
     let containers = pod.spec.iter().flat_map(|s| &s.containers);
     let ports = containers.flat_map(|c| c.ports.iter().flatten());
     ports.into_iter().find(|p| p.name.as_deref() == Some("client")).map(|p| p.container_port)
-}
-
-/// Reads the state page of each node. Also returns the URL and the ETag of each page that has an
-/// ETag, which shows that the node supports waiting for a change.
-async fn read_reports(
-    addresses: &BTreeMap<NodeName, String>,
-) -> (BTreeMap<NodeName, NodeReport>, Vec<(String, String)>) {
-    let calls = addresses.iter().map(|(node, address)| async move {
-        let url = state_page_url(address);
-        let (report, etag) = read_report_with_etag(&url).await?;
-        Some((node.clone(), report, etag.map(|etag| (url, etag))))
-    });
-    let (mut reports, mut pages) = (BTreeMap::new(), Vec::new());
-    for (node, report, etag) in join_all(calls).await.into_iter().flatten() {
-        reports.insert(node, report);
-        pages.extend(etag);
-    }
-    (reports, pages)
-}
-
-fn state_page_url(address: &str) -> String {
-    format!("http://{address}:{STATE_PORT}/state")
-}
-
-/// Reads the state page of one node; `None` if it does not answer.
-pub(super) async fn read_report(address: &str) -> Option<NodeReport> {
-    Some(read_report_with_etag(&state_page_url(address)).await?.0)
-}
-
-/// Reads a state page with its ETag, if it has one.
-async fn read_report_with_etag(url: &str) -> Option<(NodeReport, Option<String>)> {
-    let answer = peer::http_get(url, STATE_PAGE_TIMEOUT).await.ok()?;
-    let etag = answer.headers.get(ETAG).and_then(|it| it.to_str().ok().map(ToOwned::to_owned));
-    Some((serde_json::from_slice(&answer.body).ok()?, etag))
 }
 
 fn is_forbidden(error: &kube::Error) -> bool {

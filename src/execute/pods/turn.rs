@@ -61,22 +61,28 @@ impl PodExecutor {
         self.prepare_input(raw, false).await
     }
 
-    /// The same as [`PodExecutor::read_cluster`], but if the pods and claims were read a short time
-    /// ago, only the members are asked. This is for a caller whose watches have reported no change
-    /// since. A turn on such an input changes nothing: its outcome is [`Outcome::NotNow`] unless
-    /// the cluster is as wanted and its status says so.
+    /// The same as [`PodExecutor::read_cluster`], but asks only the members, and reuses the pods and
+    /// claims of an earlier turn. This is for a caller whose watches have reported no change since.
+    /// Returns `None` if it is time to read from the API server again. A turn on such an input
+    /// changes nothing: its outcome is [`Outcome::NotNow`] unless the cluster is as wanted and its
+    /// status says so.
+    ///
+    /// `unchanged_pages` are the state pages of the last turn, if the caller has been waiting for a
+    /// change on them ever since. They are then not read again, which saves a connection per node.
     ///
     /// # Errors
     ///
     /// As [`PodExecutor::read_cluster`].
-    pub async fn read_members(&mut self) -> Result<TurnInput, PodsError> {
+    pub async fn read_members(
+        &mut self,
+        unchanged_pages: Option<&StatePages>,
+    ) -> Result<Option<TurnInput>, PodsError> {
         let is_quiet = self.tls.certificates.are_settled()
             && !self.is_auth_due()
             && !self.is_backup_job_missing();
-        let objects = self.recent_api_objects().filter(|_| is_quiet);
-        let Some(objects) = objects else { return self.read_cluster().await };
-        let raw = self.read_raw_observation_with(objects).await?;
-        self.prepare_input(raw, true).await
+        let Some(objects) = self.recent_api_objects().filter(|_| is_quiet) else { return Ok(None) };
+        let raw = self.read_raw_observation_with(objects, unchanged_pages).await?;
+        self.prepare_input(raw, true).await.map(Some)
     }
 
     /// Restores a lost record from the volume claims, chooses the places, and resolves the spec
