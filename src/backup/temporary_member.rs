@@ -103,8 +103,8 @@ impl TemporaryMember {
     /// The member fails, or a file cannot be written.
     pub fn save_snapshot(self, scratch: &Scratch, output: &File, bump: u64) -> Result<i64> {
         let mut file = scratch.file()?;
-        // This member has no clients, so there is no reason to pause.
-        let mut pacer = Pacer::new(0.0, || 0);
+        // This member has no clients.
+        let mut pacer = Pacer::without_pauses();
         let (summary, _) = download_snapshot(&self.client, &self.endpoint, &mut file, &mut pacer)?;
         drop(self);
         let leases = |_: AppendRecord<'_>| Ok::<_, BackupError>(summary.leases.clone());

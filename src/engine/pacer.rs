@@ -27,6 +27,13 @@ pub struct Pacer<F> {
     resumed_at: Moment,
 }
 
+impl Pacer<fn() -> i64> {
+    /// A pacer that never pauses, for work beside which no client writes.
+    pub fn without_pauses() -> Self {
+        Pacer::new(0.0, || 0)
+    }
+}
+
 impl<F: Fn() -> i64> Pacer<F> {
     /// A pacer for work that begins now. A pause is at most `max_pause_factor` times as long as the
     /// work before it.
