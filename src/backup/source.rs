@@ -36,7 +36,12 @@ pub enum Endpoints {
 }
 
 impl Endpoints {
-    fn read(&self) -> Result<Vec<String>> {
+    /// The present URLs.
+    ///
+    /// # Errors
+    ///
+    /// The file cannot be read.
+    pub fn read(&self) -> Result<Vec<String>> {
         let path = match self {
             Endpoints::Fixed(urls) => return Ok(urls.clone()),
             Endpoints::File(path) => path,

@@ -7,7 +7,8 @@ use age::secrecy::ExposeSecret;
 use serde_json::Value;
 
 use crate::support::cluster::{Cluster, SOON, verify_at};
-use crate::support::process::kill_all_of;
+use crate::support::process::{Ran, kill_all_of};
+use crate::support::up::QUORATE;
 use crate::support::wait::eventually;
 use crate::support::wire;
 use crate::support::writer::{PREFIX, Written};
@@ -110,6 +111,17 @@ fn backups_give_a_new_cluster_at_a_revision_and_bring_back_one_that_has_lost_all
     copy.verify_all(&written);
     assert_ne!(copy.answered().cluster, id);
     assert_eq!(wire::status(&copy.endpoints()[0]).unwrap().revision, revision);
+    // Keys that are meant for the copy must not be written to the cluster of the home.
+    let put_with_variable = |endpoints: Vec<String>| {
+        let home = cluster.home.path();
+        let get =
+            ["backup", "get", "--prefix", "/none/", "--put", "--home", home.to_str().unwrap()];
+        Ran::with_env(QUORATE, &get, &[("ETCDCTL_ENDPOINTS", &endpoints.join(","))])
+    };
+    let refused = put_with_variable(copy.endpoints());
+    assert!(refused.code == Some(2) && refused.stderr.contains("unset the"), "{refused:#?}");
+    let accepted = put_with_variable(cluster.endpoints());
+    assert!(accepted.stderr.contains("no such key existed"), "{accepted:#?}");
     drop(copy);
 
     assert_eq!(cluster.quorate(&["recover", "--from-backup", "--yes"]).code, Some(2));

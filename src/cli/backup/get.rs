@@ -35,7 +35,7 @@ pub(super) struct Args {
     at: Point,
     /// Write the keys to the cluster at --endpoints instead of printing them
     #[arg(long)]
-    put: bool,
+    pub(super) put: bool,
     /// Also write the keys that have another value now
     #[arg(long, requires = "put")]
     overwrite: bool,
@@ -119,7 +119,7 @@ fn put_keys(
     overwrites: bool,
     bar: &ProgressBar,
 ) -> anyhow::Result<ExitCode> {
-    let (total, endpoint) = (keys.len(), &source.best_member()?.0);
+    let (total, (endpoint, status)) = (keys.len(), &source.best_member()?);
     let put = |kv: anyhow::Result<KeyValue>| async move {
         let kv = kv?;
         let outcome = put_key(source.client(), endpoint, &kv, overwrites).await?;
@@ -141,7 +141,11 @@ fn put_keys(
         bar.set_message(format!("wrote {written} of {total} keys"));
     }
     bar.finish_and_clear();
-    println!("Wrote {written} of {total} keys as of revision {revision} (unchanged: {unchanged}).");
+    println!(
+        "Wrote {written} of {total} keys as of revision {revision} to cluster {} at {endpoint} \
+         (unchanged: {unchanged}).",
+        status.cluster
+    );
     if different > 0 {
         println!("Left out with another value now: {different}. To write them, add --overwrite.");
     }

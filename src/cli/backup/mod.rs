@@ -72,7 +72,8 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         Command::Child { .. } => None,
     };
     if let Some(home) = store.and_then(args::StoreArgs::home_with_store) {
-        return Err(from_home::run_again_with_spec(home));
+        let writes_keys = matches!(&*args.command, Command::Get(get::Args { put: true, .. }));
+        return Err(from_home::run_again_with_spec(home, writes_keys));
     }
     run_blocking(|| match *args.command {
         Command::Run(args) => run::run(args),

@@ -83,8 +83,13 @@ impl ClusterHome {
         let text = |path: PathBuf| path.to_string_lossy().into_owned();
         let tls = self.read_status::<TlsStatus>()?.filter(TlsStatus::uses_tls);
         let certificates = tls.map(|_| text(self.bundle_dir(&BundleName::Root)));
-        let endpoints = text(self.dir().join(ENDPOINTS_FILE));
+        let endpoints = text(self.backup_endpoints_file());
         Ok(CommandLine::backup_job(backup, &endpoints, certificates.as_deref()))
+    }
+
+    /// The file from which the backup job reads the client URLs of the members.
+    pub fn backup_endpoints_file(&self) -> PathBuf {
+        self.dir().join(ENDPOINTS_FILE)
     }
 
     fn backup_log(&self) -> PathBuf {
@@ -210,8 +215,7 @@ impl LocalExecutor {
 
     fn write_backup_endpoints(&self, urls: &[String]) -> Result<(), LocalError> {
         let text = urls.join("\n") + "\n";
-        if std::fs::read(self.home.dir().join(ENDPOINTS_FILE)).ok().as_deref()
-            != Some(text.as_bytes())
+        if std::fs::read(self.home.backup_endpoints_file()).ok().as_deref() != Some(text.as_bytes())
         {
             self.home.write_text(ENDPOINTS_FILE, &text)?;
         }
