@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! watch ──> collector ── batches ──> uploader ──> segments, head, claim
-//! snapshot ──> scheduled ──> fulls, retention, drills
+//! snapshot ──> scheduled ──> fulls, retention, drills, listing check
 //! ```
 //!
 //! The collector, the uploader, the fulls and the drills each have a thread, so none of them delays
@@ -11,6 +11,7 @@
 mod claim;
 mod collector;
 mod connection;
+mod listing_check;
 mod scheduled;
 mod session;
 mod state;

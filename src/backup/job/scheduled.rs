@@ -7,6 +7,7 @@ use std::fs::File;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use super::listing_check::ListingCheck;
 use super::session::Session;
 use super::{Activity, FullState, POLL_PERIOD, RETRY_PAUSE};
 use crate::backup::archive::{Content, Object};
@@ -28,10 +29,17 @@ const MAX_REPORT_ENTRIES: usize = 20;
 const DELETIONS_PER_REQUEST: usize = 1000;
 
 pub(super) fn take_fulls(session: &Session) {
+    let (mut listing_check, mut is_retention_due) = (ListingCheck::new(session), false);
     repeat(session, Activity::Full, MAX_FULL_PAUSE, || {
+        listing_check.run_if_due();
         if let Some(reason) = reason_for_full(session) {
             tracing::info!("taking a full, because {reason}");
             take_full(session)?;
+            is_retention_due = true;
+        }
+        // A drill holds the lock, so that its objects stay. The retention then follows the drill.
+        if is_retention_due && let Some(_lock) = session.objects_lock.try_lock() {
+            is_retention_due = false;
             session.job.report(Activity::Retention, delete_expired(session).err().as_ref());
         }
         Ok(())
@@ -48,7 +56,7 @@ fn repeat(
     session: &Session,
     activity: Activity,
     max_pause: Duration,
-    work: impl Fn() -> Result<()>,
+    mut work: impl FnMut() -> Result<()>,
 ) {
     let (job, mut pause, mut next_at) = (&session.job, RETRY_PAUSE, Clock.monotonic());
     while !session.is_over() {
@@ -80,7 +88,7 @@ fn reason_for_full(session: &Session) -> Option<&'static str> {
         ),
         (auth != head.position.auth, "users or roles have changed"),
         (recipients != job.archive.keys.fingerprint(), "the encryption keys have changed"),
-        (session.is_full_requested.load(Ordering::SeqCst), "the drill has failed"),
+        (session.is_full_requested.load(Ordering::SeqCst), "the last backup is not usable"),
         (is_due(&job.options.full_schedule, last.time), "it is scheduled"),
     ];
     reasons.into_iter().find_map(|(applies, reason)| applies.then_some(reason))
@@ -128,8 +136,6 @@ fn download_full(session: &Session, pacer: &mut Pacer<impl Fn() -> i64>) -> Resu
 /// The names are built from the session's timeline, so nothing else in the store can be reached.
 fn delete_expired(session: &Session) -> Result<()> {
     let (archive, options) = (&session.job.archive, &session.job.options);
-    // During a drill, this is left to the next full.
-    let Some(_lock) = session.objects_lock.try_lock() else { return Ok(()) };
     let drilled = session.head.lock().drilled_full.filter(|_| options.drill_schedule.is_some());
     let expired =
         archive.catalog(session.timeline)?.expired(options.retention, drilled, Clock.now());

@@ -31,7 +31,7 @@ pub(super) struct Session {
     pub(super) queue: Mutex<VecDeque<Arc<Batch>>>,
     /// A full waits for the head to be complete until this time.
     pub(super) awaited_time: Mutex<Option<Timestamp>>,
-    /// Whether a drill could not prove the latest state.
+    /// Whether a drill could not prove the latest state, or objects that it needs are gone.
     pub(super) is_full_requested: AtomicBool,
     /// Is held by a drill, so that none of its objects expire, and by the retention.
     pub(super) objects_lock: Mutex<()>,
