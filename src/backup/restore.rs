@@ -15,8 +15,9 @@ use crate::engine::snapshot_file::{MAX_REVISION, merge, read_records};
 /// The TTL of a lease that was gone before the job could ask for it. Without a lease, its keys
 /// would never expire.
 const UNKNOWN_LEASE_TTL_SECONDS: i64 = 60;
-/// A state that may be older than asked for by more than this gets a warning.
-const TIME_TOLERANCE_MILLIS: u64 = 2000;
+/// A running job confirms twice a second that it has all changes. If it has not for longer than this,
+/// it was interrupted or lagged, and a time in between gets a warning.
+const MAX_UNCONFIRMED_MILLIS: u64 = 2000;
 
 /// A point in the history of a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -145,13 +146,17 @@ impl Reader<'_> {
         let last = earlier.map(|it| (it.revision, it.time)).max();
         let (mut revision, mut known_until) =
             last.ok_or_else(|| self.unavailable(&format_time(time)))?;
+        let mut next_received_at = None;
         if let Some(next) = self.catalog.segments_after(revision).next() {
-            let mut is_past = false;
             self.read_changes(&[*next], revision, |record, change| {
-                if !is_past && change.received_at <= time.0 {
-                    (revision, known_until) = (record.revision.main, Timestamp(change.received_at));
-                } else if !std::mem::replace(&mut is_past, true) {
-                    known_until = known_until.max(Timestamp(change.not_before));
+                if next_received_at.is_some() {
+                    return Ok(());
+                }
+                known_until = Timestamp(change.not_before);
+                if change.received_at <= time.0 {
+                    revision = record.revision.main;
+                } else {
+                    next_received_at = Some(Timestamp(change.received_at));
                 }
                 Ok(())
             })?;
@@ -162,7 +167,9 @@ impl Reader<'_> {
         {
             known_until = known_until.max(range.until);
         }
-        if time.since(known_until) > TIME_TOLERANCE_MILLIS {
+        let was_job_following =
+            next_received_at.is_some_and(|it| it.since(known_until) <= MAX_UNCONFIRMED_MILLIS);
+        if time > known_until && !was_job_following {
             let (known_until, time) = (format_time(known_until), format_time(time));
             warnings.push(format!(
                 "this is the state of {known_until}; the backups do not show what changed from \

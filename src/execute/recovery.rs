@@ -156,7 +156,10 @@ impl RecoveryChoice {
     ) -> Result<SnapshotOrigin, String> {
         let find = |name: &NodeName| {
             let node = lost.nodes.iter().find(|it| it.node == *name);
-            node.ok_or_else(|| format!("there is no node {name}; name one from the table"))
+            node.ok_or_else(|| {
+                let names: Vec<_> = lost.nodes.iter().map(|it| it.node.to_string()).collect();
+                format!("there is no node {name}; name one of {}", names.join(", "))
+            })
         };
         let backups = name_of_backups(lost.nodes.iter().map(|it| &it.node));
         let mut nodes = self.lost.iter().filter(|it| **it != backups);

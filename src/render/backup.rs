@@ -130,7 +130,7 @@ pub fn with_field_names(message: &str, is_kubernetes: bool) -> String {
         ("--identity-file", format!("identity{kind}")),
         ("--recipient", "encryption.recipients".to_owned()),
         ("--cluster-id", "from.cluster".to_owned()),
-        ("--timeline", "timeline".to_owned()),
+        ("--timeline", "from.timeline".to_owned()),
         ("'--at <WHEN>'", "`at`".to_owned()),
         ("--at ", "`at` ".to_owned()),
         (" at --endpoints", String::new()),

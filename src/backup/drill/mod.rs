@@ -186,6 +186,10 @@ fn live_hash(source: &Source, catalog: &Catalog, revision: i64) -> Result<(Membe
         (catalog.fulls.last().map(|it| it.content), source.healthy_members()?);
     members.sort_by_key(|(_, it)| origin == Some(Content::Full(it.member)));
     let (endpoint, status) = &members[0];
+    if status.cluster != catalog.timeline.cluster {
+        let cluster = status.cluster;
+        return Err(BackupError::Cluster(format!("{endpoint} is of another cluster, {cluster}")));
+    }
     // etcd 3.4 hashes its compacted revision only if it is asked for the current one.
     if status.revision == revision {
         let hash = block_on(source.scan_client.hash_kv(endpoint, 0))?;

@@ -226,7 +226,9 @@ impl TimelineArgs {
         }
         if catalogs.len() > 1 {
             let describe = |it: &Catalog| {
-                format!("{} (to revision {})", it.timeline.number, it.last_revision())
+                let first = it.ranges().first().map(|it| format!("from {} ", it.first_revision));
+                let (first, last) = (first.unwrap_or_default(), it.last_revision());
+                format!("{} (revisions {first}to {last})", it.timeline.number)
             };
             bail!(BadInput(format!(
                 "the cluster has the timelines {}; choose one with --timeline, or give --at with \

@@ -34,7 +34,7 @@ pub(super) struct Args {
 pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let (archive, _scratch) = args.store.open(&[])?;
     run_interruptibly(move |bar| {
-        let mut has_found = false;
+        let (mut has_found, mut is_complete) = (false, true);
         for catalog in args.timelines.of_one_cluster(&archive)? {
             let (timeline, mut warnings) = (catalog.timeline.number, catalog.problems());
             warnings.extend(catalog.ranges().windows(2).map(|it| {
@@ -44,6 +44,7 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
                 )
             }));
             print_warnings(bar, &warnings);
+            is_complete &= warnings.is_empty();
             let reader = Reader { archive: &archive, catalog, progress: &|it| bar.set_message(it) };
             reader.read_history(|record, time| {
                 if args.keys.matches(&record.kv.key) {
@@ -52,6 +53,10 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
                 }
             })?;
         }
+        ensure!(
+            has_found || is_complete,
+            "the intact backups have no such key; it may be in what the warnings name"
+        );
         ensure!(has_found, "the backups have no such key; for the beginning of keys, add --prefix");
         Ok(ExitCode::SUCCESS)
     })

@@ -14,7 +14,7 @@ use crate::cli::status::OutputFormat;
 /// Show the backups in a store, and what can be restored from them
 ///
 /// Needs no key and no cluster. It looks only at names and sizes; `quorate backup verify` checks
-/// the content. The exit code is 3 if something is damaged or missing.
+/// the content. The exit code is 3 if something is damaged or missing, or if there is no backup.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
     /// The output format
@@ -51,7 +51,7 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
         problems: it.problems(),
     };
     let listings: Vec<_> = catalogs.iter().map(to_listing).collect();
-    let is_intact = listings.iter().all(|it| it.problems.is_empty());
+    let is_intact = !listings.is_empty() && listings.iter().all(|it| it.problems.is_empty());
     let code = if is_intact { ExitCode::SUCCESS } else { ExitCode::from(EXIT_DEGRADED) };
     if args.output.print_unless_table(&listings)? {
         return Ok(code);

@@ -2,6 +2,8 @@
 
 use std::fs;
 
+use quorate::backup::format_time;
+use quorate::clock::Clock;
 use quorate::proto::etcdserverpb::request_op::Request;
 use quorate::proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
 use rustix::process::Signal;
@@ -128,7 +130,7 @@ async fn another_history_under_the_same_id_neither_joins_nor_deletes_the_former_
     job.wait_until(|it| {
         backups.objects(it, "log") == [note.clone()] && backups.objects(it, "full").len() == 1
     });
-    backups.expect("export out.db", 2, "choose one with --timeline");
+    backups.expect("export out.db", 2, "timelines 1 (revisions from 1 to 3), 2 (revisions from");
     backups.run("export out.db --timeline=2");
 
     // A restore to the very same keys and revision, while the job runs.
@@ -185,6 +187,52 @@ async fn a_drill_names_a_damaged_object_and_what_is_still_good() {
     fs::write(backups.path("store/abc/1/head.json"), r#"{"format": 2}"#).unwrap();
     backups.expect("list", 2, "has format 2");
     assert!(!backups.path("out.db").exists());
+}
+
+#[tokio::test]
+async fn objects_that_are_deleted_under_the_job_are_reported_and_replaced_by_a_full() {
+    let (live, backups) = (Member::started(Engine::Quorate).await, Backups::new());
+    backups.expect("list", 3, "No backups were found");
+    let job = backups.start(&live, QUIET);
+    job.wait_for(1, 1);
+    for (folder, words) in [("log", "after revision 1 is missing"), ("full", "with revision 2 is")]
+    {
+        let last = put(&live, "a", folder).await;
+        let state = job.wait_for(1, last);
+        for object in backups.objects(&state, folder) {
+            fs::remove_file(object).unwrap();
+        }
+        job.wait_until(|it| it.last_gap.as_ref().is_some_and(|it| it.reason.contains(words)));
+        let state =
+            job.wait_until(|it| it.ready && it.last_full.is_some_and(|it| it.revision == last));
+        assert_eq!(state.restorable_revision, last);
+        assert_eq!(backups.run("get a"), format!("a\n{folder}\n"));
+    }
+    backups.assert_equal_to(&live);
+}
+
+#[tokio::test]
+async fn backups_expire_although_each_full_meets_a_drill() {
+    let (live, backups) = (Member::started(Engine::Quorate).await, Backups::new());
+    let together = ["--full-schedule=*/3 * * * * *", "--drill-schedule=*/3 * * * * *"];
+    let job = backups.start(&live, &[&together[..], &["--keep-days=0", "--keep-fulls=1"]].concat());
+    let first = backups.objects(&job.wait_for(1, 1), "full").remove(0);
+    job.wait_until(|_| !first.exists());
+}
+
+#[tokio::test]
+async fn a_time_right_after_the_job_has_ended_gets_a_warning() {
+    let (live, backups) = (Member::started(Engine::Quorate).await, Backups::new());
+    let job = backups.start(&live, QUIET);
+    job.wait_for(1, put(&live, "a", "old").await);
+    job.stop();
+    let last = put(&live, "a", "new").await;
+    let get = format!("get a --at={}", format_time(Clock.now()));
+    backups.expect(&get, 0, "a\nold\nwarning: this is the state of");
+    // The next job fetches the change, but cannot tell when it was made.
+    std::thread::sleep(std::time::Duration::from_secs(2));
+    backups.start(&live, QUIET).wait_for(1, last);
+    backups.expect(&get, 0, "a\nold\nwarning: this is the state of");
 }
 
 #[tokio::test]
