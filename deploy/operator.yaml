@@ -1,7 +1,7 @@
 # The Quorate operator in one file: kubectl apply -f deploy/operator.yaml
 # Generated from charts/quorate by scripts/generate-deploy.sh; do not edit.
-# inputs: sha256 0eeabaa544d8e24db3b0e13e367a8b1d103301711b778b9ff72b505acb80b046
-# content: sha256 bd15aa5de29e62850eb93f7a69aadb1d4caabaeeb53cdfc276975d9095948233
+# inputs: sha256 8a8ba07e9bb2cb91be3f11d4933eaabf628095d7716a3ea34656b15a8738a359
+# content: sha256 50173cea6cc85b115754f4bce59efa817fb16eb2aa352cd12ed306725d7ba556
 apiVersion: v1
 kind: Namespace
 metadata:
@@ -237,7 +237,7 @@ spec:
                     description: 'The keys of age to which the backups are encrypted. Default: they are only compressed.'
                     properties:
                       identityFile:
-                        description: The absolute path of such a file. Not on Kubernetes.
+                        description: The absolute path of a file of `age-keygen`. Its first key encrypts, and all decrypt. Not on Kubernetes.
                         maxLength: 4096
                         minLength: 1
                         type: string
@@ -312,7 +312,7 @@ spec:
                             pattern: ^[-._A-Za-z0-9]+$
                             type: string
                           caFile:
-                            description: The absolute path of a file with such CAs. Not on Kubernetes.
+                            description: The absolute path of a file with the CAs that verify the server. Not on Kubernetes.
                             maxLength: 4096
                             minLength: 1
                             type: string
@@ -366,7 +366,7 @@ spec:
                             pattern: ^[-._A-Za-z0-9]+$
                             type: string
                           caFile:
-                            description: The absolute path of a file with such CAs. Not on Kubernetes.
+                            description: The absolute path of a file with the CAs that verify the server. Not on Kubernetes.
                             maxLength: 4096
                             minLength: 1
                             type: string
@@ -425,7 +425,7 @@ spec:
                             pattern: ^[-._A-Za-z0-9]+$
                             type: string
                           caFile:
-                            description: The absolute path of a file with such CAs. Not on Kubernetes.
+                            description: The absolute path of a file with the CAs that verify the server. Not on Kubernetes.
                             maxLength: 4096
                             minLength: 1
                             type: string
@@ -920,13 +920,13 @@ spec:
                     description: Where the backups are.
                     properties:
                       cluster:
-                        description: 'The ID of that cluster, in quotes. Default: the only one in the store.'
+                        description: 'The ID of the cluster that was backed up, in quotes. Default: the only one in the store.'
                         maxLength: 16
                         minLength: 1
                         pattern: ^[0-9a-fA-F]+$
                         type: string
                       identityFile:
-                        description: The absolute path of such a file. Not on Kubernetes.
+                        description: The absolute path of the file of `age-keygen` that decrypts the backups. Not on Kubernetes.
                         maxLength: 4096
                         minLength: 1
                         type: string
@@ -948,7 +948,7 @@ spec:
                                 pattern: ^[-._A-Za-z0-9]+$
                                 type: string
                               caFile:
-                                description: The absolute path of a file with such CAs. Not on Kubernetes.
+                                description: The absolute path of a file with the CAs that verify the server. Not on Kubernetes.
                                 maxLength: 4096
                                 minLength: 1
                                 type: string
@@ -1002,7 +1002,7 @@ spec:
                                 pattern: ^[-._A-Za-z0-9]+$
                                 type: string
                               caFile:
-                                description: The absolute path of a file with such CAs. Not on Kubernetes.
+                                description: The absolute path of a file with the CAs that verify the server. Not on Kubernetes.
                                 maxLength: 4096
                                 minLength: 1
                                 type: string
@@ -1061,7 +1061,7 @@ spec:
                                 pattern: ^[-._A-Za-z0-9]+$
                                 type: string
                               caFile:
-                                description: The absolute path of a file with such CAs. Not on Kubernetes.
+                                description: The absolute path of a file with the CAs that verify the server. Not on Kubernetes.
                                 maxLength: 4096
                                 minLength: 1
                                 type: string
@@ -1115,7 +1115,7 @@ spec:
                         - message: give one of s3, gcs, azure and volumeClaim
                           rule: '!has(self.path) && [has(self.s3), has(self.gcs), has(self.azure), has(self.volumeClaim)].filter(it, it).size() == 1'
                       timeline:
-                        description: 'Its timeline. Default: the only one, or the one that was written at `at.time`.'
+                        description: 'The timeline to restore, from `quorate backup list`. Default: the only one, or the one that was written at `at.time`.'
                         format: int32
                         maximum: 2147483647
                         minimum: 1

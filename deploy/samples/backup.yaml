@@ -18,6 +18,8 @@ spec:
         # Leave this out for Amazon S3, and write its region instead.
         endpoint: https://s3.example.org
         credentialsSecret: s3
+        # If the server has a private CA: a Secret with its ca.crt.
+        # caSecret: s3-ca
     encryption: {identitySecret: backup-key}
     # These are the defaults. Schedules are in UTC.
     fullSchedule: "0 3 * * *"

@@ -15,5 +15,6 @@ spec:
       certificates: Required
       # Further names under which clients reach the cluster, such as that of a load balancer.
       names: [etcd.example.org]
-    # Or: {certManager: {kind: Issuer, name: etcd-ca}}
+    # With cert-manager: {certManager: {kind: Issuer, name: etcd-ca}}
+    # With Secrets of yours: {secrets: {server: etcd-server, peer: etcd-peer, root: etcd-admin}}
     issuer: {own: {}}

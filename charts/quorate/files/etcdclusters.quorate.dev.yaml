@@ -184,7 +184,7 @@ spec:
                     description: 'The keys of age to which the backups are encrypted. Default: they are only compressed.'
                     properties:
                       identityFile:
-                        description: The absolute path of such a file. Not on Kubernetes.
+                        description: The absolute path of a file of `age-keygen`. Its first key encrypts, and all decrypt. Not on Kubernetes.
                         maxLength: 4096
                         minLength: 1
                         type: string
@@ -259,7 +259,7 @@ spec:
                             pattern: ^[-._A-Za-z0-9]+$
                             type: string
                           caFile:
-                            description: The absolute path of a file with such CAs. Not on Kubernetes.
+                            description: The absolute path of a file with the CAs that verify the server. Not on Kubernetes.
                             maxLength: 4096
                             minLength: 1
                             type: string
@@ -313,7 +313,7 @@ spec:
                             pattern: ^[-._A-Za-z0-9]+$
                             type: string
                           caFile:
-                            description: The absolute path of a file with such CAs. Not on Kubernetes.
+                            description: The absolute path of a file with the CAs that verify the server. Not on Kubernetes.
                             maxLength: 4096
                             minLength: 1
                             type: string
@@ -372,7 +372,7 @@ spec:
                             pattern: ^[-._A-Za-z0-9]+$
                             type: string
                           caFile:
-                            description: The absolute path of a file with such CAs. Not on Kubernetes.
+                            description: The absolute path of a file with the CAs that verify the server. Not on Kubernetes.
                             maxLength: 4096
                             minLength: 1
                             type: string
@@ -867,13 +867,13 @@ spec:
                     description: Where the backups are.
                     properties:
                       cluster:
-                        description: 'The ID of that cluster, in quotes. Default: the only one in the store.'
+                        description: 'The ID of the cluster that was backed up, in quotes. Default: the only one in the store.'
                         maxLength: 16
                         minLength: 1
                         pattern: ^[0-9a-fA-F]+$
                         type: string
                       identityFile:
-                        description: The absolute path of such a file. Not on Kubernetes.
+                        description: The absolute path of the file of `age-keygen` that decrypts the backups. Not on Kubernetes.
                         maxLength: 4096
                         minLength: 1
                         type: string
@@ -895,7 +895,7 @@ spec:
                                 pattern: ^[-._A-Za-z0-9]+$
                                 type: string
                               caFile:
-                                description: The absolute path of a file with such CAs. Not on Kubernetes.
+                                description: The absolute path of a file with the CAs that verify the server. Not on Kubernetes.
                                 maxLength: 4096
                                 minLength: 1
                                 type: string
@@ -949,7 +949,7 @@ spec:
                                 pattern: ^[-._A-Za-z0-9]+$
                                 type: string
                               caFile:
-                                description: The absolute path of a file with such CAs. Not on Kubernetes.
+                                description: The absolute path of a file with the CAs that verify the server. Not on Kubernetes.
                                 maxLength: 4096
                                 minLength: 1
                                 type: string
@@ -1008,7 +1008,7 @@ spec:
                                 pattern: ^[-._A-Za-z0-9]+$
                                 type: string
                               caFile:
-                                description: The absolute path of a file with such CAs. Not on Kubernetes.
+                                description: The absolute path of a file with the CAs that verify the server. Not on Kubernetes.
                                 maxLength: 4096
                                 minLength: 1
                                 type: string
@@ -1062,7 +1062,7 @@ spec:
                         - message: give one of s3, gcs, azure and volumeClaim
                           rule: '!has(self.path) && [has(self.s3), has(self.gcs), has(self.azure), has(self.volumeClaim)].filter(it, it).size() == 1'
                       timeline:
-                        description: 'Its timeline. Default: the only one, or the one that was written at `at.time`.'
+                        description: 'The timeline to restore, from `quorate backup list`. Default: the only one, or the one that was written at `at.time`.'
                         format: int32
                         maximum: 2147483647
                         minimum: 1

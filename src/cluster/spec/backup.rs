@@ -81,7 +81,8 @@ pub struct EncryptionSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub identity_secret: Option<String>,
-    /// The absolute path of such a file. Not on Kubernetes.
+    /// The absolute path of a file of `age-keygen`. Its first key encrypts, and all decrypt. Not on
+    /// Kubernetes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 4096))]
     pub identity_file: Option<String>,
@@ -111,11 +112,12 @@ pub struct RestoreSpec {
 pub struct RestoreSourceSpec {
     /// The store, as in `spec.backup` of the cluster that was backed up. Give one of its fields.
     pub store: StoreSpec,
-    /// The ID of that cluster, in quotes. Default: the only one in the store.
+    /// The ID of the cluster that was backed up, in quotes. Default: the only one in the store.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 16), regex(pattern = "^[0-9a-fA-F]+$"))]
     pub cluster: Option<String>,
-    /// Its timeline. Default: the only one, or the one that was written at `at.time`.
+    /// The timeline to restore, from `quorate backup list`. Default: the only one, or the one that
+    /// was written at `at.time`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 2_147_483_647))]
     pub timeline: Option<u32>,
@@ -123,7 +125,7 @@ pub struct RestoreSourceSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub identity_secret: Option<String>,
-    /// The absolute path of such a file. Not on Kubernetes.
+    /// The absolute path of the file of `age-keygen` that decrypts the backups. Not on Kubernetes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 4096))]
     pub identity_file: Option<String>,
