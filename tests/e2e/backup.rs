@@ -1,37 +1,53 @@
 //! `spec.backup`, `spec.restore` and `kubectl quorate recover`, with a real S3 server in a pod.
 
 use age::secrecy::ExposeSecret;
+use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
 use quorate::cluster::backup::BackupStatus;
 use quorate::execute::pods::status::MemberStatus;
+use quorate::tls::managed::Purpose;
 use serde_json::{Value, json};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::bed::variable;
 use super::people::{plugin, said};
 use super::scenario::{CLUSTER, Scenario, scenario};
+use super::tls::issue_for;
 use super::wait::{seconds, until};
 
 const WRITES_PER_SECOND: usize = 50;
 
-/// Starts an S3 server, and returns the store on it; `None` if there is no image of one.
+/// Starts an S3 server that has a certificate of a private CA, and returns the store on it; `None` if
+/// there is no image of one.
 async fn start_s3(it: &Scenario) -> Option<Value> {
     let Some(image) = variable("QUORATE_E2E_S3") else {
         println!("SKIPPED: QUORATE_E2E_S3 names no image of an S3 server");
         return None;
     };
+    let host = format!("s3.{}.svc", it.namespace);
+    let certificate = issue_for(host.clone(), &Purpose::Server, 90);
+    it.store_secret("s3-tls", json!(certificate.0)).await;
+    it.store_secret("s3-ca", json!({"ca.crt": certificate.0["ca.crt"]})).await;
     let metadata = json!({"name": "s3", "namespace": it.namespace, "labels": {"app": "s3"}});
     let spec = json!({
         "terminationGracePeriodSeconds": 0,
         "securityContext": {"runAsNonRoot": true, "seccompProfile": {"type": "RuntimeDefault"}},
-        "volumes": [{"name": "data", "emptyDir": {}}, {"name": "bucket", "emptyDir": {}}],
+        "volumes": [
+            {"name": "data", "emptyDir": {}},
+            {"name": "bucket", "emptyDir": {}},
+            {"name": "tls", "secret": {"secretName": "s3-tls"}},
+        ],
         "containers": [{
             "name": "s3",
             "image": image,
-            "args": ["--access=id", "--secret=right", "--port=:7070", "--quiet", "posix", "/data"],
+            "args": [
+                "--access=id", "--secret=right", "--port=:7070", "--quiet",
+                "--cert=/tls/tls.crt", "--key=/tls/tls.key", "posix", "/data",
+            ],
             "volumeMounts": [
                 {"name": "data", "mountPath": "/data"},
                 {"name": "bucket", "mountPath": "/data/bucket"},
+                {"name": "tls", "mountPath": "/tls"},
             ],
             "securityContext": {"allowPrivilegeEscalation": false, "capabilities": {"drop": ["ALL"]}},
         }],
@@ -41,8 +57,12 @@ async fn start_s3(it: &Scenario) -> Option<Value> {
     it.bed.apply(json!({"metadata": metadata, "spec": spec}), "v1", "Service").await;
     set_credentials(it, "right").await;
     create_key(it, "key").await;
-    let endpoint = format!("http://s3.{}.svc:7070", it.namespace);
-    Some(json!({"s3": {"bucket": "bucket", "endpoint": endpoint, "credentialsSecret": "s3"}}))
+    Some(json!({"s3": {
+        "bucket": "bucket",
+        "endpoint": format!("https://{host}:7070"),
+        "credentialsSecret": "s3",
+        "caSecret": "s3-ca",
+    }}))
 }
 
 /// Creates the claim `backups`, and returns the store on it.
@@ -107,11 +127,16 @@ async fn restore_is_blocked(it: &Scenario, name: &str, words: &str) {
 
 /// Runs `quorate` in a pod, and returns what it has printed.
 fn run_in(it: &Scenario, pod: &str, args: &[&str]) -> String {
+    try_run_in(it, pod, args).unwrap_or_else(|error| panic!("{args:?}: {error}"))
+}
+
+/// Runs `quorate` in a pod, and returns its output, or its error message if it fails.
+fn try_run_in(it: &Scenario, pod: &str, args: &[&str]) -> Result<String, String> {
     let mut kubectl = std::process::Command::new("kubectl");
     kubectl.args(["-n", &it.namespace, "exec", pod, "--", "/quorate"]).args(args);
     let done = kubectl.output().expect("kubectl runs");
-    assert!(done.status.success(), "{args:?}: {}", String::from_utf8_lossy(&done.stderr));
-    String::from_utf8_lossy(&done.stdout).into_owned()
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    if done.status.success() { Ok(text(&done.stdout)) } else { Err(text(&done.stderr)) }
 }
 
 /// The revision of the member in this pod.
@@ -266,6 +291,52 @@ async fn a_restore_founds_nothing_until_the_backup_is_readable() {
             assert!(!json!(pod.spec).to_string().contains("store-credentials"));
         }
         it.writer().none_failed("a restore beside the cluster").await;
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_deleted_key_comes_back_from_a_time_into_the_cluster_and_into_a_new_one() {
+    scenario("lost-key", async |it| {
+        let Some(store) = start_s3(it).await else { return };
+        let encryption = json!({"identitySecret": "key"});
+        let backup = json!({"store": store, "encryption": encryption, "changesSeconds": 2});
+        it.make(json!({"replicas": 3, "backup": backup})).await;
+        let job = is_proven(it).await.pod.expect("the pod of the job");
+        let backup = |args: &[&str]| run_in(it, &job, &[&["backup"], args].concat());
+        let changes_are_archived = async |expected: &[&str]| {
+            until("the changes to be archived", seconds(30), async || {
+                let found = try_run_in(it, &job, &["backup", "find", "--prefix", "large"])?;
+                let changes = found.lines().skip(1).filter_map(|it| it.split_whitespace().nth(3));
+                if changes.eq(expected.iter().copied()) { Ok(()) } else { Err(found) }
+            })
+            .await;
+        };
+
+        // The writer pauses, so that the time belongs to a known revision.
+        it.writer().pause().await;
+        it.writer().try_once("put", 3).await.expect("the key `large` is written");
+        changes_are_archived(&["put"]).await;
+        let revision = revision_of(it, &it.pod(&it.leader().await).await.name_any()).await;
+        let time = Timestamp::now().to_string();
+        sleep(seconds(1)).await;
+        it.writer().try_once("free", 1).await.expect("the key is deleted");
+        it.writer().resume().await;
+        changes_are_archived(&["put", "delete"]).await;
+
+        backup(&["get", "--prefix", "large", "--at", &time, "--put"]);
+        changes_are_archived(&["put", "delete", "put"]).await;
+        assert_eq!(backup(&["get", "large"]), "large\n\\x00\\x00\\x00\n");
+        assert!(backup(&["verify"]).contains("equal to"));
+
+        let from = json!({"store": store, "identitySecret": "key"});
+        let restore = json!({"from": from, "at": {"time": time}});
+        it.apply_as("r", json!({"replicas": 3, "restore": restore})).await;
+        until("three voters", seconds(240), async || it.settled_of("r", 3).await).await;
+        for pod in it.pods_of("r").await {
+            assert_eq!(revision_of(it, &pod.name_any()).await, revision);
+        }
+        it.writer().none_failed("a key written back, and a restore beside the cluster").await;
     })
     .await;
 }

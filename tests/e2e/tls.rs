@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Secret;
 use kube::ResourceExt;
-use kube::api::{DeleteParams, Patch, PatchParams};
+use kube::api::{DeleteParams, ListParams, Patch, PatchParams};
 use quorate::cluster::tls::TlsMode::{self, Disabled, Preferred, Required};
 use quorate::cluster::tls::TlsStatus;
 use quorate::execute::pods::resource::ClusterObject;
@@ -15,6 +15,8 @@ use serde_json::json;
 use super::bed::upstream_image;
 use super::scenario::{CLUSTER, Scenario, scenario};
 use super::wait::{seconds, until};
+
+const CERT_MANAGER: &str = "cert-manager.io/v1";
 
 pub(crate) async fn reaches(it: &Scenario, modes: [TlsMode; 2], phase: &str) -> TlsStatus {
     let (status, took) = until(&format!("{modes:?} {phase}"), seconds(300), async || {
@@ -110,11 +112,15 @@ async fn certificates_and_the_ca_change_without_a_restart_or_a_failed_write() {
 
 /// A certificate for the cluster, from a new CA.
 fn issue(it: &Scenario, purpose: &Purpose, days: u32) -> Bundle {
+    issue_for(format!("*.c-peers.{}.svc", it.namespace), purpose, days)
+}
+
+/// A certificate for this host, from a new CA.
+pub(crate) fn issue_for(host: String, purpose: &Purpose, days: u32) -> Bundle {
     let now = Duration::from_millis(quorate::clock::Clock.now().0);
     let ca = Bundles([(BundleName::Ca, Authority::create(None, now).expect("a CA"))].into());
-    let hosts = [format!("*.c-peers.{}.svc", it.namespace)].into();
     let authority = Authority::of(&ca).ok().flatten().expect("a CA");
-    authority.issue(purpose, &hosts, Some(days), &ca, now).expect("a certificate")
+    authority.issue(purpose, &[host].into(), Some(days), &ca, now).expect("a certificate")
 }
 
 async fn store(it: &Scenario, name: &str, bundle: &Bundle) {
@@ -155,6 +161,70 @@ async fn unusable_certificates_found_nothing_and_never_reach_a_running_member() 
         let last = reaches(it, [Required, Preferred], "Settled").await;
         assert!(last.ca != first.ca && last.problem.is_none(), "{last:?}");
         it.writer().none_failed("bad certificates, and another issuer").await;
+    })
+    .await;
+}
+
+/// Creates a CA and an Issuer of cert-manager with this name.
+async fn create_ca_issuer(it: &Scenario, name: &str) {
+    let apply = async |kind: &str, name: &str, spec| {
+        let object = json!({"metadata": {"name": name, "namespace": it.namespace}, "spec": spec});
+        it.bed.apply(object, CERT_MANAGER, kind).await;
+    };
+    apply("Issuer", "self-signed", json!({"selfSigned": {}})).await;
+    let issuer = json!({"name": "self-signed"});
+    let ca = json!({"isCA": true, "commonName": name, "secretName": name, "issuerRef": issuer});
+    apply("Certificate", name, ca).await;
+    apply("Issuer", name, json!({"ca": {"secretName": name}})).await;
+}
+
+/// Waits until the members' certificates have been replaced by others than `former`.
+async fn members_certificates_change(it: &Scenario, former: &Secret) {
+    until("new certificates of the members", seconds(180), async || {
+        let secret = it.api::<Secret>().get("c-tls").await.map_err(|it| it.to_string())?;
+        if secret.data == former.data { Err("they are unchanged".to_owned()) } else { Ok(()) }
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn cert_manager_issues_and_renews_the_certificates_without_a_failed_write() {
+    scenario("cert-manager", async |it| {
+        let certificates = it.bed.api(CERT_MANAGER, "Certificate", Some(&it.namespace));
+        if certificates.list(&ListParams::default()).await.is_err() {
+            return println!("SKIPPED: cert-manager is not installed in this Kubernetes");
+        }
+        let tls = json!({"issuer": {"certManager": {"name": "ca"}}, "formerCaDays": 0});
+        it.apply(json!({"replicas": 3, "tls": tls, "auth": {}})).await;
+        is_blocked_with(it, "cert-manager has not issued").await;
+        assert!(it.status().await.founding.is_none() && it.volumes().await.is_empty());
+        create_ca_issuer(it, "ca").await;
+        let first = reaches(it, [Required; 2], "Settled").await;
+        it.write().await;
+
+        // cert-manager issues a deleted Secret again, with a new key.
+        let (secrets, pods) = (it.api::<Secret>(), pod_ids(it).await);
+        let former = secrets.get("c-tls").await.expect("the members' Secret");
+        for name in ["c-issued-server", "c-issued-peer"] {
+            secrets.delete(name, &DeleteParams::default()).await.expect("deleted");
+        }
+        members_certificates_change(it, &former).await;
+        assert_eq!(reaches(it, [Required; 2], "Settled").await.ca, first.ca);
+        assert_eq!(pod_ids(it).await, pods);
+        it.writer().none_failed("a renewal by cert-manager").await;
+
+        // The Certificates are orphaned, as by `kubectl delete --cascade=orphan`, and adopted again.
+        let orphan = Patch::Merge(json!({"metadata": {"ownerReferences": null}}));
+        let how = PatchParams::default();
+        certificates.patch("c-issued-server", &how, &orphan).await.expect("orphaned");
+        let former = secrets.get("c-tls").await.expect("the members' Secret");
+        it.patch(json!({"tls": {"client": {"names": ["etcd.example.org"]}}})).await;
+        members_certificates_change(it, &former).await;
+        reaches(it, [Required; 2], "Settled").await;
+        let server = certificates.get("c-issued-server").await.expect("the Certificate");
+        assert_eq!(server.owner_references().len(), 1);
+        assert!(server.data["spec"]["dnsNames"].to_string().contains("etcd.example.org"));
+        it.writer().none_failed("another name in the certificates").await;
     })
     .await;
 }

@@ -4,6 +4,8 @@ use std::fs;
 use std::net::TcpStream;
 use std::process::{Command, Stdio};
 
+use axum::Router;
+use axum::http::{HeaderMap, StatusCode};
 use quorate::backup::{Store, StoreOptions};
 
 use super::faults::EACH_SECOND;
@@ -37,6 +39,29 @@ fn a_bucket_without_complete_credentials_is_refused() {
         .unwrap();
     open("az://b", "AZURE_STORAGE_ACCOUNT_NAME=a\nexport AZURE_STORAGE_ACCOUNT_KEY='YQ=='")
         .unwrap();
+}
+
+/// Amazon S3 answers an expired session with the status 400, and repeats the token in the body.
+#[tokio::test(flavor = "multi_thread")]
+async fn expired_credentials_are_named_without_their_token() {
+    let answer = "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<Error><Code>ExpiredToken</Code>\
+        <Message>The provided token has expired.</Message><Token-0>hidden-token</Token-0></Error>";
+    let respond = async move |headers: HeaderMap| match headers.get("x-amz-security-token") {
+        Some(token) if token == "hidden-token" => (StatusCode::BAD_REQUEST, answer),
+        _ => (StatusCode::FORBIDDEN, "the request has no session token"),
+    };
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (address, mut backups) = (listener.local_addr().unwrap(), Backups::new());
+    tokio::spawn(axum::serve(listener, Router::new().fallback(respond)).into_future());
+    backups.store_flags =
+        format!("--store=s3://bucket --store-endpoint=http://{address} --store-credentials=env");
+    let variables = "AWS_ACCESS_KEY_ID=hidden-id\nAWS_SECRET_ACCESS_KEY=hidden-key\nAWS_SESSION_TOKEN=hidden-token";
+    fs::write(backups.path("env"), variables).unwrap();
+    for command in ["list", "export restored.db"] {
+        let printed = backups.expect(command, 1, "(ExpiredToken); check that the credentials");
+        assert!(!printed.contains("hidden"), "{printed}");
+    }
+    assert!(!backups.path("restored.db").exists());
 }
 
 #[tokio::test]
