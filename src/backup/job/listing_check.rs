@@ -5,7 +5,7 @@
 use std::sync::atomic::Ordering;
 
 use super::session::Session;
-use super::{FullState, Gap};
+use super::{FullState, Gap, JobState};
 use crate::backup::Catalog;
 use crate::clock::{Clock, Moment};
 
@@ -14,18 +14,22 @@ const MIN_PERIODS: u32 = 12;
 /// The most objects that S3 lists with one request. A large timeline is listed less often, so that
 /// the listings cost at most one request in each upload period.
 const OBJECTS_PER_REQUEST: usize = 1000;
+/// Each loss costs a full, and its cause may last. So after a loss the time to the next check
+/// doubles, up to this factor, and it halves with each check that finds none.
+const MAX_BACKOFF_FACTOR: u32 = 64;
 
 /// Has to run on the thread of the fulls and the retention, so that neither changes the objects
 /// during a listing.
 pub(super) struct ListingCheck<'a> {
     session: &'a Session,
     due_at: Moment,
+    backoff_factor: u32,
 }
 
 impl ListingCheck<'_> {
     /// The first check is not due at once, because a session begins with a listing.
     pub(super) fn new(session: &Session) -> ListingCheck<'_> {
-        ListingCheck { session, due_at: next_check_at(session, 0) }
+        ListingCheck { session, due_at: next_check_at(session, 0, 1), backoff_factor: 1 }
     }
 
     pub(super) fn run_if_due(&mut self) {
@@ -34,24 +38,37 @@ impl ListingCheck<'_> {
             return;
         }
         // This is read before the listing, which therefore has to show all objects that it counts.
-        let reported = session.job.state().restorable_revision;
+        let reported = session.job.state();
         let catalog = session.job.archive.catalog(session.timeline);
-        let objects = catalog.as_ref().map_or(0, |it| it.objects().count());
-        self.due_at = next_check_at(session, objects);
-        match catalog {
-            Ok(catalog) if last_restorable_revision(&catalog) < reported => {
-                record_loss(session, &catalog);
+        match catalog.as_ref().map(|it| (it, find_loss(it, &reported))) {
+            Ok((catalog, Some(loss))) => {
+                record_loss(session, catalog, &loss);
+                self.backoff_factor = MAX_BACKOFF_FACTOR.min(2 * self.backoff_factor);
             }
-            Ok(_) => {}
+            Ok((_, None)) => self.backoff_factor = self.backoff_factor.div_ceil(2),
             // If the store fails, the uploader reports that.
             Err(error) => tracing::warn!("the backups were not checked: {error}"),
         }
+        let objects = catalog.map_or(0, |it| it.objects().count());
+        self.due_at = next_check_at(session, objects, self.backoff_factor);
     }
 }
 
-fn next_check_at(session: &Session, objects: usize) -> Moment {
+fn next_check_at(session: &Session, objects: usize, backoff_factor: u32) -> Moment {
     let requests = u32::try_from(objects / OBJECTS_PER_REQUEST).unwrap_or(u32::MAX);
-    Clock.monotonic().plus(session.job.upload_period().saturating_mul(requests.max(MIN_PERIODS)))
+    let periods = requests.max(MIN_PERIODS * backoff_factor);
+    Clock.monotonic().plus(session.job.upload_period().saturating_mul(periods))
+}
+
+/// What the job has reported as stored and the listing lacks. The last full is needed even if an
+/// earlier one reaches the same revision, because it may have other users or another key.
+fn find_loss(catalog: &Catalog, reported: &JobState) -> Option<String> {
+    let is_listed = |full: &FullState| catalog.fulls.iter().any(|it| it.time == full.time);
+    if let Some(full) = reported.last_full.filter(|it| !is_listed(it)) {
+        return Some(format!("the full of revision {}", full.revision));
+    }
+    let last = last_restorable_revision(catalog);
+    (last < reported.restorable_revision).then(|| format!("the segment after revision {last}"))
 }
 
 fn last_restorable_revision(catalog: &Catalog) -> i64 {
@@ -59,11 +76,10 @@ fn last_restorable_revision(catalog: &Catalog) -> i64 {
 }
 
 /// Reports a gap, lowers the reported state to what can still be restored, and requests a full.
-fn record_loss(session: &Session, catalog: &Catalog) {
-    let cause = catalog.problems().first().map(|it| format!(" ({it})")).unwrap_or_default();
+fn record_loss(session: &Session, catalog: &Catalog, loss: &str) {
     let reason = format!(
-        "stored backups were deleted or damaged{cause}; check the lifecycle rules of the store, and \
-         what else writes to it"
+        "{loss} was deleted or truncated; check the lifecycle rules of the store, and what else \
+         writes to it"
     );
     let after_revision = last_restorable_revision(catalog);
     tracing::error!(after_revision, "{reason}");

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use quorate::backup::format_time;
+use quorate::backup::{JobState, format_time};
 use quorate::clock::Clock;
 use quorate::proto::etcdserverpb::request_op::Request;
 use quorate::proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
@@ -195,19 +195,24 @@ async fn objects_that_are_deleted_under_the_job_are_reported_and_replaced_by_a_f
     backups.expect("list", 3, "No backups were found");
     let job = backups.start(&live, QUIET);
     job.wait_for(1, 1);
-    for (folder, words) in [("log", "after revision 1 is missing"), ("full", "with revision 2 is")]
-    {
-        let last = put(&live, "a", folder).await;
-        let state = job.wait_for(1, last);
-        for object in backups.objects(&state, folder) {
-            fs::remove_file(object).unwrap();
-        }
-        job.wait_until(|it| it.last_gap.as_ref().is_some_and(|it| it.reason.contains(words)));
-        let state =
-            job.wait_until(|it| it.ready && it.last_full.is_some_and(|it| it.revision == last));
-        assert_eq!(state.restorable_revision, last);
-        assert_eq!(backups.run("get a"), format!("a\n{folder}\n"));
-    }
+    let state = job.wait_for(1, put(&live, "a", "1").await);
+    let segment = backups.objects(&state, "log").remove(0);
+    let content = fs::read(&segment).unwrap();
+    let is_replaced_after = |loss: &str| {
+        let gap_time = |it: &JobState| {
+            it.last_gap.as_ref().filter(|it| it.reason.starts_with(loss)).map(|it| it.time)
+        };
+        job.wait_until(|it| {
+            it.ready && gap_time(it).zip(it.last_full).is_some_and(|(gap, full)| full.time >= gap)
+        });
+        assert_eq!(backups.run("get a"), "a\n1\n");
+    };
+    fs::remove_file(&segment).unwrap();
+    is_replaced_after("the segment after revision 1 was deleted");
+    // The first full reaches the same revision again, but the second one may have other users.
+    fs::write(&segment, content).unwrap();
+    fs::remove_file(backups.objects(&state, "full").remove(1)).unwrap();
+    is_replaced_after("the full of revision 2 was deleted");
     backups.assert_equal_to(&live);
 }
 
