@@ -62,6 +62,25 @@ fn wait_for_blocked(cluster: &Cluster) {
     cluster.with_up(|up| up.wait_for_line("quorate recover", SOON));
 }
 
+/// Keys that are meant for `other` must not be written to the cluster of the home.
+fn check_target_of_put(cluster: &Cluster, other: &Cluster) {
+    let (home, file) = (cluster.home.path(), other.home.dir().join("endpoints"));
+    let (own_urls, other_urls) = (cluster.endpoints().join(","), other.endpoints().join(","));
+    fs::write(&file, &other_urls).unwrap();
+    let expect = |options: &[&str], variables: &[(&str, &str)], code, words: &str| {
+        let get = ["backup", "get", "/none", "--put", "--home", home.to_str().unwrap()];
+        let ran = Ran::with_env(QUORATE, &[&get[..], options].concat(), variables);
+        assert!(ran.code == Some(code) && ran.stderr.contains(words), "{ran:#?}");
+    };
+    let (urls, file) = (("ETCDCTL_ENDPOINTS", &*other_urls), file.to_str().unwrap());
+    expect(&[], &[urls], 2, "unset the variable");
+    expect(&[], &[urls, ("QUORATE_BACKUP_STORE", "elsewhere")], 2, "unset the variable");
+    expect(&[], &[("QUORATE_BACKUP_ENDPOINTS_FILE", file)], 2, "unset the variable");
+    expect(&["--endpoints="], &[], 2, "--endpoints is empty");
+    expect(&["--endpoints-file", file], &[], 2, "has no backups of cluster");
+    expect(&[], &[("ETCDCTL_ENDPOINTS", &own_urls)], 1, "no such key existed");
+}
+
 #[test]
 fn backups_give_a_new_cluster_at_a_revision_and_bring_back_one_that_has_lost_all_data() {
     let cluster = Cluster::declared(3);
@@ -111,17 +130,7 @@ fn backups_give_a_new_cluster_at_a_revision_and_bring_back_one_that_has_lost_all
     copy.verify_all(&written);
     assert_ne!(copy.answered().cluster, id);
     assert_eq!(wire::status(&copy.endpoints()[0]).unwrap().revision, revision);
-    // Keys that are meant for the copy must not be written to the cluster of the home.
-    let put_with_variable = |endpoints: Vec<String>| {
-        let home = cluster.home.path();
-        let get =
-            ["backup", "get", "--prefix", "/none/", "--put", "--home", home.to_str().unwrap()];
-        Ran::with_env(QUORATE, &get, &[("ETCDCTL_ENDPOINTS", &endpoints.join(","))])
-    };
-    let refused = put_with_variable(copy.endpoints());
-    assert!(refused.code == Some(2) && refused.stderr.contains("unset the"), "{refused:#?}");
-    let accepted = put_with_variable(cluster.endpoints());
-    assert!(accepted.stderr.contains("no such key existed"), "{accepted:#?}");
+    check_target_of_put(&cluster, &copy);
     drop(copy);
 
     assert_eq!(cluster.quorate(&["recover", "--from-backup", "--yes"]).code, Some(2));

@@ -19,6 +19,12 @@ use crate::cluster::{ClusterId, checked_url};
 /// How often a job reads its identity file again.
 const KEY_CHECK_INTERVAL: Duration = Duration::from_secs(3);
 
+/// Whether an option is on the command line. Its parsed value may also come from a variable.
+pub(super) fn has_option(name: &str) -> bool {
+    let mut arguments = std::env::args_os().take_while(|it| it != "--");
+    arguments.any(|it| it.to_string_lossy().split('=').next() == Some(name))
+}
+
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Store")]
 pub(super) struct StoreArgs {
@@ -67,9 +73,11 @@ impl Drop for ScratchGuard {
 }
 
 impl StoreArgs {
-    /// The cluster whose spec has to name the store; `None` if the options do.
+    /// The cluster whose spec has to name the store; `None` if the options do. `--home` takes
+    /// precedence over a store in the shell's variables.
     pub(super) fn home_with_store(&self) -> Option<HomeArg> {
-        self.store.is_none().then(|| HomeArg { home: self.home.clone() })
+        let has_own_store = has_option("--store") || self.store.is_some() && self.home.is_none();
+        (!has_own_store).then(|| HomeArg { home: self.home.clone() })
     }
 
     /// Returns when the identity file has other keys than those with this version.
@@ -145,11 +153,18 @@ impl SourceArgs {
         if !self.has_endpoints() {
             bail!(BadInput("name the members of the cluster with --endpoints".to_owned()));
         }
+        if has_option("--endpoints") && !self.has_fixed_endpoints() {
+            bail!(BadInput("--endpoints is empty; name the members of the cluster".to_owned()));
+        }
+        // An option takes precedence over the variable of the other one.
+        let prefers_file = has_option("--endpoints-file") && !has_option("--endpoints");
         let url = |it: &String| {
             checked_url(&self.tls.endpoint_url(it.trim().trim_end_matches('/')), 2379)
         };
         let endpoints = match &self.endpoints_file {
-            Some(file) if !self.has_fixed_endpoints() => Endpoints::File(file.clone()),
+            Some(file) if prefers_file || !self.has_fixed_endpoints() => {
+                Endpoints::File(file.clone())
+            }
             _ => {
                 let urls: Result<Vec<_>, _> = self.endpoints.iter().map(url).collect();
                 Endpoints::Fixed(urls.map_err(|it| BadInput(format!("--endpoints: {it}")))?)

@@ -6,6 +6,7 @@ use std::process::Command;
 use anyhow::bail;
 
 use super::OWN_PROGRAM;
+use super::args::has_option;
 use crate::backup::Endpoints;
 use crate::cli::cluster_args::{ClusterArg, HomeArg};
 use crate::cli::{BadInput, last_spec};
@@ -30,35 +31,46 @@ fn command_with_spec(home: HomeArg, writes_keys: bool) -> anyhow::Result<Command
     let backup = last_spec::read_spec(&home)?.0.spec.backup;
     let backup = backup.ok_or_else(|| no_store("the cluster's spec has no backup"))?;
     if writes_keys {
-        check_endpoints_variable(&home)?;
+        check_endpoint_variables(&home)?;
     }
+    let mut variables = home.backup_job_command(&backup)?.env;
+    // As an option, the store takes precedence over --home, so the command does not run a third time.
+    let store = format!("--store={}", variables.remove("QUORATE_BACKUP_STORE").unwrap_or_default());
+    let mut arguments: Vec<_> = std::env::args_os().skip(1).collect();
+    let end_of_options = arguments.iter().position(|it| it == "--").unwrap_or(arguments.len());
+    arguments.insert(end_of_options, store.into());
     let mut command = Command::new(OWN_PROGRAM);
-    command.arg0("quorate").args(std::env::args_os().skip(1));
+    command.arg0("quorate").args(arguments);
     // These variables of the shell may be for another cluster, or for a user who is not root.
     for name in ["ETCDCTL_ENDPOINTS", "ETCDCTL_USER", "ETCDCTL_PASSWORD"] {
         command.env_remove(name);
     }
-    command.envs(home.backup_job_command(&backup)?.env);
+    command.envs(variables);
     Ok(command)
 }
 
-/// Refuses `ETCDCTL_ENDPOINTS` if it names another cluster than that of the home. The variable is
-/// ignored, so keys that are meant for that other cluster would be written to this one.
-fn check_endpoints_variable(home: &ClusterHome) -> anyhow::Result<()> {
-    let has_option =
-        std::env::args_os().any(|it| it.as_encoded_bytes().starts_with(b"--endpoints"));
-    let named = std::env::var_os("ETCDCTL_ENDPOINTS").filter(|_| !has_option);
-    let Some(named) = named else { return Ok(()) };
-    let named = named.to_string_lossy();
+/// Refuses variables of the shell that name another cluster than that of the home. They are ignored,
+/// so keys that are meant for that other cluster would be written to this one.
+fn check_endpoint_variables(home: &ClusterHome) -> anyhow::Result<()> {
+    if has_option("--endpoints") || has_option("--endpoints-file") {
+        return Ok(());
+    }
+    let variable = |name| std::env::var_os(name).filter(|it| !it.is_empty());
+    let (name, urls) = if let Some(urls) = variable("ETCDCTL_ENDPOINTS") {
+        ("ETCDCTL_ENDPOINTS", urls.to_string_lossy().split(',').map(str::to_owned).collect())
+    } else if let Some(file) = variable("QUORATE_BACKUP_ENDPOINTS_FILE") {
+        ("QUORATE_BACKUP_ENDPOINTS_FILE", Endpoints::File(file.into()).read()?)
+    } else {
+        return Ok(());
+    };
     let members = Endpoints::File(home.backup_endpoints_file()).read()?;
-    let is_member = |url: &str| members.iter().any(|it| host_and_port(it) == host_and_port(url));
-    if named.split(',').filter(|it| !it.trim().is_empty()).all(is_member) {
+    if urls.iter().all(|url| members.iter().any(|it| host_and_port(it) == host_and_port(url))) {
         return Ok(());
     }
     bail!(BadInput(format!(
-        "nothing was written, because ETCDCTL_ENDPOINTS does not name the members of the cluster in \
-         {}; to write to that cluster, unset the variable; to write to the one that it names, give \
-         --store and, for encrypted backups, --identity-file",
+        "nothing was written, because {name} does not name the members of the cluster in {}; to \
+         write to that cluster, unset the variable; to write to the one that it names, give --store, \
+         the --cluster-id of the backups and, if they are encrypted, --identity-file",
         home.dir().display()
     )))
 }

@@ -80,8 +80,7 @@ impl BackupReach {
 async fn list(home: &ClusterHome, cluster: ClusterId) -> Result<Option<Listing>, String> {
     let mut command = tokio::process::Command::new(OWN_PROGRAM);
     command.args(["backup", "list", "--output=json", &format!("--cluster-id={cluster}")]);
-    // This variable of the shell would take the place of the store in the spec.
-    command.arg("--home").arg(home.dir()).env_remove("QUORATE_BACKUP_STORE");
+    command.arg("--home").arg(home.dir());
     command.stdin(Stdio::null()).kill_on_drop(true);
     let output = tokio::time::timeout(TIMEOUT, command.output()).await;
     let output = output.map_err(|_| format!("the store has not answered in {TIMEOUT:?}"))?;
