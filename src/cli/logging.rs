@@ -25,10 +25,12 @@ use crate::cluster::{Exit, ExitKind};
 use crate::node::embedded::{LogLevel, LogOutput, LogSettings};
 
 /// The lowest level at which messages of each library are logged. Less severe messages do not help
-/// the user. For example, openraft logs a warning for each message to a peer that is down.
+/// the user. For example, openraft logs a warning for each message to a peer that is down. Each
+/// time that sled is opened, it warns twice if there is no program `sync`, as in the container image.
 const LIBRARY_LEVELS: &str = "\
     openraft=error,openraft::core::heartbeat=off,openraft::replication=off,\
-    rustls=off,sled=warn,h2=warn,hyper=warn,hyper_util=warn,tower=warn,tonic=warn,\
+    sled=warn,sled::heap=error,sled::metadata_store=error,\
+    rustls=off,h2=warn,hyper=warn,hyper_util=warn,tower=warn,tonic=warn,\
     kube_client=warn,kube_lease_manager=warn,kube_runtime=warn,object_store=warn";
 
 /// Sets up the log of this process. Called once.
