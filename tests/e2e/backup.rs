@@ -100,11 +100,19 @@ async fn is_proven(it: &Scenario) -> BackupStatus {
     backups_are(it, |backup| backup.ready && backup.last_drill.is_some()).await
 }
 
+/// Removes `spec.backup`, and waits until the job has stored its last changes and its pod is gone.
 async fn end_backups(it: &Scenario) {
+    let pod = it.status().await.backup.and_then(|it| it.pod).expect("the pod of the job");
     it.patch(json!({"backup": null})).await;
     until("the job to end", seconds(60), async || match it.status().await.backup {
         None => Ok(()),
         other => Err(format!("{other:?}")),
+    })
+    .await;
+    let pods = it.bed.api("v1", "Pod", Some(&it.namespace));
+    until("its pod to go", seconds(60), async || match pods.get_opt(&pod).await {
+        Ok(None) => Ok(()),
+        other => Err(format!("{:?}", other.map(|_| "it is there"))),
     })
     .await;
 }
