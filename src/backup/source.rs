@@ -12,7 +12,7 @@ use super::store::read_text_file;
 use super::{BackupError, Result, block_on};
 use crate::client::{Client, ClientError, Refusal, Status};
 use crate::clock::Clock;
-use crate::cluster::Timestamp;
+use crate::cluster::{ClusterId, Timestamp};
 use crate::engine::pacer::Pacer;
 use crate::engine::snapshot_file::{Checksum, ChecksumVerifier, Summary, read_records};
 
@@ -94,6 +94,17 @@ impl Source {
         }
         let accounts = self.client.read_accounts(endpoint, |_| false).await?;
         Ok((is_enabled, crc32c::crc32c(format!("{accounts:?}").as_bytes()).into()))
+    }
+
+    /// As [`Source::healthy_members`], but they have to be members of this cluster.
+    pub(super) fn healthy_members_of(&self, cluster: ClusterId) -> Result<Vec<(String, Status)>> {
+        let members = self.healthy_members()?;
+        match members.iter().find(|(_, it)| it.cluster != cluster) {
+            None => Ok(members),
+            Some((endpoint, Status { cluster: other, .. })) => {
+                Err(BackupError::Cluster(format!("{endpoint} is of another cluster, {other}")))
+            }
+        }
     }
 
     /// The members that have a quorum, the best one first. There is at least one.

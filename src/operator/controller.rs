@@ -47,8 +47,9 @@ const REQUEUE_WHILE_WAITING: Duration = Duration::from_millis(500);
 /// The pause while everything is as wanted. No watch reports that a data directory was deleted
 /// (safety 10).
 const REQUEUE_WHEN_DONE: Duration = Duration::from_secs(2);
-/// The same, while the operator also waits for changes on the nodes' state pages.
-const REQUEUE_WHEN_DONE_AND_WATCHED: Duration = Duration::from_secs(5);
+/// The same, while the operator also waits for changes on the nodes' state pages. These turns are
+/// most of what an idle operator costs.
+const REQUEUE_WHEN_DONE_AND_WATCHED: Duration = Duration::from_secs(10);
 /// The pause while the cluster is blocked until a person does something, or is paused.
 const REQUEUE_WHEN_BLOCKED: Duration = Duration::from_secs(3);
 /// The longest pause after errors. It keeps load off an API server that is overloaded, but no

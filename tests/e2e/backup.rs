@@ -19,7 +19,7 @@ const WRITES_PER_SECOND: usize = 50;
 
 /// Starts an S3 server that has a certificate of a private CA, and returns the store on it; `None` if
 /// there is no image of one.
-async fn start_s3(it: &Scenario) -> Option<Value> {
+pub(crate) async fn start_s3(it: &Scenario) -> Option<Value> {
     let Some(image) = variable("QUORATE_E2E_S3") else {
         println!("SKIPPED: QUORATE_E2E_S3 names no image of an S3 server");
         return None;
@@ -85,7 +85,10 @@ async fn create_key(it: &Scenario, name: &str) {
     it.store_secret(name, json!({"key.txt": key.expose_secret()})).await;
 }
 
-async fn backups_are(it: &Scenario, holds: impl Fn(&BackupStatus) -> bool) -> BackupStatus {
+pub(crate) async fn backups_are(
+    it: &Scenario,
+    holds: impl Fn(&BackupStatus) -> bool,
+) -> BackupStatus {
     let (status, took) =
         until("the backups", seconds(240), async || match it.status().await.backup {
             Some(backup) if holds(&backup) => Ok(backup),
@@ -134,7 +137,7 @@ async fn restore_is_blocked(it: &Scenario, name: &str, words: &str) {
 }
 
 /// Runs `quorate` in a pod, and returns what it has printed.
-fn run_in(it: &Scenario, pod: &str, args: &[&str]) -> String {
+pub(crate) fn run_in(it: &Scenario, pod: &str, args: &[&str]) -> String {
     try_run_in(it, pod, args).unwrap_or_else(|error| panic!("{args:?}: {error}"))
 }
 
@@ -148,7 +151,7 @@ fn try_run_in(it: &Scenario, pod: &str, args: &[&str]) -> Result<String, String>
 }
 
 /// The revision of the member in this pod.
-async fn revision_of(it: &Scenario, pod: &str) -> u64 {
+pub(crate) async fn revision_of(it: &Scenario, pod: &str) -> u64 {
     let metrics = it.bed.ask(&it.namespace, pod, 2379, "metrics").await.expect("its metrics");
     let value =
         metrics.lines().find_map(|it| it.strip_prefix("etcd_debugging_mvcc_current_revision "));
@@ -387,39 +390,6 @@ async fn a_drill_finds_damage_and_a_truncated_or_foreign_backup_founds_nothing()
             restore_is_blocked(it, name, words).await;
         }
         it.writer().none_failed("damaged backups").await;
-    })
-    .await;
-}
-
-#[tokio::test]
-#[ignore = "a measurement, for QUORATE_E2E_PROFILE=release"]
-async fn figures_of_the_restore_of_one_gibibyte() {
-    scenario("large", async |it| {
-        let Some(store) = start_s3(it).await else { return };
-        let options = json!({"quotaBackendBytes": 4_u64 << 30});
-        it.make(json!({"replicas": 3, "options": options})).await;
-        let pod = it.pod(&it.leader().await).await.name_any();
-        let fill = "bench put --endpoints http://127.0.0.1:2379 --sequential --clients 32 \
-                    --total 65536 --value-size 16384 --prefix large/";
-        run_in(it, &pod, &fill.split(' ').collect::<Vec<_>>());
-        let filled = revision_of(it, &pod).await;
-        it.writer().mark().await;
-        let encryption = json!({"identitySecret": "key"});
-        let backup = json!({"store": store, "encryption": encryption, "drillSchedule": "never"});
-        it.patch(json!({"backup": backup})).await;
-        backups_are(it, |backup| backup.ready).await;
-        it.writer().none_failed("a full of 1 GiB").await;
-
-        let restore = json!({"from": {"store": store, "identitySecret": "key"}});
-        let spec = json!({"replicas": 3, "options": options, "restore": restore});
-        for name in ["r1", "r2", "r3"] {
-            let begun = it.apply_as(name, spec.clone()).await;
-            until("three voters", seconds(360), async || it.settled_of(name, 3).await).await;
-            it.reached("restore of 1 GiB to three ready voters", begun, seconds(60));
-            for pod in it.pods_of(name).await {
-                assert!(revision_of(it, &pod.name_any()).await >= filled);
-            }
-        }
     })
     .await;
 }

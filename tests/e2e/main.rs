@@ -31,6 +31,7 @@
 mod audit;
 mod bed;
 mod operator;
+mod pod_process;
 mod promises;
 mod scenario;
 mod wait;
@@ -39,6 +40,7 @@ mod watch;
 mod admission;
 mod auth;
 mod backup;
+mod backup_figures;
 mod clients;
 mod deletions;
 mod drains;

@@ -10,6 +10,17 @@ use tokio::time::{Instant, sleep};
 pub(crate) async fn until<T>(
     what: &str,
     within: Duration,
+    ask: impl AsyncFnMut() -> Result<T, String>,
+) -> (T, Duration) {
+    poll_until(what, Duration::from_millis(50), within, ask).await
+}
+
+/// As [`until`], with a pause of choice. At its rate, the questions cost the API server and the test
+/// a quarter of a core, which a measurement would take from what it measures.
+pub(crate) async fn poll_until<T>(
+    what: &str,
+    pause: Duration,
+    within: Duration,
     mut ask: impl AsyncFnMut() -> Result<T, String>,
 ) -> (T, Duration) {
     let begun = Instant::now();
@@ -19,7 +30,7 @@ pub(crate) async fn until<T>(
             Err(why) if begun.elapsed() > within => {
                 panic!("waited {within:?} in vain for {what}: {why}")
             }
-            Err(_) => sleep(Duration::from_millis(50)).await,
+            Err(_) => sleep(pause).await,
         }
     }
 }

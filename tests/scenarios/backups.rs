@@ -79,6 +79,7 @@ fn check_target_of_put(cluster: &Cluster, other: &Cluster) {
     expect(&["--endpoints="], &[], 2, "--endpoints is empty");
     expect(&["--endpoints-file", file], &[], 2, "has no backups of cluster");
     expect(&[], &[("ETCDCTL_ENDPOINTS", &own_urls)], 1, "no such key existed");
+    expect(&[], &[("QUORATE_BACKUP_STORE_CREDENTIALS", file)], 1, "no such key existed");
 }
 
 #[test]

@@ -1,7 +1,6 @@
 //! Compresses objects with zstd, and encrypts them with age.
 
-use std::fs::File;
-use std::io::{self, BufReader, Read, Write};
+use std::io::{self, BufRead, Read, Write};
 use std::path::Path;
 
 use age::{DecryptError, Decryptor, Encryptor, pq, x25519};
@@ -106,17 +105,17 @@ impl Keys {
         encrypted.finish().map(drop)
     }
 
-    pub(super) fn decode(
+    pub(super) fn decode<'a>(
         &self,
         name: &str,
-        file: File,
+        input: impl BufRead + 'a,
         is_encrypted: bool,
-    ) -> Result<Box<dyn Read>> {
+    ) -> Result<Box<dyn Read + 'a>> {
         if !is_encrypted {
-            return Ok(Box::new(zstd::Decoder::new(file)?));
+            return Ok(Box::new(zstd::Decoder::with_buffer(input)?));
         }
         let identities = self.identities.iter().map(|it| &**it as &dyn age::Identity);
-        match Decryptor::new_buffered(BufReader::new(file)).and_then(|it| it.decrypt(identities)) {
+        match Decryptor::new_buffered(input).and_then(|it| it.decrypt(identities)) {
             Ok(decrypted) => Ok(Box::new(zstd::Decoder::new(decrypted)?)),
             Err(DecryptError::NoMatchingKeys) if self.identities.is_empty() => {
                 Err(BackupError::Invalid(format!(

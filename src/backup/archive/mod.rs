@@ -8,13 +8,14 @@
 //! ```
 
 mod catalog;
+mod download;
 mod head;
 mod keys;
 mod object;
 mod segment;
 
 use std::fs::File;
-use std::io::{self, Read, Seek};
+use std::io::{self, BufReader, BufWriter, Read, Seek, Write};
 
 use futures_util::future::join_all;
 use serde::Serialize;
@@ -22,6 +23,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 pub use self::catalog::{Catalog, RestorableRange, Retention};
+use self::download::Download;
 pub(super) use self::head::{Head, Position};
 pub use self::keys::Keys;
 use self::object::ChecksumWriter;
@@ -37,6 +39,7 @@ const FORMAT: u64 = 1;
 /// A day has thousands of small segments, so this many of them are downloaded at a time.
 const CONCURRENT_DOWNLOADS: usize = 16;
 const SMALL_OBJECT_BYTES: u64 = 256 << 10;
+const WRITE_BUFFER_BYTES: usize = 256 << 10;
 
 /// The backups of all clusters in a store.
 pub struct Archive {
@@ -128,39 +131,37 @@ impl Archive {
     }
 
     /// Downloads an object and verifies its checksum, which needs no key.
-    async fn download(&self, timeline: Timeline, object: &Object) -> Result<File> {
-        let (name, mut file) = (object.name(timeline), self.scratch.file()?);
-        let mut output = ChecksumWriter::new(timeline, object, &file);
-        self.store.download(&name, object.bytes, &mut output).await?;
-        if output.finish() != object.checksum {
-            return Err(BackupError::Damaged(format!(
-                "{name} has a wrong checksum: it was changed, or belongs to another cluster or \
-                 timeline"
-            )));
-        }
-        file.rewind()?;
-        Ok(file)
+    async fn download(
+        &self,
+        timeline: Timeline,
+        object: &Object,
+        output: impl Write,
+    ) -> Result<()> {
+        Download::new(&self.store, &object.name(timeline), timeline, object).finish(output).await
     }
 
-    /// Downloads objects in order, as the iterator advances.
-    pub(super) fn download_all<'a>(
+    /// Checks objects in order, as the iterator advances.
+    pub(super) fn verify_all<'a>(
         &'a self,
         timeline: Timeline,
         objects: &'a [Object],
-    ) -> impl Iterator<Item = (&'a Object, Result<File>)> {
-        let runs = objects.chunk_by(|one, next| one.bytes.max(next.bytes) <= SMALL_OBJECT_BYTES);
-        runs.flat_map(|it| it.chunks(CONCURRENT_DOWNLOADS)).flat_map(move |batch| {
-            batch.iter().zip(block_on(join_all(batch.iter().map(|it| self.download(timeline, it)))))
-        })
+    ) -> impl Iterator<Item = (&'a Object, Result<()>)> {
+        map_in_batches(objects, async move |it| self.download(timeline, it, io::sink()).await)
     }
 
-    /// The snapshot file in a full.
+    /// The snapshot file in a full. It is decoded while it is downloaded.
     pub(super) fn read_full(&self, timeline: Timeline, full: &Object) -> Result<File> {
-        let encoded = block_on(self.download(timeline, full))?;
-        let mut content = self.keys.decode(&full.name(timeline), encoded, full.is_encrypted)?;
-        let mut file = self.scratch.file()?;
-        io::copy(&mut content, &mut file)?;
-        Ok(file)
+        let (name, file) = (full.name(timeline), self.scratch.file()?);
+        let mut download = Download::new(&self.store, &name, timeline, full);
+        let decoded =
+            self.keys.decode(&name, &mut download, full.is_encrypted).and_then(|mut it| {
+                let mut output = BufWriter::with_capacity(WRITE_BUFFER_BYTES, &file);
+                io::copy(&mut it, &mut output)?;
+                Ok(output.flush()?)
+            });
+        // Damage or a failure of the store explains an error of the decoder, so it is reported first.
+        block_on(download.finish(io::sink()))?;
+        decoded.map(|()| file)
     }
 
     /// Calls `visit` once for each change after a revision, in segments that may overlap.
@@ -171,7 +172,13 @@ impl Archive {
         mut after: i64,
         mut visit: impl FnMut(&Record, &Change) -> Result<()>,
     ) -> Result<()> {
-        for (object, file) in self.download_all(timeline, segments) {
+        let download = async |object: &Object| {
+            let mut file = self.scratch.file()?;
+            self.download(timeline, object, &file).await?;
+            file.rewind()?;
+            Ok::<_, BackupError>(BufReader::new(file))
+        };
+        for (object, file) in map_in_batches(segments, download) {
             let name = object.name(timeline);
             let content = self.keys.decode(&name, file?, object.is_encrypted)?;
             segment::read_changes(&name, object, content, |record, change| {
@@ -181,6 +188,18 @@ impl Archive {
         }
         Ok(())
     }
+}
+
+/// Applies `download` to the objects in order, as the iterator advances, and to several small ones at
+/// a time.
+fn map_in_batches<T>(
+    objects: &[Object],
+    download: impl AsyncFn(&Object) -> T,
+) -> impl Iterator<Item = (&Object, T)> {
+    let runs = objects.chunk_by(|one, next| one.bytes.max(next.bytes) <= SMALL_OBJECT_BYTES);
+    runs.flat_map(|it| it.chunks(CONCURRENT_DOWNLOADS)).flat_map(move |batch| {
+        batch.iter().zip(block_on(join_all(batch.iter().map(|it| download(it)))))
+    })
 }
 
 /// A struct as JSON, with the number of the format.

@@ -120,12 +120,12 @@ impl Drill<'_> {
         let (lists, mut damaged) = ([&mut catalog.fulls, &mut catalog.segments], Vec::new());
         let mut number = 0;
         for objects in lists.map(std::mem::take) {
-            for (object, file) in archive.download_all(timeline, &objects) {
+            for (object, result) in archive.verify_all(timeline, &objects) {
                 number += 1;
                 progress(format!("checking object {number} of {count}"));
-                match file {
+                match result {
                     Err(BackupError::Damaged(reason)) => damaged.push((*object, reason)),
-                    other => drop(other?),
+                    other => other?,
                 }
             }
         }
@@ -182,14 +182,10 @@ impl Drill<'_> {
 
 /// Prefers another member than that of the last full, whose damage would be in the backup too.
 fn live_hash(source: &Source, catalog: &Catalog, revision: i64) -> Result<(MemberId, HashKv)> {
-    let (origin, mut members) =
-        (catalog.fulls.last().map(|it| it.content), source.healthy_members()?);
+    let origin = catalog.fulls.last().map(|it| it.content);
+    let mut members = source.healthy_members_of(catalog.timeline.cluster)?;
     members.sort_by_key(|(_, it)| origin == Some(Content::Full(it.member)));
     let (endpoint, status) = &members[0];
-    if status.cluster != catalog.timeline.cluster {
-        let cluster = status.cluster;
-        return Err(BackupError::Cluster(format!("{endpoint} is of another cluster, {cluster}")));
-    }
     // etcd 3.4 hashes its compacted revision only if it is asked for the current one.
     if status.revision == revision {
         let hash = block_on(source.scan_client.hash_kv(endpoint, 0))?;

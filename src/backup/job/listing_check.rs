@@ -5,7 +5,7 @@
 use std::sync::atomic::Ordering;
 
 use super::session::Session;
-use super::{FullState, Gap, JobState};
+use super::{Activity, FullState, Gap, JobState};
 use crate::backup::Catalog;
 use crate::clock::{Clock, Moment};
 
@@ -40,17 +40,22 @@ impl ListingCheck<'_> {
         // This is read before the listing, which therefore has to show all objects that it counts.
         let reported = session.job.state();
         let catalog = session.job.archive.catalog(session.timeline);
-        match catalog.as_ref().map(|it| (it, find_loss(it, &reported))) {
-            Ok((catalog, Some(loss))) => {
-                record_loss(session, catalog, &loss);
-                self.backoff_factor = MAX_BACKOFF_FACTOR.min(2 * self.backoff_factor);
-            }
-            Ok((_, None)) => self.backoff_factor = self.backoff_factor.div_ceil(2),
-            // If the store fails, the uploader reports that.
-            Err(error) => tracing::warn!("the backups were not checked: {error}"),
+        // A restore begins with a listing, so backups that cannot be listed are not ready. An outage
+        // of the whole store is reported by the uploader.
+        if !session.is_over() && !session.job.is_failing(Activity::Store) {
+            session.job.report(Activity::Listing, catalog.as_ref().err());
         }
-        let objects = catalog.map_or(0, |it| it.objects().count());
-        self.due_at = next_check_at(session, objects, self.backoff_factor);
+        let Ok(catalog) = catalog else {
+            self.due_at = Clock.monotonic().plus(session.job.upload_period());
+            return;
+        };
+        if let Some(loss) = find_loss(&catalog, &reported) {
+            record_loss(session, &catalog, &loss);
+            self.backoff_factor = MAX_BACKOFF_FACTOR.min(2 * self.backoff_factor);
+        } else {
+            self.backoff_factor = self.backoff_factor.div_ceil(2);
+        }
+        self.due_at = next_check_at(session, catalog.objects().count(), self.backoff_factor);
     }
 }
 

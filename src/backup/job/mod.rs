@@ -61,6 +61,7 @@ enum Activity {
     Store,
     Full,
     Retention,
+    Listing,
     Drill,
 }
 
@@ -71,6 +72,7 @@ impl Activity {
             Activity::Store => "store",
             Activity::Full => "full",
             Activity::Retention => "retention",
+            Activity::Listing => "listing",
             Activity::Drill => "drill",
         }
     }

@@ -123,10 +123,7 @@ fn take_full(session: &Session) -> Result<()> {
 
 fn download_full(session: &Session, pacer: &mut Pacer<impl Fn() -> i64>) -> Result<(Object, File)> {
     let source = &session.job.source;
-    let (endpoint, status) = source.best_member()?;
-    if status.cluster != session.timeline.cluster {
-        return Err(BackupError::Cluster(format!("{endpoint} is of another cluster")));
-    }
+    let (endpoint, status) = source.healthy_members_of(session.timeline.cluster)?.swap_remove(0);
     let mut file = session.job.archive.scratch.file()?;
     // The revision is read from the file, because the member's may have advanced since its status.
     let (summary, time) = download_snapshot(&source.scan_client, &endpoint, &mut file, pacer)?;

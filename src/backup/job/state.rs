@@ -21,7 +21,8 @@ use crate::cluster::Timestamp;
 pub struct JobState {
     /// Whether the backups are up to date, and there is no problem.
     pub ready: bool,
-    /// What fails at present, by activity: `cluster`, `store`, `full`, `retention` or `drill`.
+    /// What fails at present, by activity: `cluster`, `store`, `full`, `retention`, `listing` or
+    /// `drill`.
     pub problems: BTreeMap<String, String>,
     /// The timeline that is being written.
     #[serde(flatten)]

@@ -4,16 +4,15 @@ mod credentials;
 mod options;
 
 use std::fs::{self, DirBuilder, File};
-use std::io::{self, BufReader, Read, Seek, SeekFrom, Write};
+use std::io::{self, Read, Seek, SeekFrom};
 use std::os::unix::fs::DirBuilderExt;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::stream::LocalBoxStream;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use object_store::path::Path;
-use object_store::{
-    Error, GetOptions, GetResultPayload, MultipartUpload, ObjectStore, ObjectStoreExt, PutMode,
-};
+use object_store::{Error, MultipartUpload, ObjectStore, ObjectStoreExt, PutMode};
 use parking_lot::Mutex;
 
 use self::credentials::Variables;
@@ -24,11 +23,16 @@ use super::{BackupError, Result, block_on};
 
 /// How much of an object is transferred with one request. S3 needs at least 5 MiB.
 const PART_BYTES: u64 = 5 << 20;
-const BUFFER_BYTES: usize = 64 << 10;
+/// How many parts of an object are downloaded at a time. One request at a time would leave the
+/// network idle while the server looks for the next part.
+const MAX_PARTS_IN_MEMORY: usize = 4;
 /// The most parts that S3 accepts for an object.
 const MAX_PARTS: u64 = 10_000;
 /// The largest object that is read into memory.
 const MAX_SMALL_OBJECT_BYTES: u64 = 1 << 20;
+
+/// The content of an object, in order.
+pub(super) type Parts<'a> = LocalBoxStream<'a, Result<Bytes>>;
 
 /// A bucket or directory.
 pub struct Store {
@@ -132,38 +136,24 @@ impl Store {
         send(&mut *upload).inspect_err(|_| drop(block_on(upload.abort())))
     }
 
-    /// Copies the first `bytes` of an object to `output`.
-    pub(super) async fn download(
-        &self,
-        name: &str,
-        bytes: u64,
-        mut output: impl Write,
-    ) -> Result<()> {
-        let failed = |error| match error {
+    /// The first `bytes` of an object, in parts. The next ones are downloaded while one is used.
+    pub(super) fn read_parts<'a>(&'a self, name: &'a str, bytes: u64) -> Parts<'a> {
+        let failed = move |error| match error {
             error if is_object_missing(&error) => {
                 BackupError::Damaged(format!("{name} is missing"))
             }
             error => self.error("read", name, &error),
         };
-        for start in (0..bytes.div_ceil(PART_BYTES)).map(|it| it * PART_BYTES) {
-            let end = bytes.min(start + PART_BYTES);
-            let options = GetOptions { range: Some((start..end).into()), ..GetOptions::default() };
-            match self.client()?.get_opts(&name.into(), options).await.map_err(failed)?.payload {
-                GetResultPayload::File(mut file, _) => {
-                    file.seek(SeekFrom::Start(start))?;
-                    io::copy(
-                        &mut BufReader::with_capacity(BUFFER_BYTES, file.take(end - start)),
-                        &mut output,
-                    )?;
-                }
-                GetResultPayload::Stream(mut pieces) => {
-                    while let Some(piece) = pieces.try_next().await.map_err(failed)? {
-                        output.write_all(&piece)?;
-                    }
-                }
-            }
-        }
-        Ok(())
+        let start_download = move |part: u64| {
+            let (path, range) =
+                (name.into(), part * PART_BYTES..bytes.min((part + 1) * PART_BYTES));
+            let task = self
+                .client()
+                .map(|client| tokio::spawn(async move { client.get_range(&path, range).await }));
+            async move { task?.await.map_err(io::Error::from)?.map_err(failed) }
+        };
+        let parts = stream::iter(0..bytes.div_ceil(PART_BYTES));
+        parts.map(start_download).buffered(MAX_PARTS_IN_MEMORY).boxed_local()
     }
 
     pub(super) fn delete(&self, names: Vec<String>) -> Result<()> {

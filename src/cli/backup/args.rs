@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::bail;
 
+use super::given_options::GivenOptions;
 use crate::backup::{
     Archive, Catalog, Endpoints, Keys, Location, Point, Scratch, Source, Store, StoreOptions,
 };
@@ -19,15 +20,11 @@ use crate::cluster::{ClusterId, checked_url};
 /// How often a job reads its identity file again.
 const KEY_CHECK_INTERVAL: Duration = Duration::from_secs(3);
 
-/// Whether an option is on the command line. Its parsed value may also come from a variable.
-pub(super) fn has_option(name: &str) -> bool {
-    let mut arguments = std::env::args_os().take_while(|it| it != "--");
-    arguments.any(|it| it.to_string_lossy().split('=').next() == Some(name))
-}
-
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Store")]
 pub(super) struct StoreArgs {
+    #[command(flatten)]
+    given: GivenOptions,
     #[arg(long, value_name = "URL|DIR", env = "QUORATE_BACKUP_STORE")]
     #[arg(help = "s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX, or a directory \
                   [default: that in spec.backup of the local cluster, with its key and members]")]
@@ -76,7 +73,8 @@ impl StoreArgs {
     /// The cluster whose spec has to name the store; `None` if the options do. `--home` takes
     /// precedence over a store in the shell's variables.
     pub(super) fn home_with_store(&self) -> Option<HomeArg> {
-        let has_own_store = has_option("--store") || self.store.is_some() && self.home.is_none();
+        let has_own_store =
+            self.given.contains("store") || self.store.is_some() && self.home.is_none();
         (!has_own_store).then(|| HomeArg { home: self.home.clone() })
     }
 
@@ -128,6 +126,8 @@ impl StoreArgs {
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Cluster")]
 pub(super) struct SourceArgs {
+    #[command(flatten)]
+    given: GivenOptions,
     /// The client URLs of all members
     #[arg(long, value_name = "URL,...", value_delimiter = ',', env = "ETCDCTL_ENDPOINTS")]
     endpoints: Vec<String>,
@@ -145,6 +145,11 @@ impl SourceArgs {
         self.has_fixed_endpoints() || self.endpoints_file.is_some()
     }
 
+    /// Whether the command line names the members, so that no variable does.
+    pub(super) fn has_endpoint_option(&self) -> bool {
+        self.given.contains("endpoints") || self.given.contains("endpoints_file")
+    }
+
     fn has_fixed_endpoints(&self) -> bool {
         self.endpoints.iter().any(|it| !it.trim().is_empty())
     }
@@ -153,11 +158,12 @@ impl SourceArgs {
         if !self.has_endpoints() {
             bail!(BadInput("name the members of the cluster with --endpoints".to_owned()));
         }
-        if has_option("--endpoints") && !self.has_fixed_endpoints() {
+        if self.given.contains("endpoints") && !self.has_fixed_endpoints() {
             bail!(BadInput("--endpoints is empty; name the members of the cluster".to_owned()));
         }
         // An option takes precedence over the variable of the other one.
-        let prefers_file = has_option("--endpoints-file") && !has_option("--endpoints");
+        let prefers_file =
+            self.given.contains("endpoints_file") && !self.given.contains("endpoints");
         let url = |it: &String| {
             checked_url(&self.tls.endpoint_url(it.trim().trim_end_matches('/')), 2379)
         };
@@ -241,9 +247,13 @@ impl TimelineArgs {
         }
         if catalogs.len() > 1 {
             let describe = |it: &Catalog| {
-                let first = it.ranges().first().map(|it| format!("from {} ", it.first_revision));
-                let (first, last) = (first.unwrap_or_default(), it.last_revision());
-                format!("{} (revisions {first}to {last})", it.timeline.number)
+                let ranges = it.ranges().into_iter();
+                let ranges =
+                    ranges.map(|it| format!("{} to {}", it.first_revision, it.last_revision));
+                match ranges.collect::<Vec<_>>().join(" and ") {
+                    ranges if ranges.is_empty() => format!("{} (not usable)", it.timeline.number),
+                    ranges => format!("{} (revisions {ranges})", it.timeline.number),
+                }
             };
             bail!(BadInput(format!(
                 "the cluster has the timelines {}; choose one with --timeline, or give --at with \

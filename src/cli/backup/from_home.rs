@@ -6,22 +6,34 @@ use std::process::Command;
 use anyhow::bail;
 
 use super::OWN_PROGRAM;
-use super::args::has_option;
 use crate::backup::Endpoints;
 use crate::cli::cluster_args::{ClusterArg, HomeArg};
 use crate::cli::{BadInput, last_spec};
 use crate::execute::local::home::ClusterHome;
 
-/// Runs this command again, with the variables that the cluster's backup job has. `writes_keys` says
-/// whether the command writes to a cluster. Returns only if it fails.
-pub(super) fn run_again_with_spec(home: HomeArg, writes_keys: bool) -> anyhow::Error {
-    match command_with_spec(home, writes_keys) {
+/// In the shell, these may be meant for another cluster, a user who is not root, or another store,
+/// which would get the requests that are signed with this store's credentials.
+const IGNORED_VARIABLES: [&str; 8] = [
+    "ETCDCTL_ENDPOINTS",
+    "ETCDCTL_USER",
+    "ETCDCTL_PASSWORD",
+    "QUORATE_BACKUP_STORE_ENDPOINT",
+    "QUORATE_BACKUP_STORE_REGION",
+    "QUORATE_BACKUP_STORE_CACERT",
+    "QUORATE_BACKUP_STORE_CREDENTIALS",
+    "QUORATE_BACKUP_CLOUD_IDENTITY",
+];
+
+/// Runs this command again, with the variables that the cluster's backup job has. `writes_to_home`
+/// says whether the command writes keys to that cluster. Returns only if it fails.
+pub(super) fn run_again_with_spec(home: HomeArg, writes_to_home: bool) -> anyhow::Error {
+    match command_with_spec(home, writes_to_home) {
         Ok(mut command) => command.exec().into(),
         Err(error) => error,
     }
 }
 
-fn command_with_spec(home: HomeArg, writes_keys: bool) -> anyhow::Result<Command> {
+fn command_with_spec(home: HomeArg, writes_to_home: bool) -> anyhow::Result<Command> {
     let no_store = |why: &str| BadInput(format!("name a store with --store, because {why}"));
     let is_named = home.home.is_some();
     let (home, _) = match ClusterArg::from(home).for_changing_command().find_cluster() {
@@ -30,7 +42,7 @@ fn command_with_spec(home: HomeArg, writes_keys: bool) -> anyhow::Result<Command
     };
     let backup = last_spec::read_spec(&home)?.0.spec.backup;
     let backup = backup.ok_or_else(|| no_store("the cluster's spec has no backup"))?;
-    if writes_keys {
+    if writes_to_home {
         check_endpoint_variables(&home)?;
     }
     let mut variables = home.backup_job_command(&backup)?.env;
@@ -41,8 +53,7 @@ fn command_with_spec(home: HomeArg, writes_keys: bool) -> anyhow::Result<Command
     arguments.insert(end_of_options, store.into());
     let mut command = Command::new(OWN_PROGRAM);
     command.arg0("quorate").args(arguments);
-    // These variables of the shell may be for another cluster, or for a user who is not root.
-    for name in ["ETCDCTL_ENDPOINTS", "ETCDCTL_USER", "ETCDCTL_PASSWORD"] {
+    for name in IGNORED_VARIABLES {
         command.env_remove(name);
     }
     command.envs(variables);
@@ -52,9 +63,6 @@ fn command_with_spec(home: HomeArg, writes_keys: bool) -> anyhow::Result<Command
 /// Refuses variables of the shell that name another cluster than that of the home. They are ignored,
 /// so keys that are meant for that other cluster would be written to this one.
 fn check_endpoint_variables(home: &ClusterHome) -> anyhow::Result<()> {
-    if has_option("--endpoints") || has_option("--endpoints-file") {
-        return Ok(());
-    }
     let variable = |name| std::env::var_os(name).filter(|it| !it.is_empty());
     let (name, urls) = if let Some(urls) = variable("ETCDCTL_ENDPOINTS") {
         ("ETCDCTL_ENDPOINTS", urls.to_string_lossy().split(',').map(str::to_owned).collect())

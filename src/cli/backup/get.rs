@@ -47,7 +47,7 @@ pub(super) struct Args {
     #[command(flatten)]
     pub(super) store: StoreArgs,
     #[command(flatten)]
-    source: SourceArgs,
+    pub(super) source: SourceArgs,
 }
 
 pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {

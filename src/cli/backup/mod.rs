@@ -5,6 +5,7 @@ mod export;
 mod find;
 mod from_home;
 mod get;
+mod given_options;
 mod list;
 mod run;
 mod verify;
@@ -72,8 +73,11 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         Command::Child { .. } => None,
     };
     if let Some(home) = store.and_then(args::StoreArgs::home_with_store) {
-        let writes_keys = matches!(&*args.command, Command::Get(get::Args { put: true, .. }));
-        return Err(from_home::run_again_with_spec(home, writes_keys));
+        let writes_to_home = matches!(
+            &*args.command,
+            Command::Get(get::Args { put: true, source, .. }) if !source.has_endpoint_option()
+        );
+        return Err(from_home::run_again_with_spec(home, writes_to_home));
     }
     run_blocking(|| match *args.command {
         Command::Run(args) => run::run(args),

@@ -85,7 +85,10 @@ impl WireFormat {
             WireFormat::Received => {
                 outgoing::decode_last_revision(bytes).ok().map(outgoing::encode_last_revision)
             }
-            WireFormat::Chunk => SnapshotChunk::decode(bytes).ok().map(|it| it.encode()),
+            WireFormat::Chunk => {
+                let chunk = SnapshotChunk::decode(bytes).ok()?;
+                Some(SnapshotChunk::encode(chunk.id, &chunk.into_records().ok()?))
+            }
         }
     }
 }
@@ -158,8 +161,7 @@ impl SnapshotState {
             std::ops::ControlFlow::Continue(())
         })
         .ok()?;
-        let chunk =
-            |records: &[_]| SnapshotChunk { id: self.id, records: records.to_vec() }.encode();
+        let chunk = |records: &[_]| SnapshotChunk::encode(self.id, records);
         let hashed = self.hash()?;
         let finish = SnapshotFinish {
             vote: self.vote,
@@ -191,8 +193,8 @@ impl SnapshotState {
         let to_text = |it: ReceiveError| it.to_string();
         let (checkpoint, mut snapshot_id) = (MemoryCheckpoint::default(), None);
         for bytes in messages.chunks {
-            let SnapshotChunk { id, mut records } =
-                SnapshotChunk::decode(bytes).map_err(|it| it.to_string())?;
+            let chunk = SnapshotChunk::decode(bytes).map_err(|it| it.to_string())?;
+            let (id, mut records) = (chunk.id, chunk.into_records().map_err(|it| it.to_string())?);
             if *snapshot_id.get_or_insert(id) != id {
                 return Err(to_text(ReceiveError::NotBegun(id)));
             }

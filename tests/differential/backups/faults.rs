@@ -1,6 +1,7 @@
 //! Backups while the job, the store or the cluster fails.
 
 use std::fs;
+use std::os::unix::fs::symlink;
 
 use quorate::backup::{JobState, format_time};
 use quorate::clock::Clock;
@@ -130,7 +131,7 @@ async fn another_history_under_the_same_id_neither_joins_nor_deletes_the_former_
     job.wait_until(|it| {
         backups.objects(it, "log") == [note.clone()] && backups.objects(it, "full").len() == 1
     });
-    backups.expect("export out.db", 2, "timelines 1 (revisions from 1 to 3), 2 (revisions from");
+    backups.expect("export out.db", 2, "timelines 1 (revisions 1 to 3), 2 (revisions ");
     backups.run("export out.db --timeline=2");
 
     // A restore to the very same keys and revision, while the job runs.
@@ -214,6 +215,37 @@ async fn objects_that_are_deleted_under_the_job_are_reported_and_replaced_by_a_f
     fs::remove_file(backups.objects(&state, "full").remove(1)).unwrap();
     is_replaced_after("the full of revision 2 was deleted");
     backups.assert_equal_to(&live);
+
+    // A loop of links fails the listing but no write, as a lost permission to list would.
+    let link = segment.with_file_name("loop");
+    symlink("..", &link).unwrap();
+    let failing = job.wait_until(|it| !it.problems.is_empty());
+    assert!(!failing.ready && failing.problems["listing"].contains("cannot list"), "{failing:?}");
+    fs::remove_file(link).unwrap();
+    job.wait_until(|it| it.ready);
+}
+
+/// A full is decoded while its parts arrive, so the decoder meets damage before the checksum does.
+#[tokio::test]
+async fn a_full_of_several_parts_is_read_in_order_and_damage_in_any_of_them_is_named() {
+    let (live, backups) = (Member::started(Engine::Quorate).await, Backups::new());
+    let mut value = vec![0; 1 << 20];
+    for key in 0..11 {
+        getrandom::fill(&mut value).unwrap();
+        put(&live, &key.to_string(), value.clone()).await;
+    }
+    let job = backups.start(&live, QUIET);
+    let full = backups.objects(&job.wait_for(1, 12), "full").remove(0);
+    job.stop();
+    backups.assert_equal_to(&live);
+    let intact = fs::read(&full).unwrap();
+    for offset in [0, 7 << 20, intact.len() - 1] {
+        let mut damaged = intact.clone();
+        damaged[offset] ^= 1;
+        fs::write(&full, damaged).unwrap();
+        backups.expect("export out.db", 2, "has a wrong checksum");
+        assert!(!backups.path("out.db").exists());
+    }
 }
 
 #[tokio::test]

@@ -8,7 +8,7 @@ use std::io;
 use std::mem::ManuallyDrop;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
-use std::sync::OnceLock;
+use std::sync::{LazyLock, OnceLock};
 use std::thread;
 use std::time::Duration;
 
@@ -40,6 +40,14 @@ const FLUSH_INTERVAL_MS: usize = 1 << 34;
 /// remain for a moment.
 const MAX_LOCK_ATTEMPTS: u32 = 500;
 const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(10);
+
+/// When sled is opened, it runs the program `sync` if there is one. The image has none, so a pod does
+/// not have to wait for the writes of all other pods on its machine.
+static SLED_SYNCS_ALL_FILE_SYSTEMS: LazyLock<bool> = LazyLock::new(|| {
+    // Without the variable, the C library searches these directories.
+    let path = std::env::var_os("PATH").unwrap_or_else(|| "/bin:/usr/bin".into());
+    std::env::split_paths(&path).any(|dir| dir.join("sync").is_file())
+});
 
 pub(super) struct SledPool {
     config: Config,
@@ -116,9 +124,10 @@ impl SledPool {
 
     /// Closes sled and opens it again to release its memory. It must be flushed before.
     pub(super) fn reopen(&self) -> Result<(), StoreError> {
-        // sled syncs all file systems when it is opened. Most of that work is done here already,
-        // before the lock blocks all readers.
-        rustix::fs::sync();
+        // Most of the work of sled's sync is done here already, before the lock blocks all readers.
+        if *SLED_SYNCS_ALL_FILE_SYSTEMS {
+            rustix::fs::sync();
+        }
         let mut handles = self.handles.write();
         if let Some(error) = self.failed.get() {
             return Err(error.clone());

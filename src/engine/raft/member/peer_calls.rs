@@ -167,7 +167,7 @@ impl PeerService for NodeInner {
                 self.snapshot_receiver.receive_begin(body).await.map_err(refuse_snapshot)
             }
             methods::SNAPSHOT_CHUNK => {
-                self.snapshot_receiver.store_chunk(body).await.map_err(refuse_snapshot)
+                self.snapshot_receiver.receive_chunk(body).await.map_err(refuse_snapshot)
             }
             methods::SNAPSHOT_FINISH => {
                 let finished =

@@ -3,6 +3,9 @@
 //! The snapshot is written to a new checkpoint beside the current one, and checked. openraft gets
 //! it only once it is complete and on disk. If the transfer is interrupted, the leader continues
 //! after the last record that was received.
+//!
+//! Chunks are collected in batches, and one batch is received while the former one is written. The
+//! answer to a chunk therefore says only that it has arrived.
 
 use std::sync::Arc;
 
@@ -22,9 +25,9 @@ use crate::engine::raft::snapshot::outgoing::{
     self, FinishAssembler, SnapshotBegin, SnapshotChunk, SnapshotFinish,
 };
 
-/// After this many received bytes, they are flushed to disk. Records that were not flushed have to
-/// be sent again after a crash.
-const MAX_UNFLUSHED_BYTES: usize = if cfg!(feature = "simulation") { 4 << 10 } else { 16 << 20 };
+/// A batch is written and flushed once it has this many bytes. After a crash, up to two batches have
+/// to be sent again.
+const BATCH_BYTES: usize = if cfg!(feature = "simulation") { 4 << 10 } else { 16 << 20 };
 
 /// Why a snapshot is refused.
 #[derive(Debug, thiserror::Error)]
@@ -69,7 +72,20 @@ impl std::fmt::Debug for ReceivedSnapshot {
 pub(crate) struct SnapshotReceiver {
     checkpoint_directory: CheckpointDirectory,
     quota: u64,
+    /// Is locked before `incoming`.
+    batch: Mutex<Batch>,
+    /// Stays locked while a batch is written.
     incoming: Arc<Mutex<Option<IncomingSnapshot>>>,
+}
+
+/// The chunks that are not being written yet.
+#[derive(Debug, Default)]
+struct Batch {
+    /// The snapshot whose chunks are accepted; `None` until the leader begins one, also after an
+    /// error, because the chunks that follow a lost one must not be written.
+    id: Option<LogId>,
+    chunks: Vec<SnapshotChunk>,
+    bytes: usize,
 }
 
 #[derive(Debug)]
@@ -77,21 +93,37 @@ struct IncomingSnapshot {
     id: LogId,
     import: SnapshotImport,
     pieces: FinishAssembler,
-    unflushed_bytes: usize,
+    /// Why the last batch was not written, until the leader is told.
+    failure: Option<ReceiveError>,
+}
+
+impl IncomingSnapshot {
+    fn write(&self, chunks: Vec<SnapshotChunk>) -> Result<(), ReceiveError> {
+        for chunk in chunks {
+            self.import.append(chunk.into_records()?)?;
+        }
+        Ok(self.import.flush()?)
+    }
 }
 
 impl SnapshotReceiver {
     pub(crate) fn new(checkpoint_directory: CheckpointDirectory, quota: u64) -> SnapshotReceiver {
-        SnapshotReceiver { checkpoint_directory, quota, incoming: Arc::default() }
+        let (batch, incoming) = Default::default();
+        SnapshotReceiver { checkpoint_directory, quota, batch, incoming }
     }
 
     /// Starts to receive a snapshot, or continues it. The answer contains the revision of the last
     /// record that is already stored.
     pub(crate) async fn receive_begin(&self, bytes: Bytes) -> Result<Bytes, ReceiveError> {
         let SnapshotBegin { id } = SnapshotBegin::decode(bytes)?;
+        let mut batch = self.batch.lock().await;
+        if batch.id == Some(id) {
+            self.start_writing(&mut batch).await?;
+        }
+        *batch = Batch::default();
         let checkpoint_directory = self.checkpoint_directory.clone();
         let mut incoming = Arc::clone(&self.incoming).lock_owned().await;
-        run_blocking(move || {
+        let received = run_blocking(move || {
             let it = match incoming.take() {
                 Some(it) if it.id == id => it,
                 // Nothing is being received, or another snapshot. `begin_import` continues an
@@ -100,38 +132,52 @@ impl SnapshotReceiver {
                     drop(former);
                     let name = format!("{}-{}", *id.leader_id, id.index);
                     let import = checkpoint_directory.begin_import(name.as_bytes())?;
-                    IncomingSnapshot {
-                        id,
-                        import,
-                        pieces: FinishAssembler::default(),
-                        unflushed_bytes: 0,
-                    }
+                    let pieces = FinishAssembler::default();
+                    IncomingSnapshot { id, import, pieces, failure: None }
                 }
             };
-            let received = it.import.last_received()?;
-            *incoming = Some(it);
-            Ok(outgoing::encode_last_revision(received))
+            let it = incoming.insert(it);
+            it.failure.take().map_or_else(|| Ok(it.import.last_received()?), Err)
         })
-        .await
+        .await?;
+        batch.id = Some(id);
+        Ok(outgoing::encode_last_revision(received))
     }
 
-    /// Stores the records of a chunk.
-    pub(crate) async fn store_chunk(&self, bytes: Bytes) -> Result<Bytes, ReceiveError> {
+    /// Adds a chunk to the batch. If that is full then, this waits until the former one is written.
+    pub(crate) async fn receive_chunk(&self, bytes: Bytes) -> Result<Bytes, ReceiveError> {
+        let size = bytes.len();
+        let chunk = SnapshotChunk::decode(bytes)?;
+        let mut batch = self.batch.lock().await;
+        if batch.id != Some(chunk.id) {
+            return Err(ReceiveError::NotBegun(chunk.id));
+        }
+        batch.chunks.push(chunk);
+        batch.bytes += size;
+        if batch.bytes >= BATCH_BYTES {
+            self.start_writing(&mut batch).await?;
+        }
+        Ok(Bytes::new())
+    }
+
+    /// Waits until the former batch is written, and begins to write this one. Fails if the former one
+    /// has failed. If the call is cancelled, the batch is unchanged.
+    async fn start_writing(&self, batch: &mut Batch) -> Result<(), ReceiveError> {
         let mut incoming = Arc::clone(&self.incoming).lock_owned().await;
-        run_blocking(move || {
-            let size = bytes.len();
-            let SnapshotChunk { id, records } = SnapshotChunk::decode(bytes)?;
-            let it = incoming.as_mut().filter(|it| it.id == id);
-            let it = it.ok_or(ReceiveError::NotBegun(id))?;
-            it.import.append(records)?;
-            it.unflushed_bytes += size;
-            if it.unflushed_bytes >= MAX_UNFLUSHED_BYTES {
-                it.import.flush()?;
-                it.unflushed_bytes = 0;
+        let Batch { id, chunks, .. } = std::mem::take(batch);
+        let Some(it) = incoming.as_mut().filter(|it| Some(it.id) == id) else { return Ok(()) };
+        if let Some(failure) = it.failure.take() {
+            return Err(failure);
+        }
+        batch.id = id;
+        // This remains if the write panics or never runs.
+        it.failure = Some(ReceiveError::Stopping);
+        tokio::spawn(threads::run_blocking(move || {
+            if let Some(it) = incoming.as_mut() {
+                it.failure = it.write(chunks).err();
             }
-            Ok(Bytes::new())
-        })
-        .await
+        }));
+        Ok(())
     }
 
     /// Adds a piece of the snapshot's last message. The last piece completes the snapshot, which is
@@ -141,9 +187,15 @@ impl SnapshotReceiver {
         bytes: Bytes,
     ) -> Result<Option<(SnapshotFinish, ReceivedSnapshot)>, ReceiveError> {
         let (checkpoint_directory, quota) = (self.checkpoint_directory.clone(), self.quota);
+        let mut batch = self.batch.lock().await;
+        self.start_writing(&mut batch).await?;
+        batch.id = None;
         let mut incoming = Arc::clone(&self.incoming).lock_owned().await;
         run_blocking(move || {
             let it = incoming.as_mut().ok_or_else(|| Malformed("nothing was begun".to_owned()))?;
+            if let Some(failure) = it.failure.take() {
+                return Err(failure);
+            }
             let (id, finish) = it.pieces.add(bytes)?;
             if it.id != id {
                 return Err(ReceiveError::NotBegun(id));
@@ -224,4 +276,51 @@ async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, ReceiveError> + Send + 'static,
 ) -> Result<T, ReceiveError> {
     threads::run_blocking(work).await.unwrap_or(Err(ReceiveError::Stopping))
+}
+
+#[cfg(test)]
+#[cfg(not(feature = "simulation"))]
+mod tests {
+    use super::*;
+    use crate::engine::mvcc::{Record, Revision};
+    use crate::engine::raft::adapter::types::log_id;
+    use crate::proto::mvccpb::KeyValue;
+
+    fn chunk(id: LogId, main: i64, value_bytes: usize) -> Bytes {
+        let value = vec![0; value_bytes].into();
+        let kv = KeyValue { key: "k".into(), value, ..KeyValue::default() };
+        let record = Record { revision: Revision::first_of(main), kv, tombstone: false };
+        SnapshotChunk::encode(id, &[record])
+    }
+
+    /// Returns the revision after which the leader continues.
+    async fn begin(receiver: &SnapshotReceiver, id: LogId) -> i64 {
+        let answer = receiver.receive_begin(SnapshotBegin { id }.encode()).await.unwrap();
+        outgoing::decode_last_revision(answer).unwrap().main
+    }
+
+    #[tokio::test]
+    async fn the_leader_continues_after_the_last_chunk_before_a_lost_one() {
+        let (dir, id, other) = (tempfile::tempdir().unwrap(), log_id(3, 9), log_id(4, 12));
+        let receiver = SnapshotReceiver::new(CheckpointDirectory::new(dir.path().join("s")), 0);
+        let send = async |chunk| receiver.receive_chunk(chunk).await;
+        assert_eq!(begin(&receiver, id).await, 0);
+        send(chunk(id, 2, 1)).await.unwrap();
+        assert_eq!(begin(&receiver, id).await, 2, "a batch that is not full is kept");
+
+        // This chunk has a valid checksum, so it fails only when its batch is written.
+        let valid = chunk(id, 4, 1);
+        let cut = &valid[4..valid.len() - 1];
+        send(chunk(id, 3, 1)).await.unwrap();
+        send([&crc32c::crc32c(cut).to_le_bytes(), cut].concat().into()).await.unwrap();
+        send(chunk(id, 5, BATCH_BYTES)).await.unwrap();
+        assert!(matches!(send(chunk(id, 6, BATCH_BYTES)).await, Err(ReceiveError::Malformed(_))));
+        assert!(matches!(send(chunk(id, 7, 1)).await, Err(ReceiveError::NotBegun(_))));
+        assert_eq!(begin(&receiver, id).await, 3);
+
+        send(chunk(id, 4, 1)).await.unwrap();
+        assert_eq!(begin(&receiver, other).await, 0);
+        assert!(matches!(send(chunk(id, 5, 1)).await, Err(ReceiveError::NotBegun(_))));
+        assert_eq!(begin(&receiver, other).await, 0, "it has no chunk of the former snapshot");
+    }
 }

@@ -131,11 +131,12 @@ pub(crate) struct SnapshotBegin {
     pub(crate) id: LogId,
 }
 
-/// A message with some of the snapshot's records.
+/// A message with some of the snapshot's records. They stay encoded until they are written, because
+/// small records take several times as much memory once they are decoded.
 #[derive(Debug)]
 pub(crate) struct SnapshotChunk {
     pub(crate) id: LogId,
-    pub(crate) records: Vec<Record>,
+    encoded_records: Bytes,
 }
 
 /// The last message of a snapshot. It contains the metadata, and the hash of all records, with
@@ -198,10 +199,12 @@ impl SnapshotBegin {
 }
 
 impl SnapshotChunk {
-    #[cfg(fuzzing)]
-    pub(crate) fn encode(&self) -> Bytes {
-        let mut chunk = ChunkEncoder::new(self.id);
-        self.records.iter().for_each(|it| chunk.add(&it.borrowed()));
+    #[cfg(any(fuzzing, all(test, not(feature = "simulation"))))]
+    pub(crate) fn encode(id: LogId, records: &[Record]) -> Bytes {
+        let mut chunk = ChunkEncoder::new(id);
+        for record in records {
+            chunk.add(&record.borrowed());
+        }
         chunk.finish()
     }
 
@@ -211,14 +214,18 @@ impl SnapshotChunk {
             return Err(Malformed("a chunk's checksum is wrong".to_owned()));
         }
         let id = decode_log_id(&mut decoder)?;
-        let mut records = Vec::new();
+        Ok(SnapshotChunk { id, encoded_records: decoder.0 })
+    }
+
+    pub(crate) fn into_records(self) -> Result<Vec<Record>, Malformed> {
+        let (mut decoder, mut records) = (Decoder(self.encoded_records), Vec::new());
         while !decoder.0.is_empty() {
             let at = decode_revision(&mut decoder)?;
             let bytes = decoder.bytes()?;
             let record = Record::decode(at, &bytes).map_err(|it| Malformed(it.to_string()))?;
             records.push(record);
         }
-        Ok(SnapshotChunk { id, records })
+        Ok(records)
     }
 }
 
