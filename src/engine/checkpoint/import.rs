@@ -70,6 +70,9 @@ impl SnapshotImport {
     ///
     /// [`StoreError`].
     pub fn last_received(&self) -> Result<Revision, StoreError> {
+        // After a failed write, each read from disk fails too. The revision is known without one, but
+        // the leader must not be asked for records that cannot be stored.
+        self.checkpoint.metadata(b"")?;
         self.checkpoint.last_revision()
     }
 

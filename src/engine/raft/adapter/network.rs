@@ -54,7 +54,8 @@ const LOST_ENTRIES_TIMEOUT: Duration = Duration::from_secs(1);
 /// The time limit for the answer to a message with log entries. It is long because the follower's
 /// disk may be slow; the transport notices a broken connection earlier.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(10);
-/// The time limit for a follower to store one chunk of a snapshot.
+/// The time limit for a follower to accept a chunk of a snapshot, or its beginning. The follower may
+/// have to write up to 32 MiB of earlier chunks first.
 const SNAPSHOT_CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
 /// The time limit for a follower to check and install a complete snapshot.
 const SNAPSHOT_INSTALL_TIMEOUT: Duration = Duration::from_secs(300);

@@ -108,7 +108,7 @@ impl IncomingSnapshot {
 
 impl SnapshotReceiver {
     pub(crate) fn new(checkpoint_directory: CheckpointDirectory, quota: u64) -> SnapshotReceiver {
-        let (batch, incoming) = Default::default();
+        let (batch, incoming) = (Mutex::default(), Arc::default());
         SnapshotReceiver { checkpoint_directory, quota, batch, incoming }
     }
 
@@ -144,7 +144,7 @@ impl SnapshotReceiver {
         Ok(outgoing::encode_last_revision(received))
     }
 
-    /// Adds a chunk to the batch. If that is full then, this waits until the former one is written.
+    /// Adds a chunk to the batch. If that fills the batch, waits until the former one is written.
     pub(crate) async fn receive_chunk(&self, bytes: Bytes) -> Result<Bytes, ReceiveError> {
         let size = bytes.len();
         let chunk = SnapshotChunk::decode(bytes)?;
@@ -189,16 +189,15 @@ impl SnapshotReceiver {
         let (checkpoint_directory, quota) = (self.checkpoint_directory.clone(), self.quota);
         let mut batch = self.batch.lock().await;
         self.start_writing(&mut batch).await?;
-        batch.id = None;
         let mut incoming = Arc::clone(&self.incoming).lock_owned().await;
         run_blocking(move || {
             let it = incoming.as_mut().ok_or_else(|| Malformed("nothing was begun".to_owned()))?;
-            if let Some(failure) = it.failure.take() {
-                return Err(failure);
-            }
             let (id, finish) = it.pieces.add(bytes)?;
             if it.id != id {
                 return Err(ReceiveError::NotBegun(id));
+            }
+            if let Some(failure) = it.failure.take() {
+                return Err(failure);
             }
             let Some(finish) = finish else { return Ok(None) };
             let Some(IncomingSnapshot { import, .. }) = incoming.take() else { return Ok(None) };
@@ -322,5 +321,13 @@ mod tests {
         assert_eq!(begin(&receiver, other).await, 0);
         assert!(matches!(send(chunk(id, 5, 1)).await, Err(ReceiveError::NotBegun(_))));
         assert_eq!(begin(&receiver, other).await, 0, "it has no chunk of the former snapshot");
+
+        // After a failed write, the leader's retries are refused before it sends any chunk.
+        std::fs::remove_dir_all(dir.path()).unwrap();
+        send(chunk(other, 2, 1)).await.unwrap();
+        for _ in 0..2 {
+            let answer = receiver.receive_begin(SnapshotBegin { id: other }.encode()).await;
+            assert!(matches!(answer, Err(ReceiveError::Store(_))), "{answer:?}");
+        }
     }
 }

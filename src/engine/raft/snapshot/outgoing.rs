@@ -214,7 +214,8 @@ impl SnapshotChunk {
             return Err(Malformed("a chunk's checksum is wrong".to_owned()));
         }
         let id = decode_log_id(&mut decoder)?;
-        Ok(SnapshotChunk { id, encoded_records: decoder.0 })
+        // The records are copied, because they would keep the larger buffer of their frame in memory.
+        Ok(SnapshotChunk { id, encoded_records: Bytes::copy_from_slice(&decoder.0) })
     }
 
     pub(crate) fn into_records(self) -> Result<Vec<Record>, Malformed> {
