@@ -19,6 +19,7 @@
 
 mod act;
 mod auth;
+mod availability;
 mod backup;
 mod backup_pods;
 mod budget;
@@ -70,6 +71,7 @@ pub use tls::ROTATE_CA_ANNOTATION;
 pub use tls_secrets::{bundle_of, secret_name};
 pub use turn::TurnInput;
 
+use self::availability::Availability;
 use crate::client::Client;
 use crate::clock::Clock;
 use crate::cluster::spec::{ClusterSpec, SpecError};
@@ -182,8 +184,8 @@ struct StateTimes {
     /// The stage that each founding node has reached, by the name of its pod, and when it reached
     /// it.
     founding_stages: BTreeMap<String, (FoundingStage, Timestamp)>,
-    /// When a quorum last answered.
-    quorum_answered_at: Option<Timestamp>,
+    /// Whether a quorum answers.
+    availability: Availability,
     /// Since when the cluster has been waiting for something that is not in the status yet.
     unreported_wait_since: Option<Timestamp>,
 }

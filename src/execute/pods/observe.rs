@@ -195,9 +195,7 @@ impl PodExecutor {
         };
         self.problems.version_mismatch = self.find_version_mismatch(raw);
         self.detect_other_operator(raw);
-        if raw.members.known().is_some() {
-            self.times.quorum_answered_at = Some(now);
-        }
+        self.times.availability.record(raw.members.known().is_some(), now);
         let first_seen = self.times.history.record_members(raw.members.known(), now);
         let record = self.status().record();
         Observed { now, record, members: raw.members.clone(), first_seen, nodes }

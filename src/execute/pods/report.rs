@@ -24,9 +24,6 @@ use crate::plan::{Obstacle, RemoveReason, Step, StopReason, WaitReason, member_o
 pub const SPEC_REFUSED: &str = "SpecRefused";
 /// The number of planned steps that the status shows.
 const MAX_PLANNED_STEPS: usize = 12;
-/// The cluster counts as available until no quorum has answered for this long. A single late answer
-/// or an election takes less time.
-const QUORUM_SILENCE_MS: u64 = 5_000;
 
 impl PodExecutor {
     /// Writes the present state and the planned step into the status, before the step is carried
@@ -186,8 +183,7 @@ impl PodExecutor {
         let is_paused = self.object.spec.is_paused();
         status.phase = Some(cluster_phase(&status, step, is_paused).to_owned());
         let problem = self.most_important_problem();
-        let is_available =
-            self.times.quorum_answered_at.is_some_and(|at| seen.now.since(at) < QUORUM_SILENCE_MS);
+        let is_available = self.times.availability.is_available(seen.now);
         let conditions_now =
             cluster_conditions(&status, seen, step, (is_available, is_paused), problem);
         let drain_warning = self.drain_warning(list.map(|it| it.members.len()));
