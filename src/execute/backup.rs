@@ -26,6 +26,8 @@ pub struct BackupReport {
     pub status: BackupStatus,
     /// The last value of `restorableUntil` that the job has reported.
     restorable_until: Option<Timestamp>,
+    /// The time of the first drill since which none could be compared with a live member.
+    uncompared_since: Option<Timestamp>,
     silent_since: Option<Timestamp>,
 }
 
@@ -49,7 +51,7 @@ impl BackupReport {
     /// Continues a status that was written before.
     pub(super) fn new(status: BackupStatus) -> BackupReport {
         let restorable_until = status.restorable_until.as_deref().and_then(parse_time);
-        BackupReport { status, restorable_until, silent_since: None }
+        BackupReport { status, restorable_until, ..BackupReport::default() }
     }
 
     /// Reads the state page at `HOST:PORT`. Returns whether the job has answered.
@@ -107,6 +109,7 @@ impl BackupReport {
             *problem = describe_drill(drill);
         }
         self.restorable_until = state.restorable_until;
+        self.uncompared_since = state.uncompared_since;
         let shown = status.restorable_until.as_deref().and_then(parse_time);
         let max_age = u64::from(spec.changes_seconds()) * 1000 + STANDSTILL_MS;
         let is_precise_enough = state.restorable_until.zip(shown).is_some_and(|(exact, shown)| {
@@ -121,8 +124,7 @@ impl BackupReport {
 
     /// The times for metrics and alerts.
     pub fn deadlines(&self, spec: &BackupSpec) -> [Deadline; 3] {
-        let scheduled = |kind, event: &Option<BackupEvent>, schedule: &str| {
-            let last = event.as_ref().and_then(|it| parse_time(&it.time));
+        let scheduled = |kind, last: Option<Timestamp>, schedule: &str| {
             let second_time = || {
                 let schedule: Schedule = schedule.parse().ok()?;
                 schedule.next_after(schedule.next_after(last?)?)
@@ -131,11 +133,14 @@ impl BackupReport {
         };
         let (last, seconds) = (self.restorable_until, u64::from(spec.changes_seconds()));
         let missed_at = last.filter(|_| seconds > 0).map(|it| Timestamp(it.0 + seconds * 10_000));
+        let time_of = |event: &Option<BackupEvent>| parse_time(&event.as_ref()?.time);
+        // Drills that compare nothing must not postpone the alert again and again.
+        let last_drill = self.uncompared_since.or_else(|| time_of(&self.status.last_drill));
         let [changes, full, drill] = Deadline::KINDS;
         [
             Deadline { kind: changes, last, missed_at },
-            scheduled(full, &self.status.last_full, spec.full_schedule()),
-            scheduled(drill, &self.status.last_drill, spec.drill_schedule()),
+            scheduled(full, time_of(&self.status.last_full), spec.full_schedule()),
+            scheduled(drill, last_drill, spec.drill_schedule()),
         ]
     }
 }
@@ -169,4 +174,27 @@ fn describe_size(bytes: u64) -> String {
 pub fn error_in_output(output: &str, on_pod: bool) -> Option<String> {
     let line = output.lines().rev().find_map(|it| it.strip_prefix("error: "))?;
     Some(with_field_names(line, on_pod))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn drills_that_compare_nothing_do_not_move_the_deadline() {
+        let spec = r#"{store: {path: /b}, drillSchedule: "0 5 * * *"}"#;
+        let spec: BackupSpec = serde_yaml::from_str(spec).unwrap();
+        let day = |day: u32| parse_time(&format!("2026-03-0{day}T05:00:00Z")).unwrap();
+        let drill = serde_json::json!({
+            "cluster": "a1", "timeline": 1, "time": day(4), "objects": 1, "problems": [], "good": [],
+        });
+        let drill: DrillReport = serde_json::from_value(drill).unwrap();
+        for (uncompared_since, missed_at) in [(None, day(6)), (Some(day(1)), day(3))] {
+            let (timeline, last_drill) = (Some(drill.timeline), Some(drill.clone()));
+            let state = JobState { timeline, last_drill, uncompared_since, ..JobState::default() };
+            let mut report = BackupReport::default();
+            report.take_state(&state, &spec, true);
+            assert_eq!(report.deadlines(&spec)[2].missed_at, Some(missed_at));
+        }
+    }
 }

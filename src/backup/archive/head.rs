@@ -19,6 +19,8 @@ pub(in crate::backup) struct Head {
     /// The state of authentication and the fingerprint of the recipients at the last full.
     pub last_full_settings: (Option<(bool, u64)>, u32),
     pub last_drill: Option<DrillReport>,
+    /// The time of the first drill since which none could be compared with a live member.
+    pub uncompared_since: Option<Timestamp>,
     /// The time of the last full that has passed a drill.
     pub drilled_full: Option<Timestamp>,
     pub last_gap: Option<Gap>,

@@ -183,6 +183,9 @@ fn run_drill(session: &Session) -> Result<()> {
         session.is_full_requested.store(true, Ordering::SeqCst);
     }
     head.drilled_full = proven.map(|it| it.full_time).or(head.drilled_full);
+    let is_compared =
+        report.restore.as_ref().is_some_and(|it| !matches!(it.comparison, Comparison::Skipped(_)));
+    head.uncompared_since = (!is_compared).then(|| head.uncompared_since.unwrap_or(report.time));
     head.last_drill = Some(report);
     drop(head);
     session.publish_state();

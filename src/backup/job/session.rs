@@ -119,6 +119,7 @@ impl Session {
         }
         (state.timeline, state.last_full) = (Some(self.timeline), head.last_full);
         state.last_drill.clone_from(&head.last_drill);
+        state.uncompared_since = head.uncompared_since;
         state.last_gap.clone_from(&head.last_gap);
     }
 }

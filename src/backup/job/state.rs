@@ -38,6 +38,8 @@ pub struct JobState {
     pub last_full: Option<FullState>,
     /// The last drill that could be carried out.
     pub last_drill: Option<DrillReport>,
+    /// The time of the first drill since which none could be compared with a live member.
+    pub uncompared_since: Option<Timestamp>,
     /// The last time that changes could not be archived.
     pub last_gap: Option<Gap>,
 }
