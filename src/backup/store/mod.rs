@@ -7,6 +7,7 @@ use std::fs::{self, DirBuilder, File};
 use std::io::{self, Read, Seek, SeekFrom};
 use std::os::unix::fs::DirBuilderExt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream::LocalBoxStream;
@@ -17,15 +18,17 @@ use parking_lot::Mutex;
 
 use self::credentials::Variables;
 pub(super) use self::credentials::{files_at, read_text_file};
+use self::options::REQUEST_TIMEOUT;
 pub use self::options::{Location, Service, StoreOptions};
 use super::error::root_cause;
 use super::{BackupError, Result, block_on};
+use crate::clock::Clock;
 
 /// How much of an object is transferred with one request. S3 needs at least 5 MiB.
 const PART_BYTES: u64 = 5 << 20;
 /// How many parts of an object are downloaded at a time. One request at a time would leave the
 /// network idle while the server looks for the next part.
-const MAX_PARTS_IN_MEMORY: usize = 4;
+const CONCURRENT_PARTS: u32 = 4;
 /// The most parts that S3 accepts for an object.
 const MAX_PARTS: u64 = 10_000;
 /// The largest object that is read into memory.
@@ -152,8 +155,14 @@ impl Store {
                 .map(|client| tokio::spawn(async move { client.get_range(&path, range).await }));
             async move { task?.await.map_err(io::Error::from)?.map_err(failed) }
         };
-        let parts = stream::iter(0..bytes.div_ceil(PART_BYTES));
-        parts.map(start_download).buffered(MAX_PARTS_IN_MEMORY).boxed_local()
+        let mut downloads = stream::iter(0..bytes.div_ceil(PART_BYTES)).map(start_download);
+        let parts = async move {
+            let begun = Clock.monotonic();
+            let first = downloads.by_ref().buffered(1).next().await;
+            let concurrency = concurrency_after(Clock.monotonic().since(begun));
+            stream::iter(first).chain(downloads.buffered(concurrency as usize))
+        };
+        stream::once(parts).flatten().boxed_local()
     }
 
     pub(super) fn delete(&self, names: Vec<String>) -> Result<()> {
@@ -197,7 +206,10 @@ impl Store {
         let mut hint = match self.location() {
             Location::Path(_) => "check the permissions and the free space",
             Location::Bucket { .. } if cause.contains("certificate") => "check --store-cacert",
-            Location::Bucket { .. } => "check --store-endpoint, --store-region and the network",
+            Location::Bucket { service: Service::S3, .. } => {
+                "check --store-endpoint, --store-region and the network"
+            }
+            Location::Bucket { .. } => "check --store-endpoint and the network",
         };
         if let Some((_, answer)) = cause.split_once("status code: ") {
             let (status, body) = answer.split_once(':').unwrap_or((answer, ""));
@@ -207,13 +219,19 @@ impl Store {
             {
                 hint = "check that the credentials are valid and may list, read, write and delete";
             } else if status.starts_with("404") {
-                hint = "create the bucket, or correct --store";
+                hint = "create the bucket or container, or correct --store or --store-endpoint";
             }
             cause = format!("the server answers {status}{code}");
         }
         let cause = self.client.lock().0.redact(&cause);
         BackupError::Store(format!("cannot {action} {}/{name}: {cause}; {hint}", self.location()))
     }
+}
+
+/// How many parts to download at a time, if the first one alone took this long. Requests share the
+/// bandwidth, so on a slow link several of them would time out where one does not.
+fn concurrency_after(first_part: Duration) -> u32 {
+    if first_part * CONCURRENT_PARTS < REQUEST_TIMEOUT / 4 { CONCURRENT_PARTS } else { 1 }
 }
 
 /// The code in the XML of an error, such as `AccessDenied`.

@@ -19,7 +19,10 @@ use crate::backup::error::root_cause;
 use crate::backup::{BackupError, Result};
 
 /// The time for one request, which transfers at most one part of an object.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+const UNREADABLE_GCS_CREDENTIALS: &str = "the credentials cannot be read; give the JSON key of a \
+    service account as it was downloaded: in the file of --store-credentials, in \
+    GOOGLE_SERVICE_ACCOUNT_KEY, or in the file that GOOGLE_APPLICATION_CREDENTIALS names";
 
 /// A kind of object storage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -120,10 +123,10 @@ pub struct StoreOptions {
 impl StoreOptions {
     /// Makes a client, without sending a request.
     pub(super) fn build_client(&self, variables: &Variables) -> Result<Arc<dyn ObjectStore>> {
-        let invalid = |error: object_store::Error| {
-            let cause = variables.redact(&root_cause(&error));
-            BackupError::Invalid(format!("--store {}: {cause}", self.location))
-        };
+        let describe = |error: object_store::Error| variables.redact(&root_cause(&error));
+        let refuse =
+            |why: String| BackupError::Invalid(format!("--store {}: {why}", self.location));
+        let invalid = |error| refuse(describe(error));
         let (service, name, prefix) = match &self.location {
             Location::Path(dir) => {
                 let files = LocalFileSystem::new_with_prefix(dir).map_err(invalid)?;
@@ -136,10 +139,21 @@ impl StoreOptions {
         }
         crate::tls::install_default_provider();
         let endpoint = self.endpoint.as_deref().or_else(|| variables.endpoint());
+        let endpoint = endpoint.map(|it| it.trim_end_matches('/'));
         let client = self.client_options(endpoint)?;
         // The default of three minutes would delay the report of an outage.
         let retry_timeout = Duration::from_secs(15);
         let retry = RetryConfig { max_retries: 4, retry_timeout, ..RetryConfig::default() };
+
+        let unusable = |error| match service {
+            Service::S3 => invalid(error),
+            // The error of the JSON parser can quote the whole key.
+            Service::Gcs => refuse(UNREADABLE_GCS_CREDENTIALS.to_owned()),
+            Service::Azure => refuse(format!(
+                "{}; check AZURE_STORAGE_ACCOUNT_NAME, and that its key or token is complete",
+                describe(error).trim_end_matches('.')
+            )),
+        };
 
         // The three builders have the same methods, but no common trait.
         macro_rules! build {
@@ -152,7 +166,7 @@ impl StoreOptions {
                     }
                 }
                 let prefix = Path::parse(prefix).map_err(|it| invalid(it.into()))?;
-                Ok(Arc::new(PrefixStore::new(builder.build().map_err(invalid)?, prefix)))
+                Ok(Arc::new(PrefixStore::new(builder.build().map_err(unusable)?, prefix)))
             }};
         }
         match service {

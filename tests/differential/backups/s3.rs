@@ -35,6 +35,14 @@ fn a_bucket_without_complete_credentials_is_refused() {
     }
     let error = open("s3://b", "\nhunter2").unwrap_err();
     assert!(error.contains("line 2") && !error.contains("hunter2"), "{error}");
+    // `jq` without `-r` writes a key as a JSON string, which the parser would quote.
+    let key_file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&key_file, r#""{\"private_key\": \"hunter2\"}""#).unwrap();
+    let variable = format!("GOOGLE_APPLICATION_CREDENTIALS={}", key_file.path().display());
+    let error = open("gs://b", &variable).unwrap_err();
+    assert!(error.contains("as it was downloaded") && !error.contains("hunter2"), "{error}");
+    let error = open("az://b", "AZURE_STORAGE_ACCOUNT_KEY=YQ==").unwrap_err();
+    assert!(error.contains("check AZURE_STORAGE_ACCOUNT_NAME"), "{error}");
     open("s3://b", "\u{feff}[default]\r\naws_access_key_id = a\r\naws_secret_access_key = b")
         .unwrap();
     open("az://b", "AZURE_STORAGE_ACCOUNT_NAME=a\nexport AZURE_STORAGE_ACCOUNT_KEY='YQ=='")
@@ -62,6 +70,12 @@ async fn expired_credentials_are_named_without_their_token() {
         assert!(!printed.contains("hidden"), "{printed}");
     }
     assert!(!backups.path("restored.db").exists());
+
+    let live = Member::started(Engine::Quorate).await;
+    let job = backups.start(&live, &["--retry-start"]);
+    let state = job.wait_until(|it| it.problems.contains_key("store"));
+    assert!(!state.ready && state.problems["store"].contains("(ExpiredToken); check"), "{state:?}");
+    assert!(!(job.log() + &job.page("/state").unwrap()).contains("hidden"));
 }
 
 #[tokio::test]
