@@ -8,6 +8,8 @@ use std::sync::Arc;
 
 use super::{BackupError, Result};
 
+/// A file system needs less processor time for one write of this size than for several small ones.
+pub(super) const WRITE_BUFFER_BYTES: usize = 256 << 10;
 const PREFIX: &str = "quorate-backup-scratch-";
 /// Is created once the directory is locked. Without it, a directory is never taken for abandoned.
 const LOCKED_MARK: &str = ".locked";

@@ -2,12 +2,13 @@
 
 use std::cmp::Reverse;
 use std::fs::File;
-use std::io::{Seek, Write};
+use std::io::{BufWriter, IntoInnerError, Seek, Write};
 use std::path::PathBuf;
 use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
 
+use super::scratch::WRITE_BUFFER_BYTES;
 use super::store::read_text_file;
 use super::{BackupError, Result, block_on};
 use crate::client::{Client, ClientError, Refusal, Status};
@@ -172,11 +173,13 @@ pub(super) fn download_snapshot(
 ) -> Result<(Summary, Timestamp)> {
     let (mut download, mut time) = (block_on(client.snapshot(endpoint))?, None);
     let mut verifier = ChecksumVerifier::default();
+    let mut output = BufWriter::with_capacity(WRITE_BUFFER_BYTES, &*file);
     while let Some(piece) = block_on(download.next_piece())? {
         time.get_or_insert_with(|| Clock.now());
         verifier.update(&piece.blob);
-        file.write_all(&piece.blob)?;
+        output.write_all(&piece.blob)?;
     }
+    output.into_inner().map_err(IntoInnerError::into_error)?;
     let (Some(time), Checksum::Valid) = (time, verifier.finish()) else {
         return Err(BackupError::Cluster(format!(
             "the snapshot of {endpoint} has a wrong checksum"

@@ -155,3 +155,43 @@ impl Catalog {
         old.iter().chain(others.filter(|it| it.revision <= oldest_kept.revision)).copied().collect()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::{ClusterId, MemberId};
+
+    /// The timeline has a full on each of the days 1 to 5, with the revisions 10 to 50, and a segment
+    /// between each two of them.
+    #[test]
+    fn the_rule_that_keeps_most_decides_what_expires() {
+        let day = |day: u32| Timestamp(u64::from(day) * MILLIS_PER_DAY);
+        let full = |it: u32| Object::new(Content::Full(MemberId(1)), 10 * i64::from(it), day(it));
+        let segment = |it| Object { content: Content::Segment(full(it).revision - 9), ..full(it) };
+        let catalog = Catalog {
+            timeline: Timeline { cluster: ClusterId(1), number: 1 },
+            head: None,
+            fulls: (1..=5).map(full).collect(),
+            segments: (2..=5).map(segment).collect(),
+            damaged: Vec::new(),
+        };
+        let cases = [
+            // The columns are keep.days, keep.fulls, the drilled full and the oldest kept full.
+            (0, 1, None, 5),
+            (0, 3, None, 3),
+            (0, 9, None, 1),
+            (2, 1, None, 3),
+            (2, 4, None, 2),
+            (9, 1, None, 1),
+            (0, 1, Some(2), 2),
+            (2, 1, Some(4), 3),
+        ];
+        let now = Timestamp(day(5).0 + MILLIS_PER_DAY / 2);
+        for (days, fulls, drilled, oldest_kept) in cases {
+            let expired = catalog.expired(Retention { days, fulls }, drilled.map(day), now);
+            let expected: Vec<_> =
+                (1..oldest_kept).map(full).chain((2..=oldest_kept).map(segment)).collect();
+            assert_eq!(expired, expected, "{days} days, {fulls} fulls, drilled {drilled:?}");
+        }
+    }
+}

@@ -44,7 +44,7 @@ impl<'a> Download<'a> {
         Ok(part)
     }
 
-    /// Copies the parts that were not begun to `output`, and verifies the whole object.
+    /// Copies the parts that were not read yet to `output`, and verifies the whole object.
     pub(super) async fn finish(mut self, mut output: impl Write) -> Result<()> {
         if let Some(failure) = self.failure {
             return Err(failure);

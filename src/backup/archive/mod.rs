@@ -30,6 +30,7 @@ use self::object::ChecksumWriter;
 pub use self::object::Timeline;
 pub(super) use self::object::{Content, Object};
 pub(super) use self::segment::Change;
+use super::scratch::WRITE_BUFFER_BYTES;
 use super::{BackupError, Result, Scratch, Store, block_on};
 use crate::cluster::ClusterId;
 use crate::engine::mvcc::Record;
@@ -39,7 +40,8 @@ const FORMAT: u64 = 1;
 /// A day has thousands of small segments, so this many of them are downloaded at a time.
 const CONCURRENT_DOWNLOADS: usize = 16;
 const SMALL_OBJECT_BYTES: u64 = 256 << 10;
-const WRITE_BUFFER_BYTES: usize = 256 << 10;
+/// The size of a block of zstd, which would otherwise be read in pieces of 8 KiB.
+const READ_BUFFER_BYTES: usize = 128 << 10;
 
 /// The backups of all clusters in a store.
 pub struct Archive {
@@ -124,8 +126,10 @@ impl Archive {
         content: impl Read,
     ) -> Result<(Object, File)> {
         let file = self.scratch.file()?;
-        let mut output = ChecksumWriter::new(timeline, &object, &file);
-        self.keys.encode(content, &mut output)?;
+        let buffered = BufWriter::with_capacity(WRITE_BUFFER_BYTES, &file);
+        let mut output = ChecksumWriter::new(timeline, &object, buffered);
+        self.keys.encode(BufReader::with_capacity(READ_BUFFER_BYTES, content), &mut output)?;
+        output.flush()?;
         let (checksum, bytes) = (output.finish(), file.metadata()?.len());
         Ok((Object { bytes, checksum, is_encrypted: self.keys.encrypts(), ..object }, file))
     }

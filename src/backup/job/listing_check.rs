@@ -42,7 +42,7 @@ impl ListingCheck<'_> {
         let catalog = session.job.archive.catalog(session.timeline);
         // A restore begins with a listing, so backups that cannot be listed are not ready. An outage
         // of the whole store is reported by the uploader.
-        if !session.is_over() && !session.job.is_failing(Activity::Store) {
+        if !session.is_over() && (catalog.is_ok() || !session.job.is_failing(Activity::Store)) {
             session.job.report(Activity::Listing, catalog.as_ref().err());
         }
         let Ok(catalog) = catalog else {

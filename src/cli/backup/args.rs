@@ -251,7 +251,9 @@ impl TimelineArgs {
                 let ranges =
                     ranges.map(|it| format!("{} to {}", it.first_revision, it.last_revision));
                 match ranges.collect::<Vec<_>>().join(" and ") {
-                    ranges if ranges.is_empty() => format!("{} (not usable)", it.timeline.number),
+                    ranges if ranges.is_empty() => {
+                        format!("{} (nothing restorable)", it.timeline.number)
+                    }
                     ranges => format!("{} (revisions {ranges})", it.timeline.number),
                 }
             };
