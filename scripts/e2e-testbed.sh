@@ -10,6 +10,7 @@
 #
 #     TESTBED                 the directory with `testbed` and `make-image`: ../shared/testbed
 #     QUORATE_E2E_ARCHIVES    archives of images to use instead of building them, separated by colons
+#     QUORATE_E2E_ENGINE      etcd: the clusters run the upstream etcd of the testbed
 #     QUORATE_E2E_PROFILE     the cargo profile; release for performance figures [dev]
 #     QUORATE_FORMER          the program of the last release, for the test of an upgrade from it
 #     QUORATE_E2E_KEEP=1      keep the operator and the namespaces, to inspect them
@@ -125,7 +126,12 @@ if [ -z "${QUORATE_E2E_ARCHIVES:-}" ]; then
         for library in $(ldd "$built/quorate" | grep -o '/[^ ]*'); do
             libraries="${libraries:-} --file $(readlink -f "$library"):$library"
         done
-        "$TESTBED/make-image" --tag etcd:e2e --output "$work/etcd.tar" ${libraries:-} \
+        # A restore needs the etcdutl of the same version, which the testbed does not have.
+        if [ "${QUORATE_E2E_ENGINE:-}" = etcd ]; then
+            tools=$(sh scripts/build-etcd.sh "$("$etcd" --version | sed -n 's/^etcd Version: //p')")
+            etcdutl="--file $tools/etcdutl:/usr/local/bin/etcdutl"
+        fi
+        "$TESTBED/make-image" --tag etcd:e2e --output "$work/etcd.tar" ${libraries:-} ${etcdutl:-} \
             --file "$(readlink -f "$etcd"):/usr/local/bin/etcd" --entrypoint /usr/local/bin/etcd >/dev/null
         QUORATE_E2E_ARCHIVES=$QUORATE_E2E_ARCHIVES:$work/etcd.tar
         QUORATE_E2E_ETCD=etcd:e2e

@@ -10,8 +10,10 @@ metadata:
   name: ledger
 spec:
   replicas: 3
+  tls: {}
   backup:
     store:
+      # `gcs` and `azure` have the same fields.
       s3:
         bucket: my-backups
         prefix: etcd/ledger

@@ -7,6 +7,7 @@ metadata:
   name: ledger-restored
 spec:
   replicas: 3
+  tls: {}
   restore:
     from:
       store:

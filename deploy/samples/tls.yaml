@@ -15,6 +15,5 @@ spec:
       certificates: Required
       # Further names under which clients reach the cluster, such as that of a load balancer.
       names: [etcd.example.org]
-    # With cert-manager: {certManager: {kind: Issuer, name: etcd-ca}}
-    # With Secrets of yours: {secrets: {server: etcd-server, peer: etcd-peer, root: etcd-admin}}
+    # tls-cert-manager.yaml and tls-own-secrets.yaml have other issuers.
     issuer: {own: {}}

@@ -3,17 +3,18 @@
 use age::secrecy::ExposeSecret;
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt;
-use quorate::cluster::backup::BackupStatus;
+use quorate::cluster::backup::{BackupEvent, BackupStatus};
 use quorate::execute::pods::status::MemberStatus;
 use quorate::tls::managed::Purpose;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use super::bed::variable;
+use super::bed::{upstream_image, variable};
+use super::machines::all_machines;
 use super::people::{plugin, said};
 use super::scenario::{CLUSTER, Scenario, scenario};
 use super::tls::issue_for;
-use super::wait::{seconds, until};
+use super::wait::{poll_until, seconds, until};
 
 const WRITES_PER_SECOND: usize = 50;
 
@@ -100,7 +101,8 @@ pub(crate) async fn backups_are(
 }
 
 async fn is_proven(it: &Scenario) -> BackupStatus {
-    backups_are(it, |backup| backup.ready && backup.last_drill.is_some()).await
+    let is_equal = |drill: &BackupEvent| drill.summary.contains("equal at revision");
+    backups_are(it, |backup| backup.ready && backup.last_drill.as_ref().is_some_and(is_equal)).await
 }
 
 /// Removes `spec.backup`, and waits until the job has stored its last changes and its pod is gone.
@@ -155,7 +157,9 @@ pub(crate) async fn revision_of(it: &Scenario, pod: &str) -> u64 {
     let metrics = it.bed.ask(&it.namespace, pod, 2379, "metrics").await.expect("its metrics");
     let value =
         metrics.lines().find_map(|it| it.strip_prefix("etcd_debugging_mvcc_current_revision "));
-    value.and_then(|it| it.parse().ok()).expect("a revision")
+    // etcd prints large values with an exponent.
+    let value: f64 = value.and_then(|it| it.parse().ok()).expect("a revision");
+    format!("{value:.0}").parse().expect("a whole number")
 }
 
 /// Deletes the volumes and pods of these members while the writer writes, and waits until the
@@ -170,6 +174,10 @@ async fn lose(it: &Scenario, members: &[MemberStatus]) {
     }
     futures_util::future::join_all(pods.iter().map(|pod| it.delete_pod(pod))).await;
     it.writer().pause().await;
+    waits_for_recovery(it).await;
+}
+
+async fn waits_for_recovery(it: &Scenario) {
     until("the operator to wait for a person", seconds(180), async || {
         match it.status().await.blocked {
             Some(why) if why.unblock.contains("kubectl quorate recover") => Ok(()),
@@ -224,17 +232,44 @@ async fn a_cluster_that_loses_all_volumes_comes_back_from_s3() {
     .await;
 }
 
+/// Copies the backups to the folder of another cluster, and waits until the original full expires.
+async fn only_own_backups_expire(it: &Scenario) {
+    let (in_store, id) = (shell_in_store(it).await, it.status().await.cluster_id.expect("an ID"));
+    let copied = in_store(&format!("mkdir -p abc/1; cp -a {id}/1/full abc/1; ls abc/1/full"));
+    assert!(copied.contains(".db.zst"), "{copied}");
+    poll_until("the full to expire", seconds(2), seconds(150), async || {
+        let left = in_store(&format!("ls {id}/1/full"));
+        if copied.lines().any(|it| left.contains(it)) { Err(left) } else { Ok(()) }
+    })
+    .await;
+    assert_eq!(in_store("ls abc/1/full"), copied);
+}
+
+/// A function that runs a script in the store on the claim `backups`, and returns its output.
+async fn shell_in_store(it: &Scenario) -> impl Fn(&str) -> String {
+    let id = it.status().await.cluster_id.expect("an ID");
+    let (machine, path) = it.files("backups").await;
+    move |script| {
+        let script = format!("set -e; cd $(find {path} -type d -name {id})/..; {script}");
+        it.bed.testbed(&["node", "exec", &machine, "sh", "-c", &script])
+    }
+}
+
 #[tokio::test]
 async fn a_cluster_that_loses_its_quorum_is_recovered_from_one_volume() {
     scenario("recover", async |it| {
         let backup = json!({
             "store": create_claim(it).await,
+            "keep": {"days": 0, "fulls": 1},
             "fullSchedule": "* * * * *",
             "drillSchedule": "never",
             "resources": {"limits": {"memory": "200Mi"}},
         });
         it.make(json!({"replicas": 3, "backup": backup})).await;
         let first = backups_are(it, |backup| backup.ready).await;
+        if it.bed.breaks_machines() {
+            only_own_backups_expire(it).await;
+        }
         let second = backups_are(it, |backup| backup.last_full != first.last_full).await;
         assert_eq!(second.last_drill, None);
         let pods = it.bed.api("v1", "Pod", Some(&it.namespace));
@@ -242,8 +277,10 @@ async fn a_cluster_that_loses_its_quorum_is_recovered_from_one_volume() {
         assert_eq!(pod.data["spec"]["containers"][0]["resources"]["limits"]["memory"], "200Mi");
 
         // A new cluster with this image would get no TLS by default, but a recovered one keeps it.
-        it.patch(json!({"image": it.bed.next})).await;
-        it.settles(3, seconds(120)).await;
+        if upstream_image().is_none() {
+            it.patch(json!({"image": it.bed.next})).await;
+            it.settles(3, seconds(120)).await;
+        }
         let stage = it.status().await.tls.expect("TLS by default").stage;
 
         let (leader, mut others) = (it.leader().await, it.status().await.members);
@@ -260,6 +297,58 @@ async fn a_cluster_that_loses_its_quorum_is_recovered_from_one_volume() {
         );
 
         end_backups(it).await;
+    })
+    .await;
+}
+
+/// The two members that are cut off are a quorum of the former cluster once they can talk again.
+#[tokio::test]
+async fn members_that_were_cut_off_during_a_recovery_do_not_come_back() {
+    scenario("fenced", async |it| {
+        if !it.bed.breaks_machines() {
+            return println!("SKIPPED: no machine can be cut off");
+        }
+        all_machines(it).await;
+        let stays = it.stays().await;
+        it.make(json!({"replicas": 3})).await;
+        it.writer().pause().await;
+        it.writer().verify(3).await;
+        it.pods().await.iter().for_each(|pod| it.watch.by_test(pod.uid()));
+        let former = it.status().await;
+        let (mut survivor, mut lost, mut machines) = (None, Vec::new(), Vec::new());
+        for member in &former.members {
+            let pod = it.pod(&member.name.0).await;
+            match pod.spec.and_then(|it| it.node_name).expect("it was scheduled") {
+                machine if machine == stays => survivor = Some(&*member.name.0),
+                machine => {
+                    lost.push(&*member.name.0);
+                    machines.push(machine.trim_start_matches("node-").to_owned());
+                }
+            }
+        }
+        for machine in &machines {
+            it.bed.testbed(&["partition", machine]);
+        }
+        waits_for_recovery(it).await;
+
+        let command = ["recover", CLUSTER, "--yes", "--from", survivor.expect("a member stays")];
+        assert_eq!(plugin(it, &command).status.code(), Some(2), "the lost nodes are not named");
+        it.watch.allow_recovery();
+        said(it, &[&command[..], &["--lost", &lost.join(",")]].concat());
+        assert_ne!(it.status().await.cluster_id, former.cluster_id);
+        assert_eq!(it.writer().follow_recovery().await, 0);
+        it.writer().resume().await;
+        it.writer().goes_on(20).await;
+
+        // At the end of the scenario, only one cluster may have answered the writer since the
+        // recovery, and each member has to hold all acknowledged writes.
+        for machine in &machines {
+            it.bed.testbed(&["heal", machine]);
+        }
+        it.settles(3, seconds(240)).await;
+        for member in it.status().await.members {
+            assert!(former.members.iter().all(|it| it.id != member.id && it.pod != member.pod));
+        }
     })
     .await;
 }
@@ -364,11 +453,7 @@ async fn a_drill_finds_damage_and_a_truncated_or_foreign_backup_founds_nothing()
         is_proven(it).await;
         it.writer().goes_on(4 * WRITES_PER_SECOND).await;
         let id = it.status().await.cluster_id.expect("an ID").to_string();
-        let (machine, path) = it.files("backups").await;
-        let in_store = |script: &str| {
-            let script = format!("set -e; cd $(find {path} -type d -name {id})/..; {script}");
-            it.bed.testbed(&["node", "exec", &machine, "sh", "-c", &script])
-        };
+        let in_store = shell_in_store(it).await;
 
         let segment = in_store(&format!("ls -t {id}/1/log/*.zst | head -1")).trim().to_owned();
         in_store(&format!("printf damage | dd of={segment} bs=1 seek=8 conv=notrunc status=none"));

@@ -1,5 +1,6 @@
 //! Measures what a full of 1 GiB costs a cluster, and how long its restore takes.
 
+use std::fmt;
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -15,6 +16,7 @@ use super::pod_process::PodProcess;
 use super::scenario::{Scenario, scenario};
 use super::wait::{poll_until, seconds};
 
+const TURNS_BETWEEN_FULLS: u32 = 60;
 const POLL_PAUSE: Duration = Duration::from_millis(500);
 /// Is not measured at the start of a turn, because the job first fetches the changes that it has
 /// missed, and a snapshot first fills the buffers of a stopped job.
@@ -51,16 +53,30 @@ async fn restore_of_one_gibibyte() {
         it.writer().none_failed("a full of 1 GiB").await;
 
         let restore = json!({"from": {"store": store, "identitySecret": "key"}});
-        let spec = json!({"replicas": 3, "options": options, "restore": restore});
-        for name in ["r1", "r2", "r3"] {
-            let begun = it.apply_as(name, spec.clone()).await;
-            let is_settled = async || it.settled_of(name, 3).await;
+        let mut spec = json!({"replicas": 3, "options": options, "restore": restore});
+        spec["deletionPolicy"] = json!("Delete");
+        // The two kinds of runs alternate, because the speed of a machine drifts.
+        for (run, has_writes) in [false, true].repeat(3).into_iter().enumerate() {
+            let (name, source) = (format!("r{run}"), if has_writes { "busy" } else { "idle" });
+            if has_writes {
+                it.writer().resume().await;
+            } else {
+                it.writer().pause().await;
+            }
+            let begun = it.apply_as(&name, spec.clone()).await;
+            let is_settled = async || it.settled_of(&name, 3).await;
             poll_until("three voters", POLL_PAUSE, seconds(360), is_settled).await;
-            it.reached("restore of 1 GiB to three ready voters", begun, seconds(60));
-            for pod in it.pods_of(name).await {
+            it.reached(
+                &format!("restore of 1 GiB beside the {source} cluster"),
+                begun,
+                seconds(60),
+            );
+            for pod in it.pods_of(&name).await {
                 assert!(revision_of(it, &pod.name_any()).await >= filled);
             }
+            it.delete_as(&name).await;
         }
+        it.writer().none_failed("restores beside the cluster").await;
     })
     .await;
 }
@@ -90,30 +106,26 @@ async fn puts_during_a_full_of_one_gibibyte() {
         begin_backups(it, &store).await;
         let pod = backups_are(it, |backup| backup.pod.is_some()).await.pod.expect("a pod");
         let (job, begun) = (find_process(it, &pod, "backup").await, Instant::now());
-        let (mut running, mut stopped) = (Puts::default(), Puts::default());
-        for turn in 0.. {
-            if it.status().await.backup.is_some_and(|it| it.last_full.is_some()) {
-                break;
-            }
+        let (mut full, mut changes) = (Turns::default(), Turns::default());
+        while it.status().await.backup.is_none_or(|it| it.last_full.is_none()) {
             assert!(begun.elapsed() < seconds(1500), "the full has not ended");
             // A member reads all its data before it sends any, and stopping the job would not stop
             // that. Only the file of a full gets this large.
             if job.has_open_file_of(16 << 20) {
-                job.signal(Signal::STOP);
-                stopped.measure(it, &leader, STOPPED_TIME).await;
-                job.signal(Signal::CONT);
+                full.measure_stopped(it, &leader, &job).await;
             }
-            // The length varies, so that the turns do not keep step with the compactions.
-            running.measure(it, &leader, Duration::from_millis(1500 + turn * 617 % 1000)).await;
+            full.measure_running(it, &leader).await;
         }
-        let (took, memory) = (begun.elapsed(), job.peak_mib());
+        let took = begun.elapsed();
+        for _ in 0..TURNS_BETWEEN_FULLS {
+            changes.measure_stopped(it, &leader, &job).await;
+            changes.measure_running(it, &leader).await;
+        }
         load.signal(Signal::KILL);
-        let (running, stopped) = (running.rate(), stopped.rate());
-        println!(
-            "  full under load: {took:.0?}; {running:.0} puts a second, {stopped:.0} with a stopped \
-             job: {:.3} (0.9); the job took {memory:.0} MiB (< 64)",
-            running / stopped
-        );
+        println!("  puts during a full of {took:.0?}: {full}");
+        println!("  puts between fulls: {changes}");
+        println!("  memory of the job: {:.0} MiB (< 64)", job.peak_mib());
+        assert!(job.peak_mib() < 64.0);
         assert_eq!(backups_are(it, |backup| backup.ready).await.last_gap, None);
         it.writer().none_failed("a full under load").await;
     })
@@ -126,6 +138,35 @@ async fn find_process(it: &Scenario, pod: &str, argument: &str) -> PodProcess {
         PodProcess::find(&pod, argument).ok_or_else(|| format!("{:?}", pod.status))
     };
     poll_until(&format!("quorate {argument}"), POLL_PAUSE, seconds(120), find).await.0
+}
+
+/// The puts while the job ran, and while it was stopped.
+#[derive(Default)]
+struct Turns {
+    count: u64,
+    running: Puts,
+    stopped: Puts,
+}
+
+impl Turns {
+    async fn measure_stopped(&mut self, it: &Scenario, pod: &str, job: &PodProcess) {
+        job.signal(Signal::STOP);
+        self.stopped.measure(it, pod, STOPPED_TIME).await;
+        job.signal(Signal::CONT);
+    }
+
+    async fn measure_running(&mut self, it: &Scenario, pod: &str) {
+        self.count += 1;
+        // The length varies, so that the turns do not keep step with the compactions.
+        self.running.measure(it, pod, Duration::from_millis(1500 + self.count * 617 % 1000)).await;
+    }
+}
+
+impl fmt::Display for Turns {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (running, stopped) = (self.running.rate(), self.stopped.rate());
+        write!(f, "{running:.0} a second, {:.3} of those with a stopped job", running / stopped)
+    }
 }
 
 /// The puts in several turns.

@@ -61,7 +61,7 @@ async fn breaks_machines() -> bool {
 }
 
 /// Three machines, whatever a scenario before this one has left: each is to hold one member.
-async fn all_machines(it: &Scenario) {
+pub(crate) async fn all_machines(it: &Scenario) {
     for machine in MACHINES {
         it.bed.testbed(&["heal", machine]);
         it.bed.testbed(&["node", "start", machine]);

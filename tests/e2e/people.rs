@@ -27,8 +27,9 @@ async fn each_sample_becomes_ready_or_is_refused_with_the_reason() {
             let mut sample: Value = serde_yaml::from_str(&text).expect("YAML");
             sample["metadata"]["namespace"] = json!(it.namespace);
             let name = file.file_name().expect("a name").to_string_lossy().into_owned();
-            if !sample["spec"]["restore"].is_null() || !sample["spec"]["backup"].is_null() {
-                // These name a store outside of the testbed, so they are only validated.
+            let needs = ["restore", "backup", "tls/issuer/certManager", "tls/issuer/secrets"];
+            if needs.iter().any(|it| sample["spec"].pointer(&format!("/{it}")).is_some()) {
+                // These name a store or an issuer that is not there, so they are only validated.
                 let clusters =
                     it.bed.api("quorate.dev/v1alpha1", "EtcdCluster", Some(&it.namespace));
                 let dry_run = PostParams { dry_run: true, ..PostParams::default() };

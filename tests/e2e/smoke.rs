@@ -3,18 +3,23 @@
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::DeleteParams;
 use kube::{Api, ResourceExt};
+use quorate::cluster::tls::TlsMode::{Disabled, Preferred, Required};
 use serde_json::json;
 use tokio::time::Instant;
 
-use super::bed::SYSTEM;
+use super::bed::{SYSTEM, upstream_image};
 use super::operator;
 use super::scenario::scenario;
+use super::tls::reaches;
 use super::wait::seconds;
 
 #[tokio::test]
 async fn a_cluster_is_made_and_heals_though_the_operator_is_killed() {
     scenario("smoke", async |it| {
         it.make(json!({"replicas": 3})).await;
+        // The writer speaks plain text, as the clients of a manifest without `tls` do.
+        let client = if upstream_image().is_some() { Disabled } else { Preferred };
+        reaches(it, [Required, client], "Settled").await;
 
         if it.bed.breaks_machines() {
             let member = it.member(&it.leader().await).await;

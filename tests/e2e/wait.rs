@@ -15,8 +15,8 @@ pub(crate) async fn until<T>(
     poll_until(what, Duration::from_millis(50), within, ask).await
 }
 
-/// As [`until`], with a pause of choice. At its rate, the questions cost the API server and the test
-/// a quarter of a core, which a measurement would take from what it measures.
+/// As [`until`], with this pause between the questions. Measurements need a longer one, because 20
+/// questions a second cost the API server and the test a quarter of a core.
 pub(crate) async fn poll_until<T>(
     what: &str,
     pause: Duration,

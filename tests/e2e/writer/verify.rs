@@ -48,26 +48,40 @@ pub(crate) async fn verify(
         }
     };
     verified.revision = revision;
-    let mut hashes = BTreeMap::new();
     for (address, channel) in endpoints.all() {
         verified.members += 1;
-        match holds(channel.clone(), promised).await {
-            Ok(()) => {}
-            Err(why) => verified.faults.push(format!("{address}: {why}")),
-        }
-        let asked = HashKvRequest { revision };
-        let mut client = MaintenanceClient::new(channel);
-        match timeout(CALL, client.hash_kv(asked)).await {
-            Ok(Ok(answer)) => {
-                hashes.insert(answer.into_inner().hash, address);
-            }
-            other => verified.faults.push(format!("{address}: no hash: {other:?}")),
+        if let Err(why) = holds(channel, promised).await {
+            verified.faults.push(format!("{address}: {why}"));
         }
     }
-    if hashes.len() > 1 {
-        verified.faults.push(format!("members differ at revision {revision}: {hashes:?}"));
-    }
+    verified.faults.extend(compare_hashes(&endpoints.all(), revision).await.err());
     verified
+}
+
+/// A hash depends on the compacted revision, so all are read again if a compaction came in between.
+async fn compare_hashes(all: &[(SocketAddr, Channel)], revision: i64) -> Result<(), String> {
+    let begun = Instant::now();
+    loop {
+        let (mut hashes, mut compacted) = (BTreeMap::new(), BTreeSet::new());
+        for (address, channel) in all {
+            let mut client = MaintenanceClient::new(channel.clone());
+            let answer = match timeout(CALL, client.hash_kv(HashKvRequest { revision })).await {
+                Ok(Ok(answer)) => answer.into_inner(),
+                other => return Err(format!("{address}: no hash: {other:?}")),
+            };
+            hashes.insert(answer.hash, address);
+            compacted.insert(answer.compact_revision);
+        }
+        if hashes.len() <= 1 {
+            return Ok(());
+        }
+        if compacted.len() == 1 || begun.elapsed() > PATIENCE {
+            return Err(format!(
+                "members differ at revision {revision}, compacted to {compacted:?}: {hashes:?}"
+            ));
+        }
+        println!("the hashes are of different compactions: {compacted:?}");
+    }
 }
 
 /// The revision that all members are at.
