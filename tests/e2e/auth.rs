@@ -3,10 +3,12 @@
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Secret;
+use kube::ResourceExt;
 use quorate::cluster::auth::{AuthPhase, AuthStatus};
 use quorate::execute::pods::bundle_of;
 use serde_json::json;
 
+use super::exec::try_run_in_member;
 use super::scenario::{Scenario, scenario};
 use super::wait::{seconds, until};
 
@@ -21,11 +23,26 @@ async fn applied(it: &Scenario, holds: impl Fn(&AuthStatus) -> bool) -> (AuthSta
     .await
 }
 
+/// Writes one key on the leader, as `USER:PASSWORD` or without a user.
+async fn put_as(it: &Scenario, user: Option<&str>, prefix: &str) -> Result<String, String> {
+    let mut args = vec!["bench", "put", "--total=1", "--prefix", prefix];
+    args.extend(user.into_iter().flat_map(|it| ["--user", it]));
+    try_run_in_member(it, &it.pod(&it.leader().await).await.name_any(), &args)
+}
+
+async fn is_refused(it: &Scenario, user: Option<&str>, prefix: &str, words: &str) {
+    let error = put_as(it, user, prefix).await.expect_err("the put is refused");
+    assert!(error.contains(words), "{user:?} below {prefix}: {error}");
+}
+
 #[tokio::test]
 async fn users_and_roles_follow_the_spec_without_a_failed_write() {
     scenario("auth", async |it| {
         it.make(json!({"replicas": 3, "tls": {}})).await;
-        let role = json!({"name": "app", "permissions": [{"prefix": "/app/", "access": "Read"}]});
+        let role = json!({"name": "app", "permissions": [
+            {"prefix": "/app/", "access": "ReadWrite"},
+            {"prefix": "/shared/", "access": "Read"},
+        ]});
         let alice = json!({"name": "alice", "roles": ["app"]});
         let bob = json!({"name": "bob", "roles": ["app"], "passwordSecret": {"name": "bob"}});
         it.patch(json!({"auth": {"roles": [role], "users": [alice, bob]}})).await;
@@ -42,19 +59,26 @@ async fn users_and_roles_follow_the_spec_without_a_failed_write() {
         let (first, _) = applied(it, |auth| auth.enabled).await;
         let secret = it.api::<Secret>().get("c-user-alice").await.expect("alice's certificate");
         assert!(bundle_of(&secret).0.contains_key("tls.key"));
+        put_as(it, Some("bob:first"), "/app/").await.expect("bob may write his keys");
+        is_refused(it, Some("bob:first"), "/shared/", "permission denied").await;
+        is_refused(it, None, "/app/", "user name is empty").await;
 
         // The version in the status is that with which the operator has logged in as bob.
         it.store_secret("bob", json!({"password": "second"})).await;
         let (_, took) = applied(it, |auth| auth.passwords["bob"] != first.passwords["bob"]).await;
         println!("  a new password is in force after {took:.1?}");
+        put_as(it, Some("bob:second"), "/app/").await.expect("the new password works");
+        is_refused(it, Some("bob:first"), "/app/", "the password is wrong").await;
 
         let member = it.member(&it.leader().await).await;
         it.ask_to_replace(&member.name.0).await;
         it.replaced(&member).await;
         it.patch(json!({"auth": {"users": [], "prune": true}})).await;
         applied(it, |auth| auth.users.is_empty()).await;
+        is_refused(it, Some("bob:second"), "/app/", "the password is wrong").await;
         it.patch(json!({"auth": {"enabled": false}})).await;
         applied(it, |auth| !auth.enabled).await;
+        put_as(it, None, "/shared/").await.expect("everybody may write again");
         it.writer().none_failed("authentication on and off, and a new member").await;
     })
     .await;

@@ -10,7 +10,9 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use super::bed::{upstream_image, variable};
+use super::exec::{run_in, try_run_in};
 use super::machines::all_machines;
+use super::operator;
 use super::people::{plugin, said};
 use super::scenario::{CLUSTER, Scenario, scenario};
 use super::tls::issue_for;
@@ -105,6 +107,32 @@ async fn is_proven(it: &Scenario) -> BackupStatus {
     backups_are(it, |backup| backup.ready && backup.last_drill.as_ref().is_some_and(is_equal)).await
 }
 
+/// Waits until the operator's metrics, on which the chart's alerts are based, show no problem.
+async fn metrics_are_good(it: &Scenario) {
+    let pod = operator::pods(&it.bed).await.first().expect("an operator").name_any();
+    let metric = async |name: &str, labels: &str| {
+        let name = format!(r#"quorate_{name}{{cluster="{}/{CLUSTER}"{labels}}}"#, it.namespace);
+        operator::metric(&it.bed, &pod, &name).await
+    };
+    until("the operator's metrics", seconds(30), async || {
+        let now = Timestamp::now().as_duration().as_secs_f64();
+        for kind in ["changes", "full", "drill"] {
+            let label = format!(r#",kind="{kind}""#);
+            let last = metric("cluster_backup_last_timestamp_seconds", &label).await?;
+            let deadline = metric("cluster_backup_deadline_timestamp_seconds", &label).await?;
+            if (now - last).abs() > 600.0 || deadline < now {
+                return Err(format!("{kind}: last at {last}, due at {deadline}, and it is {now}"));
+            }
+        }
+        let days = (metric("certificate_expiry_timestamp_seconds", "").await? - now) / 86_400.0;
+        match metric("cluster_backup_ready", "").await? {
+            1.0 if days > 21.0 => Ok(()),
+            ready => Err(format!("ready: {ready}; a certificate expires in {days} days")),
+        }
+    })
+    .await;
+}
+
 /// Removes `spec.backup`, and waits until the job has stored its last changes and its pod is gone.
 async fn end_backups(it: &Scenario) {
     let pod = it.status().await.backup.and_then(|it| it.pod).expect("the pod of the job");
@@ -136,20 +164,6 @@ async fn restore_is_blocked(it: &Scenario, name: &str, words: &str) {
     })
     .await;
     assert_eq!(status().await.cluster_id, None);
-}
-
-/// Runs `quorate` in a pod, and returns what it has printed.
-pub(crate) fn run_in(it: &Scenario, pod: &str, args: &[&str]) -> String {
-    try_run_in(it, pod, args).unwrap_or_else(|error| panic!("{args:?}: {error}"))
-}
-
-/// Runs `quorate` in a pod, and returns its output, or its error message if it fails.
-fn try_run_in(it: &Scenario, pod: &str, args: &[&str]) -> Result<String, String> {
-    let mut kubectl = std::process::Command::new("kubectl");
-    kubectl.args(["-n", &it.namespace, "exec", pod, "--", "/quorate"]).args(args);
-    let done = kubectl.output().expect("kubectl runs");
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    if done.status.success() { Ok(text(&done.stdout)) } else { Err(text(&done.stderr)) }
 }
 
 /// The revision of the member in this pod.
@@ -218,6 +232,7 @@ async fn a_cluster_that_loses_all_volumes_comes_back_from_s3() {
         assert_eq!(status.condition("BackupReady").expect("a condition").status, "False");
         set_credentials(it, "right").await;
         is_proven(it).await;
+        metrics_are_good(it).await;
         let refused = plugin(it, &["recover", CLUSTER, "--from-backup", "--yes"]);
         assert_eq!(refused.status.code(), Some(2), "a quorum answers");
         it.writer().goes_on(12 * WRITES_PER_SECOND).await;

@@ -11,7 +11,8 @@ use serde_json::{Value, json};
 use tokio::process::Command;
 use tokio::time::{Instant, sleep};
 
-use super::backup::{backups_are, revision_of, run_in, start_s3};
+use super::backup::{backups_are, revision_of, start_s3};
+use super::exec::run_in;
 use super::pod_process::PodProcess;
 use super::scenario::{Scenario, scenario};
 use super::wait::{poll_until, seconds};

@@ -30,6 +30,7 @@
 
 mod audit;
 mod bed;
+mod exec;
 mod operator;
 mod pod_process;
 mod promises;
