@@ -73,6 +73,13 @@ fn a_cluster_moves_to_tls_changes_its_ca_and_moves_back_without_a_failed_write()
     // A client that knows nothing of the new CA still connects.
     put(&cluster, &alice, &alice).ok();
     use_tls(&writer, &cluster, &client);
+    cluster.quorate(&["rotate-ca"]).ok();
+    eventually("a third CA", SOON, || {
+        let third = reaches(&cluster, ["Required", "Preferred", "KeepingFormerCa"]);
+        if third["tls"]["ca"] == second["tls"]["ca"] { Err(third.to_string()) } else { Ok(()) }
+    });
+    put(&cluster, &alice, &alice).ok();
+    use_tls(&writer, &cluster, &client);
 
     declare(&cluster, "{formerCaDays: 0}");
     reaches(&cluster, ["Required", "Required", "Settled"]);

@@ -22,10 +22,14 @@ const LEAF_DAYS: u32 = 90;
 const LEAF_RENEWAL_DAYS: u32 = 60;
 /// A new certificate is valid from this long ago, for machines whose clocks are behind.
 const CLOCK_TOLERANCE: Duration = DAY;
+/// How many rotations in a row a client outlasts with its former files. Each one makes the chain
+/// longer, and rustls accepts at most six intermediate CAs.
+const MAX_CROSS_SIGNED: usize = 4;
 
 /// The only file of the CA's bundle, so that a crash cannot separate the key from the certificate.
 /// After a rotation it has a second certificate, the same CA as the former one has signed it. With
-/// that in the chain, a client that has not loaded the new CA yet still accepts the members.
+/// that in the chain, a client that has not loaded the new CA yet still accepts the members. The
+/// cross-signed certificates of earlier rotations follow, for clients with a still older CA.
 pub const AUTHORITY_FILE: &str = "authority.pem";
 
 /// A CA with its private key.
@@ -33,7 +37,7 @@ pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
     pub(super) certificate: CertificateDer<'static>,
     pub(super) fields: CertificateFields,
-    cross_signed: String,
+    cross_signed: Vec<CertificateDer<'static>>,
 }
 
 impl From<rcgen::Error> for CertificateError {
@@ -58,6 +62,8 @@ impl Authority {
         if let Some(former) = former {
             params.use_authority_key_identifier_extension = true;
             text += &params.signed_by(&key, &former.issuer)?.pem();
+            let earlier = &former.cross_signed;
+            text += &to_pem(&earlier[..earlier.len().min(MAX_CROSS_SIGNED - 1)]);
         }
         let mut bundle = Bundle::default();
         bundle.add_file(AUTHORITY_FILE, text.as_bytes());
@@ -86,7 +92,7 @@ impl Authority {
             Ok(Authority {
                 issuer: Issuer::new(ca_params(&leaf.pair.fields.common_name), key),
                 certificate: leaf.chain()[0].clone(),
-                cross_signed: to_pem(&leaf.chain()[1..]),
+                cross_signed: leaf.chain()[1..].to_vec(),
                 fields: leaf.pair.fields,
             })
         };
@@ -151,7 +157,7 @@ impl Authority {
         let mut cas = bundles.trusted_cas();
         cas.retain(|it| *it != self.certificate);
         if !cas.is_empty() {
-            chain += &self.cross_signed;
+            chain += &to_pem(&self.cross_signed);
         }
         cas.push(self.certificate.clone());
         let mut bundle = Bundle::default();
