@@ -8,6 +8,7 @@ use quorate::node::data;
 use quorate::wal;
 
 use super::files::copy_dir;
+use super::small_disk::{SmallDisk, fill};
 use super::support::{Cluster, Engine, Node, bare, eventually, on_both_engines, quorate, spoil};
 
 on_both_engines![
@@ -159,4 +160,36 @@ fn the_engines_first_files_are_no_data_and_do_not_stand_in_a_new_members_way() {
     let ls =
         bare("ls").arg(node.home.set_asides().unwrap()[0].path.join("data/member/snap")).output();
     assert!(String::from_utf8_lossy(&ls.unwrap().stdout).contains("db"));
+}
+
+#[test]
+fn a_member_without_room_for_a_snapshot_ends_and_catches_up_once_it_has_room() {
+    let mut cluster = Cluster::of(Engine::Embedded, 3);
+    cluster.disk = SmallDisk::mount(cluster.nodes[2].home.dir().to_owned(), 300);
+    if cluster.disk.is_none() {
+        return;
+    }
+    let start =
+        |node| cluster.start(node).arg("--snapshot-count", 10).arg("--snapshot-catchup-entries", 1);
+    cluster.nodes.iter().for_each(|node| node.run(start(node)));
+    cluster.nodes.iter().for_each(Node::serves);
+    let (first, lagging) = (&cluster.nodes[0], &cluster.nodes[2]);
+    lagging.stop();
+    let put = ["bench", "put", "--total=200", "--value-size=65536", "--endpoints", &first.client];
+    assert_eq!(quorate(&put).0, 0);
+    first.ask(&["put", "last", "value"]);
+
+    // The room that is left is enough for a start.
+    let filler = lagging.home.dir().join("filler");
+    fill(&filler);
+    let file = OpenOptions::new().write(true).open(&filler).unwrap();
+    file.set_len(file.metadata().unwrap().len() - (4 << 20)).unwrap();
+    drop(file);
+    lagging.refuses(start(lagging)).is(ExitKind::DiskFull);
+    assert!(lagging.said().contains("refused a snapshot"), "{}", lagging.said());
+
+    fs::remove_file(filler).unwrap();
+    lagging.run(start(lagging));
+    lagging.serves();
+    assert!(lagging.ask(&["get", "last"]).contains("value"));
 }

@@ -7,6 +7,7 @@ use openraft::raft::TransferLeaderError;
 use crate::cluster::{Member, MemberId, Role};
 use crate::engine::api_error::ApiError;
 use crate::engine::apply::{Command, LATEST_FORMAT};
+use crate::engine::mvcc::StoreError;
 use crate::engine::raft::adapter::codec::{self, Decoder, Encoder, Malformed};
 use crate::engine::raft::adapter::state_machine::{Snapshot, SnapshotContent};
 use crate::engine::raft::adapter::types::Vote;
@@ -16,7 +17,7 @@ use crate::engine::raft::member::membership;
 use crate::engine::raft::member::methods;
 use crate::engine::raft::member::propose::ProposalOutcome;
 use crate::engine::raft::node::NodeInner;
-use crate::engine::raft::snapshot::incoming::ReceivedSnapshot;
+use crate::engine::raft::snapshot::incoming::{ReceiveError, ReceivedSnapshot};
 use crate::engine::raft::snapshot::outgoing::SnapshotFinish;
 use crate::engine::transport::{
     CallFailure, Handshake, Identity, Page, PeerService, Refusal, RefusalKind,
@@ -32,15 +33,6 @@ fn openraft_stopped_failure(error: impl std::fmt::Display) -> CallFailure {
     CallFailure { code: methods::ERROR_STOPPED, detail: error.to_string() }
 }
 
-fn refuse_snapshot(error: impl std::error::Error) -> CallFailure {
-    let mut detail = error.to_string();
-    if let Some(source) = error.source() {
-        detail = format!("{detail}: {source}");
-    }
-    tracing::warn!(error = detail, "refused a snapshot");
-    CallFailure { code: methods::ERROR_SNAPSHOT_REFUSED, detail }
-}
-
 /// Checks that the vote in a message is a vote for the member that has sent the message. Only
 /// candidates and leaders send votes, and always their own.
 fn check_vote_owner(from: &Handshake, vote: &Vote) -> Result<(), CallFailure> {
@@ -52,6 +44,20 @@ fn check_vote_owner(from: &Handshake, vote: &Vote) -> Result<(), CallFailure> {
 }
 
 impl NodeInner {
+    /// Stops the node if the snapshot cannot be written. sled cannot be used or closed after a failed
+    /// write, so only a new process can continue the transfer.
+    fn refuse_snapshot(&self, error: ReceiveError) -> CallFailure {
+        let mut detail = error.to_string();
+        if let Some(source) = std::error::Error::source(&error) {
+            detail = format!("{detail}: {source}");
+        }
+        tracing::warn!(error = detail, "refused a snapshot");
+        if let ReceiveError::Store(failure @ (StoreError::Full(_) | StoreError::Io(_))) = &error {
+            self.shared.exit.report(RaftExit::from(failure));
+        }
+        CallFailure { code: methods::ERROR_SNAPSHOT_REFUSED, detail }
+    }
+
     /// Appends entries that the leader sends.
     async fn append_from_leader(
         &self,
@@ -163,15 +169,22 @@ impl PeerService for NodeInner {
                 }
                 Ok(encoder.0.freeze())
             }
-            methods::SNAPSHOT_BEGIN => {
-                self.snapshot_receiver.receive_begin(body).await.map_err(refuse_snapshot)
-            }
-            methods::SNAPSHOT_CHUNK => {
-                self.snapshot_receiver.receive_chunk(body).await.map_err(refuse_snapshot)
-            }
+            methods::SNAPSHOT_BEGIN => self
+                .snapshot_receiver
+                .receive_begin(body)
+                .await
+                .map_err(|it| self.refuse_snapshot(it)),
+            methods::SNAPSHOT_CHUNK => self
+                .snapshot_receiver
+                .receive_chunk(body)
+                .await
+                .map_err(|it| self.refuse_snapshot(it)),
             methods::SNAPSHOT_FINISH => {
-                let finished =
-                    self.snapshot_receiver.receive_finish(body).await.map_err(refuse_snapshot)?;
+                let finished = self
+                    .snapshot_receiver
+                    .receive_finish(body)
+                    .await
+                    .map_err(|it| self.refuse_snapshot(it))?;
                 let Some((finish, received)) = finished else { return Ok(Bytes::new()) };
                 check_vote_owner(from, &finish.vote)?;
                 self.install_snapshot(finish, received).await
