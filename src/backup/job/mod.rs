@@ -12,6 +12,7 @@ mod claim;
 mod collector;
 mod connection;
 mod listing_check;
+mod retention;
 mod scheduled;
 mod session;
 mod state;

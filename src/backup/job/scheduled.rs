@@ -1,4 +1,4 @@
-//! Takes fulls, deletes expired objects, and runs drills.
+//! Takes fulls and runs drills.
 //!
 //! What is due follows from the head, so a run that was missed while the job was down is made up
 //! for.
@@ -8,12 +8,13 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::listing_check::ListingCheck;
+use super::retention::Expiry;
 use super::session::Session;
 use super::{Activity, FullState, POLL_PERIOD, RETRY_PAUSE};
 use crate::backup::archive::{Content, Object};
 use crate::backup::source::download_snapshot;
 use crate::backup::{BackupError, Comparison, Drill, DrillReport, Reader, Result, Schedule};
-use crate::clock::Clock;
+use crate::clock::{Clock, Moment};
 use crate::cluster::Timestamp;
 use crate::engine::pacer::Pacer;
 
@@ -25,51 +26,61 @@ const MAX_DRILL_PAUSE: Duration = Duration::from_secs(6 * 3600);
 const MAX_PAUSE_FACTOR: f64 = 19.0;
 /// The most problems and ranges of a drill that the head keeps, because its size is limited.
 const MAX_REPORT_ENTRIES: usize = 20;
-/// The most objects that S3 deletes with one request.
-const DELETIONS_PER_REQUEST: usize = 1000;
 
+/// The check of the listing and the expiry run between the fulls, so that the check does not take an
+/// expired object for a lost one.
 pub(super) fn take_fulls(session: &Session) {
-    let (mut listing_check, mut is_retention_due) = (ListingCheck::new(session), false);
-    repeat(session, Activity::Full, MAX_FULL_PAUSE, || {
-        listing_check.run_if_due();
-        if let Some(reason) = reason_for_full(session) {
-            tracing::info!("taking a full, because {reason}");
-            take_full(session)?;
-            is_retention_due = true;
-        }
-        // A drill holds the lock, so that its objects stay. The retention then follows the drill.
-        if is_retention_due && let Some(_lock) = session.objects_lock.try_lock() {
-            is_retention_due = false;
-            session.job.report(Activity::Retention, delete_expired(session).err().as_ref());
-        }
-        Ok(())
-    });
+    let (mut listing_check, mut expiry) = (ListingCheck::new(session), Expiry::new(session));
+    let mut attempts = Attempts::new(Activity::Full, MAX_FULL_PAUSE);
+    while !session.is_over() {
+        attempts.run_if_due(session, || {
+            listing_check.run_if_due();
+            if let Some(reason) = reason_for_full(session) {
+                tracing::info!("taking a full, because {reason}");
+                take_full(session)?;
+                expiry.make_due();
+            }
+            Ok(())
+        });
+        expiry.run_if_due();
+        std::thread::sleep(RETRY_PAUSE);
+    }
 }
 
 pub(super) fn run_drills(session: &Session) {
-    repeat(session, Activity::Drill, MAX_DRILL_PAUSE, || {
-        if is_drill_due(session) { run_drill(session) } else { Ok(()) }
-    });
+    let mut attempts = Attempts::new(Activity::Drill, MAX_DRILL_PAUSE);
+    while !session.is_over() {
+        let drill_if_due = || if is_drill_due(session) { run_drill(session) } else { Ok(()) };
+        attempts.run_if_due(session, drill_if_due);
+        std::thread::sleep(RETRY_PAUSE);
+    }
 }
 
-fn repeat(
-    session: &Session,
+/// The attempts at an activity that needs both the store and the cluster.
+struct Attempts {
     activity: Activity,
     max_pause: Duration,
-    mut work: impl FnMut() -> Result<()>,
-) {
-    let (job, mut pause, mut next_at) = (&session.job, RETRY_PAUSE, Clock.monotonic());
-    while !session.is_over() {
+    pause: Duration,
+    next_at: Moment,
+}
+
+impl Attempts {
+    fn new(activity: Activity, max_pause: Duration) -> Attempts {
+        Attempts { activity, max_pause, pause: RETRY_PAUSE, next_at: Clock.monotonic() }
+    }
+
+    fn run_if_due(&mut self, session: &Session, work: impl FnOnce() -> Result<()>) {
+        let job = &session.job;
         let is_possible = !job.is_failing(Activity::Store) && !job.is_failing(Activity::Cluster);
-        if is_possible && Clock.monotonic() >= next_at {
+        if is_possible && Clock.monotonic() >= self.next_at {
             let result = work();
             if !session.is_over() {
-                job.report(activity, result.as_ref().err());
+                job.report(self.activity, result.as_ref().err());
             }
-            pause = if result.is_ok() { RETRY_PAUSE } else { max_pause.min(2 * pause) };
-            next_at = Clock.monotonic().plus(pause);
+            self.pause =
+                if result.is_ok() { RETRY_PAUSE } else { self.max_pause.min(2 * self.pause) };
+            self.next_at = Clock.monotonic().plus(self.pause);
         }
-        std::thread::sleep(RETRY_PAUSE);
     }
 }
 
@@ -128,20 +139,6 @@ fn download_full(session: &Session, pacer: &mut Pacer<impl Fn() -> i64>) -> Resu
     // The revision is read from the file, because the member's may have advanced since its status.
     let (summary, time) = download_snapshot(&source.scan_client, &endpoint, &mut file, pacer)?;
     Ok((Object::new(Content::Full(status.member), summary.revision, time), file))
-}
-
-/// The names are built from the session's timeline, so nothing else in the store can be reached.
-fn delete_expired(session: &Session) -> Result<()> {
-    let (archive, options) = (&session.job.archive, &session.job.options);
-    let drilled = session.head.lock().drilled_full.filter(|_| options.drill_schedule.is_some());
-    let expired =
-        archive.catalog(session.timeline)?.expired(options.retention, drilled, Clock.now());
-    for objects in expired.chunks(DELETIONS_PER_REQUEST).take_while(|_| !session.is_over()) {
-        session.claim.check(archive)?;
-        archive.store.delete(objects.iter().map(|it| it.name(session.timeline)).collect())?;
-        tracing::info!(objects = objects.len(), "deleted expired backups");
-    }
-    Ok(())
 }
 
 /// The first full is drilled at once, and so is each full after a drill that proved nothing.
