@@ -38,7 +38,8 @@ async fn is_refused(it: &Scenario, user: Option<&str>, prefix: &str, words: &str
 #[tokio::test]
 async fn users_and_roles_follow_the_spec_without_a_failed_write() {
     scenario("auth", async |it| {
-        it.make(json!({"replicas": 3, "tls": {}})).await;
+        // The port also accepts plain text, because a member's pod has no certificate of a client.
+        it.make(json!({"replicas": 3, "tls": {"client": {"mode": "Preferred"}}})).await;
         let role = json!({"name": "app", "permissions": [
             {"prefix": "/app/", "access": "ReadWrite"},
             {"prefix": "/shared/", "access": "Read"},
