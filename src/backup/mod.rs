@@ -17,6 +17,7 @@
 mod archive;
 mod drill;
 mod error;
+mod export_limit;
 mod job;
 mod restore;
 mod scratch;

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs::File;
+use std::io::{Read, Seek, Write};
 use std::str::FromStr;
 
 use super::archive::{Change, Object};
@@ -62,7 +63,7 @@ pub struct Resolved {
     /// Why the result may not be what the user expects.
     pub warnings: Vec<String>,
     pub(super) full: Object,
-    snapshot: File,
+    pub(super) snapshot: File,
     segments: Vec<Object>,
 }
 
@@ -200,7 +201,12 @@ impl Reader<'_> {
     /// # Errors
     ///
     /// If a segment cannot be read, or `output` cannot be written.
-    pub fn export(&self, resolved: &Resolved, output: &File, bump: u64) -> Result<i64> {
+    pub fn export(
+        &self,
+        resolved: &Resolved,
+        output: impl Read + Write + Seek,
+        bump: u64,
+    ) -> Result<i64> {
         (self.progress)("writing the snapshot file".to_owned());
         let summary = read_records(&resolved.snapshot, |_| Ok::<_, BackupError>(()))?;
         let raised = raised_revision(resolved.revision, bump)?;

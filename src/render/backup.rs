@@ -5,9 +5,13 @@
 
 use std::collections::BTreeMap;
 
-use crate::cluster::spec::{BackupSpec, IdentitySource, NEVER, RestoreSpec, StoreSpec};
+use crate::cluster::spec::{
+    BackupSpec, ClusterSpec, IdentitySource, NEVER, RestoreSpec, StoreSpec,
+};
 use crate::cluster::tls::CA_FILE;
 
+/// The quota of both engines if `quota-backend-bytes` is missing or 0.
+const DEFAULT_QUOTA_BYTES: u64 = 2 << 30;
 /// Where a pod has the volume of the store.
 pub const STORE_VOLUME_DIR: &str = "/var/backups/quorate";
 /// Where a pod has the Secret with the store's credentials.
@@ -65,8 +69,8 @@ impl CommandLine {
         job
     }
 
-    /// Writes the snapshot file for a restore.
-    pub fn export(restore: &RestoreSpec, file: &str) -> CommandLine {
+    /// Writes the snapshot file for a restore into a cluster with this spec.
+    pub fn export(restore: &RestoreSpec, spec: &ClusterSpec, file: &str) -> CommandLine {
         let RestoreSpec { from, at, bump_revision } = restore;
         let mut export = CommandLine::new(&["backup", "export", file]);
         export.add_store(&from.store, from.identity());
@@ -75,6 +79,9 @@ impl CommandLine {
         export.add_flag("at", at.as_ref().and_then(|it| it.time.as_ref()));
         export.add_flag("at", at.as_ref().and_then(|it| it.revision));
         export.add_flag("bump-revision", *bump_revision);
+        let quota = spec.options.as_ref().and_then(|it| it.quota_backend_bytes);
+        let quota = quota.filter(|it| *it > 0).unwrap_or(DEFAULT_QUOTA_BYTES);
+        export.add_flag("quota-backend-bytes", Some(quota));
         export
     }
 

@@ -29,6 +29,9 @@ pub(super) struct Args {
     /// Add this to the revision, and mark all earlier revisions as compacted
     #[arg(long, value_name = "N", default_value_t = 0)]
     bump_revision: u64,
+    /// The quota of the cluster to restore. If the history would crowd it, leave the history out
+    #[arg(long, value_name = "BYTES", value_parser = clap::value_parser!(u64).range(1..))]
+    quota_backend_bytes: Option<u64>,
     #[command(flatten)]
     timelines: TimelineArgs,
     #[command(flatten)]
@@ -43,8 +46,17 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let (Timeline { cluster, number }, revision) = run_interruptibly(move |bar| {
         let catalog = args.timelines.catalog_at(&archive, args.at)?;
         let mut reader = Reader { archive: &archive, catalog, progress: &|it| bar.set_message(it) };
-        let resolved = reader.resolve(args.at)?;
-        reader.export(&resolved, &file, args.bump_revision)?;
+        let mut resolved = reader.resolve(args.at)?;
+        match args.quota_backend_bytes.filter(|_| args.bump_revision == 0) {
+            None => drop(reader.export(&resolved, &file, args.bump_revision)?),
+            Some(quota) if reader.export_for_quota(&resolved, &file, quota)? => {}
+            Some(quota) => resolved.warnings.push(format!(
+                "the history is left out, because it is too large for a quota of {}; the keys are \
+                 those of revision {}, and the file is compacted at the next one",
+                human_bytes(quota),
+                resolved.revision
+            )),
+        }
         print_warnings(bar, &resolved.warnings);
         Ok((reader.catalog.timeline, resolved.revision))
     })?;

@@ -194,7 +194,7 @@ impl LocalExecutor {
             Engine::Upstream(path) => Some(path.to_string_lossy()),
         };
         let line = match origin {
-            SnapshotOrigin::Backup(restore) => CommandLine::export(restore, SNAPSHOT_FILE),
+            SnapshotOrigin::Backup(restore) => CommandLine::export(restore, spec, SNAPSHOT_FILE),
             SnapshotOrigin::Data { location, bump_revision } => {
                 CommandLine::extract(location, etcd.as_deref(), *bump_revision, SNAPSHOT_FILE)
             }

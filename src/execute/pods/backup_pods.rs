@@ -184,7 +184,7 @@ impl ObjectBuilder<'_> {
                 mounts.add_store(&restore.from.store, restore.from.identity());
                 self.command_container(
                     RESTORE_CONTAINER,
-                    &CommandLine::export(restore, &file),
+                    &CommandLine::export(restore, self.spec(), &file),
                     &mounts,
                 )
             }

@@ -82,6 +82,30 @@ async fn back_up_and_restore(engine: Engine, other_engine: Engine) {
 }
 
 #[tokio::test]
+async fn history_that_would_exceed_the_quota_is_left_out() {
+    let (live, backups) = (Member::started(Engine::Quorate).await, Backups::new());
+    let job = backups.start(&live, &["--no-drill"]);
+    job.wait_for(1, 1);
+    for value in 0..10 {
+        put(&live, "a", vec![value; 300_000]).await;
+    }
+    let last = put(&live, "b", "last").await;
+    job.stop();
+
+    let roomy = backups.expect("export out.db --quota-backend-bytes=8000000", 0, "Exported");
+    assert!(!roomy.contains("left out"), "{roomy}");
+    let quota = "--quota-backend-bytes=2000000";
+    backups.expect(&format!("export out.db {quota}"), 0, "the history is left out");
+    for engine in [Engine::Quorate, Engine::Etcd] {
+        let mut restored = Member::new(engine, "restored");
+        succeeded(restored.restore(&backups.path("out.db"), &[]));
+        restored.start(&[quota]).wait_ready().await;
+        assert!(read_all(&restored, 0).await == (last + 1, read_all(&live, 0).await.1));
+        assert_eq!(put(&restored, "c", "accepted").await, last + 2);
+    }
+}
+
+#[tokio::test]
 async fn with_fulls_only_the_timeline_outlasts_a_compaction() {
     let (live, backups) = (Member::started(Engine::Quorate).await, Backups::new());
     let job = backups.start(&live, &["--no-drill", "--changes-seconds=0", faults::EACH_SECOND]);
