@@ -325,7 +325,8 @@ async fn members_that_were_cut_off_during_a_recovery_do_not_come_back() {
         }
         all_machines(it).await;
         let stays = it.stays().await;
-        it.make(json!({"replicas": 3})).await;
+        // The operator waits this long for silent members before it asks for a person.
+        it.make(json!({"replicas": 3, "remediation": {"unhealthySeconds": 45}})).await;
         it.writer().pause().await;
         it.writer().verify(3).await;
         it.pods().await.iter().for_each(|pod| it.watch.by_test(pod.uid()));
