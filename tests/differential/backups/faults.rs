@@ -260,7 +260,6 @@ async fn backups_expire_although_each_full_meets_a_drill() {
 #[tokio::test]
 async fn backups_expire_without_a_new_full_and_after_a_failed_attempt() {
     let (live, backups) = (Member::started(Engine::Quorate).await, Backups::new());
-    backups.replace_key();
     let job = backups.start(&live, &["--no-drill", EACH_SECOND]);
     let state = job.wait_for(1, 1);
     let fulls = || backups.objects(&state, "full");
@@ -269,10 +268,10 @@ async fn backups_expire_without_a_new_full_and_after_a_failed_attempt() {
     let job = backups.start(&live, &[QUIET, &["--keep-days=0", "--keep-fulls=1"]].concat());
     job.wait_until(|it| it.ready && fulls().len() == 1);
 
-    // A loop of links fails the listing, and a new key causes one more full.
+    // A loop of links fails the listing, and a new role causes one more full.
     let link = fulls()[0].with_file_name("loop");
     symlink("..", &link).unwrap();
-    backups.replace_key();
+    etcdctl(&live, "role add app");
     job.wait_until(|it| it.problems.contains_key("retention"));
     fs::remove_file(link).unwrap();
     job.wait_until(|it| it.ready && fulls().len() == 1);
