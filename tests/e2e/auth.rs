@@ -25,9 +25,14 @@ async fn applied(it: &Scenario, holds: impl Fn(&AuthStatus) -> bool) -> (AuthSta
 
 /// Writes one key on the leader, as `USER:PASSWORD` or without a user.
 async fn put_as(it: &Scenario, user: Option<&str>, prefix: &str) -> Result<String, String> {
-    let mut args = vec!["bench", "put", "--total=1", "--prefix", prefix];
+    let pod = it.pod(&it.leader().await).await.name_any();
+    let endpoint = format!("--endpoints=https://{pod}.c-peers.{}.svc:2379", it.namespace);
+    let mut args = vec!["bench", "put", "--total=1", "--prefix", prefix, &endpoint];
+    // The member's certificate names no user, like the one for applications.
+    args.extend(["--cert=/etc/quorate/tls/server.pem", "--key=/etc/quorate/tls/server.pem"]);
+    args.push("--cacert=/etc/quorate/tls/ca.crt");
     args.extend(user.into_iter().flat_map(|it| ["--user", it]));
-    try_run_in_member(it, &it.pod(&it.leader().await).await.name_any(), &args)
+    try_run_in_member(it, &pod, &args)
 }
 
 async fn is_refused(it: &Scenario, user: Option<&str>, prefix: &str, words: &str) {
@@ -38,8 +43,7 @@ async fn is_refused(it: &Scenario, user: Option<&str>, prefix: &str, words: &str
 #[tokio::test]
 async fn users_and_roles_follow_the_spec_without_a_failed_write() {
     scenario("auth", async |it| {
-        // The port also accepts plain text, because a member's pod has no certificate of a client.
-        it.make(json!({"replicas": 3, "tls": {"client": {"mode": "Preferred"}}})).await;
+        it.make(json!({"replicas": 3, "tls": {}})).await;
         let role = json!({"name": "app", "permissions": [
             {"prefix": "/app/", "access": "ReadWrite"},
             {"prefix": "/shared/", "access": "Read"},
