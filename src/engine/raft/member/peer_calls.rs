@@ -44,15 +44,15 @@ fn check_vote_owner(from: &Handshake, vote: &Vote) -> Result<(), CallFailure> {
 }
 
 impl NodeInner {
-    /// Stops the node if the snapshot cannot be written. sled cannot be used or closed after a failed
-    /// write, so only a new process can continue the transfer.
+    /// Stops the node if the disk has no room for the snapshot. sled cannot be used or closed after a
+    /// failed write, so only a new process can continue the transfer.
     fn refuse_snapshot(&self, error: ReceiveError) -> CallFailure {
         let mut detail = error.to_string();
         if let Some(source) = std::error::Error::source(&error) {
             detail = format!("{detail}: {source}");
         }
         tracing::warn!(error = detail, "refused a snapshot");
-        if let ReceiveError::Store(failure @ (StoreError::Full(_) | StoreError::Io(_))) = &error {
+        if let ReceiveError::Store(failure @ StoreError::Full(_)) = &error {
             self.shared.exit.report(RaftExit::from(failure));
         }
         CallFailure { code: methods::ERROR_SNAPSHOT_REFUSED, detail }
