@@ -80,6 +80,9 @@ pub struct EngineOptions {
 }
 
 impl EngineOptions {
+    /// The quota of both engines if `quota-backend-bytes` is missing or 0.
+    pub const DEFAULT_QUOTA_BYTES: u64 = 2 << 30;
+
     /// All settings that have a value, by their flag names without dashes.
     pub fn settings(&self) -> BTreeMap<String, String> {
         let typed = [

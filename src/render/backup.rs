@@ -5,13 +5,12 @@
 
 use std::collections::BTreeMap;
 
+use crate::cluster::EngineOptions;
 use crate::cluster::spec::{
     BackupSpec, ClusterSpec, IdentitySource, NEVER, RestoreSpec, StoreSpec,
 };
 use crate::cluster::tls::CA_FILE;
 
-/// The quota of both engines if `quota-backend-bytes` is missing or 0.
-const DEFAULT_QUOTA_BYTES: u64 = 2 << 30;
 /// Where a pod has the volume of the store.
 pub const STORE_VOLUME_DIR: &str = "/var/backups/quorate";
 /// Where a pod has the Secret with the store's credentials.
@@ -80,7 +79,7 @@ impl CommandLine {
         export.add_flag("at", at.as_ref().and_then(|it| it.revision));
         export.add_flag("bump-revision", *bump_revision);
         let quota = spec.options.as_ref().and_then(|it| it.quota_backend_bytes);
-        let quota = quota.filter(|it| *it > 0).unwrap_or(DEFAULT_QUOTA_BYTES);
+        let quota = quota.filter(|it| *it > 0).unwrap_or(EngineOptions::DEFAULT_QUOTA_BYTES);
         export.add_flag("quota-backend-bytes", Some(quota));
         export
     }

@@ -44,7 +44,8 @@ pub(crate) async fn start_s3(it: &Scenario) -> Option<Value> {
             "name": "s3",
             "image": image,
             "args": [
-                "--access=id", "--secret=right", "--port=:7070", "--quiet",
+                // Without --keep-alive, each request would need a TLS handshake, unlike with S3.
+                "--access=id", "--secret=right", "--port=:7070", "--quiet", "--keep-alive",
                 "--cert=/tls/tls.crt", "--key=/tls/tls.key", "posix", "/data",
             ],
             "volumeMounts": [

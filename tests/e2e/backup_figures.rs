@@ -17,13 +17,15 @@ use super::pod_process::PodProcess;
 use super::scenario::{Scenario, scenario};
 use super::wait::{poll_until, seconds};
 
-const TURNS_BETWEEN_FULLS: u32 = 60;
+const ROUNDS_BETWEEN_FULLS: u32 = 40;
 const POLL_PAUSE: Duration = Duration::from_millis(500);
-/// Is not measured at the start of a turn, because the job first fetches the changes that it has
-/// missed, and a snapshot first fills the buffers of a stopped job.
+/// Is not measured after the job is stopped, because a snapshot first fills its buffers.
 const SETTLING_TIME: Duration = Duration::from_millis(300);
 /// Well below the job's timeouts, so that it keeps its connections.
-const STOPPED_TIME: Duration = Duration::from_millis(900);
+const STOPPED_TIME: Duration = Duration::from_millis(1200);
+/// Is measured separately after the job is continued. In this time it also fetches and uploads the
+/// changes that it has missed, which a job that was not stopped would have done before.
+const CATCH_UP_TIME: Duration = Duration::from_millis(1200);
 
 /// Makes a cluster with 1 GiB, and returns the pod of its leader.
 async fn make_large_cluster(it: &Scenario, options: &Value) -> Pod {
@@ -118,7 +120,7 @@ async fn puts_during_a_full_of_one_gibibyte() {
             full.measure_running(it, &leader).await;
         }
         let took = begun.elapsed();
-        for _ in 0..TURNS_BETWEEN_FULLS {
+        for _ in 0..ROUNDS_BETWEEN_FULLS {
             changes.measure_stopped(it, &leader, &job).await;
             changes.measure_running(it, &leader).await;
         }
@@ -141,54 +143,75 @@ async fn find_process(it: &Scenario, pod: &str, argument: &str) -> PodProcess {
     poll_until(&format!("quorate {argument}"), POLL_PAUSE, seconds(120), find).await.0
 }
 
-/// The puts while the job ran, and while it was stopped.
+/// The puts while the job was stopped, while it caught up, and while it ran as usual.
 #[derive(Default)]
 struct Turns {
-    count: u64,
-    running: Puts,
     stopped: Puts,
+    catching_up: Puts,
+    running: Puts,
 }
 
 impl Turns {
     async fn measure_stopped(&mut self, it: &Scenario, pod: &str, job: &PodProcess) {
         job.signal(Signal::STOP);
+        sleep(SETTLING_TIME).await;
         self.stopped.measure(it, pod, STOPPED_TIME).await;
         job.signal(Signal::CONT);
+        self.catching_up.measure(it, pod, CATCH_UP_TIME).await;
     }
 
     async fn measure_running(&mut self, it: &Scenario, pod: &str) {
-        self.count += 1;
         // The length varies, so that the turns do not keep step with the compactions.
-        self.running.measure(it, pod, Duration::from_millis(1500 + self.count * 617 % 1000)).await;
+        let millis = 1500 + self.running.turns.len() as u64 * 617 % 1000;
+        self.running.measure(it, pod, Duration::from_millis(millis)).await;
     }
 }
 
 impl fmt::Display for Turns {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (running, stopped) = (self.running.rate(), self.stopped.rate());
-        write!(f, "{running:.0} a second, {:.3} of those with a stopped job", running / stopped)
+        let ratio = |puts: &Puts| {
+            let ratio = puts.rate() / self.stopped.rate();
+            let error = ratio * puts.relative_error().hypot(self.stopped.relative_error());
+            format!("{ratio:.3} ± {error:.3}")
+        };
+        write!(
+            f,
+            "{:.0} a second, {} of those with a stopped job; {} while it catches up",
+            self.running.rate(),
+            ratio(&self.running),
+            ratio(&self.catching_up)
+        )
     }
 }
 
-/// The puts in several turns.
+/// The number of puts and the seconds of several turns.
 #[derive(Default)]
 struct Puts {
-    count: u32,
-    time: Duration,
+    turns: Vec<(f64, f64)>,
 }
 
 impl Puts {
     async fn measure(&mut self, it: &Scenario, pod: &str, time: Duration) {
         let observe = async || (revision_of(it, pod).await, Instant::now());
-        sleep(SETTLING_TIME).await;
         let (first, begun) = observe().await;
         sleep(time).await;
         let (last, ended) = observe().await;
-        self.count += u32::try_from(last - first).expect("a turn is short");
-        self.time += ended - begun;
+        let count = u32::try_from(last - first).expect("a turn is short");
+        self.turns.push((count.into(), (ended - begun).as_secs_f64()));
+    }
+
+    fn count(&self) -> f64 {
+        self.turns.iter().map(|it| it.0).sum()
     }
 
     fn rate(&self) -> f64 {
-        f64::from(self.count) / self.time.as_secs_f64()
+        self.count() / self.turns.iter().map(|it| it.1).sum::<f64>()
+    }
+
+    /// The standard error of the rate, as a part of it.
+    fn relative_error(&self) -> f64 {
+        let rate = self.rate();
+        let squares = self.turns.iter().map(|(count, seconds)| (count - rate * seconds).powi(2));
+        squares.sum::<f64>().sqrt() / self.count()
     }
 }

@@ -115,7 +115,7 @@ impl Collector<'_> {
             }
             // A single etcd may not answer while it hashes for a drill, which a new session would repeat.
             let is_cut_off = Clock.monotonic().since(collector.probed_at) >= MAX_OUTAGE
-                && !session.objects_lock.is_locked();
+                && !session.is_drilling.load(Ordering::SeqCst);
             if job.is_stopping() || session.is_over() || is_cut_off {
                 break None;
             }

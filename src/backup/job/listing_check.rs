@@ -3,11 +3,13 @@
 //! that state as restorable until the next drill.
 
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
+use super::attempts::Attempts;
 use super::session::Session;
 use super::{Activity, FullState, Gap, JobState};
 use crate::backup::Catalog;
-use crate::clock::{Clock, Moment};
+use crate::clock::Clock;
 
 /// The fewest upload periods between two listings. By default, they make a minute.
 const MIN_PERIODS: u32 = 12;
@@ -22,47 +24,45 @@ const MAX_BACKOFF_FACTOR: u32 = 64;
 /// during a listing.
 pub(super) struct ListingCheck<'a> {
     session: &'a Session,
-    due_at: Moment,
+    attempts: Attempts<'a>,
     backoff_factor: u32,
 }
 
 impl ListingCheck<'_> {
     /// The first check is not due at once, because a session begins with a listing.
     pub(super) fn new(session: &Session) -> ListingCheck<'_> {
-        ListingCheck { session, due_at: next_check_at(session, 0, 1), backoff_factor: 1 }
+        let attempts = Attempts::new(session, Activity::Listing, session.job.upload_period());
+        let mut check = ListingCheck { session, attempts, backoff_factor: 1 };
+        check.attempts.make_due_in(check.period_for(0));
+        check
     }
 
     pub(super) fn run_if_due(&mut self) {
-        let session = self.session;
-        if Clock.monotonic() < self.due_at {
+        if !self.attempts.is_due() {
             return;
         }
+        let session = self.session;
         // This is read before the listing, which therefore has to show all objects that it counts.
         let reported = session.job.state();
         let catalog = session.job.archive.catalog(session.timeline);
-        // A restore begins with a listing, so backups that cannot be listed are not ready. An outage
-        // of the whole store is reported by the uploader.
-        if !session.is_over() && (catalog.is_ok() || !session.job.is_failing(Activity::Store)) {
-            session.job.report(Activity::Listing, catalog.as_ref().err());
+        if let Ok(catalog) = &catalog {
+            self.backoff_factor = if let Some(loss) = find_loss(catalog, &reported) {
+                record_loss(session, catalog, &loss);
+                MAX_BACKOFF_FACTOR.min(2 * self.backoff_factor)
+            } else {
+                self.backoff_factor.div_ceil(2)
+            };
         }
-        let Ok(catalog) = catalog else {
-            self.due_at = Clock.monotonic().plus(session.job.upload_period());
-            return;
-        };
-        if let Some(loss) = find_loss(&catalog, &reported) {
-            record_loss(session, &catalog, &loss);
-            self.backoff_factor = MAX_BACKOFF_FACTOR.min(2 * self.backoff_factor);
-        } else {
-            self.backoff_factor = self.backoff_factor.div_ceil(2);
-        }
-        self.due_at = next_check_at(session, catalog.objects().count(), self.backoff_factor);
+        // A restore begins with a listing, so backups that cannot be listed are not ready.
+        let objects = catalog.as_ref().map_or(0, |it| it.objects().count());
+        self.attempts.record(&catalog, self.period_for(objects));
     }
-}
 
-fn next_check_at(session: &Session, objects: usize, backoff_factor: u32) -> Moment {
-    let requests = u32::try_from(objects / OBJECTS_PER_REQUEST).unwrap_or(u32::MAX);
-    let periods = requests.max(MIN_PERIODS * backoff_factor);
-    Clock.monotonic().plus(session.job.upload_period().saturating_mul(periods))
+    fn period_for(&self, objects: usize) -> Duration {
+        let requests = u32::try_from(objects / OBJECTS_PER_REQUEST).unwrap_or(u32::MAX);
+        let periods = requests.max(MIN_PERIODS * self.backoff_factor);
+        self.session.job.upload_period().saturating_mul(periods)
+    }
 }
 
 /// What the job has reported as stored and the listing lacks. The last full is needed even if an

@@ -8,6 +8,7 @@
 //! The collector, the uploader, the fulls and the drills each have a thread, so none of them delays
 //! another. All that the job has to remember is in the store.
 
+mod attempts;
 mod claim;
 mod collector;
 mod connection;

@@ -4,10 +4,11 @@
 
 use std::time::Duration;
 
+use super::Activity;
+use super::attempts::Attempts;
 use super::session::Session;
-use super::{Activity, RETRY_PAUSE};
 use crate::backup::Result;
-use crate::clock::{Clock, Moment};
+use crate::clock::Clock;
 
 const PERIOD: Duration = Duration::from_secs(3600);
 /// The pause after a failure doubles up to this, because each attempt lists the whole timeline.
@@ -18,35 +19,25 @@ const DELETIONS_PER_REQUEST: usize = 1000;
 /// When the expired objects of a session are deleted next.
 pub(super) struct Expiry<'a> {
     session: &'a Session,
-    due_at: Moment,
-    retry_pause: Duration,
+    attempts: Attempts<'a>,
 }
 
 impl Expiry<'_> {
     pub(super) fn new(session: &Session) -> Expiry<'_> {
-        Expiry { session, due_at: Clock.monotonic(), retry_pause: RETRY_PAUSE }
+        Expiry { session, attempts: Attempts::new(session, Activity::Retention, MAX_RETRY_PAUSE) }
     }
 
     pub(super) fn make_due(&mut self) {
-        self.due_at = Clock.monotonic();
+        self.attempts.make_due_in(Duration::ZERO);
     }
 
     pub(super) fn run_if_due(&mut self) {
-        let session = self.session;
-        if Clock.monotonic() < self.due_at {
-            return;
-        }
         // A drill holds the lock, so that its objects stay. They are then deleted after the drill.
-        let Some(_lock) = session.objects_lock.try_lock() else { return };
-        let result = delete_expired(session);
-        // An outage of the whole store is reported by the uploader.
-        if !session.is_over() && (result.is_ok() || !session.job.is_failing(Activity::Store)) {
-            session.job.report(Activity::Retention, result.as_ref().err());
+        if self.attempts.is_due()
+            && let Some(_lock) = self.session.objects_lock.try_lock()
+        {
+            self.attempts.record(&delete_expired(self.session), PERIOD);
         }
-        self.retry_pause =
-            if result.is_ok() { RETRY_PAUSE } else { MAX_RETRY_PAUSE.min(2 * self.retry_pause) };
-        self.due_at =
-            Clock.monotonic().plus(if result.is_ok() { PERIOD } else { self.retry_pause });
     }
 }
 

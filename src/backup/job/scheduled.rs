@@ -7,6 +7,7 @@ use std::fs::File;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use super::attempts::Attempts;
 use super::listing_check::ListingCheck;
 use super::retention::Expiry;
 use super::session::Session;
@@ -14,7 +15,7 @@ use super::{Activity, FullState, POLL_PERIOD, RETRY_PAUSE};
 use crate::backup::archive::{Content, Object};
 use crate::backup::source::download_snapshot;
 use crate::backup::{BackupError, Comparison, Drill, DrillReport, Reader, Result, Schedule};
-use crate::clock::{Clock, Moment};
+use crate::clock::Clock;
 use crate::cluster::Timestamp;
 use crate::engine::pacer::Pacer;
 
@@ -31,57 +32,34 @@ const MAX_REPORT_ENTRIES: usize = 20;
 /// expired object for a lost one.
 pub(super) fn take_fulls(session: &Session) {
     let (mut listing_check, mut expiry) = (ListingCheck::new(session), Expiry::new(session));
-    let mut attempts = Attempts::new(Activity::Full, MAX_FULL_PAUSE);
+    let mut attempts = Attempts::new(session, Activity::Full, MAX_FULL_PAUSE);
     while !session.is_over() {
-        attempts.run_if_due(session, || {
+        if attempts.is_due() && are_store_and_cluster_usable(session) {
             listing_check.run_if_due();
-            if let Some(reason) = reason_for_full(session) {
+            let result = reason_for_full(session).map_or(Ok(()), |reason| {
                 tracing::info!("taking a full, because {reason}");
-                take_full(session)?;
-                expiry.make_due();
-            }
-            Ok(())
-        });
+                take_full(session).inspect(|()| expiry.make_due())
+            });
+            attempts.record(&result, RETRY_PAUSE);
+        }
         expiry.run_if_due();
         std::thread::sleep(RETRY_PAUSE);
     }
 }
 
 pub(super) fn run_drills(session: &Session) {
-    let mut attempts = Attempts::new(Activity::Drill, MAX_DRILL_PAUSE);
+    let mut attempts = Attempts::new(session, Activity::Drill, MAX_DRILL_PAUSE);
     while !session.is_over() {
-        let drill_if_due = || if is_drill_due(session) { run_drill(session) } else { Ok(()) };
-        attempts.run_if_due(session, drill_if_due);
+        if attempts.is_due() && are_store_and_cluster_usable(session) {
+            let result = if is_drill_due(session) { run_drill(session) } else { Ok(()) };
+            attempts.record(&result, RETRY_PAUSE);
+        }
         std::thread::sleep(RETRY_PAUSE);
     }
 }
 
-/// The attempts at an activity that needs both the store and the cluster.
-struct Attempts {
-    activity: Activity,
-    max_pause: Duration,
-    pause: Duration,
-    next_at: Moment,
-}
-
-impl Attempts {
-    fn new(activity: Activity, max_pause: Duration) -> Attempts {
-        Attempts { activity, max_pause, pause: RETRY_PAUSE, next_at: Clock.monotonic() }
-    }
-
-    fn run_if_due(&mut self, session: &Session, work: impl FnOnce() -> Result<()>) {
-        let job = &session.job;
-        let is_possible = !job.is_failing(Activity::Store) && !job.is_failing(Activity::Cluster);
-        if is_possible && Clock.monotonic() >= self.next_at {
-            let result = work();
-            if !session.is_over() {
-                job.report(self.activity, result.as_ref().err());
-            }
-            self.pause =
-                if result.is_ok() { RETRY_PAUSE } else { self.max_pause.min(2 * self.pause) };
-            self.next_at = Clock.monotonic().plus(self.pause);
-        }
-    }
+fn are_store_and_cluster_usable(session: &Session) -> bool {
+    !session.job.is_failing(Activity::Store) && !session.job.is_failing(Activity::Cluster)
 }
 
 fn is_due(schedule: &Schedule, last: Timestamp) -> bool {
@@ -161,8 +139,10 @@ fn run_drill(session: &Session) -> Result<()> {
     let catalog = job.archive.catalog(session.timeline)?;
     let last_revision = catalog.last_revision();
     let reader = Reader { archive: &job.archive, catalog, progress: &drop };
-    let mut report =
-        Drill { reader, source: Some(&job.source), program: &job.options.program }.run()?;
+    session.is_drilling.store(true, Ordering::SeqCst);
+    let report = Drill { reader, source: Some(&job.source), program: &job.options.program }.run();
+    session.is_drilling.store(false, Ordering::SeqCst);
+    let mut report = report?;
     log_drill(&report);
     report.problems.truncate(MAX_REPORT_ENTRIES);
     report.good.drain(..report.good.len().saturating_sub(MAX_REPORT_ENTRIES));

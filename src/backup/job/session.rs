@@ -35,6 +35,7 @@ pub(super) struct Session {
     pub(super) is_full_requested: AtomicBool,
     /// Is held by a drill, so that none of its objects expire, and by the retention.
     pub(super) objects_lock: Mutex<()>,
+    pub(super) is_drilling: AtomicBool,
     is_over: AtomicBool,
 }
 
@@ -57,6 +58,7 @@ impl Session {
             awaited_time: Mutex::default(),
             is_full_requested: AtomicBool::default(),
             objects_lock: Mutex::default(),
+            is_drilling: AtomicBool::default(),
             is_over: AtomicBool::default(),
         };
         Ok((session, connection))

@@ -26,6 +26,9 @@ use crate::clock::Clock;
 
 /// How much of an object is transferred with one request. S3 needs at least 5 MiB.
 const PART_BYTES: u64 = 5 << 20;
+/// The largest object that is uploaded with one request. This covers a full segment, for which an
+/// upload in parts would take four requests and make the server copy the data once more.
+const MAX_SINGLE_UPLOAD_BYTES: u64 = 9 << 20;
 /// How many parts of an object are downloaded at a time. One request at a time would leave the
 /// network idle while the server looks for the next part.
 const CONCURRENT_PARTS: u32 = 4;
@@ -123,7 +126,7 @@ impl Store {
     pub(super) fn upload(&self, name: &str, mut file: impl Read + Seek) -> Result<()> {
         let bytes = file.seek(SeekFrom::End(0))?;
         file.rewind()?;
-        if bytes <= PART_BYTES {
+        if bytes <= MAX_SINGLE_UPLOAD_BYTES {
             return self.write(name, read_part(file, bytes)?);
         }
         let failed = |error| self.error("write", name, &error);

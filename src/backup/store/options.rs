@@ -18,7 +18,7 @@ use super::credentials::{Variables, read_text_file};
 use crate::backup::error::root_cause;
 use crate::backup::{BackupError, Result};
 
-/// The time for one request, which transfers at most one part of an object.
+/// The time for one request, which transfers a segment or one part of a full.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 const UNREADABLE_GCS_CREDENTIALS: &str = "the credentials cannot be read; give the JSON key of a \
     service account as it was downloaded: in the file of --store-credentials, in \

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::cluster::MemberId;
+use crate::cluster::{EngineOptions, MemberId};
 use crate::engine::log::MemberIds;
 use crate::engine::platform::BoundPort;
 use crate::engine::watch::ChangeListener;
@@ -81,7 +81,7 @@ impl Default for RaftOptions {
         RaftOptions {
             heartbeat_interval: Duration::from_millis(100),
             election_timeout: Duration::from_millis(1000),
-            quota_bytes: 2 << 30,
+            quota_bytes: EngineOptions::DEFAULT_QUOTA_BYTES,
             snapshot_count: 10_000,
             catch_up_entries: 5000,
             max_request_bytes: 3 << 19,
