@@ -95,6 +95,12 @@ impl TemporaryMember {
         Ok(TemporaryMember { client, endpoint, _process: process })
     }
 
+    /// Whether the member has the alarm `CORRUPT`, which a snapshot does not keep.
+    pub fn is_corrupt(&self) -> bool {
+        let read = block_on(self.client.get(&self.endpoint, &[0], false));
+        read.is_err_and(|it| it.refusal() == Some(Refusal::Corrupt))
+    }
+
     /// Writes the member's snapshot to the empty `output`, and returns its revision. Unless `bump`
     /// is 0, it is added to the revision in the file, and all earlier ones are compacted.
     ///

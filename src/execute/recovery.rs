@@ -17,6 +17,14 @@ use crate::plan::Step;
 /// What each recovery adds to the revision. etcd's manual names this number as more than a cluster
 /// writes between two backups.
 const REVISION_BUMP: u64 = 1_000_000_000;
+/// The refusal of `--from-backup` for a spec without `backup`.
+pub const NO_BACKUP: &str = "the spec has no backup; add it, or recover --from a node";
+
+/// What a recovery adds to the revision. The backups of a recovered cluster may end before the
+/// revisions that an earlier recovery has given out, so each one jumps further than the one before.
+pub(super) fn revision_bump(earlier_recoveries: u64) -> u64 {
+    REVISION_BUMP * (earlier_recoveries + 1)
+}
 
 /// What a person names in `--lost` to recover from a node although the backups are newer. It differs
 /// from the names of all `nodes`.
@@ -128,6 +136,24 @@ pub enum SnapshotOrigin {
     },
 }
 
+impl SnapshotOrigin {
+    /// A state in the backups that `spec.backup` has made of this cluster.
+    pub(super) fn of_backups(
+        spec: &ClusterSpec,
+        cluster: ClusterId,
+        at: &RestorePointSpec,
+        timeline: Option<u32>,
+        bump_revision: u64,
+    ) -> Result<SnapshotOrigin, &'static str> {
+        let backup = spec.backup.as_ref().ok_or(NO_BACKUP)?;
+        Ok(SnapshotOrigin::Backup(Box::new(RestoreSpec {
+            from: backup.to_source(cluster, timeline),
+            at: Some(at.clone()),
+            bump_revision: Some(bump_revision),
+        })))
+    }
+}
+
 /// The cluster that is to be ended.
 #[derive(Clone, Copy, Debug)]
 pub struct LostCluster<'a> {
@@ -164,9 +190,7 @@ impl RecoveryChoice {
         let backups = name_of_backups(lost.nodes.iter().map(|it| &it.node));
         let mut nodes = self.lost.iter().filter(|it| **it != backups);
         nodes.try_for_each(|it| find(it).map(drop))?;
-        // The backups of a recovered cluster may end before the revisions that an earlier recovery
-        // has given out, so each recovery jumps further than the one before.
-        let bump_revision = REVISION_BUMP * (u64::from(lost.earlier_recoveries) + 1);
+        let bump_revision = revision_bump(lost.earlier_recoveries.into());
         let (source, origin) = match &self.source {
             RecoverySource::Node(name) if self.lost.contains(name) => {
                 return Err(format!("{name} is named by both --from and --lost; choose one"));
@@ -191,17 +215,9 @@ impl RecoveryChoice {
                 (Some(node), SnapshotOrigin::Data { location, bump_revision })
             }
             RecoverySource::Backup { at, timeline } => {
-                let backup = spec.backup.as_ref();
-                let backup =
-                    backup.ok_or("the spec has no backup; add it, or recover --from a node")?;
                 // A time selects its timeline by itself.
                 let timeline = timeline.or(lost.timeline.filter(|_| at.time.is_none()));
-                let restore = RestoreSpec {
-                    from: backup.to_source(lost.id, timeline),
-                    at: Some(at.clone()),
-                    bump_revision: Some(bump_revision),
-                };
-                (None, SnapshotOrigin::Backup(Box::new(restore)))
+                (None, SnapshotOrigin::of_backups(spec, lost.id, at, timeline, bump_revision)?)
             }
         };
         let is_chosen = |it: &NodeRemains| source.is_some_and(|source| source.node == it.node);

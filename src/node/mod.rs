@@ -40,4 +40,4 @@ pub mod unverified_data;
 pub mod upstream;
 mod waiting;
 
-pub use restored_founding::check_without_certificates;
+pub use restored_founding::{check_without_certificates, restore_recovery_draft};

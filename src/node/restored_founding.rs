@@ -8,13 +8,15 @@ use std::io::Seek;
 use std::path::Path;
 use std::process::Stdio;
 
+use futures_util::future::OptionFuture;
+
 use super::barrier::StartRefusal;
 use super::founders::Founders;
 use super::home::{HomeLock, NodeHome, Stamp};
-use super::prepare::{lock_data, refusal};
+use super::prepare::{lock_data, new_stamp, refusal};
 use super::restore::{RestoreError, RestoreOptions, check_file, import_file, restored_state};
 use super::upstream::EtcdBinary;
-use crate::cluster::ExitKind;
+use crate::cluster::{ClusterId, ExitKind, FoundingId};
 use crate::engine::mvcc::StoreError;
 use crate::engine::snapshot_file::Summary;
 use crate::render::NodeConfig;
@@ -30,11 +32,47 @@ pub(super) async fn restore_founder(
 ) -> Result<(), StartRefusal> {
     let no_stamp = || refusal(ExitKind::Unknown, format!("{} has no stamp", home.dir().display()));
     let stamp = home.read_stamp()?.ok_or_else(no_stamp)?;
-    let draft = home.empty_restore_draft()?;
+    write_data(&home.empty_restore_draft()?, stamp, config, file, etcd).await?;
+    home.commit_restore_draft(lock, &stamp, &config.initial_advertise_peer_urls)?;
+    lock_data(home, lock)?;
+    Ok(home.clear_promise(lock)?)
+}
+
+/// Restores `file` as the draft of a recovery on several hosts (safety 35), for the only member in
+/// `config`. `etcd` is the engine if it is an upstream one. Returns the new cluster's ID.
+///
+/// # Errors
+///
+/// [`StartRefusal`] if the file cannot be restored. The node's data is unchanged in any case.
+pub async fn restore_recovery_draft(
+    home: &NodeHome,
+    lock: &HomeLock,
+    config: &NodeConfig,
+    founding: FoundingId,
+    file: &Path,
+    etcd: Option<&Path>,
+) -> Result<ClusterId, StartRefusal> {
+    let unlisted = || refusal(ExitKind::NameNotInCluster, "the own name is not listed");
+    let (cluster, member) = Founders::of(config).ok_or_else(unlisted)?.ids();
+    let stamp = new_stamp(cluster, member, Some(founding))?;
+    let etcd = OptionFuture::from(etcd.map(EtcdBinary::new)).await.transpose()?;
+    write_data(&home.empty_recovery_draft(lock)?, stamp, config, file, etcd.as_ref()).await?;
+    home.complete_recovery_draft(&stamp, &config.initial_advertise_peer_urls)?;
+    Ok(cluster)
+}
+
+/// Writes the data directory `draft`, which does not exist yet, for the member in `stamp`.
+async fn write_data(
+    draft: &Path,
+    stamp: Stamp,
+    config: &NodeConfig,
+    file: &Path,
+    etcd: Option<&EtcdBinary>,
+) -> Result<(), StartRefusal> {
     tracing::info!(file = %file.display(), "restoring a snapshot");
     // The state page has to be served meanwhile.
     let (runtime, imports) = (tokio::runtime::Handle::current(), etcd.is_none());
-    let (path, dir, own_config) = (file.to_owned(), draft.clone(), config.clone());
+    let (path, dir, own_config) = (file.to_owned(), draft.to_owned(), config.clone());
     let read =
         move || runtime.block_on(read_file(&path, &own_config, imports.then_some((&dir, &stamp))));
     let result = tokio::task::spawn_blocking(read).await;
@@ -43,12 +81,10 @@ pub(super) async fn restore_founder(
         let kind = if is_full { ExitKind::DiskFull } else { ExitKind::BadConfig };
         refusal(kind, format!("the snapshot cannot be restored: {error}"))
     })?;
-    if let Some(etcd) = etcd {
-        restore_with_etcdutl(etcd, config, file, &draft).await?;
+    match etcd {
+        Some(etcd) => restore_with_etcdutl(etcd, config, file, draft).await,
+        None => Ok(()),
     }
-    home.commit_restore_draft(lock, &stamp, &config.initial_advertise_peer_urls)?;
-    lock_data(home, lock)?;
-    Ok(home.clear_promise(lock)?)
 }
 
 /// Checks that a cluster without client certificates can be founded from this snapshot.

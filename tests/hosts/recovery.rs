@@ -1,16 +1,20 @@
 //! `quorate recover`, and hosts that return after it.
 
+use std::fs;
 use std::thread::sleep;
 
 use serde_json::Value;
 
 use crate::agent::{ABORT, KILLED};
 use crate::apart::in_lab;
-use crate::host::Host;
+use crate::host::{Host, delete};
 use crate::lab::{A_WHILE, Lab, fill, nodes, require, wait_for};
-use crate::support::cluster::etcdctl;
+use crate::support::cluster::{etcdctl, verify_at};
 use crate::support::process::{Ran, Signal};
 use crate::support::wire;
+
+/// What the first recovery adds to the revision.
+const BILLION: i64 = 1_000_000_000;
 
 fn recover(from: &Host, lost: &[&Host]) -> Ran {
     let mut args = vec!["recover", "-y", "--from", &from.name];
@@ -23,8 +27,9 @@ fn is_refused(ran: &Ran, reason: &str) {
     assert!(ran.code == Some(2) && ran.stderr.contains(reason), "{}", ran.text());
 }
 
-fn put(host: &Host, key: &str) {
-    wait_for("a write", || wire::put(&[host.endpoint()], key, b"x"));
+/// Returns the revision of the write.
+fn put(host: &Host, key: &str) -> i64 {
+    wait_for("a write", || wire::put(&[host.endpoint()], key, b"x"))
 }
 
 fn has_key(host: &Host, key: &str) -> bool {
@@ -60,9 +65,11 @@ fn story_37_a_recovery_keeps_the_uncommitted_tail_and_lost_hosts_return_as_new_m
         reinstalled.power_off();
 
         is_refused(&recover(survivor, &[returning]), "name it in --lost");
-        recover(survivor, &[returning, reinstalled]).ok();
+        assert!(recover(survivor, &[returning, reinstalled]).ok().contains("above all former"));
         assert!(has_key(survivor, "uncommitted"));
-        put(survivor, "afterwards");
+        assert!(put(survivor, "afterwards") > BILLION);
+        let former = etcdctl(3, &[survivor.endpoint()], &["get", "--rev=300", "uncommitted"]);
+        assert!(former.stderr.contains("has been compacted"), "{}", former.text());
         returning.boot();
         reinstalled.install(&lab.yaml());
         healed_as_new_cluster(lab);
@@ -74,6 +81,110 @@ fn story_37_a_recovery_keeps_the_uncommitted_tail_and_lost_hosts_return_as_new_m
         for host in [survivor, returning] {
             let kept = host.quorate(&["aside", "list"]).ok();
             assert!(kept.contains(&format!("{:x}", ids[&host.name])), "{kept}");
+        }
+
+        // Without a place for temporary files there is no snapshot, so the node's files are copied.
+        let last = put(survivor, "last");
+        returning.power_off();
+        reinstalled.power_off();
+        let scratch = survivor.home().join("backup.scratch");
+        fs::remove_dir_all(&scratch).unwrap();
+        fs::write(scratch, "").unwrap();
+        let copied = recover(survivor, &[returning, reinstalled]);
+        assert!(copied.stderr.contains("could not be raised"), "{}", copied.text());
+        assert!(copied.ok().contains("restart all clients"));
+        assert!((last + 1..2 * BILLION).contains(&put(survivor, "copied")));
+        verify_at(&[survivor.endpoint()], &written);
+    });
+}
+
+/// Founds a cluster with backups, and returns its file.
+fn found_with_backups(lab: &Lab) -> String {
+    let store = lab.dir.join("store");
+    fs::create_dir(&store).unwrap();
+    let backup = format!("store: {{path: {}}}, changesSeconds: 1", store.display());
+    let file = format!("{}  backup: {{{backup}, drillSchedule: never}}\n", lab.yaml());
+    for host in lab.three() {
+        host.install(&file);
+    }
+    lab.healed();
+    file
+}
+
+/// Writes a key, and returns its revision once it is in the backups of the present cluster.
+fn put_and_archive(lab: &Lab, host: &Host, key: &str) -> i64 {
+    let revision = put(host, key);
+    let cluster = format!("--cluster-id={:x}", lab.cluster_id.get().unwrap());
+    wait_for("the write to be archived", || {
+        let found = host.quorate(&["backup", "get", key, &cluster]);
+        require(found.code == Some(0) && found.stdout.contains(key), found.text())
+    });
+    revision
+}
+
+#[test]
+fn a_recovery_from_the_backups_sets_aside_what_the_hosts_have() {
+    in_lab(|lab| {
+        let file = found_with_backups(lab);
+        let (ids, [emptied, survivor, lost]) = (lab.ids(), lab.three());
+        put_and_archive(lab, emptied, "first");
+        let at = format!("--at={}", put(emptied, "wanted"));
+        put_and_archive(lab, emptied, "unwanted");
+        let from_backup =
+            |flags: &[&str]| emptied.quorate(&[&["recover", "--from-backup"], flags].concat());
+        is_refused(&from_backup(&["-y"]), "nothing to recover");
+        lost.power_off();
+        emptied.install(&file);
+
+        let (lost_flag, command) =
+            (format!("--lost={}", lost.name), "recover --from-backup --lost");
+        wait_for("the command", || {
+            let shown = emptied.quorate(&["recover"]).stdout;
+            require(shown.contains(&format!("{command} {}\n", lost.name)), shown)
+        });
+        is_refused(&from_backup(&["-y"]), "name it in --lost");
+        is_refused(&from_backup(&[&lost_flag]), "say yes with -y");
+        is_refused(&from_backup(&["-y", &lost_flag, "--at=999"]), "the data is unchanged");
+        assert!(from_backup(&["-y", &lost_flag, &at]).ok().contains("above all former"));
+        assert!(put(emptied, "afterwards") > BILLION);
+        lost.install(&file);
+        healed_as_new_cluster(lab);
+        assert!(has_key(survivor, "wanted") && !has_key(survivor, "unwanted"));
+        let kept = survivor.quorate(&["aside", "list"]).ok();
+        assert!(kept.contains(&format!("{:x}", ids[&survivor.name])), "{kept}");
+    });
+}
+
+#[test]
+#[ignore = "for `make torture`"]
+fn a_recovery_from_the_backups_is_completed_wherever_the_agent_is_killed() {
+    in_lab(|lab| {
+        let file = found_with_backups(lab);
+        let points = ["recover:before", "recover:decided", "recover:after"];
+        for (number, point) in (1..).zip(points) {
+            let [survivor, returning, reinstalled] = lab.three();
+            let revision = put_and_archive(lab, survivor, point);
+            returning.power_off();
+            reinstalled.power_off();
+            survivor.power_off();
+            delete(&survivor.data());
+            let mark = survivor.printed().len();
+            survivor.power_on();
+            survivor.start_agent(&[(ABORT, point)]);
+            survivor.reports("its agent", |it| it.code == Some(4));
+            let lost = format!("--lost={},{}", returning.name, reinstalled.name);
+            survivor.quorate(&["recover", "-y", "--from-backup", &lost]).ok();
+            survivor.prints_after(mark, KILLED);
+            assert!(put(survivor, "afterwards") > revision + number * BILLION);
+
+            // No host has shown a log, so that of a returning one may have writes that are lost.
+            returning.boot();
+            returning.prints("the recovery had none");
+            returning.reports("its log", |it| it.mentions("RecoveredElsewhere"));
+            returning.quorate(&["recover", "-y", "--join", &survivor.name]).ok();
+            reinstalled.install(&file);
+            healed_as_new_cluster(lab);
+            assert!(has_key(returning, point));
         }
     });
 }
@@ -214,9 +325,9 @@ fn an_etcd_with_an_intact_log_and_a_damaged_store_is_not_recovered_from() {
         let [damaged, good, lost] = lab.three();
         lab.three().into_iter().for_each(Host::power_off);
         let store = damaged.data().join("member/snap/db");
-        let mut bytes = std::fs::read(&store).unwrap();
+        let mut bytes = fs::read(&store).unwrap();
         bytes[8192..].fill(0);
-        std::fs::write(store, bytes).unwrap();
+        fs::write(store, bytes).unwrap();
         damaged.boot();
         good.boot();
         sleep(A_WHILE);

@@ -57,6 +57,14 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
                 resolved.revision
             )),
         }
+        let bytes = file.metadata()?.len();
+        if let Some(quota) = args.quota_backend_bytes.filter(|it| bytes > *it) {
+            let [bytes, quota] = [bytes, quota].map(human_bytes);
+            resolved.warnings.push(format!(
+                "the file has {bytes}, so a cluster with a quota of {quota} may refuse writes; raise \
+                 its quota-backend-bytes"
+            ));
+        }
         print_warnings(bar, &resolved.warnings);
         Ok((reader.catalog.timeline, resolved.revision))
     })?;

@@ -139,7 +139,7 @@ pub(super) fn run_interruptibly<T: Send + 'static>(
     result
 }
 
-fn print_warnings(bar: &ProgressBar, warnings: &[String]) {
+pub(super) fn print_warnings(bar: &ProgressBar, warnings: &[String]) {
     for warning in warnings {
         bar.suspend(|| eprintln!("warning: {warning}"));
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::backup::{RestorableRange, format_time};
+use crate::backup::{RestorableRange, Timeline, format_time};
 use crate::cli::backup::OWN_PROGRAM;
 use crate::cluster::ClusterId;
 use crate::execute::backup::error_in_output;
@@ -28,12 +28,17 @@ pub(super) struct BackupReach {
     restorable_until: Option<String>,
     /// Why the store could not be read.
     problem: Option<String>,
+    /// The timeline that was written last.
+    #[serde(skip)]
+    pub(super) timeline: Option<u32>,
 }
 
 /// A timeline in the output of `quorate backup list`.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Listing {
+    #[serde(flatten)]
+    timeline: Timeline,
     restorable: Vec<RestorableRange>,
     log_index: Option<u64>,
 }
@@ -43,12 +48,23 @@ impl BackupReach {
     pub(super) async fn read(home: &ClusterHome, cluster: ClusterId) -> BackupReach {
         match list(home, cluster).await {
             Ok(None) => BackupReach::default(),
-            Ok(Some(Listing { restorable, log_index })) => {
+            Ok(Some(Listing { timeline, restorable, log_index })) => {
                 let restorable_until = restorable.last().map(|it| format_time(it.until));
-                BackupReach { log_index, restorable_until, problem: None }
+                let timeline = Some(timeline.number);
+                BackupReach { log_index, restorable_until, problem: None, timeline }
             }
             Err(problem) => BackupReach { problem: Some(problem), ..BackupReach::default() },
         }
+    }
+
+    /// The time until which the backups have all writes, or why nothing can be restored.
+    pub(super) fn restorable_until(&self) -> Result<&str, String> {
+        self.restorable_until.as_deref().ok_or_else(|| match &self.problem {
+            Some(problem) => format!("the backups cannot be read ({problem}); repair that"),
+            None => "the store, as this host sees it, has no complete backup of this cluster; \
+                     look for one with `quorate backup list` on each host"
+                .to_owned(),
+        })
     }
 
     /// Why a recovery from the log with this end may lose writes that the backups have, and how to
@@ -69,8 +85,7 @@ impl BackupReach {
             }
         };
         Some(format!(
-            "the backups {what}, and the log ends at {}; restore them with spec.restore \
-             (docs/recover.md)",
+            "the backups {what}, and the log ends at {}; recover --from-backup",
             end.index
         ))
     }
@@ -102,7 +117,7 @@ mod tests {
         let objection = |log_index, problem: Option<&str>| {
             let problem = problem.map(str::to_owned);
             let restorable_until = Some("2026-03-01T14:30:00Z".to_owned());
-            BackupReach { log_index, restorable_until, problem }.find_objection(end)
+            BackupReach { log_index, restorable_until, problem, timeline: None }.find_objection(end)
         };
         assert_eq!(BackupReach::default().find_objection(end), None, "there are no backups");
         assert_eq!(objection(Some(90), None), None);

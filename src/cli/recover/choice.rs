@@ -37,7 +37,7 @@ pub(super) struct ChoiceArgs {
     /// The nodes that do not answer or have newer data. You confirm that they are off, and give up
     /// their data
     #[arg(long, value_name = "NODE,...", value_delimiter = ',', requires = "source")]
-    pub(super) lost: Vec<String>,
+    lost: Vec<String>,
     /// Act without asking for confirmation
     #[arg(short, long)]
     pub(super) yes: bool,

@@ -1,6 +1,5 @@
 //! `quorate recover` on one of several hosts. It asks the agent of this host for the recovery.
 
-use std::collections::BTreeSet;
 use std::io::{IsTerminal, stdin};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -16,9 +15,11 @@ use crate::cli::view::align_columns;
 use crate::cli::{BadInput, EXIT_NO_QUORUM, apply, confirm, next_command};
 use crate::clock::Clock;
 use crate::cluster::{Exit, ExitKind, NodeName};
-use crate::execute::hosts::{HostObserver, RecoveryAction, RecoveryOptions, RecoveryRequest};
+use crate::execute::hosts::{
+    DraftReport, HostObserver, RecoveryAction, RecoveryNode, RecoveryOptions, RecoveryRequest,
+};
 use crate::execute::local::home::ClusterHome;
-use crate::execute::recovery::name_of_backups;
+use crate::execute::recovery::{NO_BACKUP, RecoveryChoice, RecoverySource, name_of_backups};
 use crate::node::data::LogEnd;
 use crate::node::home::ProcessRef;
 
@@ -40,19 +41,44 @@ impl Remains {
         name_of_backups(self.options.nodes.iter().map(|it| &it.node))
     }
 
-    /// Checks a choice, and takes the backups out of `lost`. Returns where the log of `from` ends.
-    fn check_choice(
-        &self,
-        from: &NodeName,
-        lost: &mut BTreeSet<NodeName>,
-    ) -> Result<LogEnd, String> {
-        let backups = self.name_of_backups();
+    /// Checks a choice. Returns what the agent has to do for it, and what that loses.
+    fn check_choice(&self, choice: RecoveryChoice) -> Result<(RecoveryAction, String), String> {
+        let (RecoveryChoice { source, mut lost, .. }, backups) = (choice, self.name_of_backups());
         let are_given_up = lost.remove(&backups);
-        let end = self.options.check_choice(from, lost)?;
-        match self.backup.as_ref().filter(|_| !are_given_up).and_then(|it| it.find_objection(end)) {
-            Some(objection) => Err(format!("{objection}, or give them up with --lost {backups}")),
-            None => Ok(end),
+        match source {
+            RecoverySource::Node(from) => {
+                let end = self.options.check_choice(&from, &lost)?;
+                let backup = self.backup.as_ref().filter(|_| !are_given_up);
+                if let Some(objection) = backup.and_then(|it| it.find_objection(end)) {
+                    return Err(format!("{objection}, or give them up with --lost {backups}"));
+                }
+                let loss = describe_loss(&self.options, &from, end);
+                Ok((RecoveryAction::Recover { from, lost }, loss))
+            }
+            RecoverySource::Backup { at, timeline } => {
+                self.options.check_choice_of_backups(&lost)?;
+                let backup = self.backup.as_ref().ok_or(NO_BACKUP)?;
+                let loss = self.describe_backups(backup.restorable_until()?);
+                // A time selects its timeline by itself.
+                let timeline = timeline.or(backup.timeline.filter(|_| at.time.is_none()));
+                Ok((RecoveryAction::RecoverFromBackup { at, timeline, lost }, loss))
+            }
         }
+    }
+
+    /// The node with the newest log, and its end, unless the backups may be newer.
+    fn best_node(&self) -> Option<(&RecoveryNode, LogEnd)> {
+        let node = self.options.best_node()?;
+        let is_newest = |end| self.backup.iter().all(|it| it.find_objection(end).is_none());
+        Some((node, node.log_end.filter(|it| is_newest(*it))?))
+    }
+
+    fn describe_backups(&self, until: &str) -> String {
+        let later = match self.best_node() {
+            Some((it, _)) => format!("{} may have later ones", it.node),
+            None => "may lack later ones".to_owned(),
+        };
+        format!("The backups have all writes until {until}, and {later}.")
     }
 }
 
@@ -61,22 +87,19 @@ pub(super) async fn recover(
     args: ChoiceArgs,
     join: Option<String>,
 ) -> anyhow::Result<ExitCode> {
-    if args.from_backup {
-        let what = "on several hosts, backups are restored with spec.restore; see docs/recover.md";
-        return Err(BadInput(what.to_owned()).into());
-    }
     let Some(founding) = home.read_record()?.and_then(|it| it.record.founding) else {
         let what = "this host has never been a part of the cluster; run this on one that has";
         return Err(BadInput(what.to_owned()).into());
     };
     let mut observer = HostObserver::open(home.clone())?;
+    let choice = args.to_choice(founding.id);
     let (action, question) = if let Some(node) = join {
         println!("at present: {}", observer.observe().await?.next_step(&observer.spec().wanted));
         let question = format!(
             "Stop this host's node and set its data aside? Writes that the cluster of {node} lacks \
              will not be served again."
         );
-        (RecoveryAction::Join(NodeName(node)), question)
+        (RecoveryAction::Join(NodeName(node)), Some(question))
     } else {
         eprintln!("looking for a quorum, and reading the logs of all hosts");
         let observation = match apply::observe_quorum(&mut observer).await? {
@@ -90,7 +113,7 @@ pub(super) async fn recover(
             None => None,
         };
         let remains = Remains { options, backup };
-        let Some(from) = args.from.map(NodeName) else {
+        let Some(choice) = &choice else {
             if !args.output.print_unless_table(&remains)? {
                 print_nodes(&remains.options);
                 print_advice(&remains, &next_command::command_for_home(home.dir(), "recover"));
@@ -98,18 +121,24 @@ pub(super) async fn recover(
             let has_quorum = observation.observed.members.known().is_some();
             return Ok(ExitCode::from(if has_quorum { 0 } else { EXIT_NO_QUORUM }));
         };
-        let mut lost = args.lost.iter().map(|it| NodeName(it.trim().to_owned())).collect();
-        let end = remains.check_choice(&from, &mut lost).map_err(BadInput)?;
+        let (action, loss) = remains.check_choice(choice.clone()).map_err(BadInput)?;
         print_nodes(&remains.options);
-        println!("{}", describe_loss(&remains.options, &from, end));
-        let question = format!("Make a new cluster of the data of {from}?");
-        (RecoveryAction::Recover { from, lost }, question)
+        println!("{loss}");
+        (action, args.from.as_ref().map(|it| format!("Make a new cluster of the data of {it}?")))
     };
     if home.read_up_state()?.is_none() {
         let what = "no agent runs on this host; start it (systemctl start quorate), and try again";
         return Err(BadInput(what.to_owned()).into());
     }
-    if !args.yes && !confirm(&question, stdin().is_terminal())? {
+    // The backups may be much older than the data that they replace, so a yes is not enough.
+    if let Some(choice) = choice.filter(|_| args.from_backup)
+        && !args.confirm(&observer.spec().wanted.name, &choice)?
+    {
+        return Ok(ExitCode::FAILURE);
+    }
+    if let Some(question) = question.filter(|_| !args.yes)
+        && !confirm(&question, stdin().is_terminal())?
+    {
         println!("nothing was changed");
         return Ok(ExitCode::FAILURE);
     }
@@ -117,20 +146,33 @@ pub(super) async fn recover(
         let pid = other.process.pid;
         return Err(BadInput(format!("another `quorate recover` runs here (pid {pid})")).into());
     }
-    let process = ProcessRef::current()?;
-    let request = RecoveryRequest { process, founding: founding.id, action, refusal: None };
+    let (process, report) = (ProcessRef::current()?, DraftReport::default());
+    let request = RecoveryRequest { process, founding: founding.id, action, refusal: None, report };
     request.write(home)?;
     wait_for_new_cluster(home, &request).await?;
-    match request.action {
-        RecoveryAction::Join(_) => {
-            println!("this host joins it as a new member; see `quorate status`");
-        }
-        RecoveryAction::Recover { .. } => println!(
-            "the other hosts join it when their agents answer; see `quorate status`\n\
-             restart all clients that watch or cache keys: they may have seen revisions that are lost"
-        ),
+    if let RecoveryAction::Join(_) = request.action {
+        println!("this host joins it as a new member; see `quorate status`");
+    } else {
+        print_report(&RecoveryRequest::read(home).map(|it| it.report).unwrap_or_default());
     }
     Ok(ExitCode::SUCCESS)
+}
+
+fn print_report(report: &DraftReport) {
+    for warning in report.lines.iter().filter(|it| it.starts_with("warning: ")) {
+        eprintln!("{warning}");
+    }
+    println!("the other hosts join it when their agents answer; see `quorate status`");
+    if report.has_raised_revision {
+        println!(
+            "its revisions are above all former ones, which count as compacted, so clients that \
+             watch keys read them again"
+        );
+    } else {
+        println!(
+            "restart all clients that watch or cache keys: they may have seen revisions that are lost"
+        );
+    }
 }
 
 fn print_nodes(options: &RecoveryOptions) {
@@ -155,26 +197,36 @@ fn print_advice(remains: &Remains, command: &str) {
     if let Some(refusal) = &options.refusal {
         return println!("{refusal}");
     }
-    let Some((best, end)) = options.best_node().and_then(|it| Some((it, it.log_end?))) else {
-        return;
-    };
-    if let Some(objection) = remains.backup.as_ref().and_then(|it| it.find_objection(end)) {
-        let backups = remains.name_of_backups();
-        return println!("{objection}, or recover --from {} with {backups} in --lost", best.node);
-    }
-    println!("{}", describe_loss(options, &best.node, end));
-    let lost: Vec<_> =
-        options.nodes.iter().filter(|it| it.unknown).map(|it| it.node.0.as_str()).collect();
-    let (node, address) = (&best.node, &best.address);
-    if lost.is_empty() {
-        println!("To recover, run on {address}:\n\n  {command} --from {node}");
+    let unknown = options.nodes.iter().filter(|it| it.unknown);
+    let lost = unknown.map(|it| it.node.0.as_str()).collect::<Vec<_>>().join(",");
+    let (run, lost_option) = if lost.is_empty() {
+        ("To recover, run".to_owned(), String::new())
     } else {
-        let lost = lost.join(",");
         println!(
-            "If enough hosts come back with their data, the quorum returns and nothing is lost.\n\
-             If not, make sure that {lost} cannot serve clients, and run on {address}:\n\n  \
-             {command} --from {node} --lost {lost}"
+            "If enough hosts come back with their data, the quorum returns and nothing is lost."
         );
+        let run = format!("To recover, make sure that {lost} cannot serve clients, and run");
+        (run, format!(" --lost {lost}"))
+    };
+    if let Some((best, end)) = options.best_node().and_then(|it| Some((it, it.log_end?))) {
+        let (node, address) = (&best.node, &best.address);
+        if let Some(objection) = remains.backup.as_ref().and_then(|it| it.find_objection(end)) {
+            let backups = remains.name_of_backups();
+            println!("\n{objection}, or recover --from {node} with {backups} in --lost");
+        } else {
+            println!("\n{}", describe_loss(options, node, end));
+            println!("{run} on {address}:\n\n  {command} --from {node}{lost_option}");
+        }
+    }
+    match remains.backup.as_ref().map(BackupReach::restorable_until) {
+        Some(Ok(until)) => {
+            println!("\n{}", remains.describe_backups(until));
+            println!("{run} here:\n\n  {command} --from-backup{lost_option}");
+        }
+        Some(Err(why)) if options.best_node().is_none() => {
+            println!("\nno host that answers has usable data, and {why}");
+        }
+        _ => {}
     }
 }
 

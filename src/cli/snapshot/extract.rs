@@ -8,7 +8,9 @@ use anyhow::Context;
 use super::save::{create_partial_file, parent_dir, persist};
 use crate::backup::{Scratch, TemporaryMember, block_on};
 use crate::cli::BadInput;
-use crate::cli::backup::{OWN_PROGRAM, ScratchGuard, check_replaceable, run_interruptibly};
+use crate::cli::backup::{
+    OWN_PROGRAM, ScratchGuard, check_replaceable, print_warnings, run_interruptibly,
+};
 use crate::node::data::{self, EngineKind};
 use crate::node::home::NodeHome;
 use crate::node::upstream::EtcdBinary;
@@ -54,6 +56,11 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
         flags.extend([format!("--expect-member={member}"), "--node-home=.".to_owned()]);
         bar.set_message("starting a member from the copy");
         let member = TemporaryMember::from_data(Path::new(OWN_PROGRAM), dir.path(), &flags)?;
+        if member.is_corrupt() {
+            let warning = "the cluster had the alarm CORRUPT, so this data may be wrong; the \
+                           snapshot has no alarms";
+            print_warnings(bar, &[warning.to_owned()]);
+        }
         bar.set_message("writing the snapshot file");
         Ok(member.save_snapshot(&scratch, &output, args.bump_revision)?)
     })?;

@@ -14,7 +14,6 @@ use std::time::Duration;
 
 use super::network;
 use super::process::{self, ExpectedIds};
-use super::restore::SNAPSHOT_FILE;
 use super::test_abort;
 use super::{LocalError, LocalExecutor};
 use crate::cluster::tls::with_scheme;
@@ -389,7 +388,7 @@ impl LocalExecutor {
         let before = home.read_state()?;
         let founding = self.home.read_record()?.and_then(|it| it.record.founding);
         let restores = founding.is_some_and(|it| it.is_restore() && it.cluster.is_none());
-        let snapshot = restores.then(|| self.home.dir().join(SNAPSHOT_FILE));
+        let snapshot = restores.then(|| self.snapshot_path());
         let child =
             process::spawn_node(&home, &self.engine, &environment, ids, snapshot.as_deref())?;
         self.unreported_exits.reap(name.clone(), child, ids.member);

@@ -4,6 +4,7 @@
 //! A recovery changes nothing until that file is complete. Then one write of `cluster.json` ends the
 //! former founding, and from there on every turn first sets the former data aside.
 
+use std::path::PathBuf;
 use std::process::Stdio;
 
 use serde::{Deserialize, Serialize};
@@ -24,7 +25,7 @@ use crate::plan::next_step;
 use crate::render::backup::CommandLine;
 
 /// The snapshot in the home. It is deleted once the cluster is founded.
-pub(super) const SNAPSHOT_FILE: &str = "restore.db";
+const SNAPSHOT_FILE: &str = "restore.db";
 const REQUEST_FILE: &str = "recover.json";
 
 /// The content of `recover.json`, by which `quorate recover` asks `quorate up` for a recovery.
@@ -183,7 +184,12 @@ impl LocalExecutor {
         self.home.remove_file(SNAPSHOT_FILE)
     }
 
-    async fn make_snapshot(
+    pub(in crate::execute) fn snapshot_path(&self) -> PathBuf {
+        self.home.dir().join(SNAPSHOT_FILE)
+    }
+
+    /// Writes the file at [`Self::snapshot_path`]. `report` is told what it has, and the warnings.
+    pub(in crate::execute) async fn make_snapshot(
         &self,
         spec: &ClusterSpec,
         origin: &SnapshotOrigin,
@@ -211,7 +217,7 @@ impl LocalExecutor {
             ));
         }
         if !spec.tls_goal().is_some_and(|it| it.client_certificates) {
-            let path = self.home.dir().join(SNAPSHOT_FILE);
+            let path = self.snapshot_path();
             let checked = tokio::task::spawn_blocking(move || check_without_certificates(&path));
             let checked = checked.await.map_err(|it| LocalError::Restore(it.to_string()))?;
             checked.map_err(|it| LocalError::Restore(format!("the snapshot is unusable: {it}")))?;

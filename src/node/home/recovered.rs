@@ -11,9 +11,10 @@ use std::path::{Path, PathBuf};
 
 use super::aside::move_engine_files;
 use super::disk::{STAMP_COPY_FILE, engine_files};
+use super::restored::sync_tree;
 use super::{
-    HomeError, HomeLock, NodeHome, STAMP_FILE, Stamp, StampCopy, create_dirs, io_error, read_json,
-    write_json,
+    HomeError, HomeLock, NodeHome, STAMP_FILE, Stamp, StampCopy, create_dirs, durable_file,
+    io_error, read_json, write_json,
 };
 use crate::cluster::{ClusterId, Disk, FoundingId, Incarnation, MemberId};
 use crate::engine::raft;
@@ -58,6 +59,49 @@ impl NodeHome {
         let stamp = Stamp::new(cluster, old.stamp.member, old.stamp.incarnation, Some(founding));
         write_json(&draft, STAMP_COPY_FILE, &StampCopy { stamp, ..old })?;
         write_json(&draft, STAMP_FILE, &stamp)
+    }
+
+    /// Makes room for a draft that is restored from a snapshot, and returns its path. The directory
+    /// itself is left to the restore, because `etcdctl` refuses one that exists.
+    ///
+    /// # Errors
+    ///
+    /// [`HomeError::Io`] if the node's data is in use, or could not be set aside later.
+    pub fn empty_recovery_draft(&self, lock: &HomeLock) -> Result<PathBuf, HomeError> {
+        let refuse = |why: String| io_error("replace", &self.data)(io::Error::other(why));
+        if let Disk::Foreign(why) | Disk::Unknown(why) = self.disk() {
+            return Err(refuse(format!("{why}; move it away, or recover on another host")));
+        }
+        if !self.data.is_dir() {
+            self.create_data_dir()?;
+        }
+        if !lock.lock_data(self)? {
+            return Err(refuse("another process uses it".to_owned()));
+        }
+        self.delete_recovery_draft()?;
+        let draft = self.draft_dir();
+        let parent = draft.parent().unwrap_or(&self.data);
+        create_dirs(parent).map_err(io_error("create", parent))?;
+        Ok(draft)
+    }
+
+    /// Makes a restored draft durable, and marks it as the data of the member in `stamp`.
+    ///
+    /// # Errors
+    ///
+    /// [`HomeError::Io`].
+    pub fn complete_recovery_draft(
+        &self,
+        stamp: &Stamp,
+        peer_urls: &[String],
+    ) -> Result<(), HomeError> {
+        let draft = self.draft_dir();
+        // etcdutl does not sync all that it writes.
+        sync_tree(&draft).map_err(io_error("sync", &draft))?;
+        durable_file::sync_dir(draft.parent().unwrap_or(&self.data))?;
+        let copy = StampCopy { stamp: *stamp, peer_urls: peer_urls.to_owned() };
+        write_json(&draft, STAMP_COPY_FILE, &copy)?;
+        write_json(&draft, STAMP_FILE, stamp)
     }
 
     /// Gives this empty home a copy of a stopped member's data, as a cluster in which that member
@@ -116,7 +160,9 @@ impl NodeHome {
             // The copy of the stamp is the first file that leaves the draft.
             let is_draft_whole = engine_files(&draft)?.contains(&draft.join(STAMP_COPY_FILE));
             if is_draft_whole && !engine_files(&self.data)?.is_empty() {
-                self.move_data_files(stamp.member)?;
+                // The home has the former member's stamp until all its files are moved.
+                let former = self.read_stamp().ok().flatten().unwrap_or(stamp);
+                self.move_data_files(former.member)?;
             }
             self.write_stamp(lock, &stamp)?;
             move_engine_files(&draft, &self.data)?;

@@ -94,6 +94,7 @@ async fn history_that_would_exceed_the_quota_is_left_out() {
 
     let roomy = backups.expect("export out.db --quota-backend-bytes=8000000", 0, "Exported");
     assert!(!roomy.contains("left out"), "{roomy}");
+    backups.expect("export out.db --quota-backend-bytes=200000", 0, "may refuse writes");
     let quota = "--quota-backend-bytes=2000000";
     backups.expect(&format!("export out.db {quota}"), 0, "the history is left out");
     for engine in [Engine::Quorate, Engine::Etcd] {

@@ -3,22 +3,21 @@
 //! The decision is written into `host.json` before any data is moved. Until then, an interruption
 //! leaves the old cluster as it was. From then on, every turn of an agent first completes the move.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
 use super::choice::find_refusal;
-use super::logs::read_own_logs;
 use super::rejoin::{Rejoin, recovered_clusters};
-use super::{RecoveredCluster, Recovery};
-use crate::cluster::{ClusterId, ClusterRecord, Founding, FoundingId, NodeName};
+use super::{DraftReport, RecoveredCluster};
+use crate::cluster::spec::RestorePointSpec;
+use crate::cluster::{ClusterRecord, FoundingId, NodeName};
 use crate::execute::hosts::log_check::ShortLogs;
-use crate::execute::hosts::spec::NumberedSpec;
 use crate::execute::hosts::survey::Survey;
 use crate::execute::hosts::{Agent, HostError, HostObservation, HostSpec};
 use crate::execute::local::home::ClusterHome;
 use crate::execute::local::test_abort::abort_if_requested;
-use crate::node::home::{HomeError, NodeLog, ProcessRef, read_json, write_json};
+use crate::node::home::{HomeError, ProcessRef, read_json, write_json};
 
 const REQUEST_FILE: &str = "recover.json";
 
@@ -31,6 +30,15 @@ pub enum RecoveryAction {
         /// That node.
         from: NodeName,
         /// The nodes whose data the person has given up.
+        lost: BTreeSet<NodeName>,
+    },
+    /// Make a new cluster of the backups of `spec.backup`, on a node of this host.
+    RecoverFromBackup {
+        /// The state to restore.
+        at: RestorePointSpec,
+        /// Its timeline, unless a time selects that.
+        timeline: Option<u32>,
+        /// The nodes with unknown data that the person has given up.
         lost: BTreeSet<NodeName>,
     },
     /// Set this host's data aside, and join the recovered cluster that this node belongs to.
@@ -49,6 +57,9 @@ pub struct RecoveryRequest {
     pub action: RecoveryAction,
     /// Why the agent has not done it.
     pub refusal: Option<String>,
+    /// Is written before the host moves into the new cluster.
+    #[serde(default)]
+    pub report: DraftReport,
 }
 
 impl RecoveryRequest {
@@ -80,7 +91,8 @@ impl Agent {
         let request = RecoveryRequest::read(&self.observer.home);
         let request = request.filter(|it| Some(it.founding) == own && it.refusal.is_none());
         let cluster = match (request, &observation.rejoin) {
-            (Some(request), _) => match self.prepare_request(observation, &request).await {
+            (Some(request), _) => match Box::pin(self.prepare_request(observation, &request)).await
+            {
                 Ok(cluster) => cluster,
                 Err(error) => {
                     self.delete_recovery_drafts();
@@ -114,8 +126,25 @@ impl Agent {
         request: &RecoveryRequest,
     ) -> Result<RecoveredCluster, HostError> {
         let survey = &observation.survey;
-        let (from, lost) = match &request.action {
-            RecoveryAction::Recover { from, lost } => (from, lost),
+        let place = |node: &NodeName| {
+            let unknown = || HostError::Refused(format!("there is no node {node}"));
+            survey.places.get(node).ok_or_else(unknown)
+        };
+        let draft = match &request.action {
+            RecoveryAction::Recover { from, lost } => {
+                let options = self.observer.recovery_options(observation).await;
+                options.check_choice(from, lost).map_err(HostError::Refused)?;
+                self.stop_own_nodes(survey).await?;
+                self.write_draft_of_node(place(from)?).await?
+            }
+            RecoveryAction::RecoverFromBackup { at, timeline, lost } => {
+                let options = self.observer.recovery_options(observation).await;
+                let node = options.check_choice_of_backups(lost).map_err(HostError::Refused)?;
+                let given_up = options.best_node().and_then(|it| it.log_end).unwrap_or_default();
+                let lines = self.make_snapshot_of_backups(at, *timeline).await?;
+                self.stop_own_nodes(survey).await?;
+                self.write_draft_of_backups(place(node)?, given_up, lines).await?
+            }
             RecoveryAction::Join(node) => {
                 let cluster = recovered_clusters(survey).find(|it| it.0 == node).map(|it| it.1);
                 let refuse =
@@ -129,11 +158,8 @@ impl Agent {
                 return Ok(cluster.clone());
             }
         };
-        let options = self.observer.recovery_options(observation).await;
-        options.check_choice(from, lost).map_err(HostError::Refused)?;
-        self.stop_own_nodes(survey).await?;
-        let cluster = self.write_draft(survey, from, request.founding).await?;
-        // Copying can take minutes, in which the person may have pressed Ctrl-C, and lost hosts may
+        let cluster = self.cluster_of_draft(&draft, request.founding)?;
+        // A draft can take minutes, in which the person may have pressed Ctrl-C, and lost hosts may
         // have come back.
         let fresh = self.observe().await?;
         let has_returned = |address: &String| survey.pages.get(address).is_some_and(Result::is_err);
@@ -143,7 +169,12 @@ impl Agent {
             Some((address, _)) => Some(format!("{address} is back; see `quorate status`")),
             None => find_refusal(&fresh.survey),
         };
-        refusal.map_or(Ok(cluster), |why| Err(HostError::Refused(why)))
+        if let Some(why) = refusal {
+            return Err(HostError::Refused(why));
+        }
+        self.events.extend(draft.report.lines.iter().cloned());
+        RecoveryRequest { report: draft.report, ..request.clone() }.write(&self.observer.home)?;
+        Ok(cluster)
     }
 
     async fn stop_own_nodes(&self, survey: &Survey) -> Result<(), HostError> {
@@ -155,56 +186,6 @@ impl Agent {
             self.local.stop_node(node).await?;
         }
         Ok(())
-    }
-
-    /// Writes the data of a new cluster beside that of the stopped node `from`.
-    async fn write_draft(
-        &self,
-        survey: &Survey,
-        from: &NodeName,
-        from_founding: FoundingId,
-    ) -> Result<RecoveredCluster, HostError> {
-        let unusable = || HostError::Refused(format!("the log of {from} is no longer intact"));
-        let place = survey.places.get(from).ok_or_else(unusable)?;
-        let node = place.node.clone();
-        let (home, lock) = self.lock_node(&node)?;
-        let log = read_own_logs(vec![(node.clone(), home.clone())]).await.remove(&node);
-        let Some(NodeLog::Intact { end: log_end, .. }) = log else { return Err(unusable()) };
-        // The IDs are random, so that two recoveries that do not know of each other never share
-        // one.
-        let (id, cluster) = (FoundingId(getrandom::u64()?), ClusterId(getrandom::u64()?));
-        // The page has to be served while the files are copied.
-        let runtime = tokio::runtime::Handle::current();
-        let write = move || runtime.block_on(home.write_recovery_draft(&lock, cluster, id));
-        tokio::task::spawn_blocking(write).await??;
-
-        let host = &self.observer.host;
-        let founding = Founding {
-            id,
-            token: self.observer.spec().wanted.token.clone(),
-            nodes: BTreeMap::from([(node.clone(), place.peer_url.clone())]),
-            started: BTreeSet::from([node.clone()]),
-            cluster: Some(cluster),
-        };
-        let mut recoveries = host.recoveries.clone();
-        recoveries.push(Recovery { from_founding, node, log_end });
-        Ok(RecoveredCluster {
-            founding,
-            recoveries,
-            spec: host.spec.as_ref().map(NumberedSpec::without_release).transpose()?,
-            client_urls: Vec::new(),
-        })
-    }
-
-    /// Frees the disk space of a recovery that was never decided on. A draft that cannot be deleted
-    /// does no harm, because it is used only for its own cluster ID.
-    pub(in crate::execute::hosts) fn delete_recovery_drafts(&self) {
-        let home = &self.observer.home;
-        if self.observer.host.switching_to.is_none() {
-            for node in home.nodes().unwrap_or_default() {
-                let _ = home.node_home(&node).delete_recovery_draft();
-            }
-        }
     }
 
     /// Moves this host into the recovered cluster that it has decided on, if there is one.
@@ -219,7 +200,7 @@ impl Agent {
             home.keep_set_asides()?;
         }
         abort_if_requested("recover", "after");
-        let source = new.recoveries.last().map(|it| format!(" from {} at {}", it.node, it.log_end));
+        let source = new.recoveries.last().map(|it| format!(" on {}", it.node));
         let host = &mut self.observer.host;
         if new.spec != host.spec
             && new.spec.as_ref().is_some_and(|it| HostSpec::parse(&it.text).is_ok())

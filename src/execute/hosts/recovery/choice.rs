@@ -1,4 +1,4 @@
-//! Finds out what is left of a cluster without a quorum, and checks a person's choice of the node
+//! Finds out what is left of a cluster without a quorum, and checks a person's choice of the data
 //! to recover from.
 
 use std::collections::BTreeSet;
@@ -83,7 +83,8 @@ impl HostObserver {
         } else {
             "no host that answers has usable data; repair or bring back one, or restore a backup"
         };
-        let has_no_data = nodes.iter().all(|it| it.log_end.is_none());
+        let can_restore = self.spec().given.backup.is_some() && !survey.own_nodes.is_empty();
+        let has_no_data = !can_restore && nodes.iter().all(|it| it.log_end.is_none());
         RecoveryOptions {
             committed_index: remembered.chain(reported).max().unwrap_or(0),
             refusal: find_refusal(survey).or_else(|| has_no_data.then(|| no_data.to_owned())),
@@ -161,22 +162,16 @@ impl RecoveryOptions {
         from: &NodeName,
         lost: &BTreeSet<NodeName>,
     ) -> Result<LogEnd, String> {
-        let find = |name: &NodeName| {
-            let node = self.nodes.iter().find(|it| it.node == *name);
-            node.ok_or_else(|| {
-                format!("there is no node {name}; `quorate recover` lists the nodes")
-            })
-        };
-        let source = find(from)?;
-        lost.iter().try_for_each(|it| find(it).map(drop))?;
-        if let Some(refusal) = &self.refusal {
-            return Err(refusal.clone());
-        }
+        let source = self.find(from)?;
+        self.check_possible(lost)?;
         if lost.contains(from) {
             return Err(format!("{from} is named by both --from and --lost"));
         }
         let best = self.best_node().unwrap_or(source);
-        let instead = format!("recover from {} on {}", best.node, best.address);
+        let instead = match best.log_end {
+            Some(_) => format!("recover from {} on {}", best.node, best.address),
+            None => "recover --from-backup".to_owned(),
+        };
         let Some(end) = source.log_end else {
             return Err(format!(
                 "{from} cannot be used ({}); bring it back, or {instead}",
@@ -192,13 +187,45 @@ impl RecoveryOptions {
         if !source.this_host {
             return Err(format!("the data of {from} is on {}; run this there", source.address));
         }
-        match self.nodes.iter().find(|it| it.unknown && !lost.contains(&it.node)) {
-            None => Ok(end),
-            Some(RecoveryNode { node, .. }) => Err(format!(
-                "{node} may have newer data, and may still serve clients; make sure that it is off, \
-                 and name it in --lost"
-            )),
-        }
+        check_given_up(self.nodes.iter(), lost).map(|()| end)
+    }
+
+    /// Checks that the cluster may be recovered on this host from its backups, if the `lost` nodes
+    /// are given up. Returns the node that becomes the first member.
+    ///
+    /// # Errors
+    ///
+    /// The reason why not, with what to do instead.
+    pub fn check_choice_of_backups(&self, lost: &BTreeSet<NodeName>) -> Result<&NodeName, String> {
+        self.check_possible(lost)?;
+        let own = self.nodes.iter().find(|it| it.this_host);
+        let own = own.ok_or("this host has no node of the cluster; run this on one that has")?;
+        // The agent stops the nodes of this host, so nobody has to confirm that they are off.
+        check_given_up(self.nodes.iter().filter(|it| !it.this_host), lost).map(|()| &own.node)
+    }
+
+    fn find(&self, name: &NodeName) -> Result<&RecoveryNode, String> {
+        let node = self.nodes.iter().find(|it| it.node == *name);
+        node.ok_or_else(|| format!("there is no node {name}; `quorate recover` lists the nodes"))
+    }
+
+    fn check_possible(&self, lost: &BTreeSet<NodeName>) -> Result<(), String> {
+        lost.iter().try_for_each(|it| self.find(it).map(drop))?;
+        self.refusal.clone().map_or(Ok(()), Err)
+    }
+}
+
+/// Checks that each of these nodes whose data is unknown is among the `lost` ones.
+fn check_given_up<'a>(
+    mut nodes: impl Iterator<Item = &'a RecoveryNode>,
+    lost: &BTreeSet<NodeName>,
+) -> Result<(), String> {
+    match nodes.find(|it| it.unknown && !lost.contains(&it.node)) {
+        None => Ok(()),
+        Some(RecoveryNode { node, .. }) => Err(format!(
+            "{node} may have newer data, and may still serve clients; make sure that it is off, \
+             and name it in --lost"
+        )),
     }
 }
 

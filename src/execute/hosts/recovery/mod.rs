@@ -1,9 +1,11 @@
-//! Recovers from a lost quorum by making a new cluster of one node's data (safety 35).
+//! Recovers from a lost quorum by making a new cluster of one node's data, or of the backups
+//! (safety 35).
 //!
 //! ```text
 //! logs      where the log of each node ends
 //! choice    which node `quorate recover` may choose, and which hosts a person has to give up
-//! act       the agent of that node rewrites its data; the others set theirs aside
+//! draft     the data of the new cluster, which is written beside that of a node
+//! act       the agent of that node puts the draft in place; the others set their data aside
 //! rejoin    whether a host that sees a recovered cluster may join it without a person
 //! ```
 //!
@@ -12,6 +14,7 @@
 
 mod act;
 mod choice;
+mod draft;
 pub(super) mod logs;
 pub(super) mod rejoin;
 
@@ -19,6 +22,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::act::{RecoveryAction, RecoveryRequest};
 pub use self::choice::{RecoveryNode, RecoveryOptions};
+pub use self::draft::DraftReport;
 use super::page::HostPage;
 use super::spec::NumberedSpec;
 use crate::cluster::{Founding, FoundingId, NodeName};
@@ -30,9 +34,10 @@ use crate::node::data::LogEnd;
 pub(super) struct Recovery {
     /// The founding of the cluster that had lost its quorum.
     from_founding: FoundingId,
-    /// The node whose data was taken.
+    /// The first node of the new cluster.
     node: NodeName,
-    /// The last entry of the old cluster that the new one has.
+    /// The last entry of the old cluster that the new one has, or that a person has given up in
+    /// favour of the backups.
     log_end: LogEnd,
 }
 

@@ -146,6 +146,9 @@ impl HostObserver {
         read_own_logs(homes).await.into_iter().find_map(|(node, log)| match log {
             NodeLog::Unknown(why) => Some(format!("the log of {node} is unknown: {why}")),
             NodeLog::Intact { end, .. } | NodeLog::Damaged(end) => (end > limit).then(|| {
+                if limit == LogEnd::default() {
+                    return format!("the log of {node} ends at {end}, and the recovery had none");
+                }
                 format!(
                     "the log of {node} ends at {end}, and the recovered one had ended at {limit}"
                 )
