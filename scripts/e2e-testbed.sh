@@ -59,6 +59,9 @@ if ! pgrep -f -- "[-]-audit-log-path=$audit/log" >/dev/null; then
     # An API server that runs already was started without these flags, so it is stopped first.
     "$TESTBED/testbed" control stop kube-apiserver >/dev/null 2>&1 || true
 fi
+# A node that starts imports all archives that were ever loaded, which can put an earlier build under
+# the tag of this one.
+rm -f "${audit%/*}"/run/images/*.tar
 "$TESTBED/testbed" up >/dev/null || missing "the testbed does not come up"
 : >"$audit/log"
 QUORATE_E2E_AUDIT=$audit/log

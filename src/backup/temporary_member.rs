@@ -10,15 +10,18 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
 
 use super::restore::raised_revision;
 use super::source::{SCAN_TIMEOUT, download_snapshot};
 use super::{BackupError, Result, Scratch, block_on};
+use crate::client::peer::PeerClient;
 use crate::client::{Client, Refusal};
 use crate::clock::Clock;
 use crate::cluster::auth::ROOT;
 use crate::engine::pacer::Pacer;
 use crate::engine::snapshot_file::{AppendRecord, merge};
+use crate::node::data::EngineKind;
 use crate::tls::{SelfSigned, Tls, TlsError, TlsSettings};
 
 /// The name of the snapshot file in the drill's directory.
@@ -33,6 +36,7 @@ const HOST: &str = "127.0.0.1";
 pub struct TemporaryMember {
     pub(super) client: Client,
     pub(super) endpoint: String,
+    tls: Tls,
     _process: Process,
 }
 
@@ -86,19 +90,35 @@ impl TemporaryMember {
         );
         drop(ports);
         let mut process = Process::spawn(program, dir, &node, flags)?;
-        let client = Client::with_tls(SCAN_TIMEOUT, tls);
+        let client = Client::with_tls(SCAN_TIMEOUT, tls.clone());
         process.wait_until(|_| {
             // With this alarm a member refuses reads, but still sends snapshots.
             let error = block_on(client.get(&endpoint, &[0], false)).err();
             error.is_none_or(|it| it.refusal() == Some(Refusal::Corrupt))
         })?;
-        Ok(TemporaryMember { client, endpoint, _process: process })
+        Ok(TemporaryMember { client, endpoint, tls, _process: process })
     }
 
-    /// Whether the member has the alarm `CORRUPT`, which a snapshot does not keep.
-    pub fn is_corrupt(&self) -> bool {
+    /// Says what the member has that its snapshot will lack.
+    pub fn find_losses(&self, engine: EngineKind) -> Vec<String> {
         let read = block_on(self.client.get(&self.endpoint, &[0], false));
-        read.is_err_and(|it| it.refusal() == Some(Refusal::Corrupt))
+        let is_corrupt = read.is_err_and(|it| it.refusal() == Some(Refusal::Corrupt));
+        let has_v2_keys = engine == EngineKind::Upstream && self.may_have_v2_keys();
+        let losses = [
+            (is_corrupt, "the cluster has the alarm CORRUPT, which a snapshot does not keep"),
+            (has_v2_keys, "the cluster has keys of the v2 API, which a snapshot lacks"),
+        ];
+        losses.into_iter().filter(|it| it.0).map(|it| it.1.to_owned()).collect()
+    }
+
+    /// An answer that is refused or too long counts as keys.
+    fn may_have_v2_keys(&self) -> bool {
+        let (client, url) =
+            (PeerClient::new(self.tls.clone()), format!("{}/v2/keys/", self.endpoint));
+        let is_empty = |root: Value| root["node"].is_object() && root["node"]["nodes"].is_null();
+        !block_on(client.http_get(&url, SCAN_TIMEOUT)).is_ok_and(|it| {
+            it.status == 404 || serde_json::from_slice(&it.body).is_ok_and(is_empty)
+        })
     }
 
     /// Writes the member's snapshot to the empty `output`, and returns its revision. Unless `bump`

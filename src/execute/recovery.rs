@@ -17,8 +17,6 @@ use crate::plan::Step;
 /// What each recovery adds to the revision. etcd's manual names this number as more than a cluster
 /// writes between two backups.
 const REVISION_BUMP: u64 = 1_000_000_000;
-/// The refusal of `--from-backup` for a spec without `backup`.
-pub const NO_BACKUP: &str = "the spec has no backup; add it, or recover --from a node";
 
 /// What a recovery adds to the revision. The backups of a recovered cluster may end before the
 /// revisions that an earlier recovery has given out, so each one jumps further than the one before.
@@ -145,7 +143,10 @@ impl SnapshotOrigin {
         timeline: Option<u32>,
         bump_revision: u64,
     ) -> Result<SnapshotOrigin, &'static str> {
-        let backup = spec.backup.as_ref().ok_or(NO_BACKUP)?;
+        let backup = spec
+            .backup
+            .as_ref()
+            .ok_or("the spec has no backup; add it, or recover --from a node")?;
         Ok(SnapshotOrigin::Backup(Box::new(RestoreSpec {
             from: backup.to_source(cluster, timeline),
             at: Some(at.clone()),

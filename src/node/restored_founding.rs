@@ -57,7 +57,11 @@ pub async fn restore_recovery_draft(
     let stamp = new_stamp(cluster, member, Some(founding))?;
     let etcd = OptionFuture::from(etcd.map(EtcdBinary::new)).await.transpose()?;
     write_data(&home.empty_recovery_draft(lock)?, stamp, config, file, etcd.as_ref()).await?;
-    home.complete_recovery_draft(&stamp, &config.initial_advertise_peer_urls)?;
+    // The agent's page has to be served while the files are synced.
+    let (home, urls) = (home.clone(), config.initial_advertise_peer_urls.clone());
+    let completed =
+        tokio::task::spawn_blocking(move || home.complete_recovery_draft(&stamp, &urls));
+    completed.await.map_err(|it| refusal(ExitKind::Unknown, it.to_string()))??;
     Ok(cluster)
 }
 

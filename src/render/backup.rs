@@ -144,3 +144,9 @@ pub fn with_field_names(message: &str, is_kubernetes: bool) -> String {
     ];
     fields.iter().fold(message.to_owned(), |text, (flag, field)| text.replace(flag, field))
 }
+
+/// A message from [`with_field_names`], with the flags of `quorate recover` in the place of the
+/// fields of `spec.restore`.
+pub fn with_recover_flags(message: &str) -> String {
+    message.replace("from.timeline", "--timeline").replace("`at`", "--at")
+}

@@ -17,7 +17,11 @@ use crate::support::wire;
 const BILLION: i64 = 1_000_000_000;
 
 fn recover(from: &Host, lost: &[&Host]) -> Ran {
-    let mut args = vec!["recover", "-y", "--from", &from.name];
+    recover_with(&[], from, lost)
+}
+
+fn recover_with(flags: &[&str], from: &Host, lost: &[&Host]) -> Ran {
+    let mut args = [&["recover", "-y", "--from", &from.name], flags].concat();
     args.extend(lost.iter().flat_map(|it| ["--lost", &it.name]));
     from.quorate(&args)
 }
@@ -45,6 +49,8 @@ fn healed_as_new_cluster(lab: &Lab) {
         lab.ready_voters()?;
         require(lab.cluster_id.get() != old, old)
     });
+    // A recovered cluster begins at its compacted revision, for which etcd computes no hash.
+    put(lab.listed()[0], "healed");
 }
 
 #[test]
@@ -73,7 +79,7 @@ fn story_37_a_recovery_keeps_the_uncommitted_tail_and_lost_hosts_return_as_new_m
         returning.boot();
         reinstalled.install(&lab.yaml());
         healed_as_new_cluster(lab);
-        let recovered = lab.replaced(&ids, &[returning, reinstalled]);
+        let recovered = lab.replaced(&ids, &lab.three());
         // A repair sets newer data aside, which does not displace that of the former cluster.
         survivor.quorate(&["replace", &returning.name, "-y"]).ok();
         lab.replaced(&recovered, &[returning]);
@@ -83,15 +89,15 @@ fn story_37_a_recovery_keeps_the_uncommitted_tail_and_lost_hosts_return_as_new_m
             assert!(kept.contains(&format!("{:x}", ids[&host.name])), "{kept}");
         }
 
-        // Without a place for temporary files there is no snapshot, so the node's files are copied.
+        // Without a place for temporary files there is no snapshot, but the node's files can be copied.
         let last = put(survivor, "last");
         returning.power_off();
         reinstalled.power_off();
         let scratch = survivor.home().join("backup.scratch");
         fs::remove_dir_all(&scratch).unwrap();
         fs::write(scratch, "").unwrap();
-        let copied = recover(survivor, &[returning, reinstalled]);
-        assert!(copied.stderr.contains("could not be raised"), "{}", copied.text());
+        is_refused(&recover(survivor, &[returning, reinstalled]), "With --keep-revision");
+        let copied = recover_with(&["--keep-revision"], survivor, &[returning, reinstalled]);
         assert!(copied.ok().contains("restart all clients"));
         assert!((last + 1..2 * BILLION).contains(&put(survivor, "copied")));
         verify_at(&[survivor.endpoint()], &written);
@@ -136,15 +142,15 @@ fn a_recovery_from_the_backups_sets_aside_what_the_hosts_have() {
         lost.power_off();
         emptied.install(&file);
 
-        let (lost_flag, command) =
-            (format!("--lost={}", lost.name), "recover --from-backup --lost");
+        let lost_flag = format!("--lost={}", lost.name);
         wait_for("the command", || {
             let shown = emptied.quorate(&["recover"]).stdout;
-            require(shown.contains(&format!("{command} {}\n", lost.name)), shown)
+            require(shown.contains(&format!(" --from-backup --lost {}\n", lost.name)), shown)
         });
         is_refused(&from_backup(&["-y"]), "name it in --lost");
         is_refused(&from_backup(&[&lost_flag]), "say yes with -y");
         is_refused(&from_backup(&["-y", &lost_flag, "--at=999"]), "the data is unchanged");
+        is_refused(&from_backup(&["-y", &lost_flag, "--timeline=9"]), "--timeline");
         assert!(from_backup(&["-y", &lost_flag, &at]).ok().contains("above all former"));
         assert!(put(emptied, "afterwards") > BILLION);
         lost.install(&file);
@@ -163,11 +169,15 @@ fn a_recovery_from_the_backups_is_completed_wherever_the_agent_is_killed() {
         let points = ["recover:before", "recover:decided", "recover:after"];
         for (number, point) in (1..).zip(points) {
             let [survivor, returning, reinstalled] = lab.three();
-            let revision = put_and_archive(lab, survivor, point);
+            let (ids, revision) = (lab.ids(), put_and_archive(lab, survivor, point));
             returning.power_off();
             reinstalled.power_off();
             survivor.power_off();
-            delete(&survivor.data());
+            if number == 1 {
+                delete(&survivor.data());
+            } else {
+                fs::write(survivor.node_home().join("member.json"), "damaged").unwrap();
+            }
             let mark = survivor.printed().len();
             survivor.power_on();
             survivor.start_agent(&[(ABORT, point)]);
@@ -176,6 +186,8 @@ fn a_recovery_from_the_backups_is_completed_wherever_the_agent_is_killed() {
             survivor.quorate(&["recover", "-y", "--from-backup", &lost]).ok();
             survivor.prints_after(mark, KILLED);
             assert!(put(survivor, "afterwards") > revision + number * BILLION);
+            let kept = survivor.quorate(&["aside", "list"]).ok();
+            assert_eq!(kept.contains(&format!("{:x}", ids[&survivor.name])), number > 1, "{kept}");
 
             // No host has shown a log, so that of a returning one may have writes that are lost.
             returning.boot();
@@ -336,5 +348,23 @@ fn an_etcd_with_an_intact_log_and_a_damaged_store_is_not_recovered_from() {
         lost.boot();
         healed_as_new_cluster(lab);
         lab.verify_written(&written);
+    });
+}
+
+#[test]
+#[ignore = "for `make torture`"]
+fn a_recovery_does_not_drop_the_keys_of_the_v2_api() {
+    in_lab(|lab| {
+        for host in lab.three() {
+            *host.up_arguments.borrow_mut() = vec!["--engine=etcd".to_owned()];
+        }
+        lab.found();
+        let [survivor, first, second] = lab.leader_first();
+        etcdctl(2, &[survivor.endpoint()], &["set", "old", "kept"]).ok();
+        first.power_off();
+        second.power_off();
+        is_refused(&recover(survivor, &[first, second]), "keys of the v2 API");
+        recover_with(&["--keep-revision"], survivor, &[first, second]).ok();
+        assert_eq!(etcdctl(2, &[survivor.endpoint()], &["get", "old"]).ok(), "kept\n");
     });
 }

@@ -14,12 +14,12 @@ use crate::cli::status::{ALARM_ADVICE, active_alarms};
 use crate::cli::view::align_columns;
 use crate::cli::{BadInput, EXIT_NO_QUORUM, apply, confirm, next_command};
 use crate::clock::Clock;
-use crate::cluster::{Exit, ExitKind, NodeName};
+use crate::cluster::{ClusterId, Exit, ExitKind, NodeName};
 use crate::execute::hosts::{
-    DraftReport, HostObserver, RecoveryAction, RecoveryNode, RecoveryOptions, RecoveryRequest,
+    HostObservation, HostObserver, RecoveryAction, RecoveryNode, RecoveryOptions, RecoveryRequest,
 };
 use crate::execute::local::home::ClusterHome;
-use crate::execute::recovery::{NO_BACKUP, RecoveryChoice, RecoverySource, name_of_backups};
+use crate::execute::recovery::{RecoveryChoice, RecoverySource, name_of_backups};
 use crate::node::data::LogEnd;
 use crate::node::home::ProcessRef;
 
@@ -31,18 +31,40 @@ const AGENT_TIMEOUT: Duration = Duration::from_secs(15);
 struct Remains {
     #[serde(flatten)]
     options: RecoveryOptions,
-    /// `None` if the spec has no backups, or if no recovery is possible.
+    /// `None` if the spec has no backups, or if the state of the hosts rules a recovery out.
     backup: Option<BackupReach>,
 }
 
 impl Remains {
+    async fn read(
+        home: &ClusterHome,
+        observer: &HostObserver,
+        observation: &HostObservation,
+        cluster: Option<ClusterId>,
+    ) -> Remains {
+        let mut options = observer.recovery_options(observation).await;
+        let has_backups = observer.spec().given.backup.is_some() && options.refusal.is_none();
+        let Some(cluster) = cluster.filter(|_| has_backups) else {
+            return Remains { options, backup: None };
+        };
+        let backup = BackupReach::read(home, cluster).await;
+        if let (None, Err(why)) = (options.best_node(), backup.restorable_until()) {
+            options.refusal = Some(format!("no host that answers has usable data, and {why}"));
+        }
+        Remains { options, backup: Some(backup) }
+    }
+
     /// The word for the backups in `--lost`.
     fn name_of_backups(&self) -> NodeName {
         name_of_backups(self.options.nodes.iter().map(|it| &it.node))
     }
 
     /// Checks a choice. Returns what the agent has to do for it, and what that loses.
-    fn check_choice(&self, choice: RecoveryChoice) -> Result<(RecoveryAction, String), String> {
+    fn check_choice(
+        &self,
+        choice: RecoveryChoice,
+        keeps_revision: bool,
+    ) -> Result<(RecoveryAction, String), String> {
         let (RecoveryChoice { source, mut lost, .. }, backups) = (choice, self.name_of_backups());
         let are_given_up = lost.remove(&backups);
         match source {
@@ -53,11 +75,13 @@ impl Remains {
                     return Err(format!("{objection}, or give them up with --lost {backups}"));
                 }
                 let loss = describe_loss(&self.options, &from, end);
-                Ok((RecoveryAction::Recover { from, lost }, loss))
+                Ok((RecoveryAction::Recover { from, lost, keeps_revision }, loss))
             }
             RecoverySource::Backup { at, timeline } => {
                 self.options.check_choice_of_backups(&lost)?;
-                let backup = self.backup.as_ref().ok_or(NO_BACKUP)?;
+                let backup = self.backup.as_ref().ok_or(
+                    "the spec has no backup; recover --from a node, or use spec.restore (docs/recover.md)",
+                )?;
                 let loss = self.describe_backups(backup.restorable_until()?);
                 // A time selects its timeline by itself.
                 let timeline = timeline.or(backup.timeline.filter(|_| at.time.is_none()));
@@ -86,6 +110,7 @@ pub(super) async fn recover(
     home: &ClusterHome,
     args: ChoiceArgs,
     join: Option<String>,
+    keeps_revision: bool,
 ) -> anyhow::Result<ExitCode> {
     let Some(founding) = home.read_record()?.and_then(|it| it.record.founding) else {
         let what = "this host has never been a part of the cluster; run this on one that has";
@@ -106,13 +131,7 @@ pub(super) async fn recover(
             Some(observation) => observation,
             None => observer.observe().await?,
         };
-        let options = observer.recovery_options(&observation).await;
-        let has_backups = observer.spec().given.backup.is_some() && options.refusal.is_none();
-        let backup = match founding.cluster.filter(|_| has_backups) {
-            Some(cluster) => Some(BackupReach::read(home, cluster).await),
-            None => None,
-        };
-        let remains = Remains { options, backup };
+        let remains = Remains::read(home, &observer, &observation, founding.cluster).await;
         let Some(choice) = &choice else {
             if !args.output.print_unless_table(&remains)? {
                 print_nodes(&remains.options);
@@ -121,7 +140,8 @@ pub(super) async fn recover(
             let has_quorum = observation.observed.members.known().is_some();
             return Ok(ExitCode::from(if has_quorum { 0 } else { EXIT_NO_QUORUM }));
         };
-        let (action, loss) = remains.check_choice(choice.clone()).map_err(BadInput)?;
+        let (action, loss) =
+            remains.check_choice(choice.clone(), keeps_revision).map_err(BadInput)?;
         print_nodes(&remains.options);
         println!("{loss}");
         (action, args.from.as_ref().map(|it| format!("Make a new cluster of the data of {it}?")))
@@ -146,33 +166,29 @@ pub(super) async fn recover(
         let pid = other.process.pid;
         return Err(BadInput(format!("another `quorate recover` runs here (pid {pid})")).into());
     }
-    let (process, report) = (ProcessRef::current()?, DraftReport::default());
-    let request = RecoveryRequest { process, founding: founding.id, action, refusal: None, report };
+    let (process, founding) = (ProcessRef::current()?, founding.id);
+    let request =
+        RecoveryRequest { process, founding, action, refusal: None, warnings: Vec::new() };
     request.write(home)?;
-    wait_for_new_cluster(home, &request).await?;
-    if let RecoveryAction::Join(_) = request.action {
-        println!("this host joins it as a new member; see `quorate status`");
-    } else {
-        print_report(&RecoveryRequest::read(home).map(|it| it.report).unwrap_or_default());
+    let result = wait_for_new_cluster(home, &request).await;
+    for warning in RecoveryRequest::read(home).into_iter().flat_map(|it| it.warnings) {
+        eprintln!("warning: {warning}");
+    }
+    result?;
+    match request.action {
+        RecoveryAction::Join(_) => {
+            println!("this host joins it as a new member; see `quorate status`");
+        }
+        _ if keeps_revision => println!(
+            "the other hosts join it when their agents answer; see `quorate status`\n\
+             restart all clients that watch or cache keys: they may have seen revisions that are lost"
+        ),
+        _ => println!(
+            "the other hosts join it when their agents answer; see `quorate status`\n\
+             its revisions are above all former ones, so clients that watch keys read them again"
+        ),
     }
     Ok(ExitCode::SUCCESS)
-}
-
-fn print_report(report: &DraftReport) {
-    for warning in report.lines.iter().filter(|it| it.starts_with("warning: ")) {
-        eprintln!("{warning}");
-    }
-    println!("the other hosts join it when their agents answer; see `quorate status`");
-    if report.has_raised_revision {
-        println!(
-            "its revisions are above all former ones, which count as compacted, so clients that \
-             watch keys read them again"
-        );
-    } else {
-        println!(
-            "restart all clients that watch or cache keys: they may have seen revisions that are lost"
-        );
-    }
 }
 
 fn print_nodes(options: &RecoveryOptions) {
@@ -218,15 +234,9 @@ fn print_advice(remains: &Remains, command: &str) {
             println!("{run} on {address}:\n\n  {command} --from {node}{lost_option}");
         }
     }
-    match remains.backup.as_ref().map(BackupReach::restorable_until) {
-        Some(Ok(until)) => {
-            println!("\n{}", remains.describe_backups(until));
-            println!("{run} here:\n\n  {command} --from-backup{lost_option}");
-        }
-        Some(Err(why)) if options.best_node().is_none() => {
-            println!("\nno host that answers has usable data, and {why}");
-        }
-        _ => {}
+    if let Some(Ok(until)) = remains.backup.as_ref().map(BackupReach::restorable_until) {
+        println!("\n{}", remains.describe_backups(until));
+        println!("{run} here:\n\n  {command} --from-backup{lost_option}");
     }
 }
 

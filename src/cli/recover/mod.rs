@@ -43,21 +43,29 @@ pub(crate) struct Args {
     /// cluster of this node
     #[arg(long, value_name = "NODE", conflicts_with_all = ["source", "output"])]
     join: Option<String>,
+    /// On one of several hosts: copy the node's files, and do not raise the revision. This needs less
+    /// room and no etcdutl, and keeps alarms and keys of the v2 API. Restart all clients afterwards
+    #[arg(long, requires = "from", conflicts_with_all = ["from_backup", "join"])]
+    keep_revision: bool,
     /// The cluster's home [default: the one of the current directory, or of this host's agent]
     #[arg(long, value_name = "DIR")]
     home: Option<PathBuf>,
 }
 
-pub(crate) fn run(Args { choice, join, home }: Args) -> anyhow::Result<ExitCode> {
+pub(crate) fn run(Args { choice, join, keep_revision, home }: Args) -> anyhow::Result<ExitCode> {
     let cluster = ClusterArg::from(HomeArg { home });
     let cluster = if choice.has_source() { cluster.for_changing_command() } else { cluster };
     let (home, record_file) = cluster.find_cluster()?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     if is_host_home(&home) {
-        return runtime.block_on(hosts::recover(&home, choice, join));
+        return runtime.block_on(hosts::recover(&home, choice, join, keep_revision));
     }
     if join.is_some() {
         let what = "--join is for one of several hosts; here all nodes join by themselves";
+        return Err(BadInput(what.to_owned()).into());
+    }
+    if keep_revision {
+        let what = "--keep-revision is for one of several hosts; leave it out";
         return Err(BadInput(what.to_owned()).into());
     }
     runtime.block_on(local::recover(&home, &record_file, &choice))

@@ -39,8 +39,8 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let (source, path) = (args.data_dir.display().to_string(), args.file.display().to_string());
     let ids = data::read_ids(&args.data_dir).map_err(|it| BadInput(it.to_string()))?;
     let no_data = || BadInput(format!("{source} has no member's log; name a data directory"));
-    let mut flags = Vec::new();
-    if ids.ok_or_else(no_data)?.engine == EngineKind::Upstream {
+    let (engine, mut flags) = (ids.ok_or_else(no_data)?.engine, Vec::new());
+    if engine == EngineKind::Upstream {
         let etcd = block_on(EtcdBinary::new(args.exec.as_deref().unwrap_or(Path::new("etcd"))));
         let etcd = etcd.map_err(|it| BadInput(format!("{it}; name an etcd with --exec")))?;
         flags.push(format!("--exec={}", std::path::absolute(etcd.path())?.display()));
@@ -56,11 +56,7 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
         flags.extend([format!("--expect-member={member}"), "--node-home=.".to_owned()]);
         bar.set_message("starting a member from the copy");
         let member = TemporaryMember::from_data(Path::new(OWN_PROGRAM), dir.path(), &flags)?;
-        if member.is_corrupt() {
-            let warning = "the cluster had the alarm CORRUPT, so this data may be wrong; the \
-                           snapshot has no alarms";
-            print_warnings(bar, &[warning.to_owned()]);
-        }
+        print_warnings(bar, &member.find_losses(engine));
         bar.set_message("writing the snapshot file");
         Ok(member.save_snapshot(&scratch, &output, args.bump_revision)?)
     })?;

@@ -199,17 +199,21 @@ impl Agent {
         });
         // Without a quorum no new spec can come into force, so a setting that has stopped the
         // cluster could otherwise never be taken back (safety 33).
-        let host = &self.observer.host;
         if survey.members.known().is_none()
-            && self.file_problem.is_none()
-            && host.spec.as_ref().is_some_and(|it| host.file.is_open(it))
-            && let Ok(file) = HostSpec::parse(&host.file.text)
+            && let Some(file) = self.changed_file()
         {
             let tls = wanted.options.tls.take();
             wanted.options = file.wanted.options;
             wanted.options.tls = tls;
         }
         wanted
+    }
+
+    /// The spec in this host's file, if the file was changed since the spec in force was adopted.
+    pub(super) fn changed_file(&self) -> Option<HostSpec> {
+        let host = &self.observer.host;
+        host.spec.as_ref().filter(|it| self.file_problem.is_none() && host.file.is_open(it))?;
+        HostSpec::parse(&host.file.text).ok()
     }
 
     /// Returns the refusal to start these nodes if one of them has older data (safety 34).

@@ -49,7 +49,7 @@ pub use files::{Mark, is_host_home};
 pub use observation::HostObservation;
 pub use observer::HostObserver;
 pub use page::AGENT_PORT;
-pub use recovery::{DraftReport, RecoveryAction, RecoveryNode, RecoveryOptions, RecoveryRequest};
+pub use recovery::{RecoveryAction, RecoveryNode, RecoveryOptions, RecoveryRequest};
 pub use report::HostView;
 pub use services::ServiceStatus;
 pub use spec::HostSpec;

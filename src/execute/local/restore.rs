@@ -22,7 +22,7 @@ use crate::execute::recovery::{
 use crate::node::check_without_certificates;
 use crate::node::home::{HomeError, ProcessRef, read_json, write_json};
 use crate::plan::next_step;
-use crate::render::backup::CommandLine;
+use crate::render::backup::{CommandLine, with_recover_flags};
 
 /// The snapshot in the home. It is deleted once the cluster is founded.
 const SNAPSHOT_FILE: &str = "restore.db";
@@ -147,9 +147,9 @@ impl LocalExecutor {
             request.filter(|it| Some(it.choice.founding) == founding && it.refusal.is_none())
             && let Err(error) = self.recover(spec, wanted, &request, report).await
         {
-            report(&format!("no recovery: {error}"));
-            LocalRecoveryRequest { refusal: Some(error.to_string()), ..request }
-                .write(&self.home)?;
+            let why = with_recover_flags(&error.to_string());
+            report(&format!("no recovery: {why}"));
+            LocalRecoveryRequest { refusal: Some(why), ..request }.write(&self.home)?;
         }
         self.set_former_data_aside(wanted).await?;
         let file = self.read_record_file(wanted)?;

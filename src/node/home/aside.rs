@@ -16,7 +16,9 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use super::disk::{STAMP_COPY_FILE, engine_files, has_engine_files, unrelated_files};
+use super::disk::{
+    STAMP_COPY_FILE, engine_files, has_engine_files, ignore_corrupt_stamp, unrelated_files,
+};
 use super::{
     HomeError, HomeLock, NodeHome, STAMP_FILE, Stamp, create_dir, durable_file, io_error,
     read_json, write_json, write_text,
@@ -147,7 +149,7 @@ impl NodeHome {
     /// Moves the files in the data directory into a subdirectory of it. The copy of the stamp,
     /// which says whose data this is, is moved first, so that no start uses a part of the data. The
     /// log is moved last, so that what is left is never taken for an empty data directory.
-    pub(super) fn move_data_files(&self, member: MemberId) -> Result<PathBuf, HomeError> {
+    fn move_data_files(&self, member: MemberId) -> Result<PathBuf, HomeError> {
         let (data, dir) = (self.data_dir(), self.inner_aside_dir());
         let unfinished =
             set_asides_in(&dir)?.into_iter().find(|it| it.member == member && !it.is_finished());
@@ -165,8 +167,25 @@ impl NodeHome {
         Ok(target)
     }
 
+    /// Sets aside whatever files of an engine the data directory has, or completes an interrupted
+    /// attempt at that. They are named after `unknown_owner` if nothing shows their member.
+    pub(super) fn move_any_data_files(&self, unknown_owner: MemberId) -> Result<(), HomeError> {
+        let begun =
+            set_asides_in(&self.inner_aside_dir())?.into_iter().find(|it| !it.is_finished());
+        let member = match (begun, self.disk()) {
+            (Some(begun), _) => begun.member,
+            (_, Disk::Holds(it) | Disk::Stale { log: it } | Disk::Damaged { stamp: it }) => {
+                it.member
+            }
+            _ if engine_files(&self.data_dir())?.is_empty() => return Ok(()),
+            _ => ignore_corrupt_stamp(self.read_stamp())?.map_or(unknown_owner, |it| it.member),
+        };
+        self.move_data_files(member).map(drop)
+    }
+
     fn copy_home_stamp(&self, target: &Path) -> Result<(), HomeError> {
-        self.read_stamp()?.map_or(Ok(()), |stamp| write_json(target, STAMP_FILE, &stamp))
+        ignore_corrupt_stamp(self.read_stamp())?
+            .map_or(Ok(()), |stamp| write_json(target, STAMP_FILE, &stamp))
     }
 
     /// The directories to which data can be set aside: one in the home, and one in the data

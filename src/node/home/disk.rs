@@ -266,7 +266,9 @@ fn find_misplaced_data(data: &Path) -> Result<Option<String>, HomeError> {
 }
 
 /// Treats a stamp, which says whose data this is, as missing if it cannot be parsed.
-fn ignore_corrupt_stamp<T>(stamp: Result<Option<T>, HomeError>) -> Result<Option<T>, HomeError> {
+pub(super) fn ignore_corrupt_stamp<T>(
+    stamp: Result<Option<T>, HomeError>,
+) -> Result<Option<T>, HomeError> {
     match stamp {
         Err(HomeError::Corrupt { .. }) => Ok(None),
         other => other,

@@ -159,10 +159,8 @@ impl NodeHome {
         if let Some(stamp) = stamp.filter(|it| it.cluster == cluster) {
             // The copy of the stamp is the first file that leaves the draft.
             let is_draft_whole = engine_files(&draft)?.contains(&draft.join(STAMP_COPY_FILE));
-            if is_draft_whole && !engine_files(&self.data)?.is_empty() {
-                // The home has the former member's stamp until all its files are moved.
-                let former = self.read_stamp().ok().flatten().unwrap_or(stamp);
-                self.move_data_files(former.member)?;
+            if is_draft_whole {
+                self.move_any_data_files(stamp.member)?;
             }
             self.write_stamp(lock, &stamp)?;
             move_engine_files(&draft, &self.data)?;

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::choice::find_refusal;
 use super::rejoin::{Rejoin, recovered_clusters};
-use super::{DraftReport, RecoveredCluster};
+use super::{RecoveredCluster, Recovery};
 use crate::cluster::spec::RestorePointSpec;
 use crate::cluster::{ClusterRecord, FoundingId, NodeName};
 use crate::execute::hosts::log_check::ShortLogs;
@@ -31,6 +31,9 @@ pub enum RecoveryAction {
         from: NodeName,
         /// The nodes whose data the person has given up.
         lost: BTreeSet<NodeName>,
+        /// Whether the node's files are copied, so that the revision is not raised.
+        #[serde(default)]
+        keeps_revision: bool,
     },
     /// Make a new cluster of the backups of `spec.backup`, on a node of this host.
     RecoverFromBackup {
@@ -57,9 +60,9 @@ pub struct RecoveryRequest {
     pub action: RecoveryAction,
     /// Why the agent has not done it.
     pub refusal: Option<String>,
-    /// Is written before the host moves into the new cluster.
+    /// How the restored state differs from what was asked for.
     #[serde(default)]
-    pub report: DraftReport,
+    pub warnings: Vec<String>,
 }
 
 impl RecoveryRequest {
@@ -77,6 +80,15 @@ impl RecoveryRequest {
     pub fn write(&self, home: &ClusterHome) -> Result<(), HomeError> {
         write_json(home.dir(), REQUEST_FILE, self)
     }
+}
+
+#[allow(clippy::needless_pass_by_value, reason = "it is an argument of `map_err`")]
+fn suggest_copy(error: HostError) -> HostError {
+    HostError::Refused(format!(
+        "{}. With --keep-revision, the node's files are copied instead, and you have to restart the \
+         clients",
+        error.with_cause()
+    ))
 }
 
 impl Agent {
@@ -126,55 +138,79 @@ impl Agent {
         request: &RecoveryRequest,
     ) -> Result<RecoveredCluster, HostError> {
         let survey = &observation.survey;
-        let place = |node: &NodeName| {
+        let place_of = |node: &NodeName| {
             let unknown = || HostError::Refused(format!("there is no node {node}"));
             survey.places.get(node).ok_or_else(unknown)
         };
-        let draft = match &request.action {
-            RecoveryAction::Recover { from, lost } => {
+        let mut warnings = Vec::new();
+        let (place, log_end, draft) = match &request.action {
+            RecoveryAction::Recover { from, lost, keeps_revision } => {
                 let options = self.observer.recovery_options(observation).await;
                 options.check_choice(from, lost).map_err(HostError::Refused)?;
                 self.stop_own_nodes(survey).await?;
-                self.write_draft_of_node(place(from)?).await?
+                let place = place_of(from)?;
+                let log_end = self.read_log_end(place).await?;
+                let draft = if *keeps_revision {
+                    self.copy_draft(place).await?
+                } else {
+                    self.make_snapshot_of_node(place).await.map_err(suggest_copy)?;
+                    self.check_still_needed(survey, request).await?;
+                    self.restore_draft(place).await.map_err(suggest_copy)?
+                };
+                (place, log_end, draft)
             }
             RecoveryAction::RecoverFromBackup { at, timeline, lost } => {
                 let options = self.observer.recovery_options(observation).await;
                 let node = options.check_choice_of_backups(lost).map_err(HostError::Refused)?;
                 let given_up = options.best_node().and_then(|it| it.log_end).unwrap_or_default();
-                let lines = self.make_snapshot_of_backups(at, *timeline).await?;
+                warnings = self.make_snapshot_of_backups(at, *timeline).await?;
+                // This comes before the stop, which could end a quorum that has formed meanwhile.
+                self.check_still_needed(survey, request).await?;
                 self.stop_own_nodes(survey).await?;
-                self.write_draft_of_backups(place(node)?, given_up, lines).await?
+                let place = place_of(node)?;
+                (place, given_up, self.restore_draft(place).await?)
             }
-            RecoveryAction::Join(node) => {
-                let cluster = recovered_clusters(survey).find(|it| it.0 == node).map(|it| it.1);
-                let refuse =
-                    |what| HostError::Refused(format!("{node} {what}; see `quorate status`"));
-                let cluster =
-                    cluster.ok_or_else(|| refuse("shows no recovered cluster to join"))?;
-                if !cluster.has_quorum(&self.observer.certificates.root).await {
-                    return Err(refuse("belongs to a recovered cluster that has no quorum"));
-                }
-                self.stop_own_nodes(survey).await?;
-                return Ok(cluster.clone());
-            }
+            RecoveryAction::Join(node) => return self.prepare_join(survey, node).await,
         };
-        let cluster = self.cluster_of_draft(&draft, request.founding)?;
-        // A draft can take minutes, in which the person may have pressed Ctrl-C, and lost hosts may
-        // have come back.
-        let fresh = self.observe().await?;
-        let has_returned = |address: &String| survey.pages.get(address).is_some_and(Result::is_err);
-        let returned = fresh.survey.pages.iter().find(|it| it.1.is_ok() && has_returned(it.0));
-        let refusal = match returned {
+        self.check_still_needed(survey, request).await?;
+        if !warnings.is_empty() {
+            self.events.extend(warnings.iter().map(|it| format!("warning: {it}")));
+            RecoveryRequest { warnings, ..request.clone() }.write(&self.observer.home)?;
+        }
+        let (from_founding, node) = (request.founding, place.node.clone());
+        self.cluster_of_draft(draft, place, Recovery { from_founding, node, log_end })
+    }
+
+    async fn prepare_join(
+        &self,
+        survey: &Survey,
+        node: &NodeName,
+    ) -> Result<RecoveredCluster, HostError> {
+        let cluster = recovered_clusters(survey).find(|it| it.0 == node).map(|it| it.1);
+        let refuse = |what| HostError::Refused(format!("{node} {what}; see `quorate status`"));
+        let cluster = cluster.ok_or_else(|| refuse("shows no recovered cluster to join"))?;
+        if !cluster.has_quorum(&self.observer.certificates.root).await {
+            return Err(refuse("belongs to a recovered cluster that has no quorum"));
+        }
+        self.stop_own_nodes(survey).await?;
+        Ok(cluster.clone())
+    }
+
+    /// Each part of a recovery can take minutes, in which the person may have pressed Ctrl-C, and
+    /// lost hosts may have come back. `first` is the survey on which the request was accepted.
+    async fn check_still_needed(
+        &mut self,
+        first: &Survey,
+        request: &RecoveryRequest,
+    ) -> Result<(), HostError> {
+        let fresh = self.observe().await?.survey;
+        let was_silent = |address: &String| first.pages.get(address).is_some_and(Result::is_err);
+        let refusal = match fresh.pages.iter().find(|it| it.1.is_ok() && was_silent(it.0)) {
             _ if !request.process.is_alive() => Some("the recovery was interrupted".to_owned()),
             Some((address, _)) => Some(format!("{address} is back; see `quorate status`")),
-            None => find_refusal(&fresh.survey),
+            None => find_refusal(&fresh),
         };
-        if let Some(why) = refusal {
-            return Err(HostError::Refused(why));
-        }
-        self.events.extend(draft.report.lines.iter().cloned());
-        RecoveryRequest { report: draft.report, ..request.clone() }.write(&self.observer.home)?;
-        Ok(cluster)
+        refusal.map_or(Ok(()), |why| Err(HostError::Refused(why)))
     }
 
     async fn stop_own_nodes(&self, survey: &Survey) -> Result<(), HostError> {

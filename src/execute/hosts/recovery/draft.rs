@@ -1,12 +1,10 @@
 //! Writes the data of a recovered cluster beside that of one of this host's nodes.
 //!
 //! The data is restored from a snapshot with a raised revision, which is made of the node's data or
-//! of the backups. If no snapshot can be made of a node's data, its files are copied instead. That
-//! needs less room and no `etcdutl`, but gives out revisions again that clients may have seen.
+//! of the backups. On request, the node's files are copied instead. That needs less room and no
+//! `etcdutl`, but gives out revisions again that clients may have seen.
 
 use std::collections::{BTreeMap, BTreeSet};
-
-use serde::{Deserialize, Serialize};
 
 use super::logs::read_own_logs;
 use super::{RecoveredCluster, Recovery};
@@ -18,49 +16,34 @@ use crate::execute::hosts::{Agent, HostError};
 use crate::execute::local::Engine;
 use crate::execute::recovery::{SnapshotOrigin, revision_bump};
 use crate::node::data::LogEnd;
-use crate::node::home::{HomeLock, NodeHome, NodeLog};
+use crate::node::home::NodeLog;
 use crate::node::restore_recovery_draft;
+use crate::render::backup::with_recover_flags;
 use crate::render::node_config;
 
-/// What the agent tells `quorate recover` about the data of the new cluster.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct DraftReport {
-    /// Whether its revisions are above all former ones.
-    pub has_raised_revision: bool,
-    /// What it was made of, and warnings.
-    pub lines: Vec<String>,
-}
-
 /// A draft that is complete and durable.
+#[derive(Clone, Copy)]
 pub(super) struct Draft {
     id: FoundingId,
     cluster: ClusterId,
-    place: Place,
-    log_end: LogEnd,
-    pub(super) report: DraftReport,
 }
 
 impl Agent {
-    /// Writes a draft with all entries in the log of the stopped node at this place.
-    pub(super) async fn write_draft_of_node(&self, place: &Place) -> Result<Draft, HostError> {
+    /// Where the log of the stopped node at this place ends.
+    pub(super) async fn read_log_end(
+        &self,
+        Place { node, .. }: &Place,
+    ) -> Result<LogEnd, HostError> {
+        let (home, _lock) = self.lock_node(node)?;
+        match read_own_logs(vec![(node.clone(), home)]).await.remove(node) {
+            Some(NodeLog::Intact { end, .. }) => Ok(end),
+            _ => Err(HostError::Refused(format!("the log of {node} is no longer intact"))),
+        }
+    }
+
+    /// Writes a draft by copying the files of the stopped node at this place.
+    pub(super) async fn copy_draft(&self, place: &Place) -> Result<Draft, HostError> {
         let (home, lock) = self.lock_node(&place.node)?;
-        let mut logs = read_own_logs(vec![(place.node.clone(), home.clone())]).await;
-        let Some(NodeLog::Intact { end: log_end, .. }) = logs.remove(&place.node) else {
-            let node = &place.node;
-            return Err(HostError::Refused(format!("the log of {node} is no longer intact")));
-        };
-        let location = home.data_dir().to_string_lossy().into_owned();
-        let origin = SnapshotOrigin::Data { location, bump_revision: self.revision_bump() };
-        let restore = async {
-            let lines = self.make_snapshot(&origin).await?;
-            self.restore_draft(&home, &lock, place, log_end, lines).await
-        };
-        let why = match restore.await {
-            Ok(draft) => return Ok(draft),
-            Err(error) => error.with_cause(),
-        };
-        self.local.delete_snapshot()?;
         // The IDs are random, so that two recoveries that do not know of each other never share
         // one.
         let (id, cluster) = (FoundingId(getrandom::u64()?), ClusterId(getrandom::u64()?));
@@ -68,12 +51,20 @@ impl Agent {
         let runtime = tokio::runtime::Handle::current();
         let write = move || runtime.block_on(home.write_recovery_draft(&lock, cluster, id));
         tokio::task::spawn_blocking(write).await??;
-        let lines = vec![format!("warning: the revision could not be raised: {why}")];
-        let report = DraftReport { has_raised_revision: false, lines };
-        Ok(Draft { id, cluster, place: place.clone(), log_end, report })
+        Ok(Draft { id, cluster })
     }
 
-    /// Makes a snapshot of the backups of the lost cluster. The nodes may go on running meanwhile.
+    /// Makes a snapshot with all entries in the log of the stopped node at this place. It is refused
+    /// if it lacks anything that a copy of the files would keep.
+    pub(super) async fn make_snapshot_of_node(&self, place: &Place) -> Result<(), HostError> {
+        let data = self.observer.home.node_home(&place.node).data_dir();
+        let location = data.to_string_lossy().into_owned();
+        let origin = SnapshotOrigin::Data { location, bump_revision: self.revision_bump() };
+        let warnings = self.make_snapshot(&origin).await?;
+        warnings.into_iter().next().map_or(Ok(()), |it| Err(HostError::Refused(it)))
+    }
+
+    /// Makes a snapshot of the backups of the lost cluster, and returns its warnings.
     pub(super) async fn make_snapshot_of_backups(
         &self,
         at: &RestorePointSpec,
@@ -82,81 +73,67 @@ impl Agent {
         let refuse = |why: &str| HostError::Refused(why.to_owned());
         let cluster = self.observer.record.founding.as_ref().and_then(|it| it.cluster);
         let cluster = cluster.ok_or_else(|| refuse("the cluster was never founded"))?;
-        let spec = &self.observer.spec().given;
+        // The spec in force may lack the key, and cannot change without a quorum.
+        let file = self.changed_file().filter(|it| it.given.backup.is_some());
+        let spec = &file.as_ref().unwrap_or(self.observer.spec()).given;
         let origin = SnapshotOrigin::of_backups(spec, cluster, at, timeline, self.revision_bump());
         self.make_snapshot(&origin.map_err(refuse)?).await
-    }
-
-    /// Writes a draft from the snapshot of the backups, for the stopped node at this place. Logs that
-    /// end at `given_up` or before it are set aside without asking a person again.
-    pub(super) async fn write_draft_of_backups(
-        &self,
-        place: &Place,
-        given_up: LogEnd,
-        lines: Vec<String>,
-    ) -> Result<Draft, HostError> {
-        self.observer.home.node_home(&place.node).create()?;
-        let (home, lock) = self.lock_node(&place.node)?;
-        self.restore_draft(&home, &lock, place, given_up, lines).await
     }
 
     fn revision_bump(&self) -> u64 {
         revision_bump(self.observer.host.recoveries.len() as u64)
     }
 
-    /// Returns the lines that tell a person what the snapshot has.
+    /// Returns the warnings. The agent deletes the file at the end of its turn.
     async fn make_snapshot(&self, origin: &SnapshotOrigin) -> Result<Vec<String>, HostError> {
-        let (spec, mut lines) = (&self.observer.spec().given, Vec::new());
-        self.local.make_snapshot(spec, origin, &mut |it| lines.push(it.to_owned())).await?;
-        Ok(lines)
+        let (spec, mut warnings) = (&self.observer.spec().given, Vec::new());
+        let mut report =
+            |line: &str| warnings.extend(line.strip_prefix("warning: ").map(Into::into));
+        let made = self.local.make_snapshot(spec, origin, &mut report).await;
+        made.map_err(|it| {
+            HostError::Refused(with_recover_flags(&HostError::from(it).with_cause()))
+        })?;
+        Ok(warnings)
     }
 
-    /// Restores the snapshot that was just made. The agent deletes that file at the end of its turn.
-    async fn restore_draft(
-        &self,
-        home: &NodeHome,
-        lock: &HomeLock,
-        place: &Place,
-        log_end: LogEnd,
-        lines: Vec<String>,
-    ) -> Result<Draft, HostError> {
-        let id = FoundingId(getrandom::u64()?);
-        let (wanted, data) = (&self.observer.spec().wanted, home.data_dir());
-        let mut config = node_config(wanted, &[], &place.node, &data.to_string_lossy());
+    /// Writes a draft from the snapshot that was just made, for the stopped node at this place.
+    pub(super) async fn restore_draft(&self, place: &Place) -> Result<Draft, HostError> {
+        self.observer.home.node_home(&place.node).create()?;
+        let (home, lock) = self.lock_node(&place.node)?;
+        let (id, wanted) = (FoundingId(getrandom::u64()?), &self.observer.spec().wanted);
+        let mut config = node_config(wanted, &[], &place.node, &home.data_dir().to_string_lossy());
         config.initial_cluster = vec![(config.name.clone(), place.peer_url.clone())];
         config.initial_advertise_peer_urls = vec![place.peer_url.clone()];
-        // The IDs follow from the token, so two recoveries never share one.
+        // The cluster's ID follows from the token, so two recoveries never share one.
         config.initial_cluster_token = format!("{}-{id}", wanted.token);
         let etcd = match &self.options.engine {
             Engine::Embedded => None,
             Engine::Upstream(path) => Some(path.as_path()),
         };
         let file = self.local.snapshot_path();
-        let cluster = Box::pin(restore_recovery_draft(home, lock, &config, id, &file, etcd)).await;
-        let cluster = cluster.map_err(|it| HostError::Refused(it.detail))?;
-        let report = DraftReport { has_raised_revision: true, lines };
-        Ok(Draft { id, cluster, place: place.clone(), log_end, report })
+        let restored =
+            Box::pin(restore_recovery_draft(&home, &lock, &config, id, &file, etcd)).await;
+        Ok(Draft { id, cluster: restored.map_err(|it| HostError::Refused(it.detail))? })
     }
 
-    /// The cluster that the draft becomes in the place of the founding `from_founding`.
+    /// The cluster that the draft of the node at this place becomes by this recovery.
     pub(super) fn cluster_of_draft(
         &self,
-        Draft { id, cluster, place, log_end, .. }: &Draft,
-        from_founding: FoundingId,
+        Draft { id, cluster }: Draft,
+        place: &Place,
+        recovery: Recovery,
     ) -> Result<RecoveredCluster, HostError> {
         let host = &self.observer.host;
         let founding = Founding {
-            id: *id,
+            id,
             token: self.observer.spec().wanted.token.clone(),
             nodes: BTreeMap::from([(place.node.clone(), place.peer_url.clone())]),
             started: BTreeSet::from([place.node.clone()]),
-            cluster: Some(*cluster),
+            cluster: Some(cluster),
         };
-        let mut recoveries = host.recoveries.clone();
-        recoveries.push(Recovery { from_founding, node: place.node.clone(), log_end: *log_end });
         Ok(RecoveredCluster {
             founding,
-            recoveries,
+            recoveries: host.recoveries.iter().cloned().chain([recovery]).collect(),
             spec: host.spec.as_ref().map(NumberedSpec::without_release).transpose()?,
             client_urls: Vec::new(),
         })

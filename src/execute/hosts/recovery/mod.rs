@@ -22,7 +22,6 @@ use serde::{Deserialize, Serialize};
 
 pub use self::act::{RecoveryAction, RecoveryRequest};
 pub use self::choice::{RecoveryNode, RecoveryOptions};
-pub use self::draft::DraftReport;
 use super::page::HostPage;
 use super::spec::NumberedSpec;
 use crate::cluster::{Founding, FoundingId, NodeName};
