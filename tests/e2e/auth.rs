@@ -66,7 +66,7 @@ async fn users_and_roles_follow_the_spec_without_a_failed_write() {
         assert!(bundle_of(&secret).0.contains_key("tls.key"));
         put_as(it, Some("bob:first"), "/app/").await.expect("bob may write his keys");
         is_refused(it, Some("bob:first"), "/shared/", "permission denied").await;
-        is_refused(it, None, "/app/", "user name is empty").await;
+        is_refused(it, None, "/app/", "permission denied").await;
 
         // The version in the status is that with which the operator has logged in as bob.
         it.store_secret("bob", json!({"password": "second"})).await;

@@ -70,10 +70,10 @@ pub(crate) async fn start_s3(it: &Scenario) -> Option<Value> {
 }
 
 /// Creates the claim `backups`, and returns the store on it.
-async fn create_claim(it: &Scenario) -> Value {
+pub(crate) async fn create_claim(it: &Scenario, size: &str) -> Value {
     let metadata = json!({"name": "backups", "namespace": it.namespace});
     let spec =
-        json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
+        json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": size}}});
     it.bed.apply(json!({"metadata": metadata, "spec": spec}), "v1", "PersistentVolumeClaim").await;
     json!({"volumeClaim": "backups"})
 }
@@ -84,7 +84,7 @@ async fn set_credentials(it: &Scenario, secret: &str) {
 }
 
 #[allow(deprecated, reason = "this is the kind of key that age-keygen makes")]
-async fn create_key(it: &Scenario, name: &str) {
+pub(crate) async fn create_key(it: &Scenario, name: &str) {
     let key = age::x25519::Identity::generate().to_string();
     it.store_secret(name, json!({"key.txt": key.expose_secret()})).await;
 }
@@ -275,7 +275,7 @@ async fn shell_in_store(it: &Scenario) -> impl Fn(&str) -> String {
 async fn a_cluster_that_loses_its_quorum_is_recovered_from_one_volume() {
     scenario("recover", async |it| {
         let backup = json!({
-            "store": create_claim(it).await,
+            "store": create_claim(it, "1Gi").await,
             "keep": {"days": 0, "fulls": 1},
             "fullSchedule": "* * * * *",
             "drillSchedule": "never",
@@ -464,7 +464,7 @@ async fn a_drill_finds_damage_and_a_truncated_or_foreign_backup_founds_nothing()
         if !it.bed.breaks_machines() {
             return println!("SKIPPED: the files of a volume cannot be reached");
         }
-        let store = create_claim(it).await;
+        let store = create_claim(it, "1Gi").await;
         let backup = json!({"store": store, "changesSeconds": 2, "drillSchedule": "* * * * *"});
         it.make(json!({"replicas": 3, "backup": backup})).await;
         is_proven(it).await;

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use tokio::process::Command;
 use tokio::time::{Instant, sleep};
 
-use super::backup::{backups_are, revision_of, start_s3};
+use super::backup::{backups_are, create_claim, create_key, revision_of, start_s3};
 use super::exec::run_in;
 use super::pod_process::PodProcess;
 use super::scenario::{Scenario, scenario};
@@ -84,55 +84,70 @@ async fn restore_of_one_gibibyte() {
     .await;
 }
 
-/// The puts are counted in turns with the job running and stopped, because the speed of a machine
-/// drifts too much within the minutes of a full to compare it with the time before or after.
 #[tokio::test]
 #[ignore = "a measurement, for QUORATE_E2E_PROFILE=release"]
-async fn puts_during_a_full_of_one_gibibyte() {
-    scenario("busy", async |it| {
-        if !it.bed.breaks_machines() {
-            return println!("SKIPPED: the process of the job cannot be reached");
-        }
-        let Some(store) = start_s3(it).await else { return };
-        // Without compactions, the growing history would slow the puts down, with or without a full.
-        let settings = json!({"auto-compaction-retention": "10s"});
-        let options = json!({"quotaBackendBytes": 8_u64 << 30, "settings": settings});
-        let leader = make_large_cluster(it, &options).await.name_any();
-        let mut kubectl = Command::new("kubectl");
-        kubectl.args(["-n", &it.namespace, "exec", &leader, "--", "/quorate", "bench", "put"]);
-        kubectl.args(["--clients=100", "--key-space=1000", "--duration=1800s"]);
-        let _kubectl = kubectl.stdout(Stdio::null()).kill_on_drop(true).spawn().expect("it runs");
-        // This builds up the history that the cluster has from then on.
-        sleep(seconds(15)).await;
-        let load = find_process(it, &leader, "bench").await;
-
-        begin_backups(it, &store).await;
-        let pod = backups_are(it, |backup| backup.pod.is_some()).await.pod.expect("a pod");
-        let (job, begun) = (find_process(it, &pod, "backup").await, Instant::now());
-        let (mut full, mut changes) = (Turns::default(), Turns::default());
-        while it.status().await.backup.is_none_or(|it| it.last_full.is_none()) {
-            assert!(begun.elapsed() < seconds(1500), "the full has not ended");
-            // A member reads all its data before it sends any, and stopping the job would not stop
-            // that. Only the file of a full gets this large.
-            if job.has_open_file_of(16 << 20) {
-                full.measure_stopped(it, &leader, &job).await;
-            }
-            full.measure_running(it, &leader).await;
-        }
-        let took = begun.elapsed();
-        for _ in 0..ROUNDS_BETWEEN_FULLS {
-            changes.measure_stopped(it, &leader, &job).await;
-            changes.measure_running(it, &leader).await;
-        }
-        load.signal(Signal::KILL);
-        println!("  puts during a full of {took:.0?}: {full}");
-        println!("  puts between fulls: {changes}");
-        println!("  memory of the job: {:.0} MiB (< 64)", job.peak_mib());
-        assert!(job.peak_mib() < 64.0);
-        assert_eq!(backups_are(it, |backup| backup.ready).await.last_gap, None);
-        it.writer().none_failed("a full under load").await;
+async fn puts_during_a_full_to_a_volume() {
+    scenario("busy-volume", async |it| {
+        create_key(it, "key").await;
+        measure_puts(it, &create_claim(it, "16Gi").await).await;
     })
     .await;
+}
+
+/// On the testbed, the S3 server takes its processor time from the cluster too.
+#[tokio::test]
+#[ignore = "a measurement, for QUORATE_E2E_PROFILE=release"]
+async fn puts_during_a_full_to_s3() {
+    scenario("busy", async |it| {
+        let Some(store) = start_s3(it).await else { return };
+        measure_puts(it, &store).await;
+    })
+    .await;
+}
+
+/// The puts are counted in turns with the job running and stopped, because the speed of a machine
+/// drifts too much within the minutes of a full of 1 GiB to compare it with the time before or after.
+async fn measure_puts(it: &Scenario, store: &Value) {
+    if !it.bed.breaks_machines() {
+        return println!("SKIPPED: the process of the job cannot be reached");
+    }
+    // Without compactions, the growing history would slow the puts down, with or without a full.
+    let settings = json!({"auto-compaction-retention": "10s"});
+    let options = json!({"quotaBackendBytes": 8_u64 << 30, "settings": settings});
+    let leader = make_large_cluster(it, &options).await.name_any();
+    let mut kubectl = Command::new("kubectl");
+    kubectl.args(["-n", &it.namespace, "exec", &leader, "--", "/quorate", "bench", "put"]);
+    kubectl.args(["--clients=100", "--key-space=1000", "--duration=1800s"]);
+    let _kubectl = kubectl.stdout(Stdio::null()).kill_on_drop(true).spawn().expect("it runs");
+    // This builds up the history that the cluster has from then on.
+    sleep(seconds(15)).await;
+    let load = find_process(it, &leader, "bench").await;
+
+    begin_backups(it, store).await;
+    let pod = backups_are(it, |backup| backup.pod.is_some()).await.pod.expect("a pod");
+    let (job, begun) = (find_process(it, &pod, "backup").await, Instant::now());
+    let (mut full, mut changes) = (Turns::default(), Turns::default());
+    while it.status().await.backup.is_none_or(|it| it.last_full.is_none()) {
+        assert!(begun.elapsed() < seconds(1500), "the full has not ended");
+        // A member reads all its data before it sends any, and stopping the job would not stop
+        // that. Only the file of a full gets this large.
+        if job.has_open_file_of(16 << 20) {
+            full.measure_stopped(it, &leader, &job).await;
+        }
+        full.measure_running(it, &leader).await;
+    }
+    let took = begun.elapsed();
+    for _ in 0..ROUNDS_BETWEEN_FULLS {
+        changes.measure_stopped(it, &leader, &job).await;
+        changes.measure_running(it, &leader).await;
+    }
+    load.signal(Signal::KILL);
+    println!("  puts during a full of {took:.0?}: {full}");
+    println!("  puts between fulls: {changes}");
+    println!("  memory of the job: {:.0} MiB (< 64)", job.peak_mib());
+    assert!(job.peak_mib() < 64.0);
+    assert_eq!(backups_are(it, |backup| backup.ready).await.last_gap, None);
+    it.writer().none_failed("a full under load").await;
 }
 
 async fn find_process(it: &Scenario, pod: &str, argument: &str) -> PodProcess {
