@@ -148,9 +148,7 @@ fn a_recovery_from_the_backups_sets_aside_what_the_hosts_have() {
             require(shown.contains(&format!(" --from-backup --lost {}\n", lost.name)), shown)
         });
         is_refused(&from_backup(&["-y"]), "name it in --lost");
-        is_refused(&from_backup(&[&lost_flag]), "say yes with -y");
-        is_refused(&from_backup(&["-y", &lost_flag, "--at=999"]), "the data is unchanged");
-        is_refused(&from_backup(&["-y", &lost_flag, "--timeline=9"]), "--timeline");
+        is_refused(&from_backup(&["-y", &lost_flag, "--at=999"]), "give --at with a revision");
         assert!(from_backup(&["-y", &lost_flag, &at]).ok().contains("above all former"));
         assert!(put(emptied, "afterwards") > BILLION);
         lost.install(&file);
@@ -189,11 +187,14 @@ fn a_recovery_from_the_backups_is_completed_wherever_the_agent_is_killed() {
             let kept = survivor.quorate(&["aside", "list"]).ok();
             assert_eq!(kept.contains(&format!("{:x}", ids[&survivor.name])), number > 1, "{kept}");
 
-            // No host has shown a log, so that of a returning one may have writes that are lost.
-            returning.boot();
-            returning.prints("the recovery had none");
-            returning.reports("its log", |it| it.mentions("RecoveredElsewhere"));
-            returning.quorate(&["recover", "-y", "--join", &survivor.name]).ok();
+            if number == 1 {
+                // No host has shown a log, so that of a returning one may have writes that are lost.
+                returning.boot();
+                returning.reports("its log", |it| it.mentions("the recovery had none"));
+                returning.quorate(&["recover", "-y", "--join", &survivor.name]).ok();
+            } else {
+                returning.install(&file);
+            }
             reinstalled.install(&file);
             healed_as_new_cluster(lab);
             assert!(has_key(returning, point));

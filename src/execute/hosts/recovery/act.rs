@@ -230,7 +230,7 @@ impl Agent {
         self.persist()?;
         abort_if_requested("recover", "decided");
         let cluster = new.founding.cluster.unwrap_or_else(|| new.founding.cluster_id());
-        for node in self.observer.home.nodes()? {
+        for node in self.nodes_with_homes(new.founding.nodes.keys())? {
             let (home, lock) = self.lock_node(&node)?;
             home.switch_to_cluster(&lock, cluster)?;
             home.keep_set_asides()?;

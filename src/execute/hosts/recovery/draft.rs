@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::logs::read_own_logs;
 use super::{RecoveredCluster, Recovery};
 use crate::cluster::spec::RestorePointSpec;
-use crate::cluster::{ClusterId, Founding, FoundingId};
+use crate::cluster::{ClusterId, Founding, FoundingId, NodeName};
 use crate::execute::hosts::spec::NumberedSpec;
 use crate::execute::hosts::survey::Place;
 use crate::execute::hosts::{Agent, HostError};
@@ -139,12 +139,23 @@ impl Agent {
         })
     }
 
+    /// The nodes that have run on this host, and those of `more` that have a directory here. A
+    /// host that was installed again can have a draft for a node that has never run.
+    pub(super) fn nodes_with_homes<'a>(
+        &self,
+        more: impl Iterator<Item = &'a NodeName>,
+    ) -> Result<BTreeSet<NodeName>, HostError> {
+        let home = &self.observer.home;
+        let more = more.filter(|it| home.node_home(it).dir().is_dir()).cloned();
+        Ok(home.nodes()?.into_iter().chain(more).collect())
+    }
+
     /// Frees the disk space of a recovery that was never decided on. A draft that cannot be deleted
     /// does no harm, because it is used only for its own cluster ID.
     pub(in crate::execute::hosts) fn delete_recovery_drafts(&self) {
-        let home = &self.observer.home;
+        let (home, wanted) = (&self.observer.home, &self.observer.spec().wanted);
         if self.observer.host.switching_to.is_none() {
-            for node in home.nodes().unwrap_or_default() {
+            for node in self.nodes_with_homes(wanted.nodes.keys()).unwrap_or_default() {
                 let _ = home.node_home(&node).delete_recovery_draft();
             }
         }
