@@ -82,7 +82,10 @@ fn story_37_a_recovery_keeps_the_uncommitted_tail_and_lost_hosts_return_as_new_m
         let recovered = lab.replaced(&ids, &lab.three());
         // A repair sets newer data aside, which does not displace that of the former cluster.
         survivor.quorate(&["replace", &returning.name, "-y"]).ok();
-        lab.replaced(&recovered, &[returning]);
+        let repaired = lab.replaced(&recovered, &[returning]);
+        // The survivor has the former data inside its data directory.
+        returning.quorate(&["replace", &survivor.name, "-y"]).ok();
+        lab.replaced(&repaired, &[survivor]);
         lab.verify_written(&written);
         for host in [survivor, returning] {
             let kept = host.quorate(&["aside", "list"]).ok();
@@ -101,6 +104,10 @@ fn story_37_a_recovery_keeps_the_uncommitted_tail_and_lost_hosts_return_as_new_m
         assert!(copied.ok().contains("restart all clients"));
         assert!((last + 1..2 * BILLION).contains(&put(survivor, "copied")));
         verify_at(&[survivor.endpoint()], &written);
+
+        survivor.stop_agent();
+        survivor.quorate(&["down"]).ok();
+        survivor.quorate(&["aside", "restore", &survivor.name, "--force"]).ok();
     });
 }
 
@@ -206,17 +213,19 @@ fn a_recovery_from_the_backups_is_completed_wherever_the_agent_is_killed() {
 #[ignore = "for `make torture`"]
 fn hosts_that_went_on_writing_behind_a_partition_join_only_when_a_person_says_so() {
     in_lab(|lab| {
-        lab.found();
+        found_with_backups(lab);
         let written = lab.verify(lab.writer());
         let [leader, other, cut_off] = lab.leader_first();
         cut_off.isolate();
         put(leader, "behind");
-        recover(cut_off, &[leader, other]).ok();
+        recover_with(&["--lost=backup"], cut_off, &[leader, other]).ok();
         cut_off.open_firewall();
         leader.reports("both clusters", |it| it.mentions("both accept writes"));
         cut_off.reports("the old cluster", |it| it.mentions("before the recovery"));
         leader.prints("RecoveredElsewhere");
         other.prints("RecoveredElsewhere");
+        put_and_archive(lab, leader, "beside the recovered cluster");
+        cut_off.reports("its own backups", |it| it.json["backup"]["ready"] == true);
         assert!(has_key(leader, "behind") && !has_key(cut_off, "behind"));
 
         // Having seen the recovery, they do not start the old cluster again while its host is off.

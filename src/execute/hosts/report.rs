@@ -65,10 +65,7 @@ pub(super) fn host_views(
             answers: page.is_ok(),
             silent_seconds: silent_ms.map(|it| it / 1000),
             lead: page.is_ok() && leader == Some(place),
-            other_cluster: matches!(
-                page,
-                Err(NoPage::OtherCluster(_) | NoPage::Recovered(_) | NoPage::BeforeRecovery)
-            ),
+            other_cluster: page.is_err_and(NoPage::is_other_cluster),
             released: survey.node_at(place).is_ok_and(NodePage::is_released),
             version: page.ok().map(|it| it.version.clone()),
             host_id: page.ok().and_then(|it| it.host_id),

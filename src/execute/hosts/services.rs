@@ -15,7 +15,7 @@ use super::agent::Agent;
 use super::observation::HostObservation;
 use super::page::HostCertificates;
 use super::spec::Progress;
-use super::survey::Survey;
+use super::survey::{NoPage, Survey};
 use super::tls::OtherHosts;
 use crate::clock::Clock;
 use crate::cluster::Timestamp;
@@ -142,11 +142,18 @@ impl Agent {
         let home = self.observer.home.clone();
         let recorded = home.update_status(tls.as_ref()).and(home.update_status(auth.as_ref()));
 
-        // A host that was removed, or was left behind by a recovery, takes no backups.
+        // A host that was removed takes no backups. One that was left behind by a recovery does so
+        // only while its cluster accepts writes, because a person may choose to keep that one.
         let mut places =
             self.observer.spec().wanted.nodes.keys().filter_map(|it| survey.places.get(it));
-        let is_member = observation.rejoin.is_none() && places.any(|it| survey.is_own(it));
-        let endpoints: Vec<_> = survey.places.values().map(|it| it.client_url.clone()).collect();
+        let is_live = observation.rejoin.is_none() || survey.members.known().is_some();
+        let is_member = is_live && places.any(|it| survey.is_own(it));
+        // The job refuses endpoints that are of different clusters.
+        let in_cluster = survey
+            .places
+            .values()
+            .filter(|it| !survey.page_at(it).is_err_and(NoPage::is_other_cluster));
+        let endpoints: Vec<_> = in_cluster.map(|it| it.client_url.clone()).collect();
         let own = self
             .local
             .run_backup_job(spec.backup.as_ref().filter(|_| is_member), &endpoints)

@@ -120,6 +120,13 @@ pub(super) enum NoPage {
     BeforeRecovery,
 }
 
+impl NoPage {
+    /// Whether an agent of another cluster answers, or of this one before or after a recovery.
+    pub(super) fn is_other_cluster(&self) -> bool {
+        matches!(self, NoPage::OtherCluster(_) | NoPage::Recovered(_) | NoPage::BeforeRecovery)
+    }
+}
+
 impl Survey {
     /// All pages that were read.
     pub(super) fn pages(&self) -> impl Iterator<Item = &HostPage> {

@@ -113,9 +113,11 @@ impl NodeHome {
     }
 
     fn move_aside(&self, lock: &HomeLock, member: MemberId) -> Result<PathBuf, HomeError> {
-        // Files of other programs in the data directory must not be moved.
-        let must_stay_in_place =
-            self.is_inside_data() || !unrelated_files(&self.data_dir())?.is_empty();
+        // Files of other programs in the data directory must not be moved. Neither must set-asides in
+        // it, which would no longer be listed, and would be deleted together with this one.
+        let must_stay_in_place = self.is_inside_data()
+            || !unrelated_files(&self.data_dir())?.is_empty()
+            || !set_asides_in(&self.inner_aside_dir())?.is_empty();
         let moved = if must_stay_in_place { None } else { self.move_data_dir(member)? };
         let target = match moved {
             Some(target) => target,
