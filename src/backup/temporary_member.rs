@@ -21,7 +21,6 @@ use crate::clock::Clock;
 use crate::cluster::auth::ROOT;
 use crate::engine::pacer::Pacer;
 use crate::engine::snapshot_file::{AppendRecord, merge};
-use crate::node::data::EngineKind;
 use crate::tls::{SelfSigned, Tls, TlsError, TlsSettings};
 
 /// The name of the snapshot file in the drill's directory.
@@ -100,10 +99,10 @@ impl TemporaryMember {
     }
 
     /// Says what the member has that its snapshot will lack.
-    pub fn find_losses(&self, engine: EngineKind) -> Vec<String> {
+    pub fn find_losses(&self, is_upstream: bool) -> Vec<String> {
         let read = block_on(self.client.get(&self.endpoint, &[0], false));
         let is_corrupt = read.is_err_and(|it| it.refusal() == Some(Refusal::Corrupt));
-        let has_v2_keys = engine == EngineKind::Upstream && self.may_have_v2_keys();
+        let has_v2_keys = is_upstream && self.may_have_v2_keys();
         let losses = [
             (is_corrupt, "the cluster has the alarm CORRUPT, which a snapshot does not keep"),
             (has_v2_keys, "the cluster has keys of the v2 API, which a snapshot lacks"),

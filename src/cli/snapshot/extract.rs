@@ -56,7 +56,7 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
         flags.extend([format!("--expect-member={member}"), "--node-home=.".to_owned()]);
         bar.set_message("starting a member from the copy");
         let member = TemporaryMember::from_data(Path::new(OWN_PROGRAM), dir.path(), &flags)?;
-        print_warnings(bar, &member.find_losses(engine));
+        print_warnings(bar, &member.find_losses(engine == EngineKind::Upstream));
         bar.set_message("writing the snapshot file");
         Ok(member.save_snapshot(&scratch, &output, args.bump_revision)?)
     })?;
