@@ -109,14 +109,22 @@ fn an_interrupted_switch_is_completed_by_the_next_start(engine: Engine) {
 
 #[test]
 fn a_member_that_has_applied_its_removal_ends_as_removed() {
-    let cluster = Cluster::running(Engine::Embedded, 2);
     let leads =
         |node: &&Node| node.status().is_some_and(|it| it["leader"] == it["header"]["member_id"]);
-    // A follower may be disconnected before it learns that its removal is committed.
-    let leader = eventually("a leader", || cluster.nodes.iter().find(leads));
-    let other = cluster.nodes.iter().find(|it| it.name != leader.name).unwrap();
-    Cluster::remove(other, Cluster::founder(leader));
-    leader.ended().is(ExitKind::Removed);
-    kill(other);
-    leader.refuses(forced(&cluster, leader)).is(ExitKind::Removed).says("use another member");
+    // A follower may be disconnected before it learns that its removal is committed, and a busy
+    // machine holds an election at any time. In that case the test begins again.
+    eventually("a leader commits its own removal", || {
+        let cluster = Cluster::running(Engine::Embedded, 2);
+        let leader = eventually("a leader", || cluster.nodes.iter().find(leads));
+        let other = cluster.nodes.iter().find(|it| it.name != leader.name).unwrap();
+        Cluster::remove(other, Cluster::founder(leader));
+        leader.ended().is(ExitKind::Removed);
+        kill(other);
+        let log = other.said();
+        let (before_removal, _) = log.split_once("the members have changed")?;
+        (!before_removal.contains("this member leads now")).then(|| {
+            let refusal = leader.refuses(forced(&cluster, leader));
+            refusal.is(ExitKind::Removed).says("use another member");
+        })
+    });
 }
