@@ -3,6 +3,7 @@
 use std::io::{self, BufRead, Read, Write};
 use std::path::Path;
 
+use age::stream::StreamWriter;
 use age::{DecryptError, Decryptor, Encryptor, pq, x25519};
 
 use crate::backup::store::{files_at, read_text_file};
@@ -46,7 +47,7 @@ impl Keys {
             keys.recipients.push(parse_recipient(text.trim()).ok_or_else(|| invalid(hint))?);
         }
         let mixed = |_| invalid("either all keys have to be post-quantum keys, or none");
-        keys.encode(io::empty(), io::sink()).map_err(mixed)?;
+        keys.encoder(io::sink()).map_err(mixed)?;
         Ok(keys)
     }
 
@@ -94,15 +95,14 @@ impl Keys {
         self.fingerprint
     }
 
-    pub(super) fn encode(&self, input: impl Read, output: impl Write) -> io::Result<()> {
+    pub(super) fn encoder<W: Write>(&self, output: W) -> io::Result<Encoder<W>> {
         if !self.encrypts() {
-            return zstd::stream::copy_encode(input, output, COMPRESSION_LEVEL);
+            return zstd::Encoder::new(output, COMPRESSION_LEVEL).map(Encoder::Plain);
         }
         let recipients = self.recipients.iter().map(|it| &**it as &dyn age::Recipient);
         let encryptor = Encryptor::with_recipients(recipients).map_err(io::Error::other)?;
-        let mut encrypted = encryptor.wrap_output(output)?;
-        zstd::stream::copy_encode(input, &mut encrypted, COMPRESSION_LEVEL)?;
-        encrypted.finish().map(drop)
+        let encrypted = encryptor.wrap_output(output)?;
+        zstd::Encoder::new(encrypted, COMPRESSION_LEVEL).map(Encoder::Encrypted)
     }
 
     pub(super) fn decode<'a>(
@@ -126,6 +126,28 @@ impl Keys {
                 "--identity-file has the wrong key for {name}; add the key that the job had then"
             ))),
             Err(error) => Err(BackupError::Damaged(format!("{name} cannot be decrypted: {error}"))),
+        }
+    }
+}
+
+/// Encodes the content of an object. The output is complete only after [`Encoder::finish`].
+pub(super) enum Encoder<W: Write> {
+    Plain(zstd::Encoder<'static, W>),
+    Encrypted(zstd::Encoder<'static, StreamWriter<W>>),
+}
+
+impl<W: Write> Encoder<W> {
+    pub(super) fn input(&mut self) -> &mut dyn Write {
+        match self {
+            Encoder::Plain(encoder) => encoder,
+            Encoder::Encrypted(encoder) => encoder,
+        }
+    }
+
+    pub(super) fn finish(self) -> io::Result<W> {
+        match self {
+            Encoder::Plain(encoder) => encoder.finish(),
+            Encoder::Encrypted(encoder) => encoder.finish()?.finish(),
         }
     }
 }

@@ -13,6 +13,7 @@ mod head;
 mod keys;
 mod object;
 mod segment;
+mod segment_writer;
 
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Read, Seek, Write};
@@ -30,6 +31,7 @@ use self::object::ChecksumWriter;
 pub use self::object::Timeline;
 pub(super) use self::object::{Content, Object};
 pub(super) use self::segment::Change;
+pub(super) use self::segment_writer::SegmentWriter;
 use super::scratch::WRITE_BUFFER_BYTES;
 use super::{BackupError, Result, Scratch, Store, block_on};
 use crate::cluster::ClusterId;
@@ -118,7 +120,7 @@ impl Archive {
         serde_json::from_value(value).map(Some).map_err(damaged)
     }
 
-    /// Compresses and encrypts the content of an object into a file, and completes its name.
+    /// Compresses and encrypts the content of a full into a file, and completes its name.
     pub(super) fn encode(
         &self,
         timeline: Timeline,
@@ -128,8 +130,9 @@ impl Archive {
         let file = self.scratch.file()?;
         let buffered = BufWriter::with_capacity(WRITE_BUFFER_BYTES, &file);
         let mut output = ChecksumWriter::new(timeline, &object, buffered);
-        self.keys.encode(BufReader::with_capacity(READ_BUFFER_BYTES, content), &mut output)?;
-        output.flush()?;
+        let mut encoder = self.keys.encoder(&mut output)?;
+        io::copy(&mut BufReader::with_capacity(READ_BUFFER_BYTES, content), encoder.input())?;
+        encoder.finish()?.flush()?;
         let (checksum, bytes) = (output.finish(), file.metadata()?.len());
         Ok((Object { bytes, checksum, is_encrypted: self.keys.encrypts(), ..object }, file))
     }

@@ -34,7 +34,7 @@ pub(in crate::backup) struct Change {
 }
 
 impl Change {
-    pub(in crate::backup) fn write_to(&self, output: &mut Vec<u8>) -> io::Result<()> {
+    pub(super) fn write_to(&self, output: &mut Vec<u8>) -> io::Result<()> {
         output.extend(u32::try_from(self.encoded_len()).map_err(io::Error::other)?.to_be_bytes());
         self.encode(output).map_err(io::Error::other)
     }

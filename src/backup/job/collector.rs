@@ -1,29 +1,25 @@
-//! Collects the changes of the cluster in scratch files, and passes them on for upload.
+//! Collects the changes of the cluster in segments, and passes them on for upload.
 
 use std::collections::{BTreeSet, HashMap};
-use std::fs::File;
-use std::io;
-use std::os::unix::fs::FileExt;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 
-use super::connection::{self, Connection, Interruption, STALL_TIMEOUT};
+use super::connection::{self, COMPARED_REVISIONS, Connection, Interruption, STALL_TIMEOUT};
 use super::session::Session;
 use super::uploader::Batch;
 use super::{Activity, POLL_PERIOD, RETRY_PAUSE};
-use crate::backup::archive::{Change, Content, Object, Position};
+use crate::backup::archive::{Change, Position, SegmentWriter};
 use crate::backup::{BackupError, Result, block_on};
 use crate::client::{Status, WatchEvent, WatchUpdate};
 use crate::clock::{Clock, Moment};
 use crate::cluster::Timestamp;
 
-/// A segment ends with the revision that brings it to this size, before compression.
+/// A segment ends with the watch response that brings it to this size, before compression.
 const SEGMENT_BYTES: u64 = 8 << 20;
 /// How many segments are kept while the store fails, which makes 64 MiB.
 const MAX_QUEUED_BATCHES: usize = 8;
-const BUFFER_BYTES: usize = 256 << 10;
 /// How often the member is asked for its revision. A watch on a member that is frozen or cut off
 /// looks the same as one on an idle cluster.
 const PROBE_PERIOD: Duration = Duration::from_millis(500);
@@ -31,37 +27,6 @@ const PROBE_PERIOD: Duration = Duration::from_millis(500);
 /// job of another host can take over if only this one is cut off.
 const MAX_OUTAGE: Duration = Duration::from_secs(15);
 const CONCURRENT_LEASE_CALLS: usize = 32;
-
-/// The segment that is being written.
-#[derive(Default)]
-struct OpenSegment {
-    /// `None` until a revision is complete.
-    object: Option<Object>,
-    file: Option<File>,
-    file_bytes: u64,
-    buffer: Vec<u8>,
-    /// The length up to the end of the last complete revision.
-    complete_bytes: u64,
-}
-
-impl OpenSegment {
-    fn bytes(&self) -> u64 {
-        self.file_bytes + self.buffer.len() as u64
-    }
-
-    fn write_buffer(&mut self, session: &Session) -> io::Result<()> {
-        let file = self.file.take().map_or_else(|| session.job.archive.scratch.file(), Ok)?;
-        self.file.insert(file).write_all_at(&self.buffer, self.file_bytes)?;
-        self.file_bytes = self.bytes();
-        self.buffer.clear();
-        Ok(())
-    }
-
-    fn discard_incomplete_revision(&mut self) {
-        self.file_bytes = self.file_bytes.min(self.complete_bytes);
-        self.buffer.truncate((self.complete_bytes - self.file_bytes).try_into().unwrap_or(0));
-    }
-}
 
 /// What a member had at a time. It counts once the watch has reached its revision.
 struct Probe {
@@ -72,7 +37,7 @@ struct Probe {
 pub(super) struct Collector<'a> {
     session: &'a Session,
     position: Position,
-    segment: OpenSegment,
+    segment: SegmentWriter<'a>,
     /// The CRC of the revision that is being received.
     crc: u32,
     /// The granted TTLs of the leases that were used lately.
@@ -88,11 +53,11 @@ impl Collector<'_> {
     /// cluster has left the timeline.
     pub(super) fn run(session: &Session, connection: Connection) -> Result<Option<String>> {
         let (job, position) = (&session.job, session.head.lock().position.clone());
-        let (segment, crc, lease_ttls, queued_at, next_auth_check_at) = Default::default();
+        let (crc, lease_ttls, queued_at, next_auth_check_at) = Default::default();
         let mut collector = Collector {
             session,
             position,
-            segment,
+            segment: SegmentWriter::new(&job.archive.keys, &job.archive.scratch, session.timeline),
             crc,
             lease_ttls,
             queued_at,
@@ -107,10 +72,12 @@ impl Collector<'_> {
             match result {
                 Ok(()) => break None,
                 Err(Interruption::Diverged(reason)) => break Some(reason),
+                // The open segment may be lost, so the next session continues from the stored ones.
+                Err(Interruption::Failed(error @ BackupError::Io(_))) => return Err(error),
                 Err(Interruption::Failed(error)) => job.report(Activity::Cluster, Some(&error)),
             }
             // The cluster may be lost, so what was received is stored without delay.
-            if collector.segment.object.is_some() && session.queue.lock().is_empty() {
+            if collector.segment.bytes() > 0 && session.queue.lock().is_empty() {
                 collector.queue_batch()?;
             }
             // A single etcd may not answer while it hashes for a drill, which a new session would repeat.
@@ -164,7 +131,7 @@ impl Collector<'_> {
             } else if now.since(received_at) > STALL_TIMEOUT {
                 return Err(connection.stalled());
             }
-            if self.segment.bytes() == self.segment.complete_bytes && self.is_batch_due() {
+            if self.segment.bytes() >= SEGMENT_BYTES || self.is_batch_due() {
                 self.queue_batch()?;
             }
         }
@@ -204,37 +171,37 @@ impl Collector<'_> {
     fn add_events(&mut self, endpoint: &str, events: Vec<WatchEvent>) -> Result<(), Interruption> {
         let (time, keeps_changes) = (Clock.now(), self.session.job.archives_changes());
         let ttls = if keeps_changes { self.lease_ttls(endpoint, &events)? } else { Vec::new() };
+        let last_revision = events.last().map_or(0, |it| it.kv.mod_revision);
         for (n, event) in events.into_iter().enumerate() {
             let (revision, expected) = (event.kv.mod_revision, self.position.revision + 1);
             if revision != expected {
                 let text = format!("the watch on {endpoint} has skipped revision {expected}");
                 return Err(Interruption::Diverged(text));
             }
-            let digest = connection::add_to_digest(&mut self.crc, &event);
+            // The digests of earlier revisions would be dropped before they are stored.
+            if revision < last_revision - COMPARED_REVISIONS {
+                self.crc = 0;
+            } else if let Some(digest) = connection::add_to_digest(&mut self.crc, &event) {
+                self.position.digests.insert(revision, digest);
+            }
             if keeps_changes {
-                let change = Change {
+                self.segment.add(&Change {
                     kv: event.kv,
                     is_deletion: event.is_deletion,
                     lease_ttl: ttls[n],
                     received_at: time.0,
                     not_before: self.position.complete_until.0,
-                };
-                change.write_to(&mut self.segment.buffer)?;
-                if self.segment.buffer.len() >= BUFFER_BYTES {
-                    self.segment.write_buffer(self.session)?;
+                })?;
+                if event.ends_revision {
+                    self.segment.complete_revision(revision, time)?;
                 }
             }
-            if let Some(digest) = digest {
-                connection::advance(&mut self.position, digest);
-                let content =
-                    self.segment.object.map_or(Content::Segment(revision), |it| it.content);
-                self.segment.object = keeps_changes.then(|| Object::new(content, revision, time));
-                self.segment.complete_bytes = self.segment.bytes();
-                if self.segment.bytes() >= SEGMENT_BYTES {
-                    self.queue_batch()?;
-                }
+            if event.ends_revision {
+                self.position.revision = revision;
             }
         }
+        let Position { revision, digests, .. } = &mut self.position;
+        digests.retain(|it, _| *it > *revision - COMPARED_REVISIONS);
         Ok(())
     }
 
@@ -262,22 +229,15 @@ impl Collector<'_> {
     /// instead, so that the watch stays current.
     fn queue_batch(&mut self) -> Result<()> {
         let session = self.session;
-        if self.segment.object.is_some() {
-            self.segment.write_buffer(session)?;
-        }
-        if let Some(file) = &self.segment.file {
-            file.set_len(self.segment.complete_bytes)?;
-        }
+        let (segment, position) = (self.segment.finish_segment()?, self.position.clone());
         while session.queue.lock().len() > MAX_QUEUED_BATCHES
             && !session.job.is_failing(Activity::Store)
             && !session.is_over()
         {
             std::thread::sleep(POLL_PERIOD);
         }
-        let OpenSegment { object, file, .. } = std::mem::take(&mut self.segment);
         let mut queue = session.queue.lock();
         queue.truncate(MAX_QUEUED_BATCHES);
-        let (segment, position) = (object.zip(file), self.position.clone());
         queue.push_back(Batch { segment, position, follows_compaction: false }.into());
         self.lease_ttls.clear();
         self.queued_at = Clock.monotonic();

@@ -16,7 +16,7 @@ use crate::client::{Status, Watch, WatchEvent, WatchUpdate};
 use crate::cluster::ClusterId;
 
 /// How many revisions are compared.
-const COMPARED_REVISIONS: i64 = 64;
+pub(super) const COMPARED_REVISIONS: i64 = 64;
 /// A watch that is behind is given up if it reports nothing for this long.
 pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -148,11 +148,4 @@ pub(super) fn add_to_digest(crc: &mut u32, event: &WatchEvent) -> Option<u16> {
     *crc = crc32c::crc32c_append(*crc, &event.kv.encode_to_vec());
     let finish = || digest(&SHA256, &std::mem::take(crc).to_be_bytes()).as_ref().get_u16();
     event.ends_revision.then(finish)
-}
-
-/// Advances a position by one revision.
-pub(super) fn advance(position: &mut Position, digest: u16) {
-    position.revision += 1;
-    position.digests.insert(position.revision, digest);
-    position.digests.remove(&(position.revision - COMPARED_REVISIONS));
 }

@@ -1,7 +1,6 @@
 //! Stores the collected segments in order, writes the head, and renews the claim.
 
 use std::fs::File;
-use std::io::Seek;
 
 use super::connection::compaction_reason;
 use super::session::Session;
@@ -20,7 +19,7 @@ pub(super) struct Batch {
 
 /// Runs until the session is over and the queue is empty, or until the claim is lost.
 pub(super) fn run(session: &Session) -> Result<()> {
-    let (job, mut stored_at, mut encoded) = (&session.job, Clock.monotonic(), None);
+    let (job, mut stored_at) = (&session.job, Clock.monotonic());
     loop {
         let is_over = session.is_over();
         let batch = session.queue.lock().front().cloned();
@@ -33,7 +32,7 @@ pub(super) fn run(session: &Session) -> Result<()> {
             std::thread::sleep(POLL_PERIOD);
             continue;
         }
-        let result = store(session, batch.as_deref(), &mut encoded);
+        let result = store(session, batch.as_deref());
         if let Err(BackupError::Owned(_) | BackupError::Damaged(_)) = result {
             return result;
         }
@@ -42,27 +41,17 @@ pub(super) fn run(session: &Session) -> Result<()> {
             std::thread::sleep(RETRY_PAUSE);
             continue;
         }
-        (stored_at, encoded) = (Clock.monotonic(), None);
+        stored_at = Clock.monotonic();
         if batch.is_some() {
             session.queue.lock().pop_front();
         }
     }
 }
 
-/// `encoded` keeps the segment for the next attempt, so that it is stored under the same name.
-fn store(
-    session: &Session,
-    batch: Option<&Batch>,
-    encoded: &mut Option<(Object, File)>,
-) -> Result<()> {
+fn store(session: &Session, batch: Option<&Batch>) -> Result<()> {
     let (archive, timeline) = (&session.job.archive, session.timeline);
     session.claim.renew(archive)?;
     if let Some((object, file)) = batch.and_then(|it| it.segment.as_ref()) {
-        let mut content = file;
-        content.rewind()?;
-        let segment =
-            encoded.take().map_or_else(|| archive.encode(timeline, *object, content), Ok)?;
-        let (object, file) = encoded.insert(segment);
         archive.store.upload(&object.name(timeline), file)?;
     }
     if let Some(batch) = batch {
