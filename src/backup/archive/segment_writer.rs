@@ -16,8 +16,8 @@ use crate::cluster::Timestamp;
 /// More of an incomplete revision is moved to a file, because one revision can delete all keys.
 const MAX_BUFFERED_BYTES: usize = 256 << 10;
 
-/// Writes one segment after the other. It must not be used after an error, because it may have lost
-/// revisions then.
+/// Writes one segment after the other. After an error, it may have lost revisions, so
+/// [`SegmentWriter::discard_all`] has to be called.
 pub(in crate::backup) struct SegmentWriter<'a> {
     keys: &'a Keys,
     scratch: &'a Scratch,
@@ -82,10 +82,16 @@ impl<'a> SegmentWriter<'a> {
         self.buffer.clear();
     }
 
+    pub(in crate::backup) fn discard_all(&mut self) {
+        *self = SegmentWriter::new(self.keys, self.scratch, self.timeline);
+    }
+
     /// Ends the open segment, if there is one. An incomplete revision is kept for the next.
     pub(in crate::backup) fn finish_segment(&mut self) -> io::Result<Option<(Object, File)>> {
         let Some((object, encoder)) = self.open.take() else { return Ok(None) };
         self.bytes = 0;
+        // One large value would otherwise keep its memory for as long as the job runs.
+        self.buffer.shrink_to(MAX_BUFFERED_BYTES);
         let file = encoder.finish()?.into_inner().map_err(IntoInnerError::into_error)?;
         // The checksum begins with the segment's last revision, which is known only now.
         let mut checksum = ChecksumWriter::new(self.timeline, &object, io::sink());

@@ -18,7 +18,7 @@ use crate::cluster::Timestamp;
 
 /// A segment ends with the watch response that brings it to this size, before compression.
 const SEGMENT_BYTES: u64 = 8 << 20;
-/// How many segments are kept while the store fails, which makes 64 MiB.
+/// How many segments are kept while the store fails, which makes about 64 MiB.
 const MAX_QUEUED_BATCHES: usize = 8;
 /// How often the member is asked for its revision. A watch on a member that is frozen or cut off
 /// looks the same as one on an idle cluster.
@@ -37,7 +37,11 @@ struct Probe {
 pub(super) struct Collector<'a> {
     session: &'a Session,
     position: Position,
+    /// The position at which the open segment begins.
+    queued_position: Position,
     segment: SegmentWriter<'a>,
+    /// Why a segment could not be written, until one could.
+    scratch_error: Option<BackupError>,
     /// The CRC of the revision that is being received.
     crc: u32,
     /// The granted TTLs of the leases that were used lately.
@@ -56,7 +60,9 @@ impl Collector<'_> {
         let (crc, lease_ttls, queued_at, next_auth_check_at) = Default::default();
         let mut collector = Collector {
             session,
+            queued_position: position.clone(),
             position,
+            scratch_error: None,
             segment: SegmentWriter::new(&job.archive.keys, &job.archive.scratch, session.timeline),
             crc,
             lease_ttls,
@@ -72,13 +78,13 @@ impl Collector<'_> {
             match result {
                 Ok(()) => break None,
                 Err(Interruption::Diverged(reason)) => break Some(reason),
-                // The open segment may be lost, so the next session continues from the stored ones.
-                Err(Interruption::Failed(error @ BackupError::Io(_))) => return Err(error),
+                Err(Interruption::Failed(error @ BackupError::Io(_))) => collector.rewind(error),
                 Err(Interruption::Failed(error)) => job.report(Activity::Cluster, Some(&error)),
             }
             // The cluster may be lost, so what was received is stored without delay.
-            if collector.segment.bytes() > 0 && session.queue.lock().is_empty() {
-                collector.queue_batch()?;
+            let has_changes = collector.segment.bytes() > 0 && session.queue.lock().is_empty();
+            if has_changes && let Err(error) = collector.queue_batch() {
+                collector.rewind(error);
             }
             // A single etcd may not answer while it hashes for a drill, which a new session would repeat.
             let is_cut_off = Clock.monotonic().since(collector.probed_at) >= MAX_OUTAGE
@@ -91,7 +97,16 @@ impl Collector<'_> {
             connection = Connection::open(&job.source, cluster, &mut collector.position);
         };
         collector.queue_batch()?;
-        Ok(reason)
+        collector.scratch_error.filter(|_| job.is_stopping()).map_or(Ok(reason), Err)
+    }
+
+    /// Gives up the open segment after an error of its file, so that its changes are fetched again.
+    fn rewind(&mut self, error: BackupError) {
+        self.session.job.report(Activity::Scratch, Some(&error));
+        self.scratch_error = Some(error);
+        self.segment.discard_all();
+        self.position = self.queued_position.clone();
+        self.next_auth_check_at = Moment::default();
     }
 
     fn follow(&mut self, mut connection: Connection) -> Result<(), Interruption> {
@@ -145,6 +160,7 @@ impl Collector<'_> {
             self.queue_batch()?;
             self.position.revision = compacted;
             self.position.digests.clear();
+            self.queued_position = self.position.clone();
             let batch =
                 Batch { segment: None, position: self.position.clone(), follows_compaction: true };
             self.session.queue.lock().push_back(batch.into());
@@ -230,6 +246,10 @@ impl Collector<'_> {
     fn queue_batch(&mut self) -> Result<()> {
         let session = self.session;
         let (segment, position) = (self.segment.finish_segment()?, self.position.clone());
+        self.queued_position = position.clone();
+        if segment.is_some() && self.scratch_error.take().is_some() {
+            session.job.report(Activity::Scratch, None);
+        }
         while session.queue.lock().len() > MAX_QUEUED_BATCHES
             && !session.job.is_failing(Activity::Store)
             && !session.is_over()

@@ -61,6 +61,7 @@ pub struct JobOptions {
 enum Activity {
     Cluster,
     Store,
+    Scratch,
     Full,
     Retention,
     Listing,
@@ -72,6 +73,7 @@ impl Activity {
         match self {
             Activity::Cluster => "cluster",
             Activity::Store => "store",
+            Activity::Scratch => "scratch",
             Activity::Full => "full",
             Activity::Retention => "retention",
             Activity::Listing => "listing",

@@ -26,8 +26,8 @@ use crate::clock::Clock;
 
 /// How much of an object is transferred with one request. S3 needs at least 5 MiB.
 const PART_BYTES: u64 = 5 << 20;
-/// The largest object that is uploaded with one request. This covers a full segment, for which an
-/// upload in parts would take four requests and make the server copy the data once more.
+/// The largest object that is uploaded with one request. This covers a usual segment, for which
+/// an upload in parts would take four requests and make the server copy the data once more.
 const MAX_SINGLE_UPLOAD_BYTES: u64 = 10 << 20;
 /// How many parts of an object are downloaded at a time. One request at a time would leave the
 /// network idle while the server looks for the next part.

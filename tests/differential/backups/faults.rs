@@ -17,7 +17,7 @@ pub const EACH_SECOND: &str = "--full-schedule=* * * * * *";
 const QUIET: &[&str] = &["--no-drill", "--full-schedule=0 0 29 2 *"];
 
 #[tokio::test]
-async fn no_change_is_lost_to_a_killed_job_or_an_outage_of_store_or_cluster() {
+async fn no_change_is_lost_to_a_killed_job_or_an_outage_of_store_scratch_or_cluster() {
     let (mut live, backups) = (Member::started(Engine::Etcd).await, Backups::new());
     let job = backups.start(&live, QUIET);
     let timeline = job.wait_for(1, 1).timeline.unwrap();
@@ -52,6 +52,18 @@ async fn no_change_is_lost_to_a_killed_job_or_an_outage_of_store_or_cluster() {
         put(&live, "a", "2").await
     };
     job.wait_for(1, last);
+    let scratch = fs::read_dir(backups.path("scratch")).unwrap().next().unwrap().unwrap().path();
+    let claims = || fs::read_dir(backups.path(&format!("store/{}/owner", timeline.cluster)));
+    let claim_count = claims().unwrap().count();
+    fs::rename(&scratch, backups.path("elsewhere")).unwrap();
+    let last = put(&live, "b", "1").await;
+    let state = job.wait_until(|it| it.problems.contains_key("scratch"));
+    assert!(
+        state.restorable_revision < last && state.problems["scratch"].contains("--scratch-dir")
+    );
+    fs::rename(backups.path("elsewhere"), scratch).unwrap();
+    assert!(job.wait_for(1, last).last_gap.is_none());
+    assert_eq!(claims().unwrap().count(), claim_count, "the job has not begun again");
     live.kill();
     job.wait_until(|it| it.problems.contains_key("cluster"));
     live.start(&[]).wait_ready().await;
