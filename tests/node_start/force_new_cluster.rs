@@ -111,18 +111,22 @@ fn an_interrupted_switch_is_completed_by_the_next_start(engine: Engine) {
 fn a_member_that_has_applied_its_removal_ends_as_removed() {
     let leads =
         |node: &&Node| node.status().is_some_and(|it| it["leader"] == it["header"]["member_id"]);
-    // A follower may be disconnected before it learns that its removal is committed, and a busy
-    // machine holds an election at any time. In that case the test begins again.
+    // Only a leader that commits its own removal is sure to apply it. With two members, the other
+    // one may take over first, because it is the only voter once it has the entry. With three, only
+    // an election on a busy machine can interfere, and then the test begins again.
     eventually("a leader commits its own removal", || {
-        let cluster = Cluster::running(Engine::Embedded, 2);
+        let cluster = Cluster::running(Engine::Embedded, 3);
         let leader = eventually("a leader", || cluster.nodes.iter().find(leads));
-        let other = cluster.nodes.iter().find(|it| it.name != leader.name).unwrap();
-        Cluster::remove(other, Cluster::founder(leader));
+        let id = Cluster::founder(leader);
+        eventually("the removal", || {
+            Cluster::is_removed(leader, id).or_else(|| leader.has_ended().then_some(()))
+        });
         leader.ended().is(ExitKind::Removed);
-        kill(other);
-        let log = other.said();
+        cluster.nodes.iter().filter(|it| it.name != leader.name).for_each(kill);
+        let log = leader.said();
         let (before_removal, _) = log.split_once("the members have changed")?;
-        (!before_removal.contains("this member leads now")).then(|| {
+        let (_, as_leader) = before_removal.rsplit_once("this member leads now")?;
+        (!as_leader.contains("another member leads now")).then(|| {
             let refusal = leader.refuses(forced(&cluster, leader));
             refusal.is(ExitKind::Removed).says("use another member");
         })
