@@ -12,6 +12,7 @@ use tokio::process::Command;
 use tokio::time::{Instant, sleep};
 
 use super::backup::{backups_are, create_claim, create_key, revision_of, start_s3};
+use super::bed::variable;
 use super::exec::run_in;
 use super::pod_process::PodProcess;
 use super::scenario::{Scenario, scenario};
@@ -117,7 +118,8 @@ async fn measure_puts(it: &Scenario, store: &Value) {
     let leader = make_large_cluster(it, &options).await.name_any();
     let mut kubectl = Command::new("kubectl");
     kubectl.args(["-n", &it.namespace, "exec", &leader, "--", "/quorate", "bench", "put"]);
-    kubectl.args(["--clients=100", "--key-space=1000", "--duration=1800s"]);
+    let clients = variable("QUORATE_E2E_CLIENTS").unwrap_or_else(|| "100".to_owned());
+    kubectl.args(["--clients", &clients, "--key-space=1000", "--duration=1800s"]);
     let _kubectl = kubectl.stdout(Stdio::null()).kill_on_drop(true).spawn().expect("it runs");
     // This builds up the history that the cluster has from then on.
     sleep(seconds(15)).await;

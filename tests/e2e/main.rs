@@ -16,6 +16,7 @@
 //! | `QUORATE_E2E_S3` | an image with versitygw as its entrypoint, for the tests of backups |
 //! | `QUORATE_E2E_AUDIT` | the API server's audit log of the operator's calls, at level Metadata |
 //! | `QUORATE_E2E_QUIET` | how many seconds ten clusters are watched doing nothing: 60 |
+//! | `QUORATE_E2E_CLIENTS` | how many clients put while the cost of a backup is measured: 100 |
 //! | `QUORATE_E2E_PROFILE` | `release`: the image is optimised, and the operator's cost is asserted |
 //! | `QUORATE_E2E_TESTBED` | a command that can break machines: `testbed` |
 //! | `QUORATE_E2E_FORMER` | the image of the last release, for the upgrade from it |
