@@ -349,19 +349,15 @@ impl UpSession {
     /// error, most likely a full disk, is only shown, because `up` has to manage the members also
     /// while the disk is full.
     fn report_turn(&mut self, turn: &Turn) {
-        if let Err(error) = self.try_report_turn(turn) {
+        // The state is written first, because a script may run the next command as soon as it reads
+        // "ready", and that command finds the cluster by the state.
+        let (step, problem) = (turn.step.to_string(), self.screen.spec_problem());
+        let written = self.state_writer.write(&self.home, &step, problem, &self.executor);
+        let members = view::member_views(&turn.seen, self.executor.last_statuses());
+        self.screen.show_turn(&self.wanted, turn, &members);
+        if let Err(error) = written {
             self.screen.report_failure(&format!("{error:#}"));
         }
-    }
-
-    fn try_report_turn(&mut self, turn: &Turn) -> anyhow::Result<()> {
-        self.screen.show_turn(
-            &self.wanted,
-            turn,
-            &view::member_views(&turn.seen, self.executor.last_statuses()),
-        );
-        let step = turn.step.to_string();
-        self.state_writer.write(&self.home, &step, self.screen.spec_problem(), &self.executor)
     }
 
     /// Stops the members one after the other, and ends `up`. A second signal kills all of them at
