@@ -30,6 +30,36 @@ pub fn name_of_backups<'a>(mut nodes: impl Iterator<Item = &'a NodeName>) -> Nod
     NodeName::from(if nodes.any(|it| it.0 == "backup") { "spec.backup" } else { "backup" })
 }
 
+/// Checks that each of the `unknown` nodes, which come with the description of their data, is among
+/// the `lost` ones. The error names all that are not, so that one more attempt is enough.
+pub(super) fn check_given_up<'a>(
+    unknown: impl Iterator<Item = (&'a NodeName, &'a str)>,
+    lost: &BTreeSet<NodeName>,
+) -> Result<(), String> {
+    let missing = unknown.filter(|(node, _)| !lost.contains(node));
+    let missing: Vec<_> = missing.map(|(node, data)| format!("{node} ({data})")).collect();
+    let (is_off, them) = match missing.len() {
+        0 => return Ok(()),
+        1 => ("it is off", "it"),
+        _ => ("they are off", "them"),
+    };
+    Err(format!(
+        "{} may have newer data, and may still serve clients; make sure that {is_off}, and name \
+         {them} in --lost",
+        missing.join(" and ")
+    ))
+}
+
+/// The timeline of a recovery from the backups: the one that the person has `named`, or else the
+/// `last` one. Returns `None` if it is left to the export, which selects the timeline of a time.
+pub fn choose_timeline(
+    at: &RestorePointSpec,
+    named: Option<u32>,
+    last: Option<u32>,
+) -> Option<u32> {
+    named.or(last.filter(|_| at.time.is_none()))
+}
+
 /// Why backups may have writes that a log lacks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NewerBackups {
@@ -216,27 +246,21 @@ impl RecoveryChoice {
                 (Some(node), SnapshotOrigin::Data { location, bump_revision })
             }
             RecoverySource::Backup { at, timeline } => {
-                // A time selects its timeline by itself.
-                let timeline = timeline.or(lost.timeline.filter(|_| at.time.is_none()));
+                let timeline = choose_timeline(at, *timeline, lost.timeline);
                 (None, SnapshotOrigin::of_backups(spec, lost.id, at, timeline, bump_revision)?)
             }
         };
         let is_chosen = |it: &NodeRemains| source.is_some_and(|source| source.node == it.node);
-        for other in lost.nodes.iter().filter(|it| !is_chosen(it) && !self.lost.contains(&it.node))
+        let others = lost.nodes.iter().filter(|it| !is_chosen(it));
+        let kept = others.clone().filter(|it| !self.lost.contains(&it.node));
+        if let Some(newest) = kept.max_by_key(|it| it.log_end)
+            && source.is_some_and(|it| newest.log_end > it.log_end)
         {
-            let NodeRemains { node, data, .. } = other;
-            if other.unknown {
-                return Err(format!(
-                    "{node} ({data}) may have newer data, and may still serve clients; make sure \
-                     that it is off, and name it in --lost"
-                ));
-            }
-            if source.is_some_and(|it| other.log_end > it.log_end) {
-                return Err(format!(
-                    "{node} has a newer log; recover from it, or name it in --lost"
-                ));
-            }
+            let node = &newest.node;
+            return Err(format!("{node} has a newer log; recover from it, or name it in --lost"));
         }
+        let unknown = others.filter(|it| it.unknown);
+        check_given_up(unknown.map(|it| (&it.node, it.data.as_str())), &self.lost)?;
         Ok(origin)
     }
 }
@@ -300,12 +324,25 @@ mod tests {
         assert!(behind_backups(&["backup"]).is_ok());
         assert!(check(from("a"), &["c"]).unwrap_err().starts_with("b has a newer log"));
         assert!(check(from("b"), &[]).unwrap_err().starts_with("c (unknown: silent) may have"));
+        assert!(check(from("c"), &[]).unwrap_err().starts_with("b has a newer log"));
         assert!(check(from("c"), &["b"]).unwrap_err().starts_with("a has a newer log"));
         assert!(check(from("d"), &["a", "b", "c"]).unwrap_err().contains("cannot be used"));
         let backup = RecoverySource::Backup { at: RestorePointSpec::default(), timeline: None };
         assert!(check(backup, &["c"]).unwrap_err().contains("no backup"));
         let expected = SnapshotOrigin::Data { location: "b".into(), bump_revision: 2_000_000_000 };
         assert_eq!(check(from("b"), &["c"]), Ok(expected));
+    }
+
+    #[test]
+    fn a_refusal_names_all_nodes_that_are_not_given_up() {
+        let nodes = ["a", "b", "c"].map(NodeName::from);
+        let unknown = nodes.iter().map(|it| (it, "silent"));
+        let refusal = check_given_up(unknown, &["b".into()].into()).unwrap_err();
+        assert_eq!(
+            refusal,
+            "a (silent) and c (silent) may have newer data, and may still serve clients; make sure \
+             that they are off, and name them in --lost"
+        );
     }
 
     #[test]

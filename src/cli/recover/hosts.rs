@@ -19,7 +19,7 @@ use crate::execute::hosts::{
     HostObservation, HostObserver, RecoveryAction, RecoveryNode, RecoveryOptions, RecoveryRequest,
 };
 use crate::execute::local::home::ClusterHome;
-use crate::execute::recovery::{RecoveryChoice, RecoverySource, name_of_backups};
+use crate::execute::recovery::{RecoveryChoice, RecoverySource, choose_timeline, name_of_backups};
 use crate::node::data::LogEnd;
 use crate::node::home::ProcessRef;
 
@@ -83,8 +83,7 @@ impl Remains {
                     "the spec has no backup; recover --from a node, or use spec.restore (docs/recover.md)",
                 )?;
                 let loss = self.describe_backups(backup.restorable_until()?);
-                // A time selects its timeline by itself.
-                let timeline = timeline.or(backup.timeline.filter(|_| at.time.is_none()));
+                let timeline = choose_timeline(&at, timeline, backup.timeline);
                 Ok((RecoveryAction::RecoverFromBackup { at, timeline, lost }, loss))
             }
         }
@@ -213,8 +212,7 @@ fn print_advice(remains: &Remains, command: &str) {
     if let Some(refusal) = &options.refusal {
         return println!("{refusal}");
     }
-    let unknown = options.nodes.iter().filter(|it| it.unknown);
-    let lost = unknown.map(|it| it.node.0.as_str()).collect::<Vec<_>>().join(",");
+    let lost = options.unknown_nodes().map(|it| it.node.0.as_str()).collect::<Vec<_>>().join(",");
     let (run, lost_option) = if lost.is_empty() {
         ("To recover, run".to_owned(), String::new())
     } else {

@@ -12,6 +12,7 @@ use crate::cluster::{ExitKind, NodeName, ReadResult};
 use crate::execute::hosts::page::{AgedExit, NodePage};
 use crate::execute::hosts::survey::{NoPage, Place, Survey};
 use crate::execute::hosts::{HostObservation, HostObserver};
+use crate::execute::recovery::check_given_up;
 use crate::node::data::LogEnd;
 use crate::node::home::NodeLog;
 
@@ -187,7 +188,8 @@ impl RecoveryOptions {
         if !source.this_host {
             return Err(format!("the data of {from} is on {}; run this there", source.address));
         }
-        check_given_up(self.nodes.iter(), lost).map(|()| end)
+        check_given_up(self.unknown_nodes().map(|it| (&it.node, it.data.as_str())), lost)
+            .map(|()| end)
     }
 
     /// Checks that the cluster may be recovered on this host from its backups, if the `lost` nodes
@@ -201,7 +203,13 @@ impl RecoveryOptions {
         let own = self.nodes.iter().find(|it| it.this_host);
         let own = own.ok_or("this host has no node of the cluster; run this on one that has")?;
         // The agent stops the nodes of this host, so nobody has to confirm that they are off.
-        check_given_up(self.nodes.iter().filter(|it| !it.this_host), lost).map(|()| &own.node)
+        let elsewhere = self.unknown_nodes().filter(|it| !it.this_host);
+        check_given_up(elsewhere.map(|it| (&it.node, it.data.as_str())), lost).map(|()| &own.node)
+    }
+
+    /// The nodes that a person has to give up.
+    pub fn unknown_nodes(&self) -> impl Iterator<Item = &RecoveryNode> {
+        self.nodes.iter().filter(|it| it.unknown)
     }
 
     fn find(&self, name: &NodeName) -> Result<&RecoveryNode, String> {
@@ -212,20 +220,6 @@ impl RecoveryOptions {
     fn check_possible(&self, lost: &BTreeSet<NodeName>) -> Result<(), String> {
         lost.iter().try_for_each(|it| self.find(it).map(drop))?;
         self.refusal.clone().map_or(Ok(()), Err)
-    }
-}
-
-/// Checks that each of these nodes whose data is unknown is among the `lost` ones.
-fn check_given_up<'a>(
-    mut nodes: impl Iterator<Item = &'a RecoveryNode>,
-    lost: &BTreeSet<NodeName>,
-) -> Result<(), String> {
-    match nodes.find(|it| it.unknown && !lost.contains(&it.node)) {
-        None => Ok(()),
-        Some(RecoveryNode { node, .. }) => Err(format!(
-            "{node} may have newer data, and may still serve clients; make sure that it is off, \
-             and name it in --lost"
-        )),
     }
 }
 
@@ -242,7 +236,7 @@ mod tests {
             this_host: true,
             unknown: end.is_none(),
             log_end: end.map(|(term, index)| LogEnd { term, index }),
-            data: String::new(),
+            data: if end.is_some() { "intact" } else { "silent" }.to_owned(),
         };
         let nodes = vec![node("a", Some((2, 90))), node("b", Some((3, 50))), node("c", None)];
         let options = RecoveryOptions { nodes, committed_index: 0, refusal: None };
@@ -251,7 +245,7 @@ mod tests {
         };
         assert!(check("a", &["b", "c"]).unwrap_err().contains("recover from b"));
         assert!(check("c", &[]).unwrap_err().contains("recover from b"));
-        assert!(check("b", &["a"]).unwrap_err().starts_with("c may have newer data"));
+        assert!(check("b", &["a"]).unwrap_err().starts_with("c (silent) may have newer"));
         assert!(check("b", &["c", "d"]).unwrap_err().contains("no node d"));
         assert_eq!(check("b", &["c"]), Ok(LogEnd { term: 3, index: 50 }));
     }
