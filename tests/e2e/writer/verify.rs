@@ -59,13 +59,16 @@ pub(crate) async fn verify(
 }
 
 /// A hash depends on the compacted revision, so all are read again if a compaction came in between.
+///
+/// They are then read at the current revision, without naming it. At a named revision that has been
+/// compacted since, a member repeats its former answer, as etcd does.
 async fn compare_hashes(all: &[(SocketAddr, Channel)], revision: i64) -> Result<(), String> {
-    let begun = Instant::now();
+    let (begun, mut request) = (Instant::now(), HashKvRequest { revision });
     loop {
         let (mut hashes, mut compacted) = (BTreeMap::new(), BTreeSet::new());
         for (address, channel) in all {
             let mut client = MaintenanceClient::new(channel.clone());
-            let answer = match timeout(CALL, client.hash_kv(HashKvRequest { revision })).await {
+            let answer = match timeout(CALL, client.hash_kv(request)).await {
                 Ok(Ok(answer)) => answer.into_inner(),
                 other => return Err(format!("{address}: no hash: {other:?}")),
             };
@@ -75,12 +78,14 @@ async fn compare_hashes(all: &[(SocketAddr, Channel)], revision: i64) -> Result<
         if hashes.len() <= 1 {
             return Ok(());
         }
-        if compacted.len() == 1 || begun.elapsed() > PATIENCE {
+        if compacted.len() == 1 || (request.revision == 0 && begun.elapsed() > PATIENCE) {
             return Err(format!(
                 "members differ at revision {revision}, compacted to {compacted:?}: {hashes:?}"
             ));
         }
         println!("the hashes are of different compactions: {compacted:?}");
+        request = HashKvRequest::default();
+        sleep(Duration::from_millis(100)).await;
     }
 }
 
