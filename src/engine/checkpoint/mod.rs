@@ -13,6 +13,8 @@
 //! applied again from the log after a restart, because the log is purged only up to what is durable
 //! here. A checkpoint may therefore be old, but it is always consistent: batches are stored in
 //! order, and each one as a whole, together with the index of the last log entry that it contains.
+//! Only the removal of compacted records may be incomplete. The store finds them again when it is
+//! opened.
 //!
 //! A checkpoint never repairs itself. If it cannot be read completely, the result is
 //! [`StoreError::Damaged`], and the caller decides whether it can be built again from the log, or
@@ -42,13 +44,14 @@ pub use self::sled::SledCheckpoint as DiskCheckpoint;
 pub use self::writer::{CheckpointWriter, SendError, WriterLimits, WriterPosition, WriterStatus};
 use super::mvcc::{Record, RecordSource, Revision, StoreError};
 
-/// A change of the checkpoint that is stored either completely or not at all.
+/// A change of the checkpoint. Except for `removes`, it is stored either completely or not at all.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Batch {
     /// New records, in the order of their revisions. They are newer than all records in earlier
     /// batches.
     pub puts: Vec<Record>,
-    /// Revisions of records to remove, because compaction made them unreachable.
+    /// Revisions of records to remove, because compaction made them unreachable. They are removed
+    /// last, in ascending order, and a crash may leave the later ones in place.
     pub removes: Vec<Revision>,
     /// Changed metadata by name, such as leases and members; `None` removes the metadata with this
     /// name.

@@ -4,7 +4,7 @@
 //! reads. After a start or a snapshot, about 8,000 values would stay in memory, which is several
 //! GiB if they are large. It also never evicts the last leaves that an iterator has read.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use lru::LruCache;
@@ -18,11 +18,19 @@ const MIN_SCANNED_LEAVES: usize = 1;
 
 thread_local! {
     static IS_SCANNING: Cell<bool> = const { Cell::new(false) };
+    static USED_LEAVES: RefCell<Option<Vec<(u64, usize)>>> = const { RefCell::new(None) };
 }
 
 /// Declares that this thread reads each leaf only once, so that its leaves are evicted early.
 pub fn mark_thread_as_scanning() {
     IS_SCANNING.set(true);
+}
+
+/// Also returns the IDs and sizes of the leaves that `work` has used. sled reports them only here.
+pub fn record_used_leaves<T>(work: impl FnOnce() -> T) -> (T, Vec<(u64, usize)>) {
+    USED_LEAVES.set(Some(Vec::new()));
+    let result = work();
+    (result, USED_LEAVES.take().unwrap_or_default())
 }
 
 /// The eviction policy of one database. Clones share it.
@@ -51,6 +59,7 @@ impl CacheAdvisor {
 
     /// Records the use of a leaf, and returns the IDs and sizes of the leaves to evict.
     pub fn accessed_reuse_buffer(&mut self, id: u64, bytes: usize) -> &[(u64, usize)] {
+        USED_LEAVES.with_borrow_mut(|used| used.as_mut().map(|it| it.push((id, bytes))));
         self.evicted.clear();
         let mut lists = self.lists.lock().unwrap_or_else(PoisonError::into_inner);
         if !IS_SCANNING.get() {

@@ -11,19 +11,21 @@
 //!   `watchdog.rs`). This is possible only if the program is not built with `panic = "abort"`.
 //! - sled keeps pages that were written in memory for as long as it is open. So it is closed and
 //!   opened again from time to time ([`Checkpoint::release_memory`]).
-//! - sled merges empty pages only after single removals, not after batches. So records are removed
-//!   one by one.
+//! - sled merges empty pages only after single removals, not after batches. So records and metadata
+//!   are removed one by one (`removal.rs`).
 //!
-//! A batch is always stored completely or not at all: only one thread writes at a time, a flush
-//! makes all writes before it durable together, and sled flushes only when it is told to.
+//! The new records and the metadata of a batch are stored completely or not at all: only one thread
+//! writes at a time, a flush makes all writes before it durable together, and sled flushes only
+//! when it is told to. The removals follow in steps, and there may be a flush after any step.
 
 mod layout;
 mod metadata_seal;
 mod pool;
 mod record_cache;
+mod removal;
 mod watchdog;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
 use std::ops::ControlFlow;
@@ -33,12 +35,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 
 use self::layout::{CheckpointHeader, ContentChecksum, EntryHash, HEADER_KEY};
 use self::layout::{metadata_key, metadata_name, record_key, record_revision};
 use self::pool::{Db, SledPool};
 use self::record_cache::RecordCache;
+use self::removal::RecordRemover;
 use self::watchdog::{ResultSender, WatchedThread};
 use super::durable_files::{create_dir_all, disk_usage, failed_to, sync_dir};
 use super::{Batch, Checkpoint, ReleasePolicy};
@@ -72,6 +75,8 @@ pub struct SledCheckpoint {
     record_cache: RecordCache,
     /// Locked during each write.
     write_state: Mutex<WriteState>,
+    /// Locked only while `write_state` is locked.
+    remover: Mutex<RecordRemover>,
     /// How often the files may have changed since the checkpoint was opened.
     change_count: AtomicU64,
     /// The last measurement of the disk size: the value of `change_count` at that time, and the
@@ -85,11 +90,20 @@ pub struct SledCheckpoint {
 struct WriteState {
     header: CheckpointHeader,
     last_revision: Revision,
-    /// The number of batches since the checkpoint was opened.
-    batch_count: u64,
+    /// The number of batches and removal steps since the checkpoint was opened.
+    write_count: u64,
     /// The number of bytes written since memory was last released.
     bytes_since_release: usize,
     is_flushed: bool,
+}
+
+impl WriteState {
+    /// How many bytes sled may keep in memory under load before it is reopened.
+    fn bytes_between_releases(&self) -> usize {
+        let entries = self.header.content_checksum.count;
+        let proportional = entries.saturating_mul(BYTES_BETWEEN_RELEASES_PER_RECORD);
+        MIN_BYTES_BETWEEN_RELEASES.max(usize::try_from(proportional).unwrap_or(usize::MAX))
+    }
 }
 
 impl SledCheckpoint {
@@ -116,6 +130,7 @@ impl SledCheckpoint {
             pool: Arc::new(pool),
             record_cache: RecordCache::new(),
             write_state: Mutex::new(WriteState::default()),
+            remover: Mutex::default(),
             change_count: AtomicU64::new(0),
             last_measurement: Mutex::new(None),
         };
@@ -149,6 +164,7 @@ impl SledCheckpoint {
             pool: Arc::new(pool),
             record_cache: RecordCache::new(),
             write_state: Mutex::new(write_state),
+            remover: Mutex::default(),
             change_count: AtomicU64::new(0),
             last_measurement: Mutex::new(None),
         })
@@ -168,6 +184,88 @@ impl SledCheckpoint {
     /// a measurement that is running now.
     fn invalidate_disk_size(&self) {
         self.change_count.fetch_add(1, Ordering::Release);
+    }
+
+    fn write_records_and_metadata(&self, batch: &Batch) -> Result<(), StoreError> {
+        let mut write_state = self.write_state.lock();
+        let mut new_state = *write_state;
+        new_state.header.applied = batch.applied;
+        new_state.write_count += 1;
+        new_state.is_flushed = false;
+        // If a name occurs twice, the later content counts.
+        let metadata: BTreeMap<_, _> =
+            batch.metadata.iter().map(|(name, value)| (name, value)).collect();
+        self.pool.with_handle("write to sled", |db| {
+            // Unlike sled's other operations, `apply_batch` does not check whether an earlier one
+            // has failed.
+            db.check_error()?;
+            let (mut entries, mut value) = (::sled::Batch::default(), Vec::new());
+            for record in &batch.puts {
+                let key = record_key(record.revision);
+                value.clear();
+                record.borrowed().encode_parts(|part| value.extend_from_slice(part));
+                // If a log entry is applied again after a restart, its records exist already.
+                if record.revision > new_state.last_revision || !db.contains_key(key)? {
+                    new_state.header.content_checksum.add(EntryHash::of_record(record.revision));
+                }
+                new_state.last_revision = new_state.last_revision.max(record.revision);
+                new_state.bytes_since_release += value.len();
+                entries.insert(&key[..], &value[..]);
+            }
+            for (name, value) in metadata {
+                let key = metadata_key(name);
+                if let Some(old_value) = db.get(&key)? {
+                    new_state
+                        .header
+                        .content_checksum
+                        .remove(EntryHash::of_metadata(name, &old_value));
+                }
+                match value {
+                    Some(value) => {
+                        new_state.header.content_checksum.add(EntryHash::of_metadata(name, value));
+                        entries.insert(key, &value[..]);
+                    }
+                    None => drop(db.remove(key)?),
+                }
+            }
+            entries.insert(HEADER_KEY, new_state.header.encode());
+            db.apply_batch(entries)
+        })?;
+        *write_state = new_state;
+        self.invalidate_disk_size();
+        Ok(())
+    }
+
+    /// Removes the first of these ascending revisions, and returns how many.
+    fn remove_first(&self, revisions: &[Revision]) -> Result<usize, StoreError> {
+        let mut write_state = self.write_state.lock();
+        let max_bytes =
+            write_state.bytes_between_releases().saturating_sub(write_state.bytes_since_release);
+        write_state.write_count += 1;
+        write_state.is_flushed = false;
+        let header = &mut write_state.header;
+        let checksum = &mut header.content_checksum;
+        let step = self.remover.lock().remove_first(&self.pool, revisions, max_bytes, checksum)?;
+        self.pool.with_handle("write to sled", |db| db.insert(HEADER_KEY, header.encode()))?;
+        for at in &revisions[..step.count] {
+            self.record_cache.remove(*at);
+        }
+        self.invalidate_disk_size();
+        if step.has_reached_limit {
+            self.reopen(&mut write_state)?;
+        }
+        // Scans and flushes need the lock, and a batch can have many steps.
+        MutexGuard::unlock_fair(write_state);
+        Ok(step.count)
+    }
+
+    fn reopen(&self, write_state: &mut WriteState) -> Result<(), StoreError> {
+        self.flush_now(write_state)?;
+        self.pool.reopen()?;
+        write_state.bytes_since_release = 0;
+        *self.remover.lock() = RecordRemover::default();
+        self.invalidate_disk_size();
+        Ok(())
     }
 
     fn flush_now(&self, write_state: &mut WriteState) -> Result<(), StoreError> {
@@ -256,7 +354,7 @@ impl RecordSource for SledCheckpoint {
         for (name, value) in self.all_metadata(b"")? {
             content_checksum.add(EntryHash::of_metadata(&name, &value));
         }
-        let had_no_writes = self.write_state.lock().batch_count == state_before.batch_count;
+        let had_no_writes = self.write_state.lock().write_count == state_before.write_count;
         if had_no_writes && content_checksum != state_before.header.content_checksum {
             let expected = state_before.header.content_checksum.count;
             let what = format!(
@@ -353,61 +451,15 @@ impl Checkpoint for SledCheckpoint {
     }
 
     fn write(&self, batch: &Batch) -> Result<(), StoreError> {
-        let mut write_state = self.write_state.lock();
-        let mut new_state = *write_state;
-        new_state.header.applied = batch.applied;
-        new_state.batch_count += 1;
-        new_state.is_flushed = false;
-        let removes: BTreeSet<_> = batch.removes.iter().copied().collect();
-        // If a name occurs twice, the later content counts.
-        let metadata: BTreeMap<_, _> =
-            batch.metadata.iter().map(|(name, value)| (name, value)).collect();
-        self.pool.with_handle("write to sled", |db| {
-            // Unlike sled's other operations, `apply_batch` does not check whether an earlier one
-            // has failed.
-            db.check_error()?;
-            for at in &removes {
-                if db.remove(record_key(*at))?.is_some() {
-                    new_state.header.content_checksum.remove(EntryHash::of_record(*at));
-                }
-            }
-            let (mut entries, mut value) = (::sled::Batch::default(), Vec::new());
-            for record in batch.puts.iter().filter(|it| !removes.contains(&it.revision)) {
-                let key = record_key(record.revision);
-                value.clear();
-                record.borrowed().encode_parts(|part| value.extend_from_slice(part));
-                // If a log entry is applied again after a restart, its records exist already.
-                if record.revision > new_state.last_revision || !db.contains_key(key)? {
-                    new_state.header.content_checksum.add(EntryHash::of_record(record.revision));
-                }
-                new_state.last_revision = new_state.last_revision.max(record.revision);
-                new_state.bytes_since_release += value.len();
-                entries.insert(&key[..], &value[..]);
-            }
-            for (name, value) in metadata {
-                let key = metadata_key(name);
-                if let Some(old_value) = db.get(&key)? {
-                    new_state
-                        .header
-                        .content_checksum
-                        .remove(EntryHash::of_metadata(name, &old_value));
-                }
-                match value {
-                    Some(value) => {
-                        new_state.header.content_checksum.add(EntryHash::of_metadata(name, value));
-                        entries.insert(key, &value[..]);
-                    }
-                    None => entries.remove(key),
-                }
-            }
-            entries.insert(HEADER_KEY, new_state.header.encode());
-            db.apply_batch(entries)
-        })?;
-        for at in &removes {
-            self.record_cache.remove(*at);
+        self.write_records_and_metadata(batch)?;
+        // If a crash interrupts the removals, no tombstone may be gone before the records that it
+        // hides.
+        let mut removes = batch.removes.clone();
+        removes.sort_unstable();
+        let mut remaining = &removes[..];
+        while !remaining.is_empty() {
+            remaining = &remaining[self.remove_first(remaining)?..];
         }
-        *write_state = new_state;
-        self.invalidate_disk_size();
         Ok(())
     }
 
@@ -418,23 +470,13 @@ impl Checkpoint for SledCheckpoint {
     fn release_memory(&self, when: ReleasePolicy) -> Result<(), StoreError> {
         let mut write_state = self.write_state.lock();
         let min_bytes = match when {
-            ReleasePolicy::UnderLoad => {
-                let proportional_minimum = write_state
-                    .header
-                    .content_checksum
-                    .count
-                    .saturating_mul(BYTES_BETWEEN_RELEASES_PER_RECORD);
-                MIN_BYTES_BETWEEN_RELEASES
-                    .max(usize::try_from(proportional_minimum).unwrap_or(usize::MAX))
-            }
+            ReleasePolicy::UnderLoad => write_state.bytes_between_releases(),
             ReleasePolicy::Idle => MIN_BYTES_BETWEEN_IDLE_RELEASES,
             ReleasePolicy::Always => 0,
         };
-        if write_state.bytes_since_release >= min_bytes {
-            self.flush_now(&mut write_state)?;
-            self.pool.reopen()?;
-            write_state.bytes_since_release = 0;
-            self.invalidate_disk_size();
+        let bytes = write_state.bytes_since_release + self.remover.lock().retained_bytes();
+        if bytes >= min_bytes {
+            self.reopen(&mut write_state)?;
         }
         Ok(())
     }
@@ -465,52 +507,4 @@ impl std::fmt::Debug for SledCheckpoint {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::proto::mvccpb::KeyValue;
-
-    /// A member scans all records when it starts. They must not stay in memory after that, even if
-    /// they are in a few large leaves.
-    #[test]
-    fn a_scan_does_not_keep_all_records_in_memory() {
-        const RECORD_COUNT: i64 = 1 << 10;
-        let home = tempfile::tempdir().unwrap();
-        let dir = home.path().join("store");
-        let sled = SledCheckpoint::create(&dir).unwrap();
-        let value = Bytes::from(vec![b'v'; 16 << 10]);
-        let record = |main: i64| Record {
-            revision: Revision { main, sub: 0 },
-            kv: KeyValue { key: "k".into(), value: value.clone(), ..KeyValue::default() },
-            tombstone: false,
-        };
-        let puts = (1..=RECORD_COUNT).map(record).collect();
-        sled.write(&Batch { puts, applied: 1, ..Batch::default() }).unwrap();
-        sled.release_memory(ReleasePolicy::Always).unwrap();
-        let count_cache_misses = || {
-            let misses = || {
-                let stats = sled.pool.with_handle("count", |db| Ok(db.stats())).unwrap();
-                stats.cache.cache_misses
-            };
-            let (misses_before, mut seen) = (misses(), 0);
-            let mut visit = |_: RecordRef<'_>| {
-                seen += 1;
-                ControlFlow::Continue(())
-            };
-            sled.scan(Revision::default(), RECORD_COUNT, &mut visit).unwrap();
-            assert_eq!(seen, RECORD_COUNT);
-            misses() - misses_before
-        };
-        let (first, second) = (count_cache_misses(), count_cache_misses());
-        assert!(second > first / 2, "only {second} of {first} leaves were evicted");
-    }
-
-    #[test]
-    fn keys_are_ordered_header_metadata_records() {
-        let first = record_key(Revision { main: 1, sub: 0 });
-        let later = record_key(Revision { main: 1 << 40, sub: 3 });
-        assert!(HEADER_KEY < &metadata_key(b"")[..] && metadata_key(&[0xff; 9])[..] < first[..]);
-        assert!(first < later);
-        assert_eq!(record_revision(&later), Some(Revision { main: 1 << 40, sub: 3 }));
-        assert_eq!(record_revision(b"\x01name"), None);
-    }
-}
+mod tests;

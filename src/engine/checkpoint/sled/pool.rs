@@ -101,7 +101,24 @@ impl SledPool {
         action: &str,
         operation: impl FnOnce(&Db) -> io::Result<T>,
     ) -> Result<T, StoreError> {
-        let handles = self.handles.read();
+        self.lend(&self.handles.read(), action, operation)
+    }
+
+    /// As [`SledPool::with_handle`], while no other operation runs.
+    pub(super) fn with_exclusive_handle<T>(
+        &self,
+        action: &str,
+        operation: impl FnOnce(&Db) -> io::Result<T>,
+    ) -> Result<T, StoreError> {
+        self.lend(&self.handles.write(), action, operation)
+    }
+
+    fn lend<T>(
+        &self,
+        handles: &IdleHandles,
+        action: &str,
+        operation: impl FnOnce(&Db) -> io::Result<T>,
+    ) -> Result<T, StoreError> {
         if let Some(error) = self.failed.get() {
             return Err(error.clone());
         }

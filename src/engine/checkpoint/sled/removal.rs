@@ -1,0 +1,136 @@
+//! Removes compacted records from sled, with bounded memory and without leaving sparse leaves.
+//!
+//! sled reads and writes a leaf as a whole, and keeps it in memory until it is reopened. Removing
+//! one record can therefore take the memory of all records in its leaf. A compaction after updates
+//! of a twentieth of the keys touches most leaves, so it has to be done in steps.
+//!
+//! sled merges a leaf only when it is empty. If most writes go to a few keys, each record that
+//! survives a compaction would keep a leaf of its own. Reopening sled takes time for each leaf and
+//! blocks all readers, so such records are moved together.
+
+use std::collections::HashSet;
+use std::io;
+
+use super::Entries;
+use super::layout::{ContentChecksum, EntryHash, record_key};
+use super::pool::{Db, SledPool};
+use crate::engine::mvcc::{Revision, StoreError};
+
+/// The most records that one step removes. Readers wait while its survivors are moved.
+const MAX_STEP_RECORDS: usize = 512;
+/// Survivors are moved if at least this many records were removed for each of them. Their leaves
+/// are then at most a third full, and the new ones are half full.
+const MIN_REMOVED_PER_SURVIVOR: usize = 2;
+/// If the survivors of a step are larger than this, their leaves are few for the size of the store.
+const MAX_SURVIVOR_BYTES: usize = 256 << 10;
+/// What sled counts for an entry beside its value: the key, and the lengths of both.
+const ENTRY_OVERHEAD_BYTES: usize = 33;
+
+/// Removes records, and estimates the memory that this has taken since sled was opened.
+#[derive(Debug, Default)]
+pub(super) struct RecordRemover {
+    modified_leaves: HashSet<u64>,
+    /// The size of those leaves before they were modified.
+    leaf_bytes: usize,
+    removed_bytes: usize,
+}
+
+impl RecordRemover {
+    /// The size of what is left in the modified leaves. Reopening sled releases it.
+    pub(super) fn retained_bytes(&self) -> usize {
+        self.leaf_bytes.saturating_sub(self.removed_bytes)
+    }
+
+    /// Removes the first of these ascending revisions, at least one.
+    pub(super) fn remove_first(
+        &mut self,
+        pool: &SledPool,
+        revisions: &[Revision],
+        max_retained_bytes: usize,
+        checksum: &mut ContentChecksum,
+    ) -> Result<RemovalStep, StoreError> {
+        let revisions = &revisions[..revisions.len().min(MAX_STEP_RECORDS)];
+        let (step, survivors) = pool.with_handle("remove records", |db| {
+            let step = self.remove_up_to_limit(db, revisions, max_retained_bytes, checksum)?;
+            Ok((step, read_sparse_survivors(db, &revisions[..step.count])?))
+        })?;
+        if !survivors.is_empty() {
+            // The records are absent for a moment, which no reader may see.
+            pool.with_exclusive_handle("move records", |db| {
+                self.count_leaves(|| move_together(db, survivors))
+            })?;
+        }
+        Ok(step)
+    }
+
+    fn remove_up_to_limit(
+        &mut self,
+        db: &Db,
+        revisions: &[Revision],
+        max_retained_bytes: usize,
+        checksum: &mut ContentChecksum,
+    ) -> io::Result<RemovalStep> {
+        for (count, at) in (1..).zip(revisions) {
+            let (retained, leaves) = (self.retained_bytes(), self.modified_leaves.len());
+            if let Some(value) = self.count_leaves(|| db.remove(record_key(*at)))? {
+                checksum.remove(EntryHash::of_record(*at));
+                self.removed_bytes += value.len() + ENTRY_OVERHEAD_BYTES;
+            }
+            // The limit applies only to finished leaves. A leaf of large values exceeds it alone,
+            // and would otherwise be written again for each of its records.
+            if self.modified_leaves.len() > leaves && retained >= max_retained_bytes {
+                return Ok(RemovalStep { count, has_reached_limit: true });
+            }
+        }
+        Ok(RemovalStep { count: revisions.len(), has_reached_limit: false })
+    }
+
+    fn count_leaves<T>(&mut self, modify: impl FnOnce() -> T) -> T {
+        let (result, leaves) = cache_advisor::record_used_leaves(modify);
+        for (id, bytes) in leaves {
+            if self.modified_leaves.insert(id) {
+                self.leaf_bytes += bytes;
+            }
+        }
+        result
+    }
+}
+
+/// What [`RecordRemover::remove_first`] has done.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct RemovalStep {
+    /// How many of the revisions are removed.
+    pub(super) count: usize,
+    /// Whether sled has to be reopened before the next step.
+    pub(super) has_reached_limit: bool,
+}
+
+/// The records between the removed ones, or none if there are too many to be worth moving.
+fn read_sparse_survivors(db: &Db, removed: &[Revision]) -> io::Result<Entries> {
+    let [first, .., last] = removed else { return Ok(Vec::new()) };
+    let (mut survivors, mut bytes, end) = (Vec::new(), 0, record_key(*last));
+    // With an end in the range, sled would read all leaves up to the last one.
+    for entry in db.range(record_key(*first)..) {
+        let (key, value) = entry?;
+        if key[..] > end[..] {
+            break;
+        }
+        bytes += value.len();
+        survivors.push((key, value));
+        if survivors.len() * MIN_REMOVED_PER_SURVIVOR > removed.len() || bytes > MAX_SURVIVOR_BYTES
+        {
+            return Ok(Vec::new());
+        }
+    }
+    Ok(survivors)
+}
+
+/// Each leaf that becomes empty is merged into the one before it, which then gets the records.
+fn move_together(db: &Db, records: Entries) -> io::Result<()> {
+    let mut batch = ::sled::Batch::default();
+    for (key, value) in records {
+        db.remove(&key)?;
+        batch.insert(key, value);
+    }
+    db.apply_batch(batch)
+}
