@@ -41,7 +41,7 @@ use self::layout::{CheckpointHeader, ContentChecksum, EntryHash, HEADER_KEY};
 use self::layout::{metadata_key, metadata_name, record_key, record_revision};
 use self::pool::{Db, SledPool};
 use self::record_cache::RecordCache;
-use self::removal::RecordRemover;
+use self::removal::{Maintenance, RecordRemover};
 use self::watchdog::{ResultSender, WatchedThread};
 use super::durable_files::{create_dir_all, disk_usage, failed_to, sync_dir};
 use super::{Batch, Checkpoint, ReleasePolicy};
@@ -251,8 +251,10 @@ impl SledCheckpoint {
             self.record_cache.remove(*at);
         }
         self.invalidate_disk_size();
-        if step.has_reached_limit {
-            self.reopen(&mut write_state)?;
+        match step.due {
+            Some(Maintenance::Flush) => self.flush_now(&mut write_state)?,
+            Some(Maintenance::Reopen) => self.reopen(&mut write_state)?,
+            None => {}
         }
         // Scans and flushes need the lock, and a batch can have many steps.
         MutexGuard::unlock_fair(write_state);
@@ -276,6 +278,7 @@ impl SledCheckpoint {
                 return Err(error);
             }
             write_state.is_flushed = true;
+            self.remover.lock().mark_flushed();
             self.invalidate_disk_size();
         }
         Ok(())

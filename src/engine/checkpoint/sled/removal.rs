@@ -4,6 +4,9 @@
 //! one record can therefore take the memory of all records in its leaf. A compaction after updates
 //! of a twentieth of the keys touches most leaves, so it has to be done in steps.
 //!
+//! A flush fills the free space in sled's files with leaves from their end, and holds all of those
+//! in memory. So sled is also flushed often while whole leaves are removed.
+//!
 //! sled merges a leaf only when it is empty. If most writes go to a few keys, each record that
 //! survives a compaction would keep a leaf of its own. Reopening sled takes time for each leaf and
 //! blocks all readers, so such records are moved together.
@@ -23,6 +26,8 @@ const MAX_STEP_RECORDS: usize = 512;
 const MIN_REMOVED_PER_SURVIVOR: usize = 2;
 /// If the survivors of a step are larger than this, their leaves are few for the size of the store.
 const MAX_SURVIVOR_BYTES: usize = 256 << 10;
+/// After this many removed bytes, sled is flushed.
+const MAX_UNFLUSHED_REMOVED_BYTES: usize = 16 << 20;
 /// What sled counts for an entry beside its value: the key, and the lengths of both.
 const ENTRY_OVERHEAD_BYTES: usize = 33;
 
@@ -33,12 +38,18 @@ pub(super) struct RecordRemover {
     /// The size of those leaves before they were modified.
     leaf_bytes: usize,
     removed_bytes: usize,
+    /// The value of `removed_bytes` at the last flush.
+    flushed_removed_bytes: usize,
 }
 
 impl RecordRemover {
     /// The size of what is left in the modified leaves. Reopening sled releases it.
     pub(super) fn retained_bytes(&self) -> usize {
         self.leaf_bytes.saturating_sub(self.removed_bytes)
+    }
+
+    pub(super) fn mark_flushed(&mut self) {
+        self.flushed_removed_bytes = self.removed_bytes;
     }
 
     /// Removes the first of these ascending revisions, at least one.
@@ -76,13 +87,19 @@ impl RecordRemover {
                 checksum.remove(EntryHash::of_record(*at));
                 self.removed_bytes += value.len() + ENTRY_OVERHEAD_BYTES;
             }
-            // The limit applies only to finished leaves. A leaf of large values exceeds it alone,
+            // The limits apply only to finished leaves. A leaf of large values exceeds them alone,
             // and would otherwise be written again for each of its records.
-            if self.modified_leaves.len() > leaves && retained >= max_retained_bytes {
-                return Ok(RemovalStep { count, has_reached_limit: true });
+            if self.modified_leaves.len() == leaves {
+                continue;
+            }
+            if retained >= max_retained_bytes {
+                return Ok(RemovalStep { count, due: Some(Maintenance::Reopen) });
+            }
+            if self.removed_bytes - self.flushed_removed_bytes >= MAX_UNFLUSHED_REMOVED_BYTES {
+                return Ok(RemovalStep { count, due: Some(Maintenance::Flush) });
             }
         }
-        Ok(RemovalStep { count: revisions.len(), has_reached_limit: false })
+        Ok(RemovalStep { count: revisions.len(), due: None })
     }
 
     fn count_leaves<T>(&mut self, modify: impl FnOnce() -> T) -> T {
@@ -101,8 +118,14 @@ impl RecordRemover {
 pub(super) struct RemovalStep {
     /// How many of the revisions are removed.
     pub(super) count: usize,
-    /// Whether sled has to be reopened before the next step.
-    pub(super) has_reached_limit: bool,
+    /// What the caller has to do with sled before the next step.
+    pub(super) due: Option<Maintenance>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Maintenance {
+    Flush,
+    Reopen,
 }
 
 /// The records between the removed ones, or none if there are too many to be worth moving.

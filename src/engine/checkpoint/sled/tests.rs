@@ -93,6 +93,21 @@ fn scattered_removals_keep_few_leaves_in_memory_and_a_crash_leaves_the_last_ones
 }
 
 #[test]
+fn no_flush_moves_many_leaves_after_the_older_half_is_removed() {
+    let dir = tempfile::tempdir().unwrap();
+    let sled = filled(dir.path(), 12_000, 16 << 10);
+    sled.write(&removal(1..=6000)).unwrap();
+    for _ in 0..8 {
+        sled.write(&removal(0..0)).unwrap();
+        sled.flush().unwrap();
+    }
+    let stats = sled.pool.with_handle("count", |db| Ok(db.stats().cache)).unwrap();
+    assert!(stats.compacted_heap_slots > 100, "sled has not filled the free space");
+    let most = stats.flush_max.objects_flushed;
+    assert!(most < 120, "one flush has freed or moved {most} of 400 leaves");
+}
+
+#[test]
 fn removing_whole_leaves_does_not_reopen_sled_even_if_each_exceeds_the_limit() {
     let dir = tempfile::tempdir().unwrap();
     let sled = filled(dir.path(), 120, 600 << 10);
