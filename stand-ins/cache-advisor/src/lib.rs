@@ -26,7 +26,8 @@ pub fn mark_thread_as_scanning() {
     IS_SCANNING.set(true);
 }
 
-/// Also returns the IDs and sizes of the leaves that `work` has used. sled reports them only here.
+/// Runs `work`, and returns its result with the IDs and sizes of the leaves that it has used.
+/// sled reports them only to this crate.
 pub fn record_used_leaves<T>(work: impl FnOnce() -> T) -> (T, Vec<(u64, usize)>) {
     USED_LEAVES.set(Some(Vec::new()));
     let result = work();

@@ -128,6 +128,22 @@ pub(super) fn ensure_log_exists(sled: &Path) -> Result<(), StoreError> {
     }
 }
 
+/// The payload of sled's snapshot; `None` if it is broken, or a log has later changes.
+pub(super) fn read_complete_snapshot(sled: &Path) -> Result<Option<Vec<u8>>, StoreError> {
+    let metadata = sled.join("metadata");
+    let MetadataFiles { logs, snapshot: Some(at) } = list_files(&metadata)? else {
+        return Ok(None);
+    };
+    for path in logs.into_iter().map(|log| log_path(&metadata, log)) {
+        if fs::metadata(&path).map_err(failed_to("measure", &path))?.len() > 0 {
+            return Ok(None);
+        }
+    }
+    let path = metadata.join(format!("snapshot_{at:016x}"));
+    let bytes = fs::read(&path).map_err(failed_to("read", &path))?;
+    Ok((frame_length(&bytes) == Some(bytes.len())).then(|| bytes[8..bytes.len() - 4].to_vec()))
+}
+
 fn parse_seal(bytes: &[u8]) -> Option<Seal> {
     let text = std::str::from_utf8(bytes).ok()?.strip_suffix('\n')?;
     let (text, checksum) = text.rsplit_once(' ')?;

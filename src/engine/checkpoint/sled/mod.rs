@@ -10,7 +10,8 @@
 //! - sled panics or loops for ever on some damaged files. Both become errors (`pool.rs`,
 //!   `watchdog.rs`). This is possible only if the program is not built with `panic = "abort"`.
 //! - sled keeps pages that were written in memory for as long as it is open. So it is closed and
-//!   opened again from time to time ([`Checkpoint::release_memory`]).
+//!   opened again from time to time ([`Checkpoint::release_memory`]). It then no longer truncates
+//!   its files, so `truncation.rs` does.
 //! - sled merges empty pages only after single removals, not after batches. So records and metadata
 //!   are removed one by one (`removal.rs`).
 //!
@@ -23,6 +24,7 @@ mod metadata_seal;
 mod pool;
 mod record_cache;
 mod removal;
+mod truncation;
 mod watchdog;
 
 use std::collections::BTreeMap;
@@ -47,8 +49,9 @@ use super::durable_files::{create_dir_all, disk_usage, failed_to, sync_dir};
 use super::{Batch, Checkpoint, ReleasePolicy};
 use crate::engine::mvcc::{Record, RecordRef, RecordSource, Revision, StoreError};
 
-/// Memory is released only if at least this many bytes were written since the last time. That
-/// frees a third more than those bytes, but blocks readers for about 20 ms.
+/// Memory is released only if at least this many bytes were written since the last time, or are in
+/// leaves that removals have modified. That frees a third more than those bytes, but blocks readers
+/// for about 20 ms.
 const MIN_BYTES_BETWEEN_RELEASES: usize = 16 << 20;
 /// In a large checkpoint, the minimum is higher: this many written bytes for each stored record.
 /// Releasing memory takes longer in a large checkpoint, because sled reads all its metadata. With
@@ -236,8 +239,8 @@ impl SledCheckpoint {
         Ok(())
     }
 
-    /// Removes the first of these ascending revisions, and returns how many.
-    fn remove_first(&self, revisions: &[Revision]) -> Result<usize, StoreError> {
+    /// Removes a non-empty prefix of these ascending revisions, and returns its length.
+    fn remove_prefix(&self, revisions: &[Revision]) -> Result<usize, StoreError> {
         let mut write_state = self.write_state.lock();
         let max_bytes =
             write_state.bytes_between_releases().saturating_sub(write_state.bytes_since_release);
@@ -245,7 +248,7 @@ impl SledCheckpoint {
         write_state.is_flushed = false;
         let header = &mut write_state.header;
         let checksum = &mut header.content_checksum;
-        let step = self.remover.lock().remove_first(&self.pool, revisions, max_bytes, checksum)?;
+        let step = self.remover.lock().remove_prefix(&self.pool, revisions, max_bytes, checksum)?;
         self.pool.with_handle("write to sled", |db| db.insert(HEADER_KEY, header.encode()))?;
         for at in &revisions[..step.count] {
             self.record_cache.remove(*at);
@@ -264,6 +267,10 @@ impl SledCheckpoint {
     fn reopen(&self, write_state: &mut WriteState) -> Result<(), StoreError> {
         self.flush_now(write_state)?;
         self.pool.reopen()?;
+        // No data depends on this, so a failure does not stop the member.
+        if let Err(error) = truncation::truncate_slabs(&sled_dir(&self.dir)) {
+            tracing::warn!(%error, "unused disk space of the checkpoint was not released");
+        }
         write_state.bytes_since_release = 0;
         *self.remover.lock() = RecordRemover::default();
         self.invalidate_disk_size();
@@ -327,7 +334,8 @@ impl RecordSource for SledCheckpoint {
         to_main_inclusive: i64,
         visit: &mut dyn FnMut(RecordRef<'_>) -> ControlFlow<()>,
     ) -> Result<(), StoreError> {
-        let state_before = *self.write_state.lock();
+        // Watches scan from a later revision, and must not wait for a flush that holds this lock.
+        let state_before = (from == Revision::default()).then(|| *self.write_state.lock());
         let pool = Arc::clone(&self.pool);
         let read = move |sender: &ResultSender<Entries>| read_records(&pool, from, sender);
         let chunks = WatchedThread::start(MAX_QUEUED_CHUNKS, read)?;
@@ -351,9 +359,7 @@ impl RecordSource for SledCheckpoint {
                 }
             }
         }
-        if from != Revision::default() {
-            return Ok(());
-        }
+        let Some(state_before) = state_before else { return Ok(()) };
         for (name, value) in self.all_metadata(b"")? {
             content_checksum.add(EntryHash::of_metadata(&name, &value));
         }
@@ -461,7 +467,7 @@ impl Checkpoint for SledCheckpoint {
         removes.sort_unstable();
         let mut remaining = &removes[..];
         while !remaining.is_empty() {
-            remaining = &remaining[self.remove_first(remaining)?..];
+            remaining = &remaining[self.remove_prefix(remaining)?..];
         }
         Ok(())
     }

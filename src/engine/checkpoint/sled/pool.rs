@@ -13,7 +13,7 @@ use std::thread;
 use std::time::Duration;
 
 use ::sled::Config;
-use parking_lot::{Mutex, RwLock};
+use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
 
 use super::metadata_seal;
 use crate::engine::checkpoint::durable_files::store_error;
@@ -40,6 +40,8 @@ const FLUSH_INTERVAL_MS: usize = 1 << 34;
 /// remain for a moment.
 const MAX_LOCK_ATTEMPTS: u32 = 500;
 const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(10);
+/// How often a thread that waits for all other operations checks whether one of them has failed.
+const FAILURE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// When sled is opened, it runs the program `sync` if there is one. The image has none, so a pod does
 /// not have to wait for the writes of all other pods on its machine.
@@ -110,7 +112,20 @@ impl SledPool {
         action: &str,
         operation: impl FnOnce(&Db) -> io::Result<T>,
     ) -> Result<T, StoreError> {
-        self.lend(&self.handles.write(), action, operation)
+        self.lend(&*self.lock_exclusively()?, action, operation)
+    }
+
+    /// A thread that hangs in sled keeps its read lock, so this gives up once the pool is disabled.
+    fn lock_exclusively(&self) -> Result<RwLockWriteGuard<'_, IdleHandles>, StoreError> {
+        loop {
+            let handles = self.handles.try_write_for(FAILURE_CHECK_INTERVAL);
+            if let Some(error) = self.failed.get() {
+                return Err(error.clone());
+            }
+            if let Some(handles) = handles {
+                return Ok(handles);
+            }
+        }
     }
 
     fn lend<T>(
@@ -145,10 +160,7 @@ impl SledPool {
         if *SLED_SYNCS_ALL_FILE_SYSTEMS {
             rustix::fs::sync();
         }
-        let mut handles = self.handles.write();
-        if let Some(error) = self.failed.get() {
-            return Err(error.clone());
-        }
+        let mut handles = self.lock_exclusively()?;
         match handles.close().and_then(|()| open(&self.config)) {
             Ok(db) => {
                 *handles = IdleHandles::new(db);

@@ -4,8 +4,8 @@
 //! one record can therefore take the memory of all records in its leaf. A compaction after updates
 //! of a twentieth of the keys touches most leaves, so it has to be done in steps.
 //!
-//! A flush fills the free space in sled's files with leaves from their end, and holds all of those
-//! in memory. So sled is also flushed often while whole leaves are removed.
+//! A flush moves leaves from the end of each file into free slots, and holds them all in memory.
+//! So sled is also flushed often while whole leaves are removed.
 //!
 //! sled merges a leaf only when it is empty. If most writes go to a few keys, each record that
 //! survives a compaction would keep a leaf of its own. Reopening sled takes time for each leaf and
@@ -24,7 +24,7 @@ const MAX_STEP_RECORDS: usize = 512;
 /// Survivors are moved if at least this many records were removed for each of them. Their leaves
 /// are then at most a third full, and the new ones are half full.
 const MIN_REMOVED_PER_SURVIVOR: usize = 2;
-/// If the survivors of a step are larger than this, their leaves are few for the size of the store.
+/// Survivors that are larger together are not moved, because they fill their leaves well enough.
 const MAX_SURVIVOR_BYTES: usize = 256 << 10;
 /// After this many removed bytes, sled is flushed.
 const MAX_UNFLUSHED_REMOVED_BYTES: usize = 16 << 20;
@@ -37,6 +37,7 @@ pub(super) struct RecordRemover {
     modified_leaves: HashSet<u64>,
     /// The size of those leaves before they were modified.
     leaf_bytes: usize,
+    largest_leaf_bytes: usize,
     removed_bytes: usize,
     /// The value of `removed_bytes` at the last flush.
     flushed_removed_bytes: usize,
@@ -52,8 +53,8 @@ impl RecordRemover {
         self.flushed_removed_bytes = self.removed_bytes;
     }
 
-    /// Removes the first of these ascending revisions, at least one.
-    pub(super) fn remove_first(
+    /// Removes a non-empty prefix of these ascending revisions.
+    pub(super) fn remove_prefix(
         &mut self,
         pool: &SledPool,
         revisions: &[Revision],
@@ -82,13 +83,16 @@ impl RecordRemover {
         checksum: &mut ContentChecksum,
     ) -> io::Result<RemovalStep> {
         for (count, at) in (1..).zip(revisions) {
-            let (retained, leaves) = (self.retained_bytes(), self.modified_leaves.len());
+            // The leaf into which the empty ones are merged is modified again after each reopening.
+            // So one leaf does not count, however large it is.
+            let retained = self.retained_bytes().saturating_sub(self.largest_leaf_bytes);
+            let leaves = self.modified_leaves.len();
             if let Some(value) = self.count_leaves(|| db.remove(record_key(*at)))? {
                 checksum.remove(EntryHash::of_record(*at));
                 self.removed_bytes += value.len() + ENTRY_OVERHEAD_BYTES;
             }
-            // The limits apply only to finished leaves. A leaf of large values exceeds them alone,
-            // and would otherwise be written again for each of its records.
+            // The limits are checked only when a removal reaches a new leaf. A leaf of large values
+            // exceeds them alone, and would otherwise be written again for each of its records.
             if self.modified_leaves.len() == leaves {
                 continue;
             }
@@ -107,13 +111,14 @@ impl RecordRemover {
         for (id, bytes) in leaves {
             if self.modified_leaves.insert(id) {
                 self.leaf_bytes += bytes;
+                self.largest_leaf_bytes = self.largest_leaf_bytes.max(bytes);
             }
         }
         result
     }
 }
 
-/// What [`RecordRemover::remove_first`] has done.
+/// What [`RecordRemover::remove_prefix`] has done.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RemovalStep {
     /// How many of the revisions are removed.
@@ -148,7 +153,8 @@ fn read_sparse_survivors(db: &Db, removed: &[Revision]) -> io::Result<Entries> {
     Ok(survivors)
 }
 
-/// Each leaf that becomes empty is merged into the one before it, which then gets the records.
+/// Removes the records and inserts them again. Each leaf that becomes empty is merged into the one
+/// before it, which then gets the records.
 fn move_together(db: &Db, records: Entries) -> io::Result<()> {
     let mut batch = ::sled::Batch::default();
     for (key, value) in records {

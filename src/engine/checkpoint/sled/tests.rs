@@ -110,10 +110,10 @@ fn no_flush_moves_many_leaves_after_the_older_half_is_removed() {
 #[test]
 fn removing_whole_leaves_does_not_reopen_sled_even_if_each_exceeds_the_limit() {
     let dir = tempfile::tempdir().unwrap();
-    let sled = filled(dir.path(), 120, 600 << 10);
-    sled.write(&removal(1..=120)).unwrap();
-    assert!(leaves_read(&sled) >= 3, "sled was reopened");
-    assert_eq!(revisions(&sled), [0; 0]);
+    let sled = filled(dir.path(), 150, 600 << 10);
+    sled.write(&removal(32..=150)).unwrap();
+    assert!(leaves_read(&sled) >= 4, "sled was reopened");
+    assert_eq!(revisions(&sled), (1..32).collect::<Vec<_>>());
 }
 
 #[test]
@@ -143,6 +143,54 @@ fn survivors_of_a_compaction_share_leaves_and_readers_never_miss_one() {
     for main in survivors {
         assert_eq!(sled.get(at(main)).unwrap().unwrap().kv.value, record(main, 64).kv.value);
     }
+}
+
+#[test]
+fn disk_space_is_released_although_sled_is_reopened_between_the_removals() {
+    const COUNT: i64 = 4000;
+    // Values that do not compress.
+    let mut noise = vec![0; 4096 * 4001];
+    getrandom::fill(&mut noise).unwrap();
+    let noise = Bytes::from(noise);
+    let random = |main: i64| {
+        let (mut record, begin) = (record(main, 0), usize::try_from(main).unwrap() * 4096);
+        record.kv.value = noise.slice(begin..begin + 4096);
+        record
+    };
+    let dir = tempfile::tempdir().unwrap();
+    let sled = filled(dir.path(), 0, 0);
+    sled.write(&Batch { puts: (1..=COUNT).map(random).collect(), ..Batch::default() }).unwrap();
+    sled.release_memory(ReleasePolicy::Always).unwrap();
+    let before = sled.disk_size();
+    // The leaves become smaller, so they move to another slab.
+    for first in (1..=COUNT).step_by(400) {
+        sled.write(&removal((first..first + 400).step_by(2))).unwrap();
+        sled.release_memory(ReleasePolicy::Always).unwrap();
+    }
+    assert!(sled.disk_size() < before * 3 / 4, "{} after {before}", sled.disk_size());
+
+    let path = sled.dir.clone();
+    drop(sled);
+    let sled = SledCheckpoint::open(&path).unwrap();
+    assert_eq!(revisions(&sled).len(), 2000);
+    for main in (2..=COUNT).step_by(2) {
+        assert_eq!(sled.get(at(main)).unwrap().unwrap().kv.value, random(main).kv.value);
+    }
+}
+
+#[test]
+fn an_exclusive_operation_fails_instead_of_waiting_for_a_reader_that_hangs() {
+    let dir = tempfile::tempdir().unwrap();
+    let sled = filled(dir.path(), 1, 1);
+    let error = StoreError::Damaged("an endless loop".to_owned());
+    let while_reading = sled.pool.with_handle("hang", |_| {
+        std::thread::scope(|scope| {
+            let writer = scope.spawn(|| sled.pool.with_exclusive_handle("write", |_| Ok(())));
+            sled.pool.disable(&error);
+            Ok(writer.join().unwrap())
+        })
+    });
+    assert_eq!(while_reading, Ok(Err(error)));
 }
 
 #[test]
