@@ -16,13 +16,14 @@ use crate::proto::mvccpb::KeyValue;
 /// Something from which ranges of keys can be read: the store, or a transaction with its own
 /// writes.
 pub(super) trait KeyReader {
-    /// Reads the keys of a range, with the parameters of [`Store::range`].
+    /// Reads the keys of a range, with the parameters of [`Store::range_with`].
     fn read_range(
         &self,
         range: &KeyRange,
         at: i64,
         limit: usize,
         count_only: bool,
+        collect: impl FnMut(&mut Vec<KeyValue>, KeyValue),
     ) -> Result<RangeResult, ReadError>;
 }
 
@@ -33,8 +34,9 @@ impl KeyReader for Store {
         at: i64,
         limit: usize,
         count_only: bool,
+        collect: impl FnMut(&mut Vec<KeyValue>, KeyValue),
     ) -> Result<RangeResult, ReadError> {
-        self.range(range, at, limit, count_only)
+        self.range_with(range, at, limit, count_only, collect)
     }
 }
 
@@ -45,8 +47,9 @@ impl KeyReader for Txn<'_> {
         at: i64,
         limit: usize,
         count_only: bool,
+        collect: impl FnMut(&mut Vec<KeyValue>, KeyValue),
     ) -> Result<RangeResult, ReadError> {
-        self.range(range, at, limit, count_only)
+        self.range_with(range, at, limit, count_only, collect)
     }
 }
 
@@ -64,9 +67,9 @@ pub(super) fn execute_range(
     // One key more than the limit is read, to find out whether there are more.
     let read_limit = if limit == 0 || needs_all_keys(it) { 0 } else { limit.saturating_add(1) };
     let keys = key_range(&it.key, &it.range_end);
+    let collect = |kvs: &mut Vec<KeyValue>, kv| collect_needed(kvs, kv, it, limit);
     let RangeResult { mut kvs, count, revision } =
-        reader.read_range(&keys, it.revision, read_limit, it.count_only)?;
-    kvs.retain(|kv| matches_filters(kv, it));
+        reader.read_range(&keys, it.revision, read_limit, it.count_only, collect)?;
     sort_keys(&mut kvs, it);
     let more = limit > 0 && kvs.len() > limit;
     if more {
@@ -78,6 +81,23 @@ pub(super) fn execute_range(
         }
     }
     Ok(RangeResponse { header: revision_header(revision), kvs, more, count })
+}
+
+/// Adds a pair to `kvs`, and drops what cannot be part of the response. So the memory that a request
+/// takes depends on its response, and not on the size of the range.
+fn collect_needed(kvs: &mut Vec<KeyValue>, mut kv: KeyValue, it: &RangeRequest, limit: usize) {
+    if !matches_filters(&kv, it) {
+        return;
+    }
+    if it.keys_only && it.sort_target() != SortTarget::Value {
+        kv.value = Bytes::new();
+    }
+    kvs.push(kv);
+    if limit > 0 && kvs.len() / 2 > limit {
+        sort_keys(kvs, it);
+        // The additional key shows that there are more.
+        kvs.truncate(limit + 1);
+    }
 }
 
 /// Whether all keys have to be read before the limit is applied, because they are first filtered or
@@ -99,7 +119,7 @@ fn matches_filters(kv: &KeyValue, it: &RangeRequest) -> bool {
         && at_most(kv.create_revision, it.max_create_revision)
 }
 
-/// Sorts the keys, which are in ascending order before. Keys with equal sort targets stay in
+/// Sorts the keys, which were read in ascending order. Keys with equal sort targets stay in
 /// ascending order, even if the request sorts descending.
 fn sort_keys(kvs: &mut [KeyValue], it: &RangeRequest) {
     let compare: fn(&KeyValue, &KeyValue) -> Ordering = match it.sort_target() {
@@ -113,5 +133,41 @@ fn sort_keys(kvs: &mut [KeyValue], it: &RangeRequest) {
         SortOrder::Descend => kvs.sort_by(|a, b| compare(b, a)),
         SortOrder::None | SortOrder::Ascend if it.sort_target() == SortTarget::Key => {}
         SortOrder::None | SortOrder::Ascend => kvs.sort_by(compare),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Collects 1,000 keys. Returns the most value bytes that were held, and the first three keys.
+    fn collect_thousand(request: &RangeRequest) -> (usize, Vec<Bytes>) {
+        let (mut kvs, mut most_bytes) = (Vec::new(), 0);
+        for n in 0..1000 {
+            let (key, value) = (format!("{n:03}").into(), Bytes::from("v"));
+            let kv = KeyValue { key, value, mod_revision: n % 100 + 1, ..KeyValue::default() };
+            collect_needed(&mut kvs, kv, request, usize::try_from(request.limit).unwrap());
+            most_bytes = most_bytes.max(kvs.iter().map(|it| it.value.len()).sum());
+        }
+        sort_keys(&mut kvs, request);
+        (most_bytes, kvs.into_iter().take(3).map(|it| it.key).collect())
+    }
+
+    #[test]
+    fn values_that_are_not_in_the_response_are_dropped_while_the_range_is_read() {
+        let keys = |keys: [&'static str; 3]| keys.map(Bytes::from).to_vec();
+        let keys_only = RangeRequest { keys_only: true, ..RangeRequest::default() };
+        assert_eq!(collect_thousand(&keys_only), (0, keys(["000", "001", "002"])));
+
+        let filtered = RangeRequest { min_mod_revision: 100, ..RangeRequest::default() };
+        assert_eq!(collect_thousand(&filtered), (10, keys(["099", "199", "299"])));
+
+        let newest = RangeRequest {
+            limit: 3,
+            sort_target: SortTarget::Mod.into(),
+            sort_order: SortOrder::Descend.into(),
+            ..RangeRequest::default()
+        };
+        assert_eq!(collect_thousand(&newest), (7, keys(["099", "199", "299"])));
     }
 }

@@ -184,14 +184,15 @@ fn all_comparisons_hold(
 }
 
 fn comparison_holds(store: &Store, it: &Compare) -> Result<bool, OperationError> {
-    let kvs = store.range(&key_range(&it.key, &it.range_end), 0, 0, false)?.kvs;
-    if kvs.is_empty() {
+    let mut holds_for_all = true;
+    let compare = |_: &mut Vec<KeyValue>, kv| holds_for_all &= comparison_holds_for(it, &kv);
+    if store.range_with(&key_range(&it.key, &it.range_end), 0, 0, false, compare)?.count == 0 {
         // A missing key is compared as if its revisions, version and lease were 0. No comparison of
         // its value holds.
         let is_value = it.target == CompareTarget::Value as i32;
         return Ok(!is_value && comparison_holds_for(it, &KeyValue::default()));
     }
-    Ok(kvs.iter().all(|kv| comparison_holds_for(it, kv)))
+    Ok(holds_for_all)
 }
 
 /// Compares a key with the operand of a comparison. If the operand is not of the kind that the

@@ -179,13 +179,30 @@ impl Store {
         limit: usize,
         count_only: bool,
     ) -> Result<RangeResult, ReadError> {
+        self.range_with(range, at, limit, count_only, Vec::push)
+    }
+
+    /// Like [`Store::range`], but `collect` adds each pair that is read to the result. It can drop
+    /// what is not needed at once, so that a large range does not have to fit into memory.
+    ///
+    /// # Errors
+    ///
+    /// [`ReadError`].
+    pub fn range_with(
+        &self,
+        range: &KeyRange,
+        at: i64,
+        limit: usize,
+        count_only: bool,
+        mut collect: impl FnMut(&mut Vec<KeyValue>, KeyValue),
+    ) -> Result<RangeResult, ReadError> {
         let at = self.resolve_revision(at)?;
         let limit = if limit == 0 { usize::MAX } else { limit };
         let (mut kvs, mut count) = (Vec::new(), 0);
-        for (_, changed_at) in self.index.keys_at(range, at) {
+        for (position, (_, changed_at)) in self.index.keys_at(range, at).enumerate() {
             count += 1;
-            if !count_only && kvs.len() < limit {
-                kvs.push(self.read_record(changed_at)?.kv);
+            if !count_only && position < limit {
+                collect(&mut kvs, self.read_record(changed_at)?.kv);
             }
         }
         Ok(RangeResult { kvs, count, revision: self.revision })

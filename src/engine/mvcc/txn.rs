@@ -55,17 +55,34 @@ impl<'a> Txn<'a> {
         limit: usize,
         count_only: bool,
     ) -> Result<RangeResult, ReadError> {
+        self.range_with(range, at, limit, count_only, Vec::push)
+    }
+
+    /// Like [`Txn::range`], with `collect` as in [`Store::range_with`].
+    ///
+    /// # Errors
+    ///
+    /// [`ReadError`].
+    pub fn range_with(
+        &self,
+        range: &KeyRange,
+        at: i64,
+        limit: usize,
+        count_only: bool,
+        mut collect: impl FnMut(&mut Vec<KeyValue>, KeyValue),
+    ) -> Result<RangeResult, ReadError> {
         let is_current = at <= 0 || at == self.revision();
         if !is_current || self.writes.is_empty() {
-            let found = self.store.range(range, at, limit, count_only)?;
+            let found = self.store.range_with(range, at, limit, count_only, collect)?;
             return Ok(RangeResult { revision: self.revision(), ..found });
         }
         let limit = if limit == 0 { usize::MAX } else { limit };
         let found = self.current_keys(range);
         let count = i64::try_from(found.len()).unwrap_or(i64::MAX);
-        let wanted = found.into_iter().take(if count_only { 0 } else { limit });
-        let kvs =
-            wanted.map(|(_, location)| self.read_value(location)).collect::<Result<_, _>>()?;
+        let mut kvs = Vec::new();
+        for (_, location) in found.into_iter().take(if count_only { 0 } else { limit }) {
+            collect(&mut kvs, self.read_value(location)?);
+        }
         Ok(RangeResult { kvs, count, revision: self.revision() })
     }
 
