@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use quorate::proto::etcdserverpb::kv_client::KvClient;
 use quorate::proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate::proto::etcdserverpb::{HashKvRequest, RangeRequest, RangeResponse};
@@ -146,10 +147,18 @@ async fn holds(channel: Channel, promised: &BTreeSet<usize>) -> Result<(), Strin
     ))
 }
 
-/// The highest number of a key that the cluster has.
+/// The highest number of a key that the cluster has. All addresses are asked, because the headless
+/// Service also lists former members whose machines are cut off.
 pub(crate) async fn last_number(endpoints: &Endpoints) -> Result<usize, String> {
-    let (_, channel) = endpoints.all().pop().ok_or("no address")?;
-    let held = local(channel, RangeRequest { keys_only: true, ..all_keys() }).await?;
+    let asked = endpoints.all().into_iter().map(|(_, channel)| last_number_at(channel));
+    let (numbers, errors): (Vec<_>, Vec<_>) =
+        join_all(asked).await.into_iter().partition(Result::is_ok);
+    numbers.into_iter().flatten().max().ok_or_else(|| format!("no member has a key: {errors:?}"))
+}
+
+async fn last_number_at(channel: Channel) -> Result<usize, String> {
+    let held = local(channel, RangeRequest { keys_only: true, ..all_keys() });
+    let held = timeout(CALL / 3, held).await.map_err(|it| it.to_string())??;
     let last = String::from_utf8_lossy(&held.kvs.last().ok_or("no key")?.key).into_owned();
     last.trim_start_matches(PREFIX).parse().map_err(|_| last)
 }
