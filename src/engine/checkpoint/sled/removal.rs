@@ -1,4 +1,4 @@
-//! Removes compacted records from sled, with bounded memory and without leaving sparse leaves.
+//! Removes compacted records from sled, with bounded memory, and merges leaves that become sparse.
 //!
 //! sled reads and writes a leaf as a whole, and keeps it in memory until it is reopened. Removing
 //! one record can therefore take the memory of all records in its leaf. A compaction after updates
@@ -9,7 +9,8 @@
 //!
 //! sled merges a leaf only when it is empty. If most writes go to a few keys, each record that
 //! survives a compaction would keep a leaf of its own. Reopening sled takes time for each leaf and
-//! blocks all readers, so such records are moved together.
+//! blocks all readers, so such records are moved together. Leaves that lose only a few records in
+//! each compaction are not merged.
 
 use std::collections::HashSet;
 use std::io;
