@@ -191,7 +191,7 @@ fn run(store: &mut Store, writes: &[Write], commit: bool) -> Vec<Change> {
             }
             Write::Delete(from, to) => {
                 let range = range(*from, *to);
-                let seen = txn.range(&range, 0, 0, false).unwrap();
+                let seen = txn.range_with(&range, 0, 0, false, Vec::push).unwrap();
                 let deleted = txn.delete(&range, true).unwrap();
                 assert_eq!(deleted.previous, seen.kvs);
             }

@@ -12,10 +12,11 @@ use crate::clock::{Clock, Moment};
 /// How long the work runs between two pauses, if it can be interrupted that often.
 const WORK_TIME: Duration = Duration::from_millis(5);
 /// A longer stretch of work was mostly a wait for the network or the disk, so the rest of it does
-/// not lengthen the pause.
-const MAX_COUNTED_WORK_TIME: Duration = Duration::from_millis(20);
-/// At this rate, a pause is as long as the work before it.
-const EQUAL_PAUSE_WRITES_PER_SECOND: f64 = 500.0;
+/// not lengthen the pause. The longest step that is not a wait is the upload of one part of a full.
+const MAX_COUNTED_WORK_TIME: Duration = Duration::from_millis(50);
+/// At this rate, a pause is as long as the work before it. The rate is low because a single client
+/// that waits for each write reaches only several hundred, and any delay slows it down.
+const EQUAL_PAUSE_WRITES_PER_SECOND: f64 = 100.0;
 
 /// Pauses the thread that does the work. `F` returns the cluster's revision.
 pub struct Pacer<F> {
@@ -99,8 +100,8 @@ mod tests {
                 .pause_after(worked, writes_per_second, Duration::from_secs(1))
                 .as_micros()
         };
-        let rates = [-1, 0, 125, 500, 1000, 20_000, i64::MAX];
+        let rates = [-1, 0, 25, 100, 200, 20_000, i64::MAX];
         assert_eq!(rates.map(|it| pause_micros(8, it)), [0, 0, 2000, 8000, 16_000, 72_000, 72_000]);
-        assert_eq!(pause_micros(60_000, 500), 20_000, "a slow upload is not slowed down as much");
+        assert_eq!(pause_micros(60_000, 100), 50_000, "a slow upload is not slowed down as much");
     }
 }

@@ -119,7 +119,7 @@ async fn measure_puts(it: &Scenario, store: &Value) {
     let mut kubectl = Command::new("kubectl");
     kubectl.args(["-n", &it.namespace, "exec", &leader, "--", "/quorate", "bench", "put"]);
     let clients = variable("QUORATE_E2E_CLIENTS").unwrap_or_else(|| "100".to_owned());
-    kubectl.args(["--clients", &clients, "--key-space=1000", "--duration=1800s"]);
+    kubectl.args(["--clients", &clients, "--key-space=1000", "--duration=3600s"]);
     let _kubectl = kubectl.stdout(Stdio::null()).kill_on_drop(true).spawn().expect("it runs");
     // This builds up the history that the cluster has from then on.
     sleep(seconds(15)).await;
@@ -130,7 +130,7 @@ async fn measure_puts(it: &Scenario, store: &Value) {
     let (job, begun) = (find_process(it, &pod, "backup").await, Instant::now());
     let (mut full, mut changes) = (Turns::default(), Turns::default());
     while it.status().await.backup.is_none_or(|it| it.last_full.is_none()) {
-        assert!(begun.elapsed() < seconds(1500), "the full has not ended");
+        assert!(begun.elapsed() < seconds(3000), "the full has not ended");
         // A member reads all its data before it sends any, and stopping the job would not stop
         // that. Only the file of a full gets this large.
         if job.has_open_file_of(16 << 20) {

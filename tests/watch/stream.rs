@@ -46,7 +46,7 @@ async fn a_watch_from_now_on_hears_each_change_of_its_key_and_nothing_else() {
 }
 
 #[tokio::test]
-async fn a_batched_stream_gets_all_events_in_at_most_fifty_responses_a_second() {
+async fn a_batched_stream_gets_all_events_in_at_most_ten_responses_a_second() {
     let served = Served::start().await;
     let stream = Watching::open_with_flag(served.channel().await, Some(BATCHED_WATCH_KEY), None);
     let mut stream = stream.await.unwrap();
@@ -63,7 +63,7 @@ async fn a_batched_stream_gets_all_events_in_at_most_fifty_responses_a_second() 
         responses += 1;
     }
     assert_eq!(revisions, (2..102).collect::<Vec<_>>());
-    assert!(responses <= begun.elapsed().as_millis() / 20 + 1, "{responses} responses");
+    assert!(responses <= begun.elapsed().as_millis() / 100 + 1, "{responses} responses");
     stream.progress().await;
     assert_eq!(revision(&stream.next().await), 101, "requests are still answered");
 }

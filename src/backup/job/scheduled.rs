@@ -22,9 +22,9 @@ use crate::engine::pacer::Pacer;
 /// The pause after a failure doubles up to these, because each attempt loads a member.
 const MAX_FULL_PAUSE: Duration = Duration::from_secs(300);
 const MAX_DRILL_PAUSE: Duration = Duration::from_secs(6 * 3600);
-/// Limits the work on a downloaded full to a twentieth of a core beside busy clients. The job may
+/// Limits the work on a downloaded full to a thirtieth of a core beside busy clients. The job may
 /// share its processors with a member, and it archives changes at the same time.
-const MAX_PAUSE_FACTOR: f64 = 19.0;
+const MAX_PAUSE_FACTOR: f64 = 29.0;
 /// The most problems and ranges of a drill that the head keeps, because its size is limited.
 const MAX_REPORT_ENTRIES: usize = 20;
 

@@ -33,9 +33,9 @@ const BLOBS_PER_GROUP: usize = 8;
 /// A stream ends if its client reads nothing for this time, because a compaction frees no disk
 /// space while a snapshot exists.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
-/// Limits a snapshot to a tenth of a core beside busy clients. Longer pauses would delay the freeing
-/// of disk space for too long.
-const MAX_PAUSE_FACTOR: f64 = 9.0;
+/// Limits a snapshot to a twentieth of a core beside busy clients. Longer pauses would delay the
+/// freeing of disk space for too long.
+const MAX_PAUSE_FACTOR: f64 = 19.0;
 /// The client receives nothing while the file is measured, and may give up. So after this time, the
 /// measuring continues at full speed.
 const MAX_PACED_SILENCE: Duration = Duration::from_secs(60);

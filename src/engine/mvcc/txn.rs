@@ -42,23 +42,8 @@ impl<'a> Txn<'a> {
         self.store.revision + i64::from(!self.writes.is_empty())
     }
 
-    /// Like [`Store::range`], but includes the writes of this transaction, unless `at` is an older
-    /// revision.
-    ///
-    /// # Errors
-    ///
-    /// [`ReadError`].
-    pub fn range(
-        &self,
-        range: &KeyRange,
-        at: i64,
-        limit: usize,
-        count_only: bool,
-    ) -> Result<RangeResult, ReadError> {
-        self.range_with(range, at, limit, count_only, Vec::push)
-    }
-
-    /// Like [`Txn::range`], with `collect` as in [`Store::range_with`].
+    /// Like [`Store::range_with`], but includes the writes of this transaction, unless `at` is an
+    /// older revision.
     ///
     /// # Errors
     ///

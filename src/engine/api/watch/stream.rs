@@ -25,7 +25,8 @@ use crate::proto::etcdserverpb::watch_request::RequestUnion;
 const MAX_STORE_READS_PER_POLL: u32 = 8;
 /// How long a batched stream collects events after it has sent some. A busy member applies entries
 /// a thousand times a second, and each response costs both ends system calls and thread switches.
-const BATCH_PAUSE: Duration = Duration::from_millis(20);
+/// A restore to a time can miss the writes of this period, so it must stay short.
+const BATCH_PAUSE: Duration = Duration::from_millis(100);
 
 /// The watch stream of one client.
 pub struct WatchStream<R> {
