@@ -20,7 +20,7 @@ use crate::support::up::QUORATE;
 use crate::support::wait::{eventually, now};
 use crate::support::wire;
 
-const TIMEOUT: Duration = Duration::from_mins(25);
+const TIMEOUT: Duration = Duration::from_mins(50);
 /// Is not measured at the start of a turn, because the job first fetches the changes that it has
 /// missed, and a snapshot first fills the buffers of a stopped job. The member's work for the watch
 /// goes on for longer, so the comparison leaves out most of it.
@@ -41,7 +41,7 @@ pub(crate) fn measure(engine: &Engine, settings: &Settings) -> Results {
     job.wait_for_log("stored a full", 1);
     let quiet_seconds = begun.elapsed().as_secs_f64();
 
-    let put = ["put", "--clients", "100", "--key-space", "1000", "--duration", "1800s"];
+    let put = ["put", "--clients", "100", "--key-space", "1000", "--duration", "3600s"];
     let load = RunningLoad::start(&url, &put);
     // This builds up the history that the cluster has from then on.
     std::thread::sleep(Duration::from_secs(15));

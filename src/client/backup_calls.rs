@@ -51,7 +51,7 @@ pub struct Watch {
 }
 
 impl Client {
-    /// Watches all keys from a revision on. Quorate's engine delays an event by up to 20 ms after
+    /// Watches all keys from a revision on. Quorate's engine delays an event by up to 100 ms after
     /// an earlier one, to send them in batches.
     ///
     /// # Errors

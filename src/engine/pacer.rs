@@ -17,14 +17,17 @@ const MAX_COUNTED_WORK_TIME: Duration = Duration::from_millis(50);
 /// At this rate, a pause is as long as the work before it. The rate is low because a single client
 /// that waits for each write reaches only several hundred, and any delay slows it down.
 const EQUAL_PAUSE_WRITES_PER_SECOND: f64 = 100.0;
+/// The writes are counted for at least this long, because the backup job learns of them in batches.
+const COUNTING_PERIOD: Duration = Duration::from_millis(250);
 
 /// Pauses the thread that does the work. `F` returns the cluster's revision.
 pub struct Pacer<F> {
     max_pause_factor: f64,
     read_revision: F,
-    /// The revision at the start of the last pause.
-    revision: i64,
-    paused_at: Moment,
+    /// The rate in the last complete period; 0 during the first one.
+    writes_per_second: f64,
+    /// The time and the revision at which the present period began.
+    period_start: (Moment, i64),
     resumed_at: Moment,
 }
 
@@ -39,8 +42,9 @@ impl<F: Fn() -> i64> Pacer<F> {
     /// A pacer for work that begins now. A pause is at most `max_pause_factor` times as long as the
     /// work before it.
     pub fn new(max_pause_factor: f64, read_revision: F) -> Pacer<F> {
-        let (revision, now) = (read_revision(), Clock.monotonic());
-        Pacer { max_pause_factor, read_revision, revision, paused_at: now, resumed_at: now }
+        let resumed_at = Clock.monotonic();
+        let period_start = (resumed_at, read_revision());
+        Pacer { max_pause_factor, read_revision, writes_per_second: 0.0, period_start, resumed_at }
     }
 
     /// Sleeps if a pause is due. The work calls this after each small step.
@@ -48,10 +52,9 @@ impl<F: Fn() -> i64> Pacer<F> {
         let now = Clock.monotonic();
         let worked = now.since(self.resumed_at);
         if worked >= WORK_TIME {
-            let revision = (self.read_revision)();
-            let writes = revision.saturating_sub(self.revision);
-            std::thread::sleep(self.pause_after(worked, writes, now.since(self.paused_at)));
-            (self.revision, self.paused_at, self.resumed_at) = (revision, now, Clock.monotonic());
+            self.update_rate(now);
+            std::thread::sleep(self.pause_after(worked));
+            self.resumed_at = Clock.monotonic();
         }
     }
 
@@ -60,11 +63,21 @@ impl<F: Fn() -> i64> Pacer<F> {
         PacedReader { pacer: self, input }
     }
 
-    /// The pause after work of this length, if the cluster has had `writes` within `period`.
-    fn pause_after(&self, worked: Duration, writes: i64, period: Duration) -> Duration {
-        let writes = f64::from(u32::try_from(writes.max(0)).unwrap_or(u32::MAX));
-        let rate = writes / period.max(WORK_TIME).as_secs_f64();
-        let factor = self.max_pause_factor.min(rate / EQUAL_PAUSE_WRITES_PER_SECOND);
+    fn update_rate(&mut self, now: Moment) {
+        let (begun_at, first_revision) = self.period_start;
+        let period = now.since(begun_at);
+        if period >= COUNTING_PERIOD {
+            let revision = (self.read_revision)();
+            let writes = revision.saturating_sub(first_revision).max(0);
+            let writes = f64::from(u32::try_from(writes).unwrap_or(u32::MAX));
+            self.writes_per_second = writes / period.as_secs_f64();
+            self.period_start = (now, revision);
+        }
+    }
+
+    fn pause_after(&self, worked: Duration) -> Duration {
+        let factor = self.writes_per_second / EQUAL_PAUSE_WRITES_PER_SECOND;
+        let factor = factor.min(self.max_pause_factor);
         worked.min(MAX_COUNTED_WORK_TIME).mul_f64(factor)
     }
 }
@@ -90,18 +103,35 @@ impl<F, R: Seek> Seek for PacedReader<'_, F, R> {
 
 #[cfg(test)]
 mod tests {
+    use std::cell::Cell;
+
     use super::*;
+
+    /// The pauses after work of this length, at each of these milliseconds and revisions.
+    fn pause_micros(worked_millis: u64, observations: &[(u64, i64)]) -> Vec<u128> {
+        let revision = Cell::new(0);
+        let mut pacer = Pacer::new(9.0, || revision.get());
+        let begun_at = pacer.resumed_at;
+        let pause_at = |&(millis, observed)| {
+            revision.set(observed);
+            pacer.update_rate(begun_at.plus(Duration::from_millis(millis)));
+            pacer.pause_after(Duration::from_millis(worked_millis)).as_micros()
+        };
+        observations.iter().map(pause_at).collect()
+    }
 
     #[test]
     fn a_pause_grows_with_the_rate_of_writes_up_to_a_limit() {
-        let pause_micros = |worked_millis, writes_per_second| {
-            let worked = Duration::from_millis(worked_millis);
-            Pacer::new(9.0, || 0)
-                .pause_after(worked, writes_per_second, Duration::from_secs(1))
-                .as_micros()
-        };
         let rates = [-1, 0, 25, 100, 200, 20_000, i64::MAX];
-        assert_eq!(rates.map(|it| pause_micros(8, it)), [0, 0, 2000, 8000, 16_000, 72_000, 72_000]);
-        assert_eq!(pause_micros(60_000, 100), 50_000, "a slow upload is not slowed down as much");
+        let pauses = rates.map(|it| pause_micros(8, &[(1000, it)])[0]);
+        assert_eq!(pauses, [0, 0, 2000, 8000, 16_000, 72_000, 72_000]);
+        let after_a_wait = pause_micros(60_000, &[(1000, 100)]);
+        assert_eq!(after_a_wait, [50_000], "a slow upload is not slowed down as much");
+    }
+
+    #[test]
+    fn the_pauses_continue_between_batches_of_writes_and_end_after_the_last() {
+        let observations = [(100, 10), (250, 25), (260, 25), (300, 35), (500, 50), (750, 50)];
+        assert_eq!(pause_micros(8, &observations), [0, 8000, 8000, 8000, 8000, 0]);
     }
 }

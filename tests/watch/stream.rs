@@ -69,6 +69,26 @@ async fn a_batched_stream_gets_all_events_in_at_most_ten_responses_a_second() {
 }
 
 #[tokio::test]
+async fn a_batched_stream_ends_its_pause_before_its_buffer_overflows() {
+    let limits = WatchLimits { buffer_bytes: 32 << 10 };
+    let served = Served::start_with(ApiOptions::default(), limits, Duration::from_secs(600)).await;
+    let stream = Watching::open_with_flag(served.channel().await, Some(BATCHED_WATCH_KEY), None);
+    let mut stream = stream.await.unwrap();
+    stream.created(watch("a")).await;
+    // The server runs on this thread, so a slow machine delays its timers as much as these.
+    for _ in 0..6 {
+        served.put("a", &"x".repeat(9 << 10));
+        tokio::time::sleep(Duration::from_millis(21)).await;
+    }
+    let mut received = 0;
+    while received < 6 {
+        let count = stream.next().await.events.len();
+        assert!(count <= 2, "{count} events have filled the buffer");
+        received += count;
+    }
+}
+
+#[tokio::test]
 async fn ids_are_the_clients_or_counted_and_never_given_twice() {
     let served = Served::start().await;
     let mut stream = served.watch().await;

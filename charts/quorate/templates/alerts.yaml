@@ -34,7 +34,7 @@ spec:
       for: 15m
       labels: {severity: warning}
       annotations:
-        summary: The backup job or the last drill of {{ "{{ $labels.cluster }}" }} has failed.
+        summary: The backups of {{ "{{ $labels.cluster }}" }} are not ready.
         description: The cluster's condition BackupReady says why, and what to do.
     - alert: QuorateCertificateExpires
       expr: (max by (cluster) (quorate_certificate_expiry_timestamp_seconds) > 0) - time() < 21 * 86400

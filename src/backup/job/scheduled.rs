@@ -25,6 +25,9 @@ const MAX_DRILL_PAUSE: Duration = Duration::from_secs(6 * 3600);
 /// Limits the work on a downloaded full to a thirtieth of a core beside busy clients. The job may
 /// share its processors with a member, and it archives changes at the same time.
 const MAX_PAUSE_FACTOR: f64 = 29.0;
+/// Applies instead after a gap or a failed drill, because no new write can be restored until the
+/// full is stored.
+const MAX_URGENT_PAUSE_FACTOR: f64 = 4.0;
 /// The most problems and ranges of a drill that the head keeps, because its size is limited.
 const MAX_REPORT_ENTRIES: usize = 20;
 
@@ -83,11 +86,18 @@ fn reason_for_full(session: &Session) -> Option<&'static str> {
     reasons.into_iter().find_map(|(applies, reason)| applies.then_some(reason))
 }
 
+/// Whether the timeline had usable backups, and needs a full to continue them.
+fn is_full_urgent(session: &Session) -> bool {
+    let head = session.head.lock();
+    let has_gap = session.job.archives_changes() && !session.is_position_restorable(&head);
+    head.last_full.is_some() && (has_gap || session.is_full_requested.load(Ordering::SeqCst))
+}
+
 fn take_full(session: &Session) -> Result<()> {
     let (archive, timeline) = (&session.job.archive, session.timeline);
     let settings = (session.head.lock().position.auth, archive.keys.fingerprint());
-    let mut pacer =
-        Pacer::new(MAX_PAUSE_FACTOR, || session.received_revision.load(Ordering::Relaxed));
+    let factor = if is_full_urgent(session) { MAX_URGENT_PAUSE_FACTOR } else { MAX_PAUSE_FACTOR };
+    let mut pacer = Pacer::new(factor, || session.received_revision.load(Ordering::Relaxed));
     let (full, file) = download_full(session, &mut pacer)?;
     *session.awaited_time.lock() = Some(full.time);
     let (full, file) = archive.encode(timeline, full, pacer.reader(file))?;

@@ -41,7 +41,7 @@ pub struct WatchCounts {
 
 /// Receives all changes and delivers them to the inboxes of the streams that watch their keys.
 pub struct WatchHub {
-    limits: WatchLimits,
+    pub(super) limits: WatchLimits,
     index: Mutex<WatcherIndex>,
     /// All events up to this revision have been added to the inboxes.
     delivered: AtomicI64,

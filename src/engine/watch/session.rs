@@ -343,6 +343,12 @@ impl WatchSession {
         self.inbox.queued_bytes()
     }
 
+    /// Whether those events take more than a quarter of the buffer. If it overflows, the watches
+    /// have to read from history, and a compaction can end them.
+    pub fn is_buffer_filling(&self) -> bool {
+        self.queued_bytes() > self.hub.limits.buffer_bytes / 4
+    }
+
     /// Moves what the hub has delivered from the inbox to `batches` and `lagging`. Returns false if
     /// there was nothing, and no progress can be reported either.
     fn take_delivered(&mut self) -> bool {

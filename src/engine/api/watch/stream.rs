@@ -23,10 +23,12 @@ use crate::proto::etcdserverpb::watch_request::RequestUnion;
 
 /// How often the stream may read the store before other tasks on its thread may run.
 const MAX_STORE_READS_PER_POLL: u32 = 8;
-/// How long a batched stream collects events after it has sent some. A busy member applies entries
-/// a thousand times a second, and each response costs both ends system calls and thread switches.
-/// A restore to a time can miss the writes of this period, so it must stay short.
-const BATCH_PAUSE: Duration = Duration::from_millis(100);
+/// A batched stream collects events for up to this many steps after it has sent some. A busy member
+/// applies entries a thousand times a second, and each response costs both ends system calls and
+/// thread switches. A restore to a time can miss the writes of one pause, so it must stay short.
+const BATCH_PAUSE_STEPS: u32 = 5;
+/// After each step, the pause ends if the events would soon overflow the stream's buffer.
+const BATCH_PAUSE_STEP: Duration = Duration::from_millis(20);
 
 /// The watch stream of one client.
 pub struct WatchStream<R> {
@@ -53,7 +55,21 @@ enum Batching {
     Idle,
     /// A pause begins as soon as there is nothing more to send.
     Sending,
-    Paused(Pin<Box<Sleep>>),
+    Paused {
+        step: Pin<Box<Sleep>>,
+        steps_left: u32,
+    },
+}
+
+impl Batching {
+    fn pause(steps: u32) -> Batching {
+        match steps.checked_sub(1) {
+            Some(steps_left) => {
+                Batching::Paused { step: Box::pin(sleep(BATCH_PAUSE_STEP)), steps_left }
+            }
+            None => Batching::Idle,
+        }
+    }
 }
 
 impl<R: Replica> WatchStream<R> {
@@ -124,9 +140,10 @@ impl<R: Replica> WatchStream<R> {
         }
         let mut store_reads = 0;
         loop {
-            if let Batching::Paused(pause) = &mut self.batching {
-                ready!(pause.as_mut().poll(cx));
-                self.batching = Batching::Idle;
+            while let Batching::Paused { step, steps_left } = &mut self.batching {
+                ready!(step.as_mut().poll(cx));
+                let steps = if self.session.is_buffer_filling() { 0 } else { *steps_left };
+                self.batching = Batching::pause(steps);
             }
             // A response is sent after each request, so that no response has to wait until all
             // requests are handled.
@@ -168,7 +185,7 @@ impl<R: Replica> WatchStream<R> {
                 }
                 NextResponse::Pending if has_request => {}
                 NextResponse::Pending if matches!(self.batching, Batching::Sending) => {
-                    self.batching = Batching::Paused(Box::pin(sleep(BATCH_PAUSE)));
+                    self.batching = Batching::pause(BATCH_PAUSE_STEPS);
                 }
                 NextResponse::Pending => {
                     if self.session.poll_ready(cx).is_pending() && !self.permissions.poll_change(cx)
