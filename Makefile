@@ -27,6 +27,8 @@ OTHERS    := $(strip $(foreach t,$(sort $(notdir $(basename $(every)))),$(if $(f
 test scenarios hosts clients smoke e2e-testbed torture upgrade: export CARGO_PROFILE_DEV_OPT_LEVEL := 1
 # At level 1, rustc reuses generic code from unoptimised dependencies, which halves the simulation's speed.
 walk simulate: export CARGO_PROFILE_DEV_OPT_LEVEL := 2
+# Line numbers for backtraces cost time in compiling and in each link. A panic names its line without them.
+test scenarios hosts clients smoke e2e-testbed torture upgrade walk simulate: export CARGO_PROFILE_DEV_DEBUG ?= false
 # The node on a simulated platform (src/engine/platform/), and the planner's walk, built as one.
 simulated   = cargo test --locked --no-default-features --features simulation
 # What is shipped and measured has no flags but the default ones.
