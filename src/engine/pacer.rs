@@ -20,31 +20,38 @@ const EQUAL_PAUSE_WRITES_PER_SECOND: f64 = 100.0;
 /// The writes are counted for at least this long, because the backup job learns of them in batches.
 const COUNTING_PERIOD: Duration = Duration::from_millis(250);
 
-/// Pauses the thread that does the work. `F` returns the cluster's revision.
+/// What a pacer reads once in each period.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct PacerInput {
+    /// The cluster's revision.
+    pub revision: i64,
+    /// A pause is at most this many times as long as the work before it.
+    pub max_pause_factor: f64,
+}
+
+/// Pauses the thread that does the work.
 pub struct Pacer<F> {
-    max_pause_factor: f64,
-    read_revision: F,
-    /// The rate in the last complete period; 0 during the first one.
-    writes_per_second: f64,
+    read_input: F,
+    /// Follows from the last complete period, and is 0 during the first one.
+    pause_factor: f64,
     /// The time and the revision at which the present period began.
     period_start: (Moment, i64),
     resumed_at: Moment,
 }
 
-impl Pacer<fn() -> i64> {
+impl Pacer<fn() -> PacerInput> {
     /// A pacer that never pauses, for work beside which no client writes.
     pub fn without_pauses() -> Self {
-        Pacer::new(0.0, || 0)
+        Pacer::new(PacerInput::default)
     }
 }
 
-impl<F: Fn() -> i64> Pacer<F> {
-    /// A pacer for work that begins now. A pause is at most `max_pause_factor` times as long as the
-    /// work before it.
-    pub fn new(max_pause_factor: f64, read_revision: F) -> Pacer<F> {
+impl<F: Fn() -> PacerInput> Pacer<F> {
+    /// A pacer for work that begins now.
+    pub fn new(read_input: F) -> Pacer<F> {
         let resumed_at = Clock.monotonic();
-        let period_start = (resumed_at, read_revision());
-        Pacer { max_pause_factor, read_revision, writes_per_second: 0.0, period_start, resumed_at }
+        let period_start = (resumed_at, read_input().revision);
+        Pacer { read_input, pause_factor: 0.0, period_start, resumed_at }
     }
 
     /// Sleeps if a pause is due. The work calls this after each small step.
@@ -52,7 +59,7 @@ impl<F: Fn() -> i64> Pacer<F> {
         let now = Clock.monotonic();
         let worked = now.since(self.resumed_at);
         if worked >= WORK_TIME {
-            self.update_rate(now);
+            self.update_factor(now);
             std::thread::sleep(self.pause_after(worked));
             self.resumed_at = Clock.monotonic();
         }
@@ -63,22 +70,21 @@ impl<F: Fn() -> i64> Pacer<F> {
         PacedReader { pacer: self, input }
     }
 
-    fn update_rate(&mut self, now: Moment) {
+    fn update_factor(&mut self, now: Moment) {
         let (begun_at, first_revision) = self.period_start;
         let period = now.since(begun_at);
         if period >= COUNTING_PERIOD {
-            let revision = (self.read_revision)();
+            let PacerInput { revision, max_pause_factor } = (self.read_input)();
             let writes = revision.saturating_sub(first_revision).max(0);
             let writes = f64::from(u32::try_from(writes).unwrap_or(u32::MAX));
-            self.writes_per_second = writes / period.as_secs_f64();
+            let rate = writes / period.as_secs_f64();
+            self.pause_factor = max_pause_factor.min(rate / EQUAL_PAUSE_WRITES_PER_SECOND);
             self.period_start = (now, revision);
         }
     }
 
     fn pause_after(&self, worked: Duration) -> Duration {
-        let factor = self.writes_per_second / EQUAL_PAUSE_WRITES_PER_SECOND;
-        let factor = factor.min(self.max_pause_factor);
-        worked.min(MAX_COUNTED_WORK_TIME).mul_f64(factor)
+        worked.min(MAX_COUNTED_WORK_TIME).mul_f64(self.pause_factor)
     }
 }
 
@@ -88,7 +94,7 @@ pub struct PacedReader<'a, F, R> {
     input: R,
 }
 
-impl<F: Fn() -> i64, R: Read> Read for PacedReader<'_, F, R> {
+impl<F: Fn() -> PacerInput, R: Read> Read for PacedReader<'_, F, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         self.pacer.pause_if_due();
         self.input.read(buffer)
@@ -110,11 +116,12 @@ mod tests {
     /// The pauses after work of this length, at each of these milliseconds and revisions.
     fn pause_micros(worked_millis: u64, observations: &[(u64, i64)]) -> Vec<u128> {
         let revision = Cell::new(0);
-        let mut pacer = Pacer::new(9.0, || revision.get());
+        let mut pacer =
+            Pacer::new(|| PacerInput { revision: revision.get(), max_pause_factor: 9.0 });
         let begun_at = pacer.resumed_at;
         let pause_at = |&(millis, observed)| {
             revision.set(observed);
-            pacer.update_rate(begun_at.plus(Duration::from_millis(millis)));
+            pacer.update_factor(begun_at.plus(Duration::from_millis(millis)));
             pacer.pause_after(Duration::from_millis(worked_millis)).as_micros()
         };
         observations.iter().map(pause_at).collect()

@@ -18,7 +18,7 @@ use super::replica_access::Api;
 use crate::clock::Clock;
 use crate::engine::api_error::ApiError;
 use crate::engine::apply::{Caller, State};
-use crate::engine::pacer::Pacer;
+use crate::engine::pacer::{Pacer, PacerInput};
 use crate::engine::replica::Replica;
 use crate::engine::snapshot_file::Snapshot;
 use crate::proto::etcdserverpb::{ResponseHeader, SnapshotResponse};
@@ -113,7 +113,10 @@ async fn forward_blobs<R: Replica>(
 /// Returns the length of the database.
 fn write_blobs<R: Replica>(api: &Api<R>, snapshot: Snapshot, sender: &Sender) -> io::Result<u64> {
     let header = api.header(snapshot.revision());
-    let mut pacer = Pacer::new(MAX_PAUSE_FACTOR, || api.replica().read(State::revision));
+    let mut pacer = Pacer::new(|| PacerInput {
+        revision: api.replica().read(State::revision),
+        max_pause_factor: MAX_PAUSE_FACTOR,
+    });
     let mut on_record = |may_pause| {
         if may_pause {
             pacer.pause_if_due();
