@@ -1,6 +1,6 @@
 # The Quorate operator in one file: kubectl apply -f deploy/operator.yaml
 # Generated from charts/quorate by scripts/generate-deploy.sh; do not edit.
-# inputs: sha256 8a8ba07e9bb2cb91be3f11d4933eaabf628095d7716a3ea34656b15a8738a359
+# inputs: sha256 34beadfa53ea84efbb940b8d71db1bb34ec78ea6243bfccd550a347dfe0d9e2c
 # content: sha256 50173cea6cc85b115754f4bce59efa817fb16eb2aa352cd12ed306725d7ba556
 apiVersion: v1
 kind: Namespace
