@@ -16,7 +16,7 @@ const WORK_TIME: Duration = Duration::from_millis(5);
 const MAX_COUNTED_WORK_TIME: Duration = Duration::from_millis(50);
 /// At this rate, a pause is as long as the work before it. The rate is low because a single client
 /// that waits for each write reaches only several hundred, and any delay slows it down.
-const EQUAL_PAUSE_WRITES_PER_SECOND: f64 = 100.0;
+const EQUAL_PAUSE_WRITES_PER_SECOND: f64 = 30.0;
 /// The writes are counted for at least this long, because the backup job learns of them in batches.
 const COUNTING_PERIOD: Duration = Duration::from_millis(250);
 
@@ -129,16 +129,16 @@ mod tests {
 
     #[test]
     fn a_pause_grows_with_the_rate_of_writes_up_to_a_limit() {
-        let rates = [-1, 0, 25, 100, 200, 20_000, i64::MAX];
+        let rates = [-1, 0, 15, 30, 60, 20_000, i64::MAX];
         let pauses = rates.map(|it| pause_micros(8, &[(1000, it)])[0]);
-        assert_eq!(pauses, [0, 0, 2000, 8000, 16_000, 72_000, 72_000]);
-        let after_a_wait = pause_micros(60_000, &[(1000, 100)]);
+        assert_eq!(pauses, [0, 0, 4000, 8000, 16_000, 72_000, 72_000]);
+        let after_a_wait = pause_micros(60_000, &[(1000, 30)]);
         assert_eq!(after_a_wait, [50_000], "a slow upload is not slowed down as much");
     }
 
     #[test]
     fn the_pauses_continue_between_batches_of_writes_and_end_after_the_last() {
-        let observations = [(100, 10), (250, 25), (260, 25), (300, 35), (500, 50), (750, 50)];
-        assert_eq!(pause_micros(8, &observations), [0, 8000, 8000, 8000, 8000, 0]);
+        let observations = [(100, 6), (250, 15), (260, 15), (300, 21), (500, 30), (750, 30)];
+        assert_eq!(pause_micros(8, &observations), [0, 16_000, 16_000, 16_000, 16_000, 0]);
     }
 }

@@ -77,10 +77,7 @@ fn reason_for_full(session: &Session) -> Option<&'static str> {
     let Some(last) = head.last_full else { return Some("the timeline has none") };
     let (auth, recipients) = head.last_full_settings;
     let reasons = [
-        (
-            job.archives_changes() && !session.is_position_restorable(&head),
-            "the changes have a gap",
-        ),
+        (session.has_gap(&head), "the changes have a gap"),
         (auth != head.position.auth, "users or roles have changed"),
         (recipients != job.archive.keys.fingerprint(), "the encryption keys have changed"),
         (session.is_full_requested.load(Ordering::SeqCst), "the last backup is not usable"),
@@ -92,8 +89,8 @@ fn reason_for_full(session: &Session) -> Option<&'static str> {
 /// Whether the timeline had usable backups, and needs a full to continue them.
 fn are_backups_interrupted(session: &Session) -> bool {
     let head = session.head.lock();
-    let has_gap = session.job.archives_changes() && !session.is_position_restorable(&head);
-    head.last_full.is_some() && (has_gap || session.is_full_requested.load(Ordering::SeqCst))
+    head.last_full.is_some()
+        && (session.has_gap(&head) || session.is_full_requested.load(Ordering::SeqCst))
 }
 
 fn take_full(session: &Session) -> Result<()> {
@@ -147,8 +144,8 @@ fn is_drill_due(session: &Session) -> bool {
     let (Some(schedule), Some(full)) = (&job.options.drill_schedule, head.last_full) else {
         return false;
     };
-    let is_full_pending = head.last_full_settings.1 != job.archive.keys.fingerprint()
-        || (job.archives_changes() && !session.is_position_restorable(&head));
+    let is_full_pending =
+        head.last_full_settings.1 != job.archive.keys.fingerprint() || session.has_gap(&head);
     !is_full_pending
         && head.last_drill.as_ref().is_none_or(|last| {
             let has_passed = last.failure().is_none() && last.proven_restore().is_some();

@@ -98,8 +98,13 @@ impl Session {
     }
 
     /// Whether the last full and the segments after it reach the position in the head.
-    pub(super) fn is_position_restorable(&self, head: &Head) -> bool {
+    fn is_position_restorable(&self, head: &Head) -> bool {
         head.last_full.is_some_and(|it| it.revision >= *self.unbroken_from.lock())
+    }
+
+    /// Whether changes are archived that cannot be restored until the next full is stored.
+    pub(super) fn has_gap(&self, head: &Head) -> bool {
+        self.job.archives_changes() && !self.is_position_restorable(head)
     }
 
     /// Copies the head to the state page.
