@@ -14,6 +14,7 @@
 //! block. Their thread has to have entered a multi-threaded tokio runtime. Large data passes
 //! through files in a [`Scratch`] directory, which bounds the memory.
 
+mod alternatives;
 mod archive;
 mod drill;
 mod error;

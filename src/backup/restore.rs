@@ -5,6 +5,7 @@ use std::fs::File;
 use std::io::{Read, Seek, Write};
 use std::str::FromStr;
 
+use super::alternatives::refuse_point;
 use super::archive::{Change, Object};
 use super::time::{format_time, parse_time};
 use super::{Archive, BackupError, Catalog, Result};
@@ -119,7 +120,7 @@ impl Reader<'_> {
                 }
             }
         }
-        Err(self.unavailable(&time.map_or_else(|| format!("revision {revision}"), format_time)))
+        Err(refuse_point(self.archive, &self.catalog, point))
     }
 
     fn read_full(&self, full: &Object) -> Result<File> {
@@ -127,26 +128,11 @@ impl Reader<'_> {
         self.archive.read_full(self.catalog.timeline, full)
     }
 
-    fn unavailable(&self, what: &str) -> BackupError {
-        let cause = self.catalog.problems().first().map(|it| format!(": {it}")).unwrap_or_default();
-        let advice = match self.catalog.ranges().last() {
-            None => "no backup of this timeline is usable".to_owned(),
-            Some(range) => format!(
-                "give --at with a revision from {} to {} or a time from {} on, or see `quorate \
-                 backup list`",
-                range.first_revision,
-                range.last_revision,
-                format_time(range.from),
-            ),
-        };
-        BackupError::Invalid(format!("{what} cannot be restored{cause}; {advice}"))
-    }
-
     fn revision_at(&self, time: Timestamp, warnings: &mut Vec<String>) -> Result<i64> {
         let earlier = self.catalog.objects().filter(|it| it.time <= time);
         let last = earlier.map(|it| (it.revision, it.time)).max();
-        let (mut revision, mut known_until) =
-            last.ok_or_else(|| self.unavailable(&format_time(time)))?;
+        let refusal = || refuse_point(self.archive, &self.catalog, Point::Time(time));
+        let (mut revision, mut known_until) = last.ok_or_else(refusal)?;
         let mut next_received_at = None;
         if let Some(next) = self.catalog.segments_after(revision).next() {
             self.read_changes(&[*next], revision, |record, change| {
@@ -162,7 +148,7 @@ impl Reader<'_> {
                 Ok(())
             })?;
         } else if self.catalog.damaged.iter().any(|it| it.0.has_changes_of(revision + 1)) {
-            return Err(self.unavailable(&format_time(time)));
+            return Err(refusal());
         } else if let Some(range) =
             self.catalog.ranges().iter().find(|it| it.last_revision == revision)
         {

@@ -9,6 +9,7 @@ use anyhow::bail;
 use super::given_options::GivenOptions;
 use crate::backup::{
     Archive, Catalog, Endpoints, Keys, Location, Point, Scratch, Source, Store, StoreOptions,
+    Timeline,
 };
 use crate::cli::BadInput;
 use crate::cli::cluster_args::HomeArg;
@@ -240,6 +241,12 @@ impl TimelineArgs {
     /// The timeline of a point. The newest one is no default, because after a disaster it is often
     /// that of an empty cluster.
     pub(super) fn catalog_at(self, archive: &Archive, point: Point) -> anyhow::Result<Catalog> {
+        // A recovery may name a timeline that is still empty. Its refusal leads to the former ones.
+        if let (Some(cluster), Some(number)) = (self.cluster_id, self.timeline)
+            && archive.timelines(Some(cluster))?.contains(&Timeline { cluster, number })
+        {
+            return Ok(archive.catalog(Timeline { cluster, number })?);
+        }
         let mut catalogs = self.of_one_cluster(archive)?;
         if let Point::Time(time) = point {
             let has_begun = |it: &Catalog| it.first_time().is_some_and(|it| it <= time);

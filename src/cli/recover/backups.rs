@@ -28,7 +28,7 @@ pub(super) struct BackupReach {
     restorable_until: Option<String>,
     /// Why the store could not be read.
     problem: Option<String>,
-    /// The timeline that was written last.
+    /// The last timeline from which anything can be restored.
     #[serde(skip)]
     pub(super) timeline: Option<u32>,
 }
@@ -91,7 +91,7 @@ impl BackupReach {
     }
 }
 
-/// The last timeline of the cluster; `None` if the store has none.
+/// The timeline of the cluster that a recovery would use; `None` if the store has none.
 async fn list(home: &ClusterHome, cluster: ClusterId) -> Result<Option<Listing>, String> {
     let mut command = tokio::process::Command::new(OWN_PROGRAM);
     command.args(["backup", "list", "--output=json", &format!("--cluster-id={cluster}")]);
@@ -100,16 +100,34 @@ async fn list(home: &ClusterHome, cluster: ClusterId) -> Result<Option<Listing>,
     let output = tokio::time::timeout(TIMEOUT, command.output()).await;
     let output = output.map_err(|_| format!("the store has not answered in {TIMEOUT:?}"))?;
     let output = output.map_err(|it| it.to_string())?;
-    let mut listings: Vec<Listing> = serde_json::from_slice(&output.stdout).map_err(|_| {
+    let listings: Vec<Listing> = serde_json::from_slice(&output.stdout).map_err(|_| {
         let error = error_in_output(&String::from_utf8_lossy(&output.stderr), false);
         error.unwrap_or_else(|| format!("`quorate backup list` has ended ({})", output.status))
     })?;
-    Ok(listings.pop())
+    Ok(last_restorable(listings))
+}
+
+/// A new timeline has nothing to restore until its first full is stored.
+fn last_restorable(listings: Vec<Listing>) -> Option<Listing> {
+    listings.into_iter().rfind(|it| !it.restorable.is_empty())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cluster::Timestamp;
+
+    #[test]
+    fn a_timeline_without_a_full_does_not_hide_the_one_before() {
+        let (from, until) = (Timestamp(1), Timestamp(2));
+        let range = RestorableRange { first_revision: 1, last_revision: 9, from, until };
+        let listings = [(1, vec![range]), (2, vec![range]), (3, Vec::new())];
+        let listings = listings.map(|(number, restorable)| {
+            let timeline = Timeline { cluster: ClusterId(7), number };
+            Listing { timeline, restorable, log_index: None }
+        });
+        assert_eq!(last_restorable(listings.into()).unwrap().timeline.number, 2);
+    }
 
     #[test]
     fn backups_that_are_newer_or_unknown_are_an_objection() {
