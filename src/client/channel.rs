@@ -13,6 +13,12 @@ use super::connector::TlsConnector;
 use super::{ClientError, Credentials, Token, TokenChannel};
 use crate::tls::Tls;
 
+/// How long a connection with an open call may be silent before it is pinged. By default, etcd
+/// disconnects a client that pings more often than every 5 s.
+const PING_INTERVAL: Duration = Duration::from_secs(10);
+/// The connection is closed if a ping gets no answer in this time.
+const PING_TIMEOUT: Duration = Duration::from_secs(20);
+
 /// How long a read waits for one endpoint before the next endpoint is asked as well. It is longer
 /// than a healthy cluster takes to answer a linearizable read, and too short for a person to
 /// notice.
@@ -215,7 +221,12 @@ impl Client {
         // Connecting gets half of the time, so that a host that is gone is reported as unreachable
         // (nothing was sent) and not as a timeout (the request may have been carried out).
         let timeout = self.timeout / 2;
-        let endpoint = Endpoint::from_shared(endpoint.to_owned())?;
+        let mut endpoint = Endpoint::from_shared(endpoint.to_owned())?;
+        // Without pings, a long call to a host that has vanished would wait for its whole timeout.
+        if self.timeout > PING_INTERVAL + PING_TIMEOUT {
+            endpoint =
+                endpoint.http2_keep_alive_interval(PING_INTERVAL).keep_alive_timeout(PING_TIMEOUT);
+        }
         match endpoint.uri().scheme_str() {
             Some("http") => Ok(endpoint.connect_timeout(timeout).connect_lazy()),
             Some("https") => {

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use quorate::proto::etcdserverpb::RangeRequest;
 use quorate::proto::etcdserverpb::kv_client::KvClient;
+use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 use tonic::transport::{Channel, Endpoint};
 
@@ -113,6 +114,10 @@ impl Member {
 
     pub fn log(&self) -> String {
         fs::read_to_string(self.dir.path().join("stderr")).unwrap()
+    }
+
+    pub fn signal(&self, signal: Signal) {
+        kill_process(Pid::from_child(self.process.as_ref().expect("it runs")), signal).unwrap();
     }
 
     pub fn kill(&mut self) {

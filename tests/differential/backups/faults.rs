@@ -2,8 +2,10 @@
 
 use std::fs;
 use std::os::unix::fs::symlink;
+use std::time::Duration;
 
 use quorate::backup::{JobState, format_time};
+use quorate::client::{Client, ClientError};
 use quorate::clock::Clock;
 use quorate::proto::etcdserverpb::request_op::Request;
 use quorate::proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
@@ -159,6 +161,13 @@ async fn another_history_under_the_same_id_neither_joins_nor_deletes_the_former_
     assert!(gap.after_revision == 33 && gap.reason.contains("compacted"), "{gap:?}");
     assert_eq!(former_objects(), before);
     assert_eq!(backups.run("get a --timeline=1"), "a\nformer\n");
+
+    // A recovery names the last timeline, so its error has to lead to the others.
+    backups.expect("get a --timeline=4 --at=2", 2, "with --timeline 1, the revisions 1 to 3 can");
+    let cluster = former.timeline.unwrap().cluster;
+    fs::remove_dir_all(backups.path(&format!("store/{cluster}/4/full"))).unwrap();
+    let get = format!("get a --cluster-id={cluster} --timeline=4");
+    backups.expect(&get, 2, "with --timeline 3, the revisions 33 to 33 can");
 }
 
 #[tokio::test]
@@ -171,7 +180,7 @@ async fn a_drill_names_a_damaged_object_and_what_is_still_good() {
     }
     job.stop();
     let segments = backups.objects(&state, "log");
-    let intact = fs::read(&segments[2]).unwrap();
+    let [second, intact] = [1, 2].map(|it| fs::read(&segments[it]).unwrap());
     fs::write(&segments[2], &intact[..10]).unwrap();
     backups.expect("export out.db", 2, "is truncated");
     fs::remove_file(&segments[2]).unwrap();
@@ -188,6 +197,11 @@ async fn a_drill_names_a_damaged_object_and_what_is_still_good() {
     assert!(!drilled.ready && drilled.problems["drill"].contains("log/4-4-"));
     job.stop();
     assert_eq!(backups.run("get a"), "a\n4\n");
+    // The state before the damage is offered as well as that after it.
+    fs::remove_file(&segments[1]).unwrap();
+    let refusal = backups.expect("get a --at=3", 2, "give --at with a revision from 1 to 2 or");
+    assert!(refusal.contains(", or with a revision from 4 to 4 or"), "{refusal}");
+    fs::write(&segments[1], second).unwrap();
 
     fs::write(&segments[2], intact).unwrap();
     let full = &backups.objects(&state, "full")[1];
@@ -291,6 +305,17 @@ async fn backups_expire_without_a_new_full_and_after_a_failed_attempt() {
 }
 
 #[tokio::test]
+async fn a_snapshot_does_not_wait_for_its_whole_timeout_if_the_member_falls_silent() {
+    let live = Member::started(Engine::Quorate).await;
+    let client = Client::new(Duration::from_secs(600));
+    client.status(&live.client_url).await.unwrap();
+    live.signal(Signal::STOP);
+    let call = tokio::time::timeout(Duration::from_secs(60), client.snapshot(&live.client_url));
+    let result = call.await.expect("the call ends");
+    assert!(matches!(result, Err(ClientError::Interrupted { .. })), "{result:?}");
+}
+
+#[tokio::test]
 async fn a_time_right_after_the_job_has_ended_gets_a_warning() {
     let (live, backups) = (Member::started(Engine::Quorate).await, Backups::new());
     let job = backups.start(&live, QUIET);
@@ -300,7 +325,7 @@ async fn a_time_right_after_the_job_has_ended_gets_a_warning() {
     let get = format!("get a --at={}", format_time(Clock.now()));
     backups.expect(&get, 0, "a\nold\nwarning: this is the state of");
     // The next job fetches the change, but cannot tell when it was made.
-    std::thread::sleep(std::time::Duration::from_secs(2));
+    std::thread::sleep(Duration::from_secs(2));
     backups.start(&live, QUIET).wait_for(1, last);
     backups.expect(&get, 0, "a\nold\nwarning: this is the state of");
 }
@@ -316,7 +341,7 @@ async fn after_a_long_outage_of_the_store_the_gap_is_named_and_a_full_is_taken()
         put(&live, "a", vec![7; 1 << 20]).await;
     }
     // No page shows when the job has received them.
-    std::thread::sleep(std::time::Duration::from_secs(5));
+    std::thread::sleep(Duration::from_secs(5));
     drop(outage);
     let gap = job.wait_for(1, 101).last_gap.unwrap();
     backups.run(&format!("export out.db --at={}", gap.after_revision));
