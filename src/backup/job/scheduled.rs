@@ -86,11 +86,14 @@ fn reason_for_full(session: &Session) -> Option<&'static str> {
     reasons.into_iter().find_map(|(applies, reason)| applies.then_some(reason))
 }
 
-/// Whether the timeline had usable backups, and needs a full to continue them.
+/// Whether the cluster had backups, and needs a full to continue them.
 fn are_backups_interrupted(session: &Session) -> bool {
     let head = session.head.lock();
-    head.last_full.is_some()
-        && (session.has_gap(&head) || session.is_full_requested.load(Ordering::SeqCst))
+    if head.last_full.is_none() {
+        // The end of the former timeline is the first gap of this one.
+        return head.last_gap.is_some();
+    }
+    session.has_gap(&head) || session.is_full_requested.load(Ordering::SeqCst)
 }
 
 fn take_full(session: &Session) -> Result<()> {
