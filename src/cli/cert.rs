@@ -135,8 +135,9 @@ pub(super) fn etcdctl_variables(dir: &Path) -> String {
 /// The directory of the certificate that `quorate up` offers for etcdctl.
 pub(super) fn admin_bundle_dir(spec: &ClusterSpec, home: &ClusterHome) -> PathBuf {
     // The certificate for applications names no user, and other issuers provide none.
-    let has_users = spec.auth.as_ref().is_some_and(AuthSpec::is_enabled);
-    let needs_root = has_users || !spec.tls_issuer().is_own();
+    // Without `auth` in the spec, a restored cluster keeps the authentication of its backup.
+    let may_have_users = spec.auth.as_ref().map_or(spec.restore.is_some(), AuthSpec::is_enabled);
+    let needs_root = may_have_users || !spec.tls_issuer().is_own();
     home.bundle_dir(if needs_root { &BundleName::Root } else { &BundleName::Client })
 }
 
