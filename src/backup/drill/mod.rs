@@ -198,7 +198,8 @@ fn live_hash(source: &Source, catalog: &Catalog, revision: i64) -> Result<(Membe
             if matches!(error.refusal(), Some(Refusal::Compacted | Refusal::FutureRevision)) =>
         {
             Err(BackupError::Cluster(format!(
-                "the cluster no longer has revision {revision}; check that the job is running"
+                "the cluster no longer has revision {revision}: it has compacted it, or was \
+                 restored; if that recurs, check that the job runs and keeps up"
             )))
         }
         hash => Ok((status.member, hash?)),

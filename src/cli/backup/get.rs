@@ -123,9 +123,12 @@ fn put_keys(
     let put = |kv: anyhow::Result<KeyValue>| async move {
         let kv = kv?;
         let outcome = put_key(source.client(), endpoint, &kv, overwrites).await?;
-        if matches!(outcome, Outcome::HasOtherValue | Outcome::LeaseEnded) {
-            print_warnings(bar, &[format!("left out {}", printable(&kv.key))]);
-        }
+        let reason = match outcome {
+            Outcome::Written | Outcome::Unchanged => return Ok(outcome),
+            Outcome::HasOtherValue => "it has another value now",
+            Outcome::LeaseEnded => "its lease has ended",
+        };
+        print_warnings(bar, &[format!("left out {}, because {reason}", printable(&kv.key))]);
         anyhow::Ok(outcome)
     };
     let mut outcomes = stream::iter(keys).map(put).buffer_unordered(CONCURRENT_PUTS);

@@ -66,7 +66,8 @@ async fn back_up_and_restore(engine: Engine, other_engine: Engine) {
     assert!(column(3).eq(["put", "put", "delete", "put"]), "{found}");
     assert_eq!(backups.run("get --prefix /app/"), "/app/a\nthird\n");
     let undo = format!("get --prefix /app/ --at={before} --put --endpoints={}", live.client_url);
-    backups.expect(&undo, 3, "Wrote 2 of 3");
+    let undone = backups.expect(&undo, 3, "Wrote 2 of 3");
+    assert!(undone.contains("left out /app/a, because it has another value now"), "{undone}");
     backups.expect(&format!("{undo} --overwrite"), 0, "Wrote 1 of 3");
     let keys = read_all(&live, 0).await.1;
     assert!(keys.iter().map(|it| &it.value[..]).eq([&b"second"[..], b"\0\xff", b"held", b""]));
