@@ -171,7 +171,7 @@ pub(super) fn download_snapshot(
     file: &mut File,
     pacer: &mut Pacer<impl Fn() -> PacerInput>,
 ) -> Result<(Summary, Timestamp)> {
-    let (mut download, mut time) = (block_on(client.snapshot(endpoint))?, None);
+    let (mut download, mut time) = (block_on(client.background_snapshot(endpoint))?, None);
     let mut verifier = ChecksumVerifier::default();
     let mut output = BufWriter::with_capacity(WRITE_BUFFER_BYTES, &*file);
     while let Some(piece) = block_on(download.next_piece())? {
