@@ -153,3 +153,21 @@ pub(super) fn describe_tls(status: &TlsStatus) -> String {
     parts.extend(status.problem.clone());
     parts.join("; ")
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_certificate_of_root_is_offered_if_the_cluster_may_have_users() {
+        let home = ClusterHome::new("home");
+        for (spec, bundle) in [
+            ("{tls: {}}", BundleName::Client),
+            ("{tls: {}, auth: {}}", BundleName::Root),
+            ("{tls: {}, restore: {from: {store: {path: /backups}}}}", BundleName::Root),
+        ] {
+            let offered = admin_bundle_dir(&serde_yaml::from_str(spec).unwrap(), &home);
+            assert_eq!(offered, home.bundle_dir(&bundle), "{spec}");
+        }
+    }
+}
