@@ -48,12 +48,23 @@ pub struct BackupEvent {
 }
 
 impl BackupStatus {
+    /// The current timeline, if it follows another one and has no full yet.
+    pub fn timeline_without_full(&self) -> Option<u32> {
+        self.timeline.filter(|it| *it > 1 && self.last_full.is_none())
+    }
+
     /// The state in one sentence.
     pub fn describe(&self) -> String {
         match (&self.problem, &self.restorable_until) {
             (None, _) if self.ready => "up to date".to_owned(),
             (None, _) => "the job is starting, or takes its first full".to_owned(),
-            (Some(problem), None) => format!("nothing is known to be restorable: {problem}"),
+            (Some(problem), None) => match self.timeline_without_full() {
+                Some(timeline) => format!(
+                    "timeline {timeline} has no full yet, and `quorate backup list` shows the \
+                     former ones: {problem}"
+                ),
+                None => format!("nothing is known to be restorable: {problem}"),
+            },
             (Some(problem), Some(until)) => format!("restorable until {until}: {problem}"),
         }
     }

@@ -8,8 +8,8 @@ use anyhow::bail;
 
 use super::given_options::GivenOptions;
 use crate::backup::{
-    Archive, Catalog, Endpoints, Keys, Location, Point, Scratch, Source, Store, StoreOptions,
-    Timeline,
+    Archive, Catalog, Endpoints, Keys, Location, Point, Reader, Scratch, Source, Store,
+    StoreOptions, Timeline,
 };
 use crate::cli::BadInput;
 use crate::cli::cluster_args::HomeArg;
@@ -271,6 +271,26 @@ impl TimelineArgs {
             )));
         }
         Ok(catalogs.swap_remove(0))
+    }
+
+    /// A warning if `latest` was taken from a former timeline because the last one is still empty.
+    pub(super) fn outdated_warning(
+        self,
+        reader: &Reader,
+        point: Point,
+    ) -> anyhow::Result<Option<String>> {
+        if self.timeline.is_some() || !matches!(point, Point::Latest) {
+            return Ok(None);
+        }
+        let used = reader.catalog.timeline;
+        let last = reader.archive.timelines(Some(used.cluster))?.pop();
+        Ok(last.filter(|it| it.number > used.number).map(|last| {
+            format!(
+                "this is the end of timeline {}, and lacks the cluster's later writes; timeline {} \
+                 has begun since, but has no backup yet",
+                used.number, last.number
+            )
+        }))
     }
 }
 

@@ -47,6 +47,7 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
         let catalog = args.timelines.catalog_at(&archive, args.at)?;
         let mut reader = Reader { archive: &archive, catalog, progress: &|it| bar.set_message(it) };
         let mut resolved = reader.resolve(args.at)?;
+        resolved.warnings.extend(args.timelines.outdated_warning(&reader, args.at)?);
         match args.quota_backend_bytes.filter(|_| args.bump_revision == 0) {
             None => drop(reader.export(&resolved, &file, args.bump_revision)?),
             Some(quota) if reader.export_for_quota(&resolved, &file, quota)? => {}

@@ -57,7 +57,8 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
         let catalog =
             args.timelines.or_cluster_of(source.as_ref())?.catalog_at(&archive, args.at)?;
         let mut reader = Reader { archive: &archive, catalog, progress: &|it| bar.set_message(it) };
-        let resolved = reader.resolve(args.at)?;
+        let mut resolved = reader.resolve(args.at)?;
+        resolved.warnings.extend(args.timelines.outdated_warning(&reader, args.at)?);
         print_warnings(bar, &resolved.warnings);
         let (keys, revision) = (read_keys(&reader, &resolved, &args.keys)?, resolved.revision);
         ensure!(

@@ -166,6 +166,12 @@ pub(super) fn describe_ways(
         None => "\nIt is unknown how far the backups reach; they lose all later writes:".to_owned(),
     });
     lines.push(format!("  {command} --from-backup{lost}"));
+    if let Some(timeline) = backup.timeline_without_full() {
+        lines.push(format!(
+            "Timeline {timeline} had no full yet. If it still has none, add --timeline with a \
+             former one from `quorate backup list`."
+        ));
+    }
     if let Some(drill) = &backup.last_drill {
         lines.push(format!("Their last drill, at {}: {}", drill.time, drill.summary));
     }
@@ -179,6 +185,17 @@ mod tests {
     use super::*;
     use crate::cluster::ClusterId;
     use crate::execute::recovery::LostCluster;
+
+    #[test]
+    fn a_new_timeline_without_a_full_leads_to_the_former_ones() {
+        for (timeline, has_former) in [(1, false), (2, true)] {
+            let (timeline, problem) = (Some(timeline), Some("no quorum".to_owned()));
+            let status = BackupStatus { timeline, problem, ..BackupStatus::default() };
+            let ways = describe_ways(&[], Some(&status), None, "run");
+            assert_eq!(ways.contains("add --timeline"), has_former, "{ways}");
+            assert_eq!(status.describe().contains("the former ones"), has_former);
+        }
+    }
 
     #[test]
     fn each_suggested_command_is_accepted() {

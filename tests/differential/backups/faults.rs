@@ -168,6 +168,15 @@ async fn another_history_under_the_same_id_neither_joins_nor_deletes_the_former_
     fs::remove_dir_all(backups.path(&format!("store/{cluster}/4/full"))).unwrap();
     let get = format!("get a --cluster-id={cluster} --timeline=4");
     backups.expect(&get, 2, "with --timeline 3, the revisions 33 to 33 can");
+
+    // Only one timeline has backups now, but its end is not the cluster's latest state.
+    for timeline in [2, 3] {
+        fs::remove_dir_all(backups.path(&format!("store/{cluster}/{timeline}"))).unwrap();
+    }
+    fs::remove_file(backups.path(&format!("store/{cluster}/4/head.json"))).unwrap();
+    for command in ["get a", "export out.db"] {
+        backups.expect(command, 0, "end of timeline 1, and lacks the cluster's later writes");
+    }
 }
 
 #[tokio::test]
