@@ -190,7 +190,7 @@ mod tests {
     fn a_new_timeline_without_a_full_leads_to_the_former_ones() {
         for (timeline, has_former) in [(1, false), (2, true)] {
             let (timeline, problem) = (Some(timeline), Some("no quorum".to_owned()));
-            let status = BackupStatus { timeline, problem, ..BackupStatus::default() };
+            let status = BackupStatus { problem, timeline, ..BackupStatus::default() };
             let ways = describe_ways(&[], Some(&status), None, "run");
             assert_eq!(ways.contains("add --timeline"), has_former, "{ways}");
             assert_eq!(status.describe().contains("the former ones"), has_former);

@@ -73,7 +73,7 @@ pub(super) async fn start<R: Replica>(
         let (_permit, revision) = (permit, snapshot.revision());
         match write_blobs(&api, snapshot, &blob_sender, max_pause_factor) {
             Ok(bytes) => {
-                tracing::info!(revision, bytes, is_background, "sent a snapshot to a client")
+                tracing::info!(revision, bytes, is_background, "sent a snapshot to a client");
             }
             Err(_) if blob_sender.is_closed() => tracing::info!("a snapshot was cancelled"),
             Err(error) => {
