@@ -4,7 +4,7 @@
 MAKEFLAGS += --no-print-directory
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
-.PHONY: help prepare prepare-build up check verify release-check lint tests quick-test test walk simulate scenarios hosts clients stores smoke e2e e2e-testbed image package fix generate bench measure torture torture-nodes torture-hosts torture-scenarios upgrade mutants fuzz deny
+.PHONY: help prepare prepare-build up check verify release-check lint tests quick-test test walk simulate scenarios hosts clients stores smoke e2e e2e-testbed image package fix generate bench bench-kube measure torture torture-nodes torture-hosts torture-scenarios upgrade mutants fuzz deny
 
 # A toolchain that `prepare` has just installed is not yet on the caller's PATH.
 export PATH := $(or $(CARGO_HOME),$(HOME)/.cargo)/bin:$(PATH)
@@ -117,10 +117,14 @@ generate: prepare ## Write crds/ anew from the Rust types, and what is made from
 	@$(OUT)/debug/quorate crd > crds/.new && mv crds/.new crds/etcdclusters.quorate.dev.yaml
 	@sh scripts/generated.sh
 
-bench: prepare ## The benchmarks. The race builds the newest etcd with Go, unless QUORATE_RACE_BASELINES is set
+bench: prepare ## All benchmarks, `bench-kube` first, or those that ARGS names to cargo. Builds the newest etcd with Go
+	@$(if $(ARGS),,sh scripts/bench-kube.sh)
 	@etcds=$${QUORATE_RACE_BASELINES:-$$(sh scripts/build-etcd.sh)/etcd} && \
 		static=$$(sh scripts/build-static.sh) && export QUORATE_TEST_BINARY=$${static%/*}/with-symbols/quorate && \
 		QUORATE_RACE_BASELINES=$$etcds cargo bench --locked -p quorate $(ARGS)
+
+bench-kube: ## Kubernetes' load on Quorate and on etcd: ARGS=-help lists the flags, QUORATE=another binary
+	@exec sh scripts/bench-kube.sh $(ARGS)
 
 measure: prepare ## The tests that print figures of the log, the store, the transport, hosts and backups
 	$(cargo_test) --release --test engine -- --ignored --nocapture --test-threads=1 speed:: cost::

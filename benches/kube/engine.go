@@ -1,0 +1,44 @@
+// Finds the programs of the engines that are compared.
+
+package main
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+)
+
+type engine struct {
+	name string
+	// server is the command that runs a member, and takes etcd's flags.
+	server []string
+	// restorer is the program that has the command `snapshot restore`.
+	restorer string
+}
+
+// findEngines returns the named engines, etcd first.
+func findEngines(names []string) ([]engine, error) {
+	var engines []engine
+	etcdDir, quorate := os.Getenv("ETCD_DIR"), os.Getenv("QUORATE")
+	for _, name := range slices.Compact(slices.Sorted(slices.Values(names))) {
+		var found engine
+		switch name {
+		case "etcd":
+			found = engine{name, []string{filepath.Join(etcdDir, "etcd")}, filepath.Join(etcdDir, "etcdutl")}
+		case "quorate":
+			found = engine{name, []string{quorate, "node"}, quorate}
+		default:
+			return nil, fmt.Errorf("there is no engine %q, only etcd and quorate", name)
+		}
+		if name == "etcd" && etcdDir == "" {
+			return nil, fmt.Errorf("cannot find %s; set ETCD_DIR", name)
+		}
+		if _, err := exec.LookPath(found.server[0]); err != nil {
+			return nil, fmt.Errorf("cannot find %s; check ETCD_DIR and QUORATE: %w", name, err)
+		}
+		engines = append(engines, found)
+	}
+	return engines, nil
+}

@@ -1,0 +1,116 @@
+// Kube compares Quorate with etcd on the requests that kube-apiserver sends, through etcd's own client.
+//
+// Run it with `make bench-kube`; ARGS=-help lists the flags. It reads these variables:
+//
+//	QUORATE   Quorate's binary
+//	ETCD_DIR  the directory with etcd and etcdutl
+//	KUBE_DIR  the directory with kube-apiserver, by default the testbed's cache
+//	TMPDIR    where the members keep their data, which should be on a disk
+//
+// Figures go to stderr as they are measured, and Markdown tables to stdout at the end, also after an
+// interrupt. The load shares the cores with the members, so their processor time is the figure to compare.
+package main
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"log"
+	"os"
+	"os/signal"
+	"strings"
+	"syscall"
+)
+
+var (
+	partNames      = flag.String("parts", "load,calls", "any of load, calls, large, join, lists and apiserver")
+	engineNames    = flag.String("engines", "etcd,quorate", "the engines to run")
+	rounds         = flag.Int("rounds", 5, "how often each engine runs each part")
+	objects        = flag.Int("objects", 50000, "load, lists, apiserver: the number of objects, a multiple of 50")
+	valueBytes     = flag.Int("size", 4096, "the bytes of each object")
+	incompressible = flag.Bool("incompressible", false, "use random values instead of ones that compress like objects")
+	cycles         = flag.Int("cycles", 2, "load: cycles of as many random updates as objects, and a compaction")
+	memberCount    = flag.Int("members", 3, "load: the number of members, 1 or 3")
+	callKeys       = flag.Int("keys", 2000, "calls: the smaller number of keys; the larger is ten times that")
+	callFilter     = flag.String("calls", "", "calls: measure only those with this text in their names")
+	gigabytes      = flag.Float64("gigabytes", 20, "large: the size of all objects together")
+	joinMiB        = flag.Int("join-mib", 1024, "join: the size of all objects together")
+	memoryMiB      = flag.Int("memory-mib", 512, "lists: the member's memory limit")
+)
+
+var parts = map[string]func(*trial){
+	"load":      measureLoad,
+	"calls":     measureCalls,
+	"large":     measureLarge,
+	"join":      measureJoin,
+	"lists":     measureLists,
+	"apiserver": measureAPIServer,
+}
+
+func main() {
+	log.SetFlags(0)
+	flag.Parse()
+	engines, err := findEngines(strings.Split(*engineNames, ","))
+	if err = errors.Join(checkFlags(), err); err != nil {
+		log.Fatal("error: ", err)
+	}
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM, syscall.SIGHUP)
+	defer stop()
+	// Ctrl-C also ends a program that reads the output, which must not prevent the cleanup.
+	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
+
+	results := runRounds(ctx, engines)
+	results.print()
+	if ctx.Err() != nil {
+		os.Exit(130)
+	}
+	if results.failed {
+		os.Exit(1)
+	}
+}
+
+func checkFlags() error {
+	for name := range strings.SplitSeq(*partNames, ",") {
+		if parts[name] == nil {
+			return fmt.Errorf("there is no part %q; -help lists them", name)
+		}
+	}
+	switch {
+	case flag.NArg() > 0:
+		return fmt.Errorf("%q is not a flag", flag.Arg(0))
+	case min(*rounds, *objects, *valueBytes, *cycles, *joinMiB, *memoryMiB) < 1 || *gigabytes <= 0:
+		return errors.New("counts and sizes have to be positive")
+	case *objects%workers != 0:
+		return fmt.Errorf("-objects has to be a multiple of %d", workers)
+	case *memberCount != 1 && *memberCount != 3:
+		return errors.New("-members has to be 1 or 3")
+	case *callKeys < callLimit:
+		return fmt.Errorf("-keys has to be at least %d", callLimit)
+	}
+	return nil
+}
+
+// runRounds alternates between the engines, so that a change of the machine's speed affects both.
+func runRounds(ctx context.Context, engines []engine) *report {
+	results := &report{engines: engines}
+	for round := 1; round <= *rounds; round++ {
+		for part := range strings.SplitSeq(*partNames, ",") {
+			var figures [][]figure
+			for _, engine := range engines {
+				log.Printf("# round %d of %d: %s on %s", round, *rounds, part, engine.name)
+				measured, err := runTrial(ctx, part, engine)
+				if ctx.Err() != nil {
+					return results
+				}
+				if err != nil {
+					log.Print("# ", err)
+					results.addError(fmt.Errorf("%s on %s, round %d: %w", part, engine.name, round, err))
+				}
+				figures = append(figures, measured)
+			}
+			results.addRound(figures)
+		}
+	}
+	return results
+}

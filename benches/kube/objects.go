@@ -1,0 +1,110 @@
+// Makes keys and values like those of Kubernetes, and writes, lists and watches them.
+
+package main
+
+import (
+	"context"
+	"encoding/binary"
+	"fmt"
+	"math/rand"
+	"strings"
+
+	v3 "go.etcd.io/etcd/client/v3"
+)
+
+const (
+	prefix = "/registry/pods/"
+	// workers is the number of concurrent requests for single objects.
+	workers = 50
+	// A batch stays below etcd's default limits of 128 operations and 1.5 MiB.
+	maxBatchPuts  = 125
+	maxBatchBytes = 1 << 20
+	batchWriters  = 4
+	// valuePoolBytes is more than the window of a compressor, which thus gains nothing from reused values.
+	valuePoolBytes = 16 << 20
+)
+
+var toPrefixEnd = v3.WithRange(v3.GetPrefixRangeEnd(prefix))
+
+// key scatters the objects, so that the order of the keys is not the order of their creation.
+func key(object int) string {
+	return fmt.Sprintf("%steam-%03d/web-%08x", prefix, object%200, uint32(object)*2654435761)
+}
+
+// newValue returns text of which a quarter is random, or only random bytes with -incompressible.
+func newValue() string {
+	if *incompressible {
+		bytes := make([]byte, 0, *valueBytes+8)
+		for len(bytes) < *valueBytes {
+			bytes = binary.LittleEndian.AppendUint64(bytes, rand.Uint64())
+		}
+		return string(bytes[:*valueBytes])
+	}
+	var text strings.Builder
+	for text.Len() < *valueBytes {
+		fmt.Fprintf(&text, `{"f:metadata":{"f:labels":{"f:app":{}},"uid":"%016x"}`, rand.Uint64())
+	}
+	return text.String()[:*valueBytes]
+}
+
+// fill writes the first `count` objects. It reuses values, because making them costs more than sending them.
+func (c *cluster) fill(count int, options ...v3.OpOption) {
+	pool := make([]string, min(count, valuePoolBytes / *valueBytes + 1))
+	for i := range pool {
+		pool[i] = newValue()
+	}
+	c.writeBatches(count, func(i int) v3.Op { return v3.OpPut(key(i), pool[i%len(pool)], options...) })
+}
+
+func (c *cluster) writeBatches(count int, put func(object int) v3.Op) {
+	batchPuts := max(1, min(maxBatchPuts, maxBatchBytes / *valueBytes))
+	c.parallel(batchWriters, func(writer int) {
+		for first := writer * batchPuts; first < count; first += batchWriters * batchPuts {
+			batch := make([]v3.Op, min(batchPuts, count-first))
+			for i := range batch {
+				batch[i] = put(first + i)
+			}
+			must(c.client(writer).Txn(c.ctx).Then(batch...).Commit())
+		}
+	})
+}
+
+func (c *cluster) count(client *v3.Client) int {
+	return int(must(client.Get(c.ctx, prefix, v3.WithPrefix(), v3.WithCountOnly())).Count)
+}
+
+func (c *cluster) getAtRandom(gets, stored int) {
+	c.parallel(workers, func(worker int) {
+		for range gets / workers {
+			checkCount("objects", len(must(c.client(worker).Get(c.ctx, key(rand.Intn(stored)))).Kvs), 1)
+		}
+	})
+}
+
+// list reads all objects at one revision, in pages of `limit`, or in one response if that is 0.
+func (c *cluster) list(client *v3.Client, limit int64, options ...v3.OpOption) {
+	from, revision, seen := prefix, int64(0), 0
+	for {
+		page := must(client.Get(c.ctx, from, append(options, toPrefixEnd, v3.WithLimit(limit), v3.WithRev(revision))...))
+		if seen += len(page.Kvs); !page.More {
+			break
+		}
+		if from = string(page.Kvs[len(page.Kvs)-1].Key) + "\x00"; revision == 0 {
+			revision = page.Header.Revision
+		}
+	}
+	checkCount("objects", seen, *objects)
+}
+
+// awaitEvents watches a prefix until it has seen `count` events that are newer than the revision `after`.
+func (c *cluster) awaitEvents(client *v3.Client, watched string, after int64, count int, options ...v3.OpOption) {
+	watching, cancel := context.WithCancel(c.ctx)
+	defer cancel()
+	for response := range client.Watch(watching, watched, append(options, v3.WithPrefix(), v3.WithRev(after+1))...) {
+		check(response.Err())
+		if count -= len(response.Events); count <= 0 {
+			return
+		}
+	}
+	panic(fmt.Errorf("the watch of %s ended with %d events missing", watched, count))
+}

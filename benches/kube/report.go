@@ -1,0 +1,133 @@
+// Collects the figures of all rounds, and prints them as Markdown tables.
+
+package main
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"math"
+	"slices"
+	"strconv"
+	"strings"
+)
+
+const missing = "–"
+
+type figure struct {
+	table, name string
+	value       float64
+}
+
+// samples has one engine's values of a figure. Those of the same round have the same key in both engines.
+type samples map[int]float64
+
+type row struct {
+	table, name string
+	byEngine    [2]samples
+}
+
+type report struct {
+	engines []engine
+	tables  []string
+	rows    []row
+	// added counts the calls of addRound.
+	added  int
+	notes  []string
+	failed bool
+}
+
+// addRound adds the figures that each engine has for one round of one part.
+func (r *report) addRound(byEngine [][]figure) {
+	r.added++
+	for engine, figures := range byEngine {
+		for _, f := range figures {
+			if !slices.Contains(r.tables, f.table) {
+				r.tables = append(r.tables, f.table)
+			}
+			at := slices.IndexFunc(r.rows, func(row row) bool { return row.table == f.table && row.name == f.name })
+			if at < 0 {
+				at = len(r.rows)
+				r.rows = append(r.rows, row{f.table, f.name, [2]samples{{}, {}}})
+			}
+			r.rows[at].byEngine[engine][r.added] = f.value
+		}
+	}
+}
+
+func (r *report) addError(err error) {
+	r.notes = append(r.notes, firstLine(err))
+	r.failed = r.failed || !errors.Is(err, errSkipped)
+}
+
+func firstLine(err error) string {
+	line, _, _ := strings.Cut(err.Error(), "\n")
+	return line
+}
+
+func (r *report) print() {
+	header, cells := []string{"etcd", "Quorate", "Quorate / etcd (min–max)", "rounds"}, row.comparisonCells
+	if len(r.engines) == 1 {
+		header, cells = []string{r.engines[0].name + " (min–max)", "rounds"}, row.singleCells
+	}
+	for _, table := range r.tables {
+		fmt.Printf("| %s | %s |\n|---|%s\n", table, strings.Join(header, " | "), strings.Repeat("--:|", len(header)))
+		for _, row := range r.rows {
+			if row.table == table {
+				fmt.Printf("| %s | %s |\n", row.name, strings.Join(cells(row), " | "))
+			}
+		}
+		fmt.Println()
+	}
+	for _, note := range r.notes {
+		fmt.Println("-", note)
+	}
+}
+
+func (r row) singleCells() []string {
+	return []string{r.byEngine[0].medianAndSpread(), strconv.Itoa(len(r.byEngine[0]))}
+}
+
+// comparisonCells has the medians of the engines, and the median and spread of the ratios within each round.
+func (r row) comparisonCells() []string {
+	etcd, quorate, ratios := r.byEngine[0], r.byEngine[1], samples{}
+	for round, value := range quorate {
+		if etcd[round] > 0 {
+			ratios[round] = value / etcd[round]
+		}
+	}
+	counts := strconv.Itoa(len(etcd))
+	if len(etcd) != len(quorate) {
+		counts = fmt.Sprintf("%d and %d", len(etcd), len(quorate))
+	}
+	if len(ratios) < len(quorate) {
+		// Without a ratio for each round, the medians alone would hide a single election or crash.
+		return []string{etcd.medianAndSpread(), quorate.medianAndSpread(), ratios.medianAndSpread(), counts}
+	}
+	return []string{etcd.median(), quorate.median(), ratios.medianAndSpread(), counts}
+}
+
+func (s samples) median() string {
+	if len(s) == 0 {
+		return missing
+	}
+	sorted := slices.Sorted(maps.Values(s))
+	return formatNumber((sorted[(len(s)-1)/2] + sorted[len(s)/2]) / 2)
+}
+
+func (s samples) medianAndSpread() string {
+	if len(s) < 2 {
+		return s.median()
+	}
+	sorted := slices.Sorted(maps.Values(s))
+	return fmt.Sprintf("%s (%s–%s)", s.median(), formatNumber(sorted[0]), formatNumber(sorted[len(s)-1]))
+}
+
+// formatNumber writes at least three significant digits, and no exponent.
+func formatNumber(value float64) string {
+	decimals := 0
+	if value != math.Trunc(value) {
+		decimals = max(0, 2-int(math.Floor(math.Log10(math.Abs(value)))))
+	}
+	return strconv.FormatFloat(value, 'f', decimals, 64)
+}

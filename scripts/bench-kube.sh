@@ -1,0 +1,28 @@
+#!/bin/sh
+# Compares Quorate with etcd on Kubernetes' load: bench-kube.sh [FLAGS]. `-help` lists the flags.
+#
+#   QUORATE   Quorate's binary. By default the static one is built.
+#   ETCD_DIR  The directory with etcd and etcdutl. By default the newest release is built.
+#
+# benches/kube/main.go lists more variables.
+set -eu
+cd "$(dirname "$0")/.."
+PATH="$PATH:/usr/local/go/bin"
+command -v go >/dev/null || {
+    echo "error: the benchmark needs Go 1.26 or later: https://go.dev/doc/install" >&2
+    exit 1
+}
+program=$(realpath -m "${CARGO_TARGET_DIR:-target}")/bench-kube
+go build -C benches/kube -buildvcs=false -o "$program" .
+
+# Building an engine takes minutes, so only those that will run are built.
+case " $* " in
+*" -h "* | *"-help "*) engines= ;;
+*-engines[\ =]"quorate "*) engines=quorate ;;
+*-engines[\ =]"etcd "*) engines=etcd ;;
+*) engines=etcd,quorate ;;
+esac
+case $engines in *quorate) QUORATE=${QUORATE:-$(sh scripts/build-static.sh)} ;; esac
+case $engines in etcd*) ETCD_DIR=${ETCD_DIR:-$(sh scripts/build-etcd.sh)} ;; esac
+export QUORATE ETCD_DIR
+exec "$program" "$@"
