@@ -4,7 +4,7 @@ use std::ffi::{CStr, c_char};
 use std::process::ExitCode;
 use std::sync::atomic::AtomicPtr;
 
-/// The allocator of glibc keeps most of the memory that sled frees after many writes.
+/// The allocator of glibc keeps most of the memory that is freed after many writes.
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 

@@ -105,6 +105,10 @@ Environment:
   QUORATE_LOG    the log filter, in the place of --log-level; also covers the libraries, to find a
                  fault: debug, or info,openraft=debug
   QUORATE_DNS_SERVER  IP:PORT of the DNS server for --discovery-srv [default: the system's]
+  QUORATE_MEMORY_LIMIT  the memory of which large responses get a share, such as 512MiB [default:
+                 the limit of the cgroup, or the machine's memory]
+  QUORATE_CLIENT_THREADS  the threads for client connections and TLS; with 0, raft's thread serves
+                 them [default: 0 on up to two cores, otherwise all cores but one, at most 8]
 
 Examples:
   quorate node                                     one member on localhost's ports
@@ -280,6 +284,7 @@ fn read_setup(
                  all the same"
             ));
         }
+        options.read_resources().map_err(|it| BadInput(it.to_string()))?;
         Engine::Embedded(Box::new(options))
     };
     let max_open_files = match embedded::raise_file_limit() {

@@ -114,6 +114,12 @@ api_errors! {
     /// The member has too many requests in progress, or has applied too little of what is
     /// committed.
     TooManyRequests = ResourceExhausted, "etcdserver: too many requests";
+    /// The response alone needs more memory than all responses may take.
+    ResponseTooLarge = ResourceExhausted, "etcdserver: the response needs more memory than QUORATE_MEMORY_LIMIT allows; ask for fewer keys at a time, or give the member more memory";
+    /// Other responses have held the memory for too long.
+    TooManyLargeResponses = ResourceExhausted, "etcdserver: other large responses use all memory that QUORATE_MEMORY_LIMIT allows; try again, or give the member more memory";
+    /// The response does not fit into one message of gRPC.
+    MessageTooLarge = ResourceExhausted, "etcdserver: the response exceeds gRPC's limit of 4 GiB; ask for fewer keys at a time";
     /// A client wants to log in while authentication is disabled.
     AuthNotEnabled = FailedPrecondition, "etcdserver: authentication is not enabled";
     /// The authentication token is invalid.

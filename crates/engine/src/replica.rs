@@ -228,14 +228,14 @@ pub trait Replica: Send + Sync + 'static {
     /// The size of the data on disk in bytes. It is never 0, because clients divide by it.
     fn disk_size(&self) -> u64;
 
-    /// Releases memory and disk space that the member's data no longer needs (etcd's `Defragment`).
+    /// Releases disk space that the member's data no longer needs (etcd's `Defragment`).
     ///
     /// # Errors
     ///
     /// [`ApiError::StorageFailed`].
     fn defragment(&self) -> impl Future<Output = Result<(), ApiError>> + Send;
 
-    /// Returns once the disk holds no record that was compacted before the call (`physical` in
+    /// Returns once all records that were compacted before the call are removed (`physical` in
     /// etcd's `Compact`).
     ///
     /// # Errors

@@ -5,7 +5,8 @@
 // content alone; names are covered by the fsync of their directory and nothing else, which is what
 // POSIX promises. Each sync first takes $PL_SYNC_MICROS, as on a slow disk; with
 // $PL_DEAF none covers anything. A process that is started again, without a loss of power between,
-// begins another life and numbers its records after those of the former.
+// begins another life and numbers its records after those of the former. With $PL_LAST_SYNC the
+// process ends with the code 99 instead of making the sync with that number, counted from 1.
 //
 // Whoever starts nodes cannot give each of them variables of its own. So $PL_UNDOS is a directory
 // in which each node that has an entry of its name finds its $PL_UNDO; its $PL_DIR is then the
@@ -43,6 +44,7 @@
 #include <time.h>
 #include <unistd.h>
 
+static long syncs_left;
 static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
 static const char *dir, *undo_dir;
 static size_t dir_length;
@@ -95,6 +97,7 @@ __attribute__((constructor)) static void begin(void) {
     if (!dir || !undo_dir) { dir = NULL; return; }
     dir_length = strlen(dir);
     if (getenv("PL_SYNC_MICROS")) micros = atol(getenv("PL_SYNC_MICROS"));
+    if (getenv("PL_LAST_SYNC")) syncs_left = atol(getenv("PL_LAST_SYNC"));
     deaf = !!getenv("PL_DEAF");
     char path[PATH_MAX];
     int flags = O_CREAT | O_EXCL | O_WRONLY | O_APPEND | O_CLOEXEC, fd = -1;
@@ -291,6 +294,7 @@ static int sync_with(int fd, int call) {
     struct stat st;
     IN;
     uint64_t inode = inode_of(fd, &st), covered = number;
+    if (inode && --syncs_left == 0) _exit(99);
     OUT;
     if (inode && micros) usleep(micros);
     int r = syscall(call, fd);

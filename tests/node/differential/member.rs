@@ -28,6 +28,8 @@ impl Engine {
             Engine::Etcd => "etcdctl".to_owned(),
         });
         command.env_clear().env("PATH", std::env::var_os("PATH").unwrap());
+        // A small machine would otherwise never serve these calls from several threads.
+        command.env("QUORATE_CLIENT_THREADS", "2");
         command
     }
 

@@ -75,7 +75,7 @@ impl Case {
         let kept = self.victim().home.with_extension("kept");
         copy_dir(&store, &kept);
         let mut all: Vec<_> = files(&store).into_iter().filter(|it| length(it) > 0).collect();
-        // Of sled's many files with records, the largest will do.
+        // Of sled's many slabs, the largest will do.
         all.sort_by_key(|it| std::cmp::Reverse(length(it)));
         let mut slabs = 0;
         all.retain(|it| {

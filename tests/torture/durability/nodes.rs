@@ -143,6 +143,8 @@ impl Nodes {
         for (variable, value) in &self.settings {
             command.env(format!("ETCD_{variable}"), value);
         }
+        // Both ways of serving clients are tested, however many cores the machine has.
+        command.env("QUORATE_CLIENT_THREADS", if node.name == "n1" { "0" } else { "2" });
         if let Some(power) = &self.power {
             power.on(&mut command, &node.home, &node.undo);
         }

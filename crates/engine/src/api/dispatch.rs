@@ -11,6 +11,7 @@ use std::sync::Arc;
 use axum::http::{HeaderMap, HeaderValue, Request, Response, Version};
 use futures_util::future::ready;
 use hyper::body::Incoming;
+use prost::Message;
 use quorate_io::proto::etcdserverpb::auth_server::AuthServer;
 use quorate_io::proto::etcdserverpb::cluster_server::ClusterServer;
 use quorate_io::proto::etcdserverpb::kv_server::KvServer;
@@ -31,6 +32,7 @@ use super::concurrency::ConcurrencyService;
 use super::grpc_status::to_grpc_go_error;
 use super::health::HealthService;
 use super::kv::KvService;
+use super::large_response::LargeResponse;
 use super::lease::LeaseService;
 use super::maintenance::MaintenanceService;
 use super::methods::{self, CallKind, LearnerAccess, Method, Service};
@@ -120,9 +122,27 @@ impl<R: Replica> Dispatcher<R> {
         if self.serves_grpc && is_grpc(&request) {
             return self.handle_grpc(request, common_name, |this, method, caller, request| {
                 match method.path {
-                    methods::RANGE | methods::PUT => {
-                        this.handle_without_tonic(method, caller, request)
-                    }
+                    methods::RANGE => this.handle_without_tonic(
+                        caller,
+                        request,
+                        async |kv, headers, caller, it| {
+                            kv.range_with_headers(&headers, caller.as_ref(), it).await
+                        },
+                    ),
+                    methods::PUT => this.handle_without_tonic(
+                        caller,
+                        request,
+                        async |kv, headers, caller, it| {
+                            kv.put_with_headers(&headers, caller.as_ref(), it).await
+                        },
+                    ),
+                    methods::TXN => this.handle_without_tonic(
+                        caller,
+                        request,
+                        async |kv, headers, caller, it| {
+                            kv.txn_with_headers(&headers, caller.as_ref(), it).await
+                        },
+                    ),
                     _ => this.handle_by_tonic(method, caller, request.map(Body::new)),
                 }
             });
@@ -148,8 +168,9 @@ impl<R: Replica> Dispatcher<R> {
 
     fn handle_json(self: Arc<Self>, request: Request<Incoming>) -> ResponseFuture {
         let max_bytes = self.api.options().max_message_bytes();
+        let memory = self.api.json_memory.clone();
         let call_grpc = move |call| self.handle_grpc(call, None, Self::handle_by_tonic);
-        Box::pin(async move { Ok(gateway::handle(request, max_bytes, call_grpc).await) })
+        Box::pin(async move { Ok(gateway::handle(request, max_bytes, &memory, call_grpc).await) })
     }
 
     /// Checks and counts a gRPC call, and lets `respond` answer it.
@@ -178,7 +199,11 @@ impl<R: Replica> Dispatcher<R> {
             Err(_) => Arc::clone(self).admit_and_respond(method, credentials, request, respond),
         };
         Box::pin(async move {
-            let Ok(response) = response.await;
+            let Ok(mut response) = response.await;
+            if LargeResponse::exchange_body(&mut response) {
+                // The call's duration and its status are known only after the last value.
+                return Ok(response.map(|body| Body::new(CallCountingBody::new(body, timer))));
+            }
             let response = with_grpc_go_error(response);
             let code = Status::from_header_map(response.headers()).map(|it| it.code());
             match (code, kind) {
@@ -258,35 +283,25 @@ impl<R: Replica> Dispatcher<R> {
         request.method() != hyper::Method::OPTIONS && http::is_probe(request.uri().path())
     }
 
-    /// Handles `Range` and `Put` without tonic if the request allows it (`unary.rs`).
-    fn handle_without_tonic(
+    /// Handles a call of the KV service without tonic if the request allows it (`unary.rs`).
+    fn handle_without_tonic<Q: Message + Default, A: Message, F>(
         &self,
-        method: &Method,
         caller: Option<Caller>,
         request: Request<Incoming>,
-    ) -> ResponseFuture {
-        let (service, mut tonic) = (KvService(Arc::clone(&self.api)), self.kv.clone());
-        let max_bytes = self.api.options().max_message_bytes();
-        let is_range = method.path == methods::RANGE;
+        answer: impl FnOnce(KvService<R>, HeaderMap, Option<Caller>, Q) -> F + Send + 'static,
+    ) -> ResponseFuture
+    where
+        F: Future<Output = Result<tonic::Response<A>, Status>> + Send,
+    {
+        let (api, mut tonic) = (Arc::clone(&self.api), self.kv.clone());
         Box::pin(async move {
-            let metrics = service.0.metrics();
-            let request = if is_range {
-                match unary::decode_request(request, max_bytes, metrics).await {
-                    UnaryRequest::Decoded(headers, it) => {
-                        let result =
-                            service.range_with_headers(&headers, caller.as_ref(), it).await;
-                        return Ok(unary::encode_response(result, metrics));
-                    }
-                    UnaryRequest::ForTonic(request) => request,
+            let (metrics, max_bytes) = (api.metrics(), api.options().max_message_bytes());
+            let request = match unary::decode_request(request, max_bytes, metrics).await {
+                UnaryRequest::Decoded(headers, it) => {
+                    let result = answer(KvService(Arc::clone(&api)), headers, caller, it).await;
+                    return Ok(unary::encode_response(result, metrics));
                 }
-            } else {
-                match unary::decode_request(request, max_bytes, metrics).await {
-                    UnaryRequest::Decoded(headers, it) => {
-                        let result = service.put_with_headers(&headers, caller.as_ref(), it).await;
-                        return Ok(unary::encode_response(result, metrics));
-                    }
-                    UnaryRequest::ForTonic(request) => request,
-                }
+                UnaryRequest::ForTonic(request) => request,
             };
             let request =
                 request.map(|body| MessageCountingBody::new(body, &metrics.received_bytes));

@@ -13,16 +13,18 @@ use quorate_io::proto::etcdserverpb::kv_server::Kv;
 use quorate_io::proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
     PutResponse, RangeRequest, RangeResponse, RangeStreamResponse, TxnRequest, TxnResponse,
-    request_op,
+    request_op, response_op,
 };
 use tonic::{Request, Response, Status};
 
 use super::auth::split_request;
+use super::large_response::LargeResponse;
+use super::memory_budget::Reservation;
 use super::range_stream;
-use super::replica_access::Api;
+use super::replica_access::{Api, with_timeout};
 use crate::api_error::ApiError;
 use crate::apply;
-use crate::apply::{Caller, Operation, OperationCounts, ReadOnlyTxn, check};
+use crate::apply::{Answer, Caller, Operation, ReadOnlyTxn, ResponseEncoder, check};
 use crate::replica::Replica;
 
 /// Implements `etcdserverpb.KV`.
@@ -68,13 +70,13 @@ impl<R: Replica> Kv for KvService<R> {
     ) -> Result<Response<DeleteRangeResponse>, Status> {
         let (metadata, caller, request) = split_request(request);
         let call = self.0.start_call("DeleteRange", &request.key, &metadata);
-        self.0.run_call(call, self.delete_range(caller.as_ref(), request)).await
+        let answer = self.0.run_call(call, self.delete_range(caller.as_ref(), request)).await?;
+        self.respond(answer.into_inner(), None, response_op::Response::ResponseDeleteRange)
     }
 
     async fn txn(&self, request: Request<TxnRequest>) -> Result<Response<TxnResponse>, Status> {
         let (metadata, caller, request) = split_request(request);
-        let call = self.0.start_call("Txn", &first_key(&request), &metadata);
-        self.0.run_call(call, self.txn(caller.as_ref(), request)).await
+        self.txn_with_headers(metadata.as_ref(), caller.as_ref(), request).await
     }
 
     async fn compact(
@@ -103,10 +105,63 @@ impl<R: Replica> KvService<R> {
         caller: Option<&Caller>,
         request: RangeRequest,
     ) -> Result<Response<RangeResponse>, Status> {
-        let call = self.0.start_call_with_headers("Range", &request.key, headers);
+        let key = request.key.clone();
+        let mut call = self.0.start_call_with_headers("Range", &key, headers);
+        // As in etcd, the read itself takes as long as its client waits.
+        let timeout = call.timeout.take();
         // Passed by value, the large future would be stored and copied several times.
-        let work = pin!(self.0.range(caller, &request));
-        self.0.run_call(call, work).await
+        let work = pin!(async {
+            check::check_range(&request)?;
+            self.0.check_learner_may_read(request.serializable)?;
+            if !request.serializable {
+                with_timeout(timeout, pin!(self.0.read_barrier())).await?;
+            }
+            self.0.read("Range", &key, caller, request).await
+        });
+        let (mut answer, memory) = self.0.run_call(call, work).await?.into_inner();
+        self.0.fill_header(&mut answer.0.header);
+        self.respond(answer, memory, response_op::Response::ResponseRange)
+    }
+
+    /// Handles `Txn`. The headers are those of the HTTP request.
+    pub(super) async fn txn_with_headers(
+        &self,
+        headers: &HeaderMap,
+        caller: Option<&Caller>,
+        request: TxnRequest,
+    ) -> Result<Response<TxnResponse>, Status> {
+        let key = first_key(&request);
+        let mut call = self.0.start_call_with_headers("Txn", &key, headers);
+        let timeout = call.timeout.take();
+        let work = pin!(async {
+            check::check_txn(&request, self.0.options().max_txn_ops)?;
+            let Some(is_serializable) = ReadOnlyTxn::of(&request).map(|it| it.is_serializable())
+            else {
+                // A write is committed before its response is known, so that cannot be refused.
+                return Ok((
+                    with_timeout(timeout, pin!(self.write_txn(caller, request))).await?,
+                    None,
+                ));
+            };
+            if !is_serializable {
+                with_timeout(timeout, pin!(self.0.read_barrier())).await?;
+            }
+            self.0.read("Txn", &key, caller, request).await
+        });
+        let (mut answer, memory) = self.0.run_call(call, work).await?.into_inner();
+        self.0.fill_header(&mut answer.0.header);
+        self.respond(answer, memory, response_op::Response::ResponseTxn)
+    }
+
+    fn respond<T: Default>(
+        &self,
+        (message, unread): Answer<T>,
+        memory: Option<Reservation>,
+        kind: fn(T) -> response_op::Response,
+    ) -> Result<Response<T>, Status> {
+        let Some(unread) = unread else { return Ok(Response::new(message)) };
+        let encoder = ResponseEncoder::new(kind(message), *unread);
+        Ok(LargeResponse::start(encoder, self.0.encoding_threads.clone(), memory)?)
     }
 
     /// Handles `Put`. The headers are those of the HTTP request.
@@ -140,45 +195,30 @@ impl<R: Replica> KvService<R> {
         &self,
         caller: Option<&Caller>,
         request: DeleteRangeRequest,
-    ) -> Result<DeleteRangeResponse, ApiError> {
+    ) -> Result<Answer<DeleteRangeResponse>, ApiError> {
         check::check_delete_range(&request)?;
         let response = self.0.propose(caller, Operation::DeleteRange(request)).await?;
-        let apply::OperationResponse::DeleteRange(mut response) = response else {
+        let (apply::OperationResponse::DeleteRange(mut response), unread) = response.into_answer()
+        else {
             return Err(ApiError::UnexpectedResponse);
         };
         self.0.fill_header(&mut response.header);
-        Ok(response)
+        Ok((response, unread))
     }
 
-    async fn txn(
+    async fn write_txn(
         &self,
         caller: Option<&Caller>,
         request: TxnRequest,
-    ) -> Result<TxnResponse, ApiError> {
-        check::check_txn(&request, self.0.options().max_txn_ops)?;
-        let mut response = if let Some(read_only) = ReadOnlyTxn::of(&request) {
-            if !read_only.is_serializable() {
-                self.0.read_barrier().await?;
-            }
-            let mut counts = OperationCounts::default();
-            let response = self.0.read_state("Txn", &first_key(&request), |state| {
-                state.authorize_txn(caller, &request)?;
-                state.read_txn(&read_only, &mut counts)
-            });
-            self.0.metrics().count_read_txn(counts);
-            response?
-        } else {
-            // A client without credentials must not be able to fill the log.
-            if caller.is_none() {
-                self.0.replica().read(|state| state.auth().check_authenticated(None))?;
-            }
-            match self.0.propose(caller, Operation::Txn(request)).await? {
-                apply::OperationResponse::Txn(response) => response,
-                _ => return Err(ApiError::UnexpectedResponse),
-            }
-        };
-        self.0.fill_header(&mut response.header);
-        Ok(response)
+    ) -> Result<Answer<TxnResponse>, ApiError> {
+        // A client without credentials must not be able to fill the log.
+        if caller.is_none() {
+            self.0.replica().read(|state| state.auth().check_authenticated(None))?;
+        }
+        match self.0.propose(caller, Operation::Txn(request)).await?.into_answer() {
+            (apply::OperationResponse::Txn(response), unread) => Ok((response, unread)),
+            _ => Err(ApiError::UnexpectedResponse),
+        }
     }
 
     async fn compact(

@@ -46,11 +46,12 @@ impl ClientListener {
         match self {
             ClientListener::Tcp(listener) => {
                 let (socket, peer) = listener.socket.accept().await?;
-                Ok((ClientSocket::Tcp(socket, listener.tls.clone()), peer.to_string()))
+                Ok((ClientSocket::Tcp(socket.into_std()?, listener.tls.clone()), peer.to_string()))
             }
-            ClientListener::Unix(file, listener) => {
-                Ok((ClientSocket::Unix(listener.accept().await?.0), file.0.display().to_string()))
-            }
+            ClientListener::Unix(file, listener) => Ok((
+                ClientSocket::Unix(listener.accept().await?.0.into_std()?),
+                file.0.display().to_string(),
+            )),
         }
     }
 }
@@ -88,10 +89,10 @@ impl Drop for SocketFile {
     }
 }
 
-/// A connection from which nothing has been read yet.
+/// A connection from which nothing has been read yet. It belongs to the runtime that opens it.
 pub(super) enum ClientSocket {
-    Tcp(TcpStream, Option<Tls>),
-    Unix(UnixStream),
+    Tcp(std::net::TcpStream, Option<Tls>),
+    Unix(net::UnixStream),
 }
 
 impl ClientSocket {
@@ -104,9 +105,9 @@ impl ClientSocket {
                 let _ = sockopt::set_socket_keepalive(&socket, true);
                 let _ = sockopt::set_tcp_keepidle(&socket, TCP_KEEPALIVE_INTERVAL);
                 let _ = sockopt::set_tcp_keepintvl(&socket, TCP_KEEPALIVE_INTERVAL);
-                tls::accept(socket, tls.as_ref(), HttpVersions::Both).await
+                tls::accept(TcpStream::from_std(socket)?, tls.as_ref(), HttpVersions::Both).await
             }
-            ClientSocket::Unix(socket) => Ok(socket.into()),
+            ClientSocket::Unix(socket) => Ok(UnixStream::from_std(socket)?.into()),
         }
     }
 }

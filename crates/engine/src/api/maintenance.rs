@@ -180,13 +180,14 @@ impl<R: Replica> MaintenanceService<R> {
 
     /// The hash of the store at a revision (0: the current one), and the current revision.
     async fn hash_up_to(&self, revision: i64) -> Result<(KeyValueHash, i64), ApiError> {
-        let scan = |state: &State| (state.kv.scan(revision), state.revision());
-        let (scan, revision) = self.0.replica().read(scan);
-        let scan = scan.map_err(to_api_error)?;
-        // This reads the whole store, so it runs on another thread. Writes continue meanwhile.
-        let hashed = tokio::task::spawn_blocking(move || scan.hash()).await;
-        let hashed = hashed.map_err(|_| ApiError::Stopped)?.map_err(ReadError::Store);
-        Ok((hashed.map_err(to_api_error)?, revision))
+        let replica = Arc::clone(self.0.replica());
+        let hashed = self.0.hash_threads.run(move |cancellation| {
+            let (scan, revision) =
+                replica.read(|state| (state.kv.scan(revision), state.revision()));
+            let hashed = scan.and_then(|it| Ok(it.with_cancellation(cancellation).hash()?));
+            Ok((hashed.map_err(to_api_error)?, revision))
+        });
+        hashed.await
     }
 }
 
@@ -194,10 +195,7 @@ fn to_api_error(error: ReadError) -> ApiError {
     match error {
         ReadError::Compacted => ApiError::Compacted,
         ReadError::Future => ApiError::FutureRevision,
-        ReadError::Store(error) => {
-            tracing::error!(%error, "the store could not be hashed");
-            ApiError::StorageFailed
-        }
+        ReadError::Store(_) => ApiError::StorageFailed,
     }
 }
 

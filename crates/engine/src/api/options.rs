@@ -42,6 +42,12 @@ pub struct ApiOptions {
     pub shutdown_grace: Duration,
     /// `--enable-grpc-gateway`: whether the API is also served as JSON below `/v3/`.
     pub serves_gateway: bool,
+    /// The memory that the process may use, in bytes. Responses and pending writes get shares of it.
+    pub memory_limit: usize,
+    /// The number of processor cores that the process may use.
+    pub cores: usize,
+    /// The runtime for client connections; `None` for the one that accepts them.
+    pub client_runtime: Option<tokio::runtime::Handle>,
 }
 
 impl Default for ApiOptions {
@@ -62,6 +68,9 @@ impl Default for ApiOptions {
             keepalive_timeout: Duration::from_secs(20),
             shutdown_grace: Duration::from_millis(500),
             serves_gateway: true,
+            memory_limit: 2 << 30,
+            cores: 2,
+            client_runtime: None,
         }
     }
 }

@@ -15,7 +15,7 @@ use tonic::Status;
 
 use super::replica_access::Api;
 use crate::api_error::ApiError;
-use crate::apply::Caller;
+use crate::apply::{Caller, RangeChunk};
 use crate::replica::Replica;
 
 /// The number of keys in the first chunk. For later chunks, it is estimated from the size of the
@@ -71,7 +71,7 @@ pub(super) fn stream_chunks<R: Replica>(
         let api = Arc::clone(&api);
         async move {
             let Some(progress) = progress else { return Ok(None) };
-            let (chunk, next) = progress.next_chunk(&api)?;
+            let (chunk, next) = progress.next_chunk(&api).await?;
             Ok(Some((RangeStreamResponse { range_response: Some(chunk) }, next)))
         }
     })
@@ -79,17 +79,27 @@ pub(super) fn stream_chunks<R: Replica>(
 }
 
 impl StreamProgress {
+    async fn read<R: Replica>(&self, api: &Arc<Api<R>>) -> Result<RangeResponse, ApiError> {
+        let chunk = RangeChunk {
+            request: self.request.clone(),
+            max_bytes: api.options().max_message_bytes(),
+        };
+        let ((response, _), _) =
+            api.read("Range", &self.request.key, self.caller.as_ref(), chunk).await?;
+        Ok(response)
+    }
+
     /// Reads the next chunk. Also returns the progress after it, which is `None` after the last
     /// chunk.
-    fn next_chunk<R: Replica>(
+    async fn next_chunk<R: Replica>(
         mut self,
-        api: &Api<R>,
+        api: &Arc<Api<R>>,
     ) -> Result<(RangeResponse, Option<StreamProgress>), ApiError> {
         if api.is_stopping() {
             return Err(ApiError::Stopped);
         }
         if self.request.count_only {
-            let mut response = api.read_range(self.caller.as_ref(), &self.request)?;
+            let mut response = self.read(api).await?;
             api.fill_header(&mut response.header);
             return Ok((response, None));
         }
@@ -99,7 +109,7 @@ impl StreamProgress {
         if let Some(remaining_keys) = self.remaining_keys {
             self.request.limit = self.request.limit.min(remaining_keys);
         }
-        let chunk = api.read_range(self.caller.as_ref(), &self.request)?;
+        let chunk = self.read(api).await?;
         if self.first_revision == 0 {
             self.first_revision = chunk.header.as_ref().map_or(0, |it| it.revision);
             if self.request.revision <= 0 {
@@ -125,8 +135,8 @@ impl StreamProgress {
         response.more = chunk.more;
         response.count = self.sent_keys;
         if next.is_some() {
-            let rest = RangeRequest { count_only: true, limit: 0, ..self.request };
-            response.count += api.read_range(self.caller.as_ref(), &rest)?.count;
+            self.request.count_only = true;
+            response.count += self.read(api).await?.count;
         }
         Ok((response, None))
     }

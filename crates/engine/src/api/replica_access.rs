@@ -1,6 +1,7 @@
 //! [`Api`], which all services share. It gives access to the replica, with limits, timeouts and
 //! metrics, and makes the headers of responses.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -9,11 +10,8 @@ use axum::http::HeaderMap;
 use bytes::Bytes;
 use prometheus::IntCounter;
 use prost::Message;
-use quorate_io::clock::Clock;
 use quorate_io::proto::etcdserverpb::alarm_request::AlarmAction;
-use quorate_io::proto::etcdserverpb::{
-    AlarmRequest, AlarmType, RangeRequest, RangeResponse, ResponseHeader,
-};
+use quorate_io::proto::etcdserverpb::{AlarmRequest, AlarmType, ResponseHeader};
 use tokio::sync::{Semaphore, watch};
 use tonic::metadata::MetadataMap;
 use tonic::{Response, Status};
@@ -21,9 +19,11 @@ use tonic::{Response, Status};
 use super::auth::PasswordHasher;
 use super::grpc_timeout::parse_grpc_timeout;
 use super::hash_cache::HashCache;
+use super::memory_budget::MemoryBudget;
 use super::metrics::Metrics;
 use super::options::ApiOptions;
-use super::slow_calls::{SlowCallLogger, warn_of_slow_read};
+use super::read_threads::ReadThreads;
+use super::slow_calls::SlowCallLogger;
 use super::snapshot_stream::MAX_CONCURRENT_SNAPSHOTS;
 use crate::api_error::ApiError;
 use crate::apply;
@@ -64,6 +64,14 @@ pub struct Api<R> {
     pub(super) passwords: PasswordHasher,
     /// One permit for each snapshot that may be sent to a client at a time.
     pub(super) snapshot_permits: Arc<Semaphore>,
+    pub(super) response_memory: MemoryBudget,
+    /// The memory for large responses of the gateway, which holds each one as a whole.
+    pub(super) json_memory: MemoryBudget,
+    // Each kind of work has threads of its own, so that a hash does not hold up lists or watches.
+    pub(super) search_threads: ReadThreads,
+    pub(super) encoding_threads: ReadThreads,
+    pub(super) watch_threads: ReadThreads,
+    pub(super) hash_threads: ReadThreads,
 }
 
 /// The size of one operation in [`Api::pending_bytes`]. It is subtracted when this is dropped.
@@ -92,7 +100,7 @@ impl Drop for CountOnDrop<'_> {
 pub(super) struct Call {
     name: &'static str,
     key: Bytes,
-    timeout: Option<Duration>,
+    pub(super) timeout: Option<Duration>,
 }
 
 impl<R: Replica> Api<R> {
@@ -100,7 +108,15 @@ impl<R: Replica> Api<R> {
     pub fn new(replica: Arc<R>, options: ApiOptions, metrics: Arc<Metrics>) -> Arc<Api<R>> {
         let (stopping, _) = watch::channel(false);
         replica.logins().set_token_ttl(options.auth.token_ttl);
+        // One core is left to raft. Two threads can still overlap their waits for the disk.
+        let threads = || ReadThreads::new(options.cores.saturating_sub(1).max(2));
         Arc::new(Api {
+            response_memory: MemoryBudget::new(options.memory_limit / 4),
+            json_memory: MemoryBudget::new(options.memory_limit / 2),
+            search_threads: threads(),
+            encoding_threads: threads(),
+            watch_threads: threads(),
+            hash_threads: threads(),
             passwords: PasswordHasher::new(options.auth.bcrypt_cost),
             replica,
             options,
@@ -217,35 +233,9 @@ impl<R: Replica> Api<R> {
     ) -> Result<Response<T>, Status> {
         let threshold = self.options.slow_request_threshold;
         let mut logger = SlowCallLogger::start(call.name, &call.key, threshold);
-        let result = match call.timeout {
-            Some(timeout) => {
-                tokio::time::timeout(timeout, work).await.unwrap_or(Err(ApiError::Timeout))
-            }
-            None => work.await,
-        };
+        let result = with_timeout(call.timeout, pin!(work)).await;
         logger.set_outcome(&result);
         result.map(Response::new).map_err(Status::from)
-    }
-
-    /// Reads a range. Unless the request is serializable, the read is linearizable: it waits for
-    /// the read barrier.
-    ///
-    /// # Errors
-    ///
-    /// The error of the request, or of the read barrier.
-    pub async fn range(
-        &self,
-        caller: Option<&Caller>,
-        request: &RangeRequest,
-    ) -> Result<RangeResponse, ApiError> {
-        apply::check::check_range(request)?;
-        self.check_learner_may_read(request.serializable)?;
-        if !request.serializable {
-            self.read_barrier().await?;
-        }
-        let mut response = self.read_range(caller, request)?;
-        self.fill_header(&mut response.header);
-        Ok(response)
     }
 
     /// Refuses linearizable reads on a learner.
@@ -254,37 +244,6 @@ impl<R: Replica> Api<R> {
             return Ok(());
         }
         Err(ApiError::NotSupportedForLearner)
-    }
-
-    /// Reads a range from this member's own state, and counts the read.
-    pub(super) fn read_range(
-        &self,
-        caller: Option<&Caller>,
-        request: &RangeRequest,
-    ) -> Result<RangeResponse, ApiError> {
-        self.metrics.count_range();
-        self.read_state("Range", &request.key, |state| {
-            state.auth().check_read(caller, &request.key, &request.range_end)?;
-            state.range(request)
-        })
-    }
-
-    /// Reads this member's own state for a call. Counts and logs the read if it takes long, for
-    /// example because it returns many keys.
-    pub(super) fn read_state<T>(
-        &self,
-        call: &str,
-        key: &[u8],
-        reader: impl FnOnce(&apply::State) -> T,
-    ) -> T {
-        let begun = Clock.monotonic();
-        let result = self.replica.read(reader);
-        let took = Clock.monotonic().since(begun);
-        if took > self.options.slow_read_threshold {
-            warn_of_slow_read(call, key, took);
-            self.metrics.slow_reads.fetch_add(1, Ordering::Relaxed);
-        }
-        result
     }
 
     /// Waits for [`Replica::read_barrier`]. Counts barriers that are slow or fail.
@@ -320,7 +279,9 @@ impl<R: Replica> Api<R> {
         }
         let before = self.pending_bytes.fetch_add(size, Ordering::Relaxed);
         let pending_bytes = PendingBytes { total: &self.pending_bytes, size };
-        if before.saturating_add(size) > MAX_PENDING_BYTES {
+        if before > 0
+            && before.saturating_add(size) > MAX_PENDING_BYTES.min(self.options.memory_limit / 8)
+        {
             return Err(ApiError::TooManyRequests);
         }
         if !self.replica.read(|state| state.has_room_for(&operation)) {
@@ -402,6 +363,16 @@ impl Call {
     /// Removes the timeout, for a call whose duration depends on the size of the store.
     pub(super) fn without_timeout(self) -> Call {
         Call { timeout: None, ..self }
+    }
+}
+
+pub(super) async fn with_timeout<T>(
+    timeout: Option<Duration>,
+    work: impl Future<Output = Result<T, ApiError>>,
+) -> Result<T, ApiError> {
+    match timeout {
+        Some(it) => tokio::time::timeout(it, work).await.unwrap_or(Err(ApiError::Timeout)),
+        None => work.await,
     }
 }
 

@@ -20,6 +20,7 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use quorate_io::tls::Stream;
+use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::{JoinError, JoinSet};
 use tonic::body::Body;
@@ -231,10 +232,14 @@ impl<R: Replica> Acceptor<R> {
                         common_name: None,
                         permits: Arc::clone(&self.permits),
                     };
-                    connections.spawn(async move {
+                    let run = async move {
                         connection.run(socket, &peer).await;
                         drop(permit);
-                    });
+                    };
+                    connections.spawn_on(
+                        run,
+                        &self.options.client_runtime.clone().unwrap_or_else(Handle::current),
+                    );
                 }
                 Err(error) if is_transient(&error) => {}
                 Err(error) => {

@@ -18,6 +18,7 @@ use tonic::body::Body;
 
 use super::call_metrics::MESSAGE_HEADER_BYTES;
 use super::metrics::Metrics;
+use crate::api_error::ApiError;
 
 /// A request whose first frame was read.
 pub(super) enum UnaryRequest<Q> {
@@ -104,14 +105,13 @@ pub(super) fn encode_response<A: Message>(
     result: Result<tonic::Response<A>, Status>,
     metrics: &Metrics,
 ) -> Response<Body> {
-    let message = match result {
-        Ok(message) => message.into_inner(),
+    let (_, message, extensions) = match result {
+        Ok(response) => response.into_parts(),
         Err(status) => return status.into_http(),
     };
     let length = message.encoded_len();
     let Ok(prefix) = u32::try_from(length) else {
-        let what = format!("Cannot return body with more than 4GB of data but got {length} bytes");
-        return Status::resource_exhausted(what).into_http();
+        return Status::from(ApiError::MessageTooLarge).into_http();
     };
     metrics.sent_bytes.inc_by(u64::from(prefix));
     let mut data = BytesMut::with_capacity(MESSAGE_HEADER_BYTES + length);
@@ -121,6 +121,7 @@ pub(super) fn encode_response<A: Message>(
     let _ = message.encode(&mut data);
     let body = SingleMessageBody { data: Some(data.freeze()), ended: false };
     let mut response = Response::new(Body::new(body));
+    *response.extensions_mut() = extensions;
     let kind = HeaderValue::from_static("application/grpc");
     response.headers_mut().insert("content-type", kind);
     response

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use crate::api_error::ApiError;
-use crate::mvcc::{KeyRange, RecordRef};
+use crate::mvcc::{KeyRange, RecordHead};
 
 /// The largest time to live of a lease, in seconds.
 pub(super) const MAX_TTL_SECONDS: i64 = 9_000_000_000;
@@ -85,7 +85,7 @@ impl Leases {
     }
 
     /// Attaches a key to the lease in its newest record, or detaches it if there is none.
-    pub(super) fn update_lease_of_key(&mut self, record: &RecordRef<'_>) {
+    pub(super) fn update_lease_of_key(&mut self, record: &RecordHead<'_>) {
         let lease = if record.tombstone { 0 } else { record.lease };
         self.attach(record.key, lease);
     }

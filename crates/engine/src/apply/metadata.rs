@@ -28,9 +28,7 @@ use super::leases::{Leases, MAX_TTL_SECONDS};
 use super::members::{ConfiguredMember, MemberEntry, Members};
 use super::operation_counts::OperationCounts;
 use super::state::{EntryId, State};
-use crate::mvcc::{
-    KeyValueHash, KeyValueHasher, Record, RecordRef, RecordSource, Revision, Store, StoreError,
-};
+use crate::mvcc::{Record, RecordSource, Revision, Store, StoreError};
 
 // The names of the items. The last one is a prefix, to which the ID of the lease is added.
 const STATE_NAME: &[u8] = b"apply/state";
@@ -103,36 +101,6 @@ impl State {
         metadata: impl IntoIterator<Item = (Bytes, Bytes)>,
         quota: u64,
     ) -> Result<State, OpenStateError> {
-        State::open_and_visit(records, metadata, quota, |_, _| {})
-    }
-
-    /// Like [`State::open`], and computes the hash of all records while it reads them. `records`
-    /// must not contain any compacted ones, which is so for a snapshot.
-    ///
-    /// # Errors
-    ///
-    /// As [`State::open`].
-    pub fn open_and_hash(
-        records: Arc<dyn RecordSource>,
-        metadata: impl IntoIterator<Item = (Bytes, Bytes)>,
-        quota: u64,
-    ) -> Result<(State, KeyValueHash), OpenStateError> {
-        let mut hasher: Option<KeyValueHasher> = None;
-        let state = State::open_and_visit(records, metadata, quota, |compacted, record| {
-            hasher.get_or_insert_with(|| KeyValueHasher::new(compacted)).add(record);
-        })?;
-        let hasher = hasher.unwrap_or_else(|| KeyValueHasher::new(state.kv.compacted()));
-        let hash = hasher.finish(state.revision());
-        Ok((state, hash))
-    }
-
-    /// Like [`State::open`], and calls `visit` with the compacted revision and each record.
-    fn open_and_visit(
-        records: Arc<dyn RecordSource>,
-        metadata: impl IntoIterator<Item = (Bytes, Bytes)>,
-        quota: u64,
-        mut visit: impl FnMut(i64, &RecordRef<'_>),
-    ) -> Result<State, OpenStateError> {
         let mut stored: Option<StoredState> = None;
         let mut auth: Option<AuthData> = None;
         let mut leases = Leases::default();
@@ -174,7 +142,6 @@ impl State {
         // longer exists is ignored.
         let kv = Store::open_and_visit(records, stored.revision, stored.compacted, |record| {
             leases.update_lease_of_key(record);
-            visit(stored.compacted, record);
         })?;
         let applied = stored.applied.map(|StoredEntryId { term, index }| EntryId { term, index });
         let dirty = DirtyMetadata::default();

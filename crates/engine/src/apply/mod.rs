@@ -24,9 +24,12 @@ mod members;
 mod metadata;
 mod operation;
 mod operation_counts;
+mod pairs;
 mod perform;
 mod quota;
 mod range;
+mod read;
+mod response_encoder;
 mod state;
 mod txn;
 mod write;
@@ -42,11 +45,14 @@ pub use members::{ConfiguredMember, MemberEntry};
 pub use metadata::{CheckpointDelta, OpenStateError, RestoredState, decode_snapshot_metadata};
 pub use operation::{Command, MemberAttributes, NotAnOperation, Operation, ProposalId};
 pub use operation_counts::OperationCounts;
+pub use pairs::UnreadPairs;
 use quorate_io::proto::etcdserverpb::{
     AlarmResponse, CompactionResponse, DeleteRangeResponse, LeaseGrantResponse,
     LeaseRevokeResponse, PutResponse, ResponseHeader, TxnResponse,
 };
 pub use quota::NO_QUOTA;
+pub use read::{Answer, RangeChunk, ReadCost, ReadRequest};
+pub use response_encoder::ResponseEncoder;
 pub use state::{EntryId, State};
 
 use crate::api_error::ApiError;
@@ -67,6 +73,8 @@ pub enum OperationResponse {
     DeleteRange(DeleteRangeResponse),
     /// The response to a transaction.
     Txn(TxnResponse),
+    /// The response to a deletion or a transaction, and the pairs that it lacks.
+    Large(Box<OperationResponse>, Box<UnreadPairs>),
     /// The response to a compaction.
     Compact(CompactionResponse),
     /// The response to the grant of a lease.
@@ -83,6 +91,16 @@ pub enum OperationResponse {
     TokenIssued(IssuedToken),
     /// The operation has succeeded, and there is nothing to report.
     Done,
+}
+
+impl OperationResponse {
+    /// Separates a large response from the pairs that it lacks.
+    pub fn into_answer(self) -> Answer<OperationResponse> {
+        match self {
+            OperationResponse::Large(response, unread) => (*response, Some(unread)),
+            response => (response, None),
+        }
+    }
 }
 
 /// The outcome of applying one log entry.
@@ -154,8 +172,7 @@ enum OperationError {
 }
 
 impl OperationError {
-    /// The error with which a read is answered. Unlike a failed write, a failed read does not stop
-    /// the member.
+    /// The error with which a read is answered. The checkpoint reports its failure itself.
     fn into_api_error(self) -> ApiError {
         match self {
             OperationError::ApiError(error) => error,

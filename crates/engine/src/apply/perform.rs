@@ -11,6 +11,7 @@ use quorate_io::proto::etcdserverpb::{
 
 use super::leases::{Leases, MAX_TTL_SECONDS};
 use super::operation_counts::OperationCounts;
+use super::pairs::PairCollector;
 use super::{
     AppliedOperation, ApplyError, Caller, Command, EntryId, KEYS_PER_COMPACTION_STEP, LeaseChange,
     Operation, OperationError, OperationResponse, State, quota, revision_header, txn, write,
@@ -18,11 +19,13 @@ use super::{
 use crate::api_error::ApiError;
 use crate::mvcc::{Change, KeyRange, Txn};
 
-/// The changes of an operation, which are reported to watches and to the lessor.
+/// The changes of an operation, which are reported to watches and to the lessor, and the pairs of
+/// its response.
 #[derive(Default)]
 struct Effects {
     changes: Vec<Change>,
     lease_change: Option<LeaseChange>,
+    pairs: PairCollector,
 }
 
 impl Effects {
@@ -30,7 +33,7 @@ impl Effects {
     fn commit(&mut self, kv_txn: Txn<'_>, leases: &mut Leases) {
         self.changes = kv_txn.commit();
         for Change { record, .. } in &self.changes {
-            leases.update_lease_of_key(&record.borrowed());
+            leases.update_lease_of_key(&record.borrowed().head());
         }
     }
 }
@@ -53,12 +56,15 @@ impl State {
             command.decode().map_err(|source| ApplyError::Undecodable { index, source })?;
         let mut effects = Effects::default();
         let result = match self.perform_operation(caller.as_ref(), operation, &mut effects) {
-            Ok(response) => Ok(response),
+            Ok(response) => Ok(match effects.pairs.finish(self.kv.records()) {
+                Some(unread) => OperationResponse::Large(Box::new(response), unread),
+                None => response,
+            }),
             Err(OperationError::ApiError(error)) => Err(error),
             Err(OperationError::Store(source)) => return Err(ApplyError::Store { index, source }),
         };
         self.applied = Some(EntryId { term, index });
-        let Effects { changes, lease_change } = effects;
+        let Effects { changes, lease_change, .. } = effects;
         Ok(AppliedOperation { proposal_id: command.proposal_id(), result, changes, lease_change })
     }
 
@@ -136,7 +142,8 @@ impl State {
     ) -> Result<PutResponse, OperationError> {
         self.leases.check_exists(request.lease)?;
         let (mut kv_txn, mut counts) = (self.kv.begin_txn(), OperationCounts::default());
-        let response = write::put(&mut kv_txn, request, &mut counts);
+        let response =
+            write::put(&mut kv_txn, request, &mut counts, &mut PairCollector::reading(usize::MAX));
         self.operation_counts.add(counts);
         let response = response?;
         effects.commit(kv_txn, &mut self.leases);
@@ -149,7 +156,7 @@ impl State {
         effects: &mut Effects,
     ) -> Result<DeleteRangeResponse, OperationError> {
         let (mut kv_txn, mut counts) = (self.kv.begin_txn(), OperationCounts::default());
-        let response = write::delete_range(&mut kv_txn, request, &mut counts)?;
+        let response = write::delete_range(&mut kv_txn, request, &mut counts, &mut effects.pairs)?;
         self.operation_counts.add(counts);
         effects.commit(kv_txn, &mut self.leases);
         Ok(response)
@@ -166,7 +173,7 @@ impl State {
         self.operation_counts.add(std::mem::take(&mut counts));
         let mut kv_txn = self.kv.begin_txn();
         // An error from here on drops `kv_txn`, which leaves the store unchanged.
-        let mut response = txn.execute(&mut kv_txn, &mut counts)?;
+        let mut response = txn.execute(&mut kv_txn, &mut counts, &mut effects.pairs)?;
         self.operation_counts.add(counts);
         response.header = revision_header(kv_txn.revision());
         effects.commit(kv_txn, &mut self.leases);
@@ -208,7 +215,7 @@ impl State {
         let lease = self.leases.get(id).ok_or(ApiError::LeaseNotFound)?;
         let (mut kv_txn, mut counts) = (self.kv.begin_txn(), OperationCounts::default());
         for key in lease.keys() {
-            kv_txn.delete(&KeyRange::One(key.clone()), false)?;
+            kv_txn.delete(&KeyRange::One(key.clone()));
             counts.deletes += 1;
         }
         self.operation_counts.add(counts);

@@ -5,19 +5,19 @@
 use std::sync::Arc;
 
 use quorate_io::proto::etcdserverpb::{
-    AlarmMember, AlarmType, DowngradeInfo, Member, RangeRequest, RangeResponse, TxnResponse,
+    AlarmMember, AlarmType, DowngradeInfo, Member, RangeRequest, RangeResponse,
 };
 use quorate_types::MemberId;
 
 use super::alarms::Alarms;
 use super::auth::AuthStore;
-use super::check::ReadOnlyTxn;
 use super::format::FIRST_FORMAT;
 use super::leases::{Lease, Leases};
 use super::members::{ConfiguredMember, MemberEntry, Members};
 use super::metadata::DirtyMetadata;
 use super::operation_counts::OperationCounts;
-use super::{ApplyError, Operation, OperationError, quota, range, txn};
+use super::pairs::PairCollector;
+use super::{ApplyError, Operation, OperationError, quota, range};
 use crate::api_error::ApiError;
 use crate::mvcc::{RecordSource, Store};
 
@@ -85,24 +85,9 @@ impl State {
     ///
     /// [`ApiError::Compacted`], [`ApiError::FutureRevision`], [`ApiError::StorageFailed`].
     pub fn range(&self, request: &RangeRequest) -> Result<RangeResponse, ApiError> {
-        range::execute_range(&self.kv, request).map_err(OperationError::into_api_error)
-    }
-
-    /// Executes a transaction that only reads, and therefore needs no log entry. Adds its reads to
-    /// `counts`.
-    ///
-    /// # Errors
-    ///
-    /// As [`State::range`].
-    pub fn read_txn(
-        &self,
-        request: &ReadOnlyTxn<'_>,
-        counts: &mut OperationCounts,
-    ) -> Result<TxnResponse, ApiError> {
-        let mut txn_counts = OperationCounts::default();
-        let response = txn::execute_read_only(&self.kv, request, &mut txn_counts);
-        counts.add(txn_counts);
-        response.map_err(OperationError::into_api_error)
+        let mut all_pairs = PairCollector::reading(usize::MAX);
+        range::execute_range(&*self.kv, request, &mut all_pairs)
+            .map_err(OperationError::into_api_error)
     }
 
     /// The reads and writes of keys by applied entries, beginning with the counts that

@@ -6,6 +6,7 @@
 //! before it. If an operation fails in spite of the checks, etcd ends its process; here the
 //! transaction is undone and answered with the error.
 
+use bytes::Bytes;
 use quorate_io::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use quorate_io::proto::etcdserverpb::request_op::Request;
 use quorate_io::proto::etcdserverpb::response_op::Response;
@@ -18,11 +19,12 @@ use quorate_io::proto::mvccpb::KeyValue;
 use super::check::ReadOnlyTxn;
 use super::leases::Leases;
 use super::operation_counts::OperationCounts;
-use super::range::{execute_range, key_range};
+use super::pairs::PairCollector;
+use super::range::{execute_range, key_range, visit_while};
 use super::write::{delete_range, put};
 use super::{OperationError, revision_header};
 use crate::api_error::ApiError;
-use crate::mvcc::{KeyRange, Store, Txn};
+use crate::mvcc::{Direction, KeyRange, KeyReader, StoreView, Txn};
 
 /// A transaction after the evaluation of its comparisons. It contains only the operations of the
 /// branch that is executed.
@@ -42,7 +44,7 @@ enum TxnOp<'a> {
 /// Evaluates the comparisons of a transaction, and of the transactions nested in the branch that is
 /// executed.
 pub(super) fn evaluate_comparisons<'a>(
-    store: &Store,
+    store: &StoreView,
     it: &'a TxnRequest,
     counts: &mut OperationCounts,
 ) -> Result<EvaluatedTxn<'a>, OperationError> {
@@ -66,7 +68,7 @@ impl EvaluatedTxn<'_> {
     /// checked before the first range, because the first error is the answer.
     pub(super) fn check_operations(
         &self,
-        store: &Store,
+        store: &StoreView,
         leases: &Leases,
         counts: &mut OperationCounts,
     ) -> Result<(), OperationError> {
@@ -98,19 +100,20 @@ impl EvaluatedTxn<'_> {
         &self,
         kv_txn: &mut Txn<'_>,
         counts: &mut OperationCounts,
+        pairs: &mut PairCollector,
     ) -> Result<TxnResponse, OperationError> {
         let mut responses = Vec::with_capacity(self.ops.len());
         for op in &self.ops {
             let response = match op {
                 TxnOp::Range(it) => {
                     counts.ranges += 1;
-                    Response::ResponseRange(execute_range(kv_txn, it)?)
+                    Response::ResponseRange(execute_range(kv_txn, it, pairs)?)
                 }
-                TxnOp::Put(it) => Response::ResponsePut(put(kv_txn, it, counts)?),
+                TxnOp::Put(it) => Response::ResponsePut(put(kv_txn, it, counts, pairs)?),
                 TxnOp::DeleteRange(it) => {
-                    Response::ResponseDeleteRange(delete_range(kv_txn, it, counts)?)
+                    Response::ResponseDeleteRange(delete_range(kv_txn, it, counts, pairs)?)
                 }
-                TxnOp::Txn(it) => Response::ResponseTxn(it.execute(kv_txn, counts)?),
+                TxnOp::Txn(it) => Response::ResponseTxn(it.execute(kv_txn, counts, pairs)?),
             };
             responses.push(ResponseOp { response: Some(response) });
         }
@@ -121,16 +124,17 @@ impl EvaluatedTxn<'_> {
 
 /// Executes a read-only transaction.
 pub(super) fn execute_read_only(
-    store: &Store,
+    store: &StoreView,
     it: &ReadOnlyTxn<'_>,
     counts: &mut OperationCounts,
+    pairs: &mut PairCollector,
 ) -> Result<TxnResponse, OperationError> {
     let succeeded = all_comparisons_hold(store, it.compare, counts)?;
     let ranges = if succeeded { &it.success } else { &it.failure };
     ranges.iter().try_for_each(|it| check_range(store, it))?;
     let read_range = |it: &&RangeRequest| {
         counts.ranges += 1;
-        let response = Some(Response::ResponseRange(execute_range(store, it)?));
+        let response = Some(Response::ResponseRange(execute_range(store, it, pairs)?));
         Ok::<_, OperationError>(ResponseOp { response })
     };
     let responses = ranges.iter().map(read_range).collect::<Result<_, _>>()?;
@@ -141,7 +145,7 @@ pub(super) fn execute_read_only(
 /// does not exist. The key has to exist before the transaction: it is not enough that an earlier
 /// operation creates it.
 fn check_put(
-    store: &Store,
+    store: &StoreView,
     leases: &Leases,
     it: &PutRequest,
     counts: &mut OperationCounts,
@@ -159,7 +163,7 @@ fn check_put(
 /// Refuses a range at a revision that is compacted or later than the current one. Outside of
 /// transactions a negative revision means the current one. Here it is compared with the compacted
 /// revision like any other, as in etcd.
-fn check_range(store: &Store, it: &RangeRequest) -> Result<(), ApiError> {
+fn check_range(store: &StoreView, it: &RangeRequest) -> Result<(), ApiError> {
     // As in etcd, the compacted revision is -1 until the first compaction.
     let compacted = if store.compacted() > 0 { store.compacted() } else { -1 };
     match it.revision {
@@ -171,7 +175,7 @@ fn check_range(store: &Store, it: &RangeRequest) -> Result<(), ApiError> {
 }
 
 fn all_comparisons_hold(
-    store: &Store,
+    store: &StoreView,
     comparisons: &[Compare],
     counts: &mut OperationCounts,
 ) -> Result<bool, OperationError> {
@@ -184,13 +188,22 @@ fn all_comparisons_hold(
     Ok(true)
 }
 
-fn comparison_holds(store: &Store, it: &Compare) -> Result<bool, OperationError> {
-    let mut holds_for_all = true;
-    let compare = |_: &mut Vec<KeyValue>, kv| holds_for_all &= comparison_holds_for(it, &kv);
-    if store.range_with(&key_range(&it.key, &it.range_end), 0, 0, false, compare)?.count == 0 {
+fn comparison_holds(store: &StoreView, it: &Compare) -> Result<bool, OperationError> {
+    let (keys, is_value) = (key_range(&it.key, &it.range_end), it.target() == CompareTarget::Value);
+    let mut is_empty = true;
+    let holds_for_all =
+        visit_while(store, &keys, store.revision(), Direction::Ascending, |head| {
+            is_empty = false;
+            let kv = if is_value {
+                store.read_kv(head.revision)?
+            } else {
+                head.to_kv(Bytes::new(), Bytes::new())
+            };
+            Ok(comparison_holds_for(it, &kv))
+        })?;
+    if is_empty {
         // A missing key is compared as if its revisions, version and lease were 0. No comparison of
         // its value holds.
-        let is_value = it.target == CompareTarget::Value as i32;
         return Ok(!is_value && comparison_holds_for(it, &KeyValue::default()));
     }
     Ok(holds_for_all)

@@ -14,11 +14,13 @@
 
 use std::path::{Path, PathBuf};
 
-use super::DiskCheckpoint;
+use bytes::Bytes;
+
 use super::durable_files::{
-    create_dir_all, failed_to, read_if_exists, remove_dir_all, replace_file,
+    create_dir_all, failed_to, read_if_exists, remove_dir_all, replace_file, sync_dir,
 };
 use super::import::{self, SnapshotImport};
+use super::{Catalog, DiskCheckpoint, migration};
 use crate::mvcc::StoreError;
 use crate::platform::disk;
 
@@ -39,7 +41,7 @@ impl CheckpointDirectory {
     }
 
     /// Opens the current checkpoint; `None` if there is none. Removes all other checkpoints except
-    /// an interrupted import that can be resumed.
+    /// an interrupted import that can be resumed. One of the former format is migrated.
     ///
     /// # Errors
     ///
@@ -50,7 +52,31 @@ impl CheckpointDirectory {
         let Some(number) = current else { return Ok(None) };
         let dir = self.checkpoint_path(number);
         import::remove_snapshot_id(&dir)?;
-        DiskCheckpoint::open(&dir).map(Some)
+        let catalog = Catalog::open(&dir)?;
+        if !catalog.has_former_format() {
+            return DiskCheckpoint::with_catalog(&dir, catalog).map(Some);
+        }
+        self.remove_import()?;
+        let number = self.unused_number(current)?;
+        let copy = migration::copy(&catalog, &self.checkpoint_path(number));
+        drop(catalog);
+        if copy.is_ok() {
+            self.write_current(number)?;
+        }
+        // This removes either the former checkpoint or the failed copy.
+        self.remove_import()?;
+        copy.map(Some)
+    }
+
+    /// Reads metadata of the current checkpoint, which is not migrated for this.
+    ///
+    /// # Errors
+    ///
+    /// [`StoreError::Damaged`] if the current checkpoint cannot be read.
+    pub fn read_metadata(&self, name: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        let Some(number) = self.read_current()? else { return Ok(None) };
+        let found = Catalog::open(&self.checkpoint_path(number))?.all_metadata(name)?;
+        Ok(found.into_iter().find(|it| it.0 == name).map(|it| it.1))
     }
 
     /// Creates an empty checkpoint and makes it the current one. All other checkpoints are removed.
@@ -194,6 +220,8 @@ impl CheckpointDirectory {
         for number in self.checkpoint_numbers()? {
             let dir = self.checkpoint_path(number);
             if Some(number) != current && !keep(&dir) {
+                // A process may have been killed before its change of CURRENT was durable.
+                sync_dir(&self.dir)?;
                 remove_dir_all(&dir)?;
             }
         }

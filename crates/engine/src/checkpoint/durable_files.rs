@@ -1,9 +1,7 @@
 //! Creates, replaces and removes files and directories durably, and turns file system errors into
 //! [`StoreError`]s.
 
-use std::fs;
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use crate::mvcc::StoreError;
@@ -13,8 +11,7 @@ use crate::platform::disk::File;
 /// Returns a function that turns a file system error into a [`StoreError`]. Its text says what was
 /// tried, such as `read`, and on which path.
 pub(super) fn failed_to(action: &str, path: &Path) -> impl FnOnce(io::Error) -> StoreError {
-    let action = format!("{action} {}", path.display());
-    move |error| store_error(&action, &error)
+    move |error| store_error(&format!("{action} {}", path.display()), &error)
 }
 
 /// Turns an error into [`StoreError::Damaged`], [`StoreError::Full`] or [`StoreError::Io`],
@@ -80,16 +77,4 @@ pub(super) fn remove_dir_all(dir: &Path) -> Result<(), StoreError> {
         other => other.map_err(failed_to("remove", dir)),
     }?;
     dir.parent().map_or(Ok(()), sync_dir)
-}
-
-/// The disk space that a file or a directory takes, in bytes. Files that cannot be read are not
-/// counted, because an open checkpoint creates and removes files all the time.
-pub(super) fn disk_usage(path: &Path) -> u64 {
-    let Ok(meta) = fs::symlink_metadata(path) else { return 0 };
-    let own = meta.blocks() * 512;
-    if !meta.is_dir() {
-        return own;
-    }
-    let entries = fs::read_dir(path).into_iter().flatten().flatten();
-    own + entries.map(|it| disk_usage(&it.path())).sum::<u64>()
 }

@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use super::directory::CheckpointDirectory;
 use super::durable_files::{read_if_exists, remove_file, replace_file};
-use super::{Batch, Checkpoint, DiskCheckpoint, ReleasePolicy};
+use super::{Batch, Catalog, Checkpoint, DiskCheckpoint};
 use crate::mvcc::{Record, Revision, StoreError};
 
 /// The name of the file with the ID of the snapshot. Only a checkpoint that is still being imported
@@ -29,7 +29,7 @@ pub struct SnapshotImport {
 /// Whether the checkpoint in `dir` is an interrupted import that can be resumed.
 pub(super) fn can_resume(dir: &Path) -> bool {
     read_if_exists(&dir.join(ID_FILE)).is_ok_and(|it| it.is_some())
-        && DiskCheckpoint::is_created(dir).unwrap_or(false)
+        && Catalog::is_created(dir).unwrap_or(false)
 }
 
 /// Whether the checkpoint in `dir` is an interrupted import of the snapshot with this ID.
@@ -70,9 +70,6 @@ impl SnapshotImport {
     ///
     /// [`StoreError`].
     pub fn last_received(&self) -> Result<Revision, StoreError> {
-        // After a failed write, each read from disk fails too. The revision is known without one, but
-        // the leader must not be asked for records that cannot be stored.
-        self.checkpoint.metadata(b"")?;
         self.checkpoint.last_revision()
     }
 
@@ -85,8 +82,7 @@ impl SnapshotImport {
     pub fn append(&self, mut records: Vec<Record>) -> Result<(), StoreError> {
         let last = self.checkpoint.last_revision()?;
         records.retain(|it| it.revision > last);
-        self.checkpoint.write(&Batch { puts: records, ..Batch::default() })?;
-        self.checkpoint.release_memory(ReleasePolicy::UnderLoad)
+        self.checkpoint.write(&Batch { puts: records, ..Batch::default() })
     }
 
     /// Makes the received records durable. After a crash, only records that come later have to be

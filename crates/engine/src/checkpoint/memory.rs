@@ -7,7 +7,7 @@ use std::ops::{Bound, ControlFlow};
 use bytes::Bytes;
 use parking_lot::RwLock;
 
-use super::{Batch, Checkpoint, ReleasePolicy};
+use super::{Batch, Checkpoint};
 use crate::mvcc::{Record, RecordRef, RecordSource, Revision, StoreError};
 
 /// A checkpoint in memory. Its operations never fail.
@@ -70,10 +70,6 @@ impl Checkpoint for MemoryCheckpoint {
         Ok(content.records.last_key_value().map(|(at, _)| *at).unwrap_or_default())
     }
 
-    fn metadata(&self, name: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        Ok(self.content.read().metadata.get(name).cloned())
-    }
-
     fn all_metadata(&self, prefix: &[u8]) -> Result<Vec<(Bytes, Bytes)>, StoreError> {
         let content = self.content.read();
         let from = content.metadata.range::<[u8], _>((Bound::Included(prefix), Bound::Unbounded));
@@ -100,10 +96,6 @@ impl Checkpoint for MemoryCheckpoint {
     }
 
     fn flush(&self) -> Result<(), StoreError> {
-        Ok(())
-    }
-
-    fn release_memory(&self, _: ReleasePolicy) -> Result<(), StoreError> {
         Ok(())
     }
 

@@ -1,7 +1,7 @@
 //! The checkpoint: a copy of the replicated state on disk, written some time after the log.
 //!
 //! ```text
-//!  apply ── Batch ──> CheckpointWriter (a thread) ── write, flush ──> SledCheckpoint in data/store
+//!  apply ── Batch ──> CheckpointWriter (a thread) ── write, flush ──> DiskCheckpoint in data/store
 //!                        │                                                 ^
 //!                        │ status: written, durable                        │ reads old revisions
 //!                        v                                                 │
@@ -13,45 +13,55 @@
 //! applied again from the log after a restart, because the log is purged only up to what is durable
 //! here. A checkpoint may therefore be old, but it is always consistent: batches are stored in
 //! order, and each one as a whole, together with the index of the last log entry that it contains.
-//! Only the removal of compacted records may be incomplete. The store finds them again when it is
-//! opened.
 //!
 //! A checkpoint never repairs itself. If it cannot be read completely, the result is
 //! [`StoreError::Damaged`], and the caller decides whether it can be built again from the log, or
 //! whether the member has to be replaced. After a failed write or fsync nothing is tried again, and
-//! every later call returns the same error.
+//! every later write returns the same error.
 
 mod directory;
+mod disk;
 mod durable_files;
 mod import;
 mod memory;
+mod migration;
+mod record_cache;
+mod segments;
 #[cfg(feature = "simulation")]
 mod simulated;
+#[cfg(not(feature = "simulation"))]
 mod sled;
+#[cfg(test)]
+#[cfg(not(feature = "simulation"))]
+mod tests;
+mod upkeep;
 mod writer;
 
 use bytes::Bytes;
 
 pub use self::directory::CheckpointDirectory;
+pub use self::disk::DiskCheckpoint;
 pub use self::import::{ImportedSnapshot, SnapshotImport};
 pub use self::memory::MemoryCheckpoint;
-// The checkpoint that a node uses: `SledCheckpoint`, or `SimulatedCheckpoint` in a simulation.
+#[cfg(fuzzing)]
+pub use self::segments::fuzz_segment;
 #[cfg(feature = "simulation")]
-pub use self::simulated::SimulatedCheckpoint as DiskCheckpoint;
-pub use self::sled::SledCheckpoint;
+use self::simulated::Catalog;
 #[cfg(not(feature = "simulation"))]
-pub use self::sled::SledCheckpoint as DiskCheckpoint;
+use self::sled::Catalog;
 pub use self::writer::{CheckpointWriter, SendError, WriterLimits, WriterPosition, WriterStatus};
 use super::mvcc::{Record, RecordSource, Revision, StoreError};
 
-/// A change of the checkpoint. Except for `removes`, it is stored either completely or not at all.
+/// Changed metadata by name; `None` removes it.
+type MetadataChanges = std::collections::BTreeMap<Bytes, Option<Bytes>>;
+
+/// A change of the checkpoint. It is stored either completely or not at all.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Batch {
     /// New records, in the order of their revisions. They are newer than all records in earlier
     /// batches.
     pub puts: Vec<Record>,
-    /// Revisions of records to remove, because compaction made them unreachable. They are removed
-    /// last, in ascending order, and a crash may leave the later ones in place.
+    /// Revisions of records to remove, because compaction made them unreachable.
     pub removes: Vec<Revision>,
     /// Changed metadata by name, such as leases and members; `None` removes the metadata with this
     /// name.
@@ -82,17 +92,6 @@ impl Batch {
     }
 }
 
-/// When [`Checkpoint::release_memory`] has to release memory. Reads are blocked while it does.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ReleasePolicy {
-    /// Between two writes: only if much memory can be released.
-    UnderLoad,
-    /// After a pause without writes: already if some memory can be released.
-    Idle,
-    /// In any case.
-    Always,
-}
-
 /// Stores the checkpoint of the replicated state.
 pub trait Checkpoint: RecordSource {
     /// The applied index of the last batch; 0 before the first one.
@@ -114,7 +113,9 @@ pub trait Checkpoint: RecordSource {
     /// # Errors
     ///
     /// [`StoreError`].
-    fn metadata(&self, name: &[u8]) -> Result<Option<Bytes>, StoreError>;
+    fn metadata(&self, name: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        Ok(self.all_metadata(name)?.into_iter().find(|it| it.0 == name).map(|it| it.1))
+    }
 
     /// All metadata whose names begin with `prefix`, as names and contents, sorted by name.
     ///
@@ -137,13 +138,28 @@ pub trait Checkpoint: RecordSource {
     /// [`StoreError`], which every later call returns, too.
     fn flush(&self) -> Result<(), StoreError>;
 
-    /// If `when` allows it, makes all written batches durable, and releases memory and unused disk
-    /// space. Reads are blocked meanwhile.
+    /// Frees some space of removed records, where that is worth the work, and flushes. Returns false
+    /// if there was nothing to do. Reads continue meanwhile.
     ///
     /// # Errors
     ///
     /// [`StoreError`], which every later call returns, too.
-    fn release_memory(&self, when: ReleasePolicy) -> Result<(), StoreError>;
+    fn reclaim(&self) -> Result<bool, StoreError> {
+        Ok(false)
+    }
+
+    /// Lets [`Self::reclaim`] free the space of all records that are removed by now.
+    fn mark_all_garbage(&self) {}
+
+    /// Verifies the checksums of about this many bytes from a revision on. Returns the revision
+    /// with which to continue, or `None` after the last record.
+    ///
+    /// # Errors
+    ///
+    /// [`StoreError`].
+    fn verify(&self, _from: Revision, _bytes: usize) -> Result<Option<Revision>, StoreError> {
+        Ok(None)
+    }
 
     /// The disk space that the checkpoint takes, in bytes. It is never 0, because clients divide by
     /// it.

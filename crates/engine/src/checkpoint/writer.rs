@@ -13,17 +13,16 @@ use std::time::Duration;
 use quorate_io::clock::{Clock, Moment};
 use tokio::sync::{oneshot, watch};
 
-use super::{Batch, Checkpoint, ReleasePolicy};
+use super::upkeep::Upkeep;
+use super::{Batch, Checkpoint};
 use crate::durations::DurationRecorder;
 use crate::mvcc::StoreError;
 use crate::platform::threads::{Queue, RecvTimeoutError, Sender, Thread, queue};
 
 /// After this many bytes, the writer flushes without waiting for [`WriterLimits::flush_interval`].
-/// During a flush, sled keeps a copy of everything that it writes in memory, so a large flush would
-/// need much memory.
+/// The log's syncs would have to wait behind a large flush.
 const MAX_UNFLUSHED_BYTES: usize = 8 << 20;
-/// Waiting batches are combined up to this many bytes. This saves writes, because each batch also
-/// writes the checkpoint's header and changed metadata.
+/// Waiting batches are combined up to this many bytes. This saves system calls.
 const MAX_COMBINED_BATCH_BYTES: usize = 2 << 20;
 
 /// How long, and how much, the writer may delay writes.
@@ -76,10 +75,12 @@ pub enum SendError {
     Failed(Batch, #[source] StoreError),
 }
 
+type Reply = oneshot::Sender<WriterPosition>;
+
 enum WriterCommand {
     Write(Batch, usize),
-    Flush(oneshot::Sender<Result<WriterPosition, StoreError>>),
-    ReleaseMemory(oneshot::Sender<Result<WriterPosition, StoreError>>),
+    Flush(Reply),
+    Defragment(Reply),
     Stop,
 }
 
@@ -139,7 +140,9 @@ impl CheckpointWriter {
             flush_durations,
             flush_due: None,
             unflushed_bytes: 0,
-            was_flushed_under_load: false,
+            upkeep: Upkeep::new(),
+            flush_reply: None,
+            defragment_replies: Vec::new(),
         };
         let thread = Thread::start("checkpoint", thread_state.run(received));
         let thread = thread.map_err(|error| StoreError::Io(format!("start a thread: {error}")))?;
@@ -218,25 +221,32 @@ impl CheckpointWriter {
         self.send_and_wait(WriterCommand::Flush).await
     }
 
-    /// As [`CheckpointWriter::flush`], and then releases memory with [`Checkpoint::release_memory`]
-    /// in any case.
+    /// As [`CheckpointWriter::flush`], and then frees the space of all removed records. Batches are
+    /// written meanwhile.
     ///
     /// # Errors
     ///
     /// The error with which the checkpoint has failed.
-    pub async fn release_memory(&self) -> Result<WriterPosition, StoreError> {
-        self.send_and_wait(WriterCommand::ReleaseMemory).await
+    pub async fn defragment(&self) -> Result<WriterPosition, StoreError> {
+        self.send_and_wait(WriterCommand::Defragment).await
     }
 
     async fn send_and_wait(
         &self,
-        command: impl FnOnce(oneshot::Sender<Result<WriterPosition, StoreError>>) -> WriterCommand,
+        command: impl FnOnce(Reply) -> WriterCommand,
     ) -> Result<WriterPosition, StoreError> {
         let (reply, reply_receiver) = oneshot::channel();
         if self.commands.send(command(reply)).is_err() {
             return Err(self.failure());
         }
-        reply_receiver.await.unwrap_or_else(|_| Err(self.failure()))
+        reply_receiver.await.map_err(|_| self.failure())
+    }
+
+    /// Ends the thread, and returns once it no longer uses the checkpoint.
+    pub async fn close(&self) {
+        let _ = self.commands.send(WriterCommand::Stop);
+        // This returns when the thread drops its sender.
+        let _ = self.status().wait_for(|_| false).await;
     }
 
     /// Writes and flushes all waiting batches, and ends the thread. Blocks until then.
@@ -270,14 +280,15 @@ struct WriterThread {
     flush_due: Option<Moment>,
     /// The number of bytes written since the last flush.
     unflushed_bytes: usize,
-    /// Whether the last flush has kept memory that a pause would release. If no write follows, no
-    /// further flush is due that could release it.
-    was_flushed_under_load: bool,
+    upkeep: Upkeep,
+    /// After an error these are dropped only once the status has it, where their callers find it.
+    flush_reply: Option<Reply>,
+    defragment_replies: Vec<Reply>,
 }
 
 impl WriterThread {
-    async fn run(mut self, commands: Queue<WriterCommand>) {
-        if let Err(error) = self.process_commands(commands).await {
+    async fn run(mut self, mut commands: Queue<WriterCommand>) {
+        if let Err(error) = self.process_commands(&mut commands).await {
             tracing::error!(%error, "the checkpoint failed; nothing more is written to it");
             self.status_sender.send_modify(|it| it.failed = Some(error));
         }
@@ -286,13 +297,14 @@ impl WriterThread {
     /// Processes commands until [`WriterCommand::Stop`] arrives or the handle is dropped.
     async fn process_commands(
         &mut self,
-        mut commands: Queue<WriterCommand>,
+        commands: &mut Queue<WriterCommand>,
     ) -> Result<(), StoreError> {
         let mut next_command = None;
         loop {
+            let due = self.flush_due.into_iter().fold(self.upkeep.next_due(), Moment::min);
             let command = match next_command.take() {
                 Some(command) => Ok(command),
-                None => self.receive(&mut commands).await,
+                None => commands.recv_timeout(due.since(Clock.monotonic())).await,
             };
             match command {
                 Ok(WriterCommand::Write(mut batch, mut size)) => {
@@ -307,38 +319,31 @@ impl WriterThread {
                         }
                     }
                     self.write(batch, size)?;
-                    // The flush interval is also checked here. `receive` checks it only while it
-                    // waits for a command, and under load there is always another command waiting.
-                    let is_due = self.flush_due.is_some_and(|due| Clock.monotonic() >= due);
-                    if is_due || self.unflushed_bytes >= MAX_UNFLUSHED_BYTES {
-                        self.flush(ReleasePolicy::UnderLoad)?;
-                    }
                 }
-                Ok(WriterCommand::Flush(reply)) => self.flush_and_reply(reply, false)?,
-                Ok(WriterCommand::ReleaseMemory(reply)) => self.flush_and_reply(reply, true)?,
-                Err(RecvTimeoutError::Timeout) if self.flush_due.is_none() => {
-                    self.was_flushed_under_load = false;
-                    self.checkpoint.release_memory(ReleasePolicy::Idle)?;
+                Ok(WriterCommand::Flush(reply)) => {
+                    self.flush_reply = Some(reply);
+                    self.flush()?;
                 }
-                Err(RecvTimeoutError::Timeout) => {
-                    self.flush(ReleasePolicy::Idle)?;
+                Ok(WriterCommand::Defragment(reply)) => {
+                    self.defragment_replies.push(reply);
+                    self.checkpoint.mark_all_garbage();
+                    self.upkeep.reclaim_now();
+                    self.flush()?;
                 }
+                Err(RecvTimeoutError::Timeout) => {}
                 Ok(WriterCommand::Stop) | Err(RecvTimeoutError::Disconnected) => {
-                    return self.flush(ReleasePolicy::UnderLoad).map(drop);
+                    return self.flush();
                 }
             }
-        }
-    }
-
-    /// Waits for the next command. It times out when a flush or a release of memory is due.
-    async fn receive(
-        &self,
-        commands: &mut Queue<WriterCommand>,
-    ) -> Result<WriterCommand, RecvTimeoutError> {
-        match self.flush_due {
-            None if self.was_flushed_under_load => commands.recv_timeout(self.flush_interval).await,
-            None => commands.recv().await.ok_or(RecvTimeoutError::Disconnected),
-            Some(due) => commands.recv_timeout(due.since(Clock.monotonic())).await,
+            let is_due = self.flush_due.is_some_and(|due| Clock.monotonic() >= due);
+            if is_due || self.unflushed_bytes >= MAX_UNFLUSHED_BYTES {
+                self.flush()?;
+            }
+            if self.upkeep.run_due(&*self.checkpoint)? {
+                for reply in self.defragment_replies.drain(..) {
+                    let _ = reply.send(self.status_sender.borrow().durable);
+                }
+            }
         }
     }
 
@@ -358,32 +363,19 @@ impl WriterThread {
         Ok(())
     }
 
-    /// Makes all written batches durable, and then releases memory if `when` allows it.
-    fn flush(&mut self, when: ReleasePolicy) -> Result<WriterPosition, StoreError> {
+    /// Makes all written batches durable.
+    fn flush(&mut self) -> Result<(), StoreError> {
         if self.flush_due.is_some() {
             let begun = Clock.monotonic();
             self.checkpoint.flush()?;
             self.flush_durations.record(Clock.monotonic().since(begun));
             (self.flush_due, self.unflushed_bytes) = (None, 0);
             self.status_sender.send_modify(|it| it.durable = it.written);
-            self.checkpoint.release_memory(when)?;
-            self.was_flushed_under_load = when == ReleasePolicy::UnderLoad;
         }
-        Ok(self.status_sender.borrow().durable)
-    }
-
-    fn flush_and_reply(
-        &mut self,
-        reply: oneshot::Sender<Result<WriterPosition, StoreError>>,
-        releases_memory: bool,
-    ) -> Result<(), StoreError> {
-        let mut result = self.flush(ReleasePolicy::UnderLoad);
-        if releases_memory && result.is_ok() {
-            result = self.checkpoint.release_memory(ReleasePolicy::Always).and(result);
+        if let Some(reply) = self.flush_reply.take() {
+            // Sending fails if the caller was cancelled.
+            let _ = reply.send(self.status_sender.borrow().durable);
         }
-        let failed = result.as_ref().err().cloned();
-        // Sending fails if the caller was cancelled.
-        let _ = reply.send(result);
-        failed.map_or(Ok(()), Err)
+        Ok(())
     }
 }

@@ -2,16 +2,16 @@
 
 use std::ops::ControlFlow;
 
-use super::error::{ReadError, StoreError};
+use super::error::ReadError;
 use super::range::KeyRange;
-use super::revision::{Record, RecordRef, Revision};
-use super::store::{Change, Store};
+use super::revision::{Record, Revision};
+use super::view::{Change, StoreView};
 
-/// A range with at most this many keys is read through the index, key by key. For a larger range,
-/// all records of the store are scanned.
-const MAX_KEYS_READ_BY_INDEX: usize = 1000;
+/// If at most this many keys of a range have changed, the index finds the changes. Otherwise, all
+/// records of the store are scanned.
+const MAX_KEYS_READ_BY_INDEX: usize = if cfg!(test) { 500 } else { 5000 };
 
-/// How much one call of [`Store::read_history`] reads. It stops at the first limit that it reaches,
+/// How much one call of [`StoreView::read_history`] reads. It stops at the first limit that it reaches,
 /// but never within a transaction, so the last transaction may exceed the limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HistoryLimits {
@@ -23,7 +23,12 @@ pub struct HistoryLimits {
     pub scanned_records: usize,
 }
 
-impl Store {
+impl StoreView {
+    /// Whether the history from a revision on is in memory, so that reading it takes little time.
+    pub fn is_history_in_memory(&self, from: i64) -> bool {
+        from > self.revision || self.records.is_in_memory(Revision::first_of(from))
+    }
+
     /// The changes of a range from a revision on, oldest first, and the revision from which the
     /// next call has to continue. If no changes are left, that is the one after the current
     /// revision.
@@ -56,12 +61,15 @@ impl Store {
             last: 0,
             next: end,
         };
-        if self.index.has_at_most_keys(range, MAX_KEYS_READ_BY_INDEX) {
-            for at in self.index.changed_revisions(range, from, self.revision, limits.changes) {
+        if !self.is_history_in_memory(from)
+            && let Some(revisions) =
+                self.index.changed_revisions(range, from, limits.changes, MAX_KEYS_READ_BY_INDEX)
+        {
+            for at in revisions {
                 if chunk.finish_if_full(at.main) {
                     return Ok((chunk.changes, chunk.next));
                 }
-                chunk.add(self.read_record(at)?);
+                chunk.add(self.records.read(at)?);
             }
             // The index may have left out changes beyond the limit. They are later than the last
             // transaction that it returned.
@@ -69,59 +77,27 @@ impl Store {
             let is_complete = chunk.changes.len() < limits.changes;
             return Ok((chunk.changes, if is_complete { end } else { last + 1 }));
         }
-        self.for_each_record(from, &mut |record| {
+        self.records.scan(Revision::first_of(from), self.revision, range, &mut |record| {
             if chunk.finish_if_full(record.revision.main) {
                 return ControlFlow::Break(());
             }
             chunk.scanned_records += 1;
             chunk.last = record.revision.main;
-            if range.contains(record.key) {
+            // Of the compacted revision itself, only the last change of each key is kept. Later
+            // revisions are complete.
+            if range.contains(record.key)
+                && (chunk.last > self.compacted()
+                    || self.index.contains(record.key, record.revision))
+            {
                 chunk.add(record.to_record());
             }
             ControlFlow::Continue(())
         })?;
         Ok((chunk.changes, chunk.next))
     }
-
-    /// Calls `visit` for each record from a revision on that is not compacted, ascending, until
-    /// `visit` returns [`ControlFlow::Break`].
-    fn for_each_record(
-        &self,
-        from: i64,
-        visit: &mut dyn FnMut(RecordRef<'_>) -> ControlFlow<()>,
-    ) -> Result<(), StoreError> {
-        let from = Revision::first_of(from);
-        // Of the compacted revision itself, only the last change of each key is kept. Later
-        // revisions are complete.
-        let is_retained = |record: &RecordRef<'_>| {
-            let revision = record.revision;
-            revision.main > self.compacted() || self.index.contains(record.key, revision)
-        };
-        let first_in_memory = self.in_memory.front().map(|it| it.revision);
-        let mut flow = ControlFlow::Continue(());
-        if first_in_memory.is_none_or(|it| from < it) {
-            self.source().scan(from, self.revision, &mut |record| {
-                if first_in_memory.is_some_and(|first| record.revision >= first) {
-                    return ControlFlow::Break(());
-                }
-                if is_retained(&record) {
-                    flow = visit(record);
-                }
-                flow
-            })?;
-        }
-        let begin = self.in_memory.partition_point(|it| it.revision < from);
-        for record in self.in_memory.range(begin..).map(Record::borrowed).filter(is_retained) {
-            if flow.is_break() {
-                break;
-            }
-            flow = visit(record);
-        }
-        Ok(())
-    }
 }
 
-/// What a call of [`Store::read_history`] has read so far.
+/// What a call of [`StoreView::read_history`] has read so far.
 struct HistoryChunk {
     limits: HistoryLimits,
     changes: Vec<Change>,
@@ -161,7 +137,7 @@ mod tests {
     use parking_lot::Mutex;
 
     use super::*;
-    use crate::mvcc::RecordSource;
+    use crate::mvcc::{RecordRef, RecordSource, Store, StoreError};
 
     /// The records that are no longer in the store's memory.
     #[derive(Default)]
@@ -201,7 +177,7 @@ mod tests {
             }
             if n % 10 == 3 {
                 let key = format!("k{:04}", n * 31 % 2000);
-                txn.delete(&KeyRange::One(key.into()), false).unwrap();
+                txn.delete(&KeyRange::One(key.into()));
             }
             txn.commit();
             if n == 1500 {

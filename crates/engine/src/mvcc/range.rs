@@ -58,3 +58,32 @@ impl KeyRange {
         }
     }
 }
+
+/// The order in which the keys of a range are read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Direction {
+    /// The lowest key comes first.
+    Ascending,
+    /// The highest key comes first.
+    Descending,
+}
+
+impl Direction {
+    /// Puts ascending items into this order.
+    pub(super) fn order<T>(
+        self,
+        mut items: impl DoubleEndedIterator<Item = T>,
+    ) -> impl Iterator<Item = T> {
+        std::iter::from_fn(move || match self {
+            Direction::Ascending => items.next(),
+            Direction::Descending => items.next_back(),
+        })
+    }
+
+    pub(super) fn is_before(self, key: &[u8], other: &[u8]) -> bool {
+        match self {
+            Direction::Ascending => key < other,
+            Direction::Descending => key > other,
+        }
+    }
+}

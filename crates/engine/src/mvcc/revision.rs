@@ -47,7 +47,7 @@ pub struct Record {
 
 /// The bytes that the quota counts for a record in addition to its key and value. In memory and on
 /// disk, the rest of a record takes about as much.
-const RECORD_OVERHEAD_BYTES: u64 = 64;
+pub(super) const RECORD_OVERHEAD_BYTES: usize = 64;
 
 // The first byte of a stored record: whether the key was put or deleted.
 const KIND_PUT: u8 = 1;
@@ -72,6 +72,44 @@ pub struct RecordRef<'a> {
     pub lease: i64,
 }
 
+/// A [`Record`] without its value. The key index knows this much, so it needs no read from disk.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RecordHead<'a> {
+    /// The revision of the change.
+    pub revision: Revision,
+    /// Whether the key was deleted.
+    pub tombstone: bool,
+    /// The key.
+    pub key: &'a [u8],
+    /// The length of its value.
+    pub value_bytes: usize,
+    /// The revision that created the key; 0 after a deletion.
+    pub create_revision: i64,
+    /// How often the key was put since it was created, the first put included; 0 after a deletion.
+    pub version: i64,
+    /// The lease that the key is attached to; 0 for none.
+    pub lease: i64,
+}
+
+impl<'a> RecordHead<'a> {
+    /// The record with this value.
+    pub fn with_value(&self, value: &'a [u8]) -> RecordRef<'a> {
+        let RecordHead { revision, tombstone, key, create_revision, version, lease, .. } = *self;
+        RecordRef { revision, tombstone, key, value, create_revision, version, lease }
+    }
+
+    /// The size of the record in bytes, as the quota counts it.
+    pub fn size(&self) -> u64 {
+        (self.key.len() + self.value_bytes + RECORD_OVERHEAD_BYTES) as u64
+    }
+
+    /// The key-value pair with this key, which is a copy of the record's, and this value.
+    pub fn to_kv(&self, key: Bytes, value: Bytes) -> KeyValue {
+        let RecordHead { revision, create_revision, version, lease, .. } = *self;
+        KeyValue { key, value, create_revision, mod_revision: revision.main, version, lease }
+    }
+}
+
 /// The size of the part before the key in a stored record.
 const HEADER_BYTES: usize = 1 + 3 * 8 + 4;
 
@@ -81,7 +119,7 @@ impl Record {
         self.borrowed().size()
     }
 
-    /// Encodes the record as it is stored under [`Revision::to_bytes`], and hashed.
+    /// Encodes the record as it is sent in a snapshot, and hashed.
     pub fn encode(&self) -> Bytes {
         let record = self.borrowed();
         let mut bytes = BytesMut::with_capacity(record.encoded_len());
@@ -115,7 +153,21 @@ impl Record {
 impl<'a> RecordRef<'a> {
     /// The size of the record in bytes, as the quota counts it.
     pub fn size(&self) -> u64 {
-        (self.key.len() + self.value.len()) as u64 + RECORD_OVERHEAD_BYTES
+        self.head().size()
+    }
+
+    /// The record without its value.
+    pub fn head(&self) -> RecordHead<'a> {
+        let RecordRef { revision, tombstone, key, value, create_revision, version, lease } = *self;
+        RecordHead {
+            revision,
+            tombstone,
+            key,
+            value_bytes: value.len(),
+            create_revision,
+            version,
+            lease,
+        }
     }
 
     /// The length of the stored form in bytes.
@@ -145,14 +197,8 @@ impl<'a> RecordRef<'a> {
 
     /// Copies the record, with its key and value.
     pub fn to_record(&self) -> Record {
-        let kv = KeyValue {
-            key: Bytes::copy_from_slice(self.key),
-            value: Bytes::copy_from_slice(self.value),
-            create_revision: self.create_revision,
-            mod_revision: self.revision.main,
-            version: self.version,
-            lease: self.lease,
-        };
+        let kv =
+            self.head().to_kv(Bytes::copy_from_slice(self.key), Bytes::copy_from_slice(self.value));
         Record { revision: self.revision, kv, tombstone: self.tombstone }
     }
 

@@ -1,29 +1,27 @@
 //! Reads the whole store at one revision while writes continue.
 
 use std::ops::ControlFlow;
-use std::sync::Arc;
+use std::sync::LazyLock;
 
 use super::error::StoreError;
-use super::revision::{Record, RecordRef, Revision};
-use super::store::RecordSource;
+use super::range::KeyRange;
+use super::records::{Cancellation, Records};
+use super::revision::{RecordRef, Revision};
 
-/// All records up to a revision that are not compacted. While the scan exists, the store lets no
-/// record be deleted.
+/// All records up to a revision that are not compacted. While the scan exists, the store lets none
+/// of them be deleted.
 pub struct StoreScan {
-    pub(super) source: Arc<dyn RecordSource>,
-    /// The records that were in memory when the scan was made.
-    pub(super) in_memory: Vec<Record>,
+    pub(super) records: Records,
     /// Which of the records up to the compacted revision the scan reads. It reads all later ones.
     pub(super) retained: RetainedRecords,
     pub(super) revision: i64,
     pub(super) compacted: i64,
-    /// Keeps [`Store::take_deletable`](super::Store::take_deletable) from returning any records.
-    pub(super) _guard: Arc<()>,
 }
 
 /// Which of the records up to the compacted revision the compaction kept. The revisions are sorted.
 pub(super) enum RetainedRecords {
-    Only(Vec<Revision>),
+    /// The reading thread makes this list, because it has to visit every key.
+    Only(LazyLock<Vec<Revision>, Box<dyn FnOnce() -> Vec<Revision> + Send>>),
     AllExcept(Vec<Revision>),
 }
 
@@ -71,25 +69,21 @@ impl StoreScan {
         visit: &mut dyn FnMut(RecordRef<'_>) -> ControlFlow<()>,
     ) -> Result<(), StoreError> {
         let is_retained = |at: Revision| at.main > self.compacted || self.retained.contains(at);
-        let first_in_memory = self.in_memory.first().map(|it| it.revision);
-        let mut flow = ControlFlow::Continue(());
-        self.source.scan(from, self.revision, &mut |record| {
-            if first_in_memory.is_some_and(|first| record.revision >= first) {
-                return ControlFlow::Break(());
-            }
-            if is_retained(record.revision) {
-                flow = visit(record);
-            }
-            flow
-        })?;
-        let wanted = |it: &&Record| it.revision >= from && is_retained(it.revision);
-        for record in self.in_memory.iter().filter(wanted) {
-            if flow.is_break() {
-                break;
-            }
-            flow = visit(record.borrowed());
-        }
-        Ok(())
+        self.records.scan(
+            from,
+            self.revision,
+            &KeyRange::From(bytes::Bytes::new()),
+            &mut |record| {
+                if is_retained(record.revision) { visit(record) } else { ControlFlow::Continue(()) }
+            },
+        )
+    }
+
+    /// Lets another thread end the scan.
+    #[must_use]
+    pub fn with_cancellation(mut self, cancellation: Cancellation) -> StoreScan {
+        self.records.cancellation = cancellation;
+        self
     }
 
     /// The hash of all records in the scan.

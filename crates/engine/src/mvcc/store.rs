@@ -1,70 +1,23 @@
-//! The store itself: its contents in memory, and how they are read, compacted and persisted.
+//! The store itself: how it is opened, compacted and persisted.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
-use std::ops::ControlFlow;
-use std::sync::Arc;
-
-use quorate_io::proto::mvccpb::KeyValue;
+use std::ops::Deref;
+use std::sync::{Arc, LazyLock, Weak};
 
 use super::error::{ReadError, StoreError};
 use super::index::{IndexLoader, KeyIndex};
-use super::range::KeyRange;
-use super::revision::{Record, RecordRef, Revision};
+use super::records::{RecordSource, Records};
+use super::revision::{Record, RecordHead, Revision};
 use super::scan::{KeyValueHash, RetainedRecords, StoreScan};
 use super::txn::Txn;
-
-/// Reads the records that the store no longer holds in memory.
-pub trait RecordSource: Send + Sync {
-    /// The record at a revision; `None` if there is none.
-    ///
-    /// # Errors
-    ///
-    /// [`StoreError`] if it cannot be read. A record that cannot be read is never reported as
-    /// missing.
-    fn get(&self, at: Revision) -> Result<Option<Record>, StoreError>;
-
-    /// Calls `visit` for each record from the revision `from` to the last one of the transaction
-    /// `to_main_inclusive`, ascending, until `visit` returns [`ControlFlow::Break`].
-    ///
-    /// # Errors
-    ///
-    /// [`StoreError`].
-    fn scan(
-        &self,
-        from: Revision,
-        to_main_inclusive: i64,
-        visit: &mut dyn FnMut(RecordRef<'_>) -> ControlFlow<()>,
-    ) -> Result<(), StoreError>;
-}
-
-/// The answer to a range read.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct RangeResult {
-    /// The key-value pairs, ascending by key; at most as many as the limit allows.
-    pub kvs: Vec<KeyValue>,
-    /// How many keys the range has, whatever the limit.
-    pub count: i64,
-    /// The store's current revision.
-    pub revision: i64,
-}
-
-/// One change of one key, as it is reported to watches.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Change {
-    /// The record of the change, with the key-value pair after it.
-    pub record: Record,
-}
+use super::view::{KeyReader, StoreView};
 
 /// The multi-version key-value store. [The module](super) describes its parts.
 pub struct Store {
-    pub(super) index: KeyIndex,
-    source: Arc<dyn RecordSource>,
-    /// The newest records, ascending. Among them are all that `source` may not have yet.
-    pub(super) in_memory: VecDeque<Record>,
+    pub(super) view: StoreView,
     /// The revision of the last record that [`Store::take_new_records`] has returned.
     last_taken: Revision,
-    pub(super) revision: i64,
     /// The size of all records in the index, as the quota counts it.
     pub(super) bytes: u64,
     /// Compacted records that [`Store::take_deletable`] has yet to return.
@@ -74,24 +27,34 @@ pub struct Store {
     /// How many of the records that [`Store::take_deletable`] has returned are deleted from
     /// storage.
     deleted: u64,
-    /// Each [`StoreScan`] holds a clone; no record is deleted while there is one.
-    scan_guard: Arc<()>,
+    /// For the latest compactions, oldest first: the pin of the readers that began before each, and
+    /// the records that were removed after it. These become deletable once those readers are gone.
+    pinned: VecDeque<(Weak<()>, Vec<Revision>)>,
+}
+
+impl Deref for Store {
+    type Target = StoreView;
+
+    fn deref(&self) -> &StoreView {
+        &self.view
+    }
 }
 
 impl Store {
     /// An empty store. Its revision is 1: the first transaction makes 2, as in etcd.
     pub fn new(source: Arc<dyn RecordSource>) -> Store {
         Store {
-            index: KeyIndex::default(),
-            source,
-            in_memory: VecDeque::new(),
+            view: StoreView {
+                index: KeyIndex::default(),
+                records: Records::new(source),
+                revision: 1,
+            },
             last_taken: Revision::default(),
-            revision: 1,
             bytes: 0,
             deletable: BTreeSet::new(),
             being_deleted: VecDeque::new(),
             deleted: 0,
-            scan_guard: Arc::new(()),
+            pinned: VecDeque::new(),
         }
     }
 
@@ -117,43 +80,35 @@ impl Store {
         source: Arc<dyn RecordSource>,
         revision: i64,
         compacted: i64,
-        mut visit: impl FnMut(&RecordRef<'_>),
+        mut visit: impl FnMut(&RecordHead<'_>),
     ) -> Result<Store, StoreError> {
         let mut store = Store::new(Arc::clone(&source));
         let mut index = IndexLoader::default();
         let mut order_error = None;
         let mut last = Revision::default();
-        source.scan(Revision::default(), revision, &mut |record| {
+        source.scan_heads(&mut |record| {
+            if record.revision.main > revision {
+                return;
+            }
             if record.revision <= last {
                 order_error =
                     Some(format!("revision {} stands after {}", record.revision.main, last.main));
-                return ControlFlow::Break(());
+                return;
             }
             last = record.revision;
             index.add(&record);
             store.bytes += record.size();
             visit(&record);
-            ControlFlow::Continue(())
         })?;
         if let Some(what) = order_error {
             return Err(StoreError::Damaged(what));
         }
-        store.index = index.finish();
-        store.revision = revision;
+        store.view.index = index.finish();
+        store.view.revision = revision;
         store.last_taken = Revision { main: revision, sub: i64::MAX };
-        store.index.compact(compacted);
+        store.view.index.compact(compacted);
         store.compact_index(usize::MAX);
         Ok(store)
-    }
-
-    /// The current revision, which is that of the last transaction.
-    pub fn revision(&self) -> i64 {
-        self.revision
-    }
-
-    /// The compacted revision: the oldest that can be read. 0 before the first compaction.
-    pub fn compacted(&self) -> i64 {
-        self.index.compacted()
     }
 
     /// The size of all records in the index in bytes, as the quota counts it. It is the same on
@@ -167,104 +122,10 @@ impl Store {
         self.index.live_key_count()
     }
 
-    /// Reads the keys of a range at the revision `at`. An `at` of 0 or less means the current
-    /// revision, and a `limit` of 0 means no limit.
-    ///
-    /// # Errors
-    ///
-    /// [`ReadError`].
-    pub fn range(
-        &self,
-        range: &KeyRange,
-        at: i64,
-        limit: usize,
-        count_only: bool,
-    ) -> Result<RangeResult, ReadError> {
-        self.range_with(range, at, limit, count_only, Vec::push)
-    }
-
-    /// Like [`Store::range`], but `collect` adds each pair that is read to the result. It can drop
-    /// what is not needed at once, so that a large range does not have to fit into memory.
-    ///
-    /// # Errors
-    ///
-    /// [`ReadError`].
-    pub fn range_with(
-        &self,
-        range: &KeyRange,
-        at: i64,
-        limit: usize,
-        count_only: bool,
-        mut collect: impl FnMut(&mut Vec<KeyValue>, KeyValue),
-    ) -> Result<RangeResult, ReadError> {
-        let at = self.resolve_revision(at)?;
-        let limit = if limit == 0 { usize::MAX } else { limit };
-        let (mut kvs, mut count) = (Vec::new(), 0);
-        for (position, (_, changed_at)) in self.index.keys_at(range, at).enumerate() {
-            count += 1;
-            if !count_only && position < limit {
-                collect(&mut kvs, self.read_record(changed_at)?.kv);
-            }
-        }
-        Ok(RangeResult { kvs, count, revision: self.revision })
-    }
-
-    /// The revision that a request for `at` reads: the current one if `at` is 0 or less. Refuses a
-    /// revision that is compacted or later than the current one.
-    pub(super) fn resolve_revision(&self, at: i64) -> Result<i64, ReadError> {
-        match at {
-            _ if at > self.revision => Err(ReadError::Future),
-            ..=0 => Ok(self.revision),
-            _ if at < self.compacted() => Err(ReadError::Compacted),
-            _ => Ok(at),
-        }
-    }
-
     /// Begins a transaction, whose writes all get one revision. It changes nothing if it is dropped
     /// without [`Txn::commit`].
     pub fn begin_txn(&mut self) -> Txn<'_> {
         Txn::new(self)
-    }
-
-    /// The changes of a range from one revision to another, oldest first, and the revision from
-    /// which the next call has to continue. Returns at most `max` changes (0 means all), but
-    /// completes the last transaction.
-    ///
-    /// # Errors
-    ///
-    /// [`ReadError::Compacted`] if `from` is older than the compacted revision.
-    pub fn changes(
-        &self,
-        from: i64,
-        to: i64,
-        range: &KeyRange,
-        max: usize,
-    ) -> Result<(Vec<Change>, i64), ReadError> {
-        if from < self.compacted() {
-            return Err(ReadError::Compacted);
-        }
-        let to = to.min(self.revision);
-        let revisions = self.index.changed_revisions(range, from, to, max);
-        let next = match revisions.last() {
-            Some(last) if max > 0 && revisions.len() >= max => last.main + 1,
-            _ => to + 1,
-        };
-        let changes = revisions.into_iter().map(|at| Ok(Change { record: self.read_record(at)? }));
-        Ok((changes.collect::<Result<_, StoreError>>()?, next))
-    }
-
-    /// The key-value pair before the transaction that changed it (`prev_kv` of a watch). `None` if
-    /// the key did not exist then, or if that revision is compacted. Earlier changes of the same
-    /// transaction are disregarded, as in etcd: for a key that it both creates and deletes, this is
-    /// `None`.
-    ///
-    /// # Errors
-    ///
-    /// [`StoreError`].
-    pub fn previous_kv(&self, change: &Change) -> Result<Option<KeyValue>, StoreError> {
-        let record = &change.record;
-        let previous = self.index.previous_revision(&record.kv.key, record.revision.main);
-        previous.map(|at| Ok(self.read_record(at)?.kv)).transpose()
     }
 
     /// Compacts history: from now on only `revision` and later ones can be read. This takes the
@@ -281,7 +142,11 @@ impl Store {
         if revision > self.revision {
             return Err(ReadError::Future);
         }
-        self.index.compact(revision);
+        self.view.index.compact(revision);
+        if Arc::strong_count(&self.records.pin) > 1 {
+            let earlier_readers = std::mem::take(&mut self.view.records.pin);
+            self.pinned.push_back((Arc::downgrade(&earlier_readers), Vec::new()));
+        }
         Ok(())
     }
 
@@ -290,12 +155,20 @@ impl Store {
         self.index.is_removing()
     }
 
+    /// Whether [`Store::take_deletable`] holds records back for readers.
+    pub fn has_pinned_records(&self) -> bool {
+        !self.pinned.is_empty()
+    }
+
     /// Removes the compacted changes of the next `keys` keys from the index. Reads return the same
     /// before and after. The work is split into steps so that reads and writes can run in between.
     pub fn compact_index(&mut self, keys: usize) {
-        let Store { index, deletable, bytes, .. } = self;
-        index.remove_compacted(keys, |at, size| {
-            deletable.insert(at);
+        let Store { view, deletable, pinned, bytes, .. } = self;
+        view.index.remove_compacted(keys, |at, size| {
+            match pinned.back_mut() {
+                Some((_, removed)) => removed.push(at),
+                None => drop(deletable.insert(at)),
+            }
             *bytes = bytes.saturating_sub(size);
         });
     }
@@ -303,13 +176,18 @@ impl Store {
     /// Returns the revisions of up to `limit` compacted records, for the caller to delete from
     /// storage. Each is returned once.
     ///
-    /// Returns none while a [`StoreScan`] exists, because it may still read them, and none until
+    /// Returns none that a [`StoreScan`] or a clone of [`Records`] may still read, and none until
     /// [`Store::compact_index`] has found all of them, because records that are stored next to each
     /// other are cheapest to delete together. A record is returned only after
     /// [`Store::take_new_records`] has returned it.
     pub fn take_deletable(&mut self, limit: usize) -> Vec<Revision> {
-        if Arc::strong_count(&self.scan_guard) > 1 || self.is_compacting_index() {
+        if self.is_compacting_index() {
             return Vec::new();
+        }
+        // A tombstone must not be deleted before the records that it hides. So the earlier records
+        // of a key become deletable first, and the lowest revisions are returned first.
+        while let Some((_, removed)) = self.pinned.pop_front_if(|it| it.0.strong_count() == 0) {
+            self.deletable.append(&mut removed.into_iter().collect());
         }
         let mut taken = Vec::new();
         while taken.len() < limit
@@ -325,8 +203,8 @@ impl Store {
     /// Returns the records that were committed since the last call, oldest first, for the caller to
     /// write to storage.
     pub fn take_new_records(&mut self) -> Vec<Record> {
-        let begin = self.in_memory.partition_point(|it| it.revision <= self.last_taken);
-        let new: Vec<_> = self.in_memory.range(begin..).cloned().collect();
+        let begin = self.records.in_memory.partition_point(|it| it.revision <= self.last_taken);
+        let new: Vec<_> = self.records.in_memory.range(begin..).cloned().collect();
         if let Some(last) = new.last() {
             self.last_taken = last.revision;
         }
@@ -338,14 +216,14 @@ impl Store {
     /// [`Store::take_deletable`] has ever returned. None of these may be later than `main`.
     pub fn mark_written(&mut self, main: i64, deleted: u64) {
         let main = main.min(self.last_taken.main);
-        let end = self.in_memory.partition_point(|it| it.revision.main <= main);
-        self.in_memory.drain(..end);
+        let end = self.records.in_memory.partition_point(|it| it.revision.main <= main);
+        self.view.records.in_memory.drain(..end);
         while self.deleted < deleted && self.being_deleted.pop_front().is_some() {
             self.deleted += 1;
         }
         // Free the memory that a burst of writes or deletions has allocated.
-        if self.in_memory.is_empty() {
-            self.in_memory.shrink_to(1024);
+        if self.records.in_memory.is_empty() {
+            self.view.records.in_memory.shrink_to(1024);
         }
         if self.being_deleted.is_empty() {
             self.being_deleted.shrink_to(1024);
@@ -354,7 +232,7 @@ impl Store {
 
     /// The size of the records in memory in bytes, as the quota counts it.
     pub fn bytes_in_memory(&self) -> u64 {
-        self.in_memory.iter().map(Record::size).sum()
+        self.records.in_memory.iter().map(Record::size).sum()
     }
 
     /// A hash of all records up to a revision (0: the current one) that are not compacted. It is
@@ -375,45 +253,28 @@ impl Store {
     /// [`ReadError`].
     pub fn scan(&self, at: i64) -> Result<StoreScan, ReadError> {
         let at = self.resolve_revision(at)?;
-        let end = self.in_memory.partition_point(|it| it.revision.main <= at);
-        Ok(StoreScan {
-            source: Arc::clone(&self.source),
-            in_memory: self.in_memory.range(..end).cloned().collect(),
-            retained: self.retained_records(),
-            revision: at,
-            compacted: self.compacted(),
-            _guard: Arc::clone(&self.scan_guard),
-        })
+        let (records, retained) = (self.records.clone(), self.retained_records());
+        Ok(StoreScan { records, retained, revision: at, compacted: self.compacted() })
     }
 
     /// Which of the records up to the compacted revision the compaction kept. A list of those that
     /// it did not keep is shorter, but complete only once the index is cleaned up.
     fn retained_records(&self) -> RetainedRecords {
         if self.is_compacting_index() {
-            return RetainedRecords::Only(self.index.retained_revisions());
+            let index = self.index.clone();
+            return RetainedRecords::Only(LazyLock::new(Box::new(move || {
+                index.retained_revisions()
+            })));
         }
-        let compacted = self.deletable.iter().chain(&self.being_deleted);
+        let pinned = self.pinned.iter().flat_map(|it| &it.1);
+        let compacted = self.being_deleted.iter().chain(&self.deletable).chain(pinned);
         let mut compacted: Vec<_> = compacted.copied().collect();
         compacted.sort_unstable();
         RetainedRecords::AllExcept(compacted)
     }
 
-    pub(super) fn source(&self) -> &dyn RecordSource {
-        &*self.source
-    }
-
-    pub(super) fn read_record(&self, at: Revision) -> Result<Record, StoreError> {
-        if self.in_memory.front().is_some_and(|first| first.revision <= at)
-            && let Ok(found) = self.in_memory.binary_search_by_key(&at, |it| it.revision)
-        {
-            return Ok(self.in_memory[found].clone());
-        }
-        let missing = || StoreError::Damaged(format!("revision {}.{} is missing", at.main, at.sub));
-        self.source.get(at)?.ok_or_else(missing)
-    }
-
-    pub(super) fn add_to_index(&mut self, record: &RecordRef<'_>) {
-        self.index.insert(record);
+    pub(super) fn add_to_index(&mut self, record: &RecordHead<'_>) {
+        self.view.index.insert(record);
         self.bytes += record.size();
     }
 }

@@ -1,15 +1,16 @@
 //! Transactions: several changes at one revision.
 
 use std::collections::BTreeMap;
+use std::ops::ControlFlow;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use quorate_io::proto::mvccpb::KeyValue;
 
 use super::error::{ReadError, StoreError};
-use super::index::Generation;
-use super::range::KeyRange;
-use super::revision::{Record, Revision};
-use super::store::{Change, RangeResult, Store};
+use super::range::{Direction, KeyRange};
+use super::revision::{Record, RecordHead, Revision};
+use super::store::Store;
+use super::view::{Change, KeyReader};
 
 /// A transaction. It reads its own writes, and changes nothing if it is dropped without
 /// [`Txn::commit`].
@@ -20,15 +21,6 @@ pub struct Txn<'a> {
     writes: Vec<Record>,
     /// The position in `writes` of each key's last change.
     last_write: BTreeMap<Bytes, usize>,
-}
-
-/// The keys that a deletion removed.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct Deletion {
-    /// The deleted keys, ascending.
-    pub keys: Vec<Bytes>,
-    /// The key-value pairs before the deletion, if they were requested; otherwise empty.
-    pub previous: Vec<KeyValue>,
 }
 
 impl<'a> Txn<'a> {
@@ -42,44 +34,14 @@ impl<'a> Txn<'a> {
         self.store.revision + i64::from(!self.writes.is_empty())
     }
 
-    /// Like [`Store::range_with`], but includes the writes of this transaction, unless `at` is an
-    /// older revision.
-    ///
-    /// # Errors
-    ///
-    /// [`ReadError`].
-    pub fn range_with(
-        &self,
-        range: &KeyRange,
-        at: i64,
-        limit: usize,
-        count_only: bool,
-        mut collect: impl FnMut(&mut Vec<KeyValue>, KeyValue),
-    ) -> Result<RangeResult, ReadError> {
-        let is_current = at <= 0 || at == self.revision();
-        if !is_current || self.writes.is_empty() {
-            let found = self.store.range_with(range, at, limit, count_only, collect)?;
-            return Ok(RangeResult { revision: self.revision(), ..found });
+    /// A key as it is now, with the writes of this transaction; `None` if it does not exist.
+    pub fn get(&self, key: &[u8]) -> Option<RecordHead<'_>> {
+        match self.last_write.get(key) {
+            Some(position) => {
+                Some(self.writes[*position].borrowed().head()).filter(|it| !it.tombstone)
+            }
+            None => self.store.index.get(key, i64::MAX),
         }
-        let limit = if limit == 0 { usize::MAX } else { limit };
-        let found = self.current_keys(range);
-        let count = i64::try_from(found.len()).unwrap_or(i64::MAX);
-        let mut kvs = Vec::new();
-        for (_, location) in found.into_iter().take(if count_only { 0 } else { limit }) {
-            collect(&mut kvs, self.read_value(location)?);
-        }
-        Ok(RangeResult { kvs, count, revision: self.revision() })
-    }
-
-    /// The current value of a key, with the writes of this transaction. `None` if the key does not
-    /// exist.
-    ///
-    /// # Errors
-    ///
-    /// [`StoreError`].
-    pub fn get(&self, key: &[u8]) -> Result<Option<KeyValue>, StoreError> {
-        let found = self.current_keys(&KeyRange::One(Bytes::copy_from_slice(key))).pop();
-        found.map(|(_, location)| self.read_value(location)).transpose()
     }
 
     /// Writes a key. The key and the value are copied.
@@ -89,14 +51,7 @@ impl<'a> Txn<'a> {
     /// [`StoreError`].
     pub fn put(&mut self, key: &[u8], value: &[u8], lease: i64) -> Result<(), StoreError> {
         let main = self.store.revision + 1;
-        let before = match self.last_write.get(key) {
-            Some(position) => {
-                let Record { kv, tombstone, .. } = &self.writes[*position];
-                let (create_revision, version) = (kv.create_revision, kv.version);
-                (!tombstone).then_some(Generation { create_revision, version })
-            }
-            None => self.store.index.generation(key),
-        };
+        let before = self.get(key);
         // The key and the value share one allocation.
         let mut buffer = BytesMut::with_capacity(key.len() + value.len());
         buffer.put_slice(key);
@@ -114,27 +69,19 @@ impl<'a> Txn<'a> {
         Ok(())
     }
 
-    /// Deletes the keys of a range.
-    ///
-    /// # Errors
-    ///
-    /// [`StoreError`].
-    pub fn delete(
-        &mut self,
-        range: &KeyRange,
-        with_previous: bool,
-    ) -> Result<Deletion, StoreError> {
-        let main = self.store.revision + 1;
-        let mut deleted = Deletion::default();
-        for (key, location) in self.current_keys(range) {
-            if with_previous {
-                deleted.previous.push(self.read_value(location)?);
-            }
-            let kv = KeyValue { key: key.clone(), mod_revision: main, ..KeyValue::default() };
-            self.write_record(kv, true);
-            deleted.keys.push(key);
+    /// Deletes the keys of a range, and returns their number.
+    pub fn delete(&mut self, range: &KeyRange) -> usize {
+        let mut keys = Vec::new();
+        let _: ControlFlow<()> =
+            self.visit_keys(range, self.revision(), Direction::Ascending, |it| {
+                keys.push(Bytes::copy_from_slice(it.key));
+                ControlFlow::Continue(())
+            });
+        let (count, mod_revision) = (keys.len(), self.store.revision + 1);
+        for key in keys {
+            self.write_record(KeyValue { key, mod_revision, ..KeyValue::default() }, true);
         }
-        Ok(deleted)
+        count
     }
 
     /// Commits the writes at the next revision, and returns the changes. A transaction without
@@ -144,11 +91,11 @@ impl<'a> Txn<'a> {
         if writes.is_empty() {
             return Vec::new();
         }
-        store.revision += 1;
+        store.view.revision += 1;
         for record in &writes {
-            store.add_to_index(&record.borrowed());
+            store.add_to_index(&record.borrowed().head());
         }
-        store.in_memory.extend(writes.iter().cloned());
+        store.view.records.in_memory.extend(writes.iter().cloned());
         writes.into_iter().map(|record| Change { record }).collect()
     }
 
@@ -159,40 +106,61 @@ impl<'a> Txn<'a> {
         self.writes.push(Record { revision, kv, tombstone });
     }
 
-    /// The keys of a range that exist now, ascending, and where the value of each can be read.
-    fn current_keys(&self, range: &KeyRange) -> Vec<(Bytes, ValueLocation)> {
-        let stored = self.store.index.keys_at(range, self.store.revision);
-        let stored =
-            stored.map(|(key, at)| (Bytes::copy_from_slice(key), ValueLocation::Store(at)));
-        let written: Vec<_> =
-            self.last_write.iter().filter(|(key, _)| range.contains(key)).collect();
-        if written.is_empty() {
-            return stored.collect();
-        }
-        let mut all: BTreeMap<_, _> = stored.collect();
-        for (key, position) in written {
-            if self.writes[*position].tombstone {
-                all.remove(key);
-            } else {
-                all.insert(key.clone(), ValueLocation::Txn(*position));
-            }
-        }
-        all.into_iter().collect()
-    }
-
-    fn read_value(&self, location: ValueLocation) -> Result<KeyValue, StoreError> {
-        match location {
-            ValueLocation::Txn(position) => Ok(self.writes[position].kv.clone()),
-            ValueLocation::Store(revision) => Ok(self.store.read_record(revision)?.kv),
-        }
+    /// The last write of each key in a range, ascending. A read of an earlier revision sees none.
+    fn writes_in(
+        &self,
+        range: &KeyRange,
+        at: i64,
+    ) -> impl DoubleEndedIterator<Item = RecordHead<'_>> {
+        let bounds = range.bounds().filter(|_| at > self.store.revision);
+        let written = bounds.map(|it| self.last_write.range::<[u8], _>(it)).unwrap_or_default();
+        written.map(|(_, position)| self.writes[*position].borrowed().head())
     }
 }
 
-/// Where the current value of a key can be read.
-#[derive(Clone, Copy, Debug)]
-enum ValueLocation {
-    /// In the transaction's own writes, at this position.
-    Txn(usize),
-    /// In the store, at this revision.
-    Store(Revision),
+impl KeyReader for Txn<'_> {
+    fn current_revision(&self) -> i64 {
+        self.revision()
+    }
+
+    fn resolve_revision(&self, at: i64) -> Result<i64, ReadError> {
+        if at <= 0 || at == self.revision() {
+            Ok(self.revision())
+        } else {
+            self.store.resolve_revision(at)
+        }
+    }
+
+    fn count(&self, range: &KeyRange, at: i64) -> usize {
+        self.writes_in(range, at).fold(self.store.count(range, at), |count, it| {
+            count + usize::from(!it.tombstone)
+                - usize::from(self.store.index.get(it.key, at).is_some())
+        })
+    }
+
+    fn visit_keys<'a, B>(
+        &'a self,
+        range: &KeyRange,
+        at: i64,
+        direction: Direction,
+        mut visit: impl FnMut(RecordHead<'a>) -> ControlFlow<B>,
+    ) -> ControlFlow<B> {
+        let mut visit =
+            |it: RecordHead<'a>| if it.tombstone { ControlFlow::Continue(()) } else { visit(it) };
+        let mut writes = direction.order(self.writes_in(range, at)).peekable();
+        self.store.visit_keys(range, at, direction, |stored| {
+            while let Some(written) = writes.next_if(|it| direction.is_before(it.key, stored.key)) {
+                visit(written)?;
+            }
+            visit(writes.next_if(|it| it.key == stored.key).unwrap_or(stored))
+        })?;
+        writes.try_for_each(visit)
+    }
+
+    fn read_kv(&self, at: Revision) -> Result<KeyValue, StoreError> {
+        match self.writes.binary_search_by_key(&at, |it| it.revision) {
+            Ok(position) => Ok(self.writes[position].kv.clone()),
+            Err(_) => self.store.read_kv(at),
+        }
+    }
 }

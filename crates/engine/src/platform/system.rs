@@ -82,6 +82,12 @@ pub(crate) mod disk {
         fs::read_dir(path)?.map(|it| Ok(it?.path())).collect()
     }
 
+    /// The free space of a path's file system. If it reports no size, writing has to be tried.
+    pub(crate) fn available_bytes(path: &Path) -> u64 {
+        let stats = rustix::fs::statvfs(path).ok().filter(|it| it.f_blocks > 0);
+        stats.map_or(u64::MAX, |it| it.f_bavail.saturating_mul(it.f_frsize))
+    }
+
     pub(crate) fn exists(path: &Path) -> bool {
         path.exists()
     }

@@ -238,7 +238,7 @@ impl RaftNode {
         }
         inner.network.peers.close();
         let _ = inner.raft.shutdown().await; // an error means that it had stopped before
-        let flushed = inner.checkpointer.flush(false).await.map_err(|it| RaftExit::from(&it));
+        let flushed = inner.checkpointer.flush().await.map_err(|it| RaftExit::from(&it));
         self.tasks.stop();
         let closed = inner.log.close().await.map_err(|it| RaftExit::from(&it));
         flushed.and(closed)

@@ -77,6 +77,11 @@ impl PendingProposal {
         ProposalId { proposer: self.all.proposer, serial: self.serial }
     }
 
+    /// The result, if it has arrived.
+    pub(super) fn try_result(&mut self) -> Option<ProposalResult> {
+        self.result.try_recv().ok()
+    }
+
     /// Waits for the result; `None` if the node has stopped. If the returned future is dropped
     /// early, a later call still gets the result.
     pub(super) async fn result(&mut self) -> Option<ProposalResult> {

@@ -32,12 +32,15 @@ use crate::apply::{MemberAttributes, OpenStateError, OperationCounts, State};
 use crate::checkpoint::{Checkpoint, CheckpointDirectory, DiskCheckpoint};
 use crate::log::{Log, LogError, MemberIds};
 use crate::logins::Logins;
-use crate::mvcc::{RecordSource, StoreError};
+use crate::mvcc::{RecordSource, Revision, StoreError};
 use crate::platform::sockets::AddressInUse;
 use crate::platform::{BoundPort, net, threads};
 use crate::replica::RaftStatus;
 use crate::transport::{Identity, InFlightLimit, PeerServer, Peers, TransportLimits, serve};
 use crate::{log, platform};
+
+/// Verifying this much takes some milliseconds, and covers a small store. The scrub does the rest.
+const VERIFIED_BYTES_AT_START: usize = 16 << 20;
 
 /// Why a raft node cannot start.
 #[derive(Debug, thiserror::Error)]
@@ -398,7 +401,13 @@ pub(super) fn open_checkpoint(
     let bounds = log.bounds();
     let opened =
         checkpoint_directory.open().map_err(StartError::from).and_then(|found| match found {
-            Some(it) => read_checkpoint(Arc::new(it), quota).map(Some),
+            Some(it) => {
+                // While the log is complete, damage that is found now can still be repaired.
+                let bytes =
+                    if bounds.purged.is_none() { usize::MAX } else { VERIFIED_BYTES_AT_START };
+                it.verify(Revision::default(), bytes)?;
+                read_checkpoint(Arc::new(it), quota).map(Some)
+            }
             None => Ok(None),
         });
     let opened = match opened {

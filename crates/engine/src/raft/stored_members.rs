@@ -10,7 +10,7 @@ use super::adapter::codec;
 use super::adapter::types::{Membership, StoredMembership};
 use super::snapshot::checkpointer;
 use super::start::{StartError, opening_stopped_error};
-use crate::checkpoint::{Checkpoint, CheckpointDirectory};
+use crate::checkpoint::CheckpointDirectory;
 use crate::log;
 use crate::log::Log;
 use crate::platform::threads;
@@ -29,11 +29,8 @@ pub async fn stored_peer_urls(dir: &Path) -> Result<BTreeMap<MemberId, Vec<Strin
     let dir = dir.to_owned();
     let opened = threads::run_blocking(move || {
         let (log, _) = Log::open(&dir.join("log"), log::LogOptions::default())?;
-        let checkpoint = CheckpointDirectory::new(dir.join("store")).open()?;
-        let stored_membership = checkpoint
-            .map(|it| it.metadata(checkpointer::MEMBERSHIP_METADATA_NAME))
-            .transpose()?
-            .flatten();
+        let store = CheckpointDirectory::new(dir.join("store"));
+        let stored_membership = store.read_metadata(checkpointer::MEMBERSHIP_METADATA_NAME)?;
         Ok::<_, StartError>((log, stored_membership))
     });
     let (log, stored_membership) = opened.await.ok_or_else(opening_stopped_error)??;

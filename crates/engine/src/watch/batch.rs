@@ -5,11 +5,13 @@ use std::sync::Arc;
 
 use super::event::Event;
 use super::response::EncodedWatchResponse;
-use crate::mvcc::{Store, StoreError};
+use crate::mvcc::{StoreError, StoreView};
 
 /// The size up to which several revisions share a response, previous values included. It is well
 /// below the 4 MiB that gRPC clients accept by default. A larger revision is sent alone.
 const MAX_RESPONSE_BYTES: usize = 1 << 20;
+/// The most previous values that are read while the store is locked.
+const MAX_QUICK_EVENTS: usize = if cfg!(feature = "simulation") { 2 } else { 64 };
 
 /// Events for one watch. All events of a revision are in the same batch.
 pub(super) struct EventBatch {
@@ -27,16 +29,27 @@ impl EventBatch {
         self.events.back().map_or(0, |it| it.revision())
     }
 
-    /// Reads the previous values for the next response only. Those of the whole batch may be far
-    /// larger than its events, and the store is locked meanwhile.
-    pub(super) fn read_prev_kvs(&self, store: &Store) -> Result<(), StoreError> {
-        if self.prev_kv {
-            self.count_next_events(|it| Ok(it.read_prev_kv(store)?.len()))?;
-        }
-        Ok(())
+    /// Whether [`EventBatch::encode_next_events`] reads so little that the store may stay locked.
+    pub(super) fn is_quick_to_encode(&self, store: &StoreView) -> bool {
+        // A response ends at its size limit, except within a revision.
+        let later = self.events.iter().zip(self.events.iter().skip(1));
+        let unlimited =
+            later.filter(|(before, it)| self.prev_kv && before.revision() == it.revision());
+        self.events.len() <= MAX_QUICK_EVENTS
+            && unlimited.map(|(_, it)| it.prev_kv_size(store)).sum::<usize>() <= MAX_RESPONSE_BYTES
     }
 
-    /// Takes the events of the next response. `None` if [`EventBatch::read_prev_kvs`] has to be
+    /// Encodes the events of the next response only. The previous values of the whole batch may be
+    /// far larger than its events.
+    pub(super) fn encode_next_events(&self, store: &StoreView) -> Result<(), StoreError> {
+        let size = |it: &Event| match it.encoded(self.prev_kv) {
+            Some(encoded) => Ok(encoded.len()),
+            None => Ok(it.read_prev_kv(store)?.len()),
+        };
+        self.count_next_events(size).map(drop)
+    }
+
+    /// Takes the events of the next response. `None` if [`EventBatch::encode_next_events`] has to be
     /// called first.
     pub(super) fn take_response(&mut self, watch_id: i64) -> Option<EncodedWatchResponse> {
         let prev_kv = self.prev_kv;

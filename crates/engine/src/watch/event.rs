@@ -7,7 +7,7 @@ use prost::encoding::message;
 use quorate_io::proto::mvccpb::event::EventType;
 use quorate_io::proto::mvccpb::{Event as ProtoEvent, KeyValue};
 
-use crate::mvcc::{Change, Store, StoreError};
+use crate::mvcc::{Change, StoreError, StoreView};
 
 /// The number of the field `WatchResponse.events`.
 const EVENTS_FIELD: u32 = 11;
@@ -16,7 +16,7 @@ const EVENTS_FIELD: u32 = 11;
 /// want the previous value of the key, and once for the others.
 #[derive(Debug)]
 pub(super) struct Event {
-    change: Change,
+    pub(super) change: Change,
     encoded_without_prev_kv: OnceLock<Bytes>,
     encoded_with_prev_kv: OnceLock<Bytes>,
 }
@@ -52,12 +52,17 @@ impl Event {
 
     /// Reads the previous value of the key from the store, and returns the encoded event. If that
     /// value is compacted, the event is sent without it, as in etcd.
-    pub(super) fn read_prev_kv(&self, store: &Store) -> Result<&Bytes, StoreError> {
+    pub(super) fn read_prev_kv(&self, store: &StoreView) -> Result<&Bytes, StoreError> {
         if let Some(encoded) = self.encoded(true) {
             return Ok(encoded);
         }
         let previous = store.previous_kv(&self.change)?;
         Ok(self.encoded_with_prev_kv.get_or_init(|| self.encode(previous)))
+    }
+
+    /// The length of the previous value, which is not read for this.
+    pub(super) fn prev_kv_size(&self, store: &StoreView) -> usize {
+        store.previous_head(&self.change).map_or(0, |it| it.value_bytes)
     }
 
     fn is_creation(&self) -> bool {

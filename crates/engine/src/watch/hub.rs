@@ -12,6 +12,7 @@ use super::ChangeListener;
 use super::event::Event;
 use super::inbox::{Inbox, LaggingWatch, PushOutcome};
 use super::range_tree::RangeTree;
+use super::store_read::RecentHistory;
 use crate::mvcc::{Change, KeyRange};
 
 /// The memory that watches may use.
@@ -49,6 +50,7 @@ pub struct WatchHub {
     pub(super) streams: AtomicI64,
     pub(super) watches: AtomicI64,
     pub(super) lagging: AtomicI64,
+    pub(super) recent_history: RecentHistory,
 }
 
 /// The watches that do not lag, by the keys that they watch.
@@ -98,6 +100,7 @@ impl WatchHub {
             streams: AtomicI64::new(0),
             watches: AtomicI64::new(0),
             lagging: AtomicI64::new(0),
+            recent_history: RecentHistory::default(),
         })
     }
 
@@ -142,8 +145,15 @@ impl WatchHub {
             let was_registered = index.remove(range, watcher_id);
             self.watches.fetch_sub(1, Ordering::Relaxed);
             if !was_registered {
-                self.lagging.fetch_sub(1, Ordering::Relaxed);
+                self.end_lag();
             }
+        }
+    }
+
+    /// Counts a lagging watch that has caught up or ended.
+    pub(super) fn end_lag(&self) {
+        if self.lagging.fetch_sub(1, Ordering::Relaxed) == 1 {
+            self.recent_history.clear();
         }
     }
 

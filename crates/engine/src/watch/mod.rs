@@ -25,10 +25,12 @@ mod inbox;
 mod range_tree;
 mod response;
 mod session;
+mod store_read;
 
 pub use hub::{WatchCounts, WatchHub, WatchLimits};
 pub use response::EncodedWatchResponse;
 pub use session::{NextResponse, WatchSession};
+pub use store_read::{FinishedRead, StoreRead};
 
 use crate::mvcc::Change;
 

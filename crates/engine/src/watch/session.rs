@@ -10,19 +10,15 @@ use quorate_io::proto::etcdserverpb::WatchCreateRequest;
 use quorate_io::proto::etcdserverpb::watch_create_request::FilterType;
 
 use super::batch::EventBatch;
-use super::event::Event;
 use super::hub::{EventFilter, WatchHub, Watcher};
 use super::inbox::{Inbox, QueuedEvent};
 use super::response::EncodedWatchResponse;
+use super::store_read::{FinishedRead, HistoryRequest, StoreRead};
 use crate::api_error::ApiError;
-use crate::mvcc::{HistoryLimits, KeyRange, ReadError, Store, StoreError};
+use crate::mvcc::{KeyRange, Store, StoreError};
 
 /// The watch ID of a response that belongs to no watch.
 const NO_WATCH_ID: i64 = -1;
-/// How much history is read at a time. The store is locked while it is read, so this has to take
-/// little time.
-const HISTORY_CHUNK_LIMITS: HistoryLimits =
-    HistoryLimits { changes: 1000, bytes: 1 << 20, scanned_records: 5000 };
 
 /// The watches of one client stream.
 ///
@@ -290,18 +286,26 @@ impl WatchSession {
     /// Reads what [`WatchSession::next_response`] needs from the store: the previous values of some
     /// keys, or a chunk of history. The caller keeps `store` locked meanwhile.
     ///
+    /// A read that may take long is returned instead. The caller has to run it, and to call
+    /// [`WatchSession::finish_read`] before any other method.
+    ///
     /// # Errors
     ///
     /// [`StoreError`]; the stream then has to end.
-    pub fn read_store(&mut self, store: &Store) -> Result<(), StoreError> {
-        if let Some(batch) = self.batches.front() {
-            return batch.read_prev_kvs(store);
+    pub fn read_store(&mut self, store: &Store) -> Result<Option<StoreRead>, StoreError> {
+        if self.batches.is_empty()
+            && let Some(read) = self.next_history_read()
+        {
+            if read.history.as_ref().is_some_and(|it| !store.is_history_in_memory(it.from)) {
+                return Ok(Some(read));
+            }
+            self.take_history(store, read.read_history(store)?);
         }
-        self.history_first = false;
-        match self.lagging.pop_front() {
-            Some(watcher_id) => self.catch_up(store, watcher_id),
-            None => Ok(()),
+        if let Some(batch) = self.batches.pop_front_if(|it| !it.is_quick_to_encode(store)) {
+            return Ok(Some(StoreRead { batch, history: None }));
         }
+        self.batches.front().map_or(Ok(()), |it| it.encode_next_events(store))?;
+        Ok(None)
     }
 
     /// Ready once [`WatchSession::next_response`] may return anything but
@@ -452,48 +456,70 @@ impl WatchSession {
         }
     }
 
-    /// Reads a chunk of the history that a lagging watch has missed. After the last chunk, the
-    /// watch is registered at the hub again.
-    fn catch_up(&mut self, store: &Store, watcher_id: u64) -> Result<(), StoreError> {
-        let Some(watch) = self.watches.get_mut(&watcher_id) else { return Ok(()) };
-        let Some(from) = watch.lags_from else { return Ok(()) };
-        let revision = store.revision();
-        let next = if from > revision {
-            from
-        } else {
-            match store.read_history(from, &watch.range, HISTORY_CHUNK_LIMITS) {
-                Ok((changes, next)) => {
-                    let wanted = changes.into_iter().filter(|it| watch.filter.matches(it));
-                    let batch = EventBatch {
-                        watcher_id,
-                        prev_kv: watch.prev_kv,
-                        read_revision: next - 1,
-                        events: wanted.map(|it| Arc::new(Event::new(it))).collect(),
-                    };
-                    if !batch.events.is_empty() {
-                        batch.read_prev_kvs(store)?;
-                        self.batches.push_back(batch);
-                    }
-                    next
-                }
-                Err(ReadError::Store(error)) => return Err(error),
-                Err(ReadError::Compacted | ReadError::Future) => {
-                    let watch_id = watch.id;
-                    self.remove_watch(watcher_id);
-                    self.responses.push_back(EncodedWatchResponse {
-                        watch_id,
-                        canceled: true,
-                        compact_revision: store.compacted(),
-                        ..EncodedWatchResponse::default()
-                    });
-                    return Ok(());
-                }
+    fn next_history_read(&mut self) -> Option<StoreRead> {
+        self.history_first = false;
+        let watcher_id = self.lagging.pop_front()?;
+        let Watch { range, filter, prev_kv, lags_from, .. } = self.watches.get(&watcher_id)?;
+        let history = HistoryRequest {
+            hub: Arc::clone(&self.hub),
+            range: range.clone(),
+            filter: *filter,
+            from: (*lags_from)?,
+        };
+        let batch =
+            EventBatch { watcher_id, prev_kv: *prev_kv, read_revision: 0, events: VecDeque::new() };
+        Some(StoreRead { batch, history: Some(history) })
+    }
+
+    /// Takes the result of a read. The caller keeps `store` locked meanwhile.
+    ///
+    /// # Errors
+    ///
+    /// [`StoreError`]; the stream then has to end.
+    pub fn finish_read(&mut self, store: &Store, read: FinishedRead) -> Result<(), StoreError> {
+        let Some(history) = read.history else {
+            self.batches.push_front(read.batch);
+            return Ok(());
+        };
+        let watcher_id = read.batch.watcher_id;
+        self.take_history(store, read);
+        // Under steady writes, each read would end a little behind, and the watch would lag for ever.
+        if history.is_ok_and(|next| store.is_history_in_memory(next))
+            && self.lagging.back() == Some(&watcher_id)
+        {
+            self.lagging.rotate_right(1);
+            if let Some(rest) = self.next_history_read() {
+                self.take_history(store, rest.read_history(store)?);
+            }
+        }
+        Ok(())
+    }
+
+    /// Queues a chunk of history. After the last one, the watch is registered at the hub again.
+    fn take_history(&mut self, store: &Store, read: FinishedRead) {
+        let (watcher_id, revision) = (read.batch.watcher_id, store.revision());
+        if !read.batch.events.is_empty() {
+            self.batches.push_back(read.batch);
+        }
+        let Some((watch, history)) = self.watches.get_mut(&watcher_id).zip(read.history) else {
+            return;
+        };
+        let next = match history {
+            Ok(next) => next,
+            Err(compact_revision) => {
+                self.responses.push_back(EncodedWatchResponse {
+                    watch_id: watch.id,
+                    canceled: true,
+                    compact_revision,
+                    ..EncodedWatchResponse::default()
+                });
+                return self.remove_watch(watcher_id);
             }
         };
         if next > revision {
             watch.lags_from = None;
             watch.synced_revision = revision;
-            self.hub.lagging.fetch_sub(1, Ordering::Relaxed);
+            self.hub.end_lag();
             if let Some(watch) = self.watches.get(&watcher_id) {
                 self.register(watch, watcher_id, next);
             }
@@ -501,7 +527,6 @@ impl WatchSession {
             watch.lags_from = Some(next);
             self.lagging.push_back(watcher_id);
         }
-        Ok(())
     }
 
     /// Registers a watch at the hub, for changes from `min_revision` on.

@@ -6,5 +6,6 @@ mod checkpoint;
 mod log;
 mod mvcc;
 mod raft;
+mod tmpfs;
 mod transport;
 mod watch;

@@ -10,7 +10,8 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use proptest::prelude::*;
 use quorate_engine::mvcc::{
-    Change, KeyRange, ReadError, Record, RecordRef, RecordSource, Revision, Store, StoreError,
+    Cancellation, Change, KeyRange, KeyReader, ReadError, Record, RecordRef, RecordSource,
+    Revision, Store, StoreError,
 };
 use quorate_io::proto::mvccpb::KeyValue;
 
@@ -191,9 +192,9 @@ fn run(store: &mut Store, writes: &[Write], commit: bool) -> Vec<Change> {
             }
             Write::Delete(from, to) => {
                 let range = range(*from, *to);
-                let seen = txn.range_with(&range, 0, 0, false, Vec::push).unwrap();
-                let deleted = txn.delete(&range, true).unwrap();
-                assert_eq!(deleted.previous, seen.kvs);
+                let count = txn.count(&range, txn.revision());
+                assert_eq!(txn.delete(&range), count);
+                assert_eq!(txn.count(&range, txn.revision()), 0);
             }
         }
     }
@@ -379,4 +380,24 @@ fn a_scan_goes_on_where_it_broke_off() {
         parts.extend(part);
     }
     assert_eq!(parts, all);
+}
+
+#[test]
+fn a_reader_keeps_only_what_was_compacted_after_it_began_and_can_be_cancelled() {
+    let mut store = Store::new(Arc::new(Disk::default()));
+    let (cancellation, mut views) = (Cancellation::default(), Vec::new());
+    for value in 1..4 {
+        run(&mut store, &[Write::Put(1, value)], true);
+        store.compact(store.revision()).unwrap();
+        store.compact_index(usize::MAX);
+        views.push(store.detach(cancellation.clone()));
+    }
+    store.take_new_records();
+    assert_eq!(store.take_deletable(9), []);
+    assert_eq!(views.remove(0).range(&range(1, 8), 0, 0, false).unwrap().kvs[0].value, [1][..]);
+    assert_eq!(store.take_deletable(9), [Revision::first_of(2)]);
+    cancellation.cancel();
+    assert!(views[0].range(&range(1, 8), 0, 0, false).is_err());
+    assert!(store.scan(0).unwrap().with_cancellation(cancellation).hash().is_err());
+    assert!(store.hash(0).is_ok());
 }

@@ -3,8 +3,12 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use prost::Message;
 use quorate_engine::api_error::ApiError;
-use quorate_engine::apply::{Operation, OperationResponse};
+use quorate_engine::apply::{
+    Operation, OperationCounts, OperationResponse, ReadRequest, ResponseEncoder,
+};
+use quorate_engine::mvcc::{Cancellation, StoreError, StoreView};
 use quorate_engine::platform::simulated::{random_below, random_bool};
 use quorate_engine::raft::RaftNode;
 use quorate_engine::replica::Replica;
@@ -233,12 +237,26 @@ async fn read(node: &RaftNode, asked: &Asked, reads_locally: bool) -> Option<Tol
         Asked::Past { key, revision } => RangeRequest { revision: *revision, ..range(key) },
         _ => RangeRequest { key: bytes("k"), range_end: bytes("l"), ..RangeRequest::default() },
     };
-    let it = match node.read(|state| state.range(&range)) {
+    let answer = |store: &StoreView| range.answer(store, &mut OperationCounts::default());
+    let answer = if range.range_end.is_empty() {
+        node.read(|it| answer(&it.kv))
+    } else {
+        answer(&outdated_view(node).await)
+    };
+    let (mut it, unread) = match answer {
         Err(ApiError::Compacted) => {
             return Some(Told { revision: 0, done: false, found: Vec::new() });
         }
         it => it.ok()?,
     };
+    if let Some(unread) = unread {
+        // Now and then the client is so slow that compacted records are reclaimed meanwhile.
+        tokio::time::sleep(Duration::from_millis(if random_bool(5) { 2200 } else { 0 })).await;
+        let encoded =
+            ResponseEncoder::new(Answered::ResponseRange(it), *unread).next_chunk(usize::MAX);
+        assert!(!matches!(encoded, Err(StoreError::Damaged(_))), "{encoded:?}");
+        it = RangeResponse::decode(encoded.ok()?).expect("a valid message");
+    }
     Some(Told { revision: it.header.as_ref()?.revision, done: true, found: found(&it) })
 }
 
@@ -253,4 +271,11 @@ pub async fn last_word(world: &Shared) -> bool {
         world.history.lock().end(begun, told);
     }
     true
+}
+
+/// A view of the store as a read thread has it, while writes and compactions have gone on.
+pub async fn outdated_view(node: &RaftNode) -> StoreView {
+    let view = node.read(|state| state.kv.detach(Cancellation::default()));
+    tokio::time::sleep(Duration::from_millis(random_below(30))).await;
+    view
 }

@@ -95,9 +95,16 @@ async fn hear(world: &Shared, life: &Life, heard: &mut Heard) {
                 }
             }
             NextResponse::NeedsStore => {
-                if life.node.read(|state| session.read_store(&state.kv)).is_err() {
+                let Ok(read) = life.node.read(|state| session.read_store(&state.kv)) else {
                     return;
-                }
+                };
+                let Some(read) = read else { continue };
+                let Ok(read) = read.run(&crate::clients::outdated_view(&life.node).await) else {
+                    return;
+                };
+                let Ok(()) = life.node.read(|state| session.finish_read(&state.kv, read)) else {
+                    return;
+                };
             }
             NextResponse::Pending => poll_fn(|context| session.poll_ready(context)).await,
         }

@@ -17,6 +17,7 @@ mod corruption;
 mod effects;
 mod gates;
 mod options;
+mod resources;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -39,6 +40,7 @@ use quorate_engine::watch::{WatchHub, WatchLimits};
 use quorate_engine::{raft, serve};
 use quorate_io::clock::Clock;
 use quorate_io::tls::{Listener, Tls};
+use resources::ClientThreads;
 use tokio::net::TcpSocket;
 use tokio::sync::{oneshot, watch};
 use tokio::task::{AbortHandle, JoinHandle};
@@ -118,6 +120,7 @@ struct ClientServer {
     stop: Option<oneshot::Sender<()>>,
     task: JoinHandle<()>,
     metrics: AbortHandle,
+    _threads: ClientThreads,
 }
 
 impl Drop for ClientServer {
@@ -298,7 +301,10 @@ fn serve_clients(
     let (stop, stopped) = oneshot::channel::<()>();
     let (ready, is_ready) = watch::channel(false);
     let node = node.clone();
-    let (limits, progress_interval) = (options.api.clone(), options.progress_interval);
+    let (mut limits, progress_interval) = (options.api.clone(), options.progress_interval);
+    let threads = ClientThreads::start(options.client_threads);
+    limits.client_runtime = threads.0.as_ref().map(|it| it.handle().clone());
+    let (memory_limit_mib, client_threads) = (limits.memory_limit >> 20, options.client_threads);
     let retention = options.retention;
     let replica = Arc::new(node.clone());
     let api = Api::new(Arc::clone(&replica), limits, Arc::new(metrics));
@@ -309,7 +315,7 @@ fn serve_clients(
         if node.wait_ready().await.is_err() || !checker.check_at_start().await {
             return; // `wait_exit` reports why.
         }
-        tracing::info!("ready to serve client requests");
+        tracing::info!(memory_limit_mib, client_threads, "ready to serve client requests");
         ready.send_replace(true);
         let compact = async {
             if let Some(retention) = retention {
@@ -325,7 +331,7 @@ fn serve_clients(
         server.await;
         serve_when_ready.abort();
     });
-    ClientServer { is_ready, stop: Some(stop), task, metrics }
+    ClientServer { is_ready, stop: Some(stop), task, metrics, _threads: threads }
 }
 
 /// Listens on each URL. `tls` is for those that begin with `https://`.

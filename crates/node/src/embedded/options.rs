@@ -32,6 +32,8 @@ pub struct EmbeddedOptions {
     pub raft: raft::RaftOptions,
     /// The options of the API on the client ports.
     pub api: api::ApiOptions,
+    /// The number of threads for client connections; 0 if raft's thread serves them.
+    pub(super) client_threads: usize,
     /// `--auth-token`, for [`EmbeddedOptions::load_token_keys`].
     jwt: Option<api::JwtSettings>,
     /// `--watch-progress-notify-interval`: how often an idle watch gets a progress notification.
@@ -145,6 +147,7 @@ pub fn read_options(config: &NodeConfig) -> Result<EmbeddedOptions, OptionError>
             ..raft::RaftOptions::default()
         },
         api: api::ApiOptions::default(),
+        client_threads: 0,
         jwt: None,
         progress_interval: Duration::from_mins(10),
         retention: parse_retention(&config.extra)?,

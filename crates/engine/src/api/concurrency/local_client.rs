@@ -7,6 +7,7 @@ use std::task::{Context, Poll};
 use axum::http;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryStreamExt, future};
+use prost::Message;
 use quorate_io::proto::etcdserverpb::kv_server::Kv;
 use quorate_io::proto::etcdserverpb::lease_server::Lease;
 use quorate_io::proto::etcdserverpb::watch_client::WatchClient;
@@ -23,6 +24,7 @@ use tonic::{Code, Extensions, Request, Response, Status};
 use super::ConcurrencyService;
 use crate::api::dispatch::{ResponseFuture, WatchHandler};
 use crate::api::kv::KvService;
+use crate::api::large_response::LargeResponse;
 use crate::api::lease::LeaseService;
 use crate::api::replica_access::Api;
 use crate::api_error::ApiError;
@@ -50,24 +52,26 @@ impl<R> ConcurrencyService<R> {
 
 impl<R: Replica> LocalClient<R> {
     pub(super) async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Status> {
-        to_service_result(Kv::range(&self.kv(), self.with_metadata(request)).await)
+        to_service_result(Kv::range(&self.kv(), self.with_metadata(request)).await).await
     }
 
     pub(super) async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, Status> {
-        to_service_result(Kv::txn(&self.kv(), self.with_metadata(request)).await)
+        to_service_result(Kv::txn(&self.kv(), self.with_metadata(request)).await).await
     }
 
     pub(super) async fn delete(
         &self,
         request: DeleteRangeRequest,
     ) -> Result<DeleteRangeResponse, Status> {
-        to_service_result(Kv::delete_range(&self.kv(), self.with_metadata(request)).await)
+        to_service_result(Kv::delete_range(&self.kv(), self.with_metadata(request)).await).await
     }
 
     /// Returns the ID of a new lease. `ttl` is in seconds.
     pub(super) async fn grant_lease(&self, ttl: i64) -> Result<i64, Status> {
         let request = self.with_metadata(LeaseGrantRequest { ttl, id: 0 });
-        Ok(to_service_result(LeaseService(Arc::clone(&self.api)).lease_grant(request).await)?.id)
+        Ok(to_service_result(LeaseService(Arc::clone(&self.api)).lease_grant(request).await)
+            .await?
+            .id)
     }
 
     /// The events of a watch. They end if a compaction cancels it.
@@ -94,11 +98,14 @@ impl<R: Replica> LocalClient<R> {
 
 /// etcd's Lock and Election services report every error as `Unknown`. Here `Unavailable` is kept,
 /// because it tells the client that another attempt may succeed.
-fn to_service_result<T>(result: Result<Response<T>, Status>) -> Result<T, Status> {
-    result.map(Response::into_inner).map_err(|status| match status.code() {
+async fn to_service_result<T: Message + Default>(
+    result: Result<Response<T>, Status>,
+) -> Result<T, Status> {
+    let response = result.map_err(|status| match status.code() {
         Code::Unavailable => status,
         _ => Status::unknown(status.message()),
-    })
+    })?;
+    LargeResponse::complete(response).await
 }
 
 /// Connects tonic's client directly with the watch service.

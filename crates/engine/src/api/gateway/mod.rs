@@ -21,20 +21,23 @@ use tonic::body::Body;
 use self::requests::RequestReader;
 pub(super) use self::routes::is_gateway_path;
 use super::dispatch::ResponseFuture;
+use super::memory_budget::MemoryBudget;
 
 /// Answers a request by passing it to `call_grpc`. `max_message_bytes` is the limit for gRPC.
 pub(super) async fn handle(
     request: Request<Incoming>,
     max_message_bytes: usize,
+    memory: &MemoryBudget,
     call_grpc: impl FnOnce(Request<Body>) -> ResponseFuture,
 ) -> Response<Body> {
-    let response = translate(request, max_message_bytes, call_grpc).await;
+    let response = translate(request, max_message_bytes, memory, call_grpc).await;
     response.unwrap_or_else(|status| responses::error_response(&status))
 }
 
 async fn translate(
     request: Request<Incoming>,
     max_message_bytes: usize,
+    memory: &MemoryBudget,
     call_grpc: impl FnOnce(Request<Body>) -> ResponseFuture,
 ) -> Result<Response<Body>, Status> {
     let (head, body) = request.into_parts();
@@ -56,7 +59,7 @@ async fn translate(
     *call.headers_mut() = grpc_metadata(&head.headers);
     *call.extensions_mut() = head.extensions;
     let Ok(response) = call_grpc(call).await;
-    responses::to_json_response(response, &method).await
+    responses::to_json_response(response, &method, memory).await
 }
 
 /// The headers that are passed on. `Grpc-Metadata-Hasleader`, for example, becomes `hasleader`.

@@ -8,7 +8,7 @@
 use std::convert::Infallible;
 
 use axum::http::{HeaderValue, Response, StatusCode, header};
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use futures_util::{StreamExt, stream};
 use http_body_util::{Full, StreamBody};
 use hyper::body::Frame;
@@ -18,24 +18,43 @@ use tonic::body::Body;
 use tonic::codec::{DecodeBuf, Decoder};
 use tonic::{Code, Status, Streaming};
 
+use crate::api::large_response::MessageLength;
+use crate::api::memory_budget::{MemoryBudget, Reservation};
+use crate::api_error::ApiError;
+use crate::platform::threads;
+
+/// A message, its decoded form and its JSON text together take about this many times its length.
+const MEMORY_PER_MESSAGE_BYTE: usize = 4;
+/// A longer message is translated on another thread.
+const MAX_QUICK_MESSAGE_BYTES: usize = 256 << 10;
+
 /// Translates the response of a method. A stream is translated while it is sent.
 pub(super) async fn to_json_response(
     response: Response<Body>,
     method: &MethodDescriptor,
+    memory: &MemoryBudget,
 ) -> Result<Response<Body>, Status> {
     let refusal = Status::from_header_map(response.headers()).filter(|it| it.code() != Code::Ok);
-    let (decoder, body) = (JsonDecoder(method.output()), response.into_body());
-    let mut messages =
-        Streaming::new_response(decoder, body, StatusCode::OK, None, Some(usize::MAX));
+    let memory = match response.extensions().get::<MessageLength>().copied() {
+        Some(MessageLength(it)) => Some(memory.reserve(it * MEMORY_PER_MESSAGE_BYTE).await?),
+        None => None,
+    };
+    let (kind, body) = (method.output(), response.into_body());
+    let messages =
+        Streaming::new_response(BytesDecoder, body, StatusCode::OK, None, Some(usize::MAX));
+    let mut messages = messages.then(move |it| translate(kind.clone(), it)).boxed();
     match (refusal, method.is_server_streaming()) {
         (Some(status), false) => Err(status),
         (Some(status), true) => {
             Ok(json_response(status.code(), Body::new(Full::new(stream_line(Err(status))))))
         }
         (None, false) => {
-            let json = messages.message().await?;
+            let json = messages.next().await.transpose()?;
             let json = json.ok_or_else(|| Status::internal("the call ended without a response"))?;
-            Ok(json_response(Code::Ok, Body::new(Full::<Bytes>::from(json))))
+            Ok(json_response(
+                Code::Ok,
+                Body::new(Full::new(Bytes::from_owner(ReservedJson { json, _memory: memory }))),
+            ))
         }
         (None, true) => {
             // The HTTP status waits for the first message, because clients decide by it whether to
@@ -96,20 +115,47 @@ fn http_status(code: Code) -> StatusCode {
     }
 }
 
-/// Decodes messages of one type to their JSON text.
-struct JsonDecoder(MessageDescriptor);
+async fn translate(
+    kind: MessageDescriptor,
+    message: Result<Bytes, Status>,
+) -> Result<Vec<u8>, Status> {
+    let message = message?;
+    if message.len() <= MAX_QUICK_MESSAGE_BYTES {
+        return to_json(kind, message);
+    }
+    threads::run_blocking(|| to_json(kind, message)).await.ok_or(ApiError::Stopped)?
+}
 
-impl Decoder for JsonDecoder {
-    type Item = Vec<u8>;
+fn to_json(kind: MessageDescriptor, message: Bytes) -> Result<Vec<u8>, Status> {
+    let message =
+        DynamicMessage::decode(kind, message).map_err(|it| Status::internal(it.to_string()))?;
+    let mut json = serde_json::Serializer::new(Vec::new());
+    let options = SerializeOptions::new().use_proto_field_name(true);
+    let written = message.serialize_with_options(&mut json, &options);
+    written.map_err(|it| Status::internal(it.to_string()))?;
+    Ok(json.into_inner())
+}
+
+/// Takes each message as it is.
+struct BytesDecoder;
+
+impl Decoder for BytesDecoder {
+    type Item = Bytes;
     type Error = Status;
 
-    fn decode(&mut self, bytes: &mut DecodeBuf<'_>) -> Result<Option<Vec<u8>>, Status> {
-        let message = DynamicMessage::decode(self.0.clone(), bytes);
-        let message = message.map_err(|it| Status::internal(it.to_string()))?;
-        let mut json = serde_json::Serializer::new(Vec::new());
-        let options = SerializeOptions::new().use_proto_field_name(true);
-        let written = message.serialize_with_options(&mut json, &options);
-        written.map_err(|it| Status::internal(it.to_string()))?;
-        Ok(Some(json.into_inner()))
+    fn decode(&mut self, bytes: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
+        Ok(Some(bytes.copy_to_bytes(bytes.remaining())))
+    }
+}
+
+/// A response whose memory stays reserved until it is sent.
+struct ReservedJson {
+    json: Vec<u8>,
+    _memory: Option<Reservation>,
+}
+
+impl AsRef<[u8]> for ReservedJson {
+    fn as_ref(&self) -> &[u8] {
+        &self.json
     }
 }

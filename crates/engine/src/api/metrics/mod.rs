@@ -203,13 +203,8 @@ impl Metrics {
         self.hub.get_or_init(|| hub);
     }
 
-    /// Counts a range that was read without a log entry.
-    pub(super) fn count_range(&self) {
-        self.ranges.fetch_add(1, Ordering::Relaxed);
-    }
-
-    /// Counts the reads of a transaction that was executed without a log entry.
-    pub(super) fn count_read_txn(&self, counts: OperationCounts) {
+    /// Counts the reads of a request that needed no log entry.
+    pub(super) fn count_reads(&self, counts: OperationCounts) {
         self.ranges.fetch_add(counts.ranges, Ordering::Relaxed);
         self.read_txns.fetch_add(counts.txns, Ordering::Relaxed);
     }

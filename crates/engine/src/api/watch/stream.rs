@@ -7,6 +7,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures_util::Stream;
+use futures_util::future::BoxFuture;
 use quorate_io::proto::etcdserverpb::WatchRequest;
 use quorate_io::proto::etcdserverpb::watch_request::RequestUnion;
 use tokio::time::{Sleep, sleep};
@@ -19,7 +20,7 @@ use super::codec::ResponseWithHeader;
 use super::permissions::WatchPermissions;
 use crate::api_error::ApiError;
 use crate::replica::Replica;
-use crate::watch::{NextResponse, WatchHub, WatchSession};
+use crate::watch::{FinishedRead, NextResponse, WatchHub, WatchSession};
 
 /// How often the stream may read the store before other tasks on its thread may run.
 const MAX_STORE_READS_PER_POLL: u32 = 8;
@@ -44,6 +45,8 @@ pub struct WatchStream<R> {
     tick: Pin<Box<Sleep>>,
     progress_interval: Duration,
     batching: Batching,
+    /// The session's read on another thread. Nothing else happens until it has ended.
+    read: Option<BoxFuture<'static, Result<FinishedRead, ApiError>>>,
     has_ended: bool,
 }
 
@@ -96,6 +99,7 @@ impl<R: Replica> WatchStream<R> {
             tick: Box::pin(sleep(progress_interval)),
             progress_interval,
             batching: if is_batched { Batching::Idle } else { Batching::Off },
+            read: None,
             has_ended: false,
         }
     }
@@ -125,6 +129,30 @@ impl<R: Replica> WatchStream<R> {
         Ok(true)
     }
 
+    fn start_read(&mut self) -> Result<(), ApiError> {
+        let read = self.api.replica().read(|state| self.session.read_store(&state.kv));
+        if let Some(read) = read.map_err(|_| ApiError::StorageFailed)? {
+            let replica = Arc::clone(self.api.replica());
+            self.read = Some(self.api.watch_threads.run(move |cancellation| {
+                let view = replica.read(|state| state.kv.detach(cancellation));
+                read.run(&view).map_err(|_| ApiError::StorageFailed)
+            }));
+        }
+        Ok(())
+    }
+
+    fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), ApiError>> {
+        if let Some(read) = &mut self.read {
+            let read = ready!(read.as_mut().poll(cx))?;
+            self.read = None;
+            self.api
+                .replica()
+                .read(|state| self.session.finish_read(&state.kv, read))
+                .map_err(|_| ApiError::StorageFailed)?;
+        }
+        Poll::Ready(Ok(()))
+    }
+
     fn poll_response(
         &mut self,
         cx: &mut Context<'_>,
@@ -132,6 +160,7 @@ impl<R: Replica> WatchStream<R> {
         if let Poll::Ready(error) = self.end.as_mut().poll(cx) {
             return Poll::Ready(Some(Err(error.into())));
         }
+        ready!(self.poll_read(cx))?;
         if self.tick.as_mut().poll(cx).is_ready() {
             self.tick.set(sleep(self.progress_interval));
             // The new timer is polled once, because only then it wakes this task.
@@ -178,10 +207,8 @@ impl<R: Replica> WatchStream<R> {
                 }
                 NextResponse::NeedsStore => {
                     store_reads += 1;
-                    let session = &mut self.session;
-                    if self.api.replica().read(|state| session.read_store(&state.kv)).is_err() {
-                        return Poll::Ready(Some(Err(ApiError::StorageFailed.into())));
-                    }
+                    self.start_read()?;
+                    ready!(self.poll_read(cx))?;
                 }
                 NextResponse::Pending if has_request => {}
                 NextResponse::Pending if matches!(self.batching, Batching::Sending) => {

@@ -4,21 +4,21 @@
 //! ```text
 //! 00                      header: format u8 | applied index u64 | entries u64 | sum of hashes u64
 //! 01 name                 metadata, such as the members
-//! 02 main i64 | sub i64   a record
+//! 02 main i64 | sub i64   a record; only in format 1
 //! ```
 //!
-//! All numbers are big-endian, so that records are sorted by revision and new ones are always added
-//! at the end. This is faster, because sled rewrites each leaf that changes as a whole. The header
-//! and the metadata have smaller keys than the records. If they came after the records, each new
-//! record would be inserted into their leaf, and they would be written again with it.
+//! All numbers are big-endian.
+
+use std::path::Path;
 
 use bytes::Buf;
 
-use crate::mvcc::Revision;
+use crate::mvcc::{Revision, StoreError};
 
-/// The format of the header, the metadata and the records that this version writes and reads.
-/// Others are refused.
-const FORMAT_VERSION: u8 = 1;
+/// The format of the checkpoints that this version writes.
+pub(super) const FORMAT: u8 = 2;
+/// The format in which sled also has the records. It is only read.
+pub(super) const FORMER_FORMAT: u8 = 1;
 
 /// The key of the header.
 pub(super) const HEADER_KEY: &[u8] = &[0];
@@ -32,12 +32,6 @@ pub(super) fn metadata_key(name: &[u8]) -> Vec<u8> {
 /// The name of the metadata with this key; `None` if it is not the key of metadata.
 pub(super) fn metadata_name(key: &[u8]) -> Option<&[u8]> {
     key.strip_prefix(&[METADATA_PREFIX])
-}
-
-pub(super) fn record_key(at: Revision) -> [u8; 17] {
-    let mut key = [RECORD_PREFIX; 17];
-    key[1..].copy_from_slice(&at.to_bytes());
-    key
 }
 
 /// The revision of the record with this key; `None` if it is not the key of a record.
@@ -94,32 +88,33 @@ fn mix_bits(mut it: u64) -> u64 {
 /// The part of the checkpoint that changes with every batch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct CheckpointHeader {
+    pub(super) format: u8,
     pub(super) applied: u64,
     pub(super) content_checksum: ContentChecksum,
 }
 
 impl CheckpointHeader {
     pub(super) fn encode(self) -> Vec<u8> {
-        let mut bytes = vec![FORMAT_VERSION];
+        let mut bytes = vec![self.format];
         for number in [self.applied, self.content_checksum.count, self.content_checksum.sum] {
             bytes.extend_from_slice(&number.to_be_bytes());
         }
         bytes
     }
 
-    /// # Errors
-    ///
-    /// The reason why the header cannot be used.
-    pub(super) fn decode(mut bytes: &[u8]) -> Result<CheckpointHeader, String> {
-        match bytes.split_first() {
-            Some((&FORMAT_VERSION, rest)) if rest.len() == 24 => bytes = rest,
-            Some((&format, _)) if format > FORMAT_VERSION => {
-                return Err(format!("it has format {format}; this version reads {FORMAT_VERSION}"));
-            }
-            _ => return Err("its header cannot be read".to_owned()),
+    pub(super) fn decode(mut bytes: &[u8], dir: &Path) -> Result<CheckpointHeader, StoreError> {
+        let (dir, format) = (dir.display(), bytes.try_get_u8().unwrap_or(0));
+        // This is no damage, so that the member is not replaced for it.
+        if format > FORMAT {
+            return Err(StoreError::Io(format!(
+                "{dir} has format {format}; this version reads up to {FORMAT}. Run the later version again"
+            )));
+        }
+        if format < FORMER_FORMAT || bytes.len() != 24 {
+            return Err(StoreError::Damaged(format!("{dir}: its header cannot be read")));
         }
         let applied = bytes.get_u64();
         let content_checksum = ContentChecksum { count: bytes.get_u64(), sum: bytes.get_u64() };
-        Ok(CheckpointHeader { applied, content_checksum })
+        Ok(CheckpointHeader { format, applied, content_checksum })
     }
 }

@@ -49,7 +49,6 @@ pub(super) fn write_seal(dir: &Path, sled: &Path) -> Result<(), StoreError> {
 }
 
 /// Whether the checkpoint in this directory was created completely.
-#[cfg(not(feature = "simulation"))]
 pub(super) fn is_sealed(dir: &Path) -> Result<bool, StoreError> {
     Ok(read_if_exists(&dir.join(SEAL_FILE))?.is_some())
 }
@@ -128,22 +127,6 @@ pub(super) fn ensure_log_exists(sled: &Path) -> Result<(), StoreError> {
     }
 }
 
-/// The payload of sled's snapshot; `None` if it is broken, or a log has later changes.
-pub(super) fn read_complete_snapshot(sled: &Path) -> Result<Option<Vec<u8>>, StoreError> {
-    let metadata = sled.join("metadata");
-    let MetadataFiles { logs, snapshot: Some(at) } = list_files(&metadata)? else {
-        return Ok(None);
-    };
-    for path in logs.into_iter().map(|log| log_path(&metadata, log)) {
-        if fs::metadata(&path).map_err(failed_to("measure", &path))?.len() > 0 {
-            return Ok(None);
-        }
-    }
-    let path = metadata.join(format!("snapshot_{at:016x}"));
-    let bytes = fs::read(&path).map_err(failed_to("read", &path))?;
-    Ok((frame_length(&bytes) == Some(bytes.len())).then(|| bytes[8..bytes.len() - 4].to_vec()))
-}
-
 fn parse_seal(bytes: &[u8]) -> Option<Seal> {
     let text = std::str::from_utf8(bytes).ok()?.strip_suffix('\n')?;
     let (text, checksum) = text.rsplit_once(' ')?;
@@ -198,44 +181,12 @@ fn complete_frames_length(bytes: &[u8]) -> usize {
 fn frame_length(bytes: &[u8]) -> Option<usize> {
     let header: [u8; 8] = bytes.get(..8)?.try_into().ok()?;
     let (length, checksum) = header.split_at(6);
-    if crc32(length).to_le_bytes()[..2] != *checksum {
+    if crc32fast::hash(length).to_le_bytes()[..2] != *checksum {
         return None;
     }
     let length = length.iter().rev().fold(0, |length, byte| length << 8 | u64::from(*byte));
     let end = usize::try_from(length).ok()?.checked_add(8)?;
     let checksum = bytes.get(end..end.checked_add(4)?)?;
-    let is_valid = (crc32(&bytes[..end]) ^ 0xaf).to_le_bytes() == checksum;
+    let is_valid = (crc32fast::hash(&bytes[..end]) ^ 0xaf).to_le_bytes() == checksum;
     is_valid.then_some(end + 4)
-}
-
-/// The CRC-32 that sled uses; it is the same as in Ethernet and zip.
-fn crc32(bytes: &[u8]) -> u32 {
-    const CRC_TABLE: [u32; 256] = {
-        let mut table = [0; 256];
-        let mut n = 0;
-        while n < 256 {
-            let mut sum = n;
-            let mut bit = 0;
-            while bit < 8 {
-                sum = if sum & 1 == 1 { (sum >> 1) ^ 0xedb8_8320 } else { sum >> 1 };
-                bit += 1;
-            }
-            table[n as usize] = sum;
-            n += 1;
-        }
-        table
-    };
-    let step =
-        |sum: u32, byte: &u8| (sum >> 8) ^ CRC_TABLE[((sum ^ u32::from(*byte)) & 0xff) as usize];
-    !bytes.iter().fold(!0, step)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_checksum_is_the_common_one() {
-        assert_eq!(crc32(b"123456789"), 0xcbf4_3926);
-    }
 }

@@ -402,6 +402,10 @@ pub(crate) fn list_dir(path: &Path) -> io::Result<Vec<PathBuf>> {
     })
 }
 
+pub(crate) fn available_bytes(path: &Path) -> u64 {
+    if with_run(|run| run.disk(path).is_ok_and(|it| it.is_full)) { 0 } else { u64::MAX }
+}
+
 pub(crate) fn exists(path: &Path) -> bool {
     with_run(|run| run.disk(path).is_ok_and(|it| it.find_entry(path).is_ok()))
 }

@@ -46,7 +46,7 @@ impl PersistedEntries {
     }
 
     /// Records that all entries up to and including `index` are on disk.
-    fn extend_to(&self, index: u64) {
+    pub(crate) fn extend_to(&self, index: u64) {
         self.next.fetch_max(index + 1, Ordering::AcqRel);
         self.advanced.notify_one();
     }

@@ -153,7 +153,9 @@ impl NodeInner {
             }
         };
         let answer = tokio::time::timeout(self.request_time_limit(), get_answer).await;
-        answer.map_err(|_| match self.raft_status.borrow().leader {
+        // The status must not stay borrowed while the state is locked.
+        let leader = self.raft_status.borrow().leader;
+        answer.map_err(|_| match leader {
             Some(_) => self.timeout_error(started_at),
             // Only a leader tracks the expiry of leases (etcd's `waitLeader`).
             None => ApiError::NoLeader,

@@ -111,7 +111,10 @@ impl NodeInner {
             return tokio::select! {
                 biased;
                 result = proposal.result() => result.unwrap_or(Err(ApiError::Stopped)),
-                () = self.wait_for_later_term(term) => Err(ApiError::LeaderChanged),
+                // Raft's thread may have sent the result since it was polled above.
+                () = self.wait_for_later_term(term) => {
+                    proposal.try_result().unwrap_or(Err(ApiError::LeaderChanged))
+                }
                 _ = self.shared.exit.wait() => Err(ApiError::Stopped),
             };
         }

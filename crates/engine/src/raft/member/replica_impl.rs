@@ -117,7 +117,7 @@ impl Replica for RaftNode {
     }
 
     async fn defragment(&self) -> Result<(), ApiError> {
-        self.inner.checkpointer.flush(true).await.map_err(|_| ApiError::StorageFailed)
+        self.inner.checkpointer.defragment().await.map_err(|_| ApiError::StorageFailed)
     }
 
     async fn wait_physical_compaction(&self) -> Result<(), ApiError> {

@@ -255,7 +255,8 @@ pub(crate) fn open_and_check(
     id: LogId,
     quota: u64,
 ) -> Result<State, ReceiveError> {
-    let (state, hashed) = State::open_and_hash(records, metadata, quota)?;
+    let state = State::open(records, metadata, quota)?;
+    let hashed = state.kv.hash(0).map_err(|it| ReceiveError::Different(it.to_string()))?;
     let applied =
         state.last_applied().map(|it| crate::raft::adapter::types::log_id(it.term, it.index));
     if applied != Some(id) || finish.meta.last_log_id != Some(id) {

@@ -17,6 +17,7 @@ use parking_lot::Mutex;
 use quorate_io::clock::{Clock, Moment};
 use quorate_io::tls::Tls;
 use quorate_types::{Incarnation, MemberId};
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
@@ -66,6 +67,8 @@ struct PeersShared {
     jitter: Jitter,
     last_refusal: watch::Sender<Option<(MemberId, Refusal)>>,
     is_closed: AtomicBool,
+    /// Runs all connections, so that heartbeats never wait on the thread of a client that dialled.
+    runtime: Handle,
 }
 
 /// What is known about one peer, and the connections to it.
@@ -126,7 +129,7 @@ enum ConnectionLookup {
 }
 
 impl Peers {
-    /// Creates the peers of a member. Connections are only opened by calls.
+    /// Creates the peers of a member. Connections are only opened by calls, on the current runtime.
     pub fn new(own: Identity, limits: TransportLimits, clock: Clock) -> Peers {
         Peers::with_tls(own, limits, clock, Tls::default())
     }
@@ -142,6 +145,7 @@ impl Peers {
             jitter: Jitter::default(),
             last_refusal: watch::Sender::new(None),
             is_closed: AtomicBool::new(false),
+            runtime: Handle::current(),
         };
         Peers { shared: Arc::new(shared), targets: Arc::default() }
     }
@@ -406,7 +410,7 @@ impl PeerTarget {
         let attempt_number = lane_state.attempt_count;
         let wait = lane_state.next_attempt_at.since(self.shared.clock.monotonic());
         let (result_sender, result) = watch::channel(None);
-        let task = tokio::spawn(run_connect_attempt(
+        let task = self.shared.runtime.spawn(run_connect_attempt(
             Arc::downgrade(self),
             lane,
             attempt_number,
@@ -477,7 +481,12 @@ impl PeerTarget {
             silence_timeout: shared.limits.silence_timeout,
             idle_timeout: (lane == Lane::Bulk).then_some(shared.limits.bulk_idle_timeout),
         };
-        tokio::spawn(run_connection(Arc::downgrade(self), lane, Arc::clone(&connection), task));
+        self.shared.runtime.spawn(run_connection(
+            Arc::downgrade(self),
+            lane,
+            Arc::clone(&connection),
+            task,
+        ));
         Some(Ok(connection))
     }
 

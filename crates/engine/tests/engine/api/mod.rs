@@ -9,6 +9,7 @@ mod etcdctl;
 mod etcdctl_v2;
 mod http;
 mod keys;
+mod large_responses;
 mod leases;
 mod limits;
 mod maintenance;

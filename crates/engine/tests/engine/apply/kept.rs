@@ -9,7 +9,7 @@ use quorate_engine::apply::{
     NO_QUOTA, OpenStateError, Operation, OperationResponse, ProposalId, State,
     decode_snapshot_metadata,
 };
-use quorate_engine::checkpoint::{Batch, Checkpoint, SledCheckpoint};
+use quorate_engine::checkpoint::{Batch, Checkpoint, DiskCheckpoint};
 use quorate_io::proto::etcdserverpb::{
     AlarmRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest,
 };
@@ -81,19 +81,19 @@ fn a_snapshots_head_opens_as_the_same_state() {
 }
 
 /// A state, and the real thing to keep it in.
-fn write(state: &mut State, sled: &SledCheckpoint) {
+fn write(state: &mut State, checkpoint: &DiskCheckpoint) {
     let CheckpointDelta { records, removed, metadata, applied } = state.take_checkpoint_delta(10);
     let applied = applied.map_or(0, |it| it.index);
     let last = records.last().map_or(0, |it| it.revision.main);
-    sled.write(&Batch { puts: records, removes: removed, metadata, applied }).unwrap();
+    checkpoint.write(&Batch { puts: records, removes: removed, metadata, applied }).unwrap();
     state.kv.mark_written(last, 0);
 }
 
 #[test]
-fn a_state_kept_in_sled_is_the_same_after_each_restart() {
+fn a_state_kept_on_disk_is_the_same_after_each_restart() {
     let home = tempfile::tempdir().unwrap();
-    let mut sled = Arc::new(SledCheckpoint::create(home.path()).unwrap());
-    let mut state = State::new(sled.clone(), NO_QUOTA);
+    let mut checkpoint = Arc::new(DiskCheckpoint::create(home.path()).unwrap());
+    let mut state = State::new(checkpoint.clone(), NO_QUOTA);
     let mut other = Subject::new();
     let lease = Operation::LeaseGrant(LeaseGrantRequest { id: 1, ttl: 60 });
     let put = |key, lease| {
@@ -109,15 +109,15 @@ fn a_state_kept_in_sled_is_the_same_after_each_restart() {
         state.apply(index, 1, &command(operation)).unwrap();
         other.apply(operation);
         if index % 3 == 0 {
-            write(&mut state, &sled);
+            write(&mut state, &checkpoint);
         }
         if index % 7 == 0 {
-            write(&mut state, &sled);
-            sled.flush().unwrap();
-            drop((state, sled));
-            sled = Arc::new(SledCheckpoint::open(home.path()).unwrap());
-            let metadata = sled.all_metadata(b"").unwrap();
-            state = State::open(sled.clone(), metadata, NO_QUOTA).unwrap();
+            write(&mut state, &checkpoint);
+            checkpoint.flush().unwrap();
+            drop((state, checkpoint));
+            checkpoint = Arc::new(DiskCheckpoint::open(home.path()).unwrap());
+            let metadata = checkpoint.all_metadata(b"").unwrap();
+            state = State::open(checkpoint.clone(), metadata, NO_QUOTA).unwrap();
         }
         assert_eq!(state.metadata(), other.state.metadata(), "entry {index}");
         assert_eq!(state.kv.hash(0), other.state.kv.hash(0), "entry {index}");

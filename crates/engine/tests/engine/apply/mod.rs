@@ -14,3 +14,4 @@ mod ops;
 mod requests;
 mod sequences;
 mod subject;
+mod unread_values;

@@ -2,6 +2,7 @@
 
 use proptest::collection::vec;
 use proptest::prelude::*;
+use quorate_engine::apply::Operation;
 use quorate_engine::mvcc::Record;
 use quorate_io::proto::etcdserverpb::AlarmType;
 use quorate_io::proto::mvccpb::KeyValue;
@@ -86,9 +87,16 @@ proptest! {
 
     #[test]
     fn every_answer_and_every_change_is_the_models(
-        ops in sequence(60),
+        mut ops in sequence(60),
         between in vec(between(), 1..20),
+        has_large_values: bool,
     ) {
+        // The pairs of a response are read later from the first large one on.
+        for op in ops.iter_mut().filter(|_| has_large_values) {
+            if let Op::Do(Operation::Put(it)) = op {
+                it.value = it.value.repeat(70_000).into();
+            }
+        }
         agree(&ops, &between)?;
     }
 }

@@ -8,13 +8,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use prost::Message;
 use quorate_engine::api_error::ApiError;
 use quorate_engine::apply::{
-    AppliedOperation, Command, LeaseChange, NO_QUOTA, Operation, OperationCounts,
-    OperationResponse, ProposalId, ReadOnlyTxn, State, check,
+    self, AppliedOperation, Command, LeaseChange, NO_QUOTA, Operation, OperationCounts,
+    OperationResponse, ProposalId, ReadOnlyTxn, ReadRequest, ResponseEncoder, State, check,
 };
 use quorate_engine::mvcc::{Record, RecordRef, RecordSource, Revision, StoreError};
 use quorate_io::proto::etcdserverpb::RangeResponse;
+use quorate_io::proto::etcdserverpb::response_op::Response;
 
 use crate::apply::ops::{MAX_TXN_OPS, Op};
 
@@ -69,6 +71,19 @@ impl RecordSource for Disk {
     }
 }
 
+/// The response as a client decodes it.
+fn complete<T: Message + Default>(
+    (message, unread): apply::Answer<T>,
+    kind: fn(T) -> Response,
+) -> T {
+    let Some(unread) = unread else { return message };
+    let (mut encoder, mut bytes) = (ResponseEncoder::new(kind(message), *unread), Vec::new());
+    while encoder.remaining_bytes() > 0 {
+        bytes.extend_from_slice(&encoder.next_chunk(50_000).unwrap());
+    }
+    T::decode(&bytes[..]).unwrap()
+}
+
 /// A state.
 pub struct Subject {
     pub state: State,
@@ -97,7 +112,8 @@ impl Subject {
         match op {
             Op::Range(it) => {
                 check::check_range(it)?;
-                self.state.range(it).map(Answer::Range)
+                let answer = it.answer(&self.state.kv, &mut OperationCounts::default())?;
+                Ok(Answer::Range(complete(answer, Response::ResponseRange)))
             }
             Op::Do(operation) => {
                 let mut operation = operation.clone();
@@ -109,15 +125,26 @@ impl Subject {
                     _ => {}
                 }
                 if let Operation::Txn(it) = &operation
-                    && let Some(it) = ReadOnlyTxn::of(it)
+                    && ReadOnlyTxn::of(it).is_some()
                 {
-                    let read = self.state.read_txn(&it, &mut OperationCounts::default());
-                    return read.map(|it| Answer::Done(OperationResponse::Txn(it)));
+                    let answer = it.answer(&self.state.kv, &mut OperationCounts::default())?;
+                    return Ok(Answer::Done(OperationResponse::Txn(complete(
+                        answer,
+                        Response::ResponseTxn,
+                    ))));
                 }
                 let applied = self.apply(&operation);
                 self.changes = applied.changes.into_iter().map(|it| it.record).collect();
                 self.lease = applied.lease_change;
-                applied.result.map(Answer::Done)
+                Ok(Answer::Done(match applied.result?.into_answer() {
+                    (OperationResponse::Txn(it), unread) => {
+                        OperationResponse::Txn(complete((it, unread), Response::ResponseTxn))
+                    }
+                    (OperationResponse::DeleteRange(it), unread) => OperationResponse::DeleteRange(
+                        complete((it, unread), Response::ResponseDeleteRange),
+                    ),
+                    (other, _) => other,
+                }))
             }
         }
     }

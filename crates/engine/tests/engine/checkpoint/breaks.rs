@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 use std::{env, thread};
 
-use quorate_engine::checkpoint::{Batch, Checkpoint, CheckpointDirectory, ReleasePolicy};
+use quorate_engine::checkpoint::{Batch, Checkpoint, CheckpointDirectory};
 use quorate_engine::mvcc::{RecordSource, Revision};
 
 use crate::checkpoint::support::{Random, at, batch, copy_dir, last_said, record, revisions};
@@ -13,15 +13,15 @@ use crate::checkpoint::support::{Random, at, batch, copy_dir, last_said, record,
 #[test]
 fn a_store_that_was_not_flushed_holds_all_up_to_the_last_flush_and_its_blobs_say_so() {
     let dir = tempfile::tempdir().unwrap();
-    let sled = CheckpointDirectory::new(dir.path().join("store")).create().unwrap();
+    let checkpoint = CheckpointDirectory::new(dir.path().join("store")).create().unwrap();
     let mut flushed = 0;
     let mut next = 1;
     for round in 0..30 {
         let last = next + 40;
-        sled.write(&batch(next..=last)).unwrap();
+        checkpoint.write(&batch(next..=last)).unwrap();
         next = last + 1;
         if round % 7 == 3 {
-            sled.flush().unwrap();
+            checkpoint.flush().unwrap();
             flushed = last;
         }
         // What a crash would leave at this moment.
@@ -41,9 +41,11 @@ fn a_store_that_was_not_flushed_holds_all_up_to_the_last_flush_and_its_blobs_say
         }
     }
     // An orderly end loses nothing.
-    drop(sled);
-    let sled = CheckpointDirectory::new(dir.path().join("store")).open().unwrap().expect("a store");
-    assert_eq!(revisions(&sled).unwrap(), (1..next).collect::<Vec<_>>());
+    checkpoint.flush().unwrap();
+    drop(checkpoint);
+    let checkpoint =
+        CheckpointDirectory::new(dir.path().join("store")).open().unwrap().expect("a store");
+    assert_eq!(revisions(&checkpoint).unwrap(), (1..next).collect::<Vec<_>>());
 }
 
 /// Not a test: what the next one kills. Writes, removes and flushes without end.
@@ -52,23 +54,26 @@ fn a_store_that_was_not_flushed_holds_all_up_to_the_last_flush_and_its_blobs_say
 fn writes_until_it_is_killed() {
     let Some(dir) = env::var_os("QUORATE_TEST_STORE") else { return };
     let place = CheckpointDirectory::new(PathBuf::from(dir));
-    let sled = match place.open().unwrap() {
-        Some(sled) => sled,
+    let checkpoint = match place.open().unwrap() {
+        Some(checkpoint) => checkpoint,
         None => place.create().unwrap(),
     };
     let mut random = Random(7);
-    let mut next = sled.last_revision().unwrap().main + 1;
+    let mut next = checkpoint.last_revision().unwrap().main + 1;
     loop {
         let last = next + i64::try_from(random.below(300)).unwrap();
         let mut it = batch(next..=last);
         // Of the older ones only each tenth stays.
         let old = (next - 2000).max(1)..(last - 2000).max(1);
         it.removes = old.filter(|main| main % 10 != 0).map(at).collect();
-        sled.write(&it).unwrap();
+        checkpoint.write(&it).unwrap();
         next = last + 1;
         match random.below(12) {
-            0 => sled.release_memory(ReleasePolicy::Always).unwrap(),
-            1..5 => sled.flush().unwrap(),
+            0 => {
+                checkpoint.mark_all_garbage();
+                checkpoint.reclaim().unwrap();
+            }
+            1..5 => checkpoint.flush().unwrap(),
             _ => {}
         }
     }
@@ -93,17 +98,17 @@ fn killed_at_any_moment_it_opens_with_whole_batches_and_goes_on() {
         thread::sleep(Duration::from_millis(700 + 130 * round));
         writer.kill().unwrap();
         writer.wait().unwrap();
-        let Some(sled) = CheckpointDirectory::new(&store).open().unwrap() else { continue };
-        let reached = sled.applied_index().unwrap();
+        let Some(checkpoint) = CheckpointDirectory::new(&store).open().unwrap() else { continue };
+        let reached = checkpoint.applied_index().unwrap();
         if reached == 0 {
             continue;
         }
         let reached = i64::try_from(reached).unwrap();
         assert!(reached >= last, "never back before what was durable");
         last = reached;
-        assert_eq!(last_said(&sled), last, "blobs and head are of one batch");
-        assert_eq!(sled.last_revision().unwrap(), at(last));
-        let found = revisions(&sled).unwrap();
+        assert_eq!(last_said(&checkpoint), last, "blobs and head are of one batch");
+        assert_eq!(checkpoint.last_revision().unwrap(), at(last));
+        let found = revisions(&checkpoint).unwrap();
         let recent = (last - 1500).max(1);
         let expected: Vec<_> = (recent..=last).collect();
         let start = found.partition_point(|it| *it < recent);
@@ -117,7 +122,7 @@ fn killed_at_any_moment_it_opens_with_whole_batches_and_goes_on() {
 fn history_that_comes_and_goes_leaves_nothing_behind() {
     let dir = tempfile::tempdir().unwrap();
     let place = CheckpointDirectory::new(dir.path());
-    let sled = place.create().unwrap();
+    let checkpoint = place.create().unwrap();
     let mut removed = 0;
     let mut next = 1;
     let mut early = 0;
@@ -129,32 +134,35 @@ fn history_that_comes_and_goes_leaves_nothing_behind() {
         it.removes = (removed + 1..=until).map(at).collect();
         it.removes.push(at(last + 1));
         removed = until;
-        sled.write(&it).unwrap();
+        checkpoint.write(&it).unwrap();
         if round % 10 == 9 {
-            sled.flush().unwrap();
+            while checkpoint.reclaim().unwrap() {}
+            checkpoint.flush().unwrap();
         }
         if round == 29 {
-            early = sled.disk_size();
+            early = checkpoint.disk_size();
         }
         next = last + 1;
     }
-    assert_eq!(revisions(&sled).unwrap(), (removed + 1..next).collect::<Vec<_>>());
-    assert!(sled.disk_size() < early * 3, "{} after {early}", sled.disk_size());
-    drop(sled);
-    let sled = place.open().unwrap().expect("a store");
-    assert_eq!(revisions(&sled).unwrap(), (removed + 1..next).collect::<Vec<_>>());
-    assert_eq!(sled.get(at(removed)).unwrap(), None);
-    assert_eq!(sled.get(at(next - 1)).unwrap(), Some(record(next - 1)));
+    assert_eq!(revisions(&checkpoint).unwrap(), (removed + 1..next).collect::<Vec<_>>());
+    assert!(checkpoint.disk_size() < early * 3, "{} after {early}", checkpoint.disk_size());
+    drop(checkpoint);
+    let checkpoint = place.open().unwrap().expect("a store");
+    assert_eq!(revisions(&checkpoint).unwrap(), (removed + 1..next).collect::<Vec<_>>());
+    assert_eq!(checkpoint.get(at(removed)).unwrap(), None);
+    assert_eq!(checkpoint.get(at(next - 1)).unwrap(), Some(record(next - 1)));
     // Removed and put as one, it is not there; removed from all, none is.
     let all = (removed..=next).map(at).collect();
-    sled.write(&Batch { puts: vec![record(next)], removes: all, ..Batch::default() }).unwrap();
-    sled.flush().unwrap();
-    drop(sled);
-    let sled = place.open().unwrap().expect("a store");
-    assert_eq!(revisions(&sled).unwrap(), [0; 0]);
-    assert_eq!(sled.last_revision().unwrap(), Revision::default());
-    sled.write(&batch(next..=next + 200)).unwrap();
-    assert_eq!(revisions(&sled).unwrap().len(), 201);
+    checkpoint
+        .write(&Batch { puts: vec![record(next)], removes: all, ..Batch::default() })
+        .unwrap();
+    checkpoint.flush().unwrap();
+    drop(checkpoint);
+    let checkpoint = place.open().unwrap().expect("a store");
+    assert_eq!(revisions(&checkpoint).unwrap(), [0; 0]);
+    assert_eq!(checkpoint.last_revision().unwrap(), Revision::default());
+    checkpoint.write(&batch(next + 1..=next + 201)).unwrap();
+    assert_eq!(revisions(&checkpoint).unwrap().len(), 201);
 }
 
 #[test]

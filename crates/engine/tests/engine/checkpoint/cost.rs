@@ -44,10 +44,10 @@ async fn cost_of_100_000_keys_of_256_bytes() {
     let dir = tempfile::tempdir().unwrap();
     let path = std::env::var_os("STORE").map_or(dir.path().into(), PathBuf::from);
     let start = resident();
-    let sled = Arc::new(CheckpointDirectory::new(path).create().unwrap());
+    let checkpoint = Arc::new(CheckpointDirectory::new(path).create().unwrap());
     println!("empty store: {} more", mib(resident() - start));
-    let writer = CheckpointWriter::start(sled.clone(), WriterLimits::default()).unwrap();
-    let mut store = Store::new(sled.clone());
+    let writer = CheckpointWriter::start(checkpoint.clone(), WriterLimits::default()).unwrap();
+    let mut store = Store::new(checkpoint.clone());
     let mut random = Random(1);
     let began = Clock.monotonic();
     let mut index = 0;
@@ -83,9 +83,9 @@ async fn cost_of_100_000_keys_of_256_bytes() {
         KEYS * rounds,
         Clock.monotonic().since(began)
     );
-    println!("disk {}, memory {} more", mib(sled.disk_size()), mib(resident() - start));
+    println!("disk {}, memory {} more", mib(checkpoint.disk_size()), mib(resident() - start));
     let began = Clock.monotonic();
-    writer.release_memory().await.unwrap();
+    writer.defragment().await.unwrap();
     println!(
         "trimmed in {:?}: memory {} more",
         Clock.monotonic().since(began),
@@ -133,7 +133,7 @@ async fn cost_of_100_000_keys_of_256_bytes() {
     println!(
         "swept {swept} in {:?}; disk {}",
         Clock.monotonic().since(began),
-        mib(sled.disk_size())
+        mib(checkpoint.disk_size())
     );
     writer.stop().unwrap();
     println!("hash {:08x}", store.hash(0).unwrap().hash);
@@ -156,14 +156,15 @@ fn cost_of_opening_100_000_keys() {
     assert!(String::from_utf8_lossy(&load.stdout).contains(" 1 passed;"), "{load:?}");
     let start = resident();
     let began = Clock.monotonic();
-    let sled = Arc::new(CheckpointDirectory::new(dir.path()).open().unwrap().expect("a store"));
+    let checkpoint =
+        Arc::new(CheckpointDirectory::new(dir.path()).open().unwrap().expect("a store"));
     println!(
         "sled opened in {:?}: memory {} more",
         Clock.monotonic().since(began),
         mib(resident() - start)
     );
-    let main = sled.last_revision().unwrap().main;
-    let store = Store::open(sled, main, 0).unwrap();
+    let main = checkpoint.last_revision().unwrap().main;
+    let store = Store::open(checkpoint, main, 0).unwrap();
     println!(
         "and {} keys indexed after {:?} in all: memory {} more",
         store.key_count(),

@@ -3,36 +3,46 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
 
-use quorate_engine::checkpoint::{Checkpoint, CheckpointDirectory};
+use quorate_engine::checkpoint::{
+    Batch, Checkpoint, CheckpointDirectory, CheckpointWriter, WriterLimits,
+};
 use quorate_engine::mvcc::{RecordSource, StoreError};
 
-use crate::checkpoint::support::{Random, batch, copy_dir, last_said, revisions};
+use crate::checkpoint::support::{Random, at, batch, copy_dir, last_said, record, revisions};
 
 const LAST: i64 = 1200;
 
 /// A store with some past: several flushes, removals, an opening in between.
 fn make(dir: &Path) -> Vec<i64> {
     let place = CheckpointDirectory::new(dir);
-    let sled = place.create().unwrap();
+    let checkpoint = place.create().unwrap();
+    // Leases fill several leaves of the catalog, and each round below changes all of them.
+    let leases = |round: i64| {
+        (0..100 * (round % 3 + 1))
+            .map(move |id| (format!("lease/{id}").into(), Some(round.to_string().into())))
+    };
     for n in 0..8 {
-        sled.write(&batch(n * 100 + 1..=n * 100 + 100)).unwrap();
-        sled.flush().unwrap();
+        checkpoint.write(&batch(n * 100 + 1..=n * 100 + 100)).unwrap();
+        checkpoint.flush().unwrap();
     }
-    drop(sled);
-    let sled = place.open().unwrap().expect("a store");
+    drop(checkpoint);
+    let checkpoint = place.open().unwrap().expect("a store");
     for n in 8..12 {
         let mut it = batch(n * 100 + 1..=n * 100 + 100);
+        it.metadata.extend(leases(n));
         it.removes =
             ((n - 8) * 100 + 2..=(n - 8) * 100 + 100).map(crate::checkpoint::support::at).collect();
-        sled.write(&it).unwrap();
-        sled.flush().unwrap();
+        checkpoint.write(&it).unwrap();
+        checkpoint.flush().unwrap();
     }
     // What a crash would leave, so that the log of its metadata is not empty.
-    let kept = revisions(&sled).unwrap();
+    let kept = revisions(&checkpoint).unwrap();
     let copy = dir.with_extension("live");
     copy_dir(dir, &copy);
-    drop(sled);
+    drop(checkpoint);
     fs::remove_dir_all(dir).unwrap();
     fs::rename(copy, dir).unwrap();
     kept
@@ -54,12 +64,16 @@ fn files(dir: &Path) -> Vec<PathBuf> {
 
 /// Opens and reads everything, as a node does when it starts.
 fn open(dir: &Path) -> Result<Vec<i64>, StoreError> {
-    let sled = CheckpointDirectory::new(dir).open()?;
-    let sled = sled.ok_or_else(|| StoreError::Damaged("there is none".to_owned()))?;
-    let found = revisions(&sled)?;
-    assert_eq!(sled.applied_index()?, LAST.unsigned_abs(), "it never goes back without a word");
-    sled.all_metadata(b"")?;
-    assert_eq!(last_said(&sled), LAST);
+    let checkpoint = CheckpointDirectory::new(dir).open()?;
+    let checkpoint = checkpoint.ok_or_else(|| StoreError::Damaged("there is none".to_owned()))?;
+    let found = revisions(&checkpoint)?;
+    assert_eq!(
+        checkpoint.applied_index()?,
+        LAST.unsigned_abs(),
+        "it never goes back without a word"
+    );
+    checkpoint.all_metadata(b"")?;
+    assert_eq!(last_said(&checkpoint), LAST);
     Ok(found)
 }
 
@@ -156,21 +170,24 @@ fn a_store_mixed_of_two_times_is_damage() {
     let kept = make(&original);
     let older = dir.path().join("older");
     copy_dir(&original, &older);
-    let sled = CheckpointDirectory::new(&original).open().unwrap().expect("a store");
-    let mut it = batch(LAST..=LAST);
+    let checkpoint = CheckpointDirectory::new(&original).open().unwrap().expect("a store");
+    let mut it = Batch::default();
     it.removes = kept
         .iter()
         .filter(|it| **it != LAST)
         .map(|it| crate::checkpoint::support::at(*it))
         .collect();
-    sled.write(&it).unwrap();
-    sled.flush().unwrap();
+    checkpoint.write(&it).unwrap();
+    checkpoint.flush().unwrap();
     // So that what the first flush freed is used again.
     for n in 1..6 {
-        sled.write(&batch(LAST + n * 200..=LAST + n * 200 + 199)).unwrap();
-        sled.flush().unwrap();
+        let mut it = batch(LAST + n * 200..=LAST + n * 200 + 199);
+        it.metadata
+            .extend((0..300).map(|id| (format!("lease/{id}").into(), Some(n.to_string().into()))));
+        checkpoint.write(&it).unwrap();
+        checkpoint.flush().unwrap();
     }
-    drop(sled);
+    drop(checkpoint);
     // New pages under old metadata, as after a restore that was not finished; and the reverse.
     for (pages, metadata) in [(&original, &older), (&older, &original)] {
         let mixed = dir.path().join("mixed");
@@ -199,17 +216,37 @@ fn an_endless_search_of_sled_is_damage_and_blocks_nobody() {
     let bytes = fs::read(&log).unwrap();
     fs::write(&log, [&bytes[..], &bytes[..bytes.len() / 2]].concat()).unwrap();
     let place = CheckpointDirectory::new(&original);
-    let opened = place.open().and_then(|it| {
-        let sled = it.expect("a store");
-        let error = revisions(&sled).expect_err("it is damaged");
-        assert_eq!(sled.get(crate::checkpoint::support::at(7)).unwrap_err(), error);
-        assert_eq!(sled.flush(), Ok(()), "there is nothing to flush");
-        assert_eq!(sled.write(&batch(9000..=9001)).unwrap_err(), error);
-        Err::<(), _>(error)
-    });
+    let opened = place.open();
     assert!(matches!(opened, Err(StoreError::Damaged(_))), "{opened:?}");
     place.remove_current().unwrap();
     assert_eq!(revisions(&place.create().unwrap()).unwrap(), [0; 0]);
+}
+
+#[tokio::test]
+async fn the_scrub_finds_a_damaged_value_which_is_never_served_and_prevents_the_next_start() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = dir.path().join("store");
+    make(&store);
+    let path = store.join("1/00000001.records");
+    let flip = || {
+        let mut bytes = fs::read(&path).unwrap();
+        *bytes.last_mut().unwrap() ^= 1;
+        fs::write(&path, bytes).unwrap();
+    };
+    flip();
+    let open = || CheckpointDirectory::new(&store).open();
+    let checkpoint = Arc::new(open().expect("opening reads no value").unwrap());
+    let writer = CheckpointWriter::start(checkpoint.clone(), WriterLimits::default()).unwrap();
+    let mut status = writer.status();
+    let failed = status.wait_for(|it| it.failed.is_some());
+    tokio::time::timeout(Duration::from_secs(60), failed).await.unwrap().unwrap();
+    assert!(matches!(writer.stop(), Err(StoreError::Damaged(_))));
+    assert!(matches!(checkpoint.get(at(LAST)), Err(StoreError::Damaged(_))));
+    assert_eq!(checkpoint.get(at(1)), Ok(Some(record(1))));
+    drop(checkpoint);
+    assert!(matches!(open(), Err(StoreError::Damaged(_))));
+    flip();
+    assert_eq!(open().unwrap().unwrap().get(at(LAST)), Ok(Some(record(LAST))));
 }
 
 fn open_copy(original: &Path) -> Result<Vec<i64>, StoreError> {

@@ -90,9 +90,10 @@ fn an_abandoned_store_is_gone_and_never_taken_for_an_import() {
 fn a_pointer_that_cannot_be_read_is_damage_and_removes_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let place = CheckpointDirectory::new(dir.path());
-    let sled = place.create().unwrap();
-    sled.write(&batch(1..=10)).unwrap();
-    drop(sled);
+    let checkpoint = place.create().unwrap();
+    checkpoint.write(&batch(1..=10)).unwrap();
+    checkpoint.flush().unwrap();
+    drop(checkpoint);
     let pointer = dir.path().join("CURRENT");
     let whole = fs::read(&pointer).unwrap();
     for broken in [&b""[..], b"1\n", b"2 00000000\n", &whole[..whole.len() - 1]] {

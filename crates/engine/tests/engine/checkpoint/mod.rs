@@ -8,6 +8,8 @@ mod breaks;
 mod cost;
 mod damage;
 mod importing;
+mod migration;
+mod power;
 mod snapshot_file;
 mod support;
 mod writing;

@@ -24,7 +24,7 @@ fn state_after(writes: impl IntoIterator<Item = (u8, Option<usize>)>) -> State {
         let mut txn = state.kv.begin_txn();
         match length {
             Some(length) => assert!(txn.put(&[key], &vec![key; length], 0).is_ok()),
-            None => assert!(txn.delete(&KeyRange::One(vec![key].into()), false).is_ok()),
+            None => _ = txn.delete(&KeyRange::One(vec![key].into())),
         }
         txn.commit();
     }

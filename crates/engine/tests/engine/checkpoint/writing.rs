@@ -8,11 +8,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};
 use quorate_engine::checkpoint::{
-    Batch, Checkpoint, CheckpointDirectory, CheckpointWriter, MemoryCheckpoint, ReleasePolicy,
-    SendError, WriterLimits,
+    Batch, Checkpoint, CheckpointDirectory, CheckpointWriter, MemoryCheckpoint, SendError,
+    WriterLimits,
 };
 use quorate_engine::mvcc::{Record, RecordRef, RecordSource, Revision, StoreError};
-use tokio::sync::Notify;
 
 use crate::checkpoint::support::{batch, last_said, revisions};
 
@@ -24,7 +23,7 @@ struct Gated {
     opened: Condvar,
     fails: AtomicBool,
     flushes: AtomicUsize,
-    idle_release: Notify,
+    has_garbage: AtomicBool,
 }
 
 impl Gated {
@@ -82,11 +81,8 @@ impl Checkpoint for Gated {
         Ok(())
     }
 
-    fn release_memory(&self, when: ReleasePolicy) -> Result<(), StoreError> {
-        if when == ReleasePolicy::Idle {
-            self.idle_release.notify_one();
-        }
-        Ok(())
+    fn reclaim(&self) -> Result<bool, StoreError> {
+        Ok(self.has_garbage.load(Ordering::SeqCst))
     }
 
     fn disk_size(&self) -> u64 {
@@ -102,8 +98,8 @@ fn seldom(backlog_bytes: usize) -> WriterLimits {
 async fn what_is_sent_is_written_in_order_and_durable_after_a_flush() {
     let dir = tempfile::tempdir().unwrap();
     let place = CheckpointDirectory::new(dir.path());
-    let sled = Arc::new(place.create().unwrap());
-    let writer = CheckpointWriter::start(sled.clone(), seldom(32 << 20)).unwrap();
+    let checkpoint = Arc::new(place.create().unwrap());
+    let writer = CheckpointWriter::start(checkpoint.clone(), seldom(32 << 20)).unwrap();
     for n in 0..50 {
         writer.send(batch(n * 10 + 1..=n * 10 + 10)).unwrap();
     }
@@ -115,21 +111,21 @@ async fn what_is_sent_is_written_in_order_and_durable_after_a_flush() {
     let mut positions = writer.status();
     positions.wait_for(|it| it.written.applied == 510).await.unwrap();
     assert_eq!(writer.durable(), reached, "not before the next flush");
-    writer.release_memory().await.unwrap();
+    writer.defragment().await.unwrap();
     assert_eq!(writer.stop().unwrap().applied, 510);
-    drop(sled);
-    let sled = place.open().unwrap().expect("a store");
-    assert_eq!(revisions(&sled).unwrap(), (1..=510).collect::<Vec<_>>());
-    assert_eq!(last_said(&sled), 510);
+    drop(checkpoint);
+    let checkpoint = place.open().unwrap().expect("a store");
+    assert_eq!(revisions(&checkpoint).unwrap(), (1..=510).collect::<Vec<_>>());
+    assert_eq!(last_said(&checkpoint), 510);
 }
 
 #[tokio::test]
 async fn a_flush_comes_by_itself_also_when_batches_never_pause() {
     let dir = tempfile::tempdir().unwrap();
-    let sled = Arc::new(CheckpointDirectory::new(dir.path()).create().unwrap());
+    let checkpoint = Arc::new(CheckpointDirectory::new(dir.path()).create().unwrap());
     let limits =
         WriterLimits { flush_interval: Duration::from_millis(50), max_backlog_bytes: 1 << 20 };
-    let writer = CheckpointWriter::start(sled, limits).unwrap();
+    let writer = CheckpointWriter::start(checkpoint, limits).unwrap();
     let mut last = 0;
     while writer.durable().applied < 100 {
         writer.wait_for_room().await.unwrap();
@@ -141,15 +137,16 @@ async fn a_flush_comes_by_itself_also_when_batches_never_pause() {
 }
 
 #[tokio::test]
-async fn memory_is_released_in_a_pause_even_if_the_last_write_is_already_flushed() {
-    let gated = Arc::new(Gated::default());
+async fn writes_continue_during_a_defragmentation() {
+    let gated = Arc::new(Gated { has_garbage: true.into(), ..Gated::default() });
     gated.open(true);
-    // Without an interval, each write is flushed at once, as when a flush is due under load.
-    let limits = WriterLimits { flush_interval: Duration::ZERO, max_backlog_bytes: 1 << 20 };
-    let writer = CheckpointWriter::start(gated.clone(), limits).unwrap();
-    writer.send(batch(1..=3)).unwrap();
-    let released = tokio::time::timeout(Duration::from_secs(30), gated.idle_release.notified());
-    released.await.expect("memory is released");
+    let writer = CheckpointWriter::start(gated.clone(), seldom(1 << 20)).unwrap();
+    let (defragmented, ()) = tokio::join!(writer.defragment(), async {
+        writer.send(batch(1..=3)).unwrap();
+        writer.flush().await.unwrap();
+        gated.has_garbage.store(false, Ordering::SeqCst);
+    });
+    assert_eq!(defragmented.unwrap().applied, 3);
 }
 
 #[tokio::test]
@@ -199,21 +196,21 @@ async fn after_a_flush_that_failed_nothing_is_tried_again_and_everyone_hears_of_
 }
 
 #[test]
-fn reads_go_on_while_it_writes_and_is_opened_again() {
+fn reads_go_on_while_it_writes_and_reclaims_space() {
     let dir = tempfile::tempdir().unwrap();
-    let sled = Arc::new(CheckpointDirectory::new(dir.path()).create().unwrap());
-    sled.write(&batch(1..=2000)).unwrap();
+    let checkpoint = Arc::new(CheckpointDirectory::new(dir.path()).create().unwrap());
+    checkpoint.write(&batch(1..=2000)).unwrap();
     let is_over = AtomicBool::new(false);
     std::thread::scope(|scope| {
         for seed in 0..2 {
-            let (sled, is_over) = (&sled, &is_over);
+            let (checkpoint, is_over) = (&checkpoint, &is_over);
             scope.spawn(move || {
                 let mut random = crate::checkpoint::support::Random(seed);
                 while !is_over.load(Ordering::Relaxed) {
                     let main = i64::try_from(random.below(2000)).unwrap() + 1;
                     let at = crate::checkpoint::support::at(main);
                     assert_eq!(
-                        sled.get(at).unwrap(),
+                        checkpoint.get(at).unwrap(),
                         Some(crate::checkpoint::support::record(main))
                     );
                 }
@@ -221,17 +218,15 @@ fn reads_go_on_while_it_writes_and_is_opened_again() {
         }
         scope.spawn(|| {
             while !is_over.load(Ordering::Relaxed) {
-                assert!(revisions(sled.as_ref()).unwrap().len() >= 2000);
+                assert!(revisions(checkpoint.as_ref()).unwrap().len() >= 2000);
             }
         });
         for n in 0..12 {
-            sled.write(&batch(2001 + n * 100..=2100 + n * 100)).unwrap();
-            sled.release_memory(if n % 3 == 0 {
-                ReleasePolicy::Always
-            } else {
-                ReleasePolicy::UnderLoad
-            })
-            .unwrap();
+            checkpoint.write(&batch(2001 + n * 100..=2100 + n * 100)).unwrap();
+            let removes = vec![crate::checkpoint::support::at(2001 + n * 100)];
+            checkpoint.write(&Batch { removes, ..Batch::default() }).unwrap();
+            checkpoint.mark_all_garbage();
+            checkpoint.reclaim().unwrap();
         }
         is_over.store(true, Ordering::Relaxed);
     });
@@ -240,8 +235,8 @@ fn reads_go_on_while_it_writes_and_is_opened_again() {
 #[test]
 fn blobs_are_found_by_name_and_by_what_their_names_begin_with() {
     let dir = tempfile::tempdir().unwrap();
-    let sled = CheckpointDirectory::new(dir.path()).create().unwrap();
-    for checkpoint in [&sled as &dyn Checkpoint, &MemoryCheckpoint::default()] {
+    let checkpoint = CheckpointDirectory::new(dir.path()).create().unwrap();
+    for checkpoint in [&checkpoint as &dyn Checkpoint, &MemoryCheckpoint::default()] {
         let put = |name: &'static str, blob: Option<&'static str>| {
             (Bytes::from(name), blob.map(Bytes::from))
         };

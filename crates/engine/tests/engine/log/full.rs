@@ -1,34 +1,10 @@
 //! A file system without room.
 
-use std::path::{Path, PathBuf};
-use std::process::Command;
-
 use bytes::Bytes;
 use quorate_engine::log::{Log, LogError};
 
 use crate::log::support::{IDS, Place, SMALL, append, at, entries, entry, read_all};
-
-/// A tmpfs of its own, gone with the test.
-struct Tmpfs(PathBuf);
-
-impl Tmpfs {
-    fn mount(dir: PathBuf, size: &str) -> Option<Tmpfs> {
-        std::fs::create_dir_all(&dir).unwrap();
-        run("mount", &["-t", "tmpfs", "-o", &format!("size={size}"), "tmpfs"], &dir)
-            .then_some(Tmpfs(dir))
-    }
-}
-
-impl Drop for Tmpfs {
-    fn drop(&mut self) {
-        run("umount", &["-l"], &self.0);
-    }
-}
-
-fn run(program: &str, arguments: &[&str], dir: &Path) -> bool {
-    let output = Command::new(program).args(arguments).arg(dir).output();
-    output.is_ok_and(|output| output.status.success())
-}
+use crate::tmpfs::Tmpfs;
 
 #[test]
 fn a_full_disk_ends_the_log_and_costs_nothing_that_was_acknowledged() {
@@ -64,7 +40,7 @@ fn a_full_disk_ends_the_log_and_costs_nothing_that_was_acknowledged() {
     assert!(log.failure().is_some());
     drop(log);
 
-    assert!(run("mount", &["-o", "remount,size=4m"], &mount.0));
+    mount.resize("4m");
     let (log, recovered) = Log::open(&dir, SMALL).unwrap();
     assert!(recovered.bounds.next >= next, "{recovered:?}");
     let next = recovered.bounds.next;

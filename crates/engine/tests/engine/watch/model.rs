@@ -194,7 +194,7 @@ impl World {
                         continue; // etcd writes a key once in a transaction
                     }
                     if *delete {
-                        txn.delete(&KeyRange::One(key(*at)), false).unwrap();
+                        txn.delete(&KeyRange::One(key(*at)));
                     } else {
                         txn.put(&key(*at), format!("v{n}").as_bytes(), 0).unwrap();
                     }
@@ -204,7 +204,7 @@ impl World {
             }
             Step::DeleteRange(from, to) => {
                 let mut txn = self.store.begin_txn();
-                txn.delete(&KeyRange::Span { from: key(from), to: key(to) }, false).unwrap();
+                txn.delete(&KeyRange::Span { from: key(from), to: key(to) });
                 let changes = txn.commit();
                 self.wrote(changes, true);
             }
@@ -308,7 +308,13 @@ impl World {
                     self.check(answer);
                     return true;
                 }
-                NextResponse::NeedsStore => self.session.read_store(&self.store).unwrap(),
+                NextResponse::NeedsStore => {
+                    if let Some(read) = self.session.read_store(&self.store).unwrap() {
+                        self.session
+                            .finish_read(&self.store, read.run(&self.store).unwrap())
+                            .unwrap();
+                    }
+                }
                 NextResponse::Pending => return false,
             }
         }

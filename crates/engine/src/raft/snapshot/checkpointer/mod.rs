@@ -44,11 +44,13 @@ pub(crate) const MEMBERSHIP_METADATA_NAME: &[u8] = b"raft/membership";
 /// The pause between two rounds of writing changes to the checkpoint. Changes that are applied
 /// meanwhile are written together.
 const ROUND_PAUSE: Duration = Duration::from_millis(20);
+/// How long a defragmentation waits for reads that began before the last compaction.
+const MAX_WAIT_FOR_READERS: Duration = Duration::from_secs(2);
 /// After the checkpoint's files were deleted: how often to check whether they are back.
 const DELETED_FILES_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How many compacted records one round deletes from the checkpoint at most. This limits how long
 /// the state is locked.
-const MAX_DELETIONS_PER_ROUND: usize = 2000;
+const MAX_DELETIONS_PER_ROUND: usize = 8000;
 /// After a compaction, the index of keys is cleaned up in steps. One round performs this many. The
 /// state can be read and written between any two steps.
 const INDEX_COMPACTION_STEPS_PER_ROUND: usize = 8;
@@ -326,7 +328,7 @@ impl Checkpointer {
         progress.is_fully_compacted = removed.len() < MAX_DELETIONS_PER_ROUND
             && !applied_state.state.kv.is_compacting_index();
         progress.rounds += 1;
-        if !progress.is_fully_compacted {
+        if !progress.is_fully_compacted || applied_state.state.kv.has_pinned_records() {
             self.start_round_soon();
         }
         if !is_new && removed.is_empty() {
@@ -352,29 +354,29 @@ impl Checkpointer {
     /// Passes the queued changes to the writer, as far as the log has their entries on disk.
     async fn send_to_writer(&self) -> Result<(), StoreError> {
         loop {
-            let (writer, batch, position, bytes) = {
-                let mut progress = self.progress.lock();
-                let is_due = |it: &(CheckpointPosition, Batch, usize)| {
-                    self.persisted_entries.contains(it.0.id.index)
-                };
-                let Some((position, batch, bytes)) = progress.queue.pop_front_if(|it| is_due(it))
-                else {
+            let writer = {
+                let progress = self.progress.lock();
+                if !progress
+                    .queue
+                    .front()
+                    .is_some_and(|it| self.persisted_entries.contains(it.0.id.index))
+                {
                     return Ok(());
-                };
-                (Arc::clone(&progress.writer), batch, position, bytes)
-            };
-            let mut batch = Some(batch);
-            while let Some(it) = batch.take() {
-                match writer.send(it) {
-                    Ok(()) => {}
-                    Err(SendError::QueueFull(it)) => {
-                        writer.wait_for_room().await?;
-                        batch = Some(it);
-                    }
-                    Err(SendError::Failed(_, error)) => return Err(error),
                 }
+                Arc::clone(&progress.writer)
+            };
+            // A client's call may be cancelled here, so the batch has to stay in the queue until then.
+            writer.wait_for_room().await?;
+            let mut progress = self.progress.lock();
+            let Some((position, batch, bytes)) = progress.queue.pop_front() else { return Ok(()) };
+            match writer.send(batch) {
+                Ok(()) => progress.sent.push_back(position),
+                Err(SendError::QueueFull(batch)) => {
+                    progress.queue.push_front((position, batch, bytes));
+                    continue;
+                }
+                Err(SendError::Failed(_, error)) => return Err(error),
             }
-            self.progress.lock().sent.push_back(position);
             self.unwritten_bytes.fetch_sub(bytes, Ordering::Relaxed);
             self.room_available.notify_waiters();
         }
@@ -423,19 +425,34 @@ impl Checkpointer {
         }
     }
 
-    /// Writes all changes whose entries the log has on disk, and makes them durable. With
-    /// `releases_memory`, memory and disk space are released, too.
-    pub(crate) async fn flush(&self, releases_memory: bool) -> Result<(), StoreError> {
+    /// Writes all changes whose entries the log has on disk, and makes them durable.
+    pub(crate) async fn flush(&self) -> Result<(), StoreError> {
         let _lock = self.checkpoint_lock.lock().await;
         self.run_index_compaction_steps();
         self.collect_changes();
         self.send_to_writer().await?;
         let writer = Arc::clone(&self.progress.lock().writer);
-        if releases_memory { writer.release_memory().await } else { writer.flush().await }?;
+        writer.flush().await?;
         self.process_writer_status()
     }
 
-    /// Returns once the checkpoint's files contain no record that was compacted before the call.
+    /// Frees the disk space of all compacted records. Rounds continue meanwhile.
+    pub(crate) async fn defragment(&self) -> Result<(), StoreError> {
+        let readers_end = async {
+            while self.shared.applied_state.read().state.kv.has_pinned_records() {
+                tokio::time::sleep(ROUND_PAUSE).await;
+            }
+        };
+        if tokio::time::timeout(MAX_WAIT_FOR_READERS, readers_end).await.is_err() {
+            tracing::info!("a read still needs compacted records; their space is freed later");
+        }
+        self.wait_physical_compaction().await?;
+        let writer = Arc::clone(&self.progress.lock().writer);
+        // If the writer has ended because a snapshot replaced the checkpoint, there is no garbage.
+        if writer.defragment().await.is_ok() { Ok(()) } else { self.flush().await }
+    }
+
+    /// Returns once all records that were compacted before the call are durably removed.
     pub(crate) async fn wait_physical_compaction(&self) -> Result<(), StoreError> {
         loop {
             let (rounds_before, is_fully_compacted) = {
@@ -443,12 +460,12 @@ impl Checkpointer {
                 (progress.rounds, progress.is_fully_compacted)
             };
             self.start_round_soon();
-            self.flush(false).await?;
+            self.flush().await?;
             let is_done = {
                 let progress = self.progress.lock();
                 is_fully_compacted && progress.is_fully_compacted && progress.rounds > rounds_before
             };
-            if is_done {
+            if is_done || self.shared.applied_state.read().state.kv.compacted() == 0 {
                 return Ok(());
             }
             tokio::time::sleep(ROUND_PAUSE).await;
@@ -464,10 +481,8 @@ impl Checkpointer {
     ) -> Result<(), E> {
         let _lock = self.checkpoint_lock.lock().await;
         let old = Arc::clone(&self.progress.lock().writer);
-        // This makes sure that the old writer has nothing left to write when its files are deleted.
-        // Whether the flush succeeds does not matter, because the old checkpoint is obsolete.
-        let _ = old.flush().await;
-        drop(old);
+        // The old writer must not copy segments while its files are deleted.
+        old.close().await;
         let progress =
             CheckpointProgress::new(switch.await?, Some(position), &self.flush_durations)?;
         *self.progress.lock() = progress;
@@ -574,3 +589,7 @@ impl std::fmt::Debug for Checkpointer {
         f.debug_struct("Checkpointer").finish_non_exhaustive()
     }
 }
+
+#[cfg(test)]
+#[cfg(not(feature = "simulation"))]
+mod tests;

@@ -1,5 +1,4 @@
-//! Caches decoded records that were read recently. This saves time, because sled searches two trees
-//! for each record, and the record is copied twice.
+//! Caches decoded records that were read recently. This saves a system call for each.
 //!
 //! A cached record is never out of date: records do not change, and after a record is removed,
 //! nothing refers to its revision any more.
@@ -12,11 +11,11 @@ use crate::mvcc::{Record, Revision};
 /// read last replaces the others.
 const SLOT_COUNT: usize = 1 << 14;
 /// Records with more bytes in key and value are not cached. This limits the cache to about 12 MiB.
-/// A cache would not help with large values, because copying them takes longer than finding them in
-/// sled.
+/// For a larger value, the read from the page cache costs little beside sending it.
 const MAX_RECORD_BYTES: usize = 512;
 
 /// A cache of decoded records that were read recently.
+#[derive(Debug)]
 pub(super) struct RecordCache(Mutex<Vec<Option<Box<Record>>>>);
 
 impl RecordCache {
@@ -31,7 +30,7 @@ impl RecordCache {
         (record.revision == at).then(|| record.clone())
     }
 
-    /// Removes the record with this revision, because it is written or removed now.
+    /// Removes the record with this revision, because it is removed now.
     pub(super) fn remove(&self, at: Revision) {
         if let Some(slot) = self.0.lock().get_mut(slot_of(at)) {
             slot.take_if(|it| it.revision == at);

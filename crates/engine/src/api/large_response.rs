@@ -1,0 +1,128 @@
+//! Sends one large gRPC message while its values are still being read.
+//!
+//! ```text
+//! a read thread encodes a chunk ──> a task, which detects a stalled client ──> the response's body
+//! ```
+//!
+//! tonic can send only complete messages. So a service returns an empty one, with a
+//! [`LargeResponse`] among its extensions, and the dispatcher exchanges the body.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::http::{self, HeaderMap};
+use bytes::Bytes;
+use futures_util::stream::poll_fn;
+use http_body_util::{BodyExt, StreamBody};
+use hyper::body::Frame;
+use parking_lot::Mutex;
+use prost::Message;
+use tokio::sync::mpsc;
+use tonic::body::Body;
+use tonic::{Response, Status};
+
+use super::call_metrics::MESSAGE_HEADER_BYTES;
+use super::memory_budget::Reservation;
+use super::read_threads::ReadThreads;
+use crate::api_error::ApiError;
+use crate::apply::ResponseEncoder;
+
+const CHUNK_BYTES: usize = 256 << 10;
+/// The memory of the chunks between the encoder and the socket.
+pub(super) const BUFFER_BYTES: usize = 8 * CHUNK_BYTES;
+/// A response ends if its client reads nothing for this time, because it holds memory that others
+/// may wait for, and keeps compacted records on disk.
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A message that is being encoded. Dropping it ends that.
+#[derive(Clone, Debug)]
+pub(super) struct LargeResponse {
+    length: u32,
+    frames: Arc<Mutex<mpsc::Receiver<Frame<Bytes>>>>,
+}
+
+impl LargeResponse {
+    /// Begins to encode a message, and returns an empty response that carries it.
+    pub(super) fn start<T: Default>(
+        encoder: ResponseEncoder,
+        threads: ReadThreads,
+        memory: Option<Reservation>,
+    ) -> Result<Response<T>, ApiError> {
+        let length =
+            u32::try_from(encoder.remaining_bytes()).map_err(|_| ApiError::MessageTooLarge)?;
+        let (sender, frames) = mpsc::channel(1);
+        tokio::spawn(async move {
+            let sent = send_message(length, encoder, &threads, &sender).await;
+            drop(memory);
+            let mut trailers = HeaderMap::new();
+            // Our own texts are valid in a header, and sending fails only if the client is gone.
+            let _ = sent.err().unwrap_or_else(|| Status::ok("")).add_header(&mut trailers);
+            let _ = sender.send(Frame::trailers(trailers)).await;
+        });
+        let mut response = Response::new(T::default());
+        response
+            .extensions_mut()
+            .insert(LargeResponse { length, frames: Arc::new(Mutex::new(frames)) });
+        Ok(response)
+    }
+
+    fn into_body(self) -> Body {
+        let frames =
+            poll_fn(move |cx| self.frames.lock().poll_recv(cx).map(|it| it.map(Ok::<_, Status>)));
+        Body::new(StreamBody::new(frames))
+    }
+
+    /// Gives a response the body of its large message. Returns false if it has none.
+    pub(super) fn exchange_body(response: &mut http::Response<Body>) -> bool {
+        let Some(large) = response.extensions_mut().remove::<LargeResponse>() else { return false };
+        let length = large.length;
+        *response.body_mut() = large.into_body();
+        response.extensions_mut().insert(MessageLength(length as usize));
+        true
+    }
+
+    /// The whole message of a response, for a caller within this process.
+    pub(super) async fn complete<T: Message + Default>(
+        mut response: Response<T>,
+    ) -> Result<T, Status> {
+        let Some(large) = response.extensions_mut().remove::<LargeResponse>() else {
+            return Ok(response.into_inner());
+        };
+        let expected = MESSAGE_HEADER_BYTES + large.length as usize;
+        let bytes =
+            Some(large.into_body().collect().await?.to_bytes()).filter(|it| it.len() == expected);
+        let message = bytes.and_then(|it| T::decode(it.slice(MESSAGE_HEADER_BYTES..)).ok());
+        Ok(message.ok_or(ApiError::StorageFailed)?)
+    }
+}
+
+/// The extension of an HTTP response whose message is large.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct MessageLength(pub(super) usize);
+
+async fn send_message(
+    length: u32,
+    mut encoder: ResponseEncoder,
+    threads: &ReadThreads,
+    sender: &mpsc::Sender<Frame<Bytes>>,
+) -> Result<(), Status> {
+    let mut chunk = Bytes::from([&[0][..], &length.to_be_bytes()].concat());
+    loop {
+        // A large value is sent in pieces, so that its memory stays reserved until the last one.
+        while !chunk.is_empty() {
+            let piece = Frame::data(chunk.split_to(chunk.len().min(2 * CHUNK_BYTES)));
+            sender.send_timeout(piece, STALL_TIMEOUT).await.map_err(|_| {
+                Status::aborted(format!(
+                    "the client read nothing of the response for {STALL_TIMEOUT:?}"
+                ))
+            })?;
+        }
+        if encoder.remaining_bytes() == 0 {
+            return Ok(());
+        }
+        let encode = move |_| {
+            Ok((encoder.next_chunk(CHUNK_BYTES).map_err(|_| ApiError::StorageFailed)?, encoder))
+        };
+        (chunk, encoder) = threads.run(encode).await?;
+    }
+}

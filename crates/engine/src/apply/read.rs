@@ -1,0 +1,197 @@
+//! Answers requests that need no log entry, and estimates their cost beforehand.
+
+use quorate_io::proto::etcdserverpb::compare::CompareTarget;
+use quorate_io::proto::etcdserverpb::range_request::SortTarget;
+use quorate_io::proto::etcdserverpb::{RangeRequest, RangeResponse, TxnRequest, TxnResponse};
+
+use super::pairs::{PairCollector, UnreadPairs};
+use super::range::{SortItem, execute_range, key_range};
+use super::{Caller, OperationCounts, OperationError, ReadOnlyTxn, State, txn};
+use crate::api_error::ApiError;
+use crate::mvcc::{KeyReader, Revision, StoreView, Summary};
+
+/// A read of at most this many keys takes less time than handing it to another thread and back.
+const MAX_QUICK_KEYS: usize = 512;
+/// Reading a value counts as visiting this many keys, because it may have to wait for the disk.
+const KEYS_PER_VALUE: usize = 32;
+/// The usual length of an encoded pair apart from its key and value.
+const PAIR_OVERHEAD_BYTES: usize = 24;
+
+/// A response, and the pairs that it lacks if it is large.
+pub type Answer<T> = (T, Option<Box<UnreadPairs>>);
+
+/// What it takes to find the pairs of a response. Sending them is not included.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ReadCost {
+    keys: usize,
+    /// The memory in bytes.
+    pub memory: usize,
+}
+
+impl ReadCost {
+    /// Whether the read may keep the state locked.
+    pub fn is_quick(self) -> bool {
+        self.keys <= MAX_QUICK_KEYS
+    }
+}
+
+/// What reading all values of a range counts as. Each KiB counts as one more key.
+fn cost_of_values(range: Summary) -> usize {
+    range.keys * KEYS_PER_VALUE + (range.record_bytes >> 10)
+}
+
+/// A request that only reads keys.
+pub trait ReadRequest: Send + 'static {
+    /// The type of its response.
+    type Response: Send + 'static;
+
+    /// Checks the caller's permissions.
+    ///
+    /// # Errors
+    ///
+    /// The refusal.
+    fn authorize(&self, state: &State, caller: Option<&Caller>) -> Result<(), ApiError>;
+
+    /// Estimates the cost in logarithmic time.
+    fn cost(&self, store: &StoreView) -> ReadCost;
+
+    /// Answers the request, and adds its reads to `counts`.
+    ///
+    /// # Errors
+    ///
+    /// [`ApiError::Compacted`], [`ApiError::FutureRevision`], [`ApiError::StorageFailed`].
+    fn answer(
+        &self,
+        store: &StoreView,
+        counts: &mut OperationCounts,
+    ) -> Result<Answer<Self::Response>, ApiError>;
+}
+
+impl ReadRequest for RangeRequest {
+    type Response = RangeResponse;
+
+    fn authorize(&self, state: &State, caller: Option<&Caller>) -> Result<(), ApiError> {
+        state.auth().check_read(caller, &self.key, &self.range_end)
+    }
+
+    fn cost(&self, store: &StoreView) -> ReadCost {
+        if self.range_end.is_empty() {
+            return ReadCost { keys: 1, memory: 0 };
+        }
+        let range = store.summary(&key_range(&self.key, &self.range_end));
+        if self.count_only || range.keys == 0 {
+            return ReadCost { keys: range.keys, memory: 0 };
+        }
+        let limit = usize::try_from(self.limit).ok().filter(|it| *it > 0).unwrap_or(usize::MAX);
+        let noted_bytes = if self.keys_only {
+            range.key_bytes / range.keys + PAIR_OVERHEAD_BYTES
+        } else {
+            size_of::<Revision>()
+        };
+        let (keys, sorted_bytes) = match self.sort_target() {
+            SortTarget::Key => (range.keys, 0),
+            SortTarget::Value => {
+                (cost_of_values(range), size_of::<SortItem<'_>>() + range.record_bytes / range.keys)
+            }
+            _ => (range.keys, size_of::<SortItem<'_>>()),
+        };
+        let memory = range.keys.min(limit) * noted_bytes
+            + range.keys.min(limit.saturating_mul(2)) * sorted_bytes;
+        ReadCost { keys, memory }
+    }
+
+    fn answer(
+        &self,
+        store: &StoreView,
+        counts: &mut OperationCounts,
+    ) -> Result<Answer<RangeResponse>, ApiError> {
+        counts.ranges += 1;
+        let mut pairs = PairCollector::default();
+        let response =
+            execute_range(store, self, &mut pairs).map_err(OperationError::into_api_error)?;
+        Ok((response, pairs.finish(store.records())))
+    }
+}
+
+/// This is only for transactions that [`ReadOnlyTxn::of`] accepts.
+impl ReadRequest for TxnRequest {
+    type Response = TxnResponse;
+
+    fn authorize(&self, state: &State, caller: Option<&Caller>) -> Result<(), ApiError> {
+        state.authorize_txn(caller, self)
+    }
+
+    fn cost(&self, store: &StoreView) -> ReadCost {
+        let mut sum = ReadCost::default();
+        for it in &self.compare {
+            let range = store.summary(&key_range(&it.key, &it.range_end));
+            sum.keys += if it.target() == CompareTarget::Value {
+                cost_of_values(range)
+            } else {
+                range.keys
+            };
+        }
+        for branch in ReadOnlyTxn::of(self).into_iter().flat_map(|it| [it.success, it.failure]) {
+            let costs: Vec<_> = branch.iter().map(|it| it.cost(store)).collect();
+            sum.keys += costs.iter().map(|it| it.keys).sum::<usize>();
+            sum.memory = sum.memory.max(costs.iter().map(|it| it.memory).sum());
+        }
+        sum
+    }
+
+    fn answer(
+        &self,
+        store: &StoreView,
+        counts: &mut OperationCounts,
+    ) -> Result<Answer<TxnResponse>, ApiError> {
+        let request = ReadOnlyTxn::of(self).ok_or(ApiError::UnexpectedResponse)?;
+        let (mut pairs, mut own_counts) = (PairCollector::default(), OperationCounts::default());
+        let response = txn::execute_read_only(store, &request, &mut own_counts, &mut pairs);
+        counts.add(own_counts);
+        Ok((response.map_err(OperationError::into_api_error)?, pairs.finish(store.records())))
+    }
+}
+
+/// A range whose response is also limited in bytes, for `RangeStream`. It lacks no pairs.
+#[derive(Debug)]
+pub struct RangeChunk {
+    /// The range, with a limit.
+    pub request: RangeRequest,
+    /// The first pair is returned even if it is larger than this.
+    pub max_bytes: usize,
+}
+
+impl ReadRequest for RangeChunk {
+    type Response = RangeResponse;
+
+    fn authorize(&self, state: &State, caller: Option<&Caller>) -> Result<(), ApiError> {
+        self.request.authorize(state, caller)
+    }
+
+    fn cost(&self, store: &StoreView) -> ReadCost {
+        ReadCost { keys: self.request.cost(store).keys * KEYS_PER_VALUE, memory: 0 }
+    }
+
+    fn answer(
+        &self,
+        store: &StoreView,
+        counts: &mut OperationCounts,
+    ) -> Result<Answer<RangeResponse>, ApiError> {
+        counts.ranges += 1;
+        let mut pairs = PairCollector::reading(if self.request.keys_only { usize::MAX } else { 0 });
+        let mut response = execute_range(store, &self.request, &mut pairs)
+            .map_err(OperationError::into_api_error)?;
+        let lists = pairs.finish(store.records()).into_iter().flat_map(|it| it.lists.into_values());
+        let mut bytes = 0;
+        for at in lists.flat_map(|it| it.revisions) {
+            let kv = store.read_kv(at).map_err(|_| ApiError::StorageFailed)?;
+            bytes += kv.key.len() + kv.value.len();
+            if bytes > self.max_bytes && !response.kvs.is_empty() {
+                response.more = true;
+                break;
+            }
+            response.kvs.push(kv);
+        }
+        Ok((response, None))
+    }
+}

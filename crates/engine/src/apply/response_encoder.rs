@@ -1,0 +1,145 @@
+//! Encodes a large response in chunks, and reads the values of each chunk only when it is needed.
+//!
+//! Protobuf needs the length of a message before its content. The key index knows the length of
+//! every value, so all lengths are known in advance.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+use prost::Message;
+use prost::encoding::{WireType, encode_key, encode_varint, message};
+use quorate_io::proto::etcdserverpb::response_op::Response;
+
+use super::pairs::{KVS_FIELD, PairList, UnreadPairs};
+use crate::mvcc::{Records, Revision, StoreError};
+
+// The numbers of fields in etcd's `rpc.proto`.
+const PUT_PREV_KV_FIELD: u32 = 2;
+const DELETE_PREV_KVS_FIELD: u32 = 3;
+const TXN_RESPONSES_FIELD: u32 = 3;
+
+#[derive(Debug)]
+enum Part {
+    Encoded(Bytes),
+    Pairs { field: u32, revisions: std::vec::IntoIter<Revision> },
+}
+
+#[derive(Debug, Default)]
+struct Parts {
+    queue: VecDeque<Part>,
+    bytes: usize,
+}
+
+impl Parts {
+    /// `operation` counts the puts, deletions and ranges so far.
+    fn of(
+        response: Response,
+        operation: &mut usize,
+        lists: &mut BTreeMap<usize, PairList>,
+    ) -> Parts {
+        let mut parts = Parts::default();
+        let (known, field) = match response {
+            Response::ResponseRange(it) => (it.encode_to_vec(), KVS_FIELD),
+            Response::ResponsePut(it) => (it.encode_to_vec(), PUT_PREV_KV_FIELD),
+            Response::ResponseDeleteRange(it) => (it.encode_to_vec(), DELETE_PREV_KVS_FIELD),
+            Response::ResponseTxn(mut it) => {
+                let responses = std::mem::take(&mut it.responses);
+                parts.prepend(it.encode_to_vec());
+                for response in responses.into_iter().filter_map(|it| it.response) {
+                    let field = field_in_response_op(&response);
+                    let nested = Parts::of(response, operation, lists)
+                        .into_field(field)
+                        .into_field(TXN_RESPONSES_FIELD);
+                    parts.queue.extend(nested.queue);
+                    parts.bytes += nested.bytes;
+                }
+                return parts;
+            }
+        };
+        *operation += 1;
+        if let Some(list) = lists.remove(operation) {
+            parts.queue.push_back(Part::Pairs { field, revisions: list.revisions.into_iter() });
+            parts.bytes = list.field_bytes;
+            parts.prepend(list.encoded_keys);
+        }
+        parts.prepend(known);
+        parts
+    }
+
+    fn prepend(&mut self, encoded: Vec<u8>) {
+        self.bytes += encoded.len();
+        self.queue.push_front(Part::Encoded(encoded.into()));
+    }
+
+    fn into_field(mut self, number: u32) -> Parts {
+        let mut prefix = Vec::new();
+        encode_key(number, WireType::LengthDelimited, &mut prefix);
+        encode_varint(self.bytes as u64, &mut prefix);
+        self.prepend(prefix);
+        self
+    }
+}
+
+fn field_in_response_op(response: &Response) -> u32 {
+    match response {
+        Response::ResponseRange(_) => 1,
+        Response::ResponsePut(_) => 2,
+        Response::ResponseDeleteRange(_) => 3,
+        Response::ResponseTxn(_) => 4,
+    }
+}
+
+/// Encodes a response together with the pairs that it lacks; see [the module](self).
+#[derive(Debug)]
+pub struct ResponseEncoder {
+    parts: Parts,
+    records: Records,
+}
+
+impl ResponseEncoder {
+    /// An encoder for the message inside of `response`.
+    pub fn new(response: Response, mut unread: UnreadPairs) -> ResponseEncoder {
+        ResponseEncoder {
+            parts: Parts::of(response, &mut 0, &mut unread.lists),
+            records: unread.records,
+        }
+    }
+
+    /// The length of all further chunks.
+    pub fn remaining_bytes(&self) -> usize {
+        self.parts.bytes
+    }
+
+    /// Encodes about `bytes` more. The last pair may exceed that.
+    ///
+    /// # Errors
+    ///
+    /// [`StoreError`] if a value cannot be read.
+    pub fn next_chunk(&mut self, bytes: usize) -> Result<Bytes, StoreError> {
+        let mut chunk = Vec::with_capacity(self.parts.bytes.min(bytes.saturating_add(bytes / 4)));
+        while chunk.len() < bytes
+            && let Some(part) = self.parts.queue.front_mut()
+        {
+            let is_used_up = match part {
+                Part::Encoded(rest) => {
+                    chunk.extend_from_slice(&rest.split_to(rest.len().min(bytes - chunk.len())));
+                    rest.is_empty()
+                }
+                Part::Pairs { field, revisions } => {
+                    if let Some(at) = revisions.next() {
+                        message::encode(*field, &self.records.read(at)?.kv, &mut chunk);
+                    }
+                    revisions.len() == 0
+                }
+            };
+            if is_used_up {
+                self.parts.queue.pop_front();
+            }
+        }
+        let remaining = self.parts.bytes.checked_sub(chunk.len());
+        let differs = || StoreError::Damaged("a record differs from the key index".to_owned());
+        self.parts.bytes =
+            remaining.filter(|it| *it == 0 || !self.parts.queue.is_empty()).ok_or_else(differs)?;
+        Ok(chunk.into())
+    }
+}

@@ -1,0 +1,243 @@
+//! A checkpoint on disk: its records in segments, and everything else in the catalog.
+//!
+//! ```text
+//! sled/, seal                    the catalog: metadata, applied index, lengths of the segments
+//! NUMBER.records, NUMBER.index   a segment
+//! suspect                        exists if a read has failed; the next start verifies all records
+//! ```
+
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
+
+use bytes::{Buf, Bytes};
+use parking_lot::Mutex;
+
+use super::durable_files::{remove_file, replace_file};
+use super::record_cache::RecordCache;
+use super::segments::{Lengths, SegmentWriter, Segments};
+use super::{Batch, Catalog, Checkpoint, MetadataChanges};
+use crate::mvcc::{KeyRange, Record, RecordHead, RecordRef, RecordSource, Revision, StoreError};
+use crate::platform::disk;
+
+/// The catalog lists a segment under this prefix and its number, with the lengths of its two files.
+/// All three are big-endian u64.
+const SEGMENT_PREFIX: &[u8] = b"segment/";
+const SUSPECT_FILE: &str = "suspect";
+
+/// A checkpoint on disk; see [the module](self). Dropping it loses what was not flushed.
+#[derive(Debug)]
+pub struct DiskCheckpoint {
+    dir: PathBuf,
+    catalog: Catalog,
+    segments: Arc<Segments>,
+    record_cache: RecordCache,
+    /// Readers of records never take this lock.
+    write_state: Mutex<WriteState>,
+    /// The first error. Nothing is written after it, but intact records can still be read.
+    failure: OnceLock<StoreError>,
+}
+
+#[derive(Debug)]
+struct WriteState {
+    segments: SegmentWriter,
+    applied: u64,
+    /// The catalog gets these changes only once the records that they describe are durable.
+    metadata: MetadataChanges,
+    is_flushed: bool,
+}
+
+impl DiskCheckpoint {
+    /// Creates an empty checkpoint, durably. After an error, the caller has to remove `dir` before
+    /// the next attempt.
+    ///
+    /// # Errors
+    ///
+    /// [`StoreError`].
+    pub fn create(dir: &Path) -> Result<DiskCheckpoint, StoreError> {
+        DiskCheckpoint::with_catalog(dir, Catalog::create(dir)?)
+    }
+
+    /// Opens a checkpoint of the current format.
+    ///
+    /// # Errors
+    ///
+    /// [`StoreError::Damaged`] if it was not created completely or is damaged. Damaged values are
+    /// found only when they are read or verified.
+    pub fn open(dir: &Path) -> Result<DiskCheckpoint, StoreError> {
+        DiskCheckpoint::with_catalog(dir, Catalog::open(dir)?)
+    }
+
+    pub(super) fn with_catalog(dir: &Path, catalog: Catalog) -> Result<DiskCheckpoint, StoreError> {
+        let damaged = |what| StoreError::Damaged(format!("{} {what}", dir.display()));
+        if catalog.has_former_format() {
+            return Err(damaged("has a former format"));
+        }
+        let decode = |(name, mut value): (Bytes, Bytes)| {
+            let number = (&name[SEGMENT_PREFIX.len()..]).try_get_u64().ok()?;
+            Some((
+                number,
+                Lengths { records: value.try_get_u64().ok()?, index: value.try_get_u64().ok()? },
+            ))
+        };
+        let listed: Option<Vec<_>> =
+            catalog.all_metadata(SEGMENT_PREFIX)?.into_iter().map(decode).collect();
+        let (writer, segments) = SegmentWriter::open(
+            dir,
+            &listed.ok_or_else(|| damaged("has an invalid list of segments"))?,
+        )?;
+        if disk::exists(&dir.join(SUSPECT_FILE)) {
+            segments.verify(Revision::default(), usize::MAX)?;
+            remove_file(dir, SUSPECT_FILE)?;
+        }
+        let write_state = WriteState {
+            segments: writer,
+            applied: catalog.applied_index(),
+            metadata: BTreeMap::new(),
+            is_flushed: true,
+        };
+        Ok(DiskCheckpoint {
+            dir: dir.to_owned(),
+            catalog,
+            segments,
+            record_cache: RecordCache::new(),
+            write_state: Mutex::new(write_state),
+            failure: OnceLock::new(),
+        })
+    }
+
+    fn with_write_state<T>(
+        &self,
+        work: impl FnOnce(&mut WriteState) -> Result<T, StoreError>,
+    ) -> Result<T, StoreError> {
+        let mut state = self.write_state.lock();
+        if let Some(error) = self.failure.get() {
+            return Err(error.clone());
+        }
+        self.note_failure(work(&mut state))
+    }
+
+    fn note_failure<T>(&self, result: Result<T, StoreError>) -> Result<T, StoreError> {
+        result.inspect_err(|error| {
+            self.failure.get_or_init(|| {
+                // Without the file, a restarted member serves until it meets the damage again.
+                if !matches!(error, StoreError::Full(_)) && !self.was_deleted() {
+                    let _ = replace_file(&self.dir, SUSPECT_FILE, format!("{error}\n").as_bytes());
+                }
+                error.clone()
+            });
+        })
+    }
+
+    fn commit(&self, state: &mut WriteState) -> Result<(), StoreError> {
+        let (mut metadata, applied) = (std::mem::take(&mut state.metadata), state.applied);
+        state.is_flushed = true;
+        state.segments.commit(|segments| {
+            for (number, lengths) in segments {
+                let value =
+                    lengths.map(|it| [it.records, it.index].map(u64::to_be_bytes).concat().into());
+                metadata.insert([SEGMENT_PREFIX, &number.to_be_bytes()].concat().into(), value);
+            }
+            self.catalog.commit(applied, metadata)
+        })
+    }
+}
+
+impl RecordSource for DiskCheckpoint {
+    fn get(&self, at: Revision) -> Result<Option<Record>, StoreError> {
+        if let Some(record) = self.record_cache.get(at) {
+            return Ok(Some(record));
+        }
+        Ok(self.note_failure(self.segments.get(at))?.inspect(|it| self.record_cache.insert(it)))
+    }
+
+    fn scan(
+        &self,
+        from: Revision,
+        to_main_inclusive: i64,
+        visit: &mut dyn FnMut(RecordRef<'_>) -> ControlFlow<()>,
+    ) -> Result<(), StoreError> {
+        self.scan_for_range(from, to_main_inclusive, &KeyRange::From(Bytes::new()), visit)
+    }
+
+    fn scan_for_range(
+        &self,
+        from: Revision,
+        to_main_inclusive: i64,
+        range: &KeyRange,
+        visit: &mut dyn FnMut(RecordRef<'_>) -> ControlFlow<()>,
+    ) -> Result<(), StoreError> {
+        self.note_failure(self.segments.scan(from, to_main_inclusive, range, visit))
+    }
+
+    fn scan_heads(&self, visit: &mut dyn FnMut(RecordHead<'_>)) -> Result<(), StoreError> {
+        self.note_failure(self.segments.scan_heads(visit))
+    }
+}
+
+impl Checkpoint for DiskCheckpoint {
+    fn applied_index(&self) -> Result<u64, StoreError> {
+        self.with_write_state(|state| Ok(state.applied))
+    }
+
+    fn last_revision(&self) -> Result<Revision, StoreError> {
+        self.with_write_state(|_| Ok(self.segments.last_revision()))
+    }
+
+    fn all_metadata(&self, prefix: &[u8]) -> Result<Vec<(Bytes, Bytes)>, StoreError> {
+        self.with_write_state(|state| {
+            let mut all = self.catalog.all_metadata(prefix)?;
+            all.retain(|(name, _)| {
+                !name.starts_with(SEGMENT_PREFIX) && !state.metadata.contains_key(name)
+            });
+            let unflushed = state.metadata.iter().filter(|(name, _)| name.starts_with(prefix));
+            all.extend(unflushed.filter_map(|(name, value)| Some((name.clone(), value.clone()?))));
+            all.sort();
+            Ok(all)
+        })
+    }
+
+    fn write(&self, batch: &Batch) -> Result<(), StoreError> {
+        self.with_write_state(|state| {
+            state.segments.append(&batch.puts)?;
+            state.segments.remove(&batch.removes)?;
+            for at in &batch.removes {
+                self.record_cache.remove(*at);
+            }
+            state.metadata.extend(batch.metadata.iter().cloned());
+            (state.applied, state.is_flushed) = (batch.applied, false);
+            Ok(())
+        })
+    }
+
+    fn flush(&self) -> Result<(), StoreError> {
+        self.with_write_state(|state| if state.is_flushed { Ok(()) } else { self.commit(state) })
+    }
+
+    fn reclaim(&self) -> Result<bool, StoreError> {
+        self.with_write_state(|state| {
+            let has_copied = state.segments.reclaim()?;
+            if has_copied {
+                self.commit(state)?;
+            }
+            Ok(has_copied)
+        })
+    }
+
+    fn mark_all_garbage(&self) {
+        self.write_state.lock().segments.mark_all_garbage();
+    }
+
+    fn verify(&self, from: Revision, bytes: usize) -> Result<Option<Revision>, StoreError> {
+        self.note_failure(self.segments.verify(from, bytes))
+    }
+
+    fn disk_size(&self) -> u64 {
+        (self.segments.disk_size() + self.catalog.disk_size()).max(1)
+    }
+
+    fn was_deleted(&self) -> bool {
+        self.catalog.was_deleted()
+    }
+}

@@ -1,0 +1,124 @@
+//! The records of a checkpoint, in files that are only appended to.
+//!
+//! Each segment has the records of consecutive revisions. A record is compressed and checksummed by
+//! itself, so it is read with one system call. A second file repeats everything except the values,
+//! and lists the removed records, so a start reads no value (`format.rs`). Segments with many
+//! removed records are copied without them (`reclaim.rs`).
+//!
+//! Only the catalog says which segments exist and how long their files are. It is changed after the
+//! files are durable, and files are deleted after that. So a crash leaves nothing to repair, and any
+//! missing or changed byte within those lengths is damage.
+
+mod format;
+mod reclaim;
+mod segment;
+mod writer;
+
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use parking_lot::RwLock;
+
+pub(super) use self::format::StoredRecord;
+#[cfg(fuzzing)]
+pub use self::format::fuzz_segment;
+pub(super) use self::segment::Lengths;
+use self::segment::Segment;
+pub(super) use self::writer::SegmentWriter;
+use crate::mvcc::{KeyRange, Record, RecordHead, RecordRef, Revision, StoreError};
+
+/// A segment with this many bytes gets no further records. Writes wait while one is copied, and
+/// each keeps two files open.
+const SEGMENT_BYTES: u64 = if cfg!(any(test, feature = "simulation")) { 4 << 10 } else { 32 << 20 };
+
+/// The segments in the order of their revisions, for readers.
+#[derive(Debug)]
+pub(super) struct Segments(RwLock<Arc<[Arc<Segment>]>>);
+
+/// The position of the only segment that can have a revision.
+fn position_of(segments: &[Arc<Segment>], at: Revision) -> usize {
+    segments.partition_point(|it| it.first <= at).saturating_sub(1)
+}
+
+impl Segments {
+    fn list(&self) -> Arc<[Arc<Segment>]> {
+        Arc::clone(&self.0.read())
+    }
+
+    fn first_reaching(&self, at: Revision) -> Option<Arc<Segment>> {
+        let list = self.list();
+        list[position_of(&list, at)..].iter().find(|it| it.last_appended() >= at).cloned()
+    }
+
+    pub(super) fn get(&self, at: Revision) -> Result<Option<Record>, StoreError> {
+        let list = self.list();
+        list.get(position_of(&list, at)).map_or(Ok(None), |it| it.get(at))
+    }
+
+    /// Visits at least the records that were written before the call and are not removed. Only the
+    /// keys of `range` have their values.
+    pub(super) fn scan(
+        &self,
+        mut from: Revision,
+        to: i64,
+        range: &KeyRange,
+        visit: &mut dyn FnMut(RecordRef<'_>) -> ControlFlow<()>,
+    ) -> Result<(), StoreError> {
+        let mut value = Vec::new();
+        // A slow scan holds only one segment, so that the space of the others can be freed.
+        while let Some(segment) = self.first_reaching(from) {
+            let last = segment.last_appended();
+            let flow = segment.scan(&mut from, |stored| {
+                if stored.head.revision.main > to {
+                    return Ok(ControlFlow::Break(()));
+                }
+                value.clear();
+                if range.contains(stored.head.key) {
+                    segment.read_value(&stored, &mut value)?;
+                }
+                Ok(visit(stored.head.with_value(&value)))
+            })?;
+            if flow.is_break() {
+                break;
+            }
+            from = from.max(Revision { sub: last.sub + 1, ..last });
+        }
+        Ok(())
+    }
+
+    pub(super) fn scan_heads(
+        &self,
+        visit: &mut dyn FnMut(RecordHead<'_>),
+    ) -> Result<(), StoreError> {
+        self.list().iter().try_for_each(|it| it.scan_heads(visit))
+    }
+
+    /// Verifies the checksums of about `bytes` from a revision on. Returns where to continue, or
+    /// `None` after the last record.
+    pub(super) fn verify(
+        &self,
+        mut next: Revision,
+        mut bytes: usize,
+    ) -> Result<Option<Revision>, StoreError> {
+        let list = self.list();
+        for segment in &list[position_of(&list, next)..] {
+            let flow = segment.scan(&mut next, |stored| {
+                bytes = bytes.saturating_sub(stored.bytes.len());
+                Ok(if bytes == 0 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+            })?;
+            if flow.is_break() {
+                return Ok(Some(next));
+            }
+            segment.scan_heads(&mut |_| {})?;
+        }
+        Ok(None)
+    }
+
+    pub(super) fn last_revision(&self) -> Revision {
+        self.list().iter().rev().find_map(|it| it.last_live()).unwrap_or_default()
+    }
+
+    pub(super) fn disk_size(&self) -> u64 {
+        self.list().iter().map(|it| it.lengths()).map(|it| it.records + it.index).sum()
+    }
+}

@@ -1,0 +1,358 @@
+//! One segment: its two files, and where each record is in them.
+
+use std::io::ErrorKind;
+use std::ops::{ControlFlow, Range};
+use std::path::{Path, PathBuf};
+
+use parking_lot::RwLock;
+
+use super::format::{
+    self, IndexEntry, MAX_PLAIN_BYTES, RECORDS_FRAME, REMOVALS_FRAME, StoredRecord, to_u32,
+};
+use crate::checkpoint::durable_files::failed_to;
+use crate::mvcc::{Record, RecordHead, Revision, StoreError};
+use crate::platform::disk::{self, File};
+
+/// How many bytes of consecutive records are read, or written, with one system call.
+const TRANSFER_BYTES: u32 = 256 << 10;
+/// No file is larger: a segment ends after the record that fills it.
+const MAX_FILE_BYTES: u64 = 4 * MAX_PLAIN_BYTES as u64;
+/// The bit of [`Slot::sub_and_removed`] that marks a removed record.
+const REMOVED_BIT: u32 = 1 << 31;
+
+/// The lengths of a segment's files. Bytes beyond them are the rest of an interrupted write.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(in crate::checkpoint) struct Lengths {
+    pub(in crate::checkpoint) records: u64,
+    pub(in crate::checkpoint) index: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Slot {
+    main: i64,
+    sub_and_removed: u32,
+    /// The record ends at this offset, and begins at the end of the one before.
+    end: u32,
+}
+
+impl Slot {
+    fn revision(self) -> Revision {
+        Revision { main: self.main, sub: i64::from(self.sub_and_removed & !REMOVED_BIT) }
+    }
+
+    fn is_live(self) -> bool {
+        self.sub_and_removed & REMOVED_BIT == 0
+    }
+}
+
+/// Where the records of a segment are.
+#[derive(Debug, Default)]
+pub(super) struct Layout {
+    slots: Vec<Slot>,
+    lengths: Lengths,
+    garbage_bytes: u64,
+}
+
+impl Layout {
+    /// `None` if the index is damaged.
+    pub(super) fn of_index(segment: u64, index: &[u8]) -> Option<Layout> {
+        let mut layout = Layout::default();
+        format::decode_index(segment, index, &mut |entry| match entry {
+            IndexEntry::Record(head, bytes) => layout.push(head.revision, bytes),
+            IndexEntry::Removal(position) => layout.remove(position),
+        })?;
+        layout.lengths.index = index.len() as u64;
+        layout.slots.shrink_to_fit();
+        Some(layout)
+    }
+
+    fn push(&mut self, at: Revision, bytes: u32) -> Option<()> {
+        let sub_and_removed = u32::try_from(at.sub).ok().filter(|it| *it < REMOVED_BIT)?;
+        let end = u32::try_from(self.lengths.records).ok()?.checked_add(bytes)?;
+        self.slots.last().is_none_or(|it| it.revision() < at).then(|| {
+            self.slots.push(Slot { main: at.main, sub_and_removed, end });
+            self.lengths.records = end.into();
+        })
+    }
+
+    fn remove(&mut self, position: usize) -> Option<()> {
+        self.slots.get_mut(position).filter(|it| it.is_live())?.sub_and_removed |= REMOVED_BIT;
+        self.garbage_bytes += self.span(position).len() as u64;
+        Some(())
+    }
+
+    fn span(&self, position: usize) -> Range<u32> {
+        position.checked_sub(1).map_or(0, |it| self.slots[it].end)..self.slots[position].end
+    }
+
+    fn find(&self, at: Revision) -> Option<usize> {
+        let position = self.slots.binary_search_by_key(&at, |it| it.revision()).ok()?;
+        self.slots[position].is_live().then_some(position)
+    }
+
+    /// The next records from a revision on that can be read with one system call.
+    fn next_spans(&self, from: Revision) -> Vec<(Revision, Range<u32>)> {
+        let mut spans: Vec<(Revision, Range<u32>)> = Vec::new();
+        for position in self.slots.partition_point(|it| it.revision() < from)..self.slots.len() {
+            let slot = self.slots[position];
+            if spans.first().is_some_and(|first| slot.end - first.1.start > TRANSFER_BYTES) {
+                break;
+            }
+            if slot.is_live() {
+                spans.push((slot.revision(), self.span(position)));
+            }
+        }
+        spans
+    }
+}
+
+#[derive(Debug)]
+struct SegmentFile {
+    path: PathBuf,
+    file: File,
+}
+
+impl SegmentFile {
+    fn create(path: PathBuf) -> Result<SegmentFile, StoreError> {
+        Ok(SegmentFile { file: File::create(&path).map_err(failed_to("create", &path))?, path })
+    }
+
+    fn open(path: PathBuf, length: u64) -> Result<SegmentFile, StoreError> {
+        let damaged = |what| StoreError::Damaged(format!("{} {what}", path.display()));
+        let file = match File::open(&path, true) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Err(damaged("is missing")),
+            opened => opened.map_err(failed_to("open", &path))?,
+        };
+        if file.length().map_err(failed_to("measure", &path))?.min(MAX_FILE_BYTES) < length {
+            return Err(damaged("is cut short"));
+        }
+        Ok(SegmentFile { path, file })
+    }
+
+    fn read(&self, offset: u64, length: u64) -> Result<Vec<u8>, StoreError> {
+        let mut bytes = vec![0; usize::try_from(length).unwrap_or(usize::MAX)];
+        self.file.read_exact_at(&mut bytes, offset).map_err(failed_to("read", &self.path))?;
+        Ok(bytes)
+    }
+
+    fn write(&self, bytes: &[u8], offset: u64) -> Result<(), StoreError> {
+        self.file.write_all_at(bytes, offset).map_err(failed_to("write", &self.path))
+    }
+
+    fn damage_error(&self) -> StoreError {
+        StoreError::Damaged(format!("{} is not as it was written", self.path.display()))
+    }
+}
+
+/// Records that wait to be appended together.
+#[derive(Debug, Default)]
+pub(super) struct AppendBuffer {
+    records: Vec<u8>,
+    index_entries: Vec<u8>,
+    lengths: Vec<(Revision, u32)>,
+}
+
+impl AppendBuffer {
+    pub(super) fn push(&mut self, record: &StoredRecord<'_>) {
+        self.records.extend_from_slice(record.bytes);
+        record.put_index_entry(&mut self.index_entries);
+        self.lengths.push((record.head.revision, to_u32(record.bytes.len())));
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.records.len() >= TRANSFER_BYTES as usize
+    }
+
+    pub(super) fn first_revision(&self) -> Option<Revision> {
+        self.lengths.first().map(|it| it.0)
+    }
+}
+
+/// A segment. One thread at a time may change it, while any number read. No lock is held during I/O.
+#[derive(Debug)]
+pub(super) struct Segment {
+    pub(super) number: u64,
+    /// No record of the segment is earlier, and all of the segment before it are.
+    pub(super) first: Revision,
+    records: SegmentFile,
+    index: SegmentFile,
+    layout: RwLock<Layout>,
+}
+
+pub(super) fn paths(dir: &Path, number: u64) -> [PathBuf; 2] {
+    ["records", "index"].map(|kind| dir.join(format!("{number:08}.{kind}")))
+}
+
+impl Segment {
+    pub(super) fn create(dir: &Path, number: u64, first: Revision) -> Result<Segment, StoreError> {
+        let [records, index] = paths(dir, number).map(SegmentFile::create);
+        Ok(Segment { number, first, records: records?, index: index?, layout: RwLock::default() })
+    }
+
+    pub(super) fn open(dir: &Path, number: u64, lengths: Lengths) -> Result<Segment, StoreError> {
+        let [records, index] = paths(dir, number);
+        let records = SegmentFile::open(records, lengths.records)?;
+        let index = SegmentFile::open(index, lengths.index)?;
+        let layout = Layout::of_index(number, &index.read(0, lengths.index)?);
+        let layout = layout.filter(|it| it.lengths == lengths && !it.slots.is_empty());
+        let layout = layout.ok_or_else(|| index.damage_error())?;
+        Ok(Segment {
+            number,
+            first: layout.slots[0].revision(),
+            records,
+            index,
+            layout: RwLock::new(layout),
+        })
+    }
+
+    pub(super) fn lengths(&self) -> Lengths {
+        self.layout.read().lengths
+    }
+
+    pub(super) fn garbage_bytes(&self) -> u64 {
+        self.layout.read().garbage_bytes
+    }
+
+    pub(super) fn live_bytes(&self) -> u64 {
+        self.lengths().records - self.garbage_bytes()
+    }
+
+    /// The revision of the last record, even if it is removed.
+    pub(super) fn last_appended(&self) -> Revision {
+        self.layout.read().slots.last().map_or(self.first, |it| it.revision())
+    }
+
+    pub(super) fn last_live(&self) -> Option<Revision> {
+        self.layout.read().slots.iter().rfind(|it| it.is_live()).map(|it| it.revision())
+    }
+
+    pub(super) fn get(&self, at: Revision) -> Result<Option<Record>, StoreError> {
+        let layout = self.layout.read();
+        let Some(span) = layout.find(at).map(|it| layout.span(it)) else { return Ok(None) };
+        drop(layout);
+        let bytes = self.records.read(span.start.into(), span.len() as u64)?;
+        let stored = self.decode(at, &bytes)?;
+        // The key and the value share one allocation.
+        let mut both = Vec::with_capacity(stored.head.key.len() + stored.head.value_bytes);
+        both.extend_from_slice(stored.head.key);
+        self.read_value(&stored, &mut both)?;
+        let mut value = bytes::Bytes::from(both);
+        let kv = stored.head.to_kv(value.split_to(stored.head.key.len()), value);
+        Ok(Some(Record { revision: at, kv, tombstone: stored.head.tombstone }))
+    }
+
+    fn decode<'a>(&self, at: Revision, bytes: &'a [u8]) -> Result<StoredRecord<'a>, StoreError> {
+        StoredRecord::decode(at, bytes).ok_or_else(|| {
+            let path = self.records.path.display();
+            StoreError::Damaged(format!("revision {} in {path} has a wrong checksum", at.main))
+        })
+    }
+
+    pub(super) fn read_value(
+        &self,
+        stored: &StoredRecord<'_>,
+        to: &mut Vec<u8>,
+    ) -> Result<(), StoreError> {
+        stored.read_value(to).ok_or_else(|| self.records.damage_error())
+    }
+
+    /// Verifies and visits the records from `next` on, and moves `next` past each of them.
+    pub(super) fn scan(
+        &self,
+        next: &mut Revision,
+        mut visit: impl FnMut(StoredRecord<'_>) -> Result<ControlFlow<()>, StoreError>,
+    ) -> Result<ControlFlow<()>, StoreError> {
+        loop {
+            let spans = self.layout.read().next_spans(*next);
+            let Some((first, last)) = spans.first().zip(spans.last()) else {
+                return Ok(ControlFlow::Continue(()));
+            };
+            let start = first.1.start;
+            let bytes = self.records.read(start.into(), (last.1.end - start).into())?;
+            for (at, span) in spans {
+                let stored =
+                    self.decode(at, &bytes[(span.start - start) as usize..][..span.len()])?;
+                *next = Revision { sub: at.sub + 1, ..at };
+                if visit(stored)?.is_break() {
+                    return Ok(ControlFlow::Break(()));
+                }
+            }
+        }
+    }
+
+    /// Reads the index, and visits the records that are not removed.
+    pub(super) fn scan_heads(
+        &self,
+        visit: &mut dyn FnMut(RecordHead<'_>),
+    ) -> Result<(), StoreError> {
+        let index = self.index.read(0, self.lengths().index)?;
+        let layout = self.layout.read();
+        let mut slots = layout.slots.iter();
+        let decoded = format::decode_index(self.number, &index, &mut |entry| {
+            if let IndexEntry::Record(head, _) = entry
+                && slots.next()?.is_live()
+            {
+                visit(head);
+            }
+            Some(())
+        });
+        decoded.ok_or_else(|| self.index.damage_error())
+    }
+
+    /// Appends the records of a buffer, and empties it.
+    pub(super) fn append(&self, buffer: &mut AppendBuffer) -> Result<(), StoreError> {
+        self.records.write(&buffer.records, self.lengths().records)?;
+        self.append_frame(RECORDS_FRAME, &buffer.index_entries, |layout| {
+            buffer.lengths.drain(..).try_for_each(|(at, bytes)| layout.push(at, bytes))
+        })?;
+        buffer.records.clear();
+        buffer.index_entries.clear();
+        Ok(())
+    }
+
+    /// Marks records as removed. Unknown revisions are ignored, and none may occur twice.
+    pub(super) fn remove(&self, revisions: &[Revision]) -> Result<(), StoreError> {
+        let positions: Vec<_> =
+            revisions.iter().filter_map(|at| self.layout.read().find(*at)).collect();
+        let entries: Vec<_> = positions.iter().flat_map(|it| to_u32(*it).to_le_bytes()).collect();
+        self.append_frame(REMOVALS_FRAME, &entries, |layout| {
+            positions.into_iter().try_for_each(|it| layout.remove(it))
+        })
+    }
+
+    fn append_frame(
+        &self,
+        kind: u8,
+        entries: &[u8],
+        apply: impl FnOnce(&mut Layout) -> Option<()>,
+    ) -> Result<(), StoreError> {
+        if entries.is_empty() {
+            return Ok(());
+        }
+        let offset = self.lengths().index;
+        let frame = format::encode_frame(self.number, offset, kind, entries);
+        self.index.write(&frame, offset)?;
+        let mut layout = self.layout.write();
+        layout.lengths.index += frame.len() as u64;
+        apply(&mut layout)
+            .ok_or_else(|| StoreError::Damaged("a record has an invalid revision".to_owned()))
+    }
+
+    /// Frees the memory that was kept for further records.
+    pub(super) fn shrink(&self) {
+        self.layout.write().slots.shrink_to_fit();
+    }
+
+    pub(super) fn sync(&self) -> Result<(), StoreError> {
+        [&self.records, &self.index]
+            .iter()
+            .try_for_each(|it| it.file.sync_all().map_err(failed_to("sync", &it.path)))
+    }
+
+    /// Removes the files. Reads that are under way continue, because the files are open.
+    pub(super) fn unlink(&self) -> Result<(), StoreError> {
+        [&self.records, &self.index]
+            .iter()
+            .try_for_each(|it| disk::remove_file(&it.path).map_err(failed_to("remove", &it.path)))
+    }
+}

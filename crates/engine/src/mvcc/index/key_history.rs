@@ -1,0 +1,199 @@
+//! The changes of one key, with everything about them except their values.
+//!
+//! A change takes sixteen bytes. Its version, its lease and the revision of the key's creation
+//! usually follow from the change before it, so they are stored once for each run of such changes.
+
+use std::num::NonZeroU32;
+use std::sync::Arc;
+
+use smallvec::{SmallVec, smallvec};
+
+use crate::mvcc::revision::{RECORD_OVERHEAD_BYTES, RecordHead, Revision};
+
+/// One change of a key, in sixteen bytes. The smaller integers suffice, because a transaction has
+/// fewer than 2^31 changes, and a record is smaller than 4 GiB.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct PackedEntry {
+    pub(super) main: i64,
+    /// The `sub` of the revision, and [`DELETED_BIT`] for a deletion.
+    sub_and_deleted: u32,
+    /// The size of its record in bytes, as the quota counts it. It is never 0, so a [`KeyHistory`]
+    /// needs no room for its tag.
+    pub(super) size: NonZeroU32,
+}
+
+/// The bit of [`PackedEntry::sub_and_deleted`] that marks a deletion.
+const DELETED_BIT: u32 = 1 << 31;
+
+impl PackedEntry {
+    fn of(record: &RecordHead<'_>) -> PackedEntry {
+        let sub = u32::try_from(record.revision.sub).unwrap_or(DELETED_BIT - 1) & !DELETED_BIT;
+        let sub_and_deleted = if record.tombstone { sub | DELETED_BIT } else { sub };
+        let size = u32::try_from(record.size()).unwrap_or(u32::MAX);
+        let size = NonZeroU32::new(size).unwrap_or(NonZeroU32::MIN);
+        PackedEntry { main: record.revision.main, sub_and_deleted, size }
+    }
+
+    pub(super) fn revision(self) -> Revision {
+        Revision { main: self.main, sub: i64::from(self.sub_and_deleted & !DELETED_BIT) }
+    }
+
+    fn is_delete(self) -> bool {
+        self.sub_and_deleted & DELETED_BIT != 0
+    }
+}
+
+/// Consecutive puts with the same lease, each of which raises the version by one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Run {
+    /// The position of the first put among the key's changes.
+    start: usize,
+    create_revision: i64,
+    /// The version after the first put.
+    version: i64,
+    lease: i64,
+}
+
+impl Run {
+    fn of(record: &RecordHead<'_>, start: usize) -> Run {
+        let RecordHead { create_revision, version, lease, .. } = *record;
+        Run { start, create_revision, version, lease }
+    }
+
+    fn created_by(entry: PackedEntry) -> Run {
+        Run { start: 0, create_revision: entry.main, version: 1, lease: 0 }
+    }
+
+    /// The rest of this run from a position on.
+    fn starting_at(self, start: usize) -> Run {
+        let version = self.version.wrapping_add_unsigned((start - self.start) as u64);
+        Run { start, version, ..self }
+    }
+}
+
+/// The changes of one key; never empty.
+#[derive(Clone, Debug)]
+pub(super) enum KeyHistory {
+    /// The only change has created the key without a lease. This common case needs no allocation.
+    Created(PackedEntry),
+    /// Copies of the index share the changes, because there can be millions.
+    Changed(Arc<Changes>),
+}
+
+const _: () = assert!(size_of::<KeyHistory>() == size_of::<PackedEntry>());
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Changes {
+    entries: SmallVec<[PackedEntry; 2]>,
+    runs: SmallVec<[Run; 1]>,
+}
+
+impl Changes {
+    fn push(&mut self, record: &RecordHead<'_>) {
+        let run = Run::of(record, self.entries.len());
+        let continues = self.entries.last().is_some_and(|it| !it.is_delete())
+            && self.runs.last().is_some_and(|it| it.starting_at(run.start) == run);
+        if !record.tombstone && !continues {
+            self.runs.push(run);
+        }
+        self.entries.push(PackedEntry::of(record));
+    }
+}
+
+impl KeyHistory {
+    pub(super) fn new(record: &RecordHead<'_>) -> KeyHistory {
+        let entry = PackedEntry::of(record);
+        if !record.tombstone && Run::of(record, 0) == Run::created_by(entry) {
+            return KeyHistory::Created(entry);
+        }
+        let mut changes = Changes::default();
+        changes.push(record);
+        KeyHistory::Changed(Arc::new(changes))
+    }
+
+    /// Adds a change, which must be later than all others.
+    pub(super) fn push(&mut self, record: &RecordHead<'_>) {
+        if let KeyHistory::Created(first) = *self {
+            let (entries, runs) = (smallvec![first], smallvec![Run::created_by(first)]);
+            *self = KeyHistory::Changed(Arc::new(Changes { entries, runs }));
+        }
+        if let KeyHistory::Changed(changes) = self {
+            Arc::make_mut(changes).push(record);
+        }
+    }
+
+    /// The changes, oldest first.
+    pub(super) fn entries(&self) -> &[PackedEntry] {
+        match self {
+            KeyHistory::Created(entry) => std::slice::from_ref(entry),
+            KeyHistory::Changed(changes) => &changes.entries,
+        }
+    }
+
+    pub(super) fn last(&self) -> PackedEntry {
+        let entries = self.entries();
+        entries[entries.len() - 1]
+    }
+
+    pub(super) fn is_live(&self) -> bool {
+        !self.last().is_delete()
+    }
+
+    /// A revision after which the key was neither created nor deleted.
+    pub(super) fn stable_since(&self) -> i64 {
+        match self {
+            KeyHistory::Changed(it) if self.is_live() => {
+                it.entries[it.runs[it.runs.len() - 1].start].main
+            }
+            _ => self.last().main,
+        }
+    }
+
+    /// The key as it was at the revision `main`; `None` if it did not exist then.
+    pub(super) fn at<'a>(&self, key: &'a [u8], main: i64) -> Option<RecordHead<'a>> {
+        Some(self.head(key, self.position_at(main)?)).filter(|it| !it.tombstone)
+    }
+
+    /// The changes from a position on.
+    pub(super) fn heads<'a>(
+        &self,
+        key: &'a [u8],
+        from: usize,
+    ) -> impl Iterator<Item = RecordHead<'a>> {
+        (from..self.entries().len()).map(move |position| self.head(key, position))
+    }
+
+    fn head<'a>(&self, key: &'a [u8], position: usize) -> RecordHead<'a> {
+        let entry = self.entries()[position];
+        let Run { create_revision, version, lease, .. } = match self {
+            _ if entry.is_delete() => Run::default(),
+            KeyHistory::Created(_) => Run::created_by(entry),
+            KeyHistory::Changed(changes) => {
+                let later = changes.runs.partition_point(|it| it.start <= position);
+                changes.runs[later - 1].starting_at(position)
+            }
+        };
+        let value_bytes =
+            (entry.size.get() as usize).saturating_sub(key.len() + RECORD_OVERHEAD_BYTES);
+        let (revision, tombstone) = (entry.revision(), entry.is_delete());
+        RecordHead { revision, tombstone, key, value_bytes, create_revision, version, lease }
+    }
+
+    /// The position of the newest change at or before the revision `main`.
+    fn position_at(&self, main: i64) -> Option<usize> {
+        let end = self.entries().partition_point(|it| it.main <= main);
+        end.checked_sub(1)
+    }
+
+    /// The changes that remain after a compaction at `compacted`.
+    ///
+    /// Of the changes up to that revision only the newest remains, and only if it is not a
+    /// deletion. A deletion at exactly that revision remains too, because a watch that starts there
+    /// has to report it (etcd's `mvcc/key_index.go`).
+    pub(super) fn retained(&self, compacted: i64) -> &[PackedEntry] {
+        let entries = self.entries();
+        let Some(newest) = self.position_at(compacted) else { return entries };
+        let is_retained = !entries[newest].is_delete() || entries[newest].main == compacted;
+        &entries[if is_retained { newest } else { newest + 1 }..]
+    }
+}

@@ -1,0 +1,270 @@
+//! The key index: every change of every key, without its value. It is always in memory as a whole.
+
+mod key_history;
+#[cfg(test)]
+mod tests;
+mod tree;
+
+use std::ops::ControlFlow;
+
+use indexmap::IndexMap;
+
+use self::key_history::KeyHistory;
+pub use self::tree::Summary;
+use self::tree::Tree;
+use super::range::{Direction, KeyRange};
+use super::revision::{RecordHead, Revision};
+
+/// The most keys that an [`IndexLoader`] collects before it moves them to the index.
+const MAX_COLLECTED_KEYS: usize = if cfg!(test) { 4 } else { 200_000 };
+
+/// Builds an index from all records of a store. It groups them by key in a hash table, because a
+/// search of the tree for each record would take half of a member's start.
+#[derive(Default)]
+pub(super) struct IndexLoader {
+    index: KeyIndex,
+    collected: IndexMap<Box<[u8]>, KeyHistory>,
+}
+
+impl IndexLoader {
+    /// Adds a record, which must be later than all others.
+    pub(super) fn add(&mut self, record: &RecordHead<'_>) {
+        if let Some(history) = self.collected.get_mut(record.key) {
+            return history.push(record);
+        }
+        if self.collected.len() == MAX_COLLECTED_KEYS {
+            self.move_collected();
+        }
+        self.collected.insert(record.key.into(), KeyHistory::new(record));
+    }
+
+    pub(super) fn finish(mut self) -> KeyIndex {
+        self.move_collected();
+        self.index
+    }
+
+    fn move_collected(&mut self) {
+        // In this order, the path to the next key is still in the processor's cache.
+        for (key, later) in
+            std::mem::take(&mut self.collected).sorted_unstable_by(|a, _, b, _| a.cmp(b))
+        {
+            let append =
+                |known: &mut KeyHistory| later.heads(&key, 0).for_each(|it| known.push(&it));
+            self.index.keys.upsert(&key, || later.clone(), append);
+        }
+    }
+}
+
+/// The changes of all keys. A clone takes constant time.
+///
+/// A compaction hides the compacted changes from all readers at once. They are removed from memory
+/// afterwards, a limited number of keys at a time ([`KeyIndex::remove_compacted`]), because writes
+/// would have to wait too long for a pass over millions of keys.
+#[derive(Clone, Debug, Default)]
+pub(super) struct KeyIndex {
+    keys: Tree,
+    /// The compacted revision.
+    compacted: i64,
+    removal: Option<RemovalPass>,
+}
+
+/// A pass over all keys that removes compacted changes.
+#[derive(Clone, Debug)]
+struct RemovalPass {
+    /// The compacted revision when the pass began.
+    compacted_at_start: i64,
+    next_key: Box<[u8]>,
+}
+
+impl KeyIndex {
+    /// The number of keys that exist now. Deleted keys that still have history are not counted.
+    pub(super) fn live_key_count(&self) -> usize {
+        self.keys.summary.live_keys
+    }
+
+    /// Adds a record, which must be later than all others in the index.
+    pub(super) fn insert(&mut self, record: &RecordHead<'_>) {
+        self.keys.upsert(record.key, || KeyHistory::new(record), |it| it.push(record));
+    }
+
+    /// A key as it was at the revision `main`; `None` if it did not exist then.
+    pub(super) fn get(&self, key: &[u8], main: i64) -> Option<RecordHead<'_>> {
+        let (key, history) = self.keys.get(key)?;
+        history.at(key, main)
+    }
+
+    fn walk<'a, B>(
+        &'a self,
+        range: &KeyRange,
+        direction: Direction,
+        mut skip: impl FnMut(&Summary) -> bool,
+        mut visit: impl FnMut(&'a [u8], &'a KeyHistory) -> ControlFlow<B>,
+    ) -> ControlFlow<B> {
+        let flow = match range {
+            KeyRange::One(key) => self.keys.get(key).map(|(key, history)| visit(key, history)),
+            _ => range.bounds().map(|it| self.keys.walk(it, direction, &mut skip, &mut visit)),
+        };
+        flow.unwrap_or(ControlFlow::Continue(()))
+    }
+
+    fn for_each(
+        &self,
+        range: &KeyRange,
+        skip: impl FnMut(&Summary) -> bool,
+        mut visit: impl FnMut(&[u8], &KeyHistory),
+    ) {
+        let _: ControlFlow<()> = self.walk(range, Direction::Ascending, skip, |key, history| {
+            visit(key, history);
+            ControlFlow::Continue(())
+        });
+    }
+
+    /// Calls `visit` for the keys of a range that exist at the revision `main`.
+    pub(super) fn visit_keys<'a, B>(
+        &'a self,
+        range: &KeyRange,
+        main: i64,
+        direction: Direction,
+        mut visit: impl FnMut(RecordHead<'a>) -> ControlFlow<B>,
+    ) -> ControlFlow<B> {
+        let is_all_deleted = |it: &Summary| it.live_keys == 0 && it.stable_since <= main;
+        self.walk(range, direction, is_all_deleted, |key, history| {
+            history.at(key, main).map_or(ControlFlow::Continue(()), &mut visit)
+        })
+    }
+
+    /// How many keys of a range exist at the revision `main`.
+    pub(super) fn count(&self, range: &KeyRange, main: i64) -> usize {
+        let (mut skipped, mut visited) = (0, 0);
+        let skip = |it: &Summary| {
+            let is_known = it.stable_since <= main;
+            skipped += if is_known { it.live_keys } else { 0 };
+            is_known
+        };
+        self.for_each(range, skip, |key, it| visited += usize::from(it.at(key, main).is_some()));
+        skipped + visited
+    }
+
+    pub(super) fn summary(&self, range: &KeyRange) -> Summary {
+        let (mut skipped, mut visited) = (Summary::default(), Summary::default());
+        let skip = |it: &Summary| {
+            skipped = skipped.plus(*it);
+            true
+        };
+        self.for_each(range, skip, |key, it| visited = visited.plus(Summary::of(key, it)));
+        skipped.plus(visited)
+    }
+
+    /// Whether a key changed at exactly this revision and the change is not compacted.
+    pub(super) fn contains(&self, key: &[u8], revision: Revision) -> bool {
+        let entries = self.keys.get(key).map(|it| it.1.retained(self.compacted));
+        entries.is_some_and(|it| it.binary_search_by_key(&revision, |it| it.revision()).is_ok())
+    }
+
+    /// The revisions from `from` on at which a range changed, ascending. Returns at most `max` of
+    /// them (at least 1), and then the rest of the last transaction, which is never split. Gives up
+    /// and returns `None` if more than `max_keys` keys have changed.
+    pub(super) fn changed_revisions(
+        &self,
+        range: &KeyRange,
+        from: i64,
+        max: usize,
+        max_keys: usize,
+    ) -> Option<Vec<Revision>> {
+        let (mut found, mut keys, mut last) = (Vec::new(), 0, i64::MAX);
+        let mut trims_at = max.saturating_mul(2);
+        let is_unchanged = |it: &Summary| it.last_change < from;
+        let flow = self.walk(range, Direction::Ascending, is_unchanged, |_, history| {
+            let entries = history.retained(self.compacted);
+            let entries = &entries[entries.partition_point(|it| it.main < from)..];
+            for entry in entries {
+                if entry.main > last {
+                    break;
+                }
+                found.push(entry.revision());
+                if found.len() > trims_at {
+                    last = keep_earliest(&mut found, max);
+                    trims_at = 2 * found.len();
+                }
+            }
+            keys += usize::from(!entries.is_empty());
+            if keys > max_keys { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        });
+        flow.continue_value()?;
+        if found.len() > max {
+            keep_earliest(&mut found, max);
+        }
+        found.sort_unstable();
+        Some(found)
+    }
+
+    /// The revisions at or below the compacted one that compaction kept, ascending.
+    pub(super) fn retained_revisions(&self) -> Vec<Revision> {
+        let mut revisions = Vec::new();
+        self.for_each(
+            &KeyRange::From(bytes::Bytes::new()),
+            |_| false,
+            |_, history| {
+                let entries = history.retained(self.compacted).iter();
+                revisions.extend(
+                    entries.take_while(|it| it.main <= self.compacted).map(|it| it.revision()),
+                );
+            },
+        );
+        revisions.sort_unstable();
+        revisions
+    }
+
+    /// The compacted revision; 0 before the first compaction.
+    pub(super) fn compacted(&self) -> i64 {
+        self.compacted
+    }
+
+    /// Hides the history before a revision from all readers, and begins to remove it from memory.
+    pub(super) fn compact(&mut self, revision: i64) {
+        self.compacted = revision;
+        self.removal
+            .get_or_insert(RemovalPass { compacted_at_start: revision, next_key: Box::default() });
+    }
+
+    /// Whether compacted changes may still be in memory.
+    pub(super) fn is_removing(&self) -> bool {
+        self.removal.is_some()
+    }
+
+    /// Removes the compacted changes of the next `keys` keys. Calls `removed` for each of them,
+    /// with its revision and the size of its record as the quota counts it.
+    pub(super) fn remove_compacted(&mut self, keys: usize, mut removed: impl FnMut(Revision, u64)) {
+        let Some(pass) = self.removal.take() else { return };
+        let compacted = self.compacted;
+        let next_key = self.keys.retain(&pass.next_key, keys, &mut |key, history| {
+            let count = history.entries().len() - history.retained(compacted).len();
+            if count == 0 {
+                return true;
+            }
+            for it in &history.entries()[..count] {
+                removed(it.revision(), u64::from(it.size.get()));
+            }
+            let mut retained = history.heads(key, count);
+            let Some(first) = retained.next() else { return false };
+            let mut shorter = KeyHistory::new(&first);
+            retained.for_each(|it| shorter.push(&it));
+            *history = shorter;
+            true
+        });
+        match next_key {
+            Some(next_key) => self.removal = Some(RemovalPass { next_key, ..pass }),
+            // If there was another compaction during this pass, the keys that were visited before
+            // it need another pass.
+            None if pass.compacted_at_start < compacted => self.compact(compacted),
+            None => {}
+        }
+    }
+}
+
+/// Keeps the earliest `count` revisions and the rest of their last transaction, which it returns.
+fn keep_earliest(revisions: &mut Vec<Revision>, count: usize) -> i64 {
+    let last = revisions.select_nth_unstable(count.saturating_sub(1)).1.main;
+    revisions.retain(|it| it.main <= last);
+    last
+}

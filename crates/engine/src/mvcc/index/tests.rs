@@ -1,0 +1,85 @@
+//! Compares the index with a list of all changes. Nodes are tiny in unit tests, so the tree is deep.
+
+use std::collections::BTreeMap;
+
+use proptest::prelude::*;
+
+use super::*;
+
+fn keys_at<'a>(changes: &[RecordHead<'a>], range: &KeyRange, main: i64) -> Vec<RecordHead<'a>> {
+    let wanted = changes.iter().filter(|it| it.revision.main <= main && range.contains(it.key));
+    let last: BTreeMap<_, _> = wanted.map(|it| (it.key, *it)).collect();
+    last.into_values().filter(|it| !it.tombstone).collect()
+}
+
+fn compare(index: &KeyIndex, changes: &[RecordHead<'_>], range: &KeyRange) {
+    let last = changes.last().map_or(0, |it| it.revision.main);
+    for main in [index.compacted, index.compacted.midpoint(last), last] {
+        let expected = keys_at(changes, range, main);
+        assert_eq!(index.count(range, main), expected.len());
+        for direction in [Direction::Ascending, Direction::Descending] {
+            let mut found = Vec::new();
+            let _: ControlFlow<()> = index.visit_keys(range, main, direction, |it| {
+                found.push(it);
+                ControlFlow::Continue(())
+            });
+            assert_eq!(direction.order(found.into_iter()).collect::<Vec<_>>(), expected);
+        }
+        assert!(expected.iter().all(|it| index.get(it.key, main) == Some(*it)));
+        let later = changes.iter().filter(|it| it.revision.main > main && range.contains(it.key));
+        let later = later.take(5).map(|it| it.revision).collect();
+        assert_eq!(index.changed_revisions(range, main + 1, 5, usize::MAX), Some(later));
+    }
+    let mut summary = Summary::default();
+    index.for_each(range, |_| false, |key, it| summary = summary.plus(Summary::of(key, it)));
+    assert_eq!(index.summary(range), summary);
+}
+
+proptest! {
+    #[test]
+    fn the_index_and_its_earlier_copies_agree_with_a_list_of_all_changes(
+        steps in prop::collection::vec((0..24_u8, 0..120_u8, 0..120_u8), 1..400),
+    ) {
+        let keys: Vec<[u8; 1]> = (0..120).map(|it| [it]).collect();
+        let (mut index, mut changes, mut copies) = (KeyIndex::default(), Vec::new(), Vec::new());
+        for (kind, a, b) in steps {
+            let main = i64::try_from(changes.len()).unwrap();
+            let (key, range) = (&keys[usize::from(a)], KeyRange::new(vec![a].into(), vec![b].into()));
+            let mut new = Vec::new();
+            match kind {
+                0 => index.compact((main - i64::from(a % 8)).max(index.compacted)),
+                1 | 2 => index.remove_compacted(usize::from(a) + 1, |_, _| {}),
+                3 => copies.push((index.clone(), changes.len(), range)),
+                4 => new.extend(keys_at(&changes, &range, main).iter().map(|it| {
+                    RecordHead { key: it.key, tombstone: true, ..RecordHead::default() }
+                })),
+                _ => {
+                    let before = keys_at(&changes, &KeyRange::One(vec![a].into()), main).pop();
+                    new.push(RecordHead {
+                        key,
+                        value_bytes: b.into(),
+                        create_revision: before.map_or(main + 1, |it| it.create_revision),
+                        version: before.map_or(1, |it| it.version + 1),
+                        lease: (b % 5 == 0).into(),
+                        ..RecordHead::default()
+                    });
+                }
+            }
+            for (main, head) in (main + 1..).zip(new) {
+                let head = RecordHead { revision: Revision::first_of(main), ..head };
+                index.insert(&head);
+                changes.push(head);
+            }
+        }
+        let mut loader = IndexLoader::default();
+        for it in &changes {
+            loader.add(it);
+        }
+        for index in [index, loader.finish()] {
+            compare(&index, &changes, &KeyRange::From(bytes::Bytes::new()));
+        }
+        for (copy, count, range) in copies {
+            compare(&copy, &changes[..count], &range);
+        }
+    }
+}

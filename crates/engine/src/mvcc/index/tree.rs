@@ -1,0 +1,298 @@
+//! A B+ tree of keys with their histories.
+//!
+//! Two things distinguish it from `BTreeMap`. A copy takes constant time, because nodes are shared
+//! until one side changes them, so a large read needs no lock. And each node has a [`Summary`] of
+//! its keys, so a count or a search for changes skips most of them.
+
+use std::cmp::Ordering;
+use std::ops::{Bound, ControlFlow};
+use std::sync::Arc;
+
+use super::key_history::KeyHistory;
+use crate::mvcc::range::{Direction, KeyBounds};
+
+/// The most keys of a leaf, and the most children of a branch.
+const MAX_ITEMS: usize = if cfg!(any(test, feature = "simulation")) { 4 } else { 63 };
+
+/// What is known about some keys without visiting them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Summary {
+    /// The number of keys, including deleted ones that still have history.
+    pub keys: usize,
+    /// The length of these keys in bytes.
+    pub key_bytes: usize,
+    /// The size of their last records in bytes.
+    pub record_bytes: usize,
+    /// The number of keys that exist now.
+    pub(super) live_keys: usize,
+    /// No key has changed after this revision.
+    pub(super) last_change: i64,
+    /// No key was created or deleted after this revision.
+    pub(super) stable_since: i64,
+}
+
+impl Summary {
+    pub(super) fn of(key: &[u8], history: &KeyHistory) -> Summary {
+        Summary {
+            keys: 1,
+            key_bytes: key.len(),
+            record_bytes: history.last().size.get() as usize,
+            live_keys: usize::from(history.is_live()),
+            last_change: history.last().main,
+            stable_since: history.stable_since(),
+        }
+    }
+
+    pub(super) fn plus(self, other: Summary) -> Summary {
+        Summary {
+            keys: self.keys + other.keys,
+            key_bytes: self.key_bytes + other.key_bytes,
+            record_bytes: self.record_bytes + other.record_bytes,
+            live_keys: self.live_keys + other.live_keys,
+            last_change: self.last_change.max(other.last_change),
+            stable_since: self.stable_since.max(other.stable_since),
+        }
+    }
+
+    /// The revisions stay, because they are only upper bounds.
+    fn minus(self, part: Summary) -> Summary {
+        Summary {
+            keys: self.keys - part.keys,
+            key_bytes: self.key_bytes - part.key_bytes,
+            record_bytes: self.record_bytes - part.record_bytes,
+            live_keys: self.live_keys - part.live_keys,
+            ..self
+        }
+    }
+}
+
+type Key = Box<[u8]>;
+
+/// A tree, or a part of one.
+#[derive(Clone, Debug)]
+pub(super) struct Tree {
+    pub(super) summary: Summary,
+    node: Arc<Node>,
+}
+
+#[derive(Clone, Debug)]
+enum Node {
+    Leaf(Vec<(Key, KeyHistory)>),
+    /// Each child with a lower bound of its keys. That of the first child is not used.
+    Branch(Vec<(Key, Tree)>),
+}
+
+impl Default for Tree {
+    fn default() -> Tree {
+        Tree::new(Node::Leaf(Vec::new()))
+    }
+}
+
+impl Node {
+    fn len(&self) -> usize {
+        match self {
+            Node::Leaf(keys) => keys.len(),
+            Node::Branch(children) => children.len(),
+        }
+    }
+
+    fn summary(&self) -> Summary {
+        let none = Summary::default();
+        match self {
+            Node::Leaf(keys) => {
+                keys.iter().fold(none, |sum, it| sum.plus(Summary::of(&it.0, &it.1)))
+            }
+            Node::Branch(children) => children.iter().fold(none, |sum, it| sum.plus(it.1.summary)),
+        }
+    }
+}
+
+impl Tree {
+    fn new(node: Node) -> Tree {
+        Tree { summary: node.summary(), node: Arc::new(node) }
+    }
+
+    pub(super) fn get(&self, key: &[u8]) -> Option<(&[u8], &KeyHistory)> {
+        match &*self.node {
+            Node::Leaf(keys) => search(keys, key).ok().map(|at| (&keys[at].0[..], &keys[at].1)),
+            Node::Branch(children) => children[child_for(children, key)].1.get(key),
+        }
+    }
+
+    /// Changes the history of a key, or adds the key with the history that `create` returns.
+    pub(super) fn upsert(
+        &mut self,
+        key: &[u8],
+        create: impl FnOnce() -> KeyHistory,
+        change: impl FnOnce(&mut KeyHistory),
+    ) {
+        if let Some(right) = self.upsert_and_split(key, create, change) {
+            let left = (Key::default(), std::mem::take(self));
+            *self = Tree::new(Node::Branch(vec![left, right]));
+        }
+    }
+
+    /// Returns a new right sibling if the node has become too large.
+    fn upsert_and_split(
+        &mut self,
+        key: &[u8],
+        create: impl FnOnce() -> KeyHistory,
+        change: impl FnOnce(&mut KeyHistory),
+    ) -> Option<(Key, Tree)> {
+        let (bound, right) = match Arc::make_mut(&mut self.node) {
+            Node::Leaf(keys) => match search(keys, key) {
+                Ok(at) => {
+                    let others = self.summary.minus(Summary::of(key, &keys[at].1));
+                    change(&mut keys[at].1);
+                    self.summary = others.plus(Summary::of(key, &keys[at].1));
+                    return None;
+                }
+                Err(at) => {
+                    let history = create();
+                    self.summary = self.summary.plus(Summary::of(key, &history));
+                    let right = insert_and_split(keys, at, (key.into(), history))?;
+                    (right[0].0.clone(), Node::Leaf(right))
+                }
+            },
+            Node::Branch(children) => {
+                let at = child_for(children, key);
+                let others = self.summary.minus(children[at].1.summary);
+                let sibling = children[at].1.upsert_and_split(key, create, change);
+                self.summary = others.plus(children[at].1.summary);
+                let sibling = sibling?;
+                self.summary = self.summary.plus(sibling.1.summary);
+                let right = insert_and_split(children, at + 1, sibling)?;
+                (right[0].0.clone(), Node::Branch(right))
+            }
+        };
+        self.summary = self.node.summary();
+        Some((bound, Tree::new(right)))
+    }
+
+    /// Calls `visit` for the keys within the bounds, except for those of subtrees that `skip`
+    /// accepts. It is asked only about subtrees that lie wholly within the bounds.
+    pub(super) fn walk<'a, B>(
+        &'a self,
+        (from, to): KeyBounds<'_>,
+        direction: Direction,
+        skip: &mut impl FnMut(&Summary) -> bool,
+        visit: &mut impl FnMut(&'a [u8], &'a KeyHistory) -> ControlFlow<B>,
+    ) -> ControlFlow<B> {
+        if (from, to) == (Bound::Unbounded, Bound::Unbounded) && skip(&self.summary) {
+            return ControlFlow::Continue(());
+        }
+        match &*self.node {
+            Node::Leaf(keys) => {
+                let first = keys.partition_point(|it| is_beyond(&it.0, from, Ordering::Less));
+                let end = keys.partition_point(|it| !is_beyond(&it.0, to, Ordering::Greater));
+                direction.order(first..end).try_for_each(|at| visit(&keys[at].0, &keys[at].1))
+            }
+            Node::Branch(children) => {
+                let child = |bound| match bound {
+                    Bound::Included(key) | Bound::Excluded(key) => Some(child_for(children, key)),
+                    Bound::Unbounded => None,
+                };
+                let (first, last) =
+                    (child(from).unwrap_or(0), child(to).unwrap_or(children.len() - 1));
+                direction.order(first..=last).try_for_each(|at| {
+                    let from = if at == first { from } else { Bound::Unbounded };
+                    let to = if at == last { to } else { Bound::Unbounded };
+                    children[at].1.walk((from, to), direction, skip, visit)
+                })
+            }
+        }
+    }
+
+    /// Lets `keep` change or remove up to `count` keys from `from` on. Returns the key after them.
+    pub(super) fn retain(
+        &mut self,
+        from: &[u8],
+        mut count: usize,
+        keep: &mut impl FnMut(&[u8], &mut KeyHistory) -> bool,
+    ) -> Option<Key> {
+        let next = self.retain_and_merge(from, &mut count, keep);
+        while let Node::Branch(children) = &*self.node
+            && children.len() < 2
+        {
+            *self = children.first().map(|it| it.1.clone()).unwrap_or_default();
+        }
+        next
+    }
+
+    fn retain_and_merge(
+        &mut self,
+        from: &[u8],
+        count: &mut usize,
+        keep: &mut impl FnMut(&[u8], &mut KeyHistory) -> bool,
+    ) -> Option<Key> {
+        let next = match Arc::make_mut(&mut self.node) {
+            Node::Leaf(keys) => {
+                let (Ok(first) | Err(first)) = search(keys, from);
+                let end = first.saturating_add(*count).min(keys.len());
+                *count -= end - first;
+                let next = keys.get(end).map(|it| it.0.clone());
+                keys.extract_if(first..end, |(key, history)| !keep(key, history)).for_each(drop);
+                next
+            }
+            Node::Branch(children) => {
+                let first = child_for(children, from);
+                let next = children[first..]
+                    .iter_mut()
+                    .find_map(|it| it.1.retain_and_merge(from, count, keep));
+                children.retain(|it| it.1.summary.keys > 0);
+                children.dedup_by(|right, left| left.1.absorb(right));
+                next
+            }
+        };
+        self.summary = self.node.summary();
+        next
+    }
+
+    /// Takes over the items of the right sibling if both are small, and returns whether it has.
+    fn absorb(&mut self, (bound, right): &mut (Key, Tree)) -> bool {
+        if self.node.len() + right.node.len() > MAX_ITEMS * 3 / 4 {
+            return false;
+        }
+        match (Arc::make_mut(&mut self.node), Arc::make_mut(&mut right.node)) {
+            (Node::Leaf(keys), Node::Leaf(more)) => keys.append(more),
+            (Node::Branch(children), Node::Branch(more)) => {
+                more[0].0 = std::mem::take(bound);
+                children.append(more);
+            }
+            _ => return false,
+        }
+        self.summary = self.summary.plus(right.summary);
+        true
+    }
+}
+
+fn search(keys: &[(Key, KeyHistory)], key: &[u8]) -> Result<usize, usize> {
+    keys.binary_search_by(|it| it.0[..].cmp(key))
+}
+
+fn child_for(children: &[(Key, Tree)], key: &[u8]) -> usize {
+    children[1..].partition_point(|it| *it.0 <= *key)
+}
+
+/// Whether a bound excludes a key. `outside` is the side of the bound on which it excludes keys.
+fn is_beyond(key: &[u8], bound: Bound<&[u8]>, outside: Ordering) -> bool {
+    match bound {
+        Bound::Included(it) => key.cmp(it) == outside,
+        Bound::Excluded(it) => key.cmp(it) != outside.reverse(),
+        Bound::Unbounded => false,
+    }
+}
+
+/// Inserts an item, and splits off the upper ones if there are too many.
+fn insert_and_split<T>(items: &mut Vec<T>, at: usize, item: T) -> Option<Vec<T>> {
+    if items.len() == items.capacity() {
+        // Doubling the capacity would waste a third of the index's memory.
+        items.reserve_exact(8);
+    }
+    items.insert(at, item);
+    (items.len() > MAX_ITEMS).then(|| {
+        let upper = items.split_off(items.len() / 2);
+        items.shrink_to_fit();
+        upper
+    })
+}

@@ -1,0 +1,155 @@
+//! Reads records by revision: the newest from memory, and the others from a [`RecordSource`].
+
+use std::collections::VecDeque;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use super::error::StoreError;
+use super::range::KeyRange;
+use super::revision::{Record, RecordHead, RecordRef, Revision};
+
+/// Reads the records that the store no longer holds in memory.
+pub trait RecordSource: Send + Sync {
+    /// The record at a revision; `None` if there is none.
+    ///
+    /// # Errors
+    ///
+    /// [`StoreError`] if it cannot be read. A record that cannot be read is never reported as
+    /// missing.
+    fn get(&self, at: Revision) -> Result<Option<Record>, StoreError>;
+
+    /// Calls `visit` for each record from the revision `from` to the last one of the transaction
+    /// `to_main_inclusive`, ascending, until `visit` returns [`ControlFlow::Break`].
+    ///
+    /// # Errors
+    ///
+    /// [`StoreError`].
+    fn scan(
+        &self,
+        from: Revision,
+        to_main_inclusive: i64,
+        visit: &mut dyn FnMut(RecordRef<'_>) -> ControlFlow<()>,
+    ) -> Result<(), StoreError>;
+
+    /// Like [`RecordSource::scan`], but the values of keys outside of a range may be left empty.
+    ///
+    /// # Errors
+    ///
+    /// [`StoreError`].
+    fn scan_for_range(
+        &self,
+        from: Revision,
+        to_main_inclusive: i64,
+        _range: &KeyRange,
+        visit: &mut dyn FnMut(RecordRef<'_>) -> ControlFlow<()>,
+    ) -> Result<(), StoreError> {
+        self.scan(from, to_main_inclusive, visit)
+    }
+
+    /// Calls `visit` for all records, ascending. This need not read any value.
+    ///
+    /// # Errors
+    ///
+    /// [`StoreError`].
+    fn scan_heads(&self, visit: &mut dyn FnMut(RecordHead<'_>)) -> Result<(), StoreError> {
+        self.scan(Revision::default(), i64::MAX, &mut |record| {
+            visit(record.head());
+            ControlFlow::Continue(())
+        })
+    }
+}
+
+/// Ends a read on another thread. Clones share their state.
+#[derive(Clone, Debug, Default)]
+pub struct Cancellation(Arc<AtomicBool>);
+
+impl Cancellation {
+    /// Makes the read fail at its next record.
+    pub fn cancel(&self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+
+    fn check(&self) -> Result<(), StoreError> {
+        if self.0.load(Ordering::Relaxed) {
+            return Err(StoreError::Io("the read was cancelled".to_owned()));
+        }
+        Ok(())
+    }
+}
+
+/// The records of a store. A clone can read all that were not compacted when it was made.
+#[derive(Clone)]
+pub struct Records {
+    source: Arc<dyn RecordSource>,
+    /// The newest records, ascending. Among them are all that `source` may not have yet.
+    pub(super) in_memory: VecDeque<Record>,
+    /// While a clone holds this, the store deletes nothing that later compactions have removed.
+    pub(super) pin: Arc<()>,
+    pub(super) cancellation: Cancellation,
+}
+
+impl Records {
+    pub(super) fn new(source: Arc<dyn RecordSource>) -> Records {
+        Records {
+            source,
+            in_memory: VecDeque::new(),
+            pin: Arc::new(()),
+            cancellation: Cancellation::default(),
+        }
+    }
+
+    /// The record at a revision, which the key index has to know.
+    ///
+    /// # Errors
+    ///
+    /// [`StoreError`], also if the record is missing.
+    pub fn read(&self, at: Revision) -> Result<Record, StoreError> {
+        self.cancellation.check()?;
+        if self.is_in_memory(at)
+            && let Ok(found) = self.in_memory.binary_search_by_key(&at, |it| it.revision)
+        {
+            return Ok(self.in_memory[found].clone());
+        }
+        let missing = || StoreError::Damaged(format!("revision {}.{} is missing", at.main, at.sub));
+        self.source.get(at)?.ok_or_else(missing)
+    }
+
+    /// Whether all records from this revision on are in memory.
+    pub(super) fn is_in_memory(&self, at: Revision) -> bool {
+        self.in_memory.front().is_some_and(|first| first.revision <= at)
+    }
+
+    /// Like [`RecordSource::scan_for_range`]. It may also visit compacted records.
+    pub(super) fn scan(
+        &self,
+        from: Revision,
+        to: i64,
+        range: &KeyRange,
+        visit: &mut dyn FnMut(RecordRef<'_>) -> ControlFlow<()>,
+    ) -> Result<(), StoreError> {
+        let mut flow = ControlFlow::Continue(());
+        if !self.is_in_memory(from) {
+            self.source.scan_for_range(from, to, range, &mut |record| {
+                if self.is_in_memory(record.revision) || self.cancellation.check().is_err() {
+                    return ControlFlow::Break(());
+                }
+                flow = visit(record);
+                flow
+            })?;
+        }
+        self.cancellation.check()?;
+        if flow.is_continue() {
+            let begin = self.in_memory.partition_point(|it| it.revision < from);
+            let rest = self.in_memory.range(begin..).take_while(|it| it.revision.main <= to);
+            let _ = rest.map(Record::borrowed).try_for_each(visit);
+        }
+        Ok(())
+    }
+}
+
+impl std::fmt::Debug for Records {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Records").field("in_memory", &self.in_memory.len()).finish_non_exhaustive()
+    }
+}

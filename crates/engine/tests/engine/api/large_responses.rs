@@ -1,0 +1,60 @@
+//! Responses that are larger than the memory which they may take.
+
+use futures_util::future::join_all;
+use quorate_engine::api::ApiOptions;
+use quorate_engine::apply::{NO_QUOTA, Operation};
+use quorate_io::proto::etcdserverpb::kv_client::KvClient;
+use quorate_io::proto::etcdserverpb::range_request::SortTarget;
+use quorate_io::proto::etcdserverpb::{DeleteRangeRequest, RangeRequest};
+use tonic::Code;
+use tonic::codec::CompressionEncoding::Gzip;
+
+use crate::api::support::{Served, get, put};
+
+#[tokio::test]
+async fn lists_take_turns_and_what_never_fits_is_refused_with_the_name_of_the_limit() {
+    let served = Served::start_with(
+        ApiOptions { memory_limit: 20 << 20, ..ApiOptions::default() },
+        NO_QUOTA,
+    )
+    .await;
+    let pairs: Vec<_> =
+        (1000..2500).map(|n| put(&format!("k{n}"), &n.to_string().repeat(1024))).collect();
+    for it in &pairs {
+        served.replica.apply(&Operation::Put(it.clone())).unwrap();
+    }
+    let mut client = KvClient::new(served.channel().await).max_decoding_message_size(usize::MAX);
+    let all = RangeRequest { range_end: "l".into(), ..get("k") };
+
+    // tonic decodes the compressed requests, and the server's own code the others.
+    let clients =
+        [client.clone(), client.clone().send_compressed(Gzip)].into_iter().cycle().take(6);
+    let lists =
+        join_all(clients.map(async |mut it| it.range(all.clone()).await.unwrap().into_inner().kvs))
+            .await;
+    for kvs in &lists {
+        assert!(
+            kvs.iter()
+                .map(|it| (&it.key, &it.value))
+                .eq(pairs.iter().map(|it| (&it.key, &it.value)))
+        );
+    }
+    let keys =
+        client.range(RangeRequest { keys_only: true, ..all.clone() }).await.unwrap().into_inner();
+    assert!(keys.kvs.iter().map(|it| &it.key).eq(pairs.iter().map(|it| &it.key)));
+
+    let refusal = client
+        .range(RangeRequest { sort_target: SortTarget::Value.into(), ..all })
+        .await
+        .unwrap_err();
+    assert_eq!(refusal.code(), Code::ResourceExhausted);
+    assert!(refusal.message().contains("QUORATE_MEMORY_LIMIT"), "{refusal}");
+    for (limit, status, values) in [(100, 200, 100), (0, 429, 0)] {
+        let json = format!(r#"{{"key":"aw==","range_end":"bA==","limit":{limit}}}"#);
+        let answer = served.http("POST", "/v3/kv/range", Some(&json)).await;
+        assert_eq!((answer.status, answer.body.matches(r#""value""#).count()), (status, values));
+    }
+
+    let deletion = DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: true };
+    assert!(client.delete_range(deletion).await.unwrap().into_inner().prev_kvs == lists[0]);
+}
