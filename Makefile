@@ -135,8 +135,9 @@ torture: ## The three targets below, and the deep walk: ROUNDS=25 rounds of faul
 	@sh scripts/list-skips.sh $(MAKE) QUORATE_WALK=deep walk torture-nodes torture-hosts torture-scenarios
 
 # What is left out here belongs to `measure`, `stores` or `upgrade`, or is the child of another test.
+# `repository` has no ignored test, but without a target of the root crate cargo builds the engine again.
 torture-nodes: prepare ## The long tests of the log, of single nodes, and of clusters under `up`
-	$(cargo_test) --test engine -- --ignored --nocapture --skip speed:: --skip cost:: --skip _is_killed
+	$(cargo_test) --test engine --test repository -- --ignored --nocapture --skip speed:: --skip cost:: --skip _is_killed
 	$(cargo_test) --test node -- --ignored --nocapture --test-threads=1 --skip backups::stores::
 	QUORATE_ROUNDS=$(ROUNDS) $(cargo_test) --test torture -- --ignored --nocapture --test-threads=1 --skip former_release
 

@@ -110,8 +110,10 @@ pub fn take_away(dir: &Path, undo: &Path, loss: Loss) -> Taken {
     let is_covered =
         |it: &Record, inode| covered.get(&inode).is_some_and(|up_to| it.number <= *up_to);
     let mut gone = BTreeMap::<u64, u64>::new();
-    for it in records.iter().filter(|it| it.kind == b'D' && is_covered(it, it.inode)) {
-        gone.insert(it.x, it.number);
+    for it in records.iter().rev().filter(|it| it.kind == b'D') {
+        if is_covered(it, it.inode) || gone.get(&it.inode).is_some_and(|at| it.number < *at) {
+            gone.entry(it.x).or_insert(it.number);
+        }
     }
     records.retain(|it| {
         let inode = if it.is_name() { it.directory() } else { it.inode };
@@ -123,8 +125,14 @@ pub fn take_away(dir: &Path, undo: &Path, loss: Loss) -> Taken {
     let mut taken = Taken { writes, ..Taken::default() };
     let names: Vec<&Record> = records.iter().filter(|it| it.is_name()).collect();
     let from = first_lost(&names, loss);
+    // A removal that happens to last takes the earlier changes in that directory with it, too.
+    let mut removed = BTreeSet::new();
     for it in names.iter().rev() {
-        if it.number >= from[&it.directory()] {
+        let is_lost = it.number >= from[&it.directory()] && !removed.contains(&it.directory());
+        if it.kind == b'D' && !is_lost {
+            removed.insert(it.x);
+        }
+        if is_lost {
             paths.take_name(it, undo);
             taken.names += 1;
         }

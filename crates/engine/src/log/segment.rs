@@ -176,10 +176,12 @@ impl Segment {
 
 /// Writes zeros from one byte of the file up to another.
 pub(super) fn write_zeros(file: &File, from: u64, to: u64) -> io::Result<()> {
-    static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
+    // Linux may cache a larger write as one folio, and then counts all of it as dirty again for each
+    // entry that is appended there. Single pages would cost noticeably more processor time.
+    static ZEROS: [u8; 16 << 10] = [0; 16 << 10];
     let mut at = from;
     while at < to {
-        let count = (to - at).min(ZEROS.len() as u64);
+        let count = (to - at).min(ZEROS.len() as u64 - at % ZEROS.len() as u64);
         file.write_all_at(&ZEROS[..usize::try_from(count).unwrap_or(ZEROS.len())], at)?;
         at += count;
     }

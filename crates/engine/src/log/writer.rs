@@ -16,7 +16,7 @@ use super::handle::Completion;
 use super::log_state::LogShared;
 use super::record::{self, RecordHeader, RecordKind};
 use super::replay::ReplayedState;
-use super::segment::{FIRST_RECORD_OFFSET, Segment, SegmentHeader};
+use super::segment::{FIRST_RECORD_OFFSET, Segment, SegmentHeader, write_zeros};
 use super::sparse_index::{EntryLocation, LocationSampler};
 use super::{Entry, EntryPosition, LogBounds, LogError};
 use crate::platform::threads::{Queue, RecvTimeoutError, Sender};
@@ -322,16 +322,14 @@ impl LogWriter {
         }
         let written_bytes = self.buffer.len();
         let end = self.write_offset + written_bytes as u64;
+        let Segment { file, path, .. } = &*self.segment;
+        file.write_all_at(&self.buffer, self.write_offset).map_err(LogError::io("write", path))?;
         if end > self.file_length {
             let options = &self.shared.options;
-            let file_length =
+            self.file_length =
                 (end + options.zeroed_ahead_bytes).min(options.segment_bytes.max(end));
-            let zeros = usize::try_from(file_length - end).unwrap_or(0);
-            self.buffer.resize(written_bytes + zeros, 0);
-            self.file_length = end + zeros as u64;
+            write_zeros(file, end, self.file_length).map_err(LogError::io("write", path))?;
         }
-        let write = self.segment.file.write_all_at(&self.buffer, self.write_offset);
-        write.map_err(LogError::io("write", &self.segment.path))?;
         self.write_offset = end;
         self.buffer.clear();
         self.buffer.shrink_to(MAX_IDLE_BUFFER_BYTES);

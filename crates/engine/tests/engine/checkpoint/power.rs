@@ -51,7 +51,8 @@ fn checks_the_store_and_continues_until_it_is_killed() {
 fn lose_power_before_each_sync(original: &Path, work: &str) {
     for sync in 1.. {
         for loss in [Loss::All, Loss::Part(sync)] {
-            let dir = tempfile::tempdir().unwrap();
+            // The loss is played from a journal, so real syncs would only take time.
+            let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
             let (disk, undo) = (dir.path().join("disk"), dir.path().join("undo"));
             copy_dir(original, &disk);
             fs::create_dir(&undo).unwrap();
