@@ -118,6 +118,10 @@ api_errors! {
     ResponseTooLarge = ResourceExhausted, "etcdserver: the response needs more memory than QUORATE_MEMORY_LIMIT allows; ask for fewer keys at a time, or give the member more memory";
     /// Other responses have held the memory for too long.
     TooManyLargeResponses = ResourceExhausted, "etcdserver: other large responses use all memory that QUORATE_MEMORY_LIMIT allows; try again, or give the member more memory";
+    /// The gateway learns the size of a response only after the request has had its effect.
+    JsonTooLarge = ResourceExhausted, "etcdserver: the request was carried out, but its response as JSON needs more memory than QUORATE_MEMORY_LIMIT allows; do not repeat a write, and read fewer keys at a time";
+    /// A watch response cannot be completed. Its code makes clients resume the watch.
+    CompactedWhileSending = Unavailable, "etcdserver: the previous values of a watch response were compacted while it was sent";
     /// The response does not fit into one message of gRPC.
     MessageTooLarge = ResourceExhausted, "etcdserver: the response exceeds gRPC's limit of 4 GiB; ask for fewer keys at a time";
     /// A client wants to log in while authentication is disabled.

@@ -24,7 +24,7 @@ use super::range_stream;
 use super::replica_access::{Api, with_timeout};
 use crate::api_error::ApiError;
 use crate::apply;
-use crate::apply::{Answer, Caller, Operation, ReadOnlyTxn, ResponseEncoder, check};
+use crate::apply::{Answer, Caller, Operation, ReadOnlyTxn, ReadRequest, ResponseEncoder, check};
 use crate::replica::Replica;
 
 /// Implements `etcdserverpb.KV`.
@@ -215,6 +215,12 @@ impl<R: Replica> KvService<R> {
         if caller.is_none() {
             self.0.replica().read(|state| state.auth().check_authenticated(None))?;
         }
+        // Once it is committed, every member has to find its pairs, whatever that takes.
+        if may_read_many_keys(&request) {
+            self.0
+                .response_memory
+                .check_fits(self.0.replica().read(|state| request.cost(&state.kv)).memory)?;
+        }
         match self.0.propose(caller, Operation::Txn(request)).await?.into_answer() {
             (apply::OperationResponse::Txn(response), unread) => Ok((response, unread)),
             _ => Err(ApiError::UnexpectedResponse),
@@ -244,4 +250,12 @@ fn first_key(txn: &TxnRequest) -> Bytes {
         request_op::Request::RequestTxn(_) => None,
     });
     txn.compare.iter().map(|it| &it.key).chain(operations).next().cloned().unwrap_or_default()
+}
+
+fn may_read_many_keys(txn: &TxnRequest) -> bool {
+    txn.success.iter().chain(&txn.failure).any(|it| match &it.request {
+        Some(request_op::Request::RequestRange(it)) => !it.range_end.is_empty(),
+        Some(request_op::Request::RequestTxn(it)) => may_read_many_keys(it),
+        _ => false,
+    })
 }

@@ -54,6 +54,11 @@ impl LargeResponse {
         tokio::spawn(async move {
             let sent = send_message(length, encoder, &threads, &sender).await;
             drop(memory);
+            if let Err(status) = &sent
+                && !sender.is_closed()
+            {
+                tracing::warn!(length, reason = status.message(), "a large response was ended");
+            }
             let mut trailers = HeaderMap::new();
             // Our own texts are valid in a header, and sending fails only if the client is gone.
             let _ = sent.err().unwrap_or_else(|| Status::ok("")).add_header(&mut trailers);

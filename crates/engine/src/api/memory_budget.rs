@@ -25,13 +25,16 @@ impl MemoryBudget {
         MemoryBudget { free_kib: Arc::new(Semaphore::new(bytes >> 10)), total_kib: bytes >> 10 }
     }
 
+    /// Refuses an amount that could never be reserved. Returns it in KiB.
+    pub(super) fn check_fits(&self, bytes: usize) -> Result<u32, ApiError> {
+        let kib = u32::try_from(bytes.div_ceil(1 << 10)).ok();
+        kib.filter(|it| *it as usize <= self.total_kib).ok_or(ApiError::ResponseTooLarge)
+    }
+
     /// Waits for memory. The caller must have no other reservation of this budget, or two callers
     /// could wait for each other.
     pub(super) async fn reserve(&self, bytes: usize) -> Result<Reservation, ApiError> {
-        let kib =
-            u32::try_from(bytes.div_ceil(1 << 10)).ok().filter(|it| *it as usize <= self.total_kib);
-        let reserved =
-            Arc::clone(&self.free_kib).acquire_many_owned(kib.ok_or(ApiError::ResponseTooLarge)?);
+        let reserved = Arc::clone(&self.free_kib).acquire_many_owned(self.check_fits(bytes)?);
         let reserved = tokio::time::timeout(WAIT_TIMEOUT, reserved).await;
         reserved.ok().and_then(Result::ok).ok_or(ApiError::TooManyLargeResponses)
     }

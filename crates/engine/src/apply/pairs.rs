@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use prost::Message;
-use prost::encoding::{encoded_len_varint, message};
+use prost::encoding::message;
 use quorate_io::proto::mvccpb::KeyValue;
 
 use crate::mvcc::{KeyReader, RecordHead, Records, Revision, StoreError};
@@ -98,9 +98,7 @@ impl PairCollector {
         if keys_only {
             message::encode(KVS_FIELD, &without_value(), &mut list.encoded_keys);
         } else {
-            let numbers = head.to_kv(Bytes::new(), Bytes::new()).encoded_len();
-            list.field_bytes +=
-                field_len(numbers + field_len(head.key.len()) + field_len(head.value_bytes));
+            list.field_bytes += head.field_len();
             list.revisions.push(head.revision);
         }
         Ok(None)
@@ -111,10 +109,4 @@ impl PairCollector {
         let lists = Some(self.lists).filter(|it| !it.is_empty())?;
         Some(Box::new(UnreadPairs { lists, records: records.clone() }))
     }
-}
-
-/// The length of a protobuf field with this many bytes and a number below 16. An empty one is
-/// left out.
-fn field_len(bytes: usize) -> usize {
-    if bytes == 0 { 0 } else { 1 + encoded_len_varint(bytes as u64) + bytes }
 }

@@ -2,7 +2,10 @@
 
 use quorate_io::proto::etcdserverpb::compare::CompareTarget;
 use quorate_io::proto::etcdserverpb::range_request::SortTarget;
-use quorate_io::proto::etcdserverpb::{RangeRequest, RangeResponse, TxnRequest, TxnResponse};
+use quorate_io::proto::etcdserverpb::request_op::Request;
+use quorate_io::proto::etcdserverpb::{
+    RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse,
+};
 
 use super::pairs::{PairCollector, UnreadPairs};
 use super::range::{SortItem, execute_range, key_range};
@@ -113,7 +116,7 @@ impl ReadRequest for RangeRequest {
     }
 }
 
-/// This is only for transactions that [`ReadOnlyTxn::of`] accepts.
+/// Any transaction has a cost, but only one that [`ReadOnlyTxn::of`] accepts can be answered.
 impl ReadRequest for TxnRequest {
     type Response = TxnResponse;
 
@@ -131,8 +134,13 @@ impl ReadRequest for TxnRequest {
                 range.keys
             };
         }
-        for branch in ReadOnlyTxn::of(self).into_iter().flat_map(|it| [it.success, it.failure]) {
-            let costs: Vec<_> = branch.iter().map(|it| it.cost(store)).collect();
+        let cost = |op: &RequestOp| match &op.request {
+            Some(Request::RequestRange(it)) => it.cost(store),
+            Some(Request::RequestTxn(it)) => it.cost(store),
+            _ => ReadCost::default(),
+        };
+        for branch in [&self.success, &self.failure] {
+            let costs: Vec<_> = branch.iter().map(cost).collect();
             sum.keys += costs.iter().map(|it| it.keys).sum::<usize>();
             sum.memory = sum.memory.max(costs.iter().map(|it| it.memory).sum());
         }

@@ -1,6 +1,8 @@
 //! Revisions and records, and their encoding on disk.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use prost::Message;
+use prost::encoding::encoded_len_varint;
 use quorate_io::proto::mvccpb::KeyValue;
 
 use super::error::StoreError;
@@ -103,11 +105,23 @@ impl<'a> RecordHead<'a> {
         (self.key.len() + self.value_bytes + RECORD_OVERHEAD_BYTES) as u64
     }
 
+    /// The length of the pair, with its value, as a field of a protobuf message.
+    pub fn field_len(&self) -> usize {
+        let numbers = self.to_kv(Bytes::new(), Bytes::new()).encoded_len();
+        field_len(numbers + field_len(self.key.len()) + field_len(self.value_bytes))
+    }
+
     /// The key-value pair with this key, which is a copy of the record's, and this value.
     pub fn to_kv(&self, key: Bytes, value: Bytes) -> KeyValue {
         let RecordHead { revision, create_revision, version, lease, .. } = *self;
         KeyValue { key, value, create_revision, mod_revision: revision.main, version, lease }
     }
+}
+
+/// The length of a protobuf field with this many bytes and a number below 16. An empty one is
+/// left out.
+fn field_len(bytes: usize) -> usize {
+    if bytes == 0 { 0 } else { 1 + encoded_len_varint(bytes as u64) + bytes }
 }
 
 /// The size of the part before the key in a stored record.

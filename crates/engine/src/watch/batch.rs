@@ -3,13 +3,15 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use super::event::Event;
+use super::event::{EncodedEvent, Event};
 use super::response::EncodedWatchResponse;
 use crate::mvcc::{StoreError, StoreView};
 
 /// The size up to which several revisions share a response, previous values included. It is well
 /// below the 4 MiB that gRPC clients accept by default. A larger revision is sent alone.
 const MAX_RESPONSE_BYTES: usize = 1 << 20;
+/// If a revision has more previous values than this, they are read only while they are sent.
+const MAX_HELD_BYTES: usize = 4 << 20;
 /// The most previous values that are read while the store is locked.
 const MAX_QUICK_EVENTS: usize = if cfg!(feature = "simulation") { 2 } else { 64 };
 
@@ -21,27 +23,42 @@ pub(super) struct EventBatch {
     /// The revision up to which history was read for this batch; 0 for events from the hub.
     pub(super) read_revision: i64,
     pub(super) events: VecDeque<Arc<Event>>,
+    /// The events of the first revision, if their previous values are too large to be held.
+    deferred: Vec<EncodedEvent>,
 }
 
 impl EventBatch {
+    pub(super) fn new(watcher_id: u64, prev_kv: bool) -> EventBatch {
+        EventBatch {
+            watcher_id,
+            prev_kv,
+            read_revision: 0,
+            events: VecDeque::new(),
+            deferred: Vec::new(),
+        }
+    }
+
     /// The revision of the last event in the batch.
     pub(super) fn last_revision(&self) -> i64 {
         self.events.back().map_or(0, |it| it.revision())
     }
 
     /// Whether [`EventBatch::encode_next_events`] reads so little that the store may stay locked.
-    pub(super) fn is_quick_to_encode(&self, store: &StoreView) -> bool {
-        // A response ends at its size limit, except within a revision.
-        let later = self.events.iter().zip(self.events.iter().skip(1));
-        let unlimited =
-            later.filter(|(before, it)| self.prev_kv && before.revision() == it.revision());
+    pub(super) fn is_quick_to_encode(&self) -> bool {
         self.events.len() <= MAX_QUICK_EVENTS
-            && unlimited.map(|(_, it)| it.prev_kv_size(store)).sum::<usize>() <= MAX_RESPONSE_BYTES
     }
 
     /// Encodes the events of the next response only. The previous values of the whole batch may be
     /// far larger than its events.
-    pub(super) fn encode_next_events(&self, store: &StoreView) -> Result<(), StoreError> {
+    pub(super) fn encode_next_events(&mut self, store: &StoreView) -> Result<(), StoreError> {
+        let first = self.events.iter().take_while(|it| it.revision() == self.events[0].revision());
+        if self.prev_kv
+            && first.clone().skip(1).map(|it| it.prev_kv_size(store)).sum::<usize>()
+                > MAX_HELD_BYTES
+        {
+            self.deferred = first.map(|it| it.defer_prev_kv(store)).collect();
+            return Ok(());
+        }
         let size = |it: &Event| match it.encoded(self.prev_kv) {
             Some(encoded) => Ok(encoded.len()),
             None => Ok(it.read_prev_kv(store)?.len()),
@@ -54,13 +71,19 @@ impl EventBatch {
     pub(super) fn take_response(&mut self, watch_id: i64) -> Option<EncodedWatchResponse> {
         let prev_kv = self.prev_kv;
         let size = |it: &Event| it.encoded(prev_kv).map(bytes::Bytes::len).ok_or(());
-        let count = self.count_next_events(size).ok()?;
-        let mut response = EncodedWatchResponse { watch_id, ..EncodedWatchResponse::default() };
-        response.events.reserve_exact(count);
-        for event in self.events.drain(..count) {
-            response.revision = event.revision();
-            response.events.extend(event.encoded(prev_kv).cloned());
+        let mut events = std::mem::take(&mut self.deferred);
+        if events.is_empty() {
+            let count = self.count_next_events(size).ok()?;
+            events.reserve_exact(count);
+            events.extend(
+                self.events
+                    .range(..count)
+                    .filter_map(|it| it.encoded(prev_kv).map(EncodedEvent::new)),
+            );
         }
+        let revision = self.events.drain(..events.len()).next_back().map_or(0, |it| it.revision());
+        let mut response =
+            EncodedWatchResponse { revision, watch_id, events, ..EncodedWatchResponse::default() };
         // Clients resume after the header's revision, so it must not pass an event that still waits.
         if self.events.is_empty() {
             response.revision = response.revision.max(self.read_revision);

@@ -27,6 +27,7 @@ mod response;
 mod session;
 mod store_read;
 
+pub use event::EncodedEvent;
 pub use hub::{WatchCounts, WatchHub, WatchLimits};
 pub use response::EncodedWatchResponse;
 pub use session::{NextResponse, WatchSession};

@@ -1,8 +1,8 @@
 //! A `WatchResponse` whose events are encoded already.
 
-use bytes::{BufMut, Bytes};
-use prost::Message;
 use quorate_io::proto::etcdserverpb::{ResponseHeader, WatchResponse};
+
+use super::event::EncodedEvent;
 
 /// The largest size of a response without its events.
 const MAX_OVERHEAD_BYTES: usize = 64;
@@ -27,8 +27,8 @@ pub struct EncodedWatchResponse {
     pub cancel_reason: String,
     /// Whether the response was split, and its next part follows.
     pub fragment: bool,
-    /// The events, each encoded as a complete field of `WatchResponse`.
-    pub events: Vec<Bytes>,
+    /// The events.
+    pub events: Vec<EncodedEvent>,
 }
 
 impl EncodedWatchResponse {
@@ -37,9 +37,9 @@ impl EncodedWatchResponse {
         EncodedWatchResponse { revision, watch_id, ..EncodedWatchResponse::default() }
     }
 
-    /// Encodes the response as a `WatchResponse` message.
-    pub fn encode(&self, header: ResponseHeader, to: &mut impl BufMut) {
-        let without_events = WatchResponse {
+    /// The message without its events. Their fields can be appended to its encoding.
+    pub fn without_events(&self, header: ResponseHeader) -> WatchResponse {
+        WatchResponse {
             header: Some(header),
             watch_id: self.watch_id,
             created: self.created,
@@ -48,13 +48,6 @@ impl EncodedWatchResponse {
             cancel_reason: self.cancel_reason.clone(),
             fragment: self.fragment,
             events: Vec::new(),
-        };
-        // Unlike `Message::encode`, this does not check the space left in `to`, which is not needed
-        // because `to` grows.
-        without_events.encode_raw(to);
-        // The events come last, because `events` is the field with the highest number.
-        for event in &self.events {
-            to.put_slice(event);
         }
     }
 
@@ -66,11 +59,11 @@ impl EncodedWatchResponse {
         let mut size = MAX_OVERHEAD_BYTES;
         for event in events {
             let has_events = fragments.last().is_some_and(|it| !it.is_empty());
-            if has_events && size + event.len() >= max_bytes {
+            if has_events && size + event.field_len() >= max_bytes {
                 fragments.push(Vec::new());
                 size = MAX_OVERHEAD_BYTES;
             }
-            size += event.len();
+            size += event.field_len();
             if let Some(fragment_events) = fragments.last_mut() {
                 fragment_events.push(event);
             }

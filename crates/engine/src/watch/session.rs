@@ -301,10 +301,10 @@ impl WatchSession {
             }
             self.take_history(store, read.read_history(store)?);
         }
-        if let Some(batch) = self.batches.pop_front_if(|it| !it.is_quick_to_encode(store)) {
+        if let Some(batch) = self.batches.pop_front_if(|it| !it.is_quick_to_encode()) {
             return Ok(Some(StoreRead { batch, history: None }));
         }
-        self.batches.front().map_or(Ok(()), |it| it.encode_next_events(store))?;
+        self.batches.front_mut().map_or(Ok(()), |it| it.encode_next_events(store))?;
         Ok(None)
     }
 
@@ -360,13 +360,7 @@ impl WatchSession {
         for QueuedEvent { watcher_id, event } in events {
             let position = *positions.entry(watcher_id).or_insert_with(|| {
                 let prev_kv = self.watches.get(&watcher_id).is_some_and(|it| it.prev_kv);
-                let events = VecDeque::new();
-                self.batches.push_back(EventBatch {
-                    watcher_id,
-                    prev_kv,
-                    read_revision: 0,
-                    events,
-                });
+                self.batches.push_back(EventBatch::new(watcher_id, prev_kv));
                 self.batches.len() - 1
             });
             self.batches[position].events.push_back(event);
@@ -466,8 +460,7 @@ impl WatchSession {
             filter: *filter,
             from: (*lags_from)?,
         };
-        let batch =
-            EventBatch { watcher_id, prev_kv: *prev_kv, read_revision: 0, events: VecDeque::new() };
+        let batch = EventBatch::new(watcher_id, *prev_kv);
         Some(StoreRead { batch, history: Some(history) })
     }
 

@@ -107,7 +107,7 @@ impl StoreRead {
     ///
     /// [`StoreError`]; the stream then has to end.
     pub fn run(self, store: &StoreView) -> Result<FinishedRead, StoreError> {
-        let read = self.read_history(store)?;
+        let mut read = self.read_history(store)?;
         read.batch.encode_next_events(store)?;
         Ok(read)
     }

@@ -25,7 +25,7 @@ impl EmbeddedOptions {
         self.api.cores = std::thread::available_parallelism().map_or(1, usize::from);
         let memory = read_variable(
             MEMORY_LIMIT,
-            "a size of at least 32MiB, such as 512MiB or 2GiB",
+            "a whole number of MiB or GiB, such as 512MiB, and at least 32MiB",
             parse_memory,
         )?;
         if let Some(bytes) = memory.or_else(|| memory_of_process(Path::new("/"))) {

@@ -36,7 +36,12 @@ pub(super) async fn to_json_response(
 ) -> Result<Response<Body>, Status> {
     let refusal = Status::from_header_map(response.headers()).filter(|it| it.code() != Code::Ok);
     let memory = match response.extensions().get::<MessageLength>().copied() {
-        Some(MessageLength(it)) => Some(memory.reserve(it * MEMORY_PER_MESSAGE_BYTE).await?),
+        Some(MessageLength(it)) => Some(
+            memory
+                .reserve(it * MEMORY_PER_MESSAGE_BYTE)
+                .await
+                .map_err(|_| ApiError::JsonTooLarge)?,
+        ),
         None => None,
     };
     let (kind, body) = (method.output(), response.into_body());

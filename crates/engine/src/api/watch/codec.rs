@@ -1,26 +1,19 @@
-//! The codec of watch streams. It sends events that are already encoded, and decodes requests like
-//! tonic's own codec.
+//! The codec of watch streams. It decodes requests like tonic's own codec, and encodes nothing,
+//! because `body.rs` does.
+
+use std::convert::Infallible;
 
 use prost::Message;
-use quorate_io::proto::etcdserverpb::{ResponseHeader, WatchRequest};
+use quorate_io::proto::etcdserverpb::WatchRequest;
 use tonic::Status;
 use tonic::codec::{DecodeBuf, Decoder, EncodeBuf, Encoder};
 
-use crate::watch::EncodedWatchResponse;
-
-/// A response to be sent, with its header.
-#[derive(Debug)]
-pub struct ResponseWithHeader {
-    pub(super) header: ResponseHeader,
-    pub(super) response: EncodedWatchResponse,
-}
-
-/// Encodes the responses of a watch stream, and decodes its requests.
+/// Decodes the requests of a watch stream.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct WatchCodec;
 
 impl tonic::codec::Codec for WatchCodec {
-    type Encode = ResponseWithHeader;
+    type Encode = Infallible;
     type Decode = WatchRequest;
     type Encoder = WatchCodec;
     type Decoder = WatchCodec;
@@ -35,12 +28,11 @@ impl tonic::codec::Codec for WatchCodec {
 }
 
 impl Encoder for WatchCodec {
-    type Item = ResponseWithHeader;
+    type Item = Infallible;
     type Error = Status;
 
-    fn encode(&mut self, it: ResponseWithHeader, to: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        it.response.encode(it.header, to);
-        Ok(())
+    fn encode(&mut self, it: Infallible, _: &mut EncodeBuf<'_>) -> Result<(), Status> {
+        match it {}
     }
 }
 

@@ -3,6 +3,7 @@
 //!
 //! Source: etcd's `api/v3rpc/watch.go`.
 
+mod body;
 mod codec;
 mod permissions;
 mod stream;
@@ -22,7 +23,8 @@ use tonic::codec::CompressionEncoding::Gzip;
 use tonic::codegen::Service;
 use tonic::server::{Grpc, NamedService, StreamingService};
 
-use self::codec::{ResponseWithHeader, WatchCodec};
+use self::body::WatchBody;
+use self::codec::WatchCodec;
 use self::permissions::WatchPermissions;
 use self::stream::WatchStream;
 use super::replica_access::{Api, requires_leader};
@@ -79,30 +81,40 @@ impl<R: Replica> Service<Request<Body>> for WatchService<R> {
         Box::pin(async move {
             let mut grpc =
                 Grpc::new(WatchCodec).accept_compressed(Gzip).max_decoding_message_size(max_bytes);
-            Ok(grpc.streaming(service, request).await)
+            let mut opened = None;
+            let response = grpc.streaming(Opener { service, opened: &mut opened }, request).await;
+            Ok(response.map(|refusal| opened.map_or(refusal, |it| Body::new(WatchBody::new(it)))))
         })
     }
 }
 
-impl<R: Replica> StreamingService<WatchRequest> for WatchService<R> {
-    type Response = ResponseWithHeader;
-    type ResponseStream = WatchStream<R>;
-    type Future = std::future::Ready<Result<tonic::Response<WatchStream<R>>, Status>>;
+/// Opens a stream with the requests that tonic decodes, and leaves tonic no responses to send.
+struct Opener<'a, R> {
+    service: WatchService<R>,
+    opened: &'a mut Option<WatchStream<R>>,
+}
+
+impl<R: Replica> StreamingService<WatchRequest> for Opener<'_, R> {
+    type Response = Infallible;
+    type ResponseStream = futures_util::stream::Empty<Result<Infallible, Status>>;
+    type Future = std::future::Ready<Result<tonic::Response<Self::ResponseStream>, Status>>;
 
     fn call(&mut self, request: tonic::Request<tonic::Streaming<WatchRequest>>) -> Self::Future {
         let requires_leader = requires_leader(request.metadata());
-        let permissions = WatchPermissions::new(request.extensions(), &**self.api.replica());
+        let permissions =
+            WatchPermissions::new(request.extensions(), &**self.service.api.replica());
         let is_batched = request.metadata().contains_key(BATCHED_WATCH_KEY);
         let requests = request.into_inner();
         let stream = WatchStream::new(
-            &self.api,
-            &self.hub,
+            &self.service.api,
+            &self.service.hub,
             requests,
             permissions,
             requires_leader,
             is_batched,
-            self.progress_interval,
+            self.service.progress_interval,
         );
-        std::future::ready(Ok(tonic::Response::new(stream)))
+        *self.opened = Some(stream);
+        std::future::ready(Ok(tonic::Response::new(futures_util::stream::empty())))
     }
 }

@@ -16,11 +16,10 @@ use tonic::{Status, Streaming};
 use super::super::grpc_status::to_grpc_go_error;
 use super::super::lease::wait_for_stream_end;
 use super::super::replica_access::Api;
-use super::codec::ResponseWithHeader;
 use super::permissions::WatchPermissions;
 use crate::api_error::ApiError;
 use crate::replica::Replica;
-use crate::watch::{FinishedRead, NextResponse, WatchHub, WatchSession};
+use crate::watch::{EncodedWatchResponse, FinishedRead, NextResponse, WatchHub, WatchSession};
 
 /// How often the stream may read the store before other tasks on its thread may run.
 const MAX_STORE_READS_PER_POLL: u32 = 8;
@@ -32,8 +31,8 @@ const BATCH_PAUSE_STEPS: u32 = 5;
 const BATCH_PAUSE_STEP: Duration = Duration::from_millis(20);
 
 /// The watch stream of one client.
-pub struct WatchStream<R> {
-    api: Arc<Api<R>>,
+pub(super) struct WatchStream<R> {
+    pub(super) api: Arc<Api<R>>,
     session: WatchSession,
     permissions: WatchPermissions,
     /// The requests of the client; `None` after it has closed its half of the stream. Its watches
@@ -47,7 +46,6 @@ pub struct WatchStream<R> {
     batching: Batching,
     /// The session's read on another thread. Nothing else happens until it has ended.
     read: Option<BoxFuture<'static, Result<FinishedRead, ApiError>>>,
-    has_ended: bool,
 }
 
 /// The state of a stream between its pauses.
@@ -100,7 +98,6 @@ impl<R: Replica> WatchStream<R> {
             progress_interval,
             batching: if is_batched { Batching::Idle } else { Batching::Off },
             read: None,
-            has_ended: false,
         }
     }
 
@@ -153,12 +150,13 @@ impl<R: Replica> WatchStream<R> {
         Poll::Ready(Ok(()))
     }
 
-    fn poll_response(
+    /// The next response. The stream ends with its first error.
+    pub(super) fn poll_response(
         &mut self,
         cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<ResponseWithHeader, Status>>> {
+    ) -> Poll<Result<EncodedWatchResponse, Status>> {
         if let Poll::Ready(error) = self.end.as_mut().poll(cx) {
-            return Poll::Ready(Some(Err(error.into())));
+            return Poll::Ready(Err(error.into()));
         }
         ready!(self.poll_read(cx))?;
         if self.tick.as_mut().poll(cx).is_ready() {
@@ -178,7 +176,7 @@ impl<R: Replica> WatchStream<R> {
             // requests are handled.
             let has_request = match self.poll_request(cx) {
                 Ok(has_request) => has_request,
-                Err(status) => return Poll::Ready(Some(Err(status))),
+                Err(status) => return Poll::Ready(Err(status)),
             };
             let next = self.session.next_response();
             // This comes after the events were taken, so none from after a revocation is sent.
@@ -198,8 +196,7 @@ impl<R: Replica> WatchStream<R> {
                     if !response.events.is_empty() && matches!(self.batching, Batching::Idle) {
                         self.batching = Batching::Sending;
                     }
-                    let header = self.api.header(response.revision);
-                    return Poll::Ready(Some(Ok(ResponseWithHeader { header, response })));
+                    return Poll::Ready(Ok(response));
                 }
                 NextResponse::NeedsStore if store_reads == MAX_STORE_READS_PER_POLL => {
                     cx.waker().wake_by_ref();
@@ -222,24 +219,5 @@ impl<R: Replica> WatchStream<R> {
                 }
             }
         }
-    }
-}
-
-impl<R: Replica> Stream for WatchStream<R> {
-    type Item = Result<ResponseWithHeader, Status>;
-
-    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        if self.has_ended {
-            return Poll::Ready(None);
-        }
-        let polled = self.poll_response(cx);
-        self.has_ended = matches!(polled, Poll::Ready(Some(Err(_))));
-        polled
-    }
-}
-
-impl<R> std::fmt::Debug for WatchStream<R> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("WatchStream").field("session", &self.session).finish_non_exhaustive()
     }
 }

@@ -5,7 +5,8 @@ use quorate_engine::api::ApiOptions;
 use quorate_engine::apply::{NO_QUOTA, Operation};
 use quorate_io::proto::etcdserverpb::kv_client::KvClient;
 use quorate_io::proto::etcdserverpb::range_request::SortTarget;
-use quorate_io::proto::etcdserverpb::{DeleteRangeRequest, RangeRequest};
+use quorate_io::proto::etcdserverpb::request_op::Request;
+use quorate_io::proto::etcdserverpb::{DeleteRangeRequest, RangeRequest, RequestOp, TxnRequest};
 use tonic::Code;
 use tonic::codec::CompressionEncoding::Gzip;
 
@@ -43,10 +44,16 @@ async fn lists_take_turns_and_what_never_fits_is_refused_with_the_name_of_the_li
         client.range(RangeRequest { keys_only: true, ..all.clone() }).await.unwrap().into_inner();
     assert!(keys.kvs.iter().map(|it| &it.key).eq(pairs.iter().map(|it| &it.key)));
 
+    let sorted = RangeRequest { sort_target: SortTarget::Value.into(), ..all };
+    let success = [Request::RequestPut(put("x", "")), Request::RequestRange(sorted.clone())]
+        .map(|it| RequestOp { request: Some(it) });
     let refusal = client
-        .range(RangeRequest { sort_target: SortTarget::Value.into(), ..all })
+        .txn(TxnRequest { success: success.into(), ..TxnRequest::default() })
         .await
         .unwrap_err();
+    assert_eq!(refusal.code(), Code::ResourceExhausted);
+    assert_eq!(client.range(get("x")).await.unwrap().into_inner().count, 0);
+    let refusal = client.range(sorted).await.unwrap_err();
     assert_eq!(refusal.code(), Code::ResourceExhausted);
     assert!(refusal.message().contains("QUORATE_MEMORY_LIMIT"), "{refusal}");
     for (limit, status, values) in [(100, 200, 100), (0, 429, 0)] {

@@ -58,3 +58,40 @@ async fn previous_values_count_for_the_size_and_a_large_revision_is_sent_alone()
         }
     }
 }
+
+#[tokio::test]
+async fn the_previous_values_of_a_large_revision_are_read_only_while_it_is_sent() {
+    let served = Served::start().await;
+    let values: Vec<_> = (100..200).map(|n| n.to_string().repeat(70_000)).collect();
+    for value in &values {
+        served.put(&format!("a{}", &value[..3]), value);
+    }
+    let start_revision = served.delete("a", "b");
+    for (fragment, compacts) in [(false, false), (true, false), (true, true)] {
+        let mut stream = served.watch().await;
+        stream
+            .created(WatchCreateRequest {
+                start_revision,
+                prev_kv: true,
+                fragment,
+                ..watch_range("a", "b")
+            })
+            .await;
+        let mut events = stream.next().await.events;
+        if compacts {
+            served.compact(start_revision);
+        }
+        while events.len() < values.len()
+            && let Ok(response) = stream.result().await
+        {
+            events.extend(response.unwrap().events);
+        }
+        assert_eq!(events.len() < values.len(), compacts);
+        assert!(
+            events
+                .iter()
+                .zip(&values)
+                .all(|(it, value)| it.prev_kv.as_ref().unwrap().value == value)
+        );
+    }
+}

@@ -323,7 +323,10 @@ impl World {
     fn check(&mut self, answer: EncodedWatchResponse) {
         let mut bytes = BytesMut::new();
         let header = ResponseHeader { revision: answer.revision, ..ResponseHeader::default() };
-        answer.encode(header, &mut bytes);
+        answer.without_events(header).encode_raw(&mut bytes);
+        for event in &answer.events {
+            event.write(&self.store, &mut bytes).unwrap();
+        }
         let answer = WatchResponse::decode(bytes.freeze()).unwrap();
         let revision = answer.header.as_ref().unwrap().revision;
         if answer.created {

@@ -1,0 +1,135 @@
+//! Sends the responses of a watch stream in chunks. tonic would copy each response as a whole, and
+//! keep a buffer of the largest size for as long as the stream lasts.
+
+use std::collections::VecDeque;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use axum::http::HeaderMap;
+use bytes::{BufMut, Bytes};
+use futures_util::future::BoxFuture;
+use hyper::body::{Body, Frame};
+use prost::Message;
+use tonic::Status;
+
+use super::stream::WatchStream;
+use crate::api::call_metrics::MESSAGE_HEADER_BYTES;
+use crate::api_error::ApiError;
+use crate::mvcc::ReadError;
+use crate::replica::Replica;
+use crate::watch::{EncodedEvent, EncodedWatchResponse};
+
+/// A chunk ends with the event that reaches this size.
+const CHUNK_BYTES: usize = 64 << 10;
+
+type Events = VecDeque<EncodedEvent>;
+/// Completes some events on another thread, and returns them as a chunk, with the remaining ones.
+type Completion = BoxFuture<'static, Result<(Vec<u8>, Events), ApiError>>;
+
+pub(super) struct WatchBody<R> {
+    stream: WatchStream<R>,
+    /// The rest of the response that is being sent.
+    events: Events,
+    completion: Option<Completion>,
+    /// The error with which the stream ends after the current chunk.
+    end: Option<Status>,
+    has_ended: bool,
+}
+
+impl<R: Replica> WatchBody<R> {
+    pub(super) fn new(stream: WatchStream<R>) -> WatchBody<R> {
+        WatchBody { stream, events: Events::new(), completion: None, end: None, has_ended: false }
+    }
+
+    /// Appends to a chunk until it is full. It may have content even if this is pending or fails.
+    fn poll_fill(&mut self, cx: &mut Context<'_>, chunk: &mut Vec<u8>) -> Poll<Result<(), Status>> {
+        while chunk.len() < CHUNK_BYTES {
+            if let Some(completion) = &mut self.completion {
+                let (bytes, events) = ready!(completion.as_mut().poll(cx))?;
+                (self.completion, self.events) = (None, events);
+                chunk.put_slice(&bytes);
+                continue;
+            }
+            match self.events.front().map(EncodedEvent::complete) {
+                Some(Some(bytes)) => {
+                    if chunk.is_empty() {
+                        chunk.reserve(CHUNK_BYTES + bytes.len());
+                    }
+                    chunk.put_slice(bytes);
+                    self.events.pop_front();
+                }
+                Some(None) => self.start_completion(),
+                None => {
+                    self.events = Events::new();
+                    let response = ready!(self.stream.poll_response(cx))?;
+                    self.begin_message(response, chunk)?;
+                }
+            }
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    fn begin_message(
+        &mut self,
+        response: EncodedWatchResponse,
+        chunk: &mut Vec<u8>,
+    ) -> Result<(), ApiError> {
+        let head = response.without_events(self.stream.api.header(response.revision));
+        let length =
+            head.encoded_len() + response.events.iter().map(EncodedEvent::field_len).sum::<usize>();
+        let prefix = u32::try_from(length).map_err(|_| ApiError::MessageTooLarge)?;
+        chunk.reserve(MESSAGE_HEADER_BYTES + length.min(2 * CHUNK_BYTES));
+        chunk.put_u8(0);
+        chunk.put_u32(prefix);
+        head.encode_raw(chunk);
+        self.events = response.events.into();
+        Ok(())
+    }
+
+    fn start_completion(&mut self) {
+        let (replica, mut events) =
+            (Arc::clone(self.stream.api.replica()), std::mem::take(&mut self.events));
+        self.completion = Some(self.stream.api.watch_threads.run(move |cancellation| {
+            let (view, mut chunk) =
+                (replica.read(|state| state.kv.detach(cancellation)), Vec::new());
+            // A larger chunk pays for the view and the change of threads.
+            while chunk.len() < 8 * CHUNK_BYTES
+                && let Some(event) = events.pop_front()
+            {
+                event.write(&view, &mut chunk).map_err(|error| match error {
+                    ReadError::Store(_) => ApiError::StorageFailed,
+                    ReadError::Compacted | ReadError::Future => ApiError::CompactedWhileSending,
+                })?;
+            }
+            Ok((chunk, events))
+        }));
+    }
+}
+
+impl<R: Replica> Body for WatchBody<R> {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        if self.has_ended {
+            return Poll::Ready(None);
+        }
+        let mut chunk = Vec::new();
+        if self.end.is_none()
+            && let Poll::Ready(Err(status)) = self.poll_fill(cx, &mut chunk)
+        {
+            self.end = Some(status);
+        }
+        if !chunk.is_empty() {
+            return Poll::Ready(Some(Ok(Frame::data(chunk.into()))));
+        }
+        let Some(status) = self.end.take() else { return Poll::Pending };
+        self.has_ended = true;
+        let mut trailers = HeaderMap::new();
+        Poll::Ready(Some(status.add_header(&mut trailers).map(|()| Frame::trailers(trailers))))
+    }
+}
