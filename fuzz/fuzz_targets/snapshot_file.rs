@@ -39,7 +39,7 @@ static VALID_FILE: LazyLock<Vec<u8>> = LazyLock::new(|| {
     for (n, length) in [0, 10, 3600, 5000, 1, 2500, 900, 3].into_iter().enumerate() {
         let mut txn = state.kv.begin_txn();
         txn.put(&[n as u8], &vec![1; length], 7).expect("a put");
-        txn.delete(&KeyRange::One(vec![n as u8 / 3].into()), false).expect("a deletion");
+        txn.delete(&KeyRange::One(vec![n as u8 / 3].into()));
         txn.commit();
     }
     state.kv.compact(3).expect("a compaction");

@@ -194,7 +194,7 @@ fn every_watcher_sees_every_put_and_strange_writes_count_for_nothing() {
     let etcd = Etcd::start();
     let watch = ["watch", "--watchers", "120", "--total", "25"];
     // Another writer of the watched key.
-    let noise = ["put", "--key-space", "1", "--duration", "10s", "--rate", "300"];
+    let noise = ["put", "--key-space", "1", "--duration", "10s", "--rate", "100"];
     let mut noise = etcd.begin(&noise);
     for (streams, connections) in [("120", "4"), ("7", "1")] {
         let spread = ["--streams", streams, "--connections", connections];

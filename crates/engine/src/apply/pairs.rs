@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use prost::Message;
 use prost::encoding::message;
 use quorate_io::proto::mvccpb::KeyValue;
 

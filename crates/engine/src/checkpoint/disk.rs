@@ -115,14 +115,17 @@ impl DiskCheckpoint {
         if let Some(error) = self.failure.get() {
             return Err(error.clone());
         }
-        self.note_failure(work(&mut state))
+        match work(&mut state) {
+            damaged @ Err(StoreError::Damaged(_)) => self.note_failed_read(damaged),
+            other => other.map_err(|error| self.failure.get_or_init(|| error).clone()),
+        }
     }
 
-    fn note_failure<T>(&self, result: Result<T, StoreError>) -> Result<T, StoreError> {
+    fn note_failed_read<T>(&self, result: Result<T, StoreError>) -> Result<T, StoreError> {
         result.inspect_err(|error| {
             self.failure.get_or_init(|| {
                 // Without the file, a restarted member serves until it meets the damage again.
-                if !matches!(error, StoreError::Full(_)) && !self.was_deleted() {
+                if !self.was_deleted() {
                     let _ = replace_file(&self.dir, SUSPECT_FILE, format!("{error}\n").as_bytes());
                 }
                 error.clone()
@@ -149,7 +152,7 @@ impl RecordSource for DiskCheckpoint {
         if let Some(record) = self.record_cache.get(at) {
             return Ok(Some(record));
         }
-        Ok(self.note_failure(self.segments.get(at))?.inspect(|it| self.record_cache.insert(it)))
+        Ok(self.note_failed_read(self.segments.get(at))?.inspect(|it| self.record_cache.insert(it)))
     }
 
     fn scan(
@@ -168,11 +171,11 @@ impl RecordSource for DiskCheckpoint {
         range: &KeyRange,
         visit: &mut dyn FnMut(RecordRef<'_>) -> ControlFlow<()>,
     ) -> Result<(), StoreError> {
-        self.note_failure(self.segments.scan(from, to_main_inclusive, range, visit))
+        self.note_failed_read(self.segments.scan(from, to_main_inclusive, range, visit))
     }
 
     fn scan_heads(&self, visit: &mut dyn FnMut(RecordHead<'_>)) -> Result<(), StoreError> {
-        self.note_failure(self.segments.scan_heads(visit))
+        self.note_failed_read(self.segments.scan_heads(visit))
     }
 }
 
@@ -230,7 +233,7 @@ impl Checkpoint for DiskCheckpoint {
     }
 
     fn verify(&self, from: Revision, bytes: usize) -> Result<Option<Revision>, StoreError> {
-        self.note_failure(self.segments.verify(from, bytes))
+        self.note_failed_read(self.segments.verify(from, bytes))
     }
 
     fn disk_size(&self) -> u64 {

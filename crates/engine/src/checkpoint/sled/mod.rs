@@ -23,6 +23,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -43,6 +44,8 @@ const MAX_CHUNK_RECORDS: usize = 512;
 const MAX_CHUNK_BYTES: usize = 512 << 10;
 /// The maximum number of chunks that a scan reads ahead.
 const MAX_QUEUED_CHUNKS: usize = 2;
+/// How long the deletion of a checkpoint may take from its first file to its directory.
+const DELETION_GRACE: Duration = Duration::from_secs(1);
 
 /// The catalog of a checkpoint; see [the module](self).
 #[derive(Debug)]
@@ -194,7 +197,13 @@ impl Catalog {
             db.flush()
         })?;
         self.disk_size.store(disk_usage(&sled_dir(&self.dir)), Ordering::Relaxed);
-        metadata_seal::write_seal(&self.dir, &sled_dir(&self.dir))
+        metadata_seal::write_seal(&self.dir, &sled_dir(&self.dir)).inspect_err(|error| {
+            // Somebody may be deleting the data directory just now. The member has to keep running
+            // then (safety 10), which it decides by whether the directory is gone.
+            if matches!(error, StoreError::Io(_)) && !self.was_deleted() {
+                std::thread::sleep(DELETION_GRACE);
+            }
+        })
     }
 
     pub(super) fn was_deleted(&self) -> bool {

@@ -6,10 +6,11 @@
 //! it.
 
 pub(super) mod reverse;
+mod tasks;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -21,10 +22,11 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
+use self::tasks::{run_connect_attempt, run_connection};
 use super::activity::{PeerActivities, PeerActivity};
 use super::append::{self, AppendAnswers, AppendSender};
 use super::backoff::Jitter;
-use super::client_connection::{self, Connection, ConnectionTask, NotSent, PendingReply};
+use super::client_connection::{Connection, ConnectionTask, NotSent, PendingReply};
 use super::dial::{self, EstablishedConnection};
 use super::error::{CallError, ConnectionError, DialError};
 use super::handshake::{Handshake, Identity, Refusal};
@@ -557,46 +559,4 @@ impl Drop for WaitingCall<'_> {
         waiting_calls.0 -= 1;
         waiting_calls.1 -= self.length;
     }
-}
-
-/// Makes one attempt to connect, after `wait`. It has only a weak reference to the target
-/// meanwhile, so that a removed peer can be dropped.
-async fn run_connect_attempt(
-    target: Weak<PeerTarget>,
-    lane: Lane,
-    attempt_number: u64,
-    wait: Duration,
-    result_sender: watch::Sender<Option<ConnectResult>>,
-) {
-    if !wait.is_zero() {
-        tokio::time::sleep(wait).await;
-    }
-    let Some(dial) = target.upgrade().map(|it| it.dial(lane)) else { return };
-    let dial_result = dial.await;
-    let Some(target) = target.upgrade() else { return };
-    if let Some(result) = target.finish_attempt(lane, attempt_number, dial_result) {
-        result_sender.send_replace(Some(result));
-    }
-}
-
-/// Runs a connection until it ends.
-async fn run_connection(
-    target: Weak<PeerTarget>,
-    lane: Lane,
-    connection: Arc<Connection>,
-    task: ConnectionTask,
-) {
-    let activity = Arc::clone(&task.activity);
-    let connected = activity.add_connection(task.clock.monotonic());
-    let error = client_connection::run(&connection, task).await;
-    drop(connected);
-    tracing::debug!(member = %connection.peer.member, lane = lane.name(), %error, "disconnected");
-    if let Some(target) = target.upgrade() {
-        if let ConnectionError::Refused(refusal) = &error {
-            target.report_refusal(refusal);
-        }
-        target.on_connection_end(lane, &connection);
-    }
-    activity.traffic.add_failed_sends(connection.unanswered_calls());
-    connection.close(error);
 }
