@@ -159,10 +159,7 @@ impl Nodes {
     #[track_caller]
     pub(crate) fn wait_until_logs_are_purged(&self) {
         for node in &self.all {
-            eventually(&format!("{} purges its log", node.name), LONG, || {
-                node.is_alive();
-                if node.said().contains("purged the log") { Ok(()) } else { Err(node.last_said()) }
-            });
+            node.wait_until_log_is_purged();
         }
     }
 
@@ -236,6 +233,14 @@ impl Node {
     /// All that it printed, in all of its lives.
     pub(crate) fn said(&self) -> String {
         fs::read_to_string(&self.printed).unwrap_or_default()
+    }
+
+    #[track_caller]
+    pub(crate) fn wait_until_log_is_purged(&self) {
+        eventually(&format!("{} purges its log", self.name), LONG, || {
+            self.is_alive();
+            if self.said().contains("purged the log") { Ok(()) } else { Err(self.last_said()) }
+        });
     }
 
     fn last_said(&self) -> String {

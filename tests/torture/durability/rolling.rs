@@ -27,7 +27,6 @@ fn a_cluster_of_the_former_release_is_upgraded_and_taken_back_under_load() {
     let nodes = nodes.run();
     let mut load = Load::start(&nodes.endpoints(), 8);
     load.goes_on(500, &nodes.all);
-    nodes.wait_until_logs_are_purged();
     // An upgrade that is given up half-way is taken back by replacing members, because the former
     // release cannot read their stores.
     let (a, b, c) = (&nodes.all[0], &nodes.all[1], &nodes.all[2]);
@@ -35,6 +34,10 @@ fn a_cluster_of_the_former_release_is_upgraded_and_taken_back_under_load() {
         [(a, &this), (b, &this), (b, &former), (a, &former), (c, &this), (a, &this), (b, &this)]
     {
         let release = if *program == this { "this" } else { "the former" };
+        if *program == former {
+            // With a complete log, the former release would build its store again.
+            node.wait_until_log_is_purged();
+        }
         let id = wire::status(&node.client).unwrap().member;
         node.stop();
         // More than the logs keep, so that a member of one release sends it a snapshot, and one of the
