@@ -17,7 +17,7 @@ use super::operator;
 use super::people::{plugin, said};
 use super::scenario::{CLUSTER, Scenario, scenario};
 use super::tls::issue_for;
-use super::wait::{poll_until, seconds, until};
+use super::wait::{seconds, until};
 
 const WRITES_PER_SECOND: usize = 50;
 
@@ -254,7 +254,7 @@ async fn only_own_backups_expire(it: &Scenario) {
     let (in_store, id) = (shell_in_store(it).await, it.status().await.cluster_id.expect("an ID"));
     let copied = in_store(&format!("mkdir -p abc/1; cp -a {id}/1/full abc/1; ls abc/1/full"));
     assert!(copied.contains(".db.zst"), "{copied}");
-    poll_until("the full to expire", seconds(2), seconds(150), async || {
+    until("the full to expire", seconds(150), async || {
         let left = in_store(&format!("ls {id}/1/full"));
         if copied.lines().any(|it| left.contains(it)) { Err(left) } else { Ok(()) }
     })

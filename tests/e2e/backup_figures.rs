@@ -17,10 +17,9 @@ use super::bed::variable;
 use super::exec::run_in;
 use super::pod_process::PodProcess;
 use super::scenario::{Scenario, scenario};
-use super::wait::{poll_until, seconds};
+use super::wait::{seconds, until};
 
 const ROUNDS_BETWEEN_FULLS: u32 = 40;
-const POLL_PAUSE: Duration = Duration::from_millis(500);
 /// Is not measured after the job is stopped, because a snapshot first fills its buffers.
 const SETTLING_TIME: Duration = Duration::from_millis(300);
 /// Well below the job's timeouts, so that it keeps its connections.
@@ -70,7 +69,7 @@ async fn restore_of_one_gibibyte() {
             }
             let begun = it.apply_as(&name, spec.clone()).await;
             let is_settled = async || it.settled_of(&name, 3).await;
-            poll_until("three voters", POLL_PAUSE, seconds(360), is_settled).await;
+            until("three voters", seconds(360), is_settled).await;
             it.reached(
                 &format!("restore of 1 GiB beside the {source} cluster"),
                 begun,
@@ -158,7 +157,7 @@ async fn find_process(it: &Scenario, pod: &str, argument: &str) -> PodProcess {
         let pod = it.api::<Pod>().get(pod).await.map_err(|it| it.to_string())?;
         PodProcess::find(&pod, argument).ok_or_else(|| format!("{:?}", pod.status))
     };
-    poll_until(&format!("quorate {argument}"), POLL_PAUSE, seconds(120), find).await.0
+    until(&format!("quorate {argument}"), seconds(120), find).await.0
 }
 
 /// The puts while the job was stopped, while it caught up, and while it ran as usual.

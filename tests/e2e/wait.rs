@@ -4,22 +4,16 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
+/// The pause between two questions grows with the wait, because 20 questions a second cost the API
+/// server and the test a quarter of a core, which the clusters then lack.
+const MIN_PAUSE: Duration = Duration::from_millis(50);
+const MAX_PAUSE: Duration = Duration::from_millis(500);
+
 /// Asks again and again until the answer is `Ok`; returns it, and how long it took.
 ///
 /// Panics, with the last answer, when `within` is over.
 pub(crate) async fn until<T>(
     what: &str,
-    within: Duration,
-    ask: impl AsyncFnMut() -> Result<T, String>,
-) -> (T, Duration) {
-    poll_until(what, Duration::from_millis(50), within, ask).await
-}
-
-/// As [`until`], with this pause between the questions. Measurements need a longer one, because 20
-/// questions a second cost the API server and the test a quarter of a core.
-pub(crate) async fn poll_until<T>(
-    what: &str,
-    pause: Duration,
     within: Duration,
     mut ask: impl AsyncFnMut() -> Result<T, String>,
 ) -> (T, Duration) {
@@ -30,7 +24,7 @@ pub(crate) async fn poll_until<T>(
             Err(why) if begun.elapsed() > within => {
                 panic!("waited {within:?} in vain for {what}: {why}")
             }
-            Err(_) => sleep(pause).await,
+            Err(_) => sleep((begun.elapsed() / 8).clamp(MIN_PAUSE, MAX_PAUSE)).await,
         }
     }
 }
