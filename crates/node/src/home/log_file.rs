@@ -123,6 +123,21 @@ impl LogFile {
         log.take(most - bytes.len() as u64).read_to_end(&mut bytes)?;
         Ok((from, bytes))
     }
+
+    /// Reads at most `most` bytes of whole lines, and advances `position`. An incomplete last line
+    /// is left for the next call, so that no message is cut in two.
+    pub(crate) fn read_lines(&self, position: &mut u64, most: u64) -> io::Result<Vec<u8>> {
+        let (at, mut bytes) = self.read(*position, most)?;
+        let end = match bytes.iter().rposition(|byte| *byte == b'\n') {
+            Some(last) => last + 1,
+            // The end of a line that is longer than the buffer is not waited for.
+            None if bytes.len() as u64 == most => bytes.len(),
+            None => 0,
+        };
+        bytes.truncate(end);
+        *position = at + end as u64;
+        Ok(bytes)
+    }
 }
 
 fn file_length(path: &Path) -> u64 {

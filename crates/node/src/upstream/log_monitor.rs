@@ -3,8 +3,6 @@
 //! If the peers of an etcd refuse its connections, it goes on running but never becomes ready, and
 //! only its log says why.
 
-use std::io;
-
 use super::messages::{CLUSTER_ID_MISMATCH, OWN_PROPOSAL_REFUSED, SERVING_MESSAGES};
 use crate::home::LogFile;
 
@@ -35,7 +33,8 @@ impl LogMonitor {
         self.needs_log_entry = false;
         if !self.serves {
             // If the log cannot be read now, the next call reads these lines.
-            let lines = self.read_new_lines(log).unwrap_or_default();
+            let lines = log.read_lines(&mut self.position, MAX_READ_BYTES).unwrap_or_default();
+            let lines = String::from_utf8_lossy(&lines);
             self.serves = SERVING_MESSAGES.iter().any(|text| lines.contains(text));
             let refusals = lines.lines().filter(|line| line.contains(CLUSTER_ID_MISMATCH)).count();
             self.refusals =
@@ -56,21 +55,6 @@ impl LogMonitor {
     /// can only go on when the cluster commits a new log entry.
     pub fn needs_log_entry(&self) -> bool {
         self.needs_log_entry
-    }
-
-    /// The new lines of the log. An incomplete last line is left for the next call, so that no
-    /// message is cut in two.
-    fn read_new_lines(&mut self, log: &LogFile) -> io::Result<String> {
-        let (at, mut bytes) = log.read(self.position, MAX_READ_BYTES)?;
-        let end = match bytes.iter().rposition(|byte| *byte == b'\n') {
-            Some(last) => last + 1,
-            // The end of a line that is longer than the buffer is not waited for.
-            None if bytes.len() as u64 == MAX_READ_BYTES => bytes.len(),
-            None => 0,
-        };
-        bytes.truncate(end);
-        self.position = at + end as u64;
-        Ok(String::from_utf8_lossy(&bytes).into_owned())
     }
 }
 

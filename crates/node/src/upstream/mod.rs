@@ -5,6 +5,7 @@ pub mod admission;
 mod binary;
 mod empty_entry;
 pub mod log_monitor;
+mod log_relay;
 pub mod messages;
 mod plain_text;
 
@@ -14,6 +15,7 @@ use std::time::Duration;
 pub use binary::EtcdBinary;
 use empty_entry::EmptyEntryTask;
 use log_monitor::LogMonitor;
+use log_relay::LogRelay;
 use messages::EtcdVersion;
 use quorate_cluster::render::NodeConfig;
 use quorate_cluster::{Exit, ExitKind};
@@ -85,6 +87,7 @@ impl NodeProcess {
     ) -> Result<(ExitStatus, bool), StartRefusal> {
         let mut data = DataWatch::new(self.home.data_dir());
         let mut monitor = LogMonitor::new(from);
+        let mut relay = LogRelay::new(from);
         let mut empty_entry = EmptyEntryTask::default();
         let mut data_check = tokio::time::interval(DATA_CHECK_INTERVAL);
         let mut peer_urls_check = tokio::time::interval(PEER_URLS_CHECK_INTERVAL);
@@ -102,6 +105,7 @@ impl NodeProcess {
             let was_ready = is_ready;
             tokio::select! {
                 status = child.wait() => {
+                    relay.copy_new_lines(&self.log);
                     self.home.unmark_first_start_if_log_exists(&self.lock)?;
                     self.state.data_gone |= data.is_gone();
                     let status = status.map_err(|e| StartRefusal {
@@ -144,6 +148,7 @@ impl NodeProcess {
                     if monitor.needs_log_entry() {
                         empty_entry.start(other_peer_urls(config), &tls);
                     }
+                    relay.copy_new_lines(&self.log);
                     self.rotate_log().await;
                 }
             }
