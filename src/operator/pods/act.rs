@@ -84,6 +84,7 @@ impl PodExecutor {
             Step::Wait { .. } | Step::Blocked { .. } => Ok(Outcome::Done),
             Step::Done => {
                 self.prune_configs_and_volumes(plan.raw).await?;
+                self.complete_pod_metadata(plan.raw).await?;
                 Ok(Outcome::Done)
             }
         }

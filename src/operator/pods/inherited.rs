@@ -1,5 +1,5 @@
-//! Adds the labels and annotations of `spec.inheritedMetadata` to pods and volume claims that exist
-//! already. No pod is restarted for this.
+//! Adds labels, annotations and the owner to pods and volume claims that exist already. No pod is
+//! restarted for this.
 
 use std::collections::BTreeMap;
 
@@ -31,6 +31,33 @@ impl PodExecutor {
         }
         for claim in raw.claims.values() {
             self.add_metadata(claim, &for_claims, "label a volume").await?;
+        }
+        Ok(())
+    }
+
+    /// Gives the members' pods the labels and annotations of `spec.podTemplate`, and adopts those
+    /// without a controller, as `--cascade=orphan` and a restore of the namespace leave them. This
+    /// is done when no step is due, so that a refusal holds up no repair.
+    pub(super) async fn complete_pod_metadata(
+        &mut self,
+        raw: &RawObservation,
+    ) -> Result<(), PodsError> {
+        let template = self.object.spec.pod_template.clone().unwrap_or_default();
+        let wanted =
+            InheritedMetadataSpec { labels: template.labels, annotations: template.annotations };
+        let places = self.status().places.values();
+        let pods: Vec<_> = places.filter_map(|it| raw.pods.get(&it.pod)).collect();
+        for pod in pods {
+            let owners = pod.owner_references();
+            let is_orphan = owners.iter().all(|it| it.controller != Some(true));
+            // The pod may be an orphan because this very resource has just been deleted.
+            if is_orphan && self.is_cluster_object_current().await? {
+                let owners = owners.iter().map(|it| json!(it));
+                let owners: Vec<_> = owners.chain([self.builder().owner_reference()]).collect();
+                let metadata = json!({"uid": pod.uid(), "ownerReferences": owners});
+                self.patch_pod_metadata(&pod.name_any(), metadata).await?;
+            }
+            self.add_metadata(pod, &wanted, "label a pod").await?;
         }
         Ok(())
     }
