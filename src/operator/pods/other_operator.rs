@@ -5,9 +5,11 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::Pod;
 use quorate_cluster::Timestamp;
+use quorate_cluster::spec::Engine;
 
 use super::raw_observation::RawObservation;
 use super::status::NodePlace;
+use super::template::COPY_CONTAINER;
 use super::{PodExecutor, interpret};
 
 /// The reason of the condition `Degraded` that reports the second operator.
@@ -41,13 +43,12 @@ impl PodExecutor {
     pub(super) fn detect_other_operator(&mut self, raw: &RawObservation) {
         let foreign_place =
             self.status().places.values().find(|place| self.was_made_by_other_operator(place, raw));
-        let image =
-            foreign_place.and_then(|place| interpret::member_image(raw.pods.get(&place.pod)?));
+        let image = foreign_place.and_then(|place| self.operators_image(raw.pods.get(&place.pod)?));
         let found = image.map(|other| {
             format!(
                 "another operator looks after this cluster too, and has members run {other} where \
                  this one would run {}: uninstall one of them, give each its own watchNamespaces, \
-                 or name the image in spec.image",
+                 or give both the same nodeImage",
                 self.node_image
             )
         });
@@ -75,6 +76,17 @@ impl PodExecutor {
         };
     }
 
+    /// The image in a pod that its operator has chosen, and not the spec. With an upstream etcd,
+    /// that is the one from which `quorate` is copied.
+    fn operators_image<'a>(&self, pod: &'a Pod) -> Option<&'a str> {
+        let spec = &self.object.spec;
+        if spec.engine() == Engine::Embedded {
+            return interpret::member_image(pod).filter(|_| spec.image.is_none());
+        }
+        let mut containers = pod.spec.as_ref()?.init_containers.iter().flatten();
+        containers.find(|it| it.name == COPY_CONTAINER)?.image.as_deref()
+    }
+
     /// The same as [`PodExecutor::is_from_other_operator`], for the pod at a place.
     pub(super) fn was_made_by_other_operator(
         &self,
@@ -97,8 +109,7 @@ impl PodExecutor {
             None => created_at.since(self.operator_check.executor_created_at) > MAX_CLOCK_SKEW_MS,
         };
         let is_recent = |at: Timestamp| now.since(at) < OTHER_OPERATOR_TRUCE_MS;
-        self.object.spec.image.is_none()
-            && interpret::member_image(pod) != Some(&self.node_image)
+        self.operators_image(pod).is_some_and(|it| it != self.node_image)
             && created_at.is_some_and(|at| is_recent(at) && is_foreign(at))
     }
 }

@@ -36,6 +36,8 @@ const READINESS_PATH: &str = "/readyz?exclude=data_corruption";
 /// `/health` succeeds on a learner too, so the client Service selects voters by their label. etcd
 /// understands the query since 3.4.16; up to 3.4.18 and 3.5.1 it excludes one alarm of each kind.
 const UPSTREAM_READINESS_PATH: &str = "/health?exclude=NOSPACE&exclude=CORRUPT";
+/// The init container that copies `quorate` into the pod of an upstream etcd.
+pub(super) const COPY_CONTAINER: &str = "quorate";
 
 /// Changes the pod spec to the form from which the digest is computed.
 ///
@@ -172,7 +174,7 @@ impl ObjectBuilder<'_> {
         if is_upstream {
             volumes.push(json!({"name": "quorate-bin", "emptyDir": {}}));
             init.push(json!({
-                "name": "quorate",
+                "name": COPY_CONTAINER,
                 "image": self.node_image,
                 "imagePullPolicy": template.image_pull_policy,
                 "command": ["/quorate", "copy-self", "/quorate-bin/quorate"],
