@@ -1,7 +1,7 @@
 # The Quorate operator in one file: kubectl apply -f deploy/operator.yaml
 # Generated from charts/quorate by scripts/generate-deploy.sh; do not edit.
-# inputs: sha256 383db03515075692a412eb20060f52405e9303e87030153b4f93f3bf6a3d74cf
-# content: sha256 b1744c9fdfc703d37cd9020bc5ec1afb9e1a8949a1af9d538c2e696bff37455a
+# inputs: sha256 6f58d307938d9c614f61c60489f9dfc54acd4c4342e1d178162706b9ba6168ac
+# content: sha256 c7cd41f1a7c0626a81e5bb800dc2bc80cc21b179aa6aac553b6a6bc8d7383f2d
 apiVersion: v1
 kind: Namespace
 metadata:
@@ -1528,7 +1528,7 @@ spec:
                 description: The cluster's ID. It is set once a quorum has answered with it, and changes only by a recovery.
                 type: string
               conditions:
-                description: The conditions Ready, Available, Progressing, Degraded, Paused and `RecoveryRequired`, and `BackupReady` if the spec has backups.
+                description: The conditions Ready, Available, Progressing, Degraded, Paused, `RecoveryRequired` and `StoreHealthy`, and `BackupReady` if the spec has backups.
                 items:
                   properties:
                     lastTransitionTime:

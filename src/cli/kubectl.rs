@@ -10,6 +10,7 @@ use std::process::ExitCode;
 
 use futures_util::StreamExt;
 use quorate_cluster::{NodeName, Role};
+use quorate_plan::StoreProblem;
 
 use super::status::OutputFormat;
 use super::view::align_columns;
@@ -227,6 +228,13 @@ async fn print_cluster(
         for (label, text) in view::security_lines(status.auth.as_ref(), status.backup.as_ref()) {
             println!("{label}: {text}");
         }
+        let warnings = status.conditions.iter().filter(|it| {
+            it.reason == StoreProblem::QuotaNearlyFull.reason()
+                || it.type_ == "Degraded" && it.status == "True" && status.blocked.is_none()
+        });
+        for warning in warnings {
+            println!("warning: {}: {}", warning.reason, warning.message);
+        }
         let activity = current_activity(&status);
         if !activity.is_empty() {
             println!("now: {activity}");
@@ -259,6 +267,9 @@ pub(super) fn is_condition_true(status: &ClusterStatus, kind: &str) -> bool {
 /// The state of a cluster in one line: whether it serves requests, and how many voters are healthy.
 fn cluster_summary(name: &str, status: &ClusterStatus) -> String {
     let phase = status.phase.as_deref().unwrap_or("not seen by an operator yet");
+    if let Some(alarm) = status.condition("StoreHealthy").filter(|it| it.status == "False") {
+        return format!("{name} refuses writes ({phase}): {}", alarm.message);
+    }
     let service = if is_condition_true(status, "Available") { "serves" } else { "does not serve" };
     format!(
         "{name} {service} ({phase}): {} of {} voters are healthy",

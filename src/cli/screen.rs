@@ -16,7 +16,7 @@ use quorate_cluster::backup::BackupStatus;
 use quorate_cluster::tls::{TlsMode, TlsStatus, with_scheme};
 use quorate_cluster::{ExitKind, Health, NodeName, Observed, Wanted};
 use quorate_io::clock::Clock;
-use quorate_plan::Step;
+use quorate_plan::{Step, StoreProblem};
 use quorate_reconcile::{Outcome, Turn};
 
 use super::cert;
@@ -35,7 +35,7 @@ pub(super) struct Screen {
     endpoints: String,
     /// etcdctl's variables for its certificates, with a space before them; empty without TLS.
     tls_variables: String,
-    /// What was last printed about TLS, the users and the backups, by its label.
+    /// What was last printed about TLS, the users, the backups and the store, by its label.
     last_states: BTreeMap<&'static str, String>,
     /// The labels of what keeps the cluster from being ready, although the planner may be done.
     unfinished: BTreeSet<&'static str>,
@@ -106,6 +106,24 @@ impl Screen {
         }
     }
 
+    fn show_store(&mut self, problem: Option<StoreProblem>) {
+        const LABEL: &str = "store";
+        self.set_unfinished(LABEL, problem.as_ref().is_some_and(StoreProblem::refuses_writes));
+        match problem {
+            // The remedy needs the endpoints, which are otherwise printed once the cluster is ready.
+            Some(it) if it.refuses_writes() => {
+                self.show_state(LABEL, format!("writes are refused: {it}\n{}", self.export_line()));
+            }
+            Some(it) => self.show_state(LABEL, it.to_string()),
+            None => drop(self.last_states.remove(LABEL)),
+        }
+    }
+
+    /// The shell command that points etcdctl at the cluster.
+    fn export_line(&self) -> String {
+        format!("export ETCDCTL_ENDPOINTS={}{}", self.endpoints, self.tls_variables)
+    }
+
     fn show_state(&mut self, label: &'static str, text: String) {
         if self.last_states.get(label) != Some(&text) {
             self.print_event(&format!("{label}: {text}"));
@@ -142,14 +160,15 @@ impl Screen {
         let has_table_changed = table != self.table;
         self.table = table;
         self.report_exits(&turn.seen);
+        if turn.seen.members.known().is_some() {
+            self.show_store(StoreProblem::find(wanted, &turn.seen));
+        }
         match (&turn.step, &turn.outcome) {
             (Step::Done, _) => {
                 if !self.is_ready_announced && self.unfinished.is_empty() {
                     self.is_ready_announced = true;
                     self.print_event(&view::ready_sentence(wanted, turn, members));
-                    let Screen { endpoints, tls_variables, .. } = self;
-                    let line = format!("export ETCDCTL_ENDPOINTS={endpoints}{tls_variables}");
-                    self.print_line(&line);
+                    self.print_line(&self.export_line());
                 }
                 "done".clone_into(&mut self.last_event);
             }

@@ -10,6 +10,7 @@ use quorate_cluster::tls::TlsStatus;
 use quorate_cluster::yaml::to_yaml_text;
 use quorate_cluster::{ClusterId, NodeName};
 use quorate_io::version;
+use quorate_plan::StoreProblem;
 use serde::Serialize;
 
 use super::cluster_args::ClusterArg;
@@ -50,8 +51,9 @@ impl OutputFormat {
 /// run, and nothing is changed. On one of several hosts, it also asks the agents of all hosts.
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Exit codes: 0 as wanted · 3 serves, but not as wanted · 4 no quorum answers · \
-    1 failed · 2 bad input\n\nExamples:\n  quorate status\n  quorate status -o json | jq .verdict"
+    after_help = "Exit codes: 0 as wanted · 3 serves, but not as wanted, or refuses writes · \
+    4 no quorum answers · 1 failed · 2 bad input\n\nExamples:\n  \
+    quorate status\n  quorate status -o json | jq .verdict"
 )]
 pub(crate) struct Args {
     #[command(flatten)]
@@ -64,15 +66,20 @@ pub(crate) struct Args {
 /// The name of the step that a running `quorate up` reports when it has nothing to do.
 const IDLE_STEP: &str = "done";
 
-/// What follows an alarm when it is printed.
-pub(super) const ALARM_ADVICE: &str =
-    "writes are refused; remove the cause, then run `etcdctl alarm disarm`";
-
 /// The alarms that any member reports, in etcd's words. They outlive the member that has raised
 /// them.
-pub(super) fn active_alarms(statuses: &BTreeMap<NodeName, LastStatus>) -> BTreeSet<String> {
+fn active_alarms(statuses: &BTreeMap<NodeName, LastStatus>) -> BTreeSet<String> {
     let errors = statuses.values().flat_map(|it| &it.status.errors);
     errors.filter(|it| it.contains("alarm:")).map(|it| it.trim().to_owned()).collect()
+}
+
+/// Why writes are refused or soon will be, as JSON.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct StoreProblemView {
+    reason: &'static str,
+    refuses_writes: bool,
+    message: String,
 }
 
 /// The state of a cluster, as JSON.
@@ -107,6 +114,8 @@ struct StatusView {
     members: Vec<MemberView>,
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     alarms: BTreeSet<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    store_problem: Option<StoreProblemView>,
     /// The step that the planner would take now.
     step: String,
     /// The step that the running `quorate up` takes now, if it has anything to do.
@@ -151,7 +160,10 @@ fn status_view(
     let counts = view::member_counts(&wanted, &observed);
     let is_unmanaged = is_paused || hosts.iter().any(|it| !it.answers || it.released);
     let is_founded_empty = backup.as_ref().is_some_and(|it| it.founded_empty.is_some());
+    let store_problem = StoreProblem::find(&wanted, &observed);
+    let alarm = store_problem.as_ref().filter(|it| it.refuses_writes());
     let health = match ClusterHealth::of(&observed, &next, up.is_some()) {
+        _ if alarm.is_some() => ClusterHealth::Degraded,
         ClusterHealth::Healthy | ClusterHealth::Working if is_unmanaged => ClusterHealth::Degraded,
         _ if awaits_adoption => ClusterHealth::Working,
         ClusterHealth::Healthy if is_founded_empty => ClusterHealth::Degraded,
@@ -176,6 +188,8 @@ fn status_view(
         health,
         sentence: if awaits_adoption {
             format!("{} is not adopted yet, and its etcd is left as it is.", wanted.name)
+        } else if let Some(alarm) = alarm {
+            format!("{} refuses writes: {alarm}", wanted.name)
         } else if is_founded_empty {
             let sentence = view::health_sentence(&wanted, &observed, health);
             format!("{sentence} It was founded empty beside former backups.")
@@ -193,6 +207,11 @@ fn status_view(
         backup,
         members: view::member_views(&observed, &statuses),
         alarms: active_alarms(&statuses),
+        store_problem: store_problem.map(|it| StoreProblemView {
+            reason: it.reason(),
+            refuses_writes: it.refuses_writes(),
+            message: it.to_string(),
+        }),
         step: next.to_string(),
         operation: up.as_ref().map(|u| u.step.clone()).filter(|step| step != IDLE_STEP),
         up,
@@ -235,7 +254,10 @@ fn print_table(view: &StatusView) {
         println!("{:11} {text}", format!("{label}:"));
     }
     for alarm in &view.alarms {
-        println!("alarm:      {alarm}: {ALARM_ADVICE}");
+        println!("alarm:      {alarm}");
+    }
+    if let Some(problem) = view.store_problem.as_ref().filter(|it| !it.refuses_writes) {
+        println!("warning:    {}", problem.message);
     }
     if view.hosts.iter().any(|it| it.released) {
         println!(

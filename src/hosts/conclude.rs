@@ -10,7 +10,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_client::Status;
+use quorate_client::{Status, observed_stores};
 use quorate_cluster::render::node_config;
 use quorate_cluster::{
     ClusterRecord, DataOwner, Disk, Exit, Health, MemberId, NodeName, Observed, ObservedNode,
@@ -65,6 +65,7 @@ impl Interpreter {
             members: survey.members.clone(),
             first_seen,
             nodes,
+            stores: observed_stores(&survey.statuses, survey.members.known()),
             is_outage_lasting,
         }
     }

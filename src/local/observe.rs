@@ -10,8 +10,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::join_all;
-use quorate_client::Status;
 use quorate_client::peer::PeerClient;
+use quorate_client::{Status, observed_stores};
 use quorate_cluster::render::NodeConfig;
 use quorate_cluster::tls::TlsReport;
 use quorate_cluster::{
@@ -196,7 +196,16 @@ impl LocalExecutor {
         let first_seen = self.history.record_members(members.known(), now);
         self.history.record_quorum(file.record.founding.as_ref(), members.known().is_some(), now);
         let is_outage_lasting = self.history.is_outage_lasting(now);
-        Ok(Observed { now, record: file.record, members, first_seen, nodes, is_outage_lasting })
+        let stores = observed_stores(&statuses, members.known());
+        Ok(Observed {
+            now,
+            record: file.record,
+            members,
+            first_seen,
+            nodes,
+            stores,
+            is_outage_lasting,
+        })
     }
 
     /// Whether a process of this node did not end after SIGKILL a short while ago. To wait for it

@@ -430,15 +430,7 @@ async fn run_turn(
     if let Some(why) = result.as_ref().err().and_then(permanent_rejection) {
         context.events.report_warning(executor.object(), "Refused", &why).await;
     }
-    if let Some(notice) = executor.take_notice() {
-        context.events.report_warning(executor.object(), notice.reason, &notice.message).await;
-    }
-    if let Some((reason, why)) = executor.most_important_problem() {
-        context.events.report_warning(executor.object(), reason, &why).await;
-    }
-    if let Some(why) = executor.backups().and_then(|(_, it)| it.status.problem.as_ref()) {
-        context.events.report_warning(executor.object(), "BackupFailing", why).await;
-    }
+    context.events.report_problems(executor).await;
     Ok(Some(TakenTurn { turn: result?, state_pages: input.into_state_pages() }))
 }
 

@@ -10,8 +10,8 @@ use quorate_plan::Step;
 use quorate_reconcile::{Outcome, Turn, step_kind};
 
 use super::controller::cluster_key;
-use crate::operator::pods::kubectl_advice;
 use crate::operator::pods::resource::ClusterObject;
+use crate::operator::pods::{PodExecutor, kubectl_advice};
 
 /// Publishes events.
 pub(super) struct EventPublisher {
@@ -37,6 +37,11 @@ impl EventPublisher {
     pub(super) async fn report_turn(&self, object: &ClusterObject, turn: &Turn) {
         let Some((type_, reason)) = event_type_and_reason(turn) else { return };
         let uid = object.uid().unwrap_or_default();
+        // During an alarm the planner is done too, but the cluster is ready only afterwards.
+        if turn.step == Step::Done && turn.seen.stores.values().any(|it| !it.alarms.is_empty()) {
+            self.record_if_new(object, uid, String::new());
+            return;
+        }
         let note = match &turn.step {
             Step::Blocked { .. } => kubectl_advice(&object.name_any(), &turn.step.to_string()),
             Step::Done => turn.why.to_owned(),
@@ -53,6 +58,40 @@ impl EventPublisher {
         };
         if self.record_if_new(object, uid, note.clone()) {
             self.publish(object, type_, reason, note, Some(&turn.step)).await;
+        }
+    }
+
+    /// Reports the problems that the last turn has found.
+    pub(super) async fn report_problems(&self, executor: &mut PodExecutor) {
+        let notice = executor.take_notice();
+        let object = executor.object();
+        if let Some(notice) = notice {
+            self.report_warning(object, notice.reason, &notice.message).await;
+        }
+        if let Some((reason, why)) = executor.most_important_problem() {
+            self.report_warning(object, reason, &why).await;
+        }
+        if let Some(why) = executor.backups().and_then(|(_, it)| it.status.problem.as_ref()) {
+            self.report_warning(object, "BackupFailing", why).await;
+        }
+        let store = executor.store_problem().map(|it| (it.reason(), it.to_string()));
+        self.report_change(object, "store", store).await;
+        let crashes = executor.crashes().map(|it| ("MemberCrashed", it.to_owned()));
+        self.report_change(object, "crashes", crashes).await;
+    }
+
+    /// Reports a problem, given by its reason and its text, each time that it begins or changes.
+    async fn report_change(
+        &self,
+        object: &ClusterObject,
+        subject: &str,
+        problem: Option<(&str, String)>,
+    ) {
+        let key = format!("{} {subject}", object.uid().unwrap_or_default());
+        let (reason, text) = problem.unwrap_or_default();
+        if self.record_if_new(object, key, text.clone()) && !text.is_empty() {
+            let note = kubectl_advice(&object.name_any(), &text);
+            self.publish(object, EventType::Warning, reason, note, None).await;
         }
     }
 

@@ -6,7 +6,7 @@ use prometheus::{
     HistogramOpts, HistogramVec, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry, TextEncoder,
 };
 use quorate_io::version;
-use quorate_plan::Step;
+use quorate_plan::{Step, StoreProblem};
 use quorate_reconcile::backup::Deadline;
 use quorate_reconcile::{Outcome, Turn, step_kind};
 
@@ -23,6 +23,7 @@ pub(super) struct Metrics {
     steps: IntCounterVec,
     refusals: IntCounterVec,
     members: IntGaugeVec,
+    store_problem: IntGaugeVec,
     operation_since: IntGaugeVec,
     certificate_expiry: IntGaugeVec,
     plain_text_clients: IntGaugeVec,
@@ -58,6 +59,11 @@ impl Metrics {
                 &["cluster", "step"],
             )?,
             members: gauge("quorate_members", "Members by their health", &["cluster", "health"])?,
+            store_problem: gauge(
+                "quorate_store_problem",
+                "1 for the reason why writes are refused, or soon will be",
+                &["cluster", "reason"],
+            )?,
             operation_since: gauge(
                 "quorate_operation_start_seconds",
                 "Since when the present operation is under way, in Unix time; 0 for none",
@@ -106,6 +112,7 @@ impl Metrics {
             Box::new(metrics.steps.clone()),
             Box::new(metrics.refusals.clone()),
             Box::new(metrics.members.clone()),
+            Box::new(metrics.store_problem.clone()),
             Box::new(metrics.operation_since.clone()),
             Box::new(metrics.certificate_expiry.clone()),
             Box::new(metrics.plain_text_clients.clone()),
@@ -153,6 +160,10 @@ impl Metrics {
             let count = i64::try_from(count).unwrap_or(i64::MAX);
             self.members.with_label_values(&[cluster, health]).set(count);
         }
+        for reason in StoreProblem::ALL_REASONS {
+            let is_present = executor.store_problem().is_some_and(|it| it.reason() == reason);
+            self.store_problem.with_label_values(&[cluster, reason]).set(is_present.into());
+        }
         let tls = status.tls.unwrap_or_default();
         match tls.next_expiry.and_then(|it| it.parse::<k8s_openapi::jiff::Timestamp>().ok()) {
             Some(at) => self.certificate_expiry.with_label_values(&[cluster]).set(at.as_second()),
@@ -196,6 +207,9 @@ impl Metrics {
         let _ = self.plain_text_clients.remove_label_values(&[cluster]);
         let _ = self.writes.remove_label_values(&[cluster]);
         self.remove_backups(cluster);
+        for reason in StoreProblem::ALL_REASONS {
+            let _ = self.store_problem.remove_label_values(&[cluster, reason]);
+        }
         for health in HEALTH_VALUES {
             let _ = self.members.remove_label_values(&[cluster, health]);
         }

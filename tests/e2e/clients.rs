@@ -7,6 +7,7 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::api::ListParams;
 use serde_json::json;
 
+use super::people::plugin;
 use super::scenario::{CLUSTER, Scenario, scenario};
 use super::wait::{seconds, throughout, until};
 
@@ -40,11 +41,24 @@ async fn a_full_quota_takes_no_member_from_its_clients_and_can_be_raised() {
             count => Err(format!("{count} do")),
         })
         .await;
+        it.expect_event("NoSpace", "etcdctl alarm disarm").await;
+        let status = plugin(it, &["status", CLUSTER]);
+        assert_eq!(status.status.code(), Some(3), "{status:?}");
+        assert!(status.stdout.starts_with(b"c refuses writes"), "{status:?}");
         let begun = it.patch(json!({"options": {"quotaBackendBytes": 256 << 20}})).await;
-        it.settles(3, seconds(120)).await;
+        let generation = it.object().await.and_then(|it| it.metadata.generation);
+        until("only the alarm to be left", seconds(120), async || {
+            let status = it.status().await;
+            let has_room = status.blocked.is_some_and(|it| it.message.contains("fit the quota"));
+            let is_rolled =
+                status.observed_generation == generation && served_by(it).await.len() == 3;
+            if has_room && is_rolled { Ok(()) } else { Err(status.about) }
+        })
+        .await;
         it.reached("a larger quota", begun, seconds(40));
         // As a person would: delete something, then end the alarm.
         it.writer().try_once("free", 1).await.expect("deletes work, and the alarm ends");
+        it.settles(3, seconds(30)).await;
         it.writer().resume().await;
         it.writer().goes_on(50).await;
     })

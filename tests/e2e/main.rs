@@ -57,6 +57,7 @@ mod many;
 mod membership;
 mod people;
 mod quorum;
+mod reports;
 mod restarts;
 mod rolling;
 mod smoke;

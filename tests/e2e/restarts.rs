@@ -23,7 +23,11 @@ fn kill_all(it: &Scenario, machines: &BTreeSet<String>, first: &str) {
 /// Sends a signal to every member on the testbed's machines.
 pub(crate) fn signal_all(it: &Scenario, machines: &BTreeSet<String>, first: &str, signal: &str) {
     // In brackets, so that it does not find the shell that says it.
-    let kill = format!("{first} pkill -{signal} -f '[-]-node-home=/var/lib/quorate' || true");
+    let nodes = "[-]-node-home=/var/lib/quorate";
+    // An upstream etcd is a child of its node, and would go on serving while that is frozen.
+    let kill = format!(
+        "{first} for node in $(pgrep -f '{nodes}'); do kill -{signal} $node; pkill -{signal} -P $node; done; true"
+    );
     for machine in machines {
         it.bed.testbed(&["node", "exec", machine, "sh", "-c", &kill]);
     }
@@ -94,6 +98,7 @@ async fn an_only_copy_whose_container_is_killed_comes_back_in_the_same_pod() {
         let pods = uids(&it.pods().await);
         // For longer than the operator leaves a pod with a volume to its kubelet.
         kill_until_it_waits(it, &it.leader().await).await;
+        it.expect_event("MemberCrashed", "c-0 has ended").await;
         it.settles(1, seconds(90)).await;
         assert_eq!(uids(&it.pods().await), pods, "in the same pod");
         it.writer().goes_on(50).await;

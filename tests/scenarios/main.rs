@@ -8,6 +8,7 @@
 
 #![allow(clippy::expect_used, clippy::unwrap_used, reason = "a test that cannot go on ends here")]
 
+mod alarms;
 mod auth;
 mod backups;
 mod crashes;

@@ -1475,7 +1475,7 @@ spec:
                 description: The cluster's ID. It is set once a quorum has answered with it, and changes only by a recovery.
                 type: string
               conditions:
-                description: The conditions Ready, Available, Progressing, Degraded, Paused and `RecoveryRequired`, and `BackupReady` if the spec has backups.
+                description: The conditions Ready, Available, Progressing, Degraded, Paused, `RecoveryRequired` and `StoreHealthy`, and `BackupReady` if the spec has backups.
                 items:
                   properties:
                     lastTransitionTime:

@@ -31,4 +31,4 @@ pub use error::{ClientError, Refusal};
 pub use keys::GetResult;
 pub use login::{Credentials, Token, TokenChannel};
 pub use snapshot::SnapshotDownload;
-pub use status::{HashKv, Status};
+pub use status::{HashKv, Status, observed_stores};

@@ -1,6 +1,8 @@
 //! Reads a member's status and the hash of its store.
 
-use quorate_cluster::{ClusterId, MemberId, Role};
+use std::collections::BTreeMap;
+
+use quorate_cluster::{Alarm, ClusterId, MemberId, MemberList, NodeName, ObservedStore, Role};
 use quorate_io::proto::etcdserverpb as pb;
 use quorate_io::proto::etcdserverpb::maintenance_client::MaintenanceClient;
 
@@ -32,6 +34,19 @@ pub struct Status {
     pub revision: i64,
     /// Alarms and other problems, in the engine's wording (`etcdserver: no leader`).
     pub errors: Vec<String>,
+    /// How full the store is, and the alarms among these errors.
+    pub store: ObservedStore,
+}
+
+/// The stores of the members of this list that know a leader. Any other member may still report an
+/// alarm that was disarmed long ago.
+pub fn observed_stores(
+    statuses: &BTreeMap<NodeName, Status>,
+    list: Option<&MemberList>,
+) -> BTreeMap<NodeName, ObservedStore> {
+    let is_listed = |id| list.is_some_and(|list| list.members.iter().any(|it| it.id == id));
+    let current = statuses.iter().filter(|(_, it)| it.leader.is_some() && is_listed(it.member));
+    current.map(|(node, it)| (node.clone(), it.store.clone())).collect()
 }
 
 /// A hash over every key and revision up to one revision. Members with the same data have the same
@@ -71,6 +86,17 @@ impl Client {
             raft_index: answer.raft_index,
             applied_index: answer.raft_applied_index,
             revision: header.revision,
+            store: ObservedStore {
+                bytes_in_use: answer.db_size_in_use.try_into().unwrap_or_default(),
+                // A negative number turns the quota off.
+                quota_bytes: Some(answer.db_size_quota.try_into().unwrap_or(u64::MAX))
+                    .filter(|it| *it != 0),
+                alarms: answer
+                    .errors
+                    .iter()
+                    .filter_map(|it| Alarm::from_status_error(it))
+                    .collect(),
+            },
             errors: answer.errors,
         })
     }

@@ -19,6 +19,7 @@ pub mod render;
 mod retention;
 mod setting;
 pub mod spec;
+mod store;
 pub mod time;
 pub mod tls;
 mod version;
@@ -41,5 +42,6 @@ pub use setting::{
     ConfigFileKey, Setting, SettingError, ValueKind, canonical_value, checked_url, find_setting,
     is_bool_setting, is_known_setting, is_quote, known_settings, shown_value, similar_setting,
 };
+pub use store::{Alarm, ObservedStore};
 pub use version::EtcdVersion;
 pub use wanted::{EngineOptions, RemediationLimits, Wanted, WantedNode};

@@ -8,7 +8,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    ClusterId, ClusterRecord, Exit, FoundingId, MemberId, MemberList, NodeName, Role, Timestamp,
+    ClusterId, ClusterRecord, Exit, FoundingId, MemberId, MemberList, NodeName, ObservedStore,
+    Role, Timestamp,
 };
 
 /// The result of reading from one source, such as a member.
@@ -49,6 +50,9 @@ pub struct Observed {
     pub first_seen: BTreeMap<MemberId, Timestamp>,
     /// All nodes of the cluster, including those that the spec no longer has.
     pub nodes: BTreeMap<NodeName, ObservedNode>,
+    /// The stores of the nodes whose members answer and know a leader. No step depends on them, so
+    /// an alarm never blocks its own remedy.
+    pub stores: BTreeMap<NodeName, ObservedStore>,
     /// Whether no quorum has answered for [`LASTING_OUTAGE_SECONDS`], in which no node has got any
     /// further with reading its data. Nodes that restart in a loop do not postpone this.
     pub is_outage_lasting: bool,

@@ -30,6 +30,7 @@ mod retry;
 mod rules;
 mod simulate;
 mod step;
+mod store_problem;
 mod view;
 
 pub use evidence::nodes_with_evidence;
@@ -39,6 +40,7 @@ use quorate_cluster::{NodeName, Observed, Wanted};
 use rules::{join, repair, restart, scale_down, update};
 pub use simulate::{PlannedStep, reason_for_step, simulate};
 pub use step::{RemoveReason, StartNode, Step, StopReason, WaitReason};
+pub use store_problem::{StoreProblem, Suspect};
 use view::ClusterView;
 pub use view::member_of;
 

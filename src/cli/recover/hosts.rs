@@ -8,13 +8,13 @@ use anyhow::bail;
 use quorate_cluster::{ClusterId, Exit, ExitKind, LogEnd, NodeName};
 use quorate_io::clock::Clock;
 use quorate_node::home::ProcessRef;
+use quorate_plan::StoreProblem;
 use quorate_plan::recovery::{RecoveryChoice, RecoverySource, choose_timeline, name_of_backups};
 use serde::Serialize;
 
 use super::backups::BackupReach;
 use super::choice::ChoiceArgs;
 use super::{POLL_INTERVAL, PROGRESS_INTERVAL};
-use crate::cli::status::{ALARM_ADVICE, active_alarms};
 use crate::cli::view::align_columns;
 use crate::cli::{BadInput, EXIT_NO_QUORUM, apply, confirm, next_command};
 use crate::hosts::{
@@ -278,8 +278,10 @@ async fn wait_for_new_cluster(home: &ClusterHome, request: &RecoveryRequest) -> 
             let observation = observer.observe().await?;
             if let Some(list) = observation.observed.members.known() {
                 println!("the recovered cluster {} answers", list.cluster);
-                for alarm in active_alarms(&observation.statuses()) {
-                    eprintln!("warning: {alarm}: {ALARM_ADVICE}");
+                if let Some(problem) =
+                    StoreProblem::find(&observer.spec().wanted, &observation.observed)
+                {
+                    eprintln!("warning: {problem}");
                 }
                 return Ok(());
             }

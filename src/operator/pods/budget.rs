@@ -272,6 +272,7 @@ mod tests {
             now: NOW,
             record: ClusterRecord::default(),
             members: ReadResult::Known(MemberList { cluster: ClusterId(1), members, leader: None }),
+            stores: BTreeMap::new(),
             is_outage_lasting: false,
             first_seen: BTreeMap::new(),
             nodes: BTreeMap::from([(NodeName::from("c-3"), learner)]),

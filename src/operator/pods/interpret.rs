@@ -25,8 +25,14 @@ const PERMANENT_WAIT_REASONS: &[&str] = &[
     "RunContainerError",
 ];
 
+const OUT_OF_MEMORY: &str = "OOMKilled: it needs more than spec.resources.limits.memory";
+
 /// A container that has run for less than this may not answer yet.
 const STARTUP_GRACE_MS: u64 = 3_000;
+
+/// How long a crash may be the reason why a pod is not ready. The kubelet waits for up to half of
+/// this before it starts the container again.
+const RECENT_CRASH_MS: u64 = 600_000;
 
 /// What a pod tells of its node.
 #[derive(Clone, Debug)]
@@ -129,6 +135,23 @@ pub(super) fn pod_state(
     pod_state
 }
 
+/// Why the member's container last failed, if that is recent and the pod is not ready. In a crash
+/// loop, this stays the same while the container runs again.
+pub(super) fn recent_crash(pod: &Pod, now: Timestamp) -> Option<String> {
+    let mut containers = pod.status.as_ref()?.container_statuses.iter().flatten();
+    let main = containers.find(|it| it.name == MEMBER_CONTAINER && !it.ready)?;
+    let (at, code, message) = main.state.iter().chain(&main.last_state).find_map(termination)?;
+    if code == 0 || now.since(at) > RECENT_CRASH_MS || pod.metadata.deletion_timestamp.is_some() {
+        return None;
+    }
+    match message.as_deref().and_then(|it| parse_last_report(it)?.exit) {
+        Some(Exit { kind: ExitKind::Removed, .. }) => None,
+        Some(Exit { kind, detail, .. }) => Some(format!("{kind}: {detail}")),
+        // Any other message is the end of the log, which does not say why a process was killed.
+        None => message.filter(|it| it == OUT_OF_MEMORY).or(Some(format!("exit code {code}"))),
+    }
+}
+
 /// Why the only container of a backup job's pod does not run, and when it has ended if it has.
 /// `None` while it runs or starts.
 pub(super) fn job_failure(pod: &Pod) -> Option<(String, Option<Timestamp>)> {
@@ -205,7 +228,7 @@ fn termination(state: &ContainerState) -> Option<(Timestamp, i32, Option<String>
     let at = ended.finished_at.as_ref().map_or(Timestamp(0), |at| to_timestamp(&at.0));
     // A container that was killed for its memory cannot leave a report.
     let message = if ended.reason.as_deref() == Some("OOMKilled") {
-        Some("OOMKilled: it needs more than spec.resources.limits.memory".to_owned())
+        Some(OUT_OF_MEMORY.to_owned())
     } else {
         ended.message.clone()
     };

@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::Pod;
+use quorate_client::observed_stores;
 use quorate_cluster::spec::{SpecError, Storage, UpdateStrategy};
 use quorate_cluster::tls::with_scheme;
 use quorate_cluster::{
@@ -208,7 +209,11 @@ impl PodExecutor {
             now,
         );
         let is_outage_lasting = self.times.history.is_outage_lasting(now);
-        Observed { now, record, members: raw.members.clone(), first_seen, nodes, is_outage_lasting }
+        let stores = observed_stores(&raw.statuses, raw.members.known());
+        let members = raw.members.clone();
+        let seen = Observed { now, record, members, first_seen, nodes, stores, is_outage_lasting };
+        self.note_member_problems(wanted, &seen, raw);
+        seen
     }
 
     /// Why pods wait that do not run yet, as Kubernetes reports it.

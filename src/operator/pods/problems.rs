@@ -3,14 +3,15 @@
 
 use std::collections::BTreeMap;
 
-use quorate_cluster::NodeName;
 use quorate_cluster::spec::SpecError;
+use quorate_cluster::{NodeName, Observed, Wanted};
+use quorate_plan::StoreProblem;
 
-use super::PodExecutor;
 use super::other_operator::TWO_OPERATORS;
 use super::raw_observation::RawObservation;
 use super::status::Blocked;
 use super::volumes::RefusedExpansion;
+use super::{PodExecutor, interpret};
 
 /// What people have to be told.
 #[derive(Default)]
@@ -34,6 +35,10 @@ pub(super) struct Problems {
     pub(super) foreign_volumes: Option<String>,
     /// Set while a member is not replaced, because its successor cannot be placed.
     pub(super) unplaced_successor: Option<Blocked>,
+    /// Why writes were refused, or soon would be, when a quorum last answered.
+    pub(super) store: Option<StoreProblem>,
+    /// Set if members are not ready after a crash: which, and why they have ended.
+    pub(super) crashes: Option<String>,
     /// Something to tell people once, in an Event, that has not been told yet.
     pub(super) notice: Option<Notice>,
 }
@@ -51,6 +56,34 @@ impl PodExecutor {
     /// What people should be told in an Event. Each notice is returned once.
     pub fn take_notice(&mut self) -> Option<Notice> {
         self.problems.notice.take()
+    }
+
+    /// Why writes were refused, or soon would be, when a quorum last answered.
+    pub fn store_problem(&self) -> Option<&StoreProblem> {
+        self.problems.store.as_ref()
+    }
+
+    /// Which members are not ready after a crash, and why they have ended.
+    pub fn crashes(&self) -> Option<&str> {
+        self.problems.crashes.as_deref()
+    }
+
+    /// Remembers the alarms and the crashes that an observation shows.
+    pub(super) fn note_member_problems(
+        &mut self,
+        wanted: &Wanted,
+        seen: &Observed,
+        raw: &RawObservation,
+    ) {
+        if seen.members.known().is_some() {
+            self.problems.store = StoreProblem::find(wanted, seen);
+        }
+        let crashes = self.status().places.iter().filter_map(|(node, place)| {
+            let why = interpret::recent_crash(raw.pods.get(&place.pod)?, raw.now)?;
+            Some(format!("{node} has ended ({why}), see `kubectl logs --previous {}`", place.pod))
+        });
+        let crashes: Vec<_> = crashes.collect();
+        self.problems.crashes = (!crashes.is_empty()).then(|| crashes.join("; "));
     }
 
     /// The most important of the present problems, which is the one that is reported: the reason

@@ -13,6 +13,7 @@ use quorate_reconcile::Outcome;
 use quorate_reconcile::membership::not_now;
 
 use super::act::has_status_code;
+use super::other_operator::TWO_OPERATORS;
 use super::raw_observation::RawObservation;
 use super::resource::ClusterObject;
 use super::status::{Blocked, ClusterStatus, MemberStatus, Operation, to_kubernetes_time};
@@ -199,6 +200,13 @@ impl PodExecutor {
                 Some(warning) if kind == "Ready" && is_true => format!("{message}; {warning}"),
                 _ => message,
             };
+            let message = match self.crashes() {
+                // A report of two operators is read back from the status, and would grow each time.
+                Some(crashes) if kind == "Degraded" && is_true && reason != TWO_OPERATORS => {
+                    format!("{message}; {crashes}")
+                }
+                _ => message,
+            };
             status.set_condition(Condition {
                 type_: kind.to_owned(),
                 status: if is_true { "True" } else { "False" }.to_owned(),
@@ -208,9 +216,42 @@ impl PodExecutor {
                 last_transition_time: now.clone(),
             });
         }
+        self.set_store_condition(&mut status, is_available, now.clone());
         self.set_backup_condition(&mut status, now);
         status.set_about();
         status
+    }
+
+    /// Alarms have a condition of their own, because `status.blocked` has room for one reason only.
+    fn set_store_condition(&self, status: &mut ClusterStatus, is_available: bool, now: Time) {
+        let (is, reason, message) = match self.store_problem() {
+            _ if !is_available => ("Unknown", "NoQuorum", String::new()),
+            Some(problem) => (
+                if problem.refuses_writes() { "False" } else { "True" },
+                problem.reason(),
+                kubectl_advice(&self.names.cluster, &problem.to_string()),
+            ),
+            None => ("True", "NoAlarm", String::new()),
+        };
+        status.set_condition(Condition {
+            type_: "StoreHealthy".to_owned(),
+            status: is.to_owned(),
+            reason: reason.to_owned(),
+            message,
+            observed_generation: self.object.metadata.generation,
+            last_transition_time: now,
+        });
+    }
+
+    /// Set while an alarm waits for a person. During a change, which may be its remedy, the status
+    /// shows the step instead.
+    fn blocked_by_alarm(&self, step: &Step) -> Option<Blocked> {
+        let alarm = self.store_problem().filter(|it| it.refuses_writes() && *step == Step::Done)?;
+        Some(Blocked {
+            reason: alarm.reason().to_owned(),
+            message: format!("writes are refused: {}", alarm.cause()),
+            unblock: kubectl_advice(&self.names.cluster, &alarm.remedy()),
+        })
     }
 
     /// The backups have a condition of their own, because the cluster serves without them.
@@ -257,6 +298,7 @@ impl PodExecutor {
                 let refused = self.problems.refused_client_service.as_ref();
                 let by_spec = self.spec_check.error.as_ref().or(refused).map(blocked_by_spec);
                 by_spec
+                    .or_else(|| self.blocked_by_alarm(step))
                     .or_else(|| self.blocked_by_certificates())
                     .or_else(|| self.blocked_by_auth())
             }

@@ -127,8 +127,8 @@ pub struct ClusterStatus {
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(schema_with = "any_object_schema")]
     pub places: BTreeMap<NodeName, NodePlace>,
-    /// The conditions Ready, Available, Progressing, Degraded, Paused and `RecoveryRequired`, and
-    /// `BackupReady` if the spec has backups.
+    /// The conditions Ready, Available, Progressing, Degraded, Paused, `RecoveryRequired` and
+    /// `StoreHealthy`, and `BackupReady` if the spec has backups.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "conditions_schema")]
     pub conditions: Vec<Condition>,

@@ -18,8 +18,8 @@ use serde_json::json;
 use super::build::hex_digest;
 use super::raw_observation::{RawObservation, pod_address};
 use super::status::{Blocked, ClusterStatus};
-use super::tls_secrets::StoredSecrets;
-use super::{PodExecutor, PodsError};
+use super::tls_secrets::{StoredSecrets, secret_name};
+use super::{Notice, PodExecutor, PodsError};
 
 /// On the `EtcdCluster` resource: the fingerprint of a CA that somebody wants to be replaced.
 pub const ROTATE_CA_ANNOTATION: &str = "quorate.dev/rotate-ca";
@@ -239,6 +239,18 @@ impl PodExecutor {
         // A deleted Secret is put back even if the issuer fails, because no pod starts without it.
         self.write_bundles(next.as_ref().map_or(&known, |it| &it.bundles), &stored).await?;
         let next = next?;
+        let has_ca = |it: &Bundles| it.0.contains_key(&BundleName::Ca);
+        let had_ca = self.status().tls.as_ref().is_some_and(|it| it.ca.is_some());
+        if had_ca && !has_ca(&known) && has_ca(&next.bundles) {
+            let [ca, client] = [BundleName::Ca, BundleName::Client]
+                .map(|it| secret_name(&self.names.cluster, &it));
+            let message = format!(
+                "there was no Secret {ca}, so the new CA {} was created; clients that trust only \
+                 the former one are about to be shut out: give them ca.crt of the Secret {client}",
+                next.ca.as_deref().unwrap_or_default()
+            );
+            self.problems.notice = Some(Notice { reason: "NewCa", message });
+        }
         self.use_bundles(next.bundles);
         Ok((next.phase, next.ca))
     }

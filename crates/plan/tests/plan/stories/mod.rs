@@ -10,3 +10,4 @@ mod outage;
 mod paper;
 mod quorum;
 mod simulated;
+mod stores;

@@ -102,6 +102,7 @@ impl Paper {
             now: NOW,
             record: ClusterRecord::default(),
             members: ReadResult::Unknown("no member answers".to_owned()),
+            stores: BTreeMap::new(),
             is_outage_lasting: false,
             first_seen: BTreeMap::new(),
             nodes: (1..=size).map(|i| (name(i), empty_node())).collect(),

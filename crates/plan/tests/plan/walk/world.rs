@@ -438,6 +438,7 @@ impl World {
             members,
             first_seen,
             nodes,
+            stores: BTreeMap::new(),
             is_outage_lasting: false,
         }
     }

@@ -150,6 +150,7 @@ impl Cluster {
             now: NOW,
             record: self.record(&wanted),
             members: self.member_list(),
+            stores: BTreeMap::new(),
             is_outage_lasting: false,
             first_seen: BTreeMap::new(),
             nodes: (0..HOSTS).map(|i| (name(i), self.observe_node(i, view))).collect(),

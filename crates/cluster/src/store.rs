@@ -1,0 +1,57 @@
+//! What a member reports of its key-value store: the size, the quota and the alarms.
+
+use std::collections::BTreeSet;
+
+use super::MemberId;
+
+/// A member's store, as its Status answer describes it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ObservedStore {
+    /// The size of the keys and their history, without what a defragmentation would free.
+    pub bytes_in_use: u64,
+    /// The quota that the member runs with; `u64::MAX` if it has none. etcd reports it since 3.6.
+    pub quota_bytes: Option<u64>,
+    /// The alarms of the whole cluster. They outlive the members that have raised them.
+    pub alarms: BTreeSet<Alarm>,
+}
+
+/// An alarm, because of which all members refuse writes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Alarm {
+    /// The keys of this member differ from the others'; `None` if no quorum has agreed on a hash.
+    Corrupt(Option<MemberId>),
+    /// A member's store has reached the quota.
+    NoSpace,
+}
+
+impl Alarm {
+    /// Reads one of the errors of a Status answer, such as `memberID:7 alarm:NOSPACE`. This is
+    /// protobuf's text format, which leaves out an ID of 0, and whose spacing is not stable.
+    pub fn from_status_error(error: &str) -> Option<Alarm> {
+        let field = |name| error.split_once(name)?.1.split_whitespace().next();
+        let member = field("memberID:").and_then(|it| it.parse().ok()).filter(|it| *it != 0);
+        match field("alarm:")? {
+            "CORRUPT" => Some(Alarm::Corrupt(member.map(MemberId))),
+            "NOSPACE" => Some(Alarm::NoSpace),
+            _ => None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn alarms_are_read_with_any_spacing_and_without_an_id() {
+        let largest = Some(MemberId(u64::MAX));
+        for (error, alarm) in [
+            ("memberID:7 alarm:NOSPACE ", Some(Alarm::NoSpace)),
+            ("memberID:18446744073709551615  alarm:CORRUPT", Some(Alarm::Corrupt(largest))),
+            ("alarm:CORRUPT ", Some(Alarm::Corrupt(None))),
+            ("etcdserver: no leader", None),
+        ] {
+            assert_eq!(Alarm::from_status_error(error), alarm, "{error}");
+        }
+    }
+}
