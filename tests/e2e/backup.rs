@@ -358,6 +358,14 @@ async fn members_that_were_cut_off_during_a_recovery_do_not_come_back() {
         it.writer().resume().await;
         it.writer().goes_on(20).await;
 
+        until("the former pods to leave the headless Service", seconds(30), async || {
+            let selected: Vec<_> =
+                it.pods().await.into_iter().map(|pod| pod.metadata.name).collect();
+            let left = former.members.iter().find(|member| selected.contains(&member.pod));
+            left.map_or(Ok(()), |member| Err(format!("{:?} is still in it", member.pod)))
+        })
+        .await;
+
         // At the end of the scenario, only one cluster may have answered the writer since the
         // recovery, and each member has to hold all acknowledged writes.
         for machine in &machines {

@@ -19,7 +19,7 @@ use quorate_reconcile::backup::BackupReport;
 use serde_json::json;
 
 use super::interpret::volume_data_owner;
-use super::naming::{ROLE_LABEL, SET_ASIDE_AT_ANNOTATION, STATE_PORT};
+use super::naming::{CLUSTER_LABEL, ROLE_LABEL, SET_ASIDE_AT_ANNOTATION, STATE_PORT};
 use super::raw_observation::{RawObservation, pod_address};
 use super::status::{ClusterStatus, NodePlace, Recovery};
 use super::turn::TurnPlan;
@@ -41,6 +41,8 @@ pub(super) struct Outage {
     /// When the outage began, or when the logs were last read.
     read_at: Option<Timestamp>,
     pub(super) remains: Vec<NodeRemains>,
+    /// The nodes that were stopped and had no data when the logs were last read.
+    empty_nodes: Vec<NodeName>,
 }
 
 impl ClusterStatus {
@@ -89,6 +91,9 @@ impl PodExecutor {
             }
             self.remove_former_members(plan.raw).await?;
         }
+        if self.status().is_recovering() && plan.seen.members.known().is_some() {
+            self.unlist_former_pods(plan.raw).await?;
+        }
         let Some(request) = request else { return Ok(false) };
         let is_ended = match self.check_request(plan, &request) {
             Ok(Some(recovery)) => {
@@ -107,6 +112,20 @@ impl PodExecutor {
         Ok(is_ended)
     }
 
+    /// Takes the former pods on silent machines out of the headless Service, which also lists pods
+    /// that are terminating. When their network heals, they may have a quorum until their kubelets
+    /// end them, and would acknowledge writes that the recovered cluster never gets. The operator
+    /// no longer sees them afterwards, so this waits until their volumes have been read.
+    async fn unlist_former_pods(&mut self, raw: &RawObservation) -> Result<(), PodsError> {
+        for (name, pod) in raw.pods.iter() {
+            let is_in_use = self.status().places.values().any(|it| it.pod == *name);
+            if !is_in_use && pod.metadata.deletion_timestamp.is_some() {
+                self.patch_pod_metadata(name, json!({"labels": {CLUSTER_LABEL: null}})).await?;
+            }
+        }
+        Ok(())
+    }
+
     async fn read_remains_if_due(&mut self, plan: TurnPlan<'_>, is_requested: bool) {
         let TurnPlan { seen, raw, .. } = plan;
         let cluster = self.status().cluster_id.filter(|_| seen.members.known().is_none());
@@ -117,7 +136,14 @@ impl PodExecutor {
         let since = seen.now.since(*self.outage.read_at.get_or_insert(seen.now));
         // The status of a blocked cluster names the command, which needs what is read here.
         let is_blocked = matches!(plan.step, Step::Blocked { .. });
-        let is_needed = if self.outage.remains.is_empty() { is_blocked } else { is_requested };
+        let empty_nodes = seen
+            .nodes
+            .iter()
+            .filter(|(_, it)| it.process == Process::Stopped && it.disk == Disk::Empty);
+        let empty_nodes: Vec<_> = empty_nodes.map(|(name, _)| name.clone()).collect();
+        // Otherwise that command would ask a person to give up data that the status calls gone.
+        let is_outdated = is_requested || empty_nodes != self.outage.empty_nodes;
+        let is_needed = if self.outage.remains.is_empty() { is_blocked } else { is_outdated };
         if since < OUTAGE_MS && !is_needed {
             return;
         }
@@ -125,7 +151,8 @@ impl PodExecutor {
         let nodes = places.filter_map(|(name, place)| {
             Some(read_remains(name, place, seen.nodes.get(name)?, cluster, raw))
         });
-        self.outage = Outage { remains: join_all(nodes).await, read_at: Some(seen.now) };
+        self.outage =
+            Outage { remains: join_all(nodes).await, read_at: Some(seen.now), empty_nodes };
     }
 
     /// The recovery that a request asks for; `None` if it has been carried out already.
@@ -183,6 +210,7 @@ impl PodExecutor {
         self.problems.notice = Some(Notice { reason: "Recovering", message });
         (self.outage, self.times) = (Outage::default(), StateTimes::default());
         self.backup.report = self.status().backup.clone().map(BackupReport::new);
+        self.problems.store = None;
         self.draft_places.clear();
         self.incarnations.clear();
         self.cache.needs_pruning = true;
