@@ -6,6 +6,7 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use serde_json::json;
 
+use super::bed::upstream_image;
 use super::scenario::{Scenario, scenario};
 use super::wait::{seconds, throughout, until};
 use super::watch::is_ready;
@@ -35,11 +36,14 @@ async fn an_option_and_an_image_are_changed_one_member_at_a_time_without_a_faile
         assert!(before.is_disjoint(&uids(it).await), "every pod was made anew");
         it.writer().none_failed("an option changed").await;
 
-        let begun = it.patch(json!({"image": it.bed.next})).await;
+        // There is one image of etcd, but its longer name is another image for the operator.
+        let next =
+            upstream_image().map_or_else(|| it.bed.next.clone(), |it| format!("library/{it}"));
+        let begun = it.patch(json!({"image": next})).await;
         it.settles(3, seconds(120)).await;
         it.reached("the image changed", begun, seconds(40));
         for pod in it.pods().await {
-            assert_eq!(image(&pod), it.bed.next, "{}", pod.name_any());
+            assert_eq!(image(&pod), next, "{}", pod.name_any());
         }
         it.writer().none_failed("the image changed").await;
         assert_eq!(ids(it).await, members, "the same members");
@@ -72,7 +76,7 @@ async fn an_image_that_does_not_exist_stops_at_one_member_and_a_right_one_heals_
         println!("  the status says: {:?}; {:?}", status.operation.map(|o| o.step), status.blocked);
         assert!(told.contains("ImagePull") || told.contains(bad), "the status says why: {told}");
         it.writer().none_failed("an image that does not exist").await;
-        let good = it.bed.image.clone();
+        let good = upstream_image().unwrap_or_else(|| it.bed.image.clone());
         let begun = it.patch(json!({"image": good})).await;
         it.settles(3, seconds(90)).await;
         it.reached("a right image to three voters", begun, seconds(30));

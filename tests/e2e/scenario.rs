@@ -135,9 +135,10 @@ impl Scenario {
     }
 
     async fn bring_back_operator(&self) {
+        // A scenario that fails may also leave a second operator beside the Deployment's.
+        operator::remove(&self.bed, operator::NEXT).await;
         if self.is_alone.swap(false, Ordering::SeqCst) {
             operator::remove(&self.bed, operator::DOOMED).await;
-            operator::remove(&self.bed, operator::NEXT).await;
             operator::scale(&self.bed, 1).await;
         }
     }

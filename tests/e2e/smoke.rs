@@ -3,11 +3,11 @@
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::DeleteParams;
 use kube::{Api, ResourceExt};
-use quorate_cluster::tls::TlsMode::{Disabled, Preferred, Required};
+use quorate_cluster::tls::TlsMode::{Preferred, Required};
 use serde_json::json;
 use tokio::time::Instant;
 
-use super::bed::{SYSTEM, upstream_image};
+use super::bed::SYSTEM;
 use super::operator;
 use super::scenario::scenario;
 use super::tls::reaches;
@@ -18,8 +18,7 @@ async fn a_cluster_is_made_and_heals_though_the_operator_is_killed() {
     scenario("smoke", async |it| {
         it.make(json!({"replicas": 3})).await;
         // The writer speaks plain text, as the clients of a manifest without `tls` do.
-        let client = if upstream_image().is_some() { Disabled } else { Preferred };
-        reaches(it, [Required, client], "Settled").await;
+        reaches(it, [Required, Preferred], "Settled").await;
 
         if it.bed.breaks_machines() {
             let member = it.member(&it.leader().await).await;
