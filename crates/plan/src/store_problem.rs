@@ -82,7 +82,7 @@ impl StoreProblem {
     pub fn cause(&self) -> String {
         match self {
             StoreProblem::Corrupt(Suspect::Node(node)) => {
-                format!("the keys of {node} differ from the others' (alarm CORRUPT)")
+                format!("the keys of the members differ, and the alarm CORRUPT names {node}")
             }
             StoreProblem::Corrupt(Suspect::Unlisted(ids)) => format!(
                 "the alarm CORRUPT is active for {}, which the member list does not have",
@@ -111,7 +111,11 @@ impl StoreProblem {
         const DISARM: &str = "run `etcdctl defrag --cluster` and `etcdctl alarm disarm`";
         match self {
             StoreProblem::Corrupt(Suspect::Node(node)) => {
-                format!("replace its member before you disarm the alarm: quorate replace {node}")
+                // The periodic check of an upstream etcd compares with the leader, right or wrong.
+                format!(
+                    "do not disarm it yet; if `etcdctl endpoint hashkv --cluster` shows that \
+                     all others agree, run: quorate replace {node}"
+                )
             }
             StoreProblem::Corrupt(Suspect::Unlisted(_)) => {
                 "if that member was replaced, run `etcdctl alarm disarm`".into()

@@ -13,7 +13,7 @@ use super::act::has_status_code;
 use super::naming::SYNC_OPTIONS_ANNOTATION;
 use super::raw_observation::RawObservation;
 use super::volumes::complete_sync_options;
-use super::{PodExecutor, PodsError};
+use super::{Notice, PodExecutor, PodsError};
 
 impl PodExecutor {
     /// Adds what pods and claims lack of the inherited metadata, unless the cluster is paused.
@@ -48,6 +48,13 @@ impl PodExecutor {
         let places = self.status().places.values();
         let pods: Vec<_> = places.filter_map(|it| raw.pods.get(&it.pod)).collect();
         for pod in pods {
+            // Some annotations, such as AppArmor's, can be given to a new pod only.
+            if let Err(error) = self.add_metadata(pod, &wanted, "label a pod").await {
+                let Some(why) = error.rejection_message() else { return Err(error) };
+                let message =
+                    format!("the metadata of spec.podTemplate reaches only new pods: {why}");
+                self.problems.notice.get_or_insert(Notice { reason: "Refused", message });
+            }
             let owners = pod.owner_references();
             let is_orphan = owners.iter().all(|it| it.controller != Some(true));
             // The pod may be an orphan because this very resource has just been deleted.
@@ -57,7 +64,6 @@ impl PodExecutor {
                 let metadata = json!({"uid": pod.uid(), "ownerReferences": owners});
                 self.patch_pod_metadata(&pod.name_any(), metadata).await?;
             }
-            self.add_metadata(pod, &wanted, "label a pod").await?;
         }
         Ok(())
     }

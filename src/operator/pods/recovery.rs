@@ -92,7 +92,7 @@ impl PodExecutor {
             self.remove_former_members(plan.raw).await?;
         }
         if self.status().is_recovering() && plan.seen.members.known().is_some() {
-            self.unlist_former_pods(plan.raw).await?;
+            self.unlist_former_pods(plan.raw).await;
         }
         let Some(request) = request else { return Ok(false) };
         let is_ended = match self.check_request(plan, &request) {
@@ -116,14 +116,27 @@ impl PodExecutor {
     /// that are terminating. When their network heals, they may have a quorum until their kubelets
     /// end them, and would acknowledge writes that the recovered cluster never gets. The operator
     /// no longer sees them afterwards, so this waits until their volumes have been read.
-    async fn unlist_former_pods(&mut self, raw: &RawObservation) -> Result<(), PodsError> {
+    async fn unlist_former_pods(&mut self, raw: &RawObservation) {
+        let mut still_listed = Vec::new();
         for (name, pod) in raw.pods.iter() {
             let is_in_use = self.status().places.values().any(|it| it.pod == *name);
-            if !is_in_use && pod.metadata.deletion_timestamp.is_some() {
-                self.patch_pod_metadata(name, json!({"labels": {CLUSTER_LABEL: null}})).await?;
+            let unlabel = json!({"labels": {CLUSTER_LABEL: null}});
+            if !is_in_use
+                && pod.metadata.deletion_timestamp.is_some()
+                && self.patch_pod_metadata(name, unlabel).await.is_err()
+            {
+                still_listed.push(name.as_str());
             }
         }
-        Ok(())
+        // This is no error of the turn, because the recovered cluster has to get its other members.
+        if !still_listed.is_empty() {
+            let message = format!(
+                "former members could not be taken out of the headless Service, and may serve its \
+                 clients again; run: kubectl label pod {} {CLUSTER_LABEL}-",
+                still_listed.join(" ")
+            );
+            self.problems.notice = Some(Notice { reason: "Refused", message });
+        }
     }
 
     async fn read_remains_if_due(&mut self, plan: TurnPlan<'_>, is_requested: bool) {

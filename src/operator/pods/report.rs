@@ -298,8 +298,8 @@ impl PodExecutor {
                 let refused = self.problems.refused_client_service.as_ref();
                 let by_spec = self.spec_check.error.as_ref().or(refused).map(blocked_by_spec);
                 by_spec
-                    .or_else(|| self.blocked_by_alarm(step))
                     .or_else(|| self.blocked_by_certificates())
+                    .or_else(|| self.blocked_by_alarm(step))
                     .or_else(|| self.blocked_by_auth())
             }
         }

@@ -105,7 +105,7 @@ impl NodeProcess {
             let was_ready = is_ready;
             tokio::select! {
                 status = child.wait() => {
-                    relay.copy_new_lines(&self.log);
+                    relay.finish(&self.log).await;
                     self.home.unmark_first_start_if_log_exists(&self.lock)?;
                     self.state.data_gone |= data.is_gone();
                     let status = status.map_err(|e| StartRefusal {
@@ -148,8 +148,8 @@ impl NodeProcess {
                     if monitor.needs_log_entry() {
                         empty_entry.start(other_peer_urls(config), &tls);
                     }
-                    relay.copy_new_lines(&self.log);
                     self.rotate_log().await;
+                    relay.copy_new_lines(&self.log).await;
                 }
             }
             if let Some(member) = self.state.member.filter(|_| is_ready && !was_ready) {
