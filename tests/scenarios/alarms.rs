@@ -22,7 +22,9 @@ fn the_status_leads_out_of_a_full_quota_and_of_a_corrupt_member() {
     cluster.write_spec();
     cluster.up();
     let (members, endpoints) = (cluster.healed(), cluster.endpoints());
-    let written = cluster.verify(cluster.writer());
+    let writer = cluster.writer();
+    writer.goes_on(10);
+    let written = cluster.verify(writer);
     let mut revision = 0;
     eventually("the quota to be used up", SOON, || {
         loop {
@@ -37,8 +39,12 @@ fn the_status_leads_out_of_a_full_quota_and_of_a_corrupt_member() {
     cluster.with_up(|up| up.wait_for_line("writes are refused", SOON));
 
     cluster.etcdctl_says(3, &["compact", "--physical", &revision.to_string()]);
-    cluster.etcdctl_says(3, &["defrag", "--cluster"]);
-    status_refuses_writes_with(&cluster, "fit the quota");
+    // The command has waited for the compaction of one member only.
+    eventually("room on all members", SOON, || {
+        let sentence = cluster.try_status()?.1.sentence;
+        cluster.etcdctl_says(3, &["defrag", "--cluster"]);
+        if sentence.contains("fit the quota") { Ok(()) } else { Err(sentence) }
+    });
     cluster.etcdctl_says(3, &["alarm", "disarm"]);
     assert_eq!(cluster.healed(), members);
     wire::put(&endpoints, "ballast", b"").expect("writes are accepted again");
