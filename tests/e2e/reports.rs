@@ -5,6 +5,7 @@ use kube::ResourceExt;
 use kube::api::{DeleteParams, LogParams, Patch, PatchParams};
 use serde_json::json;
 
+use super::bed::upstream_image;
 use super::scenario::scenario;
 use super::wait::{seconds, until};
 
@@ -15,9 +16,10 @@ async fn a_pod_shows_its_log_and_follows_its_cluster_and_a_lost_ca_is_reported()
         it.settles(1, seconds(180)).await;
         let (pods, before) = (it.api::<Pod>(), it.pod("c-0").await);
         let name = before.name_any();
+        let words = if upstream_image().is_some() { "leader" } else { "the data is read" };
         until("the engine's log", seconds(30), async || {
             let log = pods.logs(&name, &LogParams::default()).await.map_err(|it| it.to_string())?;
-            if log.contains("leader") { Ok(()) } else { Err(log) }
+            if log.contains(words) { Ok(()) } else { Err(log) }
         })
         .await;
 
