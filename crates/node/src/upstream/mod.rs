@@ -105,9 +105,9 @@ impl NodeProcess {
             let was_ready = is_ready;
             tokio::select! {
                 status = child.wait() => {
-                    relay.finish(&self.log).await;
                     self.home.unmark_first_start_if_log_exists(&self.lock)?;
                     self.state.data_gone |= data.is_gone();
+                    relay.finish(&self.log).await;
                     let status = status.map_err(|e| StartRefusal {
                         kind: ExitKind::Unknown,
                         detail: format!("the engine cannot be waited for: {e}"),
