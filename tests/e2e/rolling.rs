@@ -71,12 +71,10 @@ async fn an_image_that_does_not_exist_stops_at_one_member_and_a_right_one_heals_
             if bad <= 1 && ready >= 2 { Ok(()) } else { Err(format!("{bad} bad, {ready} ready")) }
         })
         .await;
-        until("the status to say why", seconds(30), async || {
-            let status = it.status().await;
-            let told = json!([status.operation, status.blocked, status.conditions]).to_string();
-            if told.contains("ImagePull") || told.contains(bad) { Ok(()) } else { Err(told) }
-        })
-        .await;
+        let status = it.status().await;
+        let told = json!([status.operation, status.blocked, status.conditions]).to_string();
+        println!("  the status says: {:?}; {:?}", status.operation.map(|o| o.step), status.blocked);
+        assert!(told.contains("ImagePull") || told.contains(bad), "the status says why: {told}");
         it.writer().none_failed("an image that does not exist").await;
         let good = upstream_image().unwrap_or_else(|| it.bed.image.clone());
         let begun = it.patch(json!({"image": good})).await;
