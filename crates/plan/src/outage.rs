@@ -84,10 +84,12 @@ fn stop_stuck_start(wanted: &Wanted, observed: &Observed) -> Option<Step> {
 /// each other at the addresses in their logs, so they would never become a quorum that can change
 /// these.
 fn blocked_by_moved_majority(wanted: &Wanted, observed: &Observed) -> Option<Step> {
-    let is_founding = observed.record.founding.as_ref().is_some_and(|f| f.cluster.is_none());
+    let founding = observed.record.founding.as_ref();
+    let is_founding = founding.is_some_and(|f| f.cluster.is_none());
     let members: Vec<_> = observed
         .nodes
         .iter()
+        .filter(|(_, n)| !was_member_removed(observed, n))
         .filter(|(_, n)| match n.process {
             Process::Running { .. } => true,
             Process::Preparing if is_founding => true,
@@ -100,8 +102,12 @@ fn blocked_by_moved_majority(wanted: &Wanted, observed: &Observed) -> Option<Ste
         node.process == Process::Stopped && wanted.is_some() && last.is_some() && last != wanted
     };
     let moved: Vec<_> = members.iter().filter(has_moved).map(|(n, _)| (*n).clone()).collect();
+    // A voter that has lost its data is still in the list, and so raises the quorum.
+    let voters = observed.nodes.iter().filter(|(name, n)| {
+        may_vote(observed, founding, name, n) && !was_member_removed(observed, n)
+    });
     let count = members.len();
-    if count < 2 || moved.is_empty() || count - moved.len() >= quorum(count) {
+    if count < 2 || moved.is_empty() || count - moved.len() >= quorum(voters.count()) {
         return None;
     }
     Some(Step::Blocked { why: Obstacle::MajorityMoved(moved) })

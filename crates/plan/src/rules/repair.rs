@@ -79,8 +79,10 @@ fn remove_learner_if_failed(
 /// number of failures that the cluster tolerates. A member that has started may be in use, so it
 /// stays, and the cluster is blocked.
 pub(crate) fn remove_foreign_members(view: &ClusterView<'_>) -> RuleOutcome {
-    let foreign = view.members().filter(|m| view.node_of(m).is_none());
-    RuleOutcome::first_act_or_hold(foreign.map(|m| remove_foreign_member_if_unstarted(view, m)))
+    let mut foreign: Vec<_> = view.members().filter(|m| view.node_of(m).is_none()).collect();
+    // A started one never counts as healthy, so it is the reason why another cannot be removed.
+    foreign.sort_by_key(|m| !m.is_started());
+    RuleOutcome::first_act_or_hold(foreign.iter().map(|m| remove_foreign_member_if_unstarted(view, m)))
 }
 
 fn remove_foreign_member_if_unstarted(view: &ClusterView<'_>, member: &Member) -> RuleOutcome {

@@ -100,6 +100,13 @@ fn safety_20_a_majority_that_moved_in_the_spec_is_not_started_there() {
     assert_eq!(four.says(), "start n1, n2, n3, n4 as existing");
     four.moves(2, "http://m2:2380");
     assert_eq!(four.blocked(), "MajorityMoved");
+    // Of five, one is too many once two others have lost their data.
+    let mut five = out(5);
+    five.moves(1, "http://m1:2380");
+    five.node(5).disk = Disk::Empty;
+    assert_eq!(five.says(), "start n1, n2, n3, n4 as existing");
+    five.node(4).disk = Disk::Empty;
+    assert_eq!(five.blocked(), "MajorityMoved");
 }
 
 #[test]

@@ -404,8 +404,10 @@ impl World {
         }
         let node = &mut self.nodes[i];
         // Somebody may have removed it while it waited; it will learn that from its peers.
-        let who = if node.entry.is_some() { Who::Current } else { Who::Former };
-        if let Some(entry) = &mut node.entry {
+        // A member that was added at its address since then is unstarted, and has another ID.
+        let own_entry = node.entry.as_mut().filter(|it| it.started);
+        let who = if own_entry.is_some() { Who::Current } else { Who::Former };
+        if let Some(entry) = own_entry {
             assert!(!entry.has_run, "safety 1, 2: a founder that had run before founds again");
             entry.has_run = true;
         }
