@@ -121,8 +121,9 @@ rules:
   users: ["system:serviceaccount:quorate-system:quorate-operator"]
 - level: None
 POLICY
+# By default the log is rotated at 100 MB, which a whole run exceeds.
 TESTBED_APISERVER_FLAGS="--audit-policy-file=$audit/policy.yaml --audit-log-path=$audit/log \
---enable-admission-plugins=OwnerReferencesPermissionEnforcement"
+--audit-log-maxsize=10000 --enable-admission-plugins=OwnerReferencesPermissionEnforcement"
 export TESTBED_APISERVER_FLAGS
 if [ -n "$already_running" ] && ! pgrep -f -- "[-]-audit-log-path=$audit/log" >/dev/null; then
     # An API server that runs already was started without these flags, so it is stopped first.
