@@ -137,8 +137,13 @@ async fn nothing_was_refused_and_nothing_is_granted_that_is_never_used() {
     let used: BTreeSet<Right> = calls.iter().filter_map(Event::right).collect();
     let unseen = UNSEEN
         .map(|(group, resource, verb)| (group.to_owned(), resource.to_owned(), verb.to_owned()));
-    let unused: Vec<_> =
+    let mut unused: Vec<_> =
         granted.iter().filter(|it| !used.contains(*it) && !unseen.contains(it)).collect();
+    let groups = bed.kube.list_api_groups().await.expect("the API groups").groups;
+    if groups.iter().all(|it| it.name != "cert-manager.io") {
+        quorate_testkit::skip("the rights on certificates: cert-manager is not installed");
+        unused.retain(|(group, ..)| group != "cert-manager.io");
+    }
     assert!(unused.is_empty(), "granted and never used: {unused:#?}");
 }
 

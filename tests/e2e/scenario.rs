@@ -64,6 +64,10 @@ pub(crate) async fn scenario(name: &str, body: impl AsyncFnOnce(&Scenario)) {
     .await;
     if result.is_err() {
         it.leave(name).await;
+        // The namespace cannot be deleted while one of its pods is on a machine that is cut off.
+        if it.stays.initialized() && !Bed::keeps() && it.bed.breaks_machines() {
+            super::machines::all_machines(&it).await;
+        }
     }
     it.watch.is_ending(true);
     it.bring_back_operator().await;
