@@ -82,7 +82,9 @@ pub(crate) fn remove_foreign_members(view: &ClusterView<'_>) -> RuleOutcome {
     let mut foreign: Vec<_> = view.members().filter(|m| view.node_of(m).is_none()).collect();
     // A started one never counts as healthy, so it is the reason why another cannot be removed.
     foreign.sort_by_key(|m| !m.is_started());
-    RuleOutcome::first_act_or_hold(foreign.iter().map(|m| remove_foreign_member_if_unstarted(view, m)))
+    RuleOutcome::first_act_or_hold(
+        foreign.iter().map(|m| remove_foreign_member_if_unstarted(view, m)),
+    )
 }
 
 fn remove_foreign_member_if_unstarted(view: &ClusterView<'_>, member: &Member) -> RuleOutcome {
