@@ -229,7 +229,7 @@ async fn print_cluster(
             println!("{label}: {text}");
         }
         let warnings = status.conditions.iter().filter(|it| {
-            it.reason == StoreProblem::QuotaNearlyFull.reason()
+            it.status == "True" && StoreProblem::ALL_REASONS.contains(&it.reason.as_str())
                 || it.type_ == "Degraded" && it.status == "True" && status.blocked.is_none()
         });
         for warning in warnings {

@@ -9,6 +9,7 @@ use quorate_plan::authority::{Actor, Delay, Timing};
 use quorate_plan::{StartNode, Step, WaitReason};
 use quorate_reconcile::Outcome;
 use quorate_reconcile::membership::{is_destructive, not_now, record_removal};
+use quorate_reconcile::upkeep::member_to_call;
 
 use super::HostError;
 use super::agent::Agent;
@@ -179,6 +180,13 @@ impl Agent {
             }
             Step::Stop { node, .. } => {
                 self.observer.source.lock().nodes.stopping = Some(node.clone());
+            }
+            Step::Upkeep(upkeep) => {
+                let seen = &observation.observed;
+                let place = member_to_call(seen, upkeep).and_then(|it| survey.place_of(it));
+                let endpoint = place.map(|it| it.client_url.clone());
+                let history = &mut self.observer.interpreter.history.upkeep;
+                return Ok(history.carry_out(self.local.client(), endpoint, seen, upkeep).await);
             }
             Step::ForgetNode { .. } => self.observer.forget_own_addresses(),
             _ => {}
@@ -351,6 +359,7 @@ fn step_for_this_host(survey: &Survey, step: &Step) -> Option<Step> {
         | Step::Remove { .. }
         | Step::AddLearner { .. }
         | Step::Promote { .. }
+        | Step::Upkeep(_)
         | Step::UpdatePeerUrls { .. }
         | Step::Wait { .. }
         | Step::Blocked { .. }

@@ -10,14 +10,14 @@
 
 use std::collections::BTreeMap;
 
-use quorate_client::{Status, observed_stores};
+use quorate_client::Status;
 use quorate_cluster::render::node_config;
 use quorate_cluster::{
     ClusterRecord, DataOwner, Disk, Exit, Health, MemberId, NodeName, Observed, ObservedNode,
     Process, Timestamp, Wanted, founding_member_id,
 };
 use quorate_node::home::ServiceState;
-use quorate_reconcile::history::ObservationHistory;
+use quorate_reconcile::history::{ObservationHistory, Readings};
 
 use super::page::{NodePage, StartSettings};
 use super::survey::{Place, Survey};
@@ -29,7 +29,7 @@ const HOMELESS_DWELL_MS: u64 = 2_000;
 /// Concludes observations, and remembers since when each node is in its state.
 #[derive(Debug, Default)]
 pub(super) struct Interpreter {
-    history: ObservationHistory,
+    pub(super) history: ObservationHistory,
     /// Since when a member has answered at each place whose agent says that no node runs.
     homeless_since: BTreeMap<NodeName, Timestamp>,
 }
@@ -56,18 +56,12 @@ impl Interpreter {
             let id_at = |url: &String| founding_member_id([url.as_str()], &founding.token);
             record.adopted.extend(founding.nodes.values().map(id_at));
         }
-        let first_seen = self.history.record_members(survey.members.known(), now);
-        self.history.record_quorum(record.founding.as_ref(), survey.members.known().is_some(), now);
-        let is_outage_lasting = self.history.is_outage_lasting(now);
-        Observed {
-            now,
-            record,
-            members: survey.members.clone(),
-            first_seen,
-            nodes,
-            stores: observed_stores(&survey.statuses, survey.members.known()),
-            is_outage_lasting,
-        }
+        let volume =
+            |(name, it): (&NodeName, _)| Some((name.clone(), survey.node_at(it).ok()?.volume?));
+        let volumes = survey.places.iter().filter_map(volume).collect();
+        let (members, statuses) = (survey.members.clone(), &survey.statuses);
+        self.history
+            .conclude(facts.wanted, Readings { now, record, members, nodes, statuses, volumes })
     }
 
     fn conclude_node(&mut self, facts: Facts<'_>, name: &NodeName, place: &Place) -> ObservedNode {

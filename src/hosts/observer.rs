@@ -61,7 +61,7 @@ pub struct HostObserver {
     /// The client URL with which each node runs, according to the last page of its agent.
     client_urls: BTreeMap<NodeName, String>,
     surveyor: Surveyor,
-    interpreter: Interpreter,
+    pub(super) interpreter: Interpreter,
     tracker: MemberTracker,
 }
 

@@ -119,6 +119,7 @@ impl OwnNodes {
             on_trial: node.on_trial,
             engine_refusal: self.engine_refusals.get(name).cloned(),
             tls: node.tls().cloned(),
+            volume: home.data_volume(),
             answers_locally: self.answering.contains(name),
             disk: match node.disk {
                 Disk::Holds(log) if self.short_logs.contains(&log.member) => Disk::Stale { log },

@@ -10,8 +10,8 @@ use quorate_cluster::backup::BackupStatus;
 use quorate_cluster::render::NodeConfig;
 use quorate_cluster::tls::{TlsReport, with_scheme};
 use quorate_cluster::{
-    DataOwner, Disk, ExitKind, Founding, FoundingId, HostId, LedgerReason, MemberId, NodeName,
-    Process,
+    DataOwner, DataVolume, Disk, ExitKind, Founding, FoundingId, HostId, LedgerReason, MemberId,
+    NodeName, Process,
 };
 use quorate_node::home::ServiceState;
 use serde::{Deserialize, Serialize};
@@ -158,6 +158,9 @@ pub(super) struct NodePage {
     /// The certificates that its engine has loaded.
     #[serde(default)]
     pub(super) tls: Option<TlsReport>,
+    /// The file system that holds its data.
+    #[serde(default)]
+    pub(super) volume: Option<DataVolume>,
 }
 
 impl NodePage {

@@ -20,6 +20,7 @@ use quorate_cluster::{
 };
 use quorate_plan::{RemoveReason, StartNode, Step, StopReason, next_step};
 use quorate_reconcile::membership::not_now;
+use quorate_reconcile::upkeep::member_to_call;
 use quorate_reconcile::{Outcome, membership};
 
 use super::process::{self, ExpectedIds};
@@ -80,7 +81,18 @@ impl LocalExecutor {
                 Ok(self.membership_client().update_peer_urls(*member, peer_urls).await)
             }
             Step::ForgetNode { node, data_of } => self.forget_node(node, *data_of),
-            Step::Done => return self.prune_set_asides(wanted, seen),
+            Step::Upkeep(upkeep) => {
+                let endpoint =
+                    member_to_call(seen, upkeep).and_then(|it| self.endpoint_of(seen, it));
+                Ok(self.history.upkeep.carry_out(&self.client, endpoint, seen, upkeep).await)
+            }
+            Step::Done => {
+                self.history
+                    .upkeep
+                    .refresh_sizes(&self.client, &self.endpoints, wanted, seen)
+                    .await;
+                return self.prune_set_asides(wanted, seen);
+            }
             Step::Wait { .. } | Step::Blocked { .. } => return Ok(Outcome::Done),
         }?;
         if outcome == Outcome::Done {

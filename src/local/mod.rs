@@ -188,6 +188,11 @@ impl LocalExecutor {
         self.unreported_exits.all()
     }
 
+    /// The client that calls the members.
+    pub(super) fn client(&self) -> &Client {
+        &self.client
+    }
+
     /// A handle to the same exits, which also sees those that are recorded later.
     pub(super) fn shared_exits(&self) -> UnreportedExits {
         self.unreported_exits.clone()

@@ -10,8 +10,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::join_all;
+use quorate_client::Status;
 use quorate_client::peer::PeerClient;
-use quorate_client::{Status, observed_stores};
 use quorate_cluster::render::NodeConfig;
 use quorate_cluster::tls::TlsReport;
 use quorate_cluster::{
@@ -19,6 +19,7 @@ use quorate_cluster::{
     Timestamp, Wanted, render,
 };
 use quorate_node::home::{NodeHome, NodePhase, NodeState};
+use quorate_reconcile::history::Readings;
 use quorate_reconcile::membership;
 use quorate_reconcile::membership::authorization_refusal;
 
@@ -193,19 +194,12 @@ impl LocalExecutor {
                     Box::pin(self.find_engine_refusal(name, status, url, &client)).await;
             }
         }
-        let first_seen = self.history.record_members(members.known(), now);
-        self.history.record_quorum(file.record.founding.as_ref(), members.known().is_some(), now);
-        let is_outage_lasting = self.history.is_outage_lasting(now);
-        let stores = observed_stores(&statuses, members.known());
-        Ok(Observed {
-            now,
-            record: file.record,
-            members,
-            first_seen,
-            nodes,
-            stores,
-            is_outage_lasting,
-        })
+        let volume = |it: &NodeName| Some((it.clone(), self.home.node_home(it).data_volume()?));
+        let volumes = nodes.keys().filter_map(volume).collect();
+        let (record, statuses) = (file.record, &statuses);
+        Ok(self
+            .history
+            .conclude(wanted, Readings { now, record, members, nodes, statuses, volumes }))
     }
 
     /// Whether a process of this node did not end after SIGKILL a short while ago. To wait for it

@@ -477,6 +477,7 @@ fn requeue_after(turn: &Turn, object: &ClusterObject, is_watched: bool) -> Durat
         | Step::Remove { .. }
         | Step::AddLearner { .. }
         | Step::Promote { .. }
+        | Step::Upkeep(_)
         | Step::UpdatePeerUrls { .. }
         | Step::ForgetNode { .. } => match turn.outcome {
             Outcome::Done => REQUEUE_AFTER_STEP,

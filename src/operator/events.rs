@@ -52,6 +52,7 @@ impl EventPublisher {
             | Step::Remove { .. }
             | Step::AddLearner { .. }
             | Step::Promote { .. }
+            | Step::Upkeep(_)
             | Step::UpdatePeerUrls { .. }
             | Step::ForgetNode { .. }
             | Step::Wait { .. } => format!("{}: {}", turn.step, turn.why),
@@ -161,6 +162,7 @@ fn member_ids(step: &Step) -> Vec<String> {
         Step::Start { nodes } => nodes.iter().map(|it| it.member).collect(),
         Step::Stop { member, .. } => member.iter().copied().collect(),
         Step::MoveLeader { from, .. } => vec![*from],
+        Step::Upkeep(upkeep) => upkeep.paused_member().into_iter().collect(),
         Step::Remove { member, .. }
         | Step::Promote { member, .. }
         | Step::UpdatePeerUrls { member, .. } => vec![*member],
@@ -190,6 +192,7 @@ fn event_type_and_reason(turn: &Turn) -> Option<(EventType, &'static str)> {
         Step::Promote { .. } => (Normal, "Promoting"),
         Step::UpdatePeerUrls { .. } => (Normal, "MovingMember"),
         Step::ForgetNode { .. } => (Normal, "ForgettingNode"),
+        Step::Upkeep(upkeep) => (Normal, upkeep.operation()),
         Step::Blocked { why } => (Warning, why.reason()),
         Step::Done => (Normal, "Ready"),
         Step::Wait { .. } => return None,

@@ -7,6 +7,7 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::api::ListParams;
 use serde_json::json;
 
+use super::bed::upstream_image;
 use super::people::plugin;
 use super::scenario::{CLUSTER, Scenario, scenario};
 use super::wait::{seconds, throughout, until};
@@ -26,7 +27,12 @@ async fn served_by(it: &Scenario) -> BTreeSet<String> {
 #[tokio::test]
 async fn a_full_quota_takes_no_member_from_its_clients_and_can_be_raised() {
     scenario("full", async |it| {
-        it.make(json!({"replicas": 3, "options": {"quotaBackendBytes": 16 << 20}})).await;
+        it.make(json!({
+            "replicas": 3,
+            "options": {"quotaBackendBytes": 16 << 20},
+            "maintenance": {"disarmNoSpace": false},
+        }))
+        .await;
         until("the space to be used up", seconds(60), async || {
             match it.writer().try_once("put", 1 << 20).await {
                 Err(why) if why.contains("space exceeded") => Ok(()),
@@ -59,6 +65,30 @@ async fn a_full_quota_takes_no_member_from_its_clients_and_can_be_raised() {
         // As a person would: delete something, then end the alarm.
         it.writer().try_once("free", 1).await.expect("deletes work, and the alarm ends");
         it.settles(3, seconds(30)).await;
+        it.writer().resume().await;
+        it.writer().goes_on(50).await;
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_quota_that_is_full_of_history_needs_no_person() {
+    scenario("upkeep", async |it| {
+        it.make(json!({"replicas": 3, "options": {"quotaBackendBytes": 16 << 20}})).await;
+        until("the space to be used up", seconds(60), async || {
+            match it.writer().try_once("put", 1 << 20).await {
+                Err(why) if why.contains("space exceeded") => Ok(()),
+                other => Err(format!("{other:?}")),
+            }
+        })
+        .await;
+        it.writer().pause().await;
+        it.writer().try_once("compact", 0).await.expect("deletions and compactions work");
+        if upstream_image().is_some() {
+            it.expect_event("Defragmenting", "the others serve").await;
+        }
+        it.expect_event("DisarmingAlarm", "room again").await;
+        it.settles(3, seconds(60)).await;
         it.writer().resume().await;
         it.writer().goes_on(50).await;
     })

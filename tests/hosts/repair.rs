@@ -6,9 +6,10 @@ use std::time::Duration;
 use quorate_io::proto::etcdserverpb::MoveLeaderRequest;
 use quorate_io::proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_testkit::changed_etcd::{PANICS, SKIPS_VERSIONS, UNCHANGED, install};
+use quorate_testkit::cluster::etcdctl;
 use quorate_testkit::history::History;
 use quorate_testkit::process::Signal;
-use quorate_testkit::wire::{channel, spawn};
+use quorate_testkit::wire::{self, channel, spawn};
 
 use crate::agent::{ABORT, KILLED, ONCE};
 use crate::apart::in_lab;
@@ -272,5 +273,21 @@ fn an_etcd_binary_that_skips_a_version_or_panics_costs_no_member() {
         lab.rolled(|host| host.node().is_some() && !before.contains(&host.node()));
         assert_eq!(lab.healed(), ids);
         lab.verify(writer);
+    });
+}
+
+#[test]
+#[ignore = "for `make torture`"]
+fn the_agents_end_the_alarm_of_a_full_quota_after_a_compaction() {
+    in_lab(|lab| {
+        lab.edit(|spec| spec.options.push("quotaBackendBytes: 4194304".to_owned()));
+        let (ids, writer, endpoints) = (lab.found(), lab.writer(), lab.endpoints());
+        writer.goes_on(10);
+        let written = lab.verify(writer);
+        let revision = wire::use_up_quota(&endpoints);
+        etcdctl(3, &endpoints, &["compact", &revision.to_string()]);
+        wait_for("writes to be accepted", || wire::put(&endpoints, "ballast", b""));
+        assert_eq!(lab.healed(), ids);
+        lab.verify_written(&written);
     });
 }

@@ -1,9 +1,11 @@
-//! A cluster that has a quorum and refuses writes says so, and its advice works.
+//! A cluster that has a quorum and refuses writes says so, and gets room again by itself or by
+//! its advice.
 
 use quorate_io::proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_io::proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_io::proto::etcdserverpb::{AlarmRequest, AlarmType};
 use quorate_testkit::cluster::{Cluster, SOON};
+use quorate_testkit::up::engine_arguments;
 use quorate_testkit::wait::eventually;
 use quorate_testkit::wire;
 
@@ -25,27 +27,12 @@ fn the_status_leads_out_of_a_full_quota_and_of_a_corrupt_member() {
     let writer = cluster.writer();
     writer.goes_on(10);
     let written = cluster.verify(writer);
-    let mut revision = 0;
-    eventually("the quota to be used up", SOON, || {
-        loop {
-            match wire::put(&endpoints, "ballast", &vec![b'x'; 64 << 10]) {
-                Ok(at) => revision = at,
-                Err(why) if why.contains("space exceeded") => return Ok(()),
-                Err(why) => return Err(why),
-            }
-        }
-    });
+    let revision = wire::use_up_quota(&endpoints);
     status_refuses_writes_with(&cluster, "NOSPACE");
     cluster.with_up(|up| up.wait_for_line("writes are refused", SOON));
 
-    cluster.etcdctl_says(3, &["compact", "--physical", &revision.to_string()]);
-    // The command has waited for the compaction of one member only.
-    eventually("room on all members", SOON, || {
-        let sentence = cluster.try_status()?.1.sentence;
-        cluster.etcdctl_says(3, &["defrag", "--cluster"]);
-        if sentence.contains("fit the quota") { Ok(()) } else { Err(sentence) }
-    });
-    cluster.etcdctl_says(3, &["alarm", "disarm"]);
+    cluster.etcdctl_says(3, &["compact", &revision.to_string()]);
+    cluster.told_in_order(&["disarm the alarm NOSPACE"]);
     assert_eq!(cluster.healed(), members);
     wire::put(&endpoints, "ballast", b"").expect("writes are accepted again");
     cluster.verify_all(&written);
@@ -64,4 +51,76 @@ fn the_status_leads_out_of_a_full_quota_and_of_a_corrupt_member() {
     });
     cluster.replaced(&node, member_id);
     cluster.verify_all(&written);
+}
+
+#[test]
+fn a_nearly_full_disk_refuses_puts_and_still_serves_reads_and_deletions() {
+    let mut cluster = Cluster::declared(1);
+    let home = cluster.home.node("etcd1");
+    if !cluster.home.mount_small(home.clone(), 200) {
+        return;
+    }
+    cluster.up();
+    let writer = cluster.writer();
+    writer.goes_on(10);
+    let (written, engine) = (cluster.verify(writer), cluster.engine("etcd1"));
+    cluster.etcdctl_says(3, &["put", "ballast", "kept"]);
+    let stat = rustix::fs::statvfs(&home).expect("a file system");
+    let filler = std::fs::File::create(home.join("filler")).expect("a file");
+    let bytes = stat.f_bavail * stat.f_frsize - (15 << 20);
+    rustix::fs::fallocate(&filler, rustix::fs::FallocateFlags::empty(), 0, bytes).expect("room");
+
+    status_refuses_writes_with(&cluster, "disk space of etcd1");
+    let put = || wire::put(&cluster.endpoints(), "ballast", b"");
+    assert!(put().is_err_and(|it| it.contains("space exceeded")));
+    assert!(cluster.etcdctl_says(3, &["get", "ballast"]).contains("kept"));
+    assert_eq!(cluster.etcdctl_says(3, &["del", "ballast"]).trim(), "1");
+    filler.set_len(0).expect("emptied");
+    eventually("the alarm to end", SOON, put);
+    assert_eq!(cluster.engine("etcd1"), engine, "the member has never ended");
+    cluster.verify_all(&written);
+}
+
+#[test]
+fn unused_space_is_given_back_while_a_client_writes() {
+    let cluster = Cluster::declared(3);
+    cluster
+        .declare(&["maintenance: {defragmentation: {minUnusedBytes: 1048576, unusedSeconds: 2}}"]);
+    cluster.up();
+    let (members, endpoints) = (cluster.healed(), cluster.endpoints());
+    let put = || wire::put(&endpoints, "ballast", &vec![b'x'; 64 << 10]);
+    let revision = (0..100).map(|_| eventually("a put", SOON, put)).max().expect("puts");
+    let (writer, leader) = (cluster.writer(), cluster.leader());
+    cluster.etcdctl_says(3, &["compact", &revision.to_string()]);
+    for endpoint in &endpoints {
+        eventually("the store to shrink", SOON, || match wire::status(endpoint)?.db_size {
+            ..3_000_000 => Ok(()),
+            size => Err(format!("{endpoint} has {size} bytes")),
+        });
+    }
+    writer.goes_on(10);
+    cluster.verify(writer).none_failed();
+    assert_eq!(cluster.healed(), members);
+    if engine_arguments().is_empty() {
+        assert!(!cluster.printed().contains("defragment"), "the embedded engine needs no step");
+    } else {
+        let last = format!("defragment {leader}");
+        cluster.told_in_order(&["defragment", "defragment", "move the leadership", &last]);
+    }
+}
+
+#[test]
+#[ignore = "for `make torture`"]
+fn twenty_times_the_quota_is_written_without_a_person() {
+    const QUOTA: usize = 4 << 20;
+    let mut cluster = Cluster::declared(3);
+    cluster.spec.options.push(format!("quotaBackendBytes: {QUOTA}"));
+    cluster.spec.options.push("settings: {auto-compaction-retention: 2s}".to_owned());
+    cluster.write_spec();
+    cluster.up();
+    let (members, endpoints, value) = (cluster.healed(), cluster.endpoints(), vec![b'x'; 64 << 10]);
+    for _ in 0..20 * QUOTA / value.len() {
+        eventually("room for a put", SOON, || wire::put(&endpoints, "ballast", &value));
+    }
+    assert_eq!(cluster.healed(), members);
 }

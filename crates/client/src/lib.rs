@@ -23,6 +23,7 @@ pub mod peer;
 mod public_pages;
 mod snapshot;
 mod status;
+mod upkeep;
 
 pub use auth::LoginResult;
 pub use backup_calls::{Watch, WatchEvent, WatchUpdate};

@@ -80,7 +80,7 @@ impl Client {
             member: MemberId(header.member_id),
             leader: (answer.leader != 0).then_some(MemberId(answer.leader)),
             role: if answer.is_learner { Role::Learner } else { Role::Voter },
-            version: answer.version,
+            version: answer.version.clone(),
             db_size: answer.db_size.try_into().unwrap_or_default(),
             raft_term: answer.raft_term,
             raft_index: answer.raft_index,
@@ -88,6 +88,9 @@ impl Client {
             revision: header.revision,
             store: ObservedStore {
                 bytes_in_use: answer.db_size_in_use.try_into().unwrap_or_default(),
+                file_bytes: answer.db_size.try_into().unwrap_or_default(),
+                applied_index: answer.raft_applied_index,
+                version: answer.version,
                 // A negative number turns the quota off.
                 quota_bytes: Some(answer.db_size_quota.try_into().unwrap_or(u64::MAX))
                     .filter(|it| *it != 0),

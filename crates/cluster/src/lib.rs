@@ -22,6 +22,7 @@ pub mod spec;
 mod store;
 pub mod time;
 pub mod tls;
+mod upkeep;
 mod version;
 mod wanted;
 pub mod yaml;
@@ -43,5 +44,6 @@ pub use setting::{
     is_bool_setting, is_known_setting, is_quote, known_settings, shown_value, similar_setting,
 };
 pub use store::{Alarm, ObservedStore};
+pub use upkeep::{DailyWindow, DataVolume, ObservedUpkeep, UpkeepPolicy};
 pub use version::EtcdVersion;
 pub use wanted::{EngineOptions, RemediationLimits, Wanted, WantedNode};

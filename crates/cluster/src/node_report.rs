@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::tls::TlsReport;
-use super::{DataOwner, Disk, Exit, Incarnation, MemberId};
+use super::{DataOwner, DataVolume, Disk, Exit, Incarnation, MemberId};
 
 /// How far a node has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -52,6 +52,9 @@ pub struct NodeReport {
     /// Which certificates the running node has loaded; `None` if it has none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<TlsReport>,
+    /// The file system with the data of the running node, in rounded figures.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub volume: Option<DataVolume>,
 }
 
 impl NodeReport {
@@ -135,6 +138,7 @@ mod tests {
             incarnation: Some(Incarnation(7)),
             disk: None,
             tls: None,
+            volume: None,
         }
     }
 

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     ClusterId, ClusterRecord, Exit, FoundingId, MemberId, MemberList, NodeName, ObservedStore,
-    Role, Timestamp,
+    ObservedUpkeep, Role, Timestamp,
 };
 
 /// The result of reading from one source, such as a member.
@@ -50,9 +50,11 @@ pub struct Observed {
     pub first_seen: BTreeMap<MemberId, Timestamp>,
     /// All nodes of the cluster, including those that the spec no longer has.
     pub nodes: BTreeMap<NodeName, ObservedNode>,
-    /// The stores of the nodes whose members answer and know a leader. No step depends on them, so
-    /// an alarm never blocks its own remedy.
+    /// The stores of the nodes whose members answer and know a leader. Only the upkeep depends on
+    /// them, so an alarm never blocks its own remedy.
     pub stores: BTreeMap<NodeName, ObservedStore>,
+    /// The volumes of the nodes, and the recent upkeep.
+    pub upkeep: ObservedUpkeep,
     /// Whether no quorum has answered for [`LASTING_OUTAGE_SECONDS`], in which no node has got any
     /// further with reading its data. Nodes that restart in a loop do not postpone this.
     pub is_outage_lasting: bool,

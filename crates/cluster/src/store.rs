@@ -9,10 +9,23 @@ use super::MemberId;
 pub struct ObservedStore {
     /// The size of the keys and their history, without what a defragmentation would free.
     pub bytes_in_use: u64,
+    /// The size with what a defragmentation would free.
+    pub file_bytes: u64,
+    /// The last Raft index that was applied to the store.
+    pub applied_index: u64,
+    /// The engine's version, such as `3.4.23`.
+    pub version: String,
     /// The quota that the member runs with; `u64::MAX` if it has none. etcd reports it since 3.6.
     pub quota_bytes: Option<u64>,
     /// The alarms of the whole cluster. They outlive the members that have raised them.
     pub alarms: BTreeSet<Alarm>,
+}
+
+impl ObservedStore {
+    /// What a defragmentation would free.
+    pub fn unused_bytes(&self) -> u64 {
+        self.file_bytes.saturating_sub(self.bytes_in_use)
+    }
 }
 
 /// An alarm, because of which all members refuse writes.

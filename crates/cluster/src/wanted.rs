@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::NodeName;
 use super::tls::WantedTls;
+use super::{NodeName, UpkeepPolicy};
 
 /// How long the first node may take to download and restore a snapshot, which shows no progress
 /// from outside.
@@ -29,6 +29,8 @@ pub struct Wanted {
     pub options: EngineOptions,
     /// Which repairs `quorate up` and the operator make without a person, and how soon.
     pub remediation: RemediationLimits,
+    /// What is done to keep room in the members' stores.
+    pub upkeep: UpkeepPolicy,
     /// Whether the cluster is to be founded from a snapshot. This has no effect once it is founded.
     pub is_restored: bool,
 }

@@ -78,7 +78,9 @@ impl NodeProcess {
     }
 
     /// Checks whether the data directory was deleted or replaced, and reports it once (safety 10).
+    /// Also reports how much room is left there.
     pub(super) fn check_data_dir(&mut self, data: &mut DataWatch) {
+        self.reporter.report_volume();
         if !data.is_gone() || self.state.data_gone {
             return;
         }

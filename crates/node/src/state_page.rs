@@ -28,7 +28,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use quorate_cluster::{ExitKind, NodeReport};
+use quorate_cluster::{DataVolume, ExitKind, NodeReport};
 use quorate_engine::platform::sockets;
 use quorate_engine::platform::sockets::AcceptErrorLogger;
 use quorate_io::tls;
@@ -68,6 +68,10 @@ impl PublishedReport {
 
     pub(super) fn publish(&self, report: NodeReport) {
         self.0.send_replace(report);
+    }
+
+    pub(super) fn publish_volume(&self, volume: Option<DataVolume>) {
+        self.0.send_if_modified(|it| std::mem::replace(&mut it.volume, volume) != volume);
     }
 
     /// Returns the `ETag` and the text of the report as soon as the `ETag` is not `known`. `None`

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quorate_cluster::{Exit, NodeReport};
+use quorate_cluster::{DataVolume, Exit, NodeReport};
 use quorate_io::clock::Clock;
 use tokio::task::JoinSet;
 
@@ -78,6 +78,13 @@ impl StateReporter {
             tracing::warn!(%error, "the state cannot be written");
         }
         *self.last_reported.lock() = state;
+    }
+
+    /// Measures the volume again for the state page. Whoever can read the home measures it there.
+    pub(super) fn report_volume(&self) {
+        if !self.page.is_empty() {
+            self.published.publish_volume(self.home.data_volume().map(DataVolume::rounded));
+        }
     }
 
     /// Reports how much data the starting node has read, until the future is dropped. Otherwise a
@@ -168,6 +175,7 @@ pub(super) fn report_exit_without_lock(
         incarnation: stamp.map(|it| it.incarnation),
         disk: None,
         tls: None,
+        volume: None,
     };
     write_termination_log(log, &report);
 }
@@ -187,6 +195,10 @@ fn node_report(home: &NodeHome, state: &NodeState) -> NodeReport {
         incarnation: stamp.map(|it| it.incarnation),
         disk: None,
         tls: state.tls.clone(),
+        volume: home
+            .data_volume()
+            .filter(|_| state.phase == NodePhase::Running)
+            .map(DataVolume::rounded),
     }
 }
 

@@ -44,6 +44,7 @@ impl Actor {
             | Step::Remove { .. }
             | Step::AddLearner { .. }
             | Step::Promote { .. }
+            | Step::Upkeep(_)
             | Step::UpdatePeerUrls { .. } => Actor::LeadAgent,
             Step::Wait { .. } | Step::Blocked { .. } | Step::Done => Actor::Nobody,
         }
@@ -150,8 +151,9 @@ impl Authority {
         if !timing.is_observation_fresh(begun_at, now) {
             return Err(Delay::OldObservation);
         }
-        // A new learner changes neither the quorum nor the number of healthy voters.
-        if matches!(step, Step::AddLearner { .. }) {
+        // New learners and alarms change neither the quorum nor the number of healthy voters.
+        let pauses_nobody = matches!(step, Step::Upkeep(it) if it.paused_member().is_none());
+        if pauses_nobody || matches!(step, Step::AddLearner { .. }) {
             return Ok(());
         }
         let actor = Actor::of(step);

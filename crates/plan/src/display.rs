@@ -4,7 +4,7 @@
 use std::fmt;
 
 use super::obstacle::comma_separated;
-use super::step::{RemoveReason, Step, StopReason, WaitReason};
+use super::step::{RemoveReason, Step, StopReason, Upkeep, WaitReason};
 
 impl fmt::Display for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -30,6 +30,9 @@ impl fmt::Display for Step {
                 write!(f, "move {member} of {node} to {}", peer_urls.join(","))
             }
             Step::ForgetNode { node, .. } => write!(f, "forget {node}, its data set aside"),
+            Step::Upkeep(Upkeep::Defragment { node, .. }) => write!(f, "defragment {node}"),
+            Step::Upkeep(Upkeep::RaiseNoSpace) => f.write_str("raise the alarm NOSPACE"),
+            Step::Upkeep(Upkeep::DisarmNoSpace) => f.write_str("disarm the alarm NOSPACE"),
             Step::Wait { what, .. } => write!(f, "wait for {what}"),
             Step::Blocked { why } => write!(f, "blocked: {why}"),
             Step::Done => f.write_str("done"),
@@ -66,6 +69,7 @@ impl fmt::Display for WaitReason {
             WaitReason::Quorum(known) => write!(f, "a quorum to answer: {known}"),
             WaitReason::Unknown(what) => write!(f, "what cannot be read: {what}"),
             WaitReason::Agents(what) => f.write_str(what),
+            WaitReason::Defragmentation(node) => write!(f, "the defragmentation of {node}"),
             WaitReason::CatchUp(member) => write!(f, "catch-up of {member}"),
             WaitReason::RemediationDelay { node, .. } => {
                 write!(f, "{node} to answer; past the remediation delay it is replaced")

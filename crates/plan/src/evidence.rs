@@ -100,13 +100,17 @@ pub(super) fn rejection_by_peers(node: &ObservedNode) -> Option<&Exit> {
     node.exit.as_ref().filter(|e| runs && e.kind == ExitKind::ClusterIdMismatch)
 }
 
-/// The time at which a running voter that is not healthy counts as lost; `None` if it is healthy or
-/// does not run. The time before the start of its present process does not count.
+/// The time at which a running voter that is not healthy counts as lost; `None` if it is healthy,
+/// does not run or is being defragmented. The time before the start of its present process does not
+/// count.
 pub(super) fn counts_as_lost_at(
     view: &ClusterView<'_>,
     member: &Member,
     node: &ObservedNode,
 ) -> Option<Timestamp> {
+    if view.observed.upkeep.defragmenting().any(|it| Some(it) == view.node_of(member)) {
+        return None;
+    }
     let runs = matches!(node.process, Process::Running { .. });
     let since = node.unhealthy_since.filter(|_| runs && !view.is_healthy(member))?;
     let since = since.max(node.process_since);

@@ -14,7 +14,7 @@
 //! As long as no quorum answers, no member is changed: the cluster is founded, or its nodes are
 //! started ([`founding`], [`outage`]). With a member list that has a quorum behind it, a list of
 //! [`rules`] is asked in a fixed order (safety 15): first those that repair, then those that add
-//! members, then those that change healthy members.
+//! members, then those that change healthy members, and last the upkeep of the stores.
 
 pub mod authority;
 mod availability;
@@ -29,6 +29,7 @@ pub mod recovery;
 mod retry;
 mod rules;
 mod simulate;
+mod space;
 mod step;
 mod store_problem;
 mod view;
@@ -37,10 +38,10 @@ pub use evidence::nodes_with_evidence;
 pub use member_counts::MemberCounts;
 pub use obstacle::{Loss, MemberLoss, Obstacle};
 use quorate_cluster::{NodeName, Observed, Wanted};
-use rules::{join, repair, restart, scale_down, update};
+use rules::{join, repair, restart, scale_down, update, upkeep};
 pub use simulate::{PlannedStep, reason_for_step, simulate};
-pub use step::{RemoveReason, StartNode, Step, StopReason, WaitReason};
-pub use store_problem::{StoreProblem, Suspect};
+pub use step::{RemoveReason, StartNode, Step, StopReason, Upkeep, WaitReason};
+pub use store_problem::{Shortage, StoreProblem, Suspect};
 use view::ClusterView;
 pub use view::member_of;
 
@@ -74,7 +75,7 @@ impl RuleOutcome {
 /// The rules, in the order in which they are asked (safety 15). The first one that returns
 /// [`RuleOutcome::Act`] decides on the step. If none does, the first [`RuleOutcome::Hold`] gives
 /// the reason for waiting.
-const RULES: [fn(&ClusterView<'_>) -> RuleOutcome; 15] = [
+const RULES: [fn(&ClusterView<'_>) -> RuleOutcome; 16] = [
     restart::start_stopped_members,
     scale_down::stop_unlisted_members,
     restart::stop_stuck_start,
@@ -90,11 +91,18 @@ const RULES: [fn(&ClusterView<'_>) -> RuleOutcome; 15] = [
     update::restart_voter,
     update::change_voter_peer_url,
     scale_down::forget_unwanted_nodes,
+    upkeep::raise_or_disarm_no_space,
 ];
 
 /// Returns the next step from what was `observed` towards what is `wanted`.
 pub fn next_step(wanted: &Wanted, observed: &Observed) -> Step {
     let Some(list) = observed.members.known() else {
+        // With more nodes, the others may have to be started.
+        if observed.nodes.len() == 1
+            && let Some(wait) = Step::wait_for_defragmentation(observed)
+        {
+            return wait;
+        }
         return match &observed.record.founding {
             Some(founding) if founding.cluster.is_some() => outage::next_step(wanted, observed),
             founding => founding::next_step(&wanted.at_founding(), observed, founding.as_ref()),
@@ -103,7 +111,9 @@ pub fn next_step(wanted: &Wanted, observed: &Observed) -> Step {
     let view = ClusterView::new(wanted, observed, list);
     match RuleOutcome::first_act_or_hold(RULES.iter().map(|rule| rule(&view))) {
         RuleOutcome::Act(step) | RuleOutcome::Hold(step) => step,
-        RuleOutcome::Pass => wait_for_nodes(&view).unwrap_or(Step::Done),
+        RuleOutcome::Pass => {
+            wait_for_nodes(&view).or_else(|| upkeep::defragment(&view)).unwrap_or(Step::Done)
+        }
     }
 }
 

@@ -4,14 +4,14 @@
 //! catches up, and time passes while a step waits.
 
 use quorate_cluster::{
-    ClusterId, DataOwner, Disk, Evidence, Founding, FoundingId, Health, LedgerEntry, LedgerReason,
-    Member, MemberId, MemberList, NodeName, Observed, ObservedNode, Process, ReadResult, Role,
-    Timestamp, Wanted, founding_member_id,
+    Alarm, ClusterId, DataOwner, Disk, Evidence, Founding, FoundingId, Health, LedgerEntry,
+    LedgerReason, Member, MemberId, MemberList, NodeName, Observed, ObservedNode, Process,
+    ReadResult, Role, Timestamp, Wanted, founding_member_id,
 };
 
 use super::member_counts::MemberCounts;
 use super::next_step;
-use super::step::{RemoveReason, StartNode, Step, StopReason, WaitReason};
+use super::step::{RemoveReason, StartNode, Step, StopReason, Upkeep, WaitReason};
 use super::view::ClusterView;
 
 /// One step of the simulation.
@@ -76,6 +76,7 @@ pub fn reason_for_step(wanted: &Wanted, observed: &Observed, step: &Step) -> &'s
             "it takes part in nothing, and ends only by force"
         }
         Step::Stop { node, why: StopReason::Restart, .. }
+        | Step::Upkeep(Upkeep::Defragment { node, .. })
             if is_only_voter(wanted, observed, node) =>
         {
             "it is the only voter: nothing is served until it is back"
@@ -87,6 +88,13 @@ pub fn reason_for_step(wanted: &Wanted, observed: &Observed, step: &Step) -> &'s
         Step::Promote { .. } => "it has caught up, so its vote cannot stall the others",
         Step::UpdatePeerUrls { .. } => "the others must know where it will be",
         Step::ForgetNode { .. } => "nothing uses it any more",
+        Step::Upkeep(Upkeep::Defragment { .. }) => {
+            "its file has unused space, and the others serve while it pauses"
+        }
+        Step::Upkeep(Upkeep::RaiseNoSpace) => {
+            "full volumes would soon cost the quorum; reads and deletions go on"
+        }
+        Step::Upkeep(Upkeep::DisarmNoSpace) => "there is room again",
         Step::Wait { .. } => "the next change could cost the quorum before that",
         Step::Blocked { .. } => "this needs a person",
         Step::Done => "the cluster is as wanted",
@@ -174,8 +182,26 @@ impl SimulatedCluster<'_> {
             Step::ForgetNode { node, .. } => {
                 self.observed.nodes.remove(node);
             }
+            Step::Upkeep(upkeep) => self.change_stores(upkeep),
             Step::Wait { what, since } => self.finish_wait(what, *since),
             Step::Blocked { .. } | Step::Done => {}
+        }
+    }
+
+    fn change_stores(&mut self, upkeep: &Upkeep) {
+        for (name, store) in &mut self.observed.stores {
+            match upkeep {
+                Upkeep::Defragment { node, .. } if node != name => {}
+                Upkeep::Defragment { .. } => {
+                    if let Some(volume) = self.observed.upkeep.volumes.get_mut(name) {
+                        volume.free_bytes = volume.free_bytes.saturating_add(store.unused_bytes());
+                    }
+                    store.file_bytes = store.bytes_in_use;
+                    self.observed.upkeep.fragmented_since.remove(name);
+                }
+                Upkeep::RaiseNoSpace => store.alarms.extend([Alarm::NoSpace]),
+                Upkeep::DisarmNoSpace => store.alarms.retain(|it| *it != Alarm::NoSpace),
+            }
         }
     }
 
@@ -346,6 +372,7 @@ impl SimulatedCluster<'_> {
             }
             WaitReason::Quorum(_)
             | WaitReason::Unknown(_)
+            | WaitReason::Defragmentation(_)
             | WaitReason::Agents(_)
             | WaitReason::HealthyVoters(_) => {}
         }

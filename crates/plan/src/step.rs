@@ -1,6 +1,6 @@
 //! The steps that an executor can be asked to carry out, one at a time.
 
-use quorate_cluster::{Evidence, FoundingId, MemberId, NodeName, Timestamp};
+use quorate_cluster::{Evidence, FoundingId, MemberId, NodeName, Observed, Timestamp};
 
 use super::obstacle::Obstacle;
 
@@ -94,6 +94,8 @@ pub enum Step {
         /// refuses if the node has other data by now.
         data_of: Option<MemberId>,
     },
+    /// Look after the stores, by a call to a member.
+    Upkeep(Upkeep),
     /// Wait for something that can happen without a step.
     Wait {
         /// What to wait for.
@@ -112,9 +114,50 @@ pub enum Step {
 }
 
 impl Step {
+    /// Waits for the end of a defragmentation, if one is under way.
+    pub(super) fn wait_for_defragmentation(observed: &Observed) -> Option<Step> {
+        let node = observed.upkeep.defragmenting().next()?.clone();
+        Some(Step::Wait { what: WaitReason::Defragmentation(node), since: None })
+    }
+
     /// Waits until the state of a node can be read.
     pub(super) fn wait_until_readable(node: &NodeName, why: &str) -> Step {
         Step::Wait { what: WaitReason::Unknown(format!("{node}: {why}")), since: None }
+    }
+}
+
+/// A step that only calls members, and so is the same on every platform.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Upkeep {
+    /// Have an upstream etcd copy its file without the unused pages.
+    Defragment {
+        /// The member.
+        member: MemberId,
+        /// The node that runs it.
+        node: NodeName,
+    },
+    /// Raise the alarm `NOSPACE`.
+    RaiseNoSpace,
+    /// Disarm all `NOSPACE` alarms, and no others.
+    DisarmNoSpace,
+}
+
+impl Upkeep {
+    /// The member that serves no client during this step.
+    pub fn paused_member(&self) -> Option<MemberId> {
+        match self {
+            Upkeep::Defragment { member, .. } => Some(*member),
+            Upkeep::RaiseNoSpace | Upkeep::DisarmNoSpace => None,
+        }
+    }
+
+    /// The step as one word, for the status and for Events.
+    pub fn operation(&self) -> &'static str {
+        match self {
+            Upkeep::Defragment { .. } => "Defragmenting",
+            Upkeep::RaiseNoSpace => "RaisingAlarm",
+            Upkeep::DisarmNoSpace => "DisarmingAlarm",
+        }
     }
 }
 
@@ -189,6 +232,8 @@ pub enum WaitReason {
     /// This member, which belongs to no known node, has to start. If it does not within 60 seconds,
     /// it is removed.
     ForeignMember(MemberId),
+    /// This node has to finish its defragmentation.
+    Defragmentation(NodeName),
     /// The agents of a cluster on several hosts wait for each other or for a person. The sentence
     /// says for what. The planner itself never returns this.
     Agents(String),

@@ -5,14 +5,14 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use quorate_cluster::{Alarm, MemberId, NodeName, Observed, ObservedStore, Wanted};
+use quorate_cluster::{Alarm, MemberId, NodeName, Observed, Wanted};
 
 use super::obstacle::comma_separated;
+use super::space::{Fullness, ROOM_PERCENT};
 use super::view::ClusterView;
 
-/// The quota of both engines if none is set (`DefaultQuotaBytes` in etcd's `storage/quota.go`).
-const DEFAULT_QUOTA_BYTES: u64 = 2 << 30;
-/// From this share of the quota on, a store counts as nearly full.
+/// From this share of the quota on, a store counts as nearly full. The size in use predicts the
+/// alarm for an upstream etcd too, which fills the free pages of its file before it grows the file.
 const NEARLY_FULL_PERCENT: u64 = 80;
 
 /// A problem of the key-value store. `Display` has the cause and the remedy.
@@ -22,11 +22,28 @@ pub enum StoreProblem {
     Corrupt(Suspect),
     /// The alarm `NOSPACE` is active.
     NoSpace {
-        /// Whether enough has been compacted since, or the quota was raised.
-        has_room: bool,
+        /// What keeps it active.
+        shortage: Shortage,
+        /// Whether the spec leaves the defragmentation or the disarming to a person.
+        is_manual: bool,
     },
     /// Writes are still accepted.
     QuotaNearlyFull,
+    /// The volumes of these nodes are filling. Writes are still accepted.
+    VolumeNearlyFull(Vec<NodeName>),
+}
+
+/// What is lacking during the alarm `NOSPACE`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Shortage {
+    /// Room in the quota.
+    Quota,
+    /// Room on the volumes of these nodes.
+    Volumes(Vec<NodeName>),
+    /// A defragmentation, which is not safe. The sentence says why, and what helps.
+    Defragmentation(String),
+    /// Nothing: enough has been compacted since, or the quota was raised.
+    Over,
 }
 
 /// Whom the `CORRUPT` alarms name.
@@ -42,13 +59,13 @@ pub enum Suspect {
 
 impl StoreProblem {
     /// What [`StoreProblem::reason`] can return.
-    pub const ALL_REASONS: [&str; 3] = ["Corrupt", "NoSpace", "QuotaNearlyFull"];
+    pub const ALL_REASONS: [&str; 4] =
+        ["Corrupt", "NoSpace", "QuotaNearlyFull", "VolumeNearlyFull"];
 
     /// The most severe problem that a member reports. Without a quorum, none is known.
     pub fn find(wanted: &Wanted, observed: &Observed) -> Option<StoreProblem> {
         let view = ClusterView::new(wanted, observed, observed.members.known()?);
         let alarms: BTreeSet<_> = observed.stores.values().flat_map(|it| &it.alarms).collect();
-        let has_room = !observed.stores.values().any(|it| is_nearly_full(wanted, it));
         let suspects = alarms.iter().filter_map(|alarm| match alarm {
             Alarm::Corrupt(member) => Some(*member),
             Alarm::NoSpace => None,
@@ -57,24 +74,29 @@ impl StoreProblem {
         if !suspects.is_empty() {
             Some(StoreProblem::Corrupt(find_suspect(&view, &suspects)))
         } else if alarms.contains(&Alarm::NoSpace) {
-            Some(StoreProblem::NoSpace { has_room })
+            let is_manual = !wanted.upkeep.disarms_no_space || !wanted.upkeep.defragments;
+            Some(StoreProblem::NoSpace { shortage: find_shortage(&view), is_manual })
+        } else if view.uses_more_than(NEARLY_FULL_PERCENT) {
+            Some(StoreProblem::QuotaNearlyFull)
         } else {
-            (!has_room).then_some(StoreProblem::QuotaNearlyFull)
+            let nodes = view.voters_as_full_as(Fullness::Filling);
+            (!nodes.is_empty()).then_some(StoreProblem::VolumeNearlyFull(nodes))
         }
     }
 
     /// Whether clients fail because of it. Otherwise it is only a warning.
     pub fn refuses_writes(&self) -> bool {
-        *self != StoreProblem::QuotaNearlyFull
+        matches!(self, StoreProblem::Corrupt(_) | StoreProblem::NoSpace { .. })
     }
 
     /// The problem as one word, for conditions, Events, JSON and metrics.
     pub fn reason(&self) -> &'static str {
-        let [corrupt, no_space, nearly_full] = Self::ALL_REASONS;
+        let [corrupt, no_space, quota, volume] = Self::ALL_REASONS;
         match self {
             StoreProblem::Corrupt(_) => corrupt,
             StoreProblem::NoSpace { .. } => no_space,
-            StoreProblem::QuotaNearlyFull => nearly_full,
+            StoreProblem::QuotaNearlyFull => quota,
+            StoreProblem::VolumeNearlyFull(_) => volume,
         }
     }
 
@@ -91,11 +113,17 @@ impl StoreProblem {
             StoreProblem::Corrupt(Suspect::Unknown) => {
                 "the keys of the members differ (alarm CORRUPT)".into()
             }
-            StoreProblem::NoSpace { has_room: false } => {
+            StoreProblem::NoSpace { shortage: Shortage::Volumes(nodes), .. } => {
+                format!("the disk space of {} is used up (alarm NOSPACE)", comma_separated(nodes))
+            }
+            StoreProblem::NoSpace { shortage: Shortage::Quota, .. } => {
                 "the quota is used up (alarm NOSPACE)".into()
             }
-            StoreProblem::NoSpace { has_room: true } => {
+            StoreProblem::NoSpace { .. } => {
                 "the alarm NOSPACE is active, although keys and history fit the quota".into()
+            }
+            StoreProblem::VolumeNearlyFull(nodes) => {
+                format!("little disk space is left for {}", comma_separated(nodes))
             }
             StoreProblem::QuotaNearlyFull => {
                 format!("keys and history take more than {NEARLY_FULL_PERCENT}% of the quota")
@@ -105,8 +133,10 @@ impl StoreProblem {
 
     /// What a person can do.
     pub fn remedy(&self) -> String {
-        const MAKE_ROOM: &str = "raise spec.options.quotaBackendBytes, or delete keys and discard \
-            their history with `etcdctl compact REVISION`";
+        const RAISE: &str = "raise spec.options.quotaBackendBytes";
+        const ENLARGE: &str = "enlarge the volumes";
+        const COMPACT: &str = "delete keys and discard their history with `etcdctl compact \
+            REVISION`, or regularly with the setting auto-compaction-retention";
         // The quota of an upstream etcd counts its whole file, which only a defragmentation shrinks.
         const DISARM: &str = "run `etcdctl defrag --cluster` and `etcdctl alarm disarm`";
         match self {
@@ -125,11 +155,22 @@ impl StoreProblem {
                  and then run `etcdctl alarm disarm`"
                     .into()
             }
-            StoreProblem::NoSpace { has_room: false } => format!("{MAKE_ROOM}; then {DISARM}"),
-            StoreProblem::NoSpace { has_room: true } => {
-                format!("{DISARM}; if the alarm returns, raise spec.options.quotaBackendBytes")
+            StoreProblem::NoSpace { shortage, is_manual } => {
+                let end = if *is_manual { DISARM } else { "Quorate ends the alarm" };
+                match shortage {
+                    Shortage::Quota => format!("{RAISE}, or {COMPACT}; then {end}"),
+                    Shortage::Volumes(_) => format!("{ENLARGE}, or {COMPACT}; then {end}"),
+                    Shortage::Defragmentation(risk) => format!("{risk}, or {RAISE}"),
+                    Shortage::Over if *is_manual => {
+                        format!("{DISARM}; if the alarm returns, {RAISE}")
+                    }
+                    Shortage::Over => {
+                        format!("{end} once all members are healthy; if it does not, {DISARM}")
+                    }
+                }
             }
-            StoreProblem::QuotaNearlyFull => MAKE_ROOM.into(),
+            StoreProblem::QuotaNearlyFull => format!("{RAISE}, or {COMPACT}"),
+            StoreProblem::VolumeNearlyFull(_) => format!("{ENLARGE}, or {COMPACT}"),
         }
     }
 }
@@ -140,12 +181,17 @@ impl fmt::Display for StoreProblem {
     }
 }
 
-/// The size in use predicts the alarm for an upstream etcd too, which fills the free pages of its
-/// file before it grows the file.
-fn is_nearly_full(wanted: &Wanted, store: &ObservedStore) -> bool {
-    let of_spec = wanted.options.quota_backend_bytes.filter(|it| *it > 0);
-    let quota = store.quota_bytes.or(of_spec).unwrap_or(DEFAULT_QUOTA_BYTES);
-    store.bytes_in_use > quota / 100 * NEARLY_FULL_PERCENT
+fn find_shortage(view: &ClusterView<'_>) -> Shortage {
+    if view.lacks_room_on_volumes() {
+        return Shortage::Volumes(view.voters_as_full_as(Fullness::Tight));
+    }
+    if view.uses_more_than(ROOM_PERCENT) {
+        return Shortage::Quota;
+    }
+    let mut too_large =
+        view.observed.stores.iter().filter(|(node, it)| view.is_near_quota(node, it));
+    let risk = too_large.find_map(|(node, it)| view.defragmentation_risk(node, it));
+    risk.map_or(Shortage::Over, Shortage::Defragmentation)
 }
 
 /// `etcdctl alarm disarm` ends all alarms, so it is advised only once no suspect is left.

@@ -6,11 +6,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_client::Status;
+use quorate_client::{Status, observed_stores};
 use quorate_cluster::{
-    Exit, Founding, FoundingId, Health, LASTING_OUTAGE_SECONDS, MemberId, MemberList, NodeName,
-    Process, Timestamp,
+    ClusterRecord, DataVolume, Exit, Founding, FoundingId, Health, LASTING_OUTAGE_SECONDS,
+    MemberId, MemberList, NodeName, Observed, ObservedNode, Process, ReadResult, Timestamp, Wanted,
 };
+
+use crate::upkeep::UpkeepHistory;
 
 /// Since when nodes and members are in their present state.
 #[derive(Debug, Default)]
@@ -30,6 +32,25 @@ pub struct ObservationHistory {
     /// How each node last ended, and the time of that by the steady clock, which nobody can set.
     exits: BTreeMap<NodeName, (Exit, Timestamp)>,
     outage: Option<Outage>,
+    /// The fragmentation of the stores, and the recent upkeep.
+    pub upkeep: UpkeepHistory,
+}
+
+/// What a platform has read of a cluster in one turn.
+#[derive(Debug)]
+pub struct Readings<'a> {
+    /// When all answers had come, by the steady clock.
+    pub now: Timestamp,
+    /// What was recorded earlier.
+    pub record: ClusterRecord,
+    /// The member list, if a quorum has confirmed it.
+    pub members: ReadResult<MemberList>,
+    /// All nodes of the cluster.
+    pub nodes: BTreeMap<NodeName, ObservedNode>,
+    /// The answers to a Status call.
+    pub statuses: &'a BTreeMap<NodeName, Status>,
+    /// The volumes that could be measured.
+    pub volumes: BTreeMap<NodeName, DataVolume>,
 }
 
 /// A time in which no quorum of a founded cluster answers.
@@ -66,6 +87,26 @@ pub struct StateSince {
 }
 
 impl ObservationHistory {
+    /// Records what was read, and makes the planner's observation of it.
+    pub fn conclude(&mut self, wanted: &Wanted, readings: Readings<'_>) -> Observed {
+        let Readings { now, record, members, nodes, statuses, mut volumes } = readings;
+        let first_seen = self.record_members(members.known(), now);
+        let stores = observed_stores(statuses, members.known());
+        volumes.retain(|name, volume| {
+            // A member that defragments answers no Status call, so this one has finished or failed.
+            volume.is_defragmenting &= !statuses.contains_key(name);
+            nodes.get(name).is_some_and(|it| matches!(it.process, Process::Running { .. }))
+        });
+        let upkeep = self.upkeep.observe(wanted, &stores, volumes, now);
+        for name in upkeep.defragmenting() {
+            self.restart_unhealthy_time(name, now);
+        }
+        let is_planned = nodes.len() == 1 && upkeep.defragmenting().next().is_some();
+        self.record_quorum(record.founding.as_ref(), members.known().is_some() || is_planned, now);
+        let is_outage_lasting = self.is_outage_lasting(now);
+        Observed { now, record, members, first_seen, nodes, stores, upkeep, is_outage_lasting }
+    }
+
     /// The health of a node's member according to its answer to a Status call, and the time of its
     /// last progress. `highest_index` is the highest Raft index that any member has reported.
     pub fn assess_health(
@@ -156,12 +197,7 @@ impl ObservationHistory {
     }
 
     /// Records whether a quorum of the cluster with this founding answers.
-    pub fn record_quorum(
-        &mut self,
-        founding: Option<&Founding>,
-        quorum_answers: bool,
-        now: Timestamp,
-    ) {
+    fn record_quorum(&mut self, founding: Option<&Founding>, quorum_answers: bool, now: Timestamp) {
         let silent = founding.filter(|it| it.cluster.is_some() && !quorum_answers).map(|it| it.id);
         if self.outage.as_ref().map(|it| it.founding) != silent {
             let begin = |founding| Outage { founding, read_mib: BTreeMap::new(), progress_at: now };
@@ -177,7 +213,7 @@ impl ObservationHistory {
 
     /// Records which members are in the list, and returns when each of them was first seen there.
     /// `None` leaves the record unchanged, because the list is then unknown.
-    pub fn record_members(
+    fn record_members(
         &mut self,
         list: Option<&MemberList>,
         now: Timestamp,

@@ -6,9 +6,10 @@ pub mod backup;
 pub mod certificates;
 pub mod history;
 pub mod membership;
+pub mod upkeep;
 
 use quorate_cluster::{Observed, Wanted};
-use quorate_plan::{Step, next_step, reason_for_step};
+use quorate_plan::{Step, Upkeep, next_step, reason_for_step};
 
 /// The result of a step.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -77,6 +78,9 @@ pub fn step_kind(step: &Step) -> &'static str {
         Step::Promote { .. } => "promote",
         Step::UpdatePeerUrls { .. } => "update-peer-urls",
         Step::ForgetNode { .. } => "forget-node",
+        Step::Upkeep(Upkeep::Defragment { .. }) => "defragment",
+        Step::Upkeep(Upkeep::RaiseNoSpace) => "raise-alarm",
+        Step::Upkeep(Upkeep::DisarmNoSpace) => "disarm-alarm",
         Step::Wait { .. } => "wait",
         Step::Blocked { .. } => "blocked",
         Step::Done => "done",

@@ -220,8 +220,8 @@ pub fn authorization_refusal(error: &ClientError) -> Option<String> {
     matches!(why, Refusal::AuthRequired | Refusal::PermissionDenied).then(|| why.to_string())
 }
 
-/// Whether a step can cost the quorum or cannot be undone. Executors observe the cluster and plan
-/// again just before such a step, and refuse it if the plan has changed.
+/// Whether a step can interrupt the service or cannot be undone. Executors observe the cluster and
+/// plan again just before such a step, and refuse it if the plan has changed.
 pub fn is_destructive(step: &Step) -> bool {
     match step {
         Step::Found { founding, .. } => founding.is_none(),
@@ -230,6 +230,7 @@ pub fn is_destructive(step: &Step) -> bool {
         Step::Stop { .. }
         | Step::Remove { .. }
         | Step::Promote { .. }
+        | Step::Upkeep(_)
         | Step::UpdatePeerUrls { .. }
         | Step::ForgetNode { .. } => true,
         Step::Start { .. }

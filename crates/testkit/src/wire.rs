@@ -67,6 +67,7 @@ pub struct Status {
     pub leader: u64,
     pub learner: bool,
     pub revision: i64,
+    pub db_size: i64,
     pub errors: Vec<String>,
 }
 
@@ -142,6 +143,7 @@ pub fn status(endpoint: &str) -> Result<Status, String> {
         leader: answer.leader,
         learner: answer.is_learner,
         revision: header.revision,
+        db_size: answer.db_size,
         errors: answer.errors,
     })
 }
@@ -212,4 +214,18 @@ pub fn hash_kv(endpoint: &str, revision: i64) -> Result<(u32, i64), String> {
     let call = async { ask_for(LONG_PATIENCE, endpoint, client.hash_kv(request)).await };
     let answer = block_on(call)?;
     Ok((answer.hash, answer.compact_revision))
+}
+
+/// Overwrites one key until the quota is used up, and returns the last revision.
+pub fn use_up_quota(endpoints: &[String]) -> i64 {
+    let mut revision = 0;
+    crate::wait::eventually("the quota to be used up", LONG_PATIENCE * 2, || {
+        loop {
+            match put(endpoints, "ballast", &vec![b'x'; 64 << 10]) {
+                Ok(at) => revision = at,
+                Err(why) if why.contains("space exceeded") => return Ok(revision),
+                Err(why) => return Err(why),
+            }
+        }
+    })
 }

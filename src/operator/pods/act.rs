@@ -11,8 +11,9 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::api::{DeleteParams, Patch, PatchParams, Preconditions};
 use quorate_cluster::{Health, MemberId, NodeName, Observed, Role};
 use quorate_io::clock::Clock;
-use quorate_plan::{RemoveReason, Step, StopReason, next_step};
+use quorate_plan::{RemoveReason, Step, StopReason, Upkeep, next_step};
 use quorate_reconcile::membership::{MembershipClient, not_now};
+use quorate_reconcile::upkeep::member_to_call;
 use quorate_reconcile::{Outcome, membership};
 use serde_json::{Value, json};
 
@@ -81,13 +82,32 @@ impl PodExecutor {
                 Ok(self.membership_client(plan).update_peer_urls(*member, peer_urls).await)
             }
             Step::ForgetNode { node, .. } => self.forget_node(plan, node).await,
+            Step::Upkeep(upkeep) => Ok(self.carry_out_upkeep(plan, upkeep).await),
             Step::Wait { .. } | Step::Blocked { .. } => Ok(Outcome::Done),
             Step::Done => {
+                let (client, endpoints) = (&self.clients.members, &plan.raw.endpoints);
+                self.times.history.upkeep.refresh_sizes(client, endpoints, wanted, seen).await;
                 self.prune_configs_and_volumes(plan.raw).await?;
                 self.complete_pod_metadata(plan.raw).await?;
                 Ok(Outcome::Done)
             }
         }
+    }
+
+    async fn carry_out_upkeep(&mut self, plan: TurnPlan<'_>, upkeep: &Upkeep) -> Outcome {
+        // A pod that was evicted just before the budget was closed may still answer.
+        let mut pods = self.status().places.values().filter_map(|it| plan.raw.pods.get(&it.pod));
+        if upkeep.paused_member().is_some()
+            && pods.any(|it| it.metadata.deletion_timestamp.is_some())
+        {
+            return not_now("the pod of a member is being deleted");
+        }
+        let endpoint = member_to_call(plan.seen, upkeep).and_then(|it| client_url_of(plan, it));
+        self.times
+            .history
+            .upkeep
+            .carry_out(&self.clients.members, endpoint, plan.seen, upkeep)
+            .await
     }
 
     async fn add_learner(
@@ -295,6 +315,7 @@ fn changes_record(step: &Step) -> bool {
         Step::Stop { .. }
         | Step::MoveLeader { .. }
         | Step::Promote { .. }
+        | Step::Upkeep(_)
         | Step::UpdatePeerUrls { .. }
         | Step::Wait { .. }
         | Step::Blocked { .. }

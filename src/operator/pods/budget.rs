@@ -73,7 +73,7 @@ impl PodExecutor {
         inputs: SupportingObjectInputs,
         raw: &RawObservation,
     ) -> Result<(), PodsError> {
-        let SupportingObjectInputs { budgeted_members, has_deleted_volumes_in_use, .. } = inputs;
+        let SupportingObjectInputs { budgeted_members, must_all_pods_stay, .. } = inputs;
         let name = self.names.cluster.clone();
         let api = self.api::<PodDisruptionBudget>();
         let live = with_retries(|| api.get_opt(&name)).await;
@@ -86,8 +86,7 @@ impl PodExecutor {
             let is_founded = self.status().founding.as_ref().is_some_and(|f| f.cluster.is_some());
             let target = usize::try_from(self.object.spec.replicas.unwrap_or(1)).unwrap_or(1);
             let min_available = match budgeted_members {
-                // Each pod that is evicted now may take its data with it, so all have to stay.
-                Some(members) if has_deleted_volumes_in_use => members,
+                Some(members) if must_all_pods_stay => members,
                 Some(members) => quorum(members),
                 None => current.filter(|_| is_founded).unwrap_or_else(|| quorum(target)),
             };
@@ -234,8 +233,8 @@ mod tests {
     use std::collections::BTreeMap;
 
     use quorate_cluster::{
-        ClusterId, ClusterRecord, Disk, EngineOptions, MemberId, MemberList, ObservedNode, Process,
-        ReadResult, RemediationLimits, Timestamp,
+        ClusterId, ClusterRecord, Disk, EngineOptions, MemberId, MemberList, ObservedNode,
+        ObservedUpkeep, Process, ReadResult, RemediationLimits, Timestamp, UpkeepPolicy,
     };
     use serde_json::json;
 
@@ -273,6 +272,7 @@ mod tests {
             record: ClusterRecord::default(),
             members: ReadResult::Known(MemberList { cluster: ClusterId(1), members, leader: None }),
             stores: BTreeMap::new(),
+            upkeep: ObservedUpkeep::default(),
             is_outage_lasting: false,
             first_seen: BTreeMap::new(),
             nodes: BTreeMap::from([(NodeName::from("c-3"), learner)]),
@@ -287,6 +287,7 @@ mod tests {
             nodes: BTreeMap::new(),
             options: EngineOptions::default(),
             remediation: RemediationLimits::on_kubernetes(),
+            upkeep: UpkeepPolicy::default(),
             is_restored: false,
         };
         let answers = |caught_up, progress_at| Health::Answers {

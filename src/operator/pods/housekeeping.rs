@@ -12,7 +12,8 @@ use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Pod, Service,
 use kube::ResourceExt;
 use kube::api::{ListParams, Patch, PatchParams};
 use quorate_cluster::spec::SpecError;
-use quorate_cluster::{Founding, FoundingId, MemberId, NodeName, Observed, Process, Role, Wanted};
+use quorate_cluster::{Founding, FoundingId, MemberId, NodeName, Observed, Process, Role};
+use quorate_plan::Step;
 use quorate_reconcile::membership;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -42,7 +43,7 @@ const FOUNDING_NODE_PROTECTION_MS: u64 = 60_000;
 impl PodExecutor {
     /// Does the housekeeping for one turn, before its step is carried out.
     pub(super) async fn do_housekeeping(&mut self, plan: TurnPlan<'_>) -> Result<(), PodsError> {
-        let TurnPlan { wanted, seen, raw, .. } = plan;
+        let TurnPlan { seen, raw, .. } = plan;
         self.record_incarnations(raw);
         // A policy that requires a label refuses every other change of an object that lacks it. An
         // error is returned later, because the changes that follow are more important.
@@ -59,7 +60,7 @@ impl PodExecutor {
         // The Service for clients selects pods by these labels, so they come first.
         self.mark_pods_with_role_and_member(seen, raw).await?;
         inherited?;
-        self.apply_supporting_objects(wanted, seen, raw).await?;
+        self.apply_supporting_objects(plan).await?;
         self.annotate_and_expand_volumes(raw).await?;
         self.annotate_with_tls(raw).await?;
         self.record_serving_pods(seen, raw).await?;
@@ -113,19 +114,19 @@ impl PodExecutor {
     /// value that they are made from has changed, and once a minute.
     async fn apply_supporting_objects(
         &mut self,
-        wanted: &Wanted,
-        seen: &Observed,
-        raw: &RawObservation,
+        TurnPlan { wanted, seen, step, raw }: TurnPlan<'_>,
     ) -> Result<(), PodsError> {
         // While the member list cannot be read, the last known number applies.
         let budgeted_members = budget::budgeted_members(wanted, seen)
             .or_else(|| self.cache.supporting_objects_applied.and_then(|it| it.0.budgeted_members));
         let has_deleted_volumes_in_use =
             self.status().places.values().any(|place| is_volume_being_deleted(place, raw));
+        let pauses_member = matches!(step, Step::Upkeep(it) if it.paused_member().is_some())
+            || seen.upkeep.defragmenting().next().is_some();
         let now = SupportingObjectInputs {
             generation: self.object.metadata.generation,
             budgeted_members,
-            has_deleted_volumes_in_use,
+            must_all_pods_stay: has_deleted_volumes_in_use || pauses_member,
         };
         let is_due = self.cache.supporting_objects_applied.is_none_or(|(then, at)| {
             then != now || seen.now.since(at) > SUPPORTING_OBJECTS_RECHECK_MS

@@ -214,8 +214,9 @@ struct SupportingObjectInputs {
     generation: Option<i64>,
     /// The number of members that the budget counts; `None` if no member list was ever read.
     budgeted_members: Option<usize>,
-    /// Whether somebody has deleted volumes that pods still use.
-    has_deleted_volumes_in_use: bool,
+    /// Whether no pod may be evicted: because it would take a deleted volume with it, or because a
+    /// member is being paused, which its readiness shows only later.
+    must_all_pods_stay: bool,
 }
 
 /// Counts the writes to the API server.

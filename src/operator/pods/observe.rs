@@ -8,13 +8,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::Pod;
-use quorate_client::observed_stores;
 use quorate_cluster::spec::{SpecError, Storage, UpdateStrategy};
 use quorate_cluster::tls::with_scheme;
 use quorate_cluster::{
     DataOwner, Disk, Health, MemberId, NodeName, NodePhase, Observed, ObservedNode, Process,
     Timestamp, Wanted, WantedNode, founding_member_id, render,
 };
+use quorate_reconcile::history::Readings;
 
 use super::interpret::{self, PodState};
 use super::naming::{DIGEST_ANNOTATION, new_place};
@@ -200,18 +200,13 @@ impl PodExecutor {
         self.problems.version_mismatch = self.find_version_mismatch(raw);
         self.detect_other_operator(raw);
         self.times.availability.record(raw.members.known().is_some(), now);
-        let first_seen = self.times.history.record_members(raw.members.known(), now);
         self.problems.foreign_volumes = self.describe_foreign_volumes(raw);
         let record = self.record_for_planner(raw);
-        self.times.history.record_quorum(
-            record.founding.as_ref(),
-            raw.members.known().is_some(),
-            now,
-        );
-        let is_outage_lasting = self.times.history.is_outage_lasting(now);
-        let stores = observed_stores(&raw.statuses, raw.members.known());
-        let members = raw.members.clone();
-        let seen = Observed { now, record, members, first_seen, nodes, stores, is_outage_lasting };
+        let volumes =
+            raw.reports.iter().filter_map(|(node, it)| Some((node.clone(), it.volume?))).collect();
+        let (members, statuses) = (raw.members.clone(), &raw.statuses);
+        let readings = Readings { now, record, members, nodes, statuses, volumes };
+        let seen = self.times.history.conclude(wanted, readings);
         self.note_member_problems(wanted, &seen, raw);
         seen
     }

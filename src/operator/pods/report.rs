@@ -291,6 +291,7 @@ impl PodExecutor {
             | Step::Remove { .. }
             | Step::AddLearner { .. }
             | Step::Promote { .. }
+            | Step::Upkeep(_)
             | Step::UpdatePeerUrls { .. }
             | Step::ForgetNode { .. }
             | Step::Wait { .. }
@@ -420,9 +421,11 @@ fn operation_of_step(step: &Step) -> Option<(&'static str, Option<MemberId>)> {
         Step::Promote { member, .. } => ("Promoting", Some(*member)),
         Step::UpdatePeerUrls { member, .. } => ("Moving", Some(*member)),
         Step::ForgetNode { .. } => ("ForgettingNode", None),
+        Step::Upkeep(upkeep) => (upkeep.operation(), upkeep.paused_member()),
         Step::Wait { what, .. } => match what {
             WaitReason::Starting(_) | WaitReason::Retry { .. } => ("Starting", None),
             WaitReason::CatchUp(member) => ("CatchingUp", Some(*member)),
+            WaitReason::Defragmentation(_) => ("Defragmenting", None),
             WaitReason::Quorum(_) => ("WaitingForQuorum", None),
             WaitReason::Unknown(_) | WaitReason::Agents(_) => ("Looking", None),
             WaitReason::RemediationDelay { .. } => ("Dwelling", None),
@@ -452,6 +455,7 @@ fn cluster_phase(status: &ClusterStatus, step: &Step, is_paused: bool) -> &'stat
         | Step::Remove { .. }
         | Step::AddLearner { .. }
         | Step::Promote { .. }
+        | Step::Upkeep(_)
         | Step::UpdatePeerUrls { .. }
         | Step::ForgetNode { .. }
         | Step::Wait { .. } => {

@@ -13,7 +13,7 @@
 //! A place is the pod name and the volume of one member.
 
 use quorate_cluster::{Observed, Wanted};
-use quorate_plan::Step;
+use quorate_plan::{Step, StoreProblem};
 use quorate_reconcile::membership::not_now;
 use quorate_reconcile::{Executor, Outcome, Turn};
 
@@ -79,6 +79,7 @@ impl PodExecutor {
         unchanged_pages: Option<&StatePages>,
     ) -> Result<Option<TurnInput>, PodsError> {
         let is_quiet = self.tls.certificates.are_settled()
+            && !self.store_problem().is_some_and(StoreProblem::refuses_writes)
             && !self.has_successors()
             && !self.is_auth_due()
             && !self.is_backup_job_missing();

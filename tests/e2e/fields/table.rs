@@ -340,6 +340,13 @@ fn remediation() -> Vec<Field> {
         field("remediation.maxReplacementsPerDay")
             .by(&["fields::a_lost_member_is_replaced_only_as_far_as_the_spec_allows"])
             .wrong(json!(1001), "less than or equal to 1000"),
+        field("maintenance")
+            .by(&["clients::a_quota_that_is_full_of_history_needs_no_person"])
+            .not_followed(
+                json!({"defragmentation": {"window": "03:00-03:00"}}),
+                "maintenance.defragmentation.window",
+                "not a daily window",
+            ),
         field("remediation.keepAside")
             .by(&["fields::volumes_of_members_that_went_are_kept_as_often_as_the_spec_says"])
             .wrong(json!(0), "greater than or equal to 1"),

@@ -9,6 +9,7 @@
 //! key is written meanwhile), `/pause`, `/resume`, `/remove/ID` takes a member off the list, as a
 //! person would by hand, and `/put/BYTES` and `/txn/OPERATIONS` try one request of that size.
 //! `/free/1` deletes the key that `/put` writes, and ends the alarm that no space is left.
+//! `/compact/N` deletes that key too, and discards all history but the last N revisions.
 //! `/recovered` follows a new cluster, and counts the last acknowledged keys that it lacks.
 //! `/tls/true` connects anew with the certificate in `/tls`, and `/tls/false` in plain text.
 //!
@@ -32,7 +33,7 @@ use members::Members;
 use quorate_io::proto::etcdserverpb::kv_client::KvClient;
 use quorate_io::proto::etcdserverpb::request_op::Request;
 use quorate_io::proto::etcdserverpb::{
-    DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
+    CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 use serde::Serialize;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
@@ -119,6 +120,7 @@ async fn write_to(service: &str, port: u16) -> ExitCode {
         .route("/put/{bytes}", get(put_large))
         .route("/txn/{operations}", get(txn_long))
         .route("/free/{keys}", get(free))
+        .route("/compact/{kept}", get(compact))
         .route("/recovered", get(recovered))
         .route("/tls/{uses_tls}", get(use_tls))
         .with_state(writer);
@@ -301,6 +303,17 @@ async fn free(State(writer): State<Arc<Writer>>, Path(_keys): Path<usize>) -> St
         refused => refused,
     };
     text(&disarmed)
+}
+
+async fn compact(State(writer): State<Arc<Writer>>, Path(kept): Path<i64>) -> String {
+    let compacted = writer.once(async move |mut kv| {
+        let delete = DeleteRangeRequest { key: "large".into(), ..<_>::default() };
+        let header = kv.delete_range(delete).await?.into_inner().header.unwrap_or_default();
+        kv.compact(CompactionRequest { revision: header.revision - kept, physical: false })
+            .await
+            .map(drop)
+    });
+    text(&compacted.await)
 }
 
 async fn txn_long(State(writer): State<Arc<Writer>>, Path(operations): Path<usize>) -> String {

@@ -4,8 +4,8 @@ use core::net::IpAddr;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    API_VERSION, ClusterSpec, EtcdCluster, HostsSpec, KIND, MAX_NODES, NodeSpec, OptionsSpec,
-    RemediationSpec, SpecError, kubernetes,
+    API_VERSION, ClusterSpec, EtcdCluster, HostsSpec, KIND, MAX_NODES, MaintenanceSpec, NodeSpec,
+    OptionsSpec, RemediationSpec, SpecError, kubernetes,
 };
 use crate::{ConfigFileKey, SettingError, canonical_value, find_setting};
 
@@ -57,6 +57,7 @@ impl EtcdCluster {
         spec.check_auth()?;
         spec.check_backup_and_restore()?;
         spec.remediation.as_ref().map_or(Ok(()), check_remediation)?;
+        spec.maintenance.as_ref().map_or(Ok(()), MaintenanceSpec::check)?;
         spec.hosts.as_ref().map_or(Ok(()), HostsSpec::check)?;
         kubernetes::check_kubernetes_fields(spec)
     }
@@ -301,6 +302,8 @@ fn check_options(options: &OptionsSpec) -> CheckResult {
 /// numbers as 64-bit floating point.
 pub(super) const MAX_JSON_INTEGER: u64 = 9_007_199_254_740_991;
 
+pub(super) const YEAR_SECONDS: u64 = 31_536_000;
+
 pub(super) fn check_range(path: &str, value: Option<u64>, min: u64, max: u64) -> CheckResult {
     match value {
         Some(value) if !(min..=max).contains(&value) => {
@@ -312,7 +315,6 @@ pub(super) fn check_range(path: &str, value: Option<u64>, min: u64, max: u64) ->
 }
 
 fn check_remediation(remediation: &RemediationSpec) -> CheckResult {
-    const YEAR_SECONDS: u64 = 31_536_000;
     for (field, value, least, most) in [
         ("unhealthySeconds", remediation.unhealthy_seconds, 1, YEAR_SECONDS),
         ("learnerTimeoutSeconds", remediation.learner_timeout_seconds, 1, YEAR_SECONDS),

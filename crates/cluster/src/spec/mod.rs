@@ -24,6 +24,7 @@ mod error;
 mod hosts;
 mod kubernetes;
 mod look_alikes;
+mod maintenance;
 mod read;
 mod resolve;
 mod store;
@@ -45,6 +46,7 @@ pub use kubernetes::{
     StorageSpec, UpdateStrategy, UpdateStrategySpec, VolumeClaimSpec, quantity_bytes,
     quantity_nanos,
 };
+pub use maintenance::{DefragmentationSpec, MaintenanceSpec};
 pub use read::{parse_cluster_file, parse_saved_spec};
 pub use resolve::{NodePorts, check_same_cluster, default_local_cluster, remote_address_error};
 use schemars::JsonSchema;
@@ -216,6 +218,9 @@ pub struct ClusterSpec {
     /// Which repairs are made without a person, and how soon.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub remediation: Option<RemediationSpec>,
+    /// Defragmentation, and the handling of the alarm NOSPACE.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub maintenance: Option<MaintenanceSpec>,
     /// Settings of a cluster on several hosts. Not on Kubernetes, and not on one machine.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hosts: Option<HostsSpec>,

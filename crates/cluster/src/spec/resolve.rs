@@ -175,6 +175,7 @@ impl EtcdCluster {
             nodes,
             options: self.options(),
             remediation: self.remediation(default),
+            upkeep: self.spec.maintenance.clone().unwrap_or_default().resolve(),
             is_restored: self.spec.restore.is_some(),
         }
     }

@@ -299,6 +299,12 @@ fn what_is_wrong_is_told_with_its_line_its_field_and_the_fix() {
         ("  nodes:", setting("cert-file: x"), "c.yaml:6: spec.options.settings.cert-file: ", "TLS"),
         (
             "  nodes:",
+            "  maintenance: {defragmentation: {window: 22:00-24:00}}\n  nodes:".into(),
+            "c.yaml:5: spec.maintenance.defragmentation.window: ",
+            "such as 22:00-04:30",
+        ),
+        (
+            "  nodes:",
             "  remediation: {keepAside: 0}\n  nodes:".into(),
             "c.yaml:5: spec.remediation.keepAside: ",
             "from 1 to",

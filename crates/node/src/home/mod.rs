@@ -33,6 +33,7 @@ mod recovered;
 mod restored;
 mod service;
 mod state;
+mod volume;
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};

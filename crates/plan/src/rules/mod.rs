@@ -9,3 +9,4 @@ pub(super) mod repair;
 pub(super) mod restart;
 pub(super) mod scale_down;
 pub(super) mod update;
+pub(super) mod upkeep;

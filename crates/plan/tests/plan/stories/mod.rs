@@ -11,3 +11,4 @@ mod paper;
 mod quorum;
 mod simulated;
 mod stores;
+mod upkeep;

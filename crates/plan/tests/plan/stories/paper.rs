@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_cluster::{
     ClusterId, ClusterRecord, DataOwner, Disk, EngineOptions, Evidence, Exit, ExitKind, Founding,
     FoundingId, Health, LedgerEntry, LedgerReason, Member, MemberId, MemberList, NodeName,
-    Observed, ObservedNode, Process, ReadResult, RemediationLimits, ReplaceRequest, Role,
-    Timestamp, Wanted, WantedNode,
+    Observed, ObservedNode, ObservedUpkeep, Process, ReadResult, RemediationLimits, ReplaceRequest,
+    Role, Timestamp, UpkeepPolicy, Wanted, WantedNode,
 };
 use quorate_plan::{PlannedStep, Step, next_step, simulate};
 
@@ -96,6 +96,7 @@ impl Paper {
             nodes: (1..=size).map(|i| (name(i), wanted_node(i))).collect(),
             options: EngineOptions::default(),
             remediation: RemediationLimits::default(),
+            upkeep: UpkeepPolicy::default(),
             is_restored: false,
         };
         let seen = Observed {
@@ -103,6 +104,7 @@ impl Paper {
             record: ClusterRecord::default(),
             members: ReadResult::Unknown("no member answers".to_owned()),
             stores: BTreeMap::new(),
+            upkeep: ObservedUpkeep::default(),
             is_outage_lasting: false,
             first_seen: BTreeMap::new(),
             nodes: (1..=size).map(|i| (name(i), empty_node())).collect(),

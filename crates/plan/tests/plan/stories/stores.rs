@@ -9,6 +9,7 @@ use super::paper::{Paper, name};
 fn problem_of(quota: Option<u64>, store: ObservedStore) -> Option<StoreProblem> {
     let mut paper = Paper::well(3);
     paper.wanted.options.quota_backend_bytes = quota;
+    paper.wanted.upkeep.disarms_no_space = false;
     paper.seen.stores = [(name(1), ObservedStore::default()), (name(3), store)].into();
     assert_eq!(next_step(&paper.wanted, &paper.seen), Step::Done);
     StoreProblem::find(&paper.wanted, &paper.seen)

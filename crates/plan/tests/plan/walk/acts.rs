@@ -34,6 +34,7 @@ impl Plan {
         let kind = match step {
             Step::Wait { .. } => return Plan::Wait,
             Step::Blocked { why } => return Plan::Blocked(why.reason()),
+            Step::Upkeep(_) => panic!("{step}, although no store was observed"),
             Step::Done => return Plan::Done,
             Step::Found { nodes, founding } => {
                 all(nodes);
@@ -106,9 +107,12 @@ impl World {
 
     /// What is planned, which must be fit to be planned here.
     pub(crate) fn plan(&self, blind: Blind) -> Plan {
-        let plan = Plan::of(&self.step(blind));
+        let (wanted, seen) = (self.wanted(), self.observe(blind));
+        let plan = Plan::of(&next_step(&wanted, &seen));
         if let Plan::Act(act) = &plan {
             super::check_plan(self, act);
+        } else if seen.members.known().is_some() {
+            super::upkeep::check_defragmentation(self, wanted, seen);
         }
         plan
     }

@@ -13,6 +13,7 @@ mod agents;
 mod changes;
 mod faults;
 mod search;
+mod upkeep;
 mod words;
 mod world;
 

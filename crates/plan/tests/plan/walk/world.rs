@@ -13,8 +13,9 @@ use std::collections::BTreeMap;
 
 use quorate_cluster::{
     ClusterId, ClusterRecord, DataOwner, Disk, EngineOptions, Exit, ExitKind, Founding, FoundingId,
-    Health, Member, MemberId, MemberList, NodeName, Observed, ObservedNode, Process, ReadResult,
-    RemediationLimits, ReplaceRequest, Role, Timestamp, Wanted, WantedNode, quorum,
+    Health, Member, MemberId, MemberList, NodeName, Observed, ObservedNode, ObservedUpkeep,
+    Process, ReadResult, RemediationLimits, ReplaceRequest, Role, Timestamp, UpkeepPolicy, Wanted,
+    WantedNode, quorum,
 };
 
 /// The most nodes a world has.
@@ -262,6 +263,7 @@ impl World {
             nodes: nodes.collect(),
             options: EngineOptions::default(),
             remediation: RemediationLimits::default(),
+            upkeep: UpkeepPolicy::default(),
             is_restored: false,
         }
     }
@@ -439,6 +441,7 @@ impl World {
             first_seen,
             nodes,
             stores: BTreeMap::new(),
+            upkeep: ObservedUpkeep::default(),
             is_outage_lasting: false,
         }
     }

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use quorate_cluster::{
     ClusterId, ClusterRecord, DataOwner, Disk, Founding, FoundingId, Health, Member, MemberId,
-    MemberList, Observed, ObservedNode, Process, ReadResult, ReplaceRequest, Role, Timestamp,
-    Wanted, quorum,
+    MemberList, Observed, ObservedNode, ObservedUpkeep, Process, ReadResult, ReplaceRequest, Role,
+    Timestamp, Wanted, quorum,
 };
 use quorate_plan::{Step, next_step};
 
@@ -151,6 +151,7 @@ impl Cluster {
             record: self.record(&wanted),
             members: self.member_list(),
             stores: BTreeMap::new(),
+            upkeep: ObservedUpkeep::default(),
             is_outage_lasting: false,
             first_seen: BTreeMap::new(),
             nodes: (0..HOSTS).map(|i| (name(i), self.observe_node(i, view))).collect(),

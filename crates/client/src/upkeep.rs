@@ -1,0 +1,62 @@
+//! Defragments a member, and raises and disarms the alarm `NOSPACE`.
+
+use quorate_cluster::MemberId;
+use quorate_io::proto::etcdserverpb as pb;
+use quorate_io::proto::etcdserverpb::alarm_request::AlarmAction;
+use quorate_io::proto::etcdserverpb::maintenance_client::MaintenanceClient;
+
+use super::{Client, ClientError};
+
+impl Client {
+    /// Defragments the store of one member.
+    ///
+    /// # Errors
+    ///
+    /// Any [`ClientError`]. After a timeout, the member goes on.
+    pub async fn defragment(&self, endpoint: &str) -> Result<(), ClientError> {
+        let send = |channel| async {
+            MaintenanceClient::new(channel).defragment(pb::DefragmentRequest {}).await
+        };
+        self.call("defragmentation", endpoint, send).await.map(drop)
+    }
+
+    /// The IDs under which `NOSPACE` is active. They need not be those of present members.
+    ///
+    /// # Errors
+    ///
+    /// Any [`ClientError`].
+    pub async fn no_space_alarms(&self, endpoint: &str) -> Result<Vec<MemberId>, ClientError> {
+        self.call_no_space(endpoint, AlarmAction::Get, MemberId(0)).await
+    }
+
+    /// Raises `NOSPACE` under an ID.
+    ///
+    /// # Errors
+    ///
+    /// Any [`ClientError`]. The call can be repeated.
+    pub async fn raise_no_space(&self, endpoint: &str, id: MemberId) -> Result<(), ClientError> {
+        self.call_no_space(endpoint, AlarmAction::Activate, id).await.map(drop)
+    }
+
+    /// Disarms the `NOSPACE` alarm of an ID.
+    ///
+    /// # Errors
+    ///
+    /// Any [`ClientError`]. The call can be repeated.
+    pub async fn disarm_no_space(&self, endpoint: &str, id: MemberId) -> Result<(), ClientError> {
+        self.call_no_space(endpoint, AlarmAction::Deactivate, id).await.map(drop)
+    }
+
+    async fn call_no_space(
+        &self,
+        endpoint: &str,
+        action: AlarmAction,
+        id: MemberId,
+    ) -> Result<Vec<MemberId>, ClientError> {
+        let (action, alarm) = (action.into(), pb::AlarmType::Nospace.into());
+        let request = pb::AlarmRequest { action, member_id: id.0, alarm };
+        let send = |channel| async move { MaintenanceClient::new(channel).alarm(request).await };
+        let answer = self.call("alarm", endpoint, send).await?;
+        Ok(answer.alarms.iter().map(|it| MemberId(it.member_id)).collect())
+    }
+}

@@ -1,0 +1,81 @@
+//! `spec.maintenance`: its fields, their checks and their defaults.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::SpecError;
+use super::check::{CheckResult, MAX_JSON_INTEGER, YEAR_SECONDS, check_range};
+use crate::{DailyWindow, UpkeepPolicy};
+
+/// The upkeep of the members' stores.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[schemars(inline)]
+pub struct MaintenanceSpec {
+    /// When upstream etcds are defragmented. The embedded engine frees space by itself.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub defragmentation: Option<DefragmentationSpec>,
+    /// Whether the alarm NOSPACE is raised when so many volumes are about to fill that the quorum
+    /// would be lost. Default: true.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub raise_no_space: Option<bool>,
+    /// Whether the alarm NOSPACE is disarmed once there is room. Default: true.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub disarm_no_space: Option<bool>,
+}
+
+/// When upstream etcds are defragmented.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[schemars(inline)]
+pub struct DefragmentationSpec {
+    /// If false, no member is defragmented, not even to end the alarm NOSPACE. Default: true.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub enabled: Option<bool>,
+    /// The share of a member's database file that has to be unused. Default: 50.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 10, max = 99))]
+    pub unused_percent: Option<u64>,
+    /// How many bytes of the file have to be unused. Default: 104857600, which is 100 MiB.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1_048_576, max = 9_007_199_254_740_991_u64))]
+    pub min_unused_bytes: Option<u64>,
+    /// For how many seconds that much has to stay unused. Default: 3600.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1, max = 31_536_000))]
+    pub unused_seconds: Option<u64>,
+    /// The time of day in UTC in which a defragmentation may begin, such as 22:00-04:30. One that
+    /// ends the alarm NOSPACE does not wait for it. Default: any time, but never for a single member.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(regex(pattern = "^[0-2]?[0-9]:[0-5][0-9]-[0-2]?[0-9]:[0-5][0-9]$"))]
+    pub window: Option<String>,
+}
+
+impl MaintenanceSpec {
+    pub(super) fn check(&self) -> CheckResult {
+        let Some(given) = &self.defragmentation else { return Ok(()) };
+        let path = |field| format!("spec.maintenance.defragmentation.{field}");
+        check_range(&path("unusedPercent"), given.unused_percent, 10, 99)?;
+        check_range(&path("minUnusedBytes"), given.min_unused_bytes, 1 << 20, MAX_JSON_INTEGER)?;
+        check_range(&path("unusedSeconds"), given.unused_seconds, 1, YEAR_SECONDS)?;
+        if given.window.as_ref().is_some_and(|it| DailyWindow::parse(it).is_none()) {
+            let fix = "write two different times from 00:00 to 23:59 in UTC, such as 22:00-04:30";
+            return Err(SpecError::at(path("window"), "this is not a daily window", fix));
+        }
+        Ok(())
+    }
+
+    /// Fills in the defaults, in a spec whose values were checked.
+    pub(super) fn resolve(self) -> UpkeepPolicy {
+        let (given, default) = (self.defragmentation.unwrap_or_default(), UpkeepPolicy::default());
+        UpkeepPolicy {
+            defragments: given.enabled.unwrap_or(default.defragments),
+            unused_percent: given.unused_percent.unwrap_or(default.unused_percent),
+            min_unused_bytes: given.min_unused_bytes.unwrap_or(default.min_unused_bytes),
+            unused_seconds: given.unused_seconds.unwrap_or(default.unused_seconds),
+            window: given.window.as_deref().and_then(DailyWindow::parse),
+            raises_no_space: self.raise_no_space.unwrap_or(default.raises_no_space),
+            disarms_no_space: self.disarm_no_space.unwrap_or(default.disarms_no_space),
+        }
+    }
+}

@@ -1,0 +1,128 @@
+//! What is wanted and observed for the upkeep of the members' stores: their defragmentation, and
+//! the alarm `NOSPACE` (safety 47, 48).
+
+use std::collections::BTreeMap;
+
+use jiff::civil::Time;
+use serde::{Deserialize, Serialize};
+
+use super::{NodeName, ObservedStore, Timestamp};
+
+const MINUTES_PER_DAY: u64 = 24 * 60;
+
+/// `spec.maintenance` with its defaults filled in.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct UpkeepPolicy {
+    /// Whether upstream etcds are defragmented.
+    pub defragments: bool,
+    /// The share of a file that has to be unused for that.
+    pub unused_percent: u64,
+    /// How much of a file has to be unused for that.
+    pub min_unused_bytes: u64,
+    /// How long a file has to stay that way.
+    pub unused_seconds: u64,
+    /// When a defragmentation may begin; `None` for any time.
+    pub window: Option<DailyWindow>,
+    /// Whether `NOSPACE` is raised before full volumes cost the quorum.
+    pub raises_no_space: bool,
+    /// Whether `NOSPACE` is disarmed once there is room.
+    pub disarms_no_space: bool,
+}
+
+impl Default for UpkeepPolicy {
+    fn default() -> Self {
+        UpkeepPolicy {
+            defragments: true,
+            unused_percent: 50,
+            min_unused_bytes: 100 << 20,
+            unused_seconds: 3600,
+            window: None,
+            raises_no_space: true,
+            disarms_no_space: true,
+        }
+    }
+}
+
+impl UpkeepPolicy {
+    /// Whether enough of a store's file is unused to be worth a defragmentation.
+    pub fn is_fragmented(&self, store: &ObservedStore) -> bool {
+        let share = store.file_bytes / 100 * self.unused_percent;
+        store.unused_bytes() >= share.max(self.min_unused_bytes)
+    }
+}
+
+/// A time of each day, in UTC. It may span midnight.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct DailyWindow {
+    start_minute: u64,
+    end_minute: u64,
+}
+
+impl DailyWindow {
+    /// Reads a window such as `22:00-04:30`. The two times have to differ.
+    pub fn parse(text: &str) -> Option<DailyWindow> {
+        let minute = |text: &str| {
+            let time = Time::strptime("%H:%M", text).ok()?;
+            u64::try_from(time.duration_since(Time::midnight()).as_mins()).ok()
+        };
+        let (start, end) = text.split_once('-')?;
+        let (start_minute, end_minute) = (minute(start)?, minute(end)?);
+        (start_minute != end_minute).then_some(DailyWindow { start_minute, end_minute })
+    }
+
+    /// Whether a time of the wall clock is in the window, which includes its start but not its end.
+    pub fn contains(self, time: Timestamp) -> bool {
+        let since_start = |minute| (minute + MINUTES_PER_DAY - self.start_minute) % MINUTES_PER_DAY;
+        since_start(time.0 / 60_000) < since_start(self.end_minute)
+    }
+}
+
+/// The file system that holds the data of a running node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct DataVolume {
+    /// The size of the file system.
+    pub capacity_bytes: u64,
+    /// How much of it a user other than root can still fill.
+    pub free_bytes: u64,
+    /// Whether the store is the file of an upstream etcd, which only a defragmentation shrinks.
+    pub has_etcd_file: bool,
+    /// Whether that file is being defragmented, whoever has asked for it.
+    pub is_defragmenting: bool,
+}
+
+impl DataVolume {
+    /// The same with its sizes rounded down by up to 1/16, so that they change rarely.
+    #[must_use]
+    pub fn rounded(self) -> DataVolume {
+        let round = |bytes: u64| {
+            let dropped_bits = bytes.checked_ilog2().unwrap_or(0).saturating_sub(4);
+            bytes >> dropped_bits << dropped_bits
+        };
+        // On ZFS the capacity changes too, with what other datasets take from the pool.
+        let (capacity_bytes, free_bytes) = (round(self.capacity_bytes), round(self.free_bytes));
+        DataVolume { capacity_bytes, free_bytes, ..self }
+    }
+}
+
+/// What the planner needs for the upkeep, besides the stores.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ObservedUpkeep {
+    /// The time by the wall clock.
+    pub wall_time: Timestamp,
+    /// The volumes of the nodes that run. Nodes and agents of 0.1 do not report theirs.
+    pub volumes: BTreeMap<NodeName, DataVolume>,
+    /// Since when each fragmented store has been seen so.
+    pub fragmented_since: BTreeMap<NodeName, Timestamp>,
+    /// Whether a recent defragmentation has not shrunk its file, because it has failed or still runs.
+    pub has_unfinished_defragmentation: bool,
+    /// Whether the reconciler has just tried to disarm `NOSPACE`.
+    pub has_just_disarmed: bool,
+}
+
+impl ObservedUpkeep {
+    /// The nodes that are being defragmented.
+    pub fn defragmenting(&self) -> impl Iterator<Item = &NodeName> {
+        self.volumes.iter().filter(|(_, it)| it.is_defragmenting).map(|(node, _)| node)
+    }
+}

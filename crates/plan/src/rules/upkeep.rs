@@ -1,0 +1,103 @@
+//! Keeps room in the stores: defragments upstream etcds (safety 47), and raises and disarms the
+//! alarm `NOSPACE` (safety 48).
+
+use quorate_cluster::{Alarm, NodeName, ObservedStore};
+
+use crate::RuleOutcome;
+use crate::availability::move_leader;
+use crate::space::{Fullness, ROOM_PERCENT};
+use crate::step::{Step, Upkeep};
+use crate::view::ClusterView;
+
+/// How many entries a member may be behind when another one is paused. At 5,000 it refuses writes
+/// (`maxGapBetweenApplyAndCommitIndex` in etcd's `v3_server.go`).
+const MAX_LAG_ENTRIES: u64 = 1_000;
+
+/// Raises `NOSPACE` before full volumes cost the quorum, and disarms it once there is room.
+pub(crate) fn raise_or_disarm_no_space(view: &ClusterView<'_>) -> RuleOutcome {
+    // The sizes mean little while a file and its copy both exist.
+    if let Some(wait) = Step::wait_for_defragmentation(view.observed) {
+        return RuleOutcome::Hold(wait);
+    }
+    let policy = &view.wanted.upkeep;
+    let upkeep = if view.has_no_space_alarm() {
+        let may_disarm = policy.disarms_no_space && !view.observed.upkeep.has_just_disarmed;
+        (may_disarm && has_room(view)).then_some(Upkeep::DisarmNoSpace)
+    } else {
+        view.is_running_out_of_disk().then_some(Upkeep::RaiseNoSpace)
+    };
+    upkeep.map_or(RuleOutcome::Pass, |it| RuleOutcome::Act(Step::Upkeep(it)))
+}
+
+fn has_room(view: &ClusterView<'_>) -> bool {
+    let fits = |(name, store): (&NodeName, &ObservedStore)| {
+        // Before 3.6, etcd does not report its quota, and an outdated node may not have the spec's.
+        let is_outdated = view.observed.nodes.get(name).is_some_and(|it| it.outdated);
+        (store.quota_bytes.is_some() || !is_outdated) && !view.is_near_quota(name, store)
+    };
+    view.observed.stores.iter().all(fits) && !view.lacks_room_on_volumes()
+}
+
+/// The next step towards a defragmentation that is due. The caller has found all voters healthy,
+/// and nothing else to do. What cannot be done now is not waited for, because the cluster is as
+/// wanted without it.
+pub(crate) fn defragment(view: &ClusterView<'_>) -> Option<Step> {
+    let observed = view.observed;
+    if !view.wanted.upkeep.defragments || !can_pause_a_voter(view) {
+        return None;
+    }
+    let candidates = view.members_with_nodes().filter_map(|(member, node, _)| {
+        let store = observed.stores.get(node)?;
+        let is_due = if view.has_no_space_alarm() {
+            helps_to_end_alarm(view, node, store).then_some(true)?
+        } else {
+            let since = observed.upkeep.fragmented_since.get(node)?;
+            view.has_elapsed(*since, view.wanted.upkeep.unused_seconds * 1000) && is_in_window(view)
+        };
+        view.defragmentation_risk(node, store).is_none().then_some((member, node, is_due))
+    });
+    // The leader also waits for followers that are not due yet, so that it hands over only once.
+    let first = candidates.min_by_key(|(it, node, is_due)| (view.is_leader(it), !is_due, *node));
+    let (member, node, _) = first.filter(|(.., is_due)| *is_due)?;
+    if view.is_leader(member) && view.voters().count() > 1 {
+        let RuleOutcome::Act(transfer) = move_leader(view, member) else { return None };
+        return Some(transfer);
+    }
+    Some(Step::Upkeep(Upkeep::Defragment { member: member.id, node: node.clone() }))
+}
+
+/// Whether all members are upstream etcds that have caught up. The file of a corrupt one is left
+/// as it is, for whoever looks for the cause.
+fn can_pause_a_voter(view: &ClusterView<'_>) -> bool {
+    let (stores, upkeep) = (&view.observed.stores, &view.observed.upkeep);
+    let highest_index = stores.values().map(|it| it.applied_index).max().unwrap_or(0);
+    let is_ready = |node: &NodeName| {
+        stores.get(node).zip(upkeep.volumes.get(node)).is_some_and(|(store, volume)| {
+            volume.has_etcd_file
+                && highest_index - store.applied_index <= MAX_LAG_ENTRIES
+                && store.alarms.iter().all(|it| *it == Alarm::NoSpace)
+        })
+    };
+    let is_only = view.voters().count() == 1;
+    !upkeep.has_unfinished_defragmentation
+        && view.list.leader.is_some()
+        && view
+            .members()
+            .all(|it| view.node_of(it).is_some_and(is_ready) && (is_only || view.can_stop(it)))
+}
+
+fn helps_to_end_alarm(view: &ClusterView<'_>, node: &NodeName, store: &ObservedStore) -> bool {
+    let frees_quota = view.is_near_quota(node, store)
+        && store.bytes_in_use <= view.quota_share(store, ROOM_PERCENT);
+    let frees_volume = view.voters_as_full_as(Fullness::Tight).contains(node)
+        && store.unused_bytes() > (store.file_bytes / 10).max(1 << 20);
+    frees_quota || frees_volume
+}
+
+/// A single voter serves nothing meanwhile, so a person has to name the time for that.
+fn is_in_window(view: &ClusterView<'_>) -> bool {
+    match view.wanted.upkeep.window {
+        Some(window) => window.contains(view.observed.upkeep.wall_time),
+        None => view.voters().count() > 1,
+    }
+}

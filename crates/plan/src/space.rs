@@ -1,0 +1,117 @@
+//! How much room is left in the quota and on the volumes, and what a defragmentation needs.
+
+use quorate_cluster::{Alarm, DataVolume, ExitKind, Member, NodeName, ObservedStore, quorum};
+
+use super::view::ClusterView;
+
+/// The quota of both engines if none is set (`DefaultQuotaBytes` in etcd's `storage/quota.go`).
+const DEFAULT_QUOTA_BYTES: u64 = 2 << 30;
+/// `NOSPACE` is disarmed up to this share of the quota. Above it, the alarm would soon be back.
+pub(super) const ROOM_PERCENT: u64 = 90;
+/// A voter that is unhealthy for less than this is expected back, as in a rolling restart.
+const BRIEF_ABSENCE_MS: u64 = 60_000;
+/// The size of a segment of etcd's write-ahead log, which is allocated at once.
+const LOG_SEGMENT_BYTES: u64 = 64_000_000;
+
+/// How full a volume is, from the most room to the least.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Fullness {
+    Roomy,
+    /// People are warned.
+    Filling,
+    /// `NOSPACE` stays, but is not raised yet, so that it does not come and go with each write.
+    Tight,
+    /// What is left is needed for deletions and compactions, which are written to the log too.
+    Full,
+}
+
+impl Fullness {
+    pub(super) fn of(volume: &DataVolume) -> Fullness {
+        let reserve = (volume.capacity_bytes / 10).min(256 << 20);
+        match volume.free_bytes {
+            free if free < reserve => Fullness::Full,
+            free if free < reserve / 2 * 3 => Fullness::Tight,
+            free if free < (volume.capacity_bytes / 5).min(1 << 30) => Fullness::Filling,
+            _ => Fullness::Roomy,
+        }
+    }
+}
+
+impl ClusterView<'_> {
+    pub(super) fn has_no_space_alarm(&self) -> bool {
+        self.observed.stores.values().any(|it| it.alarms.contains(&Alarm::NoSpace))
+    }
+
+    /// A share of the quota that applies to this store, in bytes.
+    pub(super) fn quota_share(&self, store: &ObservedStore, percent: u64) -> u64 {
+        let of_spec = self.wanted.options.quota_backend_bytes.filter(|it| *it > 0);
+        store.quota_bytes.or(of_spec).unwrap_or(DEFAULT_QUOTA_BYTES) / 100 * percent
+    }
+
+    /// Whether the keys and the history of any member take more than this share of its quota.
+    pub(super) fn uses_more_than(&self, percent: u64) -> bool {
+        self.observed.stores.values().any(|it| it.bytes_in_use > self.quota_share(it, percent))
+    }
+
+    /// Whether a store would soon raise `NOSPACE`. The quota of an upstream etcd counts its whole
+    /// file, that of the embedded engine only what is in use.
+    pub(super) fn is_near_quota(&self, node: &NodeName, store: &ObservedStore) -> bool {
+        let counts_file = self.observed.upkeep.volumes.get(node).is_none_or(|it| it.has_etcd_file);
+        let counted = if counts_file { store.file_bytes } else { store.bytes_in_use };
+        counted > self.quota_share(store, ROOM_PERCENT)
+    }
+
+    /// The nodes of the voters whose volumes are known to be at least this full.
+    pub(super) fn voters_as_full_as(&self, fullness: Fullness) -> Vec<NodeName> {
+        let volumes = &self.observed.upkeep.volumes;
+        let is_full = |it: &&NodeName| volumes.get(*it).map(Fullness::of) >= Some(fullness);
+        self.voters().filter_map(|it| self.node_of(it)).filter(is_full).cloned().collect()
+    }
+
+    /// Whether `NOSPACE` has to be raised because of the volumes.
+    pub(super) fn is_running_out_of_disk(&self) -> bool {
+        let is_expected_back = |voter: &Member| {
+            self.observed_node(voter).is_some_and(|node| {
+                node.exit.as_ref().is_none_or(|it| it.kind != ExitKind::DiskFull)
+                    && node.unhealthy_since.is_none_or(|it| !self.has_elapsed(it, BRIEF_ABSENCE_MS))
+            })
+        };
+        self.quorum_needs_volume(Fullness::Full, |it| self.is_healthy(it) || is_expected_back(it))
+    }
+
+    /// Whether `NOSPACE` has to stay because of the volumes.
+    pub(super) fn lacks_room_on_volumes(&self) -> bool {
+        self.quorum_needs_volume(Fullness::Tight, |it| self.is_healthy(it))
+    }
+
+    /// Whether the voters that count are no quorum without those whose volumes are this full.
+    fn quorum_needs_volume(&self, fullness: Fullness, counts: impl Fn(&Member) -> bool) -> bool {
+        let full = self.voters_as_full_as(fullness);
+        let counted = self.voters().filter(|it| counts(it)).filter_map(|it| self.node_of(it));
+        self.wanted.upkeep.raises_no_space
+            && !full.is_empty()
+            && counted.filter(|it| !full.contains(it)).count() < quorum(self.voters().count())
+    }
+
+    /// Why a defragmentation could harm this store, with what helps.
+    pub(super) fn defragmentation_risk(
+        &self,
+        node: &NodeName,
+        store: &ObservedStore,
+    ) -> Option<String> {
+        let patch = store.version.strip_prefix("3.5.").map(|it| it.parse::<u32>().unwrap_or(0));
+        if patch.is_some_and(|it| it < 6) {
+            return Some(format!(
+                "a crash during a defragmentation can corrupt etcd {}, so upgrade it to 3.5.6 or \
+                 later",
+                store.version
+            ));
+        }
+        // Without the alarm, the log grows while the copy is written.
+        let log = if self.has_no_space_alarm() { 0 } else { LOG_SEGMENT_BYTES };
+        let free = self.observed.upkeep.volumes.get(node)?.free_bytes;
+        (free < (store.bytes_in_use / 5).saturating_mul(6).saturating_add(log)).then(|| {
+            format!("{node} has no room for the copy that a defragmentation makes, so enlarge its volume")
+        })
+    }
+}

@@ -1,0 +1,147 @@
+//! Observes and carries out the upkeep of the stores, for all platforms (safety 47, 48).
+
+use std::collections::BTreeMap;
+
+use quorate_client::{Client, ClientError};
+use quorate_cluster::{
+    DataVolume, MemberId, NodeName, Observed, ObservedStore, ObservedUpkeep, Timestamp, Wanted,
+};
+use quorate_io::clock::Clock;
+use quorate_plan::{Shortage, StoreProblem, Upkeep};
+
+use crate::Outcome;
+use crate::membership::not_now;
+
+/// After a defragmentation that has not shrunk its file, no member is paused for this long.
+const DEFRAGMENTATION_RETRY_MS: u64 = 10 * 60 * 1000;
+/// How often `NOSPACE` is disarmed at most. A put that is too large raises it again each time.
+const DISARM_INTERVAL_MS: u64 = 5_000;
+/// How often upstream etcds are made to measure their stores during `NOSPACE`.
+const MEASURE_INTERVAL_MS: u64 = 5_000;
+/// The ID under which `NOSPACE` is raised for full volumes. The IDs of members are hashes.
+const FULL_VOLUMES_ID: MemberId = MemberId(1);
+/// The ID of the alarm that [`UpkeepHistory::refresh_sizes`] raises for a moment.
+const MEASURING_ID: MemberId = MemberId(2);
+
+/// What a reconciler remembers of the upkeep. It only spaces the steps, so it may be lost.
+#[derive(Debug, Default)]
+pub struct UpkeepHistory {
+    fragmented_since: BTreeMap<NodeName, Timestamp>,
+    unfinished: Option<Defragmentation>,
+    disarmed_at: Timestamp,
+    measured_at: Timestamp,
+}
+
+#[derive(Debug)]
+struct Defragmentation {
+    node: NodeName,
+    /// The sizes before it.
+    store: ObservedStore,
+    begun_at: Timestamp,
+}
+
+impl Defragmentation {
+    /// Under load, a file can be as large as before when it is seen next, but it is then in use.
+    fn has_freed_space(&self, store: &ObservedStore) -> bool {
+        store.file_bytes < self.store.file_bytes
+            || store.unused_bytes() < self.store.unused_bytes() / 2
+    }
+}
+
+impl UpkeepHistory {
+    pub(crate) fn observe(
+        &mut self,
+        wanted: &Wanted,
+        stores: &BTreeMap<NodeName, ObservedStore>,
+        volumes: BTreeMap<NodeName, DataVolume>,
+        now: Timestamp,
+    ) -> ObservedUpkeep {
+        // A store that does not answer keeps its time, or one late answer would cost an hour.
+        self.fragmented_since.retain(|node, _| wanted.nodes.contains_key(node));
+        for (node, store) in stores {
+            if wanted.upkeep.is_fragmented(store) {
+                self.fragmented_since.entry(node.clone()).or_insert(now);
+            } else {
+                self.fragmented_since.remove(node);
+            }
+        }
+        self.unfinished.take_if(|it| {
+            stores.get(&it.node).is_some_and(|store| it.has_freed_space(store))
+                || now.since(it.begun_at) >= DEFRAGMENTATION_RETRY_MS
+        });
+        ObservedUpkeep {
+            wall_time: Clock.now(),
+            volumes,
+            fragmented_since: self.fragmented_since.clone(),
+            has_unfinished_defragmentation: self.unfinished.is_some(),
+            has_just_disarmed: now.since(self.disarmed_at) < DISARM_INTERVAL_MS,
+        }
+    }
+
+    /// Carries out a step. `endpoint` is the client URL of the member that [`member_to_call`] names.
+    pub async fn carry_out(
+        &mut self,
+        client: &Client,
+        endpoint: Option<String>,
+        seen: &Observed,
+        upkeep: &Upkeep,
+    ) -> Outcome {
+        let Some(endpoint) = endpoint else { return not_now("the member has no endpoint") };
+        let result = match upkeep {
+            Upkeep::Defragment { node, .. } => {
+                let store = seen.stores.get(node).cloned().unwrap_or_default();
+                self.unfinished =
+                    Some(Defragmentation { node: node.clone(), store, begun_at: seen.now });
+                match client.defragment(&endpoint).await {
+                    // Repairs must not wait for a large store. Later turns see it on its volume.
+                    Err(ClientError::Timeout { .. }) => Ok(()),
+                    result => result,
+                }
+            }
+            Upkeep::RaiseNoSpace => client.raise_no_space(&endpoint, FULL_VOLUMES_ID).await,
+            Upkeep::DisarmNoSpace => {
+                self.disarmed_at = seen.now;
+                disarm_all(client, &endpoint).await
+            }
+        };
+        result.map_or_else(|error| not_now(error.to_string()), |()| Outcome::Done)
+    }
+
+    /// Makes upstream etcds notice the room that a compaction has made during `NOSPACE`.
+    ///
+    /// bbolt counts freed pages only after its next write, and the alarm refuses the clients'
+    /// writes. A second alarm that is raised and disarmed is a write that changes no key.
+    pub async fn refresh_sizes(
+        &mut self,
+        client: &Client,
+        endpoints: &[String],
+        wanted: &Wanted,
+        seen: &Observed,
+    ) {
+        let waits_for_room = matches!(
+            StoreProblem::find(wanted, seen),
+            Some(StoreProblem::NoSpace { shortage, is_manual: false }) if shortage != Shortage::Over
+        );
+        let is_due = waits_for_room
+            && seen.upkeep.volumes.values().any(|it| it.has_etcd_file)
+            && seen.now.since(self.measured_at) >= MEASURE_INTERVAL_MS;
+        let Some(endpoint) = endpoints.first().filter(|_| is_due) else { return };
+        self.measured_at = seen.now;
+        // If either call fails, a later turn repeats both, or disarms this alarm with the others.
+        if client.raise_no_space(endpoint, MEASURING_ID).await.is_ok() {
+            let _ = client.disarm_no_space(endpoint, MEASURING_ID).await;
+        }
+    }
+}
+
+/// The member that gets the call of a step.
+pub fn member_to_call(seen: &Observed, upkeep: &Upkeep) -> Option<MemberId> {
+    upkeep.paused_member().or(seen.members.known()?.leader)
+}
+
+async fn disarm_all(client: &Client, endpoint: &str) -> Result<(), ClientError> {
+    for id in client.no_space_alarms(endpoint).await? {
+        client.disarm_no_space(endpoint, id).await?;
+    }
+    Ok(())
+}
