@@ -87,3 +87,6 @@ env: []
 
 # For clusters of which each object's name must be given beforehand.
 fullnameOverride: ""
+
+# If false, the operator's pod names no user or group, for OpenShift, which assigns them.
+defaultIds: true

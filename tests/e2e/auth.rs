@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Secret;
 use kube::ResourceExt;
+use kube::api::ListParams;
 use quorate::operator::pods::bundle_of;
 use quorate_cluster::auth::{AuthPhase, AuthStatus};
 use serde_json::json;
@@ -85,6 +86,37 @@ async fn users_and_roles_follow_the_spec_without_a_failed_write() {
         applied(it, |auth| !auth.enabled).await;
         put_as(it, None, "/shared/").await.expect("everybody may write again");
         it.writer().none_failed("authentication on and off, and a new member").await;
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_tenant_gets_its_own_account_and_ids_and_one_secret_to_copy() {
+    scenario("tenant", async |it| {
+        it.apply(json!({
+            "replicas": 1,
+            "tls": {},
+            "auth": {"users": [{"name": "app"}]},
+            "clientSecrets": [{"user": "app", "annotations": {"copy-to": "shop"}}],
+            "podTemplate": {
+                "serviceAccountName": "default",
+                "securityContext": {"defaultIds": false, "fsGroup": 2000},
+            },
+        }))
+        .await;
+        it.settles(1, seconds(180)).await;
+        let pod = it.pod("c-0").await.spec.expect("a spec");
+        assert_eq!(pod.service_account_name.as_deref(), Some("default"));
+        let ids = pod.security_context.expect("a security context");
+        assert_eq!((ids.run_as_user, ids.run_as_group, ids.fs_group), (None, None, Some(2000)));
+
+        let url = format!("https://c-client.{}.svc:2379", it.namespace);
+        assert_eq!(it.status().await.endpoints, [url.as_str()]);
+        let secrets = it.api::<Secret>().list(&ListParams::default()).await.expect("the Secrets");
+        let marked: Vec<_> =
+            secrets.iter().filter(|it| it.annotations().contains_key("copy-to")).collect();
+        assert_eq!(marked.iter().map(|it| it.name_any()).collect::<Vec<_>>(), ["c-user-app"]);
+        assert_eq!(marked[0].data.as_ref().expect("data")["endpoints"].0, url.as_bytes());
     })
     .await;
 }

@@ -41,8 +41,10 @@ spec:
       {{- end }}
       securityContext:
         runAsNonRoot: true
+        {{- if ne (toString .Values.defaultIds) "false" }}
         runAsUser: 65532
         runAsGroup: 65532
+        {{- end }}
         seccompProfile: {type: RuntimeDefault}
       containers:
       - name: operator

@@ -138,7 +138,7 @@ impl ObjectBuilder<'_> {
         let account = service_account_of(&backup.store).cloned();
         let spec = json!({
             "restartPolicy": "Always",
-            "serviceAccountName": account.unwrap_or_else(|| self.names.service_account()),
+            "serviceAccountName": account.unwrap_or_else(|| self.service_account_name()),
             "automountServiceAccountToken": false,
             "enableServiceLinks": false,
             "securityContext": self.pod_security_context(),

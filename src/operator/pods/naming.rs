@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use quorate_cluster::spec::ClusterSpec;
+use quorate_cluster::tls::with_scheme;
 use quorate_cluster::{NodeName, WantedNode};
 
 use super::status::NodePlace;
@@ -79,6 +80,12 @@ impl ObjectNames {
     /// The name of the Service that clients connect to.
     pub(super) fn client_service(&self) -> String {
         format!("{}-client", self.cluster)
+    }
+
+    /// The URL of that Service, as any namespace can resolve it.
+    pub(super) fn client_url(&self, spec: &ClusterSpec, has_tls: bool) -> String {
+        let port = client_ports(spec).first().copied().unwrap_or_default();
+        with_scheme(&format!("{}.{}.svc:{port}", self.client_service(), self.namespace), has_tls)
     }
 
     /// The name of the pods' service account, which has no permissions.

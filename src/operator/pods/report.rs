@@ -135,6 +135,7 @@ impl PodExecutor {
         status.cluster_id = status.founding.as_ref().and_then(|f| f.cluster).or(status.cluster_id);
         status.replicas = u32::try_from(seen.nodes.len()).unwrap_or(u32::MAX);
         status.selector = self.names.label_selector();
+        status.endpoints = self.client_endpoints();
         status.members = self.member_statuses(plan);
         status.smallest_volume = self.smallest_volume(raw);
         status.tls.clone_from(&self.tls.status);

@@ -53,6 +53,10 @@ pub struct ClusterStatus {
     /// The label selector for the cluster's pods, for `kubectl scale` and autoscalers.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub selector: String,
+    /// The URLs that clients connect to: one for TLS and one for plain text, as far as all members
+    /// serve them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub endpoints: Vec<String>,
     /// The node whose member is the leader.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<String>")]

@@ -192,7 +192,7 @@ impl ObjectBuilder<'_> {
             "restartPolicy": "Always",
             "hostname": pod,
             "subdomain": self.names.peer_service(),
-            "serviceAccountName": self.names.service_account(),
+            "serviceAccountName": self.service_account_name(),
             "automountServiceAccountToken": false,
             "enableServiceLinks": false,
             "terminationGracePeriodSeconds":
@@ -210,16 +210,25 @@ impl ObjectBuilder<'_> {
         }))
     }
 
+    pub(super) fn service_account_name(&self) -> String {
+        let named =
+            self.spec().pod_template.as_ref().and_then(|it| it.service_account_name.clone());
+        named.unwrap_or_else(|| self.names.service_account())
+    }
+
     pub(super) fn pod_security_context(&self) -> Value {
         let template = self.spec().pod_template.as_ref();
         let security = template.and_then(|it| it.security_context.clone()).unwrap_or_default();
-        let user = security.run_as_user.unwrap_or(DEFAULT_USER_ID);
-        let group = security.run_as_group.unwrap_or(user);
+        let or_default = |given: Option<u64>, default: Option<u64>| {
+            given.or(default.filter(|_| security.default_ids != Some(false)))
+        };
+        let user = or_default(security.run_as_user, Some(DEFAULT_USER_ID));
+        let group = or_default(security.run_as_group, user);
         json!({
             "runAsNonRoot": true,
             "runAsUser": user,
             "runAsGroup": group,
-            "fsGroup": security.fs_group.unwrap_or(group),
+            "fsGroup": or_default(security.fs_group, group),
             "fsGroupChangePolicy": "OnRootMismatch",
             "seccompProfile": {"type": "RuntimeDefault"},
         })

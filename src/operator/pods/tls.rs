@@ -58,6 +58,18 @@ impl PodExecutor {
         self.tls.status.as_ref().map(|it| it.stage.clone()).unwrap_or_default()
     }
 
+    /// The URLs of the Service for clients that work on every member, also between two stages.
+    pub(super) fn client_endpoints(&self) -> Vec<String> {
+        let present = self.tls_stage().client;
+        let previous = self.tls.status.as_ref().and_then(|it| it.previous_stage.as_ref());
+        let modes = [present, previous.map_or(present, |it| it.client)];
+        [(true, TlsMode::Disabled), (false, TlsMode::Required)]
+            .into_iter()
+            .filter(|(_, refusing_mode)| !modes.contains(refusing_mode))
+            .map(|(has_tls, _)| self.names.client_url(&self.object.spec, has_tls))
+            .collect()
+    }
+
     /// The stage that the spec asks for. Without `spec.tls`, a cluster that was founded in plain text
     /// stays so. A new one gets as much TLS as its clients do not notice, unless it names an image of
     /// its own, which may be that of a release without TLS.

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use kube::ResourceExt;
 use kube::api::{
@@ -25,6 +26,9 @@ use super::{PodExecutor, PodsError, with_retries};
 
 /// After how long the Certificates are applied again, in case somebody has deleted one.
 const REAPPLY_MS: u64 = 3_600_000;
+
+/// The key of a client's Secret that has the URL to connect to.
+const ENDPOINTS_KEY: &str = "endpoints";
 
 /// The Secrets of the bundles that exist.
 pub(super) struct StoredSecrets(BTreeMap<BundleName, Secret>);
@@ -126,6 +130,7 @@ impl PodExecutor {
                 "Secret",
                 json!({"metadata": self.builder().metadata(&name), "stringData": bundle.0}),
             )?;
+            self.complete_client_secret(bundle_name, &mut secret);
             // The CA stays with the volumes, so that clients can go on with their certificates if
             // the resource is created again.
             if *bundle_name == BundleName::Ca
@@ -137,6 +142,9 @@ impl PodExecutor {
             }
             let written = if let Some(live) = stored.0.get(bundle_name) {
                 if bundle_of(live) == *bundle
+                    && secret.data.iter().flatten().all(|(key, value)| {
+                        live.data.as_ref().is_some_and(|it| it.get(key) == Some(value))
+                    })
                     && live.owner_references() == secret.owner_references()
                     && is_applied(&json!(secret.metadata), &json!(live.metadata))
                 {
@@ -152,6 +160,24 @@ impl PodExecutor {
             written.map_err(PodsError::api_error("write a Secret"))?;
         }
         Ok(())
+    }
+
+    /// Adds to the Secret of a client where to connect, and its metadata from `spec.clientSecrets`.
+    fn complete_client_secret(&self, bundle: &BundleName, secret: &mut Secret) {
+        let user = match bundle {
+            BundleName::Client => None,
+            BundleName::User(user) => Some(user),
+            BundleName::Ca | BundleName::Members | BundleName::Root => return,
+        };
+        let url = self.names.client_url(&self.object.spec, true);
+        secret.data = Some([(ENDPOINTS_KEY.to_owned(), ByteString(url.into_bytes()))].into());
+        let mut entries = self.object.spec.client_secrets.iter();
+        let Some(entry) = entries.find(|it| it.user.as_ref() == user) else { return };
+        secret.labels_mut().extend(entry.labels.clone());
+        // An empty map would differ from what the API server returns.
+        if !entry.annotations.is_empty() {
+            secret.annotations_mut().extend(entry.annotations.clone());
+        }
     }
 
     /// Reads what the issuer in the spec has to offer.

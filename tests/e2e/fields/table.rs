@@ -10,6 +10,7 @@ const TLS_ROTATION: &[&str] =
 const TLS_SECRETS: &[&str] =
     &["tls::unusable_certificates_found_nothing_and_never_reach_a_running_member"];
 
+const TENANT: &[&str] = &["auth::a_tenant_gets_its_own_account_and_ids_and_one_secret_to_copy"];
 const AUTH: &[&str] = &["auth::users_and_roles_follow_the_spec_without_a_failed_write"];
 const BACKUP: &[&str] = &["backup::a_cluster_that_loses_all_volumes_comes_back_from_s3"];
 const RESTORE: &[&str] = &["backup::a_restore_founds_nothing_until_the_backup_is_readable"];
@@ -391,6 +392,13 @@ fn pod() -> Vec<Field> {
                 "podTemplate.env[0].name",
                 "goes into spec.options",
             ),
+        field("podTemplate.serviceAccountName").by(TENANT),
+        field("podTemplate.securityContext.defaultIds").by(TENANT),
+        field("clientSecrets").by(TENANT).not_followed(
+            json!([{"user": "nobody"}]),
+            "clientSecrets[0].user",
+            "no such user",
+        ),
         field("podTemplate.securityContext.runAsUser")
             .set(json!(1234), &[("/pod/spec/securityContext/runAsUser", json!(1234))])
             .wrong(json!(0), "greater than or equal to 1"),

@@ -40,11 +40,11 @@ pub use check::{is_reserved_setting, reserved_settings};
 pub use error::SpecError;
 pub use hosts::HostsSpec;
 pub use kubernetes::{
-    AccessMode, ClientServiceSpec, DEFAULT_VOLUME_SIZE, DeletionPolicy, DisruptionBudgetSpec,
-    EMBEDDED_VERSION, EmptyDirSpec, Engine, EnvVar, ImagePullPolicy, InheritedMetadataSpec,
-    PodTemplateSpec, ResourcesSpec, SecretName, SecurityContextSpec, ServiceType, Storage,
-    StorageSpec, UpdateStrategy, UpdateStrategySpec, VolumeClaimSpec, quantity_bytes,
-    quantity_nanos,
+    AccessMode, ClientSecretSpec, ClientServiceSpec, DEFAULT_VOLUME_SIZE, DeletionPolicy,
+    DisruptionBudgetSpec, EMBEDDED_VERSION, EmptyDirSpec, Engine, EnvVar, ImagePullPolicy,
+    InheritedMetadataSpec, PodTemplateSpec, ResourcesSpec, SecretName, SecurityContextSpec,
+    ServiceType, Storage, StorageSpec, UpdateStrategy, UpdateStrategySpec, VolumeClaimSpec,
+    quantity_bytes, quantity_nanos,
 };
 pub use maintenance::{DefragmentationSpec, MaintenanceSpec};
 pub use read::{parse_cluster_file, parse_saved_spec};
@@ -256,6 +256,11 @@ pub struct ClusterSpec {
     /// The Service that clients connect to, `NAME-client`. Kubernetes only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub client_service: Option<ClientServiceSpec>,
+    /// Labels and annotations of single Secrets for clients, such as those by which a tool copies one
+    /// to another namespace. Kubernetes only.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 64))]
+    pub client_secrets: Vec<ClientSecretSpec>,
     /// Labels and annotations of all objects that the operator creates for the cluster, such as
     /// pods, volume claims and Services. Kubernetes only.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -25,9 +25,33 @@ pub(in crate::spec) fn check_kubernetes_fields(spec: &ClusterSpec) -> CheckResul
     if let Some(service) = &spec.client_service {
         check_annotations("spec.clientService.annotations", &service.annotations)?;
     }
+    check_client_secrets(spec)?;
     if let Some(inherited) = &spec.inherited_metadata {
         check_labels("spec.inheritedMetadata.labels", &inherited.labels, RESERVED_LABELS)?;
         check_annotations("spec.inheritedMetadata.annotations", &inherited.annotations)?;
+    }
+    Ok(())
+}
+
+fn check_client_secrets(spec: &ClusterSpec) -> CheckResult {
+    check_entry_count("spec.clientSecrets", spec.client_secrets.len(), 64)?;
+    let mut seen = BTreeSet::new();
+    for (n, secret) in spec.client_secrets.iter().enumerate() {
+        let at = |field| format!("spec.clientSecrets[{n}].{field}");
+        let mut users = spec.auth.iter().flat_map(|it| &it.users);
+        if secret.user.as_ref().is_some_and(|name| !users.any(|it| it.name == *name)) {
+            let fix = "name one of spec.auth.users, or leave it out for the Secret NAME-client";
+            return Err(SpecError::at(at("user"), "no such user is declared", fix));
+        }
+        if !seen.insert(&secret.user) {
+            return Err(SpecError::at(
+                at("user"),
+                "this Secret has an entry already",
+                "merge the two",
+            ));
+        }
+        check_labels(&at("labels"), &secret.labels, RESERVED_LABELS)?;
+        check_annotations(&at("annotations"), &secret.annotations)?;
     }
     Ok(())
 }
@@ -185,6 +209,9 @@ fn check_pod(pod: &PodTemplateSpec) -> CheckResult {
     check_field_names_in_list(&at("topologySpreadConstraints"), spread, &fields, &required)?;
     if let Some(class) = &pod.priority_class_name {
         check_object_name(&at("priorityClassName"), class)?;
+    }
+    if let Some(account) = &pod.service_account_name {
+        check_object_name(&at("serviceAccountName"), account)?;
     }
     check_env(&at("env"), &pod.env)?;
     pod.security_context.as_ref().map_or(Ok(()), check_security_context)?;

@@ -238,6 +238,11 @@ pub struct PodTemplateSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub priority_class_name: Option<String>,
+    /// A service account that exists in the namespace, for the members and the backup job. Its token
+    /// is not mounted. Default: `NAME-member`, which has no permissions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 253))]
+    pub service_account_name: Option<String>,
     /// Environment variables of the engine, such as `GOMAXPROCS`. Settings of etcd belong into
     /// `spec.options` instead.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -293,6 +298,10 @@ pub struct SecretName {
 #[serde(rename_all = "camelCase")]
 #[schemars(inline)]
 pub struct SecurityContextSpec {
+    /// If false, IDs that are not given here are left out of the pods, for a platform that assigns
+    /// its own. Default: true.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub default_ids: Option<bool>,
     /// The ID of the user, which cannot be 0. Default: 65532.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 2_147_483_647))]
@@ -335,6 +344,25 @@ pub struct InheritedMetadataSpec {
     /// Annotations of the objects, in addition to those that Quorate sets.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(schema_with = "schema::annotations")]
+    pub annotations: BTreeMap<String, String>,
+}
+
+/// Labels and annotations of one Secret with a client's certificate.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[schemars(inline)]
+pub struct ClientSecretSpec {
+    /// A user of `spec.auth`, for the Secret `NAME-user-USER`. Default: the Secret `NAME-client`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 253))]
+    pub user: Option<String>,
+    /// Labels of the Secret, in addition to those that Quorate sets.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[schemars(extend("maxProperties" = 32))]
+    pub labels: BTreeMap<String, String>,
+    /// Annotations of the Secret.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[schemars(extend("maxProperties" = 32))]
     pub annotations: BTreeMap<String, String>,
 }
 
@@ -409,7 +437,7 @@ impl ClusterSpec {
     }
 
     /// The fields that have an effect on Kubernetes only, each with whether this spec has it.
-    pub(super) fn kubernetes_fields(&self) -> [(&'static str, bool); 12] {
+    pub(super) fn kubernetes_fields(&self) -> [(&'static str, bool); 13] {
         [
             ("spec.engine", self.engine.is_some()),
             ("spec.image", self.image.is_some()),
@@ -422,6 +450,7 @@ impl ClusterSpec {
             ("spec.podDisruptionBudget", self.pod_disruption_budget.is_some()),
             ("spec.deletionPolicy", self.deletion_policy.is_some()),
             ("spec.clientService", self.client_service.is_some()),
+            ("spec.clientSecrets", !self.client_secrets.is_empty()),
             ("spec.inheritedMetadata", self.inherited_metadata.is_some()),
         ]
     }
