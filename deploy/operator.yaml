@@ -1,7 +1,7 @@
 # The Quorate operator in one file: kubectl apply -f deploy/operator.yaml
 # Generated from charts/quorate by scripts/generate-deploy.sh; do not edit.
-# inputs: sha256 6f58d307938d9c614f61c60489f9dfc54acd4c4342e1d178162706b9ba6168ac
-# content: sha256 c7cd41f1a7c0626a81e5bb800dc2bc80cc21b179aa6aac553b6a6bc8d7383f2d
+# inputs: sha256 b9cf37d2d0603f56d4f24f1b2e6ea59c690450565a4bbeb0c858ffbab9def96f
+# content: sha256 74fbd1421c2ace8bd08d8a7a8e50ebda71374372d60fdc7f28ed062ecc3e4cf2
 apiVersion: v1
 kind: Namespace
 metadata:
@@ -519,6 +519,31 @@ spec:
                 minItems: 1
                 type: array
                 x-kubernetes-list-type: set
+              clientSecrets:
+                description: Labels and annotations of single Secrets for clients, such as those by which a tool copies one to another namespace. Kubernetes only.
+                items:
+                  description: Labels and annotations of one Secret with a client's certificate.
+                  properties:
+                    annotations:
+                      additionalProperties:
+                        type: string
+                      description: Annotations of the Secret.
+                      maxProperties: 32
+                      type: object
+                    labels:
+                      additionalProperties:
+                        type: string
+                      description: Labels of the Secret, in addition to those that Quorate sets.
+                      maxProperties: 32
+                      type: object
+                    user:
+                      description: 'A user of `spec.auth`, for the Secret `NAME-user-USER`. Default: the Secret `NAME-client`.'
+                      maxLength: 253
+                      minLength: 1
+                      type: string
+                  type: object
+                maxItems: 64
+                type: array
               clientService:
                 description: The Service that clients connect to, `NAME-client`. Kubernetes only.
                 properties:
@@ -600,6 +625,45 @@ spec:
                       rule: self.all(key, !format.qualifiedName().validate(key).hasValue() && !format.labelValue().validate(self[key]).hasValue())
                     - message: labels under quorate.dev/ and app.kubernetes.io/name, instance and managed-by are set by Quorate itself
                       rule: self.all(key, !key.startsWith('quorate.dev/') && !(key in ['app.kubernetes.io/name', 'app.kubernetes.io/instance', 'app.kubernetes.io/managed-by']))
+                type: object
+              maintenance:
+                description: Defragmentation, and the handling of the alarm NOSPACE.
+                properties:
+                  defragmentation:
+                    description: When upstream etcds are defragmented. The embedded engine frees space by itself.
+                    properties:
+                      enabled:
+                        description: 'If false, no member is defragmented, not even to end the alarm NOSPACE. Default: true.'
+                        type: boolean
+                      minUnusedBytes:
+                        description: 'How many bytes of the file have to be unused. Default: 104857600, which is 100 MiB.'
+                        format: int64
+                        maximum: 9007199254740991
+                        minimum: 1048576
+                        type: integer
+                      unusedPercent:
+                        description: 'The share of a member''s database file that has to be unused. Default: 50.'
+                        format: int64
+                        maximum: 99
+                        minimum: 10
+                        type: integer
+                      unusedSeconds:
+                        description: 'For how many seconds that much has to stay unused. Default: 3600.'
+                        format: int64
+                        maximum: 31536000
+                        minimum: 1
+                        type: integer
+                      window:
+                        description: 'The time of day in UTC in which a defragmentation may begin, such as 22:00-04:30. One that ends the alarm NOSPACE does not wait for it. Default: any time, but never for a single member.'
+                        pattern: ^[0-2]?[0-9]:[0-5][0-9]-[0-2]?[0-9]:[0-5][0-9]$
+                        type: string
+                    type: object
+                  disarmNoSpace:
+                    description: 'Whether the alarm NOSPACE is disarmed once there is room. Default: true.'
+                    type: boolean
+                  raiseNoSpace:
+                    description: 'Whether the alarm NOSPACE is raised when so many volumes are about to fill that the quorum would be lost. Default: true.'
+                    type: boolean
                 type: object
               nodes:
                 description: 'The hosts that the nodes run on: 1, 3, 5, 7 or 9 of them. An even number tolerates no more failures than one node fewer, and has one more node that can fail. Not on Kubernetes, where `replicas` is given instead.'
@@ -809,6 +873,9 @@ spec:
                   securityContext:
                     description: The user and the groups that the container runs as.
                     properties:
+                      defaultIds:
+                        description: 'If false, IDs that are not given here are left out of the pods, for a platform that assigns its own. Default: true.'
+                        type: boolean
                       fsGroup:
                         description: 'The ID of the group that owns the volume. Default: the same number as `runAsGroup`.'
                         format: int64
@@ -828,6 +895,11 @@ spec:
                         minimum: 1
                         type: integer
                     type: object
+                  serviceAccountName:
+                    description: 'A service account that exists in the namespace, for the members and the backup job. Its token is not mounted. Default: `NAME-member`, which has no permissions.'
+                    maxLength: 253
+                    minLength: 1
+                    type: string
                   terminationGracePeriodSeconds:
                     description: 'How many seconds a member has to transfer its leadership and stop. Default: 30.'
                     format: int64
@@ -1567,6 +1639,11 @@ spec:
                 description: Volumes that somebody other than the operator has deleted while members used them, and when. If there were two within ten minutes, no member is replaced for a lost volume unless somebody asks for it.
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
+              endpoints:
+                description: 'The URLs that clients connect to: one for TLS and one for plain text, as far as all members serve them.'
+                items:
+                  type: string
+                type: array
               founding:
                 description: 'How the cluster was founded: its token, its first nodes and their peer URLs. Written before the first node starts, and removed only by a recovery.'
                 type: object

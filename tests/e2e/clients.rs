@@ -47,7 +47,7 @@ async fn a_full_quota_takes_no_member_from_its_clients_and_can_be_raised() {
             count => Err(format!("{count} do")),
         })
         .await;
-        it.expect_event("NoSpace", "etcdctl alarm disarm").await;
+        it.expect_event("NoSpace", "raise spec.options.quotaBackendBytes").await;
         let status = plugin(it, &["status", CLUSTER]);
         assert_eq!(status.status.code(), Some(3), "{status:?}");
         assert!(status.stdout.starts_with(b"c refuses writes"), "{status:?}");
@@ -55,7 +55,9 @@ async fn a_full_quota_takes_no_member_from_its_clients_and_can_be_raised() {
         let generation = it.object().await.and_then(|it| it.metadata.generation);
         until("only the alarm to be left", seconds(120), async || {
             let status = it.status().await;
-            let has_room = status.blocked.is_some_and(|it| it.message.contains("fit the quota"));
+            let has_room = status.blocked.is_some_and(|it| {
+                it.message.contains("fit the quota") && it.unblock.contains("etcdctl alarm disarm")
+            });
             let is_rolled =
                 status.observed_generation == generation && served_by(it).await.len() == 3;
             if has_room && is_rolled { Ok(()) } else { Err(status.about) }

@@ -5,6 +5,7 @@ use quorate_io::proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_io::proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_io::proto::etcdserverpb::{AlarmRequest, AlarmType};
 use quorate_testkit::cluster::{Cluster, SOON};
+use quorate_testkit::process::Signal;
 use quorate_testkit::up::engine_arguments;
 use quorate_testkit::wait::eventually;
 use quorate_testkit::wire;
@@ -72,12 +73,21 @@ fn a_nearly_full_disk_refuses_puts_and_still_serves_reads_and_deletions() {
 
     status_refuses_writes_with(&cluster, "disk space of etcd1");
     let put = || wire::put(&cluster.endpoints(), "ballast", b"");
-    assert!(put().is_err_and(|it| it.contains("space exceeded")));
     assert!(cluster.etcdctl_says(3, &["get", "ballast"]).contains("kept"));
     assert_eq!(cluster.etcdctl_says(3, &["del", "ballast"]).trim(), "1");
+    assert!(put().is_err_and(|it| it.contains("space exceeded")));
     filler.set_len(0).expect("emptied");
-    eventually("the alarm to end", SOON, put);
+    cluster.told_in_order(&["disarm the alarm NOSPACE"]);
     assert_eq!(cluster.engine("etcd1"), engine, "the member has never ended");
+    cluster.interrupt_up(Signal::INT);
+    cluster.up();
+    cluster.healed();
+    assert_eq!(
+        cluster.etcdctl_says(3, &["get", "ballast"]).trim(),
+        "",
+        "the refused put is not replayed"
+    );
+    put().expect("writes are accepted again");
     cluster.verify_all(&written);
 }
 

@@ -20,6 +20,19 @@ pub struct GetResult {
 }
 
 impl Client {
+    /// Deletes one key, if it exists.
+    ///
+    /// # Errors
+    ///
+    /// Any [`ClientError`]. After an ambiguous one, the key may have been deleted.
+    pub async fn delete(&self, endpoint: &str, key: &[u8]) -> Result<(), ClientError> {
+        let send = |channel| async move {
+            let request = pb::DeleteRangeRequest { key: key.to_vec().into(), ..Default::default() };
+            KvClient::new(channel).delete_range(request).await
+        };
+        self.call("deletion", endpoint, send).await.map(drop)
+    }
+
     /// Writes a key; returns the revision of the write.
     ///
     /// # Errors

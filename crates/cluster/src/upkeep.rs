@@ -116,6 +116,8 @@ pub struct ObservedUpkeep {
     pub fragmented_since: BTreeMap<NodeName, Timestamp>,
     /// Whether a recent defragmentation has not shrunk its file, because it has failed or still runs.
     pub has_unfinished_defragmentation: bool,
+    /// When the reconciler's last defragmentation was seen to be over.
+    pub defragmented_at: Timestamp,
     /// Whether the reconciler has just tried to disarm `NOSPACE`.
     pub has_just_disarmed: bool,
 }

@@ -107,10 +107,9 @@ impl ClusterView<'_> {
                 store.version
             ));
         }
-        // Without the alarm, the log grows while the copy is written.
-        let log = if self.has_no_space_alarm() { 0 } else { LOG_SEGMENT_BYTES };
+        // The log grows meanwhile, because etcd logs even the puts that the alarm refuses.
         let free = self.observed.upkeep.volumes.get(node)?.free_bytes;
-        (free < (store.bytes_in_use / 5).saturating_mul(6).saturating_add(log)).then(|| {
+        (free < (store.bytes_in_use / 5).saturating_mul(6).saturating_add(LOG_SEGMENT_BYTES)).then(|| {
             format!("{node} has no room for the copy that a defragmentation makes, so enlarge its volume")
         })
     }

@@ -134,7 +134,7 @@ impl StoreProblem {
     /// What a person can do.
     pub fn remedy(&self) -> String {
         const RAISE: &str = "raise spec.options.quotaBackendBytes";
-        const ENLARGE: &str = "enlarge the volumes";
+        const ENLARGE: &str = "enlarge the volumes or free other space on them";
         const COMPACT: &str = "delete keys and discard their history with `etcdctl compact \
             REVISION`, or regularly with the setting auto-compaction-retention";
         // The quota of an upstream etcd counts its whole file, which only a defragmentation shrinks.
@@ -156,10 +156,17 @@ impl StoreProblem {
                     .into()
             }
             StoreProblem::NoSpace { shortage, is_manual } => {
-                let end = if *is_manual { DISARM } else { "Quorate ends the alarm" };
+                // Whether a defragmentation is safe is known only once there is room.
+                let end = if *is_manual {
+                    "this status says how to end the alarm"
+                } else {
+                    "Quorate ends the alarm"
+                };
                 match shortage {
                     Shortage::Quota => format!("{RAISE}, or {COMPACT}; then {end}"),
-                    Shortage::Volumes(_) => format!("{ENLARGE}, or {COMPACT}; then {end}"),
+                    Shortage::Volumes(_) => {
+                        format!("stop clients that retry their puts, and {ENLARGE}; then {end}")
+                    }
                     Shortage::Defragmentation(risk) => format!("{risk}, or {RAISE}"),
                     Shortage::Over if *is_manual => {
                         format!("{DISARM}; if the alarm returns, {RAISE}")

@@ -22,6 +22,8 @@ const MEASURE_INTERVAL_MS: u64 = 5_000;
 const FULL_VOLUMES_ID: MemberId = MemberId(1);
 /// The ID of the alarm that [`UpkeepHistory::refresh_sizes`] raises for a moment.
 const MEASURING_ID: MemberId = MemberId(2);
+/// The key that is written and deleted after `NOSPACE` on etcd 3.4.
+const MARKER_KEY: &[u8] = b"quorate.dev/disarmed";
 
 /// What a reconciler remembers of the upkeep. It only spaces the steps, so it may be lost.
 #[derive(Debug, Default)]
@@ -29,6 +31,7 @@ pub struct UpkeepHistory {
     fragmented_since: BTreeMap<NodeName, Timestamp>,
     unfinished: Option<Defragmentation>,
     disarmed_at: Timestamp,
+    defragmented_at: Timestamp,
     measured_at: Timestamp,
 }
 
@@ -65,11 +68,15 @@ impl UpkeepHistory {
                 self.fragmented_since.remove(node);
             }
         }
-        self.unfinished.take_if(|it| {
+        let ended = self.unfinished.take_if(|it| {
             stores.get(&it.node).is_some_and(|store| it.has_freed_space(store))
                 || now.since(it.begun_at) >= DEFRAGMENTATION_RETRY_MS
         });
+        if ended.is_some() {
+            self.defragmented_at = now;
+        }
         ObservedUpkeep {
+            defragmented_at: self.defragmented_at,
             wall_time: Clock.now(),
             volumes,
             fragmented_since: self.fragmented_since.clone(),
@@ -92,16 +99,22 @@ impl UpkeepHistory {
                 let store = seen.stores.get(node).cloned().unwrap_or_default();
                 self.unfinished =
                     Some(Defragmentation { node: node.clone(), store, begun_at: seen.now });
+                // If this one fails, the other followers come first.
+                self.fragmented_since.remove(node);
                 match client.defragment(&endpoint).await {
                     // Repairs must not wait for a large store. Later turns see it on its volume.
                     Err(ClientError::Timeout { .. }) => Ok(()),
+                    Err(error @ ClientError::Unreachable { .. }) => {
+                        self.unfinished = None;
+                        Err(error)
+                    }
                     result => result,
                 }
             }
             Upkeep::RaiseNoSpace => client.raise_no_space(&endpoint, FULL_VOLUMES_ID).await,
             Upkeep::DisarmNoSpace => {
                 self.disarmed_at = seen.now;
-                disarm_all(client, &endpoint).await
+                disarm_all(client, &endpoint, seen).await
             }
         };
         result.map_or_else(|error| not_now(error.to_string()), |()| Outcome::Done)
@@ -120,9 +133,10 @@ impl UpkeepHistory {
     ) {
         let waits_for_room = matches!(
             StoreProblem::find(wanted, seen),
-            Some(StoreProblem::NoSpace { shortage, is_manual: false }) if shortage != Shortage::Over
+            Some(StoreProblem::NoSpace { shortage, .. }) if shortage != Shortage::Over
         );
         let is_due = waits_for_room
+            && wanted.upkeep.defragments
             && seen.upkeep.volumes.values().any(|it| it.has_etcd_file)
             && seen.now.since(self.measured_at) >= MEASURE_INTERVAL_MS;
         let Some(endpoint) = endpoints.first().filter(|_| is_due) else { return };
@@ -139,9 +153,15 @@ pub fn member_to_call(seen: &Observed, upkeep: &Upkeep) -> Option<MemberId> {
     upkeep.paused_member().or(seen.members.known()?.leader)
 }
 
-async fn disarm_all(client: &Client, endpoint: &str) -> Result<(), ClientError> {
+async fn disarm_all(client: &Client, endpoint: &str, seen: &Observed) -> Result<(), ClientError> {
     for id in client.no_space_alarms(endpoint).await? {
         client.disarm_no_space(endpoint, id).await?;
+    }
+    // etcd 3.4 records how far it has applied its log only when a key changes. A member that restarts
+    // before that would apply the refused puts again, now without the alarm, and so differ.
+    if seen.stores.values().any(|it| it.version.starts_with("3.4.")) {
+        client.put(endpoint, MARKER_KEY, b"").await?;
+        client.delete(endpoint, MARKER_KEY).await?;
     }
     Ok(())
 }

@@ -284,7 +284,12 @@ impl<R: Replica> Api<R> {
         {
             return Err(ApiError::TooManyRequests);
         }
-        if !self.replica.read(|state| state.has_room_for(&operation)) {
+        // What `NOSPACE` refuses must not reach the log, because the alarm may be about the disk.
+        let has_room = self.replica.read(|state| {
+            state.has_room_for(&operation)
+                && state.check_alarms(&operation) != Err(ApiError::NoSpace)
+        });
+        if !has_room {
             // The box keeps this rare case from enlarging the future of every write.
             Box::pin(self.enforce_quota(caller, &operation)).await?;
         }

@@ -12,12 +12,19 @@ use crate::view::ClusterView;
 /// How many entries a member may be behind when another one is paused. At 5,000 it refuses writes
 /// (`maxGapBetweenApplyAndCommitIndex` in etcd's `v3_server.go`).
 const MAX_LAG_ENTRIES: u64 = 1_000;
+/// The time between two members, in which the first one gets its clients back and their leases are
+/// renewed.
+const PAUSE_SECONDS: u64 = 30;
 
 /// Raises `NOSPACE` before full volumes cost the quorum, and disarms it once there is room.
 pub(crate) fn raise_or_disarm_no_space(view: &ClusterView<'_>) -> RuleOutcome {
     // The sizes mean little while a file and its copy both exist.
     if let Some(wait) = Step::wait_for_defragmentation(view.observed) {
         return RuleOutcome::Hold(wait);
+    }
+    // In etcd 3.4, disarming `NOSPACE` also lets the writes through that `CORRUPT` is to stop.
+    if has_corrupt_alarm(view) {
+        return RuleOutcome::Pass;
     }
     let policy = &view.wanted.upkeep;
     let upkeep = if view.has_no_space_alarm() {
@@ -27,6 +34,14 @@ pub(crate) fn raise_or_disarm_no_space(view: &ClusterView<'_>) -> RuleOutcome {
         view.is_running_out_of_disk().then_some(Upkeep::RaiseNoSpace)
     };
     upkeep.map_or(RuleOutcome::Pass, |it| RuleOutcome::Act(Step::Upkeep(it)))
+}
+
+fn has_corrupt_alarm(view: &ClusterView<'_>) -> bool {
+    view.observed
+        .stores
+        .values()
+        .flat_map(|it| &it.alarms)
+        .any(|it| matches!(it, Alarm::Corrupt(_)))
 }
 
 fn has_room(view: &ClusterView<'_>) -> bool {
@@ -73,13 +88,14 @@ fn can_pause_a_voter(view: &ClusterView<'_>) -> bool {
     let highest_index = stores.values().map(|it| it.applied_index).max().unwrap_or(0);
     let is_ready = |node: &NodeName| {
         stores.get(node).zip(upkeep.volumes.get(node)).is_some_and(|(store, volume)| {
-            volume.has_etcd_file
-                && highest_index - store.applied_index <= MAX_LAG_ENTRIES
-                && store.alarms.iter().all(|it| *it == Alarm::NoSpace)
+            volume.has_etcd_file && highest_index - store.applied_index <= MAX_LAG_ENTRIES
         })
     };
     let is_only = view.voters().count() == 1;
+    let pause_ms = PAUSE_SECONDS.min(view.wanted.upkeep.unused_seconds) * 1000;
     !upkeep.has_unfinished_defragmentation
+        && !has_corrupt_alarm(view)
+        && (view.has_no_space_alarm() || view.has_elapsed(upkeep.defragmented_at, pause_ms))
         && view.list.leader.is_some()
         && view
             .members()

@@ -252,6 +252,8 @@ async fn a_store_that_is_full_says_so_and_raises_the_alarm() {
     let status = maintenance.status(StatusRequest {}).await.unwrap().into_inner();
     assert_eq!(status.errors, [format!("memberID:{} alarm:NOSPACE ", MEMBER.0)]);
     refused(kv.put(put("b", "")).await, Code::ResourceExhausted, words);
+    let later = maintenance.status(StatusRequest {}).await.unwrap().into_inner();
+    assert_eq!(later.raft_index, status.raft_index, "a refused put takes no room in the log");
     let mut lease = LeaseClient::new(channel);
     let grant = LeaseGrantRequest { ttl: 9, id: 1 };
     refused(lease.lease_grant(grant).await, Code::ResourceExhausted, words);

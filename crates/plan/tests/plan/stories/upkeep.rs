@@ -49,7 +49,8 @@ fn problem(paper: &Paper) -> String {
 #[test]
 fn members_are_defragmented_one_by_one_unless_anything_is_amiss() {
     assert_eq!(fragmented(3).trace(), [&ONE_BY_ONE[..], &["done"]].concat());
-    let obstacles: [fn(&mut Paper); 7] = [
+    let obstacles: [fn(&mut Paper); 8] = [
+        |it| it.seen.upkeep.defragmented_at = ago(29),
         |it| it.wanted.upkeep.defragments = false,
         |it| it.wanted.upkeep.unused_seconds = DAY + 1,
         |it| it.seen.upkeep.has_unfinished_defragmentation = true,
@@ -113,6 +114,9 @@ fn the_alarm_waits_for_no_window_and_stays_until_every_file_has_room() {
 
     full.wanted.options.quota_backend_bytes = Some(4096 * MIB);
     assert_eq!(full.trace(), ["disarm the alarm NOSPACE", "done"]);
+    let mut corrupt = full.clone();
+    store(&mut corrupt, 1).alarms.insert(Alarm::Corrupt(None));
+    assert_eq!(corrupt.says(), "done");
     full.node(2).outdated = true;
     full.silent(3, NOW);
     assert!(full.says().starts_with("wait"), "n2 may still have the former quota");
