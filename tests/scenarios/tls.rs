@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorate::local::tls_files::{read_bundle, write_bundle};
 use quorate_client::Client;
 use quorate_io::tls::managed::{Authority, BundleName, Bundles, Purpose};
-use quorate_testkit::cluster::{Cluster, SOON, etcdctl};
+use quorate_testkit::cluster::{Cluster, SOON, etcdctl, verify_at};
 use quorate_testkit::process::{Ran, kill_all_of};
 use quorate_testkit::wait::eventually;
 use quorate_testkit::wire::block_on;
@@ -175,5 +175,5 @@ fn a_move_to_tls_goes_on_after_all_processes_were_killed_at_each_peer_url() {
     for (node, member) in members {
         assert_eq!(cluster.member_id(&node), member.id);
     }
-    cluster.verify(writer);
+    verify_at(&cluster.endpoints(), &writer.stop());
 }
