@@ -23,7 +23,7 @@ const FULL_VOLUMES_ID: MemberId = MemberId(1);
 /// The ID of the alarm that [`UpkeepHistory::refresh_sizes`] raises for a moment.
 const MEASURING_ID: MemberId = MemberId(2);
 /// The key that is written and deleted after `NOSPACE` on etcd 3.4.
-const MARKER_KEY: &[u8] = b"quorate.dev/disarmed";
+const MARKER_KEY: &[u8] = b"quorate-disarmed";
 
 /// What a reconciler remembers of the upkeep. It only spaces the steps, so it may be lost.
 #[derive(Debug, Default)]

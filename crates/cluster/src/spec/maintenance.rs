@@ -47,7 +47,7 @@ pub struct DefragmentationSpec {
     /// The time of day in UTC in which a defragmentation may begin, such as 22:00-04:30. One that
     /// ends the alarm NOSPACE does not wait for it. Default: any time, but never for a single member.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(regex(pattern = "^[0-2]?[0-9]:[0-5][0-9]-[0-2]?[0-9]:[0-5][0-9]$"))]
+    #[schemars(length(min = 1, max = 11))]
     pub window: Option<String>,
 }
 

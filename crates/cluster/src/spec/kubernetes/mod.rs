@@ -358,11 +358,11 @@ pub struct ClientSecretSpec {
     pub user: Option<String>,
     /// Labels of the Secret, in addition to those that Quorate sets.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    #[schemars(extend("maxProperties" = 32))]
+    #[schemars(schema_with = "schema::metadata_in_list")]
     pub labels: BTreeMap<String, String>,
     /// Annotations of the Secret.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    #[schemars(extend("maxProperties" = 32))]
+    #[schemars(schema_with = "schema::metadata_in_list")]
     pub annotations: BTreeMap<String, String>,
 }
 

@@ -87,6 +87,11 @@ pub(super) fn annotations(_: &mut SchemaGenerator) -> Schema {
     schema
 }
 
+/// Labels or annotations without rules, whose cost the length of the list would multiply.
+pub(super) fn metadata_in_list(_: &mut SchemaGenerator) -> Schema {
+    text_map(32, 4096)
+}
+
 pub(super) fn node_selector(_: &mut SchemaGenerator) -> Schema {
     text_map(32, 63)
 }
