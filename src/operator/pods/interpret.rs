@@ -115,7 +115,9 @@ pub(super) fn pod_state(
     let ended = termination(&state).or_else(|| main.last_state.as_ref().and_then(termination));
     let Some((at, code, message)) = ended else {
         pod_state.process = Process::Preparing;
-        pod_state.detail = state.waiting.and_then(|w| w.reason);
+        // The kubelet reports a pull that hangs like any other start, so the image is named too.
+        let reason = state.waiting.and_then(|w| w.reason);
+        pod_state.detail = reason.map(|it| format!("{it}, image {}", main.image));
         return pod_state;
     };
     pod_state.ended_at = Some(at);
