@@ -119,7 +119,11 @@ pub(crate) fn member_views(
             revision: last_status.map(|it| it.status.revision),
             disk: disk_word(&node.disk),
             exit: node.exit.as_ref().map(|e| ExitView { kind: e.kind, detail: e.detail.clone() }),
-            note: node_note(observed, node),
+            note: if observed.upkeep.defragmenting().any(|it| it == name) {
+                "being defragmented, which also waits for downloads of snapshots".to_owned()
+            } else {
+                node_note(observed, node)
+            },
         }
     };
     observed.nodes.iter().map(view).collect()
@@ -320,6 +324,11 @@ pub(crate) fn health_sentence(
         }
         ClusterHealth::Working => format!("{name} serves and is being changed: {voters}."),
         ClusterHealth::Degraded => format!("{name} serves, but needs a person: {voters}."),
+        ClusterHealth::NoQuorum
+            if counts.voters == 1 && observed.upkeep.defragmenting().next().is_some() =>
+        {
+            format!("{name} does not serve until its only member is defragmented.")
+        }
         ClusterHealth::NoQuorum => {
             let why = match &observed.members {
                 quorate_cluster::ReadResult::Unknown(why) => why.as_str(),

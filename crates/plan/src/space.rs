@@ -65,7 +65,8 @@ impl ClusterView<'_> {
     pub(super) fn voters_as_full_as(&self, fullness: Fullness) -> Vec<NodeName> {
         let volumes = &self.observed.upkeep.volumes;
         let is_full = |it: &&NodeName| volumes.get(*it).map(Fullness::of) >= Some(fullness);
-        self.voters().filter_map(|it| self.node_of(it)).filter(is_full).cloned().collect()
+        let votes = |node: &&NodeName| self.voters().any(|it| self.node_of(it) == Some(*node));
+        volumes.keys().filter(is_full).filter(votes).cloned().collect()
     }
 
     /// Whether `NOSPACE` has to be raised because of the volumes.
@@ -107,9 +108,11 @@ impl ClusterView<'_> {
                 store.version
             ));
         }
-        // The log grows meanwhile, because etcd logs even the puts that the alarm refuses.
+        // The log grows meanwhile, because etcd logs even the puts that the alarm refuses. A small
+        // copy leaves it little time for that.
+        let log = LOG_SEGMENT_BYTES.min(store.bytes_in_use);
         let free = self.observed.upkeep.volumes.get(node)?.free_bytes;
-        (free < (store.bytes_in_use / 5).saturating_mul(6).saturating_add(LOG_SEGMENT_BYTES)).then(|| {
+        (free < (store.bytes_in_use / 5).saturating_mul(6).saturating_add(log)).then(|| {
             format!("{node} has no room for the copy that a defragmentation makes, so enlarge its volume")
         })
     }

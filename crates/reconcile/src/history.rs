@@ -93,8 +93,8 @@ impl ObservationHistory {
         let first_seen = self.record_members(members.known(), now);
         let stores = observed_stores(statuses, members.known());
         volumes.retain(|name, volume| {
-            // A member that defragments answers no Status call, so this one has finished or failed.
-            volume.is_defragmenting &= !statuses.contains_key(name);
+            let (has_copy, answers) = (volume.is_defragmenting, statuses.contains_key(name));
+            volume.is_defragmenting = self.upkeep.is_paused(name, has_copy, answers, now);
             nodes.get(name).is_some_and(|it| matches!(it.process, Process::Running { .. }))
         });
         let upkeep = self.upkeep.observe(wanted, &stores, volumes, now);

@@ -14,6 +14,8 @@ use crate::membership::not_now;
 
 /// After a defragmentation that has not shrunk its file, no member is paused for this long.
 const DEFRAGMENTATION_RETRY_MS: u64 = 10 * 60 * 1000;
+/// How long a member may take to open its new file and answer, after its copy was last seen.
+const REOPEN_MS: u64 = 10_000;
 /// How often `NOSPACE` is disarmed at most. A put that is too large raises it again each time.
 const DISARM_INTERVAL_MS: u64 = 5_000;
 /// How often upstream etcds are made to measure their stores during `NOSPACE`.
@@ -30,6 +32,8 @@ const MARKER_KEY: &[u8] = b"quorate-disarmed";
 pub struct UpkeepHistory {
     fragmented_since: BTreeMap<NodeName, Timestamp>,
     unfinished: Option<Defragmentation>,
+    /// When each node was last seen to write the copy of its file.
+    copying_at: BTreeMap<NodeName, Timestamp>,
     disarmed_at: Timestamp,
     defragmented_at: Timestamp,
     measured_at: Timestamp,
@@ -52,6 +56,21 @@ impl Defragmentation {
 }
 
 impl UpkeepHistory {
+    /// Whether a node is paused by a defragmentation. One that answers has finished or failed.
+    pub(crate) fn is_paused(
+        &mut self,
+        node: &NodeName,
+        has_copy: bool,
+        answers: bool,
+        now: Timestamp,
+    ) -> bool {
+        if has_copy {
+            self.copying_at.insert(node.clone(), now);
+        }
+        self.copying_at.retain(|it, at| now.since(*at) < REOPEN_MS && !(answers && it == node));
+        self.copying_at.contains_key(node)
+    }
+
     pub(crate) fn observe(
         &mut self,
         wanted: &Wanted,
@@ -136,7 +155,6 @@ impl UpkeepHistory {
             Some(StoreProblem::NoSpace { shortage, .. }) if shortage != Shortage::Over
         );
         let is_due = waits_for_room
-            && wanted.upkeep.defragments
             && seen.upkeep.volumes.values().any(|it| it.has_etcd_file)
             && seen.now.since(self.measured_at) >= MEASURE_INTERVAL_MS;
         let Some(endpoint) = endpoints.first().filter(|_| is_due) else { return };
@@ -164,4 +182,27 @@ async fn disarm_all(client: &Client, endpoint: &str, seen: &Observed) -> Result<
         client.delete(endpoint, MARKER_KEY).await?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_defragmentation_lasts_until_the_member_answers_or_should_have() {
+        let (mut history, node) = (UpkeepHistory::default(), NodeName::from("etcd1"));
+        for (second, has_copy, answers, is_paused) in [
+            (0, true, false, true),
+            (9, false, false, true),
+            (10, false, false, false),
+            (11, true, true, false),
+            (12, false, false, false),
+        ] {
+            assert_eq!(
+                history.is_paused(&node, has_copy, answers, Timestamp(second * 1000)),
+                is_paused,
+                "{second}"
+            );
+        }
+    }
 }

@@ -145,4 +145,9 @@ fn full_volumes_stop_the_writes_only_if_they_would_cost_the_quorum() {
         volume(&mut paper, 3).free_bytes = free * MIB;
         assert_eq!(paper.says(), step);
     }
+
+    (1..=3).for_each(|i| volume(&mut paper, i).has_etcd_file = true);
+    volume(&mut paper, 2).free_bytes = 20 * MIB;
+    store(&mut paper, 2).bytes_in_use = MIB;
+    assert_eq!(paper.says(), "defragment n2", "an emptied store needs little room for its copy");
 }
