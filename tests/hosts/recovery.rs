@@ -353,7 +353,13 @@ fn an_etcd_with_an_intact_log_and_a_damaged_store_is_not_recovered_from() {
         damaged.boot();
         good.boot();
         sleep(A_WHILE);
-        is_refused(&recover(damaged, &[lost]), "but its node fails");
+        // In the middle of another start the failure does not show, and the restore finds it instead.
+        let refusal = wait_for("a refusal between two starts", || {
+            let ran = recover(damaged, &[lost]);
+            let has_tried = ran.text().contains("the data is unchanged: the restore failed");
+            if has_tried { Err(ran.text()) } else { Ok(ran) }
+        });
+        is_refused(&refusal, "but its node fails");
         recover(good, &[damaged, lost]).ok();
         lost.boot();
         healed_as_new_cluster(lab);

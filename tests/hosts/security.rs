@@ -197,6 +197,8 @@ fn hosts_move_to_tls_change_their_ca_and_move_back_without_a_failed_write() {
         }
         for host in hosts {
             host.reports("the new CA", |it| it.json["tls"]["ca"] != before.json["tls"]["ca"]);
+            // An upstream etcd is restarted in two phases, and each gets the usual time.
+            host.reports("trust in the new CA", |it| it.json["tls"]["phase"] != "TrustingNewCa");
             host.reaches("Required", "Settled");
             let cas = fs::read_to_string(host.home().join("tls/members/ca.crt")).unwrap();
             assert_eq!(cas.matches("BEGIN CERTIFICATE").count(), 1);
