@@ -473,12 +473,14 @@ spec:
                   properties:
                     annotations:
                       additionalProperties:
+                        maxLength: 4096
                         type: string
                       description: Annotations of the Secret.
                       maxProperties: 32
                       type: object
                     labels:
                       additionalProperties:
+                        maxLength: 4096
                         type: string
                       description: Labels of the Secret, in addition to those that Quorate sets.
                       maxProperties: 32
@@ -602,7 +604,8 @@ spec:
                         type: integer
                       window:
                         description: 'The time of day in UTC in which a defragmentation may begin, such as 22:00-04:30. One that ends the alarm NOSPACE does not wait for it. Default: any time, but never for a single member.'
-                        pattern: ^[0-2]?[0-9]:[0-5][0-9]-[0-2]?[0-9]:[0-5][0-9]$
+                        maxLength: 11
+                        minLength: 1
                         type: string
                     type: object
                   disarmNoSpace:

@@ -1,7 +1,7 @@
 # The Quorate operator in one file: kubectl apply -f deploy/operator.yaml
 # Generated from charts/quorate by scripts/generate-deploy.sh; do not edit.
-# inputs: sha256 b9cf37d2d0603f56d4f24f1b2e6ea59c690450565a4bbeb0c858ffbab9def96f
-# content: sha256 74fbd1421c2ace8bd08d8a7a8e50ebda71374372d60fdc7f28ed062ecc3e4cf2
+# inputs: sha256 baf0cbb8a8eeb660ec8a47cbb28687d2c788aaa529740506893c3cc5ee26e9c3
+# content: sha256 4ddf01cdcd71834b1086a276b05f64cb7777a97ae5897558359c86cfef36a64b
 apiVersion: v1
 kind: Namespace
 metadata:
@@ -526,12 +526,14 @@ spec:
                   properties:
                     annotations:
                       additionalProperties:
+                        maxLength: 4096
                         type: string
                       description: Annotations of the Secret.
                       maxProperties: 32
                       type: object
                     labels:
                       additionalProperties:
+                        maxLength: 4096
                         type: string
                       description: Labels of the Secret, in addition to those that Quorate sets.
                       maxProperties: 32
@@ -655,7 +657,8 @@ spec:
                         type: integer
                       window:
                         description: 'The time of day in UTC in which a defragmentation may begin, such as 22:00-04:30. One that ends the alarm NOSPACE does not wait for it. Default: any time, but never for a single member.'
-                        pattern: ^[0-2]?[0-9]:[0-5][0-9]-[0-2]?[0-9]:[0-5][0-9]$
+                        maxLength: 11
+                        minLength: 1
                         type: string
                     type: object
                   disarmNoSpace:
