@@ -110,13 +110,27 @@ fn the_page_tells_every_phase_without_a_quorum_and_that_the_data_is_gone(engine:
     b.stop();
     assert!(word(port).is_some_and(|it| it.phase == NodePhase::Running));
     // Who waits for news is told that there is none when the time is over, and of any at once.
-    let (_, mark, _) = news(port, "\"another\"", 20);
-    assert_eq!(news(port, &mark, 0).0, 304);
-    let begun = now();
-    assert_eq!(news(port, &mark, 1).0, 304);
-    assert!(begun.elapsed() >= Duration::from_secs(1));
-    let known = mark.clone();
-    let waits = std::thread::spawn(move || news(port, &known, 30));
+    // The free space is news too, and other tests write to the same disk.
+    let mark = eventually("a second without news", || {
+        let (_, mark, _) = news(port, "\"another\"", 20);
+        let begun = now();
+        let is_quiet = news(port, &mark, 0).0 == 304 && news(port, &mark, 1).0 == 304;
+        assert!(!is_quiet || begun.elapsed() >= Duration::from_secs(1));
+        is_quiet.then_some(mark)
+    });
+    eventually("the volume", || {
+        word(port)?.volume.filter(|it| it.has_etcd_file == matches!(engine, Engine::Upstream))
+    });
+    let mut known = mark.clone();
+    let waits = std::thread::spawn(move || {
+        loop {
+            let (status, mark, body) = news(port, &known, 30);
+            if !NodeReport::from_line(&body).is_ok_and(|it| !it.data_gone) {
+                return (status, mark, body);
+            }
+            known = mark;
+        }
+    });
     fs::remove_dir_all(a.home.data_dir()).unwrap();
     let (status, other, body) = waits.join().unwrap();
     assert_eq!(status, 200);
