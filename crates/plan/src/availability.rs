@@ -45,6 +45,8 @@ pub(super) fn wait_for_healthy_others(view: &ClusterView<'_>, member: &Member) -
         };
         match (&node.process, NodeData::of(view.observed, node)) {
             (Process::Stopped, NodeData::Foreign(_)) => false,
+            // A node that the spec has dropped is started only from the data of its member.
+            (Process::Stopped, NodeData::Empty) => view.wanted_node(m).is_some(),
             (Process::Stopped, _) => true,
             _ => {
                 let since = node.unhealthy_since.unwrap_or(node.process_since);

@@ -291,3 +291,16 @@ fn the_census_counts_what_may_yet_fail() {
     joining.loses_quorum();
     assert_eq!(of(&joining), [0, 0, 0, 0, 0]);
 }
+
+#[test]
+fn a_voter_that_nobody_is_going_to_start_is_not_waited_for() {
+    let mut paper = Paper::well(3);
+    paper.wants_no_more(2);
+    paper.wants_no_more(3);
+    paper.silent(2, ago(300));
+    paper.loses(3);
+    paper.node(3).stamp = None;
+    paper.member(3).name.clear();
+    paper.member(3).client_urls.clear();
+    assert_eq!(paper.blocked(), "TooFewHealthy");
+}
