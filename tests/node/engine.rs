@@ -141,14 +141,20 @@ fn last_words(start: &Start) -> Option<ExitKind> {
 
 #[test]
 fn etcds_own_refusals_are_understood() {
-    let cluster = Cluster::running(Engine::Upstream, 2);
-    let [a, b] = [&cluster.nodes[0], &cluster.nodes[1]];
+    // Only a leader that stays in office remembers how far the log of a wiped follower went.
+    let cluster = Cluster::running(Engine::Upstream, 3);
+    let [a, b, c] = [0, 1, 2].map(|it| &cluster.nodes[it]);
     a.ask(&["put", "k", "v"]);
+    b.stop();
+    // If it was the leader, it comes back as a follower.
+    b.run(cluster.start(b));
+    b.serves();
+    b.ask(&["put", "k", "v"]);
     b.stop();
     let aside = cluster.dir().join("aside");
     fs::rename(b.home.data_dir(), &aside).unwrap();
     let start = || cluster.start(b);
-    let both = |first: &str, second: &str| format!("n1={first},n2={second}");
+    let all = |first: &str, second: &str| format!("n1={first},n2={second},n3={}", c.peer);
 
     // Its disk is lost.
     assert_eq!(last_words(&start()), Some(ExitKind::DataLost));
@@ -157,15 +163,15 @@ fn etcds_own_refusals_are_understood() {
     fs::remove_dir_all(b.home.data_dir()).unwrap();
     let alone = start().existing().set("ETCD_INITIAL_CLUSTER", format!("n2={}", b.peer));
     assert_eq!(last_words(&alone), Some(ExitKind::NoPeers));
-    let wrong = both("http://127.9.3.1:1", &b.peer);
+    let wrong = format!("n1=http://127.9.3.1:1,n2={}", b.peer);
     let wrong = start().existing().set("ETCD_INITIAL_CLUSTER", wrong);
     assert_eq!(last_words(&wrong), Some(ExitKind::NoPeers));
-    let three = format!("{},n3=http://127.9.3.1:1", both(&a.peer, &b.peer));
-    let three = start().existing().set("ETCD_INITIAL_CLUSTER", three);
-    assert_eq!(last_words(&three), Some(ExitKind::MemberCountUnequal));
+    let four = format!("{},n4=http://127.9.3.1:1", all(&a.peer, &b.peer));
+    let four = start().existing().set("ETCD_INITIAL_CLUSTER", four);
+    assert_eq!(last_words(&four), Some(ExitKind::MemberCountUnequal));
     let elsewhere = start()
         .existing()
-        .set("ETCD_INITIAL_CLUSTER", both(&a.peer, "http://127.9.3.1:1"))
+        .set("ETCD_INITIAL_CLUSTER", all(&a.peer, "http://127.9.3.1:1"))
         .set("ETCD_INITIAL_ADVERTISE_PEER_URLS", "http://127.9.3.1:1");
     assert_eq!(last_words(&elsewhere), Some(ExitKind::MemberCountUnequal));
     let nameless = start().set("ETCD_INITIAL_CLUSTER", format!("n1={}", a.peer));

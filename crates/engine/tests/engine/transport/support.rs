@@ -162,7 +162,18 @@ impl Port {
     pub async fn with(house: Arc<House>, limits: TransportLimits, at: Option<SocketAddr>) -> Port {
         // One that is left for a moment must not be taken by anybody's outgoing connection.
         let at = at.unwrap_or_else(|| ([127, 0, 0, 1], ports::free_port("127.0.0.1")).into());
-        let listener = TcpListener::bind(at).await.unwrap();
+        // A child that another test has forked holds the former listener until it runs its program.
+        let bind = async {
+            loop {
+                match TcpListener::bind(at).await {
+                    Err(error) if error.kind() == std::io::ErrorKind::AddrInUse => {
+                        tokio::time::sleep(Duration::from_millis(10)).await;
+                    }
+                    bound => return bound.unwrap(),
+                }
+            }
+        };
+        let listener = tokio::time::timeout(LONG, bind).await.unwrap();
         let at = listener.local_addr().unwrap();
         let (stop, stopped) = oneshot::channel();
         let hearing = Arc::<PeerActivities>::default();
