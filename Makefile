@@ -146,9 +146,9 @@ torture-hosts: prepare ## All tests of clusters on several hosts, on both engine
 	QUORATE_TEST_ENGINE=etcd $(MAKE) hosts ARGS="--include-ignored --skip figures:: --skip rounds::"
 
 torture-scenarios: prepare ## All scenarios, REPEATS=5 times
-	@for n in $$(seq $(REPEATS)); do echo "scenarios $$n of $(REPEATS)"; $(MAKE) scenarios ARGS=--include-ignored || exit 1; done
+	@for n in $$(seq $(REPEATS)); do echo "scenarios $$n of $(REPEATS)"; $(MAKE) scenarios ARGS="--include-ignored --skip later_etcds" || exit 1; done
 
-upgrade: prepare ## Clusters of the former releases are upgraded under load: FORMER=their commits
+upgrade: prepare ## Clusters of etcd and of the former releases are upgraded under load: FORMER=their commits
 	@sh scripts/list-skips.sh sh scripts/upgrade.sh $(FORMER)
 
 deny: prepare-build ## The licences and sources of all dependencies

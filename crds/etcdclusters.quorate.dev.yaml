@@ -221,6 +221,12 @@ spec:
                         maximum: 36500
                         minimum: 0
                         type: integer
+                      formerDays:
+                        description: 'Former timelines are deleted this many days after their end. Those of an earlier founding have to be named in `acknowledgeFormer` too. Default: they are kept.'
+                        format: int32
+                        maximum: 36500
+                        minimum: 0
+                        type: integer
                       fulls:
                         description: 'At least this many fulls are kept, with all changes since. Default: 7.'
                         format: int32
@@ -526,6 +532,9 @@ spec:
                 - Embedded
                 - Etcd
                 type: string
+              hibernated:
+                description: 'While true, the cluster has no pods and serves nothing, and its volumes are kept. Default: false. Kubernetes only.'
+                type: boolean
               hosts:
                 description: Settings of a cluster on several hosts. Not on Kubernetes, and not on one machine.
                 properties:
@@ -576,7 +585,7 @@ spec:
                       rule: self.all(key, !key.startsWith('quorate.dev/') && !(key in ['app.kubernetes.io/name', 'app.kubernetes.io/instance', 'app.kubernetes.io/managed-by']))
                 type: object
               maintenance:
-                description: Defragmentation, and the handling of the alarm NOSPACE.
+                description: Defragmentation, the handling of the alarm NOSPACE, and the search for corrupt members.
                 properties:
                   defragmentation:
                     description: When upstream etcds are defragmented. The embedded engine frees space by itself.
@@ -611,9 +620,26 @@ spec:
                   disarmNoSpace:
                     description: 'Whether the alarm NOSPACE is disarmed once there is room. Default: true.'
                     type: boolean
+                  hashCheckSeconds:
+                    description: 'After how many seconds the members'' keys are compared again, to replace a corrupt member. With 0 they are not compared, not even during the alarm CORRUPT. Default: 86400.'
+                    format: int64
+                    maximum: 31536000
+                    minimum: 0
+                    type: integer
                   raiseNoSpace:
                     description: 'Whether the alarm NOSPACE is raised when so many volumes are about to fill that the quorum would be lost. Default: true.'
                     type: boolean
+                type: object
+              networkPolicy:
+                description: 'Who may reach the members; `{}` admits the clients of this namespace. Default: everybody. Kubernetes only.'
+                properties:
+                  clients:
+                    description: 'Who may reach the ports for clients and metrics, written like `from` in any `NetworkPolicy`. Default: all pods of the cluster''s namespace.'
+                    items:
+                      type: object
+                      x-kubernetes-preserve-unknown-fields: true
+                    maxItems: 16
+                    type: array
                 type: object
               nodes:
                 description: 'The hosts that the nodes run on: 1, 3, 5, 7 or 9 of them. An even number tolerates no more failures than one node fewer, and has one more node that can fail. Not on Kubernetes, where `replicas` is given instead.'
@@ -713,7 +739,7 @@ spec:
                 - message: electionTimeoutMs (default 1000) must be at least five times heartbeatIntervalMs (default 100)
                   rule: '(has(self.electionTimeoutMs) ? self.electionTimeoutMs : 1000) >= 5 * (has(self.heartbeatIntervalMs) ? self.heartbeatIntervalMs : 100)'
               paused:
-                description: 'While true, the operator reports the state of the cluster and changes nothing. On several hosts, the agents only start nodes that a quorum needs. Default: false. No effect on a cluster on one machine.'
+                description: 'While true, the state of the cluster is reported and nothing is changed. On several hosts, the agents still start nodes that a quorum needs. Default: false.'
                 type: boolean
               peerPort:
                 description: 'The port that the members use between each other. Default: 2380.'
@@ -850,6 +876,13 @@ spec:
                     maxLength: 253
                     minLength: 1
                     type: string
+                  sidecars:
+                    description: Further containers, written as in any pod but without a readiness probe. While one does not run, its member gets no clients from the Service.
+                    items:
+                      type: object
+                      x-kubernetes-preserve-unknown-fields: true
+                    maxItems: 16
+                    type: array
                   terminationGracePeriodSeconds:
                     description: 'How many seconds a member has to transfer its leadership and stop. Default: 30.'
                     format: int64
@@ -865,6 +898,20 @@ spec:
                     type: array
                   topologySpreadConstraints:
                     description: How the members are spread over zones or machines, written as in any pod.
+                    items:
+                      type: object
+                      x-kubernetes-preserve-unknown-fields: true
+                    maxItems: 16
+                    type: array
+                  volumeMounts:
+                    description: Where the member's container has those volumes, written as in any container.
+                    items:
+                      type: object
+                      x-kubernetes-preserve-unknown-fields: true
+                    maxItems: 16
+                    type: array
+                  volumes:
+                    description: Further volumes, written as in any pod.
                     items:
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
@@ -1189,6 +1236,24 @@ spec:
                 required:
                 - from
                 type: object
+              rollout:
+                description: How a change of the image, the binary or the settings reaches the members.
+                properties:
+                  canarySeconds:
+                    description: 'For how many seconds the first member has to serve with a change before the others get it. Default: 30.'
+                    format: int64
+                    maximum: 86400
+                    minimum: 0
+                    type: integer
+                  restartedAt:
+                    description: Any new text, such as the present time, restarts the members one at a time, and has a change that has failed tried again.
+                    maxLength: 63
+                    minLength: 1
+                    type: string
+                  waitForBackup:
+                    description: 'Whether a change waits until the backups of `spec.backup` are up to date. Default: true.'
+                    type: boolean
+                type: object
               storage:
                 description: 'Where the members keep their data. Default: a volume of 1Gi for each member. Kubernetes only.'
                 properties:
@@ -1204,11 +1269,14 @@ spec:
                         - message: a size must be more than 0
                           rule: '!isQuantity(self) || quantity(self).isGreaterThan(quantity(''0''))'
                     type: object
+                  replaceMembers:
+                    description: 'Whether members are replaced, one at a time, if their volumes have another class or other access modes than the template, are larger, or cannot grow. Default: false.'
+                    type: boolean
                   volumeClaimTemplate:
                     description: The volume that each member gets.
                     properties:
                       accessModes:
-                        description: 'The access modes of the volume. They can be changed only to those that the volumes have. Default: `ReadWriteOnce`.'
+                        description: 'The access modes of the volume. Others than the volumes have need `replaceMembers`. Default: `ReadWriteOnce`.'
                         items:
                           enum:
                           - ReadWriteOnce
@@ -1220,7 +1288,7 @@ spec:
                         type: array
                         x-kubernetes-list-type: set
                       size:
-                        description: The size of the volume, such as 10Gi. It cannot be lowered below that of the smallest volume that a member has.
+                        description: The size of the volume, such as 10Gi. Less than the smallest volume of a member needs `replaceMembers`.
                         maxLength: 32
                         pattern: ^([0-9]+(\.[0-9]*)?|\.[0-9]+)(n|u|m|k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE][+-]?[0-9]+)?$
                         type: string
@@ -1228,7 +1296,7 @@ spec:
                         - message: a size must be more than 0
                           rule: '!isQuantity(self) || quantity(self).isGreaterThan(quantity(''0''))'
                       storageClassName:
-                        description: 'The storage class. It can be changed only to the one that the volumes have. Default: the default class of the Kubernetes cluster.'
+                        description: 'The storage class. Another one than the volumes have needs `replaceMembers`. Default: the default class of the Kubernetes cluster.'
                         maxLength: 253
                         type: string
                     required:
@@ -1397,6 +1465,9 @@ spec:
             - fieldPath: .image
               message: 'the engine Etcd runs out of an image: name one under image'
               rule: '!(has(self.engine) && self.engine == ''Etcd'') || has(self.image)'
+            - fieldPath: .hibernated
+              message: with emptyDir, the data would be lost with the pods; leave hibernated out
+              rule: '!(has(self.hibernated) && self.hibernated && has(self.storage) && has(self.storage.emptyDir))'
             - fieldPath: .nodes
               message: 'nodes is for hosts outside of Kubernetes; write replicas: 3 instead'
               rule: '!has(self.nodes)'
@@ -1601,6 +1672,9 @@ spec:
               givenUp:
                 description: The ID of a founding that failed because one of its nodes could never run. It is not tried again.
                 type: string
+              hibernated:
+                description: Whether the members are stopped on purpose. Written before the first one is.
+                type: boolean
               leader:
                 description: The node whose member is the leader.
                 type: string
@@ -1672,7 +1746,7 @@ spec:
                 - since
                 type: object
               phase:
-                description: 'The state of the cluster in one word: Founding, Progressing, Ready, Blocked, `RecoveryRequired` or Paused.'
+                description: 'The state of the cluster in one word: Founding, Progressing, Ready, Blocked, `RecoveryRequired`, Paused, Hibernating or Hibernated.'
                 type: string
               places:
                 description: The pod and the volume claim of each node.
@@ -1705,6 +1779,10 @@ spec:
                 type: integer
               requests:
                 description: The members that somebody has asked to replace, by node.
+                type: object
+                x-kubernetes-preserve-unknown-fields: true
+              rollout:
+                description: The image and the settings with which a canary has last passed, and the last change if it has failed.
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               selector:
@@ -1835,16 +1913,16 @@ spec:
           rule: '!(has(oldSelf.status) && has(oldSelf.status.clusterId)) || (has(oldSelf.status.votingMembers) && oldSelf.status.votingMembers == 0) || ((has(self.spec.engine) && self.spec.engine == ''Etcd'') == (has(oldSelf.spec.engine) && oldSelf.spec.engine == ''Etcd''))'
         - fieldPath: .spec.storage
           message: 'emptyDir and volumeClaimTemplate cannot take each other''s place: the data would not move along'
-          rule: '!(has(oldSelf.status) && has(oldSelf.status.clusterId)) || (has(oldSelf.status.votingMembers) && oldSelf.status.votingMembers == 0) || ((has(self.spec.storage) && has(self.spec.storage.emptyDir)) == (has(oldSelf.spec.storage) && has(oldSelf.spec.storage.emptyDir))) || (has(oldSelf.status.smallestVolume) && !(has(self.spec.storage) && has(self.spec.storage.emptyDir)))'
+          rule: '!(has(oldSelf.status) && has(oldSelf.status.clusterId)) || (has(oldSelf.status.votingMembers) && oldSelf.status.votingMembers == 0) || ((has(self.spec.storage) && has(self.spec.storage.emptyDir)) == (has(oldSelf.spec.storage) && has(oldSelf.spec.storage.emptyDir))) || (has(oldSelf.status.smallestVolume) && !(has(self.spec.storage) && has(self.spec.storage.emptyDir))) || (has(self.spec.storage) && has(self.spec.storage.replaceMembers) && self.spec.storage.replaceMembers && has(oldSelf.status.votingMembers) && oldSelf.status.votingMembers > 1)'
         - fieldPath: .spec.storage.volumeClaimTemplate.size
-          message: a volume (1Gi where no size is given) can only grow; write at least status.smallestVolume.size
-          rule: '!(has(oldSelf.status) && has(oldSelf.status.clusterId)) || (has(oldSelf.status.votingMembers) && oldSelf.status.votingMembers == 0) || (!isQuantity((has(self.spec.storage) && has(self.spec.storage.volumeClaimTemplate) ? self.spec.storage.volumeClaimTemplate.size : ''1Gi'')) || quantity((has(self.spec.storage) && has(self.spec.storage.volumeClaimTemplate) ? self.spec.storage.volumeClaimTemplate.size : ''1Gi'')).compareTo(quantity((has(oldSelf.spec.storage) && has(oldSelf.spec.storage.volumeClaimTemplate) ? oldSelf.spec.storage.volumeClaimTemplate.size : ''1Gi''))) >= 0) || (!has(oldSelf.status.smallestVolume) || quantity((has(self.spec.storage) && has(self.spec.storage.volumeClaimTemplate) && has(self.spec.storage.volumeClaimTemplate.size) ? self.spec.storage.volumeClaimTemplate.size : ''1Gi'')).compareTo(quantity(oldSelf.status.smallestVolume.size)) >= 0)'
+          message: a volume (1Gi where no size is given) can only grow; write at least status.smallestVolume.size, unless storage.replaceMembers is true and there are at least 3 members
+          rule: '!(has(oldSelf.status) && has(oldSelf.status.clusterId)) || (has(oldSelf.status.votingMembers) && oldSelf.status.votingMembers == 0) || (!isQuantity((has(self.spec.storage) && has(self.spec.storage.volumeClaimTemplate) ? self.spec.storage.volumeClaimTemplate.size : ''1Gi'')) || quantity((has(self.spec.storage) && has(self.spec.storage.volumeClaimTemplate) ? self.spec.storage.volumeClaimTemplate.size : ''1Gi'')).compareTo(quantity((has(oldSelf.spec.storage) && has(oldSelf.spec.storage.volumeClaimTemplate) ? oldSelf.spec.storage.volumeClaimTemplate.size : ''1Gi''))) >= 0) || (!has(oldSelf.status.smallestVolume) || quantity((has(self.spec.storage) && has(self.spec.storage.volumeClaimTemplate) && has(self.spec.storage.volumeClaimTemplate.size) ? self.spec.storage.volumeClaimTemplate.size : ''1Gi'')).compareTo(quantity(oldSelf.status.smallestVolume.size)) >= 0) || (has(self.spec.storage) && has(self.spec.storage.replaceMembers) && self.spec.storage.replaceMembers && has(oldSelf.status.votingMembers) && oldSelf.status.votingMembers > 1)'
         - fieldPath: .spec.storage.volumeClaimTemplate.storageClassName
-          message: the storage class of a volume cannot be changed once the volume is there
-          rule: '!(has(oldSelf.status) && has(oldSelf.status.clusterId)) || (has(oldSelf.status.votingMembers) && oldSelf.status.votingMembers == 0) || ((has(self.spec.storage) && has(self.spec.storage.volumeClaimTemplate) && has(self.spec.storage.volumeClaimTemplate.storageClassName) ? self.spec.storage.volumeClaimTemplate.storageClassName : ''-'') == (has(oldSelf.spec.storage) && has(oldSelf.spec.storage.volumeClaimTemplate) && has(oldSelf.spec.storage.volumeClaimTemplate.storageClassName) ? oldSelf.spec.storage.volumeClaimTemplate.storageClassName : ''-'')) || (has(oldSelf.status.smallestVolume) && (has(self.spec.storage) && has(self.spec.storage.volumeClaimTemplate) && has(self.spec.storage.volumeClaimTemplate.storageClassName) ? self.spec.storage.volumeClaimTemplate.storageClassName : ''-'') == oldSelf.status.smallestVolume.storageClassName)'
+          message: the storage class of a volume cannot be changed once the volume is there, unless storage.replaceMembers is true and there are at least 3 members
+          rule: '!(has(oldSelf.status) && has(oldSelf.status.clusterId)) || (has(oldSelf.status.votingMembers) && oldSelf.status.votingMembers == 0) || ((has(self.spec.storage) && has(self.spec.storage.volumeClaimTemplate) && has(self.spec.storage.volumeClaimTemplate.storageClassName) ? self.spec.storage.volumeClaimTemplate.storageClassName : ''-'') == (has(oldSelf.spec.storage) && has(oldSelf.spec.storage.volumeClaimTemplate) && has(oldSelf.spec.storage.volumeClaimTemplate.storageClassName) ? oldSelf.spec.storage.volumeClaimTemplate.storageClassName : ''-'')) || (has(oldSelf.status.smallestVolume) && (has(self.spec.storage) && has(self.spec.storage.volumeClaimTemplate) && has(self.spec.storage.volumeClaimTemplate.storageClassName) ? self.spec.storage.volumeClaimTemplate.storageClassName : ''-'') == oldSelf.status.smallestVolume.storageClassName) || (has(self.spec.storage) && has(self.spec.storage.replaceMembers) && self.spec.storage.replaceMembers && has(oldSelf.status.votingMembers) && oldSelf.status.votingMembers > 1)'
         - fieldPath: .spec.storage.volumeClaimTemplate.accessModes
-          message: the access modes of a volume cannot be changed once the volume is there
-          rule: '!(has(oldSelf.status) && has(oldSelf.status.clusterId)) || (has(oldSelf.status.votingMembers) && oldSelf.status.votingMembers == 0) || ((has(self.spec.storage) && has(self.spec.storage.volumeClaimTemplate) && has(self.spec.storage.volumeClaimTemplate.accessModes) ? self.spec.storage.volumeClaimTemplate.accessModes : [''ReadWriteOnce'']) == (has(oldSelf.spec.storage) && has(oldSelf.spec.storage.volumeClaimTemplate) && has(oldSelf.spec.storage.volumeClaimTemplate.accessModes) ? oldSelf.spec.storage.volumeClaimTemplate.accessModes : [''ReadWriteOnce''])) || (has(oldSelf.status.smallestVolume) && (has(self.spec.storage) && has(self.spec.storage.volumeClaimTemplate) && has(self.spec.storage.volumeClaimTemplate.accessModes) ? self.spec.storage.volumeClaimTemplate.accessModes : [''ReadWriteOnce'']) == oldSelf.status.smallestVolume.accessModes)'
+          message: the access modes of a volume cannot be changed once the volume is there, unless storage.replaceMembers is true and there are at least 3 members
+          rule: '!(has(oldSelf.status) && has(oldSelf.status.clusterId)) || (has(oldSelf.status.votingMembers) && oldSelf.status.votingMembers == 0) || ((has(self.spec.storage) && has(self.spec.storage.volumeClaimTemplate) && has(self.spec.storage.volumeClaimTemplate.accessModes) ? self.spec.storage.volumeClaimTemplate.accessModes : [''ReadWriteOnce'']) == (has(oldSelf.spec.storage) && has(oldSelf.spec.storage.volumeClaimTemplate) && has(oldSelf.spec.storage.volumeClaimTemplate.accessModes) ? oldSelf.spec.storage.volumeClaimTemplate.accessModes : [''ReadWriteOnce''])) || (has(oldSelf.status.smallestVolume) && (has(self.spec.storage) && has(self.spec.storage.volumeClaimTemplate) && has(self.spec.storage.volumeClaimTemplate.accessModes) ? self.spec.storage.volumeClaimTemplate.accessModes : [''ReadWriteOnce'']) == oldSelf.status.smallestVolume.accessModes) || (has(self.spec.storage) && has(self.spec.storage.replaceMembers) && self.spec.storage.replaceMembers && has(oldSelf.status.votingMembers) && oldSelf.status.votingMembers > 1)'
         - fieldPath: .spec.peerPort
           message: the peer port is part of the members' addresses and cannot be changed
           rule: '!(has(oldSelf.status) && has(oldSelf.status.clusterId)) || (has(oldSelf.status.votingMembers) && oldSelf.status.votingMembers == 0) || ((has(self.spec.peerPort) ? self.spec.peerPort : 2380) == (has(oldSelf.spec.peerPort) ? oldSelf.spec.peerPort : 2380))'

@@ -4,6 +4,13 @@
 set -eu
 cd "$(dirname "$0")/.."
 
+# The cluster begins with the etcd on the PATH, and gets each later minor version.
+installed=$(etcd --version | sed -n 's/^etcd Version: 3\.\([0-9]*\).*/\1/p')
+later=$(sh scripts/build-etcd.sh)
+[ "$installed" -ge 6 ] || later=$(sh scripts/build-etcd.sh 3.6.18):$later
+[ "$installed" -ge 5 ] || later=$(sh scripts/build-etcd.sh 3.5.37):$later
+QUORATE_ETCD_DIRS=$later cargo test --locked --test scenarios -- --ignored --nocapture later_etcds
+
 cargo test --locked --test torture --no-run
 for commit; do
     QUORATE_FORMER=$(sh scripts/build-former.sh "$commit")

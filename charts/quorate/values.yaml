@@ -18,6 +18,9 @@ image:
 # which is the same program.
 nodeImage: ""
 
+# How many clusters are restarted for a new image at a time. Empty: 3.
+maxUpgrades:
+
 imagePullSecrets: []
 
 # The namespaces whose clusters are looked after. Empty means all of them, by a ClusterRole. With

@@ -69,6 +69,13 @@ enum Command {
         /// The cluster
         name: String,
     },
+    /// Restart the members one at a time, and try a change again that has failed
+    ///
+    /// This sets spec.rollout.restartedAt to the present time.
+    Restart {
+        /// The cluster
+        name: String,
+    },
     /// Show the steps that the operator will take next
     Plan {
         /// The cluster
@@ -142,6 +149,14 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
                 client.annotate(&name, ROTATE_CA_ANNOTATION, &authority.fingerprint()).await?;
                 println!(
                     "a new CA is requested; `kubectl quorate status {name}` shows the progress"
+                );
+                Ok(ExitCode::SUCCESS)
+            }
+            Command::Restart { name } => {
+                find_cluster(&client, &name).await?;
+                client.request_restart(&name).await?;
+                println!(
+                    "a restart is requested; `kubectl quorate status {name}` shows the progress"
                 );
                 Ok(ExitCode::SUCCESS)
             }

@@ -5,9 +5,8 @@ use std::collections::BTreeMap;
 
 use quorate_cluster::{NodeName, Observed, Wanted};
 use quorate_plan::{Step, next_step};
-use quorate_reconcile::Executor;
 
-use super::last_spec;
+use super::{checks, last_spec};
 use crate::hosts::{HostObserver, HostView, is_host_home};
 use crate::local::home::{ClusterHome, RecordFile};
 use crate::local::{Engine, LastStatus, LocalExecutor};
@@ -22,7 +21,7 @@ pub(super) struct ClusterState {
     pub(super) step: Step,
     /// Empty for a cluster on one machine.
     pub(super) hosts: Vec<HostView>,
-    /// Whether the agents of several hosts leave the members alone.
+    /// Whether `spec.paused` is set.
     pub(super) is_paused: bool,
     /// Whether the agents are to take over a running cluster, and have not begun.
     pub(super) awaits_adoption: bool,
@@ -30,7 +29,8 @@ pub(super) struct ClusterState {
 
 /// Observes the cluster of one home.
 pub(super) enum Observer {
-    Local(Box<LocalExecutor>, Box<Wanted>),
+    /// With whether the cluster is paused.
+    Local(Box<LocalExecutor>, Box<Wanted>, bool),
     Hosts(Box<HostObserver>),
 }
 
@@ -39,26 +39,28 @@ impl Observer {
         if is_host_home(home) {
             return Ok(Observer::Hosts(Box::new(HostObserver::open(home.clone())?)));
         }
-        // The executor starts nothing here, so it does not matter which engine it is given.
-        let mut executor = LocalExecutor::new(home.clone(), Engine::Embedded);
+        // Whether a change is under way depends on the installed etcd. If that is missing, the nodes say so.
+        let engine = checks::choose_engine(home, None).unwrap_or(Engine::Embedded);
+        let mut executor = LocalExecutor::new(home.clone(), engine);
         let up = home.read_up_state()?;
         executor.add_unreported_exits(up.into_iter().flat_map(|it| it.unreported_exits));
         Ok(Observer::Local(
             Box::new(executor),
             Box::new(last_spec::read_wanted(home, record_file)?),
+            last_spec::read_spec(home)?.0.spec.is_paused(),
         ))
     }
 
     pub(super) async fn observe(&mut self) -> anyhow::Result<ClusterState> {
         Ok(match self {
-            Observer::Local(executor, wanted) => {
-                let observed = executor.observe(wanted).await?;
+            Observer::Local(executor, wanted, is_paused) => {
+                let observed = executor.observe_from_outside(wanted).await?;
                 ClusterState {
                     wanted: Wanted::clone(wanted),
                     statuses: executor.last_statuses().clone(),
                     step: next_step(wanted, &observed),
                     hosts: Vec::new(),
-                    is_paused: false,
+                    is_paused: *is_paused,
                     awaits_adoption: false,
                     observed,
                 }

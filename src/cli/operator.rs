@@ -27,6 +27,10 @@ pub(crate) struct Args {
     /// The image for members whose spec names none
     #[arg(long, value_name = "IMAGE", env = "QUORATE_NODE_IMAGE")]
     node_image: String,
+    /// How many clusters are restarted for a new --node-image at a time
+    #[arg(long, value_name = "N", default_value_t = 3)]
+    #[arg(value_parser = clap::value_parser!(u16).range(1..))]
+    max_upgrades: u16,
     /// The address that serves /metrics, /healthz and /readyz
     #[arg(long, value_name = "HOST:PORT", default_value = "0.0.0.0:8080")]
     metrics_listen: SocketAddr,
@@ -72,6 +76,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let options = Options {
         namespaces: args.namespace,
         node_image: args.node_image,
+        max_upgrades: args.max_upgrades,
         listen: args.metrics_listen,
         lease,
         identity,

@@ -7,7 +7,6 @@ use std::process::ExitCode;
 use quorate_cluster::tls::TlsStatus;
 use quorate_cluster::{Observed, ReadResult, Wanted};
 use quorate_plan::{MemberCounts, PlannedStep, simulate};
-use quorate_reconcile::Executor;
 use serde::Serialize;
 
 use super::cluster_args::{self, HomeArg, SpecSource};
@@ -169,7 +168,7 @@ fn check_and_observe(
         }
         checks::check_addresses_are_free(wanted, home).await?;
         let mut executor = LocalExecutor::new(home.clone(), engine.clone());
-        Ok(executor.observe(wanted).await?)
+        Ok(executor.observe_from_outside(wanted).await?)
     })
 }
 

@@ -215,7 +215,7 @@ fn status_view(
         step: next.to_string(),
         operation: up.as_ref().map(|u| u.step.clone()).filter(|step| step != IDLE_STEP),
         up,
-        paused: (!hosts.is_empty()).then_some(is_paused),
+        paused: (is_paused || !hosts.is_empty()).then_some(is_paused),
         hosts,
     })
 }

@@ -11,7 +11,7 @@ use quorate_cluster::spec::EtcdCluster;
 use quorate_cluster::{Observed, Wanted};
 use quorate_io::StopSignals;
 use quorate_io::clock::Clock;
-use quorate_reconcile::{Turn, take_turn};
+use quorate_reconcile::{Turn, take_paused_turn, take_turn};
 
 use super::agent::{self, AgentEnd};
 use super::cluster_args::{self, HomeArg, SpecSource};
@@ -206,7 +206,7 @@ impl UpSession {
             let result = tokio::select! {
                 result = self.run_turn() => result,
                 () = stop.wait_for_signal() => {
-                    return self.stop_members(stop, observed.as_ref()).await;
+                    return Box::pin(self.stop_members(stop, observed.as_ref())).await;
                 }
             };
             // If the home was deleted or replaced, another `up` may manage the directory that is
@@ -238,7 +238,7 @@ impl UpSession {
                 }
             };
             if stop.wait_for_signal_within(pause).await {
-                return self.stop_members(stop, observed.as_ref()).await;
+                return Box::pin(self.stop_members(stop, observed.as_ref())).await;
             }
         }
     }
@@ -251,6 +251,11 @@ impl UpSession {
     async fn run_turn(&mut self) -> Result<Turn, LocalError> {
         self.executor.update_record(None)?;
         self.follow_cluster_file().await;
+        if self.spec.spec.is_paused() {
+            // The backups go on, as on the other platforms.
+            self.executor.reconcile_backup(self.spec.spec.backup.as_ref()).await?;
+            return take_paused_turn(&mut self.executor, &self.wanted).await;
+        }
         let (spec, report) = (&self.spec.spec, &mut |it: &str| self.screen.print_event(it));
         let restore = Box::pin(self.executor.prepare_restore(spec, &self.wanted, report));
         self.wanted.is_restored = restore.await?;
@@ -344,6 +349,7 @@ impl UpSession {
         let wanted = Wanted { is_restored: self.wanted.is_restored, ..wanted };
         let (new, old) = (&spec.spec, &self.spec.spec);
         let changed = wanted != self.wanted
+            || new.paused != old.paused
             || (&new.tls, &new.auth, &new.backup) != (&old.tls, &old.auth, &old.backup);
         (self.spec, self.wanted) = (spec, wanted);
         Ok(changed)

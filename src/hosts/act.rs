@@ -9,7 +9,6 @@ use quorate_plan::authority::{Actor, Delay, Timing};
 use quorate_plan::{StartNode, Step, WaitReason};
 use quorate_reconcile::Outcome;
 use quorate_reconcile::membership::{is_destructive, not_now, record_removal};
-use quorate_reconcile::upkeep::member_to_call;
 
 use super::HostError;
 use super::agent::Agent;
@@ -57,7 +56,7 @@ impl Agent {
             return step;
         }
         if spec.is_paused && survey.members.known().is_some() {
-            return wait("the end of the pause: spec.paused is true".to_owned());
+            return Step::PAUSED;
         }
         if let Some(Founding { id, .. }) = self.observer.record.founding {
             let founders = survey.own_nodes.iter().filter(|(_, it)| it.resumes_founding(id));
@@ -71,6 +70,11 @@ impl Agent {
         // the two would otherwise wait for different nodes for ever.
         let permitted = permit_of_lead_agent(survey).and_then(|it| survey.place_of(it));
         if permitted.is_some_and(|it| survey.is_own(it)) && survey.leading_term().is_none() {
+            // A lead agent of 0.1 never passes a canary.
+            let leader = survey.leader().and_then(|it| survey.node_at(survey.place_of(it)?).ok());
+            if leader.is_some_and(|it| it.program.is_none()) {
+                observed.rollout.affected.clear();
+            }
             let others =
                 observed.nodes.iter_mut().filter(|(it, _)| survey.places.get(it) != permitted);
             for (_, node) in others {
@@ -164,6 +168,13 @@ impl Agent {
     ) -> Result<Outcome, HostError> {
         let survey = &observation.survey;
         let Some(step) = step_for_this_host(survey, step) else { return Ok(Outcome::Done) };
+        let (seen, wanted) = (&observation.observed, self.wanted_for_own_nodes(survey));
+        let urls =
+            survey.places.iter().map(|(name, it)| (name.clone(), it.client_url.clone())).collect();
+        let history = &mut self.observer.interpreter.history.upkeep;
+        if survey.leading_term().is_some() || !history.hash_verdict().is_clean() {
+            history.probe(self.local.client(), &urls, &wanted, seen, &step).await;
+        }
         match &step {
             Step::Found { nodes, founding: Some(id) } => {
                 return self.start_founders(nodes, *id).await;
@@ -182,11 +193,8 @@ impl Agent {
                 self.observer.source.lock().nodes.stopping = Some(node.clone());
             }
             Step::Upkeep(upkeep) => {
-                let seen = &observation.observed;
-                let place = member_to_call(seen, upkeep).and_then(|it| survey.place_of(it));
-                let endpoint = place.map(|it| it.client_url.clone());
                 let history = &mut self.observer.interpreter.history.upkeep;
-                return Ok(history.carry_out(self.local.client(), endpoint, seen, upkeep).await);
+                return Ok(history.carry_out(self.local.client(), &urls, seen, upkeep).await);
             }
             Step::ForgetNode { .. } => self.observer.forget_own_addresses(),
             _ => {}
@@ -195,8 +203,7 @@ impl Agent {
         let endpoints = Vec::from_iter(leader.map(|it| it.client_url.clone()));
         let deadline = Timestamp(survey.begun_at.0 + TIMING.max_observation_age_ms);
         self.local.set_endpoints(endpoints, is_destructive(&step).then_some(deadline));
-        let wanted = self.wanted_for_own_nodes(survey);
-        let outcome = self.local.perform_step(&wanted, &observation.observed, &step).await;
+        let outcome = self.local.perform_step(&wanted, seen, &step).await;
         self.events.extend(self.local.take_warnings());
         self.observer.source.lock().nodes.stopping = None;
         Ok(outcome?)

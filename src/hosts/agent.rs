@@ -198,7 +198,9 @@ impl Agent {
         self.look_for_etcd_to_adopt().await?;
         self.renew_certificates();
         self.problems = Vec::from_iter(self.server.follow(&self.observer));
+        self.note_installed_programs();
         let observation = self.observer.observe().await?;
+        self.follow_rollout(&observation.observed);
         self.services.note_other_hosts(&observation.survey);
         let (survey, now) = (&observation.survey, observation.observed.now);
         self.observer.source.lock().authority.observe(survey.leading_term(), now);
@@ -415,6 +417,7 @@ impl Agent {
             adopted: record.adopted.clone(),
             requests: requests.collect(),
             members: host.members.clone(),
+            hashes: self.observer.interpreter.history.upkeep.hash_verdict().clone(),
             certificates: self.services.certificates.clone(),
             backup: self.services.own_backup.clone(),
             backup_key: self.services.backup_key.map(|it| it.0),

@@ -18,6 +18,7 @@ use quorate_cluster::{
 };
 use quorate_node::home::ServiceState;
 use quorate_reconcile::history::{ObservationHistory, Readings};
+use quorate_reconcile::rollout::RolloutReadings;
 
 use super::page::{NodePage, StartSettings};
 use super::survey::{Place, Survey};
@@ -44,7 +45,9 @@ pub(super) struct Facts<'a> {
 }
 
 impl Interpreter {
-    pub(super) fn conclude(&mut self, facts: Facts<'_>) -> Observed {
+    pub(super) fn conclude(&mut self, facts: Facts<'_>, rollout: RolloutReadings) -> Observed {
+        let wanted = facts.wanted.with_fallback(rollout.fallback(facts.wanted));
+        let facts = Facts { wanted: &wanted, ..facts };
         let Facts { survey, now, .. } = facts;
         let places = survey.places.iter().filter(|(name, place)| !facts.is_vacated(name, place));
         let nodes = places.map(|(name, it)| (name.clone(), self.conclude_node(facts, name, it)));
@@ -60,8 +63,10 @@ impl Interpreter {
             |(name, it): (&NodeName, _)| Some((name.clone(), survey.node_at(it).ok()?.volume?));
         let volumes = survey.places.iter().filter_map(volume).collect();
         let (members, statuses) = (survey.members.clone(), &survey.statuses);
-        self.history
-            .conclude(facts.wanted, Readings { now, record, members, nodes, statuses, volumes })
+        self.history.conclude(
+            facts.wanted,
+            Readings { now, record, members, nodes, statuses, volumes, rollout },
+        )
     }
 
     fn conclude_node(&mut self, facts: Facts<'_>, name: &NodeName, place: &Place) -> ObservedNode {
@@ -181,7 +186,9 @@ impl<'a> Facts<'a> {
         let started = page.started_with.as_ref();
         let is_outdated = self.wanted.nodes.contains_key(name) && {
             let wanted = StartSettings::of(node_config(self.wanted, &[], name, ""));
-            started.map_or(runs, |it| page.has_newer_program || it.differ_from(&wanted))
+            let is_asked = page.program.is_some()
+                && self.wanted.rollout.asks_for_restart(page.restarted_at.as_deref());
+            started.map_or(runs, |it| is_asked || page.has_newer_program || it.differ_from(&wanted))
         };
         let founding = self.record.founding.as_ref().filter(|_| survey.members.known().is_some());
         let process = if founding.is_some_and(|it| page.resumes_founding(it.id)) {

@@ -32,6 +32,7 @@ mod own_nodes;
 mod page;
 mod recovery;
 mod report;
+mod rollout;
 mod server;
 mod services;
 mod spec;

@@ -171,6 +171,7 @@ impl HostObserver {
             let before = (self.spec.text.clone(), self.record.founding.as_ref().map(|it| it.id));
             let survey = self.survey(wanted).await;
             self.learn_from(&survey)?;
+            self.complete_progress(&survey);
             surveys += 1;
             let after = (self.spec.text.clone(), self.record.founding.as_ref().map(|it| it.id));
             let places = self.places(wanted, &survey.own_nodes);
@@ -181,7 +182,12 @@ impl HostObserver {
         let wanted = wanted.unwrap_or(&self.spec.wanted);
         let facts =
             Facts { wanted, record: &self.record, survey: &survey, now: Clock.steady_now() };
-        let observed = self.interpreter.conclude(facts);
+        let rollout = self.read_rollout(wanted, &survey);
+        let mut observed = self.interpreter.conclude(facts, rollout);
+        for page in survey.pages() {
+            observed.upkeep.hashes.corrupt.extend(&page.hashes.corrupt);
+            observed.upkeep.hashes.is_undecided |= page.hashes.is_undecided;
+        }
         self.tracker.update(&mut self.host.members, wanted, &survey, &observed);
         let founding = self.record.founding.as_ref();
         let founding_step =

@@ -2,13 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorate_cluster::rollout::Program;
 use quorate_cluster::{Disk, MemberId, NodeName, Process, Wanted};
 use quorate_io::clock::Clock;
 use quorate_node::home::{NodeHome, ServiceState};
 use quorate_reconcile::history::ObservationHistory;
 
 use super::page::{AgedExit, NodePage, StartSettings};
-use crate::local::change_trial::{last_programs, present_programs};
+use crate::local::change_trial::{last_programs, last_restart_request, present_programs};
 use crate::local::home::{ClusterHome, ClusterHomeError};
 use crate::local::network::{host_of, is_local};
 use crate::local::{Engine, UnreportedExits, read_config, read_node};
@@ -52,7 +53,9 @@ pub(super) struct OwnNodes {
     /// Why nodes that run could not be started again with the engine that is installed now.
     pub(super) engine_refusals: BTreeMap<NodeName, String>,
     /// The engine with which nodes are started. `None` outside of an agent.
-    engine: Option<Engine>,
+    pub(super) engine: Option<Engine>,
+    /// The binaries that were installed in the agent's last turn.
+    pub(super) program: Option<Program>,
     unreported_exits: UnreportedExits,
     /// Converts the times of exits to the steady clock.
     history: ObservationHistory,
@@ -70,6 +73,7 @@ impl OwnNodes {
             cas: BTreeSet::new(),
             engine_refusals: BTreeMap::new(),
             engine: None,
+            program: None,
             unreported_exits: UnreportedExits::default(),
             history: ObservationHistory::default(),
         }
@@ -120,6 +124,8 @@ impl OwnNodes {
             engine_refusal: self.engine_refusals.get(name).cloned(),
             tls: node.tls().cloned(),
             volume: home.data_volume(),
+            program: self.program.clone(),
+            restarted_at: last_restart_request(&home),
             answers_locally: self.answering.contains(name),
             disk: match node.disk {
                 Disk::Holds(log) if self.short_logs.contains(&log.member) => Disk::Stale { log },

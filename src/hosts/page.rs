@@ -8,10 +8,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_cluster::backup::BackupStatus;
 use quorate_cluster::render::NodeConfig;
+use quorate_cluster::rollout::Program;
 use quorate_cluster::tls::{TlsReport, with_scheme};
 use quorate_cluster::{
-    DataOwner, DataVolume, Disk, ExitKind, Founding, FoundingId, HostId, LedgerReason, MemberId,
-    NodeName, Process,
+    DataOwner, DataVolume, Disk, ExitKind, Founding, FoundingId, HashVerdict, HostId, LedgerReason,
+    MemberId, NodeName, Process,
 };
 use quorate_node::home::ServiceState;
 use serde::{Deserialize, Serialize};
@@ -84,6 +85,9 @@ pub(super) struct HostPage {
     pub(super) adopted: BTreeSet<MemberId>,
     pub(super) requests: BTreeMap<NodeName, AgedRequest>,
     pub(super) members: KnownMembers,
+    /// What this agent's comparisons of the keys have shown. A corrupt leader hands over before its
+    /// removal, so the next lead agent needs this.
+    pub(super) hashes: HashVerdict,
     /// The host's certificates; `None` if its cluster needs none.
     pub(super) certificates: Option<HostCertificates>,
     /// The state of the host's backup job; `None` if the job of another host does the work.
@@ -161,6 +165,12 @@ pub(super) struct NodePage {
     /// The file system that holds its data.
     #[serde(default)]
     pub(super) volume: Option<DataVolume>,
+    /// The binaries that are installed on its host. Agents of 0.1 do not tell them.
+    #[serde(default)]
+    pub(super) program: Option<Program>,
+    /// `spec.rollout.restartedAt` at its last start.
+    #[serde(default)]
+    pub(super) restarted_at: Option<String>,
 }
 
 impl NodePage {

@@ -17,7 +17,7 @@ use quorate_cluster::backup::BackupStatus;
 use quorate_cluster::spec::BackupSpec;
 use quorate_cluster::tls::TlsStatus;
 use quorate_io::clock::Clock;
-use quorate_plan::Step;
+use quorate_plan::{Step, judge_rollout};
 use quorate_reconcile::Outcome;
 use quorate_reconcile::auth::verifies_certificates;
 use quorate_reconcile::membership::not_now;
@@ -122,7 +122,7 @@ impl Agent {
         self.services.failure = progressed.and(reported).err().map(|it| it.with_cause());
     }
 
-    /// As the lead agent, takes the next step with TLS and with the users.
+    /// As the lead agent, judges the canary, and takes the next step with TLS and with the users.
     async fn make_progress(
         &mut self,
         observation: &HostObservation,
@@ -133,6 +133,9 @@ impl Agent {
         let Some(term) = survey.leading_term().filter(|_| may_act) else { return Ok(()) };
         let former = self.observer.progress();
         let mut progress = former.clone();
+        if let Some(record) = judge_rollout(&spec.wanted, &observation.observed) {
+            progress.rollout = record;
+        }
         self.advance_tls(observation, is_done, &mut progress).await;
         progress.auth = self.advance_auth(survey, is_done, &progress).await;
         if let Some(in_force) = self.observer.host.spec.as_mut().filter(|_| progress != former) {

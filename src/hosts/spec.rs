@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_cluster::auth::AuthStatus;
+use quorate_cluster::rollout::RolloutRecord;
 use quorate_cluster::spec::{
     ClusterSpec, EtcdCluster, HostsSpec, Metadata, SpecError, parse_saved_spec,
 };
@@ -64,7 +65,24 @@ impl HostSpec {
             auth: given.auth,
             backup: given.backup,
             restore: given.restore,
-            ..ClusterSpec::default()
+            maintenance: given.maintenance,
+            rollout: given.rollout,
+            // The others are named too, so that a new field cannot be dropped by oversight.
+            client_secrets: Vec::new(),
+            replicas: None,
+            engine: None,
+            image: None,
+            version: None,
+            hibernated: None,
+            network_policy: None,
+            storage: None,
+            resources: None,
+            pod_template: None,
+            client_service: None,
+            inherited_metadata: None,
+            update_strategy: None,
+            pod_disruption_budget: None,
+            deletion_policy: None,
         };
         let metadata = Metadata { name: wanted.name.clone(), namespace: None };
         let refuse = |what| SpecError::at("spec", what, "shorten options.settings or auth");
@@ -153,6 +171,7 @@ pub(super) struct Progress {
     /// Whether the move towards the spec waits because authentication needs the certificates.
     pub(super) is_held_for_auth: bool,
     pub(super) auth: Option<AuthStatus>,
+    pub(super) rollout: RolloutRecord,
 }
 
 impl Progress {

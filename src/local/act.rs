@@ -20,7 +20,6 @@ use quorate_cluster::{
 };
 use quorate_plan::{RemoveReason, StartNode, Step, StopReason, next_step};
 use quorate_reconcile::membership::not_now;
-use quorate_reconcile::upkeep::member_to_call;
 use quorate_reconcile::{Outcome, membership};
 
 use super::process::{self, ExpectedIds};
@@ -81,18 +80,12 @@ impl LocalExecutor {
                 Ok(self.membership_client().update_peer_urls(*member, peer_urls).await)
             }
             Step::ForgetNode { node, data_of } => self.forget_node(node, *data_of),
-            Step::Upkeep(upkeep) => {
-                let endpoint =
-                    member_to_call(seen, upkeep).and_then(|it| self.endpoint_of(seen, it));
-                Ok(self.history.upkeep.carry_out(&self.client, endpoint, seen, upkeep).await)
-            }
-            Step::Done => {
-                self.history
-                    .upkeep
-                    .refresh_sizes(&self.client, &self.endpoints, wanted, seen)
-                    .await;
-                return self.prune_set_asides(wanted, seen);
-            }
+            Step::Upkeep(upkeep) => Ok(self
+                .history
+                .upkeep
+                .carry_out(&self.client, &self.client_urls, seen, upkeep)
+                .await),
+            Step::Done => return self.prune_set_asides(wanted, seen),
             Step::Wait { .. } | Step::Blocked { .. } => return Ok(Outcome::Done),
         }?;
         if outcome == Outcome::Done {
@@ -199,6 +192,7 @@ impl LocalExecutor {
             self.home.write_record(&file)?;
             let config = self.founding_config(wanted, &founding, name);
             self.launch(
+                wanted,
                 name,
                 &config,
                 ExpectedIds { founding: Some(id), ..ExpectedIds::default() },
@@ -231,7 +225,7 @@ impl LocalExecutor {
             test_abort::abort_before(&step);
             let config = self.founding_config(wanted, &founding, name);
             let ids = ExpectedIds { founding: Some(id), ..ExpectedIds::default() };
-            self.launch(name, &config, ids).await?;
+            self.launch(wanted, name, &config, ids).await?;
             test_abort::abort_after(&step);
             outcome = Outcome::Done;
         }
@@ -251,7 +245,8 @@ impl LocalExecutor {
 
     fn node_config(&self, wanted: &Wanted, members: &[Member], name: &NodeName) -> NodeConfig {
         let data = self.home.node_home(name).data_dir();
-        render::node_config(wanted, members, name, &data.to_string_lossy())
+        let wanted = wanted.with_fallback(self.rollout.fallback.as_ref());
+        render::node_config(&wanted, members, name, &data.to_string_lossy())
     }
 
     async fn start_nodes(
@@ -281,7 +276,7 @@ impl LocalExecutor {
                 self.last_config(node)?
             };
             let ids = ExpectedIds { founding, member: Some(*member), replaces: *replaces };
-            if let Err(error) = self.launch(node, &config, ids).await {
+            if let Err(error) = self.launch(wanted, node, &config, ids).await {
                 // The other nodes are started all the same, and this one is tried again after a
                 // pause.
                 tracing::warn!(%node, %error, "a node could not be started");
@@ -354,11 +349,12 @@ impl LocalExecutor {
     /// recorded as the node's exit.
     async fn launch(
         &mut self,
+        wanted: &Wanted,
         name: &NodeName,
         config: &NodeConfig,
         ids: ExpectedIds,
     ) -> Result<(), LocalError> {
-        match self.try_launch(name, config, ids).await {
+        match self.try_launch(wanted, name, config, ids).await {
             Err(error) if error.is_disk_full() => {
                 // The step does not fail, because the other nodes can be started all the same.
                 let dir = self.home.node_home(name);
@@ -382,6 +378,7 @@ impl LocalExecutor {
 
     async fn try_launch(
         &mut self,
+        wanted: &Wanted,
         name: &NodeName,
         config: &NodeConfig,
         ids: ExpectedIds,
@@ -398,14 +395,14 @@ impl LocalExecutor {
             .into_iter()
             .map(|(flag, value)| (render::env_name(&flag), value))
             .collect();
-        change_trial::record_start(&home, &self.engine, config)?;
+        let engine = self.engine_in_force();
+        change_trial::record_start(&home, &engine, config, &wanted.rollout)?;
         home.write_config_env(&text)?;
         let before = home.read_state()?;
         let founding = self.home.read_record()?.and_then(|it| it.record.founding);
         let restores = founding.is_some_and(|it| it.is_restore() && it.cluster.is_none());
         let snapshot = restores.then(|| self.snapshot_path());
-        let child =
-            process::spawn_node(&home, &self.engine, &environment, ids, snapshot.as_deref())?;
+        let child = process::spawn_node(&home, &engine, &environment, ids, snapshot.as_deref())?;
         self.unreported_exits.reap(name.clone(), child, ids.member);
         // The planner starts a node only after its lock was found free, so a process that survived
         // SIGKILL has ended by now.
@@ -504,7 +501,7 @@ impl LocalExecutor {
         Ok(Outcome::Done)
     }
 
-    /// The warnings about kept set-asides that have not been returned before.
+    /// The warnings that have not been returned before.
     pub fn take_warnings(&mut self) -> Vec<String> {
         let new = self.warnings.iter_mut().filter_map(|(text, is_shown)| {
             (!std::mem::replace(is_shown, true)).then(|| format!("warning: {text}"))

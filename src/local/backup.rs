@@ -49,6 +49,8 @@ pub(super) struct BackupJob {
     checked_at: Option<Timestamp>,
     /// Whether the job has ended because another one backs up the cluster to the same place.
     is_standby: bool,
+    /// When a change last asked for a full.
+    pub(super) full_requested_at: Option<Timestamp>,
 }
 
 #[derive(Debug)]
@@ -151,6 +153,7 @@ impl LocalExecutor {
         let backup = backup.filter(|_| founding.as_ref().is_some_and(|it| it.cluster.is_some()));
         let recorded = self.home.read_status::<BackupStatus>().unwrap_or_default();
         let wanted = backup.map(|it| self.home.backup_job_command(it)).transpose()?;
+        let wanted = wanted.map(|it| it.with_full_after(self.backup.full_requested_at));
         let known = self.backup.report.take();
         let mut report = known.unwrap_or_else(|| {
             BackupReport::new(BackupStatus { ready: false, ..recorded.unwrap_or_default() })

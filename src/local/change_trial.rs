@@ -3,6 +3,7 @@
 //!
 //! ```text
 //! HOME/NODE/programs.json   the binaries of the last start
+//! HOME/NODE/restart.json    `spec.rollout.restartedAt` at the last start
 //! HOME/NODE/trial.json      what the node has served with, while that differs from its last start
 //! ```
 
@@ -11,6 +12,7 @@ use std::path::{Path, PathBuf};
 
 use quorate_cluster::Disk;
 use quorate_cluster::render::NodeConfig;
+use quorate_cluster::rollout::RolloutPolicy;
 use quorate_node::home::{HomeError, NodeHome, read_json, write_json};
 use quorate_node::record_file::RecordFile;
 use serde::{Deserialize, Serialize};
@@ -19,6 +21,7 @@ use super::Engine;
 use super::observe::read_config;
 
 const PROGRAMS_FILE: &str = "programs.json";
+const RESTART_FILE: &str = "restart.json";
 
 /// The size and the modification time of `quorate`, and then those of an upstream etcd.
 pub(crate) type Programs = Vec<(u64, i64)>;
@@ -60,13 +63,22 @@ pub(crate) fn last_programs(home: &NodeHome) -> Option<Programs> {
     read_json(&home.dir().join(PROGRAMS_FILE)).ok()?
 }
 
+/// `spec.rollout.restartedAt` at a node's last start.
+pub(crate) fn last_restart_request(home: &NodeHome) -> Option<String> {
+    read_json(&home.dir().join(RESTART_FILE)).ok()?
+}
+
 /// Begins a trial if this start is a change, and ends it if this start takes the change back. Has
 /// to be called while the home still has the former configuration.
 pub(super) fn record_start(
     home: &NodeHome,
     engine: &Engine,
     config: &NodeConfig,
+    policy: &RolloutPolicy,
 ) -> Result<(), HomeError> {
+    if policy.asks_for_restart(last_restart_request(home).as_deref()) {
+        write_json(home.dir(), RESTART_FILE, &policy.restarted_at)?;
+    }
     let next = Setup::new(present_programs(engine), config);
     let last = read_config(home).ok().flatten().map(|it| Setup::new(last_programs(home), &it));
     match (Setup::read(home), last) {

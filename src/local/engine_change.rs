@@ -22,7 +22,8 @@ impl LocalExecutor {
     pub(super) fn has_other_etcd(&self, node: &NodeName) -> bool {
         let etcd = |programs: Option<Programs>| programs?.get(1).copied();
         let last = || etcd(last_programs(&self.home.node_home(node)));
-        etcd(present_programs(&self.engine)).is_some_and(|now| last().is_some_and(|it| it != now))
+        etcd(present_programs(&self.engine_in_force()))
+            .is_some_and(|now| last().is_some_and(|it| it != now))
     }
 
     /// Makes the check that a running node would make at its next start, and returns why it fails.
@@ -33,8 +34,9 @@ impl LocalExecutor {
         peer_url: &str,
         client: &PeerClient,
     ) -> Option<String> {
-        let Engine::Upstream(path) = self.engine.clone() else { return None };
-        let (home, programs) = (self.home.node_home(node), present_programs(&self.engine));
+        let Engine::Upstream(path) = self.engine_in_force() else { return None };
+        let (home, programs) =
+            (self.home.node_home(node), present_programs(&self.engine_in_force()));
         let serves = status.leader.is_some() && home.config_env_path().exists();
         if !serves || programs == last_programs(&home) {
             return None;

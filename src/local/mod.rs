@@ -17,6 +17,7 @@ mod observe;
 mod process;
 pub mod process_discovery;
 mod restore;
+mod rollout;
 pub mod status_files;
 pub(super) mod test_abort;
 mod tls;
@@ -33,6 +34,7 @@ use home::{ClusterHome, ClusterHomeError, RecordFile};
 pub use observe::LastStatus;
 pub(super) use observe::{read_config, read_node};
 pub use process::Engine;
+pub(super) use process::own_command;
 use quorate_client::Client;
 use quorate_cluster::render::RenderError;
 use quorate_cluster::spec::RestoreSpec;
@@ -134,12 +136,15 @@ pub struct LocalExecutor {
     certificates: Certificates,
     auth: AuthReconciler,
     backup: backup::BackupJob,
+    rollout: rollout::LocalRollout,
     /// The `spec.restore` for which this process has made the snapshot.
     exported: Option<RestoreSpec>,
     clock: Clock,
     history: ObservationHistory,
     /// Client URLs of the members that knew a leader, from the last observation in which any did.
     endpoints: Vec<String>,
+    /// The client URLs of the nodes that ran in the last observation.
+    client_urls: BTreeMap<NodeName, String>,
     /// Until when the member list may be changed through them.
     deadline: Option<Timestamp>,
     last_statuses: BTreeMap<NodeName, LastStatus>,
@@ -147,7 +152,7 @@ pub struct LocalExecutor {
     installed_etcd: engine_change::InstalledEtcd,
     /// How often each node was started in short succession, and when it was last started.
     recent_starts: BTreeMap<NodeName, (u32, Timestamp)>,
-    /// The warnings about kept set-asides, and whether each has been shown.
+    /// Warnings, such as about kept set-asides, and whether each has been shown.
     warnings: BTreeMap<String, bool>,
     /// Nodes whose processes did not end after SIGKILL, and when it was last sent.
     unstoppable: BTreeMap<NodeName, Timestamp>,
@@ -164,10 +169,12 @@ impl LocalExecutor {
             certificates: Certificates::default(),
             auth: AuthReconciler::default(),
             backup: backup::BackupJob::default(),
+            rollout: rollout::LocalRollout::default(),
             exported: None,
             clock: Clock,
             history: ObservationHistory::default(),
             endpoints: Vec::new(),
+            client_urls: BTreeMap::new(),
             deadline: None,
             last_statuses: BTreeMap::new(),
             unreported_exits: UnreportedExits::default(),
@@ -176,6 +183,17 @@ impl LocalExecutor {
             recent_starts: BTreeMap::new(),
             unstoppable: BTreeMap::new(),
         }
+    }
+
+    /// Observes for a command, which takes what the comparisons of the keys have shown from `quorate up`.
+    ///
+    /// # Errors
+    ///
+    /// The home cannot be read.
+    pub async fn observe_from_outside(&mut self, wanted: &Wanted) -> Result<Observed, LocalError> {
+        let mut observed = self.read_observation(wanted).await?;
+        observed.upkeep.hashes = self.home.read_status()?.unwrap_or_default();
+        Ok(observed)
     }
 
     /// The Status answers of the last observation.
@@ -293,6 +311,10 @@ impl Executor for LocalExecutor {
         for (name, _) in seen.nodes.iter().filter(|(_, it)| it.health.has_leader()) {
             change_trial::record_serving(&self.home.node_home(name));
         }
+        // This is only for `quorate status`, so a full disk does not end the turn.
+        let _ = self.home.update_status(Some(&seen.upkeep.hashes).filter(|it| !it.is_clean()));
+        self.record_rollout(wanted, seen);
+        self.history.upkeep.probe(&self.client, &self.client_urls, wanted, seen, step).await;
         self.carry_out_step(wanted, seen, step).await
     }
 }

@@ -106,6 +106,7 @@ impl LocalExecutor {
         wanted: &Wanted,
     ) -> Result<Observed, LocalError> {
         let file = self.read_record_file(wanted)?;
+        let rollout = self.read_rollout(wanted);
         let names: BTreeSet<_> =
             self.home.nodes()?.into_iter().chain(wanted.nodes.keys().cloned()).collect();
         let read = |name: NodeName| {
@@ -151,6 +152,7 @@ impl LocalExecutor {
             file.record.founding.as_ref(),
         )
         .await;
+        self.client_urls = endpoints;
         if !endpoints_with_leader.is_empty() {
             self.endpoints = endpoints_with_leader;
         }
@@ -199,7 +201,7 @@ impl LocalExecutor {
         let (record, statuses) = (file.record, &statuses);
         Ok(self
             .history
-            .conclude(wanted, Readings { now, record, members, nodes, statuses, volumes }))
+            .conclude(wanted, Readings { now, record, members, nodes, statuses, volumes, rollout }))
     }
 
     /// Whether a process of this node did not end after SIGKILL a short while ago. To wait for it
@@ -242,6 +244,7 @@ impl LocalExecutor {
         let (process, read_mib) = (local_node.process(), local_node.read_mib());
         let since = self.history.record_node(name, process, read_mib, health, quorum_answers, now);
         let exit = local_node.exit(self.unreported_exits.get(name));
+        let wanted = &wanted.with_fallback(self.rollout.fallback.as_ref());
         ObservedNode {
             process_since: since.process,
             stamp: local_node.stamp.clone(),
@@ -387,6 +390,7 @@ fn is_outdated(wanted: &Wanted, name: &NodeName, home: &NodeHome, local_node: &L
         ..c.clone()
     };
     without_initial(last) != without_initial(&now)
+        || wanted.rollout.asks_for_restart(change_trial::last_restart_request(home).as_deref())
 }
 
 #[cfg(test)]

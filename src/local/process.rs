@@ -147,7 +147,7 @@ pub(super) fn spawn_node(
 }
 
 /// Runs this program in a process group of its own, without the variables that configure it.
-pub(super) fn own_command() -> Result<Command, LocalError> {
+pub(crate) fn own_command() -> Result<Command, LocalError> {
     // This link leads to the running program even after its file was replaced by another version.
     let own_program = Path::new("/proc/self/exe");
     let quorate = std::env::current_exe().map_err(io_error("find", own_program))?;

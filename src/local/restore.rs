@@ -195,7 +195,8 @@ impl LocalExecutor {
         origin: &SnapshotOrigin,
         report: &mut dyn FnMut(&str),
     ) -> Result<(), LocalError> {
-        let etcd = match &self.engine {
+        let engine = self.engine_in_force();
+        let etcd = match &engine {
             Engine::Embedded => None,
             Engine::Upstream(path) => Some(path.to_string_lossy()),
         };

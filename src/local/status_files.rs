@@ -1,8 +1,9 @@
 //! The files in a cluster's home that have what the status of a resource has on Kubernetes:
-//! `tls.json`, `auth.json` and `backup.json`. Each has the number of its format.
+//! `tls.json`, `auth.json`, `backup.json` and others. Each has the number of its format.
 
 use std::{fs, io};
 
+use quorate_cluster::HashVerdict;
 use quorate_cluster::auth::AuthStatus;
 use quorate_cluster::backup::BackupStatus;
 use quorate_cluster::tls::TlsStatus;
@@ -32,6 +33,10 @@ impl StoredStatus for AuthStatus {
 
 impl StoredStatus for BackupStatus {
     const FILE_NAME: &'static str = "backup.json";
+}
+
+impl StoredStatus for HashVerdict {
+    const FILE_NAME: &'static str = "hashes.json";
 }
 
 #[derive(Serialize, Deserialize)]

@@ -5,8 +5,10 @@ use futures_util::{AsyncBufReadExt, Stream, StreamExt};
 use k8s_openapi::api::core::v1::{Pod, Secret};
 use kube::api::{ListParams, LogParams, Patch, PatchParams};
 use kube::{Api, Client};
+use quorate_cluster::time::format_time;
+use quorate_io::clock::Clock;
 use quorate_io::tls::managed::{BundleName, Bundles};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::operator::pods::resource::ClusterObject;
 use crate::operator::pods::{MEMBER_CONTAINER, REPLACE_ANNOTATION, bundle_of, secret_name};
@@ -120,7 +122,20 @@ impl ClusterClient {
         key: &str,
         value: &str,
     ) -> Result<(), ClusterClientError> {
-        let request = json!({"metadata": {"annotations": {key: value}}});
+        self.patch(cluster, json!({"metadata": {"annotations": {key: value}}})).await
+    }
+
+    /// Asks the operator for a rolling restart.
+    ///
+    /// # Errors
+    ///
+    /// [`ClusterClientError::Api`].
+    pub async fn request_restart(&self, cluster: &str) -> Result<(), ClusterClientError> {
+        let now = format_time(Clock.now());
+        self.patch(cluster, json!({"spec": {"rollout": {"restartedAt": now}}})).await
+    }
+
+    async fn patch(&self, cluster: &str, request: Value) -> Result<(), ClusterClientError> {
         let patched =
             self.clusters().patch(cluster, &PatchParams::default(), &Patch::Merge(request)).await;
         patched.map(drop).map_err(api_error("write the request on the cluster"))

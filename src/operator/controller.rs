@@ -27,11 +27,12 @@ use quorate_plan::Step;
 use quorate_reconcile::{Outcome, Turn};
 use serde_json::json;
 use tokio::sync::broadcast::error::RecvError;
-use tokio::sync::{Mutex as TurnLock, broadcast};
+use tokio::sync::{Mutex as TurnLock, Semaphore, broadcast};
 use tokio::task::JoinHandle;
 
 use super::events::EventPublisher;
 use super::metrics::Metrics;
+use super::requeue::{REQUEUE_AFTER_STEP, requeue_after};
 use super::{KubeClients, Options};
 use crate::operator::pods::resource::ClusterObject;
 use crate::operator::pods::{CLUSTER_LABEL, PodExecutor, PodsError, SPEC_REFUSED, StatePages};
@@ -40,18 +41,6 @@ use crate::operator::pods::{CLUSTER_LABEL, PodExecutor, PodsError, SPEC_REFUSED,
 /// cluster with the `deletionPolicy` `Delete` has it.
 const FINALIZER: &str = "quorate.dev/cluster";
 
-/// The pause after a step that was carried out.
-const REQUEUE_AFTER_STEP: Duration = Duration::from_millis(20);
-/// The pause while the cluster waits for something that no watch reports.
-const REQUEUE_WHILE_WAITING: Duration = Duration::from_millis(500);
-/// The pause while everything is as wanted. No watch reports that a data directory was deleted
-/// (safety 10).
-const REQUEUE_WHEN_DONE: Duration = Duration::from_secs(2);
-/// The same, while the operator also waits for changes on the nodes' state pages. These turns are
-/// most of what an idle operator costs.
-const REQUEUE_WHEN_DONE_AND_WATCHED: Duration = Duration::from_secs(10);
-/// The pause while the cluster is blocked until a person does something, or is paused.
-const REQUEUE_WHEN_BLOCKED: Duration = Duration::from_secs(3);
 /// The longest pause after errors. It keeps load off an API server that is overloaded, but no
 /// cluster is left alone for longer.
 const MAX_ERROR_BACKOFF: Duration = Duration::from_secs(10);
@@ -111,6 +100,7 @@ impl TurnError {
 struct Context {
     kube: kube::Client,
     node_image: String,
+    upgrade_slots: Arc<Semaphore>,
     metrics: Arc<Metrics>,
     events: EventPublisher,
     clusters: Mutex<HashMap<String, Arc<TurnLock<ClusterState>>>>,
@@ -190,6 +180,7 @@ pub(super) async fn run(
     let context = Arc::new(Context {
         kube: clients.kube.clone(),
         node_image: options.node_image.clone(),
+        upgrade_slots: Arc::new(Semaphore::new(options.max_upgrades.into())),
         events: EventPublisher::new(clients.kube.clone(), &options.identity),
         metrics,
         clusters: Mutex::default(),
@@ -331,8 +322,12 @@ async fn reconcile(object: Arc<ClusterObject>, context: Arc<Context>) -> Result<
     }
     let is_same = |executor: &PodExecutor| executor.object().metadata.uid == object.metadata.uid;
     if !cluster.executor.as_ref().is_some_and(is_same) {
-        let executor =
-            PodExecutor::new(context.kube.clone(), (*object).clone(), &context.node_image);
+        let executor = PodExecutor::new(
+            context.kube.clone(),
+            (*object).clone(),
+            &context.node_image,
+            Arc::clone(&context.upgrade_slots),
+        );
         cluster.executor = Some(executor);
     }
     let consecutive_failures = cluster.consecutive_failures;
@@ -343,7 +338,7 @@ async fn reconcile(object: Arc<ClusterObject>, context: Arc<Context>) -> Result<
     let may_reuse_objects = was_done && !has_changed && is_as_read;
     let begun = Clock.monotonic();
     let unchanged_pages = state_page_watcher.as_ref().and_then(StatePageWatcher::unchanged_pages);
-    let result = run_turn(executor, &context, may_reuse_objects, unchanged_pages).await;
+    let result = Box::pin(run_turn(executor, &context, may_reuse_objects, unchanged_pages)).await;
     let turn = result.as_ref().map(|taken| taken.as_ref().map(|it| &it.turn));
     context.metrics.record_turn(&key, Clock.monotonic().since(begun), turn);
     let lasting_failure =
@@ -392,7 +387,7 @@ fn is_done(turn: &Turn) -> bool {
     turn.step == Step::Done && turn.outcome == Outcome::Done
 }
 
-/// Takes one turn, and reports problems as events; `None` if the resource is gone. With
+/// Takes one turn, and reports problems as events; `None` if it is gone or hibernated. With
 /// `may_reuse_objects` it first takes a turn that asks only the members: it reads nothing from the
 /// API server, and does not read `unchanged_pages` again. If that finds a change, a full turn
 /// follows.
@@ -410,6 +405,11 @@ async fn run_turn(
     }
     let Some(object) = executor.refresh_object().await? else { return Ok(None) };
     if object.metadata.deletion_timestamp.is_some() {
+        return Ok(None);
+    }
+    if Box::pin(executor.follow_hibernation()).await? {
+        // Alerts must not take a cluster that was stopped on purpose for one that has lost its quorum.
+        context.metrics.remove_cluster(&cluster_key(executor.object()));
         return Ok(None);
     }
     let input = match executor.read_cluster().await {
@@ -455,35 +455,6 @@ fn lasting_failure(error: &TurnError, consecutive_failures: u32) -> Option<(&'st
     refused.or_else(|| {
         (consecutive_failures + 1 >= FAILURES_BEFORE_REPORT).then(|| ("Failing", again()))
     })
-}
-
-/// When to take the next turn, if no change is reported before.
-fn requeue_after(turn: &Turn, object: &ClusterObject, is_watched: bool) -> Duration {
-    if object.spec.is_paused() {
-        return REQUEUE_WHEN_BLOCKED;
-    }
-    match &turn.step {
-        Step::Done if object.status.as_ref().is_some_and(|it| it.operation.is_some()) => {
-            REQUEUE_WHILE_WAITING
-        }
-        Step::Done if is_watched => REQUEUE_WHEN_DONE_AND_WATCHED,
-        Step::Done => REQUEUE_WHEN_DONE,
-        Step::Blocked { .. } => REQUEUE_WHEN_BLOCKED,
-        Step::Wait { .. } => REQUEUE_WHILE_WAITING,
-        Step::Found { .. }
-        | Step::Start { .. }
-        | Step::Stop { .. }
-        | Step::MoveLeader { .. }
-        | Step::Remove { .. }
-        | Step::AddLearner { .. }
-        | Step::Promote { .. }
-        | Step::Upkeep(_)
-        | Step::UpdatePeerUrls { .. }
-        | Step::ForgetNode { .. } => match turn.outcome {
-            Outcome::Done => REQUEUE_AFTER_STEP,
-            Outcome::NotNow(_) => REQUEUE_WHILE_WAITING,
-        },
-    }
 }
 
 /// Logs a failed turn, reports a failure that lasts as an event, and says when the next turn is

@@ -17,6 +17,10 @@ use serde_json::{Map, Value, json};
 
 use crate::operator::pods::status::ClusterStatus;
 
+/// Whether members can be replaced for other volumes, which the only voter cannot.
+const REPLACES_MEMBERS_RULE: &str = "has(self.spec.storage) && has(self.spec.storage.replaceMembers) && \
+    self.spec.storage.replaceMembers && has(oldSelf.status.votingMembers) && oldSelf.status.votingMembers > 1";
+
 /// Why the definition could not be generated. This is a bug of Quorate that its tests should find.
 #[derive(Debug, thiserror::Error)]
 pub enum CrdError {
@@ -179,7 +183,9 @@ fn take_immutability_rules(spec: &mut Value) -> Vec<Value> {
     let for_whole_object = |mut rule: Value| {
         let inner = text(&rule).replace("self.", "self.spec.").replace("oldSelf.", "oldSelf.spec.");
         let path = rule["fieldPath"].as_str().unwrap_or_default().to_owned();
-        let fits = fits_volumes_rule(&path).map(|it| format!(" || ({it})")).unwrap_or_default();
+        let fits = fits_volumes_rule(&path)
+            .map(|it| format!(" || ({it}) || ({REPLACES_MEMBERS_RULE})"))
+            .unwrap_or_default();
         rule["rule"] = json!(format!(
             "!(has(oldSelf.status) && has(oldSelf.status.clusterId)) || \
              (has(oldSelf.status.votingMembers) && oldSelf.status.votingMembers == 0) || \

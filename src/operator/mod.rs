@@ -12,6 +12,7 @@ mod events;
 mod leader_election;
 mod metrics;
 pub mod pods;
+mod requeue;
 mod serve;
 
 use std::net::SocketAddr;
@@ -28,6 +29,8 @@ pub struct Options {
     pub namespaces: Vec<String>,
     /// The image of the members whose spec names none.
     pub node_image: String,
+    /// How many clusters are restarted for that image at a time.
+    pub max_upgrades: u16,
     /// The address for `/metrics`, `/healthz` and `/readyz`.
     pub listen: SocketAddr,
     /// The Lease that an operator has to hold before it acts; `None` to act without one.

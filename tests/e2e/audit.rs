@@ -16,7 +16,8 @@ use super::operator::NAME;
 type Right = (String, String, String);
 
 /// Granted although no call ever shows it: each with the reason.
-const UNSEEN: [(&str, &str, &str); 9] = [
+const UNSEEN: [(&str, &str, &str); 10] = [
+    ("networking.k8s.io", "networkpolicies", "create"),
     // Asked for by the admission of owner references that block deletion, inside of another call.
     ("quorate.dev", "etcdclusters/finalizers", "update"),
     // The same admission checks these when the owner of an existing object changes.

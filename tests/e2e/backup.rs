@@ -104,7 +104,7 @@ pub(crate) async fn backups_are(
     status
 }
 
-async fn is_proven(it: &Scenario) -> BackupStatus {
+pub(crate) async fn is_proven(it: &Scenario) -> BackupStatus {
     let is_equal = |drill: &BackupEvent| drill.summary.contains("equal at revision");
     backups_are(it, |backup| backup.ready && backup.last_drill.as_ref().is_some_and(is_equal)).await
 }

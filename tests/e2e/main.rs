@@ -51,6 +51,7 @@ mod former;
 mod foundings;
 mod healing;
 mod helm;
+mod hibernation;
 mod killed;
 mod machines;
 mod many;

@@ -198,6 +198,15 @@ pub(crate) async fn run_behind_faults(bed: &Bed, name: &str, namespace: &str) {
         .await;
 }
 
+/// Runs an operator that gives another image to one cluster of a namespace at a time.
+pub(crate) async fn run_upgrading_one_at_a_time(bed: &Bed, namespace: &str) {
+    let (namespace, members) =
+        (format!("--namespace={namespace}"), format!("--node-image={}", bed.next));
+    let spec = pod_spec(bed, &["--no-lease", "--max-upgrades=1", &namespace, &members], &[]);
+    bed.apply(json!({"metadata": {"name": NEXT, "namespace": SYSTEM}, "spec": spec}), "v1", "Pod")
+        .await;
+}
+
 /// Waits until such an operator holds its cluster.
 pub(crate) async fn runs(bed: &Bed, name: &str) {
     until("the operator to run", seconds(30), async || {

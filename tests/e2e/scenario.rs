@@ -176,6 +176,9 @@ impl Scenario {
     /// The same, of a cluster of another name. With `QUORATE_E2E_ENGINE=etcd` it is one of upstream
     /// etcd's members.
     pub(crate) async fn apply_as(&self, name: &str, mut spec: Value) -> Instant {
+        if spec["rollout"].is_null() {
+            spec["rollout"] = json!({"canarySeconds": 2});
+        }
         if let Some(image) = upstream_image() {
             spec["engine"] = json!("Etcd");
             spec["image"] = json!(image);

@@ -73,6 +73,7 @@ impl Lab {
             client_ports: vec![2379, 4001],
             options: Vec::new(),
             remediation: Vec::new(),
+            rollout: vec!["canarySeconds: 1".to_owned()],
         };
         let hosts = [1, 2, 3, 4, 5].map(|number| Host::new(&dir, number));
         Lab { dir, hosts, spec: RefCell::new(spec), cluster_id: Cell::new(None) }

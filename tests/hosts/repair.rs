@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use quorate_io::proto::etcdserverpb::MoveLeaderRequest;
 use quorate_io::proto::etcdserverpb::maintenance_client::MaintenanceClient;
-use quorate_testkit::changed_etcd::{PANICS, SKIPS_VERSIONS, UNCHANGED, install};
+use quorate_testkit::changed_etcd::{PANICS, SKIPS_VERSIONS, install, install_binary};
 use quorate_testkit::cluster::etcdctl;
+use quorate_testkit::files::change_stored_bytes;
 use quorate_testkit::history::History;
 use quorate_testkit::process::Signal;
 use quorate_testkit::wire::{self, channel, spawn};
@@ -258,7 +259,7 @@ fn story_38_nothing_is_removed_while_raft_terms_are_short() {
 fn an_etcd_binary_that_skips_a_version_or_panics_costs_no_member() {
     in_lab(|lab| {
         let etcd = lab.dir.join("etcd");
-        install(&etcd, UNCHANGED);
+        install_binary(&etcd, None);
         for host in lab.three() {
             host.up_arguments.replace(vec![format!("--engine={}", etcd.display())]);
         }
@@ -269,8 +270,11 @@ fn an_etcd_binary_that_skips_a_version_or_panics_costs_no_member() {
         assert_eq!(lab.node_processes(), before);
         install(&etcd, PANICS);
         leader.reports("the failed change", |it| it.mentions("ChangeFailed"));
-        install(&etcd, UNCHANGED);
-        lab.rolled(|host| host.node().is_some() && !before.contains(&host.node()));
+        leader.reports("the rollback", |it| it.mentions("was rolled back"));
+        let after = lab.node_processes();
+        assert_eq!(after.iter().filter(|it| !before.contains(it)).count(), 1);
+        install_binary(&etcd, None);
+        lab.rolled(|host| host.node().is_some() && !after.contains(&host.node()));
         assert_eq!(lab.healed(), ids);
         lab.verify(writer);
     });
@@ -289,5 +293,27 @@ fn the_agents_end_the_alarm_of_a_full_quota_after_a_compaction() {
         wait_for("writes to be accepted", || wire::put(&endpoints, "ballast", b""));
         assert_eq!(lab.healed(), ids);
         lab.verify_written(&written);
+    });
+}
+
+#[test]
+#[ignore = "for `make torture`"]
+fn a_leader_whose_keys_differ_is_replaced_by_the_next_lead_agent() {
+    in_lab(|lab| {
+        for host in lab.three() {
+            host.up_arguments.replace(vec!["--engine=etcd".to_owned()]);
+        }
+        let (ids, writer) = (lab.found(), lab.writer());
+        let [leader, ..] = lab.leader_first::<3>();
+        wait_for("a put", || wire::put(&lab.endpoints(), "account", b"balance=100"));
+        writer.goes_on(20);
+        change_stored_bytes(
+            &leader.home().join(&leader.name).join("data"),
+            b"balance=100",
+            b"balance=999",
+        );
+        leader.quorate_on("apply", &(lab.yaml() + "  maintenance: {hashCheckSeconds: 20}\n")).ok();
+        lab.replaced(&ids, &[leader]);
+        lab.verify(writer);
     });
 }

@@ -187,3 +187,10 @@ fn the_definition_is_small_enough_to_apply() {
     let length = crd_yaml().expect("the definition").len();
     assert!(length < 131_072, "{length} bytes");
 }
+
+#[test]
+fn no_field_has_an_underscore() {
+    let text = crd_yaml().expect("the definition");
+    let mut keys = text.lines().filter_map(|it| it.trim().strip_suffix(':'));
+    assert_eq!(keys.find(|it| it.contains('_') && !it.contains(' ')), None);
+}

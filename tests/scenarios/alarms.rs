@@ -5,6 +5,7 @@ use quorate_io::proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_io::proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_io::proto::etcdserverpb::{AlarmRequest, AlarmType};
 use quorate_testkit::cluster::{Cluster, SOON};
+use quorate_testkit::files::change_stored_bytes;
 use quorate_testkit::process::Signal;
 use quorate_testkit::up::engine_arguments;
 use quorate_testkit::wait::eventually;
@@ -51,6 +52,39 @@ fn the_status_leads_out_of_a_full_quota_and_of_a_corrupt_member() {
         wire::put(&endpoints, "ballast", b"")
     });
     cluster.replaced(&node, member_id);
+    cluster.verify_all(&written);
+}
+
+#[test]
+fn a_leader_whose_keys_differ_is_replaced_and_only_its_own_alarm_is_disarmed() {
+    // The embedded engine would find a changed byte by its checksum.
+    if engine_arguments().is_empty() {
+        return;
+    }
+    let cluster = Cluster::ready(3);
+    let (node, endpoints, writer) = (cluster.leader(), cluster.endpoints(), cluster.writer());
+    cluster.etcdctl_says(3, &["put", "account", "balance=100"]);
+    writer.goes_on(20);
+    let (written, old) = (cluster.verify(writer), cluster.member_id(&node));
+    change_stored_bytes(&cluster.data(&node), b"balance=100", b"balance=999");
+    let alarm = |action: AlarmAction, member_id| {
+        let request =
+            AlarmRequest { action: action.into(), member_id, alarm: AlarmType::Corrupt.into() };
+        let mut client = MaintenanceClient::new(wire::channel(&endpoints[0]));
+        eventually("an alarm", SOON, || {
+            wire::block_on(client.alarm(request)).map_err(|it| it.to_string())
+        })
+        .into_inner()
+        .alarms
+    };
+    let fence = 7;
+    alarm(AlarmAction::Activate, fence);
+    alarm(AlarmAction::Activate, old);
+    cluster.told_in_order(&["(DataDamaged)", "promote"]);
+    let left: Vec<_> = alarm(AlarmAction::Get, 0).iter().map(|it| it.member_id).collect();
+    assert_eq!(left, [fence]);
+    alarm(AlarmAction::Deactivate, fence);
+    cluster.replaced(&node, old);
     cluster.verify_all(&written);
 }
 

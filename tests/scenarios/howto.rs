@@ -26,6 +26,7 @@ fn howto() -> Cluster {
         client_ports: vec![2379, 4001],
         options: Vec::new(),
         remediation: Vec::new(),
+        rollout: Vec::new(),
     };
     let cluster = Cluster::with(spec, addresses);
     let sample = Path::new(env!("CARGO_MANIFEST_DIR")).join("deploy/samples/howto-local.yaml");

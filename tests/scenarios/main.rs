@@ -24,3 +24,4 @@ mod reconciler;
 mod refusals;
 mod spec_changes;
 mod tls;
+mod upgrades;

@@ -75,6 +75,10 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
   # Applied, if a cluster names an issuer of cert-manager. Setting their owner needs delete.
   resources: [certificates]
   verbs: [create, patch, delete]
+- apiGroups: [networking.k8s.io]
+  # Applied, if a cluster has spec.networkPolicy.
+  resources: [networkpolicies]
+  verbs: [get, create, patch, delete]
 - apiGroups: [policy]
   # Listed to name a second one, under which no member can be evicted.
   resources: [poddisruptionbudgets]

@@ -57,6 +57,9 @@ spec:
         - --namespace={{ . }}
         {{- end }}
         - --node-image={{ default (include "quorate.image" .) .Values.nodeImage }}
+        {{- with .Values.maxUpgrades }}
+        - --max-upgrades={{ . }}
+        {{- end }}
         - --metrics-listen=0.0.0.0:{{ .Values.metrics.port }}
         - --lease-name={{ include "quorate.fullname" . }}
         - --log-format={{ .Values.logFormat }}

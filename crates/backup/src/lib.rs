@@ -20,6 +20,7 @@ mod drill;
 mod error;
 mod export_limit;
 mod job;
+mod request;
 mod restore;
 mod scratch;
 mod source;

@@ -87,6 +87,12 @@ impl Client {
         Client { credentials, ..self }
     }
 
+    /// A client with the same identity, another timeout and connections of its own.
+    #[must_use]
+    pub fn with_timeout(&self, timeout: Duration) -> Client {
+        Client { timeout, connections: Arc::default(), ..self.clone() }
+    }
+
     /// The longest time that a call on one endpoint may take.
     pub fn timeout(&self) -> Duration {
         self.timeout

@@ -1,4 +1,4 @@
-//! Defragments a member, and raises and disarms the alarm `NOSPACE`.
+//! Defragments a member, and raises and disarms alarms.
 
 use quorate_cluster::MemberId;
 use quorate_io::proto::etcdserverpb as pb;
@@ -26,7 +26,7 @@ impl Client {
     ///
     /// Any [`ClientError`].
     pub async fn no_space_alarms(&self, endpoint: &str) -> Result<Vec<MemberId>, ClientError> {
-        self.call_no_space(endpoint, AlarmAction::Get, MemberId(0)).await
+        self.call_alarm(endpoint, pb::AlarmType::Nospace, AlarmAction::Get, MemberId(0)).await
     }
 
     /// Raises `NOSPACE` under an ID.
@@ -35,7 +35,7 @@ impl Client {
     ///
     /// Any [`ClientError`]. The call can be repeated.
     pub async fn raise_no_space(&self, endpoint: &str, id: MemberId) -> Result<(), ClientError> {
-        self.call_no_space(endpoint, AlarmAction::Activate, id).await.map(drop)
+        self.call_alarm(endpoint, pb::AlarmType::Nospace, AlarmAction::Activate, id).await.map(drop)
     }
 
     /// Disarms the `NOSPACE` alarm of an ID.
@@ -44,16 +44,30 @@ impl Client {
     ///
     /// Any [`ClientError`]. The call can be repeated.
     pub async fn disarm_no_space(&self, endpoint: &str, id: MemberId) -> Result<(), ClientError> {
-        self.call_no_space(endpoint, AlarmAction::Deactivate, id).await.map(drop)
+        self.call_alarm(endpoint, pb::AlarmType::Nospace, AlarmAction::Deactivate, id)
+            .await
+            .map(drop)
     }
 
-    async fn call_no_space(
+    /// Disarms the `CORRUPT` alarm of an ID.
+    ///
+    /// # Errors
+    ///
+    /// Any [`ClientError`]. The call can be repeated.
+    pub async fn disarm_corrupt(&self, endpoint: &str, id: MemberId) -> Result<(), ClientError> {
+        self.call_alarm(endpoint, pb::AlarmType::Corrupt, AlarmAction::Deactivate, id)
+            .await
+            .map(drop)
+    }
+
+    async fn call_alarm(
         &self,
         endpoint: &str,
+        alarm: pb::AlarmType,
         action: AlarmAction,
         id: MemberId,
     ) -> Result<Vec<MemberId>, ClientError> {
-        let (action, alarm) = (action.into(), pb::AlarmType::Nospace.into());
+        let (action, alarm) = (action.into(), alarm.into());
         let request = pb::AlarmRequest { action, member_id: id.0, alarm };
         let send = |channel| async move { MaintenanceClient::new(channel).alarm(request).await };
         let answer = self.call("alarm", endpoint, send).await?;

@@ -88,6 +88,14 @@ pub struct Timeline {
     pub number: u32,
 }
 
+impl Timeline {
+    /// Reads what `Display` prints.
+    pub fn parse(text: &str) -> Option<Timeline> {
+        let (cluster, number) = text.split_once('/')?;
+        Some(Timeline { cluster: cluster.parse().ok()?, number: number.parse().ok()? })
+    }
+}
+
 /// Prints the folder of the timeline.
 impl fmt::Display for Timeline {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -17,6 +17,7 @@ mod observed;
 mod record;
 pub mod render;
 mod retention;
+pub mod rollout;
 mod setting;
 pub mod spec;
 mod store;
@@ -43,7 +44,7 @@ pub use setting::{
     ConfigFileKey, Setting, SettingError, ValueKind, canonical_value, checked_url, find_setting,
     is_bool_setting, is_known_setting, is_quote, known_settings, shown_value, similar_setting,
 };
-pub use store::{Alarm, ObservedStore};
-pub use upkeep::{DailyWindow, DataVolume, ObservedUpkeep, UpkeepPolicy};
+pub use store::{Alarm, FULL_VOLUMES_ID, ObservedStore};
+pub use upkeep::{DailyWindow, DataVolume, HashVerdict, ObservedUpkeep, UpkeepPolicy};
 pub use version::EtcdVersion;
 pub use wanted::{EngineOptions, RemediationLimits, Wanted, WantedNode};

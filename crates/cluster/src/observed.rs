@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::rollout::ObservedRollout;
 use super::{
     ClusterId, ClusterRecord, Exit, FoundingId, MemberId, MemberList, NodeName, ObservedStore,
     ObservedUpkeep, Role, Timestamp,
@@ -55,6 +56,8 @@ pub struct Observed {
     pub stores: BTreeMap<NodeName, ObservedStore>,
     /// The volumes of the nodes, and the recent upkeep.
     pub upkeep: ObservedUpkeep,
+    /// The change of the program or the settings that is under way, or has failed.
+    pub rollout: ObservedRollout,
     /// Whether no quorum has answered for [`LASTING_OUTAGE_SECONDS`], in which no node has got any
     /// further with reading its data. Nodes that restart in a loop do not postpone this.
     pub is_outage_lasting: bool,
@@ -104,7 +107,7 @@ pub struct ObservedNode {
     /// `initial-*` settings are not compared, because they have an effect only on a first start.
     pub outdated: bool,
     /// Whether the node was last started with a binary, an image or settings with which it has not
-    /// served yet (safety 43).
+    /// served yet, or not for long enough (safety 43, 49).
     pub on_trial: bool,
     /// Why the engine with which the node would be started now cannot run in this cluster (safety
     /// 42). Always `None` on Kubernetes, where only a start shows the version of an image.

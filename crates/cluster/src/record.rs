@@ -81,7 +81,7 @@ pub enum Evidence {
     DataLost,
     /// The data directory was deleted under the running engine.
     DataGone,
-    /// The node's log or store cannot be read.
+    /// The node's log or store cannot be read, or has other keys than those of a quorum.
     DataDamaged,
     /// The running member has not answered, or has known no leader, for longer than
     /// `unhealthySeconds` in the spec.

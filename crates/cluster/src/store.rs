@@ -4,6 +4,9 @@ use std::collections::BTreeSet;
 
 use super::MemberId;
 
+/// The ID under which `NOSPACE` is raised for full volumes. The IDs of members are hashes.
+pub const FULL_VOLUMES_ID: MemberId = MemberId(1);
+
 /// A member's store, as its Status answer describes it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ObservedStore {
@@ -35,9 +38,16 @@ pub enum Alarm {
     Corrupt(Option<MemberId>),
     /// A member's store has reached the quota.
     NoSpace,
+    /// `NOSPACE`, as Quorate raises it before full volumes cost the quorum.
+    FullVolumes,
 }
 
 impl Alarm {
+    /// Whether etcd calls this alarm `CORRUPT`, and not `NOSPACE`.
+    pub fn is_corrupt(&self) -> bool {
+        matches!(self, Alarm::Corrupt(_))
+    }
+
     /// Reads one of the errors of a Status answer, such as `memberID:7 alarm:NOSPACE`. This is
     /// protobuf's text format, which leaves out an ID of 0, and whose spacing is not stable.
     pub fn from_status_error(error: &str) -> Option<Alarm> {
@@ -45,6 +55,7 @@ impl Alarm {
         let member = field("memberID:").and_then(|it| it.parse().ok()).filter(|it| *it != 0);
         match field("alarm:")? {
             "CORRUPT" => Some(Alarm::Corrupt(member.map(MemberId))),
+            "NOSPACE" if member == Some(FULL_VOLUMES_ID.0) => Some(Alarm::FullVolumes),
             "NOSPACE" => Some(Alarm::NoSpace),
             _ => None,
         }
@@ -61,6 +72,7 @@ mod tests {
         for (error, alarm) in [
             ("memberID:7 alarm:NOSPACE ", Some(Alarm::NoSpace)),
             ("memberID:18446744073709551615  alarm:CORRUPT", Some(Alarm::Corrupt(largest))),
+            ("memberID:1 alarm:NOSPACE", Some(Alarm::FullVolumes)),
             ("alarm:CORRUPT ", Some(Alarm::Corrupt(None))),
             ("etcdserver: no leader", None),
         ] {

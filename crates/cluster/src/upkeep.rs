@@ -1,12 +1,12 @@
 //! What is wanted and observed for the upkeep of the members' stores: their defragmentation, and
 //! the alarm `NOSPACE` (safety 47, 48).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::civil::Time;
 use serde::{Deserialize, Serialize};
 
-use super::{NodeName, ObservedStore, Timestamp};
+use super::{MemberId, NodeName, ObservedStore, Timestamp};
 
 const MINUTES_PER_DAY: u64 = 24 * 60;
 
@@ -27,6 +27,8 @@ pub struct UpkeepPolicy {
     pub raises_no_space: bool,
     /// Whether `NOSPACE` is disarmed once there is room.
     pub disarms_no_space: bool,
+    /// The time between two comparisons of the members' keys; 0 for none.
+    pub hash_check_seconds: u64,
 }
 
 impl Default for UpkeepPolicy {
@@ -39,6 +41,7 @@ impl Default for UpkeepPolicy {
             window: None,
             raises_no_space: true,
             disarms_no_space: true,
+            hash_check_seconds: 86_400,
         }
     }
 }
@@ -105,6 +108,23 @@ impl DataVolume {
     }
 }
 
+/// The result of comparing the members' keys (safety 50).
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct HashVerdict {
+    /// The members whose keys differ from those of a quorum.
+    pub corrupt: BTreeSet<MemberId>,
+    /// Whether keys differ, and it is not known whose are right.
+    pub is_undecided: bool,
+}
+
+impl HashVerdict {
+    /// Whether no difference is known.
+    pub fn is_clean(&self) -> bool {
+        self.corrupt.is_empty() && !self.is_undecided
+    }
+}
+
 /// What the planner needs for the upkeep, besides the stores.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ObservedUpkeep {
@@ -118,8 +138,10 @@ pub struct ObservedUpkeep {
     pub has_unfinished_defragmentation: bool,
     /// When the reconciler's last defragmentation was seen to be over.
     pub defragmented_at: Timestamp,
-    /// Whether the reconciler has just tried to disarm `NOSPACE`.
+    /// Whether the reconciler has just tried to disarm an alarm.
     pub has_just_disarmed: bool,
+    /// What the comparisons of the members' keys have shown.
+    pub hashes: HashVerdict,
 }
 
 impl ObservedUpkeep {

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::rollout::RolloutPolicy;
 use super::tls::WantedTls;
 use super::{NodeName, UpkeepPolicy};
 
@@ -31,6 +32,8 @@ pub struct Wanted {
     pub remediation: RemediationLimits,
     /// What is done to keep room in the members' stores.
     pub upkeep: UpkeepPolicy,
+    /// How a change reaches the members.
+    pub rollout: RolloutPolicy,
     /// Whether the cluster is to be founded from a snapshot. This has no effect once it is founded.
     pub is_restored: bool,
 }
@@ -82,6 +85,17 @@ pub struct EngineOptions {
 }
 
 impl EngineOptions {
+    /// Replaces all that [`Self::settings`] returns.
+    pub fn set_settings(&mut self, mut settings: BTreeMap<String, String>) {
+        let mut take = |name| settings.remove(name).and_then(|it: String| it.parse().ok());
+        self.heartbeat_interval_ms = take("heartbeat-interval");
+        self.election_timeout_ms = take("election-timeout");
+        self.snapshot_count = take("snapshot-count");
+        self.quota_backend_bytes = take("quota-backend-bytes");
+        self.max_request_bytes = take("max-request-bytes");
+        self.extra = settings;
+    }
+
     /// All settings that have a value, by their flag names without dashes.
     pub fn settings(&self) -> BTreeMap<String, String> {
         let typed = [

@@ -33,6 +33,9 @@ impl fmt::Display for Step {
             Step::Upkeep(Upkeep::Defragment { node, .. }) => write!(f, "defragment {node}"),
             Step::Upkeep(Upkeep::RaiseNoSpace) => f.write_str("raise the alarm NOSPACE"),
             Step::Upkeep(Upkeep::DisarmNoSpace) => f.write_str("disarm the alarm NOSPACE"),
+            Step::Upkeep(Upkeep::DisarmCorrupt(id)) => {
+                write!(f, "disarm the alarm CORRUPT of {id}")
+            }
             Step::Wait { what, .. } => write!(f, "wait for {what}"),
             Step::Blocked { why } => write!(f, "blocked: {why}"),
             Step::Done => f.write_str("done"),
@@ -70,6 +73,12 @@ impl fmt::Display for WaitReason {
             WaitReason::Unknown(what) => write!(f, "what cannot be read: {what}"),
             WaitReason::Agents(what) => f.write_str(what),
             WaitReason::Defragmentation(node) => write!(f, "the defragmentation of {node}"),
+            WaitReason::Backup => f.write_str("a backup of the state before the change"),
+            WaitReason::Canary { node, seconds } => {
+                write!(f, "the canary {node} to serve for {seconds} s")
+            }
+            WaitReason::Pause => f.write_str("the end of the pause: spec.paused is true"),
+            WaitReason::OtherClusters => f.write_str("the upgrades of other clusters"),
             WaitReason::CatchUp(member) => write!(f, "catch-up of {member}"),
             WaitReason::RemediationDelay { node, .. } => {
                 write!(f, "{node} to answer; past the remediation delay it is replaced")

@@ -30,6 +30,14 @@ pub fn nodes_with_evidence(wanted: &Wanted, observed: &Observed) -> Vec<(NodeNam
 pub(super) fn evidence(view: &ClusterView<'_>, member: &Member) -> Option<Evidence> {
     let node = view.observed_node(member)?;
     node_evidence(view, member, node)
+        .or_else(|| {
+            view.observed
+                .upkeep
+                .hashes
+                .corrupt
+                .contains(&member.id)
+                .then_some(Evidence::DataDamaged)
+        })
         .or_else(|| view.is_replacement_requested(member).then_some(Evidence::Requested))
         .or_else(|| is_silent_too_long(view, member, node).then_some(Evidence::Silent))
 }

@@ -27,6 +27,7 @@ mod outage;
 mod peer_url;
 pub mod recovery;
 mod retry;
+mod rollout;
 mod rules;
 mod simulate;
 mod space;
@@ -38,6 +39,7 @@ pub use evidence::nodes_with_evidence;
 pub use member_counts::MemberCounts;
 pub use obstacle::{Loss, MemberLoss, Obstacle};
 use quorate_cluster::{NodeName, Observed, Wanted};
+pub use rollout::judge_rollout;
 use rules::{join, repair, restart, scale_down, update, upkeep};
 pub use simulate::{PlannedStep, reason_for_step, simulate};
 pub use step::{RemoveReason, StartNode, Step, StopReason, Upkeep, WaitReason};
@@ -75,10 +77,11 @@ impl RuleOutcome {
 /// The rules, in the order in which they are asked (safety 15). The first one that returns
 /// [`RuleOutcome::Act`] decides on the step. If none does, the first [`RuleOutcome::Hold`] gives
 /// the reason for waiting.
-const RULES: [fn(&ClusterView<'_>) -> RuleOutcome; 16] = [
+const RULES: [fn(&ClusterView<'_>) -> RuleOutcome; 17] = [
     restart::start_stopped_members,
     scale_down::stop_unlisted_members,
     restart::stop_stuck_start,
+    upkeep::disarm_corrupt,
     repair::remove_failed_learners,
     repair::remove_foreign_members,
     repair::remove_lost_voters,
@@ -111,9 +114,15 @@ pub fn next_step(wanted: &Wanted, observed: &Observed) -> Step {
     let view = ClusterView::new(wanted, observed, list);
     match RuleOutcome::first_act_or_hold(RULES.iter().map(|rule| rule(&view))) {
         RuleOutcome::Act(step) | RuleOutcome::Hold(step) => step,
-        RuleOutcome::Pass => {
-            wait_for_nodes(&view).or_else(|| upkeep::defragment(&view)).unwrap_or(Step::Done)
-        }
+        RuleOutcome::Pass => wait_for_nodes(&view)
+            .or(observed
+                .upkeep
+                .hashes
+                .is_undecided
+                .then_some(Step::Blocked { why: Obstacle::KeysDiffer }))
+            .or_else(|| upkeep::defragment(&view))
+            .or_else(|| rollout::report_failure(&view))
+            .unwrap_or(Step::Done),
     }
 }
 

@@ -20,6 +20,17 @@ pub enum Obstacle {
         /// The member that has this URL.
         holder: MemberId,
     },
+    /// An upgrade waits for backups that fail for this reason (safety 49).
+    BackupRequired(String),
+    /// All members serve, but the spec asks for a change that has failed (safety 49).
+    CanaryFailed {
+        /// The node on which it has failed.
+        node: NodeName,
+        /// How it has failed.
+        detail: String,
+        /// Whether that node runs as before the change.
+        is_rolled_back: bool,
+    },
     /// A node fails with a binary, an image or settings with which it has never served (safety 43).
     ChangeFailed {
         /// The node.
@@ -62,6 +73,8 @@ pub enum Obstacle {
         /// Its name in the member list.
         name: String,
     },
+    /// The keys of the members differ, and it is not known whose are right (safety 50).
+    KeysDiffer,
     /// Several learners of a node in a row made no progress (safety 18).
     LearnerStuck {
         /// The node.
@@ -191,12 +204,15 @@ macro_rules! reasons {
 
 reasons!(
     AddressTaken,
+    BackupRequired,
+    CanaryFailed,
     ChangeFailed,
     ClusterIdMismatch,
     DamageTwice,
     EngineRefused,
     ForeignData,
     ForeignMember,
+    KeysDiffer,
     LearnerStuck,
     MajorityMoved,
     MixedHomes,
@@ -220,8 +236,15 @@ impl Obstacle {
             Obstacle::AddressTaken { node, peer_url, holder } => {
                 format!("{node} is to be at {peer_url}, which member {holder} has")
             }
+            Obstacle::BackupRequired(why) => {
+                format!("the upgrade has not begun, because the backups fail: {why}")
+            }
+            Obstacle::CanaryFailed { node, detail, is_rolled_back } => {
+                let what = if *is_rolled_back { "was rolled back" } else { "has stopped" };
+                format!("the last change {what}, because {node} has failed with it: {detail}")
+            }
             Obstacle::ChangeFailed { node, detail } => format!(
-                "{node} has not served since its binary, image or settings were changed, and keeps \
+                "{node} has been failing since its binary, image or settings were changed, and keeps \
                  its member and its data: {detail}"
             ),
             Obstacle::EngineRefused { node, detail } => {
@@ -240,6 +263,9 @@ impl Obstacle {
             Obstacle::ForeignMember { member, name } => format!(
                 "member {member} ({name}) is in the list and runs on none of this cluster's nodes"
             ),
+            Obstacle::KeysDiffer => {
+                "the keys of the members differ, and it is not known whose are right".into()
+            }
             Obstacle::LearnerStuck { node, learner, removed } => format!(
                 "the learner {learner} of {node} makes no progress, like {removed} before it"
             ),
@@ -301,9 +327,17 @@ impl Obstacle {
             Obstacle::AddressTaken { .. } => {
                 "addresses cannot be swapped in one go: move one to a free address first".into()
             }
+            Obstacle::BackupRequired(_) => {
+                "repair the backups, or set spec.rollout.waitForBackup to false".into()
+            }
+            Obstacle::CanaryFailed { .. } => {
+                "correct the change or take it back; to try it again, give \
+                 spec.rollout.restartedAt a new value"
+                    .into()
+            }
             Obstacle::ChangeFailed { node, .. } => format!(
-                "take the change back; if its data or its machine is the cause, say: quorate \
-                 replace {node}"
+                "unless it is rolled back in a moment, take the change back; if its data or its \
+                 machine is the cause, say: quorate replace {node}"
             ),
             Obstacle::EngineRefused { node, .. } => {
                 format!("correct the binary on the host of {node}, which cannot start until then")
@@ -322,6 +356,11 @@ impl Obstacle {
             }
             Obstacle::ForeignMember { member, .. } => {
                 format!("add its node to the spec, or remove it: etcdctl member remove {member}")
+            }
+            Obstacle::KeysDiffer => {
+                "compare their keys, move the leadership to a right one, and say for each wrong \
+                 one: quorate replace NODE"
+                    .into()
             }
             Obstacle::LearnerStuck { node, .. } => {
                 format!("look at the log of {node}, then say: quorate replace {node}")

@@ -2,7 +2,8 @@
 //! and nothing is removed, set aside or founded (safety 3, 5).
 //!
 //! No running engine is stopped either, even if it does not answer. The cause may be the connection
-//! of the reconciler, and a quorum may need that engine.
+//! of the reconciler, and a quorum may need that engine. The exception is a single node that
+//! hangs with a change that was taken back.
 
 use quorate_cluster::{
     ExitKind, Founding, Health, NodeName, Observed, ObservedNode, Process, ReadResult, Role,
@@ -71,9 +72,15 @@ pub(super) fn nodes_to_start_without_list(observed: &Observed) -> (Vec<StartNode
 
 /// Stops a node that has prepared to start from its data for longer than the remediation delay
 /// without progress. Its engine does not run yet, so no quorum needs it. It is then started again.
+/// So is the only node, if it has been silent for as long with a change that is no longer wanted.
 fn stop_stuck_start(wanted: &Wanted, observed: &Observed) -> Option<Step> {
     let (node, _) = observed.nodes.iter().find(|(_, n)| {
-        n.process == Process::Preparing
+        let hangs_with_change = observed.nodes.len() == 1
+            && n.on_trial
+            && n.outdated
+            && n.health == Health::Silent
+            && !n.data_gone;
+        (n.process == Process::Preparing || hangs_with_change)
             && matches!(NodeData::of(observed, n), NodeData::Holds(_))
             && observed.now.since(n.process_since) >= remediation_delay_ms(wanted)
     })?;

@@ -3,6 +3,7 @@
 //! In the simulated cluster nothing fails: every step succeeds at once, every node that is started
 //! catches up, and time passes while a step waits.
 
+use quorate_cluster::rollout::{BackupCoverage, Canary};
 use quorate_cluster::{
     Alarm, ClusterId, DataOwner, Disk, Evidence, Founding, FoundingId, Health, LedgerEntry,
     LedgerReason, Member, MemberId, MemberList, NodeName, Observed, ObservedNode, Process,
@@ -95,6 +96,13 @@ pub fn reason_for_step(wanted: &Wanted, observed: &Observed, step: &Step) -> &'s
             "full volumes would soon cost the quorum; reads and deletions go on"
         }
         Step::Upkeep(Upkeep::DisarmNoSpace) => "there is room again",
+        Step::Upkeep(Upkeep::DisarmCorrupt(_)) => "that member was removed",
+        Step::Wait { what: WaitReason::Backup, .. } => {
+            "it is the way back from a change that harms the data"
+        }
+        Step::Wait { what: WaitReason::Canary { .. }, .. } => {
+            "a change that fails must reach no second member"
+        }
         Step::Wait { .. } => "the next change could cost the quorum before that",
         Step::Blocked { .. } => "this needs a person",
         Step::Done => "the cluster is as wanted",
@@ -199,8 +207,11 @@ impl SimulatedCluster<'_> {
                     store.file_bytes = store.bytes_in_use;
                     self.observed.upkeep.fragmented_since.remove(name);
                 }
-                Upkeep::RaiseNoSpace => store.alarms.extend([Alarm::NoSpace]),
-                Upkeep::DisarmNoSpace => store.alarms.retain(|it| *it != Alarm::NoSpace),
+                Upkeep::RaiseNoSpace => store.alarms.extend([Alarm::FullVolumes]),
+                Upkeep::DisarmNoSpace => store.alarms.retain(Alarm::is_corrupt),
+                Upkeep::DisarmCorrupt(id) => {
+                    store.alarms.retain(|it| *it != Alarm::Corrupt(Some(*id)));
+                }
             }
         }
     }
@@ -266,6 +277,9 @@ impl SimulatedCluster<'_> {
     }
 
     fn start_node(&mut self, start: &StartNode) {
+        if self.observed.rollout.affected.contains(&start.node) {
+            self.observed.rollout.canaries.insert(start.node.clone(), Canary::default());
+        }
         let ReadResult::Known(list) = &mut self.observed.members else {
             // No quorum answers yet. The node starts from its data, and the member list stays
             // unknown.
@@ -370,10 +384,14 @@ impl SimulatedCluster<'_> {
                     }
                 }
             }
+            WaitReason::Backup => self.observed.rollout.backup = BackupCoverage::Sufficient,
+            WaitReason::Canary { .. } => self.observed.rollout.affected.clear(),
+            WaitReason::OtherClusters => self.observed.rollout.is_queued = false,
             WaitReason::Quorum(_)
             | WaitReason::Unknown(_)
             | WaitReason::Defragmentation(_)
             | WaitReason::Agents(_)
+            | WaitReason::Pause
             | WaitReason::HealthyVoters(_) => {}
         }
     }

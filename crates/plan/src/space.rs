@@ -5,7 +5,7 @@ use quorate_cluster::{Alarm, DataVolume, ExitKind, Member, NodeName, ObservedSto
 use super::view::ClusterView;
 
 /// The quota of both engines if none is set (`DefaultQuotaBytes` in etcd's `storage/quota.go`).
-const DEFAULT_QUOTA_BYTES: u64 = 2 << 30;
+pub(super) const DEFAULT_QUOTA_BYTES: u64 = 2 << 30;
 /// `NOSPACE` is disarmed up to this share of the quota. Above it, the alarm would soon be back.
 pub(super) const ROOM_PERCENT: u64 = 90;
 /// A voter that is unhealthy for less than this is expected back, as in a rolling restart.
@@ -38,13 +38,26 @@ impl Fullness {
 }
 
 impl ClusterView<'_> {
+    pub(super) fn alarms(&self) -> impl Iterator<Item = &Alarm> {
+        self.observed.stores.values().flat_map(|it| &it.alarms)
+    }
+
     pub(super) fn has_no_space_alarm(&self) -> bool {
-        self.observed.stores.values().any(|it| it.alarms.contains(&Alarm::NoSpace))
+        self.alarms().any(|it| !it.is_corrupt())
+    }
+
+    /// Whether the volumes of a quorum could be measured, and have room.
+    pub(super) fn is_room_on_volumes_known(&self) -> bool {
+        let volumes =
+            self.voters().filter_map(|it| self.observed.upkeep.volumes.get(self.node_of(it)?));
+        volumes.filter(|it| Fullness::of(it) < Fullness::Tight).count()
+            >= quorum(self.voters().count())
     }
 
     /// A share of the quota that applies to this store, in bytes.
     pub(super) fn quota_share(&self, store: &ObservedStore, percent: u64) -> u64 {
-        let of_spec = self.wanted.options.quota_backend_bytes.filter(|it| *it > 0);
+        let wanted = self.wanted.with_fallback(self.observed.rollout.fallback(self.wanted));
+        let of_spec = wanted.options.quota_backend_bytes.filter(|it| *it > 0);
         store.quota_bytes.or(of_spec).unwrap_or(DEFAULT_QUOTA_BYTES) / 100 * percent
     }
 

@@ -114,6 +114,17 @@ pub enum Step {
 }
 
 impl Step {
+    /// The step of a cluster with `spec.paused`.
+    pub const PAUSED: Step = Step::Wait { what: WaitReason::Pause, since: None };
+
+    /// Whether all members are healthy voters, and would start again as they run.
+    pub fn is_settled(&self) -> bool {
+        matches!(
+            self,
+            Step::Done | Step::Blocked { why: Obstacle::CanaryFailed { is_rolled_back: true, .. } }
+        )
+    }
+
     /// Waits for the end of a defragmentation, if one is under way.
     pub(super) fn wait_for_defragmentation(observed: &Observed) -> Option<Step> {
         let node = observed.upkeep.defragmenting().next()?.clone();
@@ -140,6 +151,8 @@ pub enum Upkeep {
     RaiseNoSpace,
     /// Disarm all `NOSPACE` alarms, and no others.
     DisarmNoSpace,
+    /// Disarm the alarm `CORRUPT` of this member, which was removed for its damaged data.
+    DisarmCorrupt(MemberId),
 }
 
 impl Upkeep {
@@ -147,7 +160,7 @@ impl Upkeep {
     pub fn paused_member(&self) -> Option<MemberId> {
         match self {
             Upkeep::Defragment { member, .. } => Some(*member),
-            Upkeep::RaiseNoSpace | Upkeep::DisarmNoSpace => None,
+            Upkeep::RaiseNoSpace | Upkeep::DisarmNoSpace | Upkeep::DisarmCorrupt(_) => None,
         }
     }
 
@@ -156,7 +169,7 @@ impl Upkeep {
         match self {
             Upkeep::Defragment { .. } => "Defragmenting",
             Upkeep::RaiseNoSpace => "RaisingAlarm",
-            Upkeep::DisarmNoSpace => "DisarmingAlarm",
+            Upkeep::DisarmNoSpace | Upkeep::DisarmCorrupt(_) => "DisarmingAlarm",
         }
     }
 }
@@ -234,6 +247,19 @@ pub enum WaitReason {
     ForeignMember(MemberId),
     /// This node has to finish its defragmentation.
     Defragmentation(NodeName),
+    /// The backups have to be up to date before a change.
+    Backup,
+    /// The first member with a change has to serve for a while.
+    Canary {
+        /// Its node.
+        node: NodeName,
+        /// How long it has to serve in all.
+        seconds: u64,
+    },
+    /// The operator has to finish the upgrades of other clusters.
+    OtherClusters,
+    /// A person has to end the pause. The planner itself never returns this.
+    Pause,
     /// The agents of a cluster on several hosts wait for each other or for a person. The sentence
     /// says for what. The planner itself never returns this.
     Agents(String),

@@ -65,15 +65,15 @@ impl StoreProblem {
     /// The most severe problem that a member reports. Without a quorum, none is known.
     pub fn find(wanted: &Wanted, observed: &Observed) -> Option<StoreProblem> {
         let view = ClusterView::new(wanted, observed, observed.members.known()?);
-        let alarms: BTreeSet<_> = observed.stores.values().flat_map(|it| &it.alarms).collect();
+        let alarms: BTreeSet<_> = view.alarms().collect();
         let suspects = alarms.iter().filter_map(|alarm| match alarm {
             Alarm::Corrupt(member) => Some(*member),
-            Alarm::NoSpace => None,
+            Alarm::NoSpace | Alarm::FullVolumes => None,
         });
         let suspects: Vec<_> = suspects.collect();
         if !suspects.is_empty() {
             Some(StoreProblem::Corrupt(find_suspect(&view, &suspects)))
-        } else if alarms.contains(&Alarm::NoSpace) {
+        } else if view.has_no_space_alarm() {
             let is_manual = !wanted.upkeep.disarms_no_space || !wanted.upkeep.defragments;
             Some(StoreProblem::NoSpace { shortage: find_shortage(&view), is_manual })
         } else if view.uses_more_than(NEARLY_FULL_PERCENT) {

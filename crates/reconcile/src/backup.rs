@@ -101,8 +101,7 @@ impl BackupReport {
         };
         status.timeline = Some(timeline.number);
         let is_unexpected = |it: &&FormerBackups| {
-            let timeline = Some((it.timeline.cluster, it.timeline.number));
-            !self.began_with_data && spec.acknowledged_timeline() != timeline
+            !self.began_with_data && spec.acknowledged_timeline() != Some(it.timeline)
         };
         let newest = state.former_backups.first().filter(is_unexpected);
         status.founded_empty = newest.map(|it| describe_former(&state.former_backups, it));

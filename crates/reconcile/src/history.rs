@@ -12,6 +12,7 @@ use quorate_cluster::{
     MemberId, MemberList, NodeName, Observed, ObservedNode, Process, ReadResult, Timestamp, Wanted,
 };
 
+use crate::rollout::{CanaryHistory, RolloutReadings};
 use crate::upkeep::UpkeepHistory;
 
 /// Since when nodes and members are in their present state.
@@ -32,6 +33,7 @@ pub struct ObservationHistory {
     /// How each node last ended, and the time of that by the steady clock, which nobody can set.
     exits: BTreeMap<NodeName, (Exit, Timestamp)>,
     outage: Option<Outage>,
+    canaries: CanaryHistory,
     /// The fragmentation of the stores, and the recent upkeep.
     pub upkeep: UpkeepHistory,
 }
@@ -51,6 +53,8 @@ pub struct Readings<'a> {
     pub statuses: &'a BTreeMap<NodeName, Status>,
     /// The volumes that could be measured.
     pub volumes: BTreeMap<NodeName, DataVolume>,
+    /// What the nodes are to be started with.
+    pub rollout: RolloutReadings,
 }
 
 /// A time in which no quorum of a founded cluster answers.
@@ -89,9 +93,10 @@ pub struct StateSince {
 impl ObservationHistory {
     /// Records what was read, and makes the planner's observation of it.
     pub fn conclude(&mut self, wanted: &Wanted, readings: Readings<'_>) -> Observed {
-        let Readings { now, record, members, nodes, statuses, mut volumes } = readings;
+        let Readings { now, record, members, mut nodes, statuses, mut volumes, rollout } = readings;
         let first_seen = self.record_members(members.known(), now);
         let stores = observed_stores(statuses, members.known());
+        let rollout = self.canaries.observe(wanted, rollout, &mut nodes, &stores, now);
         volumes.retain(|name, volume| {
             let (has_copy, answers) = (volume.is_defragmenting, statuses.contains_key(name));
             volume.is_defragmenting = self.upkeep.is_paused(name, has_copy, answers, now);
@@ -104,7 +109,17 @@ impl ObservationHistory {
         let is_planned = nodes.len() == 1 && upkeep.defragmenting().next().is_some();
         self.record_quorum(record.founding.as_ref(), members.known().is_some() || is_planned, now);
         let is_outage_lasting = self.is_outage_lasting(now);
-        Observed { now, record, members, first_seen, nodes, stores, upkeep, is_outage_lasting }
+        Observed {
+            now,
+            record,
+            members,
+            first_seen,
+            nodes,
+            stores,
+            upkeep,
+            rollout,
+            is_outage_lasting,
+        }
     }
 
     /// The health of a node's member according to its answer to a Status call, and the time of its

@@ -4,8 +4,10 @@
 pub mod auth;
 pub mod backup;
 pub mod certificates;
+mod hash_check;
 pub mod history;
 pub mod membership;
+pub mod rollout;
 pub mod upkeep;
 
 use quorate_cluster::{Observed, Wanted};
@@ -66,6 +68,19 @@ pub async fn take_turn<E: Executor>(executor: &mut E, wanted: &Wanted) -> Result
     Ok(Turn { seen, step, why, outcome })
 }
 
+/// Takes the turn of a paused cluster, which only observes.
+///
+/// # Errors
+///
+/// The executor's own error.
+pub async fn take_paused_turn<E: Executor>(
+    executor: &mut E,
+    wanted: &Wanted,
+) -> Result<Turn, E::Error> {
+    let (seen, step) = (executor.observe(wanted).await?, Step::PAUSED);
+    Ok(Turn { why: reason_for_step(wanted, &seen, &step), seen, step, outcome: Outcome::Done })
+}
+
 /// The kind of a step as one word, for metrics, logs and tests.
 pub fn step_kind(step: &Step) -> &'static str {
     match step {
@@ -80,7 +95,7 @@ pub fn step_kind(step: &Step) -> &'static str {
         Step::ForgetNode { .. } => "forget-node",
         Step::Upkeep(Upkeep::Defragment { .. }) => "defragment",
         Step::Upkeep(Upkeep::RaiseNoSpace) => "raise-alarm",
-        Step::Upkeep(Upkeep::DisarmNoSpace) => "disarm-alarm",
+        Step::Upkeep(Upkeep::DisarmNoSpace | Upkeep::DisarmCorrupt(_)) => "disarm-alarm",
         Step::Wait { .. } => "wait",
         Step::Blocked { .. } => "blocked",
         Step::Done => "done",

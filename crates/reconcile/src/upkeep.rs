@@ -1,15 +1,17 @@
-//! Observes and carries out the upkeep of the stores, for all platforms (safety 47, 48).
+//! Observes and carries out the upkeep of the stores, for all platforms (safety 47, 48, 50).
 
 use std::collections::BTreeMap;
 
 use quorate_client::{Client, ClientError};
 use quorate_cluster::{
-    DataVolume, MemberId, NodeName, Observed, ObservedStore, ObservedUpkeep, Timestamp, Wanted,
+    DataVolume, FULL_VOLUMES_ID, HashVerdict, Health, MemberId, NodeName, Observed, ObservedStore,
+    ObservedUpkeep, Timestamp, Wanted,
 };
 use quorate_io::clock::Clock;
-use quorate_plan::{Shortage, StoreProblem, Upkeep};
+use quorate_plan::{Shortage, Step, StoreProblem, Upkeep};
 
 use crate::Outcome;
+use crate::hash_check::HashCheck;
 use crate::membership::not_now;
 
 /// After a defragmentation that has not shrunk its file, no member is paused for this long.
@@ -20,11 +22,9 @@ const REOPEN_MS: u64 = 10_000;
 const DISARM_INTERVAL_MS: u64 = 5_000;
 /// How often upstream etcds are made to measure their stores during `NOSPACE`.
 const MEASURE_INTERVAL_MS: u64 = 5_000;
-/// The ID under which `NOSPACE` is raised for full volumes. The IDs of members are hashes.
-const FULL_VOLUMES_ID: MemberId = MemberId(1);
 /// The ID of the alarm that [`UpkeepHistory::refresh_sizes`] raises for a moment.
 const MEASURING_ID: MemberId = MemberId(2);
-/// The key that is written and deleted after `NOSPACE` on etcd 3.4.
+/// The key that is written and deleted after an alarm on etcd 3.4.
 const MARKER_KEY: &[u8] = b"quorate-disarmed";
 
 /// What a reconciler remembers of the upkeep. It only spaces the steps, so it may be lost.
@@ -37,6 +37,7 @@ pub struct UpkeepHistory {
     disarmed_at: Timestamp,
     defragmented_at: Timestamp,
     measured_at: Timestamp,
+    hash_check: HashCheck,
 }
 
 #[derive(Debug)]
@@ -56,6 +57,11 @@ impl Defragmentation {
 }
 
 impl UpkeepHistory {
+    /// What this reconciler's comparisons of the keys have shown.
+    pub fn hash_verdict(&self) -> &HashVerdict {
+        &self.hash_check.confirmed
+    }
+
     /// Whether a node is paused by a defragmentation. One that answers has finished or failed.
     pub(crate) fn is_paused(
         &mut self,
@@ -95,6 +101,7 @@ impl UpkeepHistory {
             self.defragmented_at = now;
         }
         ObservedUpkeep {
+            hashes: self.hash_check.poll(wanted, now),
             defragmented_at: self.defragmented_at,
             wall_time: Clock.now(),
             volumes,
@@ -104,14 +111,31 @@ impl UpkeepHistory {
         }
     }
 
-    /// Carries out a step. `endpoint` is the client URL of the member that [`member_to_call`] names.
+    /// Reads what only special calls show, if the cluster is at rest. `urls` are the nodes' client URLs.
+    pub async fn probe(
+        &mut self,
+        client: &Client,
+        urls: &BTreeMap<NodeName, String>,
+        wanted: &Wanted,
+        seen: &Observed,
+        step: &Step,
+    ) {
+        if matches!(step, Step::Done | Step::Blocked { .. }) {
+            self.hash_check.start_if_due(client, urls, wanted, seen);
+            let endpoint = seen.stores.keys().find_map(|it| urls.get(it));
+            self.refresh_sizes(client, endpoint, wanted, seen).await;
+        }
+    }
+
+    /// Carries out a step. `urls` are the nodes' client URLs.
     pub async fn carry_out(
         &mut self,
         client: &Client,
-        endpoint: Option<String>,
+        urls: &BTreeMap<NodeName, String>,
         seen: &Observed,
         upkeep: &Upkeep,
     ) -> Outcome {
+        let endpoint = node_to_call(seen, upkeep).and_then(|it| urls.get(it));
         let Some(endpoint) = endpoint else { return not_now("the member has no endpoint") };
         let result = match upkeep {
             Upkeep::Defragment { node, .. } => {
@@ -120,7 +144,7 @@ impl UpkeepHistory {
                     Some(Defragmentation { node: node.clone(), store, begun_at: seen.now });
                 // If this one fails, the other followers come first.
                 self.fragmented_since.remove(node);
-                match client.defragment(&endpoint).await {
+                match client.defragment(endpoint).await {
                     // Repairs must not wait for a large store. Later turns see it on its volume.
                     Err(ClientError::Timeout { .. }) => Ok(()),
                     Err(error @ ClientError::Unreachable { .. }) => {
@@ -130,10 +154,10 @@ impl UpkeepHistory {
                     result => result,
                 }
             }
-            Upkeep::RaiseNoSpace => client.raise_no_space(&endpoint, FULL_VOLUMES_ID).await,
-            Upkeep::DisarmNoSpace => {
+            Upkeep::RaiseNoSpace => client.raise_no_space(endpoint, FULL_VOLUMES_ID).await,
+            Upkeep::DisarmNoSpace | Upkeep::DisarmCorrupt(_) => {
                 self.disarmed_at = seen.now;
-                disarm_all(client, &endpoint, seen).await
+                disarm(client, endpoint, seen, upkeep).await
             }
         };
         result.map_or_else(|error| not_now(error.to_string()), |()| Outcome::Done)
@@ -143,10 +167,10 @@ impl UpkeepHistory {
     ///
     /// bbolt counts freed pages only after its next write, and the alarm refuses the clients'
     /// writes. A second alarm that is raised and disarmed is a write that changes no key.
-    pub async fn refresh_sizes(
+    async fn refresh_sizes(
         &mut self,
         client: &Client,
-        endpoints: &[String],
+        endpoint: Option<&String>,
         wanted: &Wanted,
         seen: &Observed,
     ) {
@@ -157,7 +181,7 @@ impl UpkeepHistory {
         let is_due = waits_for_room
             && seen.upkeep.volumes.values().any(|it| it.has_etcd_file)
             && seen.now.since(self.measured_at) >= MEASURE_INTERVAL_MS;
-        let Some(endpoint) = endpoints.first().filter(|_| is_due) else { return };
+        let Some(endpoint) = endpoint.filter(|_| is_due) else { return };
         self.measured_at = seen.now;
         // If either call fails, a later turn repeats both, or disarms this alarm with the others.
         if client.raise_no_space(endpoint, MEASURING_ID).await.is_ok() {
@@ -166,14 +190,24 @@ impl UpkeepHistory {
     }
 }
 
-/// The member that gets the call of a step.
-pub fn member_to_call(seen: &Observed, upkeep: &Upkeep) -> Option<MemberId> {
-    upkeep.paused_member().or(seen.members.known()?.leader)
+fn node_to_call<'a>(seen: &'a Observed, upkeep: &Upkeep) -> Option<&'a NodeName> {
+    let id = upkeep.paused_member().or(seen.members.known()?.leader)?;
+    let answers = |health| matches!(health, Health::Answers { member, .. } if member == id);
+    seen.nodes.iter().find(|(_, it)| answers(it.health)).map(|(name, _)| name)
 }
 
-async fn disarm_all(client: &Client, endpoint: &str, seen: &Observed) -> Result<(), ClientError> {
-    for id in client.no_space_alarms(endpoint).await? {
-        client.disarm_no_space(endpoint, id).await?;
+async fn disarm(
+    client: &Client,
+    endpoint: &str,
+    seen: &Observed,
+    upkeep: &Upkeep,
+) -> Result<(), ClientError> {
+    if let Upkeep::DisarmCorrupt(id) = upkeep {
+        client.disarm_corrupt(endpoint, *id).await?;
+    } else {
+        for id in client.no_space_alarms(endpoint).await? {
+            client.disarm_no_space(endpoint, id).await?;
+        }
     }
     // etcd 3.4 records how far it has applied its log only when a key changes. A member that restarts
     // before that would apply the refused puts again, now without the alarm, and so differ.

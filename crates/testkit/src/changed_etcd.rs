@@ -19,3 +19,12 @@ pub fn install(path: &Path, script: &str) {
     fs::set_permissions(&draft, fs::Permissions::from_mode(0o755)).expect("an executable script");
     fs::rename(draft, path).expect("a rename");
 }
+
+/// Puts a copy of a real etcd in place, by default of that on the `PATH`.
+pub fn install_binary(path: &Path, etcd: Option<&Path>) {
+    // A file that this process has open for writing could be inherited, and would then be busy.
+    let script = r#"cp "$(command -v "$1")" "$2.new" && mv "$2.new" "$2""#;
+    let mut copy = std::process::Command::new("sh");
+    copy.args(["-c", script, "sh"]).args([etcd.unwrap_or(Path::new("etcd")), path]);
+    assert!(copy.status().expect("a shell").success());
+}

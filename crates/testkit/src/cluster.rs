@@ -337,7 +337,9 @@ impl Cluster {
 
     /// A writer of twenty keys a second to every declared node.
     pub fn writer(&self) -> Writer {
-        Writer::start(&self.endpoints(), 20)
+        let home = format!("--home={}", self.home.path().display());
+        let is_healthy = move || Ran::of(quorate_binary(), &["status", &home]).code == Some(0);
+        Writer::start(&self.endpoints(), 20).with_status_check(is_healthy)
     }
 
     /// A watch on the member list.

@@ -60,6 +60,8 @@ pub struct Spec {
     pub options: Vec<String>,
     /// Lines below `remediation:`.
     pub remediation: Vec<String>,
+    /// Lines below `rollout:`.
+    pub rollout: Vec<String>,
 }
 
 impl Spec {
@@ -72,6 +74,7 @@ impl Spec {
             client_ports: vec![2379],
             options: Vec::new(),
             remediation: vec!["unhealthySeconds: 10".to_owned()],
+            rollout: vec!["canarySeconds: 1".to_owned()],
         }
     }
 
@@ -83,7 +86,11 @@ impl Spec {
             let _ = writeln!(text, "  - {{name: {name}, address: {address}}}");
         }
         let _ = writeln!(text, "  clientPorts: {:?}", self.client_ports);
-        for (section, lines) in [("options", &self.options), ("remediation", &self.remediation)] {
+        for (section, lines) in [
+            ("options", &self.options),
+            ("remediation", &self.remediation),
+            ("rollout", &self.rollout),
+        ] {
             if !lines.is_empty() {
                 let _ = writeln!(text, "  {section}:\n    {}", lines.join("\n    "));
             }

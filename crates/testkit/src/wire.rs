@@ -68,6 +68,7 @@ pub struct Status {
     pub learner: bool,
     pub revision: i64,
     pub db_size: i64,
+    pub version: String,
     pub errors: Vec<String>,
 }
 
@@ -144,6 +145,7 @@ pub fn status(endpoint: &str) -> Result<Status, String> {
         learner: answer.is_learner,
         revision: header.revision,
         db_size: answer.db_size,
+        version: answer.version,
         errors: answer.errors,
     })
 }

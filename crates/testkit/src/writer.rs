@@ -6,6 +6,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::thread;
 use std::time::{Duration, Instant};
 
 use quorate_io::proto::etcdserverpb::PutRequest;
@@ -44,6 +45,7 @@ pub fn value_of(key: &str) -> Vec<u8> {
 pub struct Writer {
     shared: Arc<Shared>,
     task: Option<JoinHandle<()>>,
+    status_check: Option<thread::JoinHandle<()>>,
 }
 
 struct Shared {
@@ -114,11 +116,36 @@ impl Writer {
             acked: Mutex::default(),
             failed: Mutex::default(),
         });
-        let mut writer = Writer { shared, task: None };
+        let mut writer = Writer { shared, task: None, status_check: None };
         writer.use_endpoints(endpoints);
         let shared = Arc::clone(&writer.shared);
         writer.task = Some(spawn(write(shared, Duration::from_secs(1) / rate)));
         writer
+    }
+
+    /// Makes [`Writer::stop`] panic if no write has succeeded for fifteen seconds in which `is_healthy`
+    /// was always true. It is asked only while the writes fail.
+    pub fn with_status_check(mut self, is_healthy: impl Fn() -> bool + Send + 'static) -> Writer {
+        let shared = Arc::clone(&self.shared);
+        self.status_check = Some(thread::spawn(move || {
+            let (mut acked, mut since, mut asked_at) = (0, now(), now());
+            while !shared.stop.load(Ordering::Relaxed) {
+                thread::sleep(5 * PAUSE);
+                let count = lock(&shared.acked).len();
+                if std::mem::replace(&mut acked, count) != count {
+                    since = now();
+                } else if since.max(asked_at).elapsed() >= GIVE_UP / 3 {
+                    let is_too_long = since.elapsed() >= GIVE_UP;
+                    if is_healthy() {
+                        assert!(!is_too_long, "the status says healthy while all writes fail");
+                    } else {
+                        since = now();
+                    }
+                    asked_at = now();
+                }
+            }
+        }));
+        self
     }
 
     /// Goes on with other endpoints.
@@ -150,6 +177,9 @@ impl Writer {
     /// Lets the writes under way end, and tells what was promised.
     pub fn stop(mut self) -> Written {
         self.shared.stop.store(true, Ordering::Relaxed);
+        if let Some(check) = self.status_check.take() {
+            check.join().expect("the status is true");
+        }
         if let Some(task) = self.task.take() {
             block_on(task).expect("the writer does not panic");
         }

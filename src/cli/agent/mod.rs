@@ -173,9 +173,7 @@ pub(super) async fn check_file(
     checks::check_restore(&spec.spec, home, source)?;
     checks::check_settings(engine, &wanted, home, source).await?;
     checks::warn_of_ignored_settings(engine, &wanted);
-    let mut ignored = spec.kubernetes_only_fields();
-    ignored.retain(|it| *it != "spec.paused");
-    checks::note_kubernetes_only_fields(&ignored);
+    checks::note_kubernetes_only_fields(&spec.kubernetes_only_fields());
     HostSpec::new(&spec).map_err(|error| SpecSource::spec_error(source, error))
 }
 

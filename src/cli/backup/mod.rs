@@ -7,6 +7,7 @@ mod from_home;
 mod get;
 mod given_options;
 mod list;
+mod now;
 mod run;
 mod verify;
 
@@ -49,6 +50,7 @@ pub(crate) struct Args {
 #[derive(Debug, clap::Subcommand)]
 enum Command {
     Run(run::Args),
+    Now(now::Args),
     List(list::Args),
     Verify(verify::Args),
     Find(find::Args),
@@ -65,6 +67,7 @@ enum Command {
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let store = match &*args.command {
         Command::Run(run::Args { store, .. })
+        | Command::Now(now::Args { store, .. })
         | Command::List(list::Args { store, .. })
         | Command::Verify(verify::Args { store, .. })
         | Command::Find(find::Args { store, .. })
@@ -81,6 +84,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     }
     run_blocking(|| match *args.command {
         Command::Run(args) => run::run(args),
+        Command::Now(args) => now::run(args),
         Command::List(args) => list::run(args),
         Command::Verify(args) => verify::run(args),
         Command::Find(args) => find::run(args),

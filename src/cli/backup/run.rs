@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use anyhow::bail;
 use clap::value_parser;
-use quorate_backup::{Job, JobOptions, Retention, Schedule, block_on, serve_pages};
+use quorate_backup::{Job, JobOptions, Retention, Schedule, Timeline, block_on, serve_pages};
+use quorate_cluster::Timestamp;
 use quorate_cluster::spec::BackupSpec;
 use quorate_io::StopSignals;
 use quorate_io::clock::Clock;
@@ -46,6 +47,15 @@ pub(super) struct Args {
     #[arg(long, value_name = "N", default_value_t = 7)]
     #[arg(value_parser = value_parser!(u32).range(1..))]
     keep_fulls: u32,
+    /// Delete former timelines of this founding so many days after their end [default: keep them]
+    #[arg(long, value_name = "N")]
+    keep_former_days: Option<u32>,
+    /// Let this timeline of an earlier founding expire too, and those before it in its folder
+    #[arg(long, value_name = "CLUSTER/TIMELINE", requires = "keep_former_days", value_parser = parse_timeline)]
+    acknowledge_former: Option<Timeline>,
+    /// Take a full unless there is one since this time, in milliseconds since 1970
+    #[arg(long, hide = true)]
+    full_after: Option<u64>,
     /// When to restore the backup and compare it with the cluster
     #[arg(long, value_name = "CRON", default_value = BackupSpec::DEFAULT_DRILL_SCHEDULE)]
     #[arg(value_parser = parse_schedule)]
@@ -75,6 +85,11 @@ fn parse_schedule(text: &str) -> Result<Schedule, String> {
     Schedule::parse(text, Clock.now()).map_err(|why| format!("{} ({why})", Schedule::HINT))
 }
 
+fn parse_timeline(text: &str) -> Result<Timeline, &'static str> {
+    Timeline::parse(text)
+        .ok_or("write a cluster ID, a slash and a number, as `quorate backup list` shows them")
+}
+
 pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let source = args.source.source()?;
     let mut signals = StopSignals::new()?;
@@ -83,6 +98,9 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
         full_schedule: args.full_schedule,
         changes_seconds: args.changes_seconds,
         retention: Retention { days: args.keep_days, fulls: args.keep_fulls },
+        former_days: args.keep_former_days,
+        acknowledged_former: args.acknowledge_former,
+        full_after: args.full_after.map(Timestamp),
         drill_schedule: (!args.no_drill).then_some(args.drill_schedule),
         program: OWN_PROGRAM.into(),
         retries_start: args.retry_start,

@@ -13,7 +13,6 @@ use quorate_cluster::{Health, MemberId, NodeName, Observed, Role};
 use quorate_io::clock::Clock;
 use quorate_plan::{RemoveReason, Step, StopReason, Upkeep, next_step};
 use quorate_reconcile::membership::{MembershipClient, not_now};
-use quorate_reconcile::upkeep::member_to_call;
 use quorate_reconcile::{Outcome, membership};
 use serde_json::{Value, json};
 
@@ -85,8 +84,6 @@ impl PodExecutor {
             Step::Upkeep(upkeep) => Ok(self.carry_out_upkeep(plan, upkeep).await),
             Step::Wait { .. } | Step::Blocked { .. } => Ok(Outcome::Done),
             Step::Done => {
-                let (client, endpoints) = (&self.clients.members, &plan.raw.endpoints);
-                self.times.history.upkeep.refresh_sizes(client, endpoints, wanted, seen).await;
                 self.prune_configs_and_volumes(plan.raw).await?;
                 self.complete_pod_metadata(plan.raw).await?;
                 Ok(Outcome::Done)
@@ -102,11 +99,10 @@ impl PodExecutor {
         {
             return not_now("the pod of a member is being deleted");
         }
-        let endpoint = member_to_call(plan.seen, upkeep).and_then(|it| client_url_of(plan, it));
         self.times
             .history
             .upkeep
-            .carry_out(&self.clients.members, endpoint, plan.seen, upkeep)
+            .carry_out(&self.clients.members, &plan.raw.client_urls, plan.seen, upkeep)
             .await
     }
 

@@ -29,6 +29,8 @@ const MAX_BACKOFF_MS: u64 = 15_000;
 pub(super) struct BackupJob {
     /// `None` without `spec.backup`.
     pub(super) report: Option<BackupReport>,
+    /// Whether the job has to end, because the cluster is about to hibernate.
+    pub(super) is_suspended: bool,
     /// Where its state page is, unless it has failed to answer there.
     address: Option<String>,
     polled_at: Option<Timestamp>,
@@ -82,7 +84,10 @@ impl PodExecutor {
     fn wanted_backup_pod(&self, raw: &RawObservation) -> Result<Option<Pod>, PodsError> {
         let (spec, status) = (&self.object.spec, self.status());
         let is_founded = status.founding.as_ref().is_some_and(|it| it.cluster.is_some());
-        let Some(backup) = spec.backup.as_ref().filter(|_| is_founded) else { return Ok(None) };
+        let Some(backup) = spec.backup.as_ref().filter(|_| is_founded && !self.backup.is_suspended)
+        else {
+            return Ok(None);
+        };
         let urls = status.places.values().filter(|it| it.started).map(|place| {
             let pod = raw.pods.get(&place.pod);
             let has_tls =

@@ -117,7 +117,10 @@ impl ObjectBuilder<'_> {
         mounts.add_secret("root", CERTIFICATE_DIR, root.as_deref());
 
         let file = format!("{ENDPOINTS_DIR}/endpoints");
-        let mut line = CommandLine::backup_job(backup, &file, uses_tls.then_some(CERTIFICATE_DIR));
+        let requested_at =
+            self.object.status.as_ref().and_then(|it| it.rollout.as_ref()?.full_requested_at);
+        let mut line = CommandLine::backup_job(backup, &file, uses_tls.then_some(CERTIFICATE_DIR))
+            .with_full_after(requested_at);
         line.add_flag("state-listen", Some(format!("0.0.0.0:{STATE_PORT}")));
         let mut container = self.command_container("backup", &line, &mounts);
         container["resources"] =
@@ -244,7 +247,12 @@ mod tests {
         }))
         .unwrap();
         let names = ObjectNames { cluster: "orders".to_owned(), namespace: "databases".to_owned() };
-        let builder = ObjectBuilder { names: &names, object: &object, node_image: "quorate:dev" };
+        let builder = ObjectBuilder {
+            names: &names,
+            object: &object,
+            spec: &object.spec,
+            node_image: "quorate:dev",
+        };
         let pod =
             json!(builder.backup_pod(object.spec.backup.as_ref().unwrap(), false, "").unwrap());
         assert_eq!(pod["metadata"]["labels"][label], "true");

@@ -273,6 +273,7 @@ mod tests {
             members: ReadResult::Known(MemberList { cluster: ClusterId(1), members, leader: None }),
             stores: BTreeMap::new(),
             upkeep: ObservedUpkeep::default(),
+            rollout: quorate_cluster::rollout::ObservedRollout::default(),
             is_outage_lasting: false,
             first_seen: BTreeMap::new(),
             nodes: BTreeMap::from([(NodeName::from("c-3"), learner)]),
@@ -288,6 +289,7 @@ mod tests {
             options: EngineOptions::default(),
             remediation: RemediationLimits::on_kubernetes(),
             upkeep: UpkeepPolicy::default(),
+            rollout: quorate_cluster::rollout::RolloutPolicy::default(),
             is_restored: false,
         };
         let answers = |caught_up, progress_at| Health::Answers {

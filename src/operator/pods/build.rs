@@ -46,6 +46,8 @@ pub enum BuildError {
 pub(super) struct ObjectBuilder<'a> {
     pub(super) names: &'a ObjectNames,
     pub(super) object: &'a ClusterObject,
+    /// The spec of `object`, without a change that was rolled back.
+    pub(super) spec: &'a ClusterSpec,
     /// The image of Quorate. It is used for members too if the spec names no image.
     pub(super) node_image: &'a str,
 }
@@ -64,7 +66,7 @@ pub(super) struct PodStart {
 
 impl ObjectBuilder<'_> {
     pub(super) fn spec(&self) -> &ClusterSpec {
-        &self.object.spec
+        self.spec
     }
 
     pub(super) fn metadata(&self, name: &str) -> Value {

@@ -55,7 +55,7 @@ impl PodExecutor {
             Box::pin(self.reconcile_backup_job(raw)).await;
             return Ok(());
         }
-        self.update_record(seen, raw).await?;
+        self.update_record(plan).await?;
         Box::pin(self.take_up_requests(plan)).await?;
         // The Service for clients selects pods by these labels, so they come first.
         self.mark_pods_with_role_and_member(seen, raw).await?;
@@ -65,19 +65,19 @@ impl PodExecutor {
         self.annotate_with_tls(raw).await?;
         self.record_serving_pods(seen, raw).await?;
         Box::pin(self.renew_outdated_claims(raw)).await?;
+        Box::pin(self.request_other_volume(plan)).await?;
         Box::pin(self.place_successors(raw)).await?;
         Box::pin(self.reconcile_auth(plan)).await?;
+        Box::pin(self.begin_hibernation(plan)).await?;
         Box::pin(self.reconcile_backup_job(raw)).await;
         self.delete_unused_pods(seen, raw).await
     }
 
-    /// Records the cluster's ID, and the volumes that somebody has deleted.
-    async fn update_record(
-        &mut self,
-        seen: &Observed,
-        raw: &RawObservation,
-    ) -> Result<(), PodsError> {
+    /// Records the cluster's ID, the verdict on a change, and the volumes that somebody has deleted.
+    async fn update_record(&mut self, plan: TurnPlan<'_>) -> Result<(), PodsError> {
+        let TurnPlan { seen, raw, .. } = plan;
         let mut status = self.status().clone();
+        self.record_rollout(plan, &mut status);
         let mut record = status.record();
         membership::record_cluster_id(&mut record, seen.members.known());
         status.set_record(record);
@@ -142,6 +142,7 @@ impl PodExecutor {
         self.apply_if_changed::<ServiceAccount>(&self.names.service_account(), &account).await?;
         self.apply_if_changed::<Service>(&self.names.peer_service(), &peers).await?;
         self.apply_client_service(&clients).await?;
+        Box::pin(self.reconcile_network_policy()).await?;
         self.apply_or_delete_budget(now, raw).await?;
         self.cache.supporting_objects_applied = Some((now, seen.now));
         Ok(())
@@ -168,7 +169,11 @@ impl PodExecutor {
     }
 
     /// Applies an object, unless the existing one already has all its values.
-    async fn apply_if_changed<K>(&mut self, name: &str, object: &K) -> Result<(), PodsError>
+    pub(super) async fn apply_if_changed<K>(
+        &mut self,
+        name: &str,
+        object: &K,
+    ) -> Result<(), PodsError>
     where
         K: kube::Resource<Scope = k8s_openapi::NamespaceResourceScope>
             + DeserializeOwned

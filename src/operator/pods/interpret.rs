@@ -178,6 +178,28 @@ pub(super) fn job_failure(pod: &Pod) -> Option<(String, Option<Timestamp>)> {
     }
 }
 
+/// Whether the member's container has never been created.
+pub(super) fn lacks_image(pod: &Pod) -> bool {
+    let mut containers = pod.status.iter().flat_map(|it| it.container_statuses.iter().flatten());
+    !containers.any(|it| it.name == MEMBER_CONTAINER && !it.image_id.is_empty())
+}
+
+/// The containers beside the member's that keep its pod out of the Service.
+pub(super) fn unready_sidecars(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
+    let containers = pod.status.iter().flat_map(|it| it.container_statuses.iter().flatten());
+    containers.filter(|it| it.name != MEMBER_CONTAINER && !it.ready)
+}
+
+/// Why one of them has ended or cannot start.
+pub(super) fn sidecar_failure(pod: &Pod) -> Option<String> {
+    unready_sidecars(pod).filter(|_| pod.metadata.deletion_timestamp.is_none()).find_map(|it| {
+        let ended = it.state.iter().chain(&it.last_state).find_map(termination);
+        let why =
+            permanent_wait_reason(it).or(ended.map(|(_, code, _)| format!("exit code {code}")))?;
+        Some(format!("the sidecar {} does not run: {why}", it.name))
+    })
+}
+
 /// Whether the container with the member runs.
 pub(super) fn is_container_running(pod: &Pod) -> bool {
     let main = pod.status.iter().flat_map(|s| s.container_statuses.iter().flatten());

@@ -25,13 +25,17 @@ mod backup_pods;
 mod budget;
 mod build;
 mod change_trial;
+mod conditions;
 mod founding;
+mod hibernation;
 mod housekeeping;
 mod inherited;
 mod interpret;
 mod naming;
+mod network_policy;
 mod observe;
 mod other_operator;
+mod passed_on;
 mod problems;
 mod prune;
 mod raw_observation;
@@ -39,6 +43,7 @@ mod recovery;
 mod replacement;
 mod report;
 pub mod resource;
+mod rollout;
 mod start;
 mod state_pages;
 pub mod status;
@@ -47,10 +52,11 @@ mod tls;
 mod tls_secrets;
 mod trial_pod;
 mod turn;
+mod volume_change;
 mod volumes;
 
 use std::collections::BTreeMap;
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 pub use build::BuildError;
@@ -79,6 +85,7 @@ pub use state_pages::StatePages;
 use status::{ClusterStatus, NodePlace};
 pub use tls::ROTATE_CA_ANNOTATION;
 pub use tls_secrets::{bundle_of, secret_name};
+use tokio::sync::Semaphore;
 pub use turn::TurnInput;
 
 use self::availability::Availability;
@@ -151,6 +158,7 @@ pub struct PodExecutor {
     auth: AuthReconciler,
     backup: backup::BackupJob,
     outage: recovery::Outage,
+    rollout: rollout::PodRollout,
     times: StateTimes,
     cache: ApiCache,
     operator_check: OtherOperatorCheck,
@@ -233,8 +241,13 @@ impl WriteCounter {
 
 impl PodExecutor {
     /// Creates the executor for the cluster that `object` describes. The members run `node_image`
-    /// if the spec names no image.
-    pub fn new(kube: kube::Client, object: ClusterObject, node_image: &str) -> Self {
+    /// if the spec names no image, and are restarted for it only with one of the `upgrade_slots`.
+    pub fn new(
+        kube: kube::Client,
+        object: ClusterObject,
+        node_image: &str,
+        upgrade_slots: Arc<Semaphore>,
+    ) -> Self {
         let of = |name: &Option<String>| name.clone().unwrap_or_default();
         let names = ObjectNames {
             cluster: of(&object.metadata.name),
@@ -256,6 +269,7 @@ impl PodExecutor {
             auth: AuthReconciler::default(),
             backup: backup::BackupJob::default(),
             outage: recovery::Outage::default(),
+            rollout: rollout::PodRollout::new(upgrade_slots),
             times: StateTimes::default(),
             cache: ApiCache {
                 objects: None,
@@ -314,8 +328,11 @@ impl PodExecutor {
             // The resource was not read again, so its own spec is still invalid.
             return Ok(());
         }
-        match (self.object.to_cluster_file().check_on_kubernetes(), &mut self.spec_check.last_valid)
-        {
+        let checked = self.object.to_cluster_file().check_on_kubernetes();
+        match (
+            checked.and_then(|()| passed_on::check(&self.object.spec)),
+            &mut self.spec_check.last_valid,
+        ) {
             (Ok(()), spec_in_force) => {
                 *spec_in_force = Some(self.object.spec.clone());
                 self.spec_check.error = None;
@@ -346,7 +363,9 @@ impl PodExecutor {
     }
 
     fn builder(&self) -> ObjectBuilder<'_> {
-        ObjectBuilder { names: &self.names, object: &self.object, node_image: &self.node_image }
+        let fallback = self.rollout.fallback.as_ref().map(|it| (&it.spec, &it.node_image));
+        let (spec, node_image) = fallback.unwrap_or((&self.object.spec, &self.node_image));
+        ObjectBuilder { names: &self.names, object: &self.object, spec, node_image }
     }
 
     fn api<K>(&self) -> Api<K>

@@ -48,6 +48,8 @@ pub(super) const COMPARE_OPTIONS_ANNOTATION: &str = "argocd.argoproj.io/compare-
 /// On a pod: set if it is the first pod of a founding node. If such a pod was never scheduled, its
 /// node has never run.
 pub(super) const FIRST_START_ANNOTATION: &str = "quorate.dev/first-start";
+/// On a pod: `spec.rollout.restartedAt` when it was created.
+pub(super) const RESTARTED_AT_ANNOTATION: &str = "quorate.dev/restarted-at";
 /// On a pod: a digest of everything that the pod was made from.
 pub(super) const DIGEST_ANNOTATION: &str = "quorate.dev/digest";
 

@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::Pod;
+use kube::ResourceExt;
 use quorate_cluster::spec::{SpecError, Storage, UpdateStrategy};
 use quorate_cluster::tls::with_scheme;
 use quorate_cluster::{
@@ -17,7 +18,7 @@ use quorate_cluster::{
 use quorate_reconcile::history::Readings;
 
 use super::interpret::{self, PodState};
-use super::naming::{DIGEST_ANNOTATION, new_place};
+use super::naming::{DIGEST_ANNOTATION, RESTARTED_AT_ANNOTATION, new_place};
 use super::raw_observation::RawObservation;
 use super::status::NodePlace;
 use super::tls::TLS_DIR;
@@ -44,7 +45,7 @@ impl PodExecutor {
         let recorded = || Some(self.status().founding.as_ref()?.spec_token().to_owned());
         wanted.token = corrected.or_else(recorded).unwrap_or_else(|| self.cluster_token());
         wanted.is_restored |= self.status().is_recovering();
-        Ok(wanted)
+        Ok(wanted.with_fallback(self.rollout.fallback.as_ref().map(|it| &it.setup)).into_owned())
     }
 
     /// The cluster token: the one that the cluster was founded with, or the one in the spec.
@@ -205,7 +206,8 @@ impl PodExecutor {
         let volumes =
             raw.reports.iter().filter_map(|(node, it)| Some((node.clone(), it.volume?))).collect();
         let (members, statuses) = (raw.members.clone(), &raw.statuses);
-        let readings = Readings { now, record, members, nodes, statuses, volumes };
+        let rollout = self.read_rollout(wanted, &nodes, raw);
+        let readings = Readings { now, record, members, nodes, statuses, volumes, rollout };
         let seen = self.times.history.conclude(wanted, readings);
         self.note_member_problems(wanted, &seen, raw);
         seen
@@ -441,7 +443,10 @@ impl PodExecutor {
         let digest = self.builder().pod_digest(&self.builder().pod_config(config));
         let made_from = pod.metadata.annotations.as_ref().and_then(|a| a.get(DIGEST_ANNOTATION));
         let is_founded = self.status().founding.as_ref().is_some_and(|f| f.cluster.is_some());
-        made_from != Some(&digest) || !is_founded && self.is_claim_outdated(place, raw)
+        let restarted_at = pod.annotations().get(RESTARTED_AT_ANNOTATION);
+        made_from != Some(&digest)
+            || wanted.rollout.asks_for_restart(restarted_at.map(String::as_str))
+            || !is_founded && self.is_claim_outdated(place, raw)
     }
 
     /// Whether the only copy of the cluster's data is stored in a single pod, and would be deleted

@@ -78,7 +78,7 @@ impl PodExecutor {
 
     /// The image in a pod that its operator has chosen, and not the spec. With an upstream etcd,
     /// that is the one from which `quorate` is copied.
-    fn operators_image<'a>(&self, pod: &'a Pod) -> Option<&'a str> {
+    pub(super) fn operators_image<'a>(&self, pod: &'a Pod) -> Option<&'a str> {
         let spec = &self.object.spec;
         if spec.engine() == Engine::Embedded {
             return interpret::member_image(pod).filter(|_| spec.image.is_none());
@@ -109,7 +109,8 @@ impl PodExecutor {
             None => created_at.since(self.operator_check.executor_created_at) > MAX_CLOCK_SKEW_MS,
         };
         let is_recent = |at: Timestamp| now.since(at) < OTHER_OPERATOR_TRUCE_MS;
-        self.operators_image(pod).is_some_and(|it| it != self.node_image)
+        self.operators_image(pod)
+            .is_some_and(|it| it != self.node_image && it != self.builder().node_image)
             && created_at.is_some_and(|at| is_recent(at) && is_foreign(at))
     }
 }

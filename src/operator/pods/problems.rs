@@ -25,6 +25,10 @@ pub(super) struct Problems {
     pub(super) lasting_failure: Option<(&'static str, String)>,
     /// Set while the API server refuses the Service for clients as the spec describes it.
     pub(super) refused_client_service: Option<SpecError>,
+    /// The same for the network policy.
+    pub(super) refused_network_policy: Option<SpecError>,
+    /// Set if members cannot move to the volumes that the spec describes.
+    pub(super) refused_volume_change: Option<SpecError>,
     /// Set if a member does not run the version that the spec names: which one, and how to fix it.
     pub(super) version_mismatch: Option<String>,
     /// A node that is not updated, because its pod has the only copy of the data.

@@ -290,6 +290,7 @@ fn record_request(
     // Once the member is removed, its successor keeps the place that was found for it.
     if let Some(place) = status.places.get_mut(&node).filter(|_| member.is_some()) {
         place.keeps_volume = annotation == IN_PLACE_ANNOTATION;
+        place.changes_volume = false;
         place.successor = None;
     }
     if annotation == CANCEL_ANNOTATION {

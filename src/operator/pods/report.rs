@@ -4,15 +4,14 @@
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use kube::api::PostParams;
 use quorate_cluster::spec::SpecError;
-use quorate_cluster::{
-    Health, Member, MemberId, NodeName, Observed, ObservedNode, Process, Role, Wanted,
-};
+use quorate_cluster::{Health, Member, MemberId, ObservedNode, Process, Role, Wanted};
 use quorate_io::clock::Clock;
 use quorate_plan::{Obstacle, RemoveReason, Step, StopReason, WaitReason, member_of, simulate};
 use quorate_reconcile::Outcome;
 use quorate_reconcile::membership::not_now;
 
 use super::act::has_status_code;
+use super::conditions::cluster_conditions;
 use super::other_operator::TWO_OPERATORS;
 use super::raw_observation::RawObservation;
 use super::resource::ClusterObject;
@@ -167,6 +166,8 @@ impl PodExecutor {
         status.blocked = unplaced.or_else(|| self.blocked_status(step));
         let (kind, text) = if *step == Step::Done && self.is_applying_auth() {
             (Some(("ApplyingAuth", None)), "apply the users and roles".to_owned())
+        } else if step.is_settled() && self.object.spec.is_hibernated() {
+            (Some(("Hibernating", None)), "stop the backup job, and then all members".to_owned())
         } else if let Some(node) = placing {
             (Some(("Placing", None)), format!("find a place for the next member of {node}"))
         } else {
@@ -297,7 +298,12 @@ impl PodExecutor {
             | Step::ForgetNode { .. }
             | Step::Wait { .. }
             | Step::Done => {
-                let refused = self.problems.refused_client_service.as_ref();
+                let refused = self
+                    .problems
+                    .refused_client_service
+                    .as_ref()
+                    .or(self.problems.refused_network_policy.as_ref())
+                    .or(self.problems.refused_volume_change.as_ref());
                 let by_spec = self.spec_check.error.as_ref().or(refused).map(blocked_by_spec);
                 by_spec
                     .or_else(|| self.blocked_by_certificates())
@@ -427,8 +433,11 @@ fn operation_of_step(step: &Step) -> Option<(&'static str, Option<MemberId>)> {
             WaitReason::Starting(_) | WaitReason::Retry { .. } => ("Starting", None),
             WaitReason::CatchUp(member) => ("CatchingUp", Some(*member)),
             WaitReason::Defragmentation(_) => ("Defragmenting", None),
+            WaitReason::Backup => ("WaitingForBackup", None),
+            WaitReason::Canary { .. } => ("JudgingCanary", None),
+            WaitReason::OtherClusters => ("Queued", None),
             WaitReason::Quorum(_) => ("WaitingForQuorum", None),
-            WaitReason::Unknown(_) | WaitReason::Agents(_) => ("Looking", None),
+            WaitReason::Unknown(_) | WaitReason::Agents(_) | WaitReason::Pause => ("Looking", None),
             WaitReason::RemediationDelay { .. } => ("Dwelling", None),
             WaitReason::HealthyVoters(_) => ("WaitingForVoters", None),
             WaitReason::ForeignMember(member) => ("WaitingForMember", Some(*member)),
@@ -467,106 +476,6 @@ fn cluster_phase(status: &ClusterStatus, step: &Step, is_paused: bool) -> &'stat
             }
         }
     }
-}
-
-type ConditionParts = (&'static str, bool, &'static str, String);
-
-fn cluster_conditions(
-    status: &ClusterStatus,
-    seen: &Observed,
-    step: &Step,
-    (is_available, is_paused): (bool, bool),
-    problem: Option<(&'static str, String)>,
-) -> [ConditionParts; 6] {
-    let why = match &seen.members {
-        quorate_cluster::ReadResult::Unknown(_) if is_available => {
-            "a quorum answered a moment ago".to_owned()
-        }
-        quorate_cluster::ReadResult::Known(_) => {
-            format!("{} of {} voters are healthy", status.ready_replicas, status.voting_members)
-        }
-        quorate_cluster::ReadResult::Unknown(why) | quorate_cluster::ReadResult::Refused(why) => {
-            why.clone()
-        }
-    };
-    let is_done = *step == Step::Done && status.operation.is_none();
-    let blocked = status.blocked.as_ref();
-    let is_progressing = !is_done && !matches!(step, Step::Blocked { .. }) && !is_paused;
-    let under_way = status.operation.as_ref().map(|o| o.step.clone()).unwrap_or_default();
-    let unhealthy: Vec<NodeName> =
-        status.members.iter().filter(|m| m.health != "Healthy").map(|m| m.name.clone()).collect();
-    let is_degraded = !unhealthy.is_empty() || blocked.is_some() || problem.is_some();
-    let names: Vec<_> = unhealthy.iter().map(ToString::to_string).collect();
-    let of_blocked = |b: &Blocked| format!("{}; {}", b.message, b.unblock);
-    let is_lost = matches!(step, Step::Blocked { why: Obstacle::RecoveryRequired(_) });
-    let recovery = blocked.filter(|_| is_lost);
-    let is_ready = is_done && blocked.is_none();
-    let lasting_failure =
-        problem.clone().filter(|(reason, _)| matches!(*reason, "Refused" | "Failing"));
-    [
-        (
-            "Ready",
-            is_ready,
-            match blocked {
-                _ if is_ready => "AsWanted",
-                Some(blocked) if blocked.reason == SPEC_REFUSED => SPEC_REFUSED,
-                Some(_) => "Blocked",
-                None if is_paused => "Paused",
-                None => lasting_failure.as_ref().map_or("UnderWay", |(reason, _)| reason),
-            },
-            match blocked {
-                _ if is_ready => why.clone(),
-                Some(blocked) => of_blocked(blocked),
-                None => lasting_failure.map_or_else(|| under_way.clone(), |(_, what)| what),
-            },
-        ),
-        ("Available", is_available, if is_available { "Quorum" } else { "NoQuorum" }, why),
-        (
-            "Progressing",
-            is_progressing,
-            if blocked.is_some() && !is_progressing {
-                "Blocked"
-            } else if is_done {
-                "AsWanted"
-            } else {
-                "UnderWay"
-            },
-            under_way,
-        ),
-        (
-            "Degraded",
-            is_degraded,
-            match (blocked, &problem) {
-                (Some(blocked), _) if blocked.reason == SPEC_REFUSED => SPEC_REFUSED,
-                (Some(_), _) => "Blocked",
-                (None, Some((reason, _))) => reason,
-                (None, None) if !unhealthy.is_empty() => "NotHealthy",
-                (None, None) => "AllHealthy",
-            },
-            match (blocked, problem) {
-                (Some(blocked), _) => of_blocked(blocked),
-                (None, Some((_, what))) if unhealthy.is_empty() => what,
-                (None, Some((_, what))) => format!("{what}; not healthy: {}", names.join(", ")),
-                (None, None) => names.join(", "),
-            },
-        ),
-        (
-            "Paused",
-            is_paused,
-            if is_paused { "Asked" } else { "NotAsked" },
-            if is_paused {
-                "spec.paused is set: nothing is changed".to_owned()
-            } else {
-                String::new()
-            },
-        ),
-        (
-            "RecoveryRequired",
-            recovery.is_some(),
-            if recovery.is_some() { "QuorumLost" } else { "NotRequired" },
-            recovery.map(of_blocked).unwrap_or_default(),
-        ),
-    ]
 }
 
 #[cfg(test)]

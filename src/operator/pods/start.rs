@@ -14,7 +14,7 @@ use quorate_reconcile::Outcome;
 use quorate_reconcile::membership::not_now;
 
 use super::build::PodStart;
-use super::naming::{DIGEST_ANNOTATION, MEMBER_ID_ANNOTATION};
+use super::naming::{DIGEST_ANNOTATION, MEMBER_ID_ANNOTATION, RESTARTED_AT_ANNOTATION};
 use super::raw_observation::RawObservation;
 use super::status::{ClusterStatus, NodePlace};
 use super::turn::TurnPlan;
@@ -232,7 +232,12 @@ impl PodExecutor {
             return Ok(());
         }
         let annotation = |key| pod.metadata.annotations.as_ref().and_then(|a| a.get(key));
-        let is_outdated = annotation(DIGEST_ANNOTATION) != Some(&self.builder().pod_digest(config));
+        let is_outdated = annotation(DIGEST_ANNOTATION) != Some(&self.builder().pod_digest(config))
+            || self
+                .object
+                .spec
+                .rollout_policy()
+                .asks_for_restart(annotation(RESTARTED_AT_ANNOTATION).map(String::as_str));
         let args =
             pod.spec.iter().flat_map(|s| &s.containers).flat_map(|c| c.args.iter().flatten());
         let arguments: Vec<_> = args.cloned().collect();

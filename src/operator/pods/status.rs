@@ -2,7 +2,7 @@
 //! has to remember of it.
 //!
 //! The founding, the ID of a founding that was given up, the ledger, the adopted members, the
-//! requests, the deleted volumes and the places are the operator's memory. They are written before
+//! requests, the deleted volumes, the rollout and the places are the operator's memory. They are written before
 //! the act that they describe, and read again after a restart. All other fields are reports, which
 //! the planner never reads. In a cluster that is as wanted, nothing here changes from turn to turn,
 //! so that no writes are needed; values that keep changing are metrics.
@@ -13,6 +13,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use k8s_openapi::jiff;
 use quorate_cluster::auth::AuthStatus;
 use quorate_cluster::backup::BackupStatus;
+use quorate_cluster::rollout::RolloutRecord;
 use quorate_cluster::tls::TlsStatus;
 use quorate_cluster::{
     ClusterId, ClusterRecord, Founding, FoundingId, Incarnation, LedgerEntry, MemberId, NodeName,
@@ -62,7 +63,7 @@ pub struct ClusterStatus {
     #[schemars(with = "Option<String>")]
     pub leader: Option<NodeName>,
     /// The state of the cluster in one word: Founding, Progressing, Ready, Blocked,
-    /// `RecoveryRequired` or Paused.
+    /// `RecoveryRequired`, Paused, Hibernating or Hibernated.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub phase: Option<String>,
     /// What the operator is doing; absent if it is doing nothing.
@@ -90,6 +91,14 @@ pub struct ClusterStatus {
     /// The state of the backups; absent without `spec.backup`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backup: Option<BackupStatus>,
+    /// The image and the settings with which a canary has last passed, and the last change if it has
+    /// failed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "any_object_schema")]
+    pub rollout: Option<RolloutRecord>,
+    /// Whether the members are stopped on purpose. Written before the first one is.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub hibernated: bool,
     /// What is left on each node, once no quorum has answered for ten seconds.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "any_objects_schema")]
@@ -257,6 +266,9 @@ pub struct NodePlace {
     /// Whether a person has asked for the next member to use this volume again.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub keeps_volume: bool,
+    /// Whether the request for the next member comes from `spec.storage`, and not from a person.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub changes_volume: bool,
     /// Where the next member is to run, if a person has asked for one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub successor: Option<Successor>,

@@ -12,8 +12,8 @@ use serde_json::{Value, json};
 use super::build::{BuildError, ObjectBuilder, PodStart, hex_digest, to_object};
 use super::naming::{
     CLUSTER_LABEL, DIGEST_ANNOTATION, FIRST_START_ANNOTATION, MEMBER_CONTAINER,
-    MEMBER_ID_ANNOTATION, NODE_LABEL, ROLE_LABEL, STATE_PORT, client_ports, metrics_port,
-    peer_port,
+    MEMBER_ID_ANNOTATION, NODE_LABEL, RESTARTED_AT_ANNOTATION, ROLE_LABEL, STATE_PORT,
+    client_ports, metrics_port, peer_port,
 };
 use super::status::NodePlace;
 use super::tls::{CLIENT_TLS_ANNOTATION, TLS_DIR};
@@ -103,6 +103,9 @@ impl ObjectBuilder<'_> {
             let mode = format!("{:?}", config.client_tls_mode());
             annotations.insert(CLIENT_TLS_ANNOTATION.to_owned(), mode);
         }
+        if let Some(at) = self.spec().rollout_policy().restarted_at {
+            annotations.insert(RESTARTED_AT_ANNOTATION.to_owned(), at);
+        }
         if start.is_first {
             annotations.insert(FIRST_START_ANNOTATION.to_owned(), "true".to_owned());
         }
@@ -188,6 +191,14 @@ impl ObjectBuilder<'_> {
                 "securityContext": container_security_context(),
             }));
         }
+        volumes.extend(template.volumes);
+        let mut containers = vec![self.container(config_map, start)];
+        for mut sidecar in template.sidecars {
+            if sidecar["securityContext"].is_null() {
+                sidecar["securityContext"] = container_security_context();
+            }
+            containers.push(sidecar);
+        }
         self.with_restore(json!({
             "restartPolicy": "Always",
             "hostname": pod,
@@ -205,7 +216,7 @@ impl ObjectBuilder<'_> {
             "priorityClassName": template.priority_class_name,
             "imagePullSecrets": template.image_pull_secrets,
             "initContainers": init,
-            "containers": [self.container(config_map, start)],
+            "containers": containers,
             "volumes": volumes,
         }))
     }
@@ -295,6 +306,7 @@ impl ObjectBuilder<'_> {
                 json!({"name": "quorate-bin", "mountPath": "/quorate-bin", "readOnly": true}),
             );
         }
+        mounts.extend(template.volume_mounts);
         // A probe that fails without a quorum must not restart a member, because the member would
         // start again without a quorum and could never help to restore it.
         let liveness = json!({"path": "/livez", "port": "state"});
@@ -370,7 +382,12 @@ mod tests {
         };
         let places = file.node_names().into_iter().map(at).collect();
         let wanted = file.resolve_on_kubernetes(&places).expect("it can be followed");
-        let builder = ObjectBuilder { names: &names, object: &object, node_image: "quorate:dev" };
+        let builder = ObjectBuilder {
+            names: &names,
+            object: &object,
+            spec: &object.spec,
+            node_image: "quorate:dev",
+        };
         let node = wanted.nodes.keys().next().expect("a node");
         builder.pod_digest(&builder.pod_config(render::node_config(&wanted, &[], node, "")))
     }

@@ -57,6 +57,7 @@ impl PodExecutor {
     /// [`PodsError`]. It is [`PodsError::Spec`] if the spec cannot be resolved.
     pub async fn read_cluster(&mut self) -> Result<TurnInput, PodsError> {
         self.choose_spec()?;
+        self.rollout.fallback = self.find_fallback();
         self.load_certificates().await?;
         let raw = self.read_raw_observation().await?;
         self.prepare_input(raw, false).await
@@ -81,6 +82,7 @@ impl PodExecutor {
         let is_quiet = self.tls.certificates.are_settled()
             && !self.store_problem().is_some_and(StoreProblem::refuses_writes)
             && !self.has_successors()
+            && !self.object.spec.is_hibernated()
             && !self.is_auth_due()
             && !self.is_backup_job_missing();
         let Some(objects) = self.recent_api_objects().filter(|_| is_quiet) else { return Ok(None) };
@@ -138,9 +140,21 @@ impl Executor for PodTurn<'_> {
         step: &Step,
     ) -> Result<Outcome, PodsError> {
         let plan = TurnPlan { wanted, seen, step, raw: &self.input.raw };
+        if self.executor.update_upgrade_slot(plan) {
+            return Ok(not_now("it is this cluster's turn now"));
+        }
+        if !self.executor.object.spec.is_paused() {
+            let PodExecutor { times, clients, .. } = self.executor;
+            times
+                .history
+                .upkeep
+                .probe(&clients.members, &plan.raw.client_urls, wanted, seen, step)
+                .await;
+        }
         if self.input.has_reused_objects {
-            let is_unchanged =
-                *step == Step::Done && self.executor.build_status(plan) == *self.executor.status();
+            let is_unchanged = *step == Step::Done
+                && seen.rollout.canaries.is_empty()
+                && self.executor.build_status(plan) == *self.executor.status();
             let read_again = || not_now("what has changed is read again first");
             return Ok(if is_unchanged { Outcome::Done } else { read_again() });
         }

@@ -304,7 +304,7 @@ pub(super) fn requested_bytes(claim: &PersistentVolumeClaim) -> Option<u128> {
 }
 
 /// The size that a claim has both requested and got; `None` while it has no volume.
-fn granted_size(claim: &PersistentVolumeClaim) -> Option<&str> {
+pub(super) fn granted_size(claim: &PersistentVolumeClaim) -> Option<&str> {
     let capacity = claim.status.as_ref()?.capacity.as_ref()?.get("storage")?.0.as_str();
     [requested_size(claim)?, capacity].into_iter().min_by_key(|it| quantity_bytes(it))
 }

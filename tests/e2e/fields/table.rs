@@ -13,6 +13,9 @@ const TLS_SECRETS: &[&str] =
 const TENANT: &[&str] = &["auth::a_tenant_gets_its_own_account_and_ids_and_one_secret_to_copy"];
 const AUTH: &[&str] = &["auth::users_and_roles_follow_the_spec_without_a_failed_write"];
 const BACKUP: &[&str] = &["backup::a_cluster_that_loses_all_volumes_comes_back_from_s3"];
+const CANARY: &[&str] =
+    &["rolling::a_sidecar_that_crashes_is_rolled_back_and_one_that_runs_is_not"];
+const HIBERNATION: &[&str] = &["hibernation::a_cluster_sleeps_without_pods_and_wakes_up_whole"];
 const RESTORE: &[&str] = &["backup::a_restore_founds_nothing_until_the_backup_is_readable"];
 const VOLUME: &[&str] = &["backup::a_cluster_that_loses_its_quorum_is_recovered_from_one_volume"];
 
@@ -341,6 +344,18 @@ fn remediation() -> Vec<Field> {
         field("remediation.maxReplacementsPerDay")
             .by(&["fields::a_lost_member_is_replaced_only_as_far_as_the_spec_allows"])
             .wrong(json!(1001), "less than or equal to 1000"),
+        field("rollout").by(CANARY).wrong(json!({"canarySeconds": 86_401}), "86400"),
+        field("podTemplate.sidecars").by(CANARY).not_followed(
+            json!([{"name": "etcd", "image": "a"}]),
+            "podTemplate.sidecars[0].name",
+            "Quorate uses",
+        ),
+        field("podTemplate.volumes").by(CANARY),
+        field("podTemplate.volumeMounts").by(CANARY),
+        field("hibernated").by(HIBERNATION),
+        field("networkPolicy").by(HIBERNATION),
+        field("storage.replaceMembers")
+            .by(&["rolling::members_move_to_smaller_volumes_if_the_data_fits"]),
         field("maintenance")
             .by(&["clients::a_quota_that_is_full_of_history_needs_no_person"])
             .not_followed(

@@ -28,6 +28,9 @@ pub(crate) struct Head {
     pub last_gap_end: i64,
     /// `None` if a release without this field has begun the history.
     pub history_start: Option<HistoryStart>,
+    /// The ID of the last request for a full that was fulfilled.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fulfilled_request: Option<u32>,
 }
 
 /// Where the backups of one founding begin. A timeline that only follows a gap has the same.

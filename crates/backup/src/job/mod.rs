@@ -27,12 +27,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use quorate_cluster::{ClusterId, Timestamp};
 use quorate_io::clock::{Clock, Moment};
 
 use self::session::Session;
 pub use self::state::serve_pages;
 use super::{Archive, BackupError, Result, Retention, Schedule, Source};
-use crate::{DrillReport, JobState};
+use crate::{DrillReport, JobState, Timeline};
 
 /// How often a waiting thread looks for work.
 const POLL_PERIOD: Duration = Duration::from_millis(50);
@@ -53,6 +54,12 @@ pub struct JobOptions {
     pub changes_seconds: u32,
     /// How long backups are kept.
     pub retention: Retention,
+    /// For how many days former timelines are kept after their end; `None` for ever.
+    pub former_days: Option<u32>,
+    /// The last timeline of an earlier founding that a person has given up.
+    pub acknowledged_former: Option<Timeline>,
+    /// A full is taken unless there is one since this time.
+    pub full_after: Option<Timestamp>,
     /// When drills run; `None` for never.
     pub drill_schedule: Option<Schedule>,
     /// The `quorate` binary, which runs the member of a drill.
@@ -96,6 +103,11 @@ impl Activity {
     fn only_warns(self) -> bool {
         matches!(self, Activity::Deletion | Activity::Claim)
     }
+}
+
+/// Whether a job backs up this cluster to this archive.
+pub(crate) fn is_running(archive: &Archive, cluster: ClusterId) -> Result<bool> {
+    claim::Claim::is_held(archive, cluster)
 }
 
 /// A backup job.

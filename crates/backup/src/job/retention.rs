@@ -11,8 +11,9 @@ use super::attempts::Attempts;
 use super::session::Session;
 use super::{Activity, Job};
 use crate::archive::Object;
-use crate::{BackupError, Catalog, Result};
+use crate::{BackupError, Catalog, Result, Timeline};
 
+const DAY_MS: u64 = 24 * 3600 * 1000;
 const PERIOD: Duration = Duration::from_secs(3600);
 /// The pause after a failure doubles up to this, because each attempt lists the whole timeline.
 const MAX_RETRY_PAUSE: Duration = Duration::from_secs(300);
@@ -46,12 +47,66 @@ impl Expiry<'_> {
 
 fn expire(session: &Session) -> Result<()> {
     let (job, drilled) = (&session.job, session.head.lock().drilled_full);
-    delete_expired(job, &job.archive.catalog(session.timeline)?, drilled, || {
+    let check_claim = || {
         if session.is_over() {
             return Err(BackupError::Cluster("the timeline has ended".to_owned()));
         }
         session.claim.check(&job.archive)
-    })
+    };
+    let present = job.archive.catalog(session.timeline)?;
+    delete_expired(job, &present, drilled, check_claim)?;
+    let is_proven =
+        !present.fulls.is_empty() && (drilled.is_some() || job.options.drill_schedule.is_none());
+    let Some(days) = job.options.former_days.filter(|_| is_proven) else { return Ok(()) };
+    for timeline in dispensable_timelines(session)? {
+        let former = job.archive.catalog(timeline)?;
+        let followed_until = former.head.as_ref().map(|it| it.position.complete_until);
+        let end = former.objects().map(|it| it.time).max().max(followed_until);
+        if end.is_some_and(|it| Clock.now().since(it) >= u64::from(days) * DAY_MS) {
+            delete_timeline(job, &former, check_claim)?;
+        }
+    }
+    Ok(())
+}
+
+/// The former timelines of this founding, and those that a person has given up. Any other may be the
+/// only backup of a lost cluster (safety 45).
+fn dispensable_timelines(session: &Session) -> Result<Vec<Timeline>> {
+    let (archive, own) = (&session.job.archive, session.timeline);
+    let first = session.head.lock().history_start.map_or(own.number, |it| it.timeline);
+    let mut timelines = archive.timelines(Some(own.cluster))?;
+    timelines.retain(|it| it.number >= first);
+    if let Some(last) = session.job.options.acknowledged_former
+        && (last.cluster == own.cluster || !super::is_running(archive, last.cluster)?)
+    {
+        timelines.extend(
+            archive
+                .timelines(Some(last.cluster))?
+                .into_iter()
+                .filter(|it| it.number <= last.number),
+        );
+    }
+    timelines.retain(|it| it.cluster != own.cluster || it.number < own.number);
+    Ok(timelines)
+}
+
+fn delete_timeline(
+    job: &Job,
+    catalog: &Catalog,
+    check_claim: impl Fn() -> Result<()>,
+) -> Result<()> {
+    let timeline = catalog.timeline;
+    let mut names: Vec<_> = catalog.objects().map(|it| it.name(timeline)).collect();
+    names.extend(["request.json", "head.json"].map(|it| format!("{timeline}/{it}")));
+    for names in names.chunks(DELETIONS_PER_REQUEST) {
+        check_claim()?;
+        if let Err(error) = job.archive.store.delete(names) {
+            job.report(Activity::Deletion, Some(&error));
+            return Ok(());
+        }
+    }
+    tracing::info!(%timeline, "deleted an expired timeline");
+    Ok(())
 }
 
 /// `check_claim` is called before each deletion. A failed deletion is only a warning, because all

@@ -23,6 +23,8 @@ use crate::{BackupError, Comparison, Drill, DrillReport, Reader, Result, Schedul
 /// The pause after a failure doubles up to these, because each attempt loads a member.
 const MAX_FULL_PAUSE: Duration = Duration::from_secs(300);
 const MAX_DRILL_PAUSE: Duration = Duration::from_secs(6 * 3600);
+/// How often the job looks for a request of `quorate backup now`.
+const REQUEST_PERIOD: Duration = Duration::from_secs(5);
 /// The most problems and ranges of a drill that the head keeps, because its size is limited.
 const MAX_REPORT_ENTRIES: usize = 20;
 
@@ -31,12 +33,18 @@ const MAX_REPORT_ENTRIES: usize = 20;
 pub(super) fn take_fulls(session: &Session) {
     let (mut listing_check, mut expiry) = (ListingCheck::new(session), Expiry::new(session));
     let mut attempts = Attempts::new(session, Activity::Full, MAX_FULL_PAUSE);
+    let (mut request, mut request_read_at) = (None, Clock.monotonic());
     while !session.is_over() {
         if attempts.is_due() && are_store_and_cluster_usable(session) {
             listing_check.run_if_due();
-            let result = reason_for_full(session).map_or(Ok(()), |reason| {
+            if Clock.monotonic().since(request_read_at) >= REQUEST_PERIOD {
+                // The uploader reports a store that fails, and the next request replaces a damaged one.
+                request = session.job.archive.last_request(session.timeline).unwrap_or(request);
+                request_read_at = Clock.monotonic();
+            }
+            let result = reason_for_full(session, request).map_or(Ok(()), |reason| {
                 tracing::info!("taking a full, because {reason}");
-                take_full(session, &mut expiry).inspect(|()| expiry.make_due())
+                take_full(session, request, &mut expiry).inspect(|()| expiry.make_due())
             });
             attempts.record(&result, RETRY_PAUSE);
         }
@@ -66,7 +74,7 @@ fn is_due(schedule: &Schedule, last: Timestamp) -> bool {
     schedule.next_after(last).is_some_and(|it| it <= Clock.now())
 }
 
-fn reason_for_full(session: &Session) -> Option<&'static str> {
+fn reason_for_full(session: &Session, request: Option<u32>) -> Option<&'static str> {
     let (job, head) = (&session.job, session.head.lock());
     let Some(last) = head.last_full else { return Some("the timeline has none") };
     let (auth, recipients) = head.last_full_settings;
@@ -75,12 +83,17 @@ fn reason_for_full(session: &Session) -> Option<&'static str> {
         (auth != head.position.auth, "users or roles have changed"),
         (recipients != job.archive.keys.fingerprint(), "the encryption keys have changed"),
         (session.is_full_requested.load(Ordering::SeqCst), "the last backup is not usable"),
+        (request.is_some() && request != head.fulfilled_request, "it was requested"),
+        (
+            job.options.full_after.is_some_and(|it| last.time < it && it <= Clock.now()),
+            "the cluster is about to change",
+        ),
         (is_due(&job.options.full_schedule, last.time), "it is scheduled"),
     ];
     reasons.into_iter().find_map(|(applies, reason)| applies.then_some(reason))
 }
 
-fn take_full(session: &Session, expiry: &mut Expiry) -> Result<()> {
+fn take_full(session: &Session, request: Option<u32>, expiry: &mut Expiry) -> Result<()> {
     let (archive, timeline) = (&session.job.archive, session.timeline);
     let settings = (session.head.lock().position.auth, archive.keys.fingerprint());
     let mut pacer = Pacer::new(|| session.received_revision.load(Ordering::Relaxed));
@@ -102,6 +115,7 @@ fn take_full(session: &Session, expiry: &mut Expiry) -> Result<()> {
     session.is_full_requested.store(false, Ordering::SeqCst);
     let mut head = session.head.lock();
     (head.last_full, head.last_full_settings) = (Some(full.as_full()), settings);
+    head.fulfilled_request = request.or(head.fulfilled_request);
     head.archived_revision = head.archived_revision.max(full.revision);
     drop(head);
     session.publish_state();

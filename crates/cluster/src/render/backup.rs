@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::Timestamp;
 use crate::spec::{BackupSpec, ClusterSpec, IdentitySource, NEVER, RestoreSpec, StoreSpec};
 use crate::tls::CA_FILE;
 
@@ -55,6 +56,10 @@ impl CommandLine {
         job.add_flag("changes-seconds", backup.changes_seconds);
         job.add_flag("keep-days", backup.keep.and_then(|it| it.days));
         job.add_flag("keep-fulls", backup.keep.and_then(|it| it.fulls));
+        if let Some(days) = backup.keep.and_then(|it| it.former_days) {
+            job.add_flag("keep-former-days", Some(days));
+            job.add_flag("acknowledge-former", backup.acknowledge_former.as_ref());
+        }
         match backup.drill_schedule.as_deref() {
             Some(NEVER) => job.args.push("--no-drill".to_owned()),
             schedule => job.add_flag("drill-schedule", schedule),
@@ -63,6 +68,13 @@ impl CommandLine {
             job.add_flag("recipient", Some(recipient));
         }
         job
+    }
+
+    /// The same job, with a request for a full unless it has taken one since that time.
+    #[must_use]
+    pub fn with_full_after(mut self, time: Option<Timestamp>) -> CommandLine {
+        self.add_flag("full-after", time.map(|it| it.0));
+        self
     }
 
     /// Writes the snapshot file for a restore into a cluster with this spec.

@@ -8,6 +8,7 @@ use super::check::{CheckResult, MAX_JSON_INTEGER, Platform, check_range};
 use super::kubernetes::{check_entry_count, check_resources};
 use super::store::{IdentitySource, StoreSpec};
 use super::{ClusterSpec, ResourcesSpec, SpecError};
+use crate::backup_job::Timeline;
 use crate::time::{Schedule, parse_time};
 use crate::{ClusterId, Timestamp};
 
@@ -61,6 +62,7 @@ pub struct BackupSpec {
 
 /// The retention of backups.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
 #[schemars(inline)]
 pub struct KeepSpec {
     /// Each moment of this many days stays restorable. Default: 14.
@@ -71,6 +73,11 @@ pub struct KeepSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 36500))]
     pub fulls: Option<u32>,
+    /// Former timelines are deleted this many days after their end. Those of an earlier founding have
+    /// to be named in `acknowledgeFormer` too. Default: they are kept.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(max = 36500))]
+    pub former_days: Option<u32>,
 }
 
 /// The encryption of backups.
@@ -179,9 +186,8 @@ impl BackupSpec {
     }
 
     /// The cluster and the timeline in `acknowledgeFormer`.
-    pub fn acknowledged_timeline(&self) -> Option<(ClusterId, u32)> {
-        let (cluster, timeline) = self.acknowledge_former.as_ref()?.split_once('/')?;
-        Some((cluster.parse().ok()?, timeline.parse().ok()?))
+    pub fn acknowledged_timeline(&self) -> Option<Timeline> {
+        Timeline::parse(self.acknowledge_former.as_ref()?)
     }
 
     /// The secret keys of the job.
@@ -215,6 +221,7 @@ impl BackupSpec {
         let keep = self.keep.unwrap_or_default();
         check_range("spec.backup.changesSeconds", self.changes_seconds.map(u64::from), 0, 300)?;
         check_range("spec.backup.keep.days", keep.days.map(u64::from), 0, 36_500)?;
+        check_range("spec.backup.keep.formerDays", keep.former_days.map(u64::from), 0, 36_500)?;
         check_range("spec.backup.keep.fulls", keep.fulls.map(u64::from), 1, 36_500)?;
         if let Some(resources) = &self.resources {
             check_resources("spec.backup.resources", resources)?;

@@ -58,6 +58,7 @@ impl EtcdCluster {
         spec.check_backup_and_restore()?;
         spec.remediation.as_ref().map_or(Ok(()), check_remediation)?;
         spec.maintenance.as_ref().map_or(Ok(()), MaintenanceSpec::check)?;
+        spec.rollout.as_ref().map_or(Ok(()), super::RolloutSpec::check)?;
         spec.hosts.as_ref().map_or(Ok(()), HostsSpec::check)?;
         kubernetes::check_kubernetes_fields(spec)
     }

@@ -22,6 +22,11 @@ pub struct MaintenanceSpec {
     /// Whether the alarm NOSPACE is disarmed once there is room. Default: true.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disarm_no_space: Option<bool>,
+    /// After how many seconds the members' keys are compared again, to replace a corrupt member.
+    /// With 0 they are not compared, not even during the alarm CORRUPT. Default: 86400.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(max = 31_536_000))]
+    pub hash_check_seconds: Option<u64>,
 }
 
 /// When upstream etcds are defragmented.
@@ -53,6 +58,7 @@ pub struct DefragmentationSpec {
 
 impl MaintenanceSpec {
     pub(super) fn check(&self) -> CheckResult {
+        check_range("spec.maintenance.hashCheckSeconds", self.hash_check_seconds, 0, YEAR_SECONDS)?;
         let Some(given) = &self.defragmentation else { return Ok(()) };
         let path = |field| format!("spec.maintenance.defragmentation.{field}");
         check_range(&path("unusedPercent"), given.unused_percent, 10, 99)?;
@@ -74,6 +80,7 @@ impl MaintenanceSpec {
             min_unused_bytes: given.min_unused_bytes.unwrap_or(default.min_unused_bytes),
             unused_seconds: given.unused_seconds.unwrap_or(default.unused_seconds),
             window: given.window.as_deref().and_then(DailyWindow::parse),
+            hash_check_seconds: self.hash_check_seconds.unwrap_or(default.hash_check_seconds),
             raises_no_space: self.raise_no_space.unwrap_or(default.raises_no_space),
             disarms_no_space: self.disarm_no_space.unwrap_or(default.disarms_no_space),
         }

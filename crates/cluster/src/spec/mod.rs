@@ -27,6 +27,7 @@ mod look_alikes;
 mod maintenance;
 mod read;
 mod resolve;
+mod rollout;
 mod store;
 mod tls;
 
@@ -42,13 +43,14 @@ pub use hosts::HostsSpec;
 pub use kubernetes::{
     AccessMode, ClientSecretSpec, ClientServiceSpec, DEFAULT_VOLUME_SIZE, DeletionPolicy,
     DisruptionBudgetSpec, EMBEDDED_VERSION, EmptyDirSpec, Engine, EnvVar, ImagePullPolicy,
-    InheritedMetadataSpec, PodTemplateSpec, ResourcesSpec, SecretName, SecurityContextSpec,
-    ServiceType, Storage, StorageSpec, UpdateStrategy, UpdateStrategySpec, VolumeClaimSpec,
-    quantity_bytes, quantity_nanos,
+    InheritedMetadataSpec, NetworkPolicySpec, PodTemplateSpec, ResourcesSpec, SecretName,
+    SecurityContextSpec, ServiceType, Storage, StorageSpec, UpdateStrategy, UpdateStrategySpec,
+    VolumeClaimSpec, quantity_bytes, quantity_nanos,
 };
 pub use maintenance::{DefragmentationSpec, MaintenanceSpec};
 pub use read::{parse_cluster_file, parse_saved_spec};
 pub use resolve::{NodePorts, check_same_cluster, default_local_cluster, remote_address_error};
+pub use rollout::RolloutSpec;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 pub use store::{BucketSpec, IdentitySource, StoreSpec};
@@ -129,23 +131,28 @@ pub struct Metadata {
         "fieldPath": ".image"
     },
     {
+        "rule": "!(has(self.hibernated) && self.hibernated && has(self.storage) && has(self.storage.emptyDir))",
+        "message": "with emptyDir, the data would be lost with the pods; leave hibernated out",
+        "fieldPath": ".hibernated"
+    },
+    {
         "rule": "(has(self.storage) && has(self.storage.emptyDir)) == (has(oldSelf.storage) && has(oldSelf.storage.emptyDir))",
         "message": "emptyDir and volumeClaimTemplate cannot take each other's place: the data would not move along",
         "fieldPath": ".storage"
     },
     {
         "rule": "!isQuantity((has(self.storage) && has(self.storage.volumeClaimTemplate) ? self.storage.volumeClaimTemplate.size : '1Gi')) || quantity((has(self.storage) && has(self.storage.volumeClaimTemplate) ? self.storage.volumeClaimTemplate.size : '1Gi')).compareTo(quantity((has(oldSelf.storage) && has(oldSelf.storage.volumeClaimTemplate) ? oldSelf.storage.volumeClaimTemplate.size : '1Gi'))) >= 0",
-        "message": "a volume (1Gi where no size is given) can only grow; write at least status.smallestVolume.size",
+        "message": "a volume (1Gi where no size is given) can only grow; write at least status.smallestVolume.size, unless storage.replaceMembers is true and there are at least 3 members",
         "fieldPath": ".storage.volumeClaimTemplate.size"
     },
     {
         "rule": "(has(self.storage) && has(self.storage.volumeClaimTemplate) && has(self.storage.volumeClaimTemplate.storageClassName) ? self.storage.volumeClaimTemplate.storageClassName : '-') == (has(oldSelf.storage) && has(oldSelf.storage.volumeClaimTemplate) && has(oldSelf.storage.volumeClaimTemplate.storageClassName) ? oldSelf.storage.volumeClaimTemplate.storageClassName : '-')",
-        "message": "the storage class of a volume cannot be changed once the volume is there",
+        "message": "the storage class of a volume cannot be changed once the volume is there, unless storage.replaceMembers is true and there are at least 3 members",
         "fieldPath": ".storage.volumeClaimTemplate.storageClassName"
     },
     {
         "rule": "(has(self.storage) && has(self.storage.volumeClaimTemplate) && has(self.storage.volumeClaimTemplate.accessModes) ? self.storage.volumeClaimTemplate.accessModes : ['ReadWriteOnce']) == (has(oldSelf.storage) && has(oldSelf.storage.volumeClaimTemplate) && has(oldSelf.storage.volumeClaimTemplate.accessModes) ? oldSelf.storage.volumeClaimTemplate.accessModes : ['ReadWriteOnce'])",
-        "message": "the access modes of a volume cannot be changed once the volume is there",
+        "message": "the access modes of a volume cannot be changed once the volume is there, unless storage.replaceMembers is true and there are at least 3 members",
         "fieldPath": ".storage.volumeClaimTemplate.accessModes"
     }
 ]))]
@@ -218,9 +225,12 @@ pub struct ClusterSpec {
     /// Which repairs are made without a person, and how soon.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub remediation: Option<RemediationSpec>,
-    /// Defragmentation, and the handling of the alarm NOSPACE.
+    /// Defragmentation, the handling of the alarm NOSPACE, and the search for corrupt members.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub maintenance: Option<MaintenanceSpec>,
+    /// How a change of the image, the binary or the settings reaches the members.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rollout: Option<RolloutSpec>,
     /// Settings of a cluster on several hosts. Not on Kubernetes, and not on one machine.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hosts: Option<HostsSpec>,
@@ -238,11 +248,18 @@ pub struct ClusterSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 63), regex(pattern = kubernetes::VERSION_PATTERN))]
     pub version: Option<String>,
-    /// While true, the operator reports the state of the cluster and changes nothing. On several
-    /// hosts, the agents only start nodes that a quorum needs. Default: false. No effect on a
-    /// cluster on one machine.
+    /// While true, the state of the cluster is reported and nothing is changed. On several hosts, the
+    /// agents still start nodes that a quorum needs. Default: false.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub paused: Option<bool>,
+    /// While true, the cluster has no pods and serves nothing, and its volumes are kept. Default: false.
+    /// Kubernetes only.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hibernated: Option<bool>,
+    /// Who may reach the members; `{}` admits the clients of this namespace. Default: everybody.
+    /// Kubernetes only.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub network_policy: Option<NetworkPolicySpec>,
     /// Where the members keep their data. Default: a volume of 1Gi for each member. Kubernetes
     /// only.
     #[serde(default, skip_serializing_if = "Option::is_none")]

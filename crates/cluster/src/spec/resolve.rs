@@ -176,6 +176,7 @@ impl EtcdCluster {
             options: self.options(),
             remediation: self.remediation(default),
             upkeep: self.spec.maintenance.clone().unwrap_or_default().resolve(),
+            rollout: self.spec.rollout_policy(),
             is_restored: self.spec.restore.is_some(),
         }
     }
@@ -194,7 +195,8 @@ impl EtcdCluster {
         }
     }
 
-    fn options(&self) -> EngineOptions {
+    /// The engine's settings, without TLS.
+    pub fn options(&self) -> EngineOptions {
         let options = self.spec.options.clone().unwrap_or_default();
         // `ok` drops no setting, because `check` has refused every value without a canonical form.
         let canonical = |(name, value): (&String, &String)| {

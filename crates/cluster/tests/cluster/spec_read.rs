@@ -185,7 +185,6 @@ fn what_is_said_of_pods_is_read_kept_and_passed_over_elsewhere() {
             "spec.engine",
             "spec.image",
             "spec.version",
-            "spec.paused",
             "spec.storage",
             "spec.resources",
             "spec.podTemplate",

@@ -10,6 +10,7 @@ use crate::peer_url::{
     blocked_by_taken_address, correct_listed_peer_url, has_target_url, put_target_url_into_list,
     target_url,
 };
+use crate::rollout;
 use crate::step::{Step, StopReason};
 use crate::view::ClusterView;
 
@@ -92,6 +93,7 @@ fn update_first_voter<'a>(
     due: impl Iterator<Item = (&'a Member, &'a NodeName, &'a ObservedNode)>,
     step: impl Fn(&Member, &NodeName) -> Step,
 ) -> RuleOutcome {
+    let due = due.filter(|(m, name, _)| !(view.is_healthy(m) && rollout::is_spared(view, name)));
     let first = due.min_by_key(|(m, name, _)| (view.is_leader(m), view.is_healthy(m), *name));
     let Some((member, name, node)) = first else { return RuleOutcome::Pass };
     if let Some(detail) = node.engine_refusal.clone() {
@@ -110,6 +112,9 @@ fn update_first_voter<'a>(
     let waits_for_others = !has_failed_trial && !view.are_others_healthy(member);
     if disturbs_learner || waits_for_others || !is_only && !view.can_stop(member) {
         return RuleOutcome::Hold(wait_until_voter_can_stop(view, member, name));
+    }
+    if let Some(hold) = rollout::hold_back(view, name).filter(|_| view.is_healthy(member)) {
+        return RuleOutcome::Hold(hold);
     }
     if view.is_leader(member) && !is_only {
         return move_leader(view, member);

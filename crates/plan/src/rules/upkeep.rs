@@ -1,7 +1,7 @@
-//! Keeps room in the stores: defragments upstream etcds (safety 47), and raises and disarms the
-//! alarm `NOSPACE` (safety 48).
+//! Looks after the stores: defragments upstream etcds (safety 47), raises and disarms the alarm
+//! `NOSPACE` (safety 48), and disarms `CORRUPT` after a replacement (safety 50).
 
-use quorate_cluster::{Alarm, NodeName, ObservedStore};
+use quorate_cluster::{Alarm, Evidence, LedgerReason, NodeName, ObservedStore};
 
 use crate::RuleOutcome;
 use crate::availability::move_leader;
@@ -36,12 +36,24 @@ pub(crate) fn raise_or_disarm_no_space(view: &ClusterView<'_>) -> RuleOutcome {
     upkeep.map_or(RuleOutcome::Pass, |it| RuleOutcome::Act(Step::Upkeep(it)))
 }
 
+/// Disarms `CORRUPT` for a member that was removed for its damaged data. An alarm with any other ID
+/// may be a fence that a person has put up.
+pub(crate) fn disarm_corrupt(view: &ClusterView<'_>) -> RuleOutcome {
+    let upkeep = &view.observed.upkeep;
+    let may_disarm =
+        !upkeep.has_just_disarmed && !upkeep.hashes.corrupt.iter().any(|it| view.is_listed(*it));
+    let removed = view.observed.record.ledger.iter().find(|entry| {
+        entry.what == LedgerReason::Replaced(Evidence::DataDamaged)
+            && !view.is_listed(entry.member)
+            && view.alarms().any(|it| *it == Alarm::Corrupt(Some(entry.member)))
+    });
+    let step =
+        removed.filter(|_| may_disarm).map(|it| Step::Upkeep(Upkeep::DisarmCorrupt(it.member)));
+    step.map_or(RuleOutcome::Pass, RuleOutcome::Act)
+}
+
 fn has_corrupt_alarm(view: &ClusterView<'_>) -> bool {
-    view.observed
-        .stores
-        .values()
-        .flat_map(|it| &it.alarms)
-        .any(|it| matches!(it, Alarm::Corrupt(_)))
+    view.alarms().any(Alarm::is_corrupt)
 }
 
 fn has_room(view: &ClusterView<'_>) -> bool {
@@ -50,7 +62,11 @@ fn has_room(view: &ClusterView<'_>) -> bool {
         let is_outdated = view.observed.nodes.get(name).is_some_and(|it| it.outdated);
         (store.quota_bytes.is_some() || !is_outdated) && !view.is_near_quota(name, store)
     };
-    view.observed.stores.iter().all(fits) && !view.lacks_room_on_volumes()
+    let is_for_volumes =
+        view.wanted.upkeep.raises_no_space && view.alarms().any(|it| *it == Alarm::FullVolumes);
+    view.observed.stores.iter().all(fits)
+        && (!is_for_volumes || view.is_room_on_volumes_known())
+        && !view.lacks_room_on_volumes()
 }
 
 /// The next step towards a defragmentation that is due. The caller has found all voters healthy,

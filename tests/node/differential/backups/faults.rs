@@ -189,6 +189,38 @@ async fn another_history_under_the_same_id_neither_joins_nor_deletes_the_former_
 }
 
 #[tokio::test]
+async fn former_timelines_expire_on_request_and_those_of_a_lost_cluster_only_by_name() {
+    let (mut live, backups) = (Member::started(Engine::Etcd).await, Backups::new());
+    let archive = async |live: &Member, timeline, flags: &[&str]| {
+        let revision = put(live, "timeline", format!("{timeline}")).await;
+        let job = backups.start(live, &[QUIET, flags].concat());
+        (job.wait_for(timeline, revision), job)
+    };
+    let (lost, job) = archive(&live, 1, &[]).await;
+    job.stop();
+    live.kill();
+    fs::remove_dir_all(live.dir.path().join("data")).unwrap();
+    live.start(&[]).wait_ready().await;
+    let (before_gap, job) = archive(&live, 2, &[]).await;
+    job.stop();
+    put(&live, "a", "1").await;
+    etcdctl(&live, &format!("compact {}", put(&live, "a", "2").await));
+
+    let is_kept = |it| !backups.objects(it, "full").is_empty();
+    let (present, job) = archive(&live, 3, &["--keep-former-days=1"]).await;
+    assert!(backups.run("now").starts_with("Stored a full") && is_kept(&before_gap));
+    job.stop();
+    backups.expect("now", 1, "no job backs up");
+    let job = archive(&live, 3, &["--keep-former-days=0"]).await.1;
+    job.wait_until(|_| !is_kept(&before_gap));
+    job.stop();
+    assert!(is_kept(&lost));
+    let named = format!("--acknowledge-former={}", lost.timeline.unwrap());
+    archive(&live, 3, &["--keep-former-days=0", &named]).await.1.wait_until(|_| !is_kept(&lost));
+    assert!(is_kept(&present));
+}
+
+#[tokio::test]
 async fn a_drill_names_a_damaged_object_and_what_is_still_good() {
     let (live, backups) = (Member::started(Engine::Quorate).await, Backups::new());
     let job = backups.start(&live, QUIET);

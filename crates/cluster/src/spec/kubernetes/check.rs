@@ -25,6 +25,14 @@ pub(in crate::spec) fn check_kubernetes_fields(spec: &ClusterSpec) -> CheckResul
     if let Some(service) = &spec.client_service {
         check_annotations("spec.clientService.annotations", &service.annotations)?;
     }
+    if spec.is_hibernated() && matches!(spec.storage(), super::Storage::EmptyDir(_)) {
+        let what = "with emptyDir, the data would be lost with the pods";
+        return Err(SpecError::at("spec.hibernated", what, "leave it out"));
+    }
+    if let Some(policy) = &spec.network_policy {
+        let fields = ["podSelector", "namespaceSelector", "ipBlock"];
+        check_field_names_in_list("spec.networkPolicy.clients", &policy.clients, &fields, &[])?;
+    }
     check_client_secrets(spec)?;
     if let Some(inherited) = &spec.inherited_metadata {
         check_labels("spec.inheritedMetadata.labels", &inherited.labels, RESERVED_LABELS)?;
@@ -213,6 +221,7 @@ fn check_pod(pod: &PodTemplateSpec) -> CheckResult {
     if let Some(account) = &pod.service_account_name {
         check_object_name(&at("serviceAccountName"), account)?;
     }
+    super::sidecars::check(pod)?;
     check_env(&at("env"), &pod.env)?;
     pod.security_context.as_ref().map_or(Ok(()), check_security_context)?;
     let grace = "terminationGracePeriodSeconds";
@@ -379,7 +388,7 @@ fn check_security_context(security: &SecurityContextSpec) -> CheckResult {
     check_range(&at("fsGroup"), security.fs_group, 0, MAX_USER_ID)
 }
 
-fn check_field_names_in_list(
+pub(super) fn check_field_names_in_list(
     at: &str,
     values: &[Value],
     fields: &[&str],

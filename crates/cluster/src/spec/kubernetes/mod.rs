@@ -8,6 +8,7 @@
 mod check;
 mod quantity;
 mod schema;
+mod sidecars;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -114,7 +115,7 @@ word_enum! {
     }
 }
 
-/// Where the members keep their data. At most one of the fields may be given. Default: a
+/// Where the members keep their data. Give either a template or `emptyDir`. Default: a
 /// `volumeClaimTemplate` of 1Gi in the default storage class.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
@@ -131,6 +132,10 @@ pub struct StorageSpec {
     /// a lost member.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub empty_dir: Option<EmptyDirSpec>,
+    /// Whether members are replaced, one at a time, if their volumes have another class or other
+    /// access modes than the template, are larger, or cannot grow. Default: false.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replace_members: Option<bool>,
 }
 
 /// The volume that each member gets.
@@ -138,18 +143,18 @@ pub struct StorageSpec {
 #[serde(rename_all = "camelCase")]
 #[schemars(inline)]
 pub struct VolumeClaimSpec {
-    /// The storage class. It can be changed only to the one that the volumes have. Default: the
+    /// The storage class. Another one than the volumes have needs `replaceMembers`. Default: the
     /// default class of the Kubernetes cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 253))]
     pub storage_class_name: Option<String>,
-    /// The access modes of the volume. They can be changed only to those that the volumes have.
+    /// The access modes of the volume. Others than the volumes have need `replaceMembers`.
     /// Default: `ReadWriteOnce`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "schema::access_modes")]
     pub access_modes: Vec<AccessMode>,
-    /// The size of the volume, such as 10Gi. It cannot be lowered below that of the smallest volume
-    /// that a member has.
+    /// The size of the volume, such as 10Gi. Less than the smallest volume of a member needs
+    /// `replaceMembers`.
     #[schemars(schema_with = "schema::byte_quantity")]
     pub size: String,
 }
@@ -265,6 +270,19 @@ pub struct PodTemplateSpec {
     #[schemars(length(max = 8))]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["name"]))]
     pub image_pull_secrets: Vec<SecretName>,
+    /// Further containers, written as in any pod but without a readiness probe. While one does not
+    /// run, its member gets no clients from the Service.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(schema_with = "schema::any_objects")]
+    pub sidecars: Vec<Value>,
+    /// Further volumes, written as in any pod.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(schema_with = "schema::any_objects")]
+    pub volumes: Vec<Value>,
+    /// Where the member's container has those volumes, written as in any container.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(schema_with = "schema::any_objects")]
+    pub volume_mounts: Vec<Value>,
 }
 
 /// One environment variable.
@@ -387,6 +405,18 @@ pub struct DisruptionBudgetSpec {
     pub enabled: Option<bool>,
 }
 
+/// A `NetworkPolicy` that lets only the cluster itself, the operator and these pods reach the members.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[schemars(inline)]
+pub struct NetworkPolicySpec {
+    /// Who may reach the ports for clients and metrics, written like `from` in any `NetworkPolicy`.
+    /// Default: all pods of the cluster's namespace.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(schema_with = "schema::any_objects")]
+    pub clients: Vec<Value>,
+}
+
 impl ClusterSpec {
     /// The program that runs as a member, by default the embedded engine.
     pub fn engine(&self) -> Engine {
@@ -406,6 +436,11 @@ impl ClusterSpec {
     /// Whether the operator only reports the state of the cluster and changes nothing.
     pub fn is_paused(&self) -> bool {
         self.paused.unwrap_or(false)
+    }
+
+    /// Whether all pods are to be stopped.
+    pub fn is_hibernated(&self) -> bool {
+        self.hibernated.unwrap_or(false)
     }
 
     /// Where the members keep their data, with every default filled in.
@@ -437,12 +472,13 @@ impl ClusterSpec {
     }
 
     /// The fields that have an effect on Kubernetes only, each with whether this spec has it.
-    pub(super) fn kubernetes_fields(&self) -> [(&'static str, bool); 13] {
+    pub(super) fn kubernetes_fields(&self) -> [(&'static str, bool); 14] {
         [
             ("spec.engine", self.engine.is_some()),
             ("spec.image", self.image.is_some()),
             ("spec.version", self.version.is_some()),
-            ("spec.paused", self.paused.is_some()),
+            ("spec.hibernated", self.hibernated.is_some()),
+            ("spec.networkPolicy", self.network_policy.is_some()),
             ("spec.storage", self.storage.is_some()),
             ("spec.resources", self.resources.is_some()),
             ("spec.podTemplate", self.pod_template.is_some()),

@@ -9,6 +9,7 @@ mod order;
 mod outage;
 mod paper;
 mod quorum;
+mod rollout;
 mod simulated;
 mod stores;
 mod upkeep;

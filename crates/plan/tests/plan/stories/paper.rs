@@ -97,6 +97,7 @@ impl Paper {
             options: EngineOptions::default(),
             remediation: RemediationLimits::default(),
             upkeep: UpkeepPolicy::default(),
+            rollout: quorate_cluster::rollout::RolloutPolicy::default(),
             is_restored: false,
         };
         let seen = Observed {
@@ -105,6 +106,7 @@ impl Paper {
             members: ReadResult::Unknown("no member answers".to_owned()),
             stores: BTreeMap::new(),
             upkeep: ObservedUpkeep::default(),
+            rollout: quorate_cluster::rollout::ObservedRollout::default(),
             is_outage_lasting: false,
             first_seen: BTreeMap::new(),
             nodes: (1..=size).map(|i| (name(i), empty_node())).collect(),

@@ -1,7 +1,9 @@
 //! When members are defragmented, and when `NOSPACE` is raised and disarmed.
 
 use quorate_cluster::time::parse_time;
-use quorate_cluster::{Alarm, DailyWindow, DataVolume, ExitKind, ObservedStore};
+use quorate_cluster::{
+    Alarm, DailyWindow, DataVolume, Evidence, ExitKind, LedgerReason, MemberId, ObservedStore,
+};
 use quorate_plan::StoreProblem;
 
 use super::paper::{DAY, NOW, Paper, ago, name};
@@ -150,4 +152,29 @@ fn full_volumes_stop_the_writes_only_if_they_would_cost_the_quorum() {
     volume(&mut paper, 2).free_bytes = 20 * MIB;
     store(&mut paper, 2).bytes_in_use = MIB;
     assert_eq!(paper.says(), "defragment n2", "an emptied store needs little room for its copy");
+}
+
+#[test]
+fn the_alarm_for_full_volumes_stays_while_they_cannot_be_measured() {
+    let mut paper = fragmented(3);
+    paper.wanted.upkeep.defragments = false;
+    paper.seen.stores.values_mut().for_each(|it| it.file_bytes = it.bytes_in_use);
+    store(&mut paper, 1).alarms.insert(Alarm::FullVolumes);
+    paper.seen.upkeep.volumes.remove(&name(3));
+    assert_eq!(paper.says(), "disarm the alarm NOSPACE");
+    paper.seen.upkeep.volumes.remove(&name(2));
+    assert_eq!(paper.says(), "done");
+}
+
+#[test]
+fn a_corrupt_member_is_replaced_within_the_limits_for_damaged_data() {
+    let mut paper = fragmented(3);
+    paper.seen.upkeep.hashes.corrupt.insert(MemberId(1));
+    store(&mut paper, 2).alarms.extend([1, 77].map(|it| Alarm::Corrupt(Some(MemberId(it)))));
+    let trace = paper.trace();
+    assert_eq!(trace[..2], ["move the leadership from 1 to 2", "remove 1 of n1 (DataDamaged)"]);
+    let disarmed: Vec<_> = trace.iter().filter(|it| it.contains("disarm")).collect();
+    assert_eq!(disarmed, ["disarm the alarm CORRUPT of 1"]);
+    paper.gave_up(2, 20, ago(60), LedgerReason::Replaced(Evidence::DataDamaged));
+    assert_eq!(paper.blocked(), "DamageTwice");
 }

@@ -264,6 +264,7 @@ impl World {
             options: EngineOptions::default(),
             remediation: RemediationLimits::default(),
             upkeep: UpkeepPolicy::default(),
+            rollout: quorate_cluster::rollout::RolloutPolicy::default(),
             is_restored: false,
         }
     }
@@ -442,6 +443,7 @@ impl World {
             nodes,
             stores: BTreeMap::new(),
             upkeep: ObservedUpkeep::default(),
+            rollout: quorate_cluster::rollout::ObservedRollout::default(),
             is_outage_lasting: false,
         }
     }

@@ -152,6 +152,7 @@ impl Cluster {
             members: self.member_list(),
             stores: BTreeMap::new(),
             upkeep: ObservedUpkeep::default(),
+            rollout: quorate_cluster::rollout::ObservedRollout::default(),
             is_outage_lasting: false,
             first_seen: BTreeMap::new(),
             nodes: (0..HOSTS).map(|i| (name(i), self.observe_node(i, view))).collect(),

@@ -1,0 +1,248 @@
+//! Judges a change of the members' program or settings by its canary, and says when the other voters
+//! may get it (safety 49).
+
+use quorate_cluster::rollout::{
+    BackupCoverage, BackupMode, Canary, FailedChange, RolloutRecord, Setup,
+};
+use quorate_cluster::{
+    Alarm, ExitKind, NodeName, Observed, ObservedNode, ObservedStore, Process, Role, Wanted,
+};
+
+use crate::obstacle::Obstacle;
+use crate::space::DEFAULT_QUOTA_BYTES;
+use crate::step::{Step, WaitReason};
+use crate::view::ClusterView;
+
+/// How long a canary may fail to start. The kubelet repeats a failed pull after ten seconds.
+const START_GRACE_MS: u64 = 15_000;
+/// How often a canary's process has to end if no reason points at the change. One kill may be a drain
+/// or a reboot.
+const MAX_EXITS: u32 = 3;
+
+/// The record that follows from an observation, if it differs from the present one. The reconciler
+/// persists it, and only then do the steps change.
+pub fn judge_rollout(wanted: &Wanted, observed: &Observed) -> Option<RolloutRecord> {
+    let (rollout, record) = (&observed.rollout, &observed.rollout.record);
+    let has_quorum = observed.members.known().is_some();
+    let is_founded = observed.record.founding.as_ref().is_some_and(|it| it.cluster.is_some());
+    if rollout.unreadable.is_some()
+        || rollout.failure(wanted).is_some()
+        || !has_quorum && !is_founded
+    {
+        return None;
+    }
+    let next = if rollout.affected.is_empty() {
+        (has_quorum && rollout.is_complete).then(|| accept(record, rollout.target.clone()))?
+    } else if let Some(setup) = find_irreversible(wanted, observed) {
+        accept(record, setup)
+    } else if let Some(failed) = find_failure(wanted, observed) {
+        RolloutRecord { failed: Some(failed), full_requested_for: None, ..record.clone() }
+    } else if let Some(setup) = find_passed(wanted, observed) {
+        accept(record, setup)
+    } else {
+        request_full(wanted, observed)?
+    };
+    (next != *record).then_some(next)
+}
+
+fn accept(record: &RolloutRecord, setup: Setup) -> RolloutRecord {
+    let replaced = record.proven.as_ref().filter(|_| !record.new_programs(&setup).is_empty());
+    RolloutRecord {
+        proven: Some(setup),
+        former_programs: replaced.map_or(&record.former_programs, |it| &it.programs).clone(),
+        full_requested_at: record.full_requested_at,
+        ..RolloutRecord::default()
+    }
+}
+
+/// A full is requested only once nothing else holds the change up, so that it is not old by then.
+fn request_full(wanted: &Wanted, observed: &Observed) -> Option<RolloutRecord> {
+    let (target, record) = (&observed.rollout.target, &observed.rollout.record);
+    let is_due = wanted.rollout.backups == Some(BackupMode::FullsOnly)
+        && record.full_requested_for.as_ref() != Some(target)
+        && matches!(
+            crate::next_step(wanted, observed),
+            Step::Wait { what: WaitReason::Backup, .. }
+        );
+    is_due.then(|| RolloutRecord {
+        full_requested_at: Some(observed.upkeep.wall_time),
+        full_requested_for: Some(target.clone()),
+        ..record.clone()
+    })
+}
+
+fn canaries(observed: &Observed) -> impl Iterator<Item = (&NodeName, &Canary, &ObservedNode)> {
+    let canaries = observed.rollout.canaries.iter();
+    canaries.filter_map(|(name, it)| Some((name, it, observed.nodes.get(name)?)))
+}
+
+/// Whether a node is left that has not been started with the change.
+fn has_unchanged_node(wanted: &Wanted, observed: &Observed) -> bool {
+    wanted.nodes.keys().any(|it| !observed.rollout.canaries.contains_key(it))
+}
+
+/// New programs that all members have run may have written new formats, so they stay. The rest of
+/// the change is still judged.
+fn find_irreversible(wanted: &Wanted, observed: &Observed) -> Option<Setup> {
+    let (target, record) = (&observed.rollout.target, &observed.rollout.record);
+    let runs_everywhere = !record.new_programs(target).is_empty()
+        && !has_unchanged_node(wanted, observed)
+        && canaries(observed).all(|(.., node)| node.health.has_leader());
+    let former = record.proven.as_ref().unwrap_or(target);
+    runs_everywhere.then(|| Setup { programs: target.programs.clone(), ..former.clone() })
+}
+
+/// The target with which a canary has served long enough. It proves no binary of another host.
+fn find_passed(wanted: &Wanted, observed: &Observed) -> Option<Setup> {
+    let (rollout, now) = (&observed.rollout, observed.now);
+    let canary = rollout.canaries.values().find(|canary| {
+        let since = canary.serving_since.filter(|_| canary.served_at == Some(now));
+        since.is_some_and(|it| now.since(it) >= wanted.rollout.canary_seconds * 1000)
+    })?;
+    // A node that has crashed becomes a canary without waiting for the backups.
+    let view = ClusterView::new(wanted, observed, observed.members.known()?);
+    if observed.nodes.values().any(|it| it.outdated) && wait_for_backup(&view).is_some() {
+        return None;
+    }
+    let mut setup = rollout.target.clone();
+    setup.programs.retain(|it| *it == canary.program.id || !rollout.record.is_new(it));
+    Some(setup)
+}
+
+fn find_failure(wanted: &Wanted, observed: &Observed) -> Option<FailedChange> {
+    let (node, detail) = canaries(observed).find_map(|(name, canary, node)| {
+        Some((name.clone(), describe_failure(wanted, observed, name, canary, node)?))
+    })?;
+    let is_rolled_back = can_roll_back(wanted, observed);
+    (is_rolled_back || has_unchanged_node(wanted, observed)).then(|| FailedChange {
+        setup: observed.rollout.target.clone(),
+        restarted_at: wanted.rollout.restarted_at.clone(),
+        node,
+        detail,
+        canaries: observed.rollout.canaries.keys().cloned().collect(),
+        is_rolled_back,
+    })
+}
+
+fn describe_failure(
+    wanted: &Wanted,
+    observed: &Observed,
+    name: &NodeName,
+    canary: &Canary,
+    node: &ObservedNode,
+) -> Option<String> {
+    if canary.exits >= MAX_EXITS {
+        let why = node.exit.as_ref().map(|it| format!(": {}", it.detail)).unwrap_or_default();
+        return Some(format!("it has ended {MAX_EXITS} times{why}"));
+    }
+    if is_quota_too_small(observed, name) {
+        return Some("the new quota is too small for its store".to_owned());
+    }
+    let exit = node.exit.as_ref().filter(|it| {
+        matches!(it.kind, ExitKind::BadConfig | ExitKind::DataDamaged | ExitKind::Unknown)
+    });
+    if let Some(fault) = exit.map(|it| &it.detail).or(canary.fault.as_ref()) {
+        return (observed.now.since(canary.since) >= START_GRACE_MS).then(|| fault.clone());
+    }
+    // Without a quorum no member can be healthy, and a learner has a delay of its own.
+    let view = observed.members.known().map(|list| ClusterView::new(wanted, observed, list));
+    let votes = view.and_then(|it| it.member_of(name)).is_some_and(|it| it.role == Role::Voter);
+    let (delay, catch_up) =
+        (wanted.remediation.unhealthy_seconds, wanted.remediation.learner_timeout_seconds);
+    let (what, since, seconds) = match node.process {
+        Process::Preparing => ("its start has made no progress", node.process_since, delay),
+        Process::Running { .. } if votes => match node.unhealthy_since {
+            Some(since) if observed.now.since(since) >= delay * 1000 => {
+                ("it has been silent or without a leader", since, delay)
+            }
+            _ => (
+                "it has been behind or not ready",
+                canary.served_at.unwrap_or(canary.since),
+                catch_up.max(delay),
+            ),
+        },
+        // A process that is killed right after each start is never seen to run, nor to end.
+        Process::Stopped if node.exit.as_ref().is_some_and(|it| it.kind == ExitKind::Killed) => {
+            ("it has been killed at each start", canary.since, delay)
+        }
+        Process::Running { .. } | Process::Stopped | Process::Unknown(_) => return None,
+    };
+    let has_lasted = observed.now.since(since.max(node.process_since)) >= seconds * 1000;
+    has_lasted.then(|| format!("{what} for {seconds} s"))
+}
+
+/// One member's alarm stops the writes of all, although that member serves.
+fn is_quota_too_small(observed: &Observed, node: &NodeName) -> bool {
+    let quota = |setup: &Setup| {
+        let given = setup.settings.get("quota-backend-bytes").and_then(|it| it.parse().ok());
+        given.filter(|it| *it > 0).unwrap_or(DEFAULT_QUOTA_BYTES)
+    };
+    let (new, former) =
+        (quota(&observed.rollout.target), observed.rollout.record.proven.as_ref().map(quota));
+    let is_full = |it: &ObservedStore| it.bytes_in_use > new || it.alarms.contains(&Alarm::NoSpace);
+    Some(new) < former && observed.stores.get(node).is_some_and(is_full)
+}
+
+/// Both engines use the formats of a new version only once all members run it. So the former program
+/// can read the data while a voter still runs that, or if no new one has ever started.
+fn can_roll_back(wanted: &Wanted, observed: &Observed) -> bool {
+    let rollout = &observed.rollout;
+    let has_unchanged_voter = observed.nodes.iter().any(|(name, node)| {
+        wanted.nodes.contains_key(name)
+            && !rollout.canaries.contains_key(name)
+            && node.stamp.is_some()
+    });
+    let can_read_data = canaries(observed).all(|(_, canary, node)| {
+        let was_refused = node.exit.as_ref().is_some_and(|it| it.kind == ExitKind::BadConfig);
+        canary.program.is_reversible
+            && (has_unchanged_voter || canary.program.is_unstarted || was_refused)
+    });
+    rollout.record.proven.is_some()
+        && (rollout.record.new_programs(&rollout.target).is_empty() || can_read_data)
+}
+
+/// Whether a node is left as it runs, because it would be restarted for a change that has failed.
+pub(crate) fn is_spared(view: &ClusterView<'_>, node: &NodeName) -> bool {
+    let failure = view.observed.rollout.failure(view.wanted);
+    failure.is_some_and(|it| !it.canaries.contains(node))
+}
+
+/// Why a healthy voter does not get a change yet.
+pub(crate) fn hold_back(view: &ClusterView<'_>, node: &NodeName) -> Option<Step> {
+    let rollout = &view.observed.rollout;
+    let is_next = rollout.affected.contains(node) && !rollout.canaries.contains_key(node);
+    let canary = rollout.canaries.keys().find(|it| is_next && view.member_of(it).is_some());
+    let what = match (&rollout.unreadable, wait_for_backup(view).filter(|_| is_next)) {
+        (Some(why), _) => WaitReason::Unknown(why.clone()),
+        (_, None | Some(Step::Wait { .. })) if rollout.is_queued => WaitReason::OtherClusters,
+        (_, Some(step)) => return Some(step),
+        (_, None) => WaitReason::Canary {
+            node: canary?.clone(),
+            seconds: view.wanted.rollout.canary_seconds,
+        },
+    };
+    Some(Step::Wait { what, since: None })
+}
+
+fn wait_for_backup(view: &ClusterView<'_>) -> Option<Step> {
+    let rollout = &view.observed.rollout;
+    let new_programs = rollout.record.new_programs(&rollout.target);
+    let is_upgrade = new_programs.iter().any(|it| !rollout.record.former_programs.contains(*it));
+    match &rollout.backup {
+        BackupCoverage::Failing(why) if is_upgrade => {
+            Some(Step::Blocked { why: Obstacle::BackupRequired(why.clone()) })
+        }
+        // During an alarm, the change may be the larger quota that clients wait for.
+        BackupCoverage::Pending if is_upgrade || !view.has_no_space_alarm() => {
+            Some(Step::Wait { what: WaitReason::Backup, since: None })
+        }
+        BackupCoverage::Sufficient | BackupCoverage::Pending | BackupCoverage::Failing(_) => None,
+    }
+}
+
+/// Blocked if the spec still asks for a change that has failed.
+pub(crate) fn report_failure(view: &ClusterView<'_>) -> Option<Step> {
+    let FailedChange { node, detail, is_rolled_back, .. } =
+        view.observed.rollout.failure(view.wanted)?.clone();
+    Some(Step::Blocked { why: Obstacle::CanaryFailed { node, detail, is_rolled_back } })
+}

@@ -1,0 +1,189 @@
+//! Finds the canaries of a change, and remembers how they fare (safety 49).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_cluster::backup::BackupStatus;
+use quorate_cluster::rollout::{
+    BackupCoverage, BackupMode, Canary, ObservedRollout, Program, RolloutRecord, Setup,
+};
+use quorate_cluster::time::parse_time;
+use quorate_cluster::{
+    Health, NodeName, ObservedNode, ObservedStore, Process, Role, Timestamp, Wanted,
+};
+
+/// A canary may be late or behind for this long, as in an election, before its time begins again.
+const MAX_LAPSE_MS: u64 = 3_000;
+
+/// What a platform has read of a change.
+#[derive(Debug, Default)]
+pub struct RolloutReadings {
+    /// What was recorded earlier.
+    pub record: RolloutRecord,
+    /// See [`ObservedRollout::unreadable`].
+    pub unreadable: Option<String>,
+    /// What the spec and the installed binaries ask for.
+    pub target: Setup,
+    /// The programs of the nodes whose `outdated` tells whether they were started with `target`.
+    pub programs: BTreeMap<NodeName, Program>,
+    /// See [`Canary::fault`].
+    pub faults: BTreeMap<NodeName, String>,
+    /// The nodes that clients cannot reach, even if their members are healthy.
+    pub unready: BTreeSet<NodeName>,
+    /// The state of the backups.
+    pub backup: Option<BackupStatus>,
+    /// See [`ObservedRollout::is_queued`].
+    pub is_queued: bool,
+}
+
+impl RolloutReadings {
+    /// See [`RolloutRecord::fallback`].
+    pub fn fallback(&self, wanted: &Wanted) -> Option<&Setup> {
+        self.record.fallback(&self.target, wanted.rollout.restarted_at.as_deref())
+    }
+}
+
+/// The canaries of the last observation. If they are lost, they are judged from the beginning.
+#[derive(Debug, Default)]
+pub(crate) struct CanaryHistory {
+    /// Each with the state of its process. A former canary has `None` until it is restarted.
+    nodes: BTreeMap<NodeName, Option<(Canary, Process)>>,
+    target: Setup,
+    /// The highest index that any member had applied.
+    applied_index: u64,
+}
+
+impl CanaryHistory {
+    /// Also puts the nodes on trial that run with a setup that has not passed.
+    pub(crate) fn observe(
+        &mut self,
+        wanted: &Wanted,
+        readings: RolloutReadings,
+        nodes: &mut BTreeMap<NodeName, ObservedNode>,
+        stores: &BTreeMap<NodeName, ObservedStore>,
+        now: Timestamp,
+    ) -> ObservedRollout {
+        let RolloutReadings {
+            record,
+            unreadable,
+            target,
+            programs,
+            mut faults,
+            unready,
+            backup,
+            is_queued,
+        } = readings;
+        let is_same_target = std::mem::replace(&mut self.target, target.clone()) == target;
+        let highest = stores.values().map(|it| it.applied_index).max().unwrap_or(0);
+        let due_index = std::mem::replace(&mut self.applied_index, highest);
+        let mut rollout = ObservedRollout {
+            is_complete: wanted.nodes.keys().all(|it| programs.contains_key(it)),
+            backup: backup_coverage(wanted, &record, &target, backup.unwrap_or_default()),
+            record,
+            target,
+            is_queued,
+            unreadable,
+            ..ObservedRollout::default()
+        };
+        let failure = rollout.failure(wanted).cloned();
+        let is_any_outdated = nodes.values().any(|it| it.outdated);
+        let is_change = |program: &Program| {
+            rollout.record.proven.as_ref().map_or(is_any_outdated, |it| {
+                !it.is_configured_like(&rollout.target) || rollout.record.is_new(&program.id)
+            })
+        };
+        let mut earlier = std::mem::take(&mut self.nodes);
+        for (name, node) in nodes.iter_mut().filter(|(it, _)| wanted.nodes.contains_key(*it)) {
+            let last = earlier.remove(name);
+            // An agent learns a moment after the others that a rollback is over.
+            let program = programs.get(name).filter(|it| !it.is_rolled_back);
+            rollout.is_complete &= program.is_some();
+            let program = program.filter(|it| failure.is_none() && is_change(it));
+            rollout.affected.extend(program.map(|_| name.clone()));
+            let has_failed_setup = failure.as_ref().is_some_and(|it| {
+                it.canaries.contains(name) && (node.outdated || !it.is_rolled_back)
+            });
+            if let Some(program) = program.filter(|_| !node.outdated) {
+                let last = last.flatten().filter(|_| is_same_target);
+                let serves = matches!(
+                    node.health,
+                    Health::Answers { role: Role::Voter, has_leader: true, .. }
+                ) && stores.get(name).is_some_and(|it| it.applied_index >= due_index)
+                    && !unready.contains(name);
+                let canary = follow_canary(last, &node.process, serves, now);
+                let canary =
+                    Canary { program: program.clone(), fault: faults.remove(name), ..canary };
+                rollout.canaries.insert(name.clone(), canary.clone());
+                self.nodes.insert(name.clone(), Some((canary, node.process.clone())));
+            } else if has_failed_setup || last.is_some() && node.outdated {
+                self.nodes.insert(name.clone(), None);
+            }
+            node.on_trial |= self.nodes.contains_key(name);
+        }
+        rollout
+    }
+}
+
+fn follow_canary(
+    last: Option<(Canary, Process)>,
+    process: &Process,
+    serves: bool,
+    now: Timestamp,
+) -> Canary {
+    let new = || (Canary { since: now, ..Canary::default() }, Process::Stopped);
+    let (mut canary, last_process) = last.unwrap_or_else(new);
+    // The kubelet can start a container again between two observations.
+    let has_ended = matches!(
+        (last_process, process),
+        (Process::Running { .. }, Process::Preparing | Process::Stopped)
+            | (Process::Preparing, Process::Stopped)
+    );
+    canary.exits += u32::from(has_ended);
+    if serves {
+        canary.serving_since.get_or_insert(now);
+        canary.served_at = Some(now);
+    } else if has_ended || canary.served_at.is_some_and(|at| now.since(at) > MAX_LAPSE_MS) {
+        canary.serving_since = None;
+    }
+    canary
+}
+
+fn backup_coverage(
+    wanted: &Wanted,
+    record: &RolloutRecord,
+    target: &Setup,
+    status: BackupStatus,
+) -> BackupCoverage {
+    let last_full = status.last_full.and_then(|it| parse_time(&it.time));
+    let has_new_full =
+        record.full_requested_for.as_ref() == Some(target) && last_full >= record.full_requested_at;
+    match wanted.rollout.backups {
+        None => BackupCoverage::Sufficient,
+        Some(BackupMode::Continuous) if status.ready => BackupCoverage::Sufficient,
+        Some(BackupMode::FullsOnly) if status.ready && has_new_full => BackupCoverage::Sufficient,
+        Some(_) => status.problem.map_or(BackupCoverage::Pending, BackupCoverage::Failing),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_time_of_a_canary_begins_again_after_a_hang_or_an_exit_but_not_after_one_late_answer() {
+        let (runs, mut last) = (Process::Running { supervised: true }, None);
+        for (second, process, serves, since, exits) in [
+            (0, &Process::Stopped, false, None, 0),
+            (1, &runs, true, Some(1), 0),
+            (4, &runs, false, Some(1), 0),
+            (5, &runs, false, None, 0),
+            (6, &runs, true, Some(6), 0),
+            (7, &Process::Preparing, false, None, 1),
+            (8, &Process::Stopped, false, None, 2),
+            (9, &Process::Stopped, false, None, 2),
+        ] {
+            let canary = follow_canary(last, process, serves, Timestamp(second * 1000));
+            assert_eq!((canary.serving_since.map(|it| it.0 / 1000), canary.exits), (since, exits));
+            last = Some((canary, process.clone()));
+        }
+    }
+}

@@ -1,0 +1,52 @@
+//! The command `quorate backup now`, which has the job take a full and waits for it.
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use quorate_backup::format_time;
+
+use super::args::{SourceArgs, StoreArgs, TimelineArgs};
+use super::run_interruptibly;
+use crate::cli::inspect::human_bytes;
+use crate::cli::status::OutputFormat;
+
+/// Have the job take a full now, and wait until it is stored
+///
+/// The full begins after this command, even if another one is under way. The request goes through the
+/// store, so the job may run on any machine. Needs no key.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:
+  quorate backup now
+  kubectl exec BACKUP-POD -- /quorate backup now")]
+pub(super) struct Args {
+    /// Fail if the full is not stored within this time
+    #[arg(long, value_name = "N", default_value_t = 1800)]
+    timeout_seconds: u32,
+    /// The output format
+    #[arg(short, long, value_enum, default_value = "table")]
+    output: OutputFormat,
+    #[command(flatten)]
+    timelines: TimelineArgs,
+    #[command(flatten)]
+    pub(super) store: StoreArgs,
+    #[command(flatten)]
+    source: SourceArgs,
+}
+
+pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
+    let (archive, _scratch) = args.store.open_without_keys()?;
+    let source = args.source.has_endpoints().then(|| args.source.source()).transpose()?;
+    let full = run_interruptibly(move |bar| {
+        let mut catalogs =
+            args.timelines.or_cluster_of(source.as_ref())?.of_one_cluster(&archive)?;
+        let timeline = catalogs.pop().context("there is no timeline")?.timeline;
+        bar.set_message("waiting for the job");
+        Ok(archive.request_full(timeline, Duration::from_secs(args.timeout_seconds.into()))?)
+    })?;
+    if !args.output.print_unless_table(&full)? {
+        let (time, size) = (format_time(full.time), human_bytes(full.bytes));
+        println!("Stored a full of revision {}, {time}, {size}", full.revision);
+    }
+    Ok(ExitCode::SUCCESS)
+}

@@ -1,0 +1,59 @@
+//! A cluster without pods keeps its members, its data and its other objects.
+
+use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::networking::v1::NetworkPolicy;
+use kube::ResourceExt;
+use serde_json::json;
+
+use super::backup::{create_claim, is_proven};
+use super::exec::run_in;
+use super::operator;
+use super::scenario::{CLUSTER, scenario};
+use super::wait::{seconds, until};
+
+#[tokio::test]
+async fn a_cluster_sleeps_without_pods_and_wakes_up_whole() {
+    scenario("hibernation", async |it| {
+        let store = create_claim(it, "1Gi").await;
+        it.make(json!({"replicas": 3, "networkPolicy": {}, "backup": {"store": store}})).await;
+        let job = is_proven(it).await.pod.expect("the job's pod");
+        assert!(run_in(it, &job, &["backup", "now"]).contains("Stored a full"));
+        it.writer().pause().await;
+        let members = it.status().await.members;
+        it.pods().await.iter().for_each(|pod| it.watch.by_test(pod.uid()));
+        it.patch(json!({"hibernated": true})).await;
+        until("the hibernation", seconds(120), async || {
+            let about = it.status().await.about;
+            if about.starts_with("Hibernated") { Ok(()) } else { Err(about) }
+        })
+        .await;
+        assert!(
+            it.pods().await.is_empty() && it.api::<Pod>().get_opt(&job).await.unwrap().is_none()
+        );
+
+        // The testbed enforces no policy, so this only shows that the operator would be let in.
+        let policy = async || {
+            json!(it.api::<NetworkPolicy>().get_opt(&format!("{CLUSTER}-members")).await.unwrap())
+        };
+        let (peer, operator) = (
+            policy().await["spec"]["ingress"][0]["from"][2].take(),
+            &operator::pods(&it.bed).await[0],
+        );
+        let (name, namespace) = ("app.kubernetes.io/name", "kubernetes.io/metadata.name");
+        assert_eq!(peer["podSelector"]["matchLabels"], json!({name: operator.labels()[name]}));
+        assert_eq!(
+            peer["namespaceSelector"]["matchLabels"],
+            json!({namespace: operator.namespace()})
+        );
+
+        it.patch(json!({"hibernated": false, "networkPolicy": null})).await;
+        it.settles(3, seconds(120)).await;
+        for member in &members {
+            it.is_same(member).await;
+        }
+        assert!(policy().await.is_null());
+        it.writer().resume().await;
+        assert_eq!(is_proven(it).await.timeline, Some(1));
+    })
+    .await;
+}

@@ -1,0 +1,156 @@
+//! A change reaches one member first, waits for the backups, and is rolled back if it fails.
+
+use std::fs;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use quorate_testkit::changed_etcd::{PANICS, install, install_binary};
+use quorate_testkit::cluster::{Cluster, SOON};
+use quorate_testkit::process::Process;
+use quorate_testkit::up::engine_arguments;
+use quorate_testkit::wait::{eventually, throughout};
+use quorate_testkit::wire;
+
+fn on_own_etcd() -> (Cluster, PathBuf) {
+    let cluster = Cluster::declared(3);
+    let etcd = cluster.home.dir().join("etcd");
+    install_binary(&etcd, None);
+    (cluster.on_engine(&[format!("--engine={}", etcd.display())]), etcd)
+}
+
+#[track_caller]
+fn status_says(cluster: &Cluster, words: &str) -> String {
+    eventually(words, SOON, || {
+        let text = cluster.quorate(&["status"]).text();
+        if text.contains(words) { Ok(text) } else { Err(text) }
+    })
+}
+
+fn engines(cluster: &Cluster) -> Vec<Process> {
+    cluster.spec.names().iter().map(|it| cluster.engine(it)).collect()
+}
+
+/// Kills the canary until its change is rolled back, and returns its name.
+fn crash_canary(cluster: &Cluster) -> String {
+    let status = status_says(cluster, "to serve for 600 s");
+    let mut names = cluster.spec.names().into_iter();
+    let canary = names.find(|it| status.contains(&format!("canary {it}"))).expect("a canary");
+    let mut printed = String::new();
+    for _ in 0..3 {
+        // `up` counts the end of a process only if it has seen that run.
+        let waits =
+            |text: &str| text.rsplit("as existing").next().is_some_and(|it| it.contains("canary"));
+        printed = eventually("up to see the canary serve", SOON, || {
+            let now = cluster.printed();
+            if now != printed && waits(&now) { Ok(now) } else { Err(now) }
+        });
+        cluster.kill_node(&canary);
+    }
+    status_says(cluster, "was rolled back");
+    canary
+}
+
+#[test]
+fn a_setting_whose_canary_crashes_is_rolled_back_until_a_person_asks_for_it_again() {
+    let mut cluster = Cluster::ready(3);
+    let (members, writer, before) = (cluster.members(), cluster.writer(), engines(&cluster));
+    cluster.spec.options.push("snapshotCount: 7000".to_owned());
+    cluster.spec.rollout = vec!["canarySeconds: 600".to_owned()];
+    cluster.declare(&["paused: true"]);
+    cluster.told_in_order(&["the end of the pause"]);
+    assert_eq!(engines(&cluster), before);
+    cluster.write_spec();
+    let canary = crash_canary(&cluster);
+    assert_eq!(engines(&cluster).iter().filter(|it| before.contains(it)).count(), 2);
+
+    // Another member that ends gets the former settings too, even from a new reconciler.
+    cluster.kill_up();
+    let other = members.keys().find(|it| **it != canary).expect("another node");
+    cluster.kill_node(other);
+    cluster.start_up(&[]);
+    status_says(&cluster, "was rolled back");
+    let configs: Vec<_> =
+        members.keys().map(|it| cluster.home.node(it).join("config.env")).collect();
+    let changed = || {
+        configs
+            .iter()
+            .filter(|it| fs::read_to_string(it).unwrap().contains("SNAPSHOT_COUNT"))
+            .count()
+    };
+    assert_eq!((changed(), cluster.status().0), (0, Some(3)));
+
+    cluster.spec.rollout = vec!["canarySeconds: 1".to_owned(), "restartedAt: again".to_owned()];
+    cluster.write_spec();
+    assert_eq!((cluster.healed(), changed()), (members, 3));
+    cluster.verify(writer).none_failed();
+}
+
+#[test]
+fn an_upgrade_waits_for_a_full_and_goes_back_to_the_former_binary_if_it_fails() {
+    // The test has an etcd of its own, so one of the two runs of the scenarios is enough.
+    if !engine_arguments().is_empty() {
+        return;
+    }
+    let (cluster, etcd) = on_own_etcd();
+    let store = cluster.home.dir().join("store");
+    let backup =
+        format!("store: {{path: {}}}, changesSeconds: 0, drillSchedule: never", store.display());
+    cluster.declare(&[&format!("backup: {{{backup}}}")]);
+    cluster.start_up(&[]);
+    cluster.told_in_order(&["nothing is known to be restorable"]);
+    let (members, writer, before) = (cluster.members(), cluster.writer(), engines(&cluster));
+    install(&etcd, PANICS);
+    status_says(&cluster, "BackupRequired");
+    throughout("no restart", Duration::from_secs(2), || {
+        (engines(&cluster) == before).then_some(()).ok_or(cluster.printed())
+    });
+    fs::create_dir(&store).unwrap();
+    assert!(status_says(&cluster, "was rolled back").contains("wrong wireType"));
+    assert_eq!(engines(&cluster).iter().filter(|it| before.contains(it)).count(), 2);
+
+    let revision = eventually("a put", SOON, || wire::put(&cluster.endpoints(), "last", b""));
+    let ran = cluster.quorate(&["backup", "now", "-o", "json"]);
+    let full: serde_json::Value = serde_json::from_str(&ran.stdout).unwrap_or_default();
+    assert!(full["revision"].as_i64() >= Some(revision), "{ran:#?}");
+
+    install_binary(&etcd, None);
+    assert_eq!(cluster.healed(), members);
+    assert!(!cluster.home.path().join("former-etcd").exists());
+    cluster.verify(writer).none_failed();
+}
+
+#[test]
+#[ignore = "needs later releases of etcd in QUORATE_ETCD_DIRS, which `make upgrade` builds"]
+fn later_etcds_are_rolled_back_and_then_installed_one_after_the_other() {
+    let dirs = std::env::var_os("QUORATE_ETCD_DIRS").expect("QUORATE_ETCD_DIRS");
+    let (mut cluster, etcd) = on_own_etcd();
+    cluster.up();
+    let (members, writer, endpoints) = (cluster.healed(), cluster.writer(), cluster.endpoints());
+    let versions = || -> Vec<_> {
+        endpoints
+            .iter()
+            .map(|it| eventually("a status", SOON, || wire::status(it)).version)
+            .collect()
+    };
+    cluster.spec.rollout.push("restartedAt: first".to_owned());
+    for (attempt, dir) in std::env::split_paths(&dirs).enumerate() {
+        let before = versions();
+        "canarySeconds: 600".clone_into(&mut cluster.spec.rollout[0]);
+        cluster.write_spec();
+        eventually("the file to be followed", SOON, || {
+            let followed = fs::read_to_string(cluster.home.path().join("spec.yaml")).unwrap();
+            if followed.contains("canarySeconds: 600") { Ok(()) } else { Err(followed) }
+        });
+        cluster.healed();
+        install_binary(&etcd, Some(&dir.join("etcd")));
+        crash_canary(&cluster);
+        assert_eq!(versions(), before);
+        cluster.spec.rollout =
+            vec!["canarySeconds: 3".to_owned(), format!("restartedAt: '{attempt}'")];
+        cluster.write_spec();
+        assert_eq!(cluster.healed(), members);
+        assert!(versions().iter().all(|it| *it > before[0]), "{:?}", versions());
+        println!("{before:?} to {:?}", versions());
+    }
+    cluster.verify(writer).none_failed().none_slower_than(Duration::from_secs(5));
+}
