@@ -171,6 +171,45 @@ fn all_that_is_in_the_way_is_reported_at_once_and_can_be_overridden() {
 }
 
 #[test]
+fn missing_passwords_and_keys_are_errors_and_a_missing_store_is_a_warning() {
+    on_new_host(|| {
+        let fields = "  tls: {}
+  auth: {users: [{name: app, passwordFile: /run/password}]}
+  backup: {store: {path: /run/store}, encryption: {identityFile: /run/key}}";
+        run(&format!("echo '{fields}' >>cluster.yaml; ./quorate create-ca -f cluster.yaml"), 0);
+        let findings =
+            ["error: spec.auth", "error: spec.backup.encryption", "warning: spec.backup.store"];
+        assert_has(&run_without_change(INSTALL, 2), &findings);
+        run("mkdir store; echo secret >password; sed -i 's/, encryption.*/}/' cluster.yaml", 0);
+        let printed = run_without_change(&format!("{INSTALL} --check"), 0);
+        assert!(!printed.contains("spec."), "{printed}");
+    });
+}
+
+#[test]
+fn a_new_host_with_another_ca_than_its_cluster_is_refused() {
+    on_new_host(|| {
+        // The agent of the second host runs at the other end of the link.
+        run(
+            "echo '  tls: {}' >>cluster.yaml; mkdir other; cp cluster.yaml other
+             ./quorate create-ca -f cluster.yaml; ./quorate create-ca -f other/cluster.yaml
+             ip route del local 192.0.2.2/31 dev lo
+             unshare --net sleep 600 >/dev/null 2>&1 & host=$!
+             while [ $(readlink /proc/$host/ns/net) = $(readlink /proc/1/ns/net) ]; do sleep 0.02; done
+             ip link set nowhere netns $host
+             nsenter -n -t $host sh -c 'ip link set lo up; ip link set nowhere up
+                 ip address add 192.0.2.2/24 dev nowhere
+                 exec ./quorate up -f other/cluster.yaml --home other/home' >other/log 2>&1 &
+             timeout 60 sh -c 'until grep -q wait other/log; do sleep 0.1; done'",
+            0,
+        );
+        let check = format!("{INSTALL} --check");
+        assert_has(&run(&check, 2), &["error: the CA", "192.0.2.2", "not signed by a trusted CA"]);
+        run(&format!("cp other/demo.ca.pem .; {check}"), 0);
+    });
+}
+
+#[test]
 fn the_port_of_a_process_that_ends_during_the_checks_is_not_in_the_way() {
     on_new_host(|| {
         // The port stays taken for one whole attempt. The next one begins by asking for the agent.

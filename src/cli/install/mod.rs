@@ -9,6 +9,7 @@ mod disk;
 mod files;
 mod finding;
 mod other_hosts;
+mod secrets;
 mod systemd;
 mod this_host;
 
@@ -36,7 +37,8 @@ use crate::local::{Engine, network};
 /// /etc/quorate/cluster.yaml, creates /var/lib/quorate, and enables and starts quorate.service.
 ///
 /// Before it changes anything, it checks the file, the ports, the disk, the other hosts and their
-/// clocks, and looks for an etcd that is there already.
+/// clocks, the CA, the password files, the key and the store of the backups, and looks
+/// for an etcd that is there already.
 ///
 /// To upgrade, run the newer program's `install`. The node keeps running while its agent restarts.
 #[derive(Debug, clap::Args)]
@@ -94,6 +96,8 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     findings.extend(disk::check(installation.home.dir()));
     findings.extend(runtime.block_on(other_hosts::check(&installation)));
     findings.extend(certificates::check(&loaded.spec.spec, &installation.home));
+    findings.extend(runtime.block_on(certificates::check_ca(&loaded.spec.spec, &installation)));
+    findings.extend(runtime.block_on(secrets::check(&loaded.spec.spec)));
     if args.force {
         findings = findings.into_iter().map(Finding::tolerate).collect();
     }

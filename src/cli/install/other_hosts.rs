@@ -18,7 +18,7 @@ use crate::hosts::AGENT_PORT;
 use crate::local::network::host_of;
 
 /// How long a host may take to answer. It covers one lost SYN, which Linux repeats after 1 s.
-const TIMEOUT: Duration = Duration::from_millis(1_500);
+pub(super) const TIMEOUT: Duration = Duration::from_millis(1_500);
 /// The largest difference between two clocks without a warning. A `Date` header has whole seconds,
 /// so a much smaller one could not be told from rounding.
 const MAX_CLOCK_DIFFERENCE_MS: u64 = 2_000;
