@@ -106,8 +106,10 @@ async fn json_requests_get_the_responses_of_a_real_etcd() {
     for line in REQUESTS.lines() {
         let mut words = line.split(' ');
         let [path, count, json] = [(); 3].map(|()| words.next().unwrap_or_default());
+        // Since 3.6, etcd counts line breaks in base64 as a part of its length, and refuses the padding.
+        let unbroken = json.replace(r"\n", "").replace(r"\r", "");
         let (mut ours, mut etcd) =
-            tokio::join!(Call::post(&ours, path, json), Call::post(&etcd, path, json));
+            tokio::join!(Call::post(&ours, path, json), Call::post(&etcd, path, &unbroken));
         assert_eq!(ours.status().await, etcd.status().await, "{line}");
         for _ in 0..count.parse().unwrap() {
             assert_eq!(ours.json().await, etcd.json().await, "{line}");
