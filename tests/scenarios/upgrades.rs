@@ -35,14 +35,17 @@ fn crash_canary(cluster: &Cluster) -> String {
     let status = status_says(cluster, "to serve for 600 s");
     let mut names = cluster.spec.names().into_iter();
     let canary = names.find(|it| status.contains(&format!("canary {it}"))).expect("a canary");
-    let mut printed = String::new();
+    let mut starts = 0;
     for _ in 0..3 {
         // `up` counts the end of a process only if it has seen that run.
-        let waits =
-            |text: &str| text.rsplit("as existing").next().is_some_and(|it| it.contains("canary"));
-        printed = eventually("up to see the canary serve", SOON, || {
-            let now = cluster.printed();
-            if now != printed && waits(&now) { Ok(now) } else { Err(now) }
+        starts = eventually("up to see the canary serve", SOON, || {
+            let printed = cluster.printed();
+            let parts: Vec<_> = printed.rsplit("as existing").collect();
+            if parts.len() > starts && parts[0].contains("canary") {
+                Ok(parts.len())
+            } else {
+                Err(printed)
+            }
         });
         cluster.kill_node(&canary);
     }

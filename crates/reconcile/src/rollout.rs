@@ -13,6 +13,8 @@ use quorate_cluster::{
 
 /// A canary may be late or behind for this long, as in an election, before its time begins again.
 const MAX_LAPSE_MS: u64 = 3_000;
+/// A canary that applies entries this much later than the fastest member still keeps up.
+const MAX_LAG_MS: u64 = 2_000;
 
 /// What a platform has read of a change.
 #[derive(Debug, Default)]
@@ -48,8 +50,9 @@ pub(crate) struct CanaryHistory {
     /// Each with the state of its process. A former canary has `None` until it is restarted.
     nodes: BTreeMap<NodeName, Option<(Canary, Process)>>,
     target: Setup,
-    /// The highest index that any member had applied.
-    applied_index: u64,
+    /// The highest index that any member had applied at the last two samples, the older one first.
+    applied_indexes: [u64; 2],
+    sampled_at: Timestamp,
 }
 
 impl CanaryHistory {
@@ -73,8 +76,11 @@ impl CanaryHistory {
             is_queued,
         } = readings;
         let is_same_target = std::mem::replace(&mut self.target, target.clone()) == target;
-        let highest = stores.values().map(|it| it.applied_index).max().unwrap_or(0);
-        let due_index = std::mem::replace(&mut self.applied_index, highest);
+        if now.since(self.sampled_at) >= MAX_LAG_MS {
+            let highest = stores.values().map(|it| it.applied_index).max().unwrap_or(0);
+            (self.applied_indexes, self.sampled_at) = ([self.applied_indexes[1], highest], now);
+        }
+        let [due_index, _] = self.applied_indexes;
         let mut rollout = ObservedRollout {
             is_complete: wanted.nodes.keys().all(|it| programs.contains_key(it)),
             backup: backup_coverage(wanted, &record, &target, backup.unwrap_or_default()),
