@@ -142,8 +142,8 @@ torture-nodes: prepare ## The long tests of the log, of single nodes, and of clu
 	QUORATE_ROUNDS=$(ROUNDS) $(cargo_test) --test torture -- --ignored --nocapture --test-threads=1 --skip former_release
 
 torture-hosts: prepare ## All tests of clusters on several hosts, on both engines
-	QUORATE_ROUNDS=$(ROUNDS) $(MAKE) hosts ARGS="--include-ignored --skip figures::"
-	QUORATE_TEST_ENGINE=etcd $(MAKE) hosts ARGS="--include-ignored --skip figures:: --skip rounds::"
+	QUORATE_ROUNDS=$(ROUNDS) $(MAKE) hosts ARGS="--include-ignored --skip figures:: --skip former_release"
+	QUORATE_TEST_ENGINE=etcd $(MAKE) hosts ARGS="--include-ignored --skip figures:: --skip former_release --skip rounds::"
 
 torture-scenarios: prepare ## All scenarios, REPEATS=5 times
 	@for n in $$(seq $(REPEATS)); do echo "scenarios $$n of $(REPEATS)"; $(MAKE) scenarios ARGS="--include-ignored --skip later_etcds" || exit 1; done

@@ -21,5 +21,9 @@ for commit; do
     if ! git merge-base --is-ancestor 0a5c702 "$commit"; then
         cargo test --locked --test torture -- --ignored --nocapture durability::data_format::
     fi
+    # Clusters on several hosts came with this commit.
+    if git merge-base --is-ancestor 49cc1bd "$commit"; then
+        cargo test --locked --test hosts -- --ignored former_release
+    fi
     sh scripts/e2e-testbed.sh --if-possible --ignored former_release
 done

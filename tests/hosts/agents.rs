@@ -165,8 +165,12 @@ fn story_21_with_the_port_of_the_agents_closed_clients_are_served_and_nothing_fl
 
 /// Renames a newer copy over a program, as a package manager does.
 fn upgrade(program: &Path) {
+    replace(program, program);
+}
+
+fn replace(program: &Path, by: impl AsRef<Path>) {
     let new = program.with_extension("new");
-    fs::copy(program, &new).unwrap();
+    fs::copy(by, &new).unwrap();
     fs::rename(new, program).unwrap();
 }
 
@@ -207,5 +211,30 @@ fn story_23_an_etcd_that_is_upgraded_everywhere_is_restarted_one_at_a_time() {
             host.up_arguments.replace(vec!["--engine".to_owned(), etcd.display().to_string()]);
         }
         restarts_each_node_once(lab, || upgrade(&etcd));
+    });
+}
+
+#[test]
+#[ignore = "needs the former release's program in QUORATE_FORMER: `make upgrade`"]
+fn hosts_of_the_former_release_are_upgraded_one_after_the_other() {
+    in_lab(|lab| {
+        let program = lab.dir.join("quorate");
+        replace(&program, std::env::var_os("QUORATE_FORMER").expect("QUORATE_FORMER"));
+        lab.edit(|spec| spec.rollout.clear());
+        let (ids, writer) = (lab.found(), lab.writer());
+        replace(&program, quorate_testkit::quorate_binary());
+        // In this order, lead agents of both releases have to permit a restart.
+        let [leader, first, last] = lab.leader_first::<3>();
+        for host in [first, leader, last] {
+            let before = host.node();
+            host.stop_agent();
+            host.start_agent(&[]);
+            wait_for("a restart", || {
+                require(host.node().is_some_and(|it| Some(it) != before), &host.name)
+            });
+            wait_for("its member", || lab.ready_voters());
+        }
+        assert_eq!(lab.healed(), ids);
+        lab.verify(writer).none_failed();
     });
 }
