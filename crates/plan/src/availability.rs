@@ -45,9 +45,11 @@ pub(super) fn wait_for_healthy_others(view: &ClusterView<'_>, member: &Member) -
         };
         match (&node.process, NodeData::of(view.observed, node)) {
             (Process::Stopped, NodeData::Foreign(_)) => false,
+            (Process::Stopped, NodeData::Unknown(_)) => true,
             // A node that the spec has dropped is started only from the data of its member.
-            (Process::Stopped, NodeData::Empty) => view.wanted_node(m).is_some(),
-            (Process::Stopped, _) => true,
+            (Process::Stopped, data) => {
+                data == NodeData::Holds(m.id) || view.wanted_node(m).is_some()
+            }
             _ => {
                 let since = node.unhealthy_since.unwrap_or(node.process_since);
                 !view.has_elapsed(since.max(node.process_since), remediation_delay_ms(view.wanted))

@@ -3,7 +3,7 @@
 use quorate_cluster::{Disk, Health, MemberId, Process, Role};
 use quorate_plan::{MemberCounts, Step, WaitReason};
 
-use super::paper::{NOW, Paper, ago, answers, member, millis_ago, url};
+use super::paper::{NOW, Paper, ago, answers, identity, member, millis_ago, url};
 
 /// Of `size` voters the highest `silent` have only just fallen silent.
 fn ailing(size: u64, silent: u64) -> Paper {
@@ -303,4 +303,6 @@ fn a_voter_that_nobody_is_going_to_start_is_not_waited_for() {
     paper.member(3).name.clear();
     paper.member(3).client_urls.clear();
     assert_eq!(paper.blocked(), "TooFewHealthy");
+    paper.node(3).disk = Disk::Holds(identity(99));
+    assert_eq!(paper.blocked(), "TooFewHealthy", "the data of a former member is of no use");
 }
