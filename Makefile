@@ -81,7 +81,7 @@ scenarios: prepare ## Real clusters on this machine that get broken, on our engi
 	$(cargo_test) --test scenarios -- --test-threads=$(SCENARIO_THREADS) $(ARGS)
 	QUORATE_TEST_ENGINE=etcd $(cargo_test) --test scenarios -- --test-threads=$(SCENARIO_THREADS) $(ARGS)
 
-hosts: prepare ## Clusters on several hosts, which are network namespaces: ARGS=--include-ignored for all tests
+hosts: prepare ## Clusters on several hosts, which are network namespaces; `torture-hosts` has all tests
 	$(cargo_test) --test hosts -- --test-threads=$(SCENARIO_THREADS) $(ARGS)
 
 clients: prepare ## Real clients and Kubernetes, on Quorate and on the newest etcd: QUORATE=another binary
@@ -126,10 +126,10 @@ bench: prepare ## All benchmarks, `bench-kube` first, or those that ARGS names t
 bench-kube: ## Kubernetes' load on Quorate and on etcd: ARGS=-help lists the flags, QUORATE=another binary
 	@exec sh scripts/bench-kube.sh $(ARGS)
 
-measure: prepare ## The tests that print figures of the log, the store, the transport, hosts and backups
+measure: prepare ## The tests that print figures of the log, the store, the transport, hosts, backups and the operator
 	$(cargo_test) --release --test engine -- --ignored --nocapture --test-threads=1 speed:: cost::
 	$(cargo_test) --release --test hosts -- --ignored --nocapture figures::
-	@QUORATE_E2E_PROFILE=release sh scripts/e2e-testbed.sh --ignored backup_figures::
+	@QUORATE_E2E_PROFILE=release sh scripts/e2e-testbed.sh --ignored backup_figures:: idle::
 
 torture: ## The three targets below, and the deep walk: ROUNDS=25 rounds of faults
 	@sh scripts/list-skips.sh $(MAKE) QUORATE_WALK=deep walk torture-nodes torture-hosts torture-scenarios

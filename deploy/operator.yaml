@@ -1,7 +1,7 @@
 # The Quorate operator in one file: kubectl apply -f deploy/operator.yaml
 # Generated from charts/quorate by scripts/generate-deploy.sh; do not edit.
-# inputs: sha256 f421b08d868e6923c4911467f615114f6fbdbdc68f1c41d3537a18c62ffc414a
-# content: sha256 2719b0e907c88ecd1debad937e77cddb199ae389c50cc85fbcf155ab02e15e22
+# inputs: sha256 bf4fcaeddf9e4324168798bad0fcb83845c9265bcd1d2d56d57b40168aed019b
+# content: sha256 6fb7460b8d1c40ac97a77c994934efe216dd20a2067c6e7fcfdcca64c177bb27
 apiVersion: v1
 kind: Namespace
 metadata:
@@ -792,7 +792,7 @@ spec:
                 - message: electionTimeoutMs (default 1000) must be at least five times heartbeatIntervalMs (default 100)
                   rule: '(has(self.electionTimeoutMs) ? self.electionTimeoutMs : 1000) >= 5 * (has(self.heartbeatIntervalMs) ? self.heartbeatIntervalMs : 100)'
               paused:
-                description: 'While true, the state of the cluster is reported and nothing is changed. On several hosts, the agents still start nodes that a quorum needs. Default: false.'
+                description: 'While true, the state of the cluster is reported and no member is changed. On several hosts, the agents still start nodes that a quorum needs. Default: false.'
                 type: boolean
               peerPort:
                 description: 'The port that the members use between each other. Default: 2380.'
@@ -1366,9 +1366,10 @@ spec:
                     description: TLS on the client ports.
                     properties:
                       certificates:
-                        description: 'Whether a client that uses TLS needs a certificate: `Required` or `None`. Default: `Required`.'
+                        description: 'Whether a client that uses TLS needs a certificate: `Required`, `None`, or `Optional`, with which users can log in by their passwords alone. An upstream etcd lacks `Optional`. Default: `Required`.'
                         enum:
                         - Required
+                        - Optional
                         - None
                         type: string
                       mode:
@@ -1888,7 +1889,10 @@ spec:
                         - Required
                         type: string
                       clientCertificates:
-                        description: Whether a client that uses TLS needs a certificate.
+                        description: Whether a client that uses TLS is asked for a certificate.
+                        type: boolean
+                      optionalCertificates:
+                        description: Whether it is also served without one.
                         type: boolean
                       peer:
                         description: The mode of the peer ports.
@@ -1921,7 +1925,10 @@ spec:
                         - Required
                         type: string
                       clientCertificates:
-                        description: Whether a client that uses TLS needs a certificate.
+                        description: Whether a client that uses TLS is asked for a certificate.
+                        type: boolean
+                      optionalCertificates:
+                        description: Whether it is also served without one.
                         type: boolean
                       peer:
                         description: The mode of the peer ports.
@@ -2057,9 +2064,9 @@ rules:
 - apiGroups: [""]
   # Applying needs create and patch. Setting the owner of an existing one needs delete.
   resources: [services, serviceaccounts]
-  verbs: [get, create, patch, delete]
+  verbs: [get, list, watch, create, patch, delete]
 - apiGroups: [""]
-  # Certificates and passwords. Each is read by its name: no list and no watch.
+  # Certificates and passwords. Each is read by its name: no list and no watch without watchSecrets.
   # A change of deletionPolicy changes the owner of the CA's Secret, which needs delete.
   resources: [secrets]
   verbs: [get, create, patch, delete]
@@ -2070,11 +2077,11 @@ rules:
 - apiGroups: [networking.k8s.io]
   # Applied, if a cluster has spec.networkPolicy.
   resources: [networkpolicies]
-  verbs: [get, create, patch, delete]
+  verbs: [get, list, watch, create, patch, delete]
 - apiGroups: [policy]
   # Listed to name a second one, under which no member can be evicted.
   resources: [poddisruptionbudgets]
-  verbs: [get, list, create, patch, delete]
+  verbs: [get, list, watch, create, patch, delete]
 - apiGroups: [events.k8s.io]
   resources: [events]
   verbs: [create, patch]

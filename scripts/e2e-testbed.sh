@@ -15,6 +15,7 @@
 #     QUORATE_E2E_ARCHIVES    archives of images to use instead of building them, separated by colons
 #     QUORATE_E2E_ENGINE      etcd: the clusters run the upstream etcd of the testbed
 #     QUORATE_E2E_PROFILE     the cargo profile; release for performance figures [dev]
+#     QUORATE_E2E_THREADS     how many scenarios run at a time, if they disturb no other [1]
 #     QUORATE_FORMER          the program of the last release, for the test of an upgrade from it
 #     QUORATE_E2E_KEEP=1      keep the testbed, the operator and the namespaces, to inspect them
 #
@@ -201,6 +202,6 @@ fi
 QUORATE_E2E_LOAD="$TESTBED/testbed load-image"
 QUORATE_E2E_TESTBED=$TESTBED/testbed
 export QUORATE_E2E_ARCHIVES QUORATE_E2E_LOAD QUORATE_E2E_TESTBED
-e2e() { cargo test --locked --test e2e -- --nocapture --test-threads=1 "$@"; }
+e2e() { cargo test --locked --test e2e -- --nocapture --test-threads="${QUORATE_E2E_THREADS:-1}" "$@"; }
 e2e "$@"
 if [ $# = 0 ]; then e2e --ignored nothing_was_refused; fi

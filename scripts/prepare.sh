@@ -76,6 +76,7 @@ fi
 if [ "${1:-all}" = all ]; then
     have etcd || want etcd-server
     have etcdctl || want etcd-client
+    have strace || want strace
     have openssl || want openssl
     # Only root can use these tools. Other users' tests report what they skip.
     if [ "$(id -u)" = 0 ]; then

@@ -21,6 +21,9 @@ nodeImage: ""
 # How many clusters are restarted for a new image at a time. Empty: 3.
 maxUpgrades:
 
+# Watch the clusters' Secrets instead of reading them each minute. The operator may then list all Secrets.
+watchSecrets: false
+
 imagePullSecrets: []
 
 # The namespaces whose clusters are looked after. Empty means all of them, by a ClusterRole. With

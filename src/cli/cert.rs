@@ -148,6 +148,8 @@ pub(super) fn admin_bundle_dir(spec: &ClusterSpec, home: &ClusterHome) -> PathBu
 pub(super) fn describe_tls(status: &TlsStatus) -> String {
     let TlsStatus { stage, phase, .. } = status;
     let mut parts = vec![format!("peers {:?}, clients {:?} ({phase})", stage.peer, stage.client)];
+    parts
+        .extend(stage.optional_certificates.then(|| "client certificates are optional".to_owned()));
     parts.extend(status.ca.as_ref().map(|it| format!("CA {it:.12}")));
     parts.extend(status.next_expiry.as_ref().map(|it| format!("valid until {it:.10}")));
     if !status.plain_text_clients.is_empty() {

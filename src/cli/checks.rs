@@ -59,6 +59,7 @@ pub(super) fn check_engine_of_data(engine: &Engine, home: &ClusterHome) -> anyho
 /// cluster. The check is left out if `up` has already used the same settings and engine here.
 pub(super) async fn check_settings(
     engine: &Engine,
+    spec: &ClusterSpec,
     wanted: &Wanted,
     home: &ClusterHome,
     source: Option<SpecSource<'_>>,
@@ -89,6 +90,7 @@ pub(super) async fn check_settings(
             }
         }
         Engine::Upstream(path) => {
+            spec.check_tls_for_upstream().map_err(|it| SpecSource::spec_error(source, it))?;
             // This fails if the program is not an etcd. It has to be found out here, because later
             // commands would use the same program again.
             EtcdBinary::new(path).await.map_err(|it| BadInput(it.detail))?;

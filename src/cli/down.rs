@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use quorate_node::home::ServiceState;
-use quorate_reconcile::Executor;
 use rustix::process::Signal;
 
 use super::cluster_args::{self, ClusterArg};
@@ -65,7 +64,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         // The observation is only needed to stop the leader last. If it fails, the members are
         // stopped in another order.
         let observed = match last_spec::read_wanted(&home, &record_file) {
-            Ok(wanted) => executor.observe(&wanted).await.ok(),
+            Ok(wanted) => executor.observe_from_outside(&wanted).await.ok(),
             Err(_) => None,
         };
         let nodes = up_shared::nodes_in_stop_order(&home, observed.as_ref())?;

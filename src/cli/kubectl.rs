@@ -11,6 +11,7 @@ use std::process::ExitCode;
 use futures_util::StreamExt;
 use quorate_cluster::{NodeName, Role};
 use quorate_plan::StoreProblem;
+use quorate_plan::report::NodeHealth;
 
 use super::status::OutputFormat;
 use super::view::align_columns;
@@ -18,7 +19,7 @@ use super::{BadInput, EXIT_DEGRADED, EXIT_NO_QUORUM, cert, confirm, print, recov
 use crate::operator::cluster_client::ClusterClient;
 use crate::operator::pods::ROTATE_CA_ANNOTATION;
 use crate::operator::pods::resource::ClusterObject;
-use crate::operator::pods::status::{ClusterStatus, MemberStatus};
+use crate::operator::pods::status::{ClusterStatus, MemberStatus, Phase};
 
 /// Show clusters in Kubernetes, and have a member replaced
 ///
@@ -200,7 +201,7 @@ async fn print_clusters(client: &ClusterClient, output: OutputFormat) -> anyhow:
         let status = cluster.status.unwrap_or_default();
         rows.push([
             cluster.metadata.name.unwrap_or_default(),
-            status.phase.clone().unwrap_or_else(|| "-".to_owned()),
+            status.phase.map_or_else(|| "-".to_owned(), |it| it.to_string()),
             format!("{}/{}", status.ready_replicas, cluster.spec.replicas.unwrap_or_default()),
             status.leader.as_ref().map_or_else(|| "-".to_owned(), ToString::to_string),
             current_activity(&status),
@@ -230,7 +231,7 @@ async fn print_cluster(
                 format!("{star}{}", m.name),
                 dash(m.id.map(|id| id.to_string())),
                 dash(m.role.map(|role| role_word(role).to_owned())),
-                m.health.clone(),
+                m.health.to_string(),
                 dash(m.version.clone()),
                 dash(m.pod.clone()),
                 dash(m.volume.clone()),
@@ -255,9 +256,9 @@ async fn print_cluster(
             println!("now: {activity}");
         }
     }
-    Ok(ExitCode::from(match (is_condition_true(&status, "Available"), status.phase.as_deref()) {
+    Ok(ExitCode::from(match (is_condition_true(&status, "Available"), status.phase) {
         (false, _) => EXIT_NO_QUORUM,
-        (true, Some("Ready")) => 0,
+        (true, Some(Phase::Ready)) => 0,
         (true, _) => EXIT_DEGRADED,
     }))
 }
@@ -281,7 +282,8 @@ pub(super) fn is_condition_true(status: &ClusterStatus, kind: &str) -> bool {
 
 /// The state of a cluster in one line: whether it serves requests, and how many voters are healthy.
 fn cluster_summary(name: &str, status: &ClusterStatus) -> String {
-    let phase = status.phase.as_deref().unwrap_or("not seen by an operator yet");
+    let phase =
+        status.phase.map_or_else(|| "not seen by an operator yet".to_owned(), |it| it.to_string());
     if let Some(alarm) = status.condition("StoreHealthy").filter(|it| it.status == "False") {
         return format!("{name} refuses writes ({phase}): {}", alarm.message);
     }
@@ -339,7 +341,7 @@ async fn request_replacement(
         .into());
     }
     let question = format!("{node} is healthy; replace its member all the same?");
-    if member.health == "Healthy" && !yes && !confirm(&question, stdin().is_terminal())? {
+    if member.health == NodeHealth::Healthy && !yes && !confirm(&question, stdin().is_terminal())? {
         println!("nothing was changed");
         return Ok(ExitCode::FAILURE);
     }

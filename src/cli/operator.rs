@@ -31,6 +31,9 @@ pub(crate) struct Args {
     #[arg(long, value_name = "N", default_value_t = 3)]
     #[arg(value_parser = clap::value_parser!(u16).range(1..))]
     max_upgrades: u16,
+    /// Watch the clusters' Secrets instead of reading them each minute; needs the right to list Secrets
+    #[arg(long)]
+    watch_secrets: bool,
     /// The address that serves /metrics, /healthz and /readyz
     #[arg(long, value_name = "HOST:PORT", default_value = "0.0.0.0:8080")]
     metrics_listen: SocketAddr,
@@ -77,6 +80,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         namespaces: args.namespace,
         node_image: args.node_image,
         max_upgrades: args.max_upgrades,
+        watches_secrets: args.watch_secrets,
         listen: args.metrics_listen,
         lease,
         identity,

@@ -4,8 +4,10 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use quorate_cluster::spec::{AuthSpec, ClusterSpec};
 use quorate_cluster::tls::TlsStatus;
 use quorate_cluster::{Observed, ReadResult, Wanted};
+use quorate_plan::security::{SecurityProgress, TlsSituation, founding_stage};
 use quorate_plan::{MemberCounts, PlannedStep, simulate};
 use serde::Serialize;
 
@@ -116,16 +118,29 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     checks::check_engine_of_data(&engine, &home)?;
     let mut tls = home.read_status::<TlsStatus>()?.unwrap_or_default();
     let goal = spec.spec.tls_goal().unwrap_or_default();
-    if !is_founded {
-        tls.stage = goal.clone();
-    } else if tls.previous_stage.is_none() {
-        tls.advance(&goal, &spec.node_names());
+    if is_founded {
+        let is_auth_enabled = Some(spec.spec.auth.as_ref().is_some_and(AuthSpec::is_enabled));
+        let (is_settled, nodes) = (tls.previous_stage.is_none(), &spec.node_names());
+        let mut progress = SecurityProgress { tls, ..SecurityProgress::default() };
+        progress.move_tls(TlsSituation {
+            goal: &goal,
+            wants_auth: false,
+            is_settled,
+            is_auth_enabled,
+            nodes,
+        });
+        tls = progress.tls;
+    } else {
+        tls.stage = founding_stage(&goal, &spec.spec);
+    }
+    if spec.spec.is_paused() {
+        eprintln!("note: spec.paused is true; these steps are taken after the pause");
     }
     if tls.stage != goal {
         eprintln!("note: spec.tls is reached in several stages; the plan shows the next one");
     }
     let (plain, wanted) = (&wanted, home.wanted_in_stage(&wanted, &tls.stage));
-    let observed = check_and_observe(&home, plain, &wanted, &engine, loaded.source())?;
+    let observed = check_and_observe(&home, &spec.spec, plain, &wanted, &engine, loaded.source())?;
     let steps: Vec<PlanRow> =
         simulate(&wanted, &observed, MAX_STEPS).into_iter().map(PlanRow::from).collect();
     if args.output.print_unless_table(&steps)? {
@@ -154,6 +169,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
 /// plan is shown only if `up` would accept the cluster file.
 fn check_and_observe(
     home: &ClusterHome,
+    spec: &ClusterSpec,
     without_tls: &Wanted,
     wanted: &Wanted,
     engine: &Engine,
@@ -161,7 +177,7 @@ fn check_and_observe(
 ) -> anyhow::Result<Observed> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
-        checks::check_settings(engine, without_tls, home, source).await?;
+        checks::check_settings(engine, spec, without_tls, home, source).await?;
         checks::warn_of_ignored_settings(engine, without_tls);
         if is_host_home(home) {
             return Ok(HostObserver::open(home.clone())?.preview(wanted).await?);

@@ -4,18 +4,17 @@
 //! On a terminal, there is also a table of the members. It stays below these lines and is updated
 //! in place. If the output goes to a file or a pipe, there is no table.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io::{IsTerminal, Write, stdout};
 use std::path::Path;
 
 use crossterm::QueueableCommand;
 use crossterm::cursor::MoveToPreviousLine;
 use crossterm::terminal::{Clear, ClearType};
-use quorate_cluster::auth::{AuthPhase, AuthStatus};
-use quorate_cluster::backup::BackupStatus;
-use quorate_cluster::tls::{TlsMode, TlsStatus, with_scheme};
+use quorate_cluster::tls::{TlsMode, with_scheme};
 use quorate_cluster::{ExitKind, Health, NodeName, Observed, Wanted};
 use quorate_io::clock::Clock;
+use quorate_plan::report::ServiceStatus;
 use quorate_plan::{Step, StoreProblem};
 use quorate_reconcile::{Outcome, Turn};
 
@@ -37,8 +36,6 @@ pub(super) struct Screen {
     tls_variables: String,
     /// What was last printed about TLS, the users, the backups and the store, by its label.
     last_states: BTreeMap<&'static str, String>,
-    /// The labels of what keeps the cluster from being ready, although the planner may be done.
-    unfinished: BTreeSet<&'static str>,
     /// The text of the last step or failure. It is not printed again if the next turn has the same.
     last_event: String,
     /// Why the cluster file is not used at present, if it is not.
@@ -61,7 +58,6 @@ impl Screen {
             endpoints: String::new(),
             tls_variables: String::new(),
             last_states: BTreeMap::new(),
-            unfinished: BTreeSet::new(),
             last_event: String::new(),
             spec_problem: None,
             is_ready_announced: false,
@@ -84,31 +80,26 @@ impl Screen {
         self.is_ready_announced = false;
     }
 
-    /// Prints the state of TLS if it has changed. `client_dir` has the certificate for etcdctl.
-    pub(super) fn show_tls(&mut self, status: &TlsStatus, client_dir: &Path) {
-        self.tls_variables = match status.stage.client {
-            TlsMode::Disabled => String::new(),
-            _ => format!(" {}", cert::etcdctl_variables(client_dir)),
-        };
-        self.set_unfinished("TLS", status.previous_stage.is_some());
-        self.show_state("TLS", cert::describe_tls(status));
-    }
-
-    /// Prints what has changed in the state of the users and of the backups.
-    pub(super) fn show_security(
+    /// Prints what has changed in the state of TLS, the users and the backups.
+    fn show_services(
         &mut self,
-        auth: Option<&AuthStatus>,
-        backup: Option<&BackupStatus>,
+        ServiceStatus { tls, auth, backup }: &ServiceStatus,
+        client_dir: &Path,
     ) {
-        self.set_unfinished("auth", auth.is_some_and(|it| it.phase != AuthPhase::Applied));
-        for (label, text) in view::security_lines(auth, backup) {
+        if let Some(tls) = tls {
+            self.tls_variables = match tls.stage.client {
+                TlsMode::Disabled => String::new(),
+                _ => format!(" {}", cert::etcdctl_variables(client_dir)),
+            };
+            self.show_state("TLS", cert::describe_tls(tls));
+        }
+        for (label, text) in view::security_lines(auth.as_ref(), backup.as_ref()) {
             self.show_state(label, text);
         }
     }
 
-    fn show_store(&mut self, problem: Option<StoreProblem>) {
+    fn show_store(&mut self, problem: Option<&StoreProblem>) {
         const LABEL: &str = "store";
-        self.set_unfinished(LABEL, problem.as_ref().is_some_and(StoreProblem::refuses_writes));
         match problem {
             // The remedy needs the endpoints, which are otherwise printed once the cluster is ready.
             Some(it) if it.refuses_writes() => {
@@ -131,15 +122,6 @@ impl Screen {
         }
     }
 
-    fn set_unfinished(&mut self, label: &'static str, is_unfinished: bool) {
-        if is_unfinished {
-            self.unfinished.insert(label);
-            self.is_ready_announced = false;
-        } else {
-            self.unfinished.remove(label);
-        }
-    }
-
     /// Why the present cluster file is not used, if it is not.
     pub(super) fn spec_problem(&self) -> Option<&str> {
         self.spec_problem.as_deref()
@@ -154,20 +136,25 @@ impl Screen {
         self.spec_problem = problem;
     }
 
-    /// Shows the result of a turn: prints an event for the step and updates the table.
-    pub(super) fn show_turn(&mut self, wanted: &Wanted, turn: &Turn, members: &[MemberView]) {
+    /// Shows the result of a turn: prints an event for the step and updates the table. `client_dir` has
+    /// the certificate for etcdctl.
+    pub(super) fn show_turn(&mut self, turn: &Turn, members: &[MemberView], client_dir: &Path) {
+        for change in &turn.auth_changes {
+            self.print_event(&change.to_string());
+        }
+        self.show_services(&turn.report.services, client_dir);
         let table = view::member_table(members);
         let has_table_changed = table != self.table;
         self.table = table;
         self.report_exits(&turn.seen);
         if turn.seen.members.known().is_some() {
-            self.show_store(StoreProblem::find(wanted, &turn.seen));
+            self.show_store(turn.report.store_problem.as_ref());
         }
         match (&turn.step, &turn.outcome) {
             (Step::Done, _) => {
-                if !self.is_ready_announced && self.unfinished.is_empty() {
+                if !self.is_ready_announced && turn.report.is_ready() {
                     self.is_ready_announced = true;
-                    self.print_event(&view::ready_sentence(wanted, turn, members));
+                    self.print_event(&view::ready_sentence(turn.report.counts, members));
                     self.print_line(&self.export_line());
                 }
                 "done".clone_into(&mut self.last_event);
@@ -177,11 +164,7 @@ impl Screen {
                 self.print_unless_repeated(&format!("{step}: not now, {why}"));
             }
         }
-        // If the cluster needs a step, it is not ready, and the user is told when it is ready
-        // again.
-        if !matches!(turn.step, Step::Done) {
-            self.is_ready_announced = false;
-        }
+        self.is_ready_announced &= turn.step == Step::Done && turn.report.is_ready();
         if has_table_changed {
             self.draw_table();
         }

@@ -4,18 +4,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 
-use quorate_cluster::auth::{AuthPhase, AuthStatus};
+use quorate_cluster::auth::AuthStatus;
 use quorate_cluster::backup::BackupStatus;
 use quorate_cluster::tls::TlsStatus;
 use quorate_cluster::yaml::to_yaml_text;
 use quorate_cluster::{ClusterId, NodeName};
 use quorate_io::version;
-use quorate_plan::StoreProblem;
+use quorate_plan::report::{ClusterHealth, Report, ServiceStatus, Supervision};
 use serde::Serialize;
 
 use super::cluster_args::ClusterArg;
 use super::observer::{ClusterState, Observer};
-use super::view::{self, ClusterHealth, MemberView};
+use super::view::{self, MemberView};
 use super::{EXIT_DEGRADED, EXIT_NO_QUORUM};
 use crate::hosts::HostView;
 use crate::local::LastStatus;
@@ -155,47 +155,21 @@ fn status_view(
         (backup.ready, backup.problem) =
             (false, Some("the job runs only with `quorate up`".to_owned()));
     }
-    let ClusterState { wanted, observed, statuses, step: next, hosts, is_paused, awaits_adoption } =
+    let ClusterState { wanted, mut observed, statuses, step, hosts, is_paused, awaits_adoption } =
         state;
-    let counts = view::member_counts(&wanted, &observed);
-    let is_unmanaged = is_paused || hosts.iter().any(|it| !it.answers || it.released);
-    let is_founded_empty = backup.as_ref().is_some_and(|it| it.founded_empty.is_some());
-    let store_problem = StoreProblem::find(&wanted, &observed);
-    let alarm = store_problem.as_ref().filter(|it| it.refuses_writes());
-    let health = match ClusterHealth::of(&observed, &next, up.is_some()) {
-        _ if alarm.is_some() => ClusterHealth::Degraded,
-        ClusterHealth::Healthy | ClusterHealth::Working if is_unmanaged => ClusterHealth::Degraded,
-        _ if awaits_adoption => ClusterHealth::Working,
-        ClusterHealth::Healthy if is_founded_empty => ClusterHealth::Degraded,
-        ClusterHealth::Healthy if backup.as_ref().is_some_and(|it| it.problem.is_some()) => {
-            ClusterHealth::Degraded
-        }
-        ClusterHealth::Healthy => match (&tls, auth.as_ref().map(|it| it.phase)) {
-            (Some(TlsStatus { problem: Some(_), .. }), _) | (_, Some(AuthPhase::Blocked)) => {
-                ClusterHealth::Degraded
-            }
-            (Some(TlsStatus { previous_stage: Some(_), .. }), _)
-            | (_, Some(AuthPhase::Applying)) => ClusterHealth::Working,
-            _ => ClusterHealth::Healthy,
-        },
-        health => health,
-    };
+    observed.upkeep.slow_disks.extend(up.iter().flat_map(|it| it.slow_disks.clone()));
+    let has_gaps = is_paused || hosts.iter().any(|it| !it.answers || it.released);
+    let supervision = Supervision { has_reconciler: up.is_some(), has_gaps, awaits_adoption };
+    let Report { health, sentence, counts, step, services, store_problem, .. } =
+        Report::new(&wanted, &observed, step, ServiceStatus { tls, auth, backup }, supervision);
+    let ServiceStatus { tls, auth, backup } = services;
     Ok(StatusView {
         cluster: wanted.name.clone(),
         home: home.dir().display().to_string(),
         version: version::NUMBER,
         commit: version::commit(),
         health,
-        sentence: if awaits_adoption {
-            format!("{} is not adopted yet, and its etcd is left as it is.", wanted.name)
-        } else if let Some(alarm) = alarm {
-            format!("{} refuses writes: {alarm}", wanted.name)
-        } else if is_founded_empty {
-            let sentence = view::health_sentence(&wanted, &observed, health);
-            format!("{sentence} It was founded empty beside former backups.")
-        } else {
-            view::health_sentence(&wanted, &observed, health)
-        },
+        sentence,
         cluster_id: observed.record.founding.as_ref().and_then(|f| f.cluster),
         voters: counts.voters,
         healthy: counts.healthy,
@@ -212,7 +186,7 @@ fn status_view(
             refuses_writes: it.refuses_writes(),
             message: it.to_string(),
         }),
-        step: next.to_string(),
+        step: step.to_string(),
         operation: up.as_ref().map(|u| u.step.clone()).filter(|step| step != IDLE_STEP),
         up,
         paused: (is_paused || !hosts.is_empty()).then_some(is_paused),

@@ -11,7 +11,7 @@ use quorate_cluster::spec::EtcdCluster;
 use quorate_cluster::{Observed, Wanted};
 use quorate_io::StopSignals;
 use quorate_io::clock::Clock;
-use quorate_reconcile::{Turn, take_paused_turn, take_turn};
+use quorate_reconcile::{Turn, take_turn};
 
 use super::agent::{self, AgentEnd};
 use super::cluster_args::{self, HomeArg, SpecSource};
@@ -27,7 +27,7 @@ use super::{
 use crate::hosts::is_host_home;
 use crate::local::home::{ClusterHome, ClusterHomeError};
 use crate::local::process_discovery::{describe_processes, discover_processes_in};
-use crate::local::{Engine, LocalError, LocalExecutor};
+use crate::local::{Engine, LocalError, LocalExecutor, LocalTurn};
 
 /// Run a cluster on this machine or on several hosts, and keep it as its file describes
 ///
@@ -119,7 +119,7 @@ fn run_on_this_machine(args: Args) -> anyhow::Result<ExitCode> {
     let checked = runtime.block_on(async {
         let mut stop = StopSignals::new()?;
         let checked = async {
-            checks::check_settings(&engine, &wanted, &home, source).await?;
+            checks::check_settings(&engine, &spec.spec, &wanted, &home, source).await?;
             checks::check_addresses_are_free(&wanted, &home).await
         };
         tokio::select! {
@@ -244,55 +244,17 @@ impl UpSession {
     }
 
     /// Takes one turn towards the state that the cluster file describes now.
-    ///
-    /// `cluster.json` is updated twice. Before the turn it gets the requests of `quorate replace`,
-    /// which the turn then carries out. After the turn it gets the cluster's ID, if a quorum has
-    /// answered.
     async fn run_turn(&mut self) -> Result<Turn, LocalError> {
-        self.executor.update_record(None)?;
+        self.home.check_lock()?;
         self.follow_cluster_file().await;
-        if self.spec.spec.is_paused() {
-            // The backups go on, as on the other platforms.
-            self.executor.reconcile_backup(self.spec.spec.backup.as_ref()).await?;
-            return take_paused_turn(&mut self.executor, &self.wanted).await;
+        let (former, print) =
+            (self.wanted.options.tls.clone(), &mut |it: &str| self.screen.print_event(it));
+        let mut turn = LocalTurn::new(&mut self.executor, &self.spec.spec, &mut self.wanted, print);
+        let turn = take_turn(&mut turn).await;
+        if self.wanted.options.tls != former {
+            self.screen.set_wanted(&self.wanted);
         }
-        let (spec, report) = (&self.spec.spec, &mut |it: &str| self.screen.print_event(it));
-        let restore = Box::pin(self.executor.prepare_restore(spec, &self.wanted, report));
-        self.wanted.is_restored = restore.await?;
-        self.reconcile_tls().await?;
-        let turn = take_turn(&mut self.executor, &self.wanted).await?;
-        self.executor.update_record(Some(&turn.seen))?;
-        for warning in self.executor.take_warnings() {
-            self.screen.print_event(&warning);
-        }
-        if let Err(error) = Box::pin(self.reconcile_auth_and_backup(&turn)).await {
-            self.screen.report_failure(&format!("{:#}", anyhow::Error::from(error)));
-        }
-        Ok(turn)
-    }
-
-    async fn reconcile_auth_and_backup(&mut self, turn: &Turn) -> Result<(), LocalError> {
-        let spec = &self.spec.spec;
-        let backup = self.executor.reconcile_backup(spec.backup.as_ref()).await;
-        let (auth, changes) = self.executor.reconcile_auth(spec, turn).await?;
-        for change in changes {
-            self.screen.print_event(&change.to_string());
-        }
-        self.screen.show_security(auth.as_ref(), backup.as_ref().ok().and_then(Option::as_ref));
-        backup.map(drop)
-    }
-
-    async fn reconcile_tls(&mut self) -> Result<(), LocalError> {
-        let spec = &self.spec.spec;
-        let (wanted, status) = Box::pin(self.executor.reconcile_tls(spec, &self.wanted)).await?;
-        if let Some(status) = status {
-            self.screen.show_tls(&status, &cert::admin_bundle_dir(spec, &self.home));
-        }
-        if wanted != self.wanted {
-            self.screen.set_wanted(&wanted);
-            self.wanted = wanted;
-        }
-        Ok(())
+        turn
     }
 
     /// Applies the cluster file if it has changed. If the new content is invalid, the previous
@@ -338,7 +300,7 @@ impl UpSession {
         // This is no `BadInput`, so that the same spec is tried again once the files are corrected.
         checks::check_issuer(&spec.spec, &wanted, &self.home, source)
             .map_err(|it| anyhow::anyhow!("{it:#}"))?;
-        checks::check_settings(&self.engine, &wanted, &self.home, source).await?;
+        checks::check_settings(&self.engine, &spec.spec, &wanted, &self.home, source).await?;
         if recorded.as_ref() != Some(&record_file) {
             self.home.write_record(&record_file)?;
         }
@@ -361,10 +323,10 @@ impl UpSession {
     fn report_turn(&mut self, turn: &Turn) {
         // The state is written first, because a script may run the next command as soon as it reads
         // "ready", and that command finds the cluster by the state.
-        let (step, problem) = (turn.step.to_string(), self.screen.spec_problem());
-        let written = self.state_writer.write(&self.home, &step, problem, &self.executor);
+        let problem = self.screen.spec_problem();
+        let written = self.state_writer.write(&self.home, Some(turn), problem, &self.executor);
         let members = view::member_views(&turn.seen, self.executor.last_statuses());
-        self.screen.show_turn(&self.wanted, turn, &members);
+        self.screen.show_turn(turn, &members, &cert::admin_bundle_dir(&self.spec.spec, &self.home));
         if let Err(error) = written {
             self.screen.report_failure(&format!("{error:#}"));
         }

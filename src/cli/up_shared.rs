@@ -8,6 +8,7 @@ use quorate_cluster::{NodeName, Observed, Wanted};
 use quorate_io::clock::Clock;
 use quorate_node::home::ProcessRef;
 use quorate_plan::Step;
+use quorate_plan::report::ClusterHealth;
 use quorate_reconcile::{Outcome, Turn};
 
 use super::{cluster_args, view};
@@ -43,32 +44,28 @@ impl UpStateWriter {
         UpStateWriter { invocation, last_state: None }
     }
 
-    /// Writes the state unless it is the same as the last time.
+    /// Writes the state unless it is the same as the last time. There is no `turn` during the start.
     pub(super) fn write(
         &mut self,
         home: &ClusterHome,
-        step: &str,
+        turn: Option<&Turn>,
         spec_problem: Option<&str>,
         executor: &LocalExecutor,
     ) -> anyhow::Result<()> {
-        let unreported_exits = executor.unreported_exits();
-        let is_outage_lasting = executor.is_outage_lasting();
-        let has_changed = |last_state: &UpState| {
-            last_state.step != step
-                || last_state.spec_problem.as_deref() != spec_problem
-                || last_state.unreported_exits != unreported_exits
-                || last_state.is_outage_lasting != is_outage_lasting
+        let last = self.last_state.as_ref();
+        let mut state = UpState {
+            process: last.map_or_else(ProcessRef::current, |it| Ok(it.process))?,
+            step: turn.map_or_else(|| "starting".to_owned(), |it| it.step.to_string()),
+            since: last.map(|it| it.since).unwrap_or_default(),
+            spec_problem: spec_problem.map(str::to_owned),
+            unreported_exits: executor.unreported_exits(),
+            is_outage_lasting: executor.is_outage_lasting(),
+            is_blocked: turn.is_some_and(|it| matches!(it.step, Step::Blocked { .. })),
+            slow_disks: turn.map(|it| it.seen.upkeep.slow_disks.clone()).unwrap_or_default(),
+            invocation: self.invocation.clone(),
         };
-        if self.last_state.as_ref().is_none_or(has_changed) {
-            let state = UpState {
-                process: ProcessRef::current()?,
-                step: step.to_owned(),
-                since: Clock.now(),
-                spec_problem: spec_problem.map(str::to_owned),
-                unreported_exits,
-                is_outage_lasting,
-                invocation: self.invocation.clone(),
-            };
+        if last != Some(&state) {
+            state.since = Clock.now();
             home.write_up_state(&state)?;
             self.last_state = Some(state);
         }
@@ -138,7 +135,8 @@ pub(super) fn nodes_in_stop_order(
 /// How long to wait between this turn and the next one.
 pub(super) fn pause_before_next_turn(turn: &Turn) -> Duration {
     match (&turn.step, &turn.outcome) {
-        (Step::Done | Step::Blocked { .. }, _) => IDLE_PAUSE,
+        (Step::Done, _) if turn.report.health == ClusterHealth::Working => WAIT_PAUSE,
+        (Step::Done | Step::Blocked { .. }, Outcome::Done) => IDLE_PAUSE,
         (Step::Wait { .. }, _) | (_, Outcome::NotNow(_)) => WAIT_PAUSE,
         _ => STEP_PAUSE,
     }

@@ -1,5 +1,5 @@
-//! Turns what was observed of a cluster into the output of commands: the state of each member, a
-//! sentence about the whole cluster, and tables for the terminal.
+//! Turns what was observed of a cluster into the output of commands: the state of each member, and
+//! tables for the terminal.
 
 use std::collections::BTreeMap;
 use std::io::{IsTerminal, stdout};
@@ -10,10 +10,9 @@ use quorate_cluster::auth::AuthStatus;
 use quorate_cluster::backup::BackupStatus;
 use quorate_cluster::{
     DataOwner, Disk, ExitKind, Health, MemberId, NodeName, Observed, ObservedNode, Process, Role,
-    Wanted, quorum,
 };
-use quorate_plan::{MemberCounts, Step};
-use quorate_reconcile::Turn;
+use quorate_plan::MemberCounts;
+use quorate_plan::report::NodeHealth;
 use serde::Serialize;
 
 use crate::local::LastStatus;
@@ -43,42 +42,6 @@ pub(crate) struct MemberView {
 pub(crate) struct ExitView {
     pub(crate) kind: ExitKind,
     pub(crate) detail: String,
-}
-
-/// The health of a whole cluster, in one word.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "kebab-case")]
-pub(crate) enum ClusterHealth {
-    /// The cluster is in its desired state.
-    Healthy,
-    /// The cluster serves requests and is being changed.
-    Working,
-    /// The cluster serves requests, but it can be repaired or changed only after a person has
-    /// acted.
-    Degraded,
-    /// No quorum answers, although members run.
-    NoQuorum,
-    /// No member runs. The data of the cluster is kept.
-    Stopped,
-}
-
-impl ClusterHealth {
-    /// The health that follows from what was observed and from the step that is planned next.
-    ///
-    /// `has_up` tells whether a `quorate up` manages the cluster. If so, a cluster without running
-    /// members does not count as stopped, because `up` is about to start them.
-    pub(crate) fn of(observed: &Observed, next: &Step, has_up: bool) -> Self {
-        let runs = has_up
-            || matches!(next, Step::Blocked { .. })
-            || observed.nodes.values().any(|n| n.process != Process::Stopped);
-        match (observed.members.known(), next) {
-            (Some(_), Step::Done) => ClusterHealth::Healthy,
-            (Some(_), Step::Blocked { .. }) => ClusterHealth::Degraded,
-            (Some(_), _) => ClusterHealth::Working,
-            (None, _) if runs => ClusterHealth::NoQuorum,
-            (None, _) => ClusterHealth::Stopped,
-        }
-    }
 }
 
 /// The member that a node runs, or ran last. Its ID comes from the member's own answer, from the
@@ -131,13 +94,13 @@ pub(crate) fn member_views(
 
 /// The health of a node, as the word that the table and JSON show.
 fn node_health_word(node: &ObservedNode) -> &'static str {
-    match (&node.process, &node.health) {
-        (Process::Unknown(_), _) => "unknown",
-        (Process::Stopped, _) => "stopped",
-        (Process::Preparing, _) => "preparing",
-        (Process::Running { .. }, Health::Answers { has_leader: true, .. }) => "healthy",
-        (Process::Running { .. }, Health::Answers { .. }) => "starting",
-        (Process::Running { .. }, Health::Silent | Health::NotAsked) => "silent",
+    match NodeHealth::of(node) {
+        NodeHealth::Unknown => "unknown",
+        NodeHealth::Stopped => "stopped",
+        NodeHealth::Starting => "preparing",
+        NodeHealth::Healthy | NodeHealth::DataGone => "healthy",
+        NodeHealth::NoLeader => "starting",
+        NodeHealth::Silent => "silent",
     }
 }
 
@@ -286,67 +249,8 @@ fn role_word(role: Role) -> &'static str {
     }
 }
 
-/// The number of voters and of healthy voters, the size of a quorum, and how many voters may fail.
-///
-/// If no quorum answers, the member list is unknown. The voters are then the nodes that have run, or
-/// those that are to create the cluster, and none of them counts as healthy.
-pub(crate) fn member_counts(wanted: &Wanted, observed: &Observed) -> MemberCounts {
-    if observed.members.known().is_some() {
-        return MemberCounts::of(wanted, observed);
-    }
-    let have_run = observed.nodes.values().filter(|it| it.peer_url.is_some()).count();
-    let voters = match &observed.record.founding {
-        Some(founding) if founding.cluster.is_none() => founding.nodes.len(),
-        Some(_) if have_run > 0 => have_run,
-        _ => wanted.nodes.len(),
-    };
-    MemberCounts { voters, quorum: quorum(voters), ..MemberCounts::default() }
-}
-
-/// The health of the cluster as one sentence, with the number of healthy voters.
-pub(crate) fn health_sentence(
-    wanted: &Wanted,
-    observed: &Observed,
-    health: ClusterHealth,
-) -> String {
-    let name = &wanted.name;
-    let counts = member_counts(wanted, observed);
-    let voters =
-        format!("{} of {} voters healthy, quorum {}", counts.healthy, counts.voters, counts.quorum);
-    match health {
-        ClusterHealth::Healthy => {
-            let tolerance = match counts.tolerance {
-                0 => "no failure can be borne".to_owned(),
-                1 => "1 failure can be borne".to_owned(),
-                n => format!("{n} failures can be borne"),
-            };
-            format!("{name} is as wanted: {voters}; {tolerance}.")
-        }
-        ClusterHealth::Working => format!("{name} serves and is being changed: {voters}."),
-        ClusterHealth::Degraded => format!("{name} serves, but needs a person: {voters}."),
-        ClusterHealth::NoQuorum
-            if counts.voters == 1 && observed.upkeep.defragmenting().next().is_some() =>
-        {
-            format!("{name} does not serve until its only member is defragmented.")
-        }
-        ClusterHealth::NoQuorum => {
-            let why = match &observed.members {
-                quorate_cluster::ReadResult::Unknown(why) => why.as_str(),
-                quorate_cluster::ReadResult::Refused(why) => {
-                    return format!("{name} may serve, but its members refuse to be asked: {why}.");
-                }
-                quorate_cluster::ReadResult::Known(_) => "",
-            };
-            let (quorum, voters) = (counts.quorum, counts.voters);
-            format!("{name} does not serve: no quorum ({quorum} of {voters}) answers: {why}.")
-        }
-        ClusterHealth::Stopped => format!("{name} is stopped."),
-    }
-}
-
 /// The line that `quorate up` prints when the cluster has reached its desired state.
-pub(crate) fn ready_sentence(wanted: &Wanted, turn: &Turn, members: &[MemberView]) -> String {
-    let counts = MemberCounts::of(wanted, &turn.seen);
+pub(crate) fn ready_sentence(counts: MemberCounts, members: &[MemberView]) -> String {
     let leader = members.iter().find(|m| m.leader).map_or("none", |m| m.node.as_str());
     format!(
         "ready: {} of {} voters healthy, quorum {}, leader {leader}",

@@ -3,17 +3,17 @@
 //! No agent takes orders from another. Each plans for the whole cluster, starts and stops only its
 //! own nodes, and changes the member list only while its own node is the raft leader.
 
-use quorate_cluster::{Founding, FoundingId, MemberId, NodeName, Process, Timestamp, Wanted};
+use quorate_cluster::{Founding, FoundingId, MemberId, NodeName, Wanted};
 use quorate_io::clock::Clock;
 use quorate_plan::authority::{Actor, Delay, Timing};
-use quorate_plan::{StartNode, Step, WaitReason};
+use quorate_plan::hosts::{AgentSituation, FoundingStep, keep_peer_ports};
+use quorate_plan::{StartNode, Step};
 use quorate_reconcile::Outcome;
-use quorate_reconcile::membership::{is_destructive, not_now, record_removal};
+use quorate_reconcile::membership::not_now;
 
 use super::HostError;
 use super::agent::Agent;
-use super::founding::FoundingStep;
-use super::observation::{HostObservation, keep_peer_ports_without_quorum};
+use super::observation::{HostObservation, last_peer_urls};
 use super::page::NodePage;
 use super::spec::HostSpec;
 use super::survey::Survey;
@@ -31,102 +31,41 @@ const LISTEN_BEFORE_FOUNDING_MS: u64 = 1_200;
 
 impl Agent {
     /// The next step of the cluster, as this agent sees it.
-    pub(super) fn plan(&self, observation: &HostObservation) -> Step {
+    pub(super) fn next_step(&self, observation: &HostObservation) -> Step {
         let (spec, survey) = (self.observer.spec(), &observation.survey);
-        let wait = |what: String| Step::Wait { what: WaitReason::Agents(what), since: None };
-        if survey.own_nodes.is_empty() {
-            let addresses: Vec<_> = survey.places.values().map(|it| it.address.as_str()).collect();
-            return wait(format!(
-                "a node on this host: the spec in force has {}, and none of these is an address of \
-                 this machine",
-                addresses.join(", ")
-            ));
-        }
-        if !observation.is_founded() || observation.rejoin.is_some() {
-            return observation.next_step(&spec.wanted);
-        }
-        let mut nodes = survey.pages().flat_map(|it| it.nodes.values());
-        if spec.is_releasing && nodes.all(NodePage::is_released) {
-            let what =
-                "its removal, since the cluster is released: systemctl disable --now quorate";
-            return wait(what.to_owned());
-        }
-        // This also happens during a pause, which only a lead agent can end.
-        if let Some(step) = takeover_step(survey) {
-            return step;
-        }
-        if spec.is_paused && survey.members.known().is_some() {
-            return Step::PAUSED;
-        }
-        if let Some(Founding { id, .. }) = self.observer.record.founding {
-            let founders = survey.own_nodes.iter().filter(|(_, it)| it.resumes_founding(id));
-            let nodes: Vec<_> = founders.map(|(name, _)| name.clone()).collect();
-            if !nodes.is_empty() {
-                return Step::Found { nodes, founding: Some(id) };
-            }
-        }
-        let mut observed = observation.observed.clone();
-        // The lead agent chooses the order of restarts. If it reads other pages than this agent,
-        // the two would otherwise wait for different nodes for ever.
+        let founding = self.observer.record.founding.as_ref().map(|it| it.id);
+        let founders = survey
+            .own_nodes
+            .iter()
+            .filter(|(_, it)| founding.is_some_and(|id| it.resumes_founding(id)));
         let permitted = permit_of_lead_agent(survey).and_then(|it| survey.place_of(it));
-        if permitted.is_some_and(|it| survey.is_own(it)) && survey.leading_term().is_none() {
-            // A lead agent of 0.1 never passes a canary.
-            let leader = survey.leader().and_then(|it| survey.node_at(survey.place_of(it)?).ok());
-            if leader.is_some_and(|it| it.program.is_none()) {
-                observed.rollout.affected.clear();
-            }
-            let others =
-                observed.nodes.iter_mut().filter(|(it, _)| survey.places.get(it) != permitted);
-            for (_, node) in others {
-                node.outdated = false;
-                if let Process::Running { supervised } = &mut node.process {
-                    *supervised = true;
-                }
-            }
-        }
-        observation.plan_for(&spec.wanted, &observed)
-    }
-
-    /// Carries out a step if it is this agent's. A destructive step is first planned again on a new
-    /// observation (safety 6).
-    pub(super) async fn carry_out(
-        &mut self,
-        observation: &HostObservation,
-        step: &Step,
-    ) -> Result<Outcome, HostError> {
-        if let (Step::Found { .. }, Some(step)) | (_, Some(step @ FoundingStep::Adopt(_))) =
-            (step, &observation.founding_step)
-        {
-            return self.take_part_in_founding(step).await;
-        }
-        if let Some(refusal) = self.refuse_restart_for_certificates(&observation.survey, step) {
-            return Ok(refusal);
-        }
-        if let Err(refusal) = self.authorize(observation, step) {
-            return Ok(refusal);
-        }
-        if !is_destructive(step) {
-            return self.perform(observation, step).await;
-        }
-        let fresh = self.observe().await?;
-        if self.plan(&fresh) != *step {
-            return Ok(not_now("the cluster has changed since this was planned"));
-        }
-        // The ledger is written before the last check, because an fsync can take any time.
-        if let Step::Remove { member, node, why } = step {
-            let now = Clock.steady_now();
-            record_removal(&mut self.observer.record, node.as_ref(), *member, *why, now);
-            self.persist()?;
-        }
-        match self.authorize(&fresh, step) {
-            Ok(()) => self.perform(&fresh, step).await,
-            Err(refusal) => Ok(refusal),
-        }
+        let permitted = permitted.filter(|it| survey.is_own(it) && survey.leading_term().is_none());
+        let leader = survey.leader().and_then(|it| survey.node_at(survey.place_of(it)?).ok());
+        let mut nodes = survey.pages().flat_map(|it| it.nodes.values());
+        let addresses = || survey.places.values().map(|it| it.address.clone()).collect();
+        let situation = AgentSituation {
+            foreign_addresses: survey.own_nodes.is_empty().then(addresses),
+            is_released: spec.is_releasing && nodes.all(NodePage::is_released),
+            takeover: takeover_step(survey),
+            promised: founders.map(|(name, _)| name.clone()).collect(),
+            permitted: survey
+                .places
+                .iter()
+                .find(|it| Some(it.1) == permitted)
+                .map(|it| it.0.clone()),
+            lacks_canaries: leader.is_some_and(|it| it.program.is_none()),
+            ..observation.situation(&spec.wanted)
+        };
+        situation.next_step(&spec.wanted, &observation.observed)
     }
 
     /// Checks that this agent may take the step now. As the lead agent, it issues the permit for
     /// the restart of any node here.
-    fn authorize(&self, observation: &HostObservation, step: &Step) -> Result<(), Outcome> {
+    pub(super) fn authorize(
+        &self,
+        observation: &HostObservation,
+        step: &Step,
+    ) -> Result<(), Outcome> {
         let (survey, now) = (&observation.survey, Clock.steady_now());
         let authorize_as_lead = || {
             if survey.leading_term().is_some() && !observation.is_spec_committed {
@@ -161,7 +100,7 @@ impl Agent {
     }
 
     /// Has the local executor carry out a step that is authorized.
-    async fn perform(
+    pub(super) async fn perform(
         &mut self,
         observation: &HostObservation,
         step: &Step,
@@ -169,12 +108,6 @@ impl Agent {
         let survey = &observation.survey;
         let Some(step) = step_for_this_host(survey, step) else { return Ok(Outcome::Done) };
         let (seen, wanted) = (&observation.observed, self.wanted_for_own_nodes(survey));
-        let urls =
-            survey.places.iter().map(|(name, it)| (name.clone(), it.client_url.clone())).collect();
-        let history = &mut self.observer.interpreter.history.upkeep;
-        if survey.leading_term().is_some() || !history.hash_verdict().is_clean() {
-            history.probe(self.local.client(), &urls, &wanted, seen, &step).await;
-        }
         match &step {
             Step::Found { nodes, founding: Some(id) } => {
                 return self.start_founders(nodes, *id).await;
@@ -192,27 +125,18 @@ impl Agent {
             Step::Stop { node, .. } => {
                 self.observer.source.lock().nodes.stopping = Some(node.clone());
             }
-            Step::Upkeep(upkeep) => {
-                let history = &mut self.observer.interpreter.history.upkeep;
-                return Ok(history.carry_out(self.local.client(), &urls, seen, upkeep).await);
-            }
             Step::ForgetNode { .. } => self.observer.forget_own_addresses(),
             _ => {}
         }
-        let leader = survey.leader().and_then(|it| survey.place_of(it));
-        let endpoints = Vec::from_iter(leader.map(|it| it.client_url.clone()));
-        let deadline = Timestamp(survey.begun_at.0 + TIMING.max_observation_age_ms);
-        self.local.set_endpoints(endpoints, is_destructive(&step).then_some(deadline));
-        let outcome = self.local.perform_step(&wanted, seen, &step).await;
-        self.events.extend(self.local.take_warnings());
+        let outcome = self.local.change_nodes(&wanted, seen, &step).await;
         self.observer.source.lock().nodes.stopping = None;
         Ok(outcome?)
     }
 
     /// The spec from which the configurations of this host's nodes are rendered.
-    fn wanted_for_own_nodes(&self, survey: &Survey) -> Wanted {
+    pub(super) fn wanted_for_own_nodes(&self, survey: &Survey) -> Wanted {
         let mut wanted = self.observer.spec().wanted.clone();
-        keep_peer_ports_without_quorum(&mut wanted, survey);
+        keep_peer_ports(&mut wanted, &last_peer_urls(&self.observer.spec().wanted, survey));
         // A node that the spec wants on another host keeps its last configuration here.
         wanted.nodes.retain(|name, _| {
             !survey.own_nodes.contains_key(name) || own_name(survey, name).is_some()
@@ -272,7 +196,10 @@ impl Agent {
         Ok(None)
     }
 
-    async fn take_part_in_founding(&mut self, step: &FoundingStep) -> Result<Outcome, HostError> {
+    pub(super) async fn take_part_in_founding(
+        &mut self,
+        step: &FoundingStep,
+    ) -> Result<Outcome, HostError> {
         let (first, wanted) =
             (self.observer.spec().to_first(), self.observer.spec().wanted.clone());
         let founding = match step {
@@ -362,14 +289,6 @@ fn step_for_this_host(survey: &Survey, step: &Step) -> Option<Step> {
         Step::ForgetNode { node, data_of } => {
             Some(Step::ForgetNode { node: own(node)?, data_of: *data_of })
         }
-        Step::MoveLeader { .. }
-        | Step::Remove { .. }
-        | Step::AddLearner { .. }
-        | Step::Promote { .. }
-        | Step::Upkeep(_)
-        | Step::UpdatePeerUrls { .. }
-        | Step::Wait { .. }
-        | Step::Blocked { .. }
-        | Step::Done => Some(step.clone()),
+        _ => None,
     }
 }

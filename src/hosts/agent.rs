@@ -1,5 +1,4 @@
-//! The turn of an agent: it observes all hosts, persists and publishes what it has learned, and
-//! then takes the planned step if that step is its own.
+//! The agent of a host: it observes all hosts, and persists and publishes what it has learned.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -8,8 +7,6 @@ use quorate_cluster::{NodeName, Process, Timestamp};
 use quorate_io::clock::Clock;
 use quorate_io::version;
 use quorate_node::home::{HomeLock, NodeHome};
-use quorate_plan::reason_for_step;
-use quorate_reconcile::{Outcome, Turn};
 
 use super::HostError;
 use super::adoption::adopt::AdoptionCheck;
@@ -69,7 +66,8 @@ pub struct Agent {
     silent_since: BTreeMap<String, Timestamp>,
     /// What went wrong in the last observation, for people.
     problems: Vec<String>,
-    last_step: String,
+    pub(super) last_step: String,
+    pub(super) last_observation: Option<HostObservation>,
     instance: u32,
 }
 
@@ -116,6 +114,7 @@ impl Agent {
             silent_since: BTreeMap::new(),
             problems: Vec::new(),
             last_step: String::new(),
+            last_observation: None,
             instance: getrandom::u32()?,
         };
         agent.delete_recovery_drafts();
@@ -159,39 +158,17 @@ impl Agent {
         if let Some(HostSpec { text, .. }) = file.ok().filter(|it| it.text != host.file.text) {
             host.file = Proposal { text, against: host.spec.as_ref().map(|it| it.number) };
         }
-        self.publish();
+        self.publish_page();
     }
 
-    /// Observes the cluster, plans one step, and carries it out if it is this agent's.
-    ///
-    /// # Errors
-    ///
-    /// An operation on this host failed. The next turn observes again.
-    pub async fn take_turn(&mut self) -> Result<(Turn, HostObservation), HostError> {
-        self.complete_switch()?;
-        self.short_logs.recheck().await?;
-        let mut observation = self.observe().await?;
-        if self.take_part_in_recovery(&observation).await? || self.adopt_proposed_spec(&observation)
-        {
-            observation = self.observe().await?;
-        }
-        let step = self.plan(&observation);
-        let outcome = self.carry_out(&observation, &step).await;
-        Box::pin(self.follow_spec(&observation, &step)).await;
-        let outcome = outcome?;
-        self.last_step = match &outcome {
-            Outcome::Done => step.to_string(),
-            Outcome::NotNow(why) => format!("{step}: not now, {why}"),
-        };
-        self.publish();
-        let seen = observation.observed.clone();
-        let why = reason_for_step(&self.observer.spec().wanted, &seen, &step);
-        Ok((Turn { seen, step, why, outcome }, observation))
+    /// Takes the observation of the last turn.
+    pub fn take_observation(&mut self) -> Option<HostObservation> {
+        self.last_observation.take()
     }
 
     /// Observes the cluster, and persists and publishes what was learned. If the home cannot be
     /// written, that is only reported, because the node has to be managed on a full disk too.
-    pub(super) async fn observe(&mut self) -> Result<HostObservation, HostError> {
+    pub(super) async fn observe_hosts(&mut self) -> Result<HostObservation, HostError> {
         self.observer.home.check_lock()?;
         self.reload_record()?;
         self.observer.update_own_addresses().await?;
@@ -232,7 +209,7 @@ impl Agent {
             // lead.
             self.observer.source.lock().observed_at = now;
         }
-        self.publish();
+        self.publish_page();
         Ok(observation)
     }
 
@@ -323,7 +300,7 @@ impl Agent {
 
     /// As the lead agent, puts the spec in force that was applied or has most votes. Returns
     /// whether there is one.
-    fn adopt_proposed_spec(&mut self, observation: &HostObservation) -> bool {
+    pub(super) fn adopt_proposed_spec(&mut self, observation: &HostObservation) -> bool {
         let survey = &observation.survey;
         let term = survey.leading_term().filter(|_| observation.is_spec_committed);
         let Some(term) = term else { return false };
@@ -367,7 +344,7 @@ impl Agent {
     }
 
     /// Puts what the agent knows now on its page.
-    pub(super) fn publish(&self) {
+    pub(super) fn publish_page(&self) {
         let now = Clock.steady_now();
         let HostObserver { home, host, record, .. } = &self.observer;
         let wanted = &self.observer.spec().wanted;

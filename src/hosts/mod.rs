@@ -1,7 +1,7 @@
 //! Runs one cluster on several hosts, without a central controller.
 //!
 //! The `quorate up` of each host is its *agent*. An agent serves a *page* with what it knows, reads
-//! the pages of the others, and runs the same planner as they do. One turn:
+//! the pages of the others, and runs the same planner as they do. `turn` joins these parts:
 //!
 //! ```text
 //! survey     ask every agent for its page, every member for its status, a quorum for the list
@@ -9,7 +9,7 @@
 //! conclude   turn the answers into the planner's observation
 //! agent      persist what was learned, and publish it on the own page
 //! act        plan, and carry out the step if it falls to this agent
-//! services   look after TLS, users and backups
+//! services   run the backup job, and report on TLS, users and backups
 //! ```
 //!
 //! The first three are joined in `observer`, which commands such as `quorate status` use too.
@@ -40,6 +40,7 @@ mod survey;
 pub mod systemd;
 mod takeover;
 mod tls;
+mod turn;
 
 use std::error::Error as _;
 use std::path::PathBuf;
@@ -52,9 +53,9 @@ pub use observer::HostObserver;
 pub use page::AGENT_PORT;
 use quorate_cluster::spec::SpecError;
 use quorate_node::home::HomeError;
-pub use recovery::{RecoveryAction, RecoveryNode, RecoveryOptions, RecoveryRequest};
+pub(crate) use recovery::BackupReach;
+pub use recovery::{RecoveryAction, RecoveryOptions, RecoveryRequest};
 pub use report::HostView;
-pub use services::ServiceStatus;
 pub use spec::HostSpec;
 
 use crate::local::LocalError;

@@ -1,11 +1,12 @@
 //! One observation of a cluster on several hosts, and the step that is planned on it.
 
+use std::borrow::Borrow;
 use std::collections::BTreeMap;
 
 use quorate_cluster::{Disk, NodeName, Observed, Process, Wanted, WantedNode};
-use quorate_plan::{Step, next_step};
+use quorate_plan::Step;
+use quorate_plan::hosts::{AgentSituation, FoundingStep};
 
-use super::founding::FoundingStep;
 use super::recovery::rejoin::Rejoin;
 use super::spec::HostSpec;
 use super::survey::Survey;
@@ -34,11 +35,7 @@ impl HostObservation {
 
     /// The step that follows from this observation, whichever agent takes it.
     pub fn next_step(&self, wanted: &Wanted) -> Step {
-        match (&self.founding_step, &self.rejoin) {
-            (Some(step), _) => step.to_step(wanted),
-            (None, Some(rejoin)) => rejoin.to_step(),
-            (None, None) => self.plan_for(wanted, &self.observed),
-        }
+        self.situation(wanted).next_step(wanted, &self.observed)
     }
 
     /// Checks that every host can give its member to systemd, and that nothing else is under way.
@@ -74,13 +71,25 @@ impl HostObservation {
         }
     }
 
-    /// The planner's step for a founded cluster. `observed` is this observation, or a variant of
-    /// it.
-    pub(super) fn plan_for(&self, wanted: &Wanted, observed: &Observed) -> Step {
-        let mut wanted = wanted.clone();
-        keep_peer_ports_without_quorum(&mut wanted, &self.survey);
-        keep_dropped_nodes_until_new_hosts_answer(&mut wanted, &self.survey);
-        next_step(&wanted, observed)
+    /// What both an agent and a command know besides the planner's observation.
+    pub(super) fn situation(&self, wanted: &Wanted) -> AgentSituation {
+        let (survey, voters) = (&self.survey, self.survey.voters());
+        let mut places = wanted.nodes.keys().filter_map(|it| survey.places.get(it));
+        let stopped = survey.places.iter().filter_map(|(name, place)| {
+            let node = survey.node_at(place).ok().filter(|it| it.process == Process::Stopped)?;
+            let (peer_url, client_urls) = (place.peer_url.clone(), vec![place.client_url.clone()]);
+            matches!(&node.disk, Disk::Holds(it) if voters.contains(&it.member))
+                .then(|| (name.clone(), WantedNode { peer_url, client_urls }))
+        });
+        let founding = self.founding_step.as_ref().map(|it| it.to_step(wanted));
+        AgentSituation {
+            outside: founding.or(self.rejoin.as_ref().map(Rejoin::to_step)),
+            last_peer_urls: last_peer_urls(wanted, survey),
+            has_silent_newcomer: places
+                .any(|it| it.member.is_none() && survey.node_at(it).is_err()),
+            stopped_voters: stopped.collect(),
+            ..AgentSituation::default()
+        }
     }
 
     /// The answers of the members to a Status call.
@@ -92,37 +101,19 @@ impl HostObservation {
     }
 }
 
-/// While no quorum answers, makes each node want the peer port that it had last. A new port has to
-/// be put into the member list first (safety 20), and without a quorum nobody can take it out of
-/// the spec.
-pub(super) fn keep_peer_ports_without_quorum(wanted: &mut Wanted, survey: &Survey) {
-    if survey.members.known().is_some() {
-        return;
-    }
-    for (name, node) in &mut wanted.nodes {
-        let page = survey.places.get(name).and_then(|it| survey.node_at(it).ok());
-        let last_url = page.and_then(|it| it.started_with.as_ref()?.peer_urls.first());
-        if let Some(url) = last_url.filter(|it| host_of(it) == host_of(&node.peer_url)) {
-            node.peer_url.clone_from(url);
-        }
+impl Borrow<Observed> for HostObservation {
+    fn borrow(&self) -> &Observed {
+        &self.observed
     }
 }
 
-/// While a new host of the spec does not answer, makes the stopped nodes wanted that the spec has
-/// dropped and that still have their data. The planner then starts them instead of removing their
-/// members, because the new address may be a typo (safety 32).
-fn keep_dropped_nodes_until_new_hosts_answer(wanted: &mut Wanted, survey: &Survey) {
-    let mut places = wanted.nodes.keys().filter_map(|it| survey.places.get(it));
-    if !places.any(|it| it.member.is_none() && survey.node_at(it).is_err()) {
-        return;
-    }
-    let voters = survey.voters();
-    for (name, place) in &survey.places {
-        let Ok(node) = survey.node_at(place) else { continue };
-        let can_vote = matches!(&node.disk, Disk::Holds(it) if voters.contains(&it.member));
-        if can_vote && node.process == Process::Stopped {
-            let (peer_url, client_urls) = (place.peer_url.clone(), vec![place.client_url.clone()]);
-            wanted.nodes.entry(name.clone()).or_insert(WantedNode { peer_url, client_urls });
-        }
-    }
+/// The peer URLs with which the nodes were last started on their hosts; none if a quorum answers.
+pub(super) fn last_peer_urls(wanted: &Wanted, survey: &Survey) -> BTreeMap<NodeName, String> {
+    let nodes = wanted.nodes.iter().filter(|_| survey.members.known().is_none());
+    let urls = nodes.filter_map(|(name, node)| {
+        let page = survey.node_at(survey.places.get(name)?).ok()?;
+        let url = page.started_with.as_ref()?.peer_urls.first()?;
+        (host_of(url) == host_of(&node.peer_url)).then(|| (name.clone(), url.clone()))
+    });
+    urls.collect()
 }

@@ -12,14 +12,11 @@
 
 use quorate_backup::Keys;
 use quorate_cluster::Timestamp;
-use quorate_cluster::auth::AuthStatus;
 use quorate_cluster::backup::BackupStatus;
 use quorate_cluster::spec::BackupSpec;
-use quorate_cluster::tls::TlsStatus;
 use quorate_io::clock::Clock;
-use quorate_plan::{Step, judge_rollout};
+use quorate_plan::report::ServiceStatus;
 use quorate_reconcile::Outcome;
-use quorate_reconcile::auth::verifies_certificates;
 use quorate_reconcile::membership::not_now;
 
 use super::HostError;
@@ -36,17 +33,6 @@ const EXPORT_RETRY_MS: u64 = 10_000;
 /// How often the key of the backups is read again.
 const KEY_CHECK_MS: u64 = 5_000;
 
-/// The state of a cluster's TLS, users and backups, as one host sees it.
-#[derive(Clone, Debug, Default)]
-pub struct ServiceStatus {
-    /// `None` if the cluster uses no TLS.
-    pub tls: Option<TlsStatus>,
-    /// `None` without `spec.auth`.
-    pub auth: Option<AuthStatus>,
-    /// `None` without `spec.backup`.
-    pub backup: Option<BackupStatus>,
-}
-
 /// What an agent keeps of this work between turns.
 #[derive(Debug, Default)]
 pub(super) struct Services {
@@ -56,9 +42,9 @@ pub(super) struct Services {
     pub(super) own_backup: Option<BackupStatus>,
     /// The checksum of this host's public key for backups, and when its file was read.
     pub(super) backup_key: Option<(u32, Timestamp)>,
-    status: ServiceStatus,
+    pub(super) status: ServiceStatus,
     /// What has failed after the last step.
-    failure: Option<String>,
+    pub(super) failure: Option<String>,
     /// What would fail if this host had to do the work of another, such as a missing file.
     standby_problems: Vec<String>,
     /// Why the backup of `spec.restore` could not be exported, and when.
@@ -104,69 +90,31 @@ impl Services {
 }
 
 impl Agent {
-    /// The state after the last turn.
-    pub fn service_status(&self) -> &ServiceStatus {
-        &self.services.status
-    }
-
     /// Has this host's backup job store its last changes, and waits until it has ended.
     pub async fn stop_backup_job(&mut self) {
         self.local.stop_backup_job().await;
     }
 
-    /// Does the work that is due after this step. A failure is only reported, because repairs have
-    /// to go on.
-    pub(super) async fn follow_spec(&mut self, observation: &HostObservation, step: &Step) {
-        let progressed = self.make_progress(observation, *step == Step::Done).await;
-        let reported = self.run_job_and_report(observation).await;
-        self.services.failure = progressed.and(reported).err().map(|it| it.with_cause());
-    }
-
-    /// As the lead agent, judges the canary, and takes the next step with TLS and with the users.
-    async fn make_progress(
-        &mut self,
-        observation: &HostObservation,
-        is_done: bool,
-    ) -> Result<(), HostError> {
-        let (survey, spec) = (&observation.survey, self.observer.spec());
-        let may_act = observation.is_spec_committed && !spec.is_paused && !spec.is_releasing;
-        let Some(term) = survey.leading_term().filter(|_| may_act) else { return Ok(()) };
-        let former = self.observer.progress();
-        let mut progress = former.clone();
-        if let Some(record) = judge_rollout(&spec.wanted, &observation.observed) {
-            progress.rollout = record;
-        }
-        self.advance_tls(observation, is_done, &mut progress).await;
-        progress.auth = self.advance_auth(survey, is_done, &progress).await;
-        if let Some(in_force) = self.observer.host.spec.as_mut().filter(|_| progress != former) {
-            in_force.progress = Progress { number: former.number.next(term), ..progress };
-            self.persist()?;
-        }
-        Ok(())
-    }
-
-    async fn advance_auth(
+    /// As the lead agent, changes the progress under a new number, so that the others take it over.
+    pub(super) fn record_progress(
         &mut self,
         survey: &Survey,
-        is_done: bool,
-        progress: &Progress,
-    ) -> Option<AuthStatus> {
-        let auth = self.observer.spec().given.auth.clone()?;
-        let mut status = progress.auth.clone().unwrap_or_default();
-        status.add_declared(&auth);
-        // Other agents have to know new names before they are created (safety 41).
-        if let (true, Some((place, leader))) =
-            (progress.auth.as_ref() == Some(&status), survey.own_leader())
-        {
-            let may_enable = is_done && verifies_certificates(Some(&progress.tls()));
-            self.local.set_endpoints(vec![place.client_url.clone()], None);
-            let made = self.local.apply_auth(&auth, leader.cluster, may_enable, &mut status).await;
-            self.events.extend(made.iter().map(ToString::to_string));
-        }
-        Some(status)
+        change: impl FnOnce(&mut Progress),
+    ) -> Result<(), HostError> {
+        let mut progress = self.observer.progress();
+        let Some((term, in_force)) = survey.leading_term().zip(self.observer.host.spec.as_mut())
+        else {
+            return Ok(());
+        };
+        change(&mut progress);
+        in_force.progress = Progress { number: progress.number.next(term), ..progress };
+        self.persist()
     }
 
-    async fn run_job_and_report(&mut self, observation: &HostObservation) -> Result<(), HostError> {
+    pub(super) async fn run_job_and_report(
+        &mut self,
+        observation: &HostObservation,
+    ) -> Result<(), HostError> {
         let (survey, spec) = (&observation.survey, self.observer.spec().given.clone());
         let tls = self.report_tls(survey);
         let auth = spec.auth.as_ref().map(|declared| {

@@ -14,6 +14,7 @@ use quorate_cluster::spec::{
 use quorate_cluster::tls::{TlsStage, TlsStatus};
 use quorate_cluster::yaml::to_yaml_text;
 use quorate_cluster::{ClusterId, Wanted, quorum};
+use quorate_plan::security::founding_stage;
 use serde::{Deserialize, Serialize};
 
 /// The longest text of a spec. An agent's page has up to three, and may have 1 MiB.
@@ -110,7 +111,9 @@ impl HostSpec {
 
     /// The stage of TLS in which a cluster with this spec begins. One that is adopted has none.
     pub(super) fn first_stage(&self) -> TlsStage {
-        self.given.tls_goal().filter(|_| self.adopted_cluster.is_none()).unwrap_or_default()
+        let goal =
+            self.given.tls_goal().filter(|_| self.adopted_cluster.is_none()).unwrap_or_default();
+        founding_stage(&goal, &self.given)
     }
 
     /// This spec as the first one in force.

@@ -4,16 +4,13 @@
 use std::collections::BTreeSet;
 
 use quorate_cluster::Process;
-use quorate_cluster::tls::{TlsReport, TlsStatus, nodes_in_moving_order};
+use quorate_cluster::tls::{TlsReport, TlsStatus};
 use quorate_io::tls::managed::{Authority, BundleName, CertificateError, Issuer, Reconciled};
 use quorate_plan::Step;
 use quorate_reconcile::Outcome;
-use quorate_reconcile::auth::CERTIFICATES_NEEDED;
 
 use super::agent::Agent;
-use super::observation::HostObservation;
 use super::page::{HostCertificates, HostPage};
-use super::spec::Progress;
 use super::survey::{NoPage, Survey};
 use crate::local::network::host_of;
 use crate::local::tls_files::read_shared_ca;
@@ -98,7 +95,7 @@ impl Agent {
         let is_founded = self.observer.record.founding.is_some();
         request.is_unused = !is_founded || !self.observer.progress().tls().uses_tls();
         let issuer = self.read_issuer()?;
-        self.local.renew_certificates(&issuer, &request)
+        self.local.renew_certificates(&issuer, &request, spec.is_paused)
     }
 
     /// The home has a copy of the cluster's own CA, so its file is needed only to get or change it.
@@ -152,31 +149,13 @@ impl Agent {
         self.observer.certificates.refuse_restart(&self.observer.spec().wanted, step, elsewhere)
     }
 
-    /// As the lead agent, begins the next stage if all members have reached the present one.
-    pub(super) async fn advance_tls(
-        &self,
-        observation: &HostObservation,
-        is_done: bool,
-        progress: &mut Progress,
-    ) {
-        let (survey, mut tls) = (&observation.survey, progress.tls());
-        let goal = self.observer.spec().given.tls_goal().unwrap_or_default();
-        tls.turn_back_if_nearer(&goal);
+    /// Whether all agents answer, and have this host's CA if one is needed. A member without an agent
+    /// counts as healthy, but its settings are unknown.
+    pub(super) fn are_all_hosts_ready(&self, survey: &Survey, needs_ca: bool) -> bool {
         let own_ca = self.services.certificates.as_ref().and_then(|it| it.ca.as_ref());
         let is_ready =
-            |page: &HostPage| !goal.uses_tls() || own_ca.is_some() && page.issuing_ca() == own_ca;
-        // A member without an agent counts as healthy, but its settings are unknown.
-        let are_all_ready = survey.pages.values().all(|it| it.as_ref().is_ok_and(is_ready));
-        progress.is_held_for_auth &= !tls.has_reached(&goal);
-        if is_done && are_all_ready && tls.stage == progress.stage && !tls.has_reached(&goal) {
-            let endpoints = Vec::from_iter(survey.own_leader().map(|it| it.0.client_url.clone()));
-            let answer = self.local.needs_certificates(&endpoints, &tls.stage, &goal).await;
-            progress.is_held_for_auth = answer.unwrap_or(progress.is_held_for_auth);
-            if answer == Some(false) {
-                tls.advance(&goal, &nodes_in_moving_order(&observation.observed));
-            }
-        }
-        (progress.stage, progress.previous_stage) = (tls.stage, tls.previous_stage);
+            |page: &HostPage| !needs_ca || own_ca.is_some() && page.issuing_ca() == own_ca;
+        survey.pages.values().all(|it| it.as_ref().is_ok_and(is_ready))
     }
 
     /// The state of TLS as this host sees it; `None` if the cluster has never had any.
@@ -186,7 +165,11 @@ impl Agent {
         if !tls.uses_tls() && !goal.uses_tls() {
             return None;
         }
-        self.observer.certificates.report(&mut tls, &goal);
+        self.observer.certificates.report(
+            &mut tls,
+            &goal,
+            progress.is_held_for_auth && spec.auth.is_none(),
+        );
         let differs = |page: &HostPage| tls.ca.is_some() && page.issuing_ca() != tls.ca.as_ref();
         let other = survey.pages.iter().find(|(_, page)| page.as_ref().is_ok_and(differs));
         if let Some((address, _)) = other.filter(|it| !survey.own_addresses.contains(it.0)) {
@@ -194,9 +177,6 @@ impl Agent {
                 "{address} has another CA than this host, or none; give all hosts the newest one"
             );
             tls.problem.get_or_insert(problem);
-        }
-        if progress.is_held_for_auth && spec.auth.is_none() {
-            tls.problem = Some(CERTIFICATES_NEEDED.to_owned());
         }
         let reports =
             survey.pages().flat_map(|it| it.nodes.values()).filter_map(|it| it.tls.as_ref());

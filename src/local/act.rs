@@ -13,17 +13,16 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quorate_cluster::render::{InitialState, NodeConfig};
-use quorate_cluster::tls::with_scheme;
 use quorate_cluster::{
     Disk, Exit, ExitKind, Founding, FoundingId, Member, MemberId, NodeName, Observed, Process,
     Role, Timestamp, Wanted, render,
 };
-use quorate_plan::{RemoveReason, StartNode, Step, StopReason, next_step};
+use quorate_plan::{StartNode, Step, StopReason};
 use quorate_reconcile::membership::not_now;
-use quorate_reconcile::{Outcome, membership};
+use quorate_reconcile::{Outcome, test_abort};
 
 use super::process::{self, ExpectedIds};
-use super::{LocalError, LocalExecutor, change_trial, network, test_abort};
+use super::{LocalError, LocalExecutor, change_trial, network};
 
 /// The longest pause between two starts of a node that keeps ending. The pause begins at 250 ms and
 /// doubles with each start; it begins at 250 ms again once the last start was more than twice
@@ -31,32 +30,14 @@ use super::{LocalError, LocalExecutor, change_trial, network, test_abort};
 const MAX_START_BACKOFF: Duration = Duration::from_secs(10);
 
 impl LocalExecutor {
-    /// Carries out a step. A destructive step is first planned again on a new observation.
-    pub(super) async fn carry_out_step(
+    /// Founds the cluster, or starts, stops or forgets nodes.
+    pub(crate) async fn change_nodes(
         &mut self,
         wanted: &Wanted,
         seen: &Observed,
         step: &Step,
     ) -> Result<Outcome, LocalError> {
-        if let Some(refusal) = self.certificates.refuse_restart(wanted, step, None) {
-            return Ok(refusal);
-        }
-        if membership::is_destructive(step) && self.plan_again(wanted).await? != *step {
-            return Ok(not_now("the cluster has changed since this was planned"));
-        }
-        self.perform_step(wanted, seen, step).await
-    }
-
-    /// Carries out a step. If it is destructive, the caller has just planned it a second time.
-    pub(crate) async fn perform_step(
-        &mut self,
-        wanted: &Wanted,
-        seen: &Observed,
-        step: &Step,
-    ) -> Result<Outcome, LocalError> {
-        self.home.check_lock()?;
-        test_abort::abort_before(step);
-        let outcome = match step {
+        match step {
             Step::Found { nodes, founding: None } => self.begin_founding(wanted, nodes).await,
             Step::Found { nodes, founding: Some(id) } => {
                 self.start_founders(wanted, nodes, *id).await
@@ -65,41 +46,17 @@ impl LocalExecutor {
             Step::Stop { node, member, why } => {
                 self.stop_expected_member(node, *member, *why).await
             }
-            Step::MoveLeader { from, to } => {
-                let leader = self.endpoint_of(seen, *from);
-                Ok(self.membership_client().move_leader(leader, *from, *to).await)
-            }
-            Step::Remove { member, node, why } => {
-                self.remove_member(seen, *member, node.as_ref(), *why).await
-            }
-            Step::AddLearner { node, peer_url } => {
-                Ok(self.membership_client().add_learner(node, peer_url).await)
-            }
-            Step::Promote { member, node } => self.promote_learner(node, *member).await,
-            Step::UpdatePeerUrls { member, peer_urls, .. } => {
-                Ok(self.membership_client().update_peer_urls(*member, peer_urls).await)
-            }
             Step::ForgetNode { node, data_of } => self.forget_node(node, *data_of),
-            Step::Upkeep(upkeep) => Ok(self
-                .history
-                .upkeep
-                .carry_out(&self.client, &self.client_urls, seen, upkeep)
-                .await),
-            Step::Done => return self.prune_set_asides(wanted, seen),
-            Step::Wait { .. } | Step::Blocked { .. } => return Ok(Outcome::Done),
-        }?;
-        if outcome == Outcome::Done {
-            test_abort::abort_after(step);
+            _ => Ok(Outcome::Done),
         }
-        Ok(outcome)
     }
 
-    /// Observes the cluster again and returns the step that is planned now. If another member has
-    /// failed since the first observation, the stop or removal that was planned on it could cost
-    /// the quorum (safety 6).
-    async fn plan_again(&mut self, wanted: &Wanted) -> Result<Step, LocalError> {
-        let fresh = self.read_observation(wanted).await?;
-        Ok(next_step(wanted, &fresh))
+    /// Checks that the home is still this process's, and ends the backoff of a node that has joined.
+    pub(crate) fn begin_step(&mut self, step: &Step) -> Result<(), LocalError> {
+        if let Step::Promote { node, .. } = step {
+            self.recent_starts.remove(node);
+        }
+        Ok(self.home.check_lock()?)
     }
 
     /// Records a new founding, which is the decision to create a cluster, and starts its nodes.
@@ -443,51 +400,16 @@ impl LocalExecutor {
         Ok(Outcome::Done)
     }
 
-    async fn remove_member(
-        &mut self,
-        seen: &Observed,
-        member: MemberId,
-        node: Option<&NodeName>,
-        why: RemoveReason,
-    ) -> Result<Outcome, LocalError> {
-        if let Err(outcome) = self.membership_client().check_removal(seen, member).await {
-            return Ok(outcome);
-        }
-        let Some(mut file) = self.home.read_record()? else {
-            return Ok(not_now("cluster.json is gone; nothing is removed without a record"));
-        };
-        if membership::record_removal(&mut file.record, node, member, why, self.clock.steady_now())
-        {
-            self.home.write_record(&file)?;
-        }
-        Ok(self
-            .membership_client()
-            .remove_member(self.endpoint_of(seen, member).as_ref(), member)
-            .await)
-    }
-
-    async fn promote_learner(
-        &mut self,
-        node: &NodeName,
-        member: MemberId,
-    ) -> Result<Outcome, LocalError> {
-        let outcome = self.membership_client().promote_learner(member).await;
-        if outcome == Outcome::Done {
-            self.recent_starts.remove(node);
-        }
-        Ok(outcome)
-    }
-
     /// Deletes the data of former members, except for the newest directories, which are kept so
     /// that a replacement can be undone. This belongs to the step `Done` and not to the promotion
     /// of the new member, because `Done` is repeated: if `quorate up` ends in between, the next one
     /// deletes the data.
-    fn prune_set_asides(
+    pub(crate) fn prune_set_asides(
         &mut self,
         wanted: &Wanted,
         seen: &Observed,
-    ) -> Result<Outcome, LocalError> {
-        let Some(list) = seen.members.known() else { return Ok(Outcome::Done) };
+    ) -> Result<(), LocalError> {
+        let Some(list) = seen.members.known() else { return Ok(()) };
         let founding = seen.record.founding.as_ref().map(|it| it.id);
         let keep = usize::try_from(wanted.remediation.keep_aside.max(1)).unwrap_or(usize::MAX);
         for node in wanted.nodes.keys() {
@@ -498,7 +420,7 @@ impl LocalExecutor {
                 self.warnings.entry(warning).or_default();
             }
         }
-        Ok(Outcome::Done)
+        Ok(())
     }
 
     /// The warnings that have not been returned before.
@@ -530,14 +452,6 @@ impl LocalExecutor {
         home.remove_node_files(&lock)?;
         self.recent_starts.remove(node);
         Ok(Outcome::Done)
-    }
-
-    /// The first client URL of a member, with the scheme under which it has answered.
-    fn endpoint_of(&self, seen: &Observed, member: MemberId) -> Option<String> {
-        let list = seen.members.known()?;
-        let url = list.members.iter().find(|m| m.id == member)?.client_urls.first()?;
-        let is_same = |it: &&String| with_scheme(it, false) == with_scheme(url, false);
-        Some(self.endpoints.iter().find(is_same).unwrap_or(url).clone())
     }
 }
 

@@ -1,74 +1,20 @@
-//! Applies `spec.auth` to a cluster on one machine. This happens after each turn.
+//! Reads the passwords of `spec.auth` from this machine's files.
 
 use std::fs::File;
 use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
 
-use quorate_cluster::ClusterId;
-use quorate_cluster::auth::{AuthChange, AuthStatus};
-use quorate_cluster::spec::{AuthSpec, ClusterSpec};
-use quorate_cluster::tls::TlsStatus;
-use quorate_plan::Step;
-use quorate_reconcile::Turn;
-use quorate_reconcile::auth::{AuthTarget, Declared, Password, verifies_certificates};
-
-use super::{LocalError, LocalExecutor};
+use quorate_cluster::spec::AuthSpec;
+use quorate_reconcile::auth::{Password, Passwords};
 
 /// No more of a password's file is read. This is above the longest password in any encoding.
 const MAX_FILE_BYTES: u64 = 1024;
 
-impl LocalExecutor {
-    /// Makes the changes of users and roles that are due. Returns their state, which is `None`
-    /// without `spec.auth`, and the changes that were made.
-    ///
-    /// # Errors
-    ///
-    /// `auth.json` cannot be read or written. What the cluster refuses is a part of the state.
-    pub async fn reconcile_auth(
-        &mut self,
-        spec: &ClusterSpec,
-        turn: &Turn,
-    ) -> Result<(Option<AuthStatus>, Vec<AuthChange>), LocalError> {
-        let recorded = self.home.read_status::<AuthStatus>()?;
-        let Some(auth) = &spec.auth else {
-            if recorded.is_some() {
-                self.home.write_status::<AuthStatus>(None)?;
-            }
-            return Ok((None, Vec::new()));
-        };
-        let mut status = recorded.clone().unwrap_or_default();
-        status.add_declared(auth);
-        if recorded.as_ref() != Some(&status) {
-            self.home.write_status(Some(&status))?;
-        }
-        let Some(list) = turn.seen.members.known() else { return Ok((Some(status), Vec::new())) };
-        let tls = self.home.read_status::<TlsStatus>()?;
-        let may_enable = turn.step == Step::Done && verifies_certificates(tls.as_ref());
-        let before = status.clone();
-        let made = self.apply_auth(auth, list.cluster, may_enable, &mut status).await;
-        if status != before {
-            self.home.write_status(Some(&status))?;
-        }
-        Ok((Some(status), made))
-    }
-
-    /// Makes the changes that are due, with the passwords in this machine's files. The caller has
-    /// recorded the declared names in `status`.
-    pub(crate) async fn apply_auth(
-        &mut self,
-        auth: &AuthSpec,
-        cluster: ClusterId,
-        may_enable: bool,
-        status: &mut AuthStatus,
-    ) -> Vec<AuthChange> {
-        let target =
-            AuthTarget { client: &self.client, endpoints: &self.endpoints, cluster, may_enable };
-        let passwords = auth.users.iter().filter_map(|user| {
-            Some((user.name.clone(), read_password(user.password_file.as_ref()?)))
-        });
-        let declared = Declared { spec: auth.clone(), passwords: passwords.collect() };
-        self.auth.reconcile(target, declared, status).await
-    }
+pub(crate) fn read_passwords(auth: &AuthSpec) -> Passwords {
+    let users = auth.users.iter();
+    users
+        .filter_map(|it| Some((it.name.clone(), read_password(it.password_file.as_ref()?))))
+        .collect()
 }
 
 /// What is wrong with the password files of these users on this machine.

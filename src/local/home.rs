@@ -9,7 +9,7 @@
 //! HOME/NODE/             the home of one node (see node::home)
 //! ```
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -143,6 +143,12 @@ pub struct UpState {
     /// Whether it has waited so long for a quorum that it accepts a recovery.
     #[serde(default)]
     pub is_outage_lasting: bool,
+    /// Whether its last step needs a person.
+    #[serde(default)]
+    pub is_blocked: bool,
+    /// The nodes whose disks it has found to be slow.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub slow_disks: BTreeSet<NodeName>,
     /// The options and the working directory with which it was started.
     #[serde(default, rename = "call")]
     pub invocation: UpInvocation,

@@ -19,10 +19,10 @@ pub mod process_discovery;
 mod restore;
 mod rollout;
 pub mod status_files;
-pub(super) mod test_abort;
 mod tls;
 pub mod tls_files;
 pub mod trial_start;
+mod turn;
 mod unreported_exits;
 
 use std::collections::BTreeMap;
@@ -42,13 +42,12 @@ use quorate_cluster::{Exit, NodeName, Observed, Timestamp, Wanted};
 use quorate_io::clock::Clock;
 use quorate_io::tls::managed::CertificateError;
 use quorate_node::home::HomeError;
-use quorate_plan::Step;
 use quorate_reconcile::auth::AuthReconciler;
 use quorate_reconcile::certificates::Certificates;
 use quorate_reconcile::history::ObservationHistory;
-use quorate_reconcile::membership::MembershipClient;
-use quorate_reconcile::{Executor, Outcome, membership};
+use quorate_reconcile::membership;
 pub use restore::{LocalRecoveryRequest, Remains};
+pub use turn::LocalTurn;
 pub(super) use unreported_exits::UnreportedExits;
 
 /// How long a change of the member list may take. If it takes longer, it is unknown whether it was
@@ -130,11 +129,13 @@ pub struct LocalExecutor {
     home: ClusterHome,
     engine: Engine,
     /// For calls that read or change the member list.
-    client: Client,
+    pub(crate) client: Client,
     /// For Status calls, which have a shorter timeout.
     status_client: Client,
     certificates: Certificates,
-    auth: AuthReconciler,
+    pub(crate) auth: AuthReconciler,
+    /// Whether the members keep their client certificates only because authentication is enabled.
+    is_held_for_auth: bool,
     backup: backup::BackupJob,
     rollout: rollout::LocalRollout,
     /// The `spec.restore` for which this process has made the snapshot.
@@ -145,8 +146,6 @@ pub struct LocalExecutor {
     endpoints: Vec<String>,
     /// The client URLs of the nodes that ran in the last observation.
     client_urls: BTreeMap<NodeName, String>,
-    /// Until when the member list may be changed through them.
-    deadline: Option<Timestamp>,
     last_statuses: BTreeMap<NodeName, LastStatus>,
     unreported_exits: UnreportedExits,
     installed_etcd: engine_change::InstalledEtcd,
@@ -175,7 +174,7 @@ impl LocalExecutor {
             history: ObservationHistory::default(),
             endpoints: Vec::new(),
             client_urls: BTreeMap::new(),
-            deadline: None,
+            is_held_for_auth: false,
             last_statuses: BTreeMap::new(),
             unreported_exits: UnreportedExits::default(),
             warnings: BTreeMap::new(),
@@ -206,20 +205,9 @@ impl LocalExecutor {
         self.unreported_exits.all()
     }
 
-    /// The client that calls the members.
-    pub(super) fn client(&self) -> &Client {
-        &self.client
-    }
-
     /// A handle to the same exits, which also sees those that are recorded later.
     pub(super) fn shared_exits(&self) -> UnreportedExits {
         self.unreported_exits.clone()
-    }
-
-    /// Sets the client URLs through which the member list is changed, and until when, for a caller
-    /// that observes the cluster by itself.
-    pub(super) fn set_endpoints(&mut self, endpoints: Vec<String>, deadline: Option<Timestamp>) {
-        (self.endpoints, self.deadline) = (endpoints, deadline);
     }
 
     /// Adds exits that the running `quorate up` has recorded, for a command that only observes the
@@ -278,43 +266,9 @@ impl LocalExecutor {
         self.history.is_outage_lasting(self.clock.steady_now())
     }
 
-    /// The client that changes the member list. It calls the members that knew a leader when they
-    /// were last observed.
-    fn membership_client(&self) -> MembershipClient<'_> {
-        MembershipClient {
-            client: &self.client,
-            endpoints: &self.endpoints,
-            deadline: self.deadline,
-        }
-    }
-
     /// The content of `cluster.json`, or that of a new cluster if the file does not exist.
     fn read_record_file(&self, wanted: &Wanted) -> Result<RecordFile, LocalError> {
         let file = self.home.read_record()?;
         Ok(file.unwrap_or_else(|| RecordFile::new(&wanted.name, &wanted.token)))
-    }
-}
-
-impl Executor for LocalExecutor {
-    type Error = LocalError;
-
-    async fn observe(&mut self, wanted: &Wanted) -> Result<Observed, LocalError> {
-        self.read_observation(wanted).await
-    }
-
-    async fn execute(
-        &mut self,
-        wanted: &Wanted,
-        seen: &Observed,
-        step: &Step,
-    ) -> Result<Outcome, LocalError> {
-        for (name, _) in seen.nodes.iter().filter(|(_, it)| it.health.has_leader()) {
-            change_trial::record_serving(&self.home.node_home(name));
-        }
-        // This is only for `quorate status`, so a full disk does not end the turn.
-        let _ = self.home.update_status(Some(&seen.upkeep.hashes).filter(|it| !it.is_clean()));
-        self.record_rollout(wanted, seen);
-        self.history.upkeep.probe(&self.client, &self.client_urls, wanted, seen, step).await;
-        self.carry_out_step(wanted, seen, step).await
     }
 }

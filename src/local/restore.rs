@@ -21,8 +21,8 @@ use quorate_reconcile::backup::error_in_output;
 use serde::{Deserialize, Serialize};
 
 use super::home::{ClusterHome, RecoveryRecord, io_error};
-use super::test_abort::abort_if_requested;
 use super::{Engine, LocalError, LocalExecutor};
+use quorate_reconcile::test_abort::abort_if_requested;
 
 /// The snapshot in the home. It is deleted once the cluster is founded.
 const SNAPSHOT_FILE: &str = "restore.db";
@@ -128,14 +128,9 @@ impl LocalExecutor {
         Ok((seen, remains))
     }
 
-    /// Before a turn: carries out a request of `quorate recover`, makes the snapshot for
-    /// `spec.restore`, and deletes a snapshot that has served its purpose. `report` is told what is
-    /// being done. Returns whether the cluster is to be founded from a snapshot.
-    ///
-    /// # Errors
-    ///
-    /// [`LocalError::Restore`] if `spec.restore` names no usable backup. Nothing is founded then.
-    pub async fn prepare_restore(
+    /// Carries out a request of `quorate recover`, and returns whether there was one. `report` is told
+    /// what is being done.
+    pub(super) async fn take_up_recovery(
         &mut self,
         spec: &ClusterSpec,
         wanted: &Wanted,
@@ -143,14 +138,27 @@ impl LocalExecutor {
     ) -> Result<bool, LocalError> {
         let founding = self.read_record_file(wanted)?.record.founding.map(|it| it.id);
         let request = LocalRecoveryRequest::read(&self.home);
-        if let Some(request) =
-            request.filter(|it| Some(it.choice.founding) == founding && it.refusal.is_none())
-            && let Err(error) = self.recover(spec, wanted, &request, report).await
-        {
+        let request =
+            request.filter(|it| Some(it.choice.founding) == founding && it.refusal.is_none());
+        let Some(request) = request else { return Ok(false) };
+        if let Err(error) = self.recover(spec, wanted, &request, report).await {
             let why = with_recover_flags(&error.to_string());
             report(&format!("no recovery: {why}"));
             LocalRecoveryRequest { refusal: Some(why), ..request }.write(&self.home)?;
         }
+        self.set_former_data_aside(wanted).await?;
+        Ok(true)
+    }
+
+    /// Completes a recovery, makes the snapshot for `spec.restore`, and deletes a snapshot that has served
+    /// its purpose. Returns whether the cluster is to be founded from a snapshot, or
+    /// [`LocalError::Restore`] if `spec.restore` names no usable backup.
+    pub(super) async fn prepare_restore(
+        &mut self,
+        spec: &ClusterSpec,
+        wanted: &Wanted,
+        report: &mut dyn FnMut(&str),
+    ) -> Result<bool, LocalError> {
         self.set_former_data_aside(wanted).await?;
         let file = self.read_record_file(wanted)?;
         if file.record.founding.is_some_and(|it| it.cluster.is_some()) {

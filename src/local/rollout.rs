@@ -11,7 +11,6 @@ use std::path::PathBuf;
 
 use quorate_cluster::rollout::{Program, RolloutRecord, Setup};
 use quorate_cluster::{NodeName, Observed, Wanted};
-use quorate_plan::judge_rollout;
 use quorate_reconcile::rollout::RolloutReadings;
 use rustix::fs::{Access, access};
 
@@ -85,18 +84,6 @@ impl LocalExecutor {
         };
         self.rollout.fallback = readings.fallback(wanted).cloned();
         readings
-    }
-
-    /// Persists the verdict on a change on one machine. A failure must not stop a repair.
-    pub(super) fn record_rollout(&mut self, wanted: &Wanted, seen: &Observed) {
-        let installed =
-            seen.rollout.target.programs.first().filter(|_| seen.rollout.unreadable.is_none());
-        self.follow_rollout(wanted, seen, installed.map(String::as_str));
-        if let Some(record) = judge_rollout(wanted, seen)
-            && let Err(error) = self.home.write_status(Some(&record))
-        {
-            self.warnings.entry(format!("no change can go on: {error}")).or_default();
-        }
     }
 
     /// Starts nodes and the backup job as the record says, and keeps or deletes the former etcd.

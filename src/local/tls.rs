@@ -1,39 +1,34 @@
-//! Keeps the certificates of a cluster on one machine current, and moves its members from stage to
-//! stage between plain text and TLS. This happens before each turn.
+//! Keeps the certificates in a home current.
 
 use std::collections::BTreeSet;
 
 use quorate_cluster::spec::ClusterSpec;
-use quorate_cluster::tls::{TlsStage, TlsStatus, nodes_in_moving_order};
+use quorate_cluster::tls::{TlsStage, TlsStatus};
 use quorate_cluster::{Process, Wanted};
 use quorate_io::tls::managed;
 use quorate_io::tls::managed::{
     BundleName, Bundles, CertificateError, CertificateRequest, Issuer, Reconciled,
 };
-use quorate_plan::{Step, next_step};
-use quorate_reconcile::auth::{CERTIFICATES_NEEDED, needs_certificates};
-use quorate_reconcile::certificates::{request_for, unix_time};
+use quorate_plan::security::founding_stage;
+use quorate_reconcile::certificates::{renew, request_for, unix_time};
 
 use super::observe::read_config;
 use super::{LocalError, LocalExecutor, network, process};
 
 impl LocalExecutor {
-    /// Renews what is due, begins the next stage if all members have reached the present one, and
-    /// returns `wanted` in the stage that the coming turn works towards.
-    ///
-    /// # Errors
-    ///
-    /// The home cannot be read, or a new cluster cannot get certificates. For a cluster that
-    /// exists, that is only reported in the status, because its repairs have to go on.
-    pub async fn reconcile_tls(
+    /// Renews what is due, and returns the stage that the turn works towards. Certificates that cannot be
+    /// had are an error only for a new cluster, because the repairs of another have to go on.
+    pub(super) fn prepare_tls(
         &mut self,
         spec: &ClusterSpec,
         wanted: &Wanted,
-    ) -> Result<(Wanted, Option<TlsStatus>), LocalError> {
+    ) -> Result<Option<TlsStatus>, LocalError> {
         let goal = spec.tls_goal().unwrap_or_default();
         let recorded = self.home.read_status::<TlsStatus>()?;
-        if recorded.is_none() && !goal.uses_tls() {
-            return Ok((wanted.clone(), None));
+        let founding = self.read_record_file(wanted)?.record.founding;
+        let is_new = founding.is_none_or(|it| it.cluster.is_none());
+        if recorded.is_none() && !goal.uses_tls() || is_new && spec.is_paused() {
+            return Ok(recorded);
         }
         let recorded = match recorded {
             Some(status) => status,
@@ -44,46 +39,28 @@ impl LocalExecutor {
         // On the way back to plain text, the spec may no longer name the issuer.
         self.certificates.outcome = (goal.uses_tls() || status.uses_tls() && self.has_own_ca())
             .then(|| {
-                let renewed = self.renew_certificates(&self.home.read_issuer(spec)?, &request)?;
+                let renewed = self.renew_certificates(
+                    &self.home.read_issuer(spec)?,
+                    &request,
+                    spec.is_paused(),
+                )?;
                 Ok((renewed.phase, renewed.ca))
             })
             .map(|it| it.map_err(|CertificateError(why)| why));
 
-        let founding = self.read_record_file(wanted)?.record.founding;
-        if founding.is_none_or(|it| it.cluster.is_none()) {
+        if is_new {
             if let Some(why) = self.certificates.error() {
                 return Err(CertificateError(why.clone()).into());
             }
-            (status.stage, status.previous_stage) = (goal.clone(), None);
-        }
-        status.turn_back_if_nearer(&goal);
-        let mut is_held_for_auth = false;
-        if !status.has_reached(&goal) && self.certificates.allow(&goal) {
-            let present = self.home.wanted_in_stage(wanted, &status.stage);
-            let seen = self.read_observation(&present).await?;
-            if next_step(&present, &seen) == Step::Done {
-                match self.needs_certificates(&self.endpoints, &status.stage, &goal).await {
-                    Some(false) => status.advance(&goal, &nodes_in_moving_order(&seen)),
-                    answer => is_held_for_auth = answer.is_some() && spec.auth.is_none(),
-                }
-            }
-        }
-        self.certificates.report(&mut status, &goal);
-        if is_held_for_auth {
-            status.problem = Some(CERTIFICATES_NEEDED.to_owned());
+            (status.stage, status.previous_stage) = (founding_stage(&goal, spec), None);
         }
         let clients: BTreeSet<_> =
             request.loaded.iter().flatten().flat_map(|it| &it.plain_text_clients).collect();
         status.plain_text_clients = clients.into_iter().map(ToString::to_string).collect();
-        if status != recorded {
-            match self.home.write_status(Some(&status)) {
-                // A stage has to be recorded before it begins, but a full disk must not stop repairs
-                // for the sake of a report.
-                Err(error) if status.stage != recorded.stage => return Err(error),
-                Ok(()) | Err(_) => {}
-            }
+        if status.stage != recorded.stage {
+            self.home.write_status(Some(&status))?;
         }
-        Ok((self.home.wanted_in_stage(wanted, &status.stage), Some(status)))
+        Ok(Some(status))
     }
 
     /// Checks that the issuer in a spec can provide all certificates, and changes nothing.
@@ -145,10 +122,13 @@ impl LocalExecutor {
         &mut self,
         issuer: &Issuer,
         request: &CertificateRequest,
+        is_paused: bool,
     ) -> Result<Reconciled, CertificateError> {
         let stored = self.home.read_bundles(request.bundle_names())?;
         let known = stored.completed_from(&self.certificates.bundles);
-        let mut next = managed::reconcile(&known, issuer, request, unix_time())?;
+        // Without any certificate, an agent could not learn that the pause is over.
+        let is_paused = is_paused && !known.ca_fingerprints().is_empty();
+        let mut next = renew(&known, issuer, request, is_paused)?;
         // If no node has run here, nothing depends on a former CA, which may have been a mistake.
         if next.bundles != stored && self.home.nodes().is_ok_and(|it| it.is_empty()) {
             next.bundles.0.retain(|name, _| *name == BundleName::Ca);
@@ -157,16 +137,6 @@ impl LocalExecutor {
         self.home.write_bundles(&next.bundles, &stored)?;
         self.load_certificates();
         Ok(next)
-    }
-
-    /// [`needs_certificates`] for the members at these endpoints.
-    pub(crate) async fn needs_certificates(
-        &self,
-        endpoints: &[String],
-        stage: &TlsStage,
-        goal: &TlsStage,
-    ) -> Option<bool> {
-        needs_certificates(&self.client, endpoints, stage, goal).await
     }
 
     /// Reads the certificates with which the members are called. If that fails, the calls do too.

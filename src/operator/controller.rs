@@ -18,7 +18,7 @@ use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::api::{DeleteParams, ListParams, Patch, PatchParams};
 use kube::runtime::controller::{self, Action, Controller};
 use kube::runtime::reflector::ObjectRef;
-use kube::runtime::watcher;
+use kube::runtime::{WatchStreamExt, reflector, watcher};
 use kube::{Api, ResourceExt};
 use parking_lot::Mutex;
 use quorate_cluster::spec::DeletionPolicy;
@@ -35,7 +35,9 @@ use super::metrics::Metrics;
 use super::requeue::{REQUEUE_AFTER_STEP, requeue_after};
 use super::{KubeClients, Options};
 use crate::operator::pods::resource::ClusterObject;
-use crate::operator::pods::{CLUSTER_LABEL, PodExecutor, PodsError, SPEC_REFUSED, StatePages};
+use crate::operator::pods::{
+    CLUSTER_LABEL, ObjectWatches, PodExecutor, PodsError, SPEC_REFUSED, StatePages,
+};
 
 /// The finalizer that keeps a deleted `EtcdCluster` resource until its volumes are deleted. Only a
 /// cluster with the `deletionPolicy` `Delete` has it.
@@ -101,6 +103,7 @@ struct Context {
     kube: kube::Client,
     node_image: String,
     upgrade_slots: Arc<Semaphore>,
+    watches: Arc<ObjectWatches>,
     metrics: Arc<Metrics>,
     events: EventPublisher,
     clusters: Mutex<HashMap<String, Arc<TurnLock<ClusterState>>>>,
@@ -177,7 +180,15 @@ pub(super) async fn run(
     metrics: Arc<Metrics>,
     until: impl Future<Output = ()> + Send + 'static,
 ) {
+    let namespaces: Vec<Option<&String>> = if options.namespaces.is_empty() {
+        vec![None]
+    } else {
+        options.namespaces.iter().map(Some).collect()
+    };
+    let (watches, _tasks) =
+        ObjectWatches::start(&clients.watch_client, &namespaces, options.watches_secrets);
     let context = Arc::new(Context {
+        watches,
         kube: clients.kube.clone(),
         node_image: options.node_image.clone(),
         upgrade_slots: Arc::new(Semaphore::new(options.max_upgrades.into())),
@@ -188,11 +199,6 @@ pub(super) async fn run(
         new_reports: broadcast::Sender::new(MAX_QUEUED_CHANGES),
     });
     let (stop, stopped) = tokio::sync::watch::channel(false);
-    let namespaces: Vec<Option<&String>> = if options.namespaces.is_empty() {
-        vec![None]
-    } else {
-        options.namespaces.iter().map(Some).collect()
-    };
     let watched = namespaces.into_iter().map(|namespace| {
         let mut stopped = stopped.clone();
         let stopped = async move {
@@ -223,7 +229,11 @@ async fn run_controller(
     let watched_namespace = namespace.cloned();
     let new_reports = clusters_with_new_reports(context.new_reports.subscribe())
         .filter(move |it| ready(watched_namespace.is_none() || it.namespace == watched_namespace));
-    Controller::new(api::<ClusterObject>(kube, namespace), watcher::Config::default())
+    let (store, writer) = reflector::store();
+    let clusters = watcher(api::<ClusterObject>(kube, namespace), watcher::Config::default())
+        // These would take most of the store's memory.
+        .modify(|it| it.metadata.managed_fields = None);
+    Controller::for_stream(clusters.reflect(writer).applied_objects(), store)
         .watches(
             api::<Pod>(kube, namespace),
             all_of_cluster.clone(),
@@ -238,6 +248,9 @@ async fn run_controller(
         .graceful_shutdown_on(stopped)
         .run(reconcile, on_error, Arc::clone(&context))
         .for_each(|done| {
+            if let Err(controller::Error::QueueError(_)) = done {
+                context.watches.note_gap();
+            }
             if let Err(controller::Error::ObjectNotFound(gone)) = done {
                 let key = format!("{}/{}", gone.namespace.unwrap_or_default(), gone.name);
                 context.clusters.lock().remove(&key);
@@ -327,6 +340,7 @@ async fn reconcile(object: Arc<ClusterObject>, context: Arc<Context>) -> Result<
             (*object).clone(),
             &context.node_image,
             Arc::clone(&context.upgrade_slots),
+            Arc::clone(&context.watches),
         );
         cluster.executor = Some(executor);
     }
@@ -362,7 +376,7 @@ async fn reconcile(object: Arc<ClusterObject>, context: Arc<Context>) -> Result<
     let action = match result {
         Some(TakenTurn { turn, .. }) => {
             let next = requeue_after(&turn, executor.object(), state_page_watcher.is_some());
-            context.metrics.update_cluster(&key, executor);
+            context.metrics.update_cluster(&key, executor, &turn.report);
             context.events.report_turn(executor.object(), &turn).await;
             Action::requeue(next)
         }

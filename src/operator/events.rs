@@ -37,25 +37,14 @@ impl EventPublisher {
     pub(super) async fn report_turn(&self, object: &ClusterObject, turn: &Turn) {
         let Some((type_, reason)) = event_type_and_reason(turn) else { return };
         let uid = object.uid().unwrap_or_default();
-        // During an alarm the planner is done too, but the cluster is ready only afterwards.
-        if turn.step == Step::Done && turn.seen.stores.values().any(|it| !it.alarms.is_empty()) {
+        if turn.step == Step::Done && !turn.report.is_ready() {
             self.record_if_new(object, uid, String::new());
             return;
         }
         let note = match &turn.step {
             Step::Blocked { .. } => kubectl_advice(&object.name_any(), &turn.step.to_string()),
             Step::Done => turn.why.to_owned(),
-            Step::Found { .. }
-            | Step::Start { .. }
-            | Step::Stop { .. }
-            | Step::MoveLeader { .. }
-            | Step::Remove { .. }
-            | Step::AddLearner { .. }
-            | Step::Promote { .. }
-            | Step::Upkeep(_)
-            | Step::UpdatePeerUrls { .. }
-            | Step::ForgetNode { .. }
-            | Step::Wait { .. } => format!("{}: {}", turn.step, turn.why),
+            _ => format!("{}: {}", turn.step, turn.why),
         };
         if self.record_if_new(object, uid, note.clone()) {
             self.publish(object, type_, reason, note, Some(&turn.step)).await;

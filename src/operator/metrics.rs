@@ -6,7 +6,8 @@ use prometheus::{
     HistogramOpts, HistogramVec, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry, TextEncoder,
 };
 use quorate_io::version;
-use quorate_plan::{Step, StoreProblem};
+use quorate_plan::StoreProblem;
+use quorate_plan::report::{NodeHealth, Report};
 use quorate_reconcile::backup::Deadline;
 use quorate_reconcile::{Outcome, Turn, step_kind};
 
@@ -32,9 +33,6 @@ pub(super) struct Metrics {
     backup_missed_at: IntGaugeVec,
     writes: IntGaugeVec,
 }
-
-const HEALTH_VALUES: [&str; 7] =
-    ["Healthy", "NoLeader", "Silent", "Starting", "Stopped", "DataGone", "Unknown"];
 
 impl Metrics {
     pub(super) fn new() -> Result<Self, prometheus::Error> {
@@ -138,9 +136,7 @@ impl Metrics {
         match result {
             Err(_) => self.errors.with_label_values(&[cluster]).inc(),
             Ok(Some(turn)) => {
-                let is_passive =
-                    matches!(turn.step, Step::Wait { .. } | Step::Blocked { .. } | Step::Done);
-                if !is_passive {
+                if !turn.step.is_passive() {
                     let counter = match turn.outcome {
                         Outcome::Done => &self.steps,
                         Outcome::NotNow(_) => &self.refusals,
@@ -153,18 +149,18 @@ impl Metrics {
     }
 
     /// Updates the metrics that describe the state of a cluster.
-    pub(super) fn update_cluster(&self, cluster: &str, executor: &PodExecutor) {
+    pub(super) fn update_cluster(&self, cluster: &str, executor: &PodExecutor, report: &Report) {
         let status = executor.object().status.clone().unwrap_or_default();
-        for health in HEALTH_VALUES {
-            let count = status.members.iter().filter(|m| m.health == health).count();
+        for health in NodeHealth::ALL {
+            let count = report.nodes.values().filter(|it| **it == health).count();
             let count = i64::try_from(count).unwrap_or(i64::MAX);
-            self.members.with_label_values(&[cluster, health]).set(count);
+            self.members.with_label_values(&[cluster, &health.to_string()]).set(count);
         }
         for reason in StoreProblem::ALL_REASONS {
             let is_present = executor.store_problem().is_some_and(|it| it.reason() == reason);
             self.store_problem.with_label_values(&[cluster, reason]).set(is_present.into());
         }
-        let tls = status.tls.unwrap_or_default();
+        let tls = report.services.tls.clone().unwrap_or_default();
         match tls.next_expiry.and_then(|it| it.parse::<k8s_openapi::jiff::Timestamp>().ok()) {
             Some(at) => self.certificate_expiry.with_label_values(&[cluster]).set(at.as_second()),
             None => drop(self.certificate_expiry.remove_label_values(&[cluster])),
@@ -210,8 +206,8 @@ impl Metrics {
         for reason in StoreProblem::ALL_REASONS {
             let _ = self.store_problem.remove_label_values(&[cluster, reason]);
         }
-        for health in HEALTH_VALUES {
-            let _ = self.members.remove_label_values(&[cluster, health]);
+        for health in NodeHealth::ALL {
+            let _ = self.members.remove_label_values(&[cluster, &health.to_string()]);
         }
     }
 

@@ -31,6 +31,8 @@ pub struct Options {
     pub node_image: String,
     /// How many clusters are restarted for that image at a time.
     pub max_upgrades: u16,
+    /// Whether the Secrets of the clusters are watched instead of polled.
+    pub watches_secrets: bool,
     /// The address for `/metrics`, `/healthz` and `/readyz`.
     pub listen: SocketAddr,
     /// The Lease that an operator has to hold before it acts; `None` to act without one.

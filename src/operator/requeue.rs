@@ -28,6 +28,8 @@ pub(super) fn requeue_after(turn: &Turn, object: &ClusterObject, is_watched: boo
         return REQUEUE_WHEN_BLOCKED;
     }
     match &turn.step {
+        // A new stage starts a turn by its write. Otherwise this may be waiting for a person.
+        Step::Done if turn.report.services.is_moving_tls() => REQUEUE_WHEN_BLOCKED,
         Step::Done if object.status.as_ref().is_some_and(|it| it.operation.is_some()) => {
             REQUEUE_WHILE_WAITING
         }
@@ -38,16 +40,7 @@ pub(super) fn requeue_after(turn: &Turn, object: &ClusterObject, is_watched: boo
             REQUEUE_WHILE_QUEUED
         }
         Step::Wait { .. } => REQUEUE_WHILE_WAITING,
-        Step::Found { .. }
-        | Step::Start { .. }
-        | Step::Stop { .. }
-        | Step::MoveLeader { .. }
-        | Step::Remove { .. }
-        | Step::AddLearner { .. }
-        | Step::Promote { .. }
-        | Step::Upkeep(_)
-        | Step::UpdatePeerUrls { .. }
-        | Step::ForgetNode { .. } => match turn.outcome {
+        _ => match turn.outcome {
             Outcome::Done => REQUEUE_AFTER_STEP,
             Outcome::NotNow(_) => REQUEUE_WHILE_WAITING,
         },

@@ -4,6 +4,7 @@
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Pod, Service};
 use kube::api::{Patch, PatchParams, PostParams};
 use kube::{Api, ResourceExt};
+use quorate::operator::pods::status::Phase;
 use quorate_testkit::skip;
 use serde_json::{Value, json};
 
@@ -128,8 +129,8 @@ async fn found_under_rules(it: &Scenario, mut spec: Value, container: &str) {
 async fn follow_new_rule(it: &Scenario) {
     let before = it.pods().await;
     it.patch(json!({"paused": true})).await;
-    until("the pause", seconds(30), async || match it.status().await.phase.as_deref() {
-        Some("Paused") => Ok(()),
+    until("the pause", seconds(30), async || match it.status().await.phase {
+        Some(Phase::Paused) => Ok(()),
         other => Err(format!("{other:?}")),
     })
     .await;

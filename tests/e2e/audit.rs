@@ -103,6 +103,13 @@ impl Audit {
         events.filter(|it| it.user.username == account).collect()
     }
 
+    /// The requests that the operator has made in a namespace, by their URLs.
+    pub(crate) fn requests(&self, namespace: &str) -> Vec<String> {
+        let is_here =
+            |it: &Event| it.object_ref.as_ref().is_some_and(|it| it.namespace == namespace);
+        self.calls().into_iter().filter(is_here).map(|it| it.uri).collect()
+    }
+
     /// What the operator wrote in a namespace; its Lease is in another.
     pub(crate) fn writes(&self, namespace: &str) -> Vec<String> {
         let is_read = |verb: &str| matches!(verb, "get" | "list" | "watch");

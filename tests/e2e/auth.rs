@@ -9,6 +9,7 @@ use quorate::operator::pods::bundle_of;
 use quorate_cluster::auth::{AuthPhase, AuthStatus};
 use serde_json::json;
 
+use super::bed::upstream_image;
 use super::exec::try_run_in_member;
 use super::scenario::{Scenario, scenario};
 use super::wait::{seconds, until};
@@ -117,6 +118,32 @@ async fn a_tenant_gets_its_own_account_and_ids_and_one_secret_to_copy() {
             secrets.iter().filter(|it| it.annotations().contains_key("copy-to")).collect();
         assert_eq!(marked.iter().map(|it| it.name_any()).collect::<Vec<_>>(), ["c-user-app"]);
         assert_eq!(marked[0].data.as_ref().expect("data")["endpoints"].0, url.as_bytes());
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_password_is_enough_where_certificates_are_optional() {
+    scenario("passwords", async |it| {
+        it.store_secret("app", json!({"password": "secret"})).await;
+        let user = json!({"name": "app", "roles": ["root"], "passwordSecret": {"name": "app"}});
+        let tls = json!({"client": {"certificates": "Optional"}});
+        it.apply(json!({"replicas": 1, "tls": tls, "auth": {"users": [user]}})).await;
+        if upstream_image().is_some() {
+            return it.expect_event("SpecRefused", "spec.tls.client.certificates").await;
+        }
+        it.settles(1, seconds(180)).await;
+        let pod = it.pod("c-0").await.name_any();
+        let put = [
+            "bench",
+            "put",
+            "--total=1",
+            "--endpoints=https://localhost:2379",
+            "--cacert=/etc/quorate/tls/ca.crt",
+        ];
+        try_run_in_member(it, &pod, &[&put[..], &["--user=app:secret"]].concat()).expect("the put");
+        let refusal = try_run_in_member(it, &pod, &put).expect_err("there is no user");
+        assert!(refusal.contains("user name is empty"), "{refusal}");
     })
     .await;
 }

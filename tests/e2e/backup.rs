@@ -15,7 +15,7 @@ use super::exec::{run_in, try_run_in};
 use super::machines::all_machines;
 use super::operator;
 use super::people::{plugin, said};
-use super::scenario::{CLUSTER, Scenario, scenario};
+use super::scenario::{CLUSTER, Scenario, scenario, sole_scenario};
 use super::tls::issue_for;
 use super::wait::{seconds, until};
 
@@ -321,7 +321,7 @@ async fn a_cluster_that_loses_its_quorum_is_recovered_from_one_volume() {
 /// The two members that are cut off are a quorum of the former cluster once they can talk again.
 #[tokio::test]
 async fn members_that_were_cut_off_during_a_recovery_do_not_come_back() {
-    scenario("fenced", async |it| {
+    sole_scenario("fenced", async |it| {
         if !it.bed.breaks_machines() {
             return skip("no machine can be cut off");
         }

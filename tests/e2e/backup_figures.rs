@@ -16,7 +16,7 @@ use super::backup::{backups_are, create_claim, create_key, revision_of, start_s3
 use super::bed::variable;
 use super::exec::run_in;
 use super::pod_process::PodProcess;
-use super::scenario::{Scenario, scenario};
+use super::scenario::{Scenario, sole_scenario};
 use super::wait::{seconds, until};
 
 const ROUNDS_BETWEEN_FULLS: u32 = 40;
@@ -48,7 +48,7 @@ async fn begin_backups(it: &Scenario, store: &Value) {
 #[tokio::test]
 #[ignore = "a measurement, for QUORATE_E2E_PROFILE=release"]
 async fn restore_of_one_gibibyte() {
-    scenario("large", async |it| {
+    sole_scenario("large", async |it| {
         let Some(store) = start_s3(it).await else { return };
         let options = json!({"quotaBackendBytes": 4_u64 << 30});
         let filled = revision_of(it, &make_large_cluster(it, &options).await.name_any()).await;
@@ -88,7 +88,7 @@ async fn restore_of_one_gibibyte() {
 #[tokio::test]
 #[ignore = "a measurement, for QUORATE_E2E_PROFILE=release"]
 async fn puts_during_a_full_to_a_volume() {
-    scenario("busy-volume", async |it| {
+    sole_scenario("busy-volume", async |it| {
         create_key(it, "key").await;
         measure_puts(it, &create_claim(it, "16Gi").await).await;
     })
@@ -99,7 +99,7 @@ async fn puts_during_a_full_to_a_volume() {
 #[tokio::test]
 #[ignore = "a measurement, for QUORATE_E2E_PROFILE=release"]
 async fn puts_during_a_full_to_s3() {
-    scenario("busy", async |it| {
+    sole_scenario("busy", async |it| {
         let Some(store) = start_s3(it).await else { return };
         measure_puts(it, &store).await;
     })

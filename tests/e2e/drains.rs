@@ -10,7 +10,7 @@ use serde_json::json;
 
 use super::bed::Bed;
 use super::restarts::{kill_until_it_waits, signal_all};
-use super::scenario::{CLUSTER, Scenario, scenario};
+use super::scenario::{CLUSTER, Scenario, scenario, sole_scenario};
 use super::wait::{seconds, until};
 use super::watch::is_ready;
 
@@ -59,7 +59,7 @@ async fn a_drain_of_two_machines_takes_nobody_while_no_member_is_ready() {
     if !Bed::open().await.breaks_machines() {
         return;
     }
-    scenario("drain-of-two", async |it| {
+    sole_scenario("drain-of-two", async |it| {
         // What goes with its pod is what a drain could cost for good.
         it.make(json!({"replicas": 3, "storage": {"emptyDir": {}}})).await;
         let pods = it.pods().await;
@@ -94,7 +94,7 @@ async fn a_drain_gets_a_crash_looping_member_and_nobody_beside_it() {
     if !Bed::open().await.breaks_machines() {
         return;
     }
-    scenario("drain-beside", async |it| {
+    sole_scenario("drain-beside", async |it| {
         it.make(json!({"replicas": 3})).await;
         let node = it.follower().await;
         kill_until_it_waits(it, &node).await;

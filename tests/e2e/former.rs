@@ -8,14 +8,14 @@ use serde_json::json;
 use super::bed::variable;
 use super::operator;
 use super::rolling::image;
-use super::scenario::scenario;
+use super::scenario::sole_scenario;
 use super::wait::{seconds, throughout};
 
 #[tokio::test]
 #[ignore = "needs the image of a former release, which `make upgrade` makes"]
 async fn a_cluster_of_the_former_release_is_taken_over_without_a_restart_and_then_upgraded() {
     let former = variable("QUORATE_E2E_FORMER").expect("QUORATE_E2E_FORMER names an image");
-    scenario("former", async |it| {
+    sole_scenario("former", async |it| {
         it.take_away_operator().await;
         operator::run_image(&it.bed, operator::NEXT, &it.namespace, &former, &former).await;
         it.make(json!({"replicas": 3})).await;

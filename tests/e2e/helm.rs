@@ -12,7 +12,7 @@ use kube::{Api, ResourceExt};
 use serde_json::json;
 
 use super::bed::Bed;
-use super::scenario::{Scenario, scenario};
+use super::scenario::{Scenario, sole_scenario};
 use super::wait::{seconds, throughout, until};
 
 /// Where the releases go.
@@ -70,7 +70,7 @@ async fn is_followed(it: &Scenario, learner_timeout: u32) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_release_is_installed_upgraded_and_taken_away_under_a_running_cluster() {
-    scenario("helm", async |it| {
+    sole_scenario("helm", async |it| {
         it.take_away_operator().await;
         it.bed.forget(HOME).await;
         it.bed.namespace(HOME).await;
@@ -115,7 +115,7 @@ const TENANT: &str = "quorate-e2e-tenant";
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_release_for_some_namespaces_needs_no_right_outside_of_them() {
     let other = "quorate-e2e-helm-other";
-    scenario("helm-some", async |it| {
+    sole_scenario("helm-some", async |it| {
         it.take_away_operator().await;
         for namespace in [HOME, other] {
             it.bed.forget(namespace).await;

@@ -7,7 +7,7 @@ use quorate::operator::pods::resource::ClusterObject;
 use serde_json::json;
 
 use super::operator;
-use super::scenario::{Scenario, scenario};
+use super::scenario::{Scenario, sole_scenario};
 use super::wait::{seconds, until};
 
 /// No founding and no replacement takes this many writes.
@@ -42,7 +42,7 @@ async fn dies_after(it: &Scenario, n: u32, cluster: &str, is_well: impl AsyncFn(
 
 #[tokio::test]
 async fn a_founding_is_finished_whichever_write_the_operator_died_after() {
-    scenario("killed-founding", async |it| {
+    sole_scenario("killed-founding", async |it| {
         it.take_away_operator().await;
         for n in 1..MANY {
             let name = format!("k{n}");
@@ -86,7 +86,7 @@ async fn a_founding_is_finished_whichever_write_the_operator_died_after() {
 
 #[tokio::test]
 async fn a_replacement_is_finished_whichever_write_the_operator_died_after() {
-    scenario("killed-replacing", async |it| {
+    sole_scenario("killed-replacing", async |it| {
         // A few a day are taken for an accident, and then a person is asked.
         it.make(json!({"replicas": 3, "remediation": {"maxReplacementsPerDay": 100}})).await;
         it.take_away_operator().await;

@@ -8,13 +8,14 @@ use k8s_openapi::api::core::v1::{Node, PersistentVolume, Pod};
 use kube::Api;
 use kube::api::{DeleteParams, Patch, PatchParams, PostParams};
 use quorate::operator::pods::status::MemberStatus;
+use quorate::operator::pods::status::Phase;
 use quorate_cluster::Role;
 use serde_json::json;
 use tokio::time::Instant;
 
 use super::bed::Bed;
 use super::restarts::{kill_until_it_waits, waits};
-use super::scenario::{Scenario, scenario};
+use super::scenario::{Scenario, sole_scenario};
 use super::wait::{seconds, throughout, until};
 
 const MACHINES: [&str; 3] = ["1", "2", "3"];
@@ -83,7 +84,7 @@ async fn keeps_its_member(it: &Scenario, member: &MemberStatus, lasting: Duratio
 async fn replaced_elsewhere(it: &Scenario, old: &MemberStatus) -> Duration {
     let (again, took) = until("another member", seconds(120), async || {
         let (status, now) = (it.status().await, it.member(&old.name.0).await);
-        let is_there = status.phase.as_deref() == Some("Ready") && status.ready_replicas == 3;
+        let is_there = status.phase == Some(Phase::Ready) && status.ready_replicas == 3;
         if is_there && now.id != old.id { Ok(now) } else { Err(format!("{now:?}")) }
     })
     .await;
@@ -152,7 +153,7 @@ async fn a_machine_that_is_lost_and_deleted_is_replaced_and_one_that_comes_back_
     if !breaks_machines().await {
         return;
     }
-    scenario("machine-lost", async |it| {
+    sole_scenario("machine-lost", async |it| {
         all_machines(it).await;
         let stays = it.stays().await;
         it.make(json!({"replicas": 3})).await;
@@ -187,7 +188,7 @@ async fn a_machine_that_cannot_be_heard_for_a_while_keeps_its_member() {
     if !breaks_machines().await {
         return;
     }
-    scenario("partition", async |it| {
+    sole_scenario("partition", async |it| {
         all_machines(it).await;
         let stays = it.stays().await;
         // The delay is longer than the partition: nothing is to be replaced.
@@ -213,7 +214,7 @@ async fn a_machine_that_is_silent_for_longer_than_the_delay_loses_its_member() {
     if !breaks_machines().await {
         return;
     }
-    scenario("silent", async |it| {
+    sole_scenario("silent", async |it| {
         all_machines(it).await;
         let stays = it.stays().await;
         it.make(json!({"replicas": 3, "remediation": {"unhealthySeconds": 10}})).await;
@@ -239,7 +240,7 @@ async fn a_member_that_ended_just_before_its_machine_fell_silent_is_replaced() {
     if !breaks_machines().await {
         return;
     }
-    scenario("ended-silent", async |it| {
+    sole_scenario("ended-silent", async |it| {
         all_machines(it).await;
         let stays = it.stays().await;
         it.make(json!({
@@ -269,7 +270,7 @@ async fn a_cluster_shrinks_although_a_machine_is_silent() {
     if !breaks_machines().await {
         return;
     }
-    scenario("shrinks", async |it| {
+    sole_scenario("shrinks", async |it| {
         all_machines(it).await;
         let stays = it.stays().await;
         let template = json!({"terminationGracePeriodSeconds": 5});
@@ -311,7 +312,7 @@ async fn a_machine_whose_hostname_label_is_not_its_name_keeps_its_member() {
     if !bed.breaks_machines() {
         return;
     }
-    let result = AssertUnwindSafe(scenario("labelled", async |it| {
+    let result = AssertUnwindSafe(sole_scenario("labelled", async |it| {
         all_machines(it).await;
         let stays = it.stays().await;
         unlabel(&it.bed).await;

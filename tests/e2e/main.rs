@@ -4,7 +4,7 @@
 //! Needs `KUBECONFIG` of a cluster made for tests, and `QUORATE_E2E_LOAD`, a command that loads an
 //! image archive into its nodes; without both, each test fails. The operator runs as a pod
 //! with the account and the rights that are shipped, once for all; each scenario has a namespace of its own that
-//! enforces the Pod Security level `restricted`. Run with `--test-threads=1`.
+//! enforces the Pod Security level `restricted`. Scenarios that disturb no other can run at the same time.
 //!
 //! | variable | |
 //! | --- | --- |
@@ -16,6 +16,7 @@
 //! | `QUORATE_E2E_S3` | an image with versitygw as its entrypoint, for the tests of backups |
 //! | `QUORATE_E2E_AUDIT` | the API server's audit log of the operator's calls, at level Metadata |
 //! | `QUORATE_E2E_QUIET` | how many seconds ten clusters are watched doing nothing: 60 |
+//! | `QUORATE_E2E_CLUSTERS` | how many clusters there are while the idle operator is measured: 60 |
 //! | `QUORATE_E2E_CLIENTS` | how many clients put while the cost of a backup is measured: 100 |
 //! | `QUORATE_E2E_PROFILE` | `release`: the image is optimised, and the operator's cost is asserted |
 //! | `QUORATE_E2E_TESTBED` | a command that can break machines: `testbed` |
@@ -52,6 +53,7 @@ mod foundings;
 mod healing;
 mod helm;
 mod hibernation;
+mod idle;
 mod killed;
 mod machines;
 mod many;

@@ -13,12 +13,12 @@ use super::audit::Audit;
 use super::bed::variable;
 use super::operator;
 use super::rolling::image;
-use super::scenario::{Scenario, scenario};
+use super::scenario::{Scenario, sole_scenario};
 use super::wait::{seconds, until};
 
 #[tokio::test]
 async fn ten_clusters_at_once_become_ready_and_then_cost_nothing() {
-    scenario("ten", async |it| {
+    sole_scenario("ten", async |it| {
         let names: Vec<String> = (0..10).map(|n| format!("t{n}")).collect();
         let begun = Instant::now();
         for name in &names {
@@ -107,7 +107,7 @@ async fn counted(it: &Scenario) -> (f64, f64, f64) {
 
 #[tokio::test]
 async fn a_second_operator_that_minds_no_lease_does_no_harm() {
-    scenario("two-operators", async |it| {
+    sole_scenario("two-operators", async |it| {
         it.make(json!({"replicas": 3})).await;
         operator::remove(&it.bed, operator::NEXT).await;
         operator::run_once(&it.bed, operator::NEXT, &it.namespace, &[]).await;
@@ -135,7 +135,7 @@ async fn a_second_operator_that_minds_no_lease_does_no_harm() {
 
 #[tokio::test]
 async fn two_operators_with_different_images_do_not_restart_each_others_members_for_ever() {
-    scenario("rivals", async |it| {
+    sole_scenario("rivals", async |it| {
         it.make(json!({"replicas": 3})).await;
         operator::remove(&it.bed, operator::NEXT).await;
         let (this, next) = (&it.bed.image, &it.bed.next);
@@ -175,7 +175,7 @@ async fn two_operators_with_different_images_do_not_restart_each_others_members_
 
 #[tokio::test]
 async fn an_api_server_that_fails_in_many_ways_delays_the_operator_and_harms_nothing() {
-    scenario("faults", async |it| {
+    sole_scenario("faults", async |it| {
         it.take_away_operator().await;
         operator::run_behind_faults(&it.bed, operator::NEXT, &it.namespace).await;
         let begun = it.apply(json!({"replicas": 3})).await;

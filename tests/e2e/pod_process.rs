@@ -40,8 +40,13 @@ impl PodProcess {
 
     /// The most memory that it has held.
     pub(crate) fn peak_mib(&self) -> f64 {
+        self.mib("VmHWM:")
+    }
+
+    /// A figure of its memory, by its name in `/proc/PID/status`.
+    pub(crate) fn mib(&self, name: &str) -> f64 {
         let status = self.read("status");
-        let line = status.lines().find_map(|it| it.strip_prefix("VmHWM:")).expect("it runs");
+        let line = status.lines().find_map(|it| it.strip_prefix(name)).expect("it runs");
         line.trim_end_matches("kB").trim().parse::<f64>().expect("a number") / 1024.0
     }
 

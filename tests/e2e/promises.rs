@@ -122,6 +122,11 @@ impl Writer {
         until("the writer's report", seconds(60), async || self.ask("report").await).await.0
     }
 
+    /// How many writes were ever acknowledged, and how many have failed since the last mark.
+    pub(crate) async fn counts(&self) -> Option<(usize, usize)> {
+        self.ask::<Report>("report").await.ok().map(|it| (it.total, it.failed.len()))
+    }
+
     /// Begins a new span.
     pub(crate) async fn mark(&self) {
         until("the writer", seconds(60), async || self.ask::<String>("mark").await).await;

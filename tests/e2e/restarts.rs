@@ -11,7 +11,7 @@ use tokio::time::sleep;
 
 use super::bed::Bed;
 use super::operator;
-use super::scenario::{Scenario, scenario};
+use super::scenario::{Scenario, sole_scenario};
 use super::wait::{seconds, throughout, until};
 use super::watch::is_ready;
 
@@ -70,7 +70,7 @@ async fn a_cluster_whose_containers_all_restart_while_it_is_founded_is_founded_o
         return;
     }
     for pause in [600, 1_000, 1_500] {
-        scenario(&format!("restarts-{pause}"), async |it| {
+        sole_scenario(&format!("restarts-{pause}"), async |it| {
             it.apply(json!({"replicas": 3})).await;
             let machines = ["1", "2", "3"].map(ToOwned::to_owned).into();
             for _ in 0..4 {
@@ -93,7 +93,7 @@ async fn an_only_copy_whose_container_is_killed_comes_back_in_the_same_pod() {
     if !Bed::open().await.breaks_machines() {
         return;
     }
-    scenario("only-copy", async |it| {
+    sole_scenario("only-copy", async |it| {
         it.make(json!({"replicas": 1, "storage": {"emptyDir": {}}})).await;
         let pods = uids(&it.pods().await);
         // For longer than the operator leaves a pod with a volume to its kubelet.
@@ -112,7 +112,7 @@ async fn members_whose_containers_are_all_killed_come_back_in_their_pods() {
         return;
     }
     for (name, storage) in [("volumes", json!({})), ("directories", json!({"emptyDir": {}}))] {
-        scenario(&format!("all-killed-{name}"), async |it| {
+        sole_scenario(&format!("all-killed-{name}"), async |it| {
             it.make(json!({"replicas": 3, "storage": storage})).await;
             let before = it.pods().await;
             let machines = ["1", "2", "3"].map(ToOwned::to_owned).into();
@@ -138,7 +138,7 @@ async fn volumes_emptied_under_all_members_are_never_founded_anew() {
     if !Bed::open().await.breaks_machines() {
         return;
     }
-    scenario("emptied", async |it| {
+    sole_scenario("emptied", async |it| {
         it.make(json!({"replicas": 3})).await;
         it.is_lost();
         let before = it.status().await;

@@ -9,7 +9,7 @@ use serde_json::json;
 use super::bed::upstream_image;
 use super::exec::try_run_in_member;
 use super::operator;
-use super::scenario::{Scenario, scenario};
+use super::scenario::{Scenario, scenario, sole_scenario};
 use super::wait::{seconds, throughout, until};
 use super::watch::is_ready;
 
@@ -190,7 +190,7 @@ async fn members_move_to_smaller_volumes_if_the_data_fits() {
 
 #[tokio::test]
 async fn a_new_operator_upgrades_one_cluster_after_the_other_if_it_is_told_to() {
-    scenario("queue", async |it| {
+    sole_scenario("queue", async |it| {
         for name in ["one", "two"] {
             it.apply_as(name, json!({"replicas": 3, "rollout": {"canarySeconds": 10}})).await;
             until(name, seconds(120), async || it.settled_of(name, 3).await).await;

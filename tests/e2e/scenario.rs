@@ -11,11 +11,12 @@ use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use kube::api::{DeleteParams, ListParams, Patch, PatchParams};
 use kube::{Api, ResourceExt};
 use quorate::operator::pods::resource::ClusterObject;
-use quorate::operator::pods::status::{ClusterStatus, MemberStatus};
+use quorate::operator::pods::status::{ClusterStatus, MemberStatus, Phase};
 use quorate_cluster::Role;
+use quorate_plan::report::NodeHealth;
 use serde_json::{Value, json};
-use tokio::sync::OnceCell;
-use tokio::time::Instant;
+use tokio::sync::{OnceCell, RwLock};
+use tokio::time::{Instant, sleep};
 
 use super::bed::{Bed, upstream_image};
 use super::operator;
@@ -25,6 +26,9 @@ use super::watch::{Watch, is_ready};
 
 /// The name of each scenario's cluster.
 pub(crate) const CLUSTER: &str = "c";
+
+/// Scenarios hold this while they run.
+static BED: RwLock<()> = RwLock::const_new(());
 
 /// A scenario that runs.
 pub(crate) struct Scenario {
@@ -42,6 +46,17 @@ pub(crate) struct Scenario {
 
 /// Runs a scenario in a namespace of its own, and checks what must hold of all.
 pub(crate) async fn scenario(name: &str, body: impl AsyncFnOnce(&Scenario)) {
+    let _share = BED.read().await;
+    run(name, body).await;
+}
+
+/// The same for one that disturbs the operator or whole machines, or measures them.
+pub(crate) async fn sole_scenario(name: &str, body: impl AsyncFnOnce(&Scenario)) {
+    let _all = BED.write().await;
+    run(name, body).await;
+}
+
+async fn run(name: &str, body: impl AsyncFnOnce(&Scenario)) {
     let bed = Bed::open().await;
     let namespace = format!("quorate-e2e-{name}");
     println!("scenario {name}");
@@ -57,7 +72,10 @@ pub(crate) async fn scenario(name: &str, body: impl AsyncFnOnce(&Scenario)) {
         is_lost: AtomicBool::new(false),
     };
     let result = AssertUnwindSafe(async {
-        body(&it).await;
+        tokio::select! {
+            () = Box::pin(body(&it)) => {}
+            () = it.wait_for_false_status() => panic!("the status says Ready while all writes fail"),
+        }
         it.holds().await;
     })
     .catch_unwind()
@@ -80,6 +98,25 @@ pub(crate) async fn scenario(name: &str, body: impl AsyncFnOnce(&Scenario)) {
 }
 
 impl Scenario {
+    /// Returns once writes have failed for 15 s, in which none succeeded and the cluster was called ready.
+    async fn wait_for_false_status(&self) {
+        let (mut last, mut rounds) = (None, 0);
+        // A write counts as failed only after 5 s, which is one round.
+        while rounds < 3 {
+            sleep(seconds(5)).await;
+            let Some(writer) = self.writer.get() else { continue };
+            let counts = writer.counts().await;
+            let former = std::mem::replace(&mut last, counts);
+            let do_all_fail =
+                counts.zip(former).is_some_and(|(now, then)| now.0 == then.0 && now.1 > then.1);
+            let has_operator = !self.is_alone.load(Ordering::SeqCst);
+            let is_false = do_all_fail
+                && has_operator
+                && self.status().await.condition("Ready").is_some_and(|it| it.status == "True");
+            rounds = if is_false { rounds + 1 } else { 0 };
+        }
+    }
+
     /// What must hold at the end of all scenarios.
     async fn holds(&self) {
         if let Some(writer) = self.writer.get() {
@@ -295,7 +332,7 @@ impl Scenario {
             match now {
                 Some(now) if now.id.is_some() && now.id != old.id => {
                     // The others' volumes may be deleted as well, which is asked about next.
-                    let votes = now.role == Some(Role::Voter) && now.health == "Healthy";
+                    let votes = now.role == Some(Role::Voter) && now.health == NodeHealth::Healthy;
                     if is_asked && votes { Ok(()) } else { self.settled(3).await }.map(|()| now)
                 }
                 other => Err(format!("{other:?}")),
@@ -322,7 +359,7 @@ impl Scenario {
         let status = object.status.clone().unwrap_or_default();
         let pods = self.pods_of(name).await;
         let ready = pods.iter().filter(|pod| is_ready(pod)).count();
-        let is_so = status.phase.as_deref() == Some("Ready")
+        let is_so = status.phase == Some(Phase::Ready)
             && status.observed_generation == object.metadata.generation
             && status.operation.is_none()
             && (status.ready_replicas, status.voting_members) == (voters, voters)

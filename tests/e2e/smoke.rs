@@ -9,13 +9,13 @@ use tokio::time::Instant;
 
 use super::bed::SYSTEM;
 use super::operator;
-use super::scenario::scenario;
+use super::scenario::sole_scenario;
 use super::tls::reaches;
 use super::wait::seconds;
 
 #[tokio::test]
 async fn a_cluster_is_made_and_heals_though_the_operator_is_killed() {
-    scenario("smoke", async |it| {
+    sole_scenario("smoke", async |it| {
         it.make(json!({"replicas": 3})).await;
         // The writer speaks plain text, as the clients of a manifest without `tls` do.
         reaches(it, [Required, Preferred], "Settled").await;

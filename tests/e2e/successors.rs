@@ -10,7 +10,7 @@ use kube::api::{ListParams, Patch, PatchParams};
 use serde_json::json;
 
 use super::bed::Bed;
-use super::scenario::{CLUSTER, Scenario, scenario};
+use super::scenario::{CLUSTER, Scenario, sole_scenario};
 use super::volumes::expect_volumes;
 use super::wait::{seconds, until};
 
@@ -45,7 +45,7 @@ async fn a_replaced_member_leaves_its_volume_and_its_cordoned_machine() {
     if !Bed::open().await.breaks_machines() {
         return;
     }
-    scenario("successor", async |it| {
+    sole_scenario("successor", async |it| {
         it.make(json!({"replicas": 3})).await;
         let (old, machine) = (it.member("c-1").await, machine_of(it, "c-1").await);
         while_cordoned(it, &machine, async {
@@ -78,7 +78,7 @@ async fn a_voter_stays_until_its_successor_has_a_place() {
         "labelSelector": members,
     }]});
     for (name, template) in [("anti-affinity", apart), ("spread", spread)] {
-        scenario(name, async |it| {
+        sole_scenario(name, async |it| {
             it.make(json!({"replicas": 3, "podTemplate": template})).await;
             let (old, machine) = (it.member("c-1").await, machine_of(it, "c-1").await);
             while_cordoned(it, &machine, async {

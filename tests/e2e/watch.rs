@@ -9,8 +9,9 @@ use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::runtime::watcher::{self, Event, watcher};
 use kube::{Api, Client, Resource, ResourceExt};
 use quorate::operator::pods::resource::ClusterObject;
-use quorate::operator::pods::status::ClusterStatus;
+use quorate::operator::pods::status::{ClusterStatus, Phase};
 use quorate_cluster::quorum;
+use quorate_plan::report::NodeHealth;
 use serde::de::DeserializeOwned;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -205,7 +206,8 @@ impl Seen {
         // The operator asks members themselves, and knows it before the kubelet.
         let is_well = |other: &Pod| {
             let place = Some(other.name_any());
-            let told = status.members.iter().any(|m| m.pod == place && m.health == "Healthy");
+            let told =
+                status.members.iter().any(|m| m.pod == place && m.health == NodeHealth::Healthy);
             is_ready(other) || told
         };
         let others = self.pods.values().filter(|other| {
@@ -269,7 +271,7 @@ impl Seen {
             |it: &ClusterStatus| it.operation.as_ref().map(|o| format!("{}: {}", o.kind, o.step));
         if step(&status) != step(&old) || status.phase != old.phase {
             let word = step(&status).unwrap_or_else(|| "no operation".to_owned());
-            self.tell(format!("{name} {}; {word}", status.phase.as_deref().unwrap_or("new")));
+            self.tell(format!("{name} {}; {word}", status.phase.unwrap_or(Phase::Unknown)));
         }
         if status.blocked != old.blocked
             && let Some(why) = &status.blocked

@@ -9,6 +9,8 @@ use std::io::{BufRead, BufReader};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI32, Ordering};
 
 use quorate_testkit::cluster::SOON;
 use quorate_testkit::files::copy_dir;
@@ -46,6 +48,7 @@ pub(crate) struct Host {
     pub(crate) variables: RefCell<Vec<(&'static str, PathBuf)>>,
     /// While it is on, the `unshare` that holds it and its first process.
     running: RefCell<Option<(Child, Process)>>,
+    first_pid: Arc<AtomicI32>,
 }
 
 impl Host {
@@ -56,6 +59,7 @@ impl Host {
             lab_dir: lab_dir.to_owned(),
             up_arguments: RefCell::new(engine_arguments()),
             variables: RefCell::default(),
+            first_pid: Arc::default(),
             running: RefCell::default(),
         };
         host.wipe();
@@ -143,6 +147,7 @@ impl Host {
         assert_eq!(line, "booted\n", "{:?}", holder.wait_with_output());
         let init = children_of(&holder)[0];
         *self.running.borrow_mut() = Some((holder, init));
+        self.first_pid.store(init.pid, Ordering::Relaxed);
         // The hardware address follows from the IP address, so that no ARP cache is ever stale.
         let (port, number, pid) = (&self.name, self.number.get(), init.pid);
         let peer = format!("name eth0 address 02:00:00:00:01:{number:02x} netns {pid}");
@@ -157,6 +162,7 @@ impl Host {
     pub(crate) fn power_off(&self) {
         self.signal_all(Signal::STOP);
         let Some((mut holder, init)) = self.running.take() else { return };
+        self.first_pid.store(0, Ordering::Relaxed);
         shell(&format!("ip link delete {}", self.name));
         init.signal(Signal::KILL);
         holder.wait().unwrap();
@@ -226,10 +232,12 @@ impl Host {
     /// The start of a command line that runs on this host.
     pub(crate) fn enter(&self) -> Command {
         let pid = self.running.borrow().as_ref().expect("the host is on").1.pid;
-        let mut command = Command::new("nsenter");
-        command.args(["--net", "--mount", "--pid", "--target", &pid.to_string()]);
-        command.env(HOMES, "/var/lib/quorate/homes").stdin(Stdio::null());
-        command
+        enter(pid)
+    }
+
+    /// The pid of its first process, also after later boots; 0 while it is off.
+    pub(crate) fn first_process(&self) -> Arc<AtomicI32> {
+        Arc::clone(&self.first_pid)
     }
 
     /// Runs a program to its end, in the directory of the cluster file.
@@ -282,4 +290,12 @@ pub(crate) fn delete(dir: &Path) {
         Err(error) if dir.exists() => Err(error),
         _ => Ok(()),
     });
+}
+
+/// The start of a command line that runs on the host of this process.
+pub(crate) fn enter(pid: i32) -> Command {
+    let mut command = Command::new("nsenter");
+    command.args(["--net", "--mount", "--pid", "--target", &pid.to_string()]);
+    command.env(HOMES, "/var/lib/quorate/homes").stdin(Stdio::null());
+    command
 }

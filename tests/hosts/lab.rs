@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt::{Debug, Display};
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
 use std::thread::sleep;
 use std::time::Duration;
 
@@ -18,7 +19,7 @@ use quorate_testkit::wire::{Member, block_on, channel, spawn};
 use quorate_testkit::writer::{Writer, Written};
 use quorate_testkit::{quorate_binary, wire};
 
-use crate::host::{Host, address_of};
+use crate::host::{Host, address_of, enter};
 
 /// The how-to's name and token.
 pub(crate) const CLUSTER: &str = "hilinux-etcd-cluster";
@@ -146,7 +147,23 @@ impl Lab {
     /// A writer to all nodes whose first writes are acknowledged.
     #[track_caller]
     pub(crate) fn writer(&self) -> Writer {
-        let writer = Writer::start(&self.endpoints(), 20);
+        let (pids, program) =
+            (self.hosts.iter().map(Host::first_process), self.hosts[0].lab_dir.join("quorate"));
+        let pids: Vec<_> = pids.collect();
+        let is_healthy = move || {
+            let mut hosts =
+                pids.iter().map(|it| it.load(Ordering::Relaxed)).filter(|it| *it > 0).map(enter);
+            hosts.any(|mut it| {
+                it.args(["timeout", "-k", "1", "10"])
+                    .arg(&program)
+                    .arg("status")
+                    .output()
+                    .unwrap()
+                    .status
+                    .success()
+            })
+        };
+        let writer = Writer::start(&self.endpoints(), 20).with_status_check(is_healthy);
         writer.goes_on(10);
         writer
     }

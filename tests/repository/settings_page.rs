@@ -33,6 +33,7 @@ fn the_page_of_settings_says_what_each_of_them_does() {
 
 fn setting_rows() -> String {
     let versions = |name: &str| match find_setting(name)?.versions {
+        (0, 0) => Some("none".to_owned()),
         (4, 7) => Some("all".to_owned()),
         (first, last) if first == last => Some(format!("3.{first}")),
         (first, last) => Some(format!("3.{first} to 3.{last}")),

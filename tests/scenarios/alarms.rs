@@ -168,3 +168,30 @@ fn twenty_times_the_quota_is_written_without_a_person() {
     }
     assert_eq!(cluster.healed(), members);
 }
+
+#[test]
+fn a_slow_disk_is_named_and_costs_no_member() {
+    if !rustix::process::geteuid().is_root() {
+        return quorate_testkit::skip("only root can delay the fsyncs of a running member");
+    }
+    let cluster = Cluster::ready(3);
+    let (members, node, writer) = (cluster.healed(), cluster.follower(), cluster.writer());
+    // strace ends with the member, also if this test fails.
+    let mut strace = std::process::Command::new("strace");
+    strace.args([
+        "-fq",
+        "-o/dev/null",
+        "--trace=fdatasync",
+        "--inject=fdatasync:delay_exit=150000",
+    ]);
+    let mut strace =
+        strace.arg(format!("-p{}", cluster.engine(&node).pid)).spawn().expect("strace");
+    eventually("the warning", 2 * SOON, || {
+        let ran = cluster.quorate(&["status"]);
+        let is_told = ran.stdout.contains(&format!("warning:    many fsyncs of {node} take"));
+        if is_told && ran.code == Some(0) { Ok(()) } else { Err(ran.text()) }
+    });
+    strace.kill().and_then(|()| strace.wait()).expect("strace ends");
+    cluster.verify(writer).none_failed();
+    assert_eq!(cluster.healed(), members);
+}

@@ -5,6 +5,7 @@ use std::fs;
 use quorate_testkit::cluster::{Cluster, SOON, etcdctl};
 use quorate_testkit::process::kill_all_of;
 use quorate_testkit::spec::write_whole;
+use quorate_testkit::up::engine_arguments;
 use quorate_testkit::wait::eventually;
 
 use crate::tls::tls_endpoints;
@@ -85,4 +86,37 @@ fn a_recovery_from_the_backups_does_not_bring_back_a_removed_user() {
     cluster.quorate(&["recover", "--from-backup", "--yes"]).ok();
     cluster.with_up(|up| up.wait_for_line("delete the user alice", SOON));
     expect(&cluster, "users/alice", "put a b", "permission denied");
+}
+
+#[test]
+fn a_password_is_enough_where_certificates_are_optional() {
+    let cluster = Cluster::declared(1);
+    let password = cluster.home.dir().join("password");
+    let auth = format!(
+        "auth: {{users: [{{name: bob, roles: [root], passwordFile: {}}}]}}",
+        password.display()
+    );
+    cluster.declare(&["tls: {client: {certificates: Optional}}", &auth]);
+    cluster.start_up(&[]);
+    if !engine_arguments().is_empty() {
+        cluster.with_up(|up| up.wait_for_line("spec.tls.client.certificates", SOON));
+        return;
+    }
+    let ca = format!("--cacert={}", cluster.home.path().join("tls/client/ca.crt").display());
+    let put = |more: &[&str]| {
+        etcdctl(3, &tls_endpoints(&cluster), &[&[&ca, "put", "a", "b"], more].concat())
+    };
+    // Without the password, authentication stays disabled, so certificates have to stay required.
+    cluster.with_up(|up| up.wait_for_line("write the password into it", SOON));
+    assert_ne!(put(&[]).code, Some(0));
+    assert!(!cluster.printed().contains("certificates are optional"));
+
+    write_whole(&password, "secret");
+    eventually("a login without a certificate", SOON, || {
+        let ran = put(&["--user=bob:secret"]);
+        if ran.code == Some(0) { Ok(()) } else { Err(ran.text()) }
+    });
+    assert!(put(&[]).text().contains("user name is empty"));
+    assert!(put(&["--user=bob:wrong"]).text().contains("authentication failed"));
+    expect(&cluster, "root", "user list", "bob");
 }

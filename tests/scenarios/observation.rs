@@ -4,10 +4,10 @@ use std::fs;
 use std::time::Duration;
 
 use quorate::local::home::ClusterHome;
-use quorate::local::{Engine, LocalExecutor};
+use quorate::local::{Engine, LocalExecutor, LocalTurn};
 use quorate_cluster::{MemberId, NodeName, ReplaceRequest, Timestamp, Wanted, spec};
 use quorate_plan::{RemoveReason, Step, StopReason, next_step};
-use quorate_reconcile::{Executor, Outcome};
+use quorate_reconcile::{Outcome, carry_out};
 use quorate_testkit::cluster::{Cluster, HASTY, SOON};
 use quorate_testkit::process::Signal;
 use quorate_testkit::wait::{eventually, throughout};
@@ -147,7 +147,7 @@ fn safety_6_a_step_planned_before_another_failure_is_refused() {
     home.write_replace_request(&NodeName(node.clone()), &request).unwrap();
     local.update_record(None).unwrap();
     let (seen, step) = eventually("the removal to be planned", SOON, || {
-        let seen = block_on(local.observe(&wanted)).map_err(|e| e.to_string())?;
+        let seen = block_on(local.observe_from_outside(&wanted)).map_err(|e| e.to_string())?;
         let step = next_step(&wanted, &seen);
         let due = matches!(&step, Step::Remove { member: it, .. } if *it == member);
         if due { Ok((seen, step)) } else { Err(step.to_string()) }
@@ -175,8 +175,10 @@ fn safety_6_a_step_planned_before_another_failure_is_refused() {
         Step::Found { nodes: vec![name.clone()], founding: None },
     ];
     let engine = cluster.engine(&node);
+    let (spec, mut wanted, mut print) = (spec::ClusterSpec::default(), wanted, |_: &str| ());
+    let mut turn = LocalTurn::new(&mut local, &spec, &mut wanted, &mut print);
     for step in stale {
-        let outcome = block_on(local.execute(&wanted, &seen, &step)).unwrap();
+        let outcome = block_on(carry_out(&mut turn, &mut seen.clone(), &step)).unwrap();
         assert!(matches!(outcome, Outcome::NotNow(_)), "{step} was carried out");
         assert!(engine.is_alive(), "{step} stopped a voter that the quorum needs");
     }

@@ -739,7 +739,7 @@ spec:
                 - message: electionTimeoutMs (default 1000) must be at least five times heartbeatIntervalMs (default 100)
                   rule: '(has(self.electionTimeoutMs) ? self.electionTimeoutMs : 1000) >= 5 * (has(self.heartbeatIntervalMs) ? self.heartbeatIntervalMs : 100)'
               paused:
-                description: 'While true, the state of the cluster is reported and nothing is changed. On several hosts, the agents still start nodes that a quorum needs. Default: false.'
+                description: 'While true, the state of the cluster is reported and no member is changed. On several hosts, the agents still start nodes that a quorum needs. Default: false.'
                 type: boolean
               peerPort:
                 description: 'The port that the members use between each other. Default: 2380.'
@@ -1313,9 +1313,10 @@ spec:
                     description: TLS on the client ports.
                     properties:
                       certificates:
-                        description: 'Whether a client that uses TLS needs a certificate: `Required` or `None`. Default: `Required`.'
+                        description: 'Whether a client that uses TLS needs a certificate: `Required`, `None`, or `Optional`, with which users can log in by their passwords alone. An upstream etcd lacks `Optional`. Default: `Required`.'
                         enum:
                         - Required
+                        - Optional
                         - None
                         type: string
                       mode:
@@ -1835,7 +1836,10 @@ spec:
                         - Required
                         type: string
                       clientCertificates:
-                        description: Whether a client that uses TLS needs a certificate.
+                        description: Whether a client that uses TLS is asked for a certificate.
+                        type: boolean
+                      optionalCertificates:
+                        description: Whether it is also served without one.
                         type: boolean
                       peer:
                         description: The mode of the peer ports.
@@ -1868,7 +1872,10 @@ spec:
                         - Required
                         type: string
                       clientCertificates:
-                        description: Whether a client that uses TLS needs a certificate.
+                        description: Whether a client that uses TLS is asked for a certificate.
+                        type: boolean
+                      optionalCertificates:
+                        description: Whether it is also served without one.
                         type: boolean
                       peer:
                         description: The mode of the peer ports.

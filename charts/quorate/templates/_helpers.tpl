@@ -65,12 +65,12 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 - apiGroups: [""]
   # Applying needs create and patch. Setting the owner of an existing one needs delete.
   resources: [services, serviceaccounts]
-  verbs: [get, create, patch, delete]
+  verbs: [get, list, watch, create, patch, delete]
 - apiGroups: [""]
-  # Certificates and passwords. Each is read by its name: no list and no watch.
+  # Certificates and passwords. Each is read by its name: no list and no watch without watchSecrets.
   # A change of deletionPolicy changes the owner of the CA's Secret, which needs delete.
   resources: [secrets]
-  verbs: [get, create, patch, delete]
+  verbs: [get, create, patch, delete{{ if .Values.watchSecrets }}, list, watch{{ end }}]
 - apiGroups: [cert-manager.io]
   # Applied, if a cluster names an issuer of cert-manager. Setting their owner needs delete.
   resources: [certificates]
@@ -78,11 +78,11 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 - apiGroups: [networking.k8s.io]
   # Applied, if a cluster has spec.networkPolicy.
   resources: [networkpolicies]
-  verbs: [get, create, patch, delete]
+  verbs: [get, list, watch, create, patch, delete]
 - apiGroups: [policy]
   # Listed to name a second one, under which no member can be evicted.
   resources: [poddisruptionbudgets]
-  verbs: [get, list, create, patch, delete]
+  verbs: [get, list, watch, create, patch, delete]
 - apiGroups: [events.k8s.io]
   resources: [events]
   verbs: [create, patch]

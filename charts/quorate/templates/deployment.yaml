@@ -60,6 +60,9 @@ spec:
         {{- with .Values.maxUpgrades }}
         - --max-upgrades={{ . }}
         {{- end }}
+        {{- if .Values.watchSecrets }}
+        - --watch-secrets
+        {{- end }}
         - --metrics-listen=0.0.0.0:{{ .Values.metrics.port }}
         - --lease-name={{ include "quorate.fullname" . }}
         - --log-format={{ .Values.logFormat }}

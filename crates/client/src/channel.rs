@@ -93,6 +93,12 @@ impl Client {
         Client { timeout, connections: Arc::default(), ..self.clone() }
     }
 
+    /// A client with another timeout that shares this one's connections.
+    #[must_use]
+    pub fn sharing_connections(&self, timeout: Duration) -> Client {
+        Client { timeout, ..self.clone() }
+    }
+
     /// The longest time that a call on one endpoint may take.
     pub fn timeout(&self) -> Duration {
         self.timeout

@@ -31,5 +31,6 @@ pub use channel::Client;
 pub use error::{ClientError, Refusal};
 pub use keys::GetResult;
 pub use login::{Credentials, Token, TokenChannel};
+pub use public_pages::SyncCounts;
 pub use snapshot::SnapshotDownload;
 pub use status::{HashKv, Status, observed_stores};

@@ -8,6 +8,17 @@ const DB_SIZE_METRIC: &str = "etcd_mvcc_db_total_size_in_bytes ";
 /// The embedded engine compresses its files, and its status shows the uncompressed size.
 const DISK_SIZE_METRIC: &str = "quorate_store_disk_bytes ";
 
+/// How often a member has synced its log since its start.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct SyncCounts {
+    /// All fsyncs.
+    pub all: u64,
+    /// Those that took more than 128 ms, which is the first bucket above the default heartbeat interval.
+    pub slow: u64,
+    /// Those that took more than a second, which is the default election timeout.
+    pub stalled: u64,
+}
+
 impl Client {
     /// Whether a member passes its health check, which includes a linearizable read.
     pub async fn is_healthy(&self, endpoint: &str) -> bool {
@@ -26,16 +37,30 @@ impl Client {
             status => status.map(|it| it.db_size),
         };
         let Ok(page) = self.read_page(endpoint, "metrics").await else { return status };
-        let page = String::from_utf8_lossy(&page.body);
-        let metric = |name| {
-            // etcd writes large numbers with an exponent.
-            let size: f64 = page.lines().find_map(|line| line.strip_prefix(name))?.parse().ok()?;
-            size.to_string().parse().ok()
-        };
+        let metric = |name| find_metric(&page, name);
         metric(DISK_SIZE_METRIC).or_else(|| metric(DB_SIZE_METRIC)).map_or(status, Ok)
+    }
+
+    /// The fsyncs of a member's log; `None` if its metrics cannot be read.
+    pub async fn log_syncs(&self, endpoint: &str) -> Option<SyncCounts> {
+        let page = self.read_page(endpoint, "metrics").await.ok()?;
+        let all = find_metric(&page, "etcd_disk_wal_fsync_duration_seconds_count ")?;
+        let above = |seconds| {
+            let bucket =
+                format!("etcd_disk_wal_fsync_duration_seconds_bucket{{le=\"{seconds}\"}} ");
+            Some(all.saturating_sub(find_metric(&page, &bucket)?))
+        };
+        Some(SyncCounts { all, slow: above("0.128")?, stalled: above("1.024")? })
     }
 
     async fn read_page(&self, endpoint: &str, path: &str) -> Result<HttpAnswer, ClientError> {
         PeerClient::new(self.tls.clone()).http_get(&url_under(endpoint, path), self.timeout()).await
     }
+}
+
+fn find_metric(page: &HttpAnswer, name: &str) -> Option<u64> {
+    let text = String::from_utf8_lossy(&page.body);
+    // etcd writes large numbers with an exponent.
+    let value: f64 = text.lines().find_map(|line| line.strip_prefix(name))?.parse().ok()?;
+    value.to_string().parse().ok()
 }

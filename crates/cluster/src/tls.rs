@@ -61,8 +61,11 @@ pub struct TlsStage {
     pub peer: TlsMode,
     /// The mode of the client ports.
     pub client: TlsMode,
-    /// Whether a client that uses TLS needs a certificate.
+    /// Whether a client that uses TLS is asked for a certificate.
     pub client_certificates: bool,
+    /// Whether it is also served without one.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub optional_certificates: bool,
     /// The nodes whose peer URLs begin with http, while the peer ports are `Preferred`.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     #[schemars(with = "Vec<String>")]
@@ -73,7 +76,18 @@ impl TlsStage {
     /// A stage in which all members are alike.
     pub fn new(peer: TlsMode, client: TlsMode, client_certificates: bool) -> TlsStage {
         let client_certificates = client_certificates && client != TlsMode::Disabled;
-        TlsStage { peer, client, client_certificates, plain_peers: BTreeSet::new() }
+        TlsStage { peer, client, client_certificates, ..TlsStage::default() }
+    }
+
+    /// The same stage, in which clients may go without the certificates that they are asked for.
+    #[must_use]
+    pub fn with_optional_certificates(self, are_optional: bool) -> TlsStage {
+        TlsStage { optional_certificates: are_optional && self.client_certificates, ..self }
+    }
+
+    /// Whether a client that uses TLS is refused without a certificate.
+    pub fn requires_certificates(&self) -> bool {
+        self.client_certificates && !self.optional_certificates
     }
 
     /// Whether the members need certificates.
@@ -108,7 +122,8 @@ impl TlsStage {
             self.peer.step_towards(goal.peer),
             self.client.step_towards(goal.client),
             certificates.client_certificates,
-        );
+        )
+        .with_optional_certificates(certificates.optional_certificates);
         if (self.peer, next.peer) == (TlsMode::Disabled, TlsMode::Preferred) {
             next.plain_peers.extend(nodes.iter().cloned());
         }
@@ -116,13 +131,14 @@ impl TlsStage {
     }
 
     /// A measure that gets smaller with every step towards `goal`.
-    fn distance_to(&self, goal: &TlsStage) -> (u8, usize, bool) {
+    fn distance_to(&self, goal: &TlsStage) -> (u8, usize, bool, bool) {
         let between = |one: TlsMode, other: TlsMode| (one as u8).abs_diff(other as u8);
         let plain = self.plain_peers.len();
         (
             between(self.peer, goal.peer) + between(self.client, goal.client),
             if goal.peer == TlsMode::Disabled { usize::MAX - plain } else { plain },
             self.client_certificates != goal.client_certificates,
+            self.optional_certificates != goal.optional_certificates,
         )
     }
 }
@@ -185,6 +201,14 @@ pub struct TlsStatus {
 }
 
 impl TlsStatus {
+    /// The phase until the stage of the spec is reached.
+    pub const MOVING: &str = "Moving";
+
+    /// Whether the members are on their way to the stage of the spec.
+    pub fn is_moving(&self) -> bool {
+        self.previous_stage.is_some() || self.phase == Self::MOVING
+    }
+
     /// Whether any member may use certificates.
     pub fn uses_tls(&self) -> bool {
         self.stage.uses_tls() || self.previous_stage.is_some()

@@ -142,6 +142,8 @@ pub struct ObservedUpkeep {
     pub has_just_disarmed: bool,
     /// What the comparisons of the members' keys have shown.
     pub hashes: HashVerdict,
+    /// The nodes whose logs have lately been slow to sync. No step depends on them.
+    pub slow_disks: BTreeSet<NodeName>,
 }
 
 impl ObservedUpkeep {

@@ -195,3 +195,34 @@ fn begin_new_founding(wanted: &Wanted, observed: &Observed) -> Step {
         None => Step::Found { nodes: wanted.nodes.keys().cloned().collect(), founding: None },
     }
 }
+
+/// What becomes of a founding whose nodes' data cannot be looked at while they are stopped, as in pods.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StuckFounding<'a> {
+    /// It has failed, provided that this node is kept from ever running. No node leaves the barrier
+    /// before all are there.
+    GiveUp(Option<&'a NodeName>),
+    /// It may have succeeded, so the waiting node is only started again.
+    Restart,
+    /// The node goes on waiting for the others.
+    Wait,
+}
+
+impl<'a> StuckFounding<'a> {
+    /// Judges a founding of which a waiting node is to be stopped. `is_due` means that this node is
+    /// outdated, or has waited for the remediation delay.
+    pub fn judge(
+        founding: &'a Founding,
+        has_never_run: impl Fn(&NodeName) -> bool,
+        is_due: bool,
+    ) -> Self {
+        if founding.nodes.keys().any(|it| !founding.started.contains(it)) {
+            return Self::GiveUp(None);
+        }
+        match founding.nodes.keys().find(|it| has_never_run(it)) {
+            Some(node) => Self::GiveUp(Some(node)),
+            None if is_due => Self::Restart,
+            None => Self::Wait,
+        }
+    }
+}

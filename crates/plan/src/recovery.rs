@@ -1,7 +1,7 @@
-//! The choice that a person makes after a lost quorum, on one machine or on Kubernetes, and its
-//! checks (safety 40).
+//! The choice that a person makes after a lost quorum, and its checks (safety 35, 40). The reconciler
+//! enforces them, and a command only previews them.
 //!
-//! Either way, a snapshot file is made, from the data of a node or from the backups, and a new
+//! A snapshot file is made, from the data of a node or from the backups, and a new
 //! cluster is founded from it.
 
 use std::collections::BTreeSet;
@@ -33,11 +33,7 @@ pub fn name_of_backups<'a>(mut nodes: impl Iterator<Item = &'a NodeName>) -> Nod
 
 /// Checks that each of the `unknown` nodes, which come with the description of their data, is among
 /// the `lost` ones. The error names all that are not, so that one more attempt is enough.
-///
-/// # Errors
-///
-/// If one of them is not.
-pub fn check_given_up<'a>(
+fn check_given_up<'a>(
     unknown: impl Iterator<Item = (&'a NodeName, &'a str)>,
     lost: &BTreeSet<NodeName>,
 ) -> Result<(), String> {
@@ -103,27 +99,50 @@ pub struct NodeRemains {
     pub data: String,
     /// The directory or volume claim from which a recovery could read the data.
     pub location: Option<String>,
+    /// Only on several hosts.
+    #[serde(flatten)]
+    pub host: Option<NodeHost>,
+}
+
+/// The host of a node. Its data can be read only there.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct NodeHost {
+    /// Its address.
+    pub address: String,
+    /// Whether this process runs on it.
+    pub this_host: bool,
 }
 
 impl NodeRemains {
+    /// Whether the node is on the one of several hosts on which this process runs.
+    pub fn is_on_this_host(&self) -> bool {
+        self.host.as_ref().is_some_and(|it| it.this_host)
+    }
+
+    /// ` on ADDRESS` for one of several hosts, and otherwise nothing.
+    pub fn whereabouts(&self) -> String {
+        self.host.as_ref().map(|it| format!(" on {}", it.address)).unwrap_or_default()
+    }
+
     /// `location` is where the data of this log is.
     pub fn of(node: NodeName, log: &NodeLog, cluster: ClusterId, location: String) -> Self {
         let (data, log_end) = log.describe(Some(cluster));
         let unknown = matches!(log, NodeLog::Unknown(_));
         let location = (unknown || log_end.is_some()).then_some(location);
-        NodeRemains { node, log_end, unknown, data, location }
+        NodeRemains { node, log_end, unknown, data, location, host: None }
     }
 
     /// A node whose member runs, and whose data is lost when it stops.
     pub fn only_in_process(node: NodeName) -> Self {
         let data = "lost when its member stops; try `quorate snapshot save` on it first".to_owned();
-        NodeRemains { node, log_end: None, unknown: true, data, location: None }
+        NodeRemains { node, log_end: None, unknown: true, data, location: None, host: None }
     }
 
     /// A node whose member does not run, and whose data is deleted with its pod.
     pub fn only_in_pod(node: NodeName) -> Self {
         let data = "lost when its pod is deleted; try to get that pod running first".to_owned();
-        NodeRemains { node, log_end: None, unknown: true, data, location: None }
+        NodeRemains { node, log_end: None, unknown: true, data, location: None, host: None }
     }
 }
 
@@ -220,58 +239,120 @@ impl RecoveryChoice {
         spec: &ClusterSpec,
         lost: LostCluster<'_>,
     ) -> Result<SnapshotOrigin, String> {
-        let find = |name: &NodeName| {
-            let node = lost.nodes.iter().find(|it| it.node == *name);
-            node.ok_or_else(|| {
-                let names: Vec<_> = lost.nodes.iter().map(|it| it.node.to_string()).collect();
-                format!("there is no node {name}; name one of {}", names.join(", "))
-            })
-        };
-        let backups = name_of_backups(lost.nodes.iter().map(|it| &it.node));
-        let mut nodes = self.lost.iter().filter(|it| **it != backups);
-        nodes.try_for_each(|it| find(it).map(drop))?;
+        if spec.is_paused() {
+            return Err("the cluster is paused; set spec.paused to false first".to_owned());
+        }
         let bump_revision = revision_bump(lost.earlier_recoveries.into());
-        let (source, origin) = match &self.source {
-            RecoverySource::Node(name) if self.lost.contains(name) => {
-                return Err(format!("{name} is named by both --from and --lost; choose one"));
-            }
+        match &self.source {
             RecoverySource::Node(name) => {
-                let node = find(name)?;
-                let unusable = || format!("{name} cannot be used ({}); choose another", node.data);
-                let location = node.location.clone().ok_or_else(unusable)?;
-                if let Some(newer) =
-                    NewerBackups::find(spec.backup.is_some(), lost.backup_index, node.log_end)
-                    && !self.lost.contains(&backups)
-                {
-                    let are = match newer {
-                        NewerBackups::Reach(_) => "are",
-                        NewerBackups::Unknown => "reach an unknown index, and may be",
-                    };
-                    return Err(format!(
-                        "the backups {are} newer than the log of {name}; recover --from-backup, or \
-                         give them up with --lost {backups}"
-                    ));
-                }
-                (Some(node), SnapshotOrigin::Data { location, bump_revision })
+                let objection = |end| {
+                    let are =
+                        match NewerBackups::find(spec.backup.is_some(), lost.backup_index, end)? {
+                            NewerBackups::Reach(_) => "are",
+                            NewerBackups::Unknown => "reach an unknown index, and may be",
+                        };
+                    Some(format!(
+                        "the backups {are} newer than the log of {name}; recover --from-backup"
+                    ))
+                };
+                let node = check_node_as_source(lost.nodes, name, &self.lost, objection)?;
+                Ok(SnapshotOrigin::Data {
+                    location: node.location.clone().unwrap_or_default(),
+                    bump_revision,
+                })
             }
             RecoverySource::Backup { at, timeline } => {
                 let timeline = choose_timeline(at, *timeline, lost.timeline);
-                (None, SnapshotOrigin::of_backups(spec, lost.id, at, timeline, bump_revision)?)
+                let origin =
+                    SnapshotOrigin::of_backups(spec, lost.id, at, timeline, bump_revision)?;
+                check_backups_as_source(lost.nodes, &self.lost).map(|()| origin)
             }
-        };
-        let is_chosen = |it: &NodeRemains| source.is_some_and(|source| source.node == it.node);
-        let others = lost.nodes.iter().filter(|it| !is_chosen(it));
-        let kept = others.clone().filter(|it| !self.lost.contains(&it.node));
-        if let Some(newest) = kept.max_by_key(|it| it.log_end)
-            && source.is_some_and(|it| newest.log_end > it.log_end)
-        {
-            let node = &newest.node;
-            return Err(format!("{node} has a newer log; recover from it, or name it in --lost"));
         }
-        let unknown = others.filter(|it| it.unknown);
-        check_given_up(unknown.map(|it| (&it.node, it.data.as_str())), &self.lost)?;
-        Ok(origin)
     }
+}
+
+/// The node with the newest log. Of equal ones, that of this host is preferred, and then the first.
+pub fn newest_node<'a>(
+    nodes: impl DoubleEndedIterator<Item = &'a NodeRemains>,
+) -> Option<&'a NodeRemains> {
+    nodes
+        .rev()
+        .filter(|it| it.log_end.is_some())
+        .max_by_key(|it| (it.log_end, it.is_on_this_host()))
+}
+
+/// Checks a recovery from the data of a node, and returns that node. `objection` says why the backups may
+/// be newer than a log with this end.
+///
+/// # Errors
+///
+/// It could lose writes that the person has not given up. The text says what to do instead.
+pub fn check_node_as_source<'a>(
+    nodes: &'a [NodeRemains],
+    from: &NodeName,
+    lost: &BTreeSet<NodeName>,
+    objection: impl FnOnce(Option<LogEnd>) -> Option<String>,
+) -> Result<&'a NodeRemains, String> {
+    let (source, backups) = (find_node(nodes, from)?, check_names(nodes, lost)?);
+    if lost.contains(from) {
+        return Err(format!("{from} is named by both --from and --lost; choose one"));
+    }
+    let others = nodes.iter().filter(|it| it.node != *from);
+    // The agent of another host would go on with its newer log, whatever is said here.
+    let newest =
+        newest_node(others.clone().filter(|it| it.host.is_some() || !lost.contains(&it.node)));
+    let instead = newest.map_or_else(
+        || "recover --from-backup".to_owned(),
+        |it| format!("recover from {}{}", it.node, it.whereabouts()),
+    );
+    if source.log_end.is_none() && source.location.is_none() {
+        return Err(format!(
+            "{from} cannot be used ({}); bring it back, or {instead}",
+            source.data
+        ));
+    }
+    if let Some(NodeRemains { node, host, .. }) = newest.filter(|it| it.log_end > source.log_end) {
+        let first =
+            if host.is_some() { ", if that fails, run `quorate down` there and" } else { "" };
+        return Err(format!("{node} has a newer log; {instead}, or{first} name it in --lost"));
+    }
+    if source.host.is_some() && !source.is_on_this_host() {
+        return Err(format!("the data of {from} is{}; run this there", source.whereabouts()));
+    }
+    if let Some(objection) = objection(source.log_end).filter(|_| !lost.contains(&backups)) {
+        return Err(format!("{objection}, or give them up with --lost {backups}"));
+    }
+    let unknown = others.filter(|it| it.unknown).map(|it| (&it.node, it.data.as_str()));
+    check_given_up(unknown, lost).map(|()| source)
+}
+
+/// Checks a recovery from the backups.
+///
+/// # Errors
+///
+/// A node that the person has not given up may still serve.
+pub fn check_backups_as_source(
+    nodes: &[NodeRemains],
+    lost: &BTreeSet<NodeName>,
+) -> Result<(), String> {
+    check_names(nodes, lost)?;
+    // An agent stops the nodes of its own host, so nobody has to confirm that they are off.
+    let unknown = nodes.iter().filter(|it| it.unknown && !it.is_on_this_host());
+    check_given_up(unknown.map(|it| (&it.node, it.data.as_str())), lost)
+}
+
+/// Checks that all that is called `lost` exists, and returns the name of the backups.
+fn check_names(nodes: &[NodeRemains], lost: &BTreeSet<NodeName>) -> Result<NodeName, String> {
+    let backups = name_of_backups(nodes.iter().map(|it| &it.node));
+    lost.iter().filter(|it| **it != backups).try_for_each(|it| find_node(nodes, it).map(drop))?;
+    Ok(backups)
+}
+
+fn find_node<'a>(nodes: &'a [NodeRemains], name: &NodeName) -> Result<&'a NodeRemains, String> {
+    nodes.iter().find(|it| it.node == *name).ok_or_else(|| {
+        let names: Vec<_> = nodes.iter().map(|it| it.node.to_string()).collect();
+        format!("there is no node {name}; name one of {}", names.join(", "))
+    })
 }
 
 /// Why the cluster may not be ended now. `step` is planned on this observation.

@@ -117,6 +117,11 @@ impl Step {
     /// The step of a cluster with `spec.paused`.
     pub const PAUSED: Step = Step::Wait { what: WaitReason::Pause, since: None };
 
+    /// Whether there is nothing to carry out.
+    pub fn is_passive(&self) -> bool {
+        matches!(self, Step::Wait { .. } | Step::Blocked { .. } | Step::Done)
+    }
+
     /// Whether all members are healthy voters, and would start again as they run.
     pub fn is_settled(&self) -> bool {
         matches!(

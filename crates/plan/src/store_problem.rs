@@ -31,6 +31,8 @@ pub enum StoreProblem {
     QuotaNearlyFull,
     /// The volumes of these nodes are filling. Writes are still accepted.
     VolumeNearlyFull(Vec<NodeName>),
+    /// The disks of these nodes are slow enough to delay writes and to cause elections.
+    SlowDisk(Vec<NodeName>),
 }
 
 /// What is lacking during the alarm `NOSPACE`.
@@ -59,8 +61,8 @@ pub enum Suspect {
 
 impl StoreProblem {
     /// What [`StoreProblem::reason`] can return.
-    pub const ALL_REASONS: [&str; 4] =
-        ["Corrupt", "NoSpace", "QuotaNearlyFull", "VolumeNearlyFull"];
+    pub const ALL_REASONS: [&str; 5] =
+        ["Corrupt", "NoSpace", "QuotaNearlyFull", "VolumeNearlyFull", "SlowDisk"];
 
     /// The most severe problem that a member reports. Without a quorum, none is known.
     pub fn find(wanted: &Wanted, observed: &Observed) -> Option<StoreProblem> {
@@ -80,7 +82,10 @@ impl StoreProblem {
             Some(StoreProblem::QuotaNearlyFull)
         } else {
             let nodes = view.voters_as_full_as(Fullness::Filling);
-            (!nodes.is_empty()).then_some(StoreProblem::VolumeNearlyFull(nodes))
+            let slow: Vec<_> = observed.upkeep.slow_disks.iter().cloned().collect();
+            (!nodes.is_empty())
+                .then_some(StoreProblem::VolumeNearlyFull(nodes))
+                .or((!slow.is_empty()).then_some(StoreProblem::SlowDisk(slow)))
         }
     }
 
@@ -91,12 +96,13 @@ impl StoreProblem {
 
     /// The problem as one word, for conditions, Events, JSON and metrics.
     pub fn reason(&self) -> &'static str {
-        let [corrupt, no_space, quota, volume] = Self::ALL_REASONS;
+        let [corrupt, no_space, quota, volume, slow] = Self::ALL_REASONS;
         match self {
             StoreProblem::Corrupt(_) => corrupt,
             StoreProblem::NoSpace { .. } => no_space,
             StoreProblem::QuotaNearlyFull => quota,
             StoreProblem::VolumeNearlyFull(_) => volume,
+            StoreProblem::SlowDisk(_) => slow,
         }
     }
 
@@ -125,6 +131,10 @@ impl StoreProblem {
             StoreProblem::VolumeNearlyFull(nodes) => {
                 format!("little disk space is left for {}", comma_separated(nodes))
             }
+            StoreProblem::SlowDisk(nodes) => format!(
+                "many fsyncs of {} take more than 128 ms, which can delay writes and cause elections",
+                comma_separated(nodes)
+            ),
             StoreProblem::QuotaNearlyFull => {
                 format!("keys and history take more than {NEARLY_FULL_PERCENT}% of the quota")
             }
@@ -176,6 +186,7 @@ impl StoreProblem {
                     }
                 }
             }
+StoreProblem::SlowDisk(_) => "look with `iostat -x 1` for what else uses the disk, or move the data to a faster one".into(),
             StoreProblem::QuotaNearlyFull => format!("{RAISE}, or {COMPACT}"),
             StoreProblem::VolumeNearlyFull(_) => format!("{ENLARGE}, or {COMPACT}"),
         }

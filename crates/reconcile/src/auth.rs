@@ -1,4 +1,4 @@
-//! Applies `spec.auth` to a cluster, for both executors (safety 41).
+//! Applies `spec.auth` to a cluster (safety 41).
 //!
 //! The reconciler is the user root by its certificate. So authentication is enabled last, and only
 //! while every member verifies client certificates. It is disabled first.
@@ -10,7 +10,6 @@ use quorate_client::{Client, ClientError, LoginResult};
 use quorate_cluster::auth::{AuthChange, AuthPhase, AuthStatus, ROOT, plan_changes};
 use quorate_cluster::spec::AuthSpec;
 use quorate_cluster::text::decode_text;
-use quorate_cluster::tls::{TlsStage, TlsStatus};
 use quorate_cluster::{ClusterId, Timestamp};
 use quorate_io::clock::Clock;
 
@@ -52,13 +51,16 @@ impl Password {
     }
 }
 
+/// For each user with a password: the password, or why it cannot be read and what to do.
+pub type Passwords = BTreeMap<String, Result<Password, String>>;
+
 /// What is declared.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Declared {
     /// The users and roles in the spec.
     pub spec: AuthSpec,
-    /// For each user with a password: the password, or why it cannot be read and what to do.
-    pub passwords: BTreeMap<String, Result<Password, String>>,
+    /// Their passwords.
+    pub passwords: Passwords,
 }
 
 impl Declared {
@@ -84,6 +86,8 @@ pub struct AuthTarget<'a> {
     pub cluster: ClusterId,
     /// Whether all members are healthy and verify client certificates.
     pub may_enable: bool,
+    /// Whether all members require the client certificates that the spec asks for.
+    pub may_disable: bool,
 }
 
 /// What is kept between turns to save calls. If it is lost, each password costs one more login.
@@ -175,6 +179,9 @@ impl AuthReconciler {
         }
         let mut pass = Pass { client, endpoint, declared, made, started_at: None };
         if is_enabled && !spec.is_enabled() {
+            if !target.may_disable {
+                return Ok(false);
+            }
             pass.make(AuthChange::Disable).await?;
             status.enabled = false;
         }
@@ -294,28 +301,6 @@ impl Pass<'_> {
         status.forget_undeclared(&self.declared.spec);
         Ok(true)
     }
-}
-
-/// Whether every member that has reached this state of TLS verifies client certificates.
-pub fn verifies_certificates(tls: Option<&TlsStatus>) -> bool {
-    tls.is_some_and(|it| {
-        it.stage.client_certificates && it.previous_stage.iter().all(|it| it.client_certificates)
-    })
-}
-
-/// Whether a move from `stage` towards `goal` has to wait, because it ends the client certificates
-/// and authentication is enabled, by the spec or by hand. `None` if that cannot be read.
-pub async fn needs_certificates(
-    client: &Client,
-    endpoints: &[String],
-    stage: &TlsStage,
-    goal: &TlsStage,
-) -> Option<bool> {
-    if !stage.client_certificates || goal.client_certificates {
-        return Some(false);
-    }
-    let endpoint = client.endpoint_with_quorum(endpoints).await.ok()?;
-    Some(client.auth_state(endpoint).await.ok()?.0)
 }
 
 #[cfg(test)]

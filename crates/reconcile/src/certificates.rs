@@ -10,11 +10,16 @@ use quorate_cluster::spec::ClusterSpec;
 use quorate_cluster::tls::{TlsMode, TlsStage, TlsStatus};
 use quorate_io::clock::Clock;
 use quorate_io::tls::Tls;
-use quorate_io::tls::managed::{Bundles, CertificateRequest, Purpose, RotationPhase};
+use quorate_io::tls::managed::{
+    self, Bundles, CertificateError, CertificateRequest, Issuer, Purpose, Reconciled, RotationPhase,
+};
 use quorate_plan::{Step, StopReason};
 
 use crate::Outcome;
+use crate::auth::CERTIFICATES_NEEDED;
 
+/// How long a pause keeps a former CA trusted.
+const MAX_PAUSE_DAYS: u32 = 3650;
 /// A certificate that expires within this time is reported as a problem.
 const EXPIRY_NOTICE: Duration = Duration::from_hours(21 * 24);
 
@@ -91,11 +96,12 @@ impl Certificates {
         matches!(self.outcome, None | Some(Ok((KeepingFormerCa | Settled, _))))
     }
 
-    /// Fills in all of `status` but its stages and the plain-text clients.
-    pub fn report(&self, status: &mut TlsStatus, goal: &TlsStage) {
+    /// Fills in all of `status` but its stages and the plain-text clients. `is_held_for_auth` is for
+    /// authentication that the spec does not mention, and so will not disable.
+    pub fn report(&self, status: &mut TlsStatus, goal: &TlsStage, is_held_for_auth: bool) {
         status.phase = match &self.outcome {
             Some(Err(_)) => "Blocked".to_owned(),
-            _ if !status.has_reached(goal) => "Moving".to_owned(),
+            _ if !status.has_reached(goal) => TlsStatus::MOVING.to_owned(),
             Some(Ok((phase, _))) => format!("{phase:?}"),
             None => "Settled".to_owned(),
         };
@@ -114,7 +120,8 @@ impl Certificates {
                 None => error.clone(),
             }
         });
-        status.problem = error.or(soon);
+        status.problem =
+            error.or(is_held_for_auth.then(|| CERTIFICATES_NEEDED.to_owned())).or(soon);
     }
 }
 
@@ -128,6 +135,31 @@ pub fn request_for(spec: &ClusterSpec) -> CertificateRequest {
         former_ca_days: spec.former_ca_days(),
         ..CertificateRequest::default()
     }
+}
+
+/// The certificates that follow the `known` ones.
+///
+/// # Errors
+///
+/// The issuer fails, or the CAs would change during a pause. They do so only if a certificate is about to
+/// expire, because that costs the quorum.
+pub fn renew(
+    known: &Bundles,
+    issuer: &Issuer,
+    request: &CertificateRequest,
+    is_paused: bool,
+) -> Result<Reconciled, CertificateError> {
+    let mut request = request.clone();
+    if is_paused {
+        request.former_ca_days = MAX_PAUSE_DAYS;
+    }
+    let next = managed::reconcile(known, issuer, &request, unix_time())?;
+    let can_wait = || known.next_expiry().is_none_or(|it| it.0 > unix_time() + EXPIRY_NOTICE);
+    if is_paused && next.bundles.ca_fingerprints() != known.ca_fingerprints() && can_wait() {
+        let what = "the change of the CA is held back; end the pause";
+        return Err(CertificateError(what.to_owned()));
+    }
+    Ok(next)
 }
 
 /// The time since the Unix epoch.
@@ -146,4 +178,31 @@ pub fn find_unusable(bundles: &Bundles, stage: &TlsStage, now: Duration) -> Opti
     purposes.into_iter().filter(|it| it.0).find_map(|(_, purpose, name)| {
         Some(format!("the {name} certificate is unusable: {}", bundles.find_fault(&purpose, now)?))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pause_holds_back_a_new_ca_and_lets_no_certificate_expire() {
+        let request = CertificateRequest {
+            member_hosts: ["host".to_owned()].into(),
+            ..request_for(&ClusterSpec::default())
+        };
+        let own = Issuer::Own { replaces: None };
+        for (days, is_renewed, is_held) in [(1, false, true), (65, true, true), (80, true, false)] {
+            let then = unix_time().saturating_sub(Duration::from_hours(24 * days));
+            let Reconciled { bundles, ca, .. } =
+                managed::reconcile(&Bundles::default(), &own, &request, then).unwrap();
+            assert_eq!(
+                renew(&bundles, &own, &request, true).unwrap().bundles != bundles,
+                is_renewed
+            );
+            assert_eq!(
+                renew(&bundles, &Issuer::Own { replaces: ca }, &request, true).is_err(),
+                is_held
+            );
+        }
+    }
 }

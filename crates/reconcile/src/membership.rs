@@ -1,5 +1,4 @@
-//! Reads and changes etcd's member list, for both executors: the one for local processes and the
-//! one for pods. Also updates the cluster's record, which has the ledger, a list of past
+//! Reads and changes etcd's member list. Also updates the cluster's record, which has the ledger, a list of past
 //! replacements, and the founding, which says how the cluster was created.
 //!
 //! Before a member is added, removed or moved to another URL, the present list is read again. The

@@ -11,6 +11,7 @@ use quorate_io::clock::Clock;
 use quorate_plan::{Shortage, Step, StoreProblem, Upkeep};
 
 use crate::Outcome;
+use crate::disk_check::DiskCheck;
 use crate::hash_check::HashCheck;
 use crate::membership::not_now;
 
@@ -38,6 +39,7 @@ pub struct UpkeepHistory {
     defragmented_at: Timestamp,
     measured_at: Timestamp,
     hash_check: HashCheck,
+    pub(crate) disk_check: DiskCheck,
 }
 
 #[derive(Debug)]
@@ -102,6 +104,7 @@ impl UpkeepHistory {
         }
         ObservedUpkeep {
             hashes: self.hash_check.poll(wanted, now),
+            slow_disks: self.disk_check.poll(wanted, now),
             defragmented_at: self.defragmented_at,
             wall_time: Clock.now(),
             volumes,

@@ -171,7 +171,7 @@ pub(super) async fn check_file(
     check_host_spec(&spec, &wanted, source)?;
     check_engine_for_handover(&spec, engine, source)?;
     checks::check_restore(&spec.spec, home, source)?;
-    checks::check_settings(engine, &wanted, home, source).await?;
+    checks::check_settings(engine, &spec.spec, &wanted, home, source).await?;
     checks::warn_of_ignored_settings(engine, &wanted);
     checks::note_kubernetes_only_fields(&spec.kubernetes_only_fields());
     HostSpec::new(&spec).map_err(|error| SpecSource::spec_error(source, error))

@@ -9,14 +9,14 @@ use quorate_cluster::{Process, Timestamp, Wanted};
 use quorate_io::StopSignals;
 use quorate_io::clock::Clock;
 use quorate_plan::Step;
-use quorate_reconcile::Turn;
+use quorate_reconcile::{Turn, take_turn};
 
 use super::{AgentEnd, check_file, discard_unused_home};
 use crate::cli::cluster_file::{ClusterFileChange, ClusterFileWatcher};
 use crate::cli::screen::Screen;
 use crate::cli::up_shared::{self, IDLE_PAUSE, UpStateWriter};
 use crate::cli::{BadInput, cert, last_spec, view};
-use crate::hosts::{Agent, HostObservation, ServiceStatus};
+use crate::hosts::{Agent, HostObservation};
 use crate::local::Engine;
 use crate::local::home::{ClusterHome, ClusterHomeError};
 
@@ -101,9 +101,9 @@ impl AgentSession {
     }
 
     async fn take_turns(&mut self) -> anyhow::Result<AgentEnd> {
-        self.update_home("starting");
+        self.update_home(None);
         loop {
-            let result = self.agent.take_turn().await;
+            let result = take_turn(&mut self.agent).await;
             if let Err(lost @ ClusterHomeError::Lost { .. }) = self.home.check_lock() {
                 let next = "this agent ends, and the next one continues with what is there now";
                 self.screen.print_final_event(&format!("{lost}; {next}"));
@@ -113,9 +113,11 @@ impl AgentSession {
                 self.screen.print_event(&event);
             }
             let pause = match result {
-                Ok((turn, observation)) => {
-                    self.update_home(&turn.step.to_string());
-                    self.show_turn(&turn, &observation);
+                Ok(turn) => {
+                    self.update_home(Some(&turn));
+                    if let Some(observation) = self.agent.take_observation() {
+                        self.show_turn(&turn, &observation);
+                    }
                     self.pause_after(&turn)
                 }
                 Err(error) => {
@@ -161,13 +163,13 @@ impl AgentSession {
 
     /// Writes the spec and the step into the home, where other commands read them. An error is only
     /// shown, because the node has to be managed on a full disk too.
-    fn update_home(&mut self, step: &str) {
-        if let Err(error) = self.try_update_home(step) {
+    fn update_home(&mut self, turn: Option<&Turn>) {
+        if let Err(error) = self.try_update_home(turn) {
             self.screen.report_failure(&format!("{error:#}"));
         }
     }
 
-    fn try_update_home(&mut self, step: &str) -> anyhow::Result<()> {
+    fn try_update_home(&mut self, turn: Option<&Turn>) -> anyhow::Result<()> {
         let spec = self.agent.observer().spec();
         if self.saved_spec.as_ref() != Some(&spec.text) {
             self.home.write_text(last_spec::FILE_NAME, &spec.text)?;
@@ -179,7 +181,7 @@ impl AgentSession {
         if self.shown_wanted.as_ref() != Some(&spec.wanted) {
             self.screen.set_wanted(self.shown_wanted.insert(spec.wanted.clone()));
         }
-        self.state_writer.write(&self.home, step, self.screen.spec_problem(), self.agent.local())
+        self.state_writer.write(&self.home, turn, self.screen.spec_problem(), self.agent.local())
     }
 
     fn show_turn(&mut self, turn: &Turn, observation: &HostObservation) {
@@ -206,13 +208,12 @@ impl AgentSession {
                 self.problems.insert(line, since);
             }
         }
-        let ServiceStatus { tls, auth, backup } = self.agent.service_status();
-        if let Some(tls) = tls {
-            self.screen.show_tls(tls, &cert::admin_bundle_dir(&observer.spec().given, &self.home));
-        }
-        self.screen.show_security(auth.as_ref(), backup.as_ref());
         let members = view::member_views(&turn.seen, &observation.statuses());
-        self.screen.show_turn(&observer.spec().wanted, turn, &members);
+        self.screen.show_turn(
+            turn,
+            &members,
+            &cert::admin_bundle_dir(&observer.spec().given, &self.home),
+        );
     }
 
     fn pause_after(&mut self, turn: &Turn) -> Duration {

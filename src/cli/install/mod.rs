@@ -152,7 +152,7 @@ async fn check_input(
         }
     }
     checks::check_engine_of_data(&engine, &home)?;
-    checks::check_settings(&engine, &wanted, &home, source).await?;
+    checks::check_settings(&engine, &spec.spec, &wanted, &home, source).await?;
     checks::warn_of_ignored_settings(&engine, &wanted);
     let text = source.map(|it| it.text.to_owned()).unwrap_or_default();
     let ca = source.map(|it| read_ca(&host_spec, it.path, &home)).transpose()?.flatten();

@@ -7,7 +7,7 @@ use quorate_cluster::backup::BackupStatus;
 use quorate_cluster::spec::RestorePointSpec;
 use quorate_cluster::{FoundingId, LogEnd, NodeName};
 use quorate_plan::recovery::{
-    NewerBackups, NodeRemains, RecoveryChoice, RecoverySource, name_of_backups,
+    NewerBackups, NodeRemains, RecoveryChoice, RecoverySource, name_of_backups, newest_node,
 };
 
 use crate::cli::BadInput;
@@ -97,18 +97,29 @@ impl ChoiceArgs {
 
 /// Prints what each node has.
 pub(super) fn print_nodes(nodes: &[NodeRemains]) {
-    let mut rows = vec![["NODE", "LAST TERM", "LAST INDEX", "DATA"].map(str::to_owned)];
+    let mut rows = vec![["NODE", "HOST", "LAST TERM", "LAST INDEX", "DATA"].map(str::to_owned)];
     for it in nodes {
         let number =
             |of: fn(LogEnd) -> u64| it.log_end.map_or("-".to_owned(), |it| of(it).to_string());
+        let address = it.host.as_ref().map_or("", |it| &it.address);
         rows.push([
             it.node.to_string(),
+            format!("{address}{}", if it.is_on_this_host() { " (this host)" } else { "" }),
             number(|it| it.term),
             number(|it| it.index),
             it.data.clone(),
         ]);
     }
-    println!("{}\n", align_columns(&rows).join("\n"));
+    let lines = if nodes.iter().any(|it| it.host.is_some()) {
+        align_columns(&rows)
+    } else {
+        let rows: Vec<_> = rows
+            .into_iter()
+            .map(|[node, _, term, index, data]| [node, term, index, data])
+            .collect();
+        align_columns(&rows)
+    };
+    println!("{}\n", lines.join("\n"));
 }
 
 /// The ways to go on, from the one that loses least. `command` is the command without a choice, and
@@ -132,7 +143,7 @@ pub(super) fn describe_ways(
         if names.is_empty() { String::new() } else { format!(" --lost {}", names.join(",")) }
     };
     let lost = lost_option(&unknown);
-    let best = nodes.iter().rev().filter(|it| it.log_end.is_some()).max_by_key(|it| it.log_end);
+    let best = newest_node(nodes.iter());
     if let Some(NodeRemains { node, log_end, .. }) = best {
         lines.push(match NewerBackups::find(backup.is_some(), backup_index, *log_end) {
             Some(NewerBackups::Reach(_)) => {
@@ -205,6 +216,7 @@ mod tests {
             unknown: log_end.is_none(),
             data: String::new(),
             location: Some(name.to_owned()),
+            host: None,
         };
         let nodes = [node("a", Some(LogEnd { term: 2, index: 90 })), node("b", None)];
         let spec = serde_yaml::from_str("backup: {store: {path: /backups}}").unwrap();

@@ -9,16 +9,16 @@ use quorate_cluster::{ClusterId, Exit, ExitKind, LogEnd, NodeName};
 use quorate_io::clock::Clock;
 use quorate_node::home::ProcessRef;
 use quorate_plan::StoreProblem;
-use quorate_plan::recovery::{RecoveryChoice, RecoverySource, choose_timeline, name_of_backups};
+use quorate_plan::recovery::{
+    NodeRemains, RecoveryChoice, RecoverySource, choose_timeline, name_of_backups,
+};
 use serde::Serialize;
 
-use super::backups::BackupReach;
-use super::choice::ChoiceArgs;
+use super::choice::{ChoiceArgs, print_nodes};
 use super::{POLL_INTERVAL, PROGRESS_INTERVAL};
-use crate::cli::view::align_columns;
 use crate::cli::{BadInput, EXIT_NO_QUORUM, apply, confirm, next_command};
 use crate::hosts::{
-    HostObservation, HostObserver, RecoveryAction, RecoveryNode, RecoveryOptions, RecoveryRequest,
+    BackupReach, HostObservation, HostObserver, RecoveryAction, RecoveryOptions, RecoveryRequest,
 };
 use crate::local::home::ClusterHome;
 
@@ -65,16 +65,13 @@ impl Remains {
         keeps_revision: bool,
     ) -> Result<(RecoveryAction, String), String> {
         let (RecoveryChoice { source, mut lost, .. }, backups) = (choice, self.name_of_backups());
-        let are_given_up = lost.remove(&backups);
+        let checks_backups = !lost.remove(&backups);
         match source {
             RecoverySource::Node(from) => {
-                let end = self.options.check_choice(&from, &lost)?;
-                let backup = self.backup.as_ref().filter(|_| !are_given_up);
-                if let Some(objection) = backup.and_then(|it| it.find_objection(end)) {
-                    return Err(format!("{objection}, or give them up with --lost {backups}"));
-                }
+                let backups = self.backup.as_ref().filter(|_| checks_backups);
+                let end = self.options.check_choice(&from, &lost, backups)?;
                 let loss = describe_loss(&self.options, &from, end);
-                Ok((RecoveryAction::Recover { from, lost, keeps_revision }, loss))
+                Ok((RecoveryAction::Recover { from, lost, keeps_revision, checks_backups }, loss))
             }
             RecoverySource::Backup { at, timeline } => {
                 self.options.check_choice_of_backups(&lost)?;
@@ -89,7 +86,7 @@ impl Remains {
     }
 
     /// The node with the newest log, and its end, unless the backups may be newer.
-    fn best_node(&self) -> Option<(&RecoveryNode, LogEnd)> {
+    fn best_node(&self) -> Option<(&NodeRemains, LogEnd)> {
         let node = self.options.best_node()?;
         let is_newest = |end| self.backup.iter().all(|it| it.find_objection(end).is_none());
         Some((node, node.log_end.filter(|it| is_newest(*it))?))
@@ -132,7 +129,7 @@ pub(super) async fn recover(
         let remains = Remains::read(home, &observer, &observation, founding.cluster).await;
         let Some(choice) = &choice else {
             if !args.output.print_unless_table(&remains)? {
-                print_nodes(&remains.options);
+                print_nodes(&remains.options.nodes);
                 print_advice(&remains, &next_command::command_for_home(home.dir(), "recover"));
             }
             let has_quorum = observation.observed.members.known().is_some();
@@ -140,7 +137,7 @@ pub(super) async fn recover(
         };
         let (action, loss) =
             remains.check_choice(choice.clone(), keeps_revision).map_err(BadInput)?;
-        print_nodes(&remains.options);
+        print_nodes(&remains.options.nodes);
         println!("{loss}");
         (action, args.from.as_ref().map(|it| format!("Make a new cluster of the data of {it}?")))
     };
@@ -189,29 +186,18 @@ pub(super) async fn recover(
     Ok(ExitCode::SUCCESS)
 }
 
-fn print_nodes(options: &RecoveryOptions) {
-    let mut rows = vec![["NODE", "HOST", "LAST TERM", "LAST INDEX", "DATA"].map(str::to_owned)];
-    for it in &options.nodes {
-        let number =
-            |of: fn(LogEnd) -> u64| it.log_end.map_or("-".to_owned(), |it| of(it).to_string());
-        let host = format!("{}{}", it.address, if it.this_host { " (this host)" } else { "" });
-        rows.push([
-            it.node.to_string(),
-            host,
-            number(|it| it.term),
-            number(|it| it.index),
-            it.data.clone(),
-        ]);
-    }
-    println!("{}\n", align_columns(&rows).join("\n"));
-}
-
 fn print_advice(remains: &Remains, command: &str) {
     let options = &remains.options;
     if let Some(refusal) = &options.refusal {
         return println!("{refusal}");
     }
-    let lost = options.unknown_nodes().map(|it| it.node.0.as_str()).collect::<Vec<_>>().join(",");
+    let lost = options
+        .nodes
+        .iter()
+        .filter(|it| it.unknown)
+        .map(|it| it.node.0.as_str())
+        .collect::<Vec<_>>()
+        .join(",");
     let (run, lost_option) = if lost.is_empty() {
         ("To recover, run".to_owned(), String::new())
     } else {
@@ -222,13 +208,13 @@ fn print_advice(remains: &Remains, command: &str) {
         (run, format!(" --lost {lost}"))
     };
     if let Some((best, end)) = options.best_node().and_then(|it| Some((it, it.log_end?))) {
-        let (node, address) = (&best.node, &best.address);
+        let (node, there) = (&best.node, best.whereabouts());
         if let Some(objection) = remains.backup.as_ref().and_then(|it| it.find_objection(end)) {
             let backups = remains.name_of_backups();
             println!("\n{objection}, or recover --from {node} with {backups} in --lost");
         } else {
             println!("\n{}", describe_loss(options, node, end));
-            println!("{run} on {address}:\n\n  {command} --from {node}{lost_option}");
+            println!("{run}{there}:\n\n  {command} --from {node}{lost_option}");
         }
     }
     if let Some(Ok(until)) = remains.backup.as_ref().map(BackupReach::restorable_until) {

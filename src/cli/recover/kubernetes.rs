@@ -65,9 +65,6 @@ pub(in crate::cli) async fn run(client: &ClusterClient, args: Args) -> anyhow::R
         }
         return Ok(code);
     };
-    if object.spec.is_paused() {
-        bail!(BadInput("the cluster is paused; set spec.paused to false first".to_owned()));
-    }
     choice.check(&object.spec, lost).map_err(BadInput)?;
     print_nodes(lost.nodes);
     if !args.confirm(&name, &choice)? {

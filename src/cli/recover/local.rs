@@ -29,7 +29,7 @@ pub(super) async fn recover(
         })?;
     let up = home.read_up_state()?;
     // Only `quorate up` knows for how long the nodes have been waiting for each other.
-    if up.as_ref().is_some_and(|it| it.is_outage_lasting || it.step.starts_with("blocked"))
+    if up.as_ref().is_some_and(|it| it.is_outage_lasting || it.is_blocked)
         && matches!(seen.members, ReadResult::Unknown(_))
     {
         remains.refusal = None;

@@ -1,7 +1,6 @@
 //! The command `quorate recover`, which shows what is left of a cluster without a quorum, and has a
 //! new cluster made of it.
 
-mod backups;
 mod choice;
 mod hosts;
 pub(super) mod kubernetes;

@@ -13,7 +13,7 @@ use super::{RunningEtcd, blocking_drop_in, write_system_file};
 use crate::hosts::systemd::systemctl;
 use crate::hosts::{Agent, HostError, HostSpec};
 use crate::local::LocalError;
-use crate::local::test_abort::abort_if_requested;
+use quorate_reconcile::test_abort::abort_if_requested;
 
 /// How often the running etcd is read again while the agents wait for each other.
 const CHECK_INTERVAL_MS: u64 = 1_000;

@@ -18,8 +18,8 @@ use super::{UNITS_DIR, blocking_drop_in, file_error, sync_parent, write_system_f
 use crate::hosts::survey::Survey;
 use crate::hosts::systemd::{read_property, systemctl};
 use crate::hosts::{Agent, HostError};
-use crate::local::test_abort::abort_if_requested;
 use crate::local::{Engine, LocalError};
+use quorate_reconcile::test_abort::abort_if_requested;
 
 const DEFAULT_UNIT: &str = "etcd.service";
 const CONFIG_DIR: &str = "/etc/etcd";

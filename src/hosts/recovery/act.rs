@@ -12,12 +12,12 @@ use serde::{Deserialize, Serialize};
 
 use super::choice::find_refusal;
 use super::rejoin::{Rejoin, recovered_clusters};
-use super::{RecoveredCluster, Recovery};
+use super::{BackupReach, RecoveredCluster, Recovery};
 use crate::hosts::log_check::ShortLogs;
 use crate::hosts::survey::Survey;
 use crate::hosts::{Agent, HostError, HostObservation, HostSpec};
 use crate::local::home::ClusterHome;
-use crate::local::test_abort::abort_if_requested;
+use quorate_reconcile::test_abort::abort_if_requested;
 
 const REQUEST_FILE: &str = "recover.json";
 
@@ -34,6 +34,9 @@ pub enum RecoveryAction {
         /// Whether the node's files are copied, so that the revision is not raised.
         #[serde(default)]
         keeps_revision: bool,
+        /// Whether the backups must not be newer, because the person has not given them up.
+        #[serde(default)]
+        checks_backups: bool,
     },
     /// Make a new cluster of the backups of `spec.backup`, on a node of this host.
     RecoverFromBackup {
@@ -144,9 +147,17 @@ impl Agent {
         };
         let mut warnings = Vec::new();
         let (place, log_end, draft) = match &request.action {
-            RecoveryAction::Recover { from, lost, keeps_revision } => {
+            RecoveryAction::Recover { from, lost, keeps_revision, checks_backups } => {
+                let has_backups = self.observer.spec().given.backup.is_some() && *checks_backups;
+                let backups = match self.observer.record.founding.as_ref().and_then(|it| it.cluster)
+                {
+                    Some(cluster) if has_backups => {
+                        Some(BackupReach::read(&self.observer.home, cluster).await)
+                    }
+                    _ => None,
+                };
                 let options = self.observer.recovery_options(observation).await;
-                options.check_choice(from, lost).map_err(HostError::Refused)?;
+                options.check_choice(from, lost, backups.as_ref()).map_err(HostError::Refused)?;
                 self.stop_own_nodes(survey).await?;
                 let place = place_of(from)?;
                 let log_end = self.read_log_end(place).await?;
@@ -203,7 +214,7 @@ impl Agent {
         first: &Survey,
         request: &RecoveryRequest,
     ) -> Result<(), HostError> {
-        let fresh = self.observe().await?.survey;
+        let fresh = self.observe_hosts().await?.survey;
         let was_silent = |address: &String| first.pages.get(address).is_some_and(Result::is_err);
         let refusal = match fresh.pages.iter().find(|it| it.1.is_ok() && was_silent(it.0)) {
             _ if !request.process.is_alive() => Some("the recovery was interrupted".to_owned()),
@@ -252,7 +263,7 @@ impl Agent {
         self.persist()?;
         self.observer.host.switching_to = None;
         self.persist()?;
-        self.publish();
+        self.publish_page();
         self.events.push(format!(
             "this host now belongs to cluster {cluster}, which was recovered{}; `quorate aside list` \
              shows its former data",

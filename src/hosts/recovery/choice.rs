@@ -5,9 +5,13 @@ use std::collections::BTreeSet;
 
 use futures_util::future::join_all;
 use quorate_cluster::{ExitKind, LogEnd, NodeLog, NodeName};
-use quorate_plan::recovery::{check_given_up, refusal_by_answer};
+use quorate_plan::recovery::{
+    NodeHost, NodeRemains, check_backups_as_source, check_node_as_source, newest_node,
+    refusal_by_answer,
+};
 use serde::Serialize;
 
+use super::BackupReach;
 use super::logs::{read_own_logs, request_log};
 use super::rejoin::recovered_clusters;
 use crate::hosts::page::{AgedExit, NodePage};
@@ -17,30 +21,12 @@ use crate::hosts::{HostObservation, HostObserver};
 /// How long a failed start counts. An agent tries again at least once a minute.
 const FAILURE_MEMORY_MS: u64 = 120_000;
 
-/// What is left on one node.
-#[derive(Clone, Debug, Serialize)]
-#[serde(rename_all = "camelCase")]
-pub struct RecoveryNode {
-    /// The node's name.
-    pub node: NodeName,
-    /// The address of its host.
-    pub address: String,
-    /// Whether this process runs on that host.
-    pub this_host: bool,
-    /// Whether its data is unknown or its node fails to start, so that a person has to give it up.
-    pub unknown: bool,
-    /// Where its log ends; `None` unless the log is intact and belongs to this cluster.
-    pub log_end: Option<LogEnd>,
-    /// What is known of its data, in words.
-    pub data: String,
-}
-
 /// What a recovery could start from.
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct RecoveryOptions {
     /// All nodes of the spec and of the known members.
-    pub nodes: Vec<RecoveryNode>,
+    pub nodes: Vec<NodeRemains>,
     /// The highest log index that any agent or member knows to be committed.
     pub committed_index: u64,
     /// Why there can be no recovery at present, and what to do instead.
@@ -67,10 +53,13 @@ impl HostObserver {
                 }
                 log_end = None;
             }
-            RecoveryNode {
+            NodeRemains {
                 node: name.clone(),
-                address: place.address.clone(),
-                this_host: survey.is_own(place),
+                host: Some(NodeHost {
+                    address: place.address.clone(),
+                    this_host: survey.is_own(place),
+                }),
+                location: None,
                 unknown: failure.is_some() || matches!(log, NodeLog::Unknown(_)),
                 log_end,
                 data,
@@ -141,80 +130,33 @@ pub(super) fn find_refusal(survey: &Survey) -> Option<String> {
 }
 
 impl RecoveryOptions {
-    /// The node with the newest log. Of equal ones, that of this host is preferred.
-    pub fn best_node(&self) -> Option<&RecoveryNode> {
-        let usable = self.nodes.iter().rev().filter(|it| it.log_end.is_some());
-        usable.max_by_key(|it| (it.log_end, it.this_host))
+    /// The node with the newest log.
+    pub fn best_node(&self) -> Option<&NodeRemains> {
+        newest_node(self.nodes.iter())
     }
 
-    /// Checks that the cluster may be recovered on this host from the node `from`, if the `lost`
-    /// nodes are given up. Returns where the log of that node ends.
-    ///
-    /// # Errors
-    ///
-    /// The reason why not, with what to do instead.
-    pub fn check_choice(
+    /// Checks a recovery on this host from the node `from`, and returns where its log ends.
+    pub(crate) fn check_choice(
         &self,
         from: &NodeName,
         lost: &BTreeSet<NodeName>,
+        backups: Option<&BackupReach>,
     ) -> Result<LogEnd, String> {
-        let source = self.find(from)?;
-        self.check_possible(lost)?;
-        if lost.contains(from) {
-            return Err(format!("{from} is named by both --from and --lost"));
-        }
-        let best = self.best_node().unwrap_or(source);
-        let instead = match best.log_end {
-            Some(_) => format!("recover from {} on {}", best.node, best.address),
-            None => "recover --from-backup".to_owned(),
-        };
-        let Some(end) = source.log_end else {
-            return Err(format!(
-                "{from} cannot be used ({}); bring it back, or {instead}",
-                source.data
-            ));
-        };
-        if let Some(newer) = best.log_end.filter(|it| *it > end) {
-            return Err(format!(
-                "the log of {from} ends at {end}, and a newer one at {newer}; {instead}, or, if \
-                 that fails, run `quorate down` there and name it in --lost"
-            ));
-        }
-        if !source.this_host {
-            return Err(format!("the data of {from} is on {}; run this there", source.address));
-        }
-        check_given_up(self.unknown_nodes().map(|it| (&it.node, it.data.as_str())), lost)
-            .map(|()| end)
+        self.refusal.clone().map_or(Ok(()), Err)?;
+        let node =
+            check_node_as_source(&self.nodes, from, lost, |end| backups?.find_objection(end?))?;
+        Ok(node.log_end.unwrap_or_default())
     }
 
-    /// Checks that the cluster may be recovered on this host from its backups, if the `lost` nodes
-    /// are given up. Returns the node that becomes the first member.
-    ///
-    /// # Errors
-    ///
-    /// The reason why not, with what to do instead.
-    pub fn check_choice_of_backups(&self, lost: &BTreeSet<NodeName>) -> Result<&NodeName, String> {
-        self.check_possible(lost)?;
-        let own = self.nodes.iter().find(|it| it.this_host);
+    /// Checks a recovery on this host from the backups, and returns the node of the first member.
+    pub(crate) fn check_choice_of_backups(
+        &self,
+        lost: &BTreeSet<NodeName>,
+    ) -> Result<&NodeName, String> {
+        self.refusal.clone().map_or(Ok(()), Err)?;
+        let own = self.nodes.iter().find(|it| it.is_on_this_host());
         let own = own.ok_or("this host has no node of the cluster; run this on one that has")?;
-        // The agent stops the nodes of this host, so nobody has to confirm that they are off.
-        let elsewhere = self.unknown_nodes().filter(|it| !it.this_host);
-        check_given_up(elsewhere.map(|it| (&it.node, it.data.as_str())), lost).map(|()| &own.node)
-    }
-
-    /// The nodes that a person has to give up.
-    pub fn unknown_nodes(&self) -> impl Iterator<Item = &RecoveryNode> {
-        self.nodes.iter().filter(|it| it.unknown)
-    }
-
-    fn find(&self, name: &NodeName) -> Result<&RecoveryNode, String> {
-        let node = self.nodes.iter().find(|it| it.node == *name);
-        node.ok_or_else(|| format!("there is no node {name}; `quorate recover` lists the nodes"))
-    }
-
-    fn check_possible(&self, lost: &BTreeSet<NodeName>) -> Result<(), String> {
-        lost.iter().try_for_each(|it| self.find(it).map(drop))?;
-        self.refusal.clone().map_or(Ok(()), Err)
+        check_backups_as_source(&self.nodes, lost).map(|()| &own.node)
     }
 }
 
@@ -225,10 +167,10 @@ mod tests {
     #[test]
     fn a_higher_term_wins_over_a_longer_log_even_if_its_node_is_called_lost() {
         let name = |it: &str| NodeName(it.to_owned());
-        let node = |it, end: Option<(u64, u64)>| RecoveryNode {
+        let node = |it, end: Option<(u64, u64)>| NodeRemains {
             node: name(it),
-            address: String::new(),
-            this_host: true,
+            host: Some(NodeHost { address: String::new(), this_host: true }),
+            location: None,
             unknown: end.is_none(),
             log_end: end.map(|(term, index)| LogEnd { term, index }),
             data: if end.is_some() { "intact" } else { "silent" }.to_owned(),
@@ -236,7 +178,7 @@ mod tests {
         let nodes = vec![node("a", Some((2, 90))), node("b", Some((3, 50))), node("c", None)];
         let options = RecoveryOptions { nodes, committed_index: 0, refusal: None };
         let check = |from, lost: &[&str]| {
-            options.check_choice(&name(from), &lost.iter().copied().map(name).collect())
+            options.check_choice(&name(from), &lost.iter().copied().map(name).collect(), None)
         };
         assert!(check("a", &["b", "c"]).unwrap_err().contains("recover from b"));
         assert!(check("c", &[]).unwrap_err().contains("recover from b"));

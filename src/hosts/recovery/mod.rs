@@ -13,6 +13,7 @@
 //! work with those of the old one. Its agents list the foundings that it descends from.
 
 mod act;
+mod backups;
 mod choice;
 mod draft;
 pub(super) mod logs;
@@ -22,7 +23,8 @@ use quorate_cluster::{Founding, FoundingId, LogEnd, NodeName};
 use serde::{Deserialize, Serialize};
 
 pub use self::act::{RecoveryAction, RecoveryRequest};
-pub use self::choice::{RecoveryNode, RecoveryOptions};
+pub(crate) use self::backups::BackupReach;
+pub use self::choice::RecoveryOptions;
 use super::page::HostPage;
 use super::spec::NumberedSpec;
 

@@ -1,15 +1,13 @@
-//! Decides what a host does when it finds that its cluster was recovered without it.
-//!
-//! It joins by itself only if that loses nothing. Otherwise it starts nothing and stops nothing
-//! until a person decides, because hosts that were thought lost may have gone on acknowledging
-//! writes behind a partition.
+//! Asks the recovered clusters that other hosts show, and reads this host's logs, to learn whether it
+//! may join one.
 
 use futures_util::future::join_all;
 use quorate_client::Client;
 use quorate_cluster::{FoundingId, LogEnd, NodeLog, NodeName, Timestamp};
 use quorate_io::clock::Clock;
 use quorate_io::tls::Tls;
-use quorate_plan::{Obstacle, Step, WaitReason};
+use quorate_plan::hosts::{RejoinVerdict, ServingRecovery, judge_rejoin, wait_for};
+use quorate_plan::{Obstacle, Step};
 use quorate_reconcile::membership::read_member_list;
 
 use super::logs::read_own_logs;
@@ -34,7 +32,7 @@ impl Rejoin {
     pub(in crate::hosts) fn to_step(&self) -> Step {
         match self {
             Rejoin::Join(..) => {
-                wait("this host to set its data aside, and join the recovered cluster")
+                wait_for("this host to set its data aside, and join the recovered cluster")
             }
             Rejoin::Hold(step) => step.clone(),
         }
@@ -47,10 +45,6 @@ pub(in crate::hosts) struct NewerLog {
     cluster: FoundingId,
     cause: String,
     read_at: Timestamp,
-}
-
-fn wait(what: impl Into<String>) -> Step {
-    Step::Wait { what: WaitReason::Agents(what.into()), since: None }
 }
 
 /// The recovered clusters that other hosts show, each with the node of that host.
@@ -87,35 +81,35 @@ impl HostObserver {
         let asked =
             shown.iter().map(|it| async move { it.1.has_quorum(root).await.then_some(*it) });
         let serving: Vec<_> = join_all(asked).await.into_iter().flatten().collect();
-        let Some(&(node, cluster)) = serving.iter().max_by_key(|it| it.1.recoveries.len()) else {
+        let lineages = serving.iter().map(|(node, it)| ServingRecovery {
+            node,
+            founding: it.founding.id,
+            ancestors: it.recoveries.iter().map(|it| (it.from_founding, it.log_end)).collect(),
+        });
+        let has_quorum = survey.members.known().is_some();
+        let is_empty = !serving.is_empty() && self.home.nodes().is_ok_and(|it| it.is_empty());
+        let Some((at, verdict)) =
+            judge_rejoin(&lineages.collect::<Vec<_>>(), own, has_quorum, is_empty)
+        else {
             // If every host answers and none has the recovered cluster, a person has deleted it.
             if survey.pages.values().all(Result::is_ok) {
                 self.host.recovered_on = None;
             }
             let node = self.host.recovered_on.as_ref()?;
-            return Some(Rejoin::Hold(wait(format!(
+            return Some(Rejoin::Hold(wait_for(format!(
                 "a quorum of the recovered cluster that {node} has shown; if that is lost too, see \
                  `quorate recover`"
             ))));
         };
+        let (node, cluster) = serving[at];
         let blocked = |cause: String| {
             let why = Obstacle::RecoveredElsewhere { node: node.clone(), cause };
             Some(Rejoin::Hold(Step::Blocked { why }))
         };
-        let Some(recovery) = find_recovery(&cluster.recoveries, own) else {
-            if survey.members.known().is_none() && self.home.nodes().is_ok_and(|it| it.is_empty()) {
-                return Some(Rejoin::Join(Box::new(cluster.clone()), LogEnd::default()));
-            }
-            return blocked("this host belongs to another recovery of the same cluster".to_owned());
+        let limit = match verdict {
+            RejoinVerdict::UpTo(limit) => limit,
+            RejoinVerdict::Blocked(cause) => return blocked(cause),
         };
-        let is_rival =
-            |id| id != cluster.founding.id && find_recovery(&cluster.recoveries, id).is_none();
-        if let Some((other, _)) = serving.iter().find(|it| is_rival(it.1.founding.id)) {
-            return blocked(format!("{other} runs another recovery of the same cluster"));
-        }
-        if survey.members.known().is_some() {
-            return blocked("the old cluster has a quorum too, and both accept writes".to_owned());
-        }
         let now = Clock.steady_now();
         self.newer_log.take_if(|it| {
             it.cluster != cluster.founding.id || now.since(it.read_at) >= RECHECK_INTERVAL_MS
@@ -123,8 +117,8 @@ impl HostObserver {
         if let Some(log) = &self.newer_log {
             return blocked(log.cause.clone());
         }
-        let Some(cause) = self.find_newer_entries(survey, recovery.log_end).await else {
-            return Some(Rejoin::Join(Box::new(cluster.clone()), recovery.log_end));
+        let Some(cause) = self.find_newer_entries(survey, limit).await else {
+            return Some(Rejoin::Join(Box::new(cluster.clone()), limit));
         };
         let cluster = cluster.founding.id;
         self.newer_log = Some(NewerLog { cluster, cause: cause.clone(), read_at: now });

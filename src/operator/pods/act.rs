@@ -9,16 +9,16 @@
 
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::{DeleteParams, Patch, PatchParams, Preconditions};
-use quorate_cluster::{Health, MemberId, NodeName, Observed, Role};
+use quorate_cluster::{MemberId, NodeName, Observed, Role};
 use quorate_io::clock::Clock;
-use quorate_plan::{RemoveReason, Step, StopReason, Upkeep, next_step};
-use quorate_reconcile::membership::{MembershipClient, not_now};
-use quorate_reconcile::{Outcome, membership};
+use quorate_plan::{Step, StopReason};
+use quorate_reconcile::Outcome;
+use quorate_reconcile::membership::{not_now, record_removal};
 use serde_json::{Value, json};
 
 use super::founding::refusal_to_stop_founding_node;
 use super::naming::{MEMBER_ID_ANNOTATION, ROLE_LABEL};
-use super::status::ClusterStatus;
+use super::status::{ClusterStatus, Phase};
 use super::turn::TurnPlan;
 use super::{PodExecutor, PodsError};
 
@@ -26,150 +26,78 @@ use super::{PodExecutor, PodsError};
 const MIN_REPORTED_WAIT_MS: u64 = 2_000;
 
 impl PodExecutor {
-    /// Carries out a step.
-    pub(super) async fn carry_out_step(
+    /// Refuses a step for what the planner does not see.
+    pub(super) fn find_refusal(
+        &self,
+        TurnPlan { wanted, step, raw, .. }: TurnPlan<'_>,
+    ) -> Option<Outcome> {
+        let mut pods = self.status().places.values().filter_map(|it| raw.pods.get(&it.pod));
+        let is_any_deleted = pods.any(|it| it.metadata.deletion_timestamp.is_some());
+        match step {
+            Step::Found { .. } if !self.tls.certificates.allow(&self.tls_stage()) => {
+                Some(not_now("there are no usable certificates"))
+            }
+            // A pod that was evicted just before the budget was closed may still answer.
+            Step::Upkeep(it) if it.paused_member().is_some() && is_any_deleted => {
+                Some(not_now("the pod of a member is being deleted"))
+            }
+            _ => self.tls.certificates.refuse_restart(wanted, step, None),
+        }
+    }
+
+    /// Writes a step into the status, and returns the refusal if the resource has changed.
+    pub(super) async fn record_step(
         &mut self,
         plan: TurnPlan<'_>,
-    ) -> Result<Outcome, PodsError> {
-        let TurnPlan { wanted, seen, step, .. } = plan;
-        if self.object.spec.is_paused() {
-            let refusal = self.record_intent(plan, |_| ()).await?;
-            return Ok(refusal.unwrap_or_else(|| not_now("the cluster is paused")));
-        }
-        if matches!(step, Step::Found { .. }) && !self.tls.certificates.allow(&self.tls_stage()) {
-            let refusal = self.record_intent(plan, |_| ()).await?;
-            return Ok(refusal.unwrap_or_else(|| not_now("there are no usable certificates")));
-        }
-        // A destructive step is carried out only if it is still the one to take (safety 6).
-        let latest;
-        let plan = if membership::is_destructive(step) {
-            latest = self.read_raw_observation().await?;
-            if next_step(wanted, &self.build_observation(wanted, &latest)) != *step {
-                return Ok(not_now("the cluster has changed since this was planned"));
+    ) -> Result<Option<Outcome>, PodsError> {
+        let mut status = self.build_status(plan);
+        match plan.step {
+            // These write the status themselves, once they know the places.
+            Step::Found { .. } | Step::Start { .. } | Step::ForgetNode { .. } => return Ok(None),
+            Step::AddLearner { node, .. } => {
+                status
+                    .places
+                    .extend(self.draft_places.get(node).map(|it| (node.clone(), it.clone())));
             }
-            TurnPlan { raw: &latest, ..plan }
-        } else {
-            plan
-        };
-        if !changes_record(step) {
-            if self.is_short_wait(seen, step) {
-                return Ok(Outcome::Done);
+            Step::Remove { member, node, why } => {
+                let mut record = status.record();
+                record_removal(&mut record, node.as_ref(), *member, *why, Clock.steady_now());
+                status.set_record(record);
             }
-            if let Some(refusal) = self.record_intent(plan, |_| ()).await? {
-                return Ok(refusal);
-            }
+            _ => {}
         }
-        if let Some(refusal) = self.tls.certificates.refuse_restart(wanted, step, None) {
-            return Ok(refusal);
+        let refusal = self.write_status(status).await?;
+        match (&refusal, plan.step) {
+            (None, Step::AddLearner { node, .. }) => drop(self.draft_places.remove(node)),
+            (None, Step::Remove { node: Some(node), .. }) => self.label_as_learner(node).await?,
+            _ => {}
         }
-        match step {
+        Ok(refusal)
+    }
+
+    /// Founds the cluster, or starts, stops or forgets nodes.
+    pub(super) async fn change_nodes(&mut self, plan: TurnPlan<'_>) -> Result<Outcome, PodsError> {
+        match plan.step {
             Step::Found { nodes, founding } => self.found_cluster(plan, nodes, *founding).await,
             Step::Start { nodes } => self.start_nodes(plan, nodes).await,
             Step::Stop { node, member, why } => self.stop_node(plan, node, *member, *why).await,
-            Step::MoveLeader { from, to } => {
-                let leader = client_url_of(plan, *from);
-                Ok(self.membership_client(plan).move_leader(leader, *from, *to).await)
-            }
-            Step::Remove { member, node, why } => {
-                self.remove_member(plan, *member, node.as_ref(), *why).await
-            }
-            Step::AddLearner { node, peer_url } => self.add_learner(plan, node, peer_url).await,
-            Step::Promote { member, .. } => {
-                Ok(self.membership_client(plan).promote_learner(*member).await)
-            }
-            Step::UpdatePeerUrls { member, peer_urls, .. } => {
-                Ok(self.membership_client(plan).update_peer_urls(*member, peer_urls).await)
-            }
             Step::ForgetNode { node, .. } => self.forget_node(plan, node).await,
-            Step::Upkeep(upkeep) => Ok(self.carry_out_upkeep(plan, upkeep).await),
-            Step::Wait { .. } | Step::Blocked { .. } => Ok(Outcome::Done),
-            Step::Done => {
-                self.prune_configs_and_volumes(plan.raw).await?;
-                self.complete_pod_metadata(plan.raw).await?;
-                Ok(Outcome::Done)
-            }
+            _ => Ok(Outcome::Done),
         }
-    }
-
-    async fn carry_out_upkeep(&mut self, plan: TurnPlan<'_>, upkeep: &Upkeep) -> Outcome {
-        // A pod that was evicted just before the budget was closed may still answer.
-        let mut pods = self.status().places.values().filter_map(|it| plan.raw.pods.get(&it.pod));
-        if upkeep.paused_member().is_some()
-            && pods.any(|it| it.metadata.deletion_timestamp.is_some())
-        {
-            return not_now("the pod of a member is being deleted");
-        }
-        self.times
-            .history
-            .upkeep
-            .carry_out(&self.clients.members, &plan.raw.client_urls, plan.seen, upkeep)
-            .await
-    }
-
-    async fn add_learner(
-        &mut self,
-        plan: TurnPlan<'_>,
-        node: &NodeName,
-        peer_url: &str,
-    ) -> Result<Outcome, PodsError> {
-        let draft = self.draft_places.get(node).cloned();
-        let record = |status: &mut ClusterStatus| {
-            if let Some(draft) = draft {
-                status.places.insert(node.clone(), draft);
-            }
-        };
-        if let Some(refusal) = self.record_intent(plan, record).await? {
-            return Ok(refusal);
-        }
-        self.draft_places.remove(node);
-        Ok(self.membership_client(plan).add_learner(node, peer_url).await)
-    }
-
-    async fn remove_member(
-        &mut self,
-        plan: TurnPlan<'_>,
-        member: MemberId,
-        node: Option<&NodeName>,
-        why: RemoveReason,
-    ) -> Result<Outcome, PodsError> {
-        let now = Clock.steady_now();
-        let record_removal = |status: &mut ClusterStatus| {
-            let mut record = status.record();
-            membership::record_removal(&mut record, node, member, why, now);
-            status.set_record(record);
-        };
-        if let Some(refusal) = self.record_intent(plan, record_removal).await? {
-            return Ok(refusal);
-        }
-        if let Some(node) = node {
-            self.label_as_learner(node).await?;
-        }
-        let own_endpoint = client_url_of(plan, member);
-        // This is checked last, so that nothing else can delay the removal after the check.
-        if let Err(outcome) = self.membership_client(plan).check_removal(plan.seen, member).await {
-            return Ok(outcome);
-        }
-        Ok(self.membership_client(plan).remove_member(own_endpoint.as_ref(), member).await)
     }
 
     /// Whether the cluster was ready until a moment ago and now waits for something. The first call
     /// for a wait records when it began. A single late answer is not worth a write of the status.
-    fn is_short_wait(&mut self, seen: &Observed, step: &Step) -> bool {
-        if !matches!(step, Step::Wait { .. }) || self.status().operation.is_some() {
+    pub(super) fn is_short_wait(&mut self, seen: &Observed, step: &Step) -> bool {
+        if !matches!(step, Step::Wait { .. })
+            || *step == Step::PAUSED
+            || self.status().operation.is_some()
+        {
             self.times.unreported_wait_since = None;
             return false;
         }
         let since = *self.times.unreported_wait_since.get_or_insert(seen.now);
-        self.status().phase.as_deref() == Some("Ready")
-            && seen.now.since(since) < MIN_REPORTED_WAIT_MS
-    }
-
-    fn membership_client<'a>(&'a self, plan: TurnPlan<'a>) -> MembershipClient<'a> {
-        MembershipClient {
-            client: &self.clients.members,
-            endpoints: &plan.raw.endpoints,
-            deadline: None,
-        }
+        self.status().phase == Some(Phase::Ready) && seen.now.since(since) < MIN_REPORTED_WAIT_MS
     }
 
     /// Deletes exactly this pod, with its grace period.
@@ -288,34 +216,6 @@ impl PodExecutor {
             Err(e) if has_status_code(&e, 404) => Ok(()),
             Err(e) => Err(PodsError::api_error("label a pod")(e)),
         }
-    }
-}
-
-/// The client URL of the node that runs this member.
-fn client_url_of(plan: TurnPlan<'_>, member: MemberId) -> Option<String> {
-    let answers =
-        |health: &Health| matches!(health, Health::Answers { member: id, .. } if *id == member);
-    let node = plan.seen.nodes.iter().find(|(_, node)| answers(&node.health))?.0;
-    plan.raw.client_urls.get(node).cloned()
-}
-
-/// Whether something has to be remembered of a step other than that it has begun. Such a step
-/// writes the status itself.
-fn changes_record(step: &Step) -> bool {
-    match step {
-        Step::Found { .. }
-        | Step::Start { .. }
-        | Step::Remove { .. }
-        | Step::AddLearner { .. }
-        | Step::ForgetNode { .. } => true,
-        Step::Stop { .. }
-        | Step::MoveLeader { .. }
-        | Step::Promote { .. }
-        | Step::Upkeep(_)
-        | Step::UpdatePeerUrls { .. }
-        | Step::Wait { .. }
-        | Step::Blocked { .. }
-        | Step::Done => false,
     }
 }
 

@@ -65,7 +65,7 @@ impl PodExecutor {
         }
     }
 
-    /// Creates, replaces or deletes the job's pod. While the cluster is paused, it only looks.
+    /// Creates, replaces or deletes the job's pod.
     pub(super) async fn reconcile_backup_job(&mut self, raw: &RawObservation) {
         if self.object.spec.backup.is_none() && self.status().backup.is_none() {
             return;
@@ -121,19 +121,15 @@ impl PodExecutor {
         let mut pods = pods.map_err(PodsError::api_error("list pods"))?.items;
         pods.sort_by_key(ResourceExt::creation_timestamp);
         let annotation = |pod: &Pod, key| pod.annotations().get(key).cloned();
-        let is_paused = self.object.spec.is_paused();
         let kept = pods.iter().position(|pod| {
             let digest = wanted.as_ref().and_then(|it| annotation(it, DIGEST_ANNOTATION));
             let ended_at = interpret::job_failure(pod).and_then(|it| it.1);
             let is_usable = annotation(pod, DIGEST_ANNOTATION) == digest
                 && ended_at.is_none_or(|at| raw.now.since(at) < MAX_BACKOFF_MS);
-            pod.metadata.deletion_timestamp.is_none() && (is_usable || is_paused)
+            pod.metadata.deletion_timestamp.is_none() && is_usable
         });
         let kept = kept.map(|at| pods.remove(at));
         self.note_backup_pod(kept.as_ref());
-        if is_paused {
-            return Ok(());
-        }
         for pod in &pods {
             self.delete_pod(pod).await?;
         }

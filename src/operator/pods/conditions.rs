@@ -1,6 +1,7 @@
-//! The conditions that follow from a status and the planned step. Pure: nothing is read or written here.
+//! The conditions that follow from a status and the report. Pure: nothing is read or written here.
 
 use quorate_cluster::{NodeName, Observed};
+use quorate_plan::report::{NodeHealth, Report};
 use quorate_plan::{Obstacle, Step};
 
 use super::SPEC_REFUSED;
@@ -11,10 +12,11 @@ type ConditionParts = (&'static str, bool, &'static str, String);
 pub(super) fn cluster_conditions(
     status: &ClusterStatus,
     seen: &Observed,
-    step: &Step,
+    report: &Report,
     (is_available, is_paused): (bool, bool),
     problem: Option<(&'static str, String)>,
 ) -> [ConditionParts; 6] {
+    let step = &report.step;
     let why = match &seen.members {
         quorate_cluster::ReadResult::Unknown(_) if is_available => {
             "a quorum answered a moment ago".to_owned()
@@ -30,8 +32,8 @@ pub(super) fn cluster_conditions(
     let blocked = status.blocked.as_ref();
     let is_progressing = !is_done && !matches!(step, Step::Blocked { .. }) && !is_paused;
     let under_way = status.operation.as_ref().map(|o| o.step.clone()).unwrap_or_default();
-    let unhealthy: Vec<NodeName> =
-        status.members.iter().filter(|m| m.health != "Healthy").map(|m| m.name.clone()).collect();
+    let unhealthy: Vec<&NodeName> =
+        report.nodes.iter().filter(|it| *it.1 != NodeHealth::Healthy).map(|it| it.0).collect();
     let is_degraded = !unhealthy.is_empty() || blocked.is_some() || problem.is_some();
     let names: Vec<_> = unhealthy.iter().map(ToString::to_string).collect();
     let of_blocked = |b: &Blocked| format!("{}; {}", b.message, b.unblock);
@@ -92,7 +94,7 @@ pub(super) fn cluster_conditions(
             is_paused,
             if is_paused { "Asked" } else { "NotAsked" },
             if is_paused {
-                "spec.paused is set: nothing is changed".to_owned()
+                "spec.paused is set: no member is changed".to_owned()
             } else {
                 String::new()
             },

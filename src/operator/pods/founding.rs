@@ -14,6 +14,7 @@ use kube::api::{DeleteParams, ListParams, Preconditions};
 use quorate_cluster::spec::{SpecError, Storage, quantity_bytes};
 use quorate_cluster::{Founding, FoundingId, NodeName, NodePhase, Process, Timestamp};
 use quorate_io::clock::Clock;
+use quorate_plan::StuckFounding;
 use quorate_reconcile::Outcome;
 use quorate_reconcile::membership::not_now;
 
@@ -235,36 +236,28 @@ impl PodExecutor {
         node: &NodeName,
         pod: &Pod,
     ) -> Result<Outcome, PodsError> {
-        if self.is_founding_given_up() {
-            self.delete_pod(pod).await?;
-            return Ok(Outcome::Done);
-        }
-        let Some(founding) = self.status().founding.clone().filter(|it| it.cluster.is_none())
-        else {
-            self.delete_pod(pod).await?;
-            return Ok(Outcome::Done);
+        let founding = self.status().founding.clone().filter(|it| it.cluster.is_none());
+        let Some(founding) = founding.filter(|_| !self.is_founding_given_up()) else {
+            return self.delete_pod(pod).await.map(|()| Outcome::Done);
         };
-        if founding.nodes.keys().any(|node| !founding.started.contains(node)) {
-            return self.give_up_founding(founding.id).await;
-        }
-        let raw = self.read_raw_observation().await?;
-        let places = self.status().places.clone();
-        let mut founders = founding.nodes.keys().filter_map(|node| places.get(node));
-        let Some(idle) = founders.find(|place| has_never_run(place, &raw)) else {
-            let is_old = pod.metadata.creation_timestamp.as_ref().is_none_or(|at| {
-                let limit = wanted.remediation.unhealthy_seconds.saturating_mul(1000);
-                raw.now.since(interpret::to_timestamp(&at.0)) >= limit
-            });
-            if !is_old && seen.nodes.get(node).is_none_or(|it| !it.outdated) {
+        let (raw, places) = (self.read_raw_observation().await?, self.status().places.clone());
+        let is_old = pod.metadata.creation_timestamp.as_ref().is_none_or(|at| {
+            let limit = wanted.remediation.unhealthy_seconds.saturating_mul(1000);
+            raw.now.since(interpret::to_timestamp(&at.0)) >= limit
+        });
+        let is_due = is_old || seen.nodes.get(node).is_some_and(|it| it.outdated);
+        let is_idle = |node: &NodeName| places.get(node).is_some_and(|it| has_never_run(it, &raw));
+        let idle = match StuckFounding::judge(&founding, is_idle, is_due) {
+            StuckFounding::GiveUp(idle) => idle.and_then(|it| raw.pods.get(&places.get(it)?.pod)),
+            StuckFounding::Restart => return self.delete_pod(pod).await.map(|()| Outcome::Done),
+            StuckFounding::Wait => {
                 return Ok(not_now(format!("{node} waits for the others, which may have founded")));
             }
-            self.delete_pod(pod).await?;
-            return Ok(Outcome::Done);
         };
-        if let Some(pod) = raw.pods.get(&idle.pod)
+        if let Some(pod) = idle
             && !self.delete_pod_if_unchanged(pod).await?
         {
-            return Ok(not_now(format!("{} has found a machine", idle.pod)));
+            return Ok(not_now(format!("{} has found a machine", pod.name_any())));
         }
         self.give_up_founding(founding.id).await
     }

@@ -4,10 +4,11 @@
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::ListParams;
 use quorate_io::clock::Clock;
+use quorate_plan::report::NodeHealth;
 
 use super::naming::BACKUP_LABEL;
 use super::observe::is_termination_overdue;
-use super::status::{ClusterStatus, to_kubernetes_time};
+use super::status::{ClusterStatus, Phase, to_kubernetes_time};
 use super::turn::TurnPlan;
 use super::{Notice, PodExecutor, PodsError, StateTimes};
 
@@ -69,17 +70,17 @@ impl PodExecutor {
     }
 
     fn hibernated_status(&self, is_complete: bool) -> ClusterStatus {
-        let phase = if is_complete { "Hibernated" } else { "Hibernating" };
+        let phase = if is_complete { Phase::Hibernated } else { Phase::Hibernating };
         let mut status = ClusterStatus {
             observed_generation: self.object.metadata.generation,
-            phase: Some(phase.to_owned()),
+            phase: Some(phase),
             ready_replicas: 0,
             leader: None,
             operation: None,
             blocked: None,
             ..self.status().clone()
         };
-        status.members.iter_mut().for_each(|it| "Stopped".clone_into(&mut it.health));
+        status.members.iter_mut().for_each(|it| it.health = NodeHealth::Stopped);
         if let Some(backup) = &mut status.backup {
             (backup.ready, backup.pod) = (false, None);
         }
@@ -89,7 +90,7 @@ impl PodExecutor {
                 "Paused" if self.object.spec.is_paused() => "True",
                 _ => "False",
             };
-            (condition.status, condition.reason) = (is.to_owned(), phase.to_owned());
+            (condition.status, condition.reason) = (is.to_owned(), phase.to_string());
             "nothing is served until spec.hibernated is false".clone_into(&mut condition.message);
             condition.observed_generation = self.object.metadata.generation;
             condition.last_transition_time = to_kubernetes_time(Clock.now());

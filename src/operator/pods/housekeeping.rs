@@ -35,8 +35,8 @@ use super::{
 
 /// The name of the operator as a field manager in server-side apply.
 pub(super) const FIELD_MANAGER: &str = "quorate";
-/// How often objects that nobody else should change are read again.
-const SUPPORTING_OBJECTS_RECHECK_MS: u64 = 60_000;
+/// How often objects that nobody else should change are read again at most.
+pub(super) const SUPPORTING_OBJECTS_RECHECK_MS: u64 = 60_000;
 /// How long a founding node that waits for the others is protected from eviction.
 const FOUNDING_NODE_PROTECTION_MS: u64 = 60_000;
 
@@ -52,7 +52,6 @@ impl PodExecutor {
         // data be deleted.
         self.protect_volumes_from_argo_cd(raw).await?;
         if self.object.spec.is_paused() {
-            Box::pin(self.reconcile_backup_job(raw)).await;
             return Ok(());
         }
         self.update_record(plan).await?;
@@ -67,17 +66,14 @@ impl PodExecutor {
         Box::pin(self.renew_outdated_claims(raw)).await?;
         Box::pin(self.request_other_volume(plan)).await?;
         Box::pin(self.place_successors(raw)).await?;
-        Box::pin(self.reconcile_auth(plan)).await?;
         Box::pin(self.begin_hibernation(plan)).await?;
-        Box::pin(self.reconcile_backup_job(raw)).await;
         self.delete_unused_pods(seen, raw).await
     }
 
-    /// Records the cluster's ID, the verdict on a change, and the volumes that somebody has deleted.
+    /// Records the cluster's ID, and the volumes that somebody has deleted.
     async fn update_record(&mut self, plan: TurnPlan<'_>) -> Result<(), PodsError> {
         let TurnPlan { seen, raw, .. } = plan;
         let mut status = self.status().clone();
-        self.record_rollout(plan, &mut status);
         let mut record = status.record();
         membership::record_cluster_id(&mut record, seen.members.known());
         status.set_record(record);
@@ -111,7 +107,7 @@ impl PodExecutor {
     }
 
     /// Applies the Services, the service account and the disruption budget. This happens when a
-    /// value that they are made from has changed, and once a minute.
+    /// value that they are made from has changed, or the objects themselves may have.
     async fn apply_supporting_objects(
         &mut self,
         TurnPlan { wanted, seen, step, raw }: TurnPlan<'_>,
@@ -129,7 +125,7 @@ impl PodExecutor {
             must_all_pods_stay: has_deleted_volumes_in_use || pauses_member,
         };
         let is_due = self.cache.supporting_objects_applied.is_none_or(|(then, at)| {
-            then != now || seen.now.since(at) > SUPPORTING_OBJECTS_RECHECK_MS
+            then != now || self.is_recheck_due(at, SUPPORTING_OBJECTS_RECHECK_MS)
         });
         if !is_due {
             return Ok(());

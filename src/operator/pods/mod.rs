@@ -11,7 +11,7 @@
 //! from it, and its volume. A new member gets a new place, and keeps it when its pod is restarted
 //! (safety 22).
 //!
-//! `turn.rs` lists the stages of a turn. Each stage passes on what it has read or concluded, and
+//! `turn.rs` has the stages of a turn. Each stage passes on what it has read or concluded, and
 //! the fields of [`PodExecutor`] are only what is kept between turns.
 //!
 //! A founding is the recorded decision to create a cluster with certain nodes. Each node reports
@@ -33,6 +33,7 @@ mod inherited;
 mod interpret;
 mod naming;
 mod network_policy;
+mod object_watches;
 mod observe;
 mod other_operator;
 mod passed_on;
@@ -65,6 +66,7 @@ use founding::FoundingStage;
 use kube::Api;
 use naming::ObjectNames;
 pub use naming::{CLUSTER_LABEL, MEMBER_CONTAINER};
+pub use object_watches::ObjectWatches;
 use other_operator::OtherOperatorCheck;
 pub use problems::Notice;
 use problems::Problems;
@@ -161,6 +163,7 @@ pub struct PodExecutor {
     rollout: rollout::PodRollout,
     times: StateTimes,
     cache: ApiCache,
+    watches: Arc<ObjectWatches>,
     operator_check: OtherOperatorCheck,
     problems: Problems,
     writes: WriteCounter,
@@ -169,10 +172,7 @@ pub struct PodExecutor {
 /// The connections to the API server and to the members.
 struct Clients {
     kube: kube::Client,
-    /// For reading and changing the member list.
     members: Client,
-    /// For Status calls, which have a shorter timeout.
-    status: Client,
 }
 
 /// The result of the last check of the spec (safety 21).
@@ -247,6 +247,7 @@ impl PodExecutor {
         object: ClusterObject,
         node_image: &str,
         upgrade_slots: Arc<Semaphore>,
+        watches: Arc<ObjectWatches>,
     ) -> Self {
         let of = |name: &Option<String>| name.clone().unwrap_or_default();
         let names = ObjectNames {
@@ -254,11 +255,7 @@ impl PodExecutor {
             namespace: of(&object.metadata.namespace),
         };
         PodExecutor {
-            clients: Clients {
-                kube,
-                members: Client::new(MEMBERSHIP_CALL_TIMEOUT),
-                status: Client::new(STATUS_TIMEOUT),
-            },
+            clients: Clients { kube, members: Client::new(MEMBERSHIP_CALL_TIMEOUT) },
             names,
             node_image: node_image.to_owned(),
             object,
@@ -276,6 +273,7 @@ impl PodExecutor {
                 supporting_objects_applied: None,
                 needs_pruning: true,
             },
+            watches,
             operator_check: OtherOperatorCheck::new(Clock.now()),
             problems: Problems::default(),
             writes: WriteCounter::default(),
@@ -311,6 +309,7 @@ impl PodExecutor {
             self.problems.lasting_failure = None;
         }
         self.object = object;
+        self.object.metadata.managed_fields = None;
         self.spec_check.is_replaced = false;
         Ok(Some(&self.object))
     }
@@ -352,6 +351,7 @@ impl PodExecutor {
     /// again replaced by the last valid one.
     fn set_object(&mut self, object: ClusterObject) {
         self.object = object;
+        self.object.metadata.managed_fields = None;
         if let (Some(spec), true) = (&self.spec_check.last_valid, self.spec_check.error.is_some()) {
             self.object.spec = spec.clone();
         }

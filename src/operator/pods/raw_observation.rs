@@ -18,12 +18,13 @@ use quorate_cluster::{MemberList, NodeName, NodeReport, Process, ReadResult, Tim
 use quorate_io::clock::Clock;
 use quorate_reconcile::membership::{authorization_refusal, read_member_list};
 
+use super::housekeeping::SUPPORTING_OBJECTS_RECHECK_MS;
 use super::interpret::{self, PodState};
 use super::naming::NODE_LABEL;
 use super::tls::CLIENT_TLS_ANNOTATION;
 use super::{PodExecutor, PodsError, StatePages, with_retries};
 
-/// The age after which pods and claims are read again, even if no watch has reported a change.
+/// The age after which pods and claims are read again, unless the cluster is idle.
 const MAX_API_OBJECTS_AGE_MS: u64 = 30_000;
 /// The label by which a local volume names the machine that it is on.
 const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
@@ -81,17 +82,18 @@ impl RawObservation {
 }
 
 impl PodExecutor {
-    /// The pods and claims that were read last, if that was a short time ago.
+    /// The pods and claims that were read last, unless they or the objects around them are due.
     pub(super) fn recent_api_objects(&self) -> Option<ApiObjects> {
-        let now = Clock.now();
-        // A time in the future means that the clock was set back.
-        let is_old = |it: &ApiObjects| now.since(it.at) > MAX_API_OBJECTS_AGE_MS || it.at > now;
-        self.cache.objects.clone().filter(|it| !is_old(it))
+        let (_, applied_at) = self.cache.supporting_objects_applied?;
+        let objects = self.cache.objects.clone()?;
+        let is_due = self.is_recheck_due(objects.at, MAX_API_OBJECTS_AGE_MS)
+            || self.is_recheck_due(applied_at, SUPPORTING_OBJECTS_RECHECK_MS);
+        (!is_due).then_some(objects)
     }
 
     /// Reads the pods and the claims of the cluster from the API server.
     async fn read_api_objects(&mut self) -> Result<ApiObjects, PodsError> {
-        let at = Clock.now();
+        let at = Clock.steady_now();
         let all_of_cluster = ListParams::default().labels(&self.names.label_selector());
         let api = self.api::<Pod>();
         let pods = with_retries(|| api.list(&all_of_cluster)).await;
@@ -163,9 +165,9 @@ impl PodExecutor {
             })
             .collect();
 
-        let calls = client_urls
-            .iter()
-            .map(|(n, url)| async { (n.clone(), self.clients.status.status(url).await) });
+        let client = self.clients.members.sharing_connections(super::STATUS_TIMEOUT);
+        let calls =
+            client_urls.iter().map(|(n, url)| async { (n.clone(), client.status(url).await) });
         let (mut statuses, mut refused) = (BTreeMap::new(), BTreeMap::new());
         for (node, answer) in join_all(calls).await {
             match answer {
@@ -301,7 +303,9 @@ impl PodExecutor {
     }
 }
 
-fn with_name<K: ResourceExt>(object: K) -> Option<(String, K)> {
+fn with_name<K: ResourceExt>(mut object: K) -> Option<(String, K)> {
+    // These are never read, and would take most of the object's memory.
+    object.meta_mut().managed_fields = None;
     Some((object.meta().name.clone()?, object))
 }
 

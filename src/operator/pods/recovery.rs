@@ -21,7 +21,7 @@ use serde_json::json;
 use super::interpret::volume_data_owner;
 use super::naming::{CLUSTER_LABEL, ROLE_LABEL, SET_ASIDE_AT_ANNOTATION, STATE_PORT};
 use super::raw_observation::{RawObservation, pod_address};
-use super::status::{ClusterStatus, NodePlace, Recovery};
+use super::status::{ClusterStatus, NodePlace, Phase, Recovery};
 use super::turn::TurnPlan;
 use super::{Notice, PodExecutor, PodsError, StateTimes};
 
@@ -208,7 +208,7 @@ impl PodExecutor {
             about: former.about,
             observed_generation: former.observed_generation,
             selector: former.selector,
-            phase: Some("Founding".to_owned()),
+            phase: Some(Phase::Founding),
             tls: former.tls,
             auth: former.auth,
             backup: former.backup.map(|_| BackupStatus::default()),

@@ -3,9 +3,11 @@
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use kube::api::PostParams;
+use quorate_cluster::auth::AuthPhase;
 use quorate_cluster::spec::SpecError;
-use quorate_cluster::{Health, Member, MemberId, ObservedNode, Process, Role, Wanted};
+use quorate_cluster::{Member, MemberId, Observed, Role, Wanted};
 use quorate_io::clock::Clock;
+use quorate_plan::report::{NodeHealth, Report, ServiceStatus, Supervision};
 use quorate_plan::{Obstacle, RemoveReason, Step, StopReason, WaitReason, member_of, simulate};
 use quorate_reconcile::Outcome;
 use quorate_reconcile::membership::not_now;
@@ -15,7 +17,7 @@ use super::conditions::cluster_conditions;
 use super::other_operator::TWO_OPERATORS;
 use super::raw_observation::RawObservation;
 use super::resource::ClusterObject;
-use super::status::{Blocked, ClusterStatus, MemberStatus, Operation, to_kubernetes_time};
+use super::status::{Blocked, ClusterStatus, MemberStatus, Operation, Phase, to_kubernetes_time};
 use super::turn::TurnPlan;
 use super::{PodExecutor, PodsError, interpret};
 
@@ -73,7 +75,7 @@ impl PodExecutor {
     pub async fn report_refused_spec(&mut self, error: &SpecError) -> Result<(), PodsError> {
         let mut status = self.status().clone();
         status.observed_generation = self.object.metadata.generation;
-        status.phase = Some("Blocked".to_owned());
+        status.phase = Some(Phase::Blocked);
         status.operation = None;
         let blocked = blocked_by_spec(error);
         let message = format!("{}; {}", blocked.message, blocked.unblock);
@@ -124,9 +126,23 @@ impl PodExecutor {
         self.write_status(status).await.map(drop)
     }
 
+    /// The state of TLS, users and backups.
+    pub(super) fn services(&self) -> ServiceStatus {
+        let backup = self.backup.report.as_ref().map(|it| it.status.clone());
+        ServiceStatus { tls: self.tls.status.clone(), auth: self.status().auth.clone(), backup }
+    }
+
     /// The status as it should be while this step is carried out.
     pub(super) fn build_status(&self, plan: TurnPlan<'_>) -> ClusterStatus {
         let TurnPlan { wanted, seen, step, raw } = plan;
+        let is_paused = self.object.spec.is_paused();
+        let report = Report::new(
+            wanted,
+            seen,
+            step.clone(),
+            self.services(),
+            Supervision::by_reconciler(is_paused),
+        );
         let mut status = self.status().clone();
         let list = seen.members.known();
         let is_current = status.observed_generation == self.object.metadata.generation;
@@ -137,17 +153,17 @@ impl PodExecutor {
         status.endpoints = self.client_endpoints();
         status.members = self.member_statuses(plan);
         status.smallest_volume = self.smallest_volume(raw);
-        status.tls.clone_from(&self.tls.status);
-        status.backup = self.backup.report.as_ref().map(|it| it.status.clone());
+        ServiceStatus { tls: status.tls, auth: status.auth, backup: status.backup } =
+            report.services.clone();
         status.remains.clone_from(&self.outage.remains);
         // A member whose volume is being deleted still serves.
-        let serves = |m: &&MemberStatus| matches!(&*m.health, "Healthy" | "DataGone");
+        let serves =
+            |m: &&MemberStatus| matches!(m.health, NodeHealth::Healthy | NodeHealth::DataGone);
         let is_ready = |m: &&MemberStatus| m.role == Some(Role::Voter) && serves(m);
         let ready = status.members.iter().filter(is_ready).count();
         status.ready_replicas = u32::try_from(ready).unwrap_or(u32::MAX);
-        if let Some(list) = list {
-            let voters = list.members.iter().filter(|m| m.role == Role::Voter).count();
-            status.voting_members = u32::try_from(voters).unwrap_or(u32::MAX);
+        if list.is_some() {
+            status.voting_members = u32::try_from(report.counts.voters).unwrap_or(u32::MAX);
         }
         let leader = list.and_then(|l| l.leader);
         status.leader = status
@@ -164,10 +180,16 @@ impl PodExecutor {
         let unplaced = self.problems.unplaced_successor.clone().filter(|_| awaiting.is_some());
         let placing = awaiting.filter(|_| *step == Step::Done && unplaced.is_none());
         status.blocked = unplaced.or_else(|| self.blocked_status(step));
-        let (kind, text) = if *step == Step::Done && self.is_applying_auth() {
+        let (kind, text) = if *step == Step::Done
+            && report.services.auth_phase() == AuthPhase::Applying
+        {
             (Some(("ApplyingAuth", None)), "apply the users and roles".to_owned())
         } else if step.is_settled() && self.object.spec.is_hibernated() {
             (Some(("Hibernating", None)), "stop the backup job, and then all members".to_owned())
+        } else if *step == Step::Done && report.services.is_moving_tls() && status.blocked.is_none()
+        {
+            let text = "wait for the next stage of TLS; with OnDelete, delete one pod at a time";
+            (Some(("Rolling", None)), text.to_owned())
         } else if let Some(node) = placing {
             (Some(("Placing", None)), format!("find a place for the next member of {node}"))
         } else {
@@ -190,12 +212,17 @@ impl PodExecutor {
             let steps = planned_steps.iter().map(|planned| planned.step.to_string());
             status.plan = steps.filter(|step| step != "done").collect();
         }
-        let is_paused = self.object.spec.is_paused();
-        status.phase = Some(cluster_phase(&status, step, is_paused).to_owned());
-        let problem = self.most_important_problem();
+        status.phase = Some(cluster_phase(&status, step, is_paused));
+        self.set_conditions(&mut status, seen, &report);
+        status
+    }
+
+    fn set_conditions(&self, status: &mut ClusterStatus, seen: &Observed, report: &Report) {
+        let (list, now) = (seen.members.known(), to_kubernetes_time(seen.now));
+        let (problem, is_paused) = (self.most_important_problem(), self.object.spec.is_paused());
         let is_available = self.times.availability.is_available(seen.now);
         let conditions_now =
-            cluster_conditions(&status, seen, step, (is_available, is_paused), problem);
+            cluster_conditions(status, seen, report, (is_available, is_paused), problem);
         let drain_warning = self.drain_warning(list.map(|it| it.members.len()));
         for (kind, is_true, reason, message) in conditions_now {
             let message = match drain_warning {
@@ -218,10 +245,9 @@ impl PodExecutor {
                 last_transition_time: now.clone(),
             });
         }
-        self.set_store_condition(&mut status, is_available, now.clone());
-        self.set_backup_condition(&mut status, now);
+        self.set_store_condition(status, is_available, now.clone());
+        self.set_backup_condition(status, now);
         status.set_about();
-        status
     }
 
     /// Alarms have a condition of their own, because `status.blocked` has room for one reason only.
@@ -280,37 +306,24 @@ impl PodExecutor {
 
     /// Why the operator cannot continue: what blocks the planner, or else a refused spec.
     fn blocked_status(&self, step: &Step) -> Option<Blocked> {
-        match step {
-            Step::Blocked { why } => Some(Blocked {
+        if let Step::Blocked { why } = step {
+            return Some(Blocked {
                 reason: why.reason().to_owned(),
                 message: why.message(),
                 unblock: kubectl_advice(&self.names.cluster, &why.how_to_unblock()),
-            }),
-            Step::Found { .. }
-            | Step::Start { .. }
-            | Step::Stop { .. }
-            | Step::MoveLeader { .. }
-            | Step::Remove { .. }
-            | Step::AddLearner { .. }
-            | Step::Promote { .. }
-            | Step::Upkeep(_)
-            | Step::UpdatePeerUrls { .. }
-            | Step::ForgetNode { .. }
-            | Step::Wait { .. }
-            | Step::Done => {
-                let refused = self
-                    .problems
-                    .refused_client_service
-                    .as_ref()
-                    .or(self.problems.refused_network_policy.as_ref())
-                    .or(self.problems.refused_volume_change.as_ref());
-                let by_spec = self.spec_check.error.as_ref().or(refused).map(blocked_by_spec);
-                by_spec
-                    .or_else(|| self.blocked_by_certificates())
-                    .or_else(|| self.blocked_by_alarm(step))
-                    .or_else(|| self.blocked_by_auth())
-            }
+            });
         }
+        let refused = self
+            .problems
+            .refused_client_service
+            .as_ref()
+            .or(self.problems.refused_network_policy.as_ref())
+            .or(self.problems.refused_volume_change.as_ref());
+        let by_spec = self.spec_check.error.as_ref().or(refused).map(blocked_by_spec);
+        by_spec
+            .or_else(|| self.blocked_by_certificates())
+            .or_else(|| self.blocked_by_alarm(step))
+            .or_else(|| self.blocked_by_auth())
     }
 
     /// A step as a sentence. If the step waits for pods, the sentence contains why they wait.
@@ -348,7 +361,7 @@ impl PodExecutor {
                     id,
                     incarnation: self.incarnations.get(name).copied(),
                     role: entry(id).map(|m| m.role),
-                    health: describe_health(node).to_owned(),
+                    health: NodeHealth::of(node),
                     version: raw.statuses.get(name).map(|s| s.version.clone()),
                     pod: place.filter(|p| p.started).map(|p| p.pod.clone()),
                     volume: place.filter(|p| p.started).and_then(|p| p.volume.clone()),
@@ -390,24 +403,6 @@ fn blocked_by_spec(error: &SpecError) -> Blocked {
     Blocked { reason: SPEC_REFUSED.to_owned(), message, unblock: error.fix.clone() }
 }
 
-/// The state of a node in one word, for its `health` in the status.
-fn describe_health(node: &ObservedNode) -> &'static str {
-    match (&node.process, node.health) {
-        (Process::Running { .. }, Health::Answers { has_leader: true, .. }) => {
-            if node.data_gone {
-                "DataGone"
-            } else {
-                "Healthy"
-            }
-        }
-        (Process::Running { .. }, Health::Answers { .. }) => "NoLeader",
-        (Process::Running { .. }, _) => "Silent",
-        (Process::Preparing, _) => "Starting",
-        (Process::Stopped, _) => "Stopped",
-        (Process::Unknown(_), _) => "Unknown",
-    }
-}
-
 /// The operation that a step belongs to, in one word, and the member that it is about.
 fn operation_of_step(step: &Step) -> Option<(&'static str, Option<MemberId>)> {
     Some(match step {
@@ -447,34 +442,16 @@ fn operation_of_step(step: &Step) -> Option<(&'static str, Option<MemberId>)> {
 }
 
 /// The state of the cluster in one word, for `phase` in the status.
-fn cluster_phase(status: &ClusterStatus, step: &Step, is_paused: bool) -> &'static str {
-    if is_paused {
-        return "Paused";
-    }
+fn cluster_phase(status: &ClusterStatus, step: &Step, is_paused: bool) -> Phase {
     let is_founded = status.founding.as_ref().is_some_and(|f| f.cluster.is_some());
     match step {
-        Step::Blocked { why: Obstacle::RecoveryRequired(_) } => "RecoveryRequired",
-        Step::Blocked { .. } => "Blocked",
-        Step::Done if status.blocked.is_some() => "Blocked",
-        Step::Done if status.operation.is_some() => "Progressing",
-        Step::Done => "Ready",
-        Step::Found { .. }
-        | Step::Start { .. }
-        | Step::Stop { .. }
-        | Step::MoveLeader { .. }
-        | Step::Remove { .. }
-        | Step::AddLearner { .. }
-        | Step::Promote { .. }
-        | Step::Upkeep(_)
-        | Step::UpdatePeerUrls { .. }
-        | Step::ForgetNode { .. }
-        | Step::Wait { .. } => {
-            if is_founded {
-                "Progressing"
-            } else {
-                "Founding"
-            }
-        }
+        _ if is_paused => Phase::Paused,
+        Step::Blocked { why: Obstacle::RecoveryRequired(_) } => Phase::RecoveryRequired,
+        Step::Blocked { .. } => Phase::Blocked,
+        Step::Done if status.blocked.is_some() => Phase::Blocked,
+        Step::Done if status.operation.is_none() => Phase::Ready,
+        _ if is_founded => Phase::Progressing,
+        _ => Phase::Founding,
     }
 }
 

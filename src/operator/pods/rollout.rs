@@ -7,14 +7,13 @@ use std::sync::Arc;
 use quorate_cluster::rollout::{Program, Setup};
 use quorate_cluster::spec::{ClusterSpec, Engine, PodTemplateSpec, ResourcesSpec};
 use quorate_cluster::{NodeName, ObservedNode, Timestamp, Wanted};
-use quorate_plan::{Step, WaitReason, judge_rollout};
+use quorate_plan::{Step, WaitReason};
 use quorate_reconcile::rollout::RolloutReadings;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::raw_observation::RawObservation;
-use super::status::ClusterStatus;
 use super::turn::TurnPlan;
 use super::{PodExecutor, interpret};
 
@@ -132,14 +131,6 @@ impl PodExecutor {
                 has_former_image && self.rollout.slot.is_none() && self.rollout.fallback.is_none();
         }
         readings
-    }
-
-    /// Puts the verdict on a change into a status. Two operators would overwrite each other's.
-    pub(super) fn record_rollout(&self, plan: TurnPlan<'_>, status: &mut ClusterStatus) {
-        let verdict = judge_rollout(plan.wanted, plan.seen);
-        if verdict.is_some() && self.problems.other_operator.is_none() {
-            status.rollout = verdict;
-        }
     }
 
     /// Takes or returns this cluster's slot for an upgrade. Returns whether it has just got one.

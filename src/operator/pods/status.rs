@@ -20,6 +20,7 @@ use quorate_cluster::{
     ReplaceRequest, Role, Timestamp,
 };
 use quorate_plan::recovery::{NodeRemains, SnapshotOrigin};
+use quorate_plan::report::NodeHealth;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::ser::Error as _;
 use serde::{Deserialize, Serialize, Serializer};
@@ -65,7 +66,8 @@ pub struct ClusterStatus {
     /// The state of the cluster in one word: Founding, Progressing, Ready, Blocked,
     /// `RecoveryRequired`, Paused, Hibernating or Hibernated.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub phase: Option<String>,
+    #[schemars(with = "Option<String>")]
+    pub phase: Option<Phase>,
     /// What the operator is doing; absent if it is doing nothing.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub operation: Option<Operation>,
@@ -232,8 +234,9 @@ pub struct MemberStatus {
     pub role: Option<Role>,
     /// The state of the node in one word: Healthy, Starting, Stopped, Silent, `NoLeader`,
     /// `DataGone` or Unknown.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub health: String,
+    #[serde(default)]
+    #[schemars(with = "String", transform = |it: &mut Schema| drop(it.remove("default")))]
+    pub health: NodeHealth,
     /// The version that the member runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,
@@ -303,6 +306,36 @@ pub struct VolumeStatus {
     pub access_modes: Vec<String>,
 }
 
+/// The state of a cluster in one word.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Phase {
+    /// No quorum has answered yet.
+    Founding,
+    /// It is being changed or repaired.
+    Progressing,
+    /// It is as its spec says.
+    Ready,
+    /// It needs a person.
+    Blocked,
+    /// Its quorum is lost for good.
+    RecoveryRequired,
+    /// `spec.paused` is set.
+    Paused,
+    /// Its pods are being deleted for `spec.hibernated`.
+    Hibernating,
+    /// It has only its volumes.
+    Hibernated,
+    /// A later release has written another word.
+    #[serde(other)]
+    Unknown,
+}
+
+impl std::fmt::Display for Phase {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        std::fmt::Debug::fmt(self, f)
+    }
+}
+
 impl ClusterStatus {
     /// The fields that the operator has to remember, in the form that the planner uses.
     pub fn record(&self) -> ClusterRecord {
@@ -334,9 +367,9 @@ impl ClusterStatus {
     /// Sets `about` from the phase and the condition `Ready`.
     pub fn set_about(&mut self) {
         let Some(ready) = self.condition("Ready") else { return };
-        let phase = self.phase.as_deref().unwrap_or("Unknown");
+        let phase = self.phase.unwrap_or(Phase::Unknown);
         self.about = match &*ready.message {
-            "" => phase.to_owned(),
+            "" => phase.to_string(),
             message => format!("{phase}: {message}"),
         };
     }

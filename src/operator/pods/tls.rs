@@ -1,18 +1,15 @@
-//! Keeps the certificates of a cluster on Kubernetes current, and moves its members from stage to
-//! stage between plain text and TLS. This happens before a step is planned.
+//! Keeps the certificates of a cluster on Kubernetes current, and finds its stage of TLS.
 
 use std::collections::BTreeSet;
 
 use kube::ResourceExt;
 use quorate_cluster::spec::Engine;
-use quorate_cluster::tls::{TlsMode, TlsStage, TlsStatus, nodes_in_moving_order};
+use quorate_cluster::tls::{TlsMode, TlsStage, TlsStatus};
 use quorate_cluster::{Process, Timestamp};
 use quorate_io::clock::Clock;
-use quorate_io::tls::managed;
 use quorate_io::tls::managed::{BundleName, Bundles, CertificateRequest, RotationPhase};
-use quorate_plan::{Step, next_step};
-use quorate_reconcile::auth::needs_certificates;
-use quorate_reconcile::certificates::{Certificates, request_for, unix_time};
+use quorate_plan::security::founding_stage;
+use quorate_reconcile::certificates::{Certificates, renew, request_for};
 use serde_json::json;
 
 use super::build::hex_digest;
@@ -33,7 +30,7 @@ const REFRESH_ANNOTATION: &str = "quorate.dev/certificates";
 /// Where a member's pod has the members' Secret.
 pub(super) const TLS_DIR: &str = "/etc/quorate/tls";
 
-/// After how long the Secrets are read again. The operator has no permission to watch them.
+/// After how long the Secrets are read again. By default, the operator may not watch them.
 const RECHECK_MS: u64 = 55_000;
 /// The same while certificates change, or a pod may be waiting for its Secret.
 const BUSY_RECHECK_MS: u64 = 2_000;
@@ -73,7 +70,7 @@ impl PodExecutor {
     /// The stage that the spec asks for. Without `spec.tls`, a cluster that was founded in plain text
     /// stays so. A new one gets as much TLS as its clients do not notice, unless it names an image of
     /// its own, which may be that of a release without TLS.
-    fn tls_goal(&self) -> TlsStage {
+    pub(super) fn tls_goal(&self) -> TlsStage {
         let spec = &self.object.spec;
         let has_default = self.was_founded_with_tls().unwrap_or_else(|| {
             spec.engine() == Engine::Etcd
@@ -100,7 +97,7 @@ impl PodExecutor {
             let names = [BundleName::Ca, BundleName::Members, BundleName::Root];
             match self.read_bundles(names.into()).await {
                 Ok(stored) => self.use_bundles(stored.bundles()),
-                // `reconcile_tls` meets the same error, and reports it.
+                // `prepare_tls` meets the same error, and reports it.
                 Err(error) if error.lasting_reason().is_some() => {}
                 Err(error) => return Err(error),
             }
@@ -113,17 +110,16 @@ impl PodExecutor {
         let certificates = &mut self.tls.certificates;
         if certificates.replace(bundles, Some(self.names.host_name("member"))) {
             self.clients.members.set_tls(certificates.root.clone());
-            self.clients.status.set_tls(certificates.root.clone());
         }
     }
 
-    /// Renews what is due, and begins the next stage if all members have reached the present one.
-    pub(super) async fn reconcile_tls(&mut self, raw: &RawObservation) -> Result<(), PodsError> {
+    /// Renews what is due, and sets the stage that the turn works towards.
+    pub(super) async fn prepare_tls(&mut self, raw: &RawObservation) -> Result<(), PodsError> {
         let goal = self.tls_goal();
         self.tls.status = self.recorded_tls(raw, &goal);
-        self.tls.is_held_for_auth = false;
         let Some(recorded) = self.tls.status.clone() else { return Ok(()) };
-        if self.object.spec.is_paused() {
+        let is_new = self.status().founding.as_ref().is_none_or(|it| it.cluster.is_none());
+        if self.object.spec.is_paused() && (is_new || !recorded.uses_tls()) {
             return Ok(());
         }
         let mut status = recorded.clone();
@@ -133,28 +129,11 @@ impl PodExecutor {
         } else {
             self.tls.certificates.outcome = None;
         }
-        if self.status().founding.as_ref().is_none_or(|it| it.cluster.is_none()) {
-            (status.stage, status.previous_stage) = (goal.clone(), None);
+        if is_new {
+            (status.stage, status.previous_stage) =
+                (founding_stage(&goal, &self.object.spec), None);
         }
-        status.turn_back_if_nearer(&goal);
-        if status == recorded && !status.has_reached(&goal) && self.tls.certificates.allow(&goal) {
-            let wanted = self.resolve_spec()?;
-            let seen = self.build_observation(&wanted, raw);
-            // With the update strategy `OnDelete`, the planner is done while pods are outdated.
-            let mut places = self.status().places.iter();
-            let is_current = places.all(|(node, it)| !self.is_pod_outdated(&wanted, node, it, raw));
-            if is_current && next_step(&wanted, &seen) == Step::Done {
-                let client = &self.clients.members;
-                if needs_certificates(client, &raw.endpoints, &status.stage, &goal).await
-                    == Some(false)
-                {
-                    status.advance(&goal, &nodes_in_moving_order(&seen));
-                } else {
-                    self.tls.is_held_for_auth = true;
-                }
-            }
-        }
-        self.tls.certificates.report(&mut status, &goal);
+        let mut status = self.with_tls_report(status);
         status.plain_text_clients = plain_text_clients(raw);
         // Before a founding, the stage is written together with the founding.
         if status.stage != recorded.stage && self.status().founding.is_some() {
@@ -165,6 +144,12 @@ impl PodExecutor {
         }
         self.tls.status = Some(status);
         Ok(())
+    }
+
+    pub(super) fn with_tls_report(&self, mut status: TlsStatus) -> TlsStatus {
+        let is_held = self.tls.is_held_for_auth && self.object.spec.auth.is_none();
+        self.tls.certificates.report(&mut status, &self.tls_goal(), is_held);
+        status
     }
 
     /// The stage in the status, or else on the volume claims, or else that of the founding.
@@ -213,8 +198,12 @@ impl PodExecutor {
         let is_quiet =
             self.tls.certificates.are_settled() && raw.reports.len() == self.status().places.len();
         let interval = if is_quiet { RECHECK_MS } else { BUSY_RECHECK_MS };
+        // The Secrets of another issuer lack the label by which they are watched.
+        let is_watched =
+            is_quiet && self.watches.covers_secrets && self.object.spec.tls_issuer().is_own();
         let is_recent = self.tls.checked.as_ref().is_some_and(|(at, of_generation, of_request)| {
-            now.since(*at) < interval && (*of_generation, of_request) == (generation, &replaces)
+            (now.since(*at) < interval || is_watched && !self.is_recheck_due(*at, interval))
+                && (*of_generation, of_request) == (generation, &replaces)
         });
         if is_recent {
             return Ok(());
@@ -247,7 +236,7 @@ impl PodExecutor {
         self.use_bundles(known.clone());
         let issuer = self.read_issuer(&request, replaces).await;
         let next =
-            issuer.and_then(|it| Ok(managed::reconcile(&known, &it, &request, unix_time())?));
+            issuer.and_then(|it| Ok(renew(&known, &it, &request, self.object.spec.is_paused())?));
         // A deleted Secret is put back even if the issuer fails, because no pod starts without it.
         self.write_bundles(next.as_ref().map_or(&known, |it| &it.bundles), &stored).await?;
         let next = next?;

@@ -29,6 +29,9 @@ impl NodeConfig {
         if stage.client_certificates {
             settings.extend([("trusted-ca-file", &*cas), ("client-cert-auth", "true")]);
         }
+        if stage.optional_certificates {
+            settings.push(("client-cert-optional", "true"));
+        }
         self.extra.extend(settings.into_iter().map(|(name, it)| (name.to_owned(), it.to_owned())));
         for (mode, urls) in
             [(stage.peer, &mut self.listen_peer_urls), (stage.client, &mut self.listen_client_urls)]

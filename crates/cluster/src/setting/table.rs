@@ -44,9 +44,12 @@ pub struct Setting {
     pub kind: ValueKind,
     /// The key of the setting in a config file.
     pub file_key: ConfigFileKey,
-    /// The first and the last minor version of etcd 3 that has the flag, from 4 to 7.
+    /// The first and the last minor version of etcd 3 that has the flag, from 4 to 7. Both are 0 if
+    /// only the embedded engine has it.
     pub versions: (u8, u8),
 }
+
+const NO_VERSION: (u8, u8) = (0, 0);
 
 /// The setting with this flag name, without dashes, if etcd has one.
 pub fn find_setting(name: &str) -> Option<Setting> {
@@ -106,6 +109,7 @@ const SETTINGS: &[(&str, ValueKind, ConfigFileKey, (u8, u8))] = &[
     ("client-cert-allowed-hostname", Text, NotInFile, (4, 7)),
     ("client-cert-auth", Bool, ClientTls("client-cert-auth"), (4, 7)),
     ("client-cert-file", Text, ClientTls("client-cert-file"), (5, 7)),
+    ("client-cert-optional", Bool, ClientTls("client-cert-optional"), NO_VERSION),
     ("client-crl-file", Text, NotInFile, (4, 7)),
     ("client-key-file", Text, ClientTls("client-key-file"), (5, 7)),
     ("compact-hash-check-time", Duration, TopLevel, (6, 7)),

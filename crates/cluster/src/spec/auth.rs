@@ -174,7 +174,8 @@ impl ClusterSpec {
         let Some(auth) = &self.auth else { return Ok(()) };
         if auth.is_enabled() && !self.tls_goal().is_some_and(|it| it.client_certificates) {
             let what = "authentication needs client certificates, because Quorate logs in with one";
-            let fix = "write tls: {}, or the client mode Preferred while some clients have none";
+            let fix =
+                "write tls: {}, with client: {certificates: Optional} if some clients have none";
             return Err(SpecError::at("spec.auth", what, fix));
         }
         check_entry_count("spec.auth.roles", auth.roles.len(), MAX_ENTRIES)?;

@@ -248,7 +248,7 @@ pub struct ClusterSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 63), regex(pattern = kubernetes::VERSION_PATTERN))]
     pub version: Option<String>,
-    /// While true, the state of the cluster is reported and nothing is changed. On several hosts, the
+    /// While true, the state of the cluster is reported and no member is changed. On several hosts, the
     /// agents still start nodes that a quorum needs. Default: false.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub paused: Option<bool>,

@@ -53,8 +53,8 @@ pub struct ClientTlsSpec {
     /// Default: `Required`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mode: Option<TlsMode>,
-    /// Whether a client that uses TLS needs a certificate: `Required` or `None`. Default:
-    /// `Required`.
+    /// Whether a client that uses TLS needs a certificate: `Required`, `None`, or `Optional`, with which
+    /// users can log in by their passwords alone. An upstream etcd lacks `Optional`. Default: `Required`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificates: Option<ClientCertificates>,
     /// Further DNS names and IP addresses under which clients reach the cluster, such as that of a
@@ -70,6 +70,8 @@ pub struct ClientTlsSpec {
 pub enum ClientCertificates {
     /// A client needs a certificate from a trusted CA.
     Required,
+    /// A client's certificate is verified if it has one.
+    Optional,
     /// Clients are not asked for certificates.
     None,
 }
@@ -204,11 +206,29 @@ impl ClusterSpec {
     pub fn tls_goal(&self) -> Option<TlsStage> {
         let tls = self.tls.as_ref()?;
         let client = tls.client.clone().unwrap_or_default();
-        Some(TlsStage::new(
-            tls.peer.as_ref().and_then(|it| it.mode).unwrap_or(TlsMode::Required),
-            client.mode.unwrap_or(TlsMode::Required),
-            client.certificates != Some(ClientCertificates::None),
-        ))
+        Some(
+            TlsStage::new(
+                tls.peer.as_ref().and_then(|it| it.mode).unwrap_or(TlsMode::Required),
+                client.mode.unwrap_or(TlsMode::Required),
+                client.certificates != Some(ClientCertificates::None),
+            )
+            .with_optional_certificates(client.certificates == Some(ClientCertificates::Optional)),
+        )
+    }
+
+    /// Checks that an upstream etcd can serve the TLS of this spec.
+    ///
+    /// # Errors
+    ///
+    /// The client certificates are optional.
+    pub fn check_tls_for_upstream(&self) -> CheckResult {
+        if self.tls_goal().is_some_and(|it| it.optional_certificates) {
+            let what = "an upstream etcd requires a certificate of all clients or of none";
+            let fix = "write Required and give users with passwords the certificate for applications, or \
+                       use the embedded engine";
+            return Err(SpecError::at("spec.tls.client.certificates", what, fix));
+        }
+        Ok(())
     }
 
     /// The issuer. If none of its fields is set, it is the cluster's own CA.
@@ -227,6 +247,9 @@ impl ClusterSpec {
     }
 
     pub(super) fn check_tls(&self) -> CheckResult {
+        if self.engine() == super::Engine::Etcd {
+            self.check_tls_for_upstream()?;
+        }
         if self.tls.is_none() {
             return Ok(());
         }

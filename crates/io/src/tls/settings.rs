@@ -101,6 +101,8 @@ pub struct TlsSettings {
     pub allowed_names: AllowedNames,
     /// Whether a client must connect from an address that its certificate names, if it names any.
     pub checks_source_address: bool,
+    /// Whether a client may connect without a certificate although there are CAs.
+    pub admits_anonymous: bool,
     /// Which servers are trusted.
     pub server_trust: ServerTrust,
     /// The name under which servers are verified, instead of the host in their URL.

@@ -28,6 +28,7 @@ pub(super) struct Verifier {
     revoked_serials: BTreeSet<Vec<u8>>,
     pub(super) allowed_names: AllowedNames,
     server_trust: ServerTrust,
+    admits_anonymous: bool,
 }
 
 impl Verifier {
@@ -39,6 +40,7 @@ impl Verifier {
             revoked_serials: revoked.unwrap_or_default(),
             allowed_names: settings.allowed_names.clone(),
             server_trust: settings.server_trust,
+            admits_anonymous: settings.admits_anonymous,
             ..Verifier::trusting(&cas.concat()).unwrap_or_default()
         })
     }
@@ -121,6 +123,10 @@ pub(super) fn parse_all(certificates: &[CertificateDer<'_>]) -> Vec<CertificateF
 impl ClientCertVerifier for Verifier {
     fn offer_client_auth(&self) -> bool {
         !self.cas.is_empty()
+    }
+
+    fn client_auth_mandatory(&self) -> bool {
+        self.offer_client_auth() && !self.admits_anonymous
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {

@@ -109,6 +109,7 @@ const SETTINGS: &[SettingSupport] = &[
     works("client-cert-allowed-hostname"),
     works_differently("client-cert-auth", "it needs trusted-ca-file"),
     works_differently("client-cert-file", "it is for the node's calls to the client ports of other members"),
+    works_differently("client-cert-optional", "clients without a certificate are served too"),
     works_differently("client-crl-file", "open connections are closed too"),
     works("client-key-file"),
     works("compact-hash-check-enabled"),

@@ -26,6 +26,7 @@ struct SettingNames {
     crl: &'static str,
     allowed_hosts: &'static str,
     allowed_cn: Option<&'static str>,
+    cert_optional: Option<&'static str>,
 }
 
 const CLIENT_NAMES: SettingNames = SettingNames {
@@ -38,6 +39,7 @@ const CLIENT_NAMES: SettingNames = SettingNames {
     crl: "client-crl-file",
     allowed_hosts: "client-cert-allowed-hostname",
     allowed_cn: None,
+    cert_optional: Some("client-cert-optional"),
 };
 
 const PEER_NAMES: SettingNames = SettingNames {
@@ -50,6 +52,7 @@ const PEER_NAMES: SettingNames = SettingNames {
     crl: "peer-crl-file",
     allowed_hosts: "peer-cert-allowed-hostname",
     allowed_cn: Some("peer-cert-allowed-cn"),
+    cert_optional: None,
 };
 
 /// The TLS settings of one kind of port, as they were given.
@@ -111,6 +114,7 @@ impl<'a> PortSettings<'a> {
             crl_file: self.file(names.crl),
             allowed_names: self.allowed_names()?,
             checks_source_address: self.checks_source_address,
+            admits_anonymous: names.cert_optional.is_some_and(|it| self.is_set(it)),
             server_trust: ServerTrust::CaFilesOrSystem,
             server_name: None,
             plain_text_addresses,
@@ -142,7 +146,7 @@ impl<'a> PortSettings<'a> {
     fn check(&self) -> Result<(), TlsError> {
         let SettingNames { listen_urls, auto_tls, ca, server_pair: [cert, key], .. } = *self.names;
         let mut need_ca = vec![self.names.cert_auth, self.names.crl, self.names.allowed_hosts];
-        need_ca.extend(self.names.allowed_cn);
+        need_ca.extend(self.names.allowed_cn.into_iter().chain(self.names.cert_optional));
         let need_files = [&[cert, key, ca][..], &self.names.client_pair, &need_ca].concat();
         let Some(https_url) = self.listen_urls.iter().find(|it| is_https(it)) else {
             let why = format!(

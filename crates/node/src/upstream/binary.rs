@@ -114,6 +114,9 @@ impl EtcdBinary {
             .map_err(|e| bad_config_refusal(format!("{}: {e}", home.log_path().display())))?;
         let errors = log.try_clone().map_err(|e| bad_config_refusal(e.to_string()))?;
         let mut command = self.command(config)?;
+        let processors =
+            super::plain_text::go_processors(self.version(), &config.listen_client_urls);
+        command.envs(processors.map(|it| ("GOMAXPROCS", it.to_string())));
         // In its own process group, Ctrl-C in a terminal does not reach etcd directly. `quorate
         // node` receives it and sends SIGTERM to etcd once.
         command.process_group(0);

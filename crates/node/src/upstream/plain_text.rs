@@ -22,6 +22,15 @@ const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 /// The pause between attempts while etcd does not listen yet.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
+/// The value of `GOMAXPROCS` with which the race is rarely lost, if the default is below it. It is lost
+/// when the goroutine for plain text finds no free processor while each port loads its certificates.
+pub(super) fn go_processors(version: EtcdVersion, listen_urls: &[String]) -> Option<usize> {
+    let ports = listen_urls.iter().filter(|url| shares_port_with_tls(url, listen_urls)).count();
+    let (needed, default) = (4 + 2 * ports, std::thread::available_parallelism().ok()?.get());
+    let is_given = std::env::var_os("GOMAXPROCS").is_some();
+    (version < FIXED_VERSION && ports > 0 && default < needed && !is_given).then_some(needed)
+}
+
 /// Whether a port with both schemes in `listen_urls` refuses plain text. This returns as soon as etcd
 /// serves clients.
 pub(super) async fn is_refused(version: EtcdVersion, listen_urls: &[String]) -> bool {

@@ -1,9 +1,10 @@
-//! Walks a cluster of etcd 3.4 through bad upgrades, mixed with other faults (safety 42 and 43).
+//! Walks a cluster of etcd 3.4 through bad upgrades, mixed with other faults (safety 42, 43, 49).
 
 use std::collections::HashSet;
 
-use quorate_cluster::{EtcdVersion, ExitKind};
-use quorate_plan::next_step;
+use quorate_cluster::rollout::{Canary, ObservedRollout, Program, RolloutRecord, Setup};
+use quorate_cluster::{EtcdVersion, ExitKind, Observed, Timestamp};
+use quorate_plan::{Step, StopReason, judge_rollout, next_step};
 
 use super::acts::Plan;
 use super::world::{Blind, Data, Kind, Mode, Proc, Who, World, index};
@@ -60,7 +61,7 @@ struct State {
 }
 
 impl State {
-    fn plan(&self) -> Plan {
+    fn observe(&self) -> Observed {
         let mut seen = self.world.observe(Blind::Not);
         for (name, node) in &mut seen.nodes {
             let it = self.binaries[index(name)];
@@ -69,10 +70,18 @@ impl State {
             let is_checked = self.rules == Rules::OfHosts && node.health.has_leader();
             node.engine_refusal = it.installed.refusal().filter(|_| is_checked);
         }
-        Plan::of(&next_step(&self.world.wanted(), &seen))
+        seen
+    }
+
+    fn plan(&self) -> Plan {
+        Plan::of(&next_step(&self.world.wanted(), &self.observe()))
     }
 
     fn turn(&self) -> Option<State> {
+        self.turn_with(self.plan())
+    }
+
+    fn turn_with(&self, plan: Plan) -> Option<State> {
         let mut next = *self;
         next.world.latch();
         for (node, it) in self.world.nodes().iter().zip(&mut next.binaries) {
@@ -80,7 +89,7 @@ impl State {
                 it.served = it.started;
             }
         }
-        if let Plan::Act(act) = self.plan()
+        if let Plan::Act(act) = plan
             && let Some(world) = next.world.execute(&act, false)
         {
             super::check(&self.world, &world, &act);
@@ -210,12 +219,16 @@ impl State {
     }
 }
 
-fn walk(rules: Rules) {
+fn founded(rules: Rules) -> State {
     let original = Binary::Original;
     let binaries = [Binaries { installed: original, started: original, served: original }; NODES];
     let founded = State { world: World::new(NODES, 0), binaries, rules }.at_rest();
     assert_eq!(founded.plan(), Plan::Done);
-    let (mut known, mut layer) = (HashSet::new(), vec![founded]);
+    founded
+}
+
+fn walk(rules: Rules) {
+    let (mut known, mut layer) = (HashSet::new(), vec![founded(rules)]);
     for _ in 0..super::faults(2) {
         let mut open: Vec<_> = layer.drain(..).flat_map(|it| it.faults()).collect();
         while let Some(state) = open.pop().map(State::canonical) {
@@ -245,4 +258,130 @@ fn without_the_check_of_versions_an_engine_that_skips_one_runs() {
 #[should_panic(expected = "safety 43")]
 fn without_trials_a_bad_binary_costs_a_member() {
     walk(Rules::WithoutTrials);
+}
+
+/// An upgrade of all nodes from the original binary, with the recorded verdict on it.
+#[derive(Clone, PartialEq, Eq, Hash)]
+struct Rollout {
+    state: State,
+    target: Binary,
+    record: RolloutRecord,
+    kills_left: usize,
+}
+
+fn setup_of(binary: Binary) -> Setup {
+    Setup { programs: [format!("{binary:?}")].into(), ..Setup::default() }
+}
+
+impl Rollout {
+    /// With `is_late`, each canary has been in its present state for a long time.
+    fn observe(&self, is_late: bool) -> Observed {
+        let mut seen = self.state.observe();
+        let (record, target) = (self.record.clone(), setup_of(self.target));
+        let is_open = record.failed.is_none() && record.proven.as_ref() != Some(&target);
+        seen.rollout =
+            ObservedRollout { record, target, is_complete: true, ..ObservedRollout::default() };
+        for (name, node) in seen.nodes.iter().filter(|_| is_open) {
+            seen.rollout.affected.insert(name.clone());
+            let since = if is_late { Timestamp(0) } else { seen.now };
+            let served_at = node.health.has_leader().then_some(seen.now);
+            let program = Program {
+                id: format!("{:?}", self.target),
+                is_reversible: true,
+                ..Program::default()
+            };
+            let canary = Canary {
+                since,
+                served_at,
+                serving_since: served_at.map(|_| since),
+                program,
+                ..Canary::default()
+            };
+            seen.rollout.canaries.extend((!node.outdated).then(|| (name.clone(), canary)));
+        }
+        seen
+    }
+
+    fn turn(&self, is_late: bool) -> Rollout {
+        let (seen, wanted) = (self.observe(is_late), self.state.world.wanted());
+        let step = next_step(&wanted, &seen);
+        if let Step::Stop { node, why: StopReason::Restart, .. } = &step {
+            let is_second =
+                seen.nodes[node].health.has_leader() && !seen.rollout.canaries.is_empty();
+            assert!(
+                !is_second,
+                "safety 49: {node} follows a canary that has not passed\n{}",
+                self.state.world
+            );
+        }
+        let mut state = self.state.turn_with(Plan::of(&step)).unwrap_or(self.state);
+        let record = judge_rollout(&wanted, &seen).unwrap_or_else(|| self.record.clone());
+        if record.fallback(&seen.rollout.target, None).is_some() {
+            state = state.with_installed(0..NODES, Binary::Original);
+        }
+        Rollout { state, record, ..*self }
+    }
+
+    fn with(&self, state: State) -> Rollout {
+        Rollout { state, ..self.clone() }
+    }
+
+    /// A node that has the new binary is killed. Another one would become a second canary.
+    fn kills(&self) -> impl Iterator<Item = Rollout> {
+        let upgraded = (0..NODES)
+            .filter(|i| self.kills_left > 0 && self.state.binaries[*i].started == self.target);
+        upgraded.map(|i| {
+            let mut next = Rollout { kills_left: self.kills_left - 1, ..self.clone() };
+            next.state.world.end(i, None);
+            next.state.world.settle();
+            next
+        })
+    }
+
+    fn at_rest(mut self) -> Rollout {
+        for _ in 0..200 {
+            let event = self.state.events().pop().map(|it| self.with(it));
+            let next = event.or_else(|| Some(self.turn(true)).filter(|it| *it != self));
+            let Some(next) = next.or_else(|| Some(self.with(self.state.later()?))) else {
+                return self;
+            };
+            self = next;
+        }
+        panic!("goes in a circle\n{}\n{:?}", self.state.world, self.record);
+    }
+}
+
+#[test]
+fn a_bad_upgrade_reaches_only_its_canary_and_goes_back_by_itself() {
+    for target in [Binary::Good, Binary::Panics, Binary::Hangs, Binary::SkipsVersions] {
+        let record =
+            RolloutRecord { proven: Some(setup_of(Binary::Original)), ..RolloutRecord::default() };
+        let state = founded(Rules::OfPods).with_installed(0..NODES, target);
+        let (mut known, mut open) =
+            (HashSet::new(), vec![Rollout { state, target, record, kills_left: 2 }]);
+        while let Some(it) = open.pop() {
+            if !known.insert(it.clone()) {
+                continue;
+            }
+            assert!(target == Binary::Good || it.state.world.has_quorum(), "{}", it.state.world);
+            let end = it.clone().at_rest().state;
+            let expected = if target == Binary::Good { target } else { Binary::Original };
+            assert_eq!(
+                (end.binaries.map(|it| it.served), end.plan()),
+                ([expected; NODES], Plan::Done),
+                "{}",
+                end.world
+            );
+            open.extend(
+                it.state.events().into_iter().map(|state| it.with(state)).chain(it.kills()),
+            );
+            open.push(it.turn(false));
+            // A start that outlasts the delays is a failed canary too, so time passes only between starts.
+            if it.state.events().is_empty() && it.turn(false) == it {
+                open.extend(
+                    it.state.later().map(|state| it.with(state)).into_iter().chain([it.turn(true)]),
+                );
+            }
+        }
+    }
 }

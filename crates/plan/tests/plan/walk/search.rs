@@ -1,6 +1,6 @@
 //! The walk itself: layer by layer, one fault more each time, every world once.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasherDefault, Hasher};
 use std::time::Instant;
 
@@ -164,6 +164,8 @@ impl Walk {
     /// or where a person is told what to do.
     fn check_ends(&self) {
         let mut blocked: HashMap<(&str, bool), (usize, usize, usize)> = HashMap::new();
+        // A deep walk takes minutes, so it shows many of them.
+        let mut wrong_ends = BTreeMap::new();
         for way in 0..2 {
             // 0: not looked at yet. Otherwise one more than the place where it rests.
             let mut ends = vec![0_usize; self.worlds.len()];
@@ -187,24 +189,28 @@ impl Walk {
                 path.iter().for_each(|at| ends[*at] = end + 1);
                 let Fate::Rests(plan) = self.fates[end][way] else { unreachable!() };
                 let is_whole = self.worlds[start].is_recoverable();
-                assert!(
-                    matches!(plan, Plan::Done | Plan::Blocked(_)) || !is_whole,
-                    "comes to rest at {}\n  {}\nfrom {}",
-                    self.worlds[end].step(Blind::Not),
-                    self.worlds[end],
-                    self.story(start)
-                );
+                let is_right = !is_whole
+                    || match plan {
+                        Plan::Blocked(reason) => needs_person(&self.worlds[end], reason),
+                        plan => plan == Plan::Done,
+                    };
+                if !is_right {
+                    wrong_ends.entry(end).or_insert(start);
+                }
                 if let Plan::Blocked(reason) = plan {
-                    assert!(
-                        !is_whole || needs_person(&self.worlds[end], reason),
-                        "nobody is needed for this: {}\n  {}\nfrom {}",
-                        self.worlds[end].step(Blind::Not),
-                        self.worlds[end],
-                        self.story(start)
-                    );
                     blocked.entry((reason, is_whole)).or_insert((0, start, end)).0 += 1;
                 }
             }
+        }
+        for end in wrong_ends.keys().take(100).map(|it| &self.worlds[*it]) {
+            println!("comes to rest at {}\n  {end}", end.step(Blind::Not));
+        }
+        if let Some(start) = wrong_ends.values().next() {
+            panic!(
+                "{} worlds rest although nobody is needed; the first from {}",
+                wrong_ends.len(),
+                self.story(*start)
+            );
         }
         let mut reasons: Vec<_> = blocked.into_iter().collect();
         reasons.sort_unstable();
@@ -341,7 +347,11 @@ fn needs_person(w: &World, reason: &str) -> bool {
         "OnlyVoter" => w.voters() == 1 && some(&|n| n.requested),
         "TooFewVoters" => w.voters() == 2,
         "QuorumLost" => some(&hangs) || some(&is_foreign) || some(&is_elsewhere) || only_a_stranger,
-        "RecoveryRequired" => only_a_stranger,
+        // Without a member list, the planner cannot count a stranger's data among what is left.
+        "RecoveryRequired" => {
+            only_a_stranger
+                || w.stranger.is_some_and(|s| s.started) && needs_person(w, "QuorumLost")
+        }
         "TooFewHealthy" => some(&hangs) || some(&is_foreign),
         "DamageTwice" => {
             w.nodes().iter().filter(|n| matches!(n.data, Data::Damaged { .. })).count() > 1

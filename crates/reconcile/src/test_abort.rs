@@ -5,28 +5,29 @@
 //! removes a member. `found:2` kills it just after it has started the second node of a new cluster.
 
 use quorate_plan::Step;
-use quorate_reconcile::step_kind;
+
+use crate::step_kind;
 
 const ABORT_VARIABLE: &str = "QUORATE_TEST_ABORT";
 
 /// Kills this process if `QUORATE_TEST_ABORT` names this step and `before`.
-pub(super) fn abort_before(step: &Step) {
+pub fn abort_before(step: &Step) {
     abort_if_requested(step_kind(step), "before");
 }
 
 /// Kills this process if `QUORATE_TEST_ABORT` names this step and `after`.
-pub(super) fn abort_after(step: &Step) {
+pub fn abort_after(step: &Step) {
     abort_if_requested(step_kind(step), "after");
 }
 
 /// Kills this process if `QUORATE_TEST_ABORT` is `found:COUNT`. `count` is how many nodes of a new
 /// cluster were started so far.
-pub(super) fn abort_after_founder_start(count: usize) {
+pub fn abort_after_founder_start(count: usize) {
     abort_if_requested("found", &count.to_string());
 }
 
 /// Kills this process if `QUORATE_TEST_ABORT` is `STEP:WHEN`.
-pub(crate) fn abort_if_requested(step: &str, when: &str) {
+pub fn abort_if_requested(step: &str, when: &str) {
     if std::env::var(ABORT_VARIABLE).is_ok_and(|v| v == format!("{step}:{when}")) {
         // The signal ends this process, so there is no error to handle.
         let _ =

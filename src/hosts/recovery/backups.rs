@@ -11,8 +11,8 @@ use quorate_plan::recovery::NewerBackups;
 use quorate_reconcile::backup::error_in_output;
 use serde::{Deserialize, Serialize};
 
-use crate::cli::backup::OWN_PROGRAM;
 use crate::local::home::ClusterHome;
+use crate::local::own_command;
 
 /// The store may be out of reach for the same reason as the lost hosts.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -20,7 +20,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// How far the backups of a cluster reach.
 #[derive(Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct BackupReach {
+pub(crate) struct BackupReach {
     /// The index of the raft log up to which they have all writes; `None` if that is unknown.
     log_index: Option<u64>,
     /// `None` if nothing can be restored.
@@ -29,7 +29,7 @@ pub(super) struct BackupReach {
     problem: Option<String>,
     /// The last timeline from which anything can be restored.
     #[serde(skip)]
-    pub(super) timeline: Option<u32>,
+    pub(crate) timeline: Option<u32>,
 }
 
 /// A timeline in the output of `quorate backup list`.
@@ -44,7 +44,7 @@ struct Listing {
 
 impl BackupReach {
     /// Lists the store of `spec.backup`.
-    pub(super) async fn read(home: &ClusterHome, cluster: ClusterId) -> BackupReach {
+    pub(crate) async fn read(home: &ClusterHome, cluster: ClusterId) -> BackupReach {
         match list(home, cluster).await {
             Ok(None) => BackupReach::default(),
             Ok(Some(Listing { timeline, restorable, log_index })) => {
@@ -57,7 +57,7 @@ impl BackupReach {
     }
 
     /// The time until which the backups have all writes, or why nothing can be restored.
-    pub(super) fn restorable_until(&self) -> Result<&str, String> {
+    pub(crate) fn restorable_until(&self) -> Result<&str, String> {
         self.restorable_until.as_deref().ok_or_else(|| match &self.problem {
             Some(problem) => format!("the backups cannot be read ({problem}); repair that"),
             None => "the store, as this host sees it, has no complete backup of this cluster; \
@@ -68,7 +68,7 @@ impl BackupReach {
 
     /// Why a recovery from the log with this end may lose writes that the backups have, and how to
     /// keep them; `None` if it does not.
-    pub(super) fn find_objection(&self, end: LogEnd) -> Option<String> {
+    pub(crate) fn find_objection(&self, end: LogEnd) -> Option<String> {
         if let Some(problem) = &self.problem {
             return Some(format!(
                 "the backups may be newer, and cannot be read ({problem}); repair that"
@@ -92,10 +92,10 @@ impl BackupReach {
 
 /// The timeline of the cluster that a recovery would use; `None` if the store has none.
 async fn list(home: &ClusterHome, cluster: ClusterId) -> Result<Option<Listing>, String> {
-    let mut command = tokio::process::Command::new(OWN_PROGRAM);
+    let mut command = own_command().map_err(|it| it.to_string())?;
     command.args(["backup", "list", "--output=json", &format!("--cluster-id={cluster}")]);
     command.arg("--home").arg(home.dir());
-    command.stdin(Stdio::null()).kill_on_drop(true);
+    command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
     let output = tokio::time::timeout(TIMEOUT, command.output()).await;
     let output = output.map_err(|_| format!("the store has not answered in {TIMEOUT:?}"))?;
     let output = output.map_err(|it| it.to_string())?;

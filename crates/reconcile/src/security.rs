@@ -1,0 +1,59 @@
+//! The part of a turn that applies the users, and moves the members between plain text and TLS.
+
+use std::borrow::Borrow;
+
+use quorate_cluster::Observed;
+use quorate_cluster::auth::{AuthChange, AuthPhase};
+use quorate_cluster::spec::AuthSpec;
+use quorate_cluster::tls::nodes_in_moving_order;
+use quorate_plan::Step;
+use quorate_plan::security::TlsSituation;
+
+use crate::auth::{AuthTarget, Declared};
+use crate::{Executor, Members};
+
+pub(crate) async fn advance<E: Executor>(
+    executor: &mut E,
+    seen: &E::Observation,
+    step: &Step,
+    auth_changes: &mut Vec<AuthChange>,
+) -> Result<(), E::Error> {
+    let observed: &Observed = seen.borrow();
+    let (recorded, is_done) = (executor.recorded_security()?, *step == Step::Done);
+    let (mut progress, goal) = (recorded.clone(), executor.tls_goal());
+    progress.auth = None;
+    if let Some(spec) = executor.spec().auth.clone() {
+        let status = progress.auth.insert(recorded.auth.clone().unwrap_or_default());
+        status.add_declared(&spec);
+        // New names are recorded in one turn and created in the next (safety 41).
+        if recorded.auth.as_ref() != Some(status) {
+            status.phase = AuthPhase::Applying;
+        } else if let Some(list) = observed.members.known()
+            && let Some(passwords) = executor.read_passwords(&spec).await
+        {
+            let Members { client, endpoints, auth, .. } = executor.members(seen);
+            let may_enable = recorded.may_enable_auth(is_done);
+            let may_disable = recorded.may_disable_auth(&goal);
+            let target = AuthTarget {
+                client,
+                endpoints: &endpoints,
+                cluster: list.cluster,
+                may_enable,
+                may_disable,
+            };
+            *auth_changes = auth.reconcile(target, Declared { spec, passwords }, status).await;
+        }
+    }
+    let is_settled = is_done && !progress.tls.has_reached(&goal) && executor.can_move_tls(seen);
+    let is_auth_enabled =
+        if is_settled { is_auth_enabled(executor.members(seen)).await } else { None };
+    let wants_auth = executor.spec().auth.as_ref().is_some_and(AuthSpec::is_enabled);
+    let nodes = &nodes_in_moving_order(observed);
+    progress.move_tls(TlsSituation { goal: &goal, wants_auth, is_settled, is_auth_enabled, nodes });
+    if progress == recorded { Ok(()) } else { executor.record_security(seen, progress).await }
+}
+
+async fn is_auth_enabled(Members { client, endpoints, .. }: Members<'_>) -> Option<bool> {
+    let endpoint = client.endpoint_with_quorum(&endpoints).await.ok()?;
+    Some(client.auth_state(endpoint).await.ok()?.0)
+}

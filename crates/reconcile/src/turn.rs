@@ -1,0 +1,168 @@
+//! The sequence of a turn: observe, plan, confirm, record, act, upkeep, report.
+//!
+//! The upkeep comes after the step, so that its failures stop no repair. It also follows a step that has
+//! failed, because a rollback may be what that step needs. During a pause, only the certificates and the
+//! backups are kept up.
+
+use std::borrow::Borrow;
+
+use quorate_cluster::auth::AuthChange;
+use quorate_cluster::{Health, MemberId, Observed};
+use quorate_plan::report::{Report, Supervision};
+use quorate_plan::{Step, judge_rollout, reason_for_step};
+
+use crate::membership::{MembershipClient, is_destructive, not_now};
+use crate::{Executor, Members, Outcome, security, test_abort};
+
+/// A turn that was taken.
+#[derive(Clone, Debug)]
+pub struct Turn {
+    /// What was observed.
+    pub seen: Observed,
+    /// The step that was tried.
+    pub step: Step,
+    /// Why this step was planned, as a phrase for people.
+    pub why: &'static str,
+    /// The result of the step.
+    pub outcome: Outcome,
+    /// What was changed of the users and roles.
+    pub auth_changes: Vec<AuthChange>,
+    /// The state of the cluster.
+    pub report: Report,
+}
+
+/// Takes one turn.
+///
+/// # Errors
+///
+/// The platform has failed to observe, to take the step, or to report.
+pub async fn take_turn<E: Executor>(executor: &mut E) -> Result<Turn, E::Error> {
+    // The stages are on the heap, so that a turn needs only the memory of those that it has.
+    let mut seen = Box::pin(executor.begin()).await?;
+    let (planned, is_paused) = (executor.plan(&seen), executor.spec().is_paused());
+    let is_held = is_paused && !executor.overrides_pause(&seen, &planned);
+    let step = if is_held { Step::PAUSED } else { planned.clone() };
+    let observed = Observed::clone(seen.borrow());
+    let mut auth_changes = Vec::new();
+    let (outcome, failure) = if Box::pin(executor.recover(&seen, &planned)).await? {
+        (not_now("a recovery has come first"), None)
+    } else {
+        let outcome = Box::pin(carry_out(executor, &mut seen, &step)).await;
+        let upkeep = Box::pin(keep_up(executor, &seen, &step, &mut auth_changes)).await;
+        let outcome = outcome?;
+        let pruned =
+            if step == Step::Done { Box::pin(executor.prune(&seen)).await } else { Ok(()) };
+        (outcome, upkeep.and(pruned).err())
+    };
+    let (wanted, services) = (executor.wanted(), executor.services(&seen));
+    let report =
+        Report::new(wanted, &observed, planned, services, Supervision::by_reconciler(is_paused));
+    let why = reason_for_step(wanted, &observed, &step);
+    let turn = Turn { seen: observed, step, why, outcome, auth_changes, report };
+    Box::pin(executor.publish(seen, &turn, failure)).await?;
+    Ok(turn)
+}
+
+/// Confirms, records and takes a step. A destructive one is planned again on a new observation, which
+/// replaces `seen` (safety 6).
+///
+/// # Errors
+///
+/// The platform's own.
+pub async fn carry_out<E: Executor>(
+    executor: &mut E,
+    seen: &mut E::Observation,
+    step: &Step,
+) -> Result<Outcome, E::Error> {
+    if let Some(outcome) = Box::pin(executor.prepare(seen, step)).await? {
+        return Ok(outcome);
+    }
+    if step.is_passive() {
+        return Ok(Outcome::Done);
+    }
+    if let Some(refusal) = executor.find_refusal(seen, step) {
+        return Ok(refusal);
+    }
+    if is_destructive(step) {
+        *seen = Box::pin(executor.observe()).await?;
+        if executor.plan(seen) != *step
+            || executor.spec().is_paused() && !executor.overrides_pause(seen, step)
+        {
+            return Ok(not_now("the cluster has changed since this was planned"));
+        }
+    }
+    if let Some(refusal) = Box::pin(executor.record(seen, step)).await? {
+        return Ok(refusal);
+    }
+    // The right to act is checked once more, because an fsync can take any time.
+    if is_destructive(step)
+        && let Some(refusal) = executor.find_refusal(seen, step)
+    {
+        return Ok(refusal);
+    }
+    test_abort::abort_before(step);
+    let outcome = match Box::pin(call_members(executor.members(seen), (*seen).borrow(), step)).await
+    {
+        Some(outcome) => outcome,
+        None => Box::pin(executor.change_nodes(seen, step)).await?,
+    };
+    if outcome == Outcome::Done {
+        test_abort::abort_after(step);
+    }
+    Ok(outcome)
+}
+
+/// Takes a step that only calls members; `None` for one that changes nodes.
+async fn call_members(members: Members<'_>, seen: &Observed, step: &Step) -> Option<Outcome> {
+    let Members { client, endpoints, client_urls, deadline, upkeep: history, .. } = members;
+    let deadline = deadline.filter(|_| is_destructive(step));
+    let list = MembershipClient { client, endpoints: &endpoints, deadline };
+    let url_of = |id: MemberId| {
+        let answers = |health| matches!(health, Health::Answers { member, .. } if member == id);
+        client_urls.get(seen.nodes.iter().find(|(_, it)| answers(it.health))?.0)
+    };
+    Some(match step {
+        Step::MoveLeader { from, to } => {
+            list.move_leader(url_of(*from).or(endpoints.first()).cloned(), *from, *to).await
+        }
+        Step::Remove { member, .. } => match list.check_removal(seen, *member).await {
+            Ok(()) => list.remove_member(url_of(*member), *member).await,
+            Err(outcome) => outcome,
+        },
+        Step::AddLearner { node, peer_url } => list.add_learner(node, peer_url).await,
+        Step::Promote { member, .. } => list.promote_learner(*member).await,
+        Step::UpdatePeerUrls { member, peer_urls, .. } => {
+            list.update_peer_urls(*member, peer_urls).await
+        }
+        Step::Upkeep(upkeep) => history.carry_out(client, &client_urls, seen, upkeep).await,
+        Step::Wait { .. } | Step::Blocked { .. } | Step::Done => Outcome::Done,
+        Step::Found { .. } | Step::Start { .. } | Step::Stop { .. } | Step::ForgetNode { .. } => {
+            return None;
+        }
+    })
+}
+
+/// Does each part of the upkeep, whether or not another one has failed, and returns the first failure.
+async fn keep_up<E: Executor>(
+    executor: &mut E,
+    seen: &E::Observation,
+    step: &Step,
+    auth_changes: &mut Vec<AuthChange>,
+) -> Result<(), E::Error> {
+    let (wanted, is_paused) = (executor.wanted().clone(), executor.spec().is_paused());
+    let is_in_charge = !is_paused && executor.is_in_charge(seen, step);
+    let Members { client, client_urls, upkeep, .. } = executor.members(seen);
+    upkeep.disk_check.start_if_due(client, &client_urls, &wanted, seen.borrow());
+    // An agent that no longer leads has to go on until it can take its verdict back.
+    if is_in_charge || !is_paused && !upkeep.hash_verdict().is_clean() {
+        upkeep.probe(client, &client_urls, &wanted, seen.borrow(), step).await;
+    }
+    let mut result = Ok(());
+    if is_in_charge {
+        if let Some(verdict) = judge_rollout(&wanted, seen.borrow()) {
+            result = Box::pin(executor.record_verdict(seen, verdict)).await;
+        }
+        result = result.and(Box::pin(security::advance(executor, seen, step, auth_changes)).await);
+    }
+    result.and(Box::pin(executor.run_backup_job(seen)).await)
+}

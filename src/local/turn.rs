@@ -1,0 +1,194 @@
+//! What one machine supplies for a turn.
+
+use std::error::Error as _;
+
+use quorate_cluster::rollout::RolloutRecord;
+use quorate_cluster::spec::{AuthSpec, ClusterSpec};
+use quorate_cluster::{Observed, Wanted};
+use quorate_plan::Step;
+use quorate_plan::report::ServiceStatus;
+use quorate_plan::security::SecurityProgress;
+use quorate_reconcile::auth::Passwords;
+use quorate_reconcile::membership::{not_now, record_removal};
+use quorate_reconcile::{Executor, Members, Outcome, Turn};
+
+use super::{LocalError, LocalExecutor, auth, change_trial};
+
+/// One turn of a cluster on this machine.
+pub struct LocalTurn<'a> {
+    local: &'a mut LocalExecutor,
+    spec: &'a ClusterSpec,
+    wanted: &'a mut Wanted,
+    print: &'a mut dyn FnMut(&str),
+    services: ServiceStatus,
+}
+
+impl<'a> LocalTurn<'a> {
+    /// The turn brings `wanted` into the present stage of TLS, and has `print` tell of long work and
+    /// warnings.
+    pub fn new(
+        local: &'a mut LocalExecutor,
+        spec: &'a ClusterSpec,
+        wanted: &'a mut Wanted,
+        print: &'a mut dyn FnMut(&str),
+    ) -> Self {
+        LocalTurn { local, spec, wanted, print, services: ServiceStatus::default() }
+    }
+}
+
+impl Executor for LocalTurn<'_> {
+    type Error = LocalError;
+    type Observation = Observed;
+
+    fn spec(&self) -> &ClusterSpec {
+        self.spec
+    }
+
+    fn wanted(&self) -> &Wanted {
+        self.wanted
+    }
+
+    fn members(&mut self, _: &Observed) -> Members<'_> {
+        let LocalExecutor { client, endpoints, client_urls, history, auth, .. } = self.local;
+        let (endpoints, client_urls) = (endpoints.clone(), client_urls.clone());
+        Members {
+            client,
+            endpoints,
+            client_urls,
+            deadline: None,
+            upkeep: &mut history.upkeep,
+            auth,
+        }
+    }
+
+    async fn begin(&mut self) -> Result<Observed, LocalError> {
+        self.local.update_record(None)?;
+        if !self.spec.is_paused() {
+            self.wanted.is_restored =
+                self.local.prepare_restore(self.spec, self.wanted, self.print).await?;
+        }
+        self.services.tls = self.local.prepare_tls(self.spec, self.wanted)?;
+        if let Some(tls) = &self.services.tls {
+            *self.wanted = self.local.home.wanted_in_stage(self.wanted, &tls.stage);
+        }
+        self.observe().await
+    }
+
+    async fn recover(&mut self, _: &Observed, _: &Step) -> Result<bool, LocalError> {
+        self.local.take_up_recovery(self.spec, self.wanted, self.print).await
+    }
+
+    async fn prepare(&mut self, seen: &Observed, _: &Step) -> Result<Option<Outcome>, LocalError> {
+        for (name, _) in seen.nodes.iter().filter(|(_, it)| it.health.has_leader()) {
+            change_trial::record_serving(&self.local.home.node_home(name));
+        }
+        let installed =
+            seen.rollout.target.programs.first().filter(|_| seen.rollout.unreadable.is_none());
+        self.local.follow_rollout(self.wanted, seen, installed.map(String::as_str));
+        Ok(None)
+    }
+
+    fn find_refusal(&self, _: &Observed, step: &Step) -> Option<Outcome> {
+        self.local.certificates.refuse_restart(self.wanted, step, None)
+    }
+
+    async fn observe(&mut self) -> Result<Observed, LocalError> {
+        self.local.read_observation(self.wanted).await
+    }
+
+    async fn record(&mut self, _: &Observed, step: &Step) -> Result<Option<Outcome>, LocalError> {
+        self.local.begin_step(step)?;
+        let Step::Remove { member, node, why } = step else { return Ok(None) };
+        let LocalExecutor { home, clock, .. } = self.local;
+        let Some(mut file) = home.read_record()? else {
+            return Ok(Some(not_now("cluster.json is gone; nothing is removed without a record")));
+        };
+        if record_removal(&mut file.record, node.as_ref(), *member, *why, clock.steady_now()) {
+            home.write_record(&file)?;
+        }
+        Ok(None)
+    }
+
+    async fn change_nodes(&mut self, seen: &Observed, step: &Step) -> Result<Outcome, LocalError> {
+        self.local.change_nodes(self.wanted, seen, step).await
+    }
+
+    async fn record_verdict(
+        &mut self,
+        _: &Observed,
+        verdict: RolloutRecord,
+    ) -> Result<(), LocalError> {
+        self.local.home.write_status(Some(&verdict))
+    }
+
+    fn recorded_security(&self) -> Result<SecurityProgress, LocalError> {
+        Ok(SecurityProgress {
+            tls: self.services.tls.clone().unwrap_or_default(),
+            is_held_for_auth: self.local.is_held_for_auth,
+            auth: self.local.home.read_status()?,
+        })
+    }
+
+    async fn read_passwords(&self, auth: &AuthSpec) -> Option<Passwords> {
+        Some(auth::read_passwords(auth))
+    }
+
+    fn can_move_tls(&self, _: &Observed) -> bool {
+        self.local.certificates.allow(&self.tls_goal())
+    }
+
+    async fn record_security(
+        &mut self,
+        seen: &Observed,
+        progress: SecurityProgress,
+    ) -> Result<(), LocalError> {
+        self.local.is_held_for_auth = progress.is_held_for_auth;
+        self.services.tls = self.services.tls.as_ref().map(|_| progress.tls);
+        self.local.home.update_status(progress.auth.as_ref())?;
+        self.local.home.update_status(self.services(seen).tls.as_ref())
+    }
+
+    async fn run_backup_job(&mut self, seen: &Observed) -> Result<(), LocalError> {
+        // The job runs only once the cluster's ID is recorded.
+        self.local.update_record(Some(seen))?;
+        self.services.backup = self.local.reconcile_backup(self.spec.backup.as_ref()).await?;
+        Ok(())
+    }
+
+    async fn prune(&mut self, seen: &Observed) -> Result<(), LocalError> {
+        self.local.prune_set_asides(self.wanted, seen)
+    }
+
+    fn services(&self, _: &Observed) -> ServiceStatus {
+        let mut services = self.services.clone();
+        if let Some(tls) = &mut services.tls {
+            let is_held = self.local.is_held_for_auth && self.spec.auth.is_none();
+            self.local.certificates.report(tls, &self.tls_goal(), is_held);
+        }
+        // Users whose state cannot be read do not count as applied.
+        let auth = self.local.home.read_status().ok().flatten();
+        ServiceStatus {
+            auth: self.spec.auth.as_ref().map(|_| auth.unwrap_or_default()),
+            ..services
+        }
+    }
+
+    async fn publish(
+        &mut self,
+        seen: Observed,
+        turn: &Turn,
+        failure: Option<LocalError>,
+    ) -> Result<(), LocalError> {
+        let LocalExecutor { home, warnings, .. } = self.local;
+        let tls = home.update_status(turn.report.services.tls.as_ref());
+        let hashes = home.update_status(Some(&seen.upkeep.hashes).filter(|it| !it.is_clean()));
+        if let Some(error) = failure.or(tls.and(hashes).err()) {
+            let cause = error.source().map(|it| format!(": {it}")).unwrap_or_default();
+            warnings.entry(format!("{error}{cause}; members are still repaired")).or_default();
+        }
+        for warning in self.local.take_warnings() {
+            (self.print)(&warning);
+        }
+        Ok(())
+    }
+}
