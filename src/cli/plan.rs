@@ -4,6 +4,7 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use quorate_cluster::auth::AuthStatus;
 use quorate_cluster::spec::{AuthSpec, ClusterSpec};
 use quorate_cluster::tls::TlsStatus;
 use quorate_cluster::{Observed, ReadResult, Wanted};
@@ -122,16 +123,15 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         let is_auth_enabled = Some(spec.spec.auth.as_ref().is_some_and(AuthSpec::is_enabled));
         let (is_settled, nodes) = (tls.previous_stage.is_none(), &spec.node_names());
         let mut progress = SecurityProgress { tls, ..SecurityProgress::default() };
-        progress.move_tls(TlsSituation {
-            goal: &goal,
-            wants_auth: false,
-            is_settled,
-            is_auth_enabled,
-            nodes,
-        });
+        progress.move_tls(TlsSituation { goal: &goal, is_settled, is_auth_enabled, nodes });
         tls = progress.tls;
     } else {
-        tls.stage = founding_stage(&goal, &spec.spec);
+        tls.stage = founding_stage(&goal, &tls.stage);
+    }
+    if spec.spec.auth.is_some() || home.read_status::<AuthStatus>()?.is_some() {
+        eprintln!(
+            "note: the plan leaves out users and authentication, for which TLS may have to wait"
+        );
     }
     if spec.spec.is_paused() {
         eprintln!("note: spec.paused is true; these steps are taken after the pause");

@@ -106,7 +106,10 @@ impl Screen {
                 self.show_state(LABEL, format!("writes are refused: {it}\n{}", self.export_line()));
             }
             Some(it) => self.show_state(LABEL, it.to_string()),
-            None => drop(self.last_states.remove(LABEL)),
+            None if self.last_states.remove(LABEL).is_some() => {
+                self.print_event("store: the problem is over")
+            }
+            None => {}
         }
     }
 

@@ -113,7 +113,7 @@ impl HostSpec {
     pub(super) fn first_stage(&self) -> TlsStage {
         let goal =
             self.given.tls_goal().filter(|_| self.adopted_cluster.is_none()).unwrap_or_default();
-        founding_stage(&goal, &self.given)
+        founding_stage(&goal, &TlsStage::default())
     }
 
     /// This spec as the first one in force.

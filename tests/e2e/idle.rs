@@ -53,8 +53,10 @@ async fn cost_of_many_idle_clusters() {
     sole_scenario("idle-cost", async |it| {
         let count: u32 =
             variable("QUORATE_E2E_CLUSTERS").map_or(60, |it| it.parse().expect("a number"));
-        let pods = operator::pods(&it.bed).await;
-        let process = PodProcess::find(&pods[0], "operator").expect("it runs on this machine");
+        let memory = async || {
+            let pods = operator::pods(&it.bed).await;
+            PodProcess::find(&pods[0], "operator").expect("it runs on this machine").mib("RssAnon:")
+        };
         let mut with_first = None;
         let names: Vec<_> = (0..count).map(|it| format!("t{it}")).collect();
         for batch in names.chunks(5) {
@@ -65,10 +67,10 @@ async fn cost_of_many_idle_clusters() {
             for name in batch {
                 until(name, seconds(240), async || it.settled_of(name, 1).await).await;
             }
-            with_first.get_or_insert(process.mib("RssAnon:"));
+            with_first.get_or_insert(memory().await);
         }
         let (secrets, others) = requests_of_a_minute(it).await.expect("an audit log");
-        let memory = process.mib("RssAnon:");
+        let memory = memory().await;
         let each = (memory - with_first.expect("a cluster")) / f64::from(count - 5);
         println!("  {count} clusters of one member: {memory:.1} MiB, {each:.2} MiB for each");
         println!("  requests a minute: {} for Secrets, {} others", secrets.len(), others.len());

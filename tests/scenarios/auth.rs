@@ -119,4 +119,6 @@ fn a_password_is_enough_where_certificates_are_optional() {
     assert!(put(&[]).text().contains("user name is empty"));
     assert!(put(&["--user=bob:wrong"]).text().contains("authentication failed"));
     expect(&cluster, "root", "user list", "bob");
+    cluster.declare(&["tls: {client: {certificates: Optional}}", "auth: {enabled: false}"]);
+    cluster.with_up(|up| up.wait_for_line("gives everybody full access", SOON));
 }

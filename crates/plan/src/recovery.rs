@@ -15,6 +15,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::Step;
 
+/// Why a paused cluster is not recovered. The end of the pause may bring its quorum back.
+pub const PAUSED: &str = "the cluster is paused; set spec.paused to false first";
+
 /// What each recovery adds to the revision. etcd's manual names this number as more than a cluster
 /// writes between two backups.
 const REVISION_BUMP: u64 = 1_000_000_000;
@@ -240,7 +243,7 @@ impl RecoveryChoice {
         lost: LostCluster<'_>,
     ) -> Result<SnapshotOrigin, String> {
         if spec.is_paused() {
-            return Err("the cluster is paused; set spec.paused to false first".to_owned());
+            return Err(PAUSED.to_owned());
         }
         let bump_revision = revision_bump(lost.earlier_recoveries.into());
         match &self.source {

@@ -45,10 +45,13 @@ pub struct ServiceStatus {
 
 /// Who looks after a cluster.
 #[derive(Clone, Copy, Debug)]
+#[allow(clippy::struct_excessive_bools, reason = "each is independent of the others")]
 pub struct Supervision {
     /// Whether a reconciler runs, which is about to start stopped members.
     pub has_reconciler: bool,
-    /// Whether some member would not be repaired, because of a pause or of its host's agent.
+    /// Whether `spec.paused` is set.
+    pub is_paused: bool,
+    /// Whether some member would not be repaired, because its agent is silent or has released it.
     pub has_gaps: bool,
     /// Whether agents are to take over a running cluster, and have not begun.
     pub awaits_adoption: bool,
@@ -57,7 +60,7 @@ pub struct Supervision {
 impl Supervision {
     /// What a reconciler knows of itself.
     pub fn by_reconciler(is_paused: bool) -> Supervision {
-        Supervision { has_reconciler: true, has_gaps: is_paused, awaits_adoption: false }
+        Supervision { has_reconciler: true, is_paused, has_gaps: false, awaits_adoption: false }
     }
 }
 
@@ -175,7 +178,9 @@ impl Report {
         let is_blocked = matches!(step, Step::Blocked { .. });
         let runs = observed.nodes.values().any(|it| it.process != Process::Stopped);
         let health = match observed.members.known() {
-            Some(_) if alarm.is_some() || supervision.has_gaps => ClusterHealth::Degraded,
+            Some(_) if alarm.is_some() || supervision.is_paused || supervision.has_gaps => {
+                ClusterHealth::Degraded
+            }
             _ if supervision.awaits_adoption => ClusterHealth::Working,
             Some(_) if is_blocked => ClusterHealth::Degraded,
             Some(_) if step == Step::Done => services.health(),
@@ -192,6 +197,7 @@ impl Report {
             None if services.is_founded_empty() => {
                 format!("{usual} It was founded empty beside former backups.")
             }
+            None if supervision.is_paused => format!("{usual} It is paused."),
             None => usual,
         };
         let nodes =

@@ -3,7 +3,6 @@
 
 use quorate_cluster::NodeName;
 use quorate_cluster::auth::AuthStatus;
-use quorate_cluster::spec::{AuthSpec, ClusterSpec};
 use quorate_cluster::tls::{TlsStage, TlsStatus};
 
 /// How far a cluster has come with `spec.tls` and `spec.auth`. It is recorded before it takes effect.
@@ -22,8 +21,6 @@ pub struct SecurityProgress {
 pub struct TlsSituation<'a> {
     /// The stage that the spec asks for.
     pub goal: &'a TlsStage,
-    /// Whether the spec asks for authentication.
-    pub wants_auth: bool,
     /// Whether all members are healthy in the present stage, and have certificates for the goal.
     pub is_settled: bool,
     /// Whether authentication is enabled, by the spec or by hand; `None` if that is unknown.
@@ -32,17 +29,20 @@ pub struct TlsSituation<'a> {
     pub nodes: &'a [NodeName],
 }
 
-/// The stage in which a cluster is founded. Certificates become optional only once it has its users.
-pub fn founding_stage(goal: &TlsStage, spec: &ClusterSpec) -> TlsStage {
-    let wants_auth = spec.auth.as_ref().is_some_and(AuthSpec::is_enabled);
-    goal.clone().with_optional_certificates(goal.optional_certificates && !wants_auth)
+/// The stage in which a cluster is founded. Certificates become optional only once it has its users. A
+/// recovered cluster keeps them as they were in its `former` stage, because its clients have none.
+pub fn founding_stage(goal: &TlsStage, former: &TlsStage) -> TlsStage {
+    goal.clone()
+        .with_optional_certificates(goal.optional_certificates && former.optional_certificates)
 }
 
 impl SecurityProgress {
     /// Whether the reconciler could still log in if authentication were enabled now.
     pub fn may_enable_auth(&self, are_all_healthy: bool) -> bool {
         let mut stages = self.tls.previous_stage.iter().chain([&self.tls.stage]);
-        are_all_healthy && stages.all(|it| it.client_certificates)
+        // With optional certificates, anybody has access until then.
+        (are_all_healthy || self.tls.stage.optional_certificates)
+            && stages.all(|it| it.client_certificates)
     }
 
     /// Whether authentication can be disabled without letting in clients that the spec keeps out.
@@ -53,7 +53,7 @@ impl SecurityProgress {
 
     /// Goes back to the previous stage if the spec was taken back, or else on to the next one.
     pub fn move_tls(&mut self, situation: TlsSituation<'_>) {
-        let TlsSituation { goal, wants_auth, is_settled, is_auth_enabled, nodes } = situation;
+        let TlsSituation { goal, is_settled, is_auth_enabled, nodes } = situation;
         let present = self.tls.stage.clone();
         self.tls.turn_back_if_nearer(goal);
         let ends_certificates = present.client_certificates && !goal.client_certificates;
@@ -70,7 +70,7 @@ impl SecurityProgress {
         // Otherwise anybody could read and write between the end of one protection and the start of
         // the other.
         let opens_port = present.requires_certificates() && goal.optional_certificates;
-        if opens_port && wants_auth && is_auth_enabled != Some(true) {
+        if opens_port && is_auth_enabled != Some(true) {
             self.tls.previous_stage = None;
             return;
         }

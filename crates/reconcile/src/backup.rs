@@ -19,6 +19,8 @@ const STATUS_PRECISION_MS: u64 = 300_000;
 const STANDSTILL_MS: u64 = 5_000;
 /// How long a job that runs may fail to answer before that is reported.
 const SILENCE_MS: u64 = 15_000;
+/// How long a job may take to change to another member before its problem is reported.
+const HICCUP_MS: u64 = 5_000;
 
 /// What is known of the backups.
 #[derive(Clone, Debug, Default)]
@@ -32,6 +34,8 @@ pub struct BackupReport {
     /// The time of the first drill since which none could be compared with a live member.
     uncompared_since: Option<Timestamp>,
     silent_since: Option<Timestamp>,
+    /// When the job was last seen to work.
+    ready_at: Option<Timestamp>,
 }
 
 /// When one kind of backup work was last done, and from when on it counts as missed.
@@ -66,6 +70,12 @@ impl BackupReport {
         };
         self.silent_since = None;
         self.take_state(&state, spec, on_pod);
+        let now = Clock.steady_now();
+        if self.status.ready && self.status.problem.is_none() {
+            self.ready_at = Some(now);
+        } else if self.ready_at.is_some_and(|at| now.since(at) < HICCUP_MS) {
+            (self.status.ready, self.status.problem) = (false, None);
+        }
         true
     }
 

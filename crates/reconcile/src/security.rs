@@ -4,7 +4,6 @@ use std::borrow::Borrow;
 
 use quorate_cluster::Observed;
 use quorate_cluster::auth::{AuthChange, AuthPhase};
-use quorate_cluster::spec::AuthSpec;
 use quorate_cluster::tls::nodes_in_moving_order;
 use quorate_plan::Step;
 use quorate_plan::security::TlsSituation;
@@ -47,9 +46,8 @@ pub(crate) async fn advance<E: Executor>(
     let is_settled = is_done && !progress.tls.has_reached(&goal) && executor.can_move_tls(seen);
     let is_auth_enabled =
         if is_settled { is_auth_enabled(executor.members(seen)).await } else { None };
-    let wants_auth = executor.spec().auth.as_ref().is_some_and(AuthSpec::is_enabled);
     let nodes = &nodes_in_moving_order(observed);
-    progress.move_tls(TlsSituation { goal: &goal, wants_auth, is_settled, is_auth_enabled, nodes });
+    progress.move_tls(TlsSituation { goal: &goal, is_settled, is_auth_enabled, nodes });
     if progress == recorded { Ok(()) } else { executor.record_security(seen, progress).await }
 }
 

@@ -8,6 +8,7 @@ use std::borrow::Borrow;
 
 use quorate_cluster::auth::AuthChange;
 use quorate_cluster::{Health, MemberId, Observed};
+use quorate_plan::hosts::wait_for;
 use quorate_plan::report::{Report, Supervision};
 use quorate_plan::{Step, judge_rollout, reason_for_step};
 
@@ -41,11 +42,12 @@ pub async fn take_turn<E: Executor>(executor: &mut E) -> Result<Turn, E::Error> 
     let mut seen = Box::pin(executor.begin()).await?;
     let (planned, is_paused) = (executor.plan(&seen), executor.spec().is_paused());
     let is_held = is_paused && !executor.overrides_pause(&seen, &planned);
-    let step = if is_held { Step::PAUSED } else { planned.clone() };
+    let mut step = if is_held { Step::PAUSED } else { planned.clone() };
     let observed = Observed::clone(seen.borrow());
     let mut auth_changes = Vec::new();
     let (outcome, failure) = if Box::pin(executor.recover(&seen, &planned)).await? {
-        (not_now("a recovery has come first"), None)
+        step = wait_for("a new observation after the recovery");
+        (Outcome::Done, None)
     } else {
         let outcome = Box::pin(carry_out(executor, &mut seen, &step)).await;
         let upkeep = Box::pin(keep_up(executor, &seen, &step, &mut auth_changes)).await;

@@ -6,6 +6,7 @@ use anyhow::bail;
 use quorate_cluster::{FoundingId, ReadResult};
 use quorate_io::clock::Clock;
 use quorate_node::home::ProcessRef;
+use quorate_plan::recovery::PAUSED;
 
 use super::choice::{CLIENT_ADVICE, ChoiceArgs, describe_ways, print_nodes};
 use super::{POLL_INTERVAL, PROGRESS_INTERVAL};
@@ -33,6 +34,9 @@ pub(super) async fn recover(
         && matches!(seen.members, ReadResult::Unknown(_))
     {
         remains.refusal = None;
+    }
+    if spec.is_paused() && seen.members.known().is_none() {
+        remains.refusal = Some(PAUSED.to_owned());
     }
     let Some(choice) = seen.record.founding.as_ref().and_then(|it| args.to_choice(it.id)) else {
         if !args.output.print_unless_table(&remains)? {

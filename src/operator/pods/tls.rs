@@ -130,8 +130,7 @@ impl PodExecutor {
             self.tls.certificates.outcome = None;
         }
         if is_new {
-            (status.stage, status.previous_stage) =
-                (founding_stage(&goal, &self.object.spec), None);
+            (status.stage, status.previous_stage) = (founding_stage(&goal, &recorded.stage), None);
         }
         let mut status = self.with_tls_report(status);
         status.plain_text_clients = plain_text_clients(raw);

@@ -313,7 +313,9 @@ impl Executor for PodTurn<'_> {
     }
 
     async fn prune(&mut self, seen: &PodObservation) -> Result<(), PodsError> {
-        if self.input.has_reused_objects {
+        // The status is written first, so that it never names a volume that is deleted.
+        let plan = self.input.plan(seen, &Step::Done);
+        if !self.owes_status || self.pods.record_intent(plan, |_| ()).await?.is_some() {
             return Ok(());
         }
         self.pods.prune_configs_and_volumes(&seen.raw).await?;

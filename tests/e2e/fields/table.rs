@@ -116,7 +116,7 @@ fn cluster(bed: &Names) -> Vec<Field> {
         field("hosts").not_followed(json!({"clientListenAddress": "0.0.0.0"}), "hosts", "outside of Kubernetes"),
         field("tls.peer.mode").by(TLS_MOVE).wrong(json!("On"), "Unsupported value"),
         field("tls.client.mode").by(TLS_MOVE),
-        field("tls.client.certificates").by(TLS_SECRETS),
+        field("tls.client.certificates").by(TLS_SECRETS).not_followed(json!("Optional"), "tls.client.certificates", "Required"),
         field("tls.client.names").by(TLS_ROTATION).not_followed(json!(["a:1"]), "tls.client.names[0]", "DNS name"),
         field("tls.formerCaDays").by(TLS_ROTATION),
         field("tls.issuer.secrets.server").by(TLS_SECRETS),

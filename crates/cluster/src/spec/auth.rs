@@ -171,6 +171,16 @@ impl ClusterSpec {
     }
 
     pub(super) fn check_auth(&self) -> CheckResult {
+        if self.tls_goal().is_some_and(|it| it.optional_certificates)
+            && !self.auth.as_ref().is_some_and(AuthSpec::is_enabled)
+        {
+            let what = "without authentication, Optional gives everybody full access";
+            return Err(SpecError::at(
+                "spec.tls.client.certificates",
+                what,
+                "enable spec.auth, or write Required or None",
+            ));
+        }
         let Some(auth) = &self.auth else { return Ok(()) };
         if auth.is_enabled() && !self.tls_goal().is_some_and(|it| it.client_certificates) {
             let what = "authentication needs client certificates, because Quorate logs in with one";

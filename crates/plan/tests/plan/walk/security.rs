@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use quorate_cluster::tls::TlsMode::{Disabled, Preferred, Required};
 use quorate_cluster::tls::{TlsStage, TlsStatus};
-use quorate_plan::security::{SecurityProgress, TlsSituation};
+use quorate_plan::security::{SecurityProgress, TlsSituation, founding_stage};
 
 /// The stage that a spec asks for, and whether it asks for authentication.
 type Spec = (TlsStage, bool);
@@ -23,7 +23,10 @@ fn valid_specs() -> BTreeSet<Spec> {
             for (asks, is_optional) in [(false, false), (true, false), (true, true)] {
                 let goal =
                     TlsStage::new(peer, client, asks).with_optional_certificates(is_optional);
-                specs.extend([(goal.clone(), goal.client_certificates), (goal, false)]);
+                specs.extend([
+                    (goal.clone(), goal.client_certificates),
+                    (goal.clone(), goal.optional_certificates),
+                ]);
             }
         }
     }
@@ -49,13 +52,7 @@ impl State {
         }
         let (is_auth_enabled, nodes) =
             (answers.then_some(has_auth), &["a", "b", "c"].map(Into::into));
-        progress.move_tls(TlsSituation {
-            goal,
-            wants_auth: *wants_auth,
-            is_settled,
-            is_auth_enabled,
-            nodes,
-        });
+        progress.move_tls(TlsSituation { goal, is_settled, is_auth_enabled, nodes });
         State { stage: progress.tls.stage, previous_stage: progress.tls.previous_stage, has_auth }
     }
 
@@ -100,4 +97,11 @@ fn every_spec_is_reached_from_every_stage_and_nobody_is_locked_out_or_let_in() {
             );
         }
     }
+}
+
+#[test]
+fn only_a_recovered_cluster_begins_with_optional_certificates() {
+    let goal = TlsStage::new(Required, Required, true).with_optional_certificates(true);
+    assert!(founding_stage(&goal, &TlsStage::default()).requires_certificates());
+    assert_eq!(founding_stage(&goal, &goal), goal);
 }
