@@ -107,7 +107,7 @@ impl Screen {
             }
             Some(it) => self.show_state(LABEL, it.to_string()),
             None if self.last_states.remove(LABEL).is_some() => {
-                self.print_event("store: the problem is over")
+                self.print_event("store: the problem is over");
             }
             None => {}
         }

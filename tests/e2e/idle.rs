@@ -24,27 +24,36 @@ async fn requests_of_a_minute(it: &Scenario) -> Option<(Vec<String>, Vec<String>
 
 #[tokio::test]
 async fn an_idle_cluster_has_only_its_secrets_read_and_gets_a_deleted_service_back() {
-    scenario("idle", async |it| {
-        it.apply(json!({"replicas": 1, "tls": {}, "auth": {}})).await;
-        it.settles(1, seconds(180)).await;
-        match requests_of_a_minute(it).await {
-            Some((secrets, others)) => {
-                assert!(secrets.len() <= 8 && others.is_empty(), "{secrets:#?} {others:#?}")
-            }
-            None => {
-                quorate_testkit::skip("the requests of an idle operator: there is no audit log")
-            }
-        }
-        for (kind, limit) in [("Secret", 80), ("Service", 30)] {
-            let api = it.bed.api("v1", kind, Some(&it.namespace));
-            api.delete("c-client", &DeleteParams::default()).await.expect("it is deleted");
-            until(kind, seconds(limit), async || {
-                api.get("c-client").await.map_err(|it| it.to_string())
-            })
-            .await;
-        }
+    scenario("idle", async |it| check_idle_cluster(it, 8).await).await;
+}
+
+#[tokio::test]
+async fn an_idle_cluster_costs_no_request_if_its_secrets_are_watched() {
+    sole_scenario("watched-secrets", async |it| {
+        it.take_away_operator().await;
+        operator::run_watching_secrets(&it.bed, &it.namespace).await;
+        check_idle_cluster(it, 0).await;
     })
     .await;
+}
+
+async fn check_idle_cluster(it: &Scenario, max_reads: usize) {
+    it.apply(json!({"replicas": 1, "tls": {}, "auth": {}})).await;
+    it.settles(1, seconds(180)).await;
+    match requests_of_a_minute(it).await {
+        Some((secrets, others)) => {
+            assert!(secrets.len() <= max_reads && others.is_empty(), "{secrets:#?} {others:#?}")
+        }
+        None => quorate_testkit::skip("the requests of an idle operator: there is no audit log"),
+    }
+    for (kind, limit) in [("Secret", 80), ("Service", 30)] {
+        let api = it.bed.api("v1", kind, Some(&it.namespace));
+        api.delete("c-client", &DeleteParams::default()).await.expect("it is deleted");
+        until(kind, seconds(limit), async || {
+            api.get("c-client").await.map_err(|it| it.to_string())
+        })
+        .await;
+    }
 }
 
 #[tokio::test]

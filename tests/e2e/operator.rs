@@ -207,6 +207,24 @@ pub(crate) async fn run_upgrading_one_at_a_time(bed: &Bed, namespace: &str) {
         .await;
 }
 
+/// Runs an operator for one namespace that has the right to watch its Secrets.
+pub(crate) async fn run_watching_secrets(bed: &Bed, namespace: &str) {
+    const RBAC: &str = "rbac.authorization.k8s.io/v1";
+    let metadata = json!({"name": NEXT, "namespace": namespace});
+    let rules = json!([{"apiGroups": [""], "resources": ["secrets"], "verbs": ["list", "watch"]}]);
+    bed.apply(json!({"metadata": metadata, "rules": rules}), RBAC, "Role").await;
+    let binding = json!({
+        "metadata": metadata,
+        "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "Role", "name": NEXT},
+        "subjects": [{"kind": "ServiceAccount", "name": NAME, "namespace": SYSTEM}],
+    });
+    bed.apply(binding, RBAC, "RoleBinding").await;
+    let spec =
+        pod_spec(bed, &["--no-lease", "--watch-secrets", &format!("--namespace={namespace}")], &[]);
+    bed.apply(json!({"metadata": {"name": NEXT, "namespace": SYSTEM}, "spec": spec}), "v1", "Pod")
+        .await;
+}
+
 /// Waits until such an operator holds its cluster.
 pub(crate) async fn runs(bed: &Bed, name: &str) {
     until("the operator to run", seconds(30), async || {
