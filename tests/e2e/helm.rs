@@ -104,9 +104,9 @@ async fn a_release_is_installed_upgraded_and_taken_away_under_a_running_cluster(
         assert_eq!((uids(it).await, volumes(it).await), (pods, data), "adopted as it runs");
         it.writer().none_failed("installed again").await;
         helm(&["uninstall", RELEASE, "--wait", "--timeout=60s"]);
+        clean_up(&it.bed).await;
     })
     .await;
-    clean_up().await;
 }
 
 /// A person with every right in two namespaces and none outside of them.
@@ -160,11 +160,10 @@ async fn a_release_for_some_namespaces_needs_no_right_outside_of_them() {
         let log = log(&it.bed).await;
         assert!(!log.contains("orbidden"), "{log}");
         helm(&["uninstall", RELEASE, "--wait", "--timeout=60s", &person]);
+        it.bed.forget(other).await;
+        clean_up(&it.bed).await;
     })
     .await;
-    let bed = Bed::open().await;
-    bed.forget(other).await;
-    clean_up().await;
 }
 
 /// Nothing cluster-wide is bound to the operator, or was made for it.
@@ -193,8 +192,7 @@ async fn log(bed: &Bed) -> String {
     text
 }
 
-async fn clean_up() {
-    let bed = Bed::open().await;
+async fn clean_up(bed: &Bed) {
     bed.forget(HOME).await;
     until("the release to be gone", seconds(10), async || {
         let roles: Api<ClusterRole> = Api::all(bed.kube.clone());
