@@ -42,7 +42,7 @@ async fn check_idle_cluster(it: &Scenario, max_reads: usize) {
     it.settles(1, seconds(180)).await;
     match requests_of_a_minute(it).await {
         Some((secrets, others)) => {
-            assert!(secrets.len() <= max_reads && others.is_empty(), "{secrets:#?} {others:#?}")
+            assert!(secrets.len() <= max_reads && others.is_empty(), "{secrets:#?} {others:#?}");
         }
         None => quorate_testkit::skip("the requests of an idle operator: there is no audit log"),
     }
