@@ -46,7 +46,8 @@ async fn check_idle_cluster(it: &Scenario, max_reads: usize) {
         }
         None => quorate_testkit::skip("the requests of an idle operator: there is no audit log"),
     }
-    for (kind, limit) in [("Secret", 80), ("Service", 30)] {
+    // Objects are read once a minute at most, so only the first deletion is noticed at once.
+    for (kind, limit) in [("Service", 30), ("Secret", 80)] {
         let api = it.bed.api("v1", kind, Some(&it.namespace));
         api.delete("c-client", &DeleteParams::default()).await.expect("it is deleted");
         until(kind, seconds(limit), async || {

@@ -424,7 +424,7 @@ impl PodExecutor {
         let needs_restart = tls.is_some_and(|it| it.needs_restart(&self.tls.certificates.cas));
         !must_stay
             && (needs_restart || self.is_pod_outdated(wanted, name, place, raw))
-            && !self.was_made_by_other_operator(place, raw)
+            && !self.is_left_to_other_operator(place, raw)
     }
 
     /// Whether a pod differs from the one that would be created now.

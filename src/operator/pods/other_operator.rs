@@ -87,12 +87,21 @@ impl PodExecutor {
         containers.find(|it| it.name == COPY_CONTAINER)?.image.as_deref()
     }
 
-    /// The same as [`PodExecutor::is_from_other_operator`], for the pod at a place.
-    pub(super) fn was_made_by_other_operator(
+    /// Whether a pod keeps its image while two operators disagree. No canary can pass meanwhile, because
+    /// neither records a verdict.
+    pub(super) fn is_left_to_other_operator(
         &self,
         place: &NodePlace,
         raw: &RawObservation,
     ) -> bool {
+        let image = raw.pods.get(&place.pod).and_then(|it| self.operators_image(it));
+        self.was_made_by_other_operator(place, raw)
+            || self.problems.other_operator.is_some()
+                && image.is_some_and(|it| it != self.builder().node_image)
+    }
+
+    /// The same as [`PodExecutor::is_from_other_operator`], for the pod at a place.
+    fn was_made_by_other_operator(&self, place: &NodePlace, raw: &RawObservation) -> bool {
         raw.pods.get(&place.pod).is_some_and(|pod| self.is_from_other_operator(pod, raw.now))
     }
 

@@ -96,6 +96,10 @@ impl PodExecutor {
             backup: self.backup.report.as_ref().map(|it| it.status.clone()),
             ..RolloutReadings::default()
         };
+        // One operator would wait for its canary, and the other call the cluster ready, in turn.
+        if self.problems.other_operator.is_some() && nodes.values().all(|it| !it.outdated) {
+            return readings;
+        }
         // Nodes of 0.1, which report no volume, cannot read a store that a later release has opened.
         let has_first_store_format = self.object.spec.engine() == Engine::Embedded
             && raw
