@@ -1,7 +1,7 @@
 # The Quorate operator in one file: kubectl apply -f deploy/operator.yaml
 # Generated from charts/quorate by scripts/generate-deploy.sh; do not edit.
-# inputs: sha256 bf4fcaeddf9e4324168798bad0fcb83845c9265bcd1d2d56d57b40168aed019b
-# content: sha256 6fb7460b8d1c40ac97a77c994934efe216dd20a2067c6e7fcfdcca64c177bb27
+# inputs: sha256 3d031070778cbc1549d13ee9a1a5c7c467c07ea9398c03745698366359dfba46
+# content: sha256 67175ccbe761c912dbfbc33a9bd77666f70fbbb19252b7dcb98cfaeb3773b9ac
 apiVersion: v1
 kind: Namespace
 metadata:
@@ -1035,7 +1035,7 @@ spec:
                 - message: a request cannot be more than its limit
                   rule: '!has(self.requests) || !has(self.limits) || self.requests.all(name, !(name in self.limits) || !isQuantity(self.requests[name]) || !isQuantity(self.limits[name]) || quantity(self.requests[name]).compareTo(quantity(self.limits[name])) <= 0)'
               restore:
-                description: 'The backup from which the cluster is founded. After the founding it has no effect, and can only be left out. Default: the cluster is founded empty.'
+                description: 'The backup or snapshot file from which the cluster is founded. After the founding it has no effect, and can only be left out. Default: the cluster is founded empty.'
                 properties:
                   at:
                     description: 'The state to restore. Default: the last archived revision.'
@@ -1078,6 +1078,11 @@ spec:
                       identitySecret:
                         description: A Secret with the file of `age-keygen` that decrypts the backups. Kubernetes only.
                         maxLength: 253
+                        minLength: 1
+                        type: string
+                      snapshot:
+                        description: 'The name of a file of `etcdctl snapshot save` in the store, such as `nightly/etcd.db`. Default: the store has Quorate''s backups.'
+                        maxLength: 1024
                         minLength: 1
                         type: string
                       store:
@@ -1306,6 +1311,43 @@ spec:
                   waitForBackup:
                     description: 'Whether a change waits until the backups of `spec.backup` are up to date. Default: true.'
                     type: boolean
+                type: object
+              standby:
+                description: 'Makes a new cluster a live copy of another one, until `quorate promote`. Default: none.'
+                properties:
+                  clients:
+                    description: '`ReadOnly` serves reads and watches from the copy. `Relay` passes all connections on to the source until the promotion. Default: `ReadOnly`.'
+                    enum:
+                    - ReadOnly
+                    - Relay
+                    - null
+                    type: string
+                  compareSchedule:
+                    description: 'When the hashes of both clusters are compared, as in cron and in UTC. Default: `0 * * * *`.'
+                    maxLength: 256
+                    minLength: 1
+                    type: string
+                  credentialsDir:
+                    description: The absolute path of a directory with those files, on each host. Not on Kubernetes.
+                    maxLength: 4096
+                    minLength: 1
+                    type: string
+                  credentialsSecret:
+                    description: A Secret with what the source needs of `ca.crt`, `tls.crt`, `tls.key`, `password` and `username`, for a user with the role root. Kubernetes only.
+                    maxLength: 253
+                    minLength: 1
+                    type: string
+                  endpoints:
+                    description: The client URL of each member of the source. They have to work while it is not ready, so name no load balancer.
+                    items:
+                      maxLength: 512
+                      minLength: 1
+                      type: string
+                    maxItems: 16
+                    minItems: 1
+                    type: array
+                required:
+                - endpoints
                 type: object
               storage:
                 description: 'Where the members keep their data. Default: a volume of 1Gi for each member. Kubernetes only.'
@@ -1860,6 +1902,56 @@ spec:
                 - size
                 - storageClassName
                 - accessModes
+                type: object
+              standby:
+                description: The state of a standby or of a hand-over; absent if the cluster has been neither.
+                properties:
+                  completeUntil:
+                    description: The standby has all writes before this time. On Kubernetes, this and the next two fields are updated only every five minutes while nothing else changes.
+                    type: string
+                  fence:
+                    description: After a planned promotion, the ID of the alarm that has stopped the source's writes.
+                    type: string
+                  lagMillis:
+                    description: How long the source's last writes took to arrive.
+                    format: int64
+                    minimum: 0
+                    type: integer
+                  lastComparison:
+                    description: The last comparison of the hashes.
+                    properties:
+                      equal:
+                        description: The result.
+                        type: boolean
+                      revision:
+                        description: The revision that was compared.
+                        format: int64
+                        type: integer
+                      time:
+                        description: When it was made.
+                        type: string
+                    required:
+                    - time
+                    - revision
+                    - equal
+                    type: object
+                  phase:
+                    description: Copying, Following, Switching, Promoted, Ignored (the cluster has data of its own) or `HandedOver`.
+                    type: string
+                  problem:
+                    description: What needs a person, and what to do.
+                    type: string
+                  relays:
+                    description: Whether clients are passed on to the source.
+                    type: boolean
+                  source:
+                    description: The ID of the cluster that is followed.
+                    type: string
+                  sourceStreams:
+                    description: The watch and keep-alive streams of other clients on the source, including relayed ones.
+                    format: int64
+                    minimum: 0
+                    type: integer
                 type: object
               tls:
                 description: The state of TLS; absent if the cluster has never had it.

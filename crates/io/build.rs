@@ -15,8 +15,10 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "v3electionpb/election.proto",
         "v3lockpb/lock.proto",
     ];
+    // The gateway and reflection offer only etcd's API.
+    let all_files = [&FILES[..], &["quoratepb/move.proto"]].concat();
     // The files are listed one by one, because the directory `proto` also contains a README.
-    for file in FILES {
+    for file in &all_files {
         println!("cargo::rerun-if-changed=proto/{file}");
     }
     println!("cargo::rerun-if-changed=build.rs");
@@ -26,7 +28,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let descriptors = compiler.open_files(FILES)?.encode_file_descriptor_set();
     std::fs::write(format!("{}/descriptors.bin", std::env::var("OUT_DIR")?), descriptors)?;
 
-    let mut files = protox::compile(FILES, ["proto"])?;
+    let mut files = protox::compile(all_files, ["proto"])?;
     // The generator would turn `peerURLs` into `peer_ur_ls`. Field names are not part of protobuf's
     // binary format, so they can be changed here.
     for field in

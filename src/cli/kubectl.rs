@@ -13,6 +13,8 @@ use quorate_cluster::{NodeName, Role};
 use quorate_plan::StoreProblem;
 use quorate_plan::report::NodeHealth;
 
+use super::moves::target::Target;
+use super::moves::{hand_over, promote};
 use super::status::OutputFormat;
 use super::view::align_columns;
 use super::{BadInput, EXIT_DEGRADED, EXIT_NO_QUORUM, cert, confirm, print, recover, view};
@@ -99,6 +101,24 @@ enum Command {
         yes: bool,
     },
     Recover(recover::kubernetes::Args),
+    /// Let a standby take the place of its source
+    ///
+    /// As `quorate promote`. This needs the permissions to forward ports to the pods, and to read the Secret NAME-root.
+    Promote {
+        /// The standby
+        name: String,
+        #[command(flatten)]
+        choice: promote::Choice,
+    },
+    /// Stop serving, and write a snapshot from which etcd goes on
+    ///
+    /// As `quorate hand-over`. This needs the same permissions as `promote`.
+    HandOver {
+        /// The cluster
+        name: String,
+        #[command(flatten)]
+        choice: hand_over::Choice,
+    },
     /// Print the log of a node's member
     Logs {
         /// The cluster
@@ -166,6 +186,12 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
                 request_replacement(&client, &name, &node, yes).await
             }
             Command::Recover(args) => recover::kubernetes::run(&client, args).await,
+            Command::Promote { name, choice } => {
+                choice.carry_out(&Target::in_kubernetes(&client, &name).await?).await
+            }
+            Command::HandOver { name, choice } => {
+                choice.carry_out(&Target::in_kubernetes(&client, &name).await?).await
+            }
             Command::Logs { name, node, follow, previous, tail } => {
                 let object = find_cluster(&client, &name).await?;
                 let member = find_member(&object, &node)?;
@@ -244,6 +270,9 @@ async fn print_cluster(
         for (label, text) in view::security_lines(status.auth.as_ref(), status.backup.as_ref()) {
             println!("{label}: {text}");
         }
+        if let Some(standby) = &status.standby {
+            println!("standby: {standby}");
+        }
         let warnings = status.conditions.iter().filter(|it| {
             it.status == "True" && StoreProblem::ALL_REASONS.contains(&it.reason.as_str())
                 || it.type_ == "Degraded" && it.status == "True" && status.blocked.is_none()
@@ -286,6 +315,13 @@ fn cluster_summary(name: &str, status: &ClusterStatus) -> String {
         status.phase.map_or_else(|| "not seen by an operator yet".to_owned(), |it| it.to_string());
     if let Some(alarm) = status.condition("StoreHealthy").filter(|it| it.status == "False") {
         return format!("{name} refuses writes ({phase}): {}", alarm.message);
+    }
+    if let Some(it) = status
+        .standby
+        .as_ref()
+        .filter(|it| it.refuses_writes() && is_condition_true(status, "Available"))
+    {
+        return format!("{name} ({phase}) is {}", it.without_figures());
     }
     let service = if is_condition_true(status, "Available") { "serves" } else { "does not serve" };
     format!(

@@ -34,6 +34,7 @@ mod kubectl;
 mod last_spec;
 mod list;
 mod logging;
+mod moves;
 mod next_command;
 mod node;
 mod observer;
@@ -53,6 +54,7 @@ mod user_args;
 mod view;
 
 use std::ffi::OsString;
+use std::io::{IsTerminal, stdin};
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
@@ -102,6 +104,8 @@ enum Command {
     Install(install::Args),
     Adopt(adopt::Args),
     Release(release::Args),
+    Promote(moves::promote::Args),
+    HandOver(moves::hand_over::Args),
     Recover(recover::Args),
     Down(down::Args),
     Replace(replace::Args),
@@ -184,6 +188,8 @@ fn parse_and_run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         Command::Install(args) => install::run(args),
         Command::Adopt(args) => adopt::run(args),
         Command::Release(args) => release::run(args),
+        Command::Promote(args) => moves::promote::run(args),
+        Command::HandOver(args) => moves::hand_over::run(args),
         Command::Recover(args) => recover::run(args),
         Command::Down(args) => down::run(args),
         Command::Replace(args) => replace::run(args),
@@ -219,6 +225,21 @@ pub(crate) fn clap_command() -> clap::Command {
     <Cli as clap::CommandFactory>::command()
 }
 
+/// Has the user type the cluster's name, where a yes is given too easily.
+fn confirm_by_name(name: &str) -> anyhow::Result<bool> {
+    if !stdin().is_terminal() {
+        return Err(BadInput("nobody can be asked here; say yes with -y".to_owned()).into());
+    }
+    eprint!("Type the cluster's name to go on: ");
+    let mut answer = String::new();
+    stdin().read_line(&mut answer)?;
+    let is_confirmed = answer.trim() == name;
+    if !is_confirmed {
+        println!("nothing was changed");
+    }
+    Ok(is_confirmed)
+}
+
 /// Asks the user a yes-or-no question on the terminal, and returns whether the answer was `y`, `Y`
 /// or `yes`.
 ///
@@ -232,6 +253,6 @@ pub(crate) fn confirm(question: &str, is_terminal: bool) -> anyhow::Result<bool>
     }
     eprint!("{question} [y/N] ");
     let mut answer = String::new();
-    std::io::stdin().read_line(&mut answer)?;
+    stdin().read_line(&mut answer)?;
     Ok(matches!(answer.trim(), "y" | "Y" | "yes"))
 }

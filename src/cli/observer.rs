@@ -2,7 +2,9 @@
 //! or on several hosts.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
+use quorate_client::Client;
 use quorate_cluster::{NodeName, Observed, Wanted};
 use quorate_plan::{Step, next_step};
 
@@ -49,6 +51,16 @@ impl Observer {
             Box::new(last_spec::read_wanted(home, record_file)?),
             last_spec::read_spec(home)?.0.spec.is_paused(),
         ))
+    }
+
+    /// Calls the members as root, with the certificate that the last observation has used.
+    pub(super) fn root_client(&self, timeout: Duration) -> Client {
+        match self {
+            Observer::Local(executor, ..) => executor.client.with_timeout(timeout),
+            Observer::Hosts(observer) => {
+                Client::with_tls(timeout, observer.certificates.root.clone())
+            }
+        }
     }
 
     pub(super) async fn observe(&mut self) -> anyhow::Result<ClusterState> {

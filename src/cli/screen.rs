@@ -152,6 +152,9 @@ impl Screen {
         self.report_exits(&turn.seen);
         if turn.seen.members.known().is_some() {
             self.show_store(turn.report.store_problem.as_ref());
+            if let Some(moves) = &turn.report.moves {
+                self.show_state("move", moves.without_figures().to_string());
+            }
         }
         match (&turn.step, &turn.outcome) {
             (Step::Done, _) => {

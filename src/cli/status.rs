@@ -6,6 +6,7 @@ use std::process::ExitCode;
 
 use quorate_cluster::auth::AuthStatus;
 use quorate_cluster::backup::BackupStatus;
+use quorate_cluster::moves::MoveStatus;
 use quorate_cluster::tls::TlsStatus;
 use quorate_cluster::yaml::to_yaml_text;
 use quorate_cluster::{ClusterId, NodeName};
@@ -111,6 +112,8 @@ struct StatusView {
     auth: Option<AuthStatus>,
     #[serde(skip_serializing_if = "Option::is_none")]
     backup: Option<BackupStatus>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    standby: Option<MoveStatus>,
     members: Vec<MemberView>,
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     alarms: BTreeSet<String>,
@@ -161,7 +164,7 @@ fn status_view(
     let has_gaps = hosts.iter().any(|it| !it.answers || it.released);
     let supervision =
         Supervision { has_reconciler: up.is_some(), is_paused, has_gaps, awaits_adoption };
-    let Report { health, sentence, counts, step, services, store_problem, .. } =
+    let Report { health, sentence, counts, step, services, store_problem, moves, .. } =
         Report::new(&wanted, &observed, step, ServiceStatus { tls, auth, backup }, supervision);
     let ServiceStatus { tls, auth, backup } = services;
     Ok(StatusView {
@@ -180,6 +183,7 @@ fn status_view(
         tls,
         auth,
         backup,
+        standby: moves,
         members: view::member_views(&observed, &statuses),
         alarms: active_alarms(&statuses),
         store_problem: store_problem.map(|it| StoreProblemView {

@@ -49,7 +49,7 @@ pub struct HostObserver {
     pub(super) source: Arc<Mutex<PageSource>>,
     pub(super) newer_log: Option<NewerLog>,
     /// The certificates with which this host calls members and agents.
-    pub(super) certificates: Certificates,
+    pub(crate) certificates: Certificates,
     pub(super) agents: AgentClient,
     /// The spec in force, or this host's file until the cluster is founded.
     spec: HostSpec,

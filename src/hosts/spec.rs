@@ -66,6 +66,7 @@ impl HostSpec {
             auth: given.auth,
             backup: given.backup,
             restore: given.restore,
+            standby: given.standby,
             maintenance: given.maintenance,
             rollout: given.rollout,
             // The others are named too, so that a new field cannot be dropped by oversight.

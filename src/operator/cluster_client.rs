@@ -7,11 +7,14 @@ use kube::api::{ListParams, LogParams, Patch, PatchParams};
 use kube::{Api, Client};
 use quorate_cluster::time::format_time;
 use quorate_io::clock::Clock;
-use quorate_io::tls::managed::{BundleName, Bundles};
+use quorate_io::tls::Tls;
+use quorate_io::tls::managed::{BundleName, Bundles, CertificateError, Purpose};
 use serde_json::{Value, json};
 
 use crate::operator::pods::resource::ClusterObject;
-use crate::operator::pods::{MEMBER_CONTAINER, REPLACE_ANNOTATION, bundle_of, secret_name};
+use crate::operator::pods::{
+    MEMBER_CONTAINER, REPLACE_ANNOTATION, bundle_of, secret_name, shared_server_name,
+};
 
 /// Why a call to the API server failed.
 #[derive(Debug, thiserror::Error)]
@@ -27,6 +30,9 @@ pub enum ClusterClientError {
         /// The API server's answer.
         source: Box<kube::Error>,
     },
+    /// The Secret of the user root is missing or damaged.
+    #[error(transparent)]
+    Certificate(#[from] CertificateError),
     /// The connection broke while a log was read.
     #[error("the log broke off")]
     Log(#[source] std::io::Error),
@@ -101,9 +107,27 @@ impl ClusterClient {
     ///
     /// [`ClusterClientError::Api`].
     pub async fn read_authority(&self, cluster: &str) -> Result<Bundles, ClusterClientError> {
+        self.read_bundles(cluster, vec![BundleName::Ca, BundleName::Root]).await
+    }
+
+    /// The certificate with which a cluster's members are called as root.
+    ///
+    /// # Errors
+    ///
+    /// [`ClusterClientError::Api`], [`ClusterClientError::Certificate`].
+    pub async fn root_tls(&self, cluster: &str) -> Result<Tls, ClusterClientError> {
+        let bundles = self.read_bundles(cluster, vec![BundleName::Root]).await?;
+        Ok(bundles.connector(&Purpose::Root, Some(shared_server_name(cluster, &self.namespace)))?)
+    }
+
+    async fn read_bundles(
+        &self,
+        cluster: &str,
+        names: Vec<BundleName>,
+    ) -> Result<Bundles, ClusterClientError> {
         let secrets: Api<Secret> = Api::namespaced(self.kube.clone(), &self.namespace);
         let mut bundles = Bundles::default();
-        for name in [BundleName::Ca, BundleName::Root] {
+        for name in names {
             let secret = secrets.get_opt(&secret_name(cluster, &name)).await;
             let secret = secret.map_err(api_error("read the cluster's Secrets"))?;
             bundles.0.extend(secret.map(|it| (name, bundle_of(&it))));

@@ -66,6 +66,8 @@ impl EventPublisher {
         }
         let store = executor.store_problem().map(|it| (it.reason(), it.to_string()));
         self.report_change(object, "store", store).await;
+        let moves = object.status.as_ref().and_then(|it| it.standby.as_ref()?.problem.clone());
+        self.report_change(object, "move", moves.map(|it| ("Standby", it))).await;
         let crashes = executor.crashes().map(|it| ("MemberCrashed", it.to_owned()));
         self.report_change(object, "crashes", crashes).await;
     }

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use prometheus::{
-    HistogramOpts, HistogramVec, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry, TextEncoder,
+    GaugeVec, HistogramOpts, HistogramVec, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry,
+    TextEncoder,
 };
 use quorate_io::version;
 use quorate_plan::StoreProblem;
@@ -25,6 +26,8 @@ pub(super) struct Metrics {
     refusals: IntCounterVec,
     members: IntGaugeVec,
     store_problem: IntGaugeVec,
+    standby_lag: GaugeVec,
+    standby_problem: IntGaugeVec,
     operation_since: IntGaugeVec,
     certificate_expiry: IntGaugeVec,
     plain_text_clients: IntGaugeVec,
@@ -61,6 +64,15 @@ impl Metrics {
                 "quorate_store_problem",
                 "1 for the reason why writes are refused, or soon will be",
                 &["cluster", "reason"],
+            )?,
+            standby_lag: GaugeVec::new(
+                Opts::new("quorate_standby_lag_seconds", "How far a standby is behind its source"),
+                &["cluster"],
+            )?,
+            standby_problem: gauge(
+                "quorate_standby_problem",
+                "1 while a standby or its former source needs a person",
+                &["cluster"],
             )?,
             operation_since: gauge(
                 "quorate_operation_start_seconds",
@@ -111,6 +123,8 @@ impl Metrics {
             Box::new(metrics.refusals.clone()),
             Box::new(metrics.members.clone()),
             Box::new(metrics.store_problem.clone()),
+            Box::new(metrics.standby_lag.clone()),
+            Box::new(metrics.standby_problem.clone()),
             Box::new(metrics.operation_since.clone()),
             Box::new(metrics.certificate_expiry.clone()),
             Box::new(metrics.plain_text_clients.clone()),
@@ -160,6 +174,14 @@ impl Metrics {
             let is_present = executor.store_problem().is_some_and(|it| it.reason() == reason);
             self.store_problem.with_label_values(&[cluster, reason]).set(is_present.into());
         }
+        let moves = report.moves.as_ref();
+        match moves.and_then(|it| it.lag_millis).map(Duration::from_millis) {
+            Some(lag) => self.standby_lag.with_label_values(&[cluster]).set(lag.as_secs_f64()),
+            None => drop(self.standby_lag.remove_label_values(&[cluster])),
+        }
+        self.standby_problem
+            .with_label_values(&[cluster])
+            .set(moves.is_some_and(|it| it.problem.is_some()).into());
         let tls = report.services.tls.clone().unwrap_or_default();
         match tls.next_expiry.and_then(|it| it.parse::<k8s_openapi::jiff::Timestamp>().ok()) {
             Some(at) => self.certificate_expiry.with_label_values(&[cluster]).set(at.as_second()),
@@ -198,6 +220,8 @@ impl Metrics {
     /// counters and durations stay.
     pub(super) fn remove_cluster(&self, cluster: &str) {
         // Removing a value that was never set fails, which does no harm.
+        let _ = self.standby_lag.remove_label_values(&[cluster]);
+        let _ = self.standby_problem.remove_label_values(&[cluster]);
         let _ = self.operation_since.remove_label_values(&[cluster]);
         let _ = self.certificate_expiry.remove_label_values(&[cluster]);
         let _ = self.plain_text_clients.remove_label_values(&[cluster]);

@@ -5,6 +5,7 @@ import json
 import os
 import random
 import shlex
+import shutil
 import socket
 import subprocess
 import time
@@ -13,6 +14,9 @@ from pathlib import Path
 
 NEWEST_ETCD = Path(os.environ["ETCD_DIR"])
 ENGINES = {"etcd": [NEWEST_ETCD / "etcd"], "quorate": [os.environ["QUORATE"], "node"]}
+OLDER_ETCDS = {Path(it).name: [Path(it, "etcd")] for it in os.environ["OLDER_ETCD_DIRS"].split(":")}
+# On Debian 12, the installed etcd is 3.4.
+PROGRAMS = {"installed": [shutil.which("etcd")]} | OLDER_ETCDS | ENGINES
 PASSWORD = "secret"
 TIMEOUT_SECONDS = 120
 
@@ -31,9 +35,9 @@ def free_port():
                 continue
 
 
-def wait_for(condition):
+def wait_for(condition, seconds=TIMEOUT_SECONDS):
     """Returns the first true result of `condition`, which may fail until the timeout."""
-    deadline = time.monotonic() + TIMEOUT_SECONDS
+    deadline = time.monotonic() + seconds
     while True:
         try:
             result = condition()
@@ -139,7 +143,7 @@ class Cluster(ExitStack):
         self.has_tls = "tls" in security
         self.has_auth = "auth" in security or "jwt" in security
         self.scheme = "https" if self.has_tls else "http"
-        self.members = []
+        self.members, self.variables = [], {}
         create_certificates(directory)
         if self.has_tls:
             for prefix in ["--", "--peer-"]:
@@ -182,12 +186,12 @@ class Cluster(ExitStack):
             listen_peer_urls=member.peer_url,
             initial_cluster_state=state,
         )
-        member.process = self.spawn(member.name, ENGINES[self.engine] + flags + self.flags)
+        member.process = self.spawn(member.name, PROGRAMS[self.engine] + flags + self.flags)
 
     def spawn(self, name, command):
         """Starts a server that ends with the cluster."""
         with open(self.directory / f"{name}.log", "a") as log:
-            process = Process(command, cwd=self.directory, env={}, stdout=log, stderr=log)
+            process = Process(command, cwd=self.directory, env=self.variables, stdout=log, stderr=log)
         return self.enter_context(process)
 
     @property

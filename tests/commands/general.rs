@@ -36,7 +36,7 @@ impl Drop for Up<'_> {
 }
 
 /// Each command and arguments with which it prints something, on a machine that runs a cluster.
-const PRINTS: [(&str, &[&str]); 27] = [
+const PRINTS: [(&str, &[&str]); 29] = [
     ("init", &["hosts", "-f", "-"]),
     ("up", &["--help"]),
     ("status", &["-o", "yaml"]),
@@ -49,6 +49,8 @@ const PRINTS: [(&str, &[&str]); 27] = [
     ("adopt", &["--help"]),
     ("release", &["--help"]),
     ("recover", &["--help"]),
+    ("promote", &["--help"]),
+    ("hand-over", &["--help"]),
     ("down", &["--help"]),
     ("cert", &["--help"]),
     ("rotate-ca", &["--help"]),

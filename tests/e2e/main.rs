@@ -58,6 +58,7 @@ mod killed;
 mod machines;
 mod many;
 mod membership;
+mod moves;
 mod people;
 mod quorum;
 mod reports;

@@ -18,6 +18,7 @@ mod full_disks;
 mod howto;
 mod logs;
 mod membership;
+mod moves;
 mod observation;
 mod quorum_loss;
 mod reconciler;

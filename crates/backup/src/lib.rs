@@ -25,6 +25,7 @@ mod restore;
 mod scratch;
 mod source;
 mod store;
+mod stored_snapshot;
 mod temporary_member;
 
 pub use archive::{Archive, Catalog, Keys, Retention};

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use quorate_io::direct::HEADER_LIST_MARK;
 use quorate_io::tls::Tls;
 use tonic::transport::{Channel, Endpoint};
 
@@ -238,6 +239,7 @@ impl Client {
         // (nothing was sent) and not as a timeout (the request may have been carried out).
         let timeout = self.timeout / 2;
         let mut endpoint = Endpoint::from_shared(endpoint.to_owned())?
+            .http2_max_header_list_size(HEADER_LIST_MARK)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
         // Without pings, a long call to a host that has vanished would wait for its whole timeout.
         if self.timeout > PING_INTERVAL + PING_TIMEOUT {

@@ -29,7 +29,7 @@ impl Service<Uri> for TlsConnector {
     fn call(&mut self, url: Uri) -> Self::Future {
         let (tls, timeout) = (self.tls.clone(), self.timeout);
         Box::pin(async move {
-            let connecting = tls.connect(&url, HttpVersions::Http2);
+            let connecting = tls.connect(&url, HttpVersions::DirectHttp2);
             tokio::time::timeout(timeout, connecting).await?.map(TokioIo::new)
         })
     }

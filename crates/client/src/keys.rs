@@ -112,7 +112,7 @@ impl Client {
         Ok(answer.count.try_into().unwrap_or_default())
     }
 
-    async fn range(
+    pub(super) async fn range(
         &self,
         call: &'static str,
         endpoint: &str,

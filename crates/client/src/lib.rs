@@ -19,6 +19,7 @@ mod error;
 mod keys;
 mod login;
 mod members;
+mod moves;
 pub mod peer;
 mod public_pages;
 mod snapshot;

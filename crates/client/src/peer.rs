@@ -301,7 +301,7 @@ impl GetRequest {
         let authority =
             uri.authority().ok_or_else(|| self.unreachable_error("not a URL with a host"))?;
         let stream = tls
-            .connect(&uri, HttpVersions::Http1)
+            .connect(&uri, HttpVersions::DirectHttp1)
             .await
             .map_err(|error| self.unreachable_error(error))?;
         let path = uri.path_and_query().map_or("/", |it| it.as_str());

@@ -53,6 +53,40 @@ impl Client {
         Some(SyncCounts { all, slow: above("0.128")?, stalled: above("1.024")? })
     }
 
+    /// The revision of the users and roles, which etcd 3.4 has only as a metric.
+    ///
+    /// # Errors
+    ///
+    /// Any [`ClientError`].
+    pub async fn auth_revision_metric(&self, endpoint: &str) -> Result<Option<u64>, ClientError> {
+        Ok(find_metric(
+            &self.read_page(endpoint, "metrics").await?,
+            "etcd_debugging_auth_revision ",
+        ))
+    }
+
+    /// The number of open watch and keep-alive streams of a member; `None` if its metrics do not tell.
+    ///
+    /// # Errors
+    ///
+    /// Any [`ClientError`].
+    pub async fn open_streams(&self, endpoint: &str) -> Result<Option<u64>, ClientError> {
+        let page = self.read_page(endpoint, "metrics").await?;
+        let text = String::from_utf8_lossy(&page.body);
+        let keep_alives = |name: &str| -> Option<u64> {
+            text.contains(name).then_some(())?;
+            let lines =
+                text.lines().filter(|it| it.starts_with(name) && it.contains("\"LeaseKeepAlive\""));
+            lines.map(|it| parse_count(it.rsplit(' ').next()?)).sum()
+        };
+        let renewals =
+            keep_alives("grpc_server_started_total").zip(keep_alives("grpc_server_handled_total"));
+        let watches = find_metric(&page, "etcd_debugging_mvcc_watch_stream_total ");
+        Ok(watches
+            .zip(renewals)
+            .map(|(watches, (started, ended))| watches + started.saturating_sub(ended)))
+    }
+
     async fn read_page(&self, endpoint: &str, path: &str) -> Result<HttpAnswer, ClientError> {
         PeerClient::new(self.tls.clone()).http_get(&url_under(endpoint, path), self.timeout()).await
     }
@@ -60,7 +94,10 @@ impl Client {
 
 fn find_metric(page: &HttpAnswer, name: &str) -> Option<u64> {
     let text = String::from_utf8_lossy(&page.body);
-    // etcd writes large numbers with an exponent.
-    let value: f64 = text.lines().find_map(|line| line.strip_prefix(name))?.parse().ok()?;
-    value.to_string().parse().ok()
+    parse_count(text.lines().find_map(|line| line.strip_prefix(name))?)
+}
+
+/// etcd writes large numbers with an exponent.
+fn parse_count(text: &str) -> Option<u64> {
+    text.parse::<f64>().ok()?.to_string().parse().ok()
 }

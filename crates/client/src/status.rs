@@ -2,9 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use quorate_cluster::moves::MoveStatus;
 use quorate_cluster::{Alarm, ClusterId, MemberId, MemberList, NodeName, ObservedStore, Role};
+use quorate_io::proto::MOVE_STATUS_KEY;
 use quorate_io::proto::etcdserverpb as pb;
 use quorate_io::proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use tonic::metadata::MetadataValue;
 
 use super::{Client, ClientError};
 
@@ -69,12 +72,26 @@ impl Client {
     /// Any [`ClientError`]. Nothing is changed, so the call can always be repeated.
     pub async fn status(&self, endpoint: &str) -> Result<Status, ClientError> {
         const CALL_NAME: &str = "status";
-        let answer = self
+        let (metadata, answer) = self
             .call(CALL_NAME, endpoint, |channel| async {
-                MaintenanceClient::new(channel).status(pb::StatusRequest {}).await
+                let mut request = tonic::Request::new(pb::StatusRequest {});
+                request.metadata_mut().insert_bin(MOVE_STATUS_KEY, MetadataValue::from_bytes(b"?"));
+                let (metadata, answer, _) =
+                    MaintenanceClient::new(channel).status(request).await?.into_parts();
+                Ok(tonic::Response::new((metadata, answer)))
             })
             .await?;
         let header = require_header(CALL_NAME, endpoint, answer.header)?;
+        let moves = metadata.get_bin(MOVE_STATUS_KEY).map(|json| {
+            let unknown = |_| MoveStatus {
+                problem: Some("its state is of a later release; upgrade this program".to_owned()),
+                ..MoveStatus::default()
+            };
+            Box::new(
+                serde_json::from_slice(&json.to_bytes().unwrap_or_default())
+                    .unwrap_or_else(unknown),
+            )
+        });
         Ok(Status {
             cluster: ClusterId(header.cluster_id),
             member: MemberId(header.member_id),
@@ -87,6 +104,7 @@ impl Client {
             applied_index: answer.raft_applied_index,
             revision: header.revision,
             store: ObservedStore {
+                moves,
                 bytes_in_use: answer.db_size_in_use.try_into().unwrap_or_default(),
                 file_bytes: answer.db_size.try_into().unwrap_or_default(),
                 applied_index: answer.raft_applied_index,

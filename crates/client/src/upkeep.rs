@@ -7,6 +7,9 @@ use quorate_io::proto::etcdserverpb::maintenance_client::MaintenanceClient;
 
 use super::{Client, ClientError};
 
+/// The key that is written and deleted after an alarm on etcd 3.4.
+const MARKER_KEY: &[u8] = b"quorate-disarmed";
+
 impl Client {
     /// Defragments the store of one member.
     ///
@@ -58,6 +61,26 @@ impl Client {
         self.call_alarm(endpoint, pb::AlarmType::Corrupt, AlarmAction::Deactivate, id)
             .await
             .map(drop)
+    }
+
+    /// Raises `CORRUPT` under an ID, which stops all writes.
+    ///
+    /// # Errors
+    ///
+    /// Any [`ClientError`]. The call can be repeated.
+    pub async fn raise_corrupt(&self, endpoint: &str, id: MemberId) -> Result<(), ClientError> {
+        self.call_alarm(endpoint, pb::AlarmType::Corrupt, AlarmAction::Activate, id).await.map(drop)
+    }
+
+    /// Writes and deletes a key. etcd 3.4 records how far it has applied its log only when a key changes. A
+    /// member that restarts before that would apply the refused puts again, now without the alarm, and so differ.
+    ///
+    /// # Errors
+    ///
+    /// Any [`ClientError`]. The call can be repeated.
+    pub async fn seal_disarming(&self, endpoint: &str) -> Result<(), ClientError> {
+        self.put(endpoint, MARKER_KEY, b"").await?;
+        self.delete(endpoint, MARKER_KEY).await
     }
 
     async fn call_alarm(

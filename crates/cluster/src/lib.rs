@@ -11,6 +11,7 @@ pub mod auth;
 pub mod backup;
 pub mod backup_job;
 mod exit;
+pub mod moves;
 mod node_log;
 mod node_report;
 mod observed;
@@ -35,8 +36,8 @@ pub use observed::{
     DataOwner, Disk, Health, LASTING_OUTAGE_SECONDS, Observed, ObservedNode, Process, ReadResult,
 };
 pub use quorate_types::{
-    ClusterId, FoundingId, HostId, Incarnation, LogDefect, Member, MemberId, MemberList, NodeName,
-    Role, Timestamp, added_member_id, format_duration_nanos, founding_cluster_id,
+    ClusterId, Fence, FoundingId, HostId, Incarnation, LogDefect, Member, MemberId, MemberList,
+    NodeName, Role, Timestamp, added_member_id, format_duration_nanos, founding_cluster_id,
     founding_member_id, parse_duration_nanos, quorum, text,
 };
 pub use record::{ClusterRecord, Evidence, Founding, LedgerEntry, LedgerReason, ReplaceRequest};

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use super::MemberId;
+use super::moves::MoveStatus;
+use super::{Fence, MemberId};
 
 /// The ID under which `NOSPACE` is raised for full volumes. The IDs of members are hashes.
 pub const FULL_VOLUMES_ID: MemberId = MemberId(1);
@@ -22,6 +23,8 @@ pub struct ObservedStore {
     pub quota_bytes: Option<u64>,
     /// The alarms of the whole cluster. They outlive the members that have raised them.
     pub alarms: BTreeSet<Alarm>,
+    /// Set if the cluster is or was a standby, or was handed over.
+    pub moves: Option<Box<MoveStatus>>,
 }
 
 impl ObservedStore {
@@ -46,6 +49,11 @@ impl Alarm {
     /// Whether etcd calls this alarm `CORRUPT`, and not `NOSPACE`.
     pub fn is_corrupt(&self) -> bool {
         matches!(self, Alarm::Corrupt(_))
+    }
+
+    /// The fence of a standby, if that is what this alarm is.
+    pub fn fence(&self) -> Option<Fence> {
+        if let Alarm::Corrupt(Some(id)) = self { Fence::from_id(*id) } else { None }
     }
 
     /// Reads one of the errors of a Status answer, such as `memberID:7 alarm:NOSPACE`. This is

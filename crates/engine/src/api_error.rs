@@ -222,4 +222,12 @@ api_errors! {
     FormerRelease = FailedPrecondition, "quorate: a member runs a release without this feature; upgrade all members first";
     /// It is unknown whether all members know the data format that the request needs.
     FormatUnconfirmed = FailedPrecondition, "quorate: the first use of this feature needs all members, and one does not answer; start or remove it";
+    /// Only the source changes a standby.
+    Standby = FailedPrecondition, "quorate: this cluster is a standby; use its source, or run `quorate promote`";
+    /// The keys of a standby are incomplete.
+    StandbyCopying = Unavailable, "quorate: this standby has no whole copy of its source yet; see `quorate status`";
+    /// An etcd may have taken the cluster's place.
+    HandedOver = Unavailable, "quorate: this cluster was handed over to etcd; use that etcd's endpoints";
+    /// A step of a move was decided in another term, phase or revision.
+    OutdatedMove = FailedPrecondition, "quorate: the leader or the phase of the standby has changed meanwhile";
 }

@@ -1,8 +1,10 @@
 //! What servers and clients both need: the clock, signals, etcd's API as Rust types, and TLS.
 
 pub mod clock;
+pub mod direct;
 pub mod proto;
 mod stop_signals;
+pub mod test_abort;
 pub mod tls;
 pub mod version;
 

@@ -21,6 +21,14 @@ pub const FILE_DESCRIPTOR_SET: &[u8] = tonic::include_file_descriptor_set!("desc
 /// that they come in fewer responses. It is Quorate's own, and etcd ignores it.
 pub const BATCHED_WATCH_KEY: &str = "quorate-batched-watch";
 
+/// The key of the gRPC metadata with which a Status call asks for the state of a move, and gets it.
+pub const MOVE_STATUS_KEY: &str = "quorate-move-bin";
+
+/// The calls that only Quorate's engine has.
+pub mod quoratepb {
+    tonic::include_proto!("quoratepb");
+}
+
 /// Users, roles and permissions, in the form in which they are stored.
 pub mod authpb {
     tonic::include_proto!("authpb");

@@ -34,6 +34,7 @@ pub mod restore;
 mod restored_founding;
 pub mod run;
 pub mod settings;
+mod standby;
 pub mod state_page;
 pub mod state_reporter;
 pub mod tls;

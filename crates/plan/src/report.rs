@@ -5,6 +5,7 @@ use std::fmt;
 
 use quorate_cluster::auth::{AuthPhase, AuthStatus};
 use quorate_cluster::backup::BackupStatus;
+use quorate_cluster::moves::{MovePhase, MoveStatus};
 use quorate_cluster::tls::TlsStatus;
 use quorate_cluster::{
     Health, NodeName, Observed, ObservedNode, Process, ReadResult, Wanted, quorum,
@@ -30,6 +31,8 @@ pub struct Report {
     pub services: ServiceStatus,
     /// Why writes are refused or slow, or soon will be refused.
     pub store_problem: Option<StoreProblem>,
+    /// Set if the cluster is or was a standby, or was handed over.
+    pub moves: Option<MoveStatus>,
 }
 
 /// The state of a cluster's TLS, users and backups.
@@ -175,6 +178,7 @@ impl Report {
     ) -> Report {
         let store_problem = StoreProblem::find(wanted, observed);
         let alarm = store_problem.as_ref().filter(|it| it.refuses_writes());
+        let moves = MoveStatus::of(observed).cloned();
         let is_blocked = matches!(step, Step::Blocked { .. });
         let runs = observed.nodes.values().any(|it| it.process != Process::Stopped);
         let health = match observed.members.known() {
@@ -183,12 +187,25 @@ impl Report {
             }
             _ if supervision.awaits_adoption => ClusterHealth::Working,
             Some(_) if is_blocked => ClusterHealth::Degraded,
+            Some(_) if moves.as_ref().is_some_and(|it| it.problem.is_some()) => {
+                ClusterHealth::Degraded
+            }
+            Some(_) if moves.as_ref().is_some_and(MoveStatus::is_under_way) => {
+                ClusterHealth::Working
+            }
             Some(_) if step == Step::Done => services.health(),
             Some(_) => ClusterHealth::Working,
             None if runs || is_blocked || supervision.has_reconciler => ClusterHealth::NoQuorum,
             None => ClusterHealth::Stopped,
         };
         let (name, usual) = (&wanted.name, health_sentence(wanted, observed, health));
+        let usual = match &moves {
+            Some(it) if it.phase == MovePhase::HandedOver => {
+                format!("{name} does not serve: it was {it}.")
+            }
+            Some(it) if it.is_standby() || it.problem.is_some() => format!("{usual} It is {it}."),
+            _ => usual,
+        };
         let sentence = match alarm {
             _ if supervision.awaits_adoption => {
                 format!("{name} is not adopted yet, and its etcd is left as it is.")
@@ -203,12 +220,16 @@ impl Report {
         let nodes =
             observed.nodes.iter().map(|(name, it)| (name.clone(), NodeHealth::of(it))).collect();
         let counts = member_counts(wanted, observed);
-        Report { health, sentence, counts, nodes, step, services, store_problem }
+        Report { health, sentence, counts, nodes, step, services, store_problem, moves }
     }
 
     /// Whether clients get all that the spec promises them. Warnings and backups do not count.
     pub fn is_ready(&self) -> bool {
         self.step == Step::Done
+            && !self
+                .moves
+                .as_ref()
+                .is_some_and(|it| matches!(it.phase, MovePhase::Copying | MovePhase::HandedOver))
             && !self.services.is_moving_tls()
             && self.services.auth_phase() == AuthPhase::Applied
             && !self.store_problem.as_ref().is_some_and(StoreProblem::refuses_writes)

@@ -20,6 +20,8 @@ const NEARLY_FULL_PERCENT: u64 = 80;
 pub enum StoreProblem {
     /// The alarm `CORRUPT` is active.
     Corrupt(Suspect),
+    /// A standby has raised that alarm, to take the cluster's place.
+    Fenced,
     /// The alarm `NOSPACE` is active.
     NoSpace {
         /// What keeps it active.
@@ -61,8 +63,8 @@ pub enum Suspect {
 
 impl StoreProblem {
     /// What [`StoreProblem::reason`] can return.
-    pub const ALL_REASONS: [&str; 5] =
-        ["Corrupt", "NoSpace", "QuotaNearlyFull", "VolumeNearlyFull", "SlowDisk"];
+    pub const ALL_REASONS: [&str; 6] =
+        ["Corrupt", "NoSpace", "QuotaNearlyFull", "VolumeNearlyFull", "SlowDisk", "Fenced"];
 
     /// The most severe problem that a member reports. Without a quorum, none is known.
     pub fn find(wanted: &Wanted, observed: &Observed) -> Option<StoreProblem> {
@@ -73,7 +75,9 @@ impl StoreProblem {
             Alarm::NoSpace | Alarm::FullVolumes => None,
         });
         let suspects: Vec<_> = suspects.collect();
-        if !suspects.is_empty() {
+        if alarms.iter().any(|it| it.fence().is_some_and(|it| !view.is_listed(it.id()))) {
+            Some(StoreProblem::Fenced)
+        } else if !suspects.is_empty() {
             Some(StoreProblem::Corrupt(find_suspect(&view, &suspects)))
         } else if view.has_no_space_alarm() {
             let is_manual = !wanted.upkeep.disarms_no_space || !wanted.upkeep.defragments;
@@ -91,18 +95,22 @@ impl StoreProblem {
 
     /// Whether clients fail because of it. Otherwise it is only a warning.
     pub fn refuses_writes(&self) -> bool {
-        matches!(self, StoreProblem::Corrupt(_) | StoreProblem::NoSpace { .. })
+        matches!(
+            self,
+            StoreProblem::Fenced | StoreProblem::Corrupt(_) | StoreProblem::NoSpace { .. }
+        )
     }
 
     /// The problem as one word, for conditions, Events, JSON and metrics.
     pub fn reason(&self) -> &'static str {
-        let [corrupt, no_space, quota, volume, slow] = Self::ALL_REASONS;
+        let [corrupt, no_space, quota, volume, slow, fenced] = Self::ALL_REASONS;
         match self {
             StoreProblem::Corrupt(_) => corrupt,
             StoreProblem::NoSpace { .. } => no_space,
             StoreProblem::QuotaNearlyFull => quota,
             StoreProblem::VolumeNearlyFull(_) => volume,
             StoreProblem::SlowDisk(_) => slow,
+            StoreProblem::Fenced => fenced,
         }
     }
 
@@ -135,6 +143,9 @@ impl StoreProblem {
                 "many fsyncs of {} take more than 128 ms, which can delay writes and cause elections",
                 comma_separated(nodes)
             ),
+            StoreProblem::Fenced => {
+                "a standby has fenced it, to take its place (alarm CORRUPT)".into()
+            }
             StoreProblem::QuotaNearlyFull => {
                 format!("keys and history take more than {NEARLY_FULL_PERCENT}% of the quota")
             }
@@ -187,6 +198,7 @@ impl StoreProblem {
                 }
             }
 StoreProblem::SlowDisk(_) => "look with `iostat -x 1` for what else uses the disk, or move the data to a faster one".into(),
+            StoreProblem::Fenced => "do not disarm it; once that standby is promoted, stop this cluster".into(),
             StoreProblem::QuotaNearlyFull => format!("{RAISE}, or {COMPACT}"),
             StoreProblem::VolumeNearlyFull(_) => format!("{ENLARGE}, or {COMPACT}"),
         }

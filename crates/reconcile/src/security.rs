@@ -4,6 +4,7 @@ use std::borrow::Borrow;
 
 use quorate_cluster::Observed;
 use quorate_cluster::auth::{AuthChange, AuthPhase};
+use quorate_cluster::moves::MoveStatus;
 use quorate_cluster::tls::nodes_in_moving_order;
 use quorate_plan::Step;
 use quorate_plan::security::TlsSituation;
@@ -21,7 +22,10 @@ pub(crate) async fn advance<E: Executor>(
     let (recorded, is_done) = (executor.recorded_security()?, *step == Step::Done);
     let (mut progress, goal) = (recorded.clone(), executor.tls_goal());
     progress.auth = None;
-    if let Some(spec) = executor.spec().auth.clone() {
+    // A standby has the users of its source. Those of the spec wait for the promotion.
+    if MoveStatus::of(observed).is_some_and(MoveStatus::refuses_writes) {
+        progress.auth = recorded.auth.clone().filter(|it| it.phase == AuthPhase::Applied);
+    } else if let Some(spec) = executor.spec().auth.clone() {
         let status = progress.auth.insert(recorded.auth.clone().unwrap_or_default());
         status.add_declared(&spec);
         // New names are recorded in one turn and created in the next (safety 41).

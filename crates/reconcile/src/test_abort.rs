@@ -4,11 +4,10 @@
 //! `QUORATE_TEST_ABORT=remove:before` kills this process, as `kill -9` would, just before it
 //! removes a member. `found:2` kills it just after it has started the second node of a new cluster.
 
+pub use quorate_io::test_abort::abort_if_requested;
 use quorate_plan::Step;
 
 use crate::step_kind;
-
-const ABORT_VARIABLE: &str = "QUORATE_TEST_ABORT";
 
 /// Kills this process if `QUORATE_TEST_ABORT` names this step and `before`.
 pub fn abort_before(step: &Step) {
@@ -24,13 +23,4 @@ pub fn abort_after(step: &Step) {
 /// cluster were started so far.
 pub fn abort_after_founder_start(count: usize) {
     abort_if_requested("found", &count.to_string());
-}
-
-/// Kills this process if `QUORATE_TEST_ABORT` is `STEP:WHEN`.
-pub fn abort_if_requested(step: &str, when: &str) {
-    if std::env::var(ABORT_VARIABLE).is_ok_and(|v| v == format!("{step}:{when}")) {
-        // The signal ends this process, so there is no error to handle.
-        let _ =
-            rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::KILL);
-    }
 }

@@ -25,8 +25,6 @@ const DISARM_INTERVAL_MS: u64 = 5_000;
 const MEASURE_INTERVAL_MS: u64 = 5_000;
 /// The ID of the alarm that [`UpkeepHistory::refresh_sizes`] raises for a moment.
 const MEASURING_ID: MemberId = MemberId(2);
-/// The key that is written and deleted after an alarm on etcd 3.4.
-const MARKER_KEY: &[u8] = b"quorate-disarmed";
 
 /// What a reconciler remembers of the upkeep. It only spaces the steps, so it may be lost.
 #[derive(Debug, Default)]
@@ -212,11 +210,8 @@ async fn disarm(
             client.disarm_no_space(endpoint, id).await?;
         }
     }
-    // etcd 3.4 records how far it has applied its log only when a key changes. A member that restarts
-    // before that would apply the refused puts again, now without the alarm, and so differ.
     if seen.stores.values().any(|it| it.version.starts_with("3.4.")) {
-        client.put(endpoint, MARKER_KEY, b"").await?;
-        client.delete(endpoint, MARKER_KEY).await?;
+        client.seal_disarming(endpoint).await?;
     }
     Ok(())
 }

@@ -4,6 +4,7 @@
 
 mod duration;
 mod etcd_ids;
+mod fence;
 mod id;
 mod log_defect;
 mod member;
@@ -12,6 +13,7 @@ pub mod tls;
 
 pub use duration::{format_duration_nanos, parse_duration_nanos};
 pub use etcd_ids::{added_member_id, founding_cluster_id, founding_member_id};
+pub use fence::Fence;
 pub use id::{ClusterId, FoundingId, HostId, Incarnation, MemberId, NodeName, Timestamp};
 pub use log_defect::LogDefect;
 pub use member::{Member, MemberList, Role, quorum};

@@ -26,6 +26,9 @@ pub(super) struct Args {
     file: PathBuf,
     #[arg(long, value_name = "WHEN", default_value = "latest", help = POINT_HELP)]
     at: Point,
+    /// Take this file of `etcdctl snapshot save` from the store, instead of Quorate's backups
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["at", "cluster_id", "timeline"])]
+    snapshot: Option<String>,
     /// Add this to the revision, and mark all earlier revisions as compacted
     #[arg(long, value_name = "N", default_value_t = 0)]
     bump_revision: u64,
@@ -43,7 +46,12 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let partial = create_partial_file(&args.file)?;
     check_replaceable(&args.file)?;
     let file = partial.as_file().try_clone()?;
-    let (Timeline { cluster, number }, revision) = run_interruptibly(move |bar| {
+    let (origin, revision) = run_interruptibly(move |bar| {
+        if let Some(name) = args.snapshot {
+            bar.set_message("reading the snapshot");
+            let revision = archive.copy_snapshot(&name, &file, args.bump_revision)?;
+            return Ok((name, revision));
+        }
         let catalog = args.timelines.catalog_at(&archive, args.at)?;
         let mut reader = Reader { archive: &archive, catalog, progress: &|it| bar.set_message(it) };
         let mut resolved = reader.resolve(args.at)?;
@@ -58,22 +66,21 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
                 resolved.revision
             )),
         }
-        let bytes = file.metadata()?.len();
-        if let Some(quota) = args.quota_backend_bytes.filter(|it| bytes > *it) {
-            let [bytes, quota] = [bytes, quota].map(human_bytes);
-            resolved.warnings.push(format!(
-                "the file has {bytes}, so a cluster with a quota of {quota} may refuse writes; raise \
-                 its quota-backend-bytes"
-            ));
-        }
         print_warnings(bar, &resolved.warnings);
-        Ok((reader.catalog.timeline, resolved.revision))
+        let Timeline { cluster, number } = reader.catalog.timeline;
+        Ok((format!("cluster {cluster}, timeline {number},"), resolved.revision))
     })?;
-    let (path, size) = (shell_quote(&args.file), human_bytes(partial.as_file().metadata()?.len()));
+    let bytes = partial.as_file().metadata()?.len();
+    if let Some(quota) = args.quota_backend_bytes.filter(|it| bytes > *it) {
+        let [bytes, quota] = [bytes, quota].map(human_bytes);
+        eprintln!(
+            "warning: the file has {bytes}, so a cluster with a quota of {quota} may refuse writes; raise \
+                 its quota-backend-bytes"
+        );
+    }
+    let (path, size) = (shell_quote(&args.file), human_bytes(bytes));
     persist(partial, &args.file).with_context(|| format!("cannot write {path}"))?;
-    println!(
-        "Exported revision {revision} of cluster {cluster}, timeline {number}, to {path} ({size})."
-    );
+    println!("Exported revision {revision} of {origin} to {path} ({size}).");
     println!("Restore it with: quorate snapshot restore {path} --data-dir DIR");
     Ok(ExitCode::SUCCESS)
 }

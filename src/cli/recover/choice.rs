@@ -1,9 +1,8 @@
 //! The options with which a person chooses the data for a recovery, and what is shown before that.
 
-use std::io::{IsTerminal, stdin};
-
 use quorate_backup::{Point, format_time};
 use quorate_cluster::backup::BackupStatus;
+use quorate_cluster::spec::ClusterSpec;
 use quorate_cluster::spec::RestorePointSpec;
 use quorate_cluster::{FoundingId, LogEnd, NodeName};
 use quorate_plan::recovery::{
@@ -38,6 +37,9 @@ pub(super) struct ChoiceArgs {
     /// their data
     #[arg(long, value_name = "NODE,...", value_delimiter = ',', requires = "source")]
     lost: Vec<String>,
+    /// Recover although the spec has `standby`. You confirm that the source is gone
+    #[arg(long, requires = "source")]
+    end_standby: bool,
     /// Act without asking for confirmation
     #[arg(short, long)]
     pub(super) yes: bool,
@@ -78,20 +80,16 @@ impl ChoiceArgs {
             },
         };
         println!("This ends the cluster {name} and founds a new one. Writes {loss} are LOST.");
-        if self.yes {
-            return Ok(true);
+        Ok(self.yes || crate::cli::confirm_by_name(name)?)
+    }
+
+    /// A recovered cluster has only the keys, so it would accept writes beside the source (safety 52).
+    pub(super) fn check_standby(&self, spec: &ClusterSpec) -> Result<(), BadInput> {
+        if spec.standby.is_none() || self.end_standby {
+            return Ok(());
         }
-        if !stdin().is_terminal() {
-            return Err(BadInput("nobody can be asked here; say yes with -y".to_owned()).into());
-        }
-        eprint!("Type the cluster's name to go on: ");
-        let mut answer = String::new();
-        stdin().read_line(&mut answer)?;
-        let is_confirmed = answer.trim() == name;
-        if !is_confirmed {
-            println!("nothing was changed");
-        }
-        Ok(is_confirmed)
+        let what = "the spec has standby, and the recovered cluster would accept writes without fencing the source; if the source serves, create the standby again, and if it is gone, add --end-standby";
+        Err(BadInput(what.to_owned()))
     }
 }
 

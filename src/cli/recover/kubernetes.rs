@@ -65,6 +65,7 @@ pub(in crate::cli) async fn run(client: &ClusterClient, args: Args) -> anyhow::R
         }
         return Ok(code);
     };
+    args.check_standby(&object.spec)?;
     choice.check(&object.spec, lost).map_err(BadInput)?;
     print_nodes(lost.nodes);
     if !args.confirm(&name, &choice)? {

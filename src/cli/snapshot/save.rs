@@ -157,7 +157,11 @@ fn describe_failure(error: anyhow::Error) -> String {
     }
 }
 
-async fn download(client: Client, endpoint: &str, file: &mut File) -> anyhow::Result<()> {
+pub(in crate::cli) async fn download(
+    client: Client,
+    endpoint: &str,
+    file: &mut File,
+) -> anyhow::Result<()> {
     // The first piece tells the real length.
     let bar = progress_bar("saving", u64::MAX);
     bar.tick();
@@ -170,7 +174,7 @@ async fn download(client: Client, endpoint: &str, file: &mut File) -> anyhow::Re
     Ok(())
 }
 
-async fn check_download(path: &Path) -> anyhow::Result<CheckedFile> {
+pub(in crate::cli) async fn check_download(path: &Path) -> anyhow::Result<CheckedFile> {
     let file = InputFile::open(path, "checking", CHECK_PASSES)?;
     file.fail_after_stop_signal()?;
     let checked = tokio::task::spawn_blocking(|| check_file(file)).await??;

@@ -54,9 +54,9 @@ struct StatusView<'a> {
 }
 
 /// A file in which no damage was found.
-pub(super) struct CheckedFile {
-    pub(super) summary: Summary,
-    pub(super) key_count: usize,
+pub(in crate::cli) struct CheckedFile {
+    pub(in crate::cli) summary: Summary,
+    pub(in crate::cli) key_count: usize,
     pub(super) has_checksum: bool,
 }
 

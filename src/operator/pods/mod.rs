@@ -65,7 +65,7 @@ use build::ObjectBuilder;
 use founding::FoundingStage;
 use kube::Api;
 use naming::ObjectNames;
-pub use naming::{CLUSTER_LABEL, MEMBER_CONTAINER};
+pub use naming::{CLUSTER_LABEL, MEMBER_CONTAINER, client_ports, shared_server_name};
 pub use object_watches::ObjectWatches;
 use other_operator::OtherOperatorCheck;
 pub use problems::Notice;

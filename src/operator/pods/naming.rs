@@ -73,6 +73,11 @@ pub(super) struct ObjectNames {
     pub(super) namespace: String,
 }
 
+/// The name under which members are verified. They are called at their IP addresses, and share a certificate.
+pub fn shared_server_name(cluster: &str, namespace: &str) -> String {
+    ObjectNames { cluster: cluster.to_owned(), namespace: namespace.to_owned() }.host_name("member")
+}
+
 impl ObjectNames {
     /// The name of the headless Service that gives each pod its host name.
     pub(super) fn peer_service(&self) -> String {
@@ -133,7 +138,7 @@ pub(super) fn peer_port(spec: &ClusterSpec) -> u16 {
 }
 
 /// The ports for connections from clients.
-pub(super) fn client_ports(spec: &ClusterSpec) -> Vec<u16> {
+pub fn client_ports(spec: &ClusterSpec) -> Vec<u16> {
     spec.client_ports.clone().unwrap_or_else(|| vec![CLIENT_PORT])
 }
 

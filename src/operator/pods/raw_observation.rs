@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures_util::future::join_all;
+use indexmap::IndexMap;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use kube::ResourceExt;
 use kube::api::{Api, ListParams};
@@ -32,8 +33,8 @@ const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
 /// The pods and the volume claims of a cluster, by name, and when they were read.
 #[derive(Clone, Debug)]
 pub(super) struct ApiObjects {
-    pods: Arc<BTreeMap<String, Pod>>,
-    claims: Arc<BTreeMap<String, PersistentVolumeClaim>>,
+    pods: Arc<IndexMap<String, Pod>>,
+    claims: Arc<IndexMap<String, PersistentVolumeClaim>>,
     at: Timestamp,
 }
 
@@ -46,9 +47,9 @@ pub(super) struct RawObservation {
     /// end a dwell nor prolong it.
     pub(super) steady_now: Timestamp,
     /// The pods of the cluster, by name.
-    pub(super) pods: Arc<BTreeMap<String, Pod>>,
+    pub(super) pods: Arc<IndexMap<String, Pod>>,
     /// The volume claims of the cluster, by name.
-    pub(super) claims: Arc<BTreeMap<String, PersistentVolumeClaim>>,
+    pub(super) claims: Arc<IndexMap<String, PersistentVolumeClaim>>,
     /// Claims whose volumes are on machines that no longer exist.
     pub(super) unreachable_volumes: BTreeSet<String>,
     /// The state pages of the nodes that answered.
@@ -112,7 +113,7 @@ impl PodExecutor {
             }
         }
 
-        let objects = ApiObjects { pods: Arc::new(pods), claims: Arc::new(claims), at };
+        let objects = ApiObjects { pods: compact(&pods), claims: compact(&claims), at };
         self.cache.objects = Some(objects.clone());
         Ok(objects)
     }
@@ -239,7 +240,7 @@ impl PodExecutor {
     async fn find_unreachable_volumes(
         &self,
         reports: &BTreeMap<NodeName, NodeReport>,
-        claims: &BTreeMap<String, PersistentVolumeClaim>,
+        claims: &IndexMap<String, PersistentVolumeClaim>,
     ) -> Result<BTreeSet<String>, PodsError> {
         let mut unreachable_volumes = BTreeSet::new();
         for (node, place) in &self.status().places {
@@ -301,6 +302,15 @@ impl PodExecutor {
         }
         Ok(true)
     }
+}
+
+/// A copy without spare capacity, in the same order. A tree has room for eleven objects and a parsed list for
+/// four items, each of some kilobytes, and an idle cluster keeps them.
+fn compact<K: Clone>(objects: &BTreeMap<String, K>) -> Arc<IndexMap<String, K>> {
+    let mut copy: IndexMap<_, _> =
+        objects.iter().map(|(name, it)| (name.clone(), it.clone())).collect();
+    copy.shrink_to_fit();
+    Arc::new(copy)
 }
 
 fn with_name<K: ResourceExt>(mut object: K) -> Option<(String, K)> {

@@ -4,6 +4,7 @@
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use kube::api::PostParams;
 use quorate_cluster::auth::AuthPhase;
+use quorate_cluster::moves::{MovePhase, MoveStatus};
 use quorate_cluster::spec::SpecError;
 use quorate_cluster::{Member, MemberId, Observed, Role, Wanted};
 use quorate_io::clock::Clock;
@@ -156,6 +157,15 @@ impl PodExecutor {
         ServiceStatus { tls: status.tls, auth: status.auth, backup: status.backup } =
             report.services.clone();
         status.remains.clone_from(&self.outage.remains);
+        if list.is_some()
+            && report
+                .moves
+                .as_ref()
+                .zip(status.standby.as_ref())
+                .is_none_or(|(new, old)| new.outdates(old))
+        {
+            status.standby.clone_from(&report.moves);
+        }
         // A member whose volume is being deleted still serves.
         let serves =
             |m: &&MemberStatus| matches!(m.health, NodeHealth::Healthy | NodeHealth::DataGone);
@@ -179,7 +189,9 @@ impl PodExecutor {
         let awaiting = awaiting.map(|(node, _)| node.clone());
         let unplaced = self.problems.unplaced_successor.clone().filter(|_| awaiting.is_some());
         let placing = awaiting.filter(|_| *step == Step::Done && unplaced.is_none());
-        status.blocked = unplaced.or_else(|| self.blocked_status(step));
+        status.blocked = unplaced
+            .or_else(|| self.blocked_status(step))
+            .or_else(|| self.blocked_by_move(&report));
         let (kind, text) = if *step == Step::Done
             && report.services.auth_phase() == AuthPhase::Applying
         {
@@ -190,6 +202,10 @@ impl PodExecutor {
         {
             let text = "wait for the next stage of TLS; with OnDelete, delete one pod at a time";
             (Some(("Rolling", None)), text.to_owned())
+        } else if let Some(it) =
+            report.moves.as_ref().filter(|it| *step == Step::Done && it.is_under_way())
+        {
+            (Some(("Following", None)), it.without_figures().to_string())
         } else if let Some(node) = placing {
             (Some(("Placing", None)), format!("find a place for the next member of {node}"))
         } else {
@@ -279,6 +295,20 @@ impl PodExecutor {
             reason: alarm.reason().to_owned(),
             message: format!("writes are refused: {}", alarm.cause()),
             unblock: kubectl_advice(&self.names.cluster, &alarm.remedy()),
+        })
+    }
+
+    fn blocked_by_move(&self, report: &Report) -> Option<Blocked> {
+        let MoveStatus { phase, problem, .. } =
+            report.moves.as_ref().filter(|_| report.step == Step::Done)?;
+        let problem = kubectl_advice(&self.names.cluster, problem.as_ref()?);
+        let (message, unblock) =
+            problem.rsplit_once("; ").unwrap_or((&problem, "it is tried again"));
+        let reason = if *phase == MovePhase::HandedOver { "HandedOver" } else { "Standby" };
+        Some(Blocked {
+            reason: reason.to_owned(),
+            message: message.to_owned(),
+            unblock: unblock.to_owned(),
         })
     }
 
@@ -390,6 +420,7 @@ pub fn kubectl_advice(cluster: &str, advice: &str) -> String {
     let volumes = "bring a lost volume back (kubectl get pv)";
     advice
         .replace("quorate replace ", &command)
+        .replace("`quorate promote", &format!("`kubectl quorate promote {cluster}"))
         .replace("with: quorate recover", &format!("with: kubectl quorate recover {cluster}"))
         .replace("bring a lost data dir back (quorate aside list NODE)", volumes)
 }

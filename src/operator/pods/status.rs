@@ -13,6 +13,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use k8s_openapi::jiff;
 use quorate_cluster::auth::AuthStatus;
 use quorate_cluster::backup::BackupStatus;
+use quorate_cluster::moves::MoveStatus;
 use quorate_cluster::rollout::RolloutRecord;
 use quorate_cluster::tls::TlsStatus;
 use quorate_cluster::{
@@ -93,6 +94,9 @@ pub struct ClusterStatus {
     /// The state of the backups; absent without `spec.backup`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backup: Option<BackupStatus>,
+    /// The state of a standby or of a hand-over; absent if the cluster has been neither.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub standby: Option<MoveStatus>,
     /// The image and the settings with which a canary has last passed, and the last change if it has
     /// failed.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -4,7 +4,7 @@
 use k8s_openapi::api::core::v1::Pod;
 use quorate_cluster::NodeName;
 use quorate_cluster::render::{InitialState, NodeConfig};
-use quorate_cluster::spec::{Engine, Storage};
+use quorate_cluster::spec::{Engine, StandbySpec, Storage};
 use quorate_cluster::tls::TlsMode;
 use quorate_io::tls::managed::BundleName;
 use serde_json::{Value, json};
@@ -193,6 +193,15 @@ impl ObjectBuilder<'_> {
         }
         volumes.extend(template.volumes);
         let mut containers = vec![self.container(config_map, start)];
+        if let Some(name) =
+            self.spec().standby.as_ref().and_then(|it| it.credentials_secret.as_ref())
+        {
+            // A member has to start even if the Secret was deleted together with the source.
+            let secret = json!({"secretName": name, "defaultMode": 0o440, "optional": true});
+            volumes.push(json!({"name": "standby-source", "secret": secret}));
+            let mount = json!({"name": "standby-source", "mountPath": StandbySpec::SECRET_DIR});
+            push(&mut containers[0]["volumeMounts"], mount);
+        }
         for mut sidecar in template.sidecars {
             if sidecar["securityContext"].is_null() {
                 sidecar["securityContext"] = container_security_context();

@@ -106,9 +106,9 @@ impl PodExecutor {
     }
 
     fn use_bundles(&mut self, bundles: Bundles) {
-        // Members are called at their IP addresses, and share a certificate for all their names.
+        let name = super::shared_server_name(&self.names.cluster, &self.names.namespace);
         let certificates = &mut self.tls.certificates;
-        if certificates.replace(bundles, Some(self.names.host_name("member"))) {
+        if certificates.replace(bundles, Some(name)) {
             self.clients.members.set_tls(certificates.root.clone());
         }
     }

@@ -245,6 +245,7 @@ fn restore() -> Vec<Field> {
     let restore = json!({"restore": {"from": {"store": {"volumeClaim": "a"}}}});
     vec![
         field("restore.from").by(RESTORE).refused(restore, "restore", "another EtcdCluster"),
+        field("standby").by(&["moves::a_standby_is_promoted_under_load_and_handed_over"]),
         field("restore.at").by(RESTORE),
         field("restore.bumpRevision").by(RESTORE),
     ]

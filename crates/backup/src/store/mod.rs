@@ -117,6 +117,14 @@ impl Store {
         }
     }
 
+    /// The size of an object in bytes; `None` if it does not exist.
+    pub(super) fn size(&self, name: &str) -> Result<Option<u64>> {
+        match block_on(self.client()?.head(&literal_path(name))) {
+            Err(error) if is_object_missing(&error) => Ok(None),
+            found => Ok(Some(found.map_err(|it| self.error("read", name, &it))?.size)),
+        }
+    }
+
     pub(super) fn write(&self, name: &str, content: Vec<u8>) -> Result<()> {
         self.put(name, content.into(), &PutMode::Overwrite)
     }
@@ -166,7 +174,7 @@ impl Store {
         };
         let start_download = move |part: u64| {
             let (path, range) =
-                (name.into(), part * PART_BYTES..bytes.min((part + 1) * PART_BYTES));
+                (literal_path(name), part * PART_BYTES..bytes.min((part + 1) * PART_BYTES));
             let task = self
                 .client()
                 .map(|client| tokio::spawn(async move { client.get_range(&path, range).await }));
@@ -217,6 +225,11 @@ impl Store {
             }
         }
     }
+}
+
+/// `Path::from` would escape characters such as `%` in a name that somebody else has chosen.
+fn literal_path(name: &str) -> Path {
+    Path::parse(name).unwrap_or_else(|_| name.into())
 }
 
 /// How many parts to download at a time, if the first one alone took this long. Requests share the

@@ -82,6 +82,7 @@ impl CommandLine {
         let RestoreSpec { from, at, bump_revision } = restore;
         let mut export = CommandLine::new(&["backup", "export", file]);
         export.add_store(&from.store, from.identity());
+        export.add_flag("snapshot", from.snapshot.as_ref());
         export.add_flag("cluster-id", from.cluster.as_ref());
         export.add_flag("timeline", from.timeline);
         export.add_flag("at", at.as_ref().and_then(|it| it.time.as_ref()));
@@ -147,6 +148,7 @@ pub fn with_field_names(message: &str, is_kubernetes: bool) -> String {
         ("--identity-file", format!("identity{kind}")),
         ("--recipient", "encryption.recipients".to_owned()),
         ("--cluster-id", "from.cluster".to_owned()),
+        ("--snapshot", "from.snapshot".to_owned()),
         ("--timeline", "from.timeline".to_owned()),
         ("'--at <WHEN>'", "`at`".to_owned()),
         ("--at ", "`at` ".to_owned()),

@@ -125,6 +125,11 @@ pub struct RestoreSpec {
 pub struct RestoreSourceSpec {
     /// The store, as in `spec.backup` of the cluster that was backed up. Give one of its fields.
     pub store: StoreSpec,
+    /// The name of a file of `etcdctl snapshot save` in the store, such as `nightly/etcd.db`. Default: the
+    /// store has Quorate's backups.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 1024))]
+    pub snapshot: Option<String>,
     /// The ID of the cluster that was backed up, in quotes. Default: the only one in the store.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 16), regex(pattern = "^[0-9a-fA-F]+$"))]
@@ -202,6 +207,7 @@ impl BackupSpec {
     pub fn to_source(&self, cluster: ClusterId, timeline: Option<u32>) -> RestoreSourceSpec {
         RestoreSourceSpec {
             store: self.store.clone(),
+            snapshot: None,
             cluster: Some(cluster.to_string()),
             timeline,
             identity_secret: self.identity().secret.map(str::to_owned),
@@ -264,6 +270,33 @@ impl RestoreSpec {
         let RestoreSpec { from, at, bump_revision } = self;
         from.store.check("spec.restore.from.store")?;
         from.identity().check("spec.restore.from")?;
+        if let Some(name) = &from.snapshot {
+            let path = "spec.restore.from.snapshot";
+            if name
+                .split('/')
+                .any(|it| matches!(it, "" | "." | "..") || it.contains(char::is_control))
+            {
+                let fix =
+                    "write a name such as etcd.db, and its directory, claim or bucket under store";
+                return Err(SpecError::at(
+                    path,
+                    format!("{name:?} is no name of a file in the store"),
+                    fix,
+                ));
+            }
+            let IdentitySource { secret, file } = from.identity();
+            if at.is_some()
+                || from.cluster.is_some()
+                || from.timeline.is_some()
+                || secret.or(file).is_some()
+            {
+                return Err(SpecError::at(
+                    path,
+                    "a snapshot has one state, and is not encrypted",
+                    "leave out at, cluster, timeline and the identity",
+                ));
+            }
+        }
         if let Some(id) = from.cluster.as_ref().filter(|it| it.parse::<ClusterId>().is_err()) {
             let fix = "write it as `quorate backup list` prints it, in quotes";
             let what = format!("{id:?} is no cluster ID");
@@ -307,7 +340,7 @@ impl ClusterSpec {
     }
 }
 
-fn check_schedule(path: &str, schedule: Option<&str>) -> CheckResult {
+pub(super) fn check_schedule(path: &str, schedule: Option<&str>) -> CheckResult {
     let Some(text) = schedule else { return Ok(()) };
     let refuse =
         |why| SpecError::at(path, format!("{text:?} is no schedule ({why})"), Schedule::HINT);

@@ -56,6 +56,7 @@ impl EtcdCluster {
         spec.check_tls()?;
         spec.check_auth()?;
         spec.check_backup_and_restore()?;
+        spec.standby.as_ref().map_or(Ok(()), |it| it.check(spec))?;
         spec.remediation.as_ref().map_or(Ok(()), check_remediation)?;
         spec.maintenance.as_ref().map_or(Ok(()), MaintenanceSpec::check)?;
         spec.rollout.as_ref().map_or(Ok(()), super::RolloutSpec::check)?;
@@ -97,6 +98,7 @@ impl ClusterSpec {
     pub(super) fn check_platform(&self, platform: Platform) -> CheckResult {
         self.tls_issuer().check_platform(platform == Platform::Kubernetes)?;
         self.check_auth_platform(platform)?;
+        self.standby.as_ref().map_or(Ok(()), |it| it.check_platform(platform))?;
         self.check_store_platform(platform)
     }
 }

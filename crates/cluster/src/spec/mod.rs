@@ -28,6 +28,7 @@ mod maintenance;
 mod read;
 mod resolve;
 mod rollout;
+mod standby;
 mod store;
 mod tls;
 
@@ -53,6 +54,7 @@ pub use resolve::{NodePorts, check_same_cluster, default_local_cluster, remote_a
 pub use rollout::RolloutSpec;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+pub use standby::{StandbyClients, StandbySpec};
 pub use store::{BucketSpec, IdentitySource, StoreSpec};
 pub use tls::{
     CertManagerSpec, ClientCertificates, ClientTlsSpec, IssuerSpec, KeyType, OwnIssuerSpec,
@@ -218,10 +220,13 @@ pub struct ClusterSpec {
     /// Continuous backups. Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<BackupSpec>,
-    /// The backup from which the cluster is founded. After the founding it has no effect, and can
+    /// The backup or snapshot file from which the cluster is founded. After the founding it has no effect, and can
     /// only be left out. Default: the cluster is founded empty.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore: Option<RestoreSpec>,
+    /// Makes a new cluster a live copy of another one, until `quorate promote`. Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub standby: Option<StandbySpec>,
     /// Which repairs are made without a person, and how soon.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub remediation: Option<RemediationSpec>,

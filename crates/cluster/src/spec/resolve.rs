@@ -210,7 +210,12 @@ impl EtcdCluster {
             snapshot_count: options.snapshot_count,
             quota_backend_bytes: options.quota_backend_bytes,
             max_request_bytes: options.max_request_bytes,
-            extra: options.settings.iter().filter_map(canonical).collect(),
+            extra: options
+                .settings
+                .iter()
+                .filter_map(canonical)
+                .chain(self.spec.standby.iter().flat_map(super::StandbySpec::settings))
+                .collect(),
         }
     }
 

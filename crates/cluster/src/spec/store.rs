@@ -211,6 +211,6 @@ impl IdentitySource<'_> {
     }
 }
 
-fn check_optional_name(path: &str, name: Option<&str>) -> CheckResult {
+pub(super) fn check_optional_name(path: &str, name: Option<&str>) -> CheckResult {
     name.map_or(Ok(()), |it| check_object_name(path, it))
 }

@@ -18,6 +18,7 @@ use quorate_io::proto::etcdserverpb::kv_server::KvServer;
 use quorate_io::proto::etcdserverpb::lease_server::LeaseServer;
 use quorate_io::proto::etcdserverpb::maintenance_server::MaintenanceServer;
 use quorate_io::proto::health::health_server::HealthServer;
+use quorate_io::proto::quoratepb::move_server::MoveServer;
 use quorate_io::proto::v3electionpb::election_server::ElectionServer;
 use quorate_io::proto::v3lockpb::lock_server::LockServer;
 use tonic::Status;
@@ -29,6 +30,7 @@ use super::auth::{Access, AuthService, Credentials};
 use super::call_metrics::{CallCountingBody, CallTimer, MessageCountingBody};
 use super::cluster::ClusterService;
 use super::concurrency::ConcurrencyService;
+use super::gate::MoveService;
 use super::grpc_status::to_grpc_go_error;
 use super::health::HealthService;
 use super::kv::KvService;
@@ -41,6 +43,7 @@ use super::unary::{self, UnaryRequest};
 use super::{gateway, http, reflection};
 use crate::api_error::ApiError;
 use crate::apply::Caller;
+use crate::apply::moves::Phase;
 use crate::replica::Replica;
 
 /// The largest request to the Auth service. It limits the memory of logins that wait for bcrypt.
@@ -261,6 +264,9 @@ impl<R: Replica> Dispatcher<R> {
             Service::Election => self.election.clone().call(request),
             Service::Reflection => reflection::handle(request.map(Body::new)),
             Service::Auth => self.auth.clone().call(request),
+            Service::Move => {
+                MoveServer::new(MoveService(self.api.options().mover.clone())).call(request)
+            }
             Service::Watch => match &self.watch {
                 Some(watch) => watch(request.map(Body::new)),
                 None => not_implemented_response(),
@@ -321,6 +327,12 @@ impl<R: Replica> Dispatcher<R> {
         if raft_status.is_learner && method.learner_access == LearnerAccess::Refused {
             return Err(ApiError::NotSupportedForLearner);
         }
+        // A backup must never hold half a copy.
+        if matches!(method.path, methods::WATCH | methods::SNAPSHOT)
+            && self.api.replica().read(|it| it.moves().phase()) == Phase::Copying
+        {
+            return Err(ApiError::StandbyCopying);
+        }
         let requires_leader = headers.get("hasleader").is_some_and(|it| it == "true");
         if requires_leader && raft_status.leader.is_none() {
             return Err(ApiError::NoLeader);
@@ -355,7 +367,7 @@ fn with_caller<B>(mut request: Request<B>, caller: Option<Caller>) -> Request<B>
 }
 
 /// Whether a request is a gRPC call. As in grpc-go, a call has to use HTTP/2.
-fn is_grpc(request: &Request<Incoming>) -> bool {
+pub(super) fn is_grpc(request: &Request<Incoming>) -> bool {
     let kind = request.headers().get("content-type").map_or(&b""[..], HeaderValue::as_bytes);
     request.version() == Version::HTTP_2 && kind.starts_with(b"application/grpc")
 }

@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorate_io::proto::MOVE_STATUS_KEY;
 use quorate_io::proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_io::proto::etcdserverpb::maintenance_server::Maintenance;
 use quorate_io::proto::etcdserverpb::{
@@ -13,7 +14,7 @@ use quorate_io::proto::etcdserverpb::{
     MoveLeaderRequest, MoveLeaderResponse, SnapshotRequest, StatusRequest, StatusResponse,
 };
 use quorate_types::MemberId;
-use tonic::metadata::MetadataMap;
+use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Request, Response, Status};
 
 use super::auth::split_request;
@@ -41,8 +42,21 @@ impl<R: Replica> Maintenance for MaintenanceService<R> {
             .await
     }
 
-    async fn status(&self, _: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
-        Ok(Response::new(self.status()))
+    async fn status(
+        &self,
+        request: Request<StatusRequest>,
+    ) -> Result<Response<StatusResponse>, Status> {
+        let mut response = Response::new(self.status());
+        let mover = self
+            .0
+            .options()
+            .mover
+            .as_ref()
+            .filter(|_| request.metadata().contains_key(MOVE_STATUS_KEY));
+        if let Some(status) = mover.and_then(|it| it.status()) {
+            response.metadata_mut().insert_bin(MOVE_STATUS_KEY, MetadataValue::from_bytes(&status));
+        }
+        Ok(response)
     }
 
     async fn defragment(

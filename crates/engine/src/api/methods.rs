@@ -16,6 +16,7 @@ pub(super) enum Service {
     Lock,
     Election,
     Reflection,
+    Move,
 }
 
 /// Which side may send more than one message.
@@ -107,6 +108,9 @@ pub(super) const RANGE: &str = "/etcdserverpb.KV/Range";
 // The methods whose services decide about calls that the dispatcher would refuse.
 pub(super) const TXN: &str = "/etcdserverpb.KV/Txn";
 pub(super) const WATCH: &str = "/etcdserverpb.Watch/Watch";
+// The methods that matter to a standby.
+pub(super) const MOVE: &str = "/quoratepb.Move/Request";
+pub(super) const SNAPSHOT: &str = "/etcdserverpb.Maintenance/Snapshot";
 
 /// All methods, sorted by path.
 pub(super) const ALL: &[Method] = &[
@@ -161,12 +165,7 @@ pub(super) const ALL: &[Method] = &[
     unary("/etcdserverpb.Maintenance/Hash", Service::Maintenance).slow_by_design(),
     unary("/etcdserverpb.Maintenance/HashKV", Service::Maintenance).slow_by_design(),
     unary("/etcdserverpb.Maintenance/MoveLeader", Service::Maintenance),
-    method(
-        "/etcdserverpb.Maintenance/Snapshot",
-        Service::Maintenance,
-        CallKind::ServerStream,
-        LearnerAccess::Allowed,
-    ),
+    method(SNAPSHOT, Service::Maintenance, CallKind::ServerStream, LearnerAccess::Allowed),
     method(
         "/etcdserverpb.Maintenance/Status",
         Service::Maintenance,
@@ -198,6 +197,7 @@ pub(super) const ALL: &[Method] = &[
         LearnerAccess::Allowed,
     )
     .access(Access::Public),
+    unary(MOVE, Service::Move).access(Access::Membership).slow_by_design(),
     unary("/v3electionpb.Election/Campaign", Service::Election)
         .access(Access::Keys)
         .slow_by_design(),

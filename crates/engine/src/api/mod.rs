@@ -19,6 +19,7 @@ mod cluster;
 mod concurrency;
 mod dispatch;
 mod downgrade;
+mod gate;
 mod gateway;
 mod grpc_status;
 mod grpc_timeout;
@@ -51,6 +52,7 @@ pub mod watch;
 pub use auth::{AuthOptions, Jwt, JwtSettings};
 #[cfg(fuzzing)]
 pub use client_stream::fuzzing;
+pub use gate::{Mover, Treatment};
 pub use grpc_status::to_grpc_go_error;
 pub use listener::{ClientListener, SocketFile};
 pub use metrics::Metrics;

@@ -1,8 +1,10 @@
 //! The settings of the API, most of them limits, with etcd's defaults.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::auth::AuthOptions;
+use super::gate::Mover;
 
 /// Limits and timeouts of the API.
 #[derive(Clone, Debug)]
@@ -48,6 +50,8 @@ pub struct ApiOptions {
     pub cores: usize,
     /// The runtime for client connections; `None` for the one that accepts them.
     pub client_runtime: Option<tokio::runtime::Handle>,
+    /// What moves the cluster; `None` if all connections are served.
+    pub mover: Option<Arc<dyn Mover>>,
 }
 
 impl Default for ApiOptions {
@@ -71,6 +75,7 @@ impl Default for ApiOptions {
             memory_limit: 2 << 30,
             cores: 2,
             client_runtime: None,
+            mover: None,
         }
     }
 }

@@ -313,6 +313,7 @@ impl<R: Replica> Api<R> {
         self.replica.read_barrier().await?;
         let has_room = self.replica.read(|state| {
             state.authorize(caller, operation)?;
+            state.check_moves(operation)?;
             state.check_alarms(operation).map(|()| state.has_room_for(operation))
         })?;
         if has_room {
@@ -415,5 +416,6 @@ fn encoded_len(operation: &Operation) -> usize {
         Operation::Auth(it) => it.encoded_len(),
         Operation::IssueToken(it) => it.encoded_len(),
         Operation::Downgrade(it) => it.encoded_len(),
+        Operation::Move(it) => it.encoded_len(),
     }
 }

@@ -29,6 +29,7 @@ use tonic::server::NamedService;
 
 use super::client_stream::{ClientStream, Protocol};
 use super::dispatch::{Dispatcher, ResponseFuture, WatchHandler};
+use super::gate::Pass;
 use super::http_limits::{http1_builder, http2_builder};
 use super::listener::{ClientListener, ClientSocket};
 use super::options::ApiOptions;
@@ -128,7 +129,7 @@ pub async fn serve_metrics<R: Replica>(
 ) {
     let options = api.options().clone();
     let max_connections = options.max_connections.min(MAX_METRICS_CONNECTIONS);
-    let options = ApiOptions { max_connections, ..options };
+    let options = ApiOptions { max_connections, mover: None, ..options };
     let (_stop, stopping) = watch::channel(false);
     let lifecycle = LifecycleSignals { is_ready: watch::channel(true).1, stopping };
     let dispatcher = Dispatcher::for_metrics(&api);
@@ -302,6 +303,19 @@ struct HttpConnection<R> {
 
 impl<R: Replica> HttpConnection<R> {
     async fn run(mut self, socket: ClientSocket, peer: &str) {
+        let admitted = tokio::select! {
+            admitted = Box::pin(Pass::obtain(socket, &self.options, &self.permits)) => admitted,
+            _ = self.lifecycle.stopping.wait_for(|is| *is) => None,
+        };
+        let Some((socket, pass)) = admitted else { return };
+        tokio::select! {
+            biased;
+            () = pass.expired() => {}
+            () = self.serve(socket, peer, &pass) => {}
+        }
+    }
+
+    async fn serve(&mut self, socket: ClientSocket, peer: &str, pass: &Pass) {
         let opening = async {
             let stream = socket.open().await?;
             self.common_name = stream.remote_common_name().map(Arc::from);
@@ -321,7 +335,7 @@ impl<R: Replica> HttpConnection<R> {
                 tracing::debug!(%peer, %error, "a client was disconnected before its first request");
                 return;
             }
-            Ok(Ok((Protocol::Http1, stream))) => self.serve_http1(stream).await,
+            Ok(Ok((Protocol::Http1, stream))) => self.serve_http1(stream, pass).await,
             Ok(Ok((Protocol::Http2, stream))) => {
                 // The timeout also ends connections whose clients have gone away. That cannot be
                 // noticed while nothing is sent to them.
@@ -329,7 +343,7 @@ impl<R: Replica> HttpConnection<R> {
                 if is_ready.await != Ok(true) {
                     return;
                 }
-                self.serve_http2(stream).await
+                self.serve_http2(stream, pass).await
             }
         };
         if let Err(error) = ended {
@@ -337,7 +351,11 @@ impl<R: Replica> HttpConnection<R> {
         }
     }
 
-    async fn serve_http1(&mut self, mut stream: ClientStream<Stream>) -> Result<(), hyper::Error> {
+    async fn serve_http1(
+        &mut self,
+        mut stream: ClientStream<Stream>,
+        pass: &Pass,
+    ) -> Result<(), hyper::Error> {
         let (dispatcher, lifecycle) = (Arc::clone(&self.dispatcher), self.lifecycle.clone());
         let (common_name, eof_delay) = (self.common_name.clone(), stream.eof_delay());
         let has_new_request = &AtomicBool::new(false);
@@ -357,10 +375,17 @@ impl<R: Replica> HttpConnection<R> {
                 if !is_probe {
                     lifecycle.wait_ready().await;
                 }
-                dispatcher.handle_request(request, common_name.as_ref()).await
+                let refusal = pass.refuse(&request);
+                refusal
+                    .unwrap_or_else(|| dispatcher.handle_request(request, common_name.as_ref()))
+                    .await
             }
         });
-        let mut connection = pin!(http1_builder().serve_connection(TokioIo::new(stream), service));
+        let mut connection = pin!(
+            http1_builder()
+                .keep_alive(pass.allows_keep_alive())
+                .serve_connection(TokioIo::new(stream), service)
+        );
         let mut was_used = false;
         loop {
             tokio::select! {
@@ -384,12 +409,18 @@ impl<R: Replica> HttpConnection<R> {
         connection.await
     }
 
-    async fn serve_http2(&mut self, stream: ClientStream<Stream>) -> Result<(), hyper::Error> {
+    async fn serve_http2(
+        &mut self,
+        stream: ClientStream<Stream>,
+        pass: &Pass,
+    ) -> Result<(), hyper::Error> {
         let dispatcher = Arc::clone(&self.dispatcher);
         let mut scheduler = StreamScheduler::new();
         let common_name = self.common_name.clone();
-        let service =
-            service_fn(move |request| dispatcher.handle_request(request, common_name.as_ref()));
+        let service = service_fn(move |request| {
+            pass.refuse(&request)
+                .unwrap_or_else(|| dispatcher.handle_request(request, common_name.as_ref()))
+        });
         let connection = http2_builder(scheduler.spawner(), &self.options)
             .serve_connection(TokioIo::new(stream), service);
         let mut connection = pin!(connection);

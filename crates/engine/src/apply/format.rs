@@ -13,8 +13,10 @@ use crate::api_error::ApiError;
 pub(super) const FIRST_FORMAT: u32 = 1;
 /// Adds users, roles, tokens, the caller of a log entry, and the downgrade flag.
 pub const AUTH_FORMAT: u32 = 2;
+/// Adds standbys and the hand-over.
+pub const MOVE_FORMAT: u32 = 3;
 /// The latest format that this release knows.
-pub const LATEST_FORMAT: u32 = AUTH_FORMAT;
+pub const LATEST_FORMAT: u32 = MOVE_FORMAT;
 
 /// The operation that raises the format.
 #[derive(Clone, PartialEq, Message)]

@@ -77,6 +77,11 @@ impl Leases {
         Ok(())
     }
 
+    /// Grants a lease, or changes its TTL.
+    pub(super) fn set(&mut self, id: i64, ttl: i64) {
+        self.by_id.entry(id).or_insert(Lease { id, ttl, keys: BTreeSet::new() }).ttl = ttl;
+    }
+
     /// Removes a lease. The caller has to delete its keys before.
     pub(super) fn remove(&mut self, id: i64) {
         for key in self.by_id.remove(&id).into_iter().flat_map(|it| it.keys) {

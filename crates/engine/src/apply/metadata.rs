@@ -2,7 +2,7 @@
 //! They are part of the checkpoint, and the head of a snapshot.
 //!
 //! ```text
-//! apply/state       format, revision, compacted revision, last applied entry, downgrade
+//! apply/state       format, revision, compacted revision, last applied entry, downgrade, moves
 //! apply/members     all members, and the IDs of removed ones
 //! apply/alarms      the active alarms
 //! apply/auth        the users and roles; present exactly from format 2 on
@@ -26,6 +26,7 @@ use super::auth::{AuthData, AuthStore};
 use super::format::{AUTH_FORMAT, FIRST_FORMAT, LATEST_FORMAT};
 use super::leases::{Leases, MAX_TTL_SECONDS};
 use super::members::{ConfiguredMember, MemberEntry, Members};
+use super::moves::MoveState;
 use super::operation_counts::OperationCounts;
 use super::state::{EntryId, State};
 use crate::mvcc::{Record, RecordSource, Revision, Store, StoreError};
@@ -154,6 +155,7 @@ impl State {
             auth: AuthStore::new(auth.unwrap_or_default()),
             format: stored.format,
             downgrade: stored.downgrade,
+            moves: stored.moves.unwrap_or_default(),
             applied,
             quota,
             dirty,
@@ -213,7 +215,10 @@ impl State {
         let applied = self.applied.map(|EntryId { term, index }| StoredEntryId { term, index });
         let (revision, compacted) = (self.kv.revision(), self.kv.compacted());
         let (format, downgrade) = (self.format, self.downgrade.clone());
-        StoredState { format, revision, compacted, applied, downgrade }.encode_to_vec().into()
+        let moves = Some(self.moves.clone()).filter(|it| *it != MoveState::default());
+        StoredState { format, revision, compacted, applied, downgrade, moves }
+            .encode_to_vec()
+            .into()
     }
 
     fn encode_auth(&self) -> Bytes {
@@ -252,7 +257,8 @@ impl RestoredState {
         let RestoredState { revision, compacted, .. } = *self;
         let applied = Some(StoredEntryId { term: entry.term, index: entry.index });
         let format = if self.auth == AuthData::default() { FIRST_FORMAT } else { AUTH_FORMAT };
-        let state = StoredState { format, revision, compacted, applied, downgrade: None };
+        let state =
+            StoredState { format, revision, compacted, applied, downgrade: None, moves: None };
         let mut list = Members::default();
         list.replace_list(members);
         let members = list.iter().map(StoredMember::from_entry).collect();
@@ -318,6 +324,8 @@ struct StoredState {
     applied: Option<StoredEntryId>,
     #[prost(message, optional, tag = "5")]
     downgrade: Option<DowngradeInfo>,
+    #[prost(message, optional, tag = "6")]
+    moves: Option<MoveState>,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -22,6 +22,7 @@ mod format;
 mod leases;
 mod members;
 mod metadata;
+pub mod moves;
 mod operation;
 mod operation_counts;
 mod pairs;
@@ -39,7 +40,7 @@ pub use auth::{
     UserPassword,
 };
 pub use check::ReadOnlyTxn;
-pub use format::{AUTH_FORMAT, FormatRaise, LATEST_FORMAT};
+pub use format::{AUTH_FORMAT, FormatRaise, LATEST_FORMAT, MOVE_FORMAT};
 pub use leases::Lease;
 pub use members::{ConfiguredMember, MemberEntry};
 pub use metadata::{CheckpointDelta, OpenStateError, RestoredState, decode_snapshot_metadata};
@@ -89,6 +90,13 @@ pub enum OperationResponse {
     AuthChanged,
     /// A simple token is valid from now on.
     TokenIssued(IssuedToken),
+    /// [`State::moves`] has changed.
+    Moved {
+        /// Whether there are revisions of which watches were not told.
+        has_gap: bool,
+        /// Whether leases expire again, so that each needs its full TTL.
+        resumes_leases: bool,
+    },
     /// The operation has succeeded, and there is nothing to report.
     Done,
 }

@@ -17,6 +17,7 @@ use quorate_io::proto::etcdserverpb::{
 
 use super::auth::{AuthChange, Caller, EncodedChange, IssuedToken};
 use super::format::{FormatRaise, LATEST_FORMAT};
+use super::moves::MoveOperation;
 
 /// Set in the kind of a command that has a caller. Like the kinds from 9 on, it needs
 /// [`AUTH_FORMAT`](super::AUTH_FORMAT).
@@ -49,6 +50,8 @@ pub enum Operation {
     IssueToken(IssuedToken),
     /// Enable or cancel a downgrade.
     Downgrade(DowngradeInfo),
+    /// Take a step of a standby, or hand the cluster over.
+    Move(MoveOperation),
 }
 
 /// The caller in a command, where it is preceded by its length.
@@ -123,6 +126,7 @@ impl Command {
             Operation::Auth(it) => (10, &EncodedChange { change: Some(it.clone()) }),
             Operation::IssueToken(it) => (11, it),
             Operation::Downgrade(it) => (12, it),
+            Operation::Move(it) => (13, it),
         };
         let caller = caller.map_or_else(Vec::new, |it| {
             EncodedCaller { caller: Some(it.clone()) }.encode_length_delimited_to_vec()
@@ -196,6 +200,10 @@ impl Command {
             },
             11 => Operation::IssueToken(Message::decode(body).map_err(to_error)?),
             12 => Operation::Downgrade(Message::decode(body).map_err(to_error)?),
+            13 => match MoveOperation::decode(body).map_err(to_error)? {
+                it if it.step.is_some() => Operation::Move(it),
+                _ => return Err(NotAnOperation("an unknown step of a move".to_owned())),
+            },
             _ => return Err(NotAnOperation(format!("kind {}", self.0[0]))),
         };
         Ok((caller, operation))

@@ -55,7 +55,7 @@ impl State {
         let (caller, operation) =
             command.decode().map_err(|source| ApplyError::Undecodable { index, source })?;
         let mut effects = Effects::default();
-        let result = match self.perform_operation(caller.as_ref(), operation, &mut effects) {
+        let result = match self.perform_operation(caller.as_ref(), operation, term, &mut effects) {
             Ok(response) => Ok(match effects.pairs.finish(self.kv.records()) {
                 Some(unread) => OperationResponse::Large(Box::new(response), unread),
                 None => response,
@@ -72,9 +72,11 @@ impl State {
         &mut self,
         caller: Option<&Caller>,
         operation: Operation,
+        term: u64,
         effects: &mut Effects,
     ) -> Result<OperationResponse, OperationError> {
         self.authorize(caller, &operation)?;
+        self.check_moves(&operation)?;
         self.check_alarms(&operation)?;
         Ok(match operation {
             Operation::Put(it) => OperationResponse::Put(self.put(&it, effects)?),
@@ -105,6 +107,7 @@ impl State {
                 if has_changed { OperationResponse::AuthChanged } else { OperationResponse::Done }
             }
             Operation::IssueToken(it) => OperationResponse::TokenIssued(it),
+            Operation::Move(it) => self.take_move_step(it, term, &mut effects.changes)?,
             Operation::Downgrade(it) => {
                 self.downgrade = it.enabled.then_some(it);
                 OperationResponse::Done
@@ -113,7 +116,11 @@ impl State {
     }
 
     /// Refuses an operation that the active alarms forbid.
-    pub(crate) fn check_alarms(&self, operation: &Operation) -> Result<(), ApiError> {
+    ///
+    /// # Errors
+    ///
+    /// [`ApiError::Corrupt`], [`ApiError::NoSpace`].
+    pub fn check_alarms(&self, operation: &Operation) -> Result<(), ApiError> {
         // Logins have to work during an alarm, because only root can disarm it.
         if matches!(
             operation,
@@ -125,7 +132,8 @@ impl State {
         ) {
             return Ok(());
         }
-        if self.alarms.is_active(AlarmType::Corrupt) {
+        // A fenced cluster can become a standby, and a switch can always be aborted.
+        if self.alarms.is_active(AlarmType::Corrupt) && !matches!(operation, Operation::Move(_)) {
             return Err(ApiError::Corrupt);
         }
         // Operations that need no space are still allowed, because they may free some.

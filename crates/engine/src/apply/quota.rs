@@ -3,10 +3,12 @@
 //!
 //! Source: etcd's `storage/quota.go`.
 
+use prost::Message;
 use quorate_io::proto::etcdserverpb::request_op::Request;
 use quorate_io::proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
 
 use super::Operation;
+use super::moves::{MoveOperation, MoveStep};
 
 /// The value that stands for no quota.
 pub const NO_QUOTA: u64 = u64::MAX;
@@ -22,7 +24,11 @@ pub(super) fn cost_bytes(operation: &Operation) -> u64 {
         Operation::Put(it) => put_cost_bytes(it),
         Operation::Txn(it) => txn_cost_bytes(it),
         Operation::LeaseGrant(_) => LEASE_BYTES,
-        Operation::DeleteRange(_)
+        Operation::Move(MoveOperation { step: Some(MoveStep::Append(it)), .. }) => {
+            it.encoded_len() as u64
+        }
+        Operation::Move(_)
+        | Operation::DeleteRange(_)
         | Operation::Compact(_)
         | Operation::LeaseRevoke(_)
         | Operation::Alarm(_)

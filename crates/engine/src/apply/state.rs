@@ -15,6 +15,7 @@ use super::format::FIRST_FORMAT;
 use super::leases::{Lease, Leases};
 use super::members::{ConfiguredMember, MemberEntry, Members};
 use super::metadata::DirtyMetadata;
+use super::moves::MoveState;
 use super::operation_counts::OperationCounts;
 use super::pairs::PairCollector;
 use super::{ApplyError, Operation, OperationError, quota, range};
@@ -40,6 +41,7 @@ pub struct State {
     pub(super) auth: AuthStore,
     pub(super) format: u32,
     pub(super) downgrade: Option<DowngradeInfo>,
+    pub(super) moves: MoveState,
     pub(super) applied: Option<EntryId>,
     /// The quota in bytes, as [`Store::bytes_in_use`] counts them. The quotas of the members may
     /// differ, so applying an entry never depends on it.
@@ -62,6 +64,7 @@ impl State {
             auth: AuthStore::default(),
             format: FIRST_FORMAT,
             downgrade: None,
+            moves: MoveState::default(),
             applied: None,
             quota,
             dirty: DirtyMetadata::all(),

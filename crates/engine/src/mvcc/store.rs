@@ -128,6 +128,18 @@ impl Store {
         Txn::new(self)
     }
 
+    /// Adds a record of another store as it is. It has to be later than all others.
+    pub(crate) fn append(&mut self, record: Record) {
+        self.view.revision = record.revision.main;
+        self.add_to_index(&record.borrowed().head());
+        self.view.records.in_memory.extend([record]);
+    }
+
+    /// Raises the revision without a change. The skipped ones have to be compacted afterwards.
+    pub(crate) fn skip_to(&mut self, revision: i64) {
+        self.view.revision = revision.max(self.revision);
+    }
+
     /// Compacts history: from now on only `revision` and later ones can be read. This takes the
     /// same time for any number of keys, because it leaves the index to [`Store::compact_index`].
     ///

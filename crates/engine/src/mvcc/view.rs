@@ -83,6 +83,11 @@ impl StoreView {
         &self.records
     }
 
+    /// The last put or deletion of a key up to a revision that is not compacted.
+    pub fn last_change(&self, key: &[u8], at: i64) -> Option<Revision> {
+        self.index.last_change(key, at)
+    }
+
     /// The size of a range, in logarithmic time.
     pub fn summary(&self, range: &KeyRange) -> Summary {
         self.index.summary(range)

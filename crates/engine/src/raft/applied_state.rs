@@ -19,7 +19,8 @@ use super::exit::{ExitSignal, RaftExit};
 use super::metrics::Counters;
 use super::pending_proposals::{PendingProposals, ProposalResult};
 use crate::apply::{
-    AppliedOperation, ApplyError, Command, LeaseChange, Operation, ProposalId, State,
+    AppliedOperation, ApplyError, Command, LeaseChange, Operation, OperationResponse, ProposalId,
+    State,
 };
 use crate::lease::Lessor;
 use crate::log::MemberIds;
@@ -67,6 +68,8 @@ pub(super) struct RaftShared {
     pub(super) is_removed: watch::Sender<bool>,
     /// Whether the applied state contains this member's current name, client URLs and incarnation.
     pub(super) is_published: watch::Sender<bool>,
+    /// Notifies when [`State::moves`] may have changed.
+    pub(super) moves_changed: watch::Sender<()>,
     pub(super) clock: Clock,
     pub(super) election_timeout: Duration,
     pub(super) counters: Counters,
@@ -81,6 +84,7 @@ struct Notifications {
     revision: i64,
     command_bytes: usize,
     lease_changed: bool,
+    has_gap: bool,
 }
 
 impl RaftShared {
@@ -131,6 +135,9 @@ impl RaftShared {
         if notifications.lease_changed {
             self.lessor_changed.notify_one();
         }
+        if notifications.has_gap {
+            self.change_listener.on_replaced();
+        }
         if !notifications.changes.is_empty() {
             self.change_listener.on_applied(&notifications.changes, notifications.revision);
         }
@@ -174,6 +181,20 @@ impl RaftShared {
                 let applied = applied_state.state.apply(index, term, &command)?;
                 let AppliedOperation { proposal_id, result, changes, lease_change } = applied;
                 self.logins.on_applied(&result);
+                if let Ok(OperationResponse::Moved { has_gap, resumes_leases }) = result {
+                    notifications.has_gap |= has_gap;
+                    self.moves_changed.send_replace(());
+                    let mut lessor = self.lessor.lock();
+                    if resumes_leases && lessor.is_active() {
+                        let leases = applied_state.state.leases().map(|it| (it.id(), it.ttl()));
+                        lessor.start_tracking(
+                            leases,
+                            self.clock.monotonic(),
+                            self.election_timeout,
+                        );
+                        notifications.lease_changed = true;
+                    }
+                }
                 notifications.results.push((proposal_id, result));
                 notifications.changes.extend(changes);
                 if let Some(change) = lease_change {
@@ -224,6 +245,7 @@ impl RaftShared {
         };
         self.next_to_apply.send_replace(next);
         self.report_applied_term(term);
+        self.moves_changed.send_replace(());
         self.change_listener.on_replaced();
     }
 

@@ -207,6 +207,27 @@ impl RaftNode {
         }
     }
 
+    /// Notifies when [`State::moves`](crate::apply::State::moves) may have changed.
+    pub fn move_changes(&self) -> watch::Receiver<()> {
+        self.inner.shared.moves_changed.subscribe()
+    }
+
+    /// Whether each other member is a voter that answers this leader and has nearly all of its log.
+    pub fn are_all_members_in_step(&self) -> bool {
+        let members: Vec<_> = self
+            .inner
+            .shared
+            .applied_state
+            .read()
+            .state
+            .members()
+            .map(|it| (it.id, it.voter))
+            .collect();
+        members.into_iter().all(|(id, is_voter)| {
+            is_voter && (id == self.inner.own_id() || self.inner.can_lead(id))
+        })
+    }
+
     /// The last refusal by a peer, if its reason was that the peer belongs to another cluster.
     pub fn cluster_mismatch(&self) -> Option<String> {
         let (_, refusal) = self.inner.network.peers.last_refusal().borrow().clone()?;

@@ -170,6 +170,7 @@ async fn start_node(config: RaftConfig) -> Result<RaftNode, StartError> {
         exit: ExitSignal::new(),
         is_removed: watch::Sender::new(is_removed),
         is_published: watch::Sender::new(false),
+        moves_changed: watch::Sender::new(()),
         clock,
         election_timeout: options.election_timeout,
         counters: Counters::default(),

@@ -25,6 +25,8 @@ pub struct Summary {
     pub revision: i64,
     /// The compacted revision; 0 if there was no compaction.
     pub compacted: i64,
+    /// The revision of the empty record with which etcdutl's `--bump-revision` has raised it; 0 for none.
+    pub bumped_to: i64,
     /// The length of the file without its checksum and without unused space at its end.
     pub database_bytes: u64,
     /// The version of etcd's storage format. Only etcd 3.6 and newer write it.
@@ -132,6 +134,7 @@ pub fn read_records<E: From<FileError>>(
             FileError::Damaged(format!("the record at revision {last_empty} is empty")).into()
         );
     }
+    summary.bumped_to = last_empty;
     // A compaction may have removed the last records, if they were deletions.
     summary.revision = last.main.max(summary.compacted);
     Ok(summary)

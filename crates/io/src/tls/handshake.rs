@@ -20,6 +20,7 @@ use super::failure::{Ends, is_new_warning};
 use super::files::KeyPair;
 use super::review::common_name_warning;
 use super::{Stream, Tls, source_address};
+use crate::direct::ALPN_MARK;
 
 /// The first byte that a TLS client sends (RFC 8446 §5.1). No HTTP request begins with it.
 const HANDSHAKE_RECORD: u8 = 0x16;
@@ -41,6 +42,10 @@ pub enum HttpVersions {
     /// Both. A client that offers both gets HTTP/1. Such clients are probes and monitors, and a
     /// node that is not ready answers only over HTTP/1.
     Both,
+    /// As `Http1`, for a connection that a standby must not relay.
+    DirectHttp1,
+    /// As `Http2`, for such a connection.
+    DirectHttp2,
 }
 
 impl HttpVersions {
@@ -48,6 +53,8 @@ impl HttpVersions {
         let names: &[&str] = match self {
             HttpVersions::Http1 => &["http/1.1", "http/1.0"],
             HttpVersions::Http2 => &["h2"],
+            HttpVersions::DirectHttp1 => &["http/1.1", "http/1.0", ALPN_MARK],
+            HttpVersions::DirectHttp2 => &["h2", ALPN_MARK],
             HttpVersions::Both => &["http/1.1", "h2", "http/1.0"],
         };
         names.iter().map(|it| it.as_bytes().to_vec()).collect()

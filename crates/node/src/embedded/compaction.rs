@@ -71,7 +71,9 @@ fn interval_without_bursts(step: Duration) -> tokio::time::Interval {
 
 async fn compact<R: Replica>(replica: &R, revision: i64) {
     let is_leader = replica.raft_status().leader == Some(replica.member_id());
-    if !is_leader || revision <= replica.read(|it| it.kv.compacted()) {
+    if !is_leader
+        || replica.read(|it| revision <= it.kv.compacted() || it.moves().refusal().is_some())
+    {
         return;
     }
     let request = CompactionRequest { revision, physical: false };

@@ -51,6 +51,7 @@ use super::founders::Founders;
 use super::home::{NodePhase, Stamp};
 use super::node_process::{NodeProcess, clean_exit};
 use super::prepare::{PreparedNode, other_peer_urls};
+use super::standby::Standby;
 use super::tls::NodeTls;
 use super::waiting::WaitReminder;
 use super::{listen_urls, notify};
@@ -180,7 +181,9 @@ impl NodeProcess {
         self.state.engine = Some(self.state.wrapper);
         self.state.phase = NodePhase::Running;
         self.publish_state();
-        let mut serving = serve_clients(&node, options, listeners, hub, metrics, tls);
+        let standby =
+            Standby::new(node.clone(), options.standby.clone(), self.home.dir().to_owned());
+        let mut serving = serve_clients(&node, options, listeners, hub, metrics, tls, standby);
         let mut data = DataWatch::new(self.home.data_dir());
         let mut data_check = tokio::time::interval(DATA_CHECK_INTERVAL);
         let (mut is_ready, mut reminder) = (false, WaitReminder::new());
@@ -297,6 +300,7 @@ fn serve_clients(
     hub: Arc<WatchHub>,
     metrics: Metrics,
     tls: &NodeTls,
+    standby: Arc<Standby>,
 ) -> ClientServer {
     let (stop, stopped) = oneshot::channel::<()>();
     let (ready, is_ready) = watch::channel(false);
@@ -304,6 +308,7 @@ fn serve_clients(
     let (mut limits, progress_interval) = (options.api.clone(), options.progress_interval);
     let threads = ClientThreads::start(options.client_threads);
     limits.client_runtime = threads.0.as_ref().map(|it| it.handle().clone());
+    limits.mover = Some(standby.clone());
     let (memory_limit_mib, client_threads) = (limits.memory_limit >> 20, options.client_threads);
     let retention = options.retention;
     let replica = Arc::new(node.clone());
@@ -316,13 +321,14 @@ fn serve_clients(
             return; // `wait_exit` reports why.
         }
         tracing::info!(memory_limit_mib, client_threads, "ready to serve client requests");
+        standby.set_ready();
         ready.send_replace(true);
         let compact = async {
             if let Some(retention) = retention {
                 compaction::compact_regularly(replica, retention).await;
             }
         };
-        tokio::join!(compact, checker.check_regularly());
+        tokio::join!(compact, checker.check_regularly(), standby.run());
     };
     let server =
         serve::clients(listeners.clients, api, hub, progress_interval, is_ready.clone(), stopped);

@@ -18,6 +18,7 @@ use super::compaction::Retention;
 use super::corruption::CorruptionChecks;
 use super::effects::{Effect, setting_support};
 use super::gates;
+use crate::standby::StandbyOptions;
 use crate::{listen_urls, tls};
 
 /// The open files that are kept for the log, the store and the peers, but at most half of all.
@@ -47,6 +48,8 @@ pub struct EmbeddedOptions {
     pub metrics_urls: Vec<String>,
     /// When the members compare their stores.
     pub corruption_checks: CorruptionChecks,
+    /// The cluster to follow.
+    pub(super) standby: Option<StandbyOptions>,
     /// How the node logs.
     pub log: LogSettings,
     /// One line for each setting that has no effect.
@@ -154,6 +157,7 @@ pub fn read_options(config: &NodeConfig) -> Result<EmbeddedOptions, OptionError>
         http_urls,
         metrics_urls,
         corruption_checks: CorruptionChecks::default(),
+        standby: StandbyOptions::read(&config.extra)?,
         log: LogSettings::default(),
         warnings: tls::check_settings(config)?,
     };

@@ -35,6 +35,7 @@ const OWN_VOLUMES: &[&str] = &[
     "scratch",
     "former",
     "identity",
+    "standby-source",
     "store",
     "store-ca",
     "store-credentials",

@@ -149,7 +149,10 @@ impl State {
             | Operation::Auth(_)
             | Operation::Downgrade(_) => self.auth.check_root(caller),
             // No request of a client can contain these.
-            Operation::Publish(_) | Operation::IssueToken(_) | Operation::RaiseFormat(_) => Ok(()),
+            Operation::Publish(_)
+            | Operation::IssueToken(_)
+            | Operation::RaiseFormat(_)
+            | Operation::Move(_) => Ok(()),
         }
     }
 

@@ -180,7 +180,7 @@ impl KeyHistory {
     }
 
     /// The position of the newest change at or before the revision `main`.
-    fn position_at(&self, main: i64) -> Option<usize> {
+    pub(super) fn position_at(&self, main: i64) -> Option<usize> {
         let end = self.entries().partition_point(|it| it.main <= main);
         end.checked_sub(1)
     }

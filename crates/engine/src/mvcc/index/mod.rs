@@ -93,6 +93,11 @@ impl KeyIndex {
         history.at(key, main)
     }
 
+    pub(super) fn last_change(&self, key: &[u8], main: i64) -> Option<Revision> {
+        let (_, history) = self.keys.get(key)?;
+        Some(history.entries()[history.position_at(main)?].revision())
+    }
+
     fn walk<'a, B>(
         &'a self,
         range: &KeyRange,

@@ -70,9 +70,10 @@ impl NodeInner {
     pub(crate) async fn revoke_expired_leases(self: Arc<Self>) {
         loop {
             let now = self.shared.clock.monotonic();
+            let is_frozen = self.shared.applied_state.read().state.moves().refusal().is_some();
             let (expired, next) = {
                 let mut lessor = self.shared.lessor.lock();
-                if lessor.is_paused(now) {
+                if is_frozen || lessor.is_paused(now) {
                     (Vec::new(), None)
                 } else {
                     (lessor.take_expired(now, MAX_REVOCATIONS_AT_ONCE), lessor.next_check())
@@ -119,6 +120,7 @@ impl NodeInner {
     /// Renews a lease at the leader. Returns the granted TTL in seconds, or 0 if the lease does not
     /// exist.
     pub(crate) async fn renew_lease(&self, id: i64) -> Result<i64, ApiError> {
+        self.shared.applied_state.read().state.moves().refusal().map_or(Ok(()), Err)?;
         let answer = self.call_leader_about_lease(methods::LEASE_RENEW, id).await?;
         Ok(answer.map_or(0, |(ttl, _)| ttl))
     }
@@ -210,6 +212,14 @@ impl NodeInner {
             // member answers only once it has applied an entry of this term.
             if *self.shared.last_applied_term.borrow() < self.latest_term() {
                 return None;
+            }
+            {
+                let state = &self.shared.applied_state.read().state;
+                if state.moves().refusal().is_some() {
+                    // These leases do not run down, and no renewal may be promised.
+                    let whole_ttl = state.lease(id).map(|it| (it.ttl(), it.ttl()));
+                    return (method == methods::LEASE_TIME_TO_LIVE).then_some(whole_ttl);
+                }
             }
             let now = self.shared.clock.monotonic();
             let renewal = {
@@ -303,7 +313,7 @@ impl NodeInner {
     }
 
     /// Whether a member is responsive and has nearly all of the log.
-    fn can_lead(&self, id: MemberId) -> bool {
+    pub(crate) fn can_lead(&self, id: MemberId) -> bool {
         let (leader_index, member_index) = self.replication_progress(id);
         self.is_responsive(id)
             && member_index.is_some_and(|member_index| {

@@ -171,8 +171,8 @@ fn what_was_kept_and_cannot_be_understood_is_said() {
     short[3].0 = Bytes::from_static(b"apply/lease/1");
     assert!(matches!(open(short), Some(OpenStateError::Damaged { .. })), "no ID");
     let mut newer = metadata.clone();
-    newer[0].1 = Bytes::from_static(&[8, 3]);
-    assert!(matches!(open(newer), Some(OpenStateError::Newer { found: 3 })));
+    newer[0].1 = Bytes::from_static(&[8, 4]);
+    assert!(matches!(open(newer), Some(OpenStateError::Newer { found: 4 })));
 }
 
 #[test]

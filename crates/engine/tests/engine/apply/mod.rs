@@ -14,4 +14,5 @@ mod ops;
 mod requests;
 mod sequences;
 mod subject;
+mod switch_model;
 mod unread_values;

@@ -19,6 +19,7 @@ fn checkpointer(checkpoint: Arc<MemoryCheckpoint>) -> Arc<Checkpointer> {
     let (state, membership) =
         (State::new(checkpoint.clone(), NO_QUOTA), StoredMembership::default());
     let shared = RaftShared {
+        moves_changed: watch::Sender::new(()),
         ids: MemberIds { cluster: ClusterId(1), member: MemberId(2), incarnation: Incarnation(3) },
         applied_state: AppliedState { state, membership, is_membership_unsaved: false }.into(),
         next_to_apply: watch::Sender::new(0),

@@ -1,0 +1,50 @@
+//! Reads a snapshot file that somebody else has put into a store.
+
+use std::fs::File;
+use std::io::Write;
+
+use futures_util::StreamExt;
+use quorate_engine::snapshot_file::{
+    AppendRecord, Checksum, ChecksumVerifier, FileError, merge, read_records,
+};
+
+use super::restore::raised_revision;
+use super::{Archive, BackupError, Result, block_on};
+
+impl Archive {
+    /// Copies the snapshot with this name to the empty `output`, and returns its revision. The copy has no
+    /// alarms, members and versions, so either engine serves it. `bump` is as for an export.
+    ///
+    /// # Errors
+    ///
+    /// The file is missing, incomplete or no snapshot, or the store fails.
+    pub fn copy_snapshot(&self, name: &str, output: &File, bump: u64) -> Result<i64> {
+        let refuse = |why: &str| {
+            let store = self.store.location();
+            BackupError::Invalid(format!(
+                "--snapshot: cannot use {name} in {store}, because {why}; name a file of `etcdctl snapshot save`"
+            ))
+        };
+        let bytes = self.store.size(name)?.ok_or_else(|| refuse("there is no such file"))?;
+        let (mut file, mut verifier) = (self.scratch.file()?, ChecksumVerifier::default());
+        let mut parts = self.store.read_parts(name, bytes);
+        while let Some(part) = block_on(parts.next()).transpose()? {
+            verifier.update(&part);
+            file.write_all(&part)?;
+        }
+        let summary = read_records(&file, |_| Ok::<_, FileError>(()))
+            .map_err(|it| refuse(&it.to_string()))?;
+        match verifier.finish() {
+            Checksum::Valid => {}
+            Checksum::Wrong => return Err(refuse("its checksum is wrong")),
+            Checksum::Missing => {
+                return Err(refuse(
+                    "it has no checksum, like a copy from a data directory, which can lack writes",
+                ));
+            }
+        }
+        let leases = |_: AppendRecord<'_>| Ok::<_, BackupError>(summary.leases.clone());
+        merge(&file, output, raised_revision(summary.revision, bump)?, |_| true, leases)?;
+        Ok(summary.revision)
+    }
+}

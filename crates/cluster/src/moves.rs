@@ -1,0 +1,191 @@
+//! What a cluster reports of a move from or to another one, and what it can be asked to do about it.
+
+use std::fmt;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::Observed;
+use crate::time::parse_time;
+
+/// How far a move has come.
+#[derive(
+    Clone,
+    Copy,
+    Debug,
+    Default,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Serialize,
+    Deserialize,
+    JsonSchema,
+)]
+#[schemars(inline)]
+pub enum MovePhase {
+    /// The standby has no whole copy of the source.
+    #[default]
+    Copying,
+    /// It applies the source's changes.
+    Following,
+    /// An attempt to promote it is under way.
+    Switching,
+    /// It has taken the source's place.
+    Promoted,
+    /// The cluster has data of its own, so `spec.standby` has no effect.
+    Ignored,
+    /// The cluster refuses its clients, because an etcd may have taken its place.
+    HandedOver,
+}
+
+/// The state of a standby or of a hand-over.
+#[derive(
+    Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema,
+)]
+#[serde(rename_all = "camelCase", default)]
+#[schemars(inline)]
+pub struct MoveStatus {
+    /// Copying, Following, Switching, Promoted, Ignored (the cluster has data of its own) or `HandedOver`.
+    #[schemars(with = "String")]
+    pub phase: MovePhase,
+    /// The ID of the cluster that is followed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub source: Option<String>,
+    /// Whether clients are passed on to the source.
+    pub relays: bool,
+    /// What needs a person, and what to do.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub problem: Option<String>,
+    /// The standby has all writes before this time. On Kubernetes, this and the next two fields are
+    /// updated only every five minutes while nothing else changes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub complete_until: Option<String>,
+    /// How long the source's last writes took to arrive.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lag_millis: Option<u64>,
+    /// The watch and keep-alive streams of other clients on the source, including relayed ones.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub source_streams: Option<u64>,
+    /// The last comparison of the hashes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_comparison: Option<HashComparison>,
+    /// After a planned promotion, the ID of the alarm that has stopped the source's writes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub fence: Option<String>,
+}
+
+/// A comparison of a standby's keys and history with its source's.
+#[derive(
+    Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema,
+)]
+#[schemars(inline)]
+pub struct HashComparison {
+    /// When it was made.
+    pub time: String,
+    /// The revision that was compared.
+    pub revision: i64,
+    /// The result.
+    pub equal: bool,
+}
+
+impl MoveStatus {
+    /// The report of the leader, which alone knows the problems, or else that of any member.
+    pub fn of(observed: &Observed) -> Option<&MoveStatus> {
+        let leader = observed.members.known()?.leader;
+        let leads = |node| {
+            observed.nodes.get(node).is_some_and(|it| matches!(it.health, crate::Health::Answers { member, .. } if Some(member) == leader))
+        };
+        observed.stores.iter().max_by_key(|(node, _)| leads(*node))?.1.moves.as_deref()
+    }
+
+    /// Whether only the source changes the keys.
+    pub fn is_standby(&self) -> bool {
+        matches!(self.phase, MovePhase::Copying | MovePhase::Following | MovePhase::Switching)
+    }
+
+    /// Whether the cluster's own keys and users cannot be changed.
+    pub fn refuses_writes(&self) -> bool {
+        self.is_standby() || self.phase == MovePhase::HandedOver
+    }
+
+    /// Whether the phase will end by itself.
+    pub fn is_under_way(&self) -> bool {
+        matches!(self.phase, MovePhase::Copying | MovePhase::Switching) && self.problem.is_none()
+    }
+
+    /// The same without what changes all the time.
+    #[must_use]
+    pub fn without_figures(&self) -> MoveStatus {
+        MoveStatus { complete_until: None, lag_millis: None, source_streams: None, ..self.clone() }
+    }
+
+    /// Whether a status that has `written` needs this one.
+    pub fn outdates(&self, written: &MoveStatus) -> bool {
+        let millis = |it: &MoveStatus| {
+            it.complete_until.as_deref().and_then(parse_time).map_or(0, |it| it.0)
+        };
+        self.without_figures() != written.without_figures()
+            || millis(self).abs_diff(millis(written)) > 300_000
+    }
+}
+
+impl fmt::Display for MoveStatus {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let source =
+            self.source.as_ref().map_or("the source".to_owned(), |it| format!("cluster {it}"));
+        let mut parts = vec![match self.phase {
+            MovePhase::Copying => format!("copying {source}"),
+            MovePhase::Following if self.problem.is_some() => format!("a standby of {source}"),
+            MovePhase::Following => format!("following {source}"),
+            MovePhase::Switching => format!("switching over from {source}"),
+            MovePhase::Promoted => format!("promoted in the place of {source}"),
+            MovePhase::Ignored => "no standby".to_owned(),
+            MovePhase::HandedOver => "handed over to etcd".to_owned(),
+        }];
+        if self.is_standby() {
+            parts.push(
+                if self.relays { "clients are relayed" } else { "writes are refused" }.to_owned(),
+            );
+            parts.extend(self.lag_millis.map(|it| format!("lag {}.{:03} s", it / 1000, it % 1000)));
+            parts.extend(
+                self.last_comparison
+                    .iter()
+                    .filter(|it| it.equal)
+                    .map(|it| format!("hashes equal at {}", it.time)),
+            );
+        }
+        parts.extend(self.problem.clone());
+        f.write_str(&parts.join("; "))
+    }
+}
+
+/// What root asks of the leader.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", rename_all_fields = "camelCase")]
+pub enum MoveRequest {
+    /// A planned promotion.
+    Promote {
+        /// Whether only the obstacles are wanted.
+        only_checks: bool,
+        /// Whether other clients may have streams on the source.
+        allows_direct_clients: bool,
+    },
+    /// A promotion without the source.
+    ForcePromote,
+    /// Refuse all clients, or with `false` serve them again.
+    HandOver(bool),
+}
+
+/// The leader's answer.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct MoveAnswer {
+    /// Why it was not done, each with the fix. Empty after a success.
+    pub obstacles: Vec<String>,
+    /// The cluster's revision afterwards.
+    pub revision: i64,
+    /// How long a switch has held the clients, whether or not it has succeeded.
+    pub pause_millis: Option<u64>,
+}

@@ -1,0 +1,126 @@
+//! The settings of a standby, and the credentials for its source.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use quorate_client::{Client, Credentials};
+use quorate_cluster::spec::StandbySpec;
+use quorate_cluster::time::Schedule;
+use quorate_cluster::{SettingError, Timestamp};
+use quorate_io::tls::{KeyPairFiles, Tls, TlsFile, TlsSettings};
+
+use super::{Failure, Result, fail};
+
+const CREDENTIALS_DIR: &str = "standby-credentials-dir";
+const FILES: [&str; 5] = ["ca.crt", "tls.crt", "tls.key", "username", "password"];
+const CALL_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The settings whose names begin with `standby-`.
+#[derive(Clone, Debug)]
+pub(crate) struct StandbyOptions {
+    pub(super) endpoints: Vec<String>,
+    credentials_dir: Option<PathBuf>,
+    pub(super) relays: bool,
+    pub(super) compare_schedule: Schedule,
+    /// Whether the reconciler can still log in once the source's users apply.
+    pub(super) has_certificate_users: bool,
+}
+
+/// The content of each of [`FILES`] that exists.
+#[derive(Default, PartialEq, Eq)]
+pub(super) struct CredentialFiles([Option<Vec<u8>>; 5]);
+
+impl StandbyOptions {
+    /// `None` without `standby-endpoints`.
+    pub(crate) fn read(settings: &BTreeMap<String, String>) -> Result<Option<Self>, SettingError> {
+        let get = |name| settings.get(name).map(String::as_str).filter(|it| !it.is_empty());
+        let Some(urls) = get("standby-endpoints") else {
+            // The node would otherwise serve as an empty cluster of its own.
+            let other = settings.iter().find(|(name, it)| {
+                name.starts_with("standby-") && !matches!(it.as_str(), "" | "false")
+            });
+            return other.map_or(Ok(None), |(name, it)| {
+                Err(SettingError::bad_value(name, it, "possible without standby-endpoints"))
+            });
+        };
+        let endpoint = |url: &str| {
+            let shown = url.rsplit('@').next().unwrap_or_default();
+            StandbySpec::checked_endpoint(url)
+                .map_err(|form| SettingError::bad_value("standby-endpoints", shown, form))
+        };
+        let schedule = get("standby-compare-schedule").unwrap_or("0 * * * *");
+        let invalid = |_| {
+            SettingError::bad_value(
+                "standby-compare-schedule",
+                schedule,
+                "a schedule such as \"0 * * * *\"",
+            )
+        };
+        Ok(Some(StandbyOptions {
+            endpoints: urls.split(',').map(endpoint).collect::<Result<_, _>>()?,
+            credentials_dir: get(CREDENTIALS_DIR).map(PathBuf::from),
+            relays: get("standby-relay") == Some("true"),
+            compare_schedule: Schedule::parse(schedule, Timestamp(0)).map_err(invalid)?,
+            has_certificate_users: get("client-cert-auth") == Some("true"),
+        }))
+    }
+
+    fn files(&self) -> [Option<TlsFile>; 5] {
+        FILES.map(|name| {
+            let path = self.credentials_dir.as_ref()?.join(name);
+            path.try_exists().unwrap_or(true).then_some(TlsFile { setting: CREDENTIALS_DIR, path })
+        })
+    }
+
+    pub(super) fn read_credentials(&self) -> Result<CredentialFiles> {
+        let mut read = CredentialFiles::default();
+        for (content, file) in read.0.iter_mut().zip(self.files()) {
+            *content = file.map(|it| it.read()).transpose()?;
+        }
+        match &self.credentials_dir {
+            Some(dir) if read == CredentialFiles::default() => fail(format!(
+                "{} has none of {}; check the directory or Secret that spec.standby names",
+                dir.display(),
+                FILES.join(", ")
+            )),
+            _ => Ok(read),
+        }
+    }
+
+    pub(super) fn new_client(
+        &self,
+        CredentialFiles([.., user, password]): &CredentialFiles,
+    ) -> Result<Client> {
+        let [ca, certificate, key, ..] = self.files();
+        if certificate.is_some() != key.is_some() || user.is_some() && password.is_none() {
+            return fail(
+                "the credentials of spec.standby are incomplete; tls.crt needs tls.key, and username needs password",
+            );
+        }
+        let client_pairs = certificate
+            .zip(key)
+            .map(|(certificate, key)| KeyPairFiles { certificate, key })
+            .into_iter()
+            .collect();
+        let tls = Tls::load(TlsSettings {
+            client_pairs,
+            ca_files: ca.into_iter().collect(),
+            ..TlsSettings::default()
+        })?;
+        let text = |bytes| {
+            let text = str::from_utf8(bytes)
+                .map(|it| it.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']));
+            text.map_err(|_| {
+                Failure(
+                    "the username or password of spec.standby is not UTF-8; save it as that"
+                        .to_owned(),
+                )
+            })
+        };
+        let user = text(user.as_deref().unwrap_or(b"root"))?;
+        let credentials =
+            password.as_deref().map(text).transpose()?.map(|it| Credentials::new(user, it));
+        Ok(Client::with_tls(CALL_TIMEOUT, tls).with_credentials(credentials))
+    }
+}

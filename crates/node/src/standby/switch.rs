@@ -1,0 +1,307 @@
+//! Carries out what a person asks for: a planned or a forced promotion, and a hand-over (safety 53 to 55).
+//!
+//! A request may be cancelled at any point, like the leader itself. An attempt that is left behind is aborted.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+use quorate_cluster::moves::{MoveAnswer, MoveRequest, MoveStatus};
+use quorate_cluster::{Alarm, Fence};
+use quorate_engine::apply::moves::{MoveStep, Phase};
+use quorate_engine::apply::{Lease, MOVE_FORMAT};
+use quorate_engine::replica::Replica;
+use quorate_io::clock::Clock;
+use quorate_io::proto::etcdserverpb::AlarmType;
+use tokio::time::{sleep, timeout};
+
+use super::follow::read_ttls;
+use super::job::{Job, POLL_INTERVAL};
+use super::source::SourceMember;
+use super::status::{HASHES_DIFFER, NO_SOURCE};
+use super::{Failure, Result, TICK, fail};
+
+/// Clients are held for this long at most before an attempt is aborted.
+const SWITCH_TIMEOUT: Duration = Duration::from_secs(5);
+/// How far a forced promotion raises the revision, so that none is used twice. It is the same as in a recovery.
+const FORCED_BUMP: u32 = 1_000_000_000;
+
+/// What the checks before a switch have found.
+struct Checked {
+    members: Vec<SourceMember>,
+    hashed_revision: i64,
+    allows_direct_clients: bool,
+}
+
+impl Job {
+    /// After an error, the outcome is unknown.
+    pub(super) async fn answer(&self, request: MoveRequest) -> Result<MoveAnswer> {
+        self.node.read_barrier().await?;
+        let (state, mut answer) = (self.state(), MoveAnswer::default());
+        let mut refuse = |why: &str| answer.obstacles.push(why.to_owned());
+        match (request, state.phase()) {
+            (MoveRequest::HandOver(_), _) if state.is_standby() => {
+                refuse("a standby has nothing to hand over; point its clients at the source");
+            }
+            (MoveRequest::HandOver(is), _) if is == state.is_handed_over => {}
+            (MoveRequest::HandOver(is), _) => match self.node.require_format(MOVE_FORMAT).await {
+                Ok(()) => self.commit(MoveStep::HandOver(is)).await?,
+                Err(error) => refuse(&error.to_string()),
+            },
+            (_, Phase::Promoted) => {}
+            (_, Phase::Primary | Phase::Copying) => {
+                refuse("the cluster has no whole copy of a source; see its status");
+            }
+            (MoveRequest::ForcePromote, _) => {
+                self.commit(MoveStep::ForcePromote(FORCED_BUMP)).await?;
+                tracing::warn!("standby: promoted by force");
+            }
+            (MoveRequest::Promote { only_checks, allows_direct_clients }, _) => {
+                match self.check(allows_direct_clients).await {
+                    Ok(_) if only_checks => {}
+                    Ok(checked) => answer = self.switch(&checked).await?,
+                    Err(obstacles) => answer.obstacles = obstacles,
+                }
+            }
+        }
+        Ok(MoveAnswer { revision: self.revision(), ..answer })
+    }
+
+    async fn check(&self, allows_direct_clients: bool) -> Result<Checked, Vec<String>> {
+        let source = self.source.as_ref().ok_or_else(|| vec![NO_SOURCE.to_owned()])?;
+        let answers = source.survey(&self.node).await;
+        let mut obstacles: Vec<_> =
+            answers.into_iter().filter_map(|it| it.member().err()).collect();
+        let members = source.serving_members();
+        obstacles.extend(self.check_standby().await.err());
+        if obstacles.is_empty() {
+            obstacles.extend(check_source(&members).await.err());
+            if !allows_direct_clients {
+                // With the relay, only the switch itself shows whose streams they are.
+                let streams = self.count_other_streams(&members).await;
+                obstacles.extend(
+                    streams
+                        .and_then(
+                            |it| if source.options.relays { Ok(()) } else { refuse_streams(it) },
+                        )
+                        .err(),
+                );
+            }
+        }
+        if let Some(member) = members.first().filter(|_| obstacles.is_empty()) {
+            let hashed_revision = self.check_copy(member).await.map_err(|it| vec![it.0])?;
+            return Ok(Checked { members, hashed_revision, allows_direct_clients });
+        }
+        obstacles.extend(
+            obstacles.is_empty().then(|| Failure("the source has stopped answering".to_owned())),
+        );
+        Err(obstacles.into_iter().map(|it| it.0).collect())
+    }
+
+    async fn check_standby(&self) -> Result {
+        // A new leader needs a moment to open its watch.
+        let is_following = || self.is_watching() && self.state().phase() == Phase::Following;
+        if timeout(3 * TICK, wait_until(is_following)).await.is_err() {
+            return fail("the standby does not follow the source at present; see its status");
+        }
+        if !self.node.are_all_members_in_step() {
+            return fail(
+                "a member of the standby is down, behind or a learner; wait until its status is healthy",
+            );
+        }
+        if self.node.read(|it| !it.alarms(AlarmType::None).is_empty()) {
+            return fail("the standby has an alarm; see its status");
+        }
+        self.check_quota(self.node.read(|it| it.quota() / 10))
+    }
+
+    /// Returns the revision at which the hashes are equal.
+    async fn check_copy(&self, member: &SourceMember) -> Result<i64> {
+        self.sync_users(member).await?;
+        {
+            // The ID of a lease may have been used again with another TTL.
+            let ttls = read_ttls(member, self.node.read(|it| it.leases().map(Lease::id).collect()))
+                .await?;
+            let _leases = self.leases.lock().await;
+            if self.state().phase() == Phase::Following {
+                self.grant(ttls).await?;
+            }
+        }
+        let comparison = self.compare(member).await?;
+        if !comparison.is_equal {
+            return fail(HASHES_DIFFER);
+        }
+        let caught_up =
+            timeout(2 * TICK, self.wait_for_revision(member.current_status().await?.revision))
+                .await;
+        caught_up.unwrap_or_else(|_| {
+            fail("the standby lags by more than 2 s; try again under less load")
+        })?;
+        Ok(comparison.revision)
+    }
+
+    /// The number of watch and keep-alive streams that are not the job's, and the members that have any stream.
+    pub(super) async fn count_other_streams(
+        &self,
+        members: &[SourceMember],
+    ) -> Result<(u64, Vec<String>)> {
+        let counts = try_join_all(members.iter().map(|it| it.client.open_streams(&it.url))).await?;
+        let (mut sum, mut urls) = (0, Vec::new());
+        for (SourceMember { url, .. }, count) in members.iter().zip(counts) {
+            let unknown = || {
+                Failure(format!(
+                    "{url}/metrics does not show who is connected; make sure that no client is, and add --allow-direct-clients"
+                ))
+            };
+            sum += count.ok_or_else(unknown)?;
+            urls.extend((count > Some(0)).then(|| url.clone()));
+        }
+        Ok((sum.saturating_sub(self.is_watching().into()), urls))
+    }
+
+    async fn switch(&self, checked: &Checked) -> Result<MoveAnswer> {
+        let (_users, _switch) = (self.users.lock().await, self.switch.lock().await);
+        let (begun, mut stage) = (Clock.steady_now(), "");
+        let result = timeout(SWITCH_TIMEOUT, self.try_to_switch(checked, &mut stage)).await;
+        let mut answer = MoveAnswer::default();
+        if let Err(Failure(why)) = result.unwrap_or_else(|_| {
+            fail(format!("5 s have passed while it waited for {stage}; try again under less load"))
+        }) {
+            // The promotion may be in the log already, and then the abort is refused.
+            let aborted = self.abort().await;
+            if self.state().phase() != Phase::Promoted {
+                aborted?;
+                answer.obstacles.push(why);
+                let unlifted = |it: Failure| {
+                    format!(
+                        "the source may refuse writes until the standby can lift its fence: {}",
+                        it.0
+                    )
+                };
+                answer
+                    .obstacles
+                    .extend(self.lift_fences(&checked.members[0]).await.err().map(unlifted));
+            }
+        }
+        answer.pause_millis = Some(Clock.steady_now().since(begun));
+        tracing::info!(?answer, "standby: the switch has ended");
+        Ok(answer)
+    }
+
+    async fn try_to_switch(&self, checked: &Checked, stage: &mut &str) -> Result {
+        let (attempt, member) = (self.state().attempt + 1, &checked.members[0]);
+        let SourceMember { client, url, .. } = member;
+        let mut enter = |name: &'static str| {
+            *stage = name;
+            quorate_io::test_abort::abort_if_requested("switch", name);
+        };
+        self.progress.lock().unfenced_attempt = Some(attempt);
+        enter("the standby's quorum");
+        self.commit(MoveStep::Switch(attempt)).await?;
+
+        enter("the relays");
+        wait_until(|| {
+            self.node
+                .read(|state| state.members().all(|it| state.moves().drained.contains(&it.id.0)))
+        })
+        .await;
+        let drained_at = Clock.monotonic();
+        while !checked.allows_direct_clients
+            && let Err(why) = refuse_streams(self.count_other_streams(&checked.members).await?)
+        {
+            if Clock.monotonic().since(drained_at) > TICK {
+                return Err(why);
+            }
+            sleep(10 * POLL_INTERVAL).await;
+        }
+
+        enter("the fence");
+        member.current_status().await?;
+        self.progress.lock().unfenced_attempt = None;
+        let fence = Fence { attempt, ..self.state().fence() }.id();
+        client.raise_corrupt(url, fence).await?;
+
+        enter("the last changes");
+        let revision = member.current_status().await?.revision;
+        let key_count = client.count_keys(url, b"", false).await?;
+        self.wait_for_revision(revision).await?;
+        let has_same_leases = self.sync_leases(member).await?;
+        let has_same_users = member.auth_version().await? == self.auth_version();
+        // A watch of etcd 3.4 hides the deletions of a revision that is compacted before they are sent.
+        let is_compacted = client.is_compacted(url, checked.hashed_revision).await?;
+        let last = member.current_status().await?;
+        for (holds, otherwise) in [
+            (
+                last.store.alarms == BTreeSet::from([Alarm::Corrupt(Some(fence))]),
+                "somebody else has changed the source's alarms",
+            ),
+            (
+                last.revision == revision && self.revision() == revision,
+                "the fence has not stopped the writes",
+            ),
+            (
+                self.node.read(|it| it.kv.key_count()) as u64 == key_count,
+                "the numbers of keys differ",
+            ),
+            (has_same_leases, "the leases differ"),
+            (has_same_users, "the source's users have just changed"),
+            (!is_compacted, "the source has just been compacted"),
+        ] {
+            if !holds {
+                return fail(format!("{otherwise}; try again"));
+            }
+        }
+
+        enter("the promotion");
+        self.commit(MoveStep::Promote(attempt)).await?;
+        enter("the answer");
+        Ok(())
+    }
+}
+
+async fn wait_until(holds: impl Fn() -> bool) {
+    while !holds() {
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn refuse_streams((count, urls): (u64, Vec<String>)) -> Result {
+    if count == 0 {
+        return Ok(());
+    }
+    fail(format!(
+        "clients use the source directly (streams: {count}; see `ss -tnp` beside {}), and would keep their locks there; stop them, or point them at a standby with clients: Relay. For backup jobs and other standbys, add --allow-direct-clients",
+        urls.join(", ")
+    ))
+}
+
+async fn check_source(members: &[SourceMember]) -> Result {
+    let Some(SourceMember { client, url, .. }) = members.first() else { return Ok(()) };
+    let listed = client.local_members(url).await?.members;
+    if let Some(absent) =
+        listed.iter().find(|it| members.iter().all(|asked| asked.status.member != it.id))
+    {
+        return fail(format!(
+            "no endpoint leads to the source's member {}; add its URL to spec.standby.endpoints",
+            absent.id
+        ));
+    }
+    for SourceMember { url, status, .. } in members {
+        if status.store.moves.as_deref().is_some_and(MoveStatus::is_standby) {
+            return fail("the source is a standby itself; promote that first");
+        }
+        if status.store.alarms.iter().any(|it| it.fence().is_some()) {
+            return fail(
+                "another standby has fenced the source, and may have taken its place; see that one's status",
+            );
+        }
+        if let Some(alarm) = status.errors.first() {
+            return fail(format!("{url} reports {}; mend that first", alarm.trim()));
+        }
+        // In etcd 3.4, a later NOSPACE breaks the fence.
+        if status.store.quota_bytes.is_some_and(|it| status.db_size > it / 10 * 9) {
+            return fail(format!("{url} is near its quota; compact and defragment it"));
+        }
+    }
+    Ok(())
+}

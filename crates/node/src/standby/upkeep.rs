@@ -1,0 +1,106 @@
+//! What a watch does not bring: the source's users, its compactions, and the proof that the copy is right.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use quorate_cluster::Timestamp;
+use quorate_engine::apply::moves::{Comparison, MoveStep};
+use quorate_engine::mvcc::Cancellation;
+use quorate_engine::replica::Replica;
+use quorate_engine::snapshot_file::hashes_of_both_engines;
+use quorate_io::clock::{Clock, Moment};
+
+use super::follow::first_readable;
+use super::job::Job;
+use super::source::{Source, SourceMember};
+use super::{Result, fail};
+
+/// How much later than the source the standby compacts. An idle watch hears of progress only every ten minutes,
+/// and resumes from there after a switch.
+const COMPACTION_DELAY: Duration = Duration::from_mins(30);
+
+/// The source's compactions that are not repeated yet, and when each was noticed.
+#[derive(Default)]
+pub(super) struct Compactions(VecDeque<(Moment, i64)>);
+
+impl Job {
+    pub(super) async fn keep_up(&self, source: &Source, member: &SourceMember) -> Result {
+        let streams = self.count_other_streams(&source.serving_members()).await.ok();
+        self.progress.lock().source_streams = streams.map(|it| it.0);
+        self.sync_users(member).await?;
+        let is_due = |last: Comparison| {
+            source
+                .options
+                .compare_schedule
+                .next_after(Timestamp(last.time))
+                .is_some_and(|it| it <= Clock.now())
+        };
+        if self.state().comparison.is_none_or(is_due) {
+            self.compare(member).await?;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn repeat_compactions(
+        &self,
+        member: &SourceMember,
+        Compactions(pending): &mut Compactions,
+    ) -> Result {
+        let (own, compacted, is_tight) = self.node.read(|it| {
+            (it.revision(), it.kv.compacted(), it.kv.bytes_in_use() > it.quota() / 3 * 2)
+        });
+        let (known, now) = (pending.back().map_or(1, |it| it.1).max(compacted), Clock.monotonic());
+        let first = first_readable(member, known, own).await?;
+        pending.extend((first > known).then_some((now, first)));
+        while let Some((_, revision)) =
+            pending.pop_front_if(|it| is_tight || now.since(it.0) >= COMPACTION_DELAY)
+        {
+            self.commit(MoveStep::Compact(revision)).await?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn auth_version(&self) -> (bool, u64) {
+        self.node.read(|it| (it.auth().is_enabled(), it.auth().data().revision()))
+    }
+
+    /// Only a snapshot has the hashes of the passwords.
+    pub(super) async fn sync_users(&self, member: &SourceMember) -> Result {
+        let _users = self.users.lock().await;
+        member.current_status().await?;
+        let version = member.auth_version().await?;
+        if version != self.auth_version() {
+            self.check_may_have_auth(version.0)?;
+            self.set_users(self.download(member).await?.1.auth).await?;
+        }
+        Ok(())
+    }
+
+    /// Compares the hashes at the source's present revision, and records the result.
+    pub(super) async fn compare(&self, member: &SourceMember) -> Result<Comparison> {
+        let (time, bumped_to) = (Clock.now().0, self.state().bumped_to);
+        member.current_status().await?;
+        let theirs = member.scan_client().hash_kv(&member.url, 0).await?;
+        let (revision, compacted) = (theirs.revision, theirs.compact_revision.max(0));
+        self.wait_for_revision(revision).await?;
+        let (view, scan) =
+            self.node.read(|it| (it.kv.detach(Cancellation::default()), it.kv.scan(revision)));
+        let Some(scan) = scan.ok().filter(|it| it.compacted() <= compacted && self.is_watching())
+        else {
+            return fail("the source was compacted while its hash was compared; try again");
+        };
+        // The API does not tell which engine a member has.
+        let own = tokio::task::spawn_blocking(move || {
+            hashes_of_both_engines(&view, &scan, compacted, bumped_to)
+        })
+        .await??;
+        let comparison = Comparison { time, revision, is_equal: own.contains(&theirs.hash) };
+        tracing::info!(
+            revision,
+            is_equal = comparison.is_equal,
+            with = member.url,
+            "standby: compared the hashes"
+        );
+        self.commit(MoveStep::Compared(comparison)).await.map(|()| comparison)
+    }
+}

@@ -1,0 +1,203 @@
+//! Reaches the members of a cluster as root: by its home, by its endpoints, or through Kubernetes.
+
+use std::process::Stdio;
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use futures_util::future::join_all;
+use indicatif::{ProgressBar, ProgressFinish};
+use quorate_client::{Client, Status};
+use quorate_cluster::checked_url;
+use quorate_cluster::moves::{MoveAnswer, MoveRequest};
+use quorate_cluster::tls::{TlsMode, TlsStatus, with_scheme};
+use quorate_io::StopSignals;
+use quorate_io::tls::Tls;
+use tokio::io::{AsyncBufReadExt, BufReader};
+use tokio::process::{Child, Command};
+
+use crate::cli::BadInput;
+use crate::cli::cluster_args::ClusterArg;
+use crate::cli::kubectl::find_cluster;
+use crate::cli::observer::Observer;
+use crate::cli::tls_args::TlsArgs;
+use crate::cli::user_args::UserArgs;
+use crate::operator::cluster_client::ClusterClient;
+use crate::operator::pods::client_ports;
+
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+/// The checks before a promotion read all data of both clusters.
+pub(super) const SCAN_TIMEOUT: Duration = Duration::from_mins(30);
+
+#[derive(Debug, clap::Args)]
+pub(super) struct TargetArgs {
+    #[command(flatten)]
+    cluster: ClusterArg,
+    /// The client URLs of all members, if they run as `quorate node` without `quorate up`
+    // etcdctl's variable is not read, because during a move it often names the other cluster.
+    #[arg(long, value_name = "URL,...", value_delimiter = ',', conflicts_with_all = ["home", "file"])]
+    endpoints: Vec<String>,
+    #[command(flatten)]
+    tls: TlsArgs,
+    #[command(flatten)]
+    user: UserArgs,
+}
+
+/// The leader of a cluster.
+pub(in crate::cli) struct Target {
+    /// The cluster's name, or else its ID.
+    pub(super) name: String,
+    pub(super) client: Client,
+    pub(super) url: String,
+    pub(super) status: Status,
+    _forwarders: Vec<Child>,
+}
+
+impl TargetArgs {
+    pub(super) async fn find(self) -> anyhow::Result<Target> {
+        if !self.endpoints.is_empty() {
+            let urls = self.endpoints.iter().map(|it| {
+                checked_url(&self.tls.endpoint_url(it.trim().trim_end_matches('/')), 2379)
+            });
+            let urls = urls
+                .collect::<Result<_, _>>()
+                .map_err(|it| BadInput(format!("--endpoints: {it}")))?;
+            let client = Client::with_tls(CALL_TIMEOUT, self.tls.load()?)
+                .with_credentials(self.user.credentials()?);
+            return Target::among(urls, client, None, Vec::new()).await;
+        }
+        let (home, record) = self.cluster.for_changing_command().find_cluster()?;
+        let mut observer = Observer::open(&home, &record)?;
+        let (observed, has_tls) =
+            (observer.observe().await?.observed, serves_tls(home.read_status()?.as_ref()));
+        let list = observed.members.known().context("no quorum answers; see `quorate status`")?;
+        let urls = list
+            .members
+            .iter()
+            .filter_map(|it| Some(with_scheme(it.client_urls.first()?, has_tls)));
+        Target::among(
+            urls.collect(),
+            observer.root_client(CALL_TIMEOUT),
+            Some(record.name),
+            Vec::new(),
+        )
+        .await
+    }
+}
+
+fn serves_tls(status: Option<&TlsStatus>) -> bool {
+    status.is_some_and(|it| it.stage.client != TlsMode::Disabled)
+}
+
+impl Target {
+    /// Reaches the pods through `kubectl port-forward`.
+    pub(in crate::cli) async fn in_kubernetes(
+        kube: &ClusterClient,
+        name: &str,
+    ) -> anyhow::Result<Target> {
+        let object = find_cluster(kube, name).await?;
+        let (status, port) = (object.status.unwrap_or_default(), client_ports(&object.spec)[0]);
+        let has_tls = serves_tls(status.tls.as_ref());
+        let tls = if has_tls { kube.root_tls(name).await? } else { Tls::default() };
+        let pods = status.members.iter().filter_map(|it| it.pod.as_deref());
+        let (mut urls, mut forwarders) = (Vec::new(), Vec::new());
+        for forwarded in join_all(pods.map(|pod| forward(kube.namespace(), pod, port))).await {
+            match forwarded {
+                Ok((address, process)) => {
+                    urls.push(with_scheme(&address, has_tls));
+                    forwarders.push(process);
+                }
+                Err(error) => eprintln!("warning: {error:#}"),
+            }
+        }
+        Target::among(urls, Client::with_tls(CALL_TIMEOUT, tls), Some(name.to_owned()), forwarders)
+            .await
+    }
+
+    async fn among(
+        urls: Vec<String>,
+        client: Client,
+        name: Option<String>,
+        forwarders: Vec<Child>,
+    ) -> anyhow::Result<Target> {
+        let answers = join_all(urls.iter().map(|it| client.status(it))).await;
+        let statuses: Vec<_> = urls
+            .into_iter()
+            .zip(&answers)
+            .filter_map(|(url, it)| Some((url, it.as_ref().ok()?.clone())))
+            .collect();
+        if statuses.iter().any(|it| it.1.cluster != statuses[0].1.cluster) {
+            bail!(BadInput("the endpoints are of different clusters; name only one".to_owned()));
+        }
+        let leader = statuses
+            .into_iter()
+            .filter(|(_, it)| it.leader == Some(it.member))
+            .max_by_key(|it| it.1.raft_term);
+        let Some((url, status)) = leader else {
+            let what = "no member that answers is the leader; check the cluster's status";
+            answers.into_iter().try_for_each(|it| it.map(drop)).context(what)?;
+            bail!(what);
+        };
+        Ok(Target {
+            name: name.unwrap_or_else(|| status.cluster.to_string()),
+            client,
+            url,
+            status,
+            _forwarders: forwarders,
+        })
+    }
+
+    /// Sends a request, and shows `activity` until it is answered.
+    pub(super) async fn request(
+        &self,
+        request: MoveRequest,
+        activity: &'static str,
+    ) -> anyhow::Result<MoveAnswer> {
+        const UNKNOWN: &str =
+            "the cluster's status shows whether it was done, and the command can be repeated";
+        let bar =
+            ProgressBar::new_spinner().with_message(activity).with_finish(ProgressFinish::AndClear);
+        bar.enable_steady_tick(Duration::from_millis(100));
+        let (client, mut signals) = (self.client.with_timeout(SCAN_TIMEOUT), StopSignals::new()?);
+        let answer = tokio::select! {
+            answer = client.request_move(&self.url, request) => answer,
+            () = signals.wait_for_signal() => bail!("interrupted; {UNKNOWN}"),
+        };
+        match answer {
+            Err(error) if error.refusal() == Some(quorate_client::Refusal::Unsupported) => {
+                bail!(BadInput(format!(
+                    "{} runs an upstream etcd or an earlier release; upgrade it, or use `quorate snapshot save`",
+                    self.name
+                )))
+            }
+            answer => answer.map_err(|it| anyhow::anyhow!("{it}; {UNKNOWN}")),
+        }
+    }
+}
+
+/// Returns the local address of a pod's port, and the process that forwards it.
+async fn forward(namespace: &str, pod: &str, port: u16) -> anyhow::Result<(String, Child)> {
+    let mut command = Command::new("kubectl");
+    command.args([
+        "port-forward",
+        "--address=127.0.0.1",
+        "-n",
+        namespace,
+        &format!("pod/{pod}"),
+        &format!(":{port}"),
+    ]);
+    let mut process = command
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .kill_on_drop(true)
+        .spawn()
+        .context("cannot run kubectl")?;
+    let mut lines =
+        BufReader::new(process.stdout.as_mut().context("kubectl has no output")?).lines();
+    let failed = || format!("cannot forward a port to {pod}");
+    let line = tokio::time::timeout(4 * CALL_TIMEOUT, lines.next_line())
+        .await
+        .with_context(failed)??
+        .unwrap_or_default();
+    let address = line.split(' ').find(|it| it.starts_with("127.0.0.1:")).with_context(failed)?;
+    Ok((address.to_owned(), process))
+}
