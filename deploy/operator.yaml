@@ -1,7 +1,7 @@
 # The Quorate operator in one file: kubectl apply -f deploy/operator.yaml
 # Generated from charts/quorate by scripts/generate-deploy.sh; do not edit.
-# inputs: sha256 3d031070778cbc1549d13ee9a1a5c7c467c07ea9398c03745698366359dfba46
-# content: sha256 67175ccbe761c912dbfbc33a9bd77666f70fbbb19252b7dcb98cfaeb3773b9ac
+# inputs: sha256 737d061680a6f1a3b3432fb56273e261c77448e2c5a73dd4b2bd44cf046816ad
+# content: sha256 f6265b4fee18ca6e14003a905fd9e714f008ebb1c12a03911e93c844fb5d98d2
 apiVersion: v1
 kind: Namespace
 metadata:
@@ -1910,8 +1910,11 @@ spec:
                     description: The standby has all writes before this time. On Kubernetes, this and the next two fields are updated only every five minutes while nothing else changes.
                     type: string
                   fence:
-                    description: After a planned promotion, the ID of the alarm that has stopped the source's writes.
+                    description: After a promotion, the ID of the alarm that stops the source's writes.
                     type: string
+                  forced:
+                    description: Whether that promotion was forced, so that the source may have later writes.
+                    type: boolean
                   lagMillis:
                     description: How long the source's last writes took to arrive.
                     format: int64

@@ -66,7 +66,6 @@ def patroni(cluster, scope, uses_proxies):
     programs = max(Path("/usr/lib/postgresql").glob("*/bin"), default=None)
     assert programs, "PostgreSQL is missing; install the package postgresql"
     with tempfile.TemporaryDirectory() as directory, open(cluster.path(f"{scope}.log"), "w") as log:
-        os.chmod(directory, 0o777)
         rest, database = [f"{HOST}:{free_port()}" for _ in range(2)]
         config = {
             "scope": scope,
@@ -87,9 +86,9 @@ def patroni(cluster, scope, uses_proxies):
         }
         Path(directory, "patroni.yml").write_text(json.dumps(config))
         # PostgreSQL refuses to run as root.
-        user = "nobody" if os.getuid() == 0 else None
-        command = [sys.executable, "-m", "patroni", "patroni.yml"]
-        with Process(command, cwd=directory, user=user, stdout=log, stderr=log) as process:
+        as_user = ["unshare", "--map-user=nobody"] if os.getuid() == 0 else []
+        command = [*as_user, sys.executable, "-m", "patroni", "patroni.yml"]
+        with Process(command, cwd=directory, stdout=log, stderr=log) as process:
             try:
                 wait_for(lambda: requests.get(f"http://{rest}/leader").ok)
                 yield lambda: requests.get(f"http://{rest}/patroni").json()

@@ -221,7 +221,11 @@ def test_two_sites_switch_over_and_back_and_a_returning_source_is_fenced(start_c
     east = start_cluster("quorate", size=1)
     east.tool()("put first east")
     west = Standby(east, size=1, relay=False)
+    quorate(east, "hand-over final.db -y")
+    wait_for_obstacle(west, "was handed over")
+    quorate(east, "hand-over --undo -y")
     promote(west)
+    quorate(east, "hand-over final.db -y", error="a standby has fenced")
     west.tool()("put second west")
     east.flags += [f"--standby-endpoints={west.endpoints}"]
     restart(east)

@@ -1857,8 +1857,11 @@ spec:
                     description: The standby has all writes before this time. On Kubernetes, this and the next two fields are updated only every five minutes while nothing else changes.
                     type: string
                   fence:
-                    description: After a planned promotion, the ID of the alarm that has stopped the source's writes.
+                    description: After a promotion, the ID of the alarm that stops the source's writes.
                     type: string
+                  forced:
+                    description: Whether that promotion was forced, so that the source may have later writes.
+                    type: boolean
                   lagMillis:
                     description: How long the source's last writes took to arrive.
                     format: int64

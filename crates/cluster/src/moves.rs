@@ -71,9 +71,11 @@ pub struct MoveStatus {
     /// The last comparison of the hashes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_comparison: Option<HashComparison>,
-    /// After a planned promotion, the ID of the alarm that has stopped the source's writes.
+    /// After a promotion, the ID of the alarm that stops the source's writes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fence: Option<String>,
+    /// Whether that promotion was forced, so that the source may have later writes.
+    pub forced: bool,
 }
 
 /// A comparison of a standby's keys and history with its source's.

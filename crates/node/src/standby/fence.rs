@@ -38,11 +38,16 @@ impl Job {
             ));
         }
         // Only a planned promotion proves that the successor has all writes of this cluster.
-        let their_fence = member.status.store.moves.as_ref().and_then(|it| it.fence.as_ref());
-        let is_successor = fences.iter().any(|it| Some(&it.id().to_string()) == their_fence);
+        let is_planned = member.status.store.moves.as_ref().is_some_and(|it| !it.forced);
+        let successor =
+            fence_of_promotion(&member.status).filter(|it| is_planned && fences.contains(it));
         match state.phase() {
-            Phase::Primary if self.node.read(State::is_unused) => self.begin(member).await,
-            Phase::Primary | Phase::Promoted if is_successor => self.begin(member).await,
+            Phase::Primary if self.node.read(State::is_unused) => {
+                self.begin(member, successor).await
+            }
+            Phase::Primary | Phase::Promoted if successor.is_some() => {
+                self.begin(member, successor).await
+            }
             Phase::Primary => Ok(()),
             Phase::Promoted => self.keep_fenced(member).await,
             _ => match self.switch.try_lock() {
@@ -52,9 +57,10 @@ impl Job {
         }
     }
 
-    async fn begin(&self, member: &SourceMember) -> Result {
+    async fn begin(&self, member: &SourceMember, successor: Option<Fence>) -> Result {
         self.node.require_format(MOVE_FORMAT).await?;
-        let standby = getrandom::u32().map_err(|it| Failure(it.to_string()))?;
+        let random = getrandom::u32().map_err(|it| Failure(it.to_string()))?;
+        let standby = successor.map_or(random, number_after);
         self.commit(MoveStep::Begin(Pairing { source: member.status.cluster.0, standby })).await
     }
 
@@ -97,7 +103,9 @@ impl Job {
         {
             return Ok(());
         }
-        if status.store.moves.as_deref().is_some_and(MoveStatus::is_standby) {
+        let is_promoted_later =
+            fence_of_promotion(status).is_some_and(|it| it.standby == number_after(state.fence()));
+        if is_promoted_later || status.store.moves.as_deref().is_some_and(MoveStatus::is_standby) {
             return self.commit(MoveStep::ReleaseSource(())).await;
         }
         if !fences_of(status).contains(&state.fence()) {
@@ -116,4 +124,14 @@ impl Job {
 
 fn fences_of(status: &Status) -> Vec<Fence> {
     status.store.alarms.iter().filter_map(Alarm::fence).collect()
+}
+
+fn fence_of_promotion(status: &Status) -> Option<Fence> {
+    Fence::from_id(status.store.moves.as_ref()?.fence.as_ref()?.parse().ok()?)
+}
+
+/// The number that a fenced cluster takes as the standby of its successor. If each of two sites was promoted in the
+/// other's place, this shows which was the last.
+fn number_after(fence: Fence) -> u32 {
+    fence.standby.wrapping_add(1)
 }

@@ -132,7 +132,9 @@ impl Standby {
             _ if state.is_handed_over => Treatment::Refuse(ApiError::HandedOver),
             Phase::Primary | Phase::Promoted => Treatment::Serve,
             _ if !self.is_ready.load(Ordering::Relaxed) => Treatment::Hold,
-            Phase::Copying if !self.relays() => Treatment::Refuse(ApiError::StandbyCopying),
+            Phase::Copying if !self.relays() || state.pairing.source == 0 => {
+                Treatment::Refuse(ApiError::StandbyCopying)
+            }
             _ if !self.relays() => Treatment::Serve,
             Phase::Copying | Phase::Following => Treatment::Relay,
             Phase::Aborting if *self.treatment.borrow() == Treatment::Relay => Treatment::Relay,
@@ -167,6 +169,11 @@ impl Standby {
                     continue;
                 }
                 self.set_treatment(Treatment::Relay);
+            }
+            // Before it is paired, a write through a member without `spec.standby` can still make it an ordinary cluster.
+            if state.is_standby() && state.pairing.source == 0 {
+                let _ = timeout(TICK, changes.changed()).await;
+                continue;
             }
             // The node holds the sender.
             let _ = changes.changed().await;

@@ -61,8 +61,8 @@ impl Standby {
                 revision: it.revision,
                 equal: it.is_equal,
             }),
-            fence: (phase == MovePhase::Promoted && !state.is_forced)
-                .then(|| state.fence().id().to_string()),
+            forced: state.is_forced,
+            fence: (state.phase() == Phase::Promoted).then(|| state.fence().id().to_string()),
         })
     }
 
@@ -85,6 +85,7 @@ impl Standby {
                 let failure = lasting.find(|it| *it.0 == Activity::Supervise).map(|(_, it)| format!(" ({})", it.1));
                 format!("the former source still runs{}, and its clients can read stale keys and renew leases; stop it for good, and then remove spec.standby", failure.unwrap_or_default())
             }
+            (MovePhase::Switching, _) if self.source.is_none() => "spec.standby was removed during a switch, and the source may still be fenced; put it back".to_owned(),
             (_, Some(evidence)) => format!("the source was restored or founded again: {evidence}; create the standby again, or keep its data with `quorate promote --force`"),
             _ if self.source.is_none() => NO_SOURCE.to_owned(),
             _ if state.comparison.is_some_and(|it| !it.is_equal) => HASHES_DIFFER.to_owned(),

@@ -39,10 +39,12 @@ impl Job {
         self.node.read_barrier().await?;
         let (state, mut answer) = (self.state(), MoveAnswer::default());
         let mut refuse = |why: &str| answer.obstacles.push(why.to_owned());
+        let is_fenced = || self.node.read(|it| !it.fences().is_empty());
         match (request, state.phase()) {
             (MoveRequest::HandOver(_), _) if state.is_standby() => {
                 refuse("a standby has nothing to hand over; point its clients at the source");
             }
+            (MoveRequest::HandOver(true), _) if is_fenced() => {}
             (MoveRequest::HandOver(is), _) if is == state.is_handed_over => {}
             (MoveRequest::HandOver(is), _) => match self.node.require_format(MOVE_FORMAT).await {
                 Ok(()) => self.commit(MoveStep::HandOver(is)).await?,
@@ -63,6 +65,12 @@ impl Job {
                     Err(obstacles) => answer.obstacles = obstacles,
                 }
             }
+        }
+        // This comes last, because a fence can be raised until the hand-over is committed.
+        if matches!(request, MoveRequest::HandOver(true)) && is_fenced() {
+            answer
+                .obstacles
+                .push("a standby has fenced this cluster; hand that one over".to_owned());
         }
         Ok(MoveAnswer { revision: self.revision(), ..answer })
     }
@@ -243,6 +251,10 @@ impl Job {
                 self.node.read(|it| it.kv.key_count()) as u64 == key_count,
                 "the numbers of keys differ",
             ),
+            (
+                !last.store.moves.as_deref().is_some_and(MoveStatus::refuses_writes),
+                "the source has just been handed over",
+            ),
             (has_same_leases, "the leases differ"),
             (has_same_users, "the source's users have just changed"),
             (!is_compacted, "the source has just been compacted"),
@@ -287,8 +299,10 @@ async fn check_source(members: &[SourceMember]) -> Result {
         ));
     }
     for SourceMember { url, status, .. } in members {
-        if status.store.moves.as_deref().is_some_and(MoveStatus::is_standby) {
-            return fail("the source is a standby itself; promote that first");
+        if status.store.moves.as_deref().is_some_and(MoveStatus::refuses_writes) {
+            return fail(
+                "the source is a standby itself, or was handed over; follow the cluster that has the writes",
+            );
         }
         if status.store.alarms.iter().any(|it| it.fence().is_some()) {
             return fail(
