@@ -51,6 +51,7 @@ async fn a_standby_is_promoted_under_load_and_handed_over() {
         it.writer().none_failed("the switch").await;
 
         it.writer().pause().await;
+        assert_eq!(it.writer().follow_recovery().await, 0, "another cluster has all writes");
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("final.db");
         assert!(said(it, &["hand-over", CLUSTER, file.to_str().unwrap(), "-y"]).contains("etcdutl"));

@@ -161,7 +161,7 @@ impl World {
             }
             self.under_way.clone().into_iter().for_each(|it| self.deliver(it));
         }
-        self.writers() == 1
+        self.writers() > 0
     }
 }
 
