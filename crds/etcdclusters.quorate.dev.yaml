@@ -543,14 +543,58 @@ spec:
                     maxLength: 16
                     minLength: 1
                     type: string
+                  certificateCopies:
+                    description: 'Directories in which the agents keep client certificates current, for applications on the same hosts. Default: none.'
+                    items:
+                      description: A copy of a client certificate from the cluster's own CA.
+                      properties:
+                        directory:
+                          description: The absolute path of a directory for `tls.crt`, `tls.key` and `ca.crt`. Only its owner can read them. A host without this directory gets no copy.
+                          maxLength: 4096
+                          minLength: 1
+                          type: string
+                        user:
+                          description: 'A user of `spec.auth` that has no password. Default: the certificate that names no user.'
+                          maxLength: 64
+                          minLength: 1
+                          type: string
+                      required:
+                      - directory
+                      type: object
+                    maxItems: 16
+                    type: array
                   clientListenAddress:
                     description: 'Where each node listens for clients besides its own address: a loopback address such as 127.0.0.1, or 0.0.0.0 for all addresses of its host. Default: nowhere else.'
                     maxLength: 45
                     minLength: 1
                     type: string
+                  extraClientUrls:
+                    description: 'Further URLs at which each node serves clients, such as `http://127.0.0.1:2379`. The host is a loopback address, 0.0.0.0, or `$ADDRESS` for that of the node. Default: none.'
+                    items:
+                      maxLength: 64
+                      minLength: 1
+                      type: string
+                    maxItems: 16
+                    type: array
+                  ignoreCommonNames:
+                    description: 'If true, a client''s certificate names no user, as in an etcd without `client-cert-auth`. Default: false.'
+                    type: boolean
+                  metricsUrls:
+                    description: 'URLs of the same form that serve only metrics and health checks. Default: none.'
+                    items:
+                      maxLength: 64
+                      minLength: 1
+                      type: string
+                    maxItems: 16
+                    type: array
                   release:
                     description: 'While true, the agents give their members to systemd and then leave them alone; `quorate release` sets it. Default: false.'
                     type: boolean
+                  rootPasswordFile:
+                    description: 'The absolute path of a file on each host with the password of the user root. The agents need it if authentication is enabled and no certificate makes them root. Default: none.'
+                    maxLength: 4096
+                    minLength: 1
+                    type: string
                 type: object
               image:
                 description: 'The container image of the members. Default: the operator''s own image; required for the engine `Etcd`. Kubernetes only.'
@@ -727,7 +771,7 @@ spec:
                     type: object
                     x-kubernetes-validations:
                     - message: a setting that Quorate sets itself, or that has a field of its own, cannot stand here
-                      rule: self.all(name, !(name in ['name', 'data-dir', 'wal-dir', 'initial-cluster', 'initial-cluster-state', 'initial-cluster-token', 'initial-advertise-peer-urls', 'discovery', 'proxy', 'force-new-cluster', 'logger', 'log-outputs', 'log-format', 'log-package-levels', 'enable-log-rotation', 'heartbeat-interval', 'election-timeout', 'snapshot-count', 'quota-backend-bytes', 'max-request-bytes']) && !name.startsWith('listen-') && !name.startsWith('advertise-') && !name.startsWith('discovery-') && !name.startsWith('proxy-'))
+                      rule: self.all(name, !(name in ['name', 'data-dir', 'wal-dir', 'initial-cluster', 'initial-cluster-state', 'initial-cluster-token', 'initial-advertise-peer-urls', 'listen-metrics-urls', 'discovery', 'proxy', 'force-new-cluster', 'logger', 'log-outputs', 'log-format', 'log-package-levels', 'enable-log-rotation', 'heartbeat-interval', 'election-timeout', 'snapshot-count', 'quota-backend-bytes', 'max-request-bytes']) && !name.startsWith('listen-') && !name.startsWith('advertise-') && !name.startsWith('discovery-') && !name.startsWith('proxy-'))
                   snapshotCount:
                     description: 'The number of Raft entries after which a snapshot is taken. Default: that of the engine.'
                     format: int64
@@ -1386,6 +1430,10 @@ spec:
                   issuer:
                     description: 'Who issues the certificates. It can be changed while the cluster runs. Default: `own`.'
                     properties:
+                      adopted:
+                        description: The files that the etcd of each host had when it was adopted, which you go on renewing. `quorate adopt` writes this, as `{}`. Not on Kubernetes.
+                        properties: {}
+                        type: object
                       certManager:
                         description: An issuer of cert-manager. It has to fill in `ca.crt`, and should serve only this cluster. Kubernetes only.
                         properties:
@@ -1465,6 +1513,8 @@ spec:
                       rule: '[has(self.own), has(self.certManager), has(self.secrets)].filter(it, it).size() <= 1'
                     - message: files is for hosts outside of Kubernetes; write secrets instead
                       rule: '!has(self.files)'
+                    - message: adopted is for hosts outside of Kubernetes; write secrets instead
+                      rule: '!has(self.adopted)'
                   peer:
                     description: TLS between the members, which always verify each other's certificates.
                     properties:
@@ -1903,6 +1953,9 @@ spec:
                     minimum: 0
                     type: integer
                 type: object
+              superseded:
+                description: True if the cluster was fenced or handed over when it last had a quorum.
+                type: boolean
               tls:
                 description: The state of TLS; absent if the cluster has never had it.
                 properties:

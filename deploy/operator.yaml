@@ -1,7 +1,7 @@
 # The Quorate operator in one file: kubectl apply -f deploy/operator.yaml
 # Generated from charts/quorate by scripts/generate-deploy.sh; do not edit.
-# inputs: sha256 737d061680a6f1a3b3432fb56273e261c77448e2c5a73dd4b2bd44cf046816ad
-# content: sha256 f6265b4fee18ca6e14003a905fd9e714f008ebb1c12a03911e93c844fb5d98d2
+# inputs: sha256 105258b96d259149bc2d7683c9934b9365dbbef1853747da312f5b613a9afb76
+# content: sha256 e5b186b2eccbab3bea44ed6ce9b2184017acb92a0ef3d5a6230b29000501da0b
 apiVersion: v1
 kind: Namespace
 metadata:
@@ -596,14 +596,58 @@ spec:
                     maxLength: 16
                     minLength: 1
                     type: string
+                  certificateCopies:
+                    description: 'Directories in which the agents keep client certificates current, for applications on the same hosts. Default: none.'
+                    items:
+                      description: A copy of a client certificate from the cluster's own CA.
+                      properties:
+                        directory:
+                          description: The absolute path of a directory for `tls.crt`, `tls.key` and `ca.crt`. Only its owner can read them. A host without this directory gets no copy.
+                          maxLength: 4096
+                          minLength: 1
+                          type: string
+                        user:
+                          description: 'A user of `spec.auth` that has no password. Default: the certificate that names no user.'
+                          maxLength: 64
+                          minLength: 1
+                          type: string
+                      required:
+                      - directory
+                      type: object
+                    maxItems: 16
+                    type: array
                   clientListenAddress:
                     description: 'Where each node listens for clients besides its own address: a loopback address such as 127.0.0.1, or 0.0.0.0 for all addresses of its host. Default: nowhere else.'
                     maxLength: 45
                     minLength: 1
                     type: string
+                  extraClientUrls:
+                    description: 'Further URLs at which each node serves clients, such as `http://127.0.0.1:2379`. The host is a loopback address, 0.0.0.0, or `$ADDRESS` for that of the node. Default: none.'
+                    items:
+                      maxLength: 64
+                      minLength: 1
+                      type: string
+                    maxItems: 16
+                    type: array
+                  ignoreCommonNames:
+                    description: 'If true, a client''s certificate names no user, as in an etcd without `client-cert-auth`. Default: false.'
+                    type: boolean
+                  metricsUrls:
+                    description: 'URLs of the same form that serve only metrics and health checks. Default: none.'
+                    items:
+                      maxLength: 64
+                      minLength: 1
+                      type: string
+                    maxItems: 16
+                    type: array
                   release:
                     description: 'While true, the agents give their members to systemd and then leave them alone; `quorate release` sets it. Default: false.'
                     type: boolean
+                  rootPasswordFile:
+                    description: 'The absolute path of a file on each host with the password of the user root. The agents need it if authentication is enabled and no certificate makes them root. Default: none.'
+                    maxLength: 4096
+                    minLength: 1
+                    type: string
                 type: object
               image:
                 description: 'The container image of the members. Default: the operator''s own image; required for the engine `Etcd`. Kubernetes only.'
@@ -780,7 +824,7 @@ spec:
                     type: object
                     x-kubernetes-validations:
                     - message: a setting that Quorate sets itself, or that has a field of its own, cannot stand here
-                      rule: self.all(name, !(name in ['name', 'data-dir', 'wal-dir', 'initial-cluster', 'initial-cluster-state', 'initial-cluster-token', 'initial-advertise-peer-urls', 'discovery', 'proxy', 'force-new-cluster', 'logger', 'log-outputs', 'log-format', 'log-package-levels', 'enable-log-rotation', 'heartbeat-interval', 'election-timeout', 'snapshot-count', 'quota-backend-bytes', 'max-request-bytes']) && !name.startsWith('listen-') && !name.startsWith('advertise-') && !name.startsWith('discovery-') && !name.startsWith('proxy-'))
+                      rule: self.all(name, !(name in ['name', 'data-dir', 'wal-dir', 'initial-cluster', 'initial-cluster-state', 'initial-cluster-token', 'initial-advertise-peer-urls', 'listen-metrics-urls', 'discovery', 'proxy', 'force-new-cluster', 'logger', 'log-outputs', 'log-format', 'log-package-levels', 'enable-log-rotation', 'heartbeat-interval', 'election-timeout', 'snapshot-count', 'quota-backend-bytes', 'max-request-bytes']) && !name.startsWith('listen-') && !name.startsWith('advertise-') && !name.startsWith('discovery-') && !name.startsWith('proxy-'))
                   snapshotCount:
                     description: 'The number of Raft entries after which a snapshot is taken. Default: that of the engine.'
                     format: int64
@@ -1439,6 +1483,10 @@ spec:
                   issuer:
                     description: 'Who issues the certificates. It can be changed while the cluster runs. Default: `own`.'
                     properties:
+                      adopted:
+                        description: The files that the etcd of each host had when it was adopted, which you go on renewing. `quorate adopt` writes this, as `{}`. Not on Kubernetes.
+                        properties: {}
+                        type: object
                       certManager:
                         description: An issuer of cert-manager. It has to fill in `ca.crt`, and should serve only this cluster. Kubernetes only.
                         properties:
@@ -1518,6 +1566,8 @@ spec:
                       rule: '[has(self.own), has(self.certManager), has(self.secrets)].filter(it, it).size() <= 1'
                     - message: files is for hosts outside of Kubernetes; write secrets instead
                       rule: '!has(self.files)'
+                    - message: adopted is for hosts outside of Kubernetes; write secrets instead
+                      rule: '!has(self.adopted)'
                   peer:
                     description: TLS between the members, which always verify each other's certificates.
                     properties:
@@ -1956,6 +2006,9 @@ spec:
                     minimum: 0
                     type: integer
                 type: object
+              superseded:
+                description: True if the cluster was fenced or handed over when it last had a quorum.
+                type: boolean
               tls:
                 description: The state of TLS; absent if the cluster has never had it.
                 properties:

@@ -186,13 +186,15 @@ if [ -z "${QUORATE_E2E_ARCHIVES:-}" ]; then
         for library in $(ldd "$built/quorate" | grep -o '/[^ ]*'); do
             libraries="${libraries:-} --file $(readlink -f "$library"):$library"
         done
-        # A restore needs the etcdutl of the same version, which the testbed does not have.
-        if [ "${QUORATE_E2E_ENGINE:-}" = etcd ]; then
+        # Restores and moves need a build of its own. The testbed's has no tools, and lacks the metrics
+        # of gRPC because it is linked with Kubernetes.
+        if [ -z "$if_possible" ] || [ "${QUORATE_E2E_ENGINE:-}" = etcd ]; then
             tools=$(sh scripts/build-etcd.sh "$("$etcd" --version | sed -n 's/^etcd Version: //p')")
-            etcdutl="--file $tools/etcdutl:/usr/local/bin/etcdutl"
+            etcd=$tools/etcd
+            tool_files="--file $tools/etcdutl:/usr/local/bin/etcdutl --file $tools/etcdctl:/usr/local/bin/etcdctl"
         fi
         # shellcheck disable=SC2086 # The variables are lists of arguments.
-        "$TESTBED/make-image" --tag etcd:e2e --output "$work/etcd.tar" ${libraries:-} ${etcdutl:-} \
+        "$TESTBED/make-image" --tag etcd:e2e --output "$work/etcd.tar" ${libraries:-} ${tool_files:-} \
             --file "$(readlink -f "$etcd"):/usr/local/bin/etcd" --entrypoint /usr/local/bin/etcd >/dev/null
         QUORATE_E2E_ARCHIVES=$QUORATE_E2E_ARCHIVES:$work/etcd.tar
         QUORATE_E2E_ETCD=etcd:e2e

@@ -19,7 +19,11 @@ for commit; do
     cargo test --locked --test torture -- --ignored --nocapture durability::rolling::
     # Data format 2 came with this commit, and the test is about members that do not know it.
     if ! git merge-base --is-ancestor 0a5c702 "$commit"; then
-        cargo test --locked --test torture -- --ignored --nocapture durability::data_format::
+        cargo test --locked --test torture -- --ignored --nocapture prevents_authentication
+    fi
+    # The same holds for data format 3.
+    if ! git merge-base --is-ancestor 45130a6 "$commit"; then
+        cargo test --locked --test torture -- --ignored --nocapture is_handed_over_once
     fi
     # Clusters on several hosts came with this commit.
     if git merge-base --is-ancestor 49cc1bd "$commit"; then

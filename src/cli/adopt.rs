@@ -1,5 +1,6 @@
 //! The command `quorate adopt`, which prints the cluster file for an etcd that was set up by hand.
 
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use quorate_cluster::yaml::to_yaml_text;
@@ -15,8 +16,8 @@ use crate::local::Engine;
 /// of the etcd that runs here and the list of its members, and changes nothing.
 ///
 /// Then install the file on every host. Once all agents answer, they restart the members one at a
-/// time, the leader last, with the same binary, data directory and user. `quorate release` gives
-/// the cluster back.
+/// time, the leader last, with the same binary, data directory, user and certificates.
+/// `quorate release` gives the cluster back.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  quorate adopt > cluster.yaml      on one host\n  \
     quorate install -f cluster.yaml   on every host\n\n\
@@ -28,12 +29,18 @@ pub(crate) struct Args {
     /// The name of the cluster [default: its initial-cluster-token]
     #[arg(long)]
     name: Option<String>,
+    /// A file with the password of the user root, if authentication is enabled. Every host needs it at this path
+    #[arg(long, value_name = "FILE")]
+    root_password_file: Option<PathBuf>,
 }
 
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let pid = args.pid.map_or_else(find_only_etcd, Ok)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let etcd = runtime.block_on(RunningEtcd::read(pid)).map_err(BadInput)?;
+    let password_file = args.root_password_file.map(std::path::absolute).transpose()?;
+    let password_file = password_file.as_ref().map(|it| it.to_string_lossy());
+    let etcd =
+        runtime.block_on(RunningEtcd::read(pid, password_file.as_deref())).map_err(BadInput)?;
     let cluster = etcd.to_spec(args.name).map_err(BadInput)?;
     let spec = HostSpec::new(&cluster)
         .map_err(|error| BadInput(format!("no valid file describes this cluster: {error}")))?;

@@ -113,6 +113,13 @@ fn find_remains(home: &ClusterHome) -> anyhow::Result<Vec<String>> {
             lines.push(format!("its unit does not start until you delete {}", path.display()));
         }
     }
+    let copy = home.read_record()?.and_then(|it| home.members_copy(&it.name));
+    if let Some((dir, _)) = copy.filter(|it| it.0.exists()) {
+        lines.push(format!(
+            "its certificates stay in {}; delete them if etcd has others",
+            dir.display()
+        ));
+    }
     Ok(lines)
 }
 

@@ -57,9 +57,7 @@ impl Observer {
     pub(super) fn root_client(&self, timeout: Duration) -> Client {
         match self {
             Observer::Local(executor, ..) => executor.client.with_timeout(timeout),
-            Observer::Hosts(observer) => {
-                Client::with_tls(timeout, observer.certificates.root.clone())
-            }
+            Observer::Hosts(observer) => observer.root_client(timeout),
         }
     }
 

@@ -177,6 +177,9 @@ impl Agent {
         self.problems = Vec::from_iter(self.server.follow(&self.observer));
         self.note_installed_programs();
         let observation = self.observer.observe().await?;
+        let clients = &self.observer.surveyor.clients;
+        self.local.client = self.local.client.clone().with_credentials(clients.credentials.clone());
+        self.problems.extend(clients.password_problem.clone());
         self.follow_rollout(&observation.observed);
         self.services.note_other_hosts(&observation.survey);
         let (survey, now) = (&observation.survey, observation.observed.now);
@@ -321,7 +324,9 @@ impl Agent {
     /// Why this host must not help to found a cluster, although its nodes have no data.
     fn founding_veto(&self) -> Option<String> {
         if self.observer.spec().adopted_cluster.is_some() {
-            return self.adoption_veto();
+            let is_needed = self.observer.spec().given.has_adopted_certificates();
+            let error = self.observer.certificates.error().filter(|_| is_needed);
+            return self.adoption_veto().or(error.cloned());
         }
         if let Some(why) = self.observer.certificates.error() {
             return Some(why.clone());

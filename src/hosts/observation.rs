@@ -3,6 +3,7 @@
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
 
+use quorate_cluster::tls::PeerIdentity;
 use quorate_cluster::{Disk, NodeName, Observed, Process, Wanted, WantedNode};
 use quorate_plan::Step;
 use quorate_plan::hosts::{AgentSituation, FoundingStep};
@@ -61,8 +62,8 @@ impl HostObservation {
             }
         }
         match self.next_step(&spec.wanted) {
-            _ if spec.wanted.options.tls.is_some() => {
-                Err("nobody would renew its certificates; take tls out of the spec first"
+            _ if spec.wanted.options.tls.as_ref().is_some_and(|it| it.stage.peer_identity != PeerIdentity::Adopted) => {
+                Err("nobody would renew its certificates; go back to the adopted ones, or take tls out of the spec"
                     .to_owned())
             }
             _ if spec.is_paused => Err("the cluster is paused; end the pause first".to_owned()),

@@ -4,8 +4,10 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
+use quorate_client::Client;
 use quorate_cluster::tls::TlsMode;
 use quorate_cluster::{
     ClusterRecord, Disk, Founding, NodeName, Observed, Process, Timestamp, Wanted, quorum,
@@ -49,7 +51,7 @@ pub struct HostObserver {
     pub(super) source: Arc<Mutex<PageSource>>,
     pub(super) newer_log: Option<NewerLog>,
     /// The certificates with which this host calls members and agents.
-    pub(crate) certificates: Certificates,
+    pub(super) certificates: Certificates,
     pub(super) agents: AgentClient,
     /// The spec in force, or this host's file until the cluster is founded.
     spec: HostSpec,
@@ -60,7 +62,7 @@ pub struct HostObserver {
     addresses_checked_at: Option<Timestamp>,
     /// The client URL with which each node runs, according to the last page of its agent.
     client_urls: BTreeMap<NodeName, String>,
-    surveyor: Surveyor,
+    pub(super) surveyor: Surveyor,
     pub(super) interpreter: Interpreter,
     tracker: MemberTracker,
 }
@@ -100,7 +102,9 @@ impl HostObserver {
 
     /// How far the cluster has come with the spec that [`Self::spec`] returns.
     pub(super) fn progress(&self) -> Progress {
-        let in_force = self.host.spec.as_ref().filter(|it| it.text == self.spec.text);
+        // The lead agent has a new spec in force for a moment before it has read it, with the same progress.
+        let in_force =
+            self.host.spec.as_ref().filter(|it| self.is_founded || it.text == self.spec.text);
         in_force.map_or_else(|| self.spec.to_first().progress, |it| it.progress.clone())
     }
 
@@ -122,15 +126,29 @@ impl HostObserver {
         let names = [BundleName::Members, BundleName::Root];
         let Ok(bundles) = self.home.read_bundles(names.into()) else { return };
         if self.certificates.replace(bundles.completed_from(&self.certificates.bundles), None) {
-            self.surveyor.set_tls(&self.certificates.root);
+            self.surveyor.clients.set_tls(&self.certificates.root);
             self.agents.with_certificate = Some(self.certificates.peer_client.clone());
             self.source.lock().nodes.cas.clone_from(&self.certificates.cas);
         }
     }
 
+    /// Reads root's password. This host's file counts if the spec in force names none, because agents that
+    /// are locked out could put no other spec in force.
+    fn load_password(&mut self) {
+        let differs = self.spec.adopted_cluster.is_some() && self.host.file.text != self.spec.text;
+        let file = differs.then(|| HostSpec::parse(&self.host.file.text).ok()).flatten();
+        let proposed = file.as_ref().and_then(|it| it.given.root_password_file());
+        self.surveyor.clients.load_password(self.spec.given.root_password_file().or(proposed));
+    }
+
     /// The spec in force, or this host's file until the cluster is founded.
     pub fn spec(&self) -> &HostSpec {
         &self.spec
+    }
+
+    /// Calls the members as root, in the same way as the last observation.
+    pub fn root_client(&self, timeout: Duration) -> Client {
+        self.surveyor.clients.with_timeout(timeout)
     }
 
     /// Asks all hosts.
@@ -165,6 +183,7 @@ impl HostObserver {
     /// Asks all hosts. The nodes are compared with `wanted`, or else with the spec in force.
     async fn observe_for(&mut self, wanted: Option<&Wanted>) -> Result<HostObservation, HostError> {
         self.load_certificates();
+        self.load_password();
         let mut surveys = 0;
         let survey = loop {
             self.update_own_addresses().await?;

@@ -107,6 +107,9 @@ pub(super) struct HostCertificates {
     /// Why a member that starts with the stored certificates would be cut off.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) unusable: Option<String>,
+    /// Whether they are those of an adopted etcd.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) are_adopted: bool,
 }
 
 impl HostPage {

@@ -38,6 +38,8 @@ const KEY_CHECK_MS: u64 = 5_000;
 pub(super) struct Services {
     pub(super) certificates: Option<HostCertificates>,
     pub(super) other_hosts: OtherHosts,
+    /// Why certificates could not be copied out of the home.
+    pub(super) copy_problems: Vec<String>,
     /// The state of this host's job; `None` if that of another host does the work.
     pub(super) own_backup: Option<BackupStatus>,
     /// The checksum of this host's public key for backups, and when its file was read.
@@ -85,7 +87,11 @@ impl Services {
     /// What a person should look at on this host.
     pub(super) fn problems(&self) -> impl Iterator<Item = &String> {
         let export_failure = self.export_failure.as_ref().map(|it| &it.0);
-        self.failure.iter().chain(export_failure).chain(&self.standby_problems)
+        self.failure
+            .iter()
+            .chain(export_failure)
+            .chain(&self.standby_problems)
+            .chain(&self.copy_problems)
     }
 }
 
@@ -142,7 +148,12 @@ impl Agent {
             || self.observer.spec().adopted_cluster.is_some();
         let own = self
             .local
-            .run_backup_job(spec.backup.as_ref().filter(|_| is_member), &endpoints, began_with_data)
+            .run_backup_job(
+                spec.backup.as_ref().filter(|_| is_member),
+                &endpoints,
+                spec.root_password_file(),
+                began_with_data,
+            )
             .await?;
         self.services.own_backup = own.clone().filter(|_| !self.local.is_backup_standby());
         let others = survey.pages.iter().filter(|it| !survey.own_addresses.contains(it.0));

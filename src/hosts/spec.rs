@@ -110,10 +110,14 @@ impl HostSpec {
         HostSpec::new(&cluster)
     }
 
-    /// The stage of TLS in which a cluster with this spec begins. One that is adopted has none.
+    /// The stage of TLS in which a cluster with this spec begins. One that is adopted has TLS
+    /// only with the certificates that it brings.
     pub(super) fn first_stage(&self) -> TlsStage {
-        let goal =
-            self.given.tls_goal().filter(|_| self.adopted_cluster.is_none()).unwrap_or_default();
+        let goal = self
+            .given
+            .tls_goal()
+            .filter(|_| self.adopted_cluster.is_none() || self.given.has_adopted_certificates())
+            .unwrap_or_default();
         founding_stage(&goal, &TlsStage::default())
     }
 

@@ -5,15 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate_client::{Client, ClientError, Status};
+use quorate_client::Status;
 use quorate_cluster::{
     Founding, MemberId, MemberList, NodeName, ReadResult, Role, Timestamp, Wanted,
 };
 use quorate_io::clock::Clock;
-use quorate_io::tls::Tls;
 use quorate_reconcile::membership::{authorization_refusal, read_member_list};
 
 use super::agent_client::AgentClient;
+use super::member_clients::MemberClients;
 use super::page::{
     AGENT_PORT, FOUNDED_QUERY, HostPage, KnownMembers, NodePage, PAGE_FORMAT, PAGE_PATH,
 };
@@ -215,28 +215,20 @@ pub(super) struct SurveyScope<'a> {
 /// Makes surveys, and keeps the connections to the members between them.
 #[derive(Debug)]
 pub(super) struct Surveyor {
-    status_client: Client,
-    list_client: Client,
+    pub(super) clients: MemberClients,
     instances: BTreeMap<String, InstanceHistory>,
 }
 
 impl Surveyor {
     pub(super) fn new() -> Surveyor {
-        Surveyor {
-            status_client: Client::new(ANSWER_TIMEOUT),
-            list_client: Client::new(ANSWER_TIMEOUT * 3),
-            instances: BTreeMap::new(),
-        }
-    }
-
-    /// Calls the members with this certificate from now on.
-    pub(super) fn set_tls(&mut self, root: &Tls) {
-        self.status_client.set_tls(root.clone());
-        self.list_client.set_tls(root.clone());
+        Surveyor { clients: MemberClients::new(), instances: BTreeMap::new() }
     }
 
     pub(super) async fn survey(&mut self, scope: SurveyScope<'_>, begun_at: Timestamp) -> Survey {
-        let (mut pages, answers) = tokio::join!(read_pages(&scope), self.read_statuses(&scope));
+        let (names, urls): (Vec<_>, Vec<_>) =
+            scope.places.iter().map(|(name, it)| (name.clone(), it.client_url.clone())).unzip();
+        let (mut pages, answers) =
+            tokio::join!(read_pages(&scope), self.clients.read_statuses(&urls));
         self.instances.retain(|address, _| pages.contains_key(address));
         for (address, page) in &mut pages {
             let history = self.instances.entry(address.clone()).or_default();
@@ -258,7 +250,7 @@ impl Surveyor {
             unmanaged_member: None,
             members: ReadResult::Unknown("the cluster is not founded yet".to_owned()),
         };
-        for (name, answer) in answers {
+        for (name, answer) in names.into_iter().zip(answers) {
             // Another founding of the same nodes has the same cluster ID. Only the page shows that.
             let page = survey.places.get(&name).map(|it| survey.page_at(it));
             if matches!(page, Some(Err(NoPage::OtherCluster(_) | NoPage::TwoMachines))) {
@@ -285,16 +277,6 @@ impl Surveyor {
         survey
     }
 
-    async fn read_statuses(
-        &self,
-        scope: &SurveyScope<'_>,
-    ) -> Vec<(NodeName, Result<Status, ClientError>)> {
-        let calls = scope.places.iter().map(|(name, place)| async {
-            (name.clone(), self.status_client.status(&place.client_url).await)
-        });
-        join_all(calls).await
-    }
-
     /// Reads the member list. If a node of this host says that it leads, only that node is asked,
     /// because its linearizable read is what confirms the lead agent (safety 26).
     async fn read_members(
@@ -309,8 +291,11 @@ impl Surveyor {
         };
         places.sort_by_key(|it| !survey.is_own(it));
         let endpoints: Vec<_> = places.iter().map(|it| it.client_url.clone()).collect();
+        if endpoints.is_empty() && self.clients.is_login_unanswered {
+            return ReadResult::Unknown("no quorum answers a login".to_owned());
+        }
         let (answering, refusal) = (survey.statuses.len(), survey.refusals.values().next());
-        read_member_list(&self.list_client, &endpoints, answering, refusal, founding).await
+        read_member_list(&self.clients.for_list, &endpoints, answering, refusal, founding).await
     }
 }
 

@@ -4,11 +4,15 @@
 use std::collections::BTreeSet;
 
 use quorate_cluster::Process;
-use quorate_cluster::tls::{TlsReport, TlsStatus};
-use quorate_io::tls::managed::{Authority, BundleName, CertificateError, Issuer, Reconciled};
+use quorate_cluster::tls::{PeerIdentity, PeerRules, TlsReport, TlsStatus};
+use quorate_io::tls::managed::{
+    Authority, BundleName, Bundles, CertificateError, Issuer, Reconciled, reconcile,
+};
 use quorate_plan::Step;
 use quorate_reconcile::Outcome;
+use quorate_reconcile::certificates::unix_time;
 
+use super::adoption::certificates::{peer_rules, read_adopted};
 use super::agent::Agent;
 use super::page::{HostCertificates, HostPage};
 use super::survey::{NoPage, Survey};
@@ -53,8 +57,9 @@ impl Agent {
     pub(super) fn renew_certificates(&mut self) {
         let goal = self.observer.spec().given.tls_goal().unwrap_or_default();
         // On the way back to plain text, the spec may no longer name the issuer.
-        let is_needed =
-            goal.uses_tls() || self.observer.progress().tls().uses_tls() && self.local.has_own_ca();
+        let is_needed = goal.uses_tls()
+            || self.observer.progress().tls().uses_tls()
+                && (self.local.has_own_ca() || self.uses_adopted_certificates());
         // Without an address, the certificates would be valid for no host.
         let has_address = !self.observer.source.lock().nodes.addresses.is_empty();
         if !is_needed {
@@ -66,6 +71,7 @@ impl Agent {
                     ca: it.ca.clone(),
                     ca_in_use: it.ca_in_use.clone(),
                     unusable: None,
+                    are_adopted: self.uses_adopted_certificates(),
                 },
                 Err(_) => HostCertificates {
                     unusable: self
@@ -80,6 +86,38 @@ impl Agent {
         }
         self.local.load_certificates();
         self.observer.load_certificates();
+        self.copy_certificates();
+    }
+
+    /// Whether this host has to present the certificates of its adopted etcd. The spec decides that only
+    /// while no member would refuse either kind.
+    pub(super) fn uses_adopted_certificates(&self) -> bool {
+        let required = self.observer.progress().tls().peer_identities();
+        required.contains(&PeerIdentity::Adopted)
+            || self.observer.spec().given.has_adopted_certificates()
+                && !required.contains(&PeerIdentity::CommonName)
+    }
+
+    /// Whom the agent takes for a peer: anybody that one of the members would.
+    fn peer_rules(&self) -> Option<PeerRules> {
+        if self.observer.progress().tls().peer_identities().contains(&PeerIdentity::Any) {
+            return Some(PeerRules::default());
+        }
+        // A wrong name has to fail at the canary. Between the agents, it would also stop its correction.
+        let proven = self.observer.progress().rollout.proven.map(|it| it.settings);
+        let settings = proven.unwrap_or_else(|| self.observer.spec().wanted.options.settings());
+        self.uses_adopted_certificates().then(|| peer_rules(&settings))
+    }
+
+    fn read_adopted_issuer(&self) -> Result<Issuer, CertificateError> {
+        let homes = self.observer.source.lock().nodes.homes();
+        let service = homes.iter().find_map(|(_, it)| it.read_service().transpose()).transpose();
+        let service = service.map_err(|it| CertificateError(it.to_string()))?;
+        let (tls, spec) = (self.observer.progress().tls(), &self.observer.spec().given);
+        let goal = spec.tls_goal().filter(|_| spec.has_adopted_certificates());
+        let stages: Vec<_> =
+            [Some(tls.stage), tls.previous_stage, goal].into_iter().flatten().collect();
+        read_adopted(&service.map(|it| it.reserved_settings).unwrap_or_default(), &stages)
     }
 
     fn try_renew_certificates(&mut self) -> Result<Reconciled, CertificateError> {
@@ -94,7 +132,31 @@ impl Agent {
         request.other_hosts.clone_from(&self.services.other_hosts.cas_in_use);
         let is_founded = self.observer.record.founding.is_some();
         request.is_unused = !is_founded || !self.observer.progress().tls().uses_tls();
-        let issuer = self.read_issuer()?;
+        request.peer_rules = self.peer_rules();
+        let issuer = match (self.uses_adopted_certificates(), spec.given.has_adopted_certificates())
+        {
+            (false, false) => self.read_issuer()?,
+            (true, true) => self.read_adopted_issuer()?,
+            // The members begin to accept any certificate only if those that are to follow can be had.
+            (true, false) => {
+                if spec.given.tls.is_some() {
+                    reconcile(&Bundles::default(), &self.read_issuer()?, &request, unix_time())?;
+                }
+                request.names.clear();
+                self.read_adopted_issuer()?
+            }
+            (false, true) => {
+                let next = reconcile(
+                    &Bundles::default(),
+                    &self.read_adopted_issuer()?,
+                    &request,
+                    unix_time(),
+                )?;
+                let kept =
+                    self.local.renew_certificates(&Issuer::Stored, &request, spec.is_paused)?;
+                return Ok(Reconciled { ca: next.ca, ..kept });
+            }
+        };
         self.local.renew_certificates(&issuer, &request, spec.is_paused)
     }
 
@@ -155,7 +217,16 @@ impl Agent {
         let own_ca = self.services.certificates.as_ref().and_then(|it| it.ca.as_ref());
         let is_ready =
             |page: &HostPage| !needs_ca || own_ca.is_some() && page.issuing_ca() == own_ca;
+        let is_exchanging = needs_ca
+            && self.observer.progress().tls().peer_identities() == [PeerIdentity::Any].into();
+        let wants_adopted = self.observer.spec().given.has_adopted_certificates();
+        let has_exchanged = |page: &HostPage| {
+            page.certificates
+                .as_ref()
+                .is_some_and(|it| it.ca_in_use.is_some() && it.are_adopted == wants_adopted)
+        };
         survey.pages.values().all(|it| it.as_ref().is_ok_and(is_ready))
+            && (!is_exchanging || survey.pages().all(has_exchanged))
     }
 
     /// The state of TLS as this host sees it; `None` if the cluster has never had any.

@@ -176,7 +176,9 @@ impl Executor for Agent {
             Outcome::Done => turn.step.to_string(),
             Outcome::NotNow(why) => format!("{}: not now, {why}", turn.step),
         };
-        self.services.failure = failure.map(|it| it.with_cause());
+        let recorded = self.observer.home.record_superseded(&turn.report);
+        self.services.failure =
+            failure.or(recorded.err().map(HostError::from)).map(|it| it.with_cause());
         self.events.extend(self.local.take_warnings());
         self.last_observation = Some(seen);
         self.publish_page();

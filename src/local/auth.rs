@@ -24,7 +24,7 @@ pub(crate) fn find_password_problems(auth: &AuthSpec) -> Vec<String> {
 }
 
 /// The version of the password is the time at which its file was last changed.
-fn read_password(path: &str) -> Result<Password, String> {
+pub(crate) fn read_password(path: &str) -> Result<Password, String> {
     let read = || -> io::Result<_> {
         // Opening a pipe would block until somebody writes to it.
         let metadata = std::fs::metadata(path)?;

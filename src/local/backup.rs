@@ -17,12 +17,13 @@ use quorate_cluster::render::backup::CommandLine;
 use quorate_cluster::spec::BackupSpec;
 use quorate_cluster::tls::TlsStatus;
 use quorate_io::clock::Clock;
-use quorate_io::tls::managed::BundleName;
+use quorate_io::tls::managed::{BundleName, CERTIFICATE_FILE};
 use quorate_node::home::{LogFile, ProcessRef, create_dirs};
 use quorate_reconcile::backup::{BackupReport, error_in_output};
 use rustix::process::Signal;
 use tokio::process::{Child, Command};
 
+use super::auth::read_password;
 use super::home::{ClusterHome, io_error};
 use super::observe::read_config;
 use super::{LocalError, LocalExecutor, process};
@@ -81,12 +82,28 @@ impl ClusterHome {
     /// # Errors
     ///
     /// `tls.json` cannot be read.
-    pub fn backup_job_command(&self, backup: &BackupSpec) -> Result<CommandLine, LocalError> {
+    pub fn backup_job_command(
+        &self,
+        backup: &BackupSpec,
+        root_password_file: Option<&str>,
+    ) -> Result<CommandLine, LocalError> {
         let text = |path: PathBuf| path.to_string_lossy().into_owned();
         let tls = self.read_status::<TlsStatus>()?.filter(TlsStatus::uses_tls);
         let certificates = tls.map(|_| text(self.bundle_dir(&BundleName::Root)));
         let endpoints = text(self.backup_endpoints_file());
-        Ok(CommandLine::backup_job(backup, &endpoints, certificates.as_deref()))
+        let mut job = CommandLine::backup_job(backup, &endpoints, certificates.as_deref());
+        // An adopted cluster has no certificate for root if its clients need none.
+        if !self.bundle_dir(&BundleName::Root).join(CERTIFICATE_FILE).exists() {
+            job.env.retain(|name, _| !["ETCDCTL_CERT", "ETCDCTL_KEY"].contains(name));
+        }
+        // The agent reports a file that cannot be read.
+        if let Some(Ok(password)) = root_password_file.map(read_password) {
+            job.env.extend([
+                ("ETCDCTL_USER", "root".to_owned()),
+                ("ETCDCTL_PASSWORD", password.into_text()),
+            ]);
+        }
+        Ok(job)
     }
 
     /// The file from which the backup job reads the client URLs of the members.
@@ -126,7 +143,7 @@ impl LocalExecutor {
         let nodes = if backup.is_some() { self.home.nodes()? } else { Vec::new() };
         let configs = nodes.iter().map(|it| read_config(&self.home.node_home(it)));
         let urls: Vec<_> = configs.filter_map(|it| it.ok()??.reconciler_url()).collect();
-        let status = self.run_backup_job(backup, &urls, false).await?;
+        let status = self.run_backup_job(backup, &urls, None, false).await?;
         self.home.update_status(status.as_ref())?;
         Ok(status)
     }
@@ -142,6 +159,7 @@ impl LocalExecutor {
         &mut self,
         backup: Option<&BackupSpec>,
         endpoints: &[String],
+        root_password_file: Option<&str>,
         began_with_data: bool,
     ) -> Result<Option<BackupStatus>, LocalError> {
         let now = Clock.steady_now();
@@ -152,7 +170,8 @@ impl LocalExecutor {
         let founding = self.home.read_record()?.and_then(|it| it.record.founding);
         let backup = backup.filter(|_| founding.as_ref().is_some_and(|it| it.cluster.is_some()));
         let recorded = self.home.read_status::<BackupStatus>().unwrap_or_default();
-        let wanted = backup.map(|it| self.home.backup_job_command(it)).transpose()?;
+        let wanted =
+            backup.map(|it| self.home.backup_job_command(it, root_password_file)).transpose()?;
         let wanted = wanted.map(|it| it.with_full_after(self.backup.full_requested_at));
         let known = self.backup.report.take();
         let mut report = known.unwrap_or_else(|| {

@@ -225,7 +225,9 @@ impl LocalExecutor {
                 error_in_output(&errors, false).unwrap_or_else(unknown),
             ));
         }
-        if !spec.tls_goal().is_some_and(|it| it.client_certificates) {
+        if spec.root_password_file().is_none()
+            && !spec.tls_goal().is_some_and(|it| it.client_certificates)
+        {
             let path = self.snapshot_path();
             let checked = tokio::task::spawn_blocking(move || check_without_certificates(&path));
             let checked = checked.await.map_err(|it| LocalError::Restore(it.to_string()))?;

@@ -8,6 +8,7 @@ use quorate_cluster::auth::AuthStatus;
 use quorate_cluster::backup::BackupStatus;
 use quorate_cluster::tls::TlsStatus;
 use quorate_node::home::{read_json, write_json};
+use quorate_plan::report::Report;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -39,6 +40,14 @@ impl StoredStatus for HashVerdict {
     const FILE_NAME: &'static str = "hashes.json";
 }
 
+/// Exists if the cluster was fenced or handed over when it last had a quorum.
+#[derive(PartialEq, Serialize, Deserialize)]
+struct Superseded {}
+
+impl StoredStatus for Superseded {
+    const FILE_NAME: &'static str = "superseded.json";
+}
+
 #[derive(Serialize, Deserialize)]
 struct StatusFile<T> {
     format: u32,
@@ -46,6 +55,16 @@ struct StatusFile<T> {
 }
 
 impl ClusterHome {
+    /// Whether another cluster may have taken this one's place.
+    pub(crate) fn is_superseded(&self) -> bool {
+        !matches!(self.read_status::<Superseded>(), Ok(None))
+    }
+
+    /// Keeps that for a time without a quorum, if the report tells.
+    pub(crate) fn record_superseded(&self, report: &Report) -> Result<(), LocalError> {
+        report.is_superseded.map_or(Ok(()), |it| self.update_status(it.then_some(&Superseded {})))
+    }
+
     /// Reads a status; `None` if the cluster does not use that feature.
     ///
     /// # Errors

@@ -27,6 +27,8 @@ use super::LocalError;
 use super::home::ClusterHome;
 
 const ROTATION_FILE: &str = "rotate-ca";
+/// Has a directory for each adopted cluster, with a copy of what its members read.
+const ADOPTED_COPIES_DIR: &str = "/var/lib/quorate-etcd";
 
 impl ClusterHome {
     /// The directory of a bundle.
@@ -43,7 +45,19 @@ impl ClusterHome {
 
     /// The wanted cluster in this stage, with the certificates of this home.
     pub fn wanted_in_stage(&self, wanted: &Wanted, stage: &TlsStage) -> Wanted {
-        wanted.clone().with_tls(stage, &self.bundle_dir(&BundleName::Members).to_string_lossy())
+        let copy = stage.uses_tls().then(|| self.members_copy(&wanted.name)).flatten();
+        let dir = copy.map_or_else(|| self.bundle_dir(&BundleName::Members), |it| it.0);
+        wanted.clone().with_tls(stage, &dir.to_string_lossy())
+    }
+
+    /// Where an adopted etcd reads its certificates, with its user and group. That user cannot enter the
+    /// home of root, and a released etcd outlives the home.
+    pub(crate) fn members_copy(&self, cluster: &str) -> Option<(PathBuf, (u32, u32))> {
+        let nodes = self.nodes().ok().filter(|_| rustix::process::geteuid().is_root())?;
+        let mut services = nodes.iter().filter_map(|it| self.node_home(it).read_service().ok()?);
+        let service = services.find(|it| it.mount_point.is_some())?;
+        let dir = Path::new(ADOPTED_COPIES_DIR).join(cluster).join("tls/members");
+        Some((dir, (service.user_id, service.group_id)))
     }
 
     /// Reads those of these bundles that exist.
@@ -118,7 +132,7 @@ pub fn read_shared_ca(path: &Path) -> Result<Option<Bundle>, CertificateError> {
     Authority::read(&bundle).map(|_| Some(bundle)).map_err(damaged)
 }
 
-fn read_file(path: &Path) -> Result<Option<Vec<u8>>, CertificateError> {
+pub(crate) fn read_file(path: &Path) -> Result<Option<Vec<u8>>, CertificateError> {
     if matches!(path.try_exists(), Ok(false)) {
         return Ok(None);
     }

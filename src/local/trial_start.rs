@@ -71,7 +71,8 @@ async fn try_start(
         initial_cluster: vec![("trial".to_owned(), UNUSED_URL.to_owned())],
         initial_cluster_state: InitialState::New,
         initial_cluster_token: "trial".to_owned(),
-        extra: config.extra.clone(),
+        // The members may have these ports.
+        extra: config.extra.clone().into_iter().filter(|it| !it.0.starts_with("listen-")).collect(),
     };
     let mut command = engine.command(&config)?;
     // An error here is one of the trial itself, such as a full disk, and says nothing about the

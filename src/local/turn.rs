@@ -182,7 +182,9 @@ impl Executor for LocalTurn<'_> {
         let LocalExecutor { home, warnings, .. } = self.local;
         let tls = home.update_status(turn.report.services.tls.as_ref());
         let hashes = home.update_status(Some(&seen.upkeep.hashes).filter(|it| !it.is_clean()));
-        if let Some(error) = failure.or(tls.and(hashes).err()) {
+        if let Some(error) =
+            failure.or(tls.and(hashes).and(home.record_superseded(&turn.report)).err())
+        {
             let cause = error.source().map(|it| format!(": {it}")).unwrap_or_default();
             warnings.entry(format!("{error}{cause}; members are still repaired")).or_default();
         }

@@ -8,6 +8,7 @@ import signal
 import sys
 import tempfile
 import time
+import urllib.request
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -117,6 +118,21 @@ def test_a_direct_patroni_aborts_the_switch_and_a_relayed_one_stays_the_leader(s
         assert leadership() == before and state()["role"] == "primary"
 
 
+def measure_lag(source, standby):
+    """The seconds until all members of the standby have the source's present revision."""
+
+    def revision(url):
+        with urllib.request.urlopen(f"{url}/metrics") as page:
+            return float(re.search(rb"^etcd_debugging_mvcc_current_revision (\S+)", page.read(), re.M)[1])
+
+    time.sleep(0.5)
+    begun, goal = time.monotonic(), revision(source.endpoints)
+    while any(revision(it) < goal for it in standby.endpoints.split(",")):
+        assert time.monotonic() - begun < 120, "the standby does not catch up"
+        time.sleep(0.02)
+    return time.monotonic() - begun
+
+
 def test_one_gibibyte_moves_under_a_thousand_writes_a_second(start_cluster):
     quota = [f"--quota-backend-bytes={4 << 30}"]
     source = start_cluster("etcd", size=1, flags=quota)
@@ -129,6 +145,7 @@ def test_one_gibibyte_moves_under_a_thousand_writes_a_second(start_cluster):
     with bench.start("bench put --rate 1000 --clients 50 --duration 600s") as load, Writer.of(standby, "k/") as writer:
         writer.goes_on(200)
         wait_until_equal(standby)
+        print(f"The greatest of 30 lags was {max(measure_lag(source, standby) for _ in range(30)):.2f} s")
         promote(standby)
         writer.goes_on(100)
         load.send_signal(signal.SIGINT)

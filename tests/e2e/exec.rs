@@ -19,7 +19,13 @@ pub(crate) fn try_run_in_member(it: &Scenario, pod: &str, args: &[&str]) -> Resu
     exec(it, pod, program, args)
 }
 
-fn exec(it: &Scenario, pod: &str, program: &str, args: &[&str]) -> Result<String, String> {
+/// Runs any program of a pod's image.
+pub(crate) fn exec(
+    it: &Scenario,
+    pod: &str,
+    program: &str,
+    args: &[&str],
+) -> Result<String, String> {
     let mut kubectl = std::process::Command::new("kubectl");
     kubectl.args(["-n", &it.namespace, "exec", pod, "--", program]).args(args);
     let done = kubectl.output().expect("kubectl runs");

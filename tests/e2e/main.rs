@@ -65,6 +65,7 @@ mod reports;
 mod restarts;
 mod rolling;
 mod smoke;
+mod stateful_set;
 mod successors;
 mod tls;
 mod tools;

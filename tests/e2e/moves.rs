@@ -17,7 +17,7 @@ async fn make_source(it: &Scenario) -> String {
     format!("http://{}.old-peers.{}.svc:2379", it.pods_of("old").await[0].name_any(), it.namespace)
 }
 
-async fn is_blocked_by(it: &Scenario, words: &str) {
+pub(crate) async fn is_blocked_by(it: &Scenario, words: &str) {
     until(words, seconds(180), async || match it.status().await.blocked {
         Some(blocked) if blocked.message.contains(words) => Ok(()),
         other => Err(format!("{other:?}")),

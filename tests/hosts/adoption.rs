@@ -15,7 +15,7 @@ use crate::lab::{A_WHILE, CLUSTER, Ids, Lab, nodes, require, wait_for};
 
 const CONFIG: &str = "/etc/etcd.conf";
 const BLOCK: &str = "/etc/systemd/system/etcd.service.d/zz-quorate.conf";
-const NOBODY: u32 = 65534;
+pub(crate) const NOBODY: u32 = 65534;
 
 /// Gives a host its own `/run` and `/etc`, in which changes last until it is turned off.
 const SET_UP_HOST: &str = "mount -t tmpfs host /run
@@ -23,7 +23,8 @@ const SET_UP_HOST: &str = "mount -t tmpfs host /run
     mount -t overlay -o lowerdir=/etc,upperdir=/run/upper,workdir=/run/scratch host /etc
     install /var/lib/systemctl /run/bin";
 
-/// Knows one unit, which runs etcd with the file and the user of its drop-in, or else the how-to's.
+/// Knows one unit, which runs etcd with the file and the user of its drop-in, or else those
+/// of `/etc/etcd.unit`, or else the how-to's.
 const SYSTEMCTL: &str = r#"#!/bin/sh
 drop_ins=/etc/systemd/system/etcd.service.d
 case "$1 $4" in
@@ -33,14 +34,14 @@ case "$1 $4" in
     [ -e $drop_ins/zz-quorate.conf ] && exit
     kill -0 "$(cat /run/etcd.pid)" && exit
     EnvironmentFile=/etc/etcd.conf User=65534 ExecStart=etcd
-    eval "$(grep -s = $drop_ins/released.conf)"
+    eval "$(grep -hs = /etc/etcd.unit $drop_ins/released.conf)"
     cd /; set -a; . $EnvironmentFile
     setpriv --reuid $User --regid $User --clear-groups $ExecStart >>/var/lib/etcd.log 2>&1 &
     echo $! >/run/etcd.pid ;;
 esac
 "#;
 
-fn power_on_with_systemd(host: &Host) {
+pub(crate) fn power_on_with_systemd(host: &Host) {
     fs::write(host.disk().join("var/systemctl"), SYSTEMCTL).unwrap();
     host.power_on();
     host.shell(SET_UP_HOST);
@@ -71,11 +72,11 @@ fn set_up_by_hand(lab: &Lab) -> Ids {
     wait_for("the cluster", || lab.ready_voters())
 }
 
-fn etcd(host: &Host) -> Option<Process> {
+pub(crate) fn etcd(host: &Host) -> Option<Process> {
     host.processes(|args| args.first().is_some_and(|it| it.ends_with("etcd"))).first().copied()
 }
 
-fn user_of_etcd(host: &Host) -> u32 {
+pub(crate) fn user_of_etcd(host: &Host) -> u32 {
     fs::metadata(format!("/proc/{}", etcd(host).unwrap().pid)).unwrap().uid()
 }
 
@@ -90,7 +91,7 @@ fn adopt(lab: &Lab, variables: &[(&str, &str)]) -> String {
     file
 }
 
-fn release(lab: &Lab) {
+pub(crate) fn release(lab: &Lab) {
     lab.hosts[0]
         .shell(&format!("{} release -y >/run/printed 2>&1 &", lab.dir.join("quorate").display()));
     lab.rolled(|host| host.node().is_none() && etcd(host).is_some());

@@ -19,6 +19,7 @@ mod faults;
 mod host;
 mod lab;
 
+mod adopted_tls;
 mod adoption;
 mod agents;
 mod commands;
@@ -27,6 +28,7 @@ mod file;
 mod founding;
 mod howto;
 mod identity;
+mod moves;
 mod power;
 mod recovery;
 mod repair;

@@ -19,12 +19,12 @@ use crate::host::Host;
 use crate::lab::{A_WHILE, CLUSTER, Lab, require, wait_for};
 
 impl Host {
-    fn ca_file(&self) -> std::path::PathBuf {
+    pub(crate) fn ca_file(&self) -> std::path::PathBuf {
         self.disk().join(format!("etc/{CLUSTER}.ca.pem"))
     }
 
     /// Runs `quorate create-ca`, and returns the text of its file.
-    fn create_ca(&self, flags: &[&str]) -> String {
+    pub(crate) fn create_ca(&self, flags: &[&str]) -> String {
         self.quorate(&[&["create-ca"], flags].concat()).ok();
         fs::read_to_string(self.ca_file()).unwrap()
     }
@@ -56,13 +56,13 @@ impl Host {
     }
 
     #[track_caller]
-    fn is_healthy(&self) -> Status {
+    pub(crate) fn is_healthy(&self) -> Status {
         self.reports("three voters", |it| it.code == Some(0) && it.json["healthy"] == 3)
     }
 
     /// Waits until the cluster is healthy with this mode of the client ports and this phase.
     #[track_caller]
-    fn reaches(&self, client: &str, phase: &str) -> Status {
+    pub(crate) fn reaches(&self, client: &str, phase: &str) -> Status {
         self.reports(&format!("{client} {phase}"), |it| {
             let tls = &it.json["tls"];
             it.code == Some(0) && tls["stage"]["client"] == client && tls["phase"] == phase
@@ -70,7 +70,7 @@ impl Host {
     }
 }
 
-fn with_fields(lab: &Lab, fields: &[&str]) -> String {
+pub(crate) fn with_fields(lab: &Lab, fields: &[&str]) -> String {
     format!("{}  {}\n", lab.yaml(), fields.join("\n  "))
 }
 

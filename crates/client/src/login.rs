@@ -29,12 +29,25 @@ pub struct Credentials {
     user: String,
     password: String,
     last_token: Arc<Mutex<Option<Token>>>,
+    logs_in_on_demand: bool,
 }
 
 impl Credentials {
     /// Credentials that have not been used yet.
     pub fn new(user: impl Into<String>, password: impl Into<String>) -> Credentials {
-        Credentials { user: user.into(), password: password.into(), last_token: Arc::default() }
+        Credentials {
+            user: user.into(),
+            password: password.into(),
+            last_token: Arc::default(),
+            logs_in_on_demand: true,
+        }
+    }
+
+    /// The same credentials for calls that send the last token if they need one, and never log in. A
+    /// learner refuses a login, and a member without a quorum does not answer it.
+    #[must_use]
+    pub fn without_logins(self) -> Credentials {
+        Credentials { logs_in_on_demand: false, ..self }
     }
 }
 
@@ -93,7 +106,7 @@ impl Client {
     ///
     /// Any [`ClientError`], such as [`Refusal::WrongPassword`]. A login needs a quorum.
     pub async fn log_in(&self, endpoint: &str) -> Result<Token, ClientError> {
-        let Some(Credentials { user, password, last_token }) = &self.credentials else {
+        let Some(Credentials { user, password, last_token, .. }) = &self.credentials else {
             return Ok(Token::default());
         };
         let request = AuthenticateRequest { name: user.clone(), password: password.clone() };
@@ -119,6 +132,15 @@ impl Client {
         Ok(token)
     }
 
+    /// Logs in at the first of these endpoints that lets it. The token is valid at all members.
+    ///
+    /// # Errors
+    ///
+    /// As [`Client::log_in`].
+    pub async fn log_in_anywhere(&self, endpoints: &[String]) -> Result<(), ClientError> {
+        self.first_success(CALL_NAME, endpoints, |it| self.log_in(it)).await.map(drop)
+    }
+
     /// Makes a call on one endpoint. `call` is its name in errors. If the token is refused, the call
     /// had no effect, and is repeated once after a new login.
     pub(super) async fn call<T, Fut>(
@@ -131,9 +153,25 @@ impl Client {
         Fut: Future<Output = tonic::Result<tonic::Response<T>>>,
     {
         let last_token = self.credentials.as_ref().and_then(|it| it.last_token.lock().clone());
+        if self.credentials.as_ref().is_some_and(|it| !it.logs_in_on_demand) {
+            let anonymous = self.call_once(call, endpoint, Token::default(), send.clone()).await;
+            let needs_token = anonymous.as_ref().is_err_and(ClientError::is_unauthorized);
+            let Some(token) = last_token.filter(|_| needs_token) else { return anonymous };
+            return match self.call_once(call, endpoint, token, send).await {
+                // The refusal shows that the member runs, and is only behind the login.
+                Err(ClientError::Timeout { .. }) => anonymous,
+                result => result,
+            };
+        }
         if let Some(token) = last_token {
             match self.call_once(call, endpoint, token, send.clone()).await {
                 Err(error) if error.refusal() == Some(Refusal::AuthRequired) => {}
+                // A member holds a call back until it has applied the login. In a cluster that was
+                // recovered since, it never does.
+                Err(error @ ClientError::Timeout { .. }) => {
+                    self.credentials.iter().for_each(|it| *it.last_token.lock() = None);
+                    return Err(error);
+                }
                 result => return result,
             }
         }

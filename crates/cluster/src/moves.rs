@@ -93,13 +93,23 @@ pub struct HashComparison {
 }
 
 impl MoveStatus {
-    /// The report of the leader, which alone knows the problems, or else that of any member.
+    /// The report of the leader, which knows most problems, or else that of any member. One whose relay
+    /// fails comes first, because only it knows that.
     pub fn of(observed: &Observed) -> Option<&MoveStatus> {
         let leader = observed.members.known()?.leader;
         let leads = |node| {
             observed.nodes.get(node).is_some_and(|it| matches!(it.health, crate::Health::Answers { member, .. } if Some(member) == leader))
         };
-        observed.stores.iter().max_by_key(|(node, _)| leads(*node))?.1.moves.as_deref()
+        let fails_to_relay = |it: &MoveStatus| it.relays && it.problem.is_some();
+        observed
+            .stores
+            .iter()
+            .max_by_key(|(node, it)| {
+                (it.moves.as_deref().is_some_and(fails_to_relay), leads(*node))
+            })?
+            .1
+            .moves
+            .as_deref()
     }
 
     /// Whether only the source changes the keys.

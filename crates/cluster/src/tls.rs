@@ -12,7 +12,9 @@
 
 use std::collections::BTreeSet;
 
-pub use quorate_types::tls::{CA_FILE, PEER_COMMON_NAME, PEER_FILE, SERVER_FILE, TlsReport};
+pub use quorate_types::tls::{
+    CA_FILE, PEER_COMMON_NAME, PEER_FILE, PeerRules, SERVER_FILE, TlsReport,
+};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -50,6 +52,27 @@ impl TlsMode {
     }
 }
 
+/// Which certificates of a trusted CA the peer ports accept.
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
+pub enum PeerIdentity {
+    /// Those with the common name of Quorate's members.
+    #[default]
+    CommonName,
+    /// All. This lies between the other two, and is when the certificates are exchanged.
+    Any,
+    /// Those that an adopted etcd has accepted: by their addresses, and by its settings.
+    Adopted,
+}
+
+impl PeerIdentity {
+    /// Whether this is the rule of a cluster that has no adopted certificates.
+    pub fn is_common_name(&self) -> bool {
+        *self == PeerIdentity::CommonName
+    }
+}
+
 /// How the ports of all members are set up at one time.
 #[derive(
     Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema,
@@ -70,6 +93,10 @@ pub struct TlsStage {
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     #[schemars(with = "Vec<String>")]
     pub plain_peers: BTreeSet<NodeName>,
+    /// Only hosts adopt certificates, so the resource on Kubernetes does not have this.
+    #[serde(default, skip_serializing_if = "PeerIdentity::is_common_name")]
+    #[schemars(skip)]
+    pub peer_identity: PeerIdentity,
 }
 
 impl TlsStage {
@@ -83,6 +110,13 @@ impl TlsStage {
     #[must_use]
     pub fn with_optional_certificates(self, are_optional: bool) -> TlsStage {
         TlsStage { optional_certificates: are_optional && self.client_certificates, ..self }
+    }
+
+    /// The same stage with this rule for peers, if it has any TLS.
+    #[must_use]
+    pub fn with_peer_identity(self, identity: PeerIdentity) -> TlsStage {
+        let peer_identity = if self.uses_tls() { identity } else { PeerIdentity::default() };
+        TlsStage { peer_identity, ..self }
     }
 
     /// Whether a client that uses TLS is refused without a certificate.
@@ -108,6 +142,11 @@ impl TlsStage {
 
     /// The stage after this one. Peer URLs change in the order of `nodes`.
     fn step_towards(&self, goal: &TlsStage, nodes: &[NodeName]) -> TlsStage {
+        if self.identity_steps_to(goal) > 0 {
+            let is_halfway = self.peer_identity == PeerIdentity::Any;
+            let next = if is_halfway { goal.peer_identity } else { PeerIdentity::Any };
+            return self.clone().with_peer_identity(next);
+        }
         let wants_plain_peers = goal.peer == TlsMode::Disabled;
         let unmoved = nodes.iter().find(|it| self.plain_peers.contains(*it) != wants_plain_peers);
         if let (TlsMode::Preferred, Some(node)) = (self.peer, unmoved) {
@@ -123,15 +162,21 @@ impl TlsStage {
             self.client.step_towards(goal.client),
             certificates.client_certificates,
         )
-        .with_optional_certificates(certificates.optional_certificates);
+        .with_optional_certificates(certificates.optional_certificates)
+        .with_peer_identity(if self.uses_tls() { self } else { goal }.peer_identity);
         if (self.peer, next.peer) == (TlsMode::Disabled, TlsMode::Preferred) {
             next.plain_peers.extend(nodes.iter().cloned());
         }
         next
     }
 
+    fn identity_steps_to(&self, goal: &TlsStage) -> u8 {
+        let steps = (self.peer_identity as u8).abs_diff(goal.peer_identity as u8);
+        if self.uses_tls() && goal.uses_tls() { steps } else { 0 }
+    }
+
     /// A measure that gets smaller with every step towards `goal`.
-    fn distance_to(&self, goal: &TlsStage) -> (u8, usize, bool, bool) {
+    fn distance_to(&self, goal: &TlsStage) -> (u8, usize, bool, bool, u8) {
         let between = |one: TlsMode, other: TlsMode| (one as u8).abs_diff(other as u8);
         let plain = self.plain_peers.len();
         (
@@ -139,6 +184,7 @@ impl TlsStage {
             if goal.peer == TlsMode::Disabled { usize::MAX - plain } else { plain },
             self.client_certificates != goal.client_certificates,
             self.optional_certificates != goal.optional_certificates,
+            self.identity_steps_to(goal),
         )
     }
 }
@@ -214,6 +260,12 @@ impl TlsStatus {
         self.stage.uses_tls() || self.previous_stage.is_some()
     }
 
+    /// The rules by which members may be checking their peers at present.
+    pub fn peer_identities(&self) -> BTreeSet<PeerIdentity> {
+        let stages = self.previous_stage.iter().chain([&self.stage]);
+        stages.filter(|it| it.uses_tls()).map(|it| it.peer_identity).collect()
+    }
+
     /// Whether all members are set up as `goal` says.
     pub fn has_reached(&self, goal: &TlsStage) -> bool {
         self.stage == *goal && self.previous_stage.is_none()
@@ -231,6 +283,10 @@ impl TlsStatus {
 
     /// Begins the next stage, if there is one. All of `nodes` must be healthy in the present one.
     pub fn advance(&mut self, goal: &TlsStage, nodes: &[NodeName]) {
+        // The certificates are exchanged only once it is recorded that all members accept any.
+        if self.stage.peer_identity == PeerIdentity::Any && self.previous_stage.take().is_some() {
+            return;
+        }
         let next = self.stage.step_towards(goal, nodes);
         let previous = std::mem::replace(&mut self.stage, next);
         self.previous_stage = (previous != self.stage).then_some(previous);

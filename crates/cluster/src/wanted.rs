@@ -77,6 +77,12 @@ pub struct EngineOptions {
     pub max_request_bytes: Option<u64>,
     /// An address for `--listen-client-urls` besides that of the node.
     pub client_listen_ip: Option<IpAddr>,
+    /// Further URLs for `--listen-client-urls`, as the spec has them.
+    pub extra_client_urls: Vec<String>,
+    /// The same for `--listen-metrics-urls`.
+    pub metrics_urls: Vec<String>,
+    /// Whether `--client-cert-auth` is left out, so that a certificate names no user.
+    pub ignores_common_names: bool,
     /// `None` for plain text. The reconciler sets this, because it depends on how far the members
     /// have moved towards `spec.tls`.
     pub tls: Option<WantedTls>,

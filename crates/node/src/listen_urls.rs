@@ -57,7 +57,7 @@ pub(super) fn socket_refusal(path: &Path, error: &io::Error) -> StartRefusal {
 }
 
 /// Whether a URL asks for TLS. This accepts every spelling that [`socket_address`] does.
-pub(super) fn is_https(url: &str) -> bool {
+pub fn is_https(url: &str) -> bool {
     url.trim().split_once("://").is_some_and(|(scheme, _)| scheme.eq_ignore_ascii_case("https"))
 }
 

@@ -32,7 +32,7 @@ pub(super) async fn restore_founder(
 ) -> Result<(), StartRefusal> {
     let no_stamp = || refusal(ExitKind::Unknown, format!("{} has no stamp", home.dir().display()));
     let stamp = home.read_stamp()?.ok_or_else(no_stamp)?;
-    write_data(&home.empty_restore_draft()?, stamp, config, file, etcd).await?;
+    write_data(&home.empty_restore_draft()?, stamp, config, file, etcd, false).await?;
     home.commit_restore_draft(lock, &stamp, &config.initial_advertise_peer_urls)?;
     lock_data(home, lock)?;
     Ok(home.clear_promise(lock)?)
@@ -51,12 +51,21 @@ pub async fn restore_recovery_draft(
     founding: FoundingId,
     file: &Path,
     etcd: Option<&Path>,
+    has_root_password: bool,
 ) -> Result<ClusterId, StartRefusal> {
     let unlisted = || refusal(ExitKind::NameNotInCluster, "the own name is not listed");
     let (cluster, member) = Founders::of(config).ok_or_else(unlisted)?.ids();
     let stamp = new_stamp(cluster, member, Some(founding))?;
     let etcd = OptionFuture::from(etcd.map(EtcdBinary::new)).await.transpose()?;
-    write_data(&home.empty_recovery_draft(lock)?, stamp, config, file, etcd.as_ref()).await?;
+    write_data(
+        &home.empty_recovery_draft(lock)?,
+        stamp,
+        config,
+        file,
+        etcd.as_ref(),
+        has_root_password,
+    )
+    .await?;
     // The agent's page has to be served while the files are synced.
     let (home, urls) = (home.clone(), config.initial_advertise_peer_urls.clone());
     let completed =
@@ -72,13 +81,22 @@ async fn write_data(
     config: &NodeConfig,
     file: &Path,
     etcd: Option<&EtcdBinary>,
+    has_root_password: bool,
 ) -> Result<(), StartRefusal> {
+    let can_log_in =
+        has_root_password || config.extra.get("client-cert-auth").is_some_and(|it| it == "true");
     tracing::info!(file = %file.display(), "restoring a snapshot");
     // The state page has to be served meanwhile.
     let (runtime, imports) = (tokio::runtime::Handle::current(), etcd.is_none());
     let (path, dir, own_config) = (file.to_owned(), draft.to_owned(), config.clone());
-    let read =
-        move || runtime.block_on(read_file(&path, &own_config, imports.then_some((&dir, &stamp))));
+    let read = move || {
+        runtime.block_on(read_file(
+            &path,
+            &own_config,
+            can_log_in,
+            imports.then_some((&dir, &stamp)),
+        ))
+    };
     let result = tokio::task::spawn_blocking(read).await;
     result.map_err(|it| refusal(ExitKind::Unknown, it.to_string()))?.map_err(|error| {
         let is_full = matches!(error, RestoreError::Store(StoreError::Full(_)));
@@ -101,11 +119,11 @@ pub fn check_without_certificates(path: &Path) -> Result<(), RestoreError> {
 }
 
 /// Returns the file at its beginning, with its summary.
-fn open_checked(path: &Path, has_certificates: bool) -> Result<(File, Summary), RestoreError> {
+fn open_checked(path: &Path, can_log_in: bool) -> Result<(File, Summary), RestoreError> {
     let unreadable = |it| RestoreError::Refused(format!("{}: {it}", path.display()));
     let mut file = File::open(path).map_err(unreadable)?;
     let (summary, _) = check_file(&mut file, RestoreOptions::default())?;
-    if summary.auth.is_enabled && !has_certificates {
+    if summary.auth.is_enabled && !can_log_in {
         let why = "it has authentication enabled, and without client certificates Quorate could \
                    not log in; write tls: {} into the spec";
         return Err(RestoreError::Refused(why.to_owned()));
@@ -118,11 +136,11 @@ fn open_checked(path: &Path, has_certificates: bool) -> Result<(File, Summary), 
 async fn read_file(
     path: &Path,
     config: &NodeConfig,
+    can_log_in: bool,
     target: Option<(&Path, &Stamp)>,
 ) -> Result<(), RestoreError> {
     let refuse = |why: &str| RestoreError::Refused(why.to_owned());
-    let has_certificates = config.extra.get("client-cert-auth").is_some_and(|it| it == "true");
-    let (mut file, summary) = open_checked(path, has_certificates)?;
+    let (mut file, summary) = open_checked(path, can_log_in)?;
     let Some((dir, stamp)) = target else { return Ok(()) };
     let founders = Founders::of(config).ok_or_else(|| refuse("the own name is not listed"))?;
     let state = restored_state(&summary, RestoreOptions::default().revision_bump)?;

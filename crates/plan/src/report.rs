@@ -33,6 +33,8 @@ pub struct Report {
     pub store_problem: Option<StoreProblem>,
     /// Set if the cluster is or was a standby, or was handed over.
     pub moves: Option<MoveStatus>,
+    /// Whether it is fenced or handed over, so that another cluster may have its clients; `None` if unknown.
+    pub is_superseded: Option<bool>,
 }
 
 /// The state of a cluster's TLS, users and backups.
@@ -220,7 +222,21 @@ impl Report {
         let nodes =
             observed.nodes.iter().map(|(name, it)| (name.clone(), NodeHealth::of(it))).collect();
         let counts = member_counts(wanted, observed);
-        Report { health, sentence, counts, nodes, step, services, store_problem, moves }
+        let is_superseded = (!observed.stores.is_empty()).then(|| {
+            store_problem == Some(StoreProblem::Fenced)
+                || moves.as_ref().is_some_and(|it| it.phase == MovePhase::HandedOver)
+        });
+        Report {
+            health,
+            sentence,
+            counts,
+            nodes,
+            step,
+            services,
+            store_problem,
+            moves,
+            is_superseded,
+        }
     }
 
     /// Whether clients get all that the spec promises them. Warnings and backups do not count.

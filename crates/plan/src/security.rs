@@ -42,7 +42,7 @@ impl SecurityProgress {
         let mut stages = self.tls.previous_stage.iter().chain([&self.tls.stage]);
         // With optional certificates, anybody has access until then.
         (are_all_healthy || self.tls.stage.optional_certificates)
-            && stages.all(|it| it.client_certificates)
+            && stages.all(|it| it.client_certificates && it.peer_identity.is_common_name())
     }
 
     /// Whether authentication can be disabled without letting in clients that the spec keeps out.

@@ -35,6 +35,11 @@ pub struct Password {
 }
 
 impl Password {
+    /// The password itself.
+    pub fn into_text(self) -> String {
+        self.text
+    }
+
     /// Reads a password without the line break that editors and `echo` put after it.
     ///
     /// # Errors

@@ -216,7 +216,8 @@ pub fn authorization_refusal(error: &ClientError) -> Option<String> {
         return Some(format!("TLS fails, because {why}"));
     }
     let why = error.refusal()?;
-    matches!(why, Refusal::AuthRequired | Refusal::PermissionDenied).then(|| why.to_string())
+    matches!(why, Refusal::AuthRequired | Refusal::PermissionDenied | Refusal::WrongPassword)
+        .then(|| why.to_string())
 }
 
 /// Whether a step can interrupt the service or cannot be undone. Executors observe the cluster and

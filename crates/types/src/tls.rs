@@ -16,6 +16,19 @@ pub const SERVER_FILE: &str = "server.pem";
 /// The same for connections between members.
 pub const PEER_FILE: &str = "peer.pem";
 
+/// What is required of a peer's certificate in the place of [`PEER_COMMON_NAME`], in a cluster that was
+/// adopted with its certificates. The default is only a trusted CA.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct PeerRules {
+    /// etcd's `peer-cert-allowed-cn`.
+    pub common_names: Vec<String>,
+    /// etcd's `peer-cert-allowed-hostname`.
+    pub hosts: Vec<String>,
+    /// Whether the peer has to connect from an address in its certificate.
+    pub checks_source_address: bool,
+}
+
 /// What a running node reports of its TLS. Certificates are named by their fingerprints.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]

@@ -41,12 +41,13 @@ fn command_with_spec(home: HomeArg, writes_to_home: bool) -> anyhow::Result<Comm
         Err(error) if !is_named => return Err(no_store(&error.to_string()).into()),
         found => found?,
     };
-    let backup = last_spec::read_spec(&home)?.0.spec.backup;
-    let backup = backup.ok_or_else(|| no_store("the cluster's spec has no backup"))?;
+    let spec = last_spec::read_spec(&home)?.0.spec;
+    let backup =
+        spec.backup.as_ref().ok_or_else(|| no_store("the cluster's spec has no backup"))?;
     if writes_to_home {
         check_endpoint_variables(&home)?;
     }
-    let mut variables = home.backup_job_command(&backup)?.env;
+    let mut variables = home.backup_job_command(backup, spec.root_password_file())?.env;
     // As an option, the store takes precedence over --home, so the command does not run a third time.
     let store = format!("--store={}", variables.remove("QUORATE_BACKUP_STORE").unwrap_or_default());
     let mut arguments: Vec<_> = std::env::args_os().skip(1).collect();

@@ -23,7 +23,7 @@ pub(super) fn check(spec: &ClusterSpec, home: &ClusterHome) -> Option<Finding> {
         Ok(bundles) => find_unusable(&bundles, &stage, unix_time())?,
         Err(error) => error.0,
     };
-    let fix = "replace it in spec.tls.issuer.files, and wait until the running agent has copied it";
+    let fix = "replace the file that spec.tls.issuer stands for, and wait until the running agent has copied it";
     Some(Finding::Error(format!("{why}; {fix}")))
 }
 

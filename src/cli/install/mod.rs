@@ -186,7 +186,9 @@ async fn find_etcds_to_adopt(
     let mut found = Vec::new();
     if spec.adopted_cluster.is_some() && home.nodes()?.is_empty() {
         for (name, node) in spec.wanted.nodes.iter().filter(|it| own_nodes.contains(it.0)) {
-            let etcd = RunningEtcd::find_at(node).await.map_err(BadInput)?;
+            let etcd = RunningEtcd::find_at(node, spec.given.root_password_file())
+                .await
+                .map_err(BadInput)?;
             found.extend(etcd.map(|it| (name.clone(), it)));
         }
     }

@@ -19,6 +19,7 @@ pub(super) const CLIENT_ADVICE: &str = "the other nodes join it now. Its revisio
 
 #[derive(Debug, clap::Args)]
 #[command(group(clap::ArgGroup::new("source").conflicts_with("output")))]
+#[allow(clippy::struct_excessive_bools, reason = "each is a flag of its own")]
 pub(super) struct ChoiceArgs {
     /// Recover from the data of this node
     #[arg(long, value_name = "NODE", group = "source")]
@@ -40,6 +41,9 @@ pub(super) struct ChoiceArgs {
     /// Recover although the spec has `standby`. You confirm that the source is gone
     #[arg(long, requires = "source")]
     end_standby: bool,
+    /// Recover although the cluster was fenced or handed over. You confirm that its successor is gone
+    #[arg(long, requires = "source")]
+    successor_lost: bool,
     /// Act without asking for confirmation
     #[arg(short, long)]
     pub(super) yes: bool,
@@ -83,8 +87,18 @@ impl ChoiceArgs {
         Ok(self.yes || crate::cli::confirm_by_name(name)?)
     }
 
-    /// A recovered cluster has only the keys, so it would accept writes beside the source (safety 52).
-    pub(super) fn check_standby(&self, spec: &ClusterSpec) -> Result<(), BadInput> {
+    /// A recovered cluster has only the keys, so it would accept writes beside its source or its
+    /// successor (safety 52).
+    pub(super) fn check_single_writer(
+        &self,
+        spec: &ClusterSpec,
+        is_superseded: bool,
+    ) -> Result<(), BadInput> {
+        if is_superseded && !self.successor_lost {
+            let what = "the cluster was fenced or handed over, and would accept writes again; if another \
+                one has taken its place, delete this one, and otherwise add --successor-lost";
+            return Err(BadInput(what.to_owned()));
+        }
         if spec.standby.is_none() || self.end_standby {
             return Ok(());
         }

@@ -65,7 +65,7 @@ pub(in crate::cli) async fn run(client: &ClusterClient, args: Args) -> anyhow::R
         }
         return Ok(code);
     };
-    args.check_standby(&object.spec)?;
+    args.check_single_writer(&object.spec, status.superseded == Some(true))?;
     choice.check(&object.spec, lost).map_err(BadInput)?;
     print_nodes(lost.nodes);
     if !args.confirm(&name, &choice)? {

@@ -71,12 +71,14 @@ impl Agent {
 
     async fn find_etcd(&self, spec: &HostSpec, node: &NodeName) -> Result<Service, String> {
         let wanted = spec.wanted.nodes.get(node).ok_or_else(|| format!("the file lacks {node}"))?;
-        let etcd = RunningEtcd::find_at(wanted).await?.ok_or_else(|| {
-            format!(
-                "no etcd listens at {}; start the member that is to be adopted",
-                wanted.peer_url
-            )
-        })?;
+        let etcd = RunningEtcd::find_at(wanted, spec.given.root_password_file())
+            .await?
+            .ok_or_else(|| {
+                format!(
+                    "no etcd listens at {}; start the member that is to be adopted",
+                    wanted.peer_url
+                )
+            })?;
         etcd.check_adoption(spec, node, &self.options.engine).await?;
         Ok(etcd.service)
     }
@@ -118,8 +120,19 @@ impl Agent {
         }
         let read = async {
             let Some(wanted) = spec.wanted.nodes.get(node) else { return Ok(recorded) };
-            let Some(etcd) = RunningEtcd::find_at(wanted).await? else { return Ok(recorded) };
+            let client = self.local.client.clone();
+            let Some(mut etcd) = RunningEtcd::find_released(wanted, client).await? else {
+                return Ok(recorded);
+            };
             etcd.check_restart(spec, node, &self.options.engine).await?;
+            // A copy that the agent writes cannot be the source of that copy.
+            for (name, value) in &mut etcd.service.reserved_settings {
+                if let Some(former) =
+                    recorded.reserved_settings.get(name).filter(|_| value.contains("/tls/members/"))
+                {
+                    value.clone_from(former);
+                }
+            }
             Ok(Service { unit: etcd.service.unit.clone().or(recorded.unit), ..etcd.service })
         };
         let read: Result<_, String> = read.await;

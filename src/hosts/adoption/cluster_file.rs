@@ -1,17 +1,21 @@
 //! Describes the cluster of a running etcd as a spec, and finds what a spec would change about it.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr};
+use std::collections::BTreeMap;
 
-use quorate_cluster::render::client_listen_urls;
+use quorate_cluster::render::node_config;
 use quorate_cluster::spec::{
-    API_VERSION, ClusterSpec, EtcdCluster, HostsSpec, KIND, Metadata, NodeSpec, OptionsSpec,
-    is_reserved_setting,
+    API_VERSION, AdoptedIssuerSpec, ClientCertificates, ClientTlsSpec, ClusterSpec, EtcdCluster,
+    HostsSpec, IssuerSpec, KIND, Metadata, NodeSpec, OptionsSpec, PeerTlsSpec, TlsSpec,
+    is_reserved_setting, is_tls_setting,
 };
-use quorate_cluster::{Member, NodeName, Role};
+use quorate_cluster::tls::{TlsMode, TlsStage};
+use quorate_cluster::{Member, NodeName, Role, Wanted};
+use quorate_node::listen_urls::is_https;
 use quorate_node::upstream::EtcdBinary;
 
 use super::RunningEtcd;
+use super::certificates::is_set;
+use super::listeners::{self, parse_ip, split_url};
 use crate::hosts::HostSpec;
 use crate::local::Engine;
 
@@ -34,6 +38,11 @@ pub(super) fn is_dropped_setting(name: &str) -> bool {
     is_reserved_setting(name) && !is_of_node && !TYPED_SETTINGS.contains(&name)
 }
 
+/// Whether such a setting follows from `spec.tls` or `spec.hosts`.
+pub(super) fn is_rendered_setting(name: &str) -> bool {
+    is_tls_setting(name) || name.starts_with("listen-")
+}
+
 impl RunningEtcd {
     /// The spec that adopts this etcd's cluster. Without a `name`, it is named after its token.
     ///
@@ -54,10 +63,14 @@ impl RunningEtcd {
             node.client_ports.take_if(|it| Some(&*it) == client_ports.as_ref());
             node.peer_port.take_if(|it| Some(*it) == peer_port);
         }
+        let own = self.members.members.iter().find(|it| it.id == self.member);
+        let own = to_node(own.ok_or("the etcd here is not in its cluster's member list")?)?;
+        let own_ports = own.client_ports.unwrap_or_default();
         let hosts = HostsSpec {
             adopt: Some(self.members.cluster.to_string()),
-            release: None,
-            client_listen_address: self.further_listen_ip().map(|it| it.to_string()),
+            ignore_common_names: self.ignores_common_names().then_some(true),
+            root_password_file: self.root_password_file.clone(),
+            ..listeners::describe(&self.config, self.stage.client, &own.address, &own_ports)
         };
         let token = &self.config.initial_cluster_token;
         let name = name.unwrap_or_else(|| to_dns_label(token));
@@ -68,6 +81,7 @@ impl RunningEtcd {
             token: (*token != name).then(|| token.clone()),
             options: Some(self.to_options()).filter(|it| *it != OptionsSpec::default()),
             hosts: Some(hosts),
+            tls: self.stage.uses_tls().then(|| to_tls_spec(&self.stage)),
             ..ClusterSpec::default()
         };
         let metadata = Metadata { name, namespace: None };
@@ -104,9 +118,8 @@ impl RunningEtcd {
         }
     }
 
-    fn further_listen_ip(&self) -> Option<IpAddr> {
-        let ips = self.config.listen_client_urls.iter().filter_map(|it| parse_ip(split_url(it)?.0));
-        ips.filter(|it| it.is_loopback() || it.is_unspecified()).max_by_key(IpAddr::is_unspecified)
+    fn ignores_common_names(&self) -> bool {
+        self.stage.client_certificates && !is_set(&self.config.extra, "client-cert-auth")
     }
 
     /// Checks that agents with this spec and engine would keep the cluster's members and data, and
@@ -122,10 +135,22 @@ impl RunningEtcd {
         engine: &Engine,
     ) -> Result<(), String> {
         let again = "write the file again with `quorate adopt`";
-        let (cluster, wanted) = (self.members.cluster, &spec.wanted);
+        let (cluster, wanted) = (self.members.cluster, at_adoption(spec));
         if spec.adopted_cluster != Some(cluster) {
             return Err(format!(
                 "spec.hosts.adopt: the etcd here is of cluster {cluster}; {again}"
+            ));
+        }
+        if self.stage != spec.first_stage() {
+            return Err(format!(
+                "spec.tls is not the TLS that the etcd of {node} has; set up all members alike, {again}, and \
+                 change spec.tls after the adoption"
+            ));
+        }
+        if self.ignores_common_names() != wanted.options.ignores_common_names {
+            return Err(format!(
+                "spec.hosts.ignoreCommonNames does not match the client-cert-auth of {node}; set up all \
+                 members alike, and {again}"
             ));
         }
         for member in &self.members.members {
@@ -156,7 +181,10 @@ impl RunningEtcd {
         node: &NodeName,
         engine: &Engine,
     ) -> Result<(), String> {
+        // A released etcd also has the settings that its stage of TLS has given it.
+        let rendered = node_config(&spec.wanted, &[], node, "").for_upstream(Some(self.version.1));
         let mut settings = spec.wanted.options.settings();
+        settings.extend(rendered.extra);
         if self.config.extra.get(ENABLE_V2).is_some_and(|it| it == "true") {
             settings.entry(ENABLE_V2.to_owned()).or_default();
         }
@@ -189,7 +217,8 @@ impl RunningEtcd {
     /// The node of a spec that has the peer URL of this etcd.
     pub fn node_in<'a>(&self, spec: &'a HostSpec) -> Option<&'a NodeName> {
         let own = self.members.members.iter().find(|it| it.id == self.member)?;
-        spec.wanted.nodes.iter().find(|(_, it)| own.peer_urls.contains(&it.peer_url)).map(|it| it.0)
+        let is_own = |url: &str| own.peer_urls.iter().any(|it| split_url(it) == split_url(url));
+        spec.wanted.nodes.iter().find(|(_, it)| is_own(&it.peer_url)).map(|it| it.0)
     }
 
     /// One sentence for each thing that changes when this etcd is adopted as `node`.
@@ -200,32 +229,19 @@ impl RunningEtcd {
         }
         let settings = spec.wanted.options.settings();
         for (name, old) in self.config.extra.iter().filter(|it| !it.1.is_empty()) {
-            match settings.get(name) {
-                Some(new) if new != old => {
-                    lines.push(format!("{name} changes from {old} to {new}"));
-                }
-                None if name.starts_with("listen-") => {
-                    lines
-                        .push(format!("{name}={old} is not kept; the client port serves the same"));
-                }
-                _ => {}
+            if let Some(new) = settings.get(name).filter(|new| *new != old) {
+                lines.push(format!("{name} changes from {old} to {new}"));
             }
         }
-        let advertised = spec.wanted.nodes.get(node).map_or(&[][..], |it| &it.client_urls);
-        let kept = client_listen_urls(advertised, spec.wanted.options.client_listen_ip);
-        let socket =
-            |url: &String| split_url(url).and_then(|(host, port)| Some((parse_ip(host)?, port)));
-        let kept: BTreeSet<_> = kept.iter().filter_map(socket).collect();
-        let is_kept = |(ip, port)| {
-            kept.iter().any(|it| it.1 == port && (it.0 == ip || it.0.is_unspecified()))
-        };
-        let closed =
-            self.config.listen_client_urls.iter().filter(|it| !socket(it).is_some_and(is_kept));
-        lines.extend(closed.map(|url| format!("clients will no longer reach {node} at {url}")));
-        let listens_everywhere = self.further_listen_ip().is_some_and(|it| it.is_unspecified());
-        if !listens_everywhere && kept.iter().any(|it| it.0.is_unspecified()) {
-            lines.push(format!("{node} will listen for clients on all addresses of its host"));
-        }
+        lines.extend(
+            self.ignored_settings
+                .iter()
+                .map(|it| format!("{it} is left out, because this etcd ignores it")),
+        );
+        lines.extend(listeners::describe_changes(
+            &self.config,
+            &node_config(&at_adoption(spec), &[], node, ""),
+        ));
         if let Some(unit) = &self.service.unit {
             lines.push(format!(
                 "if {unit} sets limits, priorities, a sandbox or variables such as GOMAXPROCS, give \
@@ -251,7 +267,7 @@ fn to_node(member: &Member) -> Result<NodeSpec, String> {
     let peer = member.peer_urls.first().filter(|_| member.peer_urls.len() == 1);
     let Some((address, peer_port)) = peer.and_then(|it| split_url(it)) else {
         return Err(format!(
-            "{name} has the peer URLs {}; give it one http:// URL with `etcdctl member update`",
+            "{name} has the peer URLs {}; give it one URL for TCP with `etcdctl member update`",
             member.peer_urls.join(",")
         ));
     };
@@ -261,7 +277,13 @@ fn to_node(member: &Member) -> Result<NodeSpec, String> {
              announce that with `etcdctl member update`"
         ));
     }
-    let clients = member.client_urls.iter().filter_map(|it| split_url(it));
+    // A node advertises one scheme. The ports with the other one are still served.
+    let has_tls = member.client_urls.iter().any(|it| is_https(it));
+    let clients = member
+        .client_urls
+        .iter()
+        .filter(|it| is_https(it) == has_tls)
+        .filter_map(|it| split_url(it));
     let ports: Vec<_> = clients.filter(|it| it.0 == address).map(|it| it.1).collect();
     if ports.is_empty() {
         return Err(format!(
@@ -273,14 +295,25 @@ fn to_node(member: &Member) -> Result<NodeSpec, String> {
     Ok(NodeSpec { name, address, peer_port: Some(peer_port), client_ports: Some(ports) })
 }
 
-/// The host and the port of a URL without TLS.
-fn split_url(url: &str) -> Option<(&str, u16)> {
-    let (host, port) = url.strip_prefix("http://")?.rsplit_once(':')?;
-    Some((host.trim_matches(['[', ']']), port.parse().ok()?))
+/// The nodes of a spec as they are started right after the adoption.
+fn at_adoption(spec: &HostSpec) -> Wanted {
+    spec.wanted.clone().with_tls(&spec.first_stage(), "")
 }
 
-fn parse_ip(host: &str) -> Option<IpAddr> {
-    if host == "localhost" { Some(Ipv4Addr::LOCALHOST.into()) } else { host.parse().ok() }
+fn to_tls_spec(stage: &TlsStage) -> TlsSpec {
+    let unless_default = |mode| (mode != TlsMode::Required).then_some(mode);
+    let asks_for_none = stage.client != TlsMode::Disabled && !stage.client_certificates;
+    let client = ClientTlsSpec {
+        mode: unless_default(stage.client),
+        certificates: asks_for_none.then_some(ClientCertificates::None),
+        names: Vec::new(),
+    };
+    TlsSpec {
+        peer: unless_default(stage.peer).map(|it| PeerTlsSpec { mode: Some(it) }),
+        client: Some(client).filter(|it| *it != ClientTlsSpec::default()),
+        issuer: Some(IssuerSpec { adopted: Some(AdoptedIssuerSpec {}), ..IssuerSpec::default() }),
+        former_ca_days: None,
+    }
 }
 
 /// A name in lower case, with a dash for each character that a name in a spec cannot have.

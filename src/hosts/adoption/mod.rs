@@ -2,6 +2,8 @@
 //!
 //! ```text
 //! running_etcd   reads a running etcd's settings, user and unit, and its cluster's members
+//! certificates   finds its certificates, and how it uses them
+//! listeners      describes where it listens
 //! cluster_file   makes a spec of that, and compares a spec with it
 //! adopt          the agent stamps the data where it lies, and keeps the unit from starting
 //! release        the agent writes etcd's config file, and has systemd start the unit
@@ -11,7 +13,9 @@
 //! shown as running without a supervisor, and the planner restarts such nodes one at a time.
 
 pub(super) mod adopt;
+pub(super) mod certificates;
 mod cluster_file;
+mod listeners;
 mod release;
 mod running_etcd;
 

@@ -6,13 +6,16 @@ use std::os::unix::fs::{MetadataExt, fchown};
 use std::path::{Path, PathBuf};
 
 use quorate_cluster::render::{InitialState, NodeConfig, released};
+use quorate_cluster::spec::is_tls_setting;
 use quorate_cluster::{Disk, NodeName, render};
 use quorate_node::home::{Service, ServiceConfigFile, ServiceFormat, ServiceState, replace_file};
+use quorate_node::listen_urls::{HTTP_URLS_SETTING, extra_urls, socket_address};
 use quorate_node::upstream::{EtcdBinary, admission};
 use quorate_plan::StartNode;
 use quorate_reconcile::Outcome;
 use quorate_reconcile::membership::not_now;
 
+use super::certificates::restore_paths;
 use super::cluster_file::ENABLE_V2;
 use super::{UNITS_DIR, blocking_drop_in, file_error, sync_parent, write_system_file};
 use crate::hosts::survey::Survey;
@@ -53,12 +56,22 @@ impl Agent {
         let data = home.data_dir();
         let mut config = render::node_config(&spec.wanted, members, node, &data.to_string_lossy());
         config.initial_cluster_state = InitialState::Existing;
-        config.extra.extend(service.reserved_settings.clone());
+        let mut former = service.reserved_settings.clone();
+        former.retain(|name, _| !is_tls_setting(name) && !config.extra.contains_key(name));
+        config.extra.extend(former);
+        let for_http = extra_urls(&config, HTTP_URLS_SETTING);
+        config.listen_client_urls.retain(|it| {
+            !for_http.iter().any(|url| socket_address(url).ok() == socket_address(it).ok())
+        });
+        if self.uses_adopted_certificates() {
+            restore_paths(&mut config, &service.reserved_settings);
+        }
         let binary = EtcdBinary::new(&program).await.map_err(|it| HostError::Refused(it.detail))?;
         let peers: Vec<_> = members.iter().flat_map(|it| it.peer_urls.clone()).collect();
         let client = &self.observer.certificates.peer_client;
         let admitted = admission::check_restart(binary.version(), &home, &peers, client).await;
         admitted.map_err(|it| HostError::Refused(it.detail))?;
+        let mut config = config.for_upstream(Some(binary.version().1));
         if binary.version().has_v2_api() {
             config.extra.entry(ENABLE_V2.to_owned()).or_insert_with(|| "true".to_owned());
         }

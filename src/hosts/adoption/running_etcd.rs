@@ -6,24 +6,33 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
 
-use quorate_client::Client;
+use quorate_client::{Client, ClientError, Credentials, Refusal};
 use quorate_cluster::render::{NodeConfig, flag_settings};
+use quorate_cluster::tls::{PeerRules, TlsMode, TlsStage, with_scheme};
 use quorate_cluster::{MemberId, MemberList, WantedNode};
 use quorate_engine::platform::sockets::find_listening_process;
+use quorate_io::tls::Tls;
+use quorate_io::tls::managed::{Bundles, CertificateError, CertificateRequest, Purpose, reconcile};
 use quorate_node::data::read_ids;
 use quorate_node::home::{NodeHome, Service, ServiceConfigFile, ServiceFormat, ServiceState};
-use quorate_node::listen_urls::socket_address;
+use quorate_node::listen_urls::{is_https, socket_address};
 use quorate_node::settings::read_settings;
 use quorate_node::upstream::messages::{EtcdVersion, OLDEST_VERSION};
+use quorate_reconcile::certificates::unix_time;
 use quorate_reconcile::membership::authorization_refusal;
 
-use super::cluster_file::is_dropped_setting;
+use super::certificates::{OVERRIDE_DIR, read_adopted, resolve_paths, stage_of};
+use super::cluster_file::{is_dropped_setting, is_rendered_setting};
+use super::listeners::split_url;
 use crate::hosts::systemd;
+use crate::local::auth::read_password;
 
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 const CONFIG_FILE_VARIABLE: &str = "ETCD_CONFIG_FILE";
 
 /// An etcd of this machine, and its cluster.
@@ -38,6 +47,10 @@ pub struct RunningEtcd {
     pub(super) config: NodeConfig,
     pub(super) member: MemberId,
     pub(super) version: EtcdVersion,
+    pub(super) stage: TlsStage,
+    pub(super) root_password_file: Option<String>,
+    /// The keys of its config file and the variables that its version does not know.
+    pub(super) ignored_settings: Vec<String>,
 }
 
 /// The pids of all programs called `etcd`, except in containers that have a network of their own.
@@ -56,13 +69,21 @@ impl RunningEtcd {
     /// # Errors
     ///
     /// As [`Self::read`].
-    pub async fn find_at(node: &WantedNode) -> Result<Option<RunningEtcd>, String> {
-        let url = node.peer_url.clone();
-        let find = move || find_listening_process(socket_address(&url).ok()?);
-        match tokio::task::spawn_blocking(find).await.map_err(|it| it.to_string())? {
-            Some((pid, _)) => RunningEtcd::read(pid).await.map(Some),
-            None => Ok(None),
-        }
+    pub async fn find_at(
+        node: &WantedNode,
+        root_password_file: Option<&str>,
+    ) -> Result<Option<RunningEtcd>, String> {
+        let Some(pid) = find_listener(node).await? else { return Ok(None) };
+        RunningEtcd::read(pid, root_password_file).await.map(Some)
+    }
+
+    /// The same for an etcd that was released, which `client` can call as root.
+    pub(super) async fn find_released(
+        node: &WantedNode,
+        client: Client,
+    ) -> Result<Option<RunningEtcd>, String> {
+        let Some(pid) = find_listener(node).await? else { return Ok(None) };
+        RunningEtcd::read_with(pid, |_, _| Ok(client)).await.map(Some)
     }
 
     /// Reads the etcd with this pid, and asks it for its members.
@@ -70,16 +91,33 @@ impl RunningEtcd {
     /// # Errors
     ///
     /// Why it cannot be adopted, with what to do.
-    pub async fn read(pid: u32) -> Result<RunningEtcd, String> {
-        let read = tokio::task::spawn_blocking(move || read_process(pid)).await;
-        let read = read.map_err(|it| it.to_string())?;
-        let (config, service) = read.map_err(|why| format!("the etcd with pid {pid} {why}"))?;
-        let client = Client::new(ANSWER_TIMEOUT);
-        let url = config.advertise_client_urls.first().cloned().unwrap_or_default();
-        let unanswered = |error| match authorization_refusal(&error) {
-            Some(_) => "a cluster with authentication cannot be adopted yet".to_owned(),
-            None => format!("no quorum answers at {url} ({error}); repair the cluster first"),
+    pub async fn read(pid: u32, root_password_file: Option<&str>) -> Result<RunningEtcd, String> {
+        let password = root_password_file.map(read_password).transpose()?;
+        let credentials = password.map(|it| Credentials::new("root", it.into_text()));
+        let connect = |service: &Service, stage: &TlsStage| {
+            let tls = root_connector(service, stage).map_err(|it| it.0)?;
+            Ok(Client::with_tls(ANSWER_TIMEOUT, tls).with_credentials(credentials))
         };
+        let root_password_file = root_password_file.map(str::to_owned);
+        Ok(RunningEtcd { root_password_file, ..RunningEtcd::read_with(pid, connect).await? })
+    }
+
+    async fn read_with(
+        pid: u32,
+        connect: impl FnOnce(&Service, &TlsStage) -> Result<Client, String>,
+    ) -> Result<RunningEtcd, String> {
+        let read = tokio::task::spawn_blocking(move || {
+            let (mut config, service) = read_process(pid)?;
+            let ignored_settings = remove_ignored_settings(&mut config, &service);
+            let url = find_client_url(&config)?;
+            Ok::<_, String>((stage_of(&config)?, config, service, ignored_settings, url))
+        });
+        let read = read.await.map_err(|it| it.to_string())?;
+        let (stage, config, service, ignored_settings, url) =
+            read.map_err(|why| format!("the etcd with pid {pid} {why}"))?;
+        let client = connect(&service, &stage)?;
+        let url = with_scheme(&url, stage.client != TlsMode::Disabled);
+        let unanswered = |error| explain_failure(&url, &error);
         let status = client.status(&url).await.map_err(unanswered)?;
         let version = EtcdVersion::from_number(&status.version);
         let Some(version) = version.filter(|it| *it >= OLDEST_VERSION) else {
@@ -90,6 +128,8 @@ impl RunningEtcd {
         };
         let members = client.linearizable_members(std::slice::from_ref(&url)).await;
         let members = members.map_err(unanswered)?;
+        // Any user may read the members, but only root may change them or read the users.
+        client.read_accounts(&url, |_| false).await.map_err(unanswered)?;
         let ids = read_ids(&service.data_dir).map_err(|it| it.to_string())?;
         if ids.is_none_or(|it| (it.cluster, it.member) != (members.cluster, status.member)) {
             let dir = service.data_dir.display();
@@ -97,8 +137,103 @@ impl RunningEtcd {
                 "{dir} does not hold the data of the member that answers at {url}"
             ));
         }
-        Ok(RunningEtcd { pid, service, members, config, member: status.member, version })
+        Ok(RunningEtcd {
+            pid,
+            service,
+            members,
+            config,
+            member: status.member,
+            version,
+            stage,
+            root_password_file: None,
+            ignored_settings,
+        })
     }
+}
+
+/// The process that has the peer port of a node.
+async fn find_listener(node: &WantedNode) -> Result<Option<u32>, String> {
+    let url = node.peer_url.clone();
+    let find = move || {
+        let address = socket_address(&url).ok()?;
+        // A host often resolves its own name to a loopback address, at which etcd does not listen.
+        let by_name = || {
+            find_etcd_processes().filter(|_| address.ip().is_loopback()).find(|pid| {
+                let has_url = |it: &String| split_url(it) == split_url(&url);
+                read_process(*pid)
+                    .is_ok_and(|it| it.0.initial_advertise_peer_urls.iter().any(has_url))
+            })
+        };
+        find_listening_process(address).map(|it| it.0).or_else(by_name)
+    };
+    tokio::task::spawn_blocking(find).await.map_err(|it| it.to_string())
+}
+
+/// The advertised URL at which the agents call this etcd. The error continues a sentence about it.
+fn find_client_url(config: &NodeConfig) -> Result<String, String> {
+    let urls = &config.advertise_client_urls;
+    let url = urls.iter().find(|it| is_https(it)).or(urls.first()).cloned().unwrap_or_default();
+    let mut listeners = config.listen_client_urls.iter().filter_map(|it| socket_address(it).ok());
+    if let Ok(resolved) = socket_address(&url)
+        && resolved.ip().is_loopback()
+        && !listeners.any(|it| it == resolved || it.ip().is_unspecified())
+    {
+        return Err(format!(
+            "advertises {url}, which this host resolves to {}, where it does not listen; give that name the \
+             host's address in /etc/hosts, which needs no restart",
+            resolved.ip()
+        ));
+    }
+    Ok(url)
+}
+
+/// Checks the etcd's certificates as the agent will, and returns those with which it is called.
+fn root_connector(service: &Service, stage: &TlsStage) -> Result<Tls, CertificateError> {
+    if !stage.uses_tls() {
+        return Ok(Tls::default());
+    }
+    let issuer = read_adopted(&service.reserved_settings, std::slice::from_ref(stage))?;
+    let request = CertificateRequest {
+        peer_rules: Some(PeerRules::default()),
+        ..CertificateRequest::default()
+    };
+    reconcile(&Bundles::default(), &issuer, &request, unix_time())?
+        .bundles
+        .connector(&Purpose::Root, None)
+}
+
+fn explain_failure(url: &str, error: &ClientError) -> String {
+    let certificate = format!("into {OVERRIDE_DIR}/root, as tls.crt and tls.key");
+    match (error.refusal(), authorization_refusal(error)) {
+        (Some(Refusal::WrongPassword), _) => {
+            format!("{url} refuses the password of root; correct its file")
+        }
+        (Some(_), Some(_)) => format!(
+            "the cluster has authentication, and the agents have to be root; name a file with root's password \
+             with `quorate adopt --root-password-file`, or, with client-cert-auth, put a certificate of root {certificate}"
+        ),
+        (None, Some(why)) => format!(
+            "at {url}, {why}; if etcd needs another client certificate, put it {certificate}"
+        ),
+        (_, None) => format!("no quorum answers at {url} ({error}); repair the cluster first"),
+    }
+}
+
+/// Takes out the settings that this etcd does not know, and returns their names. It ignores them in a file
+/// or a variable, and would refuse them as flags. It is asked, because patch releases have added settings.
+fn remove_ignored_settings(config: &mut NodeConfig, service: &Service) -> Vec<String> {
+    let mut remove_one = || {
+        let kept = config.extra.iter().filter(|it| !is_dropped_setting(it.0) && !it.1.is_empty());
+        let mut command = Command::new(&service.program);
+        command.arg("--version").args(kept.map(|(name, value)| format!("--{name}={value}")));
+        let output =
+            command.env_clear().uid(service.user_id).gid(service.group_id).output().ok()?;
+        let errors = String::from_utf8_lossy(&output.stderr);
+        let name =
+            errors.lines().find_map(|it| it.strip_prefix("flag provided but not defined: -"))?;
+        Some(config.extra.remove_entry(name)?.0)
+    };
+    std::iter::from_fn(&mut remove_one).collect()
 }
 
 /// Reads how a process was started. The error continues a sentence about that process.
@@ -130,10 +265,11 @@ fn read_process(pid: u32) -> Result<(NodeConfig, Service), String> {
     if settings.discovery.is_some() || settings.forces_new_cluster {
         return Err("uses discovery or force-new-cluster; take that out, and restart it".to_owned());
     }
-    let config = settings.config;
+    let mut config = settings.config;
+    resolve_paths(&mut config.extra, &working_dir);
     let mut urls = config.listen_peer_urls.iter().chain(&config.listen_client_urls);
-    if let Some(url) = urls.find(|it| !it.starts_with("http://")) {
-        return Err(format!("listens at {url}; a spec can have only http:// URLs so far"));
+    if let Some(url) = urls.find(|it| !it.starts_with("http")) {
+        return Err(format!("listens at {url}; take that socket out, and restart it"));
     }
     let data = NodeHome::new("").with_data(working_dir.join(&config.data_dir));
     if data.etcd_using_data().is_none_or(|it| it.pid != pid) {
@@ -150,8 +286,9 @@ fn read_process(pid: u32) -> Result<(NodeConfig, Service), String> {
     let unit = find_unit(pid);
     let as_flags: Option<BTreeSet<_>> =
         flag_settings(&flags).ok().map(|it| it.into_keys().collect());
-    let has_only_log_flags =
-        as_flags.as_ref().is_some_and(|it| it.iter().all(|it| is_dropped_setting(it)));
+    let has_only_log_flags = as_flags
+        .as_ref()
+        .is_some_and(|it| it.iter().all(|it| is_dropped_setting(it) && !is_rendered_setting(it)));
     let environment_file =
         unit.as_deref().filter(|_| has_only_log_flags).and_then(find_environment_file);
     let mut reserved_settings = config.extra.clone();

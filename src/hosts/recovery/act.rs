@@ -200,7 +200,7 @@ impl Agent {
         let cluster = recovered_clusters(survey).find(|it| it.0 == node).map(|it| it.1);
         let refuse = |what| HostError::Refused(format!("{node} {what}; see `quorate status`"));
         let cluster = cluster.ok_or_else(|| refuse("shows no recovered cluster to join"))?;
-        if !cluster.has_quorum(&self.observer.certificates.root).await {
+        if !cluster.has_quorum(&self.observer).await {
             return Err(refuse("belongs to a recovered cluster that has no quorum"));
         }
         self.stop_own_nodes(survey).await?;

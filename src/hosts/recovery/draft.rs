@@ -110,8 +110,10 @@ impl Agent {
             Engine::Upstream(path) => Some(path.as_path()),
         };
         let file = self.local.snapshot_path();
+        let has_password = self.observer.spec().given.root_password_file().is_some();
         let restored =
-            Box::pin(restore_recovery_draft(&home, &lock, &config, id, &file, etcd)).await;
+            Box::pin(restore_recovery_draft(&home, &lock, &config, id, &file, etcd, has_password))
+                .await;
         Ok(Draft { id, cluster: restored.map_err(|it| HostError::Refused(it.detail))? })
     }
 

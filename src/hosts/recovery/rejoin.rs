@@ -2,10 +2,8 @@
 //! may join one.
 
 use futures_util::future::join_all;
-use quorate_client::Client;
 use quorate_cluster::{FoundingId, LogEnd, NodeLog, NodeName, Timestamp};
 use quorate_io::clock::Clock;
-use quorate_io::tls::Tls;
 use quorate_plan::hosts::{RejoinVerdict, ServingRecovery, judge_rejoin, wait_for};
 use quorate_plan::{Obstacle, Step};
 use quorate_reconcile::membership::read_member_list;
@@ -58,8 +56,8 @@ pub(super) fn recovered_clusters(
 }
 
 impl RecoveredCluster {
-    pub(super) async fn has_quorum(&self, root: &Tls) -> bool {
-        let client = Client::with_tls(ANSWER_TIMEOUT, root.clone());
+    pub(super) async fn has_quorum(&self, observer: &HostObserver) -> bool {
+        let client = observer.root_client(ANSWER_TIMEOUT);
         let list = read_member_list(&client, &self.client_urls, 0, None, Some(&self.founding));
         list.await.known().is_some()
     }
@@ -77,9 +75,9 @@ impl HostObserver {
             self.host.recovered_on = Some(NodeName::clone(node));
         }
         // A recovery that has failed must neither be joined nor keep a host from joining another.
-        let root = &self.certificates.root;
+        let observer = &*self;
         let asked =
-            shown.iter().map(|it| async move { it.1.has_quorum(root).await.then_some(*it) });
+            shown.iter().map(|it| async move { it.1.has_quorum(observer).await.then_some(*it) });
         let serving: Vec<_> = join_all(asked).await.into_iter().flatten().collect();
         let lineages = serving.iter().map(|(node, it)| ServingRecovery {
             node,

@@ -77,7 +77,6 @@ use quorate_io::clock::Clock;
 use quorate_io::tls::managed::CertificateError;
 use quorate_reconcile::auth::AuthReconciler;
 use quorate_reconcile::history::ObservationHistory;
-use raw_observation::ApiObjects;
 pub use recovery::RECOVER_ANNOTATION;
 pub use replacement::REPLACE_ANNOTATION;
 pub use report::{SPEC_REFUSED, kubectl_advice};
@@ -204,8 +203,9 @@ struct StateTimes {
 /// What saves calls to the API server while nothing changes. If it is lost, everything is read and
 /// applied again.
 struct ApiCache {
-    /// The pods and claims that the API server returned last.
-    objects: Option<ApiObjects>,
+    /// The pods and claims that the API server returned last, and when. As JSON they take a fraction of
+    /// the memory, because most fields of their types are empty.
+    objects: Option<(Box<[u8]>, Timestamp)>,
     /// The values that the Services, the service account and the budget were last applied with, and
     /// when.
     supporting_objects_applied: Option<(SupportingObjectInputs, Timestamp)>,

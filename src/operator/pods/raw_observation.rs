@@ -6,10 +6,8 @@
 //! whole observation, because a list of pods that cannot be read does not mean that there are none.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use futures_util::future::join_all;
-use indexmap::IndexMap;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use kube::ResourceExt;
 use kube::api::{Api, ListParams};
@@ -18,6 +16,7 @@ use quorate_cluster::tls::with_scheme;
 use quorate_cluster::{MemberList, NodeName, NodeReport, Process, ReadResult, Timestamp};
 use quorate_io::clock::Clock;
 use quorate_reconcile::membership::{authorization_refusal, read_member_list};
+use serde::{Deserialize, Serialize};
 
 use super::housekeeping::SUPPORTING_OBJECTS_RECHECK_MS;
 use super::interpret::{self, PodState};
@@ -30,12 +29,11 @@ const MAX_API_OBJECTS_AGE_MS: u64 = 30_000;
 /// The label by which a local volume names the machine that it is on.
 const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
 
-/// The pods and the volume claims of a cluster, by name, and when they were read.
-#[derive(Clone, Debug)]
+/// The pods and the volume claims of a cluster, by name.
+#[derive(Debug, Serialize, Deserialize)]
 pub(super) struct ApiObjects {
-    pods: Arc<IndexMap<String, Pod>>,
-    claims: Arc<IndexMap<String, PersistentVolumeClaim>>,
-    at: Timestamp,
+    pods: BTreeMap<String, Pod>,
+    claims: BTreeMap<String, PersistentVolumeClaim>,
 }
 
 /// All that was read in one turn, with the few conclusions that the reading itself needs.
@@ -47,9 +45,9 @@ pub(super) struct RawObservation {
     /// end a dwell nor prolong it.
     pub(super) steady_now: Timestamp,
     /// The pods of the cluster, by name.
-    pub(super) pods: Arc<IndexMap<String, Pod>>,
+    pub(super) pods: BTreeMap<String, Pod>,
     /// The volume claims of the cluster, by name.
-    pub(super) claims: Arc<IndexMap<String, PersistentVolumeClaim>>,
+    pub(super) claims: BTreeMap<String, PersistentVolumeClaim>,
     /// Claims whose volumes are on machines that no longer exist.
     pub(super) unreachable_volumes: BTreeSet<String>,
     /// The state pages of the nodes that answered.
@@ -86,10 +84,10 @@ impl PodExecutor {
     /// The pods and claims that were read last, unless they or the objects around them are due.
     pub(super) fn recent_api_objects(&self) -> Option<ApiObjects> {
         let (_, applied_at) = self.cache.supporting_objects_applied?;
-        let objects = self.cache.objects.clone()?;
-        let is_due = self.is_recheck_due(objects.at, MAX_API_OBJECTS_AGE_MS)
+        let (json, read_at) = self.cache.objects.as_ref()?;
+        let is_due = self.is_recheck_due(*read_at, MAX_API_OBJECTS_AGE_MS)
             || self.is_recheck_due(applied_at, SUPPORTING_OBJECTS_RECHECK_MS);
-        (!is_due).then_some(objects)
+        if is_due { None } else { serde_json::from_slice(json).ok() }
     }
 
     /// Reads the pods and the claims of the cluster from the API server.
@@ -113,8 +111,8 @@ impl PodExecutor {
             }
         }
 
-        let objects = ApiObjects { pods: compact(&pods), claims: compact(&claims), at };
-        self.cache.objects = Some(objects.clone());
+        let objects = ApiObjects { pods, claims };
+        self.cache.objects = serde_json::to_vec(&objects).ok().map(|json| (json.into(), at));
         Ok(objects)
     }
 
@@ -128,7 +126,7 @@ impl PodExecutor {
     /// pages are not read again.
     pub(super) async fn read_raw_observation_with(
         &self,
-        ApiObjects { pods, claims, .. }: ApiObjects,
+        ApiObjects { pods, claims }: ApiObjects,
         unchanged_pages: Option<&StatePages>,
     ) -> Result<RawObservation, PodsError> {
         let addresses: BTreeMap<NodeName, String> = self
@@ -240,7 +238,7 @@ impl PodExecutor {
     async fn find_unreachable_volumes(
         &self,
         reports: &BTreeMap<NodeName, NodeReport>,
-        claims: &IndexMap<String, PersistentVolumeClaim>,
+        claims: &BTreeMap<String, PersistentVolumeClaim>,
     ) -> Result<BTreeSet<String>, PodsError> {
         let mut unreachable_volumes = BTreeSet::new();
         for (node, place) in &self.status().places {
@@ -302,15 +300,6 @@ impl PodExecutor {
         }
         Ok(true)
     }
-}
-
-/// A copy without spare capacity, in the same order. A tree has room for eleven objects and a parsed list for
-/// four items, each of some kilobytes, and an idle cluster keeps them.
-fn compact<K: Clone>(objects: &BTreeMap<String, K>) -> Arc<IndexMap<String, K>> {
-    let mut copy: IndexMap<_, _> =
-        objects.iter().map(|(name, it)| (name.clone(), it.clone())).collect();
-    copy.shrink_to_fit();
-    Arc::new(copy)
 }
 
 fn with_name<K: ResourceExt>(mut object: K) -> Option<(String, K)> {

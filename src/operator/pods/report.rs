@@ -157,6 +157,7 @@ impl PodExecutor {
         ServiceStatus { tls: status.tls, auth: status.auth, backup: status.backup } =
             report.services.clone();
         status.remains.clone_from(&self.outage.remains);
+        status.superseded = report.is_superseded.or(status.superseded).filter(|it| *it);
         if list.is_some()
             && report
                 .moves

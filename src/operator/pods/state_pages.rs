@@ -19,7 +19,7 @@ const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The state pages of the nodes that answered, as they were when they were read.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct StatePages(BTreeMap<NodeName, StatePage>);
+pub struct StatePages(Box<[(NodeName, StatePage)]>);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct StatePage {
@@ -46,12 +46,12 @@ impl StatePages {
     /// Whether [`StatePages::wait_for_change`] notices every change in a cluster of `node_count`
     /// nodes.
     pub(super) fn cover_all_nodes(&self, node_count: usize) -> bool {
-        node_count > 0 && self.0.values().filter(|it| it.etag.is_some()).count() == node_count
+        node_count > 0 && self.0.iter().filter(|(_, it)| it.etag.is_some()).count() == node_count
     }
 
     /// Waits until one of the pages changes or can no longer be read.
     pub async fn wait_for_change(self) {
-        select_all(self.0.into_values().map(|page| Box::pin(wait_for_new_etag(page)))).await;
+        select_all(self.0.into_iter().map(|(_, page)| Box::pin(wait_for_new_etag(page)))).await;
     }
 }
 

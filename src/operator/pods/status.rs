@@ -97,6 +97,9 @@ pub struct ClusterStatus {
     /// The state of a standby or of a hand-over; absent if the cluster has been neither.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub standby: Option<MoveStatus>,
+    /// True if the cluster was fenced or handed over when it last had a quorum.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub superseded: Option<bool>,
     /// The image and the settings with which a canary has last passed, and the last change if it has
     /// failed.
     #[serde(skip_serializing_if = "Option::is_none")]

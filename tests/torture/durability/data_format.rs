@@ -1,6 +1,6 @@
-//! Authentication in a cluster that has, or gets, a member of a release with only data format 1.
+//! Newer data formats in a cluster that has, or gets, a member of a release without them.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use quorate_testkit::process::Ran;
 use quorate_testkit::wait::eventually;
@@ -26,7 +26,7 @@ fn assert_ends_without_serving(node: &Node, start: impl FnOnce()) {
     node.ended();
     let log = node.said().split_off(earlier);
     assert!(!log.contains("ready to serve"), "{log}");
-    let reasons = ["has format 2", "cannot be applied", "NoPeers"];
+    let reasons = ["has format 2", "has format 3", "cannot be applied", "NoPeers"];
     assert!(reasons.iter().any(|it| log.contains(it)), "{log}");
 }
 
@@ -77,5 +77,49 @@ fn the_former_release_prevents_authentication_and_never_serves_a_cluster_that_ha
     assert_ends_without_serving(c, || start(&former, "existing"));
     start(&this, "existing");
     c.serves();
+    nodes.agree();
+}
+
+#[test]
+#[ignore = "needs the former release's program in QUORATE_FORMER: `make upgrade` builds it"]
+fn data_of_the_former_release_is_handed_over_once_all_members_are_upgraded() {
+    let former = std::env::var_os("QUORATE_FORMER").expect("QUORATE_FORMER names a program");
+    let (former, this) = (PathBuf::from(former), env!("CARGO_BIN_EXE_quorate"));
+    let nodes = Nodes::of(3);
+    nodes.all.iter().for_each(|it| it.runs_program(&former));
+    let (nodes, dir) = (nodes.run(), tempfile::tempdir().unwrap());
+    let (a, c) = (&nodes.all[0], &nodes.all[2]);
+    let start = |node: &Node, program: &Path| {
+        node.runs_program(program);
+        nodes.start_as(node, "new");
+    };
+    let endpoints = nodes.all.iter().map(|it| &*it.client).collect::<Vec<_>>().join(",");
+    let hand_over =
+        |argument: &str| Ran::of(this, &["hand-over", "-y", argument, "--endpoints", &endpoints]);
+    let file = format!("{}/final.db", dir.path().display());
+    etcdctl(a, "put k former").ok();
+    for node in &nodes.all {
+        let refused = hand_over(&file);
+        assert!(
+            refused.code != Some(0) && refused.stderr.contains("upgrade"),
+            "{}",
+            refused.text()
+        );
+        etcdctl(a, "put still served").ok();
+        node.stop();
+        start(node, this.as_ref());
+        node.serves();
+    }
+    hand_over(&file).ok();
+    c.stop();
+    assert_ends_without_serving(c, || start(c, &former));
+    start(c, this.as_ref());
+    eventually("the undo", LONG, || {
+        Some(hand_over("--undo"))
+            .filter(|it| it.code != Some(0))
+            .map_or(Ok(()), |it| Err(it.text()))
+    });
+    c.serves();
+    assert!(etcdctl(c, "get k").ok().contains("former"));
     nodes.agree();
 }

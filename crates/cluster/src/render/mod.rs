@@ -33,7 +33,7 @@ pub use env::{
 };
 pub use error::{ConfigFormat, RenderError};
 pub use flags::{flag_settings, parse_flags, parse_flags_text, print_flags};
-pub use node::{client_listen_urls, initial_cluster_from_members, node_config};
+pub use node::{initial_cluster_from_members, node_config};
 pub use systemd::{parse_systemd, print_systemd};
 pub use yaml_print::print_yaml;
 pub use yaml_read::{FileSettings, parse_yaml, yaml_settings};

@@ -6,7 +6,8 @@ use core::net::{IpAddr, SocketAddr};
 use std::collections::BTreeSet;
 
 use super::{InitialState, NodeConfig};
-use crate::{Member, MemberId, NodeName, Wanted, WantedNode};
+use crate::spec::NODE_ADDRESS;
+use crate::{EngineOptions, Member, MemberId, NodeName, Wanted, WantedNode};
 
 /// The configuration of `node`.
 ///
@@ -56,7 +57,31 @@ pub fn node_config(
     if let Some(tls) = &wanted.options.tls {
         config.add_tls(tls);
     }
+    if wanted.options.ignores_common_names {
+        config.extra.remove("client-cert-auth");
+    }
+    add_extra_listeners(&mut config, &wanted.options);
     config
+}
+
+/// Adds the URLs that are listened on and not advertised. Those with TLS wait for the certificates.
+fn add_extra_listeners(config: &mut NodeConfig, options: &EngineOptions) {
+    let own_url = config.advertise_client_urls.first();
+    let address = own_url.and_then(|it| Some(it.split_once("://")?.1.rsplit_once(':')?.0));
+    let has_tls = config.extra.contains_key("cert-file");
+    let [clients, metrics] = [&options.extra_client_urls, &options.metrics_urls].map(|urls| {
+        let served = urls.iter().filter(|it| has_tls || it.starts_with("http://"));
+        let with_address = |url: &String| Some(listen_url(&url.replace(NODE_ADDRESS, address?)));
+        served.filter_map(with_address).collect::<Vec<_>>()
+    });
+    for url in clients {
+        if !config.listen_client_urls.contains(&url) {
+            config.listen_client_urls.push(url);
+        }
+    }
+    if !metrics.is_empty() {
+        config.extra.insert("listen-metrics-urls".to_owned(), metrics.join(","));
+    }
 }
 
 /// The URLs of the live member with this node's name.
@@ -118,7 +143,7 @@ pub fn initial_cluster_from_members(
 
 /// The URLs to listen on for these advertised client URLs, with their ports on `further_ip` too. A
 /// port cannot be opened on one address and on all addresses at once, so the latter wins.
-pub fn client_listen_urls(advertised: &[String], further_ip: Option<IpAddr>) -> Vec<String> {
+fn client_listen_urls(advertised: &[String], further_ip: Option<IpAddr>) -> Vec<String> {
     let own: Vec<_> = advertised.iter().map(|url| listen_url(url)).collect();
     let Some(ip) = further_ip.filter(|_| own.iter().all(|it| !it.contains("//0.0.0.0:"))) else {
         return own;

@@ -2,7 +2,8 @@
 
 use super::NodeConfig;
 use crate::tls::{
-    CA_FILE, PEER_COMMON_NAME, PEER_FILE, SERVER_FILE, TlsMode, WantedTls, with_scheme,
+    CA_FILE, PEER_COMMON_NAME, PEER_FILE, PeerIdentity, SERVER_FILE, TlsMode, WantedTls,
+    with_scheme,
 };
 
 impl NodeConfig {
@@ -16,12 +17,17 @@ impl NodeConfig {
                 ("peer-key-file", &peer),
                 ("peer-trusted-ca-file", &cas),
                 ("peer-client-cert-auth", "true"),
-                ("peer-cert-allowed-cn", PEER_COMMON_NAME),
+            ]);
+            if stage.peer_identity != PeerIdentity::Adopted {
+                self.extra.retain(|name, _| !name.starts_with("peer-cert-allowed-"));
                 // The common name identifies a member. etcd would also compare the source address
                 // with the certificate, which fails on loopback, behind NAT, and while the DNS
                 // records of a pod are late (etcd#8268).
-                ("peer-skip-client-san-verification", "true"),
-            ]);
+                settings.push(("peer-skip-client-san-verification", "true"));
+            }
+            if stage.peer_identity == PeerIdentity::CommonName {
+                settings.push(("peer-cert-allowed-cn", PEER_COMMON_NAME));
+            }
         }
         if stage.client != TlsMode::Disabled {
             settings.extend([("cert-file", &*server), ("key-file", &server)]);

@@ -4,8 +4,8 @@ use core::net::IpAddr;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    API_VERSION, ClusterSpec, EtcdCluster, HostsSpec, KIND, MAX_NODES, MaintenanceSpec, NodeSpec,
-    OptionsSpec, RemediationSpec, SpecError, kubernetes,
+    API_VERSION, ClusterSpec, EtcdCluster, KIND, MAX_NODES, MaintenanceSpec, NodeSpec, OptionsSpec,
+    RemediationSpec, SpecError, kubernetes,
 };
 use crate::{ConfigFileKey, SettingError, canonical_value, find_setting};
 
@@ -60,7 +60,7 @@ impl EtcdCluster {
         spec.remediation.as_ref().map_or(Ok(()), check_remediation)?;
         spec.maintenance.as_ref().map_or(Ok(()), MaintenanceSpec::check)?;
         spec.rollout.as_ref().map_or(Ok(()), super::RolloutSpec::check)?;
-        spec.hosts.as_ref().map_or(Ok(()), HostsSpec::check)?;
+        spec.hosts.as_ref().map_or(Ok(()), |it| it.check(spec))?;
         kubernetes::check_kubernetes_fields(spec)
     }
 }
@@ -379,6 +379,7 @@ const RESERVED_SETTINGS: &[(&str, &str)] = &[
     ("initial-cluster-state", "leave it out; it follows from what the cluster answers"),
     ("initial-cluster-token", "write spec.token"),
     ("initial-advertise-peer-urls", "write address and peerPort under spec.nodes"),
+    ("listen-metrics-urls", "write spec.hosts.metricsUrls; the client port serves the metrics too"),
     ("listen-", "write address, peerPort and clientPorts under spec.nodes"),
     ("advertise-", "write address and clientPorts under spec.nodes"),
     ("discovery", "leave it out; the nodes are known from the spec"),
@@ -409,7 +410,8 @@ pub fn is_reserved_setting(name: &str) -> bool {
     find_reserved_setting(name).is_some() || is_tls_setting(name)
 }
 
-fn is_tls_setting(name: &str) -> bool {
+/// Whether this is one of the settings that `spec.tls` decides.
+pub fn is_tls_setting(name: &str) -> bool {
     let key = find_setting(name).map(|setting| setting.file_key);
     matches!(key, Some(ConfigFileKey::ClientTls(_) | ConfigFileKey::PeerTls(_)))
 }

@@ -38,9 +38,9 @@ pub use auth::{AuthSpec, PasswordSecretSpec, PermissionSpec, RoleSpec, UserSpec}
 pub use backup::{
     BackupSpec, EncryptionSpec, KeepSpec, NEVER, RestorePointSpec, RestoreSourceSpec, RestoreSpec,
 };
-pub use check::{is_reserved_setting, reserved_settings};
+pub use check::{is_reserved_setting, is_tls_setting, reserved_settings};
 pub use error::SpecError;
-pub use hosts::HostsSpec;
+pub use hosts::{CertificateCopySpec, HostsSpec, NODE_ADDRESS};
 pub use kubernetes::{
     AccessMode, ClientSecretSpec, ClientServiceSpec, DEFAULT_VOLUME_SIZE, DeletionPolicy,
     DisruptionBudgetSpec, EMBEDDED_VERSION, EmptyDirSpec, Engine, EnvVar, ImagePullPolicy,
@@ -57,8 +57,8 @@ use serde::{Deserialize, Serialize};
 pub use standby::{StandbyClients, StandbySpec};
 pub use store::{BucketSpec, IdentitySource, StoreSpec};
 pub use tls::{
-    CertManagerSpec, ClientCertificates, ClientTlsSpec, IssuerSpec, KeyType, OwnIssuerSpec,
-    PeerTlsSpec, TlsFilesSpec, TlsSecretsSpec, TlsSpec,
+    AdoptedIssuerSpec, CertManagerSpec, ClientCertificates, ClientTlsSpec, IssuerSpec, KeyType,
+    OwnIssuerSpec, PeerTlsSpec, TlsFilesSpec, TlsSecretsSpec, TlsSpec,
 };
 
 /// The `apiVersion` of every cluster file.

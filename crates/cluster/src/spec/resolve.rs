@@ -165,7 +165,9 @@ impl EtcdCluster {
             };
             nodes.insert(name, node.clone());
         }
-        Ok(self.wanted(nodes, RemediationLimits::on_kubernetes()))
+        let mut for_pods = self.clone();
+        for_pods.spec.hosts = None;
+        Ok(for_pods.wanted(nodes, RemediationLimits::on_kubernetes()))
     }
 
     fn wanted(&self, nodes: BTreeMap<NodeName, WantedNode>, default: RemediationLimits) -> Wanted {
@@ -202,8 +204,12 @@ impl EtcdCluster {
         let canonical = |(name, value): (&String, &String)| {
             Some((name.clone(), canonical_value(name, value).ok()?))
         };
+        let hosts = self.spec.hosts.clone().unwrap_or_default();
         EngineOptions {
-            client_listen_ip: self.spec.hosts.as_ref().and_then(super::HostsSpec::client_listen_ip),
+            client_listen_ip: hosts.client_listen_ip(),
+            extra_client_urls: hosts.extra_client_urls,
+            metrics_urls: hosts.metrics_urls,
+            ignores_common_names: hosts.ignore_common_names == Some(true),
             tls: None,
             heartbeat_interval_ms: options.heartbeat_interval_ms,
             election_timeout_ms: options.election_timeout_ms,

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::check::{CheckResult, check_absolute_path, checked_address};
 use super::kubernetes::check_object_name;
 use super::{ClusterSpec, SpecError};
-use crate::tls::{PEER_COMMON_NAME, TlsMode, TlsStage};
+use crate::tls::{PEER_COMMON_NAME, PeerIdentity, TlsMode, TlsStage};
 
 /// The limits of `names` and `formerCaDays`. The schema has the same.
 const MAX_NAMES: usize = 64;
@@ -88,6 +88,10 @@ pub enum ClientCertificates {
     {
         "rule": "!has(self.files)",
         "message": "files is for hosts outside of Kubernetes; write secrets instead"
+    },
+    {
+        "rule": "!has(self.adopted)",
+        "message": "adopted is for hosts outside of Kubernetes; write secrets instead"
     }
 ]))]
 pub struct IssuerSpec {
@@ -104,7 +108,16 @@ pub struct IssuerSpec {
     /// Files that you renew. Not on Kubernetes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub files: Option<TlsFilesSpec>,
+    /// The files that the etcd of each host had when it was adopted, which you go on renewing.
+    /// `quorate adopt` writes this, as `{}`. Not on Kubernetes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub adopted: Option<AdoptedIssuerSpec>,
 }
+
+/// The certificates of an adopted cluster. Each host knows where its files are.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline, extend("properties" = {}))]
+pub struct AdoptedIssuerSpec {}
 
 /// The cluster's own CA, which has no settings.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -212,7 +225,12 @@ impl ClusterSpec {
                 client.mode.unwrap_or(TlsMode::Required),
                 client.certificates != Some(ClientCertificates::None),
             )
-            .with_optional_certificates(client.certificates == Some(ClientCertificates::Optional)),
+            .with_optional_certificates(client.certificates == Some(ClientCertificates::Optional))
+            .with_peer_identity(if self.has_adopted_certificates() {
+                PeerIdentity::Adopted
+            } else {
+                PeerIdentity::CommonName
+            }),
         )
     }
 
@@ -234,6 +252,11 @@ impl ClusterSpec {
     /// The issuer. If none of its fields is set, it is the cluster's own CA.
     pub fn tls_issuer(&self) -> IssuerSpec {
         self.tls.as_ref().and_then(|it| it.issuer.clone()).unwrap_or_default()
+    }
+
+    /// Whether the members keep the certificates that they had before their adoption.
+    pub fn has_adopted_certificates(&self) -> bool {
+        self.tls_issuer().adopted.is_some()
     }
 
     /// The further names of the client ports.
@@ -279,7 +302,34 @@ impl ClusterSpec {
             return Err(SpecError::at("spec.tls.formerCaDays", "this is too long", fix));
         }
         self.check_common_name()?;
+        self.check_adopted_issuer()?;
         self.tls_issuer().check()
+    }
+
+    fn check_adopted_issuer(&self) -> CheckResult {
+        let is_adopted = self.hosts.as_ref().is_some_and(|it| it.adopt.is_some());
+        let restricts_clients = self
+            .options
+            .as_ref()
+            .is_some_and(|it| it.settings.contains_key("client-cert-allowed-hostname"));
+        let (path, what, fix) = if is_adopted && restricts_clients && self.tls_issuer().is_own() {
+            let what = "the client certificates of the cluster's own CA name no host";
+            ("spec.options.settings.client-cert-allowed-hostname", what, "leave it out")
+        } else if !self.has_adopted_certificates() {
+            return Ok(());
+        } else if !is_adopted {
+            (
+                "spec.tls.issuer.adopted",
+                "this needs spec.hosts.adopt",
+                "write the file with `quorate adopt`",
+            )
+        } else if self.auth.is_some() {
+            let fix = "manage the users with etcdctl, or change spec.tls.issuer first";
+            ("spec.auth", "adopted certificates need not make the agents root", fix)
+        } else {
+            return Ok(());
+        };
+        Err(SpecError::at(path, what, fix))
     }
 
     fn check_common_name(&self) -> CheckResult {
@@ -308,14 +358,23 @@ fn is_host_name(name: &str) -> bool {
 impl IssuerSpec {
     /// Whether the cluster has a CA of its own.
     pub fn is_own(&self) -> bool {
-        self.cert_manager.is_none() && self.secrets.is_none() && self.files.is_none()
+        self.cert_manager.is_none()
+            && self.secrets.is_none()
+            && self.files.is_none()
+            && self.adopted.is_none()
     }
 
     fn check(&self) -> CheckResult {
-        let IssuerSpec { own, cert_manager, secrets, files } = self;
-        let given = [own.is_some(), cert_manager.is_some(), secrets.is_some(), files.is_some()];
+        let IssuerSpec { own, cert_manager, secrets, files, adopted } = self;
+        let given = [
+            own.is_some(),
+            cert_manager.is_some(),
+            secrets.is_some(),
+            files.is_some(),
+            adopted.is_some(),
+        ];
         if given.into_iter().filter(|it| *it).count() > 1 {
-            let fix = "keep one of own, certManager, secrets and files";
+            let fix = "keep one of own, certManager, secrets, files and adopted";
             return Err(SpecError::at("spec.tls.issuer", "several issuers are given", fix));
         }
         if let Some(issuer) = cert_manager {
@@ -333,9 +392,11 @@ impl IssuerSpec {
     /// Refuses an issuer that this platform does not have. It is not ignored like other such fields,
     /// because the cluster would then trust another CA than its owner has chosen.
     pub(super) fn check_platform(&self, is_kubernetes: bool) -> CheckResult {
-        let (what, fix) = match (is_kubernetes, self.files.is_some()) {
+        let (what, fix) = match (is_kubernetes, self.files.is_some() || self.adopted.is_some()) {
             _ if self.is_own() => return Ok(()),
-            (true, true) => ("files is for hosts outside of Kubernetes", "write secrets instead"),
+            (true, true) => {
+                ("this issuer is for hosts outside of Kubernetes", "write secrets instead")
+            }
             (false, false) => ("this issuer needs Kubernetes", "write own or files instead"),
             _ => return Ok(()),
         };

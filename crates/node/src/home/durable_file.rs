@@ -3,7 +3,7 @@
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write};
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
@@ -45,11 +45,11 @@ pub fn write_json<T: Serialize>(dir: &Path, name: &str, value: &T) -> Result<(),
 /// [`HomeError::Io`]; the old file is then unchanged.
 pub fn write_text(dir: &Path, name: &str, text: &str) -> Result<(), HomeError> {
     let path = dir.join(name);
-    replace_file(&path, text.as_bytes(), |_| Ok(())).map_err(io_error("write", &path))
+    replace_with_mode(&path, text.as_bytes(), 0o666, |_| Ok(())).map_err(io_error("write", &path))
 }
 
 /// As [`write_text`], for any content. `prepare` gets the new file while it is still empty, and can
-/// set its owner and mode.
+/// set its owner and mode. Until then only this user can open it, because an open file stays readable.
 ///
 /// # Errors
 ///
@@ -59,11 +59,20 @@ pub fn replace_file(
     content: &[u8],
     prepare: impl FnOnce(&File) -> io::Result<()>,
 ) -> io::Result<()> {
+    replace_with_mode(path, content, 0o600, prepare)
+}
+
+fn replace_with_mode(
+    path: &Path,
+    content: &[u8],
+    mode: u32,
+    prepare: impl FnOnce(&File) -> io::Result<()>,
+) -> io::Result<()> {
     let name = path.file_name().unwrap_or_default().display();
     let draft = path.with_file_name(format!(".{name}.new"));
     // The directory may belong to another user, who could have put a link under this name.
     let _ = fs::remove_file(&draft);
-    let mut file = File::create_new(&draft)?;
+    let mut file = File::options().write(true).create_new(true).mode(mode).open(&draft)?;
     let written = prepare(&file).and_then(|()| file.write_all(content));
     if let Err(error) = written.and_then(|()| file.sync_all()) {
         let _ = fs::remove_file(&draft);

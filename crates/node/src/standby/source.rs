@@ -141,6 +141,13 @@ impl Source {
         members
     }
 
+    /// Whether no endpoint accepted a connection when it was last asked.
+    pub(super) fn is_unreachable(&self) -> bool {
+        let answers = self.answers.lock();
+        answers.len() == self.options.endpoints.len()
+            && answers.values().all(|it| matches!(it, Answer::Unreachable(_)))
+    }
+
     pub(super) fn best_member(&self) -> Option<SourceMember> {
         self.serving_members().into_iter().next()
     }

@@ -4,6 +4,7 @@ use quorate_cluster::moves::{HashComparison, MovePhase, MoveStatus};
 use quorate_cluster::time::format_time;
 use quorate_cluster::{ClusterId, Timestamp};
 use quorate_engine::apply::moves::{MoveState, Phase};
+use quorate_engine::replica::Replica;
 use quorate_io::clock::Clock;
 
 use super::job::{Activity, Progress};
@@ -89,6 +90,9 @@ impl Standby {
             (_, Some(evidence)) => format!("the source was restored or founded again: {evidence}; create the standby again, or keep its data with `quorate promote --force`"),
             _ if self.source.is_none() => NO_SOURCE.to_owned(),
             _ if state.comparison.is_some_and(|it| !it.is_equal) => HASHES_DIFFER.to_owned(),
+            _ if progress.is_none() && self.relays() && self.source.as_ref()?.is_unreachable() => {
+                format!("member {} cannot reach the source, so its relayed clients fail; check its network", self.node.member_id())
+            }
             _ => lasting.next()?.1.1.clone(),
         })
     }

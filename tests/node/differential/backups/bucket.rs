@@ -66,7 +66,7 @@ fn answer(request: &Parts, body: Bytes, objects: &mut Objects) -> Response {
             StatusCode::NO_CONTENT.into_response()
         }
         ("GET", _) if key.is_empty() => list(request, objects).into_response(),
-        ("GET", Some(content)) => {
+        ("GET" | "HEAD", Some(content)) => {
             let Some(range) = request.headers.get("range") else { return content.into_response() };
             let (first, last) = range.to_str().unwrap()["bytes=".len()..].split_once('-').unwrap();
             let header = [("content-range", format!("bytes {first}-{last}/{}", content.len()))];

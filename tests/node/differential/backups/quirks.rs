@@ -40,6 +40,21 @@ async fn a_bucket_with_object_lock_and_foreign_names_is_restored_from() {
     job.wait_until(|it| it.problems.get("drill").is_some_and(|it| it.contains("would not find")));
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_snapshot_of_etcdctl_is_taken_from_a_bucket_unless_it_is_damaged() {
+    let live = Member::started(Engine::Etcd).await;
+    let (bucket, backups, _) = Bucket::start(|_, _| None).await;
+    let revision = put(&live, "a", "1").await;
+    etcdctl(&live, &format!("snapshot save {}", backups.path("saved.db").display()));
+    let mut content = fs::read(backups.path("saved.db")).unwrap();
+    bucket.objects.lock().insert("etcd/daily/good.db".to_owned(), content.clone().into());
+    *content.last_mut().unwrap() ^= 1;
+    bucket.objects.lock().insert("etcd/daily/bad.db".to_owned(), content.into());
+    backups.expect("export out.db --snapshot=daily/bad.db", 2, "its checksum is wrong");
+    backups.expect("export out.db --snapshot=daily/none.db", 2, "no such file");
+    backups.expect("export out.db --snapshot=daily/good.db", 0, &format!("revision {revision} "));
+}
+
 #[tokio::test]
 async fn foreign_files_in_a_directory_are_ignored() {
     let (live, backups) = (Member::started(Engine::Quorate).await, Backups::new());

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pem::{EncodeConfig, LineEnding, Pem};
-use quorate_types::tls::{CA_FILE, PEER_COMMON_NAME, PEER_FILE, SERVER_FILE};
+use quorate_types::tls::{CA_FILE, PEER_COMMON_NAME, PEER_FILE, PeerRules, SERVER_FILE};
 use rustls::pki_types::{CertificateDer, UnixTime};
 
 use super::authority::AUTHORITY_FILE;
@@ -26,6 +26,8 @@ use crate::tls::{AllowedNames, KeyPairFiles, Tls, TlsFile, TlsSettings, failure}
 pub const CERTIFICATE_FILE: &str = "tls.crt";
 /// The file with its private key.
 pub const KEY_FILE: &str = "tls.key";
+/// The file in the members' bundle with the [`PeerRules`] of an adopted cluster.
+const PEER_RULES_FILE: &str = "peer-rules.json";
 
 /// The bundles of a cluster. They are stored in this order, so that a CA's key is persisted before
 /// anything depends on it.
@@ -100,13 +102,14 @@ impl fmt::Debug for Bundle {
 
 impl Bundle {
     /// All files that a bundle can have. Others beside them are left alone.
-    pub const FILE_NAMES: [&str; 7] = [
+    pub const FILE_NAMES: [&str; 8] = [
         AUTHORITY_FILE,
         CA_FILE,
         CERTIFICATE_FILE,
         FORMER_CAS_FILE,
         KEY_FILE,
         PEER_FILE,
+        PEER_RULES_FILE,
         SERVER_FILE,
     ];
 
@@ -176,6 +179,18 @@ impl Bundles {
         matches!(Authority::of(self), Ok(Some(it)) if self.trusted_cas().contains(&it.certificate))
     }
 
+    /// `None` if peers are known by their common name, which is also the safe reading of a damaged file.
+    fn peer_rules(&self) -> Option<PeerRules> {
+        serde_json::from_str(self.0.get(&BundleName::Members)?.0.get(PEER_RULES_FILE)?).ok()?
+    }
+
+    pub(super) fn set_peer_rules(&mut self, rules: Option<&PeerRules>) {
+        if self.peer_rules().as_ref() != rules {
+            let members = self.0.entry(BundleName::Members).or_default();
+            members.add_file(PEER_RULES_FILE, serde_json::json!(rules).to_string().as_bytes());
+        }
+    }
+
     pub(super) fn leaf(&self, purpose: &Purpose) -> Option<Leaf> {
         let (name, files) = purpose.location();
         self.0.get(&name)?.leaf(files).ok()
@@ -207,7 +222,7 @@ impl Bundles {
         let bundle = self.0.get(&bundle).filter(|it| it.0.contains_key(files[0]))?;
         let checked = bundle.leaf(files).and_then(|leaf| {
             leaf.verify(purpose, &self.trusted_cas(), now)?;
-            leaf.check_common_name(purpose)
+            if self.peer_rules().is_some() { Ok(()) } else { leaf.check_common_name(purpose) }
         });
         checked.err()
     }
@@ -238,20 +253,35 @@ impl Bundles {
     ///
     /// As [`Bundles::connector`].
     pub fn acceptor(&self, plain_text_addresses: Vec<SocketAddr>) -> Result<Tls, CertificateError> {
-        self.to_tls(&Purpose::Peer, TlsSettings { plain_text_addresses, ..TlsSettings::default() })
+        let checks_source_address = self.peer_rules().is_some_and(|it| it.checks_source_address);
+        self.to_tls(
+            &Purpose::Peer,
+            TlsSettings { checks_source_address, plain_text_addresses, ..TlsSettings::default() },
+        )
     }
 
     fn to_tls(&self, purpose: &Purpose, settings: TlsSettings) -> Result<Tls, CertificateError> {
         let missing = || CertificateError("the cluster has no certificates yet".to_owned());
         let mut verifier = Verifier::trusting(&self.trusted_cas()).ok_or_else(missing)?;
         if *purpose == Purpose::Peer {
-            // The same CAs sign the certificates of applications.
-            verifier.allowed_names = AllowedNames::CommonNames(vec![PEER_COMMON_NAME.to_owned()]);
+            verifier.allowed_names = match self.peer_rules() {
+                // The same CAs sign the certificates of applications.
+                None => AllowedNames::CommonNames(vec![PEER_COMMON_NAME.to_owned()]),
+                Some(it) if !it.common_names.is_empty() => {
+                    AllowedNames::CommonNames(it.common_names)
+                }
+                Some(it) if !it.hosts.is_empty() => AllowedNames::Hosts(it.hosts),
+                Some(_) => AllowedNames::Any,
+            };
         }
-        let pair = self.leaf(purpose).ok_or_else(missing)?.pair;
+        let pair = self.leaf(purpose).map(|it| it.pair);
+        // An adopted cluster has no certificate for root if its clients need none.
+        if pair.is_none() && (purpose.is_for_port() || self.peer_rules().is_none()) {
+            return Err(missing());
+        }
         let credentials = Credentials {
-            server_pair: purpose.is_for_port().then(|| pair.clone()),
-            client_pair: Some(pair),
+            server_pair: pair.clone().filter(|_| purpose.is_for_port()),
+            client_pair: pair,
             verifier: Arc::new(verifier),
             ..Credentials::default()
         };
@@ -307,6 +337,20 @@ impl Leaf {
             }
             _ => Ok(()),
         }
+    }
+
+    pub(super) fn check_peer_rules(
+        &self,
+        PeerRules { common_names, hosts, .. }: &PeerRules,
+    ) -> Result<(), String> {
+        let fields = &self.pair.fields;
+        let is_allowed = common_names.iter().any(|it| it == fields.common_name())
+            || hosts.iter().any(|it| fields.is_valid_for(it));
+        let allowed = [&common_names[..], hosts].concat().join(" or ");
+        if is_allowed || allowed.is_empty() {
+            return Ok(());
+        }
+        Err(format!("the peers would refuse the certificate; issue it for {allowed}"))
     }
 
     /// The last second in which the certificate is accepted. An intermediate CA or the root may

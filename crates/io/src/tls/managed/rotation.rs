@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
-use quorate_types::tls::{CA_FILE, TlsReport};
+use quorate_types::tls::{CA_FILE, PeerRules, TlsReport};
 use rustls::pki_types::CertificateDer;
 
 use super::bundle::{Leaf, to_pem};
@@ -35,6 +35,10 @@ pub enum Issuer {
     Shared(Bundle),
     /// Somebody else. Each bundle comes with a phrase that names it in errors.
     External(BTreeMap<Purpose, (String, Bundle)>),
+    /// The same for the certificates of an adopted etcd, which may have any common names.
+    Adopted(BTreeMap<Purpose, (String, Bundle)>),
+    /// Nobody, so the stored certificates stay.
+    Stored,
 }
 
 /// Which certificates a cluster needs, and what its members have loaded.
@@ -59,6 +63,8 @@ pub struct CertificateRequest {
     /// Whether no member uses the stored certificates, so that a former CA is dropped at once. It
     /// may be one that was created by mistake.
     pub is_unused: bool,
+    /// What peers are known by, unless that is their common name.
+    pub peer_rules: Option<PeerRules>,
 }
 
 impl CertificateRequest {
@@ -155,8 +161,18 @@ pub fn reconcile(
             bundles.0.insert(BundleName::Ca, ca.clone());
             issue_due(&Authority::read(ca)?, &bundles, request, now)?
         }
-        Issuer::External(given) => check_external(stored, given, request, now)?,
+        Issuer::External(given) => check_external(stored, given, |bundle, purpose| {
+            let leaf = checked_leaf(bundle, purpose, request, now)?;
+            leaf.check_common_name(purpose).map(|()| leaf)
+        })?,
+        Issuer::Adopted(given) => check_external(stored, given, |bundle, purpose| {
+            let leaf = checked_leaf(bundle, purpose, request, now)?;
+            let rules = request.peer_rules.as_ref().filter(|_| *purpose == Purpose::Peer);
+            rules.map_or(Ok(()), |it| leaf.check_peer_rules(it)).map(|()| leaf)
+        })?,
+        Issuer::Stored => Offer { cas: stored.trusted_cas(), ..Offer::default() },
     };
+    bundles.set_peer_rules(request.peer_rules.as_ref());
     let mut cas = if request.is_unused { Vec::new() } else { stored.trusted_cas() };
     for ca in &offer.cas {
         if !cas.contains(ca) {
@@ -307,13 +323,12 @@ fn issue_due(
 fn check_external(
     stored: &Bundles,
     given: &BTreeMap<Purpose, (String, Bundle)>,
-    request: &CertificateRequest,
-    now: Duration,
+    read_leaf: impl Fn(&Bundle, &Purpose) -> Result<Leaf, String>,
 ) -> Result<Offer, CertificateError> {
     let mut offer = Offer::default();
     for (purpose, (origin, bundle)) in given {
         let error = |why| CertificateError(format!("{origin}: {why}"));
-        let leaf = checked_leaf(bundle, purpose, request, now).map_err(error)?;
+        let leaf = read_leaf(bundle, purpose).map_err(error)?;
         offer.cas.extend(bundle.cas().map_err(error)?);
         if stored.leaf(purpose).is_none_or(|it| it.chain() != leaf.chain()) {
             offer.leaves.insert(purpose.clone(), leaf);
@@ -322,7 +337,7 @@ fn check_external(
     Ok(offer)
 }
 
-/// The certificate in an issuer's bundle, if it can serve this purpose.
+/// The certificate in an issuer's bundle, if it can serve this purpose under any common name.
 fn checked_leaf(
     bundle: &Bundle,
     purpose: &Purpose,
@@ -340,5 +355,5 @@ fn checked_leaf(
             "the certificate is not valid for {host}; add that to its subject alternative names"
         ));
     }
-    leaf.check_common_name(purpose).map(|()| leaf)
+    Ok(leaf)
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use quorate_cluster::tls::TlsMode::{Disabled, Preferred, Required};
-use quorate_cluster::tls::{TlsStage, TlsStatus};
+use quorate_cluster::tls::{PeerIdentity, TlsStage, TlsStatus};
 use quorate_plan::security::{SecurityProgress, TlsSituation, founding_stage};
 
 /// The stage that a spec asks for, and whether it asks for authentication.
@@ -26,6 +26,10 @@ fn valid_specs() -> BTreeSet<Spec> {
                 specs.extend([
                     (goal.clone(), goal.client_certificates),
                     (goal.clone(), goal.optional_certificates),
+                    (
+                        TlsStage::new(peer, client, asks).with_peer_identity(PeerIdentity::Adopted),
+                        false,
+                    ),
                 ]);
             }
         }
@@ -63,6 +67,15 @@ impl State {
         assert!((old.peer as u8).abs_diff(new.peer as u8) <= 1, "peers cannot talk: {case}");
         let moved = old.plain_peers.symmetric_difference(&new.plain_peers).count();
         assert!(old.peer != new.peer || moved <= 1, "two peer URLs change at once: {case}");
+        if old.uses_tls() && new.uses_tls() && old.peer_identity != new.peer_identity {
+            // Certificates are exchanged only while all members are known to accept any.
+            let was_exchanged =
+                old.peer_identity == PeerIdentity::Any && self.previous_stage.is_none();
+            let is_safe = was_exchanged
+                || new.peer_identity == PeerIdentity::Any
+                || self.previous_stage.as_ref() == Some(new);
+            assert!(is_safe, "a member refuses the certificates of others: {case}");
+        }
         let wants_protection = spec.1 || spec.0.requires_certificates();
         assert!(
             !wants_protection || !self.is_protected() || next.is_protected(),
@@ -89,7 +102,7 @@ fn every_spec_is_reached_from_every_stage_and_nobody_is_locked_out_or_let_in() {
                 state.check_step_to(&next, spec);
                 open.push(next);
             }
-            let end = (0..12).fold(state.clone(), |it, _| it.turn(spec, [true; 3]));
+            let end = (0..16).fold(state.clone(), |it, _| it.turn(spec, [true; 3]));
             assert_eq!(
                 end,
                 State { stage: spec.0.clone(), previous_stage: None, has_auth: spec.1 },

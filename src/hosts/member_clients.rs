@@ -1,0 +1,101 @@
+//! The clients with which a host observes the members, as root by a certificate or by a password.
+
+use std::fmt;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use quorate_client::{Client, ClientError, Credentials, Refusal, Status};
+use quorate_cluster::Timestamp;
+use quorate_io::clock::Clock;
+use quorate_io::tls::Tls;
+use quorate_reconcile::membership::authorization_refusal;
+
+use super::survey::ANSWER_TIMEOUT;
+use crate::local::auth::read_password;
+
+/// The pause after a login. One that times out makes its survey too old to act on.
+const LOGIN_PAUSE_MS: u64 = 3_000;
+
+pub(super) struct MemberClients {
+    for_status: Client,
+    pub(super) for_list: Client,
+    password: Option<String>,
+    pub(super) credentials: Option<Credentials>,
+    /// Why the file with the password cannot be read. The former password is then kept.
+    pub(super) password_problem: Option<String>,
+    logged_in_at: Option<Timestamp>,
+    /// Whether members refuse calls only because there is no quorum to log in with.
+    pub(super) is_login_unanswered: bool,
+}
+
+impl fmt::Debug for MemberClients {
+    /// Leaves out the password.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("MemberClients").finish_non_exhaustive()
+    }
+}
+
+impl MemberClients {
+    pub(super) fn new() -> MemberClients {
+        MemberClients {
+            for_status: Client::new(ANSWER_TIMEOUT),
+            for_list: Client::new(ANSWER_TIMEOUT * 3),
+            password: None,
+            credentials: None,
+            password_problem: None,
+            logged_in_at: None,
+            is_login_unanswered: false,
+        }
+    }
+
+    /// A client with the same identity and a login of its own, so that it can call another cluster.
+    pub(super) fn with_timeout(&self, timeout: Duration) -> Client {
+        self.for_list
+            .with_timeout(timeout)
+            .with_credentials(self.password.as_ref().map(|it| Credentials::new("root", it)))
+    }
+
+    /// Calls the members with this certificate from now on.
+    pub(super) fn set_tls(&mut self, root: &Tls) {
+        self.for_status.set_tls(root.clone());
+        self.for_list.set_tls(root.clone());
+    }
+
+    /// Logs in with the password in this file from now on.
+    pub(super) fn load_password(&mut self, file: Option<&str>) {
+        let read = file.map(|it| Ok::<_, String>(read_password(it)?.into_text())).transpose();
+        self.password_problem =
+            read.as_ref().err().map(|why| format!("spec.hosts.rootPasswordFile: {why}"));
+        let Some(password) = read.ok().filter(|it| *it != self.password) else { return };
+        self.credentials = password.as_ref().map(|it| Credentials::new("root", it));
+        self.password = password;
+        self.for_list = self.for_list.clone().with_credentials(self.credentials.clone());
+        let passive = self.credentials.clone().map(Credentials::without_logins);
+        self.for_status = self.for_status.clone().with_credentials(passive);
+    }
+
+    /// Asks each member for its status. Newer etcds want a token for that, and forget it in a restart.
+    pub(super) async fn read_statuses(
+        &mut self,
+        urls: &[String],
+    ) -> Vec<Result<Status, ClientError>> {
+        let read = || join_all(urls.iter().map(|it| self.for_status.status(it)));
+        let answers = read().await;
+        let mut refusals = answers.iter().filter_map(|it| it.as_ref().err()?.refusal());
+        if self.credentials.is_none()
+            || !refusals.any(|it| matches!(it, Refusal::AuthRequired | Refusal::PermissionDenied))
+        {
+            self.is_login_unanswered = false;
+        } else if self.logged_in_at.is_none_or(|at| Clock.steady_now().since(at) >= LOGIN_PAUSE_MS)
+        {
+            let login = self.for_list.log_in_anywhere(urls).await;
+            self.logged_in_at = Some(Clock.steady_now());
+            self.is_login_unanswered =
+                login.as_ref().is_err_and(|it| authorization_refusal(it).is_none());
+            if login.is_ok() {
+                return read().await;
+            }
+        }
+        answers
+    }
+}
