@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use quorate_cluster::{NodeName, Process, Timestamp};
+use quorate_cluster::{NodeName, Process, ReadResult, Timestamp};
 use quorate_io::clock::Clock;
 use quorate_io::version;
 use quorate_node::home::{HomeLock, NodeHome};
@@ -190,6 +190,11 @@ impl Agent {
         Box::pin(self.follow_engine_change(survey)).await;
         let adopted = self.follow_adoption().await;
         self.problems.extend(adopted.err().map(|it| it.with_cause()));
+        let is_locked_out = matches!(survey.members, ReadResult::Refused(_));
+        if let ReadResult::Refused(why) = &survey.members {
+            self.problems
+                .push(format!("the members refuse its agent: {why}; see `quorate status` there"));
+        }
         let has_quorum = survey.members.known().is_some();
         self.has_quorum = has_quorum;
         if has_quorum && survey.own_nodes.values().all(|it| it.process != Process::Stopped) {
@@ -207,9 +212,9 @@ impl Agent {
             && let Err(error) = self.persist()
         {
             self.problems.push(error.with_cause());
-        } else {
-            // An agent that cannot write its home cannot record a removal, so another one has to
-            // lead.
+        } else if !is_locked_out {
+            // An agent that cannot write its home or call the members cannot repair them, so another
+            // one has to lead.
             self.observer.source.lock().observed_at = now;
         }
         self.publish_page();
@@ -326,7 +331,7 @@ impl Agent {
         if self.observer.spec().adopted_cluster.is_some() {
             let is_needed = self.observer.spec().given.has_adopted_certificates();
             let error = self.observer.certificates.error().filter(|_| is_needed);
-            return self.adoption_veto().or(error.cloned());
+            return error.cloned().or_else(|| self.adoption_veto());
         }
         if let Some(why) = self.observer.certificates.error() {
             return Some(why.clone());

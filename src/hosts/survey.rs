@@ -108,7 +108,9 @@ pub(super) enum NoPage {
         "this host has no certificate to call it; give this host the cluster's file and its CA"
     )]
     NeedsTls,
-    #[error("TLS with the agent there fails ({0}); give all hosts the same file and CA")]
+    #[error(
+        "TLS with the agent there fails ({0}); give all hosts the same file and CA, and see `quorate status` there"
+    )]
     Untrusted(String),
     #[error("the agent there belongs to another cluster ({0})")]
     OtherCluster(String),

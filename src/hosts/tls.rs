@@ -14,6 +14,7 @@ use quorate_reconcile::certificates::unix_time;
 
 use super::adoption::certificates::{peer_rules, read_adopted};
 use super::agent::Agent;
+use super::find_etcd_processes;
 use super::page::{HostCertificates, HostPage};
 use super::survey::{NoPage, Survey};
 use crate::local::network::host_of;
@@ -113,6 +114,14 @@ impl Agent {
         let homes = self.observer.source.lock().nodes.homes();
         let service = homes.iter().find_map(|(_, it)| it.read_service().transpose()).transpose();
         let service = service.map_err(|it| CertificateError(it.to_string()))?;
+        // An etcd that was refused has certificates, which are only not recorded yet.
+        if service.is_none()
+            && self.observer.record.founding.is_none()
+            && find_etcd_processes().next().is_some()
+            && let Some(why) = self.adoption_veto()
+        {
+            return Err(CertificateError(why));
+        }
         let (tls, spec) = (self.observer.progress().tls(), &self.observer.spec().given);
         let goal = spec.tls_goal().filter(|_| spec.has_adopted_certificates());
         let stages: Vec<_> =
@@ -243,10 +252,12 @@ impl Agent {
         );
         let differs = |page: &HostPage| tls.ca.is_some() && page.issuing_ca() != tls.ca.as_ref();
         let other = survey.pages.iter().find(|(_, page)| page.as_ref().is_ok_and(differs));
-        if let Some((address, _)) = other.filter(|it| !survey.own_addresses.contains(it.0)) {
-            let problem = format!(
-                "{address} has another CA than this host, or none; give all hosts the newest one"
-            );
+        if let Some((address, page)) = other.filter(|it| !survey.own_addresses.contains(it.0)) {
+            let problem = if page.as_ref().is_ok_and(|it| it.issuing_ca().is_some()) {
+                format!("{address} has another CA than this host; give all hosts the newest one")
+            } else {
+                format!("{address} cannot get its certificates; see `quorate status` there")
+            };
             tls.problem.get_or_insert(problem);
         }
         let reports =

@@ -6,6 +6,7 @@ import signal
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+import requests
 from cluster import NEWEST_ETCD, PASSWORD, PROGRAMS, Tool, wait_for
 from moves import Standby, Writer, call, encode, promote, quorate, restart, wait_for_obstacle, wait_until_equal
 
@@ -159,6 +160,11 @@ def test_a_password_that_was_changed_meanwhile_works_and_a_lock_stays_held(start
         assert watch.read_lines(4)[2:] == ["after", "DELETE"]
         assert key in app("get held --prefix") and lock.poll() is None
     standby.tool().using(user="app:first")("get event", error="authentication failed")
+    # The gateway ignores a common name, as a source without `client-cert-auth` does for Patroni.
+    tls = {"verify": str(standby.directory / "ca.pem"), "cert": tuple(str(standby.directory / it) for it in ["root.pem", "root.key"])}
+    login = requests.post(f"{standby.endpoints}/v3/auth/authenticate", json={"name": "app", "password": "second"}, **tls)
+    assert login.json()["token"]
+    assert "user name is empty" in requests.post(f"{standby.endpoints}/v3/kv/range", json={"key": "YQ=="}, **tls).text
 
 
 @pytest.mark.parametrize("stage", STAGES)
@@ -248,3 +254,17 @@ def test_two_sites_switch_over_and_back_and_a_returning_source_is_fenced(start_c
     west.tool()("put fourth west")
     restart(west)
     assert len(wait_for(lambda: content(west))[1]) == 4
+
+
+def test_a_standby_that_would_lock_out_its_relayed_clients_is_not_promoted(start_cluster):
+    source = start_cluster("etcd", "tls", size=1)
+    standby = Standby(source, size=1)
+    wait_until_equal(standby)
+    # The standby gets a CA of its own, and keeps its credentials for the source.
+    other = start_cluster("quorate", "tls", size=1)
+    for file in [*other.directory.glob("*.pem"), *other.directory.glob("*.key")]:
+        shutil.copy(file, standby.directory)
+    restart(standby)
+    wait_for_obstacle(standby, "would be locked out")
+    source.tool()("put still served")
+    promote(standby, "--allow-other-tls")

@@ -62,7 +62,7 @@ fn leaves(schema: &Value, path: &str, found: &mut BTreeSet<String>) {
     if items["properties"].is_object() {
         return leaves(items, &format!("{path}[]"), found);
     }
-    let Some(fields) = schema["properties"].as_object() else {
+    let Some(fields) = schema["properties"].as_object().filter(|it| !it.is_empty()) else {
         found.insert(path.to_owned());
         return;
     };

@@ -301,6 +301,7 @@ fn reaches_identity(host: &Host, identity: &Value) {
 }
 
 #[test]
+#[ignore = "for `make torture`"]
 fn a_cluster_like_pigstys_keeps_its_certificates_user_and_passwords() {
     in_lab(|lab| {
         let (application, [first, second, third]) = (PIGSTY.set_up(lab), lab.three());
@@ -323,6 +324,13 @@ fn a_cluster_like_pigstys_keeps_its_certificates_user_and_passwords() {
         first.quorate_on("apply", &(file + &backup)).ok();
         first.reports("a backup", |it| it.json["backup"]["ready"] == true);
         replace_data_of(third, &application);
+        second.shell("cp /etc/etcd.pass /etc/right; echo wrong >/etc/etcd.pass");
+        second.reports("the wrong password", |it| it.mentions("rootPasswordFile, on every host"));
+        first.reports("the locked-out agent", |it| {
+            it.mentions("refuse its agent") && it.host("etcd2")["lead"] == false
+        });
+        second.shell("cp /etc/right /etc/etcd.pass");
+        second.is_healthy();
 
         release(lab);
         third.shell(

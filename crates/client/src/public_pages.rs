@@ -71,7 +71,11 @@ impl Client {
     ///
     /// Any [`ClientError`].
     pub async fn open_streams(&self, endpoint: &str) -> Result<Option<u64>, ClientError> {
-        let page = self.read_page(endpoint, "metrics").await?;
+        // With `listen-client-http-urls`, this port speaks only gRPC.
+        let page = match self.read_page(endpoint, "metrics").await {
+            Err(ClientError::BadAnswer { .. }) => return Ok(None),
+            page => page?,
+        };
         let text = String::from_utf8_lossy(&page.body);
         let keep_alives = |name: &str| -> Option<u64> {
             text.contains(name).then_some(())?;

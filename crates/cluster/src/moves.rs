@@ -183,6 +183,9 @@ pub enum MoveRequest {
         only_checks: bool,
         /// Whether other clients may have streams on the source.
         allows_direct_clients: bool,
+        /// Whether relayed clients may need another scheme or other certificates than for the source.
+        #[serde(default)]
+        allows_other_tls: bool,
     },
     /// A promotion without the source.
     ForcePromote,

@@ -382,6 +382,10 @@ impl Obstacle {
                  data; if most data is gone for good, see what is left with: quorate recover",
                 comma_separated(silent)
             ),
+            Obstacle::ReadRefused(answer) if answer.contains("password is wrong") => {
+                "write root's password into the file of spec.hosts.rootPasswordFile, on every host"
+                    .into()
+            }
             Obstacle::ReadRefused(_) => {
                 "quorate logs in as root with a client certificate; without spec.tls, turn \
                  authentication off first: etcdctl --user root auth disable"

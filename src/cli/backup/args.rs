@@ -220,7 +220,9 @@ impl TimelineArgs {
         clusters.dedup();
         bail!(BadInput(match (clusters.len(), self.cluster_id, self.timeline) {
             (1, ..) => return Ok(catalogs),
-            (0, None, None) => format!("{store} has no backups; check --store"),
+            (0, None, None) => format!(
+                "{store} has no backups; check --store, or export a file of etcdctl with --snapshot"
+            ),
             (0, Some(cluster), None) => format!(
                 "{store} has no backups of cluster {cluster}; choose one from `quorate backup \
                  list` with --cluster-id"

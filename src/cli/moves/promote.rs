@@ -35,11 +35,14 @@ pub(in crate::cli) struct Choice {
     #[arg(long)]
     check: bool,
     /// Do without the source, because it is lost. Its last writes may be lost too
-    #[arg(long, conflicts_with_all = ["check", "allow_direct_clients"])]
+    #[arg(long, conflicts_with_all = ["check", "allow_direct_clients", "allow_other_tls"])]
     force: bool,
     /// Switch although others still watch the source or renew leases there
     #[arg(long)]
     allow_direct_clients: bool,
+    /// Switch although the scheme and certificates of spec.standby do not work here. Those of all clients do
+    #[arg(long)]
+    allow_other_tls: bool,
     /// Act without asking for confirmation
     #[arg(short, long)]
     yes: bool,
@@ -74,6 +77,7 @@ impl Choice {
         let planned = MoveRequest::Promote {
             only_checks: self.check,
             allows_direct_clients: self.allow_direct_clients,
+            allows_other_tls: self.allow_other_tls,
         };
         let (request, activity) = if self.force {
             (MoveRequest::ForcePromote, "promoting")
@@ -118,6 +122,9 @@ impl Choice {
             );
             return Ok(self.yes || confirm_by_name(name)?);
         }
+        println!(
+            "After the switch, {name}'s own quota, compaction and limits on requests apply, and not the source's."
+        );
         println!(
             "This raises the alarm CORRUPT on the source, which refuses all writes and fails its health checks from then on."
         );

@@ -165,7 +165,7 @@ impl Target {
         match answer {
             Err(error) if error.refusal() == Some(quorate_client::Refusal::Unsupported) => {
                 bail!(BadInput(format!(
-                    "{} runs an upstream etcd or an earlier release; upgrade it, or use `quorate snapshot save`",
+                    "{} runs an upstream etcd or an earlier release; upgrade it, or use `quorate snapshot save`. An etcd on hosts is given back with `quorate release`",
                     self.name
                 )))
             }

@@ -56,6 +56,12 @@ impl RunningEtcd {
             let count = nodes.len();
             return Err(format!("the cluster has {count} members; add or remove one first"));
         }
+        if self.config.extra.get("quota-backend-bytes").is_some_and(|it| it.starts_with('-')) {
+            return Err(
+                "this etcd has no quota; restart each member with a positive quota-backend-bytes"
+                    .to_owned(),
+            );
+        }
         nodes.sort_by(|a, b| a.name.cmp(&b.name));
         let client_ports = nodes.first().and_then(|it| it.client_ports.clone());
         let peer_port = nodes.first().and_then(|it| it.peer_port);

@@ -1,5 +1,6 @@
 //! Reading cluster files, and rendering the configuration of nodes.
 
+mod adopted_hosts;
 mod render_forms;
 mod spec_read;
 mod spec_refusals;

@@ -159,8 +159,13 @@ impl<R: Replica> Dispatcher<R> {
         }
         let serves_gateway = self.serves_grpc && self.api.options().serves_gateway;
         if serves_gateway && gateway::is_gateway_path(request.uri().path()) {
+            // A source without `client-cert-auth` has served such clients, and they must not fail after a
+            // switch. The name gives them no rights here either.
             if common_name.is_some_and(|it| !it.is_empty())
-                && self.api.replica().read(|it| it.auth().is_enabled())
+                && self
+                    .api
+                    .replica()
+                    .read(|it| it.auth().is_enabled() && it.moves().pairing.source == 0)
             {
                 return Box::pin(ready(Ok(http::common_name_refusal().map(Body::new))));
             }

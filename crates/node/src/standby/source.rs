@@ -186,9 +186,10 @@ async fn ask(client: &Client, url: &str, expected: u64, own: ClusterId) -> (Stri
             Answer::Fails(advise(error, "credentials of spec.standby, which need the role root"))
         }
         // A failed handshake does not show that the member has stopped.
-        Err(error) if super::relay::connect(url).await.is_some() => {
-            Answer::Fails(advise(error, "source, and the scheme and credentials in spec.standby"))
-        }
+        Err(error) if super::relay::connect(url).await.is_some() => Answer::Fails(advise(
+            error,
+            "source, the scheme in spec.standby, and its ca.crt, tls.crt and tls.key",
+        )),
         Err(error) => Answer::Unreachable(advise(error, "source and spec.standby.endpoints")),
     };
     (url.to_owned(), answer)

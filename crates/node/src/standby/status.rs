@@ -79,7 +79,7 @@ impl Standby {
             .flat_map(|it| &it.failures)
             .filter(|(_, it)| Clock.monotonic().since(it.0) >= 3 * TICK);
         Some(match (phase, &state.divergence) {
-            (MovePhase::HandedOver, _) => "all clients are refused; stop this cluster once etcd serves, or see `quorate hand-over --help`".to_owned(),
+            (MovePhase::HandedOver, _) => "all clients are refused; stop this cluster and start etcd, or see `quorate hand-over --help`".to_owned(),
             (MovePhase::Ignored, _) => "the cluster has data of its own, and only a new one can become a standby; remove spec.standby".to_owned(),
             (MovePhase::Promoted, _) if self.source.is_none() || state.is_source_released || progress?.has_source_stopped => return None,
             (MovePhase::Promoted, _) => {

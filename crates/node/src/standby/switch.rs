@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use quorate_cluster::moves::{MoveAnswer, MoveRequest, MoveStatus};
+use quorate_cluster::tls::with_scheme;
 use quorate_cluster::{Alarm, Fence};
 use quorate_engine::apply::moves::{MoveStep, Phase};
 use quorate_engine::apply::{Lease, MOVE_FORMAT};
@@ -58,8 +59,8 @@ impl Job {
                 self.commit(MoveStep::ForcePromote(FORCED_BUMP)).await?;
                 tracing::warn!("standby: promoted by force");
             }
-            (MoveRequest::Promote { only_checks, allows_direct_clients }, _) => {
-                match self.check(allows_direct_clients).await {
+            (MoveRequest::Promote { only_checks, allows_direct_clients, allows_other_tls }, _) => {
+                match self.check(allows_direct_clients, allows_other_tls).await {
                     Ok(_) if only_checks => {}
                     Ok(checked) => answer = self.switch(&checked).await?,
                     Err(obstacles) => answer.obstacles = obstacles,
@@ -75,7 +76,11 @@ impl Job {
         Ok(MoveAnswer { revision: self.revision(), ..answer })
     }
 
-    async fn check(&self, allows_direct_clients: bool) -> Result<Checked, Vec<String>> {
+    async fn check(
+        &self,
+        allows_direct_clients: bool,
+        allows_other_tls: bool,
+    ) -> Result<Checked, Vec<String>> {
         let source = self.source.as_ref().ok_or_else(|| vec![NO_SOURCE.to_owned()])?;
         let answers = source.survey(&self.node).await;
         let mut obstacles: Vec<_> =
@@ -84,6 +89,11 @@ impl Job {
         obstacles.extend(self.check_standby().await.err());
         if obstacles.is_empty() {
             obstacles.extend(check_source(&members).await.err());
+            if let Some(member) =
+                members.first().filter(|_| source.options.relays && !allows_other_tls)
+            {
+                obstacles.extend(self.check_own_port(member).await.err());
+            }
             if !allows_direct_clients {
                 // With the relay, only the switch itself shows whose streams they are.
                 let streams = self.count_other_streams(&members).await;
@@ -121,6 +131,25 @@ impl Job {
             return fail("the standby has an alarm; see its status");
         }
         self.check_quota(self.node.read(|it| it.quota() / 10))
+    }
+
+    /// Connects to this member in the way that works for the source. Relayed clients have never done that.
+    async fn check_own_port(&self, SourceMember { client, url, .. }: &SourceMember) -> Result {
+        let id = self.node.member_id();
+        let own = self
+            .node
+            .read(|state| state.members().find(|it| it.id == id)?.client_urls.first().cloned());
+        let own = with_scheme(&own.unwrap_or_default(), url.starts_with("https://"));
+        let anonymous = client.with_timeout(client.timeout()).with_credentials(None);
+        match anonymous.status(&own).await {
+            Err(error) if !error.is_unauthorized() => fail(format!(
+                "relayed clients would be locked out, because the standby cannot be called like its source ({}); \
+                 give spec.tls the source's CA, or client.mode Preferred for plain text. If all clients are set up \
+                 for both clusters, add --allow-other-tls",
+                Failure::from(error).0
+            )),
+            _ => Ok(()),
+        }
     }
 
     /// Returns the revision at which the hashes are equal.
