@@ -71,7 +71,10 @@ impl PublishedReport {
     }
 
     pub(super) fn publish_volume(&self, volume: Option<DataVolume>) {
-        self.0.send_if_modified(|it| std::mem::replace(&mut it.volume, volume) != volume);
+        self.0.send_if_modified(|it| {
+            !it.volume.zip(volume).is_some_and(|(old, new)| is_slight_rise(old, new))
+                && std::mem::replace(&mut it.volume, volume) != volume
+        });
     }
 
     /// Returns the `ETag` and the text of the report as soon as the `ETag` is not `known`. `None`
@@ -228,4 +231,32 @@ pub fn build_response(
     *response.status_mut() = status;
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
     response
+}
+
+/// Whether only the free space has changed, and by one rounding step upwards. On a shared disk it can hover
+/// around such a step, and each change of the page makes the operator read the cluster again.
+fn is_slight_rise(old: DataVolume, new: DataVolume) -> bool {
+    new.free_bytes.checked_sub(old.free_bytes).is_some_and(|it| it <= old.free_bytes / 16)
+        && old == DataVolume { free_bytes: old.free_bytes, ..new }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn free_space_that_hovers_around_a_rounding_step_changes_the_page_once() {
+        let [below, above, freed] = [32_767, 32_769, 40_000].map(|mib: u64| {
+            DataVolume {
+                capacity_bytes: 1 << 40,
+                free_bytes: mib << 20,
+                has_etcd_file: true,
+                is_defragmenting: false,
+            }
+            .rounded()
+        });
+        assert!(below != above && is_slight_rise(below, above));
+        assert!(!is_slight_rise(above, below) && !is_slight_rise(below, freed));
+        assert!(!is_slight_rise(below, DataVolume { is_defragmenting: true, ..above }));
+    }
 }

@@ -322,6 +322,7 @@ impl Obstacle {
     }
 
     /// What a person can do, in one sentence.
+    #[allow(clippy::too_many_lines, reason = "a table")]
     pub fn how_to_unblock(&self) -> String {
         match self {
             Obstacle::AddressTaken { .. } => {

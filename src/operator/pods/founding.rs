@@ -313,7 +313,6 @@ pub(super) async fn refusal_to_stop_founding_node(
 #[cfg(test)]
 mod tests {
     use std::collections::{BTreeMap, BTreeSet};
-    use std::sync::Arc;
 
     use quorate_cluster::{ClusterId, ReadResult};
     use serde_json::{Value, json};
@@ -341,8 +340,8 @@ mod tests {
         RawObservation {
             now: Timestamp(0),
             steady_now: Timestamp(0),
-            pods: Arc::new(pods.iter().map(named_pod).collect()),
-            claims: Arc::new(claims.iter().map(named).collect()),
+            pods: pods.iter().map(named_pod).collect(),
+            claims: claims.iter().map(named).collect(),
             unreachable_volumes: BTreeSet::new(),
             reports: BTreeMap::new(),
             pod_states: BTreeMap::new(),

@@ -417,7 +417,7 @@ impl PodExecutor {
 /// Refuses claims with the data of several clusters, because only a person knows which is wanted.
 fn check_single_cluster(raw: &RawObservation) -> Result<(), SpecError> {
     let mut names = BTreeMap::<_, Vec<_>>::new();
-    for (name, claim) in raw.claims.iter() {
+    for (name, claim) in &raw.claims {
         let counts = !claim.annotations().contains_key(SET_ASIDE_AT_ANNOTATION)
             && claim.metadata.deletion_timestamp.is_none();
         if let Some(owner) = interpret::volume_data_owner(claim).filter(|_| counts) {

@@ -118,7 +118,7 @@ impl PodExecutor {
     /// no longer sees them afterwards, so this waits until their volumes have been read.
     async fn unlist_former_pods(&mut self, raw: &RawObservation) {
         let mut still_listed = Vec::new();
-        for (name, pod) in raw.pods.iter() {
+        for (name, pod) in &raw.pods {
             let is_in_use = self.status().places.values().any(|it| it.pod == *name);
             let unlabel = json!({"labels": {CLUSTER_LABEL: null}});
             if !is_in_use
@@ -261,14 +261,14 @@ impl PodExecutor {
     }
 
     async fn remove_former_members(&mut self, raw: &RawObservation) -> Result<(), PodsError> {
-        for (name, pod) in raw.pods.iter() {
+        for (name, pod) in &raw.pods {
             // Without ready pods, a Service falls back on terminating ones that it selects.
             if pod.labels().get(ROLE_LABEL).is_some_and(|it| it == "voter") {
                 self.patch_pod_metadata(name, json!({"labels": {ROLE_LABEL: "learner"}})).await?;
             }
             self.delete_pod(pod).await?;
         }
-        for (name, claim) in raw.claims.iter() {
+        for (name, claim) in &raw.claims {
             if !claim.annotations().contains_key(SET_ASIDE_AT_ANNOTATION) {
                 let now = raw.now.0.to_string();
                 let cluster = volume_data_owner(claim).map(|it| it.cluster);

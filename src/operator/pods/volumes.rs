@@ -77,7 +77,7 @@ impl PodExecutor {
         &mut self,
         raw: &RawObservation,
     ) -> Result<(), PodsError> {
-        for (name, claim) in raw.claims.iter() {
+        for (name, claim) in &raw.claims {
             let missing = missing_argo_cd_annotations(claim.annotations());
             if !missing.is_empty() {
                 self.annotate_volume(name, json!(missing)).await?;
