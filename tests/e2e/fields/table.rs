@@ -101,6 +101,7 @@ impl Names {
     }
 }
 
+#[allow(clippy::too_many_lines, reason = "a table")]
 fn cluster(bed: &Names) -> Vec<Field> {
     let host = json!([{"name": "a", "address": "192.0.2.1"}]);
     vec![

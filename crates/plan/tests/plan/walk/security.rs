@@ -91,7 +91,14 @@ impl State {
 
 #[test]
 fn every_spec_is_reached_from_every_stage_and_nobody_is_locked_out_or_let_in() {
-    let (specs, mut known, mut open) = (valid_specs(), BTreeSet::new(), vec![State::default()]);
+    // Only an upstream etcd is adopted, and only the embedded engine has optional certificates.
+    walk(|goal| goal.peer_identity.is_common_name());
+    walk(|goal| !goal.optional_certificates);
+}
+
+fn walk(is_possible: fn(&TlsStage) -> bool) {
+    let (mut specs, mut known, mut open) = (valid_specs(), BTreeSet::new(), vec![State::default()]);
+    specs.retain(|it| is_possible(&it.0));
     while let Some(state) = open.pop() {
         if !known.insert(state.clone()) {
             continue;
