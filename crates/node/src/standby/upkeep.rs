@@ -87,7 +87,9 @@ impl Job {
             self.node.read(|it| (it.kv.detach(Cancellation::default()), it.kv.scan(revision)));
         let Some(scan) = scan.ok().filter(|it| it.compacted() <= compacted && self.is_watching())
         else {
-            return fail("the source was compacted while its hash was compared; try again");
+            return fail(
+                "the source was compacted or stalled while its hash was compared; try again",
+            );
         };
         // The API does not tell which engine a member has.
         let own = tokio::task::spawn_blocking(move || {
