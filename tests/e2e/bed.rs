@@ -180,6 +180,12 @@ impl Bed {
         run(self.testbed.as_deref().expect("a testbed"), arguments)
     }
 
+    /// Deletes the data on a volume. An attempt fails if the member creates a file meanwhile.
+    pub(crate) fn wipe_data(&self, machine: &str, volume_path: &str) {
+        let script = r#"for _ in 1 2 3 4 5; do rm -rf "$0/data" && exit; done; exit 1"#;
+        self.testbed(&["node", "exec", machine, "sh", "-c", script, volume_path]);
+    }
+
     /// Where a failed scenario leaves what was seen.
     pub(crate) fn out() -> PathBuf {
         variable("QUORATE_E2E_OUT")

@@ -47,7 +47,7 @@ async fn a_wiped_data_dir_is_replaced_by_a_new_member_on_the_same_volume() {
             let (machine, path) = it.files(&member.volume.clone().expect("a volume")).await;
             let begun = Instant::now();
             it.watch.note(&format!("wipe {path} on {machine}, of {node}"));
-            it.bed.testbed(&["node", "exec", &machine, "rm", "-rf", &format!("{path}/data")]);
+            it.bed.wipe_data(&machine, &path);
             it.replaced(&member).await;
             it.reached("data wiped to three voters", begun, seconds(20));
             it.first_act(begun, &["Replacing"]);

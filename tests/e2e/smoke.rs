@@ -25,7 +25,7 @@ async fn a_cluster_is_made_and_heals_though_the_operator_is_killed() {
             let (machine, path) = it.files(member.volume.as_ref().expect("a volume")).await;
             let begun = Instant::now();
             it.watch.note(&format!("wipe {path} on {machine}"));
-            it.bed.testbed(&["node", "exec", &machine, "rm", "-rf", &format!("{path}/data")]);
+            it.bed.wipe_data(&machine, &path);
             it.replaced(&member).await;
             it.reached("data wiped to three voters", begun, seconds(20));
             it.writer().none_failed("data wiped").await;
