@@ -15,7 +15,7 @@
 mod auth;
 mod bolt;
 mod checksum;
-mod foreign_hash;
+mod compare;
 mod merge;
 mod read;
 mod schema;
@@ -24,7 +24,7 @@ mod write;
 use std::io;
 
 pub use checksum::{CHECKSUM_BYTES, Checksum, ChecksumVerifier, verify_checksum};
-pub use foreign_hash::hashes_of_both_engines;
+pub use compare::has_same_history;
 pub use merge::{AppendRecord, StoredRecord, merge, read_stored_records};
 pub use read::{Summary, read_cluster_version, read_records, summarize};
 pub use schema::MAX_REVISION;

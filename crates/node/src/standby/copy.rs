@@ -5,6 +5,7 @@
 
 use std::fs::File;
 use std::hash::{BuildHasher, RandomState};
+use std::io::Write;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
@@ -16,7 +17,6 @@ use quorate_engine::mvcc::{
 use quorate_engine::replica::Replica;
 use quorate_engine::snapshot_file::{Checksum, ChecksumVerifier, FileError, Summary, read_records};
 use quorate_io::proto::mvccpb::KeyValue;
-use tokio::io::{AsyncWriteExt, BufWriter};
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 
@@ -24,6 +24,11 @@ use super::follow::BATCH_BYTES;
 use super::job::{Activity, Job};
 use super::source::SourceMember;
 use super::{Failure, Result, fail};
+
+/// Each piece of a snapshot has 32 KiB.
+const QUEUED_PIECES: usize = 32;
+/// A snapshot is synced in such steps, because the log's fsync would wait if the kernel wrote it back all at once.
+const SYNC_BYTES: usize = 8 << 20;
 
 /// How a snapshot differs from the standby's store.
 #[derive(Default)]
@@ -88,27 +93,25 @@ impl Job {
         }
         reading.await??;
         tracing::info!(revision, "standby: the copy is complete");
-        self.commit(MoveStep::FinishCopy(CopyEnd { revision, compacted, bumped_to })).await
+        self.commit(MoveStep::FinishCopy(CopyEnd { revision, compacted })).await
     }
 
     /// Downloads and checks a snapshot. The file has no name, so no crash leaves it behind.
     pub(super) async fn download(&self, member: &SourceMember) -> Result<(File, Summary)> {
         self.check_disk(member.current_status().await?.db_size)?;
         let file = tempfile::tempfile_in(&self.home)?;
-        let mut output =
-            BufWriter::with_capacity(1 << 20, tokio::fs::File::from_std(file.try_clone()?));
-        let (mut download, mut verifier) =
-            (member.scan_client().snapshot(&member.url).await?, ChecksumVerifier::default());
+        let mut download = member.scan_client().snapshot(&member.url).await?;
+        let (sender, pieces) = mpsc::channel(QUEUED_PIECES);
+        let url = member.url.clone();
+        // The checksum would take seconds from the thread that runs raft and the relay.
+        let stored = spawn_blocking(move || store_snapshot(file, pieces, &url));
         while let Some(piece) = download.next_piece().await? {
-            verifier.update(&piece.blob);
-            output.write_all(&piece.blob).await?;
+            if sender.send(piece.blob).await.is_err() {
+                break;
+            }
         }
-        output.flush().await?;
-        if verifier.finish() != Checksum::Valid {
-            return fail(format!("the snapshot of {} has a wrong checksum", member.url));
-        }
-        Ok(spawn_blocking(|| read_records(&file, |_| Ok::<_, FileError>(())).map(|it| (file, it)))
-            .await??)
+        drop(sender);
+        stored.await?
     }
 
     fn check_disk(&self, bytes: u64) -> Result {
@@ -135,6 +138,24 @@ impl Job {
         self.check_may_have_auth(users.is_enabled)?;
         self.commit(MoveStep::Users(users)).await
     }
+}
+
+fn store_snapshot(mut file: File, mut pieces: mpsc::Receiver<Bytes>, url: &str) -> Result<(File, Summary)> {
+    let (mut verifier, mut unsynced_bytes) = (ChecksumVerifier::default(), 0);
+    while let Some(piece) = pieces.blocking_recv() {
+        verifier.update(&piece);
+        file.write_all(&piece)?;
+        unsynced_bytes += piece.len();
+        if unsynced_bytes >= SYNC_BYTES {
+            file.sync_data()?;
+            unsynced_bytes = 0;
+        }
+    }
+    if verifier.finish() != Checksum::Valid {
+        return fail(format!("the snapshot of {url} has a wrong checksum"));
+    }
+    let summary = read_records(&file, |_| Ok::<_, FileError>(()))?;
+    Ok((file, summary))
 }
 
 fn find_difference(file: &File, store: &StoreView, compacted: i64) -> Result<Difference> {

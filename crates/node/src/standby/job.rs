@@ -104,7 +104,7 @@ impl Job {
                 sleep(TICK).await;
                 if let Some(member) = source.best_member().filter(|_| self.is_watching()) {
                     let result = self.keep_up(source, &member).await;
-                    // A snapshot or a hash may have been in vain, and those are costly for the source.
+                    // A snapshot may have been in vain, and that is costly for the source.
                     let pause = if result.is_ok() { 4 * TICK } else { 30 * TICK };
                     self.note(Activity::KeepUp, result);
                     sleep(pause).await;

@@ -15,7 +15,7 @@ use quorate_engine::replica::Replica;
 use super::options::CredentialFiles;
 use super::{Failure, Result, StandbyOptions, TICK, fail};
 
-/// A member reads all its data before it returns a hash, or the first piece of a snapshot.
+/// A member reads all its data before it returns the first piece of a snapshot.
 const SCAN_TIMEOUT: Duration = Duration::from_secs(600);
 
 pub(super) struct Source {

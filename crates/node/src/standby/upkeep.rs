@@ -7,7 +7,7 @@ use quorate_cluster::Timestamp;
 use quorate_engine::apply::moves::{Comparison, MoveStep};
 use quorate_engine::mvcc::Cancellation;
 use quorate_engine::replica::Replica;
-use quorate_engine::snapshot_file::hashes_of_both_engines;
+use quorate_engine::snapshot_file::{Summary, has_same_history};
 use quorate_io::clock::{Clock, Moment};
 
 use super::follow::first_readable;
@@ -77,29 +77,27 @@ impl Job {
     }
 
     /// Compares the hashes at the source's present revision, and records the result.
+    ///
+    /// The source's hash is computed here, from a snapshot. `HashKV` would save the download, but an upstream etcd
+    /// applies no write during it (`hashByRev` in its `storage/mvcc/kvstore.go`).
     pub(super) async fn compare(&self, member: &SourceMember) -> Result<Comparison> {
-        let (time, bumped_to) = (Clock.now().0, self.state().bumped_to);
-        member.current_status().await?;
-        let theirs = member.scan_client().hash_kv(&member.url, 0).await?;
-        let (revision, compacted) = (theirs.revision, theirs.compact_revision.max(0));
+        let time = Clock.now().0;
+        let (file, Summary { revision, compacted, .. }) = self.download(member).await?;
         self.wait_for_revision(revision).await?;
         let (view, scan) =
             self.node.read(|it| (it.kv.detach(Cancellation::default()), it.kv.scan(revision)));
-        let Some(scan) = scan.ok().filter(|it| it.compacted() <= compacted && self.is_watching())
+        let Some(scan) = scan.ok().filter(|_| self.is_watching())
         else {
             return fail(
                 "the source was compacted or stalled while its hash was compared; try again",
             );
         };
-        // The API does not tell which engine a member has.
-        let own = tokio::task::spawn_blocking(move || {
-            hashes_of_both_engines(&view, &scan, compacted, bumped_to)
-        })
-        .await??;
-        let comparison = Comparison { time, revision, is_equal: own.contains(&theirs.hash) };
+        let compare = move || has_same_history(&file, compacted, &view, &scan);
+        let is_equal = tokio::task::spawn_blocking(compare).await??;
+        let comparison = Comparison { time, revision, is_equal };
         tracing::info!(
             revision,
-            is_equal = comparison.is_equal,
+            is_equal,
             with = member.url,
             "standby: compared the hashes"
         );

@@ -69,9 +69,6 @@ pub struct MoveState {
     /// The cluster has all that the source had acknowledged at this time, in Unix milliseconds.
     #[prost(uint64, tag = "11")]
     pub complete_until: u64,
-    /// As [`CopyEnd::bumped_to`].
-    #[prost(int64, tag = "12")]
-    pub bumped_to: i64,
 }
 
 /// A source and one of its standbys.
@@ -181,9 +178,6 @@ pub struct CopyEnd {
     /// The compacted one.
     #[prost(int64, tag = "2")]
     pub compacted: i64,
-    /// That of the empty record of etcdutl's `--bump-revision`, which etcd hashes; 0 for none.
-    #[prost(int64, tag = "3")]
-    pub bumped_to: i64,
 }
 
 /// Whole revisions of the source.
@@ -276,7 +270,6 @@ impl MoveState {
                 next.set_phase(Phase::Copying);
             }
             (Step::FinishCopy(end), Phase::Copying) if follows => {
-                next.bumped_to = end.bumped_to;
                 next.set_phase(Phase::Following);
             }
             (Step::Append(_) | Step::Leases(_) | Step::Users(_) | Step::Compact(_), _)
