@@ -161,7 +161,7 @@ fn status_view(
     let ClusterState { wanted, mut observed, statuses, step, hosts, is_paused, awaits_adoption } =
         state;
     observed.upkeep.slow_disks.extend(up.iter().flat_map(|it| it.slow_disks.clone()));
-    let has_gaps = hosts.iter().any(|it| !it.answers || it.released);
+    let has_gaps = hosts.iter().any(|it| !it.answers || it.released || it.locked_out);
     let supervision =
         Supervision { has_reconciler: up.is_some(), is_paused, has_gaps, awaits_adoption };
     let Report { health, sentence, counts, step, services, store_problem, moves, .. } =

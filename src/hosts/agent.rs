@@ -66,6 +66,7 @@ pub struct Agent {
     silent_since: BTreeMap<String, Timestamp>,
     /// What went wrong in the last observation, for people.
     problems: Vec<String>,
+    is_locked_out: bool,
     pub(super) last_step: String,
     pub(super) last_observation: Option<HostObservation>,
     instance: u32,
@@ -113,6 +114,7 @@ impl Agent {
             leader_watch: LeaderWatch::default(),
             silent_since: BTreeMap::new(),
             problems: Vec::new(),
+            is_locked_out: false,
             last_step: String::new(),
             last_observation: None,
             instance: getrandom::u32()?,
@@ -197,6 +199,7 @@ impl Agent {
         }
         let has_quorum = survey.members.known().is_some();
         self.has_quorum = has_quorum;
+        self.is_locked_out = is_locked_out;
         if has_quorum && survey.own_nodes.values().all(|it| it.process != Process::Stopped) {
             self.options.trusts_data = false;
         }
@@ -384,6 +387,7 @@ impl Agent {
             founding,
             recoveries: self.stored_host.recoveries.clone(),
             has_quorum: self.has_quorum,
+            is_locked_out: self.is_locked_out,
             has_systemd: super::systemd::is_booted(),
             founding_veto: if is_founded { None } else { self.founding_veto() },
             spec: self.stored_host.spec.clone(),

@@ -26,6 +26,8 @@ pub(super) struct MemberClients {
     logged_in_at: Option<Timestamp>,
     /// Whether members refuse calls only because there is no quorum to log in with.
     pub(super) is_login_unanswered: bool,
+    /// Why the last login was refused. The calls without a token only say that they need one.
+    pub(super) login_refusal: Option<String>,
 }
 
 impl fmt::Debug for MemberClients {
@@ -45,6 +47,7 @@ impl MemberClients {
             password_problem: None,
             logged_in_at: None,
             is_login_unanswered: false,
+            login_refusal: None,
         }
     }
 
@@ -85,13 +88,13 @@ impl MemberClients {
         if self.credentials.is_none()
             || !refusals.any(|it| matches!(it, Refusal::AuthRequired | Refusal::PermissionDenied))
         {
-            self.is_login_unanswered = false;
+            (self.is_login_unanswered, self.login_refusal) = (false, None);
         } else if self.logged_in_at.is_none_or(|at| Clock.steady_now().since(at) >= LOGIN_PAUSE_MS)
         {
             let login = self.for_list.log_in_anywhere(urls).await;
             self.logged_in_at = Some(Clock.steady_now());
-            self.is_login_unanswered =
-                login.as_ref().is_err_and(|it| authorization_refusal(it).is_none());
+            self.login_refusal = login.as_ref().err().and_then(authorization_refusal);
+            self.is_login_unanswered = login.is_err() && self.login_refusal.is_none();
             if login.is_ok() {
                 return read().await;
             }

@@ -81,6 +81,9 @@ pub(super) struct HostPage {
     pub(super) unattended_leader: Option<MemberId>,
     /// What a person should look at on this host.
     pub(super) problems: Vec<String>,
+    /// Whether the members refuse this agent, so that it can repair nothing.
+    #[serde(default)]
+    pub(super) is_locked_out: bool,
     pub(super) ledger: Vec<AgedLedgerEntry>,
     pub(super) adopted: BTreeSet<MemberId>,
     pub(super) requests: BTreeMap<NodeName, AgedRequest>,

@@ -30,6 +30,8 @@ pub struct HostView {
     pub other_cluster: bool,
     /// Whether systemd runs its member, after `quorate release`.
     pub released: bool,
+    /// Whether the members refuse its agent.
+    pub locked_out: bool,
     /// The version of the agent's binary.
     pub version: Option<String>,
     /// The commit from which that was built.
@@ -69,6 +71,7 @@ pub(super) fn host_views(
             lead: page.is_ok() && leader == Some(place),
             other_cluster: page.is_err_and(NoPage::is_other_cluster),
             released: survey.node_at(place).is_ok_and(NodePage::is_released),
+            locked_out: page.is_ok_and(|it| it.is_locked_out),
             version: page.ok().map(|it| it.version.clone()),
             commit: page.ok().and_then(|it| it.commit.clone()),
             host_id: page.ok().and_then(|it| it.host_id),
@@ -81,9 +84,12 @@ pub(super) fn host_views(
             |it: &NodePage| it.answers_locally && matches!(it.process, Process::Running { .. });
         if survey.node_at(place).is_ok_and(serves) && !survey.statuses.contains_key(name) {
             let url = &place.client_url;
-            view.problems.push(format!(
-                "{url} does not answer this host: its node is starting, or the port is closed"
-            ));
+            view.problems.push(match survey.refusals.get(name) {
+                Some(why) => format!("{url} refuses this host: {why}"),
+                None => format!(
+                    "{url} does not answer this host: its node is starting, or the port is closed"
+                ),
+            });
         }
         let awaits_unit = |it: &NodePage| {
             it.service == Some(ServiceState::Releasing) && it.process == Process::Stopped

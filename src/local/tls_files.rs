@@ -12,6 +12,7 @@ use std::collections::BTreeSet;
 use std::fs::{self, Permissions};
 use std::io;
 use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use quorate_cluster::Wanted;
@@ -53,11 +54,22 @@ impl ClusterHome {
     /// Where an adopted etcd reads its certificates, with its user and group. That user cannot enter the
     /// home of root, and a released etcd outlives the home.
     pub(crate) fn members_copy(&self, cluster: &str) -> Option<(PathBuf, (u32, u32))> {
-        let nodes = self.nodes().ok().filter(|_| rustix::process::geteuid().is_root())?;
-        let mut services = nodes.iter().filter_map(|it| self.node_home(it).read_service().ok()?);
-        let service = services.find(|it| it.mount_point.is_some())?;
+        if !rustix::process::geteuid().is_root() {
+            return None;
+        }
         let dir = Path::new(ADOPTED_COPIES_DIR).join(cluster).join("tls/members");
-        Some((dir, (service.user_id, service.group_id)))
+        let services: Option<Vec<_>> = self.nodes().ok().and_then(|nodes| {
+            nodes.iter().map(|it| self.node_home(it).read_service().ok()).collect()
+        });
+        let owner = if let Some(services) = services {
+            let service = services.into_iter().flatten().find(|it| it.mount_point.is_some())?;
+            (service.user_id, service.group_id)
+        } else {
+            // While it is unknown who runs the etcd, an existing copy stays in use and keeps its owner.
+            let file = dir.join("ca.crt").metadata().ok()?;
+            (file.uid(), file.gid())
+        };
+        Some((dir, owner))
     }
 
     /// Reads those of these bundles that exist.

@@ -12,7 +12,7 @@ use super::{POLL_INTERVAL, PROGRESS_INTERVAL};
 use crate::cli::kubectl::{current_activity, find_cluster, is_condition_true};
 use crate::cli::{BadInput, EXIT_NO_QUORUM};
 use crate::operator::cluster_client::ClusterClient;
-use crate::operator::pods::RECOVER_ANNOTATION;
+use crate::operator::pods::{RECOVER_ANNOTATION, RecoveryAnnotation};
 
 /// Make a new cluster of what is left after a lost quorum
 ///
@@ -71,9 +71,11 @@ pub(in crate::cli) async fn run(client: &ClusterClient, args: Args) -> anyhow::R
     if !args.confirm(&name, &choice)? {
         return Ok(ExitCode::FAILURE);
     }
-    client.annotate(&name, RECOVER_ANNOTATION, &json!(choice).to_string()).await?;
+    let is_only_writer = status.superseded == Some(true) || object.spec.standby.is_some();
+    let request = RecoveryAnnotation { choice, is_only_writer };
+    client.annotate(&name, RECOVER_ANNOTATION, &json!(request).to_string()).await?;
     println!("the operator has the request, and goes on with it after Ctrl-C");
-    wait_for_new_cluster(client, &name, choice.founding).await?;
+    wait_for_new_cluster(client, &name, request.choice.founding).await?;
     println!("{CLIENT_ADVICE}");
     Ok(ExitCode::SUCCESS)
 }

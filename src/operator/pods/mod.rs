@@ -77,7 +77,7 @@ use quorate_io::clock::Clock;
 use quorate_io::tls::managed::CertificateError;
 use quorate_reconcile::auth::AuthReconciler;
 use quorate_reconcile::history::ObservationHistory;
-pub use recovery::RECOVER_ANNOTATION;
+pub use recovery::{RECOVER_ANNOTATION, RecoveryAnnotation};
 pub use replacement::REPLACE_ANNOTATION;
 pub use report::{SPEC_REFUSED, kubectl_advice};
 use resource::ClusterObject;

@@ -16,6 +16,7 @@ use quorate_cluster::{ClusterId, Disk, NodeLog, NodeName, ObservedNode, Process,
 use quorate_plan::Step;
 use quorate_plan::recovery::{LostCluster, NodeRemains, RecoveryChoice, find_refusal};
 use quorate_reconcile::backup::BackupReport;
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::interpret::volume_data_owner;
@@ -34,6 +35,18 @@ const KEPT_ANNOTATION: &str = "quorate.dev/recovered-from";
 const OUTAGE_MS: u64 = 10_000;
 /// How long a node may take to read its log. The turn waits for it.
 const LOG_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The content of [`RECOVER_ANNOTATION`].
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct RecoveryAnnotation {
+    /// What the person has decided.
+    #[serde(flatten)]
+    pub choice: RecoveryChoice,
+    /// Whether the person has said that no source or successor accepts writes (safety 52).
+    #[serde(default)]
+    pub is_only_writer: bool,
+}
 
 /// What is known of a cluster without a quorum.
 #[derive(Default)]
@@ -171,7 +184,7 @@ impl PodExecutor {
     /// The recovery that a request asks for; `None` if it has been carried out already.
     fn check_request(&self, plan: TurnPlan<'_>, request: &str) -> Result<Option<Recovery>, String> {
         let command = format!("kubectl quorate recover {}", self.names.cluster);
-        let choice: RecoveryChoice = serde_json::from_str(request)
+        let RecoveryAnnotation { choice, is_only_writer } = serde_json::from_str(request)
             .map_err(|it| format!("{RECOVER_ANNOTATION} cannot be read ({it}); use: {command}"))?;
         let status =
             ClusterStatus { remains: self.outage.remains.clone(), ..self.status().clone() };
@@ -183,6 +196,9 @@ impl PodExecutor {
         }
         if let Some(refusal) = find_refusal(plan.seen, plan.step, &status.remains) {
             return Err(refusal);
+        }
+        if (status.superseded == Some(true) || self.object.spec.standby.is_some()) && !is_only_writer {
+            return Err(format!("another cluster may accept these clients' writes; use: {command}"));
         }
         let too_early = || format!("the outage has just begun; look again with: {command}");
         let lost = status.lost_cluster().ok_or_else(too_early)?;

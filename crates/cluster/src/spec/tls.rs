@@ -311,7 +311,8 @@ impl ClusterSpec {
         let restricts_clients = self
             .options
             .as_ref()
-            .is_some_and(|it| it.settings.contains_key("client-cert-allowed-hostname"));
+            .is_some_and(|it| it.settings.contains_key("client-cert-allowed-hostname"))
+            && self.tls_goal().is_some_and(|it| it.client != TlsMode::Disabled);
         let (path, what, fix) = if is_adopted && restricts_clients && self.tls_issuer().is_own() {
             let what = "the client certificates of the cluster's own CA name no host";
             ("spec.options.settings.client-cert-allowed-hostname", what, "leave it out")

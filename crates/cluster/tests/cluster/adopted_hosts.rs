@@ -46,6 +46,8 @@ fn listeners_and_the_rules_for_peers_are_kept_until_the_issuer_changes() {
 #[test]
 fn what_could_not_listen_or_would_lock_out_the_agents_is_refused() {
     let restricted = "tls: {}, options: {settings: {client-cert-allowed-hostname: a}}";
+    let only_peers = restricted.replace("tls: {}", "tls: {client: {mode: Disabled}}");
+    parse("adopt: a1", &only_peers).expect("the setting has no effect without TLS for clients");
     for (hosts, fields, words) in [
         ("metricsUrls: ['http://10.0.0.1:2381']", "", "every host can listen on"),
         ("metricsUrls: ['http://0.0.0.0:2380']", "", "already use"),

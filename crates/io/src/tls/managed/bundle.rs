@@ -28,6 +28,7 @@ pub const CERTIFICATE_FILE: &str = "tls.crt";
 pub const KEY_FILE: &str = "tls.key";
 /// The file in the members' bundle with the [`PeerRules`] of an adopted cluster.
 const PEER_RULES_FILE: &str = "peer-rules.json";
+const PEER_RULES_FORMAT: u64 = 1;
 
 /// The bundles of a cluster. They are stored in this order, so that a CA's key is persisted before
 /// anything depends on it.
@@ -179,15 +180,21 @@ impl Bundles {
         matches!(Authority::of(self), Ok(Some(it)) if self.trusted_cas().contains(&it.certificate))
     }
 
-    /// `None` if peers are known by their common name, which is also the safe reading of a damaged file.
+    /// `None` if peers are known by their common name, which is also the safe reading of a damaged file, or of
+    /// a newer one.
     fn peer_rules(&self) -> Option<PeerRules> {
-        serde_json::from_str(self.0.get(&BundleName::Members)?.0.get(PEER_RULES_FILE)?).ok()?
+        let file: serde_json::Value =
+            self.0.get(&BundleName::Members)?.0.get(PEER_RULES_FILE)?.parse().ok()?;
+        let is_known = file["format"].as_u64().is_none_or(|it| it <= PEER_RULES_FORMAT);
+        serde_json::from_value(file).ok().filter(|_| is_known)
     }
 
     pub(super) fn set_peer_rules(&mut self, rules: Option<&PeerRules>) {
         if self.peer_rules().as_ref() != rules {
             let members = self.0.entry(BundleName::Members).or_default();
-            members.add_file(PEER_RULES_FILE, serde_json::json!(rules).to_string().as_bytes());
+            let mut file = serde_json::json!(rules);
+            file["format"] = PEER_RULES_FORMAT.into();
+            members.add_file(PEER_RULES_FILE, file.to_string().as_bytes());
         }
     }
 
