@@ -65,7 +65,7 @@ Suggests: etcd-client
 Section: database
 Priority: optional
 Description: runs and repairs etcd-style clusters
- Founds a cluster on several hosts, replaces lost members, and applies changes
+ Bootstraps a cluster on several hosts, replaces lost members, and applies changes
  one member at a time. Nothing runs until "quorate install -f cluster.yaml".
 CONTROL
 [ -z "${QUORATE_SOURCE_URL:-}" ] || echo "Homepage: $QUORATE_SOURCE_URL" >>"$root/DEBIAN/control"

@@ -146,7 +146,7 @@ pub(super) fn check_restore(
     if last.map_or(founding.is_restore(), |it| it == spec.restore) {
         return Ok(());
     }
-    let what = "this is read only when a cluster is founded, and this home has one";
+    let what = "this is read only when a cluster is bootstrapped, and this home has one";
     let fix = "leave it out, restore into another --home or after `quorate down --delete-data`, or \
                see `quorate recover`";
     Err(SpecSource::spec_error(source, SpecError::at("spec.restore", what, fix)))
@@ -229,7 +229,7 @@ pub(super) fn address_in_use_error(member: &ExistingMember) -> anyhow::Error {
                  nodes other addresses"
             .to_owned(),
     };
-    BadInput(format!("{member}, and no second, empty cluster is founded there; {fix}")).into()
+    BadInput(format!("{member}, and no second, empty cluster is bootstrapped there; {fix}")).into()
 }
 
 /// Tells the user that these fields of the cluster file are ignored.

@@ -38,7 +38,7 @@ impl HomeArg {
     /// applies:
     ///
     /// 1. the home that `--home` names;
-    /// 2. `./.quorate/CLUSTER`, if a cluster was founded there;
+    /// 2. `./.quorate/CLUSTER`, if a cluster was bootstrapped there;
     /// 3. the home of the same cluster elsewhere on this machine, if there is one;
     /// 4. `./.quorate/CLUSTER` as a new home.
     ///

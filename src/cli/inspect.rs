@@ -201,7 +201,7 @@ fn print_node(view: &NodeView) {
         line(
             "stamp",
             &format!(
-                "member {}, cluster {}, incarnation {}, founding {founding}",
+                "member {}, cluster {}, incarnation {}, bootstrap {founding}",
                 stamp.member, stamp.cluster, stamp.incarnation
             ),
         );

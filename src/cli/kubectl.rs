@@ -45,8 +45,8 @@ pub(crate) struct Args {
 enum Command {
     /// Show the state of all clusters of a namespace, or of one cluster with its members
     ///
-    /// Exit codes with a cluster's name: 0 as wanted · 3 serves, but not as wanted · 4 no quorum
-    /// answers
+    /// Exit codes with a cluster's name: 0 healthy · 3 serves, but is degraded or is being changed
+    /// · 4 no quorum answers
     Status {
         /// The cluster
         name: Option<String>,
@@ -353,7 +353,7 @@ async fn print_plan(client: &ClusterClient, name: &str) -> anyhow::Result<ExitCo
         println!("{number:>3}. {step}");
     }
     if activity.is_empty() && status.plan.is_empty() {
-        println!("nothing: {name} is as wanted");
+        println!("nothing: {name} is healthy");
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -74,8 +74,8 @@ pub(crate) struct Args {
     /// node runs on a copy of the same data. If two do, acknowledged writes are lost.
     #[arg(long = "trust-data", value_name = "HEX")]
     trusted_member: Option<MemberId>,
-    /// The snapshot with which the cluster begins. For `quorate up` and the operator, which found
-    /// such a cluster with one node.
+    /// The snapshot with which the cluster begins. For `quorate up` and the operator, which
+    /// bootstrap such a cluster with one node.
     #[arg(long = "restore-from", value_name = "FILE", hide = true, requires = "founding_id")]
     restore_file: Option<PathBuf>,
     /// Serve the node's state as JSON at this address: GET /state, /log and /livez

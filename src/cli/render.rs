@@ -33,7 +33,7 @@ Use of each form:
   flags    eval \"etcd $(quorate render -f cluster.yaml --node etcd1 --format flags)\"
   systemd  /etc/systemd/system/etcd.service on that host
 
-Every node is rendered with the initial cluster state `new`, to found the cluster. A member that
+Every node is rendered with the initial cluster state `new`, to bootstrap the cluster. A member that
 joins later needs the live list: that is what `quorate up` and `quorate node` render from.")]
 pub(crate) struct Args {
     /// The cluster file; - reads standard input

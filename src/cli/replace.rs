@@ -186,7 +186,7 @@ fn replacement_stages(
         ("the new member has started".to_owned(), new_member.is_some_and(Member::is_started)),
         ("it has caught up and votes".to_owned(), is_voter),
         (
-            "the cluster is as wanted".to_owned(),
+            "the cluster is healthy".to_owned(),
             is_voter && matches!(next_step(wanted, observed), Step::Done),
         ),
     ]

@@ -52,9 +52,9 @@ impl OutputFormat {
 /// run, and nothing is changed. On one of several hosts, it also asks the agents of all hosts.
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Exit codes: 0 as wanted · 3 serves, but not as wanted, or refuses writes · \
-    4 no quorum answers · 1 failed · 2 bad input\n\nExamples:\n  \
-    quorate status\n  quorate status -o json | jq .verdict"
+    after_help = "Exit codes: 0 healthy · 3 serves, but is degraded, is being changed or refuses \
+    writes ·\n4 no quorum answers · 1 failed · 2 bad input\n\nExamples:\n  quorate status\n  \
+    quorate status -o json | jq .verdict"
 )]
 pub(crate) struct Args {
     #[command(flatten)]

@@ -80,7 +80,8 @@ pub enum HostError {
     Spec(#[from] SpecError),
     /// The mark beside the cluster file cannot be written.
     #[error(
-        "no cluster is founded without a mark beside its file; put the file into a writable directory"
+        "no cluster is bootstrapped without a mark beside its file; put the file into a writable \
+         directory"
     )]
     Mark(#[source] HomeError),
     /// The directory has no `host.json`; start `quorate up` with a valid cluster file.

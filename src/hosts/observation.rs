@@ -68,7 +68,7 @@ impl HostObservation {
             }
             _ if spec.is_paused => Err("the cluster is paused; end the pause first".to_owned()),
             Step::Done => Ok(()),
-            step => Err(format!("the cluster is not as wanted ({step}); see `quorate status`")),
+            step => Err(format!("the cluster is not healthy ({step}); see `quorate status`")),
         }
     }
 

@@ -250,7 +250,7 @@ impl Surveyor {
             statuses: BTreeMap::new(),
             refusals: BTreeMap::new(),
             unmanaged_member: None,
-            members: ReadResult::Unknown("the cluster is not founded yet".to_owned()),
+            members: ReadResult::Unknown("the cluster is not bootstrapped yet".to_owned()),
         };
         for (name, answer) in names.into_iter().zip(answers) {
             // Another founding of the same nodes has the same cluster ID. Only the page shows that.
@@ -346,7 +346,9 @@ async fn read_page(address: &str, scope: &SurveyScope<'_>) -> Result<HostPage, N
     }
     Err(match RecoveredCluster::related_on_page(&page, own.id, scope.recoveries) {
         Some(cluster) => NoPage::Recovered(Box::new(cluster)),
-        None => NoPage::OtherCluster("it has the same name and was founded apart".to_owned()),
+        None => {
+            NoPage::OtherCluster("it has the same name and was bootstrapped separately".to_owned())
+        }
     })
 }
 

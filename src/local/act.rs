@@ -70,7 +70,7 @@ impl LocalExecutor {
         // Each failed attempt to found the cluster doubles the pause before the next one.
         let now = self.clock.steady_now();
         if nodes.iter().any(|n| self.is_in_backoff(n, now)) {
-            return Ok(not_now("the last founding failed; the next one starts after a pause"));
+            return Ok(not_now("the last bootstrap failed; the next one starts after a pause"));
         }
         // All nodes get the same pause. They wait for each other when they start, and with
         // different pauses they might never all run at the same time.
@@ -79,7 +79,7 @@ impl LocalExecutor {
         }
         let mut file = self.read_record_file(wanted)?;
         if file.record.founding.as_ref().is_some_and(|f| f.cluster.is_some()) {
-            return Ok(not_now("this home belongs to a cluster that was founded before"));
+            return Ok(not_now("this home belongs to a cluster that was bootstrapped before"));
         }
         // These are all nodes that may hold data of an earlier cluster, also those that the spec no
         // longer has.
@@ -102,7 +102,7 @@ impl LocalExecutor {
                 // before its engine starts. So this node may have acknowledged writes, and lost
                 // them with its data.
                 return Ok(not_now(format!(
-                    "{node_name} was founded before, and its data is gone"
+                    "{node_name} was bootstrapped before, and its data is gone"
                 )));
             }
             locks.push(lock);
@@ -137,7 +137,7 @@ impl LocalExecutor {
         let mut file = self.read_record_file(wanted)?;
         for (count, name) in (1..).zip(nodes) {
             let Some(founding) = file.record.founding.as_mut().filter(|f| f.id == id) else {
-                return Ok(not_now("the record holds another founding"));
+                return Ok(not_now("the record holds another bootstrap"));
             };
             // A node may be started again if it has promised to found this cluster with the others,
             // and its engine has not run since.
@@ -171,7 +171,7 @@ impl LocalExecutor {
     ) -> Result<Outcome, LocalError> {
         let recorded = self.read_record_file(wanted)?.record.founding;
         let Some(founding) = recorded.filter(|it| it.id == id) else {
-            return Ok(not_now("the record holds another founding"));
+            return Ok(not_now("the record holds another bootstrap"));
         };
         let step = Step::Found { nodes: nodes.to_owned(), founding: Some(id) };
         let mut outcome = not_now("its last start failed; the next one follows after a pause");

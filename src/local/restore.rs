@@ -106,7 +106,8 @@ impl LocalExecutor {
     ) -> Result<(Observed, Remains), LocalError> {
         let seen = self.read_observation(wanted).await?;
         let founded = seen.record.founding.as_ref().and_then(|it| it.cluster);
-        let unfounded = "the cluster is not founded yet; `quorate status` says what it waits for";
+        let unfounded =
+            "the cluster is not bootstrapped yet; `quorate status` says what it waits for";
         let cluster = founded.ok_or_else(|| LocalError::Restore(unfounded.to_owned()))?;
         let mut nodes = Vec::new();
         for (name, node) in &seen.nodes {

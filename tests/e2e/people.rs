@@ -114,7 +114,7 @@ async fn the_plugin_tells_how_a_cluster_is_and_has_a_member_replaced() {
         let object: Value =
             serde_json::from_str(&said(it, &["status", CLUSTER, "-o", "json"])).expect("JSON");
         assert_eq!(object["status"]["readyReplicas"], 3);
-        assert_eq!(said(it, &["plan", CLUSTER]), format!("nothing: {CLUSTER} is as wanted\n"));
+        assert_eq!(said(it, &["plan", CLUSTER]), format!("nothing: {CLUSTER} is healthy\n"));
 
         let node = it.follower().await;
         let log = said(it, &["logs", CLUSTER, &node, "--tail", "3"]);

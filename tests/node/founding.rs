@@ -113,7 +113,7 @@ fn a_founder_that_lost_its_disk_never_founds_again(engine: Engine) {
     // Nobody answers: its own stamp says so.
     a.stop();
     b.stop();
-    c.refuses(cluster.start(c)).is(ExitKind::DataLost).says("never founded twice");
+    c.refuses(cluster.start(c)).is(ExitKind::DataLost).says("never bootstrapped twice");
     // Even without its home: one of the others back, and without a quorum, is enough to know.
     a.run(cluster.start(a));
     a.reaches(NodePhase::Running);

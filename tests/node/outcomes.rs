@@ -88,7 +88,7 @@ fn a_wiped_member_that_was_added_again_never_runs_under_its_old_id() {
     // As `new` with the old token etcd derives the ID of the removed member and is told so by its
     // peers. Here it is told before it runs, and what to do.
     let ended = c.refuses(cluster.start(c));
-    ended.is(ExitKind::AlreadyBootstrapped).says("has been founded already").says("joins it");
+    ended.is(ExitKind::AlreadyBootstrapped).says("has been bootstrapped already").says("joins it");
     // Under another token etcd runs for ever with "request cluster ID mismatch (got … want …)".
     let other = cluster.start(c).set("ETCD_INITIAL_CLUSTER_TOKEN", "other");
     let theirs = a.home.read_stamp().unwrap().unwrap().cluster;

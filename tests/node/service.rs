@@ -98,7 +98,7 @@ fn a_founder_that_waits_says_for_whom_and_its_health_pages_answer_meanwhile(engi
     assert!(status == 503 && health.contains("\"health\":\"false\""), "{health}");
     eventually("the log says for whom it waits", || {
         let waits = format!(
-            "waits for the other founding members, without which nothing is founded: {} at {}",
+            "waits for the other initial members, without which nothing is bootstrapped: {} at {}",
             b.name, b.peer
         );
         a.said().contains(&waits).then_some(())

@@ -274,7 +274,7 @@ fn status_and_plan_tell_what_is_and_change_nothing() {
 
     // With every member there and the file unchanged, there is nothing to plan.
     let plan = cluster.quorate(&["plan", "-f", manifest]).ok();
-    assert!(!plan.contains("remove") && !plan.contains("found "), "{plan}");
+    assert!(!plan.contains("remove") && !plan.contains("bootstrap "), "{plan}");
     assert_eq!(cluster.healed(), members);
 
     // `down` ends what `up` left behind; the data stays until it is asked for.

@@ -122,7 +122,7 @@ impl<'a> Step<'a> {
         let why = || line.rsplit_once(" (").map_or("", |it| it.1).trim_end_matches(')');
         let word = |at: usize| line.split_whitespace().nth(at).unwrap_or_default();
         Some(match word(0) {
-            "found" => Step::Found,
+            "bootstrap" => Step::Found,
             "start" => Step::Start,
             "stop" => Step::Stop { node: word(1), why: why() },
             "move" if word(2) == "leadership" => Step::MoveLeader,
@@ -230,7 +230,7 @@ impl Judge<'_> {
                 }
             }
             Step::Start | Step::MoveLeader => {}
-            Step::Stop { node, why: "its founding is given up" } if !self.has_served => {
+            Step::Stop { node, why: "its bootstrap is abandoned" } if !self.has_served => {
                 self.given_up.insert(node.to_owned());
             }
             Step::Stop { node, why } => {
@@ -355,7 +355,7 @@ mod tests {
     }
 
     const STORY: [&str; 6] = [
-        "found the cluster with a, b, c",
+        "bootstrap the cluster with a, b, c",
         "remove 17 of b (DataGone)",
         "stop b (its member is gone)",
         "add learner for b",
@@ -398,11 +398,11 @@ mod tests {
 
     #[test]
     fn a_second_founding_or_learner_is_not() {
-        let again = ["found the cluster with a, b, c", "found the cluster with a"];
+        let again = ["bootstrap the cluster with a, b, c", "bootstrap the cluster with a"];
         assert_eq!(judged(&again, &[]).len(), 1);
-        let stop = ["a", "b", "c"].map(|it| format!("stop {it} (its founding is given up)"));
+        let stop = ["a", "b", "c"].map(|it| format!("stop {it} (its bootstrap is abandoned)"));
         let [a, b, c] = [0, 1, 2].map(|at: usize| stop[at].as_str());
-        let found = "found the cluster with a, b, c";
+        let found = "bootstrap the cluster with a, b, c";
         assert_eq!(judged(&[found, a, b, c, found, "ready: 3 of 3"], &[]), [""; 0]);
         assert_eq!(judged(&[found, a, b, found], &[]).len(), 1, "c may have passed");
         assert_eq!(judged(&[found, "ready: 3 of 3", a], &[]).len(), 1);

@@ -67,8 +67,8 @@ impl Archive {
             }
         }
         Err(BackupError::Cluster(format!(
-            "the job has stored no new full in {} s, and the request stays; see the job's log, or \
-             raise --timeout-seconds",
+            "the job has stored no new full backup in {} s, and the request stays; see the job's \
+             log, or raise --timeout-seconds",
             timeout.as_secs()
         )))
     }

@@ -125,7 +125,7 @@ impl Reader<'_> {
     }
 
     fn read_full(&self, full: &Object) -> Result<File> {
-        (self.progress)(format!("reading the full of revision {}", full.revision));
+        (self.progress)(format!("reading the full backup of revision {}", full.revision));
         self.archive.read_full(self.catalog.timeline, full)
     }
 

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 pub struct BackupStatus {
     /// Whether the backups are up to date, and nothing fails.
     pub ready: bool,
-    /// What fails, and what to do. Absent while the job starts or takes its first full.
+    /// What fails, and what to do. Absent while the job starts or takes its first full backup.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
     /// What needs attention although the latest state can be restored, such as refused deletions.
@@ -29,22 +29,22 @@ pub struct BackupStatus {
     /// The index of the raft log up to which all writes could be restored at that time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub log_index: Option<u64>,
-    /// The last full.
+    /// The last full backup.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_full: Option<BackupEvent>,
     /// The last drill.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_drill: Option<BackupEvent>,
-    /// The last time that changes could not be archived. The gap lasts until the next full.
+    /// The last time that changes could not be archived. The gap lasts until the next full backup.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_gap: Option<BackupEvent>,
-    /// Set if the cluster was founded empty although its store has earlier backups, until
+    /// Set if the cluster was bootstrapped empty although its store has earlier backups, until
     /// `spec.backup.acknowledgeFormer` names them. It says which they are, and what to do.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub founded_empty: Option<String>,
 }
 
-/// A full, a drill or a gap.
+/// A full backup, a drill or a gap.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(inline)]
 pub struct BackupEvent {
@@ -55,7 +55,7 @@ pub struct BackupEvent {
 }
 
 impl BackupStatus {
-    /// The current timeline, if it follows another one and has no full yet.
+    /// The current timeline, if it follows another one and has no full backup yet.
     pub fn timeline_without_full(&self) -> Option<u32> {
         self.timeline.filter(|it| *it > 1 && self.last_full.is_none())
     }
@@ -72,11 +72,11 @@ impl BackupStatus {
     fn describe_readiness(&self) -> String {
         match (&self.problem, &self.restorable_until) {
             (None, _) if self.ready => "up to date".to_owned(),
-            (None, _) => "the job is starting, or takes its first full".to_owned(),
+            (None, _) => "the job is starting, or takes its first full backup".to_owned(),
             (Some(problem), None) => match self.timeline_without_full() {
                 Some(timeline) => format!(
-                    "timeline {timeline} has no full yet, and `quorate backup list` shows the \
-                     former ones: {problem}"
+                    "timeline {timeline} has no full backup yet, and `quorate backup list` shows \
+                     the former ones: {problem}"
                 ),
                 None => format!("nothing is known to be restorable: {problem}"),
             },

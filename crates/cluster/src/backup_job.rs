@@ -143,12 +143,12 @@ impl DrillReport {
     /// Why the drill has failed; `None` if it has found nothing wrong.
     pub fn failure(&self) -> Option<String> {
         self.problems.first().cloned().or_else(|| match &self.restore {
-            None => Some(format!("{} has no full", self.timeline)),
+            None => Some(format!("{} has no full backup", self.timeline)),
             Some(RestoreReport { comparison: Comparison::Different(member), revision, .. }) => {
                 Some(format!(
                     "the backup differs from member {member} at revision {revision}; unless the \
-                     cluster was founded again or restored, compare its members with `etcdctl \
-                     endpoint hashkv --cluster`"
+                     cluster was bootstrapped again or restored, compare its members with \
+                     `etcdctl endpoint hashkv --cluster`"
                 ))
             }
             Some(_) => None,

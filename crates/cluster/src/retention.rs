@@ -21,7 +21,7 @@ impl DataOwner {
             return Some(format!("data of another cluster, {}", self.cluster));
         }
         if !self.is_of_cluster(list.cluster, founding) {
-            return Some(format!("data of another founding of cluster {}", self.cluster));
+            return Some(format!("data of another bootstrap of cluster {}", self.cluster));
         }
         let is_listed = list.members.iter().any(|it| it.id == self.member);
         is_listed.then(|| format!("data of member {}, which has not been removed", self.member))

@@ -192,11 +192,11 @@ pub async fn wait_for_agreement(
         if !unanswered.is_empty() {
             let unanswered = unanswered.join(", ");
             notify::report_start_progress(&format!(
-                "waits for the other founding members: {unanswered}"
+                "waits for the other initial members: {unanswered}"
             ));
             if reminder.is_due() {
                 tracing::info!(
-                    "waits for the other founding members, without which nothing is founded: \
+                    "waits for the other initial members, without which nothing is bootstrapped: \
                      {unanswered}"
                 );
             }
@@ -242,7 +242,7 @@ async fn ask_url(plan: &FoundingPlan, url: &str) -> Result<PeerReply, StartRefus
         return Err(StartRefusal {
             kind: ExitKind::ClusterIdMismatch,
             detail: format!(
-                "{} at {url} belongs to founding {}, this node to {}",
+                "{} at {url} belongs to bootstrap {}, this node to {}",
                 answer.node, answer.founding, plan.founding
             ),
         });
@@ -252,13 +252,13 @@ async fn ask_url(plan: &FoundingPlan, url: &str) -> Result<PeerReply, StartRefus
         Ok(cluster) => Err(StartRefusal {
             kind: ExitKind::ClusterIdMismatch,
             detail: format!(
-                "{url} belongs to cluster {cluster}, this node would found {}",
+                "{url} belongs to cluster {cluster}, this node would bootstrap {}",
                 plan.cluster
             ),
         }),
         // It may be an engine that is still starting.
         Err(_) => {
-            Ok(PeerReply::NoAnswer(format!("{url} (it answers, and is no founding member yet)")))
+            Ok(PeerReply::NoAnswer(format!("{url} (it answers, and is not an initial member yet)")))
         }
     }
 }
@@ -273,7 +273,7 @@ fn compare_versions(
     match plan.etcd.zip(answer.etcd) {
         Some((own, other)) if own.min(other).check_admits(own.max(other)).is_err() => {
             let detail = format!(
-                "{} has etcd {other}, and {} has {own}; give all founding nodes the same version",
+                "{} has etcd {other}, and {} has {own}; give all initial nodes the same version",
                 answer.node, plan.node
             );
             if own > other {

@@ -235,9 +235,9 @@ fn decide_founding(context: &StartContext, live: Option<&MemberList>) -> Decisio
         return refuse(
             ExitKind::DataLost,
             format!(
-                "this node was founded before and its data is not there; it is never founded twice. \
-                 Put the data back. If other members have theirs, remove this one and add a new one. \
-                 For a new, empty cluster delete {} as well, on every node",
+                "this node was bootstrapped before and its data is not there; it is never \
+                 bootstrapped twice. Put the data back. If other members have theirs, remove this \
+                 one and add a new one. For a new, empty cluster delete {} as well, on every node",
                 context.home
             ),
         );
@@ -259,10 +259,10 @@ fn refuse_second_founding((cluster, member): (ClusterId, MemberId), list: &Membe
         return refuse(
             ExitKind::ClusterIdMismatch,
             format!(
-                "the peers are cluster {}, this node would found {cluster}. To join theirs: etcdctl \
-                 member add, then --initial-cluster-state=existing; if it was a member whose data is \
-                 lost, etcdctl member remove comes first. For a cluster of its own, give \
-                 --initial-cluster without them",
+                "the peers are cluster {}, this node would bootstrap {cluster}. To join theirs: \
+                 etcdctl member add, then --initial-cluster-state=existing; if it was a member \
+                 whose data is lost, etcdctl member remove comes first. For a cluster of its own, \
+                 give --initial-cluster without them",
                 list.cluster
             ),
         );
@@ -280,8 +280,9 @@ fn refuse_second_founding((cluster, member): (ClusterId, MemberId), list: &Membe
     refuse(
         ExitKind::AlreadyBootstrapped,
         format!(
-            "cluster {cluster} has been founded already; a node joins it as a new member: etcdctl \
-             member add, if that is not done yet, then start with --initial-cluster-state=existing"
+            "cluster {cluster} has been bootstrapped already; a node joins it as a new member: \
+             etcdctl member add, if that is not done yet, then start with \
+             --initial-cluster-state=existing"
         ),
     )
 }

@@ -79,7 +79,7 @@ impl HealthPages {
 /// Answers as a running etcd does that does not serve clients yet.
 fn answer_health_check(request: &Request<Incoming>) -> Response<Full<Bytes>> {
     const WAIT_REASON: &str =
-        "the node waits for the other founding members; its log says for which";
+        "the node waits for the other initial members; its log says for which";
     let (status, kind, text) = match request.uri().path() {
         "/livez" => (StatusCode::OK, "text/plain", "ok\n".to_owned()),
         "/health" => {

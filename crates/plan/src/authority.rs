@@ -100,10 +100,10 @@ pub enum Delay {
     #[error("the observation has taken too long to act on it")]
     OldObservation,
     /// A permit of the previous lead agent may still be used.
-    #[error("the raft term is too new: a permit of the previous lead agent may still be valid")]
+    #[error("the leader has just changed, and a restart that was allowed before may still begin")]
     NewTerm,
     /// A permit of this agent may still be used.
-    #[error("the permit to restart {0} may still be valid")]
+    #[error("member {0} was just allowed to restart, and may be about to stop")]
     OpenPermit(MemberId),
 }
 

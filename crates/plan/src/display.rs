@@ -10,7 +10,7 @@ impl fmt::Display for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Step::Found { nodes, .. } => {
-                write!(f, "found the cluster with {}", comma_separated(nodes))
+                write!(f, "bootstrap the cluster with {}", comma_separated(nodes))
             }
             Step::Start { nodes } => {
                 let names: Vec<_> = nodes.iter().map(|n| n.node.clone()).collect();
@@ -47,7 +47,7 @@ impl fmt::Display for StopReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             StopReason::Retired => "its member is gone",
-            StopReason::FoundingGivenUp => "its founding is given up",
+            StopReason::FoundingGivenUp => "its bootstrap is abandoned",
             StopReason::Restart => "to restart it",
             StopReason::Silent => "silent, by force",
         })
@@ -70,7 +70,7 @@ impl fmt::Display for WaitReason {
         match self {
             WaitReason::Starting(nodes) => write!(f, "{} to be ready", comma_separated(nodes)),
             WaitReason::Quorum(known) => write!(f, "a quorum to answer: {known}"),
-            WaitReason::Unknown(what) => write!(f, "what cannot be read: {what}"),
+            WaitReason::Unknown(what) => write!(f, "missing information: {what}"),
             WaitReason::Agents(what) => f.write_str(what),
             WaitReason::Defragmentation(node) => write!(f, "the defragmentation of {node}"),
             WaitReason::Backup => f.write_str("a backup of the state before the change"),

@@ -251,7 +251,7 @@ impl Obstacle {
                 format!("{node} is left running, because the installed engine is refused: {detail}")
             }
             Obstacle::ClusterIdMismatch { node, detail } => {
-                format!("{node} runs and takes no part: {detail}")
+                format!("{node} runs, but its peers reject it: {detail}")
             }
             Obstacle::DamageTwice { node, other } => format!(
                 "the logs of {node} and {other} were damaged within 10 minutes of each other, \
@@ -274,7 +274,7 @@ impl Obstacle {
                 comma_separated(nodes)
             ),
             Obstacle::MixedHomes(nodes) => {
-                format!("{} hold data of different clusters or foundings", comma_separated(nodes))
+                format!("{} hold data of different clusters or bootstraps", comma_separated(nodes))
             }
             Obstacle::OnlyVoter(node) => {
                 format!("{node} runs the only voter, so its data is the only copy: not replaced")
@@ -298,14 +298,15 @@ impl Obstacle {
                 format!("{node} needs a new member ({evidence}), and remediation is off")
             }
             Obstacle::RemediationDisabled { node, cause: MemberLoss::Removed(member) } => format!(
-                "{node} ran member {member}, which is in the list no more, and remediation is off"
+                "{node} ran member {member}, which is no longer in the member list, and \
+                 remediation is off"
             ),
             Obstacle::StartRefused { node, exit, detail } => {
                 format!("{node} does not start ({exit}): {detail}")
             }
             Obstacle::TooFewHealthy { voter, healthy, others, .. } => format!(
                 "{voter} can only go while the others hold a quorum and nothing else is under \
-                 way; {healthy} of {others} are well"
+                 way; {healthy} of {others} are healthy"
             ),
             Obstacle::TooFewVoters(node) => {
                 format!("{node} is to be restarted, and a cluster of two cannot spare one")

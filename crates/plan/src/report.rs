@@ -214,7 +214,7 @@ impl Report {
             }
             Some(alarm) => format!("{name} refuses writes: {alarm}"),
             None if services.is_founded_empty() => {
-                format!("{usual} It was founded empty beside former backups.")
+                format!("{usual} It was bootstrapped empty, although earlier backups exist.")
             }
             None if supervision.is_paused => format!("{usual} It is paused."),
             None => usual,
@@ -278,11 +278,11 @@ fn health_sentence(wanted: &Wanted, observed: &Observed, health: ClusterHealth) 
     match health {
         ClusterHealth::Healthy => {
             let tolerance = match counts.tolerance {
-                0 => "no failure can be borne".to_owned(),
-                1 => "1 failure can be borne".to_owned(),
-                n => format!("{n} failures can be borne"),
+                0 => "no failure can be tolerated".to_owned(),
+                1 => "1 failure can be tolerated".to_owned(),
+                n => format!("{n} failures can be tolerated"),
             };
-            format!("{name} is as wanted: {voters}; {tolerance}.")
+            format!("{name} is healthy: {voters}; {tolerance}.")
         }
         ClusterHealth::Working => format!("{name} serves and is being changed: {voters}."),
         ClusterHealth::Degraded => format!("{name} serves, but needs a person: {voters}."),

@@ -62,16 +62,16 @@ pub fn simulate(wanted: &Wanted, observed: &Observed, limit: usize) -> Vec<Plann
 /// served until it is back (safety 14).
 pub fn reason_for_step(wanted: &Wanted, observed: &Observed, step: &Step) -> &'static str {
     match step {
-        Step::Found { .. } => "no node holds data and nothing was founded before",
+        Step::Found { .. } => "no node holds data and nothing was bootstrapped before",
         Step::Start { nodes } if nodes.iter().any(|n| n.replaces.is_some()) => {
             "it joins the members that are there; what a removed member left is kept for undo"
         }
         Step::Start { .. } => "it is a member and does not run",
         Step::Stop { why: StopReason::Retired, .. } => {
-            "its member is in the list no more, so nobody needs it"
+            "its member is no longer in the member list, so nobody needs it"
         }
         Step::Stop { why: StopReason::FoundingGivenUp, .. } => {
-            "another founding node is lost, so this founding cannot be finished"
+            "another initial node is lost, so this bootstrap cannot be finished"
         }
         Step::Stop { why: StopReason::Silent, .. } => {
             "it takes part in nothing, and ends only by force"
@@ -105,7 +105,7 @@ pub fn reason_for_step(wanted: &Wanted, observed: &Observed, step: &Step) -> &'s
         }
         Step::Wait { .. } => "the next change could cost the quorum before that",
         Step::Blocked { .. } => "this needs a person",
-        Step::Done => "the cluster is as wanted",
+        Step::Done => "the cluster is healthy",
     }
 }
 

@@ -67,7 +67,7 @@ fn describe_foreign_owner(observed: &Observed, owner: &DataOwner) -> Option<Stri
         return Some(format!("data of cluster {}, which is not this one ({ours})", owner.cluster));
     }
     let other = owner.founding.filter(|id| founding.is_some_and(|f| f.id != *id))?;
-    Some(format!("data of another founding ({other}) of this cluster"))
+    Some(format!("data of another bootstrap ({other}) of this cluster"))
 }
 
 /// The member that a node's stamp names. `None` if the stamp is of another cluster or founding.

@@ -171,9 +171,9 @@ fn describe_former(all: &[FormerBackups], newest: &FormerBackups) -> String {
         format!("cluster {cluster}, timeline {number}, to revision {revision} at {until:.19}Z")
     };
     format!(
-        "this cluster was founded empty, and its store has former backups ({}). To get that data \
-         back, delete this cluster and found it with spec.restore (docs/recover.md). To go on \
-         without it, set spec.backup.acknowledgeFormer to \"{}\"",
+        "this cluster was bootstrapped empty, and its store has former backups ({}). To get that \
+         data back, delete this cluster and bootstrap it with spec.restore (docs/recover.md). To \
+         go on without it, set spec.backup.acknowledgeFormer to \"{}\"",
         all.iter().map(describe).collect::<Vec<_>>().join("; "),
         newest.timeline
     )

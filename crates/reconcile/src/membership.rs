@@ -202,7 +202,7 @@ pub async fn read_member_list(
     let own_cluster = founding.map(|f| f.cluster.unwrap_or_else(|| f.cluster_id()));
     match own_cluster.filter(|own_cluster| *own_cluster != list.cluster) {
         Some(own_cluster) => ReadResult::Unknown(format!(
-            "cluster {} answers where {own_cluster} was founded",
+            "cluster {} answers where {own_cluster} was bootstrapped",
             list.cluster
         )),
         None => ReadResult::Known(list),

@@ -183,7 +183,7 @@ pub(super) fn read_file(path: &Path) -> anyhow::Result<Vec<u8>> {
     Ok(cluster_file::read_bytes(path).map_err(unreadable)?)
 }
 
-/// Whether this host has never known of a founding, and has never started a node.
+/// Whether this host has never known of a bootstrap, and has never started a node.
 fn is_unused(home: &ClusterHome) -> bool {
     home.read_record().is_ok_and(|it| it.is_none_or(|it| it.record.founding.is_none()))
         && home.nodes().is_ok_and(|it| it.is_empty())

@@ -16,8 +16,8 @@ use crate::cli::inspect::human_bytes;
 
 /// List when a key was written and deleted
 ///
-/// Reads all archived changes of the cluster. Changes that are only in a full have no time. To undo
-/// a change, give the revision before it to `quorate backup get --at`.
+/// Reads all archived changes of the cluster. Changes that are only in a full backup have no time.
+/// To undo a change, give the revision before it to `quorate backup get --at`.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
     #[command(flatten)]

@@ -30,8 +30,8 @@ pub(super) const OWN_PROGRAM: &str = "/proc/self/exe";
 
 /// Back up a cluster continuously, and restore any moment of it
 ///
-/// Works with Quorate and with etcd. A job stores snapshots, called fulls, and every change in
-/// between, in S3, GCS, Azure or a directory. `quorate up` and the operator run it for a cluster
+/// Works with Quorate and with etcd. A job stores snapshots, called full backups, and every change
+/// in between, in S3, GCS, Azure or a directory. `quorate up` and the operator run it for a cluster
 /// whose spec has `backup`. In the directory of such a cluster, the commands need no --store.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Exit codes: 0 done · 1 failed · 2 bad input, such as a wrong key · \

@@ -11,16 +11,16 @@ use super::run_interruptibly;
 use crate::cli::inspect::human_bytes;
 use crate::cli::status::OutputFormat;
 
-/// Have the job take a full now, and wait until it is stored
+/// Have the job take a full backup now, and wait until it is stored
 ///
-/// The full begins after this command, even if another one is under way. The request goes through the
-/// store, so the job may run on any machine. Needs no key.
+/// The full backup begins after this command, even if another one is under way. The request goes
+/// through the store, so the job may run on any machine. Needs no key.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   quorate backup now
   kubectl exec BACKUP-POD -- /quorate backup now")]
 pub(super) struct Args {
-    /// Fail if the full is not stored within this time
+    /// Fail if the full backup is not stored within this time
     #[arg(long, value_name = "N", default_value_t = 1800)]
     timeout_seconds: u32,
     /// The output format
@@ -46,7 +46,7 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
     })?;
     if !args.output.print_unless_table(&full)? {
         let (time, size) = (format_time(full.time), human_bytes(full.bytes));
-        println!("Stored a full of revision {}, {time}, {size}", full.revision);
+        println!("Stored a full backup of revision {}, {time}, {size}", full.revision);
     }
     Ok(ExitCode::SUCCESS)
 }

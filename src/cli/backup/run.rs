@@ -24,36 +24,37 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Back up a cluster until the job is stopped
 ///
-/// Takes a full at once and then on a schedule, stores every change in between, deletes expired
-/// backups, and proves in drills that the backups can be restored. Run one job for each cluster.
+/// Takes a full backup at once and then on a schedule, stores every change in between, deletes
+/// expired backups, and proves in drills that the backups can be restored. Run one job for each
+/// cluster.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:
   age-keygen -o backup.key
   quorate backup run --endpoints http://10.0.0.1:2379,http://10.0.0.2:2379,http://10.0.0.3:2379 \\
     --store s3://backups/etcd --store-credentials s3.env --identity-file backup.key")]
 pub(super) struct Args {
-    /// When to take fulls, as in cron and in UTC, or such as "@every 6h"
+    /// When to take full backups, as in cron and in UTC, or such as "@every 6h"
     #[arg(long, value_name = "CRON", default_value = BackupSpec::DEFAULT_FULL_SCHEDULE)]
     #[arg(value_parser = parse_schedule)]
     full_schedule: Schedule,
-    /// The most seconds of writes that may be lost; with 0, only fulls are stored
+    /// The most seconds of writes that may be lost; with 0, only full backups are stored
     #[arg(long, value_name = "N", default_value_t = BackupSpec::DEFAULT_CHANGES_SECONDS)]
     #[arg(value_parser = value_parser!(u32).range(..=300))]
     changes_seconds: u32,
     /// Keep each moment of this many days restorable
     #[arg(long, value_name = "N", default_value_t = 14)]
     keep_days: u32,
-    /// Keep at least this many fulls, and all changes since
+    /// Keep at least this many full backups, and all changes since
     #[arg(long, value_name = "N", default_value_t = 7)]
     #[arg(value_parser = value_parser!(u32).range(1..))]
     keep_fulls: u32,
-    /// Delete former timelines of this founding so many days after their end [default: keep them]
+    /// Delete former timelines of this bootstrap so many days after their end [default: keep them]
     #[arg(long, value_name = "N")]
     keep_former_days: Option<u32>,
-    /// Let this timeline of an earlier founding expire too, and those before it in its folder
+    /// Let this timeline of an earlier bootstrap expire too, and those before it in its folder
     #[arg(long, value_name = "CLUSTER/TIMELINE", requires = "keep_former_days", value_parser = parse_timeline)]
     acknowledge_former: Option<Timeline>,
-    /// Take a full unless there is one since this time, in milliseconds since 1970
+    /// Take a full backup unless there is one since this time, in milliseconds since 1970
     #[arg(long, hide = true)]
     full_after: Option<u64>,
     /// When to restore the backup and compare it with the cluster

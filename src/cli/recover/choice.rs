@@ -58,7 +58,7 @@ impl ChoiceArgs {
         self.from.is_some() || self.from_backup
     }
 
-    /// The choice that ends this founding; `None` if the person only looks.
+    /// The choice that ends this bootstrap; `None` if the person only looks.
     pub(super) fn to_choice(&self, founding: FoundingId) -> Option<RecoveryChoice> {
         let mut at = RestorePointSpec::default();
         match self.at {
@@ -83,7 +83,7 @@ impl ChoiceArgs {
                 (None, None) => "that the backups lack".to_owned(),
             },
         };
-        println!("This ends the cluster {name} and founds a new one. Writes {loss} are LOST.");
+        println!("This ends the cluster {name} and bootstraps a new one. Writes {loss} are LOST.");
         Ok(self.yes || crate::cli::confirm_by_name(name)?)
     }
 
@@ -177,7 +177,9 @@ pub(super) fn describe_ways(
         });
     }
     let Some(backup) = backup else {
-        lines.push("\nThe spec has no backup. A backup of yours can found another cluster.".into());
+        lines.push(
+            "\nThe spec has no backup. A backup of yours can bootstrap another cluster.".into(),
+        );
         return lines.join("\n");
     };
     lines.push(match &backup.restorable_until {
@@ -191,8 +193,8 @@ pub(super) fn describe_ways(
     lines.push(format!("  {command} --from-backup{lost}"));
     if let Some(timeline) = backup.timeline_without_full() {
         lines.push(format!(
-            "Timeline {timeline} had no full yet. If it still has none, add --timeline with a \
-             former one from `quorate backup list`."
+            "Timeline {timeline} had no full backup yet. If it still has none, add --timeline \
+             with a former one from `quorate backup list`."
         ));
     }
     if let Some(drill) = &backup.last_drill {

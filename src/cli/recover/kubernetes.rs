@@ -19,9 +19,9 @@ use crate::operator::pods::{RECOVER_ANNOTATION, RecoveryAnnotation};
 /// For when most volumes will not come back. Without options, this only shows what each node and
 /// the backups have, and the commands that would recover the cluster.
 ///
-/// With --from or --from-backup, the operator deletes the members' pods and founds a cluster with a
-/// new ID from that data, on new volumes. Later writes are gone. The former volumes are kept, so if
-/// the recovery fails, you can choose again.
+/// With --from or --from-backup, the operator deletes the members' pods and bootstraps a cluster
+/// with a new ID from that data, on new volumes. Later writes are gone. The former volumes are
+/// kept, so if the recovery fails, you can choose again.
 ///
 /// Exit codes: 0 a quorum answers · 1 failed · 2 refused, nothing changed · 4 only looked, and no
 /// quorum answers
@@ -45,7 +45,9 @@ pub(in crate::cli) async fn run(client: &ClusterClient, args: Args) -> anyhow::R
         let why = match status.cluster_id {
             _ if has_quorum => "a quorum answers, so there is nothing to recover",
             Some(_) => "the outage has just begun, or no operator runs; look again in 15 seconds",
-            None => "the cluster is being founded; `kubectl quorate status` says how far it is",
+            None => {
+                "the cluster is being bootstrapped; `kubectl quorate status` says how far it is"
+            }
         };
         if args.has_source() {
             bail!(BadInput(why.to_owned()));

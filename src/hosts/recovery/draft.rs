@@ -71,7 +71,7 @@ impl Agent {
     ) -> Result<Vec<String>, HostError> {
         let refuse = |why: &str| HostError::Refused(why.to_owned());
         let cluster = self.observer.record.founding.as_ref().and_then(|it| it.cluster);
-        let cluster = cluster.ok_or_else(|| refuse("the cluster was never founded"))?;
+        let cluster = cluster.ok_or_else(|| refuse("the cluster was never bootstrapped"))?;
         // The spec in force may lack the key, and cannot change without a quorum.
         let file = self.changed_file().filter(|it| it.given.backup.is_some());
         let spec = &file.as_ref().unwrap_or(self.observer.spec()).given;

@@ -251,7 +251,9 @@ impl PodExecutor {
             StuckFounding::GiveUp(idle) => idle.and_then(|it| raw.pods.get(&places.get(it)?.pod)),
             StuckFounding::Restart => return self.delete_pod(pod).await.map(|()| Outcome::Done),
             StuckFounding::Wait => {
-                return Ok(not_now(format!("{node} waits for the others, which may have founded")));
+                return Ok(not_now(format!(
+                    "{node} waits for the others, which may have finished the bootstrap"
+                )));
             }
         };
         if let Some(pod) = idle
@@ -404,7 +406,7 @@ mod tests {
         assert!(was_never_started(&founding(None), &with("c-1-bcdfg")));
         assert!(
             !was_never_started(&founding(Some(ClusterId(1))), &with("c-1-bcdfg")),
-            "it was founded"
+            "it was bootstrapped"
         );
         // This is the claim of a member that was to join later.
         assert!(!was_never_started(&founding(None), &with("c-2-ghjkl")));

@@ -20,7 +20,7 @@ impl PodExecutor {
             self.object.spec.is_hibernated() && plan.step.is_settled() && !self.has_successors();
         if !self.backup.is_suspended {
             if self.object.spec.is_hibernated() {
-                let message = "the hibernation waits until the cluster is as wanted".to_owned();
+                let message = "the hibernation waits until the cluster is healthy".to_owned();
                 self.problems.notice.get_or_insert(Notice { reason: "HibernationWaits", message });
             }
             return Ok(());

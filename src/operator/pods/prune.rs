@@ -262,7 +262,7 @@ mod tests {
             (["c1", "1", "f1"], &bound, "has not been removed", true),
             (["c2", "2", "f2"], &bound, "another cluster", false),
             (["c2", "2", "f2"], &unbound, "another cluster", false),
-            (["c1", "2", "f2"], &bound, "another founding", false),
+            (["c1", "2", "f2"], &bound, "another bootstrap", false),
             (["", "", "f2"], &restoring, "unknown member", false),
             (["", "", ""], &bound, "unknown member", false),
         ] {

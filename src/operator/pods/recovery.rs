@@ -192,7 +192,9 @@ impl PodExecutor {
             return Ok(None);
         }
         if status.founding.as_ref().is_none_or(|it| it.id != choice.founding) {
-            return Err(format!("the request is for another founding; look again with: {command}"));
+            return Err(format!(
+                "the request is for another bootstrap; look again with: {command}"
+            ));
         }
         if let Some(refusal) = find_refusal(plan.seen, plan.step, &status.remains) {
             return Err(refusal);
@@ -256,7 +258,7 @@ impl PodExecutor {
             let is_open = founding.is_restore() && founding.cluster.is_none();
             // A first node that answers has its data, and needs the snapshot no longer.
             if is_open && self.object.spec.restore.is_none() && raw.members.known().is_none() {
-                let what = "this was removed before the cluster was founded from it";
+                let what = "this was removed before the cluster was bootstrapped from it";
                 let fix =
                     "put it back; for an empty cluster, delete the EtcdCluster and its claims";
                 return Err(SpecError::at("spec.restore", what, fix));

@@ -41,9 +41,9 @@ impl PodExecutor {
             (Some(id), Some(founding)) if founding.id == id && !self.is_founding_given_up() => {
                 founding
             }
-            (Some(_), _) => return Ok(not_now("the record holds another founding")),
+            (Some(_), _) => return Ok(not_now("the record holds another bootstrap")),
             (None, Some(founding)) if founding.cluster.is_some() => {
-                return Ok(not_now("this cluster was founded before"));
+                return Ok(not_now("this cluster was bootstrapped before"));
             }
             (None, _) => {
                 if let Some(why) = self.reason_against_founding().await? {

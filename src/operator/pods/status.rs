@@ -117,12 +117,12 @@ pub struct ClusterStatus {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "any_object_schema")]
     pub recovery: Option<Recovery>,
-    /// How the cluster was founded: its token, its first nodes and their peer URLs. Written before
-    /// the first node starts, and removed only by a recovery.
+    /// How the cluster was bootstrapped: its token, its first nodes and their peer URLs. Written
+    /// before the first node starts, and removed only by a recovery.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "any_object_schema")]
     pub founding: Option<Founding>,
-    /// The ID of a founding that failed because one of its nodes could never run. It is not tried
+    /// The ID of a bootstrap that failed because one of its nodes could never run. It is not tried
     /// again.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<String>")]
@@ -204,13 +204,13 @@ pub struct Recovery {
     pub number: u32,
     /// The cluster that had lost its quorum.
     pub former_cluster: ClusterId,
-    /// The founding that the request has named.
+    /// The bootstrap that the request has named.
     pub former_founding: FoundingId,
     /// The timeline to which the former cluster was last backed up.
     pub timeline: Option<u32>,
     /// The log index up to which its backups were known to reach.
     pub backup_index: Option<u64>,
-    /// Whether it was founded with TLS, which decides the default of `spec.tls`.
+    /// Whether it was bootstrapped with TLS, which decides the default of `spec.tls`.
     pub founded_with_tls: Option<bool>,
     /// What was left on its nodes.
     pub nodes: Vec<NodeRemains>,
@@ -355,8 +355,8 @@ impl ClusterStatus {
         }
     }
 
-    /// Sets the fields that the operator has to remember. The present founding is kept if the new
-    /// record has none, because a cluster is founded only once.
+    /// Sets the fields that the operator has to remember. The present bootstrap is kept if the new
+    /// record has none, because a cluster is bootstrapped only once.
     pub fn set_record(&mut self, record: ClusterRecord) {
         let ClusterRecord { founding, ledger, adopted, requests, deleted_volumes } = record;
         self.founding = founding.or_else(|| self.founding.take());

@@ -108,7 +108,7 @@ async fn the_ca_of_a_running_cluster_is_replaced_without_a_restart() {
     let cluster = https_cluster(Engine::Embedded, 2, &client_flags(&new));
     let [a, b] = &cluster.nodes[..] else { unreachable!() };
     a.run(with_files(cluster.start(a), &trusted, &pair));
-    wait_for_log(a, "waits for the other founding members");
+    wait_for_log(a, "waits for the other initial members");
     assert_eq!(get(&old.tls(&old_client), &a.client, "/livez").await, Ok(200));
     b.run(with_files(cluster.start(b), &trusted, &pair));
     wait_until_ready(&cluster.nodes);

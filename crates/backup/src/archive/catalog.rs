@@ -76,7 +76,8 @@ impl Catalog {
         if let Some(FullState { revision, time, .. }) = head.and_then(|it| it.last_full)
             && !self.objects().any(|it| matches!(it.content, Content::Full(_)) && it.time >= time)
         {
-            problems.push(format!("the full of {timeline} with revision {revision} is missing"));
+            problems
+                .push(format!("the full backup of {timeline} with revision {revision} is missing"));
         }
         if self.head.is_none() {
             problems.push(format!("{}/head.json is missing or damaged", self.timeline));
@@ -177,7 +178,7 @@ mod tests {
             let expired = catalog.expired(Retention { days, fulls }, drilled.map(day), now);
             let expected: Vec<_> =
                 (1..oldest_kept).map(full).chain((2..=oldest_kept).map(segment)).collect();
-            assert_eq!(expired, expected, "{days} days, {fulls} fulls, drilled {drilled:?}");
+            assert_eq!(expired, expected, "{days} days, {fulls} full backups, drilled {drilled:?}");
         }
     }
 }

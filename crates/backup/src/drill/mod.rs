@@ -48,7 +48,8 @@ impl Drill<'_> {
         let Reader { archive, catalog, .. } = &self.reader;
         let full = catalog.fulls.iter().rfind(|it| archive.lacks_key_for(catalog.timeline, it))?;
         Some(format!(
-            "--identity-file has no key for the full of {}; add the key that the job had then",
+            "--identity-file has no key for the full backup of {}; add the key that the job had \
+             then",
             format_time(full.time)
         ))
     }

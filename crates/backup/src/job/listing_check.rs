@@ -72,7 +72,7 @@ impl ListingCheck<'_> {
 fn find_loss(catalog: &Catalog, reported: &JobState) -> Option<String> {
     let is_listed = |full: &FullState| catalog.fulls.iter().any(|it| it.time == full.time);
     if let Some(full) = reported.last_full.filter(|it| !is_listed(it)) {
-        return Some(format!("the full of revision {}", full.revision));
+        return Some(format!("the full backup of revision {}", full.revision));
     }
     let last = last_restorable_revision(catalog);
     (last < reported.restorable_revision).then(|| format!("the segment after revision {last}"))

@@ -43,7 +43,7 @@ pub(super) fn take_fulls(session: &Session) {
                 request_read_at = Clock.monotonic();
             }
             let result = reason_for_full(session, request).map_or(Ok(()), |reason| {
-                tracing::info!("taking a full, because {reason}");
+                tracing::info!("taking a full backup, because {reason}");
                 take_full(session, request, &mut expiry).inspect(|()| expiry.make_due())
             });
             attempts.record(&result, RETRY_PAUSE);
@@ -111,7 +111,7 @@ fn take_full(session: &Session, request: Option<u32>, expiry: &mut Expiry) -> Re
     }
     session.claim.check(archive)?;
     archive.store.upload(&full.name(timeline), pacer.reader(file))?;
-    tracing::info!(revision = full.revision, bytes = full.bytes, "stored a full");
+    tracing::info!(revision = full.revision, bytes = full.bytes, "stored a full backup");
     session.is_full_requested.store(false, Ordering::SeqCst);
     let mut head = session.head.lock();
     (head.last_full, head.last_full_settings) = (Some(full.as_full()), settings);

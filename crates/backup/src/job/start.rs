@@ -61,7 +61,7 @@ fn make_room(job: &Job, cluster: ClusterId, claim: &Claim) -> Result<bool> {
         Err(Interruption::Diverged(reason)) => {
             let warning = BackupError::Store(format!(
                 "nothing expires in {}/{}, because {reason}; if the store has no room, delete the \
-                 oldest fulls in that folder",
+                 oldest full backups in that folder",
                 job.archive.store.location(),
                 catalog.timeline
             ));

@@ -29,10 +29,10 @@ fn metrics(state: &JobState) -> prometheus::Result<String> {
     add("ready", "Whether the backups are up to date, without a problem.", state.ready.into())?;
     add("warning", "Whether the job has a warning.", (!state.warnings.is_empty()).into())?;
     add("restorable_revision", "The last restorable revision.", state.restorable_revision)?;
-    add("last_full_bytes", "The stored size of the last full.", bytes)?;
+    add("last_full_bytes", "The stored size of the last full backup.", bytes)?;
     add("last_drill_passed", "Whether the last drill has passed.", passed.into())?;
     add_time("restorable", "Until when all writes can be restored.", state.restorable_until)?;
-    add_time("last_full", "When the last full was taken.", full.map(|it| it.time))?;
+    add_time("last_full", "When the last full backup was taken.", full.map(|it| it.time))?;
     add_time("last_drill", "When the last drill began.", drill.map(|it| it.time))?;
     add_time("last_gap", "When the last gap began.", state.last_gap.as_ref().map(|it| it.time))?;
     TextEncoder::new().encode_to_string(&registry.gather())

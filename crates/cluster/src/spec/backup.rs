@@ -29,12 +29,13 @@ const MAX_RECIPIENTS: usize = 16;
 pub struct BackupSpec {
     /// Where the backups go. Give one of its fields.
     pub store: StoreSpec,
-    /// When a full is taken, as in cron and in UTC. The first one is taken at once. Default:
+    /// When a full backup is taken, as in cron and in UTC. The first one is taken at once. Default:
     /// `0 3 * * *`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 256))]
     pub full_schedule: Option<String>,
-    /// The most seconds of writes that may be lost. With 0, only fulls are stored. Default: 10.
+    /// The most seconds of writes that may be lost. With 0, only full backups are stored. Default:
+    /// 10.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(max = 300))]
     pub changes_seconds: Option<u32>,
@@ -44,8 +45,8 @@ pub struct BackupSpec {
     /// The keys of age to which the backups are encrypted. Default: they are only compressed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub encryption: Option<EncryptionSpec>,
-    /// When the backup is restored and compared with a live member, or `never`. The first full is
-    /// drilled at once. Default: `0 5 * * 0`.
+    /// When the backup is restored and compared with a live member, or `never`. The first full
+    /// backup is drilled at once. Default: `0 5 * * 0`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 256))]
     pub drill_schedule: Option<String>,
@@ -69,12 +70,12 @@ pub struct KeepSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(max = 36500))]
     pub days: Option<u32>,
-    /// At least this many fulls are kept, with all changes since. Default: 7.
+    /// At least this many full backups are kept, with all changes since. Default: 7.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 36500))]
     pub fulls: Option<u32>,
-    /// Former timelines are deleted this many days after their end. Those of an earlier founding have
-    /// to be named in `acknowledgeFormer` too. Default: they are kept.
+    /// Former timelines are deleted this many days after their end. Those of an earlier bootstrap
+    /// have to be named in `acknowledgeFormer` too. Default: they are kept.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(max = 36500))]
     pub former_days: Option<u32>,
@@ -101,7 +102,7 @@ pub struct EncryptionSpec {
     pub identity_file: Option<String>,
 }
 
-/// The backup from which a new cluster is founded.
+/// The backup from which a new cluster is bootstrapped.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 #[schemars(inline)]
@@ -175,7 +176,7 @@ impl BackupSpec {
     /// The default of `changesSeconds`.
     pub const DEFAULT_CHANGES_SECONDS: u32 = 10;
 
-    /// When fulls are taken.
+    /// When full backups are taken.
     pub fn full_schedule(&self) -> &str {
         self.full_schedule.as_deref().unwrap_or(Self::DEFAULT_FULL_SCHEDULE)
     }

@@ -21,7 +21,7 @@ const MAX_ITEMS: usize = 16;
 #[schemars(inline)]
 pub struct HostsSpec {
     /// The ID of the running etcd cluster that the agents take over, in hexadecimal; `quorate
-    /// adopt` writes it. With this field, they never found a new cluster. Default: none.
+    /// adopt` writes it. With this field, they never bootstrap a new cluster. Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 16))]
     pub adopt: Option<String>,

@@ -114,7 +114,8 @@ pub struct Metadata {
     },
     {
         "rule": "!has(self.restore) || has(oldSelf.restore) && self.restore == oldSelf.restore",
-        "message": "restore is read only when a cluster is founded; create another EtcdCluster with it, or see kubectl quorate recover",
+        "message": "restore is read only when a cluster is bootstrapped; create another \
+             EtcdCluster with it, or see kubectl quorate recover",
         "fieldPath": ".restore"
     },
     {
@@ -198,7 +199,7 @@ pub struct ClusterSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 65535))]
     pub peer_port: Option<u16>,
-    /// The cluster token, from which the IDs of the founding members are derived. It cannot be
+    /// The cluster token, from which the IDs of the initial members are derived. It cannot be
     /// changed. Default: the cluster's name; on Kubernetes with a dash and 8 characters of the
     /// object's UID after it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -220,8 +221,8 @@ pub struct ClusterSpec {
     /// Continuous backups. Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<BackupSpec>,
-    /// The backup or snapshot file from which the cluster is founded. After the founding it has no effect, and can
-    /// only be left out. Default: the cluster is founded empty.
+    /// The backup or snapshot file from which the cluster is bootstrapped. After the bootstrap it
+    /// has no effect, and can only be left out. Default: the cluster is bootstrapped empty.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore: Option<RestoreSpec>,
     /// Makes a new cluster a live copy of another one, until `quorate promote`. Default: none.

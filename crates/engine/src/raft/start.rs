@@ -77,7 +77,7 @@ pub enum StartError {
         applied: u64,
     },
     /// The list of founding members is invalid.
-    #[error("the founding members are not valid: {0}")]
+    #[error("the initial members are not valid: {0}")]
     InvalidFoundingMembers(String),
     /// The heartbeat interval and the election timeout do not fit together.
     #[error(transparent)]

@@ -90,7 +90,7 @@ impl FoundingSituation<'_> {
             });
         }
         if !self.objections.is_empty() {
-            let verb = if self.adopted.is_some() { "adopt" } else { "found" };
+            let verb = if self.adopted.is_some() { "adopt" } else { "bootstrap" };
             let what = format!("all hosts, to {verb} the cluster: {}", self.objections.join("; "));
             return FoundingStep::Other(wait_for(what));
         }

@@ -289,7 +289,7 @@ async fn objects_that_are_deleted_under_the_job_are_reported_and_replaced_by_a_f
     // The first full reaches the same revision again, but the second one may have other users.
     fs::write(&segment, content).unwrap();
     fs::remove_file(backups.objects(&state, "full").remove(1)).unwrap();
-    is_replaced_after("the full of revision 2 was deleted");
+    is_replaced_after("the full backup of revision 2 was deleted");
     backups.assert_equal_to(&live);
 
     let link = break_listing(&segment);

@@ -23,7 +23,7 @@ async fn a_lost_key_is_reported_and_so_are_the_fulls_that_its_successor_cannot_r
     assert!(job.wait_until(|it| it.ready).warnings.is_empty());
     backups.replace_key();
     let state = job.wait_until(|it| it.ready && it.warnings.contains_key("drill"));
-    assert!(state.warnings["drill"].contains("has no key for the full of"), "{state:?}");
+    assert!(state.warnings["drill"].contains("has no key for the full backup of"), "{state:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

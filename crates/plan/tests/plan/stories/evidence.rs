@@ -107,7 +107,7 @@ fn safety_09_what_cannot_be_read_or_is_somebody_elses_is_no_evidence() {
         paper
     };
     let unknown = disk(Disk::Unknown("EIO".to_owned()));
-    assert_eq!(unknown.says(), "wait for what cannot be read: n2: EIO");
+    assert_eq!(unknown.says(), "wait for missing information: n2: EIO");
     let foreign = disk(Disk::Foreign("a database".to_owned()));
     assert_eq!(
         foreign.says(),
@@ -169,7 +169,7 @@ fn safety_09_a_process_that_cannot_be_told_is_no_evidence() {
     assert_eq!(paper.says(), "wait for n2 to be ready");
     paper.node(2).process = Process::Unknown("no lock".to_owned());
     assert_eq!(evidence(&paper), []);
-    assert_eq!(paper.says(), "wait for what cannot be read: n2: no lock");
+    assert_eq!(paper.says(), "wait for missing information: n2: no lock");
 }
 
 #[test]
@@ -180,8 +180,8 @@ fn safety_09_an_engine_that_its_peers_refuse_takes_a_person_however_long_it_is_s
         paper.ended(2, kind, 2, NOW);
         paper
     };
-    let blocked = "blocked: n2 runs and takes no part: so it said (ClusterIdMismatch); look at \
-                   whose data n2 has; to give it a new member, say: quorate replace n2";
+    let blocked = "blocked: n2 runs, but its peers reject it: so it said (ClusterIdMismatch); \
+                   look at whose data n2 has; to give it a new member, say: quorate replace n2";
     let mut paper = refused(ExitKind::ClusterIdMismatch);
     assert_eq!(paper.says(), blocked);
     paper.silent(2, ago(DAY));
@@ -468,7 +468,7 @@ fn safety_11_with_remediation_off_a_node_that_had_a_member_joins_only_if_asked()
     paper.stops(2);
     assert_eq!(
         paper.says(),
-        "blocked: n2 ran member 2, which is in the list no more, and remediation is off \
+        "blocked: n2 ran member 2, which is no longer in the member list, and remediation is off \
          (RemediationDisabled); look at n2, then say: quorate replace n2"
     );
     let joins = "add learner for n2";

@@ -36,7 +36,7 @@ fn safety_01_a_founding_that_was_interrupted_goes_on_as_it_was_recorded() {
     assert_eq!((names(nodes), *founding), (vec!["n2", "n3"], Some(FOUNDING)));
     // However late.
     paper.node(1).process_since = ago(6000);
-    assert_eq!(paper.says(), "found the cluster with n2, n3");
+    assert_eq!(paper.says(), "bootstrap the cluster with n2, n3");
 }
 
 #[test]
@@ -47,8 +47,8 @@ fn safety_01_a_founding_of_another_spec_is_given_up_and_begun_anew() {
         change(&mut paper);
         paper.says()
     };
-    let gives_up = "stop n1 (its founding is given up)";
-    assert_eq!(changed(&|_| {}), "found the cluster with n3");
+    let gives_up = "stop n1 (its bootstrap is abandoned)";
+    assert_eq!(changed(&|_| {}), "bootstrap the cluster with n3");
     assert_eq!(changed(&|p| p.wanted.token = "another".to_owned()), gives_up);
     assert_eq!(changed(&|p| p.wants(4)), gives_up);
     assert_eq!(changed(&|p| p.wants_no_more(3)), gives_up);
@@ -69,7 +69,7 @@ fn safety_01_all_at_the_barrier_are_waited_for_as_long_as_the_remediation_delay(
     let step = at_barrier(millis_ago(29_999)).step();
     assert_eq!(step.to_string(), "wait for n1, n2, n3 to be ready");
     assert!(matches!(step, Step::Wait { since: Some(at), .. } if at == millis_ago(29_999)));
-    assert_eq!(at_barrier(ago(30)).says(), "stop n1 (its founding is given up)");
+    assert_eq!(at_barrier(ago(30)).says(), "stop n1 (its bootstrap is abandoned)");
     // Counted from the youngest; said of the oldest.
     let mut paper = at_barrier(ago(60));
     paper.node(2).process_since = ago(10);
@@ -87,19 +87,19 @@ fn safety_01_a_founding_node_that_ended_is_lost_after_3_s() {
     };
     // The others may be leaving the barrier.
     assert_eq!(ended(millis_ago(2999)).says(), "wait for n1, n2, n3 to be ready");
-    assert_eq!(ended(millis_ago(3000)).says(), "stop n1 (its founding is given up)");
+    assert_eq!(ended(millis_ago(3000)).says(), "stop n1 (its bootstrap is abandoned)");
     // Not if one never started: nobody can have left then.
     let mut paper = ended(NOW);
     unstarted(&mut paper, 3);
-    assert_eq!(paper.says(), "stop n1 (its founding is given up)");
+    assert_eq!(paper.says(), "stop n1 (its bootstrap is abandoned)");
     // Nor if nobody is left to leave.
     let mut paper = ended(NOW);
     (1..=3).for_each(|i| paper.node(i).process = Process::Stopped);
-    assert_eq!(paper.says(), "found the cluster with n1, n2, n3");
+    assert_eq!(paper.says(), "bootstrap the cluster with n1, n2, n3");
     // One that is not looked at any more is as lost, and it is unknown what it holds.
     let mut paper = ended(NOW);
     paper.seen.nodes.remove(&name(2));
-    assert_eq!(paper.says(), "wait for what cannot be read: n2: it was not looked at");
+    assert_eq!(paper.says(), "wait for missing information: n2: it was not looked at");
 }
 
 #[test]
@@ -110,7 +110,7 @@ fn safety_01_any_trace_of_data_ends_all_founding() {
         spoil(&mut paper);
         paper.says()
     };
-    assert_eq!(with(&|_| {}), "found the cluster with n1, n2, n3");
+    assert_eq!(with(&|_| {}), "bootstrap the cluster with n1, n2, n3");
     let holds = with(&|p| {
         p.node(2).disk = Disk::Holds(identity(2));
         p.node(2).stamp = Some(identity(2));
@@ -122,14 +122,14 @@ fn safety_01_any_trace_of_data_ends_all_founding() {
     let damaged = with(&|p| p.node(2).disk = Disk::Damaged { stamp: identity(2) });
     assert!(damaged.contains("(RecoveryRequired)"), "{damaged}");
     let runs = with(&|p| p.node(2).process = Process::Running { supervised: true });
-    assert!(!runs.contains("found the cluster"), "{runs}");
+    assert!(!runs.contains("bootstrap the cluster"), "{runs}");
     // A stamp of a founding that was given up since says nothing of this one.
     let past = with(&|p| {
         let mut stamp = identity(2);
         stamp.founding = Some(FoundingId(0xbad));
         p.node(2).stamp = Some(stamp);
     });
-    assert_eq!(past, "found the cluster with n1, n2, n3");
+    assert_eq!(past, "bootstrap the cluster with n1, n2, n3");
     let untold = with(&|p| {
         let mut stamp = identity(2);
         stamp.founding = None;
@@ -157,7 +157,7 @@ fn safety_02_who_had_agreed_and_never_ran_still_takes_part() {
     paper.runs(1, 1, Role::Voter);
     paper.node(1).health = Health::Silent;
     paper.node(2).process = Process::Preparing;
-    assert_eq!(paper.says(), "found the cluster with n3");
+    assert_eq!(paper.says(), "bootstrap the cluster with n3");
     let none = |change: &dyn Fn(&mut Paper)| {
         let mut paper = paper.clone();
         change(&mut paper);
@@ -179,16 +179,16 @@ fn safety_01_nothing_is_founded_over_what_cannot_be_read_or_is_foreign() {
          n2; the rest then goes by itself"
     );
     paper.node(2).disk = Disk::Unknown("EIO".to_owned());
-    assert_eq!(paper.says(), "wait for what cannot be read: n2: EIO");
+    assert_eq!(paper.says(), "wait for missing information: n2: EIO");
     paper.node(2).disk = Disk::Empty;
     paper.node(3).process = Process::Unknown("no lock".to_owned());
-    assert_eq!(paper.says(), "wait for what cannot be read: n3: no lock");
+    assert_eq!(paper.says(), "wait for missing information: n3: no lock");
     // What holds data is started all the same.
     paper.node(1).disk = Disk::Holds(identity(1));
     assert_eq!(paper.says(), "start n1 as existing");
     let mut paper = Paper::blank(3);
     paper.seen.nodes.remove(&name(3));
-    assert_eq!(paper.says(), "wait for what cannot be read: n3: it was not looked at");
+    assert_eq!(paper.says(), "wait for missing information: n3: it was not looked at");
 }
 
 #[test]
@@ -221,7 +221,7 @@ fn safety_01_the_spec_may_change_while_all_wait_at_the_barrier() {
 #[test]
 fn safety_40_a_cluster_is_restored_on_its_first_node_alone() {
     let mut paper = Paper::blank(3);
-    assert_eq!(paper.says(), "found the cluster with n1, n2, n3");
+    assert_eq!(paper.says(), "bootstrap the cluster with n1, n2, n3");
     paper.wanted.is_restored = true;
-    assert_eq!(paper.says(), "found the cluster with n1");
+    assert_eq!(paper.says(), "bootstrap the cluster with n1");
 }

@@ -6,7 +6,7 @@ use super::paper::{NOW, Paper, empty_node, identity, url};
 
 #[test]
 fn a_fresh_spec_is_founded_in_one_step() {
-    assert_eq!(Paper::blank(3).trace(), ["found the cluster with n1, n2, n3", "done"]);
+    assert_eq!(Paper::blank(3).trace(), ["bootstrap the cluster with n1, n2, n3", "done"]);
 }
 
 #[test]

@@ -43,10 +43,10 @@ fn safety_05_members_that_refuse_to_be_asked_take_a_person() {
 fn safety_05_a_voter_whose_process_cannot_be_told_is_not_taken_for_dead() {
     let mut paper = Paper::well(3);
     paper.node(1).process = Process::Unknown("EACCES".to_owned());
-    assert_eq!(paper.says(), "wait for what cannot be read: n1: EACCES");
+    assert_eq!(paper.says(), "wait for missing information: n1: EACCES");
     // It leads, and nobody knows better: a wish must not take the leader off without a word.
     paper.asks(1, 1, NOW);
-    assert_eq!(paper.says(), "wait for what cannot be read: n1: EACCES");
+    assert_eq!(paper.says(), "wait for missing information: n1: EACCES");
     paper.wants_no_more(1);
     paper.wants_no_more(2);
     assert_eq!(paper.says(), "move the leadership from 1 to 3");
@@ -128,7 +128,7 @@ fn safety_04_data_of_another_cluster_or_founding_is_left_alone() {
     let founding = joins(&|id| id.founding = Some(FoundingId(0xbad)));
     assert_eq!(
         founding.says(),
-        "blocked: n4 holds data of another founding (bad) of this cluster: it is left alone \
+        "blocked: n4 holds data of another bootstrap (bad) of this cluster: it is left alone \
          (ForeignData); move it out of the home of n4; the rest then goes by itself"
     );
     assert_eq!(joins(&|id| id.founding = None).says(), "add learner for n4");
@@ -141,7 +141,7 @@ fn safety_04_data_of_another_cluster_or_founding_is_left_alone() {
     assert_eq!(damaged.blocked(), "ForeignData");
     let mut unread = cluster;
     unread.node(4).disk = Disk::Unknown("EIO".to_owned());
-    assert_eq!(unread.says(), "wait for what cannot be read: n4: EIO");
+    assert_eq!(unread.says(), "wait for missing information: n4: EIO");
 }
 
 #[test]
@@ -158,7 +158,7 @@ fn safety_04_homes_without_a_record_are_started_and_never_founded() {
     paper.node(3).disk = Disk::Holds(other);
     assert_eq!(
         paper.says(),
-        "blocked: n1, n2, n3 hold data of different clusters or foundings (MixedHomes); move the \
+        "blocked: n1, n2, n3 hold data of different clusters or bootstraps (MixedHomes); move the \
          data that does not belong here out of its home"
     );
     paper.node(2).disk = Disk::Empty;
@@ -270,7 +270,7 @@ fn a_node_that_is_let_go_must_be_nobodys() {
     let quorate_plan::Step::ForgetNode { data_of, .. } = of_former.step() else { panic!() };
     assert_eq!(data_of, Some(MemberId(0x44)));
     let unread = left(&|n| n.disk = Disk::Unknown("EIO".to_owned()));
-    assert_eq!(unread.says(), "wait for what cannot be read: n4: EIO");
+    assert_eq!(unread.says(), "wait for missing information: n4: EIO");
     assert_eq!(left(&|n| n.disk = Disk::Foreign("a database".to_owned())).says(), "done");
     assert_eq!(left(&|n| n.disk = Disk::Stale { log: identity(3) }).blocked(), "ForeignData");
     let unknown = left(&|n| n.process = Process::Unknown("no lock".to_owned()));

@@ -165,10 +165,10 @@ fn safety_16_a_node_that_still_ends_or_starts_gets_no_learner() {
     let mut paper = Paper::well(3);
     paper.wants(4);
     paper.seen.nodes.remove(&name(4));
-    assert_eq!(paper.says(), "wait for what cannot be read: n4: it was not looked at");
+    assert_eq!(paper.says(), "wait for missing information: n4: it was not looked at");
     paper.seen.nodes.insert(name(4), empty_node());
     paper.node(4).process = Process::Unknown("no lock".to_owned());
-    assert_eq!(paper.says(), "wait for what cannot be read: n4: no lock");
+    assert_eq!(paper.says(), "wait for missing information: n4: no lock");
     paper.node(4).process = Process::Running { supervised: true };
     paper.node(4).process_since = ago(1);
     let step = paper.step();
@@ -323,8 +323,8 @@ fn safety_19_an_unstarted_stranger_is_removed_after_60_s() {
     paper.silent(3, NOW);
     assert_eq!(
         paper.says(),
-        "wait for healthy voters: 9 can only go while the others hold a quorum and nothing else is \
-         under way; 1 of 3 are well"
+        "wait for healthy voters: 9 can only go while the others hold a quorum and nothing else \
+         is under way; 1 of 3 are healthy"
     );
 }
 

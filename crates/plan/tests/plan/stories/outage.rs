@@ -324,7 +324,7 @@ fn a_quorum_that_answers_without_a_list_is_a_list_that_cannot_be_read() {
     paper.node(1).health = answers(1, Role::Voter);
     assert_eq!(paper.blocked(), "QuorumLost");
     paper.node(2).health = answers(2, Role::Voter);
-    assert_eq!(paper.says(), "wait for what cannot be read: the member list: no member answers");
+    assert_eq!(paper.says(), "wait for missing information: the member list: no member answers");
     assert!(matches!(paper.step(), Step::Wait { what: WaitReason::Unknown(_), since: None }));
     // Learners vouch for nothing.
     paper.node(2).health = answers(2, Role::Learner);

@@ -42,7 +42,7 @@ fn safety_14_a_dead_voter_is_removed_only_if_those_that_remain_hold_a_quorum() {
             let well = voters - 1 - silent;
             let waits = format!(
                 "wait for healthy voters: n1 can only go while the others hold a quorum and \
-                 nothing else is under way; {well} of {} are well",
+                 nothing else is under way; {well} of {} are healthy",
                 voters - 1
             );
             assert_eq!(says, waits);
@@ -217,10 +217,10 @@ fn safety_14_what_ails_for_long_is_not_waited_for() {
         paper.says()
     };
     let blocked = "blocked: n3 can only go while the others hold a quorum and nothing else is \
-                   under way; 1 of 2 are well (TooFewHealthy); bring n2 back: look at the log, end \
-                   what hangs (kill -9), start what is not ours";
-    let hope = "wait for healthy voters: n3 can only go while the others hold a quorum and nothing \
-                else is under way; 1 of 2 are well";
+                   under way; 1 of 2 are healthy (TooFewHealthy); bring n2 back: look at the log, \
+                   end what hangs (kill -9), start what is not ours";
+    let hope = "wait for healthy voters: n3 can only go while the others hold a quorum and \
+                nothing else is under way; 1 of 2 are healthy";
     let hangs = |since| {
         move |paper: &mut Paper| {
             paper.node(2).process = Process::Preparing;

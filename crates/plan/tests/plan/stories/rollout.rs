@@ -173,7 +173,7 @@ fn a_quota_below_the_size_of_the_store_fails_although_its_canary_serves() {
 fn an_unreadable_record_holds_up_changes_but_no_start() {
     let mut paper = upgrading(3);
     paper.seen.rollout.unreadable = Some("rollout.json".into());
-    assert_eq!(paper.says(), "wait for what cannot be read: rollout.json");
+    assert_eq!(paper.says(), "wait for missing information: rollout.json");
     paper.stops(2);
     assert_eq!(paper.says(), "start n2 as existing");
 }

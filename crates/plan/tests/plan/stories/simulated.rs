@@ -39,7 +39,7 @@ fn every_step_has_its_figures_before_and_after() {
     assert_eq!(
         figures,
         [
-            "found the cluster with n1, n2, n3: 0/0 q0 t0 l0 -> 3/3 q2 t1 l0",
+            "bootstrap the cluster with n1, n2, n3: 0/0 q0 t0 l0 -> 3/3 q2 t1 l0",
             "done: 3/3 q2 t1 l0 -> 3/3 q2 t1 l0",
         ]
     );
@@ -62,7 +62,7 @@ fn every_step_says_why() {
             ),
             (
                 "stop n1 (its member is gone)",
-                "its member is in the list no more, so nobody needs it"
+                "its member is no longer in the member list, so nobody needs it"
             ),
             ("add learner for n1", "a learner costs no quorum while it catches up"),
             (
@@ -76,7 +76,7 @@ fn every_step_says_why() {
             ("move 2 of n2 to http://m2:2380", "the others must know where it will be"),
             ("stop n2 (to restart it)", "the others hold a quorum without it"),
             ("start n2 as existing", "it is a member and does not run"),
-            ("done", "the cluster is as wanted"),
+            ("done", "the cluster is healthy"),
         ]
     );
 }
@@ -120,12 +120,12 @@ fn removals_and_stops_have_reasons_of_their_own() {
     stuck.seen.first_seen.insert(MemberId(0x44), ago(600));
     assert_eq!(why(&stuck), "it has no vote to lose, and may get on if it begins anew");
     let mut founding = Paper::blank(3);
-    assert_eq!(why(&founding), "no node holds data and nothing was founded before");
+    assert_eq!(why(&founding), "no node holds data and nothing was bootstrapped before");
     founding.founded(false);
     (1..=3).for_each(|i| founding.node(i).process = Process::Preparing);
     assert_eq!(
         why(&founding),
-        "another founding node is lost, so this founding cannot be finished"
+        "another initial node is lost, so this bootstrap cannot be finished"
     );
     let mut blocked = Paper::well(1);
     blocked.asks(1, 1, NOW);
@@ -199,7 +199,7 @@ fn a_wait_that_nothing_ends_and_a_limit_end_the_plan() {
     let mut unread = Paper::well(3);
     unread.wants(4);
     unread.seen.nodes.remove(&name(4));
-    assert_eq!(unread.trace(), ["wait for what cannot be read: n4: it was not looked at"]);
+    assert_eq!(unread.trace(), ["wait for missing information: n4: it was not looked at"]);
     let mut paper = Paper::well(3);
     paper.loses(2);
     let texts: Vec<_> =
@@ -256,7 +256,7 @@ fn a_full_outage_is_planned_to_the_point_where_the_list_is_needed() {
     (1..=3).for_each(|i| paper.stops(i));
     let trace = paper.trace();
     assert_eq!(trace[0], "start n1, n2, n3 as existing");
-    assert!(trace[1].starts_with("wait for what cannot be read: the member list"), "{trace:?}");
+    assert!(trace[1].starts_with("wait for missing information: the member list"), "{trace:?}");
     assert_eq!(trace.len(), 2);
 }
 
