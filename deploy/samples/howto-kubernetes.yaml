@@ -1,4 +1,4 @@
-# The how-to's cluster on Kubernetes. There are no hosts to name here: three pods on three machines
+# Three members on Kubernetes. There are no hosts to name here: three pods on three machines
 # where there are three, each with a volume of its own, called hilinux-etcd-cluster-0, -1 and -2.
 #
 #   kubectl apply -f deploy/samples/howto-kubernetes.yaml
@@ -11,5 +11,5 @@ metadata:
   name: hilinux-etcd-cluster
 spec:
   replicas: 3
-  # Part of the members' identity, as in the how-to's ETCD_INITIAL_CLUSTER_TOKEN; never changed.
+  # Part of the members' identity, like etcd's ETCD_INITIAL_CLUSTER_TOKEN; never changed.
   token: hilinux-etcd-cluster

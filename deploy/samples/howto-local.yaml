@@ -1,4 +1,4 @@
-# The how-to's cluster on one machine: its own ports, on addresses of the loopback network.
+# The three members of howto.yaml on one machine: the same ports, on addresses of the loopback network.
 #
 #   quorate up -f deploy/samples/howto-local.yaml
 apiVersion: quorate.dev/v1alpha1

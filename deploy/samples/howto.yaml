@@ -1,4 +1,4 @@
-# The how-to's cluster as it stands: three hosts with known addresses, clients on 2379 and 4001.
+# A cluster on three hosts with known addresses, clients on 2379 and 4001.
 #
 #   quorate install -f deploy/samples/howto.yaml               on each of the hosts
 #   quorate render -f deploy/samples/howto.yaml --out etcd.d   or only write their configurations

@@ -20,12 +20,12 @@ fn told(args: &[&str]) -> String {
     String::from_utf8(output.stderr).expect("text")
 }
 
-const HOWTO: &str = "deploy/samples/howto.yaml";
+const SAMPLE: &str = "deploy/samples/howto.yaml";
 
 #[test]
 fn every_node_is_written_in_every_form_and_told_of() {
-    let text = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(HOWTO));
-    let cluster = parse_cluster_file(&text.expect("the sample"), HOWTO).expect("a spec");
+    let text = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(SAMPLE));
+    let cluster = parse_cluster_file(&text.expect("the sample"), SAMPLE).expect("a spec");
     let wanted = cluster.resolve(&std::collections::BTreeMap::new()).expect("resolved");
     let root = tempfile::tempdir().expect("a directory");
     let out = root.path().join("new/etcd.d");
@@ -36,7 +36,7 @@ fn every_node_is_written_in_every_form_and_told_of() {
         let output = quorate(&[
             "render",
             "-f",
-            HOWTO,
+            SAMPLE,
             "--format",
             format,
             "--out",
@@ -66,7 +66,7 @@ fn every_node_is_written_in_every_form_and_told_of() {
 
 #[test]
 fn one_node_is_printed_alone() {
-    let output = quorate(&["render", "-f", HOWTO, "--node", "etcd2"]);
+    let output = quorate(&["render", "-f", SAMPLE, "--node", "etcd2"]);
     let text = String::from_utf8(output.stdout).expect("text");
     assert!(output.status.success());
     assert!(text.contains("ETCD_NAME=etcd2\nETCD_DATA_DIR=/var/lib/etcd/etcd2\n"), "{text}");
@@ -84,10 +84,10 @@ fn bad_input_ends_with_2_and_writes_nothing() {
     assert!(told(&["render", "-f", file, "--out", out]).contains("UTF-8"));
     std::fs::write(file, "kind: EtcdCluster\nspec: {}\n").expect("written");
     assert!(told(&["render", "-f", file, "--out", out]).contains("apiVersion"));
-    let other = told(&["render", "-f", HOWTO, "--node", "etcd9", "--out", out]);
+    let other = told(&["render", "-f", SAMPLE, "--node", "etcd9", "--out", out]);
     assert_eq!(
         other,
-        format!("error: {HOWTO}: there is no node etcd9; take one of etcd1, etcd2, etcd3\n")
+        format!("error: {SAMPLE}: there is no node etcd9; take one of etcd1, etcd2, etcd3\n")
     );
     let counted = told(&["render", "-f", "deploy/samples/three-replicas.yaml", "--out", out]);
     assert!(

@@ -1,4 +1,4 @@
-//! `quorate adopt` and `quorate release`, on the how-to's cluster of upstream etcds. A script
+//! `quorate adopt` and `quorate release`, on three upstream etcds set up by hand. A script
 //! stands in for systemd.
 
 use std::fs;
@@ -24,7 +24,7 @@ const SET_UP_HOST: &str = "mount -t tmpfs host /run
     install /var/lib/systemctl /run/bin";
 
 /// Knows one unit, which runs etcd with the file and the user of its drop-in, or else those
-/// of `/etc/etcd.unit`, or else the how-to's.
+/// of `/etc/etcd.unit`, or else the default one.
 const SYSTEMCTL: &str = r#"#!/bin/sh
 drop_ins=/etc/systemd/system/etcd.service.d
 case "$1 $4" in
@@ -50,7 +50,7 @@ pub(crate) fn power_on_with_systemd(host: &Host) {
     *host.up_arguments.borrow_mut() = vec!["--engine=etcd".to_owned()];
 }
 
-/// Sets up the how-to's cluster, whose members also listen on loopback and do not run as root.
+/// Sets up three etcds by hand, which also listen on loopback and do not run as root.
 fn set_up_by_hand(lab: &Lab) -> Ids {
     let hosts = &lab.hosts[..lab.spec().nodes.len()];
     let peers = hosts.iter().map(|it| format!("{}=http://{}:2380", it.name, it.address()));
@@ -102,7 +102,7 @@ pub(crate) fn release(lab: &Lab) {
 }
 
 #[test]
-fn the_how_tos_cluster_is_adopted_and_released_without_a_failed_write() {
+fn a_cluster_set_up_by_hand_is_adopted_and_released_without_a_failed_write() {
     in_lab(|lab| {
         let (ids, writer) = (set_up_by_hand(lab), lab.writer());
         let file = adopt(lab, &[]);

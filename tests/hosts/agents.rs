@@ -15,7 +15,7 @@ use crate::lab::{A_WHILE, Ids, Lab, leads, require, wait_for};
 
 #[test]
 #[ignore = "for `make torture`"]
-fn story_17_a_node_without_an_agent_is_left_alone_until_the_agent_is_back() {
+fn a_node_without_an_agent_is_left_alone_until_the_agent_is_back() {
     in_lab(|lab| {
         lab.set_remediation("unhealthySeconds: 10");
         let (ids, writer) = (lab.found(), lab.writer());
@@ -38,7 +38,7 @@ fn story_17_a_node_without_an_agent_is_left_alone_until_the_agent_is_back() {
 }
 
 #[test]
-fn stories_18_24_a_second_agent_is_refused_and_the_leadership_leaves_a_host_without_one() {
+fn a_second_agent_is_refused_and_the_leadership_leaves_a_host_without_one() {
     in_lab(|lab| {
         let (ids, writer) = (lab.found(), lab.writer());
         let [leader, second, third] = lab.leader_first();
@@ -70,7 +70,7 @@ fn catch<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
 
 #[test]
 #[ignore = "for `make torture`"]
-fn story_19_another_agent_finishes_the_work_of_a_frozen_lead_agent() {
+fn another_agent_finishes_the_work_of_a_frozen_lead_agent() {
     in_lab(|lab| {
         let (ids, writer) = (lab.found(), lab.writer());
         let [_, lost, _] = lab.leader_first();
@@ -116,7 +116,7 @@ fn freeze_with_a_permit<'a>(lab: &'a Lab, ids: &Ids) -> (&'a Host, String) {
 
 #[test]
 #[ignore = "for `make torture`"]
-fn story_20_an_agent_that_was_frozen_with_a_permit_asks_again() {
+fn an_agent_that_was_frozen_with_a_permit_asks_again() {
     in_lab(|lab| {
         let (ids, writer) = (lab.found(), lab.writer());
         let (frozen, setting) = freeze_with_a_permit(lab, &ids);
@@ -138,7 +138,7 @@ fn story_20_an_agent_that_was_frozen_with_a_permit_asks_again() {
 
 #[test]
 #[ignore = "for `make torture`"]
-fn story_21_with_the_port_of_the_agents_closed_clients_are_served_and_nothing_flaps() {
+fn with_the_port_of_the_agents_closed_clients_are_served_and_nothing_flaps() {
     in_lab(|lab| {
         lab.set_remediation("unhealthySeconds: 10");
         let (ids, writer) = (lab.found(), lab.writer());
@@ -187,7 +187,7 @@ fn restarts_each_node_once(lab: &Lab, cause: impl FnOnce()) {
 
 #[test]
 #[ignore = "for `make torture`"]
-fn story_22_agents_that_are_upgraded_at_once_restart_their_nodes_one_at_a_time() {
+fn agents_that_are_upgraded_at_once_restart_their_nodes_one_at_a_time() {
     in_lab(|lab| {
         restarts_each_node_once(lab, || {
             upgrade(&lab.dir.join("quorate"));
@@ -203,7 +203,7 @@ fn story_22_agents_that_are_upgraded_at_once_restart_their_nodes_one_at_a_time()
 
 #[test]
 #[ignore = "for `make torture`"]
-fn story_23_an_etcd_that_is_upgraded_everywhere_is_restarted_one_at_a_time() {
+fn an_etcd_that_is_upgraded_everywhere_is_restarted_one_at_a_time() {
     in_lab(|lab| {
         let etcd = lab.dir.join("etcd");
         fs::copy(shell(r#"command -v "${QUORATE_TEST_ENGINE:-etcd}""#).trim(), &etcd).unwrap();

@@ -33,7 +33,7 @@ pub(crate) fn in_lab(story: impl FnOnce(&Lab)) {
 /// Builds the lab, if this process was started for one.
 pub(crate) fn lab_of_this_process() -> Option<Lab> {
     let dir = PathBuf::from(env::var_os(LAB_VARIABLE)?);
-    // The how-to's addresses may be somebody's in the machine's own network.
+    // The lab's addresses may be somebody's in the machine's own network.
     let is_apart = std::process::id() == 1 && shell("ip -o address").is_empty();
     assert!(is_apart, "{LAB_VARIABLE} is set outside of a lab");
     // The empty /run keeps the machine's systemd out of the agents' reach. The bridge has a fixed

@@ -12,7 +12,7 @@ use crate::apart::in_lab;
 use crate::lab::{A_WHILE, REMEMBERED, nodes, require, wait_for};
 
 #[test]
-fn story_30_a_file_counts_once_most_hosts_have_it_and_an_invalid_one_never() {
+fn a_file_counts_once_most_hosts_have_it_and_an_invalid_one_never() {
     in_lab(|lab| {
         let (ids, writer) = (lab.found(), lab.writer());
         let [leader, second, third] = lab.leader_first();
@@ -41,7 +41,7 @@ fn story_30_a_file_counts_once_most_hosts_have_it_and_an_invalid_one_never() {
 
 #[test]
 #[ignore = "for `make torture`"]
-fn story_31_the_old_file_of_a_restored_image_has_no_vote() {
+fn the_old_file_of_a_restored_image_has_no_vote() {
     in_lab(|lab| {
         let (ids, writer) = (lab.found(), lab.writer());
         let [leader, restored, stale] = lab.leader_first();
@@ -67,7 +67,7 @@ fn story_31_the_old_file_of_a_restored_image_has_no_vote() {
 
 #[test]
 #[ignore = "for `make torture`"]
-fn story_32_growth_waits_while_a_host_is_silent() {
+fn growth_waits_while_a_host_is_silent() {
     in_lab(|lab| {
         let (ids, writer) = (lab.found(), lab.writer());
         let [_, silent, _] = lab.leader_first();
@@ -85,7 +85,7 @@ fn story_32_growth_waits_while_a_host_is_silent() {
 }
 
 #[test]
-fn story_33_a_cluster_grows_by_learners_and_shrinks_by_its_dead_member_first() {
+fn a_cluster_grows_by_learners_and_shrinks_by_its_dead_member_first() {
     in_lab(|lab| {
         let (ids, writer) = (lab.found(), lab.writer());
         let [first, _, _, dead, alive] = &lab.hosts;
@@ -118,7 +118,7 @@ fn story_33_a_cluster_grows_by_learners_and_shrinks_by_its_dead_member_first() {
 
 #[test]
 #[ignore = "for `make torture`"]
-fn story_34_the_file_can_raise_a_quota_that_is_used_up() {
+fn the_file_can_raise_a_quota_that_is_used_up() {
     in_lab(|lab| {
         lab.edit(|spec| spec.options = vec!["quotaBackendBytes: 4194304".to_owned()]);
         let ids = lab.found();
@@ -143,7 +143,7 @@ fn story_34_the_file_can_raise_a_quota_that_is_used_up() {
 
 #[test]
 #[ignore = "for `make torture`"]
-fn story_35_the_old_hosts_can_correct_wrong_addresses_of_new_ones() {
+fn the_old_hosts_can_correct_wrong_addresses_of_new_ones() {
     in_lab(|lab| {
         let (ids, writer) = (lab.found(), lab.writer());
         lab.edit(|spec| spec.nodes = nodes(5));

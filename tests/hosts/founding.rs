@@ -17,7 +17,7 @@ use crate::lab::{A_WHILE, CLUSTER, Lab, nodes, require, wait_for};
 const A_MOMENT: Duration = Duration::from_secs(3);
 
 #[test]
-fn stories_01_04_all_wait_for_a_late_host_and_one_may_be_reinstalled_meanwhile() {
+fn all_wait_for_a_late_host_and_one_may_be_reinstalled_meanwhile() {
     in_lab(|lab| {
         let [first, second, late] = lab.three();
         for host in [second, first] {
@@ -44,7 +44,7 @@ fn stories_01_04_all_wait_for_a_late_host_and_one_may_be_reinstalled_meanwhile()
 }
 
 #[test]
-fn story_02_nothing_starts_while_a_file_differs_or_is_of_another_cluster() {
+fn nothing_starts_while_a_file_differs_or_is_of_another_cluster() {
     in_lab(|lab| {
         let [first, second, odd] = lab.three();
         first.install(&lab.yaml());
@@ -122,7 +122,7 @@ fn after_a_promise(lab: &Lab, act: impl FnOnce(&Host)) {
 }
 
 #[test]
-fn story_03_a_host_that_is_killed_after_its_promise_takes_part() {
+fn a_host_that_is_killed_after_its_promise_takes_part() {
     in_lab(|lab| {
         after_a_promise(lab, |host| {
             host.power_off();
@@ -133,13 +133,13 @@ fn story_03_a_host_that_is_killed_after_its_promise_takes_part() {
 
 #[test]
 #[ignore = "for `make torture`"]
-fn story_03_a_host_that_is_reinstalled_after_its_promise_does_not_block_the_founding() {
+fn a_host_that_is_reinstalled_after_its_promise_does_not_block_the_founding() {
     in_lab(|lab| after_a_promise(lab, |host| host.install(&lab.yaml())));
 }
 
 #[test]
 #[ignore = "for `make torture`"]
-fn story_03_agents_that_are_killed_during_the_founding_finish_it() {
+fn agents_that_are_killed_during_the_founding_finish_it() {
     in_lab(|lab| {
         for step in ["found:before", "found:after"] {
             for host in lab.three() {
@@ -161,7 +161,7 @@ fn story_03_agents_that_are_killed_during_the_founding_finish_it() {
 
 #[test]
 #[ignore = "for `make torture`"]
-fn story_05_foreign_data_blocks_the_founding_and_is_left_alone() {
+fn foreign_data_blocks_the_founding_and_is_left_alone() {
     in_lab(|lab| {
         let used = &lab.hosts[2];
         for host in lab.three() {

@@ -19,7 +19,7 @@ fn clone_disk(original: &Host, clone: &Host) {
 }
 
 #[test]
-fn story_25_a_clone_at_another_address_runs_nothing() {
+fn a_clone_at_another_address_runs_nothing() {
     in_lab(|lab| {
         let (ids, writer) = (lab.found(), lab.writer());
         let ([_, original, _], clone) = (lab.leader_first(), &lab.hosts[3]);
@@ -36,7 +36,7 @@ fn story_25_a_clone_at_another_address_runs_nothing() {
 
 #[test]
 #[ignore = "for `make torture`"]
-fn story_26_two_machines_that_alternate_at_one_address_are_reported() {
+fn two_machines_that_alternate_at_one_address_are_reported() {
     in_lab(|lab| {
         let (mut ids, writer) = (lab.found(), lab.writer());
         let ([leader, original, _], clone) = (lab.leader_first(), &lab.hosts[3]);
@@ -61,7 +61,7 @@ fn story_26_two_machines_that_alternate_at_one_address_are_reported() {
 
 #[test]
 #[ignore = "for `make torture`"]
-fn story_27_another_cluster_at_the_address_of_a_host_is_ignored() {
+fn another_cluster_at_the_address_of_a_host_is_ignored() {
     in_lab(|lab| {
         lab.set_remediation("unhealthySeconds: 10");
         let (ids, writer) = (lab.found(), lab.writer());
@@ -87,7 +87,7 @@ fn story_27_another_cluster_at_the_address_of_a_host_is_ignored() {
 }
 
 #[test]
-fn story_28_older_data_is_replaced_if_the_others_have_a_quorum() {
+fn older_data_is_replaced_if_the_others_have_a_quorum() {
     in_lab(|lab| {
         let (ids, writer) = (lab.found(), lab.writer());
         let [_, host, _] = lab.leader_first();
@@ -103,7 +103,7 @@ fn story_28_older_data_is_replaced_if_the_others_have_a_quorum() {
 
 #[test]
 #[ignore = "for `make torture`"]
-fn story_28_older_data_makes_no_quorum_with_a_member_that_has_missed_the_writes() {
+fn older_data_makes_no_quorum_with_a_member_that_has_missed_the_writes() {
     in_lab(|lab| {
         let (ids, writer) = (lab.found(), lab.writer());
         let [witness, restored, behind] = lab.leader_first();
@@ -129,7 +129,7 @@ fn story_28_older_data_makes_no_quorum_with_a_member_that_has_missed_the_writes(
 
 #[test]
 #[ignore = "for `make torture`"]
-fn story_28_older_data_on_all_hosts_starts_only_when_it_is_trusted() {
+fn older_data_on_all_hosts_starts_only_when_it_is_trusted() {
     in_lab(|lab| {
         let ids = lab.found();
         let kept = lab.verify(lab.writer());
@@ -156,7 +156,7 @@ fn story_28_older_data_on_all_hosts_starts_only_when_it_is_trusted() {
 }
 
 #[test]
-fn story_29_a_new_machine_joins_under_an_old_name_before_the_old_one_is_removed() {
+fn a_new_machine_joins_under_an_old_name_before_the_old_one_is_removed() {
     in_lab(|lab| {
         let (ids, writer) = (lab.found(), lab.writer());
         let [first, _, old, new, _] = &lab.hosts;
@@ -175,7 +175,7 @@ fn story_29_a_new_machine_joins_under_an_old_name_before_the_old_one_is_removed(
 
 #[test]
 #[ignore = "for `make torture`"]
-fn story_29_a_new_machine_takes_the_name_of_a_dead_one() {
+fn a_new_machine_takes_the_name_of_a_dead_one() {
     in_lab(|lab| {
         let (ids, writer) = (lab.found(), lab.writer());
         let [_, _, old, new, _] = &lab.hosts;

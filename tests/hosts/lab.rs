@@ -21,7 +21,7 @@ use quorate_testkit::{quorate_binary, wire};
 
 use crate::host::{Host, address_of, enter};
 
-/// The how-to's name and token.
+/// The cluster's name and token.
 pub(crate) const CLUSTER: &str = "hilinux-etcd-cluster";
 
 /// Long enough for a wrong step to be taken, because destructive steps wait for 5 s.
@@ -58,7 +58,7 @@ pub(crate) fn require(holds: bool, seen: impl Debug) -> Result<(), String> {
 }
 
 impl Lab {
-    /// Hosts that are off and empty, and the how-to's spec.
+    /// Hosts that are off and empty, and a spec for three of them.
     pub(crate) fn new(dir: PathBuf) -> Lab {
         // The lab has its own name for the binary, so that a test can replace it and a build
         // cannot.
@@ -115,7 +115,7 @@ impl Lab {
         }
     }
 
-    /// The hosts of the how-to.
+    /// The first three hosts.
     pub(crate) fn three(&self) -> [&Host; 3] {
         [0, 1, 2].map(|at| &self.hosts[at])
     }

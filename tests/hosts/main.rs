@@ -1,6 +1,6 @@
 //! Clusters on several hosts, tested as a user sees them; docs/hosts.md is the contract.
 //!
-//! Each test has a lab of its own: up to five hosts with the how-to's addresses, on a bridge that
+//! Each test has a lab of its own: up to five hosts with fixed addresses, on a bridge that
 //! has no route to anywhere else. That takes root. The ignored tests are for `make torture`.
 //!
 //! | Variable | Meaning |
@@ -26,7 +26,6 @@ mod commands;
 mod figures;
 mod file;
 mod founding;
-mod howto;
 mod identity;
 mod moves;
 mod power;
@@ -34,3 +33,4 @@ mod recovery;
 mod repair;
 mod rounds;
 mod security;
+mod transcript;

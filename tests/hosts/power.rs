@@ -13,7 +13,7 @@ use crate::lab::A_WHILE;
 const DAY_SECONDS: i64 = 86_400;
 
 #[test]
-fn stories_06_07_after_a_power_loss_each_starts_from_its_data_once_it_has_its_address() {
+fn after_a_power_loss_each_starts_from_its_data_once_it_has_its_address() {
     in_lab(|lab| {
         let [first, second, late] = lab.three();
         for host in lab.three() {
@@ -55,7 +55,7 @@ fn mount(host: &Host) {
 
 #[test]
 #[ignore = "for `make torture`"]
-fn story_08_a_host_whose_disk_is_mounted_late_keeps_its_member() {
+fn a_host_whose_disk_is_mounted_late_keeps_its_member() {
     in_lab(|lab| {
         let (ids, writer) = (lab.found(), lab.writer());
         let [_, late, _] = lab.leader_first();
@@ -70,7 +70,7 @@ fn story_08_a_host_whose_disk_is_mounted_late_keeps_its_member() {
 
 #[test]
 #[ignore = "for `make torture`"]
-fn story_08_hosts_whose_disks_are_all_mounted_late_found_no_second_cluster() {
+fn hosts_whose_disks_are_all_mounted_late_bootstrap_no_second_cluster() {
     in_lab(|lab| {
         let ids = lab.found();
         let written = lab.verify(lab.writer());
@@ -92,7 +92,7 @@ fn story_08_hosts_whose_disks_are_all_mounted_late_found_no_second_cluster() {
 
 #[test]
 #[ignore = "for `make torture`"]
-fn story_09_clocks_that_differ_or_jump_neither_cause_nor_hinder_a_step() {
+fn clocks_that_differ_or_jump_neither_cause_nor_hinder_a_step() {
     in_lab(|lab| {
         let set_clocks = |days: [i64; 3]| {
             for (host, days) in lab.three().into_iter().zip(days) {

@@ -54,7 +54,7 @@ fn healed_as_new_cluster(lab: &Lab) {
 }
 
 #[test]
-fn story_37_a_recovery_keeps_the_uncommitted_tail_and_lost_hosts_return_as_new_members() {
+fn a_recovery_keeps_the_uncommitted_tail_and_lost_hosts_return_as_new_members() {
     in_lab(|lab| {
         // The log is purged, so that the data is partly in a snapshot.
         lab.set_snapshot_count(50);

@@ -18,7 +18,7 @@ use crate::host::delete;
 use crate::lab::{A_WHILE, Lab, fill, nodes, require, wait_for};
 
 #[test]
-fn stories_10_11_a_deleted_data_dir_and_a_reinstalled_host_get_new_members() {
+fn a_deleted_data_dir_and_a_reinstalled_host_get_new_members() {
     in_lab(|lab| {
         let (ids, writer) = (lab.found(), lab.writer());
         let [leader, emptied, reinstalled] = lab.leader_first();
@@ -36,7 +36,7 @@ fn stories_10_11_a_deleted_data_dir_and_a_reinstalled_host_get_new_members() {
 
 #[test]
 #[ignore = "for `make torture`"]
-fn story_11_every_host_can_be_reinstalled_in_turn() {
+fn every_host_can_be_reinstalled_in_turn() {
     in_lab(|lab| {
         let (mut ids, writer) = (lab.found(), lab.writer());
         for host in lab.leader_first::<3>() {
@@ -49,7 +49,7 @@ fn story_11_every_host_can_be_reinstalled_in_turn() {
 
 #[test]
 #[ignore = "for `make torture`"]
-fn story_12_two_of_five_are_lost_together_and_replaced() {
+fn two_of_five_are_lost_together_and_replaced() {
     in_lab(|lab| {
         lab.edit(|spec| spec.nodes = nodes(5));
         let (ids, writer) = (lab.found(), lab.writer());
@@ -63,7 +63,7 @@ fn story_12_two_of_five_are_lost_together_and_replaced() {
 }
 
 #[test]
-fn story_13_a_leader_that_has_lost_its_disk_hands_over_before_it_is_removed() {
+fn a_leader_that_has_lost_its_disk_hands_over_before_it_is_removed() {
     in_lab(|lab| {
         let (ids, writer) = (lab.found(), lab.writer());
         let [leader, _, _] = lab.leader_first();
@@ -99,7 +99,7 @@ fn agents_die_around(lab: &Lab, steps: &[&str], mut work: impl FnMut()) {
 
 #[test]
 #[ignore = "for `make torture`"]
-fn story_14_agents_that_are_killed_around_any_step_finish_a_replacement() {
+fn agents_that_are_killed_around_any_step_finish_a_replacement() {
     in_lab(|lab| {
         agents_die_around(lab, &["remove", "add-learner", "start", "promote"], || {
             let (ids, [_, follower, _]) = (lab.ids(), lab.leader_first());
@@ -111,7 +111,7 @@ fn story_14_agents_that_are_killed_around_any_step_finish_a_replacement() {
 
 #[test]
 #[ignore = "for `make torture`"]
-fn story_14_agents_that_are_killed_around_any_step_finish_a_rolling_change() {
+fn agents_that_are_killed_around_any_step_finish_a_rolling_change() {
     in_lab(|lab| {
         let mut count = 5000;
         agents_die_around(lab, &["stop", "move-leader"], || {
@@ -126,7 +126,7 @@ fn story_14_agents_that_are_killed_around_any_step_finish_a_rolling_change() {
 
 #[test]
 #[ignore = "for `make torture`"]
-fn story_15_the_learner_of_a_host_that_is_cut_off_is_kept() {
+fn the_learner_of_a_host_that_is_cut_off_is_kept() {
     in_lab(|lab| {
         lab.set_remediation("learnerTimeoutSeconds: 10");
         let (ids, writer) = (lab.found(), lab.writer());
@@ -149,7 +149,7 @@ fn story_15_the_learner_of_a_host_that_is_cut_off_is_kept() {
 
 #[test]
 #[ignore = "for `make torture`"]
-fn story_16_a_host_that_is_off_for_long_keeps_its_member_and_catches_up() {
+fn a_host_that_is_off_for_long_keeps_its_member_and_catches_up() {
     in_lab(|lab| {
         lab.set_remediation("unhealthySeconds: 10");
         lab.set_snapshot_count(100);
@@ -202,7 +202,7 @@ fn a_home_that_is_deleted_under_its_running_node_gets_a_new_member() {
 }
 
 #[test]
-fn story_36_with_two_of_three_reinstalled_nothing_changes_and_recovery_is_required() {
+fn with_two_of_three_reinstalled_nothing_changes_and_recovery_is_required() {
     in_lab(|lab| {
         let ids = lab.found();
         let written = lab.verify(lab.writer());
@@ -228,7 +228,7 @@ fn story_36_with_two_of_three_reinstalled_nothing_changes_and_recovery_is_requir
 
 #[test]
 #[ignore = "for `make torture`"]
-fn story_38_nothing_is_removed_while_raft_terms_are_short() {
+fn nothing_is_removed_while_raft_terms_are_short() {
     in_lab(|lab| {
         let (ids, writer) = (lab.found(), lab.writer());
         let [first, second, lost] = lab.leader_first();

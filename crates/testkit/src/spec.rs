@@ -32,7 +32,7 @@ impl Addresses {
 
     /// Claims this very part, once whoever has it is done.
     pub fn claim_fixed(prefix: [u8; 3]) -> Addresses {
-        let claim = eventually("the addresses of the how-to", Duration::from_mins(2), || {
+        let claim = eventually("the addresses of the sample", Duration::from_mins(2), || {
             bind(prefix).ok_or("another test has them")
         });
         Addresses { prefix, _claim: claim }

@@ -1,4 +1,4 @@
-//! The four printed forms: the how-to's own files, and what goes in comes back out.
+//! The four printed forms: a manual setup's files, and what goes in comes back out.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -15,7 +15,7 @@ use quorate_cluster::{
     format_duration_nanos, known_settings,
 };
 
-fn howto() -> Wanted {
+fn three_hosts() -> Wanted {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy/samples/howto.yaml");
     let text = std::fs::read_to_string(path).expect("the sample");
     parse_cluster_file(&text, "howto.yaml")
@@ -25,7 +25,7 @@ fn howto() -> Wanted {
 }
 
 fn config(node: &str) -> NodeConfig {
-    node_config(&howto(), &[], &node.into(), &format!("/var/lib/etcd/{node}"))
+    node_config(&three_hosts(), &[], &node.into(), &format!("/var/lib/etcd/{node}"))
 }
 
 /// An environment file's keys and values, by the plainest reading there is.
@@ -39,20 +39,20 @@ fn keys(text: &str) -> BTreeMap<String, String> {
 }
 
 #[test]
-fn the_how_tos_three_files_come_out_key_by_key() {
+fn the_environment_files_of_three_hosts_come_out_key_by_key() {
     for node in ["etcd1", "etcd2", "etcd3"] {
-        let path = format!("tests/golden/howto/{node}.env");
+        let path = format!("tests/golden/three_hosts/{node}.env");
         let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join(&path);
         let golden = std::fs::read_to_string(golden).expect("a golden file");
         let printed = print_env(&config(node)).expect("printed");
         assert_eq!(keys(&printed), keys(&golden), "{path}");
-        // And the how-to's own file, quotes and comments and all, is read as the same thing.
+        // And a manual setup's file, quotes and comments and all, is read as the same thing.
         assert_eq!(parse_env(&golden), Ok(config(node)), "{path}");
     }
 }
 
 #[test]
-fn every_form_says_the_same_of_the_how_tos_nodes() {
+fn every_form_says_the_same_of_the_sample_nodes() {
     for node in ["etcd1", "etcd2", "etcd3"] {
         let config = config(node);
         assert_eq!(parse_yaml(&print_yaml(&config).expect("yaml")).as_ref(), Ok(&config));
@@ -389,7 +389,7 @@ fn member(id: u64, name: &str, host: u8) -> Member {
 }
 
 fn cluster_of(members: &[Member], node: &str) -> (InitialState, String) {
-    let config = node_config(&howto(), members, &node.into(), "/d");
+    let config = node_config(&three_hosts(), members, &node.into(), "/d");
     (config.initial_cluster_state, config.settings()["initial-cluster"].clone())
 }
 
@@ -409,7 +409,7 @@ fn a_node_that_joins_is_told_of_the_live_list() {
         "d=http://192.168.2.99:2380,etcd1=http://192.168.2.210:2380,\
          etcd2=http://192.168.2.211:2380,etcd3=http://192.168.2.212:2380"
     );
-    let config = node_config(&howto(), &live, &"etcd2".into(), "/d");
+    let config = node_config(&three_hosts(), &live, &"etcd2".into(), "/d");
     assert_eq!(config.initial_advertise_peer_urls, ["http://192.168.2.211:2380"]);
 }
 
@@ -438,7 +438,7 @@ fn a_member_with_two_urls_stands_twice_and_is_advertised_as_it_is_listed() {
     let mut own = member(0xb, "", 211);
     own.peer_urls.insert(0, "http://10.0.0.2:2380".to_owned());
     let live = [member(0xa, "etcd1", 210), own.clone()];
-    let config = node_config(&howto(), &live, &"etcd2".into(), "/d");
+    let config = node_config(&three_hosts(), &live, &"etcd2".into(), "/d");
     assert_eq!(config.initial_advertise_peer_urls, own.peer_urls);
     assert_eq!(
         config.settings()["initial-cluster"],
@@ -449,7 +449,7 @@ fn a_member_with_two_urls_stands_twice_and_is_advertised_as_it_is_listed() {
 
 #[test]
 fn a_node_with_a_dns_name_listens_on_every_address() {
-    let mut wanted = howto();
+    let mut wanted = three_hosts();
     let place = wanted.nodes.get_mut(&NodeName::from("etcd1")).expect("etcd1");
     place.peer_url = "http://etcd1.example.org:2380".to_owned();
     place.client_urls = ["http://localhost:1", "http://[fd00::1]:2"].map(str::to_owned).to_vec();
@@ -463,7 +463,8 @@ fn a_node_with_a_dns_name_listens_on_every_address() {
 fn a_node_that_is_wanted_no_more_keeps_the_urls_of_its_member() {
     let mut old = member(0xe, "etcd9", 219);
     old.client_urls = vec!["http://192.168.2.219:2379".to_owned()];
-    let config = node_config(&howto(), &[member(0xa, "etcd1", 210), old], &"etcd9".into(), "/d");
+    let config =
+        node_config(&three_hosts(), &[member(0xa, "etcd1", 210), old], &"etcd9".into(), "/d");
     assert_eq!(config.listen_peer_urls, ["http://192.168.2.219:2380"]);
     assert_eq!(config.advertise_client_urls, ["http://192.168.2.219:2379"]);
     assert!(config.initial_cluster.contains(&("etcd9".into(), "http://192.168.2.219:2380".into())));

@@ -36,7 +36,7 @@ fn every_sample_is_read() {
 }
 
 #[test]
-fn the_how_tos_cluster_has_its_names_addresses_ports_and_token() {
+fn the_three_host_sample_has_its_names_addresses_ports_and_token() {
     let wanted = sample("howto.yaml").resolve(&BTreeMap::new()).expect("resolved");
     assert_eq!((&*wanted.name, &*wanted.token), ("hilinux-etcd-cluster", "hilinux-etcd-cluster"));
     assert_eq!(
@@ -51,7 +51,7 @@ fn the_how_tos_cluster_has_its_names_addresses_ports_and_token() {
 }
 
 #[test]
-fn the_local_how_to_differs_in_its_network_only() {
+fn the_local_sample_differs_in_its_network_only() {
     let text = |name| serde_yaml::to_string(&sample(name)).expect("YAML");
     assert_eq!(text("howto-local.yaml"), text("howto.yaml").replace("192.168.2.", "127.0.2."));
 }

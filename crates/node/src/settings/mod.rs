@@ -289,7 +289,7 @@ mod tests {
 
     #[test]
     fn an_environment_file_given_as_config_file_is_read_with_a_warning() {
-        let text = "\u{feff}# the how-to's own\r\nETCD_NAME=etcd1\r\n\
+        let text = "\u{feff}# the first member\r\nETCD_NAME=etcd1\r\n\
                     ETCD_DATA_DIR=\"/var/lib/etcd/etcd1\"\r\nETCD_UNSUPPORTED_ARCH=arm64\r\n";
         let got = read_file(text).unwrap();
         assert_eq!(

@@ -144,7 +144,7 @@ fn a_voter_whose_supervisor_is_gone_gets_a_new_one() {
 }
 
 #[test]
-fn a_lost_disk_is_replaced_in_the_how_tos_order() {
+fn a_lost_disk_is_replaced_in_the_same_order_as_by_hand() {
     let mut paper = Paper::well(3);
     paper.loses(2);
     assert_eq!(

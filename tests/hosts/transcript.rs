@@ -1,4 +1,4 @@
-//! The how-to's transcript, on its own addresses and with its own member IDs.
+//! The etcdctl session of a manual setup on three hosts, with its addresses and member IDs.
 
 use quorate_testkit::cluster::etcdctl;
 

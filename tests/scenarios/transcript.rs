@@ -1,4 +1,4 @@
-//! The how-to's transcript, while `up` runs, on the how-to's own ports.
+//! The etcdctl session of a manual setup on three hosts, on the same ports, while `up` runs.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -16,7 +16,7 @@ use quorate_testkit::writer::{Acked, PREFIX, Writer};
 const TOKEN: &str = "hilinux-etcd-cluster";
 
 /// The sample as it stands in the tree, up and ready.
-fn howto() -> Cluster {
+fn three_hosts() -> Cluster {
     let addresses = Addresses::claim_fixed([127, 0, 2]);
     let hosts = ["210", "211", "212"];
     let names = (1..).map(|at| format!("etcd{at}"));
@@ -36,7 +36,7 @@ fn howto() -> Cluster {
     cluster
 }
 
-/// Node name to the member ID that the how-to's token and this address give.
+/// Node name to the member ID that the sample's token and this address give.
 fn derived_ids(cluster: &Cluster) -> BTreeMap<String, String> {
     let id = |node: &String| founding_member_id([&*cluster.spec.peer_url(node)], TOKEN).to_string();
     cluster.spec.names().iter().map(|node| (node.clone(), id(node))).collect()
@@ -62,8 +62,8 @@ fn shows_lines(cluster: &Cluster, api: u8, args: &[&str], lines: impl Fn() -> Ve
 }
 
 #[test]
-fn the_how_tos_transcript_is_what_etcdctl_shows_while_up_runs() {
-    let cluster = howto();
+fn etcdctl_shows_the_same_as_for_a_manual_setup_while_up_runs() {
+    let cluster = three_hosts();
     let members = cluster.healed();
     let ids = derived_ids(&cluster);
     let found: BTreeMap<_, _> =
@@ -73,7 +73,7 @@ fn the_how_tos_transcript_is_what_etcdctl_shows_while_up_runs() {
 
     version_2(&cluster, &ids);
     version_3(&cluster, &ids);
-    // Both ports of every node serve, as the how-to has it.
+    // Both ports of every node serve, as the sample asks.
     for node in cluster.spec.names() {
         for port in [2379, 4001] {
             let endpoint = format!("http://{}:{port}", cluster.spec.address(&node));
