@@ -1,4 +1,4 @@
-# The three members of howto.yaml on one machine: the same ports, on addresses of the loopback network.
+# The three members of howto.yaml on one machine: the same ports, on loopback addresses.
 #
 #   quorate up -f deploy/samples/howto-local.yaml
 apiVersion: quorate.dev/v1alpha1
