@@ -120,7 +120,7 @@ def test_a_restored_source_is_not_followed_but_a_new_standby_follows_it(start_cl
     restart(source)
     etcdctl("put other value")
     restart(standby)
-    wait_for_obstacle(standby, "was restored or founded again")
+    wait_for_obstacle(standby, "was restored or bootstrapped again")
     assert standby.tool()("get '' --prefix --keys-only").split() == ["new", "old"]
     wait_until_equal(Standby(source, size=1))
 

@@ -4,9 +4,8 @@
 //! hashed as if they were compacted to the later revision: the values that the keys had then, and all changes since.
 
 use std::collections::HashSet;
-use std::fs::File;
 use std::hash::{BuildHasher, RandomState};
-use std::io;
+use std::io::{self, Read, Seek};
 use std::ops::ControlFlow;
 
 use super::{FileError, read_records};
@@ -19,7 +18,7 @@ use crate::mvcc::{KeyRange, KeyReader, KeyValueHasher, RecordRef, Revision, Stor
 ///
 /// The file or the store cannot be read.
 pub fn has_same_history(
-    file: &File,
+    file: impl Read + Seek,
     compacted: i64,
     view: &StoreView,
     scan: &StoreScan,

@@ -140,7 +140,11 @@ impl Job {
     }
 }
 
-fn store_snapshot(mut file: File, mut pieces: mpsc::Receiver<Bytes>, url: &str) -> Result<(File, Summary)> {
+fn store_snapshot(
+    mut file: File,
+    mut pieces: mpsc::Receiver<Bytes>,
+    url: &str,
+) -> Result<(File, Summary)> {
     let (mut verifier, mut unsynced_bytes) = (ChecksumVerifier::default(), 0);
     while let Some(piece) = pieces.blocking_recv() {
         verifier.update(&piece);

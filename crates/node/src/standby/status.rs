@@ -87,7 +87,7 @@ impl Standby {
                 format!("the former source still runs{}, and its clients can read stale keys and renew leases; stop it for good, and then remove spec.standby", failure.unwrap_or_default())
             }
             (MovePhase::Switching, _) if self.source.is_none() => "spec.standby was removed during a switch, and the source may still be fenced; put it back".to_owned(),
-            (_, Some(evidence)) => format!("the source was restored or founded again: {evidence}; create the standby again, or keep its data with `quorate promote --force`"),
+            (_, Some(evidence)) => format!("the source was restored or bootstrapped again: {evidence}; create the standby again, or keep its data with `quorate promote --force`"),
             _ if self.source.is_none() => NO_SOURCE.to_owned(),
             _ if state.comparison.is_some_and(|it| !it.is_equal) => HASHES_DIFFER.to_owned(),
             _ if progress.is_none() && self.relays() && self.source.as_ref()?.is_unreachable() => {

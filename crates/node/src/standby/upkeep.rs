@@ -86,21 +86,15 @@ impl Job {
         self.wait_for_revision(revision).await?;
         let (view, scan) =
             self.node.read(|it| (it.kv.detach(Cancellation::default()), it.kv.scan(revision)));
-        let Some(scan) = scan.ok().filter(|_| self.is_watching())
-        else {
+        let Some(scan) = scan.ok().filter(|_| self.is_watching()) else {
             return fail(
                 "the source was compacted or stalled while its hash was compared; try again",
             );
         };
-        let compare = move || has_same_history(&file, compacted, &view, &scan);
+        let compare = move || has_same_history(file, compacted, &view, &scan);
         let is_equal = tokio::task::spawn_blocking(compare).await??;
         let comparison = Comparison { time, revision, is_equal };
-        tracing::info!(
-            revision,
-            is_equal,
-            with = member.url,
-            "standby: compared the hashes"
-        );
+        tracing::info!(revision, is_equal, with = member.url, "standby: compared the hashes");
         self.commit(MoveStep::Compared(comparison)).await.map(|()| comparison)
     }
 }

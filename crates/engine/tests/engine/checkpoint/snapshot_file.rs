@@ -10,9 +10,10 @@ use proptest::prelude::*;
 use proptest::sample::Index;
 use quorate_engine::apply::{NO_QUOTA, State};
 use quorate_engine::checkpoint::MemoryCheckpoint;
-use quorate_engine::mvcc::{KeyRange, Record, Revision};
+use quorate_engine::mvcc::{Cancellation, KeyRange, Record, Revision};
 use quorate_engine::snapshot_file::{
-    Checksum, FileError, Snapshot, Summary, read_records, summarize, verify_checksum,
+    Checksum, FileError, Snapshot, Summary, has_same_history, read_records, summarize,
+    verify_checksum,
 };
 
 const PAGE_BYTES: usize = 4096;
@@ -82,6 +83,41 @@ proptest! {
         prop_assert_eq!(summarize(Cursor::new(&file)).unwrap().1, keys);
         prop_assert_eq!(verify_checksum(&mut Cursor::new(&file)).unwrap(), Checksum::Valid);
     }
+}
+
+#[test]
+fn a_file_and_a_store_agree_exactly_if_they_are_the_same_after_the_later_compaction() {
+    let write_of_key = || (0..4_u8, proptest::option::weighted(0.6, 0..3_usize));
+    let compactions = [any::<Index>(), any::<Index>(), any::<Index>()];
+    let cases = (vec(write_of_key(), 1..14), any::<Index>(), write_of_key(), compactions);
+    proptest!(ProptestConfig::with_cases(2000), |((writes, at, other, compactions) in cases)| {
+        let mut changed = writes.clone();
+        *at.get_mut(&mut changed) = other;
+        let (mut source, mut copy) = (state_after(writes), state_after(changed));
+        let revision = source.revision();
+        if copy.revision() < revision {
+            return Ok(());
+        }
+        let revisions: Vec<_> = (1..=revision).collect();
+        let [finished, scheduled, own] = compactions.map(|it| *it.get(&revisions));
+        let (scheduled, later) = (scheduled.max(finished), scheduled.max(finished).max(own));
+        source.kv.compact(finished).unwrap();
+        copy.kv.compact(own).unwrap();
+        copy.kv.compact_index(usize::MAX);
+        let file = Cursor::new(write(Snapshot::of(&source).unwrap()));
+        let (view, scan) = (copy.kv.detach(Cancellation::default()), copy.kv.scan(revision));
+        let agrees = has_same_history(file, scheduled, &view, &scan.unwrap()).unwrap();
+
+        let [theirs, ours] = [source, copy].map(|mut state| {
+            // One of them may be compacted that far already.
+            let _ = state.kv.compact(later);
+            let mut records = read(&write(Snapshot::of(&state).unwrap())).unwrap().1;
+            records.retain(|it| it.revision.main <= revision);
+            records.retain(|it| it.revision.main > later || !it.tombstone);
+            records
+        });
+        prop_assert_eq!(agrees, theirs == ours);
+    });
 }
 
 #[test]
