@@ -12,6 +12,7 @@
 pub mod cli;
 pub mod hosts;
 pub mod local;
+mod metrics_page;
 pub mod operator;
 
 pub use quorate_backup as backup;

@@ -17,7 +17,7 @@ use super::moves::target::Target;
 use super::moves::{hand_over, promote};
 use super::status::OutputFormat;
 use super::view::align_columns;
-use super::{BadInput, EXIT_DEGRADED, EXIT_NO_QUORUM, cert, confirm, print, recover, view};
+use super::{BadInput, EXIT_DEGRADED, EXIT_NO_QUORUM, cert, confirm, print, recover, ui, view};
 use crate::operator::cluster_client::ClusterClient;
 use crate::operator::pods::ROTATE_CA_ANNOTATION;
 use crate::operator::pods::resource::ClusterObject;
@@ -54,6 +54,11 @@ enum Command {
         #[arg(short, long, value_enum, default_value = "table")]
         output: OutputFormat,
     },
+    /// Serve a live page of all clusters that you may read, or of those in --namespace
+    ///
+    /// The page is read-only, and is served on loopback until Ctrl-C. Sizes, lag and plots need the permission
+    /// to forward ports to the pods, and past steps the one to list Events.
+    Ui(ui::PortArg),
     /// Issue a client certificate from a cluster's own CA
     ///
     /// Writes tls.crt, tls.key and ca.crt into a new directory, and prints etcdctl's variables for
@@ -154,12 +159,14 @@ pub(super) fn to_subcommand_args(args: Vec<OsString>) -> Vec<OsString> {
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
+        let is_one_namespace = args.namespace.is_some();
         let client = ClusterClient::new(args.namespace).await?;
         match args.command {
             Command::Status { name: None, output } => print_clusters(&client, output).await,
             Command::Status { name: Some(name), output } => {
                 print_cluster(&client, &name, output).await
             }
+            Command::Ui(port) => ui::run_for_kubernetes(client, is_one_namespace, port).await,
             Command::Cert { name, certificate } => {
                 let spec = find_cluster(&client, &name).await?.spec;
                 certificate.issue(&spec, &client.read_authority(&name).await?)
@@ -310,7 +317,7 @@ pub(super) fn is_condition_true(status: &ClusterStatus, kind: &str) -> bool {
 }
 
 /// The state of a cluster in one line: whether it serves requests, and how many voters are healthy.
-fn cluster_summary(name: &str, status: &ClusterStatus) -> String {
+pub(super) fn cluster_summary(name: &str, status: &ClusterStatus) -> String {
     let phase =
         status.phase.map_or_else(|| "not seen by an operator yet".to_owned(), |it| it.to_string());
     if let Some(alarm) = status.condition("StoreHealthy").filter(|it| it.status == "False") {

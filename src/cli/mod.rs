@@ -34,12 +34,14 @@ mod kubectl;
 mod last_spec;
 mod list;
 mod logging;
+mod man_pages;
 mod moves;
 mod next_command;
 mod node;
 mod observer;
 mod operator;
 mod plan;
+mod port_forward;
 mod recover;
 mod release;
 mod render;
@@ -48,7 +50,9 @@ mod screen;
 mod snapshot;
 mod status;
 mod tls_args;
+mod ui;
 mod up;
+mod up_monitor;
 mod up_shared;
 mod user_args;
 mod view;
@@ -86,7 +90,8 @@ pub(crate) struct BadInput(pub(crate) String);
     after_help = "Start here:\n  quorate up                      three nodes on loopback\n  \
     quorate init                    write a first cluster.yaml, with comments\n  \
     quorate up -f cluster.yaml      the cluster a file describes\n  \
-    quorate status                  its state and the next step"
+    quorate status                  its state and the next step\n  \
+    quorate ui                      the same, live in a browser"
 )]
 struct Cli {
     #[command(subcommand)]
@@ -98,6 +103,7 @@ enum Command {
     Init(init::Args),
     Up(up::Args),
     Status(status::Args),
+    Ui(ui::Args),
     List(list::Args),
     Plan(plan::Args),
     Apply(apply::Args),
@@ -126,6 +132,8 @@ enum Command {
     Completions(completions::Args),
     #[command(hide = true)]
     CopySelf(copy_self::Args),
+    #[command(hide = true)]
+    ManPages(man_pages::Args),
 }
 
 /// Runs the command that `args` name and returns its exit code. The first argument is the name by
@@ -182,6 +190,7 @@ fn parse_and_run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         Command::Init(args) => init::run(args),
         Command::Up(args) => up::run(args),
         Command::Status(args) => status::run(args),
+        Command::Ui(args) => ui::run(args),
         Command::List(args) => list::run(args),
         Command::Plan(args) => plan::run(args),
         Command::Apply(args) => apply::run(args),
@@ -209,6 +218,7 @@ fn parse_and_run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         Command::Crd(args) => crd::run(args),
         Command::Completions(args) => completions::run(args),
         Command::CopySelf(args) => copy_self::run(args),
+        Command::ManPages(args) => man_pages::run(args),
     };
     result.unwrap_or_else(|error| {
         if let Some(BadInput(line)) = error.downcast_ref() {

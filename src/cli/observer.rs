@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use quorate_client::Client;
 use quorate_cluster::{NodeName, Observed, Wanted};
+use quorate_plan::report::{Report, ServiceStatus, Supervision};
 use quorate_plan::{Step, next_step};
 
 use super::{checks, last_spec};
 use crate::hosts::{HostObserver, HostView, is_host_home};
-use crate::local::home::{ClusterHome, RecordFile};
+use crate::local::home::{ClusterHome, RecordFile, UpState};
 use crate::local::{Engine, LastStatus, LocalExecutor};
 
 /// The state of a cluster at one time.
@@ -27,6 +28,33 @@ pub(super) struct ClusterState {
     pub(super) is_paused: bool,
     /// Whether the agents are to take over a running cluster, and have not begun.
     pub(super) awaits_adoption: bool,
+}
+
+impl ClusterState {
+    /// The report, with what `quorate up` has written into the home.
+    pub(super) fn report(
+        &mut self,
+        home: &ClusterHome,
+        up: Option<&UpState>,
+    ) -> anyhow::Result<Report> {
+        let mut services = ServiceStatus {
+            tls: home.read_status()?,
+            auth: home.read_status()?,
+            backup: home.read_status()?,
+        };
+        if let Some(backup) = services.backup.as_mut().filter(|_| up.is_none()) {
+            (backup.ready, backup.problem) =
+                (false, Some("the job runs only with `quorate up`".to_owned()));
+        }
+        self.observed.upkeep.slow_disks.extend(up.iter().flat_map(|it| it.slow_disks.clone()));
+        let supervision = Supervision {
+            has_reconciler: up.is_some(),
+            is_paused: self.is_paused,
+            has_gaps: self.hosts.iter().any(|it| !it.answers || it.released || it.locked_out),
+            awaits_adoption: self.awaits_adoption,
+        };
+        Ok(Report::new(&self.wanted, &self.observed, self.step.clone(), services, supervision))
+    }
 }
 
 /// Observes the cluster of one home.

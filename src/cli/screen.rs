@@ -18,8 +18,8 @@ use quorate_plan::report::ServiceStatus;
 use quorate_plan::{Step, StoreProblem};
 use quorate_reconcile::{Outcome, Turn};
 
-use super::cert;
 use super::view::{self, MemberView};
+use super::{cert, next_command};
 
 /// Prints events, and draws the table of the members.
 #[derive(Debug)]
@@ -67,6 +67,7 @@ impl Screen {
         let nodes = wanted.nodes.len();
         let plural = if nodes == 1 { "node" } else { "nodes" };
         screen.print_event(&format!("{}: {nodes} {plural}, home {}", wanted.name, home.display()));
+        screen.print_event(&format!("live page: {}", next_command::command_for_home(home, "ui")));
         screen
     }
 
@@ -118,7 +119,8 @@ impl Screen {
         format!("export ETCDCTL_ENDPOINTS={}{}", self.endpoints, self.tls_variables)
     }
 
-    fn show_state(&mut self, label: &'static str, text: String) {
+    /// Prints a text unless it is the last one with this label.
+    pub(super) fn show_state(&mut self, label: &'static str, text: String) {
         if self.last_states.get(label) != Some(&text) {
             self.print_event(&format!("{label}: {text}"));
             self.last_states.insert(label, text);

@@ -11,7 +11,7 @@ use quorate_cluster::tls::TlsStatus;
 use quorate_cluster::yaml::to_yaml_text;
 use quorate_cluster::{ClusterId, NodeName};
 use quorate_io::version;
-use quorate_plan::report::{ClusterHealth, Report, ServiceStatus, Supervision};
+use quorate_plan::report::{ClusterHealth, Report, ServiceStatus};
 use serde::Serialize;
 
 use super::cluster_args::ClusterArg;
@@ -148,24 +148,13 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
 }
 
 fn status_view(
-    state: ClusterState,
+    mut state: ClusterState,
     home: &ClusterHome,
     up: Option<UpState>,
 ) -> anyhow::Result<StatusView> {
-    let (tls, auth) = (home.read_status::<TlsStatus>()?, home.read_status::<AuthStatus>()?);
-    let mut backup = home.read_status::<BackupStatus>()?;
-    if let Some(backup) = backup.as_mut().filter(|_| up.is_none()) {
-        (backup.ready, backup.problem) =
-            (false, Some("the job runs only with `quorate up`".to_owned()));
-    }
-    let ClusterState { wanted, mut observed, statuses, step, hosts, is_paused, awaits_adoption } =
-        state;
-    observed.upkeep.slow_disks.extend(up.iter().flat_map(|it| it.slow_disks.clone()));
-    let has_gaps = hosts.iter().any(|it| !it.answers || it.released || it.locked_out);
-    let supervision =
-        Supervision { has_reconciler: up.is_some(), is_paused, has_gaps, awaits_adoption };
     let Report { health, sentence, counts, step, services, store_problem, moves, .. } =
-        Report::new(&wanted, &observed, step, ServiceStatus { tls, auth, backup }, supervision);
+        state.report(home, up.as_ref())?;
+    let ClusterState { wanted, observed, statuses, hosts, is_paused, .. } = state;
     let ServiceStatus { tls, auth, backup } = services;
     Ok(StatusView {
         cluster: wanted.name.clone(),

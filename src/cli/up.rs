@@ -4,6 +4,7 @@
 //! [`UpSession::run`] is the loop that does this. Each turn reads the state of the cluster and
 //! takes one step towards the desired state.
 
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -17,6 +18,7 @@ use super::agent::{self, AgentEnd};
 use super::cluster_args::{self, HomeArg, SpecSource};
 use super::cluster_file::{ClusterFileChange, ClusterFileWatcher};
 use super::screen::Screen;
+use super::up_monitor::UpMonitor;
 use super::up_shared::{
     IDLE_PAUSE, UpStateWriter, nodes_in_stop_order, pause_before_next_turn, stop_nodes,
     write_home_hint,
@@ -68,11 +70,15 @@ pub(crate) struct Args {
     /// The engine of the nodes: `embedded`, or an etcd binary by its path or its name on the PATH
     /// [default: the engine that ran last, else embedded]
     #[arg(long, value_name = "PATH")]
-    engine: Option<PathBuf>,
+    pub(super) engine: Option<PathBuf>,
     /// On one of several hosts: start the node even if its data lacks writes that it has
     /// acknowledged. This is for a backup that was put back on all hosts; the newer writes are lost
     #[arg(long)]
-    trust_data: bool,
+    pub(super) trust_data: bool,
+    /// Serve the reconciler's metrics for Prometheus at this address, in plain text. An agent also has
+    /// them on port 2378
+    #[arg(long, value_name = "IP:PORT", env = "QUORATE_METRICS_LISTEN", alias = "metrics-address")]
+    pub(super) metrics_listen: Option<SocketAddr>,
 }
 
 pub(crate) fn run(mut args: Args) -> anyhow::Result<ExitCode> {
@@ -83,7 +89,7 @@ pub(crate) fn run(mut args: Args) -> anyhow::Result<ExitCode> {
     while let Some(file) = &args.file
         && let Some(home) = agent::find_home(file, &args.home)?
     {
-        match agent::run(&home, file, args.engine.as_deref(), args.trust_data)? {
+        match agent::run(&home, file, &args)? {
             AgentEnd::Exit(code) => return Ok(code),
             AgentEnd::Renamed => {}
         }
@@ -163,7 +169,10 @@ fn run_on_this_machine(args: Args) -> anyhow::Result<ExitCode> {
     let spec = loaded.spec;
     let state_writer = UpStateWriter::new(args.file.as_deref(), &engine);
     runtime.block_on(async {
+        let mut monitor = UpMonitor::new(&wanted.name, &home, args.metrics_listen)?;
+        monitor.serve()?;
         let up = UpSession {
+            monitor,
             executor: LocalExecutor::new(home.clone(), engine.clone()),
             file_watcher,
             screen: Screen::new(&wanted, home.dir()),
@@ -194,6 +203,7 @@ struct UpSession {
     clock: Clock,
     engine: Engine,
     state_writer: UpStateWriter,
+    monitor: UpMonitor,
 }
 
 impl UpSession {
@@ -250,7 +260,9 @@ impl UpSession {
         let (former, print) =
             (self.wanted.options.tls.clone(), &mut |it: &str| self.screen.print_event(it));
         let mut turn = LocalTurn::new(&mut self.executor, &self.spec.spec, &mut self.wanted, print);
+        let begun = self.clock.monotonic();
         let turn = take_turn(&mut turn).await;
+        self.monitor.count_turn(begun, turn.is_err());
         if self.wanted.options.tls != former {
             self.screen.set_wanted(&self.wanted);
         }
@@ -325,6 +337,7 @@ impl UpSession {
         // "ready", and that command finds the cluster by the state.
         let problem = self.screen.spec_problem();
         let written = self.state_writer.write(&self.home, Some(turn), problem, &self.executor);
+        self.monitor.record(turn, &self.spec.spec, problem.is_some(), &self.executor);
         let members = view::member_views(&turn.seen, self.executor.last_statuses());
         self.screen.show_turn(turn, &members, &cert::admin_bundle_dir(&self.spec.spec, &self.home));
         if let Err(error) = written {

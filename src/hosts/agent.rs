@@ -2,11 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use quorate_cluster::{NodeName, Process, ReadResult, Timestamp};
 use quorate_io::clock::Clock;
 use quorate_io::version;
 use quorate_node::home::{HomeLock, NodeHome};
+use quorate_reconcile::metrics::Metrics;
 
 use super::HostError;
 use super::adoption::adopt::AdoptionCheck;
@@ -37,6 +39,8 @@ pub struct AgentOptions {
     pub ca_file: PathBuf,
     /// Whether a node may start from data that lacks acknowledged writes, until a quorum answers.
     pub trusts_data: bool,
+    /// What the agent serves for Prometheus.
+    pub metrics: Arc<Metrics>,
 }
 
 /// Runs the nodes of this host, and takes this host's part in managing the cluster.
@@ -176,7 +180,7 @@ impl Agent {
         self.observer.update_own_addresses().await?;
         self.look_for_etcd_to_adopt().await?;
         self.renew_certificates();
-        self.problems = Vec::from_iter(self.server.follow(&self.observer));
+        self.problems = Vec::from_iter(self.server.follow(&self.observer, &self.options.metrics));
         self.note_installed_programs();
         let observation = self.observer.observe().await?;
         let clients = &self.observer.surveyor.clients;

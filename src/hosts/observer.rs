@@ -28,12 +28,13 @@ use super::own_nodes::{OwnNodes, find_own_addresses};
 use super::page::NodePage;
 use super::recovery::rejoin::NewerLog;
 use super::report::{self, HostView};
-use super::server::PageSource;
+use super::server::{PageSource, STEPS_PATH};
 use super::spec::{HostSpec, NumberedSpec, Progress, Proposal, SpecRank};
-use super::survey::{Places, Survey, SurveyScope, Surveyor, find_places};
+use super::survey::{ANSWER_TIMEOUT, Places, Survey, SurveyScope, Surveyor, find_places};
 use super::{HostError, founding};
 use crate::local::home::ClusterHome;
 use crate::local::network::host_of;
+use crate::local::step_log::StepLog;
 
 /// How often the machine's addresses are looked up while the host has a node.
 const ADDRESS_CHECK_INTERVAL_MS: u64 = 3_000;
@@ -214,6 +215,12 @@ impl HostObserver {
         let is_spec_committed = self.check_spec_committed(&survey);
         let rejoin = self.decide_rejoin(&survey).await;
         Ok(HostObservation { observed, is_spec_committed, survey, founding_step, rejoin })
+    }
+
+    /// The past steps of the agent at this address; `None` if it does not tell them.
+    pub(crate) async fn read_steps(&self, address: &str) -> Option<StepLog> {
+        let answer = self.agents.get(address, STEPS_PATH, ANSWER_TIMEOUT).await.ok()?;
+        serde_json::from_slice(&answer.body).ok()
     }
 
     /// What is known of each host, for people.

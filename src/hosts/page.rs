@@ -33,6 +33,7 @@ pub(super) const PAGE_FORMAT: u32 = 1;
 /// The page of one agent.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
+#[allow(clippy::struct_excessive_bools, reason = "each is a key of the JSON")]
 pub(super) struct HostPage {
     pub(super) format: u32,
     /// The version of the agent's binary.

@@ -14,13 +14,19 @@ use quorate_io::tls::Listener;
 use quorate_io::tls::managed::Bundles;
 use quorate_node::state_page::{build_response, listen, serve_pages};
 use quorate_plan::authority::Authority;
+use quorate_reconcile::metrics::Metrics;
 use tokio::task::JoinHandle;
 
 use super::HostObserver;
 use super::own_nodes::OwnNodes;
 use super::page::{AGENT_PORT, FOUNDED_QUERY, HostPage, PAGE_PATH};
 use super::recovery::logs::{LOGS_PATH, read_own_logs};
+use crate::local::home::ClusterHome;
+use crate::local::step_log::StepLog;
+use crate::metrics_page::{METRICS_PATH, metrics_response};
 
+/// The HTTP path under which an agent serves its past steps.
+pub(super) const STEPS_PATH: &str = "/steps";
 /// How long a host founds no cluster after a host of an existing one has asked for its page. That
 /// host may be rebooting meanwhile. A restart of this agent ends the veto.
 const VETO_DURATION_MS: u64 = 60 * 60 * 1000;
@@ -87,7 +93,11 @@ pub(super) struct PageServer {
 impl PageServer {
     /// Listens on the present addresses of this host's nodes, and on no others. Returns why a port
     /// could not be opened; the next call tries again.
-    pub(super) fn follow(&mut self, observer: &HostObserver) -> Option<String> {
+    pub(super) fn follow(
+        &mut self,
+        observer: &HostObserver,
+        metrics: &Arc<Metrics>,
+    ) -> Option<String> {
         let source = &observer.source;
         let parse = |host: &String| host.trim_matches(['[', ']']).parse().ok();
         let ips: Option<BTreeSet<IpAddr>> =
@@ -105,15 +115,17 @@ impl PageServer {
             task.take_if(|_| has_changed || !ips.contains(ip)).iter().for_each(JoinHandle::abort);
             ips.contains(ip)
         });
-        let results =
-            ips.into_iter().map(|ip| self.serve_on(SocketAddr::new(ip, AGENT_PORT), source));
+        let results = ips
+            .into_iter()
+            .map(|ip| self.serve_on(SocketAddr::new(ip, AGENT_PORT), observer, metrics));
         results.filter_map(Result::err).last().map(|why| format!("the page is not served: {why}"))
     }
 
     fn serve_on(
         &mut self,
         address: SocketAddr,
-        source: &Arc<Mutex<PageSource>>,
+        observer: &HostObserver,
+        metrics: &Arc<Metrics>,
     ) -> Result<(), String> {
         let (socket, task) = match self.ports.entry(address.ip()) {
             Entry::Occupied(port) => port.into_mut(),
@@ -128,15 +140,22 @@ impl PageServer {
             let tls = bundles.acceptor(Vec::from_iter((!requires_tls).then_some(address))).ok();
             let socket = socket.try_clone().and_then(tokio::net::TcpListener::from_std);
             let listener = Listener { socket: socket.map_err(|it| it.to_string())?, tls };
-            *task = Some(tokio::spawn(serve_page(listener, Arc::clone(source))));
+            let (source, home) = (Arc::clone(&observer.source), observer.home.clone());
+            *task = Some(tokio::spawn(serve_page(listener, source, home, Arc::clone(metrics))));
         }
         Ok(())
     }
 }
 
-async fn serve_page(listener: Listener, source: Arc<Mutex<PageSource>>) -> Infallible {
+async fn serve_page(
+    listener: Listener,
+    source: Arc<Mutex<PageSource>>,
+    home: ClusterHome,
+    metrics: Arc<Metrics>,
+) -> Infallible {
     serve_pages(listener, move |request| {
         let (source, uri) = (Arc::clone(&source), request.uri().clone());
+        let (home, metrics) = (home.clone(), Arc::clone(&metrics));
         let is_get = request.method() == Method::GET;
         async move {
             let json = match uri.path() {
@@ -148,6 +167,11 @@ async fn serve_page(listener: Listener, source: Arc<Mutex<PageSource>>) -> Infal
                     let homes = source.lock().nodes.homes();
                     serde_json::to_string(&read_own_logs(homes).await).ok()
                 }
+                STEPS_PATH if is_get => {
+                    let steps = home.read_status::<StepLog>().ok();
+                    steps.and_then(|it| serde_json::to_string(&it.unwrap_or_default()).ok())
+                }
+                METRICS_PATH if is_get => return metrics_response(&metrics),
                 _ => None,
             };
             match json {

@@ -269,7 +269,8 @@ impl Surveyor {
                 }
                 Ok(_) => {}
                 Err(error) => {
-                    let of_login = self.clients.login_refusal.clone().filter(|_| error.is_unauthorized());
+                    let of_login =
+                        self.clients.login_refusal.clone().filter(|_| error.is_unauthorized());
                     let why = of_login.or_else(|| authorization_refusal(&error));
                     survey.refusals.extend(why.map(|why| (name, why)));
                 }

@@ -19,7 +19,7 @@ use quorate_cluster::tls::TlsStatus;
 use quorate_io::clock::Clock;
 use quorate_io::tls::managed::{BundleName, CERTIFICATE_FILE};
 use quorate_node::home::{LogFile, ProcessRef, create_dirs};
-use quorate_reconcile::backup::{BackupReport, error_in_output};
+use quorate_reconcile::backup::{BackupReport, Deadline, error_in_output};
 use rustix::process::Signal;
 use tokio::process::{Child, Command};
 
@@ -111,7 +111,7 @@ impl ClusterHome {
         self.dir().join(ENDPOINTS_FILE)
     }
 
-    fn backup_log(&self) -> PathBuf {
+    pub(crate) fn backup_log(&self) -> PathBuf {
         self.dir().join("backup.log")
     }
 
@@ -146,6 +146,11 @@ impl LocalExecutor {
         let status = self.run_backup_job(backup, &urls, None, false).await?;
         self.home.update_status(status.as_ref())?;
         Ok(status)
+    }
+
+    /// When the next backups are due, if this reconciler's job takes them.
+    pub(crate) fn backup_deadlines(&self, spec: &BackupSpec) -> Option<[Deadline; 3]> {
+        self.backup.report.as_ref().filter(|_| !self.backup.is_standby).map(|it| it.deadlines(spec))
     }
 
     /// Whether the job of another host does the work.

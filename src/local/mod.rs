@@ -19,6 +19,7 @@ pub mod process_discovery;
 mod restore;
 mod rollout;
 pub mod status_files;
+pub(crate) mod step_log;
 mod tls;
 pub mod tls_files;
 pub mod trial_start;

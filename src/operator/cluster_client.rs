@@ -2,9 +2,11 @@
 //! and writes requests for the operator. It changes no member or pod itself.
 
 use futures_util::{AsyncBufReadExt, Stream, StreamExt};
-use k8s_openapi::api::core::v1::{Pod, Secret};
+use k8s_openapi::api::apps::v1::Deployment;
+use k8s_openapi::api::core::v1::{Event, Namespace, Pod, Secret};
 use kube::api::{ListParams, LogParams, Patch, PatchParams};
 use kube::{Api, Client};
+use quorate_cluster::Timestamp;
 use quorate_cluster::time::format_time;
 use quorate_io::clock::Clock;
 use quorate_io::tls::Tls;
@@ -15,6 +17,9 @@ use crate::operator::pods::resource::ClusterObject;
 use crate::operator::pods::{
     MEMBER_CONTAINER, REPLACE_ANNOTATION, bundle_of, secret_name, shared_server_name,
 };
+
+/// Selects the Deployments and the pods of operators.
+pub const OPERATOR_SELECTOR: &str = "app.kubernetes.io/name=quorate-operator";
 
 /// Why a call to the API server failed.
 #[derive(Debug, thiserror::Error)]
@@ -36,6 +41,13 @@ pub enum ClusterClientError {
     /// The connection broke while a log was read.
     #[error("the log broke off")]
     Log(#[source] std::io::Error),
+}
+
+impl ClusterClientError {
+    /// Whether the user's credentials do not allow the call.
+    pub fn is_forbidden(&self) -> bool {
+        matches!(self, Self::Api { source, .. } if matches!(&**source, kube::Error::Api(it) if it.code == 403))
+    }
 }
 
 /// Reads the clusters of one namespace and writes requests on them.
@@ -77,6 +89,65 @@ impl ClusterClient {
     pub async fn list(&self) -> Result<Vec<ClusterObject>, ClusterClientError> {
         let listed = self.clusters().list(&ListParams::default()).await;
         Ok(listed.map_err(api_error("list the clusters"))?.items)
+    }
+
+    /// A client for another namespace.
+    #[must_use]
+    pub fn in_namespace(&self, namespace: &str) -> ClusterClient {
+        ClusterClient { kube: self.kube.clone(), namespace: namespace.to_owned() }
+    }
+
+    /// The clusters of all namespaces.
+    ///
+    /// # Errors
+    ///
+    /// [`ClusterClientError::Api`].
+    pub async fn list_everywhere(&self) -> Result<Vec<ClusterObject>, ClusterClientError> {
+        let listed = Api::all(self.kube.clone()).list(&ListParams::default().match_any()).await;
+        Ok(listed.map_err(api_error("list the clusters"))?.items)
+    }
+
+    /// The names of all namespaces.
+    ///
+    /// # Errors
+    ///
+    /// [`ClusterClientError::Api`].
+    pub async fn list_namespaces(&self) -> Result<Vec<String>, ClusterClientError> {
+        let listed =
+            Api::<Namespace>::all(self.kube.clone()).list_metadata(&ListParams::default()).await;
+        Ok(listed
+            .map_err(api_error("list the namespaces"))?
+            .into_iter()
+            .filter_map(|it| it.metadata.name)
+            .collect())
+    }
+
+    /// The Events of a cluster, each with its time, its text and whether it is a warning.
+    ///
+    /// # Errors
+    ///
+    /// [`ClusterClientError::Api`].
+    pub async fn list_events(
+        &self,
+        cluster: &ClusterObject,
+    ) -> Result<Vec<(Timestamp, String, bool)>, ClusterClientError> {
+        let uid = cluster.metadata.uid.as_deref().unwrap_or_default();
+        let params = ListParams::default().fields(&format!("involvedObject.uid={uid}"));
+        let listed =
+            Api::<Event>::namespaced(self.kube.clone(), &self.namespace).list(&params).await;
+        let describe = |it: Event| {
+            let time = it.series.and_then(|it| it.last_observed_time).or(it.event_time)?;
+            let is_warning = it.type_.as_deref() == Some("Warning");
+            Some((Timestamp(time.0.as_millisecond().try_into().ok()?), it.message?, is_warning))
+        };
+        Ok(listed.map_err(api_error("list the Events"))?.into_iter().filter_map(describe).collect())
+    }
+
+    /// Whether an operator is ready; `None` if the user can see none of their Deployments.
+    pub async fn is_operator_ready(&self) -> Option<bool> {
+        let params = ListParams::default().labels(OPERATOR_SELECTOR).match_any();
+        let listed = Api::<Deployment>::all(self.kube.clone()).list(&params).await.ok()?;
+        listed.into_iter().map(|it| it.status.and_then(|it| it.ready_replicas) > Some(0)).max()
     }
 
     /// One cluster; `None` if there is none with that name.

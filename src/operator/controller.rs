@@ -24,6 +24,7 @@ use parking_lot::Mutex;
 use quorate_cluster::spec::DeletionPolicy;
 use quorate_io::clock::Clock;
 use quorate_plan::Step;
+use quorate_reconcile::metrics::Metrics;
 use quorate_reconcile::{Outcome, Turn};
 use serde_json::json;
 use tokio::sync::broadcast::error::RecvError;
@@ -31,7 +32,6 @@ use tokio::sync::{Mutex as TurnLock, Semaphore, broadcast};
 use tokio::task::JoinHandle;
 
 use super::events::EventPublisher;
-use super::metrics::Metrics;
 use super::requeue::{REQUEUE_AFTER_STEP, requeue_after};
 use super::{KubeClients, Options};
 use crate::operator::pods::resource::ClusterObject;
@@ -353,8 +353,7 @@ async fn reconcile(object: Arc<ClusterObject>, context: Arc<Context>) -> Result<
     let begun = Clock.monotonic();
     let unchanged_pages = state_page_watcher.as_ref().and_then(StatePageWatcher::unchanged_pages);
     let result = Box::pin(run_turn(executor, &context, may_reuse_objects, unchanged_pages)).await;
-    let turn = result.as_ref().map(|taken| taken.as_ref().map(|it| &it.turn));
-    context.metrics.record_turn(&key, Clock.monotonic().since(begun), turn);
+    context.metrics.count_turn(&key, Clock.monotonic().since(begun), result.is_err());
     let lasting_failure =
         result.as_ref().err().and_then(|error| lasting_failure(error, consecutive_failures));
     if (result.is_ok() || lasting_failure.is_some())
@@ -376,7 +375,7 @@ async fn reconcile(object: Arc<ClusterObject>, context: Arc<Context>) -> Result<
     let action = match result {
         Some(TakenTurn { turn, .. }) => {
             let next = requeue_after(&turn, executor.object(), state_page_watcher.is_some());
-            context.metrics.update_cluster(&key, executor, &turn.report);
+            context.metrics.update_cluster(&key, &turn, &executor.facts_for_metrics());
             context.events.report_turn(executor.object(), &turn).await;
             Action::requeue(next)
         }

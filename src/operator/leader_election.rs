@@ -5,9 +5,9 @@
 use std::sync::Arc;
 
 use kube_lease_manager::{LeaseCreateMode, LeaseManagerBuilder};
+use quorate_reconcile::metrics::Metrics;
 use tokio::sync::watch;
 
-use super::metrics::Metrics;
 use super::{KubeClients, LeaseRef, OperatorError, Options, controller};
 
 /// How long a Lease lasts without being renewed, in seconds. If an operator dies, its clusters are
@@ -24,8 +24,9 @@ pub(super) async fn run_while_leader(
     metrics: Arc<Metrics>,
     mut shutdown: watch::Receiver<bool>,
 ) -> Result<(), OperatorError> {
+    let leads = metrics.add_leader_gauge()?;
     let Some(LeaseRef { namespace, name }) = &options.lease else {
-        metrics.is_leader.set(1);
+        leads.set(1);
         controller::run(clients, options, metrics, wait_for_shutdown_request(shutdown)).await;
         return Ok(());
     };
@@ -48,7 +49,7 @@ pub(super) async fn run_while_leader(
             continue;
         }
         tracing::info!(lease = name, "this operator acts");
-        metrics.is_leader.set(1);
+        leads.set(1);
         let mut lost = is_leader.clone();
         let until = {
             let shutdown = shutdown.clone();
@@ -60,7 +61,8 @@ pub(super) async fn run_while_leader(
             }
         };
         controller::run(clients, options, Arc::clone(&metrics), until).await;
-        metrics.is_leader.set(0);
+        leads.set(0);
+        metrics.remove_all_clusters();
         tracing::info!(lease = name, "this operator acts no more");
         if *shutdown.borrow() {
             break;

@@ -10,7 +10,6 @@ mod controller;
 pub mod crd;
 mod events;
 mod leader_election;
-mod metrics;
 pub mod pods;
 mod requeue;
 mod serve;
@@ -19,7 +18,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use metrics::Metrics;
+use quorate_reconcile::metrics::Metrics;
 use tokio::sync::watch;
 
 /// The options of the operator.

@@ -4,18 +4,19 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::routing::get;
+use quorate_reconcile::metrics::Metrics;
 use tokio::net::TcpListener;
 
-use super::metrics::Metrics;
+use crate::metrics_page::{METRICS_PATH, metrics_response};
 
 /// Serves the pages until it is dropped.
 pub(super) async fn serve_pages(listener: TcpListener, metrics: Arc<Metrics>) {
     let text = move || {
         let metrics = Arc::clone(&metrics);
-        async move { metrics.text() }
+        async move { metrics_response(&metrics) }
     };
     let pages = Router::new()
-        .route("/metrics", get(text))
+        .route(METRICS_PATH, get(text))
         // An operator that waits for the Lease is ready as well, because it may have to take over
         // at any moment.
         .route("/healthz", get(async || "ok"))

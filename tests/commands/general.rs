@@ -36,11 +36,12 @@ impl Drop for Up<'_> {
 }
 
 /// Each command and arguments with which it prints something, on a machine that runs a cluster.
-const PRINTS: [(&str, &[&str]); 29] = [
+const PRINTS: [(&str, &[&str]); 30] = [
     ("init", &["hosts", "-f", "-"]),
     ("up", &["--help"]),
     ("status", &["-o", "yaml"]),
     ("list", &[]),
+    ("ui", &["--help"]),
     ("plan", &["-f", "cluster.yaml"]),
     ("apply", &["--help"]),
     ("install", &["--help"]),

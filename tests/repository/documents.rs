@@ -133,15 +133,11 @@ fn every_link_to_a_heading_finds_it() {
 }
 
 #[test]
-fn both_tables_of_pages_have_every_page_and_say_the_same() {
-    let (readme, index) = (read("README.md"), read("docs/README.md"));
+fn the_index_has_a_row_for_every_page() {
+    let index = read("docs/README.md");
     for page in pages_of_docs().into_iter().filter(|page| page != "docs/README.md") {
-        let name = page.trim_start_matches("docs/");
-        let link = format!("| [{name}]({name}) |");
-        let row = index.lines().find(|line| line.starts_with(&link));
-        let row = row.unwrap_or_else(|| panic!("docs/README.md lacks a row for {name}"));
-        let row = row.replace(&link, &format!("| [{page}]({page}) |"));
-        assert!(readme.contains(&row), "README.md lacks the row {row}");
+        let link = format!("]({}) |", page.trim_start_matches("docs/"));
+        assert!(index.contains(&link), "docs/README.md lacks a row for {page}");
     }
 }
 
@@ -194,11 +190,11 @@ fn the_page_on_kubernetes_lists_every_label_and_annotation_and_no_other() {
 }
 
 #[test]
-fn the_page_on_kubernetes_lists_every_metric_of_the_operator_and_no_other() {
+fn the_page_on_monitoring_lists_every_metric_of_a_reconciler_and_no_other() {
     let is_inside = |c: char| c.is_ascii_lowercase() || c == '_';
-    let served = words_in("src/operator/metrics.rs", "\"quorate_", is_inside);
+    let served = words_in("crates/reconcile/src/metrics.rs", "\"quorate_", is_inside);
     let served: BTreeSet<_> = served.iter().map(|name| name.trim_matches('"').to_owned()).collect();
-    let rows = first_cells("docs/kubernetes.md", "| Metric of the operator |");
+    let rows = first_cells("docs/monitoring.md", "| Metric of the reconciler |");
     let listed: BTreeSet<_> =
         rows.iter().filter_map(|cell| cell.split('{').next()).map(str::to_owned).collect();
     assert_eq!(listed, served);

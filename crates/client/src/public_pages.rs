@@ -91,17 +91,21 @@ impl Client {
             .map(|(watches, (started, ended))| watches + started.saturating_sub(ended)))
     }
 
-    async fn read_page(&self, endpoint: &str, path: &str) -> Result<HttpAnswer, ClientError> {
+    pub(super) async fn read_page(
+        &self,
+        endpoint: &str,
+        path: &str,
+    ) -> Result<HttpAnswer, ClientError> {
         PeerClient::new(self.tls.clone()).http_get(&url_under(endpoint, path), self.timeout()).await
     }
 }
 
-fn find_metric(page: &HttpAnswer, name: &str) -> Option<u64> {
+pub(super) fn find_metric(page: &HttpAnswer, name: &str) -> Option<u64> {
     let text = String::from_utf8_lossy(&page.body);
     parse_count(text.lines().find_map(|line| line.strip_prefix(name))?)
 }
 
 /// etcd writes large numbers with an exponent.
-fn parse_count(text: &str) -> Option<u64> {
+pub(super) fn parse_count(text: &str) -> Option<u64> {
     text.parse::<f64>().ok()?.to_string().parse().ok()
 }

@@ -12,7 +12,8 @@ use quorate_cluster::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::{MemberCounts, Step, StoreProblem};
+use crate::space::quota_bytes;
+use crate::{MemberCounts, Obstacle, Step, StoreProblem};
 
 /// The state of a cluster.
 #[derive(Clone, Debug)]
@@ -35,6 +36,16 @@ pub struct Report {
     pub moves: Option<MoveStatus>,
     /// Whether it is fenced or handed over, so that another cluster may have its clients; `None` if unknown.
     pub is_superseded: Option<bool>,
+    /// `None` during the bootstrap, and while the members refuse to be asked.
+    pub has_quorum: Option<bool>,
+    /// How many voters the spec asks for.
+    pub desired_voters: usize,
+    /// The bytes in use and the quota of each member that follows a leader.
+    pub quotas: BTreeMap<NodeName, (u64, u64)>,
+    /// Whether the image, the binary or the settings that are asked for have failed.
+    pub has_failed_rollout: bool,
+    /// Whether `spec.paused` is set.
+    pub is_paused: bool,
 }
 
 /// The state of a cluster's TLS, users and backups.
@@ -56,7 +67,7 @@ pub struct Supervision {
     pub has_reconciler: bool,
     /// Whether `spec.paused` is set.
     pub is_paused: bool,
-    /// Whether some member would not be repaired, because its agent is silent or has released it.
+    /// Whether some member would not be repaired, because its agent is silent or locked out, or has released it.
     pub has_gaps: bool,
     /// Whether agents are to take over a running cluster, and have not begun.
     pub awaits_adoption: bool,
@@ -226,7 +237,22 @@ impl Report {
             store_problem == Some(StoreProblem::Fenced)
                 || moves.as_ref().is_some_and(|it| it.phase == MovePhase::HandedOver)
         });
+        let is_founded = observed.record.founding.as_ref().is_some_and(|it| it.cluster.is_some());
+        let quotas = observed
+            .stores
+            .iter()
+            .map(|(node, it)| (node.clone(), (it.bytes_in_use, quota_bytes(wanted, observed, it))));
         Report {
+            has_quorum: match observed.members {
+                ReadResult::Known(_) => Some(true),
+                ReadResult::Unknown(_) => is_founded.then_some(false),
+                ReadResult::Refused(_) => None,
+            },
+            desired_voters: wanted.nodes.len(),
+            quotas: quotas.collect(),
+            has_failed_rollout: observed.rollout.failure(wanted).is_some()
+                || matches!(step, Step::Blocked { why: Obstacle::ChangeFailed { .. } }),
+            is_paused: supervision.is_paused,
             health,
             sentence,
             counts,

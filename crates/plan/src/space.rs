@@ -1,6 +1,8 @@
 //! How much room is left in the quota and on the volumes, and what a defragmentation needs.
 
-use quorate_cluster::{Alarm, DataVolume, ExitKind, Member, NodeName, ObservedStore, quorum};
+use quorate_cluster::{
+    Alarm, DataVolume, ExitKind, Member, NodeName, Observed, ObservedStore, Wanted, quorum,
+};
 
 use super::view::ClusterView;
 
@@ -37,6 +39,13 @@ impl Fullness {
     }
 }
 
+/// The quota that applies to a store.
+pub(super) fn quota_bytes(wanted: &Wanted, observed: &Observed, store: &ObservedStore) -> u64 {
+    let wanted = wanted.with_fallback(observed.rollout.fallback(wanted));
+    let of_spec = wanted.options.quota_backend_bytes.filter(|it| *it > 0);
+    store.quota_bytes.or(of_spec).unwrap_or(DEFAULT_QUOTA_BYTES)
+}
+
 impl ClusterView<'_> {
     pub(super) fn alarms(&self) -> impl Iterator<Item = &Alarm> {
         self.observed.stores.values().flat_map(|it| &it.alarms)
@@ -56,9 +65,7 @@ impl ClusterView<'_> {
 
     /// A share of the quota that applies to this store, in bytes.
     pub(super) fn quota_share(&self, store: &ObservedStore, percent: u64) -> u64 {
-        let wanted = self.wanted.with_fallback(self.observed.rollout.fallback(self.wanted));
-        let of_spec = wanted.options.quota_backend_bytes.filter(|it| *it > 0);
-        store.quota_bytes.or(of_spec).unwrap_or(DEFAULT_QUOTA_BYTES) / 100 * percent
+        quota_bytes(self.wanted, self.observed, store) / 100 * percent
     }
 
     /// Whether the keys and the history of any member take more than this share of its quota.

@@ -113,7 +113,7 @@ impl Certificates {
         let expiry = self.next_expiry.as_ref().filter(|_| status.uses_tls());
         status.next_expiry = expiry.map(|(_, text)| text.clone());
         let soon = expiry.filter(|(at, _)| *at < unix_time() + EXPIRY_NOTICE);
-        let soon = soon.map(|(_, at)| format!("a certificate or its CA expires at {at}; renew it"));
+        let soon = soon.map(|(_, at)| format!("a certificate or its CA expires at {at}; renew it where spec.tls.issuer has it, and the members load it without a restart"));
         let error = self.error().map(|error| {
             match find_unusable(&self.bundles, &status.stage, unix_time()) {
                 Some(_) => format!("{error}. No member is restarted until then"),

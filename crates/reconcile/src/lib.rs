@@ -9,6 +9,7 @@ mod executor;
 mod hash_check;
 pub mod history;
 pub mod membership;
+pub mod metrics;
 pub mod rollout;
 mod security;
 pub mod test_abort;

@@ -1,57 +1,91 @@
-//! The operator's own metrics, for Prometheus.
+//! The metrics of a reconciler, which are the same on all platforms.
+//!
+//! The gauges are made anew from each report, so a series whose value is unknown does not exist.
 
+#![allow(clippy::cast_precision_loss, reason = "Prometheus has no other numbers than floats")]
+
+use std::collections::BTreeMap;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use prometheus::{
-    GaugeVec, HistogramOpts, HistogramVec, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry,
-    TextEncoder,
+    GaugeVec, HistogramOpts, HistogramVec, IntCounterVec, IntGauge, Opts, Registry, TextEncoder,
 };
+use quorate_cluster::time::parse_time;
+use quorate_cluster::{MemberId, Timestamp};
+use quorate_io::clock::Clock;
 use quorate_io::version;
-use quorate_plan::StoreProblem;
-use quorate_plan::report::{NodeHealth, Report};
-use quorate_reconcile::backup::Deadline;
-use quorate_reconcile::{Outcome, Turn, step_kind};
+use quorate_plan::report::{NodeHealth, Report, ServiceStatus};
+use quorate_plan::{Step, StoreProblem};
 
-use super::controller::TurnError;
-use crate::operator::pods::PodExecutor;
+use crate::backup::Deadline;
+use crate::{Outcome, Turn, step_kind};
 
-/// The operator's metrics.
-pub(super) struct Metrics {
+/// The reason under which an invalid spec is reported.
+pub const SPEC_REFUSED: &str = "SpecRefused";
+
+/// The metrics of all clusters of one reconciler.
+#[derive(Debug)]
+pub struct Metrics {
     registry: Registry,
-    /// 1 while this operator holds the Lease or needs none, 0 otherwise.
-    pub(super) is_leader: IntGauge,
     turns: HistogramVec,
     errors: IntCounterVec,
     steps: IntCounterVec,
     refusals: IntCounterVec,
-    members: IntGaugeVec,
-    store_problem: IntGaugeVec,
-    standby_lag: GaugeVec,
-    standby_problem: IntGaugeVec,
-    operation_since: IntGaugeVec,
-    certificate_expiry: IntGaugeVec,
-    plain_text_clients: IntGaugeVec,
-    backup_ready: IntGaugeVec,
-    backup_done_at: IntGaugeVec,
-    backup_missed_at: IntGaugeVec,
-    writes: IntGaugeVec,
+    leader_changes: IntCounterVec,
+    clusters: Mutex<BTreeMap<String, ClusterGauges>>,
+}
+
+/// What a platform knows of a cluster besides the report.
+#[derive(Clone, Copy, Debug)]
+pub struct PlatformFacts<'a> {
+    /// The problem of the store, which the operator keeps during an election.
+    pub store_problem: Option<&'a StoreProblem>,
+    /// Whether the last valid spec is in force instead of the present one.
+    pub is_spec_refused: bool,
+    /// When the present operation began.
+    pub operation_since: Option<Timestamp>,
+    /// `None` unless this reconciler runs the backup job.
+    pub deadlines: Option<[Deadline; 3]>,
+    /// The writes to the API server, on Kubernetes.
+    pub api_writes: Option<u64>,
+}
+
+#[derive(Debug, Default)]
+struct ClusterGauges {
+    samples: Vec<Sample>,
+    last_leader: Option<MemberId>,
+}
+
+#[derive(Debug)]
+struct Sample {
+    name: &'static str,
+    help: &'static str,
+    /// The label besides `cluster`, and its value.
+    label: Option<(&'static str, String)>,
+    value: f64,
 }
 
 impl Metrics {
-    pub(super) fn new() -> Result<Self, prometheus::Error> {
+    /// Metrics without any cluster.
+    ///
+    /// # Errors
+    ///
+    /// A name is invalid, which is a bug.
+    pub fn new() -> prometheus::Result<Self> {
         let registry = Registry::new();
         let counter = |name: &str, help: &str, labels: &[&str]| {
-            IntCounterVec::new(Opts::new(name, help), labels)
+            let counter = IntCounterVec::new(Opts::new(name, help), labels)?;
+            registry.register(Box::new(counter.clone())).map(|()| counter)
         };
-        let gauge = |name: &str, help: &str, labels: &[&str]| {
-            IntGaugeVec::new(Opts::new(name, help), labels)
-        };
-        let metrics = Metrics {
-            is_leader: IntGauge::new("quorate_operator_leads", "1 while this operator acts")?,
-            turns: HistogramVec::new(
-                HistogramOpts::new("quorate_turn_seconds", "How long turns took"),
-                &["cluster"],
-            )?,
+        let turns = HistogramOpts::new("quorate_turn_seconds", "How long turns took");
+        let turns = HistogramVec::new(turns, &["cluster"])?;
+        registry.register(Box::new(turns.clone()))?;
+        let build = Opts::new("quorate_build_info", "The build, by its labels");
+        let build = GaugeVec::new(build, &["commit", "version"])?;
+        build.with_label_values(&[version::commit(), version::NUMBER]).set(1.0);
+        registry.register(Box::new(build))?;
+        Ok(Metrics {
             errors: counter("quorate_turn_errors_total", "Turns that failed", &["cluster"])?,
             steps: counter("quorate_steps_total", "Steps carried out", &["cluster", "step"])?,
             refusals: counter(
@@ -59,184 +93,225 @@ impl Metrics {
                 "Steps that the cluster or a safety check refused",
                 &["cluster", "step"],
             )?,
-            members: gauge("quorate_members", "Members by their health", &["cluster", "health"])?,
-            store_problem: gauge(
-                "quorate_store_problem",
-                "1 for the reason why writes are refused, or soon will be",
-                &["cluster", "reason"],
-            )?,
-            standby_lag: GaugeVec::new(
-                Opts::new("quorate_standby_lag_seconds", "How far a standby is behind its source"),
+            leader_changes: counter(
+                "quorate_cluster_leader_changes_total",
+                "Changes of the leader that the reconciler has seen",
                 &["cluster"],
             )?,
-            standby_problem: gauge(
-                "quorate_standby_problem",
-                "1 while a standby or its former source needs a person",
-                &["cluster"],
-            )?,
-            operation_since: gauge(
-                "quorate_operation_start_seconds",
-                "Since when the present operation is under way, in Unix time; 0 for none",
-                &["cluster"],
-            )?,
-            certificate_expiry: gauge(
-                "quorate_certificate_expiry_timestamp_seconds",
-                "When the first of the cluster's certificates expires, in Unix time",
-                &["cluster"],
-            )?,
-            plain_text_clients: gauge(
-                "quorate_plain_text_clients",
-                "Addresses that call in plain text although the members offer TLS",
-                &["cluster"],
-            )?,
-            backup_ready: gauge(
-                "quorate_cluster_backup_ready",
-                "1 while the cluster's backups are up to date, and nothing fails",
-                &["cluster"],
-            )?,
-            backup_done_at: gauge(
-                "quorate_cluster_backup_last_timestamp_seconds",
-                "When changes were last archived, a full was taken or a drill ran, in Unix time",
-                &["cluster", "kind"],
-            )?,
-            backup_missed_at: gauge(
-                "quorate_cluster_backup_deadline_timestamp_seconds",
-                "From when on the next changes, full or drill count as missed, in Unix time",
-                &["cluster", "kind"],
-            )?,
-            writes: gauge(
-                "quorate_api_writes",
-                "Writes to the API server for this cluster since the operator took it up",
-                &["cluster"],
-            )?,
+            clusters: Mutex::default(),
+            turns,
             registry,
-        };
-        let build =
-            gauge("quorate_build_info", "The build, by its labels", &["commit", "version"])?;
-        build.with_label_values(&[version::commit(), version::NUMBER]).set(1);
-        let all: [Box<dyn prometheus::core::Collector>; _] = [
-            Box::new(build),
-            Box::new(metrics.is_leader.clone()),
-            Box::new(metrics.turns.clone()),
-            Box::new(metrics.errors.clone()),
-            Box::new(metrics.steps.clone()),
-            Box::new(metrics.refusals.clone()),
-            Box::new(metrics.members.clone()),
-            Box::new(metrics.store_problem.clone()),
-            Box::new(metrics.standby_lag.clone()),
-            Box::new(metrics.standby_problem.clone()),
-            Box::new(metrics.operation_since.clone()),
-            Box::new(metrics.certificate_expiry.clone()),
-            Box::new(metrics.plain_text_clients.clone()),
-            Box::new(metrics.backup_ready.clone()),
-            Box::new(metrics.backup_done_at.clone()),
-            Box::new(metrics.backup_missed_at.clone()),
-            Box::new(metrics.writes.clone()),
-        ];
-        for one in all {
-            metrics.registry.register(one)?;
-        }
-        Ok(metrics)
+        })
     }
 
-    /// Records the duration and the result of a turn.
-    pub(super) fn record_turn(
-        &self,
-        cluster: &str,
-        took: Duration,
-        result: Result<Option<&Turn>, &TurnError>,
-    ) {
+    /// Adds the gauge that is 1 while an operator holds the Lease or needs none.
+    ///
+    /// # Errors
+    ///
+    /// It was added before.
+    pub fn add_leader_gauge(&self) -> prometheus::Result<IntGauge> {
+        let gauge = IntGauge::new("quorate_operator_leads", "1 while this operator acts")?;
+        self.registry.register(Box::new(gauge.clone())).map(|()| gauge)
+    }
+
+    /// Records the duration of a turn, and whether it has failed.
+    pub fn count_turn(&self, cluster: &str, took: Duration, has_failed: bool) {
         self.turns.with_label_values(&[cluster]).observe(took.as_secs_f64());
-        match result {
-            Err(_) => self.errors.with_label_values(&[cluster]).inc(),
-            Ok(Some(turn)) => {
-                if !turn.step.is_passive() {
-                    let counter = match turn.outcome {
-                        Outcome::Done => &self.steps,
-                        Outcome::NotNow(_) => &self.refusals,
-                    };
-                    counter.with_label_values(&[cluster, step_kind(&turn.step)]).inc();
-                }
-            }
-            Ok(None) => {}
-        }
+        self.errors.with_label_values(&[cluster]).inc_by(has_failed.into());
     }
 
-    /// Updates the metrics that describe the state of a cluster.
-    pub(super) fn update_cluster(&self, cluster: &str, executor: &PodExecutor, report: &Report) {
-        let status = executor.object().status.clone().unwrap_or_default();
-        for health in NodeHealth::ALL {
-            let count = report.nodes.values().filter(|it| **it == health).count();
-            let count = i64::try_from(count).unwrap_or(i64::MAX);
-            self.members.with_label_values(&[cluster, &health.to_string()]).set(count);
+    /// Records the step and the report of a turn.
+    pub fn update_cluster(&self, cluster: &str, turn: &Turn, facts: &PlatformFacts<'_>) {
+        // Prometheus misses the first increase of a counter that it has not seen at 0, and the alert on
+        // elections subtracts this one.
+        self.steps.with_label_values(&[cluster, "move-leader"]);
+        if !turn.step.is_passive() {
+            let counter = match turn.outcome {
+                Outcome::Done => &self.steps,
+                Outcome::NotNow(_) => &self.refusals,
+            };
+            counter.with_label_values(&[cluster, step_kind(&turn.step)]).inc();
         }
-        for reason in StoreProblem::ALL_REASONS {
-            let is_present = executor.store_problem().is_some_and(|it| it.reason() == reason);
-            self.store_problem.with_label_values(&[cluster, reason]).set(is_present.into());
-        }
-        let moves = report.moves.as_ref();
-        match moves.and_then(|it| it.lag_millis).map(Duration::from_millis) {
-            Some(lag) => self.standby_lag.with_label_values(&[cluster]).set(lag.as_secs_f64()),
-            None => drop(self.standby_lag.remove_label_values(&[cluster])),
-        }
-        self.standby_problem
-            .with_label_values(&[cluster])
-            .set(moves.is_some_and(|it| it.problem.is_some()).into());
-        let tls = report.services.tls.clone().unwrap_or_default();
-        match tls.next_expiry.and_then(|it| it.parse::<k8s_openapi::jiff::Timestamp>().ok()) {
-            Some(at) => self.certificate_expiry.with_label_values(&[cluster]).set(at.as_second()),
-            None => drop(self.certificate_expiry.remove_label_values(&[cluster])),
-        }
-        let clients = i64::try_from(tls.plain_text_clients.len()).unwrap_or(i64::MAX);
-        self.plain_text_clients.with_label_values(&[cluster]).set(clients);
-        let since = status.operation.map_or(0, |o| o.since.0.as_second());
-        self.operation_since.with_label_values(&[cluster]).set(since);
-        let writes = i64::try_from(executor.writes()).unwrap_or(i64::MAX);
-        self.writes.with_label_values(&[cluster]).set(writes);
-        let Some((spec, report)) = executor.backups() else { return self.remove_backups(cluster) };
-        self.backup_ready.with_label_values(&[cluster]).set(report.status.ready.into());
-        for Deadline { kind, last, missed_at } in report.deadlines(spec) {
-            for (gauge, time) in [(&self.backup_done_at, last), (&self.backup_missed_at, missed_at)]
-            {
-                match time {
-                    Some(at) => {
-                        gauge.with_label_values(&[cluster, kind]).set((at.0 / 1000).cast_signed());
-                    }
-                    None => drop(gauge.remove_label_values(&[cluster, kind])),
-                }
-            }
-        }
+        let mut clusters = self.clusters.lock();
+        let gauges = clusters.entry(cluster.to_owned()).or_default();
+        let leader = turn.seen.members.known().and_then(|it| it.leader);
+        let is_new = |id| gauges.last_leader.replace(id).is_some_and(|last| last != id);
+        self.leader_changes.with_label_values(&[cluster]).inc_by(leader.is_some_and(is_new).into());
+        gauges.samples.clear();
+        gauges.add_members(&turn.report);
+        gauges.add_progress(&turn.report, facts);
+        gauges.add_store(&turn.report, facts);
+        gauges.add_services(&turn.report.services, facts);
     }
 
-    fn remove_backups(&self, cluster: &str) {
-        let _ = self.backup_ready.remove_label_values(&[cluster]);
-        for kind in Deadline::KINDS {
-            let _ = self.backup_done_at.remove_label_values(&[cluster, kind]);
-            let _ = self.backup_missed_at.remove_label_values(&[cluster, kind]);
-        }
+    /// Removes the gauges of a cluster that is gone or hibernated. Its counters and durations stay.
+    pub fn remove_cluster(&self, cluster: &str) {
+        self.clusters.lock().remove(cluster);
     }
 
-    /// Removes the metrics that describe the state of a cluster, because it no longer exists. Its
-    /// counters and durations stay.
-    pub(super) fn remove_cluster(&self, cluster: &str) {
-        // Removing a value that was never set fails, which does no harm.
-        let _ = self.standby_lag.remove_label_values(&[cluster]);
-        let _ = self.standby_problem.remove_label_values(&[cluster]);
-        let _ = self.operation_since.remove_label_values(&[cluster]);
-        let _ = self.certificate_expiry.remove_label_values(&[cluster]);
-        let _ = self.plain_text_clients.remove_label_values(&[cluster]);
-        let _ = self.writes.remove_label_values(&[cluster]);
-        self.remove_backups(cluster);
-        for reason in StoreProblem::ALL_REASONS {
-            let _ = self.store_problem.remove_label_values(&[cluster, reason]);
-        }
-        for health in NodeHealth::ALL {
-            let _ = self.members.remove_label_values(&[cluster, &health.to_string()]);
-        }
+    /// Removes the gauges of all clusters, because another reconciler reports them now.
+    pub fn remove_all_clusters(&self) {
+        self.clusters.lock().clear();
     }
 
     /// All metrics in the text format of Prometheus.
-    pub(super) fn text(&self) -> String {
-        TextEncoder::new().encode_to_string(&self.registry.gather()).unwrap_or_default()
+    ///
+    /// # Errors
+    ///
+    /// A name is invalid, which is a bug.
+    pub fn text(&self) -> prometheus::Result<String> {
+        let (registry, mut gauges) = (Registry::new(), BTreeMap::new());
+        for (cluster, ClusterGauges { samples, .. }) in &*self.clusters.lock() {
+            for Sample { name, help, label, value } in samples {
+                let labels = label.iter().map(|it| (it.0, &it.1)).chain([("cluster", cluster)]);
+                let (names, values): (Vec<_>, Vec<_>) = labels.unzip();
+                if !gauges.contains_key(name) {
+                    let gauge = GaugeVec::new(Opts::new(*name, *help), &names)?;
+                    registry.register(Box::new(gauge.clone()))?;
+                    gauges.insert(*name, gauge);
+                }
+                gauges[name].get_metric_with_label_values(&values)?.set(*value);
+            }
+        }
+        let mut families = self.registry.gather();
+        families.extend(registry.gather());
+        TextEncoder::new().encode_to_string(&families)
     }
+}
+
+impl ClusterGauges {
+    fn add(&mut self, name: &'static str, help: &'static str, value: Option<impl Into<f64>>) {
+        self.samples.extend(value.map(|it| Sample { name, help, label: None, value: it.into() }));
+    }
+
+    fn add_by(
+        &mut self,
+        (name, label): (&'static str, &'static str),
+        help: &'static str,
+        values: impl IntoIterator<Item = (impl ToString, f64)>,
+    ) {
+        for (text, value) in values {
+            self.samples.push(Sample { name, help, label: Some((label, text.to_string())), value });
+        }
+    }
+
+    fn add_members(&mut self, Report { nodes, counts, has_quorum, desired_voters, .. }: &Report) {
+        let count = |health| (health, nodes.values().filter(|it| **it == health).count() as f64);
+        self.add_by(
+            ("quorate_members", "health"),
+            "Members by their health",
+            NodeHealth::ALL.map(count),
+        );
+        self.add("quorate_cluster_has_quorum", "1 while a quorum answers", *has_quorum);
+        self.add(
+            "quorate_cluster_desired_voters",
+            "Voters in the spec",
+            Some(*desired_voters as f64),
+        );
+        for (name, help, count) in [
+            ("quorate_cluster_voters", "Voters in the member list", counts.voters),
+            ("quorate_cluster_healthy_voters", "Voters that follow a leader", counts.healthy),
+            ("quorate_cluster_failure_tolerance", "Voters that may still fail", counts.tolerance),
+        ] {
+            self.add(name, help, has_quorum.map(|_| count as f64));
+        }
+    }
+
+    fn add_progress(&mut self, report: &Report, facts: &PlatformFacts<'_>) {
+        let obstacle =
+            if let Step::Blocked { why } = &report.step { Some(why.reason()) } else { None };
+        let reasons = obstacle.into_iter().chain(facts.is_spec_refused.then_some(SPEC_REFUSED));
+        self.add_by(
+            ("quorate_cluster_blocked", "reason"),
+            "1 for the reason why the reconciler waits for a person",
+            reasons.map(|it| (it, 1.0)),
+        );
+        self.add(
+            "quorate_cluster_rollout_failed",
+            "1 while the image, binary or settings that are asked for have failed",
+            Some(report.has_failed_rollout),
+        );
+        self.add("quorate_cluster_paused", "1 while spec.paused is set", Some(report.is_paused));
+        self.add(
+            "quorate_operation_start_seconds",
+            "Since when the present operation is under way, in Unix time; 0 for none",
+            Some(facts.operation_since.map_or(0.0, seconds)),
+        );
+        self.add(
+            "quorate_last_turn_timestamp_seconds",
+            "When the last turn succeeded, in Unix time",
+            Some(seconds(Clock.now())),
+        );
+        self.add(
+            "quorate_api_writes",
+            "Writes to the API server for this cluster since the operator took it up",
+            facts.api_writes.map(|it| it as f64),
+        );
+    }
+
+    fn add_store(&mut self, Report { quotas, moves, .. }: &Report, facts: &PlatformFacts<'_>) {
+        let reason = facts.store_problem.map(StoreProblem::reason);
+        self.add_by(
+            ("quorate_store_problem", "reason"),
+            "1 for the reason why writes are refused, or soon will be",
+            StoreProblem::ALL_REASONS.map(|it| (it, f64::from(reason == Some(it)))),
+        );
+        self.add(
+            "quorate_cluster_quota_used_ratio",
+            "The share of the quota that the keys and history of the fullest member take",
+            quotas.values().map(|(used, quota)| *used as f64 / *quota as f64).reduce(f64::max),
+        );
+        self.add(
+            "quorate_standby_lag_seconds",
+            "How far a standby is behind its source",
+            moves.as_ref().and_then(|it| Some(it.lag_millis? as f64 / 1000.0)),
+        );
+        self.add(
+            "quorate_standby_problem",
+            "1 while a standby or its former source needs a person",
+            Some(moves.as_ref().is_some_and(|it| it.problem.is_some())),
+        );
+    }
+
+    fn add_services(
+        &mut self,
+        ServiceStatus { tls, backup, .. }: &ServiceStatus,
+        facts: &PlatformFacts<'_>,
+    ) {
+        self.add(
+            "quorate_certificate_expiry_timestamp_seconds",
+            "When the first of the cluster's certificates expires, in Unix time",
+            tls.as_ref().and_then(|it| parse_time(it.next_expiry.as_ref()?)).map(seconds),
+        );
+        self.add(
+            "quorate_certificate_problem",
+            "1 while the certificates need a person",
+            tls.as_ref().map(|it| it.problem.is_some()),
+        );
+        self.add(
+            "quorate_plain_text_clients",
+            "Addresses that call in plain text although the members offer TLS",
+            Some(tls.as_ref().map_or(0, |it| it.plain_text_clients.len()) as f64),
+        );
+        self.add(
+            "quorate_cluster_backup_ready",
+            "1 while the cluster's backups are up to date, and nothing fails",
+            backup.as_ref().map(|it| it.ready),
+        );
+        let deadlines = || facts.deadlines.iter().flatten();
+        self.add_by(
+            ("quorate_cluster_backup_last_timestamp_seconds", "kind"),
+            "When changes were last archived, a full backup was taken or a drill ran, in Unix time",
+            deadlines().filter_map(|it| Some((it.kind, seconds(it.last?)))),
+        );
+        self.add_by(
+            ("quorate_cluster_backup_deadline_timestamp_seconds", "kind"),
+            "From when on the next changes, full backup or drill count as missed, in Unix time",
+            deadlines().filter_map(|it| Some((it.kind, seconds(it.missed_at?)))),
+        );
+    }
+}
+
+fn seconds(time: Timestamp) -> f64 {
+    (time.0 / 1000) as f64
 }

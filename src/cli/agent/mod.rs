@@ -6,6 +6,7 @@ mod session;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_cluster::Wanted;
@@ -15,7 +16,8 @@ use session::AgentSession;
 
 use super::cluster_args::{self, ClusterArg, HomeArg, SpecSource, canonical_file_path};
 use super::known_clusters::{self, KnownCluster};
-use super::{BadInput, EXIT_HOME_LOCKED, checks, cluster_file, last_spec};
+use super::up_monitor::UpMonitor;
+use super::{BadInput, EXIT_HOME_LOCKED, checks, cluster_file, last_spec, up};
 use crate::hosts::{AGENT_PORT, Agent, AgentOptions, HostSpec, Mark, is_host_home};
 use crate::local::home::{ClusterHome, ClusterHomeError};
 use crate::local::tls_files::shared_ca_path;
@@ -198,6 +200,7 @@ fn discard_unused_home(home: &ClusterHome) -> anyhow::Result<()> {
         "host.json",
         "tls.json",
         "auth.json",
+        "steps.json",
         "up.json",
         "up.lock",
     ] {
@@ -226,17 +229,12 @@ pub(super) enum AgentEnd {
 }
 
 /// Runs the agent in this home until it is stopped.
-pub(super) fn run(
-    home: &ClusterHome,
-    file: &Path,
-    engine: Option<&Path>,
-    trusts_data: bool,
-) -> anyhow::Result<AgentEnd> {
+pub(super) fn run(home: &ClusterHome, file: &Path, args: &up::Args) -> anyhow::Result<AgentEnd> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let end = runtime.block_on(async {
         let mut stop = StopSignals::new()?;
         let opened = tokio::select! {
-            opened = open_session(home, file, engine, trusts_data) => opened?,
+            opened = open_session(home, file, args) => opened?,
             () = stop.wait_for_signal() => return Ok(AgentEnd::Exit(ExitCode::SUCCESS)),
         };
         match opened {
@@ -253,8 +251,7 @@ pub(super) fn run(
 async fn open_session(
     home: &ClusterHome,
     file: &Path,
-    engine: Option<&Path>,
-    trusts_data: bool,
+    args: &up::Args,
 ) -> anyhow::Result<Result<AgentSession, AgentEnd>> {
     let name = match home.read_record()? {
         Some(recorded) => recorded.name,
@@ -264,7 +261,7 @@ async fn open_session(
     if !is_host_home(home) && mark.path().exists() {
         wait_for_mount(home).await;
     }
-    let engine = checks::choose_engine(home, engine)?;
+    let engine = checks::choose_engine(home, args.engine.as_deref())?;
     checks::check_engine_of_data(&engine, home)?;
     let (bytes, spec) = match read_file(file) {
         Ok(bytes) => (bytes.clone(), check_file(bytes, file, home, &engine).await),
@@ -288,9 +285,11 @@ async fn open_session(
     }
     let problem = spec.as_ref().err().cloned();
     let ca_file = shared_ca_path(&canonical_file_path(file), &name);
-    let options = AgentOptions { engine: engine.clone(), mark, ca_file, trusts_data };
+    let monitor = UpMonitor::new(&name, &home, args.metrics_listen)?;
+    let (metrics, trusts_data) = (Arc::clone(&monitor.metrics), args.trust_data);
+    let options = AgentOptions { engine: engine.clone(), mark, ca_file, trusts_data, metrics };
     let agent = Agent::open(home.clone(), spec, options)?;
-    Ok(Ok(AgentSession::new(agent, home, engine, file, bytes, problem)))
+    Ok(Ok(AgentSession::new(agent, home, engine, file, bytes, problem, monitor)))
 }
 
 async fn wait_for_mount(home: &ClusterHome) {

@@ -14,6 +14,7 @@ use quorate_reconcile::{Turn, take_turn};
 use super::{AgentEnd, check_file, discard_unused_home};
 use crate::cli::cluster_file::{ClusterFileChange, ClusterFileWatcher};
 use crate::cli::screen::Screen;
+use crate::cli::up_monitor::UpMonitor;
 use crate::cli::up_shared::{self, IDLE_PAUSE, UpStateWriter};
 use crate::cli::{BadInput, cert, last_spec, view};
 use crate::hosts::{Agent, HostObservation};
@@ -38,6 +39,7 @@ pub(super) struct AgentSession {
     file_watcher: ClusterFileWatcher,
     screen: Screen,
     state_writer: UpStateWriter,
+    monitor: UpMonitor,
     /// The text of the spec that was last written into the home for other commands.
     saved_spec: Option<String>,
     /// What the screen shows as wanted. It also changes with the stage of TLS.
@@ -58,6 +60,7 @@ impl AgentSession {
         file: &Path,
         bytes: Vec<u8>,
         problem: Option<String>,
+        monitor: UpMonitor,
     ) -> AgentSession {
         let mut screen = Screen::new(&agent.observer().spec().wanted, home.dir());
         screen.set_spec_problem(problem);
@@ -69,6 +72,7 @@ impl AgentSession {
             shown_wanted: None,
             problems: BTreeMap::new(),
             last_step: None,
+            monitor,
             agent,
             home,
             engine,
@@ -103,7 +107,13 @@ impl AgentSession {
     async fn take_turns(&mut self) -> anyhow::Result<AgentEnd> {
         self.update_home(None);
         loop {
+            // The address may come late in a boot, which must not keep the node off.
+            if let Err(BadInput(why)) = self.monitor.serve() {
+                self.screen.show_state("warning", why);
+            }
+            let begun = Clock.monotonic();
             let result = take_turn(&mut self.agent).await;
+            self.monitor.count_turn(begun, result.is_err());
             if let Err(lost @ ClusterHomeError::Lost { .. }) = self.home.check_lock() {
                 let next = "this agent ends, and the next one continues with what is there now";
                 self.screen.print_final_event(&format!("{lost}; {next}"));
@@ -115,6 +125,9 @@ impl AgentSession {
             let pause = match result {
                 Ok(turn) => {
                     self.update_home(Some(&turn));
+                    let (spec, problem) =
+                        (&self.agent.observer().spec().given, self.screen.spec_problem());
+                    self.monitor.record(&turn, spec, problem.is_some(), self.agent.local());
                     if let Some(observation) = self.agent.take_observation() {
                         self.show_turn(&turn, &observation);
                     }

@@ -1,6 +1,5 @@
 //! Reaches the members of a cluster as root: by its home, by its endpoints, or through Kubernetes.
 
-use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
@@ -12,13 +11,13 @@ use quorate_cluster::moves::{MoveAnswer, MoveRequest};
 use quorate_cluster::tls::{TlsMode, TlsStatus, with_scheme};
 use quorate_io::StopSignals;
 use quorate_io::tls::Tls;
-use tokio::io::{AsyncBufReadExt, BufReader};
-use tokio::process::{Child, Command};
+use tokio::process::Child;
 
 use crate::cli::BadInput;
 use crate::cli::cluster_args::ClusterArg;
 use crate::cli::kubectl::find_cluster;
 use crate::cli::observer::Observer;
+use crate::cli::port_forward::forward;
 use crate::cli::tls_args::TlsArgs;
 use crate::cli::user_args::UserArgs;
 use crate::operator::cluster_client::ClusterClient;
@@ -172,32 +171,4 @@ impl Target {
             answer => answer.map_err(|it| anyhow::anyhow!("{it}; {UNKNOWN}")),
         }
     }
-}
-
-/// Returns the local address of a pod's port, and the process that forwards it.
-async fn forward(namespace: &str, pod: &str, port: u16) -> anyhow::Result<(String, Child)> {
-    let mut command = Command::new("kubectl");
-    command.args([
-        "port-forward",
-        "--address=127.0.0.1",
-        "-n",
-        namespace,
-        &format!("pod/{pod}"),
-        &format!(":{port}"),
-    ]);
-    let mut process = command
-        .stdin(Stdio::null())
-        .stdout(Stdio::piped())
-        .kill_on_drop(true)
-        .spawn()
-        .context("cannot run kubectl")?;
-    let mut lines =
-        BufReader::new(process.stdout.as_mut().context("kubectl has no output")?).lines();
-    let failed = || format!("cannot forward a port to {pod}");
-    let line = tokio::time::timeout(4 * CALL_TIMEOUT, lines.next_line())
-        .await
-        .with_context(failed)??
-        .unwrap_or_default();
-    let address = line.split(' ').find(|it| it.starts_with("127.0.0.1:")).with_context(failed)?;
-    Ok((address.to_owned(), process))
 }

@@ -143,7 +143,7 @@ pub fn client_ports(spec: &ClusterSpec) -> Vec<u16> {
 }
 
 /// The plain-text port for probes and metrics, which a member has if its client ports require TLS.
-pub(super) fn metrics_port(spec: &ClusterSpec) -> u16 {
+pub fn metrics_port(spec: &ClusterSpec) -> u16 {
     let is_free = |port: &u16| *port != peer_port(spec) && !client_ports(spec).contains(port);
     (METRICS_PORT..u16::MAX).find(is_free).unwrap_or(METRICS_PORT)
 }

@@ -199,8 +199,12 @@ impl PodExecutor {
         if let Some(refusal) = find_refusal(plan.seen, plan.step, &status.remains) {
             return Err(refusal);
         }
-        if (status.superseded == Some(true) || self.object.spec.standby.is_some()) && !is_only_writer {
-            return Err(format!("another cluster may accept these clients' writes; use: {command}"));
+        if (status.superseded == Some(true) || self.object.spec.standby.is_some())
+            && !is_only_writer
+        {
+            return Err(format!(
+                "another cluster may accept these clients' writes; use: {command}"
+            ));
         }
         let too_early = || format!("the outage has just begun; look again with: {command}");
         let lost = status.lost_cluster().ok_or_else(too_early)?;

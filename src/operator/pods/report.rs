@@ -6,12 +6,15 @@ use kube::api::PostParams;
 use quorate_cluster::auth::AuthPhase;
 use quorate_cluster::moves::{MovePhase, MoveStatus};
 use quorate_cluster::spec::SpecError;
-use quorate_cluster::{Member, MemberId, Observed, Role, Wanted};
+use quorate_cluster::{Member, MemberId, Observed, Role, Timestamp, Wanted};
 use quorate_io::clock::Clock;
 use quorate_plan::report::{NodeHealth, Report, ServiceStatus, Supervision};
-use quorate_plan::{Obstacle, RemoveReason, Step, StopReason, WaitReason, member_of, simulate};
+use quorate_plan::{
+    Obstacle, RemoveReason, Step, StopReason, WaitReason, member_of, reason_for_step, simulate,
+};
 use quorate_reconcile::Outcome;
 use quorate_reconcile::membership::not_now;
+use quorate_reconcile::metrics::{PlatformFacts, SPEC_REFUSED};
 
 use super::act::has_status_code;
 use super::conditions::cluster_conditions;
@@ -22,8 +25,6 @@ use super::status::{Blocked, ClusterStatus, MemberStatus, Operation, Phase, to_k
 use super::turn::TurnPlan;
 use super::{PodExecutor, PodsError, interpret};
 
-/// The reason of events and conditions that report an invalid spec.
-pub const SPEC_REFUSED: &str = "SpecRefused";
 /// The number of planned steps that the status shows.
 const MAX_PLANNED_STEPS: usize = 12;
 
@@ -127,6 +128,20 @@ impl PodExecutor {
         self.write_status(status).await.map(drop)
     }
 
+    /// What the metrics show besides the report.
+    pub fn facts_for_metrics(&self) -> PlatformFacts<'_> {
+        let ClusterStatus { blocked, operation, .. } = self.status();
+        PlatformFacts {
+            store_problem: self.store_problem(),
+            is_spec_refused: blocked.as_ref().is_some_and(|it| it.reason == SPEC_REFUSED),
+            operation_since: operation
+                .as_ref()
+                .map(|it| Timestamp(it.since.0.as_millisecond().unsigned_abs())),
+            deadlines: self.backups().map(|(spec, report)| report.deadlines(spec)),
+            api_writes: Some(self.writes()),
+        }
+    }
+
     /// The state of TLS, users and backups.
     pub(super) fn services(&self) -> ServiceStatus {
         let backup = self.backup.report.as_ref().map(|it| it.status.clone());
@@ -217,6 +232,7 @@ impl PodExecutor {
             Operation {
                 kind: kind.to_owned(),
                 step: text,
+                why: (!step.is_settled()).then(|| reason_for_step(wanted, seen, step).to_owned()),
                 member,
                 since: same.map_or_else(|| now.clone(), |o| o.since.clone()),
             }

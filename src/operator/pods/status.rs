@@ -166,6 +166,9 @@ pub struct Operation {
     pub kind: String,
     /// The present step, in one sentence.
     pub step: String,
+    /// Why that step is taken.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub why: Option<String>,
     /// The ID of the member that the operation is about; absent if it is about none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<String>")]
@@ -523,6 +526,7 @@ mod tests {
             operation: Some(Operation {
                 kind: "Replace".to_owned(),
                 step: "wait".to_owned(),
+                why: None,
                 member: Some(MemberId(5)),
                 since: to_kubernetes_time(Timestamp(1_234_567)),
             }),

@@ -1,0 +1,78 @@
+//! Reads the metrics of a member that show its load and its size. Both engines have the same names for them.
+
+use std::collections::BTreeMap;
+
+use super::public_pages::{find_metric, parse_count};
+use super::{Client, ClientError};
+
+/// The cumulative counts of a histogram, by the upper bounds of its buckets in seconds.
+pub type Buckets = BTreeMap<String, u64>;
+
+/// A member's metrics at one time. What it does not report is `None` or empty.
+#[derive(Clone, Debug, Default)]
+pub struct MemberMetrics {
+    /// The version of Quorate, unless the member is an upstream etcd.
+    pub quorate_version: Option<String>,
+    /// The last log index that the member has applied.
+    pub applied_index: Option<u64>,
+    /// The size of the keys and their history.
+    pub bytes_in_use: Option<u64>,
+    /// The quota for that size.
+    pub quota_bytes: Option<u64>,
+    /// The calls of the service KV since the member's start.
+    pub requests: Option<u64>,
+    /// How long they took. An upstream etcd needs `--metrics=extensive` for this.
+    pub latency: Buckets,
+    /// How long the fsyncs of the log took.
+    pub fsync: Buckets,
+}
+
+impl Client {
+    /// Reads `/metrics` on a client port or a port for metrics.
+    ///
+    /// # Errors
+    ///
+    /// Any [`ClientError`].
+    pub async fn member_metrics(&self, endpoint: &str) -> Result<MemberMetrics, ClientError> {
+        let page = self.read_page(endpoint, "metrics").await?;
+        let mut metrics = MemberMetrics {
+            applied_index: find_metric(&page, "etcd_server_proposals_applied_total "),
+            bytes_in_use: find_metric(&page, "etcd_mvcc_db_total_size_in_use_in_bytes "),
+            quota_bytes: find_metric(&page, "etcd_server_quota_backend_bytes "),
+            ..MemberMetrics::default()
+        };
+        for line in String::from_utf8_lossy(&page.body).lines() {
+            metrics.add_labelled(line);
+        }
+        Ok(metrics)
+    }
+}
+
+impl MemberMetrics {
+    /// Returns `None` for a line that is of no use.
+    fn add_labelled(&mut self, line: &str) -> Option<()> {
+        let (name, rest) = line.split_once('{')?;
+        let (labels, count) = rest.rsplit_once("} ")?;
+        let label = |name| {
+            let mut pairs = labels.split(',').filter_map(|it| it.split_once('='));
+            pairs.find(|it| it.0 == name).map(|it| it.1.trim_matches('"').to_owned())
+        };
+        let is_of_keys = || labels.contains("\"etcdserverpb.KV\"");
+        let sum = match name {
+            "grpc_server_started_total" if is_of_keys() => self.requests.get_or_insert(0),
+            "grpc_server_handling_seconds_bucket" if is_of_keys() => {
+                self.latency.entry(label("le")?).or_default()
+            }
+            "etcd_disk_wal_fsync_duration_seconds_bucket" => {
+                self.fsync.entry(label("le")?).or_default()
+            }
+            "quorate_build_info" => {
+                self.quorate_version = label("version");
+                return Some(());
+            }
+            _ => return None,
+        };
+        *sum = sum.saturating_add(parse_count(count)?);
+        Some(())
+    }
+}

@@ -1,0 +1,20 @@
+//! The hidden command `quorate man-pages`, with which the packages get their man pages.
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use anyhow::Context;
+
+/// Write a man page for each command
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// The directory for the pages, which is created
+    dir: PathBuf,
+}
+
+pub(crate) fn run(Args { dir }: Args) -> anyhow::Result<ExitCode> {
+    std::fs::create_dir_all(&dir)
+        .and_then(|()| clap_mangen::generate_to(super::clap_command(), &dir))
+        .with_context(|| format!("cannot write into {}", dir.display()))?;
+    Ok(ExitCode::SUCCESS)
+}

@@ -1,0 +1,116 @@
+//! Gives each reported problem a title, the commands to begin with, and its page of the manual.
+//!
+//! No command is taken from the text of a problem, which can quote a server or a log.
+
+use quorate_plan::report::NodeHealth;
+use serde::Serialize;
+
+use super::page::ClusterPage;
+
+/// Something that needs a person.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Attention {
+    title: &'static str,
+    /// Whether clients fail because of it.
+    is_critical: bool,
+    text: String,
+    commands: Vec<String>,
+    manual: &'static str,
+}
+
+/// How things are done for one cluster on its platform.
+pub(super) struct Commands {
+    pub(super) edit_spec: String,
+    pub(super) recover: String,
+    pub(super) status: String,
+    /// Starts the reconciler, or shows why it does not run.
+    pub(super) reconciler: String,
+    pub(super) backup_log: Option<String>,
+    pub(super) node_log: Box<dyn Fn(&str) -> String>,
+    pub(super) replace: Box<dyn Fn(&str) -> String>,
+}
+
+impl ClusterPage {
+    /// Adds a problem by its reason, unless another one has the same text.
+    pub(super) fn add_problem(&mut self, reason: &str, text: String, known: &Commands) {
+        const RUNBOOKS: &str = "docs/runbooks.md";
+        if self.attention.iter().any(|it| it.text.contains(&text) || text.starts_with(&it.text)) {
+            return;
+        }
+        let one = |command: &String| vec![command.clone()];
+        let edit = one(&known.edit_spec);
+        let unhealthy = self
+            .members
+            .iter()
+            .filter(|it| !matches!(it.health, NodeHealth::Healthy | NodeHealth::NoLeader));
+        let logs: Vec<_> = unhealthy.take(2).map(|it| (known.node_log)(&it.node)).collect();
+        let (title, mut commands, manual) = match reason {
+            "NoQuorum" => ("No quorum answers", [logs, one(&known.recover)].concat(), RUNBOOKS),
+            "QuorumLost" | "RecoveryRequired" => {
+                ("The quorum is lost", one(&known.recover), "docs/recover.md")
+            }
+            "NoSpace" => ("Writes are refused for lack of space", edit, RUNBOOKS),
+            "QuotaNearlyFull" => ("The quota is nearly full", edit, RUNBOOKS),
+            "VolumeNearlyFull" => ("A disk is nearly full", Vec::new(), RUNBOOKS),
+            "SlowDisk" => ("A disk is slow", Vec::new(), RUNBOOKS),
+            "Corrupt" | "KeysDiffer" => ("The members have different keys", Vec::new(), RUNBOOKS),
+            "Fenced" | "HandedOver" => {
+                ("Another cluster takes this one's place", Vec::new(), "docs/move.md")
+            }
+            "Standby" => ("The move from the source needs you", Vec::new(), "docs/move.md"),
+            "CanaryFailed" | "ChangeFailed" | "EngineRefused" => {
+                ("An upgrade or a change has failed", [edit, logs].concat(), RUNBOOKS)
+            }
+            "Backup" => (
+                "The backups need you",
+                known.backup_log.iter().cloned().chain(edit).collect(),
+                RUNBOOKS,
+            ),
+            "Certificates" => ("The certificates need you", edit, RUNBOOKS),
+            "Auth" => ("Users and roles are not applied", edit, "docs/auth.md"),
+            "SpecRefused" => ("The spec is refused", edit, "docs/cluster-file.md"),
+            "Paused" => ("Repairs are paused", edit, "docs/operations.md"),
+            "NoReconciler" => {
+                ("Nothing looks after this cluster", one(&known.reconciler), RUNBOOKS)
+            }
+            "Host" => ("A host needs you", Vec::new(), "docs/hosts.md"),
+            _ => ("The cluster needs you", logs, "docs/exit-codes.md"),
+        };
+        let is_advised = |node: &&str| {
+            [' ', '='].iter().any(|it| format!("{text};").contains(&format!("replace{it}{node};")))
+        };
+        commands.extend(
+            self.members.iter().map(|it| it.node.as_str()).filter(is_advised).map(&known.replace),
+        );
+        if commands.is_empty() {
+            commands = one(&known.status);
+        }
+        let is_critical = matches!(
+            reason,
+            "NoQuorum" | "QuorumLost" | "RecoveryRequired" | "NoSpace" | "Corrupt"
+        );
+        self.attention.push(Attention { title, is_critical, text, commands, manual });
+        self.attention.sort_by_key(|it| !it.is_critical);
+    }
+
+    /// Adds the problems that both platforms report in the same way.
+    pub(super) fn add_common_problems(&mut self, is_paused: bool, known: &Commands) {
+        let backup = self.backup.clone().unwrap_or_default();
+        let pause = "no member is changed; take `paused: true` out of the spec";
+        let problems = [
+            ("Backup", backup.founded_empty),
+            ("Backup", backup.problem),
+            ("Backup", backup.warning),
+            ("Certificates", self.tls.as_ref().and_then(|it| it.problem.clone())),
+            ("Auth", self.auth.as_ref().and_then(|it| it.problem.clone())),
+            ("Standby", self.standby.as_ref().and_then(|it| it.problem.clone())),
+            ("Paused", is_paused.then(|| pause.to_owned())),
+        ];
+        for (reason, text) in problems {
+            if let Some(text) = text {
+                self.add_problem(reason, text, known);
+            }
+        }
+    }
+}

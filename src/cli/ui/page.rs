@@ -1,0 +1,75 @@
+//! What the browser gets of a cluster. Only the page's own script reads this JSON, so it may change in any release.
+
+use quorate_client::{Buckets, MemberMetrics};
+use quorate_cluster::auth::AuthStatus;
+use quorate_cluster::backup::BackupStatus;
+use quorate_cluster::moves::MoveStatus;
+use quorate_cluster::tls::TlsStatus;
+use quorate_cluster::{MemberId, Role, Timestamp};
+use quorate_plan::report::{ClusterHealth, NodeHealth};
+use serde::Serialize;
+
+use super::attention::Attention;
+use crate::local::step_log::StepLog;
+
+#[derive(Debug, Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct ClusterPage {
+    /// On Kubernetes, `NAMESPACE/NAME`.
+    pub(super) name: String,
+    /// When the members' metrics were read.
+    pub(super) at: Timestamp,
+    /// `None` if it is unknown.
+    pub(super) health: Option<ClusterHealth>,
+    pub(super) sentence: String,
+    /// Why all this may be outdated although it has just been read.
+    pub(super) stale: Option<&'static str>,
+    /// How many more voters may fail; `None` without a quorum.
+    pub(super) tolerance: Option<usize>,
+    pub(super) attention: Vec<Attention>,
+    pub(super) members: Vec<MemberRow>,
+    pub(super) step: Option<String>,
+    pub(super) why: Option<String>,
+    pub(super) plan: Vec<String>,
+    pub(super) past_steps: StepLog,
+    pub(super) tls: Option<TlsStatus>,
+    pub(super) auth: Option<AuthStatus>,
+    pub(super) backup: Option<BackupStatus>,
+    /// The command that lists all that can be restored.
+    pub(super) backup_command: Option<String>,
+    pub(super) standby: Option<MoveStatus>,
+    /// What could not be read, and so is missing above.
+    pub(super) unread: Vec<String>,
+}
+
+#[derive(Debug, Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct MemberRow {
+    pub(super) node: String,
+    pub(super) id: Option<MemberId>,
+    pub(super) role: Option<Role>,
+    pub(super) is_leader: bool,
+    pub(super) health: NodeHealth,
+    /// Its pod or its client URL.
+    pub(super) location: Option<String>,
+    pub(super) note: String,
+    pub(super) version: Option<String>,
+    pub(super) quorate_version: Option<String>,
+    pub(super) applied_index: Option<u64>,
+    pub(super) bytes_in_use: Option<u64>,
+    pub(super) quota_bytes: Option<u64>,
+    pub(super) requests: Option<u64>,
+    pub(super) latency: Buckets,
+    pub(super) fsync: Buckets,
+}
+
+impl MemberRow {
+    /// Fills in what the report does not have.
+    pub(super) fn add_metrics(&mut self, metrics: MemberMetrics) {
+        self.applied_index = self.applied_index.or(metrics.applied_index);
+        self.bytes_in_use = self.bytes_in_use.or(metrics.bytes_in_use);
+        self.quota_bytes = self.quota_bytes.or(metrics.quota_bytes);
+        (self.quorate_version, self.requests) = (metrics.quorate_version, metrics.requests);
+        (self.latency, self.fsync) = (metrics.latency, metrics.fsync);
+    }
+}
