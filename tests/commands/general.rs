@@ -9,6 +9,7 @@ use std::process::{Child, Command, Output, Stdio};
 use std::time::Duration;
 
 use quorate_cluster::spec::parse_cluster_file;
+use quorate_testkit::manual::scripts_in;
 
 fn quorate(dir: &Path, args: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
@@ -126,4 +127,43 @@ fn a_first_file_runs_as_it_is_and_no_command_minds_a_reader_that_leaves() {
     let full = std::fs::File::options().write(true).open("/dev/full").unwrap();
     let output = quorate(dir, &["crd"]).stdout(full).stderr(Stdio::piped()).output().unwrap();
     assert_eq!(output.status.code(), Some(1), "{output:?}");
+}
+
+#[test]
+fn the_commands_of_the_readme_and_the_tour_work_and_the_live_page_has_their_steps() {
+    const READ_PAGE: &str = r#"
+        timeout 60 quorate ui --port 0 >ui.log 2>&1 &
+        until url=$(grep -so 'http://[^ ]*' ui.log); do sleep 0.1; done
+        curl -fs "${url}clusters/local" >page.json
+        curl -s -H 'Host: localhost.example' "${url}clusters/local" >refusal
+        kill $!
+    "#;
+    let home = tempfile::tempdir().unwrap();
+    let dir = home.path();
+    std::fs::create_dir_all(dir.join("target/release")).unwrap();
+    std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_quorate"), dir.join("target/release/quorate"))
+        .unwrap();
+    let _up = Up(quorate(dir, &["up"]).stdout(Stdio::null()).spawn().unwrap(), dir);
+    let [readme] = scripts_in("README.md", "Try it");
+    let [look, wipe, change] = scripts_in("docs/up.md", "A tour");
+    let ready = "until target/release/quorate status; do sleep 0.2; done";
+    let script =
+        [ready, &readme, &look, &wipe, READ_PAGE, &change, "quorate man-pages man"].join("\n");
+    let mut shell = Command::new("timeout");
+    shell
+        .args(["240", "sh", "-exc", &script])
+        .current_dir(dir)
+        .env("QUORATE_HOMES", dir.join("homes"));
+    let output = shell.env("no_proxy", "*").output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    let read = |name| std::fs::read_to_string(dir.join(name)).unwrap();
+    assert_eq!(
+        read("page.json").matches(r#""text":"promote "#).count(),
+        2,
+        "{}",
+        read("page.json")
+    );
+    assert_eq!(read("refusal"), "open this page as localhost or 127.0.0.1\n");
+    assert!(read("man/quorate-backup-list.1").contains(".SH OPTIONS"));
+    assert!(!dir.join(".quorate/local").exists());
 }

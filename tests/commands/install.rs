@@ -121,6 +121,17 @@ fn a_host_is_installed_upgraded_and_handed_to_the_package_and_keeps_its_engine()
 }
 
 #[test]
+fn the_quick_start_leaves_an_agent_that_waits_for_the_other_hosts() {
+    on_new_host(|| {
+        let [init, install, status] =
+            quorate_testkit::manual::scripts_in("docs/hosts.md", "Quick start");
+        run(&format!("rm cluster.yaml; ln -s /run/quorate bin; {init}"), 0);
+        run(&format!("sed -i s/192.0.2.1/192.0.2./ cluster.yaml; {install}"), 0);
+        assert_has(&run(&status, 4), &["192.0.2.1 (this host)", "silent"]);
+    });
+}
+
+#[test]
 fn bad_input_is_refused_in_one_line_even_with_force() {
     on_new_host(|| {
         for (command, reason) in [

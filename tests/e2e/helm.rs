@@ -179,6 +179,43 @@ async fn no_cluster_wide_rights(bed: &Bed) {
     assert!(roles.is_empty(), "{roles:?}");
 }
 
+/// The first block of the page makes and loads the image, which the scripts around these tests do.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_commands_of_the_quick_start_work() {
+    sole_scenario("quick-start", async |it| {
+        it.take_away_operator().await;
+        it.bed.forget(HOME).await;
+        // The release must not take the place of the operator that the other tests use.
+        let release = format!(
+            "install {RELEASE} --take-ownership --force-conflicts {} ",
+            image(&it.bed.image).join(" ")
+        );
+        let run = async |script: String| {
+            let script =
+                script.replace("install quorate ", &release).replace("quorate-system", HOME);
+            let script = script.replace("kubectl ", &format!("kubectl -n {} ", it.namespace));
+            let mut shell = tokio::process::Command::new("sh");
+            let output = shell
+                .args(["-exc", &script])
+                .current_dir(env!("CARGO_MANIFEST_DIR"))
+                .output()
+                .await;
+            assert!(output.as_ref().is_ok_and(|it| it.status.success()), "{output:?}");
+        };
+        let [_, install, delete] =
+            quorate_testkit::manual::scripts_in("docs/kubernetes.md", "Quick start");
+        run(install).await;
+        // The commands delete a volume, which otherwise only the end of a scenario may do.
+        it.watch.is_ending(true);
+        run(delete).await;
+        it.expect_event("Promoting", "hilinux-etcd-cluster-1").await;
+        run("kubectl delete etcdclusters --all".to_owned()).await;
+        helm(&["uninstall", RELEASE, "--wait", "--timeout=60s"]);
+        clean_up(&it.bed).await;
+    })
+    .await;
+}
+
 /// What the release's operators have logged.
 async fn log(bed: &Bed) -> String {
     let pods = bed.api("v1", "Pod", Some(HOME));

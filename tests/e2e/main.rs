@@ -55,6 +55,7 @@ mod helm;
 mod hibernation;
 mod idle;
 mod killed;
+mod live_page;
 mod machines;
 mod many;
 mod membership;

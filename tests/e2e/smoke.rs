@@ -8,10 +8,10 @@ use serde_json::json;
 use tokio::time::Instant;
 
 use super::bed::SYSTEM;
-use super::operator;
 use super::scenario::sole_scenario;
 use super::tls::reaches;
 use super::wait::seconds;
+use super::{live_page, operator};
 
 #[tokio::test]
 async fn a_cluster_is_made_and_heals_though_the_operator_is_killed() {
@@ -39,6 +39,7 @@ async fn a_cluster_is_made_and_heals_though_the_operator_is_killed() {
         it.replaced(&member).await;
         it.reached("volume deleted to three voters", begun, seconds(30));
         it.writer().none_failed("a volume deleted").await;
+        live_page::shows_a_repair(it).await;
 
         let member = it.member(&it.follower().await).await;
         let pod = it.pod(&member.name.0).await;

@@ -327,7 +327,9 @@ fn a_cluster_like_pigstys_keeps_its_certificates_user_and_passwords() {
         second.shell("cp /etc/etcd.pass /etc/right; echo wrong >/etc/etcd.pass");
         second.reports("the wrong password", |it| it.mentions("rootPasswordFile, on every host"));
         first.reports("the locked-out agent", |it| {
-            it.mentions("refuse its agent") && it.host("etcd2")["lead"] == false
+            it.mentions("refuse its agent")
+                && it.host("etcd2")["lead"] == false
+                && it.code == Some(3)
         });
         second.shell("cp /etc/right /etc/etcd.pass");
         second.is_healthy();

@@ -27,6 +27,17 @@ fn a_deleted_data_dir_and_a_reinstalled_host_get_new_members() {
         let ids = lab.replaced(&ids, &[emptied]);
         reinstalled.install(&lab.yaml());
         lab.replaced(&ids, &[reinstalled]);
+        let metrics = format!("curl -fs --noproxy '*' {}:2378/metrics", emptied.address());
+        leader.shell(&format!(
+            "until {metrics} | grep '^quorate_cluster_failure_tolerance.* 1$'; do sleep 1; done"
+        ));
+        // The new host has the repair of the other one only from the logs of the other agents.
+        reinstalled.shell(&format!(
+            "{} ui & trap 'kill $!' EXIT
+             until curl -fs --noproxy '*' 127.0.0.1:2390/clusters/ | grep 'start {} as existing'; do sleep 1; done",
+            lab.dir.join("quorate").display(),
+            emptied.name
+        ));
         let seen = history.stop();
         seen.no_voter_was_added();
         assert!(seen.fewest_voters() >= 2, "{seen:?}");

@@ -20,6 +20,7 @@ pub mod history;
 pub mod home;
 pub mod linearizability;
 pub mod lone_etcd;
+pub mod manual;
 pub mod ports;
 pub mod power;
 pub mod process;
