@@ -4,7 +4,7 @@
 MAKEFLAGS += --no-print-directory
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
-.PHONY: help prepare prepare-build up check verify release-check lint tests quick-test test walk simulate scenarios hosts clients stores smoke e2e e2e-testbed image package fix generate bench bench-kube measure torture torture-nodes torture-hosts torture-scenarios upgrade mutants fuzz deny
+.PHONY: help prepare prepare-build up check verify release-check lint tests quick-test test walk simulate scenarios hosts clients monitoring stores smoke e2e e2e-testbed image package fix generate bench bench-kube measure torture torture-nodes torture-hosts torture-scenarios upgrade mutants fuzz deny
 
 # A toolchain that `prepare` has just installed is not yet on the caller's PATH.
 export PATH := $(or $(CARGO_HOME),$(HOME)/.cargo)/bin:$(PATH)
@@ -87,6 +87,10 @@ hosts: prepare ## Clusters on several hosts, which are network namespaces; `tort
 clients: prepare ## Real clients and Kubernetes, on Quorate and on the newest etcd: QUORATE=another binary
 	@sh scripts/prepare.sh clients
 	@sh scripts/clients.sh $(ARGS)
+
+monitoring: prepare ## Alerts, dashboard and live page, with Prometheus and Chromium: QUORATE=another binary
+	@sh scripts/prepare.sh monitoring
+	@sh scripts/monitoring.sh $(ARGS)
 
 stores: prepare ## Backups on versitygw, SeaweedFS, rclone, Azurite and an emulator of GCS
 	@sh scripts/prepare.sh stores

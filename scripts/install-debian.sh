@@ -1,6 +1,6 @@
 #!/bin/sh
-# Installs the given Debian packages, as root, without starting the service of etcd: a development
-# machine needs the programs, but no server on the ports 2379 and 2380.
+# Installs the given Debian packages, as root, without starting the services of etcd and Prometheus:
+# a development machine needs the programs, but no servers on their ports.
 #
 # Debian starts a service when its package is installed, unless /usr/sbin/policy-rc.d forbids it. If
 # there is no such file, or it allows the start, it is replaced by one of this script while apt-get
@@ -23,18 +23,18 @@ restore() {
     if [ -e "$former" ] || [ -L "$former" ]; then mv -f "$former" "$policy"; else rm -f "$policy"; fi
 }
 
-# Installs a policy-rc.d that forbids the start of etcd and otherwise asks the original one.
+# Installs a policy-rc.d that forbids the start of both services and otherwise asks the original one.
 stand_in() {
     if [ -x "$policy" ]; then
         rc=0
-        "$policy" etcd start >/dev/null 2>&1 || rc=$?
+        "$policy" "$1" start >/dev/null 2>&1 || rc=$?
         [ "$rc" != 101 ] || return 0 # the present policy forbids the start already
     fi
     if [ -e "$policy" ] || [ -L "$policy" ]; then cp -a "$policy" "$former"; fi
     cat >"$policy.quorate" <<SCRIPT
 #!/bin/sh
 # $mark; removed when that is done.
-for word; do case \$word in etcd | etcd.service) exit 101 ;; esac; done
+for word; do case \$word in etcd | etcd.service | prometheus | prometheus.service) exit 101 ;; esac; done
 if [ -x $former ]; then exec $former "\$@"; fi
 exit 0
 SCRIPT
@@ -46,19 +46,21 @@ SCRIPT
 # the package, so that nobody relies on the service.
 disable_service() {
     if command -v systemctl >/dev/null 2>&1; then
-        systemctl disable etcd.service >/dev/null 2>&1 || return 0
-    elif [ -e /etc/init.d/etcd ]; then
-        update-rc.d etcd disable >/dev/null 2>&1 || return 0
+        systemctl disable "$1.service" >/dev/null 2>&1 || return 0
+    elif [ -e "/etc/init.d/$1" ]; then
+        update-rc.d "$1" disable >/dev/null 2>&1 || return 0
     fi
-    say "etcd's own service is neither started nor enabled"
+    say "$1's own service is neither started nor enabled"
 }
 
 log=$(mktemp)
-etcd_is_new=
+new_servers=
 cleanup() {
     restore
     rm -f "$log" "$policy.quorate"
-    if [ -n "$etcd_is_new" ] && installed etcd-server; then disable_service; fi
+    for package in $new_servers; do
+        if installed "$package"; then disable_service "${package%-server}"; fi
+    done
 }
 trap cleanup EXIT
 trap 'exit 129' HUP
@@ -66,12 +68,14 @@ trap 'exit 130' INT
 trap 'exit 143' TERM
 
 restore
-case " $* " in
-*" etcd-server "*)
-    installed etcd-server || etcd_is_new=yes
-    stand_in
-    ;;
-esac
+for package; do
+    case $package in
+    etcd-server | prometheus)
+        installed "$package" || new_servers="$new_servers $package"
+        stand_in "${package%-server}"
+        ;;
+    esac
+done
 
 say "installing from Debian: $*"
 apt-get -q update >"$log" 2>&1 </dev/null || say "apt-get update failed; going on with the lists there are"

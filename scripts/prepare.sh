@@ -4,8 +4,9 @@
 # etcd and etcdctl from Debian, and for root the tools that partition a network.
 #
 # The argument limits this: `build` installs only the tools for building, `image` those for a static
-# binary, `clients` and `stores` those for these targets, and `fuzz` a C++ compiler and a nightly
-# Rust. Prints one line for each thing that it installs, and nothing if nothing is missing.
+# binary, `clients`, `monitoring` and `stores` those for these targets, and `fuzz` a C++ compiler
+# and a nightly Rust. Prints one line for each thing that it installs, and nothing if nothing is
+# missing.
 set -eu
 cd "$(dirname "$0")/.."
 PATH="${CARGO_HOME:-$HOME/.cargo}/bin:$PATH"
@@ -72,6 +73,14 @@ if [ "${1:-all}" = clients ]; then
     have openssl || want openssl
     have protoc || want protobuf-compiler libprotobuf-dev
     python3 -c 'import ensurepip' 2>/dev/null || want python3-venv
+fi
+if [ "${1:-all}" = monitoring ]; then
+    if ! have prometheus || ! have promtool; then want prometheus; fi
+    have chromium || want chromium
+    have chromedriver || want chromium-driver
+    for module in pytest selenium yaml; do
+        /usr/bin/python3 -c "import $module" 2>/dev/null || want "python3-$module"
+    done
 fi
 if [ "${1:-all}" = all ]; then
     have etcd || want etcd-server
