@@ -37,10 +37,23 @@ mkdir -p "$output"
 work=$(mktemp -d "$output/.work.XXXXXX")
 trap 'rm -rf "$work"' EXIT
 
+# Both packages have these files, laid out as below /usr/share.
+share=$work/share
+install -D -m 644 -t "$share/quorate" charts/quorate/files/alerts.yaml charts/quorate/files/dashboard.json
+mkdir -p "$share/doc/quorate" "$share/man/man1" "$share/bash-completion/completions" \
+    "$share/zsh/vendor-completions" "$share/fish/vendor_completions.d"
+cp -R --no-preserve=mode docs "$share/doc/quorate"
+
 name=quorate-$(manifest version)-linux-$architecture
 install -D -m 755 "$binary" "$work/$name/quorate"
-install -m 644 LICENSE deploy/licenses/* deploy/quorate.service docs/hosts.md docs/install.md \
-    "$work/$name"
+"$work/$name/quorate" completions bash >"$share/bash-completion/completions/quorate"
+"$work/$name/quorate" completions zsh >"$share/zsh/vendor-completions/_quorate"
+"$work/$name/quorate" completions fish >"$share/fish/vendor_completions.d/quorate.fish"
+"$work/$name/quorate" man-pages "$share/man/man1"
+gzip -9n "$share"/man/man1/*.1
+
+install -m 644 LICENSE deploy/licenses/* deploy/quorate.service "$work/$name"
+cp -R "$share" "$work/$name"
 tar --create --file="$work/$name.tar" --directory="$work" --format=ustar --sort=name \
     --mtime="@$SOURCE_DATE_EPOCH" --owner=0 --group=0 --numeric-owner "$name"
 gzip -n "$work/$name.tar"
@@ -51,8 +64,9 @@ deb=quorate_${version}_$architecture.deb
 root=$work/root
 install -D -m 755 "$binary" "$root/usr/bin/quorate"
 install -D -m 644 deploy/quorate.service "$root/usr/lib/systemd/system/quorate.service"
-install -D -m 644 LICENSE "$root/usr/share/doc/quorate/copyright"
-install -m 644 deploy/licenses/* docs/hosts.md docs/install.md "$root/usr/share/doc/quorate"
+cp -R "$share" "$root/usr"
+install -m 644 LICENSE "$root/usr/share/doc/quorate/copyright"
+install -m 644 deploy/licenses/* "$root/usr/share/doc/quorate"
 install -D -m 755 -t "$root/DEBIAN" deploy/debian/postinst deploy/debian/prerm deploy/debian/postrm
 (cd "$root" && find usr -type f | sort | xargs md5sum >DEBIAN/md5sums)
 cat >"$root/DEBIAN/control" <<CONTROL

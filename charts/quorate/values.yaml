@@ -76,10 +76,24 @@ metrics:
     enabled: false
     interval: 30s
     labels: {}
-  # Alerts for backups that are late or fail, and for certificates that expire within 21 days.
+    # etcd's own alerts and dashboard need a job for each cluster, etcd/NAMESPACE/NAME. `replace`
+    # renames the job. `add` keeps it and scrapes each member twice, which doubles sums that select
+    # neither a job nor a cluster. docs/monitoring.md has the labels.
+    etcdJob: none
+  # The alerts of files/alerts.yaml. They need the serviceMonitor.
   prometheusRule:
     enabled: false
     labels: {}
+    # The web address below which docs/runbooks.md is found. With it, each alert has a runbook_url.
+    runbookBaseUrl: ""
+  # files/dashboard.json as a ConfigMap, for Grafana's sidecar. It needs both monitors.
+  dashboard:
+    enabled: false
+    # Empty: the namespace of the release.
+    namespace: ""
+    # The labels that the sidecar looks for. Empty: grafana_dashboard: "1".
+    labels: {}
+    annotations: {}
 
 nodeSelector: {}
 tolerations: []

@@ -62,11 +62,32 @@ spec:
     - {key: quorate.dev/cluster, operator: Exists}
   podTargetLabels: [quorate.dev/cluster, quorate.dev/node]
   podMetricsEndpoints:
-  - port: client
+  {{- /* `helm upgrade --reuse-values` from a release without this value leaves it out. */}}
+  {{- $mode := .Values.metrics.podMonitor.etcdJob | default "none" }}
+  {{- $jobs := get (dict "none" (list "default") "replace" (list "etcd") "add" (list "default" "etcd")) $mode }}
+  {{- range $index, $job := $jobs }}
+  {{- range $port := list "client" "metrics" }}
+  - port: {{ $port }}
     path: /metrics
-    interval: {{ .Values.metrics.podMonitor.interval }}
-    # A member whose client port requires TLS has the port `metrics` instead.
+    interval: {{ $.Values.metrics.podMonitor.interval }}
     relabelings:
+    {{- if eq $port "client" }}
+    # A member whose client port requires TLS has the port `metrics` instead.
     - {action: drop, sourceLabels: [__meta_kubernetes_pod_annotation_quorate_dev_client_tls], regex: Required}
-  - {port: metrics, path: /metrics, interval: {{ .Values.metrics.podMonitor.interval }}}
+    {{- end }}
+    {{- if eq $job "etcd" }}
+    - {action: replace, sourceLabels: [namespace, quorate_dev_cluster], separator: /, targetLabel: job, replacement: etcd/$1}
+    # etcd's alerts take members for one cluster only if they differ in no label but `instance`.
+    - {action: replace, sourceLabels: [pod], targetLabel: instance}
+    - {action: labeldrop, regex: pod|endpoint|quorate_dev_node}
+    {{- end }}
+    {{- if eq $index 0 }}
+    # The name `cluster` would hide the external label that many give to their Kubernetes cluster.
+    - {action: replace, sourceLabels: [namespace, quorate_dev_cluster], separator: /, targetLabel: quorate_cluster}
+    {{- else }}
+    # Queries that select a cluster must not count the second scrape.
+    - {action: labeldrop, regex: quorate_dev_cluster}
+    {{- end }}
+  {{- end }}
+  {{- end }}
 {{- end }}
