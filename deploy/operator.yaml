@@ -1,7 +1,7 @@
 # The Quorate operator in one file: kubectl apply -f deploy/operator.yaml
 # Generated from charts/quorate by scripts/generate-deploy.sh; do not edit.
-# inputs: sha256 37700b930d468c50970e017e2f7759e79a2c712f48d5f42f5a482205a1e165f9
-# content: sha256 1d3f9f443ba56a143b6253122710064c28a713df2510e6e7ab62a694f967f888
+# inputs: sha256 772fa1763f7a0e76e7f2449a6cd176febb97283a4e47233acb535d5bef584b58
+# content: sha256 421f568cac31a6d0c5a57436a8f8196b48f99dc31ee9f735643bd44f6adecb7e
 apiVersion: v1
 kind: Namespace
 metadata:
@@ -230,13 +230,13 @@ spec:
                     pattern: ^[0-9a-fA-F]{1,16}/[0-9]{1,9}$
                     type: string
                   changesSeconds:
-                    description: 'The most seconds of writes that may be lost. With 0, only fulls are stored. Default: 10.'
+                    description: 'The most seconds of writes that may be lost. With 0, only full backups are stored. Default: 10.'
                     format: int32
                     maximum: 300
                     minimum: 0
                     type: integer
                   drillSchedule:
-                    description: 'When the backup is restored and compared with a live member, or `never`. The first full is drilled at once. Default: `0 5 * * 0`.'
+                    description: 'When the backup is restored and compared with a live member, or `never`. The first full backup is drilled at once. Default: `0 5 * * 0`.'
                     maxLength: 256
                     minLength: 1
                     type: string
@@ -263,7 +263,7 @@ spec:
                         type: array
                     type: object
                   fullSchedule:
-                    description: 'When a full is taken, as in cron and in UTC. The first one is taken at once. Default: `0 3 * * *`.'
+                    description: 'When a full backup is taken, as in cron and in UTC. The first one is taken at once. Default: `0 3 * * *`.'
                     maxLength: 256
                     minLength: 1
                     type: string
@@ -277,13 +277,13 @@ spec:
                         minimum: 0
                         type: integer
                       formerDays:
-                        description: 'Former timelines are deleted this many days after their end. Those of an earlier founding have to be named in `acknowledgeFormer` too. Default: they are kept.'
+                        description: 'Former timelines are deleted this many days after their end. Those of an earlier bootstrap have to be named in `acknowledgeFormer` too. Default: they are kept.'
                         format: int32
                         maximum: 36500
                         minimum: 0
                         type: integer
                       fulls:
-                        description: 'At least this many fulls are kept, with all changes since. Default: 7.'
+                        description: 'At least this many full backups are kept, with all changes since. Default: 7.'
                         format: int32
                         maximum: 36500
                         minimum: 1
@@ -594,7 +594,7 @@ spec:
                 description: Settings of a cluster on several hosts. Not on Kubernetes, and not on one machine.
                 properties:
                   adopt:
-                    description: 'The ID of the running etcd cluster that the agents take over, in hexadecimal; `quorate adopt` writes it. With this field, they never found a new cluster. Default: none.'
+                    description: 'The ID of the running etcd cluster that the agents take over, in hexadecimal; `quorate adopt` writes it. With this field, they never bootstrap a new cluster. Default: none.'
                     maxLength: 16
                     minLength: 1
                     type: string
@@ -1081,7 +1081,7 @@ spec:
                 - message: a request cannot be more than its limit
                   rule: '!has(self.requests) || !has(self.limits) || self.requests.all(name, !(name in self.limits) || !isQuantity(self.requests[name]) || !isQuantity(self.limits[name]) || quantity(self.requests[name]).compareTo(quantity(self.limits[name])) <= 0)'
               restore:
-                description: 'The backup or snapshot file from which the cluster is founded. After the founding it has no effect, and can only be left out. Default: the cluster is founded empty.'
+                description: 'The backup or snapshot file from which the cluster is bootstrapped. After the bootstrap it has no effect, and can only be left out. Default: the cluster is bootstrapped empty.'
                 properties:
                   at:
                     description: 'The state to restore. Default: the last archived revision.'
@@ -1583,7 +1583,7 @@ spec:
                     type: object
                 type: object
               token:
-                description: 'The cluster token, from which the IDs of the founding members are derived. It cannot be changed. Default: the cluster''s name; on Kubernetes with a dash and 8 characters of the object''s UID after it.'
+                description: 'The cluster token, from which the IDs of the initial members are derived. It cannot be changed. Default: the cluster''s name; on Kubernetes with a dash and 8 characters of the object''s UID after it.'
                 maxLength: 63
                 minLength: 1
                 type: string
@@ -1681,7 +1681,7 @@ spec:
                 description: The state of the backups; absent without `spec.backup`.
                 properties:
                   foundedEmpty:
-                    description: Set if the cluster was founded empty although its store has earlier backups, until `spec.backup.acknowledgeFormer` names them. It says which they are, and what to do.
+                    description: Set if the cluster was bootstrapped empty although its store has earlier backups, until `spec.backup.acknowledgeFormer` names them. It says which they are, and what to do.
                     type: string
                   lastDrill:
                     description: The last drill.
@@ -1697,7 +1697,7 @@ spec:
                     - summary
                     type: object
                   lastFull:
-                    description: The last full.
+                    description: The last full backup.
                     properties:
                       summary:
                         description: What happened, in one sentence.
@@ -1710,7 +1710,7 @@ spec:
                     - summary
                     type: object
                   lastGap:
-                    description: The last time that changes could not be archived. The gap lasts until the next full.
+                    description: The last time that changes could not be archived. The gap lasts until the next full backup.
                     properties:
                       summary:
                         description: What happened, in one sentence.
@@ -1731,7 +1731,7 @@ spec:
                     description: The pod of the job, in which `/quorate backup` needs no options for the store.
                     type: string
                   problem:
-                    description: What fails, and what to do. Absent while the job starts or takes its first full.
+                    description: What fails, and what to do. Absent while the job starts or takes its first full backup.
                     type: string
                   ready:
                     description: Whether the backups are up to date, and nothing fails.
@@ -1814,11 +1814,11 @@ spec:
                   type: string
                 type: array
               founding:
-                description: 'How the cluster was founded: its token, its first nodes and their peer URLs. Written before the first node starts, and removed only by a recovery.'
+                description: 'How the cluster was bootstrapped: its token, its first nodes and their peer URLs. Written before the first node starts, and removed only by a recovery.'
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               givenUp:
-                description: The ID of a founding that failed because one of its nodes could never run. It is not tried again.
+                description: The ID of a bootstrap that failed because one of its nodes could never run. It is not tried again.
                 type: string
               hibernated:
                 description: Whether the members are stopped on purpose. Written before the first one is.
@@ -1887,6 +1887,9 @@ spec:
                     type: string
                   type:
                     description: The kind of the operation in one word, such as Replacing.
+                    type: string
+                  why:
+                    description: Why that step is taken.
                     type: string
                 required:
                 - type
@@ -2116,7 +2119,7 @@ spec:
           message: the token is part of the members' identity and cannot be changed
           rule: '!(has(oldSelf.status) && has(oldSelf.status.clusterId)) || (has(oldSelf.status.votingMembers) && oldSelf.status.votingMembers == 0) || (has(self.spec.token) == has(oldSelf.spec.token) && (!has(self.spec.token) || self.spec.token == oldSelf.spec.token))'
         - fieldPath: .spec.restore
-          message: restore is read only when a cluster is founded; create another EtcdCluster with it, or see kubectl quorate recover
+          message: restore is read only when a cluster is bootstrapped; create another EtcdCluster with it, or see kubectl quorate recover
           rule: '!(has(oldSelf.status) && has(oldSelf.status.clusterId)) || (has(oldSelf.status.votingMembers) && oldSelf.status.votingMembers == 0) || (!has(self.spec.restore) || has(oldSelf.spec.restore) && self.spec.restore == oldSelf.spec.restore)'
         - fieldPath: .spec.engine
           message: the engines do not read each other's data; the engine of a cluster cannot be changed
