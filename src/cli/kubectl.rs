@@ -23,6 +23,11 @@ use crate::operator::pods::ROTATE_CA_ANNOTATION;
 use crate::operator::pods::resource::ClusterObject;
 use crate::operator::pods::status::{ClusterStatus, MemberStatus, Phase};
 
+// Why a cluster's status may be outdated.
+pub(super) const NO_OPERATOR: &str = "no operator is ready, and this is its last report";
+pub(super) const CONTRADICTED: &str =
+    "the operator calls members healthy whose pods are gone or not ready; check that it runs";
+
 /// Show clusters in Kubernetes, and have a member replaced
 ///
 /// `kubectl quorate …` runs the same commands, once a link to this program with the name
@@ -36,7 +41,7 @@ use crate::operator::pods::status::{ClusterStatus, MemberStatus, Phase};
 pub(crate) struct Args {
     #[command(subcommand)]
     command: Command,
-    /// The namespace [default: the one of the current context]
+    /// The namespace [default: the one of the current context; for `ui`, all]
     #[arg(short, long, global = true, value_name = "NS")]
     namespace: Option<String>,
 }
@@ -252,6 +257,11 @@ async fn print_cluster(
 ) -> anyhow::Result<ExitCode> {
     let object = find_cluster(client, name).await?;
     let status = object.status.clone().unwrap_or_default();
+    if client.is_operator_ready().await == Some(false) {
+        eprintln!("warning: {NO_OPERATOR}");
+    } else if client.do_pods_contradict(&object).await {
+        eprintln!("warning: {CONTRADICTED}");
+    }
     if !output.print_unless_table(&object)? {
         println!("{}", cluster_summary(name, &status));
         let mut rows = vec![

@@ -60,7 +60,7 @@ impl ClusterState {
 /// Observes the cluster of one home.
 pub(super) enum Observer {
     /// With whether the cluster is paused.
-    Local(Box<LocalExecutor>, Box<Wanted>, bool),
+    Local(Box<LocalExecutor>, Box<Wanted>, bool, ClusterHome),
     Hosts(Box<HostObserver>),
 }
 
@@ -78,6 +78,7 @@ impl Observer {
             Box::new(executor),
             Box::new(last_spec::read_wanted(home, record_file)?),
             last_spec::read_spec(home)?.0.spec.is_paused(),
+            home.clone(),
         ))
     }
 
@@ -91,8 +92,11 @@ impl Observer {
 
     pub(super) async fn observe(&mut self) -> anyhow::Result<ClusterState> {
         Ok(match self {
-            Observer::Local(executor, wanted, is_paused) => {
-                let observed = executor.observe_from_outside(wanted).await?;
+            Observer::Local(executor, wanted, is_paused, home) => {
+                let mut observed = executor.observe_from_outside(wanted).await?;
+                // A command has not watched the cluster, and would take every outage for a new one.
+                observed.is_outage_lasting |= observed.members.known().is_none()
+                    && home.read_up_state()?.is_some_and(|it| it.is_outage_lasting);
                 ClusterState {
                     wanted: Wanted::clone(wanted),
                     statuses: executor.last_statuses().clone(),

@@ -77,7 +77,7 @@ pub(crate) struct Args {
     pub(super) trust_data: bool,
     /// Serve the reconciler's metrics for Prometheus at this address, in plain text. An agent also has
     /// them on port 2378
-    #[arg(long, value_name = "IP:PORT", env = "QUORATE_METRICS_LISTEN", alias = "metrics-address")]
+    #[arg(long, value_name = "IP:PORT", env = "QUORATE_METRICS_LISTEN")]
     pub(super) metrics_listen: Option<SocketAddr>,
 }
 

@@ -10,7 +10,7 @@ use quorate_io::clock::{Clock, Moment};
 use quorate_node::state_page::{build_response, listen, serve_pages};
 use quorate_plan::Step;
 use quorate_reconcile::Turn;
-use quorate_reconcile::metrics::{Metrics, PlatformFacts};
+use quorate_reconcile::metrics::{Metrics, PlatformFacts, SPEC_REFUSED};
 
 use super::BadInput;
 use crate::local::LocalExecutor;
@@ -18,11 +18,15 @@ use crate::local::home::ClusterHome;
 use crate::local::step_log::StepLog;
 use crate::metrics_page::{METRICS_PATH, metrics_response};
 
+/// How often a turn is noted in the home.
+const MARK_INTERVAL_MS: u64 = 15_000;
+
 pub(super) struct UpMonitor {
     pub(super) metrics: Arc<Metrics>,
     cluster: String,
     home: ClusterHome,
     steps: StepLog,
+    marked_at: Timestamp,
     operation_since: Option<Timestamp>,
     address: Option<SocketAddr>,
 }
@@ -40,6 +44,7 @@ impl UpMonitor {
             home: home.clone(),
             // Nothing is decided from past steps, so a damaged file is begun anew.
             steps: home.read_status().ok().flatten().unwrap_or_default(),
+            marked_at: Timestamp::default(),
             operation_since: None,
             address,
         })
@@ -77,7 +82,7 @@ impl UpMonitor {
         self.operation_since = self.operation_since.or(Some(Clock.now())).filter(|_| !is_idle);
         let facts = PlatformFacts {
             store_problem: turn.report.store_problem.as_ref(),
-            is_spec_refused,
+            obstacle: is_spec_refused.then_some(SPEC_REFUSED),
             operation_since: self.operation_since,
             deadlines: spec.backup.as_ref().and_then(|it| executor.backup_deadlines(it)),
             api_writes: None,
@@ -86,6 +91,11 @@ impl UpMonitor {
         if self.steps.add(turn, Clock.now()) {
             // A full disk is reported for `up.json`, and the next step writes this one too.
             let _ = self.home.write_status(Some(&self.steps));
+        }
+        let now = Clock.now();
+        if now.0.abs_diff(self.marked_at.0) >= MARK_INTERVAL_MS && self.home.mark_turn(now).is_ok()
+        {
+            self.marked_at = now;
         }
     }
 }

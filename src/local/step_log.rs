@@ -1,10 +1,16 @@
-//! `steps.json` in a cluster's home: the last steps of `quorate up`, which on Kubernetes are Events.
+//! `steps.json` in a cluster's home: the last steps of `quorate up`, which on Kubernetes are Events. The
+//! time of the file shows that `up` still takes turns.
+
+use std::fs::File;
+use std::io;
+use std::time::{Duration, UNIX_EPOCH};
 
 use quorate_cluster::Timestamp;
 use quorate_plan::Step;
 use quorate_reconcile::{Outcome, Turn};
 use serde::{Deserialize, Serialize};
 
+use super::home::ClusterHome;
 use super::status_files::StoredStatus;
 
 const MAX_STEPS: usize = 50;
@@ -43,7 +49,9 @@ impl StepLog {
             return false;
         }
         // The new step has to stay the last one if the clock was set back.
-        let at = self.0.last().map_or(at, |it| it.at.max(at));
+        for step in &mut self.0 {
+            step.at = step.at.min(at);
+        }
         self.merge([PastStep { at, text, is_warning: matches!(turn.step, Step::Blocked { .. }) }]);
         true
     }
@@ -54,5 +62,19 @@ impl StepLog {
         self.0.sort_by_key(|it| it.at);
         self.0.dedup_by(|later, earlier| later.text == earlier.text);
         self.0.drain(..self.0.len().saturating_sub(MAX_STEPS));
+    }
+}
+
+impl ClusterHome {
+    /// Notes a turn without writing any data, which also works on a full disk.
+    pub(crate) fn mark_turn(&self, at: Timestamp) -> io::Result<()> {
+        File::open(self.dir().join(StepLog::FILE_NAME))?
+            .set_modified(UNIX_EPOCH + Duration::from_millis(at.0))
+    }
+
+    /// When a turn was last noted; `None` under a release that does not do that.
+    pub(crate) fn last_marked_turn(&self) -> Option<Timestamp> {
+        let time = self.dir().join(StepLog::FILE_NAME).metadata().ok()?.modified().ok()?;
+        time.duration_since(UNIX_EPOCH).ok()?.as_millis().try_into().ok().map(Timestamp)
     }
 }

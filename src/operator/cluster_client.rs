@@ -14,6 +14,7 @@ use quorate_io::tls::managed::{BundleName, Bundles, CertificateError, Purpose};
 use serde_json::{Value, json};
 
 use crate::operator::pods::resource::ClusterObject;
+use crate::operator::pods::status::Phase;
 use crate::operator::pods::{
     MEMBER_CONTAINER, REPLACE_ANNOTATION, bundle_of, secret_name, shared_server_name,
 };
@@ -27,12 +28,22 @@ pub enum ClusterClientError {
     /// No API server could be found: set KUBECONFIG.
     #[error("cannot find a Kubernetes API server")]
     NoKubernetes(#[source] Box<dyn std::error::Error + Send + Sync>),
-    /// The API server refused a call or did not answer.
+    /// The API server refused a call.
+    #[error("cannot {action}: {message}")]
+    Refused {
+        /// The operation that failed.
+        action: String,
+        /// The HTTP status code.
+        code: u16,
+        /// The API server's reason.
+        message: String,
+    },
+    /// The API server did not answer.
     #[error("cannot {action}")]
     Api {
         /// The operation that failed.
         action: String,
-        /// The API server's answer.
+        /// Why not.
         source: Box<kube::Error>,
     },
     /// The Secret of the user root is missing or damaged.
@@ -46,7 +57,7 @@ pub enum ClusterClientError {
 impl ClusterClientError {
     /// Whether the user's credentials do not allow the call.
     pub fn is_forbidden(&self) -> bool {
-        matches!(self, Self::Api { source, .. } if matches!(&**source, kube::Error::Api(it) if it.code == 403))
+        matches!(self, Self::Refused { code: 403, .. })
     }
 }
 
@@ -85,7 +96,7 @@ impl ClusterClient {
     ///
     /// # Errors
     ///
-    /// [`ClusterClientError::Api`].
+    /// The API server refuses, or does not answer.
     pub async fn list(&self) -> Result<Vec<ClusterObject>, ClusterClientError> {
         let listed = self.clusters().list(&ListParams::default()).await;
         Ok(listed.map_err(api_error("list the clusters"))?.items)
@@ -101,7 +112,7 @@ impl ClusterClient {
     ///
     /// # Errors
     ///
-    /// [`ClusterClientError::Api`].
+    /// The API server refuses, or does not answer.
     pub async fn list_everywhere(&self) -> Result<Vec<ClusterObject>, ClusterClientError> {
         let listed = Api::all(self.kube.clone()).list(&ListParams::default().match_any()).await;
         Ok(listed.map_err(api_error("list the clusters"))?.items)
@@ -111,7 +122,7 @@ impl ClusterClient {
     ///
     /// # Errors
     ///
-    /// [`ClusterClientError::Api`].
+    /// The API server refuses, or does not answer.
     pub async fn list_namespaces(&self) -> Result<Vec<String>, ClusterClientError> {
         let listed =
             Api::<Namespace>::all(self.kube.clone()).list_metadata(&ListParams::default()).await;
@@ -126,7 +137,7 @@ impl ClusterClient {
     ///
     /// # Errors
     ///
-    /// [`ClusterClientError::Api`].
+    /// The API server refuses, or does not answer.
     pub async fn list_events(
         &self,
         cluster: &ClusterObject,
@@ -143,6 +154,29 @@ impl ClusterClient {
         Ok(listed.map_err(api_error("list the Events"))?.into_iter().filter_map(describe).collect())
     }
 
+    /// Whether the status of a ready cluster names a pod that is known to be gone or not ready. Unlike the
+    /// operator's Deployment, most users may see that.
+    pub async fn do_pods_contradict(&self, cluster: &ClusterObject) -> bool {
+        let Some(status) = cluster.status.as_ref().filter(|it| it.phase == Some(Phase::Ready))
+        else {
+            return false;
+        };
+        let params = ListParams::default().labels(&status.selector);
+        let Ok(pods) =
+            Api::<Pod>::namespaced(self.kube.clone(), &self.namespace).list(&params).await
+        else {
+            return false;
+        };
+        let is_ready = |pod: &Pod| {
+            let mut conditions = pod.status.iter().flat_map(|it| &it.conditions).flatten();
+            conditions.any(|it| it.type_ == "Ready" && it.status == "True")
+        };
+        !status
+            .members
+            .iter()
+            .all(|it| pods.iter().any(|pod| pod.metadata.name == it.pod && is_ready(pod)))
+    }
+
     /// Whether an operator is ready; `None` if the user can see none of their Deployments.
     pub async fn is_operator_ready(&self) -> Option<bool> {
         let params = ListParams::default().labels(OPERATOR_SELECTOR).match_any();
@@ -154,7 +188,7 @@ impl ClusterClient {
     ///
     /// # Errors
     ///
-    /// [`ClusterClientError::Api`].
+    /// The API server refuses, or does not answer.
     pub async fn get(&self, name: &str) -> Result<Option<ClusterObject>, ClusterClientError> {
         self.clusters().get_opt(name).await.map_err(api_error("read the cluster"))
     }
@@ -163,7 +197,7 @@ impl ClusterClient {
     ///
     /// # Errors
     ///
-    /// [`ClusterClientError::Api`].
+    /// The API server refuses, or does not answer.
     pub async fn request_replacement(
         &self,
         cluster: &str,
@@ -176,7 +210,7 @@ impl ClusterClient {
     ///
     /// # Errors
     ///
-    /// [`ClusterClientError::Api`].
+    /// The API server refuses, or does not answer.
     pub async fn read_authority(&self, cluster: &str) -> Result<Bundles, ClusterClientError> {
         self.read_bundles(cluster, vec![BundleName::Ca, BundleName::Root]).await
     }
@@ -210,7 +244,7 @@ impl ClusterClient {
     ///
     /// # Errors
     ///
-    /// [`ClusterClientError::Api`].
+    /// The API server refuses, or does not answer.
     pub async fn annotate(
         &self,
         cluster: &str,
@@ -224,7 +258,7 @@ impl ClusterClient {
     ///
     /// # Errors
     ///
-    /// [`ClusterClientError::Api`].
+    /// The API server refuses, or does not answer.
     pub async fn request_restart(&self, cluster: &str) -> Result<(), ClusterClientError> {
         let now = format_time(Clock.now());
         self.patch(cluster, json!({"spec": {"rollout": {"restartedAt": now}}})).await
@@ -265,5 +299,10 @@ impl ClusterClient {
 
 fn api_error(action: &str) -> impl FnOnce(kube::Error) -> ClusterClientError {
     let action = action.to_owned();
-    move |source| ClusterClientError::Api { action, source: Box::new(source) }
+    move |source| match source {
+        kube::Error::Api(it) => {
+            ClusterClientError::Refused { action, code: it.code, message: it.message }
+        }
+        source => ClusterClientError::Api { action, source: Box::new(source) },
+    }
 }

@@ -431,6 +431,7 @@ async fn run_turn(
                 .events
                 .report_warning(executor.object(), SPEC_REFUSED, &error.to_string())
                 .await;
+            context.metrics.refuse_cluster(&cluster_key(executor.object()));
             executor.report_refused_spec(&error).await?;
             return Err(PodsError::Spec(error).into());
         }

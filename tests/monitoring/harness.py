@@ -91,7 +91,7 @@ class Cluster(ExitStack):
         (self.directory / "cluster.yaml").write_text(json.dumps(head | {"spec": self.spec}, indent=2))
 
     def start(self):
-        self.up = self.spawn("up", "-f", "cluster.yaml", "--metrics-address", self.metrics_address)
+        self.up = self.spawn("up", "-f", "cluster.yaml", "--metrics-listen", self.metrics_address)
 
     def spawn(self, command, *arguments):
         """Starts a command of Quorate that ends with the cluster, and logs to COMMAND.log."""

@@ -13,6 +13,7 @@ NOW = f"0+60x{MINUTES}"
 DAY = 86400
 DEADLINE = 'cluster_backup_deadline_timestamp_seconds kind="%s"'
 TRANSFERS = 'steps_total step="move-leader"'
+STOPS = 'steps_total step="stop"'
 
 # A view is what one reconciler reports: metrics without their prefix, each with a constant, a series
 # in promtool's notation, or None if it is absent.
@@ -26,6 +27,7 @@ HEALTHY = {
     "cluster_quota_used_ratio": 0.79,
     "cluster_leader_changes_total": 7,
     TRANSFERS: 0,
+    STOPS: 0,
     "cluster_backup_ready": 1,
     DEADLINE % "changes": f"100+60x{MINUTES}",
     DEADLINE % "full": DAY,
@@ -58,6 +60,7 @@ def voters(healthy, desired):
 
 NOTHING = dict.fromkeys(HEALTHY)
 UNKNOWN_VOTERS = dict.fromkeys(["cluster_has_quorum", "cluster_healthy_voters", "cluster_failure_tolerance"])
+FOUR_DROPS = {"cluster_healthy_voters": "3x30" + " 2x7 3" * 4 + " 3x20"}
 WAITING = {"operation_start_seconds": 1}
 HANGING = {"last_turn_timestamp_seconds": 1}
 NO_QUORUM = voters(0, 3) | {"cluster_has_quorum": 0} | blocked("QuorumLost") | WAITING
@@ -84,6 +87,7 @@ FAULTS = {
     "keys differ": (blocked("KeysDiffer"), "Corrupt"),
     "a volume fills": (store("VolumeNearlyFull"), "VolumeNearlyFull"),
     "a disk is slow": (store("SlowDisk"), "SlowDisk"),
+    "a member keeps crashing": (FOUR_DROPS, "MemberFlapping"),
     "leaders come and go": (FOUR_CHANGES, "FrequentElections"),
     "leaders come and go long after transfers": (FOUR_CHANGES | {TRANSFERS: 9}, "FrequentElections"),
     "changes are late": ({DEADLINE % "changes": 100}, "ChangesNotArchived"),
@@ -101,6 +105,7 @@ HARMLESS = {
     "two members": voters(2, 2),
     "a repair takes eight minutes": {"cluster_failure_tolerance": "1x10 0x8 1x70"},
     "one scrape meets an election": {"cluster_has_quorum": "1x10 0 1x70"},
+    "rolling restarts": FOUR_DROPS | {STOPS: "0x30 1x60"},
     "three elections": {"cluster_leader_changes_total": "0x60 1 2 3x20"},
     "a pause holds a step back": WAITING | {"cluster_paused": 1},
     "hibernation after an error": NOTHING | {"last_turn_timestamp_seconds": "0 60 stale", "turn_errors_total": "1 2x80"},

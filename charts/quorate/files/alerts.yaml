@@ -160,6 +160,20 @@ groups:
       description: *first-command
       runbook: docs/runbooks.md#quorateslowdisk
 
+  # Each return of such a member would start the time of QuorateQuorumAtRisk anew.
+  - alert: QuorateMemberFlapping
+    expr: |
+      round(
+        min by (cluster) (resets(quorate_cluster_healthy_voters[1h]))
+        - sum by (cluster) (increase(quorate_steps_total{step=~"stop|defragment"}[1h]))
+      ) >= 4
+    for: 5m
+    labels: {severity: warning}
+    annotations:
+      summary: Members of {{ $labels.cluster }} have dropped out {{ $value }} times in an hour.
+      description: *first-command
+      runbook: docs/runbooks.md#quoratememberflapping
+
   # Every agent sees each change, but only one makes a planned transfer.
   - alert: QuorateFrequentElections
     expr: |

@@ -134,6 +134,20 @@ impl RolloutRecord {
         setup.programs.iter().filter(|it| self.is_new(it)).collect()
     }
 
+    /// What the failed change has changed, as a clause. It has no values of settings, which can be secrets.
+    pub fn describe_failed_change(&self) -> Option<String> {
+        let (old, new) = (self.proven.as_ref()?, &self.failed.as_ref()?.setup);
+        let programs = |it: &Setup| Vec::from_iter(it.programs.clone()).join(", ");
+        let names: BTreeSet<_> = old.settings.keys().chain(new.settings.keys()).collect();
+        let changed = names.into_iter().filter(|it| old.settings.get(*it) != new.settings.get(*it));
+        let mut parts: Vec<_> = changed.map(|it| format!("the setting {it}")).collect();
+        if old.programs != new.programs {
+            parts.insert(0, format!("{} to {}", programs(old), programs(new)));
+        }
+        parts.extend((old.pod != new.pod).then(|| "resources or podTemplate".to_owned()));
+        (!parts.is_empty()).then(|| format!("what was changed: {}", parts.join(", ")))
+    }
+
     /// The recorded failure, if `target` is still what has failed.
     pub fn failure_of(&self, target: &Setup, restarted_at: Option<&str>) -> Option<&FailedChange> {
         self.failed.as_ref().filter(|it| {

@@ -44,6 +44,8 @@ pub struct Report {
     pub quotas: BTreeMap<NodeName, (u64, u64)>,
     /// Whether the image, the binary or the settings that are asked for have failed.
     pub has_failed_rollout: bool,
+    /// What that change was, as a clause.
+    pub failed_change: Option<String>,
     /// Whether `spec.paused` is set.
     pub is_paused: bool,
 }
@@ -161,7 +163,8 @@ impl ServiceStatus {
         self.auth.as_ref().map_or(AuthPhase::Applied, |it| it.phase)
     }
 
-    fn is_founded_empty(&self) -> bool {
+    /// Whether the cluster began empty beside former backups, which nobody has acknowledged.
+    pub fn is_founded_empty(&self) -> bool {
         self.backup.as_ref().is_some_and(|it| it.founded_empty.is_some())
     }
 
@@ -252,6 +255,10 @@ impl Report {
             quotas: quotas.collect(),
             has_failed_rollout: observed.rollout.failure(wanted).is_some()
                 || matches!(step, Step::Blocked { why: Obstacle::ChangeFailed { .. } }),
+            failed_change: observed
+                .rollout
+                .failure(wanted)
+                .and_then(|_| observed.rollout.record.describe_failed_change()),
             is_paused: supervision.is_paused,
             health,
             sentence,
@@ -262,6 +269,16 @@ impl Report {
             store_problem,
             moves,
             is_superseded,
+        }
+    }
+
+    /// The message of an obstacle, with the change that has caused it.
+    pub fn explain(&self, obstacle: &Obstacle) -> String {
+        match (obstacle, &self.failed_change) {
+            (Obstacle::CanaryFailed { .. } | Obstacle::ChangeFailed { .. }, Some(change)) => {
+                format!("{}; {change}", obstacle.message())
+            }
+            _ => obstacle.message(),
         }
     }
 

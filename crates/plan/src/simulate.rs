@@ -220,7 +220,7 @@ impl SimulatedCluster<'_> {
     fn describe_step(&self, step: &Step) -> String {
         let simulated = FIRST_SIMULATED_ID..self.next_id;
         simulated
-            .fold(step.to_string(), |text, id| text.replace(&format!("{id:x}"), "its new member"))
+            .fold(step.to_string(), |text, id| text.replace(&format!("{id:x}"), "the new member"))
     }
 
     fn new_member_id(&mut self) -> MemberId {

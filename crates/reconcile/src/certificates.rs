@@ -113,7 +113,13 @@ impl Certificates {
         let expiry = self.next_expiry.as_ref().filter(|_| status.uses_tls());
         status.next_expiry = expiry.map(|(_, text)| text.clone());
         let soon = expiry.filter(|(at, _)| *at < unix_time() + EXPIRY_NOTICE);
-        let soon = soon.map(|(_, at)| format!("a certificate or its CA expires at {at}; renew it where spec.tls.issuer has it, and the members load it without a restart"));
+        let soon = soon.map(|(time, at)| {
+            if self.bundles.has_ca_that_expires_at(*time) {
+                format!("the CA expires at {at}; have the clients trust a new one, and then give it to the issuer in spec.tls")
+            } else {
+                format!("a certificate or an intermediate CA expires at {at}; renew it at the issuer in spec.tls")
+            }
+        });
         let error = self.error().map(|error| {
             match find_unusable(&self.bundles, &status.stage, unix_time()) {
                 Some(_) => format!("{error}. No member is restarted until then"),

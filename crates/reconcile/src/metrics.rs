@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use prometheus::{
     GaugeVec, HistogramOpts, HistogramVec, IntCounterVec, IntGauge, Opts, Registry, TextEncoder,
 };
+use quorate_cluster::auth::AuthPhase;
 use quorate_cluster::time::parse_time;
 use quorate_cluster::{MemberId, Timestamp};
 use quorate_io::clock::Clock;
@@ -41,8 +42,8 @@ pub struct Metrics {
 pub struct PlatformFacts<'a> {
     /// The problem of the store, which the operator keeps during an election.
     pub store_problem: Option<&'a StoreProblem>,
-    /// Whether the last valid spec is in force instead of the present one.
-    pub is_spec_refused: bool,
+    /// The reason for an obstacle that the planner does not know, such as [`SPEC_REFUSED`].
+    pub obstacle: Option<&'a str>,
     /// When the present operation began.
     pub operation_since: Option<Timestamp>,
     /// `None` unless this reconciler runs the backup job.
@@ -122,9 +123,10 @@ impl Metrics {
 
     /// Records the step and the report of a turn.
     pub fn update_cluster(&self, cluster: &str, turn: &Turn, facts: &PlatformFacts<'_>) {
-        // Prometheus misses the first increase of a counter that it has not seen at 0, and the alert on
-        // elections subtracts this one.
-        self.steps.with_label_values(&[cluster, "move-leader"]);
+        // Prometheus misses the first increase of a counter that it has not seen at 0, and alerts subtract these.
+        for step in ["move-leader", "stop"] {
+            self.steps.with_label_values(&[cluster, step]);
+        }
         if !turn.step.is_passive() {
             let counter = match turn.outcome {
                 Outcome::Done => &self.steps,
@@ -142,6 +144,13 @@ impl Metrics {
         gauges.add_progress(&turn.report, facts);
         gauges.add_store(&turn.report, facts);
         gauges.add_services(&turn.report.services, facts);
+    }
+
+    /// Records that no valid spec of a cluster is known, so that no turn can be taken.
+    pub fn refuse_cluster(&self, cluster: &str) {
+        let mut gauges = ClusterGauges::default();
+        gauges.add_obstacles(&[Some(SPEC_REFUSED)]);
+        self.clusters.lock().insert(cluster.to_owned(), gauges);
     }
 
     /// Removes the gauges of a cluster that is gone or hibernated. Its counters and durations stay.
@@ -217,15 +226,24 @@ impl ClusterGauges {
         }
     }
 
-    fn add_progress(&mut self, report: &Report, facts: &PlatformFacts<'_>) {
-        let obstacle =
-            if let Step::Blocked { why } = &report.step { Some(why.reason()) } else { None };
-        let reasons = obstacle.into_iter().chain(facts.is_spec_refused.then_some(SPEC_REFUSED));
+    fn add_obstacles(&mut self, reasons: &[Option<&str>]) {
         self.add_by(
             ("quorate_cluster_blocked", "reason"),
             "1 for the reason why the reconciler waits for a person",
-            reasons.map(|it| (it, 1.0)),
+            reasons.iter().flatten().map(|it| (it, 1.0)),
         );
+    }
+
+    fn add_progress(&mut self, report: &Report, facts: &PlatformFacts<'_>) {
+        let obstacle =
+            if let Step::Blocked { why } = &report.step { Some(why.reason()) } else { None };
+        let services = &report.services;
+        self.add_obstacles(&[
+            obstacle,
+            facts.obstacle,
+            (services.auth_phase() == AuthPhase::Blocked).then_some("AuthNotApplied"),
+            services.is_founded_empty().then_some("FoundedEmpty"),
+        ]);
         self.add(
             "quorate_cluster_rollout_failed",
             "1 while the image, binary or settings that are asked for have failed",
@@ -296,7 +314,7 @@ impl ClusterGauges {
         self.add(
             "quorate_cluster_backup_ready",
             "1 while the cluster's backups are up to date, and nothing fails",
-            backup.as_ref().map(|it| it.ready),
+            backup.as_ref().map(|it| it.ready && it.problem.is_none()),
         );
         let deadlines = || facts.deadlines.iter().flatten();
         self.add_by(

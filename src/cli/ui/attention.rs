@@ -23,6 +23,8 @@ pub(super) struct Attention {
 pub(super) struct Commands {
     pub(super) edit_spec: String,
     pub(super) recover: String,
+    /// Shows whether the machines and processes of the members run.
+    pub(super) machines: String,
     pub(super) status: String,
     /// Starts the reconciler, or shows why it does not run.
     pub(super) reconciler: String,
@@ -34,7 +36,6 @@ pub(super) struct Commands {
 impl ClusterPage {
     /// Adds a problem by its reason, unless another one has the same text.
     pub(super) fn add_problem(&mut self, reason: &str, text: String, known: &Commands) {
-        const RUNBOOKS: &str = "docs/runbooks.md";
         if self.attention.iter().any(|it| it.text.contains(&text) || text.starts_with(&it.text)) {
             return;
         }
@@ -46,39 +47,63 @@ impl ClusterPage {
             .filter(|it| !matches!(it.health, NodeHealth::Healthy | NodeHealth::NoLeader));
         let logs: Vec<_> = unhealthy.take(2).map(|it| (known.node_log)(&it.node)).collect();
         let (title, mut commands, manual) = match reason {
-            "NoQuorum" => ("No quorum answers", [logs, one(&known.recover)].concat(), RUNBOOKS),
-            "QuorumLost" | "RecoveryRequired" => {
-                ("The quorum is lost", one(&known.recover), "docs/recover.md")
+            "NoQuorum" | "QuorumLost" => (
+                "Too few members answer",
+                one(&known.machines),
+                "docs/runbooks.md#quoratequorumlost",
+            ),
+            "RecoveryRequired" => {
+                ("The quorum is lost", one(&known.recover), "docs/runbooks.md#quoratequorumlost")
             }
-            "NoSpace" => ("Writes are refused for lack of space", edit, RUNBOOKS),
-            "QuotaNearlyFull" => ("The quota is nearly full", edit, RUNBOOKS),
-            "VolumeNearlyFull" => ("A disk is nearly full", Vec::new(), RUNBOOKS),
-            "SlowDisk" => ("A disk is slow", Vec::new(), RUNBOOKS),
-            "Corrupt" | "KeysDiffer" => ("The members have different keys", Vec::new(), RUNBOOKS),
+            "NoSpace" => (
+                "Writes are refused for lack of space",
+                edit,
+                "docs/runbooks.md#quoratewritesrefused",
+            ),
+            "QuotaNearlyFull" => {
+                ("The quota is nearly full", edit, "docs/runbooks.md#quoratequotanearlyfull")
+            }
+            "VolumeNearlyFull" => {
+                ("A disk is nearly full", Vec::new(), "docs/runbooks.md#quoratevolumenearlyfull")
+            }
+            "SlowDisk" => ("A disk is slow", Vec::new(), "docs/runbooks.md#quorateslowdisk"),
+            "Corrupt" | "KeysDiffer" => {
+                ("The members have different keys", Vec::new(), "docs/runbooks.md#quoratecorrupt")
+            }
             "Fenced" | "HandedOver" => {
                 ("Another cluster takes this one's place", Vec::new(), "docs/move.md")
             }
             "Standby" => ("The move from the source needs you", Vec::new(), "docs/move.md"),
-            "CanaryFailed" | "ChangeFailed" | "EngineRefused" => {
-                ("An upgrade or a change has failed", [edit, logs].concat(), RUNBOOKS)
-            }
+            "CanaryFailed" | "ChangeFailed" | "EngineRefused" => (
+                "An upgrade or a change has failed",
+                [edit, logs].concat(),
+                "docs/runbooks.md#quorateupgradefailed",
+            ),
             "Backup" => (
                 "The backups need you",
                 known.backup_log.iter().cloned().chain(edit).collect(),
-                RUNBOOKS,
+                "docs/runbooks.md#quoratebackupfailing",
             ),
-            "Certificates" => ("The certificates need you", edit, RUNBOOKS),
+            "Certificates" => (
+                "The certificates need you",
+                Vec::new(),
+                "docs/runbooks.md#quoratecertificateexpires",
+            ),
             "Auth" => ("Users and roles are not applied", edit, "docs/auth.md"),
             "SpecRefused" => ("The spec is refused", edit, "docs/cluster-file.md"),
             "Paused" => ("Repairs are paused", edit, "docs/operations.md"),
             "NoReconciler" => {
-                ("Nothing looks after this cluster", one(&known.reconciler), RUNBOOKS)
+                ("Nothing looks after this cluster", one(&known.reconciler), "docs/runbooks.md")
             }
             "Host" => ("A host needs you", Vec::new(), "docs/hosts.md"),
             _ => ("The cluster needs you", logs, "docs/exit-codes.md"),
         };
+        // After a failed change, a replacement is the last resort, and a button would make it look like the first.
         let is_advised = |node: &&str| {
-            [' ', '='].iter().any(|it| format!("{text};").contains(&format!("replace{it}{node};")))
+            reason != "ChangeFailed"
+                && [' ', '=']
+                    .iter()
+                    .any(|it| format!("{text};").contains(&format!("replace{it}{node};")))
         };
         commands.extend(
             self.members.iter().map(|it| it.node.as_str()).filter(is_advised).map(&known.replace),

@@ -21,6 +21,8 @@ use crate::cli::{last_spec, view};
 use crate::local::home::{ClusterHome, UpState};
 
 const METRICS_TIMEOUT: Duration = Duration::from_millis(800);
+/// A reconciler that has noted no turn for this long hangs, or fails in each.
+const STALL_MS: u64 = 75_000;
 const MAX_PLANNED_STEPS: usize = 12;
 /// An observer of hosts is kept for this long, because its login may cost each member a bcrypt hash. A new one
 /// reads the home again, which a recovery changes.
@@ -61,11 +63,23 @@ impl HomeSource {
         let report = state.report(home, up.as_ref())?;
         let mut page = describe(&state, &report);
         page.backup_command = Some(command(home, "backup list"));
-        add_problems(&mut page, &state, &report, up, &commands(home, &state));
+        let known = commands(home, &state);
+        if let Some((up, marked_at)) = up.as_ref().zip(home.last_marked_turn())
+            && Clock.now().since(marked_at.max(up.since)) > STALL_MS
+        {
+            page.stale = Some("`quorate up` no longer reports on backups and certificates");
+            let pid = up.process.pid;
+            let text = format!(
+                "`quorate up` (pid {pid}) has not completed a turn for over a minute; look at its output, and \
+                 if it hangs, kill it and start it again"
+            );
+            page.add_problem("NoReconciler", text, &known);
+        }
+        add_problems(&mut page, &state, &report, up, &known);
         add_metrics(&mut page, observer).await;
         match home.read_status() {
             Ok(steps) => page.past_steps = steps.unwrap_or_default(),
-            Err(error) => page.unread.push(format!("past steps: {error}")),
+            Err(error) => page.unread.push(format!("past steps: {:#}", anyhow::Error::from(error))),
         }
         if let Observer::Hosts(observer) = &*observer {
             let others = || state.hosts.iter().filter(|it| !it.this_host);
@@ -84,7 +98,7 @@ fn describe(
     report: &Report,
 ) -> ClusterPage {
     let tls = report.services.tls.clone();
-    let has_tls = tls.as_ref().is_some_and(|it| it.stage.client == TlsMode::Required);
+    let has_tls = tls.as_ref().is_some_and(|it| it.stage.client != TlsMode::Disabled);
     let members = observed.nodes.iter().zip(view::member_views(observed, statuses));
     let members = members.map(|((name, node), view)| {
         let answers = matches!(node.health, Health::Answers { .. });
@@ -136,17 +150,21 @@ fn add_problems(
     up: Option<UpState>,
     known: &Commands,
 ) {
+    let is_outage = report.health == ClusterHealth::NoQuorum && report.has_quorum.is_some();
+    // The reconciler knows more of a wait, because it has watched the cluster for longer.
+    let is_waiting = matches!(report.step, Step::Wait { .. });
     if let Step::Blocked { why } = &report.step {
         page.add_problem(
             why.reason(),
-            format!("{}; {}", why.message(), why.how_to_unblock()),
+            format!("{}; {}", report.explain(why), why.how_to_unblock()),
             known,
         );
-    } else if report.health == ClusterHealth::NoQuorum && report.has_quorum.is_some() {
+    } else if let Some(up) = up.as_ref().filter(|it| it.is_blocked && is_waiting) {
+        page.step = None;
+        page.add_problem(if is_outage { "NoQuorum" } else { "Blocked" }, up.step.clone(), known);
+    } else if is_outage {
+        page.step.take_if(|_| is_waiting);
         page.add_problem("NoQuorum", report.sentence.clone(), known);
-    } else if let Some(up) = up.as_ref().filter(|it| it.is_blocked && report.step != Step::Done) {
-        // Some obstacles are known only to the reconciler, which has watched the cluster for longer.
-        page.add_problem("Blocked", up.step.clone(), known);
     }
     if let Some(problem) = &report.store_problem {
         page.add_problem(problem.reason(), problem.to_string(), known);
@@ -206,7 +224,8 @@ fn commands(home: &ClusterHome, ClusterState { wanted, hosts, .. }: &ClusterStat
         ),
     };
     let reconciler = if hosts.is_empty() {
-        next_command::up(home, &wanted.name, invocation.as_ref())
+        let here = shell_quote(&std::env::current_dir().unwrap_or_default());
+        format!("cd {here} && {}", next_command::up(home, &wanted.name, invocation.as_ref()))
     } else {
         "systemctl status quorate".to_owned()
     };
@@ -214,6 +233,7 @@ fn commands(home: &ClusterHome, ClusterState { wanted, hosts, .. }: &ClusterStat
     Commands {
         edit_spec,
         recover: command(home, "recover"),
+        machines: command(home, "status"),
         status: command(home, "status"),
         reconciler,
         backup_log: Some(tail(&home.backup_log())),

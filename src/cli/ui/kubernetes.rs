@@ -18,14 +18,16 @@ use tokio::sync::watch;
 use super::Source;
 use super::attention::Commands;
 use super::page::{ClusterPage, MemberRow};
-use crate::cli::kubectl::{cluster_summary, find_cluster, is_condition_true};
+use crate::cli::kubectl::{
+    CONTRADICTED, NO_OPERATOR, cluster_summary, find_cluster, is_condition_true,
+};
 use crate::cli::next_command::shell_quote;
 use crate::cli::port_forward::forward;
 use crate::local::step_log::PastStep;
 use crate::operator::cluster_client::{ClusterClient, ClusterClientError, OPERATOR_SELECTOR};
 use crate::operator::pods::resource::ClusterObject;
 use crate::operator::pods::status::{ClusterStatus, Phase};
-use crate::operator::pods::{client_ports, metrics_port};
+use crate::operator::pods::{CLUSTER_LABEL, client_ports, metrics_port};
 
 const METRICS_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a tunnel is kept that nobody uses, and how long the failure of one.
@@ -141,6 +143,9 @@ impl Source for KubernetesSource {
             tokio::join!(find_cluster(&client, name), client.is_operator_ready());
         let object = object?;
         let mut page = describe(&object, is_operator_ready);
+        if client.do_pods_contradict(&object).await {
+            page.stale.get_or_insert(CONTRADICTED);
+        }
         match self.read_events(&client, &object).await {
             Ok(steps) => page.past_steps.merge(steps),
             Err(error) => page.unread.push(format!("past steps: {:#}", anyhow::Error::from(error))),
@@ -198,7 +203,8 @@ fn describe(object: &ClusterObject, is_operator_ready: Option<bool>) -> ClusterP
         version: it.version.clone(),
         ..MemberRow::default()
     });
-    let is_available = is_condition_true(&status, "Available");
+    // The condition outlasts a lost quorum by some seconds.
+    let is_available = is_condition_true(&status, "Available") && status.ready_replicas > 0;
     let step = status.operation.as_ref().map(|it| it.step.clone());
     let job = status.backup.as_ref().and_then(|it| Some(shell_quote(it.pod.as_ref()?.as_ref())));
     let mut page = ClusterPage {
@@ -231,7 +237,7 @@ fn describe(object: &ClusterObject, is_operator_ready: Option<bool>) -> ClusterP
     match is_operator_ready {
         Some(true) => {}
         Some(false) => {
-            page.stale = Some("no operator is ready, and this is its last report");
+            page.stale = Some(NO_OPERATOR);
             page.add_problem(
                 "NoReconciler",
                 "no operator is ready, so no step is taken".to_owned(),
@@ -246,7 +252,6 @@ fn describe(object: &ClusterObject, is_operator_ready: Option<bool>) -> ClusterP
         _ if status.hibernated => ClusterHealth::Stopped,
         Phase::Founding => ClusterHealth::Working,
         _ if !is_available => ClusterHealth::NoQuorum,
-        _ if !page.attention.is_empty() => ClusterHealth::Degraded,
         Phase::Ready => ClusterHealth::Healthy,
         _ => ClusterHealth::Working,
     });
@@ -279,6 +284,9 @@ fn commands(namespace: &str, name: &str, job: Option<String>) -> Commands {
     Commands {
         edit_spec: format!("kubectl edit etcdcluster -n {namespace} {name}"),
         recover: plugin("recover"),
+        machines: format!(
+            "kubectl get nodes; kubectl get pods -n {namespace} -o wide -l {CLUSTER_LABEL}={name}"
+        ),
         status: format!("kubectl describe etcdcluster -n {namespace} {name}"),
         reconciler: format!("kubectl get deployments,pods -A -l {OPERATOR_SELECTOR}"),
         backup_log: job.map(|pod| format!("kubectl logs -n {namespace} {pod} --tail 50")),

@@ -58,7 +58,7 @@ pub(super) async fn serve(
     let listener = port.map_or_else(|| open(DEFAULT_PORT).or_else(|_| open(0)), open);
     let listener =
         listener.map_err(|it| BadInput(format!("--port: {}; 0 takes a free one", it.detail)))?;
-    let mut stop = StopSignals::new()?;
+    let mut stop = StopSignals::new()?.with_hangup()?;
     println!("the page is at http://{}/ until Ctrl-C", listener.local_addr()?);
     print::flush_stdout()?;
     let (sender, questions) = mpsc::channel(1);

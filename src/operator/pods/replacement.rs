@@ -26,7 +26,7 @@ const IN_PLACE_ANNOTATION: &str = "quorate.dev/replace-in-place";
 const CANCEL_ANNOTATION: &str = "quorate.dev/cancel-replace";
 
 /// The reason in the status and in Events while a successor cannot be placed.
-const NO_PLACE: &str = "NoPlaceForSuccessor";
+pub(super) const NO_PLACE: &str = "NoPlaceForSuccessor";
 /// How long the result of a trial counts. Then it is repeated, because machines come and go.
 const TRIAL_VALIDITY_MS: u64 = 60_000;
 /// How long a trial pod may be unschedulable before that is reported. It is so for a moment while

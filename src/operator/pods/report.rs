@@ -20,6 +20,7 @@ use super::act::has_status_code;
 use super::conditions::cluster_conditions;
 use super::other_operator::TWO_OPERATORS;
 use super::raw_observation::RawObservation;
+use super::replacement::NO_PLACE;
 use super::resource::ClusterObject;
 use super::status::{Blocked, ClusterStatus, MemberStatus, Operation, Phase, to_kubernetes_time};
 use super::turn::TurnPlan;
@@ -133,7 +134,10 @@ impl PodExecutor {
         let ClusterStatus { blocked, operation, .. } = self.status();
         PlatformFacts {
             store_problem: self.store_problem(),
-            is_spec_refused: blocked.as_ref().is_some_and(|it| it.reason == SPEC_REFUSED),
+            obstacle: blocked
+                .as_ref()
+                .map(|it| &*it.reason)
+                .filter(|it| [SPEC_REFUSED, NO_PLACE].contains(it)),
             operation_since: operation
                 .as_ref()
                 .map(|it| Timestamp(it.since.0.as_millisecond().unsigned_abs())),
@@ -206,7 +210,7 @@ impl PodExecutor {
         let unplaced = self.problems.unplaced_successor.clone().filter(|_| awaiting.is_some());
         let placing = awaiting.filter(|_| *step == Step::Done && unplaced.is_none());
         status.blocked = unplaced
-            .or_else(|| self.blocked_status(step))
+            .or_else(|| self.blocked_status(&report, raw))
             .or_else(|| self.blocked_by_move(&report));
         let (kind, text) = if *step == Step::Done
             && report.services.auth_phase() == AuthPhase::Applying
@@ -352,11 +356,19 @@ impl PodExecutor {
     }
 
     /// Why the operator cannot continue: what blocks the planner, or else a refused spec.
-    fn blocked_status(&self, step: &Step) -> Option<Blocked> {
+    fn blocked_status(&self, report: &Report, raw: &RawObservation) -> Option<Blocked> {
+        let step = &report.step;
         if let Step::Blocked { why } = step {
+            let silent =
+                if let Obstacle::QuorumLost { silent, .. } = why { &silent[..] } else { &[] };
+            let machines = silent.iter().filter_map(|node| {
+                let machine =
+                    raw.pods.get(&self.place(node)?.pod)?.spec.as_ref()?.node_name.as_ref()?;
+                Some(format!("; {node} is on the machine {machine}"))
+            });
             return Some(Blocked {
                 reason: why.reason().to_owned(),
-                message: why.message(),
+                message: report.explain(why) + &machines.collect::<String>(),
                 unblock: kubectl_advice(&self.names.cluster, &why.how_to_unblock()),
             });
         }
@@ -440,6 +452,11 @@ pub fn kubectl_advice(cluster: &str, advice: &str) -> String {
         .replace("`quorate promote", &format!("`kubectl quorate promote {cluster}"))
         .replace("with: quorate recover", &format!("with: kubectl quorate recover {cluster}"))
         .replace("bring a lost data dir back (quorate aside list NODE)", volumes)
+        .replace(
+            "end the processes of",
+            "bring back machines that are down (kubectl get nodes), or else delete the pods of",
+        )
+        .replace("if they hang (kill -9)", "if they hang")
 }
 
 fn blocked_by_spec(error: &SpecError) -> Blocked {
@@ -514,6 +531,11 @@ mod tests {
         let lost = Obstacle::RecoveryRequired(Loss::Quorum(String::new()));
         let advice = kubectl_advice("c", &lost.how_to_unblock());
         assert!(advice.contains("kubectl get pv") && !advice.contains("aside"), "{advice}");
+        let (cause, nodes, silent) =
+            (String::new(), String::new(), vec![quorate_cluster::NodeName("c-0".to_owned())]);
+        let advice =
+            kubectl_advice("c", &Obstacle::QuorumLost { cause, nodes, silent }.how_to_unblock());
+        assert!(advice.starts_with("bring back machines") && !advice.contains("kill"), "{advice}");
         assert_eq!(
             kubectl_advice("c", "look at c-0, then say: quorate replace c-0"),
             "look at c-0, then say: kubectl annotate etcdcluster c quorate.dev/replace=c-0"

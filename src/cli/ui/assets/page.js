@@ -6,6 +6,8 @@ import { addSample, plots } from "./plots.js";
 const CLUSTER_PAUSE_MS = 1000;
 const LIST_PAUSE_MS = 5000;
 const STALE_AFTER_MS = 10_000;
+// After each change, a reconciler that works is behind for a moment too.
+const REPORT_DELAY_MS = 5000;
 const REQUEST_TIMEOUT_MS = 20_000;
 
 // Each state has a word and a tone, so that colour is never the only sign.
@@ -23,8 +25,10 @@ const STATES = {
   Stopped: ["Stopped", "bad"],
 };
 const state = (health) => STATES[health] ?? ["Unknown", "off"];
-const clusterState = (page) =>
-  page.health !== "no-quorum" && page.attention[0]?.isCritical ? ["Failing", "bad"] : state(page.health);
+function clusterState({ health, attention: [worst] }) {
+  if (!worst || ["no-quorum", "stopped"].includes(health)) return state(health);
+  return worst.isCritical ? ["Failing", "bad"] : state("degraded");
+}
 const badge = ([word, tone]) => el(`span.badge.${tone}`, word);
 
 const main = document.querySelector("main");
@@ -49,6 +53,7 @@ function relative(time) {
 // Times are in UTC, like those of logs and of `--at`.
 const moment = (time) => time && [relative(time), el("small", `${time.slice(0, 19)}Z`)];
 const prose = (text) => text.split(/`([^`]+)`/).map((part, index) => (index % 2 ? el("code", part) : part));
+const words = (name = "Unknown") => name.replace(/(?<=.)[A-Z]/g, (it) => ` ${it.toLowerCase()}`).replace(/ ca$/, " CA");
 const quiet = (text) => el("p.quiet", prose(text));
 const card = (id, title, ...content) => el("section.card", { id }, el("h2", title), content);
 const facts = (pairs) =>
@@ -66,7 +71,7 @@ function table(names, rows) {
 }
 
 function survival({ tolerance, health }) {
-  if (tolerance === null) return { "no-quorum": "No quorum answers", stopped: "No member runs" }[health] ?? "Not serving yet";
+  if (tolerance === null) return { "no-quorum": "Clients wait or fail", stopped: "No member runs" }[health] ?? "Not serving yet";
   if (tolerance === 0) return "Survives no further failure";
   return `Survives ${tolerance} more ${tolerance === 1 ? "failure" : "failures"}`;
 }
@@ -75,7 +80,8 @@ const problem = (it) =>
   el(
     `section.card.problem.${it.isCritical ? "bad" : "warn"}`,
     el("h2", it.title),
-    el("p", prose(it.text)),
+    // A message has its cause first, and then one clause for each remedy.
+    el("p", it.text.split(/(?<=;) /).map((clause) => [prose(clause), el("br")])),
     it.commands.map(command),
     el("small", "In the manual: ", el("code", it.manual)),
   );
@@ -93,7 +99,7 @@ function members(page) {
       [it.node, el("small", it.location)],
       [badge(state(it.health)), el("small", it.note)],
       [it.isLeader ? el("b", "Leader") : ({ voter: "Voter", learner: "Learner" }[it.role] ?? "–"), el("small", it.id)],
-      it.quorateVersion ? [`Quorate ${it.quorateVersion}`, el("small", `API ${it.version}`)] : it.version,
+      it.quorateVersion ? [`Quorate ${it.quorateVersion}`, el("small", `API ${it.version}`)] : it.version && `API ${it.version}`,
       it.appliedIndex === null ? null : lag(newest - it.appliedIndex),
       it.bytesInUse === null ? null : usage(it),
     ]),
@@ -113,7 +119,9 @@ function pastSteps(steps) {
   if (steps.length === 0) return quiet("None is known.");
   const item = (it) => {
     const datetime = new Date(it.at).toJSON();
-    return el("li", el("time", { datetime, title: datetime }, relative(it.at)), el("span", it.isWarning && el("b.warn", "Warning: "), it.text));
+    // The remedies of a past problem would only push other steps out of sight.
+    const text = it.isWarning ? [el("b.warn", "Warning: "), prose(it.text.split("; ")[0])] : it.text;
+    return el("li", el("time", { datetime, title: datetime }, relative(it.at)), el("span", { title: it.text }, text));
   };
   return el("ul", { tabindex: 0, "aria-label": "Past steps, newest first" }, steps.map(item).reverse());
 }
@@ -136,7 +144,7 @@ function backups({ backup, backupCommand }) {
 function certificates({ tls, auth }) {
   if (!tls) return quiet("The cluster speaks plain text. `spec.tls` turns TLS on.");
   return facts({
-    State: badge(tls.problem ? ["Needs you", "warn"] : [tls.phase, tls.phase === "Settled" ? "good" : "busy"]),
+    State: badge(tls.problem ? ["Needs you", "warn"] : [words(tls.phase), tls.phase === "Settled" ? "good" : "busy"]),
     "First expiry": moment(tls.nextExpiry),
     "TLS for peers": tls.stage.peer,
     "TLS for clients": tls.stage.client,
@@ -148,15 +156,24 @@ function certificates({ tls, auth }) {
 
 const standby = ({ phase, problem, source, lagMillis, completeUntil, lastComparison: compared }) =>
   facts({
-    State: badge([phase, problem ? "warn" : "busy"]),
+    State: badge([words(phase), problem ? "warn" : "busy"]),
     Source: source,
     Lag: lagMillis != null && `${lagMillis.toLocaleString("en")} ms`,
     "Complete until": moment(completeUntil),
     Hashes: compared && [compared.equal ? "Equal" : "Different", el("small", `${relative(compared.time)}, at revision ${compared.revision}`)],
   });
 
+function summary(page) {
+  const isFailing = page.tolerance !== null && page.attention[0]?.isCritical;
+  return el(
+    "section.summary",
+    el("h1", { "aria-live": "polite" }, badge(clusterState(page)), " ", isFailing ? "Clients are affected" : survival(page)),
+    page.health !== "no-quorum" && quiet(isFailing ? `The quorum ${survival(page).toLowerCase()}.` : page.sentence),
+  );
+}
+
 const cluster = (page) => [
-  el("section.summary", el("h1", { "aria-live": "polite" }, badge(clusterState(page)), " ", survival(page)), !page.attention[0]?.isCritical && quiet(page.sentence)),
+  summary(page),
   el("div.stack", { id: "attention" }, page.attention.map(problem)),
   card("members", "Members", members(page)),
   el("div.columns", card("work", "Under way", work(page)), card("past", "Past steps", pastSteps(page.pastSteps))),
@@ -171,7 +188,7 @@ const cluster = (page) => [
 ];
 
 function list(pages) {
-  if (pages.length === 0) return quiet("There is no cluster that you may read. `quorate init kubernetes` writes a first one.");
+  if (pages.length === 0) return quiet("There is no cluster that you may read. Check `-n` and the context of kubectl.");
   const urgency = (page) => ["bad", "warn", "busy", "off", "good"].indexOf(clusterState(page)[1]);
   pages.sort((a, b) => urgency(a) - urgency(b) || a.name.localeCompare(b.name));
   const row = (it) => [
@@ -184,9 +201,9 @@ function list(pages) {
 }
 
 function showAge() {
-  const { data, readAt, failure } = shown;
+  const { data, readAt, currentAt = 0, failure } = shown;
   const isOld = data && (failure || Date.now() - readAt > STALE_AFTER_MS);
-  const why = failure ?? (isOld ? "no newer answer has come" : data?.stale);
+  const why = failure ?? (isOld ? "no newer answer has come" : readAt - currentAt > REPORT_DELAY_MS && data.stale);
   const name = location.hash.slice(1);
   const word = why ? "Stale" : data?.members && clusterState(data)[0];
   document.title = [word, name, "Quorate"].filter(Boolean).join(" · ");
@@ -205,7 +222,8 @@ async function read(name) {
   try {
     const response = await fetch(`clusters/${name}`, { signal: AbortSignal.timeout(REQUEST_TIMEOUT_MS) });
     if (!response.ok) return { ...shown, failure: (await response.text()).trim() };
-    return { data: await response.json(), readAt: Date.now() };
+    const data = await response.json();
+    return { data, readAt: Date.now(), currentAt: data.stale ? shown.currentAt : Date.now() };
   } catch {
     return { ...shown, failure: "`quorate ui` does not answer; the page goes on once it runs again" };
   }

@@ -23,10 +23,11 @@ export function addSample(page) {
   // The counters of a member that has restarted begin again.
   const pairs = page.members
     .map((now) => [last.members.find((it) => it.node === now.node && it.id === now.id), now])
-    .filter(([old, now]) => old?.requests != null && now.requests != null && now.requests >= old.requests);
+    .filter(([old, now]) => old && now.fsync["+Inf"] >= old.fsync["+Inf"] && now.requests >= old.requests);
   const point = { at: page.at };
   if (pairs.length > 0 && interval <= MAX_INTERVAL_MS) {
-    point.requests = (pairs.reduce((sum, [old, now]) => sum + now.requests - old.requests, 0) * 1000) / interval;
+    const added = pairs.reduce((sum, [old, now]) => sum + now.requests - old.requests, 0);
+    if (pairs.every(([old]) => old.requests !== null)) point.requests = (added * 1000) / interval;
     for (const name of ["latency", "fsync"]) {
       const values = pairs.map(([old, now]) => p99(old[name], now[name])).filter((it) => it != null);
       if (values.length > 0) point[name] = Math.max(...values);
@@ -75,11 +76,11 @@ function plot(title, name, format, whyEmpty) {
 }
 
 export function plots() {
-  const read = last.members.filter((it) => it.requests != null);
+  const read = last.members.filter((it) => "+Inf" in it.fsync);
   const unless = (why) => (read.length === 0 ? "No member's metrics are known" : why);
   const isTimed = read.some((it) => it.quorateVersion || "+Inf" in it.latency);
   return [
-    plot("Requests", "requests", rate, unless("Measuring…")),
+    plot("Requests", "requests", rate, unless("None counted yet")),
     plot("Latency, worst p99", "latency", duration, unless(isTimed ? "No request yet" : "etcd needs metrics: extensive")),
     plot("Fsync, worst p99", "fsync", duration, unless("No write yet")),
   ];

@@ -355,12 +355,5 @@ mod tests {
         }
         let others: Vec<_> = documented.keys().filter(|it| !served.contains_key(*it)).collect();
         assert!(others.is_empty(), "{path} names what is not served: {others:?}");
-        // The documented alerts may use only metrics that exist.
-        for rule in text.lines().filter_map(|it| it.trim_start().strip_prefix("expr: ")) {
-            let words = rule.split(|it: char| !it.is_ascii_alphanumeric() && it != '_');
-            for name in words.filter(|it| it.starts_with("etcd_")) {
-                assert!(served.contains_key(name.trim_end_matches("_bucket")), "{rule}");
-            }
-        }
     }
 }

@@ -223,6 +223,13 @@ impl Bundles {
         Some((first, format_time(first.as_secs())))
     }
 
+    /// Whether a trusted CA expires at this time, since the Unix epoch.
+    pub fn has_ca_that_expires_at(&self, time: Duration) -> bool {
+        self.trusted_cas()
+            .iter()
+            .any(|it| CertificateFields::parse(it).is_ok_and(|it| it.not_after == time))
+    }
+
     /// Why the certificate for this purpose would be refused; `None` also if it is not stored yet.
     pub fn find_fault(&self, purpose: &Purpose, now: Duration) -> Option<String> {
         let (bundle, files) = purpose.location();

@@ -325,7 +325,7 @@ fn safety_10_deleted_data_under_a_good_voter_is_replaced_and_never_restarted() {
             "stop n2 (its member is gone)",
             "add learner for n2",
             "start n2 as existing",
-            "promote its new member of n2",
+            "promote the new member of n2",
             "done",
         ]
     );

@@ -19,10 +19,10 @@ fn three_become_five_one_learner_at_a_time() {
         [
             "add learner for n4",
             "start n4 as existing",
-            "promote its new member of n4",
+            "promote the new member of n4",
             "add learner for n5",
             "start n5 as existing",
-            "promote its new member of n5",
+            "promote the new member of n5",
             "done",
         ]
     );
@@ -153,7 +153,7 @@ fn a_lost_disk_is_replaced_in_the_same_order_as_by_hand() {
             "remove 2 of n2 (DataLost)",
             "add learner for n2",
             "start n2 as existing",
-            "promote its new member of n2",
+            "promote the new member of n2",
             "done",
         ]
     );
@@ -170,7 +170,7 @@ fn a_stale_disk_is_set_aside_when_its_node_joins_again() {
             "remove 2 of n2 (StaleData)",
             "add learner for n2",
             "start n2 as existing, former data set aside",
-            "promote its new member of n2",
+            "promote the new member of n2",
             "done",
         ]
     );
@@ -188,7 +188,7 @@ fn a_leader_that_a_person_wants_replaced_hands_over_first() {
             "stop n1 (its member is gone)",
             "add learner for n1",
             "start n1 as existing, former data set aside",
-            "promote its new member of n1",
+            "promote the new member of n1",
             "done",
         ]
     );
@@ -202,7 +202,7 @@ fn of_two_that_must_go_the_leader_goes_last() {
     let trace = paper.trace();
     assert_eq!(trace[0], "remove 2 of n2 (Requested)");
     let handed_over = trace.iter().position(|t| t.starts_with("move the leadership from 1 to"));
-    let promoted = trace.iter().position(|t| t == "promote its new member of n2");
+    let promoted = trace.iter().position(|t| t == "promote the new member of n2");
     assert!(promoted < handed_over, "{trace:#?}");
     assert_eq!(trace.last().map(String::as_str), Some("done"));
 }
@@ -217,7 +217,7 @@ fn a_renamed_node_joins_before_the_old_one_retires() {
         [
             "add learner for n4",
             "start n4 as existing",
-            "promote its new member of n4",
+            "promote the new member of n4",
             "remove 3 of n3 (not wanted any more)",
             "stop n3 (its member is gone)",
             "forget n3, its data set aside",
@@ -240,7 +240,7 @@ fn a_node_renamed_at_its_address_gets_it_when_the_old_one_has_left() {
             "stop n3 (its member is gone)",
             "add learner for n4",
             "start n4 as existing",
-            "promote its new member of n4",
+            "promote the new member of n4",
             "forget n3, its data set aside",
             "done",
         ]

@@ -220,7 +220,7 @@ fn a_stray_process_is_ended_before_its_node_is_started_anew() {
             "stop n2 (its member is gone)",
             "add learner for n2",
             "start n2 as existing, former data set aside",
-            "promote its new member of n2",
+            "promote the new member of n2",
             "done",
         ]
     );

@@ -36,10 +36,10 @@ fn safety_15_all_that_is_dead_goes_before_anything_joins() {
             "remove 4 of n4 (DataLost)",
             "add learner for n2",
             "start n2 as existing",
-            "promote its new member of n2",
+            "promote the new member of n2",
             "add learner for n4",
             "start n4 as existing",
-            "promote its new member of n4",
+            "promote the new member of n4",
             "done",
         ]
     );
@@ -106,7 +106,7 @@ fn a_stopped_member_that_a_person_wants_replaced_is_removed_and_not_started() {
             "remove 3 of n3 (Requested)",
             "add learner for n3",
             "start n3 as existing, former data set aside",
-            "promote its new member of n3",
+            "promote the new member of n3",
             "done",
         ]
     );

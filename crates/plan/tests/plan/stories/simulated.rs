@@ -31,7 +31,7 @@ fn every_step_has_its_figures_before_and_after() {
             "remove 2 of n2 (DataLost): 2/3 q2 t0 l0 -> 2/2 q2 t0 l0",
             "add learner for n2: 2/2 q2 t0 l0 -> 2/2 q2 t0 l1",
             "start n2 as existing: 2/2 q2 t0 l1 -> 2/2 q2 t0 l1",
-            "promote its new member of n2: 2/2 q2 t0 l1 -> 3/3 q2 t1 l0",
+            "promote the new member of n2: 2/2 q2 t0 l1 -> 3/3 q2 t1 l0",
             "done: 3/3 q2 t1 l0 -> 3/3 q2 t1 l0",
         ]
     );
@@ -70,7 +70,7 @@ fn every_step_says_why() {
                 "it joins the members that are there; what a removed member left is kept for undo"
             ),
             (
-                "promote its new member of n1",
+                "promote the new member of n1",
                 "it has caught up, so its vote cannot stall the others"
             ),
             ("move 2 of n2 to http://m2:2380", "the others must know where it will be"),
@@ -243,7 +243,7 @@ fn what_is_planned_counts_against_the_limits_while_it_is_planned() {
             "remove 2 of n2 (DataDamaged)",
             "add learner for n2",
             "start n2 as existing, former data set aside",
-            "promote its new member of n2",
+            "promote the new member of n2",
             "done",
         ]
     );

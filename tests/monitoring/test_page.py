@@ -1,0 +1,168 @@
+"""The live page in a real browser, while real clusters are broken. SCREENSHOTS names a directory for pictures."""
+
+import os
+import re
+import shutil
+import signal
+from http.client import HTTPConnection
+from urllib.parse import urlsplit
+
+import pytest
+from harness import QUORATE, run, server, wait_for
+from selenium import webdriver
+from selenium.webdriver.chrome.service import Service
+from selenium.webdriver.common.keys import Keys
+
+MARKUP = '<img src=x onerror="document.title=1"><i>&amp;'
+
+
+class Browser(webdriver.Chrome):
+    def open(self, cluster):
+        """Shows the page of a cluster, and returns the process that serves it."""
+        process = cluster.spawn("ui", "--port=0")
+        self.get(wait_for(lambda: re.search(r"http://\S+", (cluster.directory / "ui.log").read_text()))[0])
+        return process
+
+    def text(self, selector):
+        return self.execute_script("return document.querySelector(arguments[0])?.innerText ?? ''", selector)
+
+    def shows(self, selector, *patterns):
+        def matches():
+            text = self.text(selector)
+            assert all(re.search(it, text) for it in patterns), self.text("body")
+            return True
+
+        wait_for(matches)
+
+    def emulate(self, width, scheme, height=900):
+        size = {"width": width, "height": height, "deviceScaleFactor": 1, "mobile": False}
+        self.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", size)
+        self.execute_cdp_cmd("Emulation.setEmulatedMedia", {"features": [{"name": "prefers-color-scheme", "value": scheme}]})
+
+    def check_looks(self, name):
+        backgrounds = set()
+        for width, scheme in [(360, "dark"), (1200, "light")]:
+            self.emulate(width, scheme)
+            assert self.execute_script("return document.documentElement.scrollWidth") <= width
+            backgrounds.add(self.execute_script("return getComputedStyle(document.body).backgroundColor"))
+            if directory := os.environ.get("SCREENSHOTS"):
+                self.emulate(width, scheme, self.execute_script("return document.body.scrollHeight"))
+                self.save_screenshot(f"{directory}/{name}-{scheme}.png")
+        assert len(backgrounds) == 2
+
+
+@pytest.fixture
+def browser():
+    options = webdriver.ChromeOptions()
+    options.binary_location = shutil.which("chromium")
+    flags = "headless hide-scrollbars disable-gpu disable-quic disable-background-networking disable-component-update"
+    # Chromium has no sandbox for root.
+    for flag in flags.split() + ["no-sandbox"] * (os.geteuid() == 0):
+        options.add_argument(f"--{flag}")
+    with Browser(options=options, service=Service(shutil.which("chromedriver"))) as browser:
+        browser.emulate(1200, "light")
+        yield browser
+        assert [it for it in browser.get_log("browser") if it["source"] != "network"] == []
+
+
+def test_a_wiped_member_is_repaired_and_a_lost_quorum_comes_first_with_its_command(scratch, start_cluster, browser):
+    (scratch / "store").mkdir()
+    cluster = start_cluster(tls={"client": {"mode": "Preferred"}}, backup={"store": {"path": str(scratch / "store")}})
+    assert "quorate ui --home" in (cluster.directory / "up.log").read_text()
+    cluster.etcdctl("put", "secret-key", "secret-value")
+    browser.open(cluster)
+    load = ["bench", "put", "--rate=100", "--clients=4", "--duration=600s", f"--endpoints=http://{cluster.client_addresses['etcd1']}"]
+    with server([QUORATE, *load], cluster.directory / "load.log"):
+        browser.shows("h1", "Healthy Survives 1 more failure")
+        browser.shows("#members", "Leader", r"Quorate \d", "0 entries", "iB of 2 GiB")
+        browser.shows("#backups", "Up to date", "equal at revision")
+        browser.shows("#certificates", r"in \d+ days")
+        for plot in ["#requests", "#latency", "#fsync"]:
+            browser.shows(plot, r"Peak (?!0/s).* last (3[1-9]|[4-9]\d|\d{3}) s")
+        assert browser.text("#attention") == ""
+        assert not re.search("secret-|PRIVATE", browser.execute_script("return fetch('clusters/').then(it => it.text())"))
+
+        # A repair of so little data could be over between two looks of the page.
+        cluster.up.send_signal(signal.SIGSTOP)
+        cluster.wipe("etcd2")
+        browser.shows("#members", "Data gone")
+        browser.shows("#work", "remove .* of etcd2", "Why: ", "add learner for etcd2", "promote")
+        browser.check_looks("repair")
+        cluster.up.send_signal(signal.SIGCONT)
+        browser.shows("#past", "promote .* of etcd2")
+        browser.shows("h1", "Healthy Survives 1 more failure")
+
+    with cluster.frozen("etcd1", "etcd3"):
+        cluster.wipe("etcd1", "etcd3")
+        cluster.kill("etcd1", "etcd3")
+    browser.shows(".problem", "The quorum is lost", "etcd2 answers and has no leader", "quorate recover --home")
+    browser.shows("h1", "No quorum")
+    browser.check_looks("lost")
+
+    browser.set_permissions("clipboard-read", "granted")
+    webdriver.ActionChains(browser).send_keys(Keys.TAB).pause(3).send_keys(Keys.ENTER).perform()
+    copied = wait_for(lambda: browser.execute_script("return navigator.clipboard.readText()"), 10)
+    assert "etcd2" in run(QUORATE, *copied.split()[1:], codes=(4,), env=cluster.variables)
+
+
+def test_markup_stays_text_and_old_data_is_called_stale(start_cluster, browser):
+    cluster = start_cluster(size=1, options={"quotaBackendBytes": 1 << 20})
+    page_server = browser.open(cluster)
+    cluster.fill_quota()
+    cluster.change(backup={"store": {"path": f"/{MARKUP}"}})
+    browser.shows(".problem", "Writes are refused", "raise spec.options.quotaBackendBytes", "cluster.yaml")
+    browser.shows("#attention", re.escape(MARKUP))
+    browser.check_looks("quota")
+
+    page_server.send_signal(signal.SIGSTOP)
+    browser.shows("#stale", "This page is stale")
+    browser.check_looks("stale")
+    page_server.send_signal(signal.SIGCONT)
+    browser.shows("#stale", "^$")
+
+    # No spec can give a node such a name, so the markup is put into every text of the real answers.
+    browser.execute_script(
+        """const markup = arguments[0];
+        Response.prototype.json = async function () {
+          return JSON.parse(await this.text(), (_, it) => (typeof it === "string" ? it + markup : it));
+        };""",
+        MARKUP,
+    )
+    browser.shows("#members", re.escape("etcd1" + MARKUP))
+    assert browser.find_elements("css selector", "img, i") == []
+    browser.find_element("css selector", "nav a").click()
+    browser.shows("#clusters", re.escape("orders" + MARKUP))
+    assert browser.find_elements("css selector", "img, i") == []
+
+    for method, host, status in [("GET", "localhost:1", 200), ("GET", "example.org", 403), ("POST", "localhost", 405)]:
+        connection = HTTPConnection(urlsplit(browser.current_url).netloc)
+        connection.request(method, "/clusters/orders", headers={"Host": host})
+        assert connection.getresponse().status == status
+        connection.close()
+    page_server.send_signal(signal.SIGINT)
+    assert page_server.wait(10) == 0
+    browser.shows("#stale", "does not answer")
+
+
+def test_a_standby_shows_its_lag(start_cluster, browser):
+    browser.open(start_cluster("copy", size=1, standby={"endpoints": start_cluster(size=1).endpoints}))
+    browser.shows("#standby", "Following", r"Lag\s+[\d,]+ ms", "Equal")
+
+
+def test_members_that_hang_and_a_change_that_fails_are_named(start_cluster, browser):
+    cluster = start_cluster()
+    browser.open(cluster)
+    for number in range(4):
+        cluster.etcdctl("put", str(number), stdin="x" * 1_000_000)
+    cluster.change(options={"quotaBackendBytes": 2 << 20})
+    browser.shows("#attention", "what was changed: the setting quota-backend-bytes")
+    cluster.change(options={})
+    browser.shows("h1", "Healthy")
+    with cluster.frozen("etcd1", "etcd2"):
+        browser.shows(".problem", "Too few members answer", "etcd1, etcd2 if they hang")
+    browser.shows("h1", "Healthy")
+
+    cluster.up.send_signal(signal.SIGSTOP)
+    browser.shows("#attention", "has not completed a turn")
+    cluster.up.send_signal(signal.SIGCONT)
+    browser.shows("#attention", "^$")
