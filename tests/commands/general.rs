@@ -146,7 +146,7 @@ fn the_commands_of_the_readme_and_the_tour_work_and_the_live_page_has_their_step
     let _up = Up(quorate(dir, &["up"]).stdout(Stdio::null()).spawn().unwrap(), dir);
     let [readme] = scripts_in("README.md", "Try it");
     let [look, wipe, change] = scripts_in("docs/up.md", "A tour");
-    let ready = "until target/release/quorate status; do sleep 0.2; done";
+    let ready = "until target/release/quorate status --home .quorate/local; do sleep 0.2; done";
     let script =
         [ready, &readme, &look, &wipe, READ_PAGE, &change, "quorate man-pages man"].join("\n");
     let mut shell = Command::new("timeout");
