@@ -8,8 +8,10 @@ set -eu
 log=$(mktemp)
 quietly=$1
 shift
+# Neither make nor cargo passes a signal on to all that it has started. `timeout` does, with a process
+# group. `setsid` would also give the command its own share of the processors, whatever its priority.
 # shellcheck disable=SC2086 # the words of $quietly are its arguments
-nice -n 19 $quietly >"$log" 2>&1 </dev/null &
+timeout 0 nice -n 19 $quietly >"$log" 2>&1 </dev/null &
 pid=$!
 trap 'kill "$pid" 2>/dev/null || true; wait "$pid" 2>/dev/null || true; rm -f "$log"' EXIT
 trap 'exit 130' INT

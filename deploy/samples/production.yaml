@@ -24,7 +24,7 @@ spec:
       # storageClassName: fast-ssd
       accessModes: [ReadWriteOnce]
       # Room for the store (quotaBackendBytes), its log, one former data dir kept for undo, and as
-      # much again while a snapshot is written. It may grow later, if the class can; never shrink.
+      # much again while a snapshot is written. It may grow later, if the class can.
       size: 20Gi
 
   resources:
