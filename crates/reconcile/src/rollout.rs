@@ -48,11 +48,21 @@ impl RolloutReadings {
 #[derive(Debug, Default)]
 pub(crate) struct CanaryHistory {
     /// Each with the state of its process. A former canary has `None` until it is restarted.
-    nodes: BTreeMap<NodeName, Option<(Canary, Process)>>,
+    nodes: BTreeMap<NodeName, Option<(Canary, LastSeen)>>,
     target: Setup,
     /// The highest index that any member had applied at the last two samples, the older one first.
     applied_indexes: [u64; 2],
     sampled_at: Timestamp,
+}
+
+/// The state of a canary's process at the last observation.
+#[derive(Clone, Copy, Debug)]
+enum LastSeen {
+    Absent,
+    Preparing,
+    Running,
+    /// It seems to prepare right after it has run. So does a process that holds its lock while it dies.
+    Ending,
 }
 
 impl CanaryHistory {
@@ -115,11 +125,11 @@ impl CanaryHistory {
                     Health::Answers { role: Role::Voter, has_leader: true, .. }
                 ) && stores.get(name).is_some_and(|it| it.applied_index >= due_index)
                     && !unready.contains(name);
-                let canary = follow_canary(last, &node.process, serves, now);
+                let (canary, seen) = follow_canary(last, &node.process, serves, now);
                 let canary =
                     Canary { program: program.clone(), fault: faults.remove(name), ..canary };
                 rollout.canaries.insert(name.clone(), canary.clone());
-                self.nodes.insert(name.clone(), Some((canary, node.process.clone())));
+                self.nodes.insert(name.clone(), Some((canary, seen)));
             } else if has_failed_setup || last.is_some() && node.outdated {
                 self.nodes.insert(name.clone(), None);
             }
@@ -130,19 +140,22 @@ impl CanaryHistory {
 }
 
 fn follow_canary(
-    last: Option<(Canary, Process)>,
+    last: Option<(Canary, LastSeen)>,
     process: &Process,
     serves: bool,
     now: Timestamp,
-) -> Canary {
-    let new = || (Canary { since: now, ..Canary::default() }, Process::Stopped);
+) -> (Canary, LastSeen) {
+    let new = || (Canary { since: now, ..Canary::default() }, LastSeen::Absent);
     let (mut canary, last_process) = last.unwrap_or_else(new);
-    // The kubelet can start a container again between two observations.
-    let has_ended = matches!(
-        (last_process, process),
-        (Process::Running { .. }, Process::Preparing | Process::Stopped)
-            | (Process::Preparing, Process::Stopped)
-    );
+    let (has_ended, seen) = match (last_process, process) {
+        // The kubelet can start a container again between two observations.
+        (LastSeen::Running, Process::Preparing) => (true, LastSeen::Ending),
+        (LastSeen::Ending, Process::Preparing) => (false, LastSeen::Ending),
+        (LastSeen::Running | LastSeen::Preparing, Process::Stopped) => (true, LastSeen::Absent),
+        (_, Process::Preparing) => (false, LastSeen::Preparing),
+        (_, Process::Running { .. }) => (false, LastSeen::Running),
+        (_, Process::Stopped | Process::Unknown(_)) => (false, LastSeen::Absent),
+    };
     canary.exits += u32::from(has_ended);
     if serves {
         canary.serving_since.get_or_insert(now);
@@ -150,7 +163,7 @@ fn follow_canary(
     } else if has_ended || canary.served_at.is_some_and(|at| now.since(at) > MAX_LAPSE_MS) {
         canary.serving_since = None;
     }
-    canary
+    (canary, seen)
 }
 
 fn backup_coverage(
@@ -184,12 +197,15 @@ mod tests {
             (5, &runs, false, None, 0),
             (6, &runs, true, Some(6), 0),
             (7, &Process::Preparing, false, None, 1),
-            (8, &Process::Stopped, false, None, 2),
-            (9, &Process::Stopped, false, None, 2),
+            (8, &Process::Preparing, false, None, 1),
+            (9, &Process::Stopped, false, None, 1),
+            (10, &Process::Preparing, false, None, 1),
+            (11, &Process::Stopped, false, None, 2),
+            (12, &Process::Stopped, false, None, 2),
         ] {
-            let canary = follow_canary(last, process, serves, Timestamp(second * 1000));
+            let (canary, seen) = follow_canary(last, process, serves, Timestamp(second * 1000));
             assert_eq!((canary.serving_since.map(|it| it.0 / 1000), canary.exits), (since, exits));
-            last = Some((canary, process.clone()));
+            last = Some((canary, seen));
         }
     }
 }
