@@ -67,7 +67,10 @@ impl Screen {
         let nodes = wanted.nodes.len();
         let plural = if nodes == 1 { "node" } else { "nodes" };
         screen.print_event(&format!("{}: {nodes} {plural}, home {}", wanted.name, home.display()));
-        screen.print_event(&format!("live page: {}", next_command::command_for_home(home, "ui")));
+        screen.print_event(&format!(
+            "live page: quorate ui --home {}",
+            next_command::shell_quote(home)
+        ));
         screen
     }
 

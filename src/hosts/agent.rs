@@ -305,7 +305,7 @@ impl Agent {
         for (name, place) in survey.places.iter().filter(|(_, it)| survey.is_own(it)) {
             let serving = survey.statuses.get(name).filter(|it| it.leader.is_some());
             let Some(status) = serving else { continue };
-            change_trial::record_serving(&self.observer.home.node_home(&place.node));
+            change_trial::end_trial(&self.observer.home.node_home(&place.node));
             let check =
                 self.local.find_engine_refusal(&place.node, status, &place.peer_url, client);
             refusals.extend(check.await.map(|why| (place.node.clone(), why)));

@@ -353,7 +353,7 @@ impl LocalExecutor {
             .map(|(flag, value)| (render::env_name(&flag), value))
             .collect();
         let engine = self.engine_in_force();
-        change_trial::record_start(&home, &engine, config, &wanted.rollout)?;
+        let is_taken_back = change_trial::record_start(&home, &engine, config, &wanted.rollout)?;
         home.write_config_env(&text)?;
         let before = home.read_state()?;
         let founding = self.home.read_record()?.and_then(|it| it.record.founding);
@@ -365,6 +365,9 @@ impl LocalExecutor {
         // SIGKILL has ended by now.
         self.unstoppable.remove(name);
         process::wait_for_new_state(&home, before.as_ref()).await;
+        if is_taken_back && home.read_state()?.map(|it| it.wrapper) != before.map(|it| it.wrapper) {
+            change_trial::end_trial(&home);
+        }
         Ok(())
     }
 

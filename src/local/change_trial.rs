@@ -68,32 +68,36 @@ pub(crate) fn last_restart_request(home: &NodeHome) -> Option<String> {
     read_json(&home.dir().join(RESTART_FILE)).ok()?
 }
 
-/// Begins a trial if this start is a change, and ends it if this start takes the change back. Has
-/// to be called while the home still has the former configuration.
+/// Begins a trial if this start is a change. Has to be called while the home still has the former
+/// configuration.
+///
+/// Returns whether this start takes a change back. The trial has to last until the new process has replaced
+/// the exit of the failed one, which would otherwise count against the data.
 pub(super) fn record_start(
     home: &NodeHome,
     engine: &Engine,
     config: &NodeConfig,
     policy: &RolloutPolicy,
-) -> Result<(), HomeError> {
+) -> Result<bool, HomeError> {
     if policy.asks_for_restart(last_restart_request(home).as_deref()) {
         write_json(home.dir(), RESTART_FILE, &policy.restarted_at)?;
     }
     let next = Setup::new(present_programs(engine), config);
     let last = read_config(home).ok().flatten().map(|it| Setup::new(last_programs(home), &it));
+    let mut is_taken_back = false;
     match (Setup::read(home), last) {
         (Ok(None), Some(last)) if last != next => last.write(home)?,
-        (Ok(Some(served)), last) if served == next || last.is_none() => Setup::remove(home)?,
+        (Ok(Some(served)), last) => is_taken_back = served == next || last.is_none(),
         _ => {}
     }
     if last_programs(home) != next.programs {
         write_json(home.dir(), PROGRAMS_FILE, &next.programs)?;
     }
-    Ok(())
+    Ok(is_taken_back)
 }
 
-/// Ends the trial of a node that serves. If that fails, the next turn tries again.
-pub(crate) fn record_serving(home: &NodeHome) {
+/// Ends the trial of a node that serves, or runs as it has served. If that fails, a later turn tries again.
+pub(crate) fn end_trial(home: &NodeHome) {
     if Setup::exists(home) {
         let _ = Setup::remove(home);
     }
@@ -107,4 +111,30 @@ pub(super) fn is_on_trial(home: &NodeHome, disk: &Disk) -> bool {
         programs.is_some_and(|(last, own)| last.starts_with(&own))
     };
     Setup::exists(home) || matches!(disk, Disk::Damaged { .. }) && !has_run_this_binary()
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_cluster::NodeName;
+    use quorate_cluster::render::parse_env;
+
+    use super::*;
+    use crate::local::home::ClusterHome;
+
+    #[test]
+    fn a_node_is_still_on_trial_just_before_its_former_setup_starts() {
+        let dir = tempfile::tempdir().unwrap();
+        let home = ClusterHome::new(dir.path()).node_home(&NodeName("etcd1".to_owned()));
+        home.create().unwrap();
+        let former = include_str!("../../crates/cluster/tests/golden/three_hosts/etcd1.env");
+        let changed = format!("{former}ETCD_SNAPSHOT_COUNT=7000\n");
+        for (text, expected) in
+            [(former, (false, false)), (&changed, (false, true)), (former, (true, true))]
+        {
+            let (config, policy) = (parse_env(text).unwrap(), RolloutPolicy::default());
+            let is_taken_back = record_start(&home, &Engine::Embedded, &config, &policy).unwrap();
+            home.write_config_env(text).unwrap();
+            assert_eq!((is_taken_back, is_on_trial(&home, &Disk::Empty)), expected);
+        }
+    }
 }

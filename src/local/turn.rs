@@ -80,7 +80,7 @@ impl Executor for LocalTurn<'_> {
 
     async fn prepare(&mut self, seen: &Observed, _: &Step) -> Result<Option<Outcome>, LocalError> {
         for (name, _) in seen.nodes.iter().filter(|(_, it)| it.health.has_leader()) {
-            change_trial::record_serving(&self.local.home.node_home(name));
+            change_trial::end_trial(&self.local.home.node_home(name));
         }
         let installed =
             seen.rollout.target.programs.first().filter(|_| seen.rollout.unreadable.is_none());
