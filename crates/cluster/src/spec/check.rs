@@ -7,6 +7,7 @@ use super::{
     API_VERSION, ClusterSpec, EtcdCluster, KIND, MAX_NODES, MaintenanceSpec, NodeSpec, OptionsSpec,
     RemediationSpec, SpecError, kubernetes,
 };
+use crate::spec::error::quote_value;
 use crate::{ConfigFileKey, SettingError, canonical_value, find_setting};
 
 pub(super) type CheckResult = Result<(), SpecError>;
@@ -107,7 +108,7 @@ impl ClusterSpec {
 pub(super) fn check_absolute_path(path: &str, file: Option<&str>) -> CheckResult {
     match file {
         Some(file) if !file.starts_with('/') || file.contains(char::is_control) => {
-            let what = format!("{file:?} is not an absolute path");
+            let what = format!("{} is not an absolute path", quote_value(path, file));
             Err(SpecError::at(path, what, "write one that begins with /"))
         }
         _ => Ok(()),

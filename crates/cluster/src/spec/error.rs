@@ -48,6 +48,18 @@ impl SpecError {
     }
 }
 
+/// Whether somebody may write a password or a key into this field by mistake. An error does not
+/// repeat such a value, because logs, the status and the live page have more readers than the spec.
+pub(super) fn may_hold_secret(path: &str) -> bool {
+    let path = path.to_ascii_lowercase();
+    ["auth", "password", "credentials", "encryption", "identity"].iter().any(|it| path.contains(it))
+}
+
+/// How an error refers to the value of a field.
+pub(super) fn quote_value(path: &str, value: &str) -> String {
+    if may_hold_secret(path) { "this value".to_owned() } else { format!("{value:?}") }
+}
+
 /// The beginning of the message: file, line and field, as far as they are known.
 struct Location<'a>(&'a SpecError);
 

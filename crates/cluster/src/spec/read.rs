@@ -7,6 +7,7 @@ use serde_json::Value as Schema;
 use serde_yaml::Value;
 
 use super::check::check_kind;
+use super::error::may_hold_secret;
 use super::{API_VERSION, EtcdCluster, KIND, SpecError, look_alikes};
 use crate::yaml;
 use crate::yaml::{PathPart, YamlError};
@@ -265,10 +266,13 @@ fn type_error(path: &[PathPart], error: &str, typed: Option<&str>) -> SpecError 
     }
     let (found, wanted) = text.split_once(", expected ").unwrap_or((&text, ""));
     let found = found.rsplit(": ").next().unwrap_or(found);
+    let is_secret = may_hold_secret(&yaml::format_path(path));
     let found = match found.split(['`', '"']).next().unwrap_or(found).trim() {
         "unit value" | "null" => "nothing".to_owned(),
         "sequence" => "a list".to_owned(),
         "map" => "a mapping".to_owned(),
+        "string" if is_secret => "text".to_owned(),
+        "integer" | "floating point" if is_secret => "a number".to_owned(),
         "string" => format!("the text {}", found.trim_start_matches("string ")),
         "integer" | "floating point" => {
             format!("the number {}", typed.map_or_else(|| quoted(found), str::to_owned))
@@ -281,6 +285,7 @@ fn type_error(path: &[PathPart], error: &str, typed: Option<&str>) -> SpecError 
         "a string" if found.starts_with("the number") || found.starts_with("the truth") => {
             ("text", format!("put it in quotes: \"{}\"", found.rsplit(' ').next().unwrap_or("")))
         }
+        "a string" if found == "a number" => ("text", "put it in quotes".to_owned()),
         "a string" => ("text", "write text".to_owned()),
         "u16" => ("a port", "write a whole number from 1 to 65535, without quotes".to_owned()),
         "u32" | "u64" => {

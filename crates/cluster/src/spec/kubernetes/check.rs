@@ -13,6 +13,7 @@ use super::{
     StorageSpec, quantity_nanos,
 };
 use crate::spec::check::{CheckResult, check_range};
+use crate::spec::error::quote_value;
 use crate::spec::{ClusterSpec, SpecError};
 
 /// Checks the fields in their order and returns the first error.
@@ -324,7 +325,8 @@ fn is_dns_subdomain(name: &str) -> bool {
 pub(in crate::spec) fn check_object_name(path: &str, name: &str) -> CheckResult {
     if !is_dns_subdomain(name) {
         let fix = "use lower-case letters, digits, dashes and dots, at most 253";
-        return Err(SpecError::at(path, format!("{name:?} cannot be a name"), fix));
+        let what = format!("{} cannot be a name", quote_value(path, name));
+        return Err(SpecError::at(path, what, fix));
     }
     Ok(())
 }
