@@ -32,7 +32,8 @@ pub(super) const CONTRADICTED: &str =
 ///
 /// `kubectl quorate …` runs the same commands, once a link to this program with the name
 /// kubectl-quorate is on the PATH.
-#[derive(Debug, clap::Args)]
+#[derive(Debug, clap::Parser)]
+#[command(version = super::VERSION, propagate_version = true)]
 #[command(
     after_help = "Examples:\n  quorate kubectl status\n  quorate kubectl status demo -n db\n  \
     quorate kubectl replace demo demo-1\n\nAs a plugin:\n  ln -s $(command -v quorate) \
@@ -154,13 +155,6 @@ pub(super) fn is_called_as_plugin(args: &[OsString]) -> bool {
     name == Some(OsStr::new("kubectl-quorate"))
 }
 
-/// Turns the arguments of `kubectl-quorate` into those of `quorate kubectl`.
-pub(super) fn to_subcommand_args(args: Vec<OsString>) -> Vec<OsString> {
-    let mut rest = args.into_iter();
-    let program = rest.next().unwrap_or_default();
-    [program, OsString::from("kubectl")].into_iter().chain(rest).collect()
-}
-
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
@@ -180,17 +174,13 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
                 let spec = find_cluster(&client, &name).await?.spec;
                 let authority = cert::own_authority(&spec, &client.read_authority(&name).await?)?;
                 client.annotate(&name, ROTATE_CA_ANNOTATION, &authority.fingerprint()).await?;
-                println!(
-                    "a new CA is requested; `kubectl quorate status {name}` shows the progress"
-                );
+                print_request(&client, &name, "a new CA");
                 Ok(ExitCode::SUCCESS)
             }
             Command::Restart { name } => {
                 find_cluster(&client, &name).await?;
                 client.request_restart(&name).await?;
-                println!(
-                    "a restart is requested; `kubectl quorate status {name}` shows the progress"
-                );
+                print_request(&client, &name, "a restart");
                 Ok(ExitCode::SUCCESS)
             }
             Command::Plan { name } => print_plan(&client, &name).await,
@@ -389,7 +379,8 @@ async fn request_replacement(
     if status.voting_members == 1 && member.role == Some(Role::Voter) {
         return Err(BadInput(format!(
             "{node} runs the only voter of {name}: replacing it would lose everything; scale to \
-             3 first: kubectl scale etcd {name} --replicas=3"
+             3 first: kubectl scale etcd {name} -n {} --replicas=3",
+            client.namespace()
         ))
         .into());
     }
@@ -399,8 +390,13 @@ async fn request_replacement(
         return Ok(ExitCode::FAILURE);
     }
     client.request_replacement(name, node).await?;
-    println!("asked for; see how it goes: kubectl quorate status {name} -n {}", client.namespace());
+    print_request(client, name, "a replacement");
     Ok(ExitCode::SUCCESS)
+}
+
+fn print_request(client: &ClusterClient, name: &str, what: &str) {
+    let command = format!("kubectl quorate status {name} -n {}", client.namespace());
+    println!("{what} is requested; `{command}` shows the progress");
 }
 
 /// Reads a cluster from the API server. An error if there is none with this name.

@@ -160,14 +160,12 @@ fn parse_and_run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
             return ExitCode::SUCCESS;
         }
         etcd::to_node_args(args)
-    } else if kubectl::is_called_as_plugin(&args) {
-        kubectl::to_subcommand_args(args)
     } else if args.get(1).is_some_and(|it| it == "node") {
         etcd::with_long_help_flag(args)
     } else {
         args
     };
-    let cli = match Cli::try_parse_from(&args) {
+    let cli = match parse(&args) {
         Ok(cli) => cli,
         Err(error) => {
             let code = if error.use_stderr() { EXIT_BAD_INPUT } else { 0 };
@@ -228,6 +226,16 @@ fn parse_and_run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         eprintln!("error: {error:#}");
         ExitCode::FAILURE
     })
+}
+
+fn parse(args: &[OsString]) -> Result<Cli, clap::Error> {
+    if !kubectl::is_called_as_plugin(args) {
+        return Cli::try_parse_from(args);
+    }
+    // The usage should show what the user types, and not the name of the link.
+    let args =
+        std::iter::once(OsString::from("kubectl quorate")).chain(args.iter().skip(1).cloned());
+    kubectl::Args::try_parse_from(args).map(|it| Cli { command: Command::Kubectl(it) })
 }
 
 /// All commands and options as clap's data structure, from which shell completions are generated.

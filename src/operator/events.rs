@@ -42,7 +42,7 @@ impl EventPublisher {
             return;
         }
         let note = match &turn.step {
-            Step::Blocked { .. } => kubectl_advice(&object.name_any(), &turn.step.to_string()),
+            Step::Blocked { .. } => advice(object, &turn.step.to_string()),
             Step::Done => turn.why.to_owned(),
             _ => format!("{}: {}", turn.step, turn.why),
         };
@@ -82,7 +82,7 @@ impl EventPublisher {
         let key = format!("{} {subject}", object.uid().unwrap_or_default());
         let (reason, text) = problem.unwrap_or_default();
         if self.record_if_new(object, key, text.clone()) && !text.is_empty() {
-            let note = kubectl_advice(&object.name_any(), &text);
+            let note = advice(object, &text);
             self.publish(object, EventType::Warning, reason, note, None).await;
         }
     }
@@ -188,4 +188,8 @@ fn event_type_and_reason(turn: &Turn) -> Option<(EventType, &'static str)> {
         Step::Done => (Normal, "Ready"),
         Step::Wait { .. } => return None,
     })
+}
+
+fn advice(object: &ClusterObject, text: &str) -> String {
+    kubectl_advice(&object.namespace().unwrap_or_default(), &object.name_any(), text)
 }

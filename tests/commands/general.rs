@@ -130,6 +130,18 @@ fn a_first_file_runs_as_it_is_and_no_command_minds_a_reader_that_leaves() {
 }
 
 #[test]
+fn the_usage_of_the_plugin_shows_what_its_user_types() {
+    let dir = tempfile::tempdir().unwrap();
+    let plugin = dir.path().join("kubectl-quorate");
+    std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_quorate"), &plugin).unwrap();
+    let run = |args: &[&str]| {
+        String::from_utf8(Command::new(&plugin).args(args).output().unwrap().stdout).unwrap()
+    };
+    assert!(run(&["-n", "db", "ui", "--help"]).contains("Usage: kubectl quorate ui [OPTIONS]"));
+    assert!(run(&["--version"]).contains(env!("CARGO_PKG_VERSION")));
+}
+
+#[test]
 fn the_commands_of_the_readme_and_the_tour_work_and_the_live_page_has_their_steps() {
     const READ_PAGE: &str = r#"
         timeout 60 quorate ui --port 0 >ui.log 2>&1 &

@@ -17,7 +17,9 @@ async fn is_told(it: &Scenario) {
     })
     .await;
     println!("  {}; {}", told.message, told.unblock);
-    assert!(told.unblock.contains("kubectl annotate etcdcluster c quorate.dev/replace="));
+    let command =
+        format!("kubectl annotate etcdcluster c -n {} quorate.dev/replace=", it.namespace);
+    assert!(told.unblock.contains(&command), "{}", told.unblock);
 }
 
 #[tokio::test]

@@ -212,7 +212,7 @@ fn selects(budget: &PodDisruptionBudget, pod: &Pod) -> bool {
 fn describe_budget_conflict(cluster: &str, pod: &str, budgets: &[String]) -> String {
     let others: Vec<_> = budgets.iter().filter(|it| *it != cluster).map(String::as_str).collect();
     let (which, fix) = if others.is_empty() {
-        ("more than one disruption budget".to_owned(), "keep one (kubectl get pdb)".to_owned())
+        ("more than one disruption budget".to_owned(), "keep one (kubectl get pdb -A)".to_owned())
     } else if others.len() < budgets.len() {
         let names = others.join(", ");
         (

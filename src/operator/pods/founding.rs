@@ -157,7 +157,7 @@ impl PodExecutor {
             ),
             fix: format!(
                 "to have that data here, restore a snapshot into a new cluster; for an empty one, \
-                 choose another name, or delete the copies: kubectl delete pvc -l \
+                 choose another name, or delete the copies: kubectl delete pvc -n {here} -l \
                  quorate.dev/cluster={name}"
             ),
         })

@@ -84,7 +84,9 @@ impl PodExecutor {
         }
         let crashes = self.status().places.iter().filter_map(|(node, place)| {
             let why = interpret::recent_crash(raw.pods.get(&place.pod)?, raw.now)?;
-            Some(format!("{node} has ended ({why}), see `kubectl logs --previous {}`", place.pod))
+            let command =
+                format!("kubectl logs --previous {} -n {}", place.pod, self.names.namespace);
+            Some(format!("{node} has ended ({why}), see `{command}`"))
         });
         let crashes: Vec<_> = crashes.collect();
         self.problems.crashes = (!crashes.is_empty()).then(|| crashes.join("; "));

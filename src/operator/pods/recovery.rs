@@ -145,7 +145,8 @@ impl PodExecutor {
         if !still_listed.is_empty() {
             let message = format!(
                 "former members could not be taken out of the headless Service, and may serve its \
-                 clients again; run: kubectl label pod {} {CLUSTER_LABEL}-",
+                 clients again; run: kubectl label pod -n {} {} {CLUSTER_LABEL}-",
+                self.names.namespace,
                 still_listed.join(" ")
             );
             self.problems.notice = Some(Notice { reason: "Refused", message });
@@ -183,7 +184,8 @@ impl PodExecutor {
 
     /// The recovery that a request asks for; `None` if it has been carried out already.
     fn check_request(&self, plan: TurnPlan<'_>, request: &str) -> Result<Option<Recovery>, String> {
-        let command = format!("kubectl quorate recover {}", self.names.cluster);
+        let command =
+            format!("kubectl quorate recover {} -n {}", self.names.cluster, self.names.namespace);
         let RecoveryAnnotation { choice, is_only_writer } = serde_json::from_str(request)
             .map_err(|it| format!("{RECOVER_ANNOTATION} cannot be read ({it}); use: {command}"))?;
         let status =

@@ -270,8 +270,9 @@ impl PodExecutor {
         let message = format!("{node} keeps its member, because a new one has no place: {why}");
         let unblock = format!(
             "make room for one more pod and volume, or keep the volume with: kubectl annotate \
-             etcdcluster {} {IN_PLACE_ANNOTATION}={node}, or give up with {CANCEL_ANNOTATION}={node}",
-            self.names.cluster
+             etcdcluster {} -n {} {IN_PLACE_ANNOTATION}={node}, or give up with \
+             {CANCEL_ANNOTATION}={node}",
+            self.names.cluster, self.names.namespace
         );
         let notice = Notice { reason: NO_PLACE, message: format!("{message}; {unblock}") };
         self.problems.notice.get_or_insert(notice);

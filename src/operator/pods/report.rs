@@ -294,7 +294,7 @@ impl PodExecutor {
             Some(problem) => (
                 if problem.refuses_writes() { "False" } else { "True" },
                 problem.reason(),
-                kubectl_advice(&self.names.cluster, &problem.to_string()),
+                self.advice(&problem.to_string()),
             ),
             None => ("True", "NoAlarm", String::new()),
         };
@@ -315,14 +315,14 @@ impl PodExecutor {
         Some(Blocked {
             reason: alarm.reason().to_owned(),
             message: format!("writes are refused: {}", alarm.cause()),
-            unblock: kubectl_advice(&self.names.cluster, &alarm.remedy()),
+            unblock: self.advice(&alarm.remedy()),
         })
     }
 
     fn blocked_by_move(&self, report: &Report) -> Option<Blocked> {
         let MoveStatus { phase, problem, .. } =
             report.moves.as_ref().filter(|_| report.step == Step::Done)?;
-        let problem = kubectl_advice(&self.names.cluster, problem.as_ref()?);
+        let problem = self.advice(problem.as_ref()?);
         let (message, unblock) =
             problem.rsplit_once("; ").unwrap_or((&problem, "it is tried again"));
         let reason = if *phase == MovePhase::HandedOver { "HandedOver" } else { "Standby" };
@@ -369,7 +369,7 @@ impl PodExecutor {
             return Some(Blocked {
                 reason: why.reason().to_owned(),
                 message: report.explain(why) + &machines.collect::<String>(),
-                unblock: kubectl_advice(&self.names.cluster, &why.how_to_unblock()),
+                unblock: self.advice(&why.how_to_unblock()),
             });
         }
         let refused = self
@@ -441,10 +441,17 @@ impl PodExecutor {
             }
         }
     }
+
+    fn advice(&self, text: &str) -> String {
+        kubectl_advice(&self.names.namespace, &self.names.cluster, text)
+    }
 }
 
 /// The planner's advice, with `quorate replace` as the `kubectl` command that does the same.
-pub fn kubectl_advice(cluster: &str, advice: &str) -> String {
+///
+/// Each command names the namespace, because another one may have a cluster of the same name.
+pub fn kubectl_advice(namespace: &str, name: &str, advice: &str) -> String {
+    let cluster = format!("{name} -n {namespace}");
     let command = format!("kubectl annotate etcdcluster {cluster} {}=", super::REPLACE_ANNOTATION);
     let volumes = "bring a lost volume back (kubectl get pv)";
     advice
@@ -529,16 +536,19 @@ mod tests {
     #[test]
     fn advice_for_a_lost_quorum_names_no_command_that_works_on_a_single_machine_only() {
         let lost = Obstacle::RecoveryRequired(Loss::Quorum(String::new()));
-        let advice = kubectl_advice("c", &lost.how_to_unblock());
+        let advice = kubectl_advice("db", "c", &lost.how_to_unblock());
         assert!(advice.contains("kubectl get pv") && !advice.contains("aside"), "{advice}");
         let (cause, nodes, silent) =
             (String::new(), String::new(), vec![quorate_cluster::NodeName("c-0".to_owned())]);
-        let advice =
-            kubectl_advice("c", &Obstacle::QuorumLost { cause, nodes, silent }.how_to_unblock());
+        let advice = kubectl_advice(
+            "db",
+            "c",
+            &Obstacle::QuorumLost { cause, nodes, silent }.how_to_unblock(),
+        );
         assert!(advice.starts_with("bring back machines") && !advice.contains("kill"), "{advice}");
         assert_eq!(
-            kubectl_advice("c", "look at c-0, then say: quorate replace c-0"),
-            "look at c-0, then say: kubectl annotate etcdcluster c quorate.dev/replace=c-0"
+            kubectl_advice("db", "c", "look at c-0, then say: quorate replace c-0"),
+            "look at c-0, then say: kubectl annotate etcdcluster c -n db quorate.dev/replace=c-0"
         );
     }
 }

@@ -201,7 +201,8 @@ impl PodExecutor {
                 CertificateError(if issuer.cert_manager.is_some() {
                     format!(
                         "cert-manager has not issued {name} yet; if this lasts, see why with: \
-                         kubectl describe certificate,certificaterequest {name}"
+                         kubectl describe certificate,certificaterequest {name} -n {}",
+                        self.names.namespace
                     )
                 } else {
                     format!("there is no Secret {name}; create it with tls.crt, tls.key and ca.crt")
