@@ -333,7 +333,8 @@ pub(super) fn cluster_summary(name: &str, status: &ClusterStatus) -> String {
     let service = if is_condition_true(status, "Available") { "serves" } else { "does not serve" };
     format!(
         "{name} {service} ({phase}): {} of {} voters are healthy",
-        status.ready_replicas, status.voting_members
+        status.healthy_voters(),
+        status.voting_members
     )
 }
 

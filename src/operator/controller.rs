@@ -395,7 +395,7 @@ struct TakenTurn {
     state_pages: Option<StatePages>,
 }
 
-/// Whether everything is as wanted.
+/// Whether the cluster matches its spec.
 fn is_done(turn: &Turn) -> bool {
     turn.step == Step::Done && turn.outcome == Outcome::Done
 }

@@ -11,7 +11,7 @@ use super::pods::resource::ClusterObject;
 pub(super) const REQUEUE_AFTER_STEP: Duration = Duration::from_millis(20);
 /// The pause while the cluster waits for something that no watch reports.
 const REQUEUE_WHILE_WAITING: Duration = Duration::from_millis(500);
-/// The pause while everything is as wanted. No watch reports that a data directory was deleted
+/// The pause while the cluster matches its spec. No watch reports that a data directory was deleted
 /// (safety 10).
 const REQUEUE_WHEN_DONE: Duration = Duration::from_secs(2);
 /// The same, while the operator also waits for changes on the nodes' state pages. These turns are

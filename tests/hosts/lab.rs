@@ -186,7 +186,7 @@ impl Lab {
         Ok(members.into_iter().map(|(node, member)| (node, member.id)).collect())
     }
 
-    /// Waits until the cluster is as wanted, for a client and for `status` on every host.
+    /// Waits until the cluster matches its spec, for a client and for `status` on every host.
     #[track_caller]
     pub(crate) fn healed(&self) -> Ids {
         wait_for("a ready voter for each node", || self.ready_voters());

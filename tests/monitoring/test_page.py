@@ -86,6 +86,7 @@ def test_a_wiped_member_is_repaired_and_a_lost_quorum_comes_first_with_its_comma
         cluster.up.send_signal(signal.SIGSTOP)
         cluster.wipe("etcd2")
         browser.shows("#members", "Data gone")
+        browser.shows("h1", "Survives no")
         browser.shows("#work", "remove .* of etcd2", "Why: ", "add learner for etcd2", "promote")
         browser.check_looks("repair")
         cluster.up.send_signal(signal.SIGCONT)

@@ -9,7 +9,8 @@ use super::view::ClusterView;
 pub struct MemberCounts {
     /// Voters in the member list.
     pub voters: usize,
-    /// Voters that are healthy, see safety 7.
+    /// Voters that are healthy (safety 7) and have their data. One whose data is gone still votes, but
+    /// nobody should take another member down on the strength of that.
     pub healthy: usize,
     /// Voters that have to agree.
     pub quorum: usize,
@@ -25,7 +26,8 @@ impl MemberCounts {
         let Some(list) = observed.members.known() else { return MemberCounts::default() };
         let view = ClusterView::new(wanted, observed, list);
         let voters = view.voters().count();
-        let healthy = view.healthy_count();
+        let has_data = |it| view.observed_node(it).is_none_or(|node| !node.data_gone);
+        let healthy = view.voters().filter(|it| view.is_healthy(it) && has_data(it)).count();
         let quorum = quorum(voters);
         let learners = view.learners().count();
         MemberCounts {

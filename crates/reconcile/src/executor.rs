@@ -132,7 +132,7 @@ pub trait Executor {
     /// Starts, restarts or stops the backup job.
     async fn run_backup_job(&mut self, seen: &Self::Observation) -> Result<(), Self::Error>;
 
-    /// Deletes what a cluster that is as wanted no longer needs.
+    /// Deletes what a cluster that matches its spec no longer needs.
     async fn prune(&mut self, seen: &Self::Observation) -> Result<(), Self::Error>;
 
     /// The state of TLS, users and backups.

@@ -219,7 +219,7 @@ impl ClusterGauges {
         );
         for (name, help, count) in [
             ("quorate_cluster_voters", "Voters in the member list", counts.voters),
-            ("quorate_cluster_healthy_voters", "Voters that follow a leader", counts.healthy),
+            ("quorate_cluster_healthy_voters", "Voters with a leader and data", counts.healthy),
             ("quorate_cluster_failure_tolerance", "Voters that may still fail", counts.tolerance),
         ] {
             self.add(name, help, has_quorum.map(|_| count as f64));

@@ -213,7 +213,7 @@ fn describe(object: &ClusterObject, is_operator_ready: Option<bool>) -> ClusterP
         stale: (status.observed_generation != metadata.generation)
             .then_some("the operator has not reported on the present spec yet"),
         tolerance: is_available.then(|| {
-            (status.ready_replicas as usize).saturating_sub(quorum(status.voting_members as usize))
+            status.healthy_voters().saturating_sub(quorum(status.voting_members as usize))
         }),
         members: members.collect(),
         why: status.operation.as_ref().and_then(|it| it.why.clone()),

@@ -22,7 +22,7 @@ pub(super) fn cluster_conditions(
             "a quorum answered a moment ago".to_owned()
         }
         quorate_cluster::ReadResult::Known(_) => {
-            format!("{} of {} voters are healthy", status.ready_replicas, status.voting_members)
+            format!("{} of {} voters are healthy", status.healthy_voters(), status.voting_members)
         }
         quorate_cluster::ReadResult::Unknown(why) | quorate_cluster::ReadResult::Refused(why) => {
             why.clone()

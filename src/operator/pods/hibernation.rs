@@ -13,7 +13,7 @@ use super::turn::TurnPlan;
 use super::{Notice, PodExecutor, PodsError, StateTimes};
 
 impl PodExecutor {
-    /// Records the hibernation once the cluster is as wanted, and its backup job has stored the last
+    /// Records the hibernation once the cluster matches its spec, and its backup job has stored the last
     /// changes and ended.
     pub(super) async fn begin_hibernation(&mut self, plan: TurnPlan<'_>) -> Result<(), PodsError> {
         self.backup.is_suspended =

@@ -342,7 +342,7 @@ impl PodExecutor {
     }
 
     /// Deletes ConfigMaps that no pod uses, and prunes the volumes. This happens when the cluster
-    /// is as wanted.
+    /// matches its spec.
     pub(super) async fn prune_configs_and_volumes(
         &mut self,
         raw: &RawObservation,

@@ -4,7 +4,7 @@
 //! The founding, the ID of a founding that was given up, the ledger, the adopted members, the
 //! requests, the deleted volumes, the rollout and the places are the operator's memory. They are written before
 //! the act that they describe, and read again after a restart. All other fields are reports, which
-//! the planner never reads. In a cluster that is as wanted, nothing here changes from turn to turn,
+//! the planner never reads. In a cluster that matches its spec, nothing here changes from turn to turn,
 //! so that no writes are needed; values that keep changing are metrics.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -347,6 +347,12 @@ impl std::fmt::Display for Phase {
 }
 
 impl ClusterStatus {
+    /// The number of healthy voters. Unlike `readyReplicas`, it leaves out those whose data is gone.
+    pub fn healthy_voters(&self) -> usize {
+        let voters = self.members.iter().filter(|it| it.role == Some(Role::Voter));
+        voters.filter(|it| it.health == NodeHealth::Healthy).count()
+    }
+
     /// The fields that the operator has to remember, in the form that the planner uses.
     pub fn record(&self) -> ClusterRecord {
         ClusterRecord {

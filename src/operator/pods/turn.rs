@@ -71,7 +71,7 @@ impl PodExecutor {
     /// The same as [`PodExecutor::read_cluster`], but asks only the members, and reuses the pods and
     /// claims of an earlier turn. This is for a caller whose watches have reported no change since.
     /// Returns `None` if it is time to read from the API server again. A turn on such an input
-    /// takes no step: its outcome is [`Outcome::NotNow`] unless the cluster is as wanted and its
+    /// takes no step: its outcome is [`Outcome::NotNow`] unless the cluster matches its spec and its
     /// status says so.
     ///
     /// `unchanged_pages` are the state pages of the last turn, if the caller has been waiting for a

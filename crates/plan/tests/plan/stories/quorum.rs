@@ -282,6 +282,9 @@ fn the_census_counts_what_may_yet_fail() {
     assert_eq!(of(&ailing(3, 1)), [3, 2, 2, 0, 0]);
     assert_eq!(of(&ailing(3, 2)), [3, 1, 2, 0, 0]);
     assert_eq!(of(&Paper::well(5)), [5, 5, 3, 2, 0]);
+    let mut wiped = Paper::well(3);
+    wiped.node(2).data_gone = true;
+    assert_eq!(of(&wiped), [3, 2, 2, 0, 0]);
     let mut joining = Paper::well(3);
     joining.adds_learner(4, 0x44);
     assert_eq!(of(&joining), [3, 3, 2, 1, 1]);
