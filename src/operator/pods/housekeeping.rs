@@ -206,8 +206,10 @@ impl PodExecutor {
         let is_changed = last_applied.is_some_and(|(then, _)| then.generation != generation);
         let is_applied = is_applied(&wanted, &live);
         // After a change of the spec the object is applied in any case, which also removes fields
-        // that the spec no longer sets.
-        if is_applied && !is_changed {
+        // that the spec no longer sets. Once is enough: no step is taken until all objects are
+        // applied, and a failing API server seldom accepts so many writes in a row.
+        let is_current = self.cache.applied_generations.get(name) == Some(&generation);
+        if is_applied && (!is_changed || is_current) {
             return Ok(());
         }
         if !is_applied
@@ -226,6 +228,7 @@ impl PodExecutor {
         let applied = self.api::<K>().patch(name, &patch, &Patch::Apply(object)).await;
         self.writes.count_write();
         applied.map_err(PodsError::api_error("apply an object that pods need"))?;
+        self.cache.applied_generations.insert(name.to_owned(), generation);
         Ok(())
     }
 

@@ -210,6 +210,8 @@ struct ApiCache {
     /// The values that the Services, the service account and the budget were last applied with, and
     /// when.
     supporting_objects_applied: Option<(SupportingObjectInputs, Timestamp)>,
+    /// The generation of the spec that each of these objects was last applied with, by its name.
+    applied_generations: BTreeMap<String, Option<i64>>,
     /// Whether objects may exist that nothing uses any more. Set when something is created or given
     /// up.
     needs_pruning: bool,
@@ -272,6 +274,7 @@ impl PodExecutor {
             cache: ApiCache {
                 objects: None,
                 supporting_objects_applied: None,
+                applied_generations: BTreeMap::new(),
                 needs_pruning: true,
             },
             watches,
