@@ -129,7 +129,8 @@ async fn the_plugin_tells_how_a_cluster_is_and_has_a_member_replaced() {
 
         let member = it.member(&node).await;
         let asked = said(it, &["replace", CLUSTER, &node, "--yes"]);
-        assert!(asked.contains("asked for"), "{asked}");
+        let progress = format!("kubectl quorate status {CLUSTER} -n {}", it.namespace);
+        assert!(asked.contains(&progress), "{asked}");
         let again = it.replaced(&member).await;
         assert_ne!(again.pod, member.pod, "a place of its own");
         it.writer().none_failed("a replacement that was asked for").await;

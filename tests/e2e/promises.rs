@@ -160,9 +160,9 @@ impl Writer {
 
     /// Takes a member off the list by hand.
     pub(crate) async fn remove(&self, id: &str) {
-        let removed: Result<(), String> =
-            self.ask(&format!("remove/{id}")).await.expect("the writer answers");
-        removed.expect("the member is removed");
+        // etcd refuses until its members have been connected for five seconds.
+        let remove = async || self.ask::<Result<(), String>>(&format!("remove/{id}")).await?;
+        until("the member to be removed", seconds(15), remove).await;
     }
 
     /// Tries one request of a size, `put` in bytes or `txn` in operations; what a member refuses
