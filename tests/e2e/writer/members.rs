@@ -61,6 +61,8 @@ pub(crate) async fn remove(endpoints: &Endpoints, id: u64) -> Result<(), String>
     for (_, channel) in endpoints.all() {
         match ClusterClient::new(channel).member_remove(MemberRemoveRequest { id }).await {
             Ok(_) => return Ok(()),
+            // A member that removes itself can stop before it answers.
+            Err(status) if status.code() == tonic::Code::NotFound => return Ok(()),
             Err(status) => last = format!("{:?} {}", status.code(), status.message()),
         }
     }
