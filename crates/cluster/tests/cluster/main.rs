@@ -4,3 +4,4 @@ mod adopted_hosts;
 mod render_forms;
 mod spec_read;
 mod spec_refusals;
+mod spec_secrets;
