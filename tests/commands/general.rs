@@ -40,7 +40,6 @@ impl Drop for Up<'_> {
 const PRINTS: [(&str, &[&str]); 30] = [
     ("init", &["hosts", "-f", "-"]),
     ("up", &["--help"]),
-    ("status", &["-o", "yaml"]),
     ("list", &[]),
     ("ui", &["--help"]),
     ("plan", &["-f", "cluster.yaml"]),
@@ -67,8 +66,9 @@ const PRINTS: [(&str, &[&str]); 30] = [
     ("crd", &[]),
     ("completions", &["bash"]),
     ("bench", &["--help"]),
-    // Last, as the cluster is being changed afterwards.
+    // These come last, because the cluster is first changed and then stopped for them.
     ("replace", &["my-cluster-0", "-y", "--no-wait"]),
+    ("status", &["-o", "yaml"]),
 ];
 
 #[test]
@@ -100,7 +100,7 @@ fn a_first_file_runs_as_it_is_and_no_command_minds_a_reader_that_leaves() {
     let _up = Up(up.stdout(closed()).stderr(closed()).spawn().unwrap(), dir);
     let ready = (0..600).any(|_| {
         std::thread::sleep(Duration::from_millis(100));
-        run(dir, &["status"]).status.success()
+        quorate(dir, &["status"]).stdout(closed()).output().unwrap().status.success()
     });
     assert!(ready, "{:?}", run(dir, &["status"]));
 
@@ -113,6 +113,11 @@ fn a_first_file_runs_as_it_is_and_no_command_minds_a_reader_that_leaves() {
     }
     assert!(commands.len() > PRINTS.len(), "{commands:?}");
     for (command, rest) in PRINTS {
+        if command == "status" {
+            // Its exit code is the health, which can change between two calls while members run.
+            assert!(run(dir, &["down"]).status.success());
+            assert_eq!(run(dir, &["status"]).status.code(), Some(4));
+        }
         let args = [&[command], rest].concat();
         let read = run(dir, &args);
         assert!(!read.stdout.is_empty(), "{args:?} prints nothing: {read:?}");
