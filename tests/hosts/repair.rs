@@ -258,7 +258,7 @@ fn nothing_is_removed_while_raft_terms_are_short() {
         assert_eq!(lab.ids(), ids);
         unrest.abort();
         let printed = first.printed() + &second.printed();
-        let explains = |line: &str| line.contains(": not now, ") && line.contains("term");
+        let explains = |line: &str| line.contains(": not now, the leader has just changed");
         assert!(printed.lines().any(explains), "no agent says why it waits");
 
         lab.replaced(&ids, &[lost]);
