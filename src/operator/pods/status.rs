@@ -574,4 +574,15 @@ mod tests {
         status.set_record(ClusterRecord::default());
         assert_eq!(status.founding, Some(founding));
     }
+
+    #[test]
+    fn a_learner_and_a_voter_without_its_data_are_no_healthy_voters() {
+        let members = serde_json::json!([
+            {"name": "c-0", "role": Role::Voter, "health": NodeHealth::Healthy},
+            {"name": "c-1", "role": Role::Voter, "health": NodeHealth::DataGone},
+            {"name": "c-2", "role": Role::Learner, "health": NodeHealth::Healthy},
+        ]);
+        let members = serde_json::from_value(members).expect("members");
+        assert_eq!(ClusterStatus { members, ..ClusterStatus::default() }.healthy_voters(), 1);
+    }
 }
