@@ -85,7 +85,11 @@ fn check_host(file: &HostSpec, place: &Place, survey: &Survey) -> Result<(), Str
     if file.first_stage().uses_tls()
         && survey.pages().any(|it| it.issuing_ca() != page.issuing_ca())
     {
-        return Err("the hosts do not all have the same CA; copy it again".into());
+        return Err(if survey.pages().all(|it| it.issuing_ca().is_some()) {
+            "the hosts do not all have the same CA; copy it again".into()
+        } else {
+            "not all hosts have their certificates yet".into()
+        });
     }
     let node = survey.node_at(place)?;
     match (&node.process, &node.disk) {
