@@ -18,7 +18,7 @@ use quorate_node::home::ServiceState;
 use serde::{Deserialize, Serialize};
 
 use super::recovery::Recovery;
-use super::spec::{NumberedSpec, Proposal, SpecRank};
+use super::spec::{NumberedSpec, Proposal, SpecNumber, SpecRank};
 
 /// The port on which agents serve their pages.
 pub const AGENT_PORT: u16 = 2378;
@@ -114,6 +114,9 @@ pub(super) struct HostCertificates {
     /// Whether they are those of an adopted etcd.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) are_adopted: bool,
+    /// The spec that they were checked against. For one turn after a change, it is older than the
+    /// spec on the page. Agents of 0.1 do not tell it.
+    pub(super) checked_spec: Option<SpecNumber>,
 }
 
 impl HostPage {
@@ -124,6 +127,12 @@ impl HostPage {
     /// The CA that issues this host's certificates, if it has usable ones.
     pub(super) fn issuing_ca(&self) -> Option<&String> {
         self.certificates.as_ref()?.ca.as_ref()
+    }
+
+    /// Whether what the page says of its certificates holds for this spec.
+    pub(super) fn has_checked_certificates(&self, spec: SpecNumber) -> bool {
+        let checked = self.certificates.as_ref().and_then(|it| it.checked_spec);
+        checked.or(self.spec.as_ref().map(|it| it.number)) == Some(spec)
     }
 
     /// Whether the page shows that an engine of the cluster has run, so that writes may have been
@@ -294,4 +303,30 @@ pub(super) struct KnownMember {
     pub(super) client_url: String,
     /// The index up to which the member's log has to reach (safety 34).
     pub(super) acknowledged_index: u64,
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn certificates_count_only_for_the_spec_that_they_were_checked_against() {
+        let old = SpecNumber::default();
+        let new = old.next(2);
+        for (stored, certificates, counts) in [
+            (new, json!({"checkedSpec": new}), true),
+            (new, json!({"checkedSpec": old}), false),
+            (old, json!({"checkedSpec": old}), false),
+            // An agent of a former release must not hold up the change for ever.
+            (new, json!({}), true),
+            (old, json!({}), false),
+        ] {
+            let json =
+                json!({"spec": {"number": stored, "text": ""}, "certificates": certificates});
+            let page = HostPage::deserialize(&json).expect("a page");
+            assert_eq!(page.has_checked_certificates(new), counts, "{json}");
+        }
+    }
 }

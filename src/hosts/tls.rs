@@ -16,6 +16,7 @@ use super::adoption::certificates::{peer_rules, read_adopted};
 use super::agent::Agent;
 use super::find_etcd_processes;
 use super::page::{HostCertificates, HostPage};
+use super::spec::SpecNumber;
 use super::survey::{NoPage, Survey};
 use crate::local::network::host_of;
 use crate::local::tls_files::read_shared_ca;
@@ -73,6 +74,7 @@ impl Agent {
                     ca_in_use: it.ca_in_use.clone(),
                     unusable: None,
                     are_adopted: self.uses_adopted_certificates(),
+                    checked_spec: Some(self.spec_number()),
                 },
                 Err(_) => HostCertificates {
                     unusable: self
@@ -88,6 +90,10 @@ impl Agent {
         self.local.load_certificates();
         self.observer.load_certificates();
         self.copy_certificates();
+    }
+
+    fn spec_number(&self) -> SpecNumber {
+        self.observer.host.spec.as_ref().map(|it| it.number).unwrap_or_default()
     }
 
     /// Whether this host has to present the certificates of its adopted etcd. The spec decides that only
@@ -224,8 +230,10 @@ impl Agent {
     /// counts as healthy, but its settings are unknown.
     pub(super) fn are_all_hosts_ready(&self, survey: &Survey, needs_ca: bool) -> bool {
         let own_ca = self.services.certificates.as_ref().and_then(|it| it.ca.as_ref());
-        let is_ready =
-            |page: &HostPage| !needs_ca || own_ca.is_some() && page.issuing_ca() == own_ca;
+        let has_ca = |page: &HostPage| {
+            page.has_checked_certificates(self.spec_number()) && page.issuing_ca() == own_ca
+        };
+        let is_ready = |page: &HostPage| !needs_ca || own_ca.is_some() && has_ca(page);
         let is_exchanging = needs_ca
             && self.observer.progress().tls().peer_identities() == [PeerIdentity::Any].into();
         let wants_adopted = self.observer.spec().given.has_adopted_certificates();

@@ -16,7 +16,7 @@ use serde_json::Value;
 use crate::adoption::{NOBODY, etcd, power_on_with_systemd, release, user_of_etcd};
 use crate::apart::{in_lab, shell};
 use crate::host::{Host, delete};
-use crate::lab::{CLUSTER, Ids, Lab, require, wait_for};
+use crate::lab::{A_WHILE, CLUSTER, Ids, Lab, require, wait_for};
 
 const PASSWORD: &str = "a secret";
 
@@ -427,6 +427,10 @@ fn a_cluster_like_autobases_changes_to_its_own_ca_and_back_and_supplies_an_appli
             first.ca_file().display(),
             application.pki.display()
         ));
+        // The lead agent has the CA, so only the pages of the others can hold it back.
+        let members = || block_on(application.client().linearizable_members(&application.urls));
+        let leader = wait_for("a quorum", members).leader.unwrap();
+        write_whole(&hosts.iter().find(|it| ids[&it.name] == leader.0).unwrap().ca_file(), &ca);
         let (writes, processes) = (application.write(), hosts.map(etcd));
         second.shell("install -d -o 1234 /etc/patroni");
         let own = file
@@ -434,6 +438,8 @@ fn a_cluster_like_autobases_changes_to_its_own_ca_and_back_and_supplies_an_appli
             .replace("  hosts:", "  hosts:\n    certificateCopies: [{directory: /etc/patroni}]");
         first.quorate_on("apply", &own).ok();
         first.reports("the hosts without the CA", |it| it.mentions("quorate create-ca"));
+        // A stage that was begun too early would take some seconds to restart its first member.
+        thread::sleep(A_WHILE);
         assert_eq!(hosts.map(etcd), processes);
         for host in hosts {
             write_whole(&host.ca_file(), &ca);
