@@ -147,9 +147,11 @@ async fn measure_puts(it: &Scenario, store: &Value) {
     println!("  puts during a full of {took:.0} s (< 180) without its stops: {full}");
     println!("  puts between fulls: {changes}");
     println!("  memory of the job: {:.0} MiB (< 64)", job.peak_mib());
-    assert!(job.peak_mib() < 64.0 && took < 180.0);
+    assert!(job.peak_mib() < 64.0);
     assert_eq!(backups_are(it, |backup| backup.ready).await.last_gap, None);
     it.writer().none_failed("a full under load").await;
+    // This comes last, so that a slow machine cannot hide a gap or a failed write.
+    assert!(took < 180.0, "the full backup took {took:.0} s");
 }
 
 async fn find_process(it: &Scenario, pod: &str, argument: &str) -> PodProcess {
