@@ -4,7 +4,9 @@
 //! the handshake of TLS.
 //!
 //! `quorate-e2e-writer SERVICE PORT` finds the members by the addresses of a headless Service, and
-//! prints `acked NUMBER MILLISECONDS` or `failed NUMBER WHY` for each key. Over HTTP on port 8000:
+//! prints `acked NUMBER MILLISECONDS REVISION` or `failed NUMBER WHY` for each key.
+//!
+//! Over HTTP on port 8000:
 //! `/report` what happened since the last `/mark`, `/verify/3` what each of three members holds (no
 //! key is written meanwhile), `/pause`, `/resume`, `/remove/ID` takes a member off the list, as a
 //! person would by hand, and `/put/BYTES` and `/txn/OPERATIONS` try one request of that size.
@@ -20,7 +22,7 @@ mod faults;
 mod members;
 mod verify;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -76,7 +78,8 @@ struct Writer {
     members: Members,
     is_paused: AtomicBool,
     under_way: AtomicUsize,
-    acked: Mutex<BTreeSet<usize>>,
+    /// The revision at which each key was acknowledged, by its number.
+    acked: Mutex<BTreeMap<usize, i64>>,
     span: Mutex<(Span, Instant)>,
 }
 
@@ -169,14 +172,14 @@ impl Writer {
         {
             let mut span = lock(&self.span);
             match result {
-                Ok(()) => {
-                    lock(&self.acked).insert(number);
+                Ok(revision) => {
+                    lock(&self.acked).insert(number, revision);
                     let gap = span.1.elapsed().as_millis();
                     span.1 = Instant::now();
                     span.0.acked += 1;
                     span.0.slowest_ms = span.0.slowest_ms.max(took);
                     span.0.longest_gap_ms = span.0.longest_gap_ms.max(gap);
-                    println!("acked {number} {took}");
+                    println!("acked {number} {took} {revision}");
                 }
                 Err(why) => {
                     println!("failed {number} {why}");
@@ -188,8 +191,8 @@ impl Writer {
     }
 
     /// The same key again and again, at one endpoint after another: etcd's clients do not repeat a
-    /// write that may have been sent, so their callers do.
-    async fn put(&self, number: usize, begun: Instant) -> Result<(), String> {
+    /// write that may have been sent, so their callers do. Returns the revision of the write.
+    async fn put(&self, number: usize, begun: Instant) -> Result<i64, String> {
         let request = PutRequest {
             key: key(number).into(),
             value: value(number).into(),
@@ -203,7 +206,9 @@ impl Writer {
                 Some((address, channel)) => {
                     let mut client = KvClient::new(channel.clone());
                     match timeout(ATTEMPT, client.put(request.clone())).await {
-                        Ok(Ok(_)) => return Ok(()),
+                        Ok(Ok(answer)) => {
+                            return Ok(answer.into_inner().header.unwrap_or_default().revision);
+                        }
                         Ok(Err(status)) => {
                             format!("{address}: {:?} {}", status.code(), status.message())
                         }
@@ -326,16 +331,21 @@ async fn txn_long(State(writer): State<Arc<Writer>>, Path(operations): Path<usiz
 async fn verify(State(writer): State<Arc<Writer>>, Path(members): Path<usize>) -> String {
     let was_paused = writer.is_paused.load(Ordering::SeqCst);
     writer.rest().await;
-    let promised = lock(&writer.acked).clone();
+    let promised = lock(&writer.acked).keys().copied().collect();
     let verified = verify::verify(&writer.endpoints, &promised, members).await;
     writer.is_paused.store(was_paused, Ordering::SeqCst);
     text(&verified)
 }
 
-/// Only the keys after the last one that the cluster has are given up. An earlier key that is
-/// missing still fails the next verification.
+/// Only the writes after the last one that the cluster has are given up. An earlier one that is
+/// missing still fails the next verification. The order is that of the revisions and not of the
+/// keys, because concurrent writes overtake each other.
 async fn recovered(State(writer): State<Arc<Writer>>) -> String {
     writer.members.reset();
-    let lost = verify::last_number(&writer.endpoints).await;
-    text(&lost.map(|last| lock(&writer.acked).split_off(&(last + 1)).len()))
+    text(&verify::last_write(&writer.endpoints).await.map(|last| {
+        let mut acked = lock(&writer.acked);
+        let before = acked.len();
+        acked.retain(|_, revision| *revision <= last);
+        before - acked.len()
+    }))
 }

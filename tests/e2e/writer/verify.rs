@@ -147,18 +147,17 @@ async fn holds(channel: Channel, promised: &BTreeSet<usize>) -> Result<(), Strin
     ))
 }
 
-/// The highest number of a key that the cluster has. All addresses are asked, because the headless
-/// Service also lists former members whose machines are cut off.
-pub(crate) async fn last_number(endpoints: &Endpoints) -> Result<usize, String> {
-    let asked = endpoints.all().into_iter().map(|(_, channel)| last_number_at(channel));
-    let (numbers, errors): (Vec<_>, Vec<_>) =
+/// The revision of the last write that the cluster has. All addresses are asked, because the
+/// headless Service also lists former members whose machines are cut off.
+pub(crate) async fn last_write(endpoints: &Endpoints) -> Result<i64, String> {
+    let asked = endpoints.all().into_iter().map(|(_, channel)| last_write_at(channel));
+    let (revisions, errors): (Vec<_>, Vec<_>) =
         join_all(asked).await.into_iter().partition(Result::is_ok);
-    numbers.into_iter().flatten().max().ok_or_else(|| format!("no member has a key: {errors:?}"))
+    revisions.into_iter().flatten().max().ok_or_else(|| format!("no member has a key: {errors:?}"))
 }
 
-async fn last_number_at(channel: Channel) -> Result<usize, String> {
+async fn last_write_at(channel: Channel) -> Result<i64, String> {
     let held = local(channel, RangeRequest { keys_only: true, ..all_keys() });
     let held = timeout(CALL / 3, held).await.map_err(|it| it.to_string())??;
-    let last = String::from_utf8_lossy(&held.kvs.last().ok_or("no key")?.key).into_owned();
-    last.trim_start_matches(PREFIX).parse().map_err(|_| last)
+    held.kvs.iter().map(|it| it.mod_revision).max().ok_or_else(|| "no key".to_owned())
 }
