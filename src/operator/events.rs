@@ -32,12 +32,14 @@ impl EventPublisher {
         EventPublisher { kube, reporter, recorder, last_notes: Mutex::default() }
     }
 
-    /// Reports a step that was carried out, a step that needs a person, or that everything is as
-    /// wanted.
+    /// Reports a step that was carried out, a step that needs a person, or that the cluster is
+    /// healthy.
     pub(super) async fn report_turn(&self, object: &ClusterObject, turn: &Turn) {
         let Some((type_, reason)) = event_type_and_reason(turn) else { return };
         let uid = object.uid().unwrap_or_default();
-        if turn.step == Step::Done && !turn.report.is_ready() {
+        let is_unconfirmed = turn.outcome != Outcome::Done
+            && object.status.as_ref().is_some_and(|it| it.operation.is_some());
+        if turn.step == Step::Done && (is_unconfirmed || !turn.report.is_ready()) {
             self.record_if_new(object, uid, String::new());
             return;
         }

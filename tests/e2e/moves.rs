@@ -89,8 +89,10 @@ async fn a_cluster_is_founded_from_a_snapshot_file_on_a_claim() {
         .await;
 
         let restore = json!({"from": {"store": store, "snapshot": "etcd.db"}});
-        it.apply(json!({"replicas": 1, "tls": {"client": {"mode": "Disabled"}}, "restore": restore})).await;
+        let begun = it.apply(json!({"replicas": 1, "tls": {"client": {"mode": "Disabled"}}, "restore": restore})).await;
         it.settles(1, seconds(180)).await;
+        let restarted = it.watch.first(begun, "stop c-0").expect("the pod of the restore is replaced");
+        assert!(it.watch.first(begun, "c Ready;").is_none_or(|at| at > restarted), "Ready came before the restart");
         let saved = try_run_in_member(it, &it.pods().await[0].name_any(), &["snapshot", "save", "/var/lib/quorate/check.db"]);
         assert!(saved.unwrap().contains("Saved revision 41 "));
     })

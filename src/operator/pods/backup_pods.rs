@@ -176,7 +176,7 @@ impl ObjectBuilder<'_> {
 
     /// How the snapshot is made with which a pod has to start; `None` unless the cluster is being
     /// founded from one.
-    fn snapshot_origin(&self) -> Option<SnapshotOrigin> {
+    pub(super) fn snapshot_origin(&self) -> Option<SnapshotOrigin> {
         let status = self.object.status.as_ref()?;
         status.founding.as_ref().filter(|it| it.cluster.is_none() && it.is_restore())?;
         let declared = || Some(SnapshotOrigin::Backup(Box::new(self.spec().restore.clone()?)));

@@ -23,7 +23,7 @@ use super::raw_observation::RawObservation;
 use super::status::ClusterStatus;
 use super::{PodExecutor, PodsError, StatePages};
 
-/// Why a turn on reused objects leaves the work to the next one.
+/// Why a turn on reused or outdated objects leaves the work to the next one.
 const READ_AGAIN: &str = "what has changed is read again first";
 
 /// What a turn begins with: all that was read for it, and the resolved spec.
@@ -216,7 +216,16 @@ impl Executor for PodTurn<'_> {
                 (has_new_slot || !self.is_in_charge(seen, step)).then(|| not_now(READ_AGAIN))
             );
         }
-        Box::pin(self.pods.do_housekeeping(plan)).await.map(|()| None)
+        let was_restoring = self.pods.builder().snapshot_origin().is_some();
+        Box::pin(self.pods.do_housekeeping(plan)).await?;
+        // Recording the cluster's ID ends a restore and outdates the pod that ran it. A cluster of
+        // one member would otherwise be called ready just before that member is restarted.
+        let has_restore_ended = was_restoring && self.pods.builder().snapshot_origin().is_none();
+        if has_restore_ended && *step == Step::Done {
+            self.owes_status = false;
+            return Ok(Some(not_now(READ_AGAIN)));
+        }
+        Ok(None)
     }
 
     fn find_refusal(&self, seen: &PodObservation, step: &Step) -> Option<Outcome> {
