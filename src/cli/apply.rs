@@ -75,7 +75,11 @@ pub(super) async fn observe_quorum(
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
-    tokio::time::timeout(QUORUM_TIMEOUT, with_quorum).await.ok().transpose()
+    let observation = match tokio::time::timeout(QUORUM_TIMEOUT, with_quorum).await {
+        Ok(observation) => observation?,
+        Err(_) => observer.observe_patiently().await?,
+    };
+    Ok(observation.observed.members.known().is_some().then_some(observation))
 }
 
 /// Asks the agents for this spec, and waits until most of them have stored it.

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_client::Client;
-use quorate_cluster::{NodeName, Observed, Wanted};
+use quorate_cluster::{NodeName, Observed, Wanted, quorum};
 use quorate_plan::report::{Report, ServiceStatus, Supervision};
 use quorate_plan::{Step, next_step};
 
 use super::{checks, last_spec};
-use crate::hosts::{HostObserver, HostView, is_host_home};
+use crate::hosts::{HostObservation, HostObserver, HostView, is_host_home};
 use crate::local::home::{ClusterHome, RecordFile, UpState};
 use crate::local::{Engine, LastStatus, LocalExecutor};
 
@@ -31,6 +31,19 @@ pub(super) struct ClusterState {
 }
 
 impl ClusterState {
+    fn of_hosts(observer: &HostObserver, observation: HostObservation) -> ClusterState {
+        let spec = observer.spec();
+        ClusterState {
+            wanted: spec.wanted.clone(),
+            statuses: observation.statuses(),
+            step: observation.next_step(&spec.wanted),
+            hosts: observer.host_views(&observation),
+            is_paused: spec.is_paused,
+            awaits_adoption: spec.adopted_cluster.is_some() && !observation.is_founded(),
+            observed: observation.observed,
+        }
+    }
+
     /// The report, with what `quorate up` has written into the home.
     pub(super) fn report(
         &mut self,
@@ -90,6 +103,25 @@ impl Observer {
         }
     }
 
+    /// Observes for a command that does so only once. If most members are silent, it asks again and
+    /// waits longer, because a false report of a lost quorum sends a person to `quorate recover`.
+    pub(super) async fn observe_and_confirm(&mut self) -> anyhow::Result<ClusterState> {
+        let state = self.observe().await?;
+        if state.statuses.len() >= quorum(state.observed.nodes.len()) {
+            return Ok(state);
+        }
+        match self {
+            Observer::Local(executor, ..) => {
+                executor.extend_status_timeout();
+                self.observe().await
+            }
+            Observer::Hosts(observer) => {
+                let observation = observer.observe_patiently().await?;
+                Ok(ClusterState::of_hosts(observer, observation))
+            }
+        }
+    }
+
     pub(super) async fn observe(&mut self) -> anyhow::Result<ClusterState> {
         Ok(match self {
             Observer::Local(executor, wanted, is_paused, home) => {
@@ -109,16 +141,7 @@ impl Observer {
             }
             Observer::Hosts(observer) => {
                 let observation = observer.observe().await?;
-                let spec = observer.spec();
-                ClusterState {
-                    wanted: spec.wanted.clone(),
-                    statuses: observation.statuses(),
-                    step: observation.next_step(&spec.wanted),
-                    hosts: observer.host_views(&observation),
-                    is_paused: spec.is_paused,
-                    awaits_adoption: spec.adopted_cluster.is_some() && !observation.is_founded(),
-                    observed: observation.observed,
-                }
+                ClusterState::of_hosts(observer, observation)
             }
         })
     }

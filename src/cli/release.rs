@@ -48,10 +48,12 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
 
 async fn release(home: &ClusterHome, is_confirmed: bool) -> anyhow::Result<ExitCode> {
     let mut observer = HostObserver::open(home.clone())?;
-    let Some(observation) = apply::observe_quorum(&mut observer).await? else {
+    if apply::observe_quorum(&mut observer).await?.is_none() {
         eprintln!("error: no quorum answers, so nothing was released; see `quorate status`");
         return Ok(ExitCode::from(super::EXIT_NO_QUORUM));
-    };
+    }
+    // A release needs every host, so a slow one must not be taken for a silent one.
+    let observation = observer.observe_patiently().await?;
     let spec = observer.spec().clone();
     if !spec.is_releasing {
         observation.check_releasable(&spec).map_err(BadInput)?;

@@ -46,7 +46,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let mut observer = Observer::open(&home, &record_file)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let ClusterState { wanted, observed, hosts, is_paused, .. } =
-        runtime.block_on(observer.observe())?;
+        runtime.block_on(observer.observe_and_confirm())?;
     let node = NodeName(args.node.clone());
     if !wanted.nodes.contains_key(&node) {
         let names: Vec<_> = wanted.nodes.keys().map(ToString::to_string).collect();

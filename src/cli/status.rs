@@ -136,7 +136,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let up = home.read_up_state()?;
     let mut observer = Observer::open(&home, &record_file)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let status = status_view(runtime.block_on(observer.observe())?, &home, up)?;
+    let status = status_view(runtime.block_on(observer.observe_and_confirm())?, &home, up)?;
     if !args.output.print_unless_table(&status)? {
         print_table(&status);
     }

@@ -81,8 +81,12 @@ impl MemberClients {
     pub(super) async fn read_statuses(
         &mut self,
         urls: &[String],
+        timeout: Duration,
     ) -> Vec<Result<Status, ClientError>> {
-        let read = || join_all(urls.iter().map(|it| self.for_status.status(it)));
+        // A connection keeps the timeout with which it was made, so another timeout needs new ones.
+        let other = (timeout != ANSWER_TIMEOUT).then(|| self.for_status.with_timeout(timeout));
+        let client = other.as_ref().unwrap_or(&self.for_status);
+        let read = || join_all(urls.iter().map(|it| client.status(it)));
         let answers = read().await;
         let mut refusals = answers.iter().filter_map(|it| it.as_ref().err()?.refusal());
         if self.credentials.is_none()

@@ -32,6 +32,7 @@ use super::server::{PageSource, STEPS_PATH};
 use super::spec::{HostSpec, NumberedSpec, Progress, Proposal, SpecRank};
 use super::survey::{ANSWER_TIMEOUT, Places, Survey, SurveyScope, Surveyor, find_places};
 use super::{HostError, founding};
+use crate::local::PATIENT_TIMEOUT;
 use crate::local::home::ClusterHome;
 use crate::local::network::host_of;
 use crate::local::step_log::StepLog;
@@ -159,7 +160,13 @@ impl HostObserver {
     /// This host's home cannot be read. What cannot be read of other hosts is unknown, and no
     /// error.
     pub async fn observe(&mut self) -> Result<HostObservation, HostError> {
-        self.observe_for(None).await
+        self.observe_for(None, ANSWER_TIMEOUT).await
+    }
+
+    /// Asks all hosts, and waits longer for them. An agent must not act on the result, which may be
+    /// too old for that (safety 30).
+    pub(crate) async fn observe_patiently(&mut self) -> Result<HostObservation, HostError> {
+        self.observe_for(None, PATIENT_TIMEOUT).await
     }
 
     /// The observation on which the agents would plan if `wanted` were in force. Hosts that the
@@ -169,7 +176,7 @@ impl HostObserver {
     ///
     /// As [`Self::observe`].
     pub async fn preview(&mut self, wanted: &Wanted) -> Result<Observed, HostError> {
-        let mut observed = self.observe_for(Some(wanted)).await?.observed;
+        let mut observed = self.observe_for(Some(wanted), PATIENT_TIMEOUT).await?.observed;
         for (name, node) in &mut observed.nodes {
             // Any file takes a release back, which restarts the members.
             node.outdated |= self.spec.is_releasing;
@@ -182,14 +189,18 @@ impl HostObserver {
     }
 
     /// Asks all hosts. The nodes are compared with `wanted`, or else with the spec in force.
-    async fn observe_for(&mut self, wanted: Option<&Wanted>) -> Result<HostObservation, HostError> {
+    async fn observe_for(
+        &mut self,
+        wanted: Option<&Wanted>,
+        timeout: Duration,
+    ) -> Result<HostObservation, HostError> {
         self.load_certificates();
         self.load_password();
         let mut surveys = 0;
         let survey = loop {
             self.update_own_addresses().await?;
             let before = (self.spec.text.clone(), self.record.founding.as_ref().map(|it| it.id));
-            let survey = self.survey(wanted).await;
+            let survey = self.survey(wanted, timeout).await;
             self.learn_from(&survey)?;
             self.complete_progress(&survey);
             surveys += 1;
@@ -296,7 +307,7 @@ impl HostObserver {
         places
     }
 
-    async fn survey(&mut self, wanted: Option<&Wanted>) -> Survey {
+    async fn survey(&mut self, wanted: Option<&Wanted>, timeout: Duration) -> Survey {
         let begun_at = Clock.steady_now();
         let (own_page, own_nodes, own_addresses) = {
             let mut source = self.source.lock();
@@ -317,6 +328,7 @@ impl HostObserver {
             own_addresses,
             own_page,
             agents: &self.agents,
+            timeout,
         };
         self.surveyor.survey(scope, begun_at).await
     }

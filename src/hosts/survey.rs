@@ -212,6 +212,8 @@ pub(super) struct SurveyScope<'a> {
     /// The page of this process, if it is an agent.
     pub(super) own_page: Option<HostPage>,
     pub(super) agents: &'a AgentClient,
+    /// How long an agent or a member may take to answer.
+    pub(super) timeout: Duration,
 }
 
 /// Makes surveys, and keeps the connections to the members between them.
@@ -230,7 +232,7 @@ impl Surveyor {
         let (names, urls): (Vec<_>, Vec<_>) =
             scope.places.iter().map(|(name, it)| (name.clone(), it.client_url.clone())).unzip();
         let (mut pages, answers) =
-            tokio::join!(read_pages(&scope), self.clients.read_statuses(&urls));
+            tokio::join!(read_pages(&scope), self.clients.read_statuses(&urls, scope.timeout));
         self.instances.retain(|address, _| pages.contains_key(address));
         for (address, page) in &mut pages {
             let history = self.instances.entry(address.clone()).or_default();
@@ -326,7 +328,7 @@ async fn read_page(address: &str, scope: &SurveyScope<'_>) -> Result<HostPage, N
     if scope.founding.is_some_and(|it| it.cluster.is_some()) {
         path.extend(["?", FOUNDED_QUERY, &scope.wanted.name]);
     }
-    let answer = scope.agents.get(address, &path, ANSWER_TIMEOUT).await?;
+    let answer = scope.agents.get(address, &path, scope.timeout).await?;
     let page = serde_json::from_slice::<HostPage>(&answer.body).ok();
     let page = page.filter(|it| it.format == PAGE_FORMAT).ok_or(NoPage::Unreadable)?;
     if page.cluster != scope.wanted.name {

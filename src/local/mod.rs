@@ -57,6 +57,9 @@ const MEMBERSHIP_CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a member may take to answer a question about itself, such as a Status call. While a
 /// member is frozen, each observation of the cluster takes this long.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(800);
+/// How long a command waits for answers before it tells a person that they are missing. It has to
+/// connect first, which on a busy machine takes longer than a reconciler can wait in each turn.
+pub(crate) const PATIENT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Why an operation on this machine failed.
 #[derive(Debug, thiserror::Error)]
@@ -183,6 +186,11 @@ impl LocalExecutor {
             recent_starts: BTreeMap::new(),
             unstoppable: BTreeMap::new(),
         }
+    }
+
+    /// Gives the members [`PATIENT_TIMEOUT`] to answer from now on.
+    pub(crate) fn extend_status_timeout(&mut self) {
+        self.status_client = self.status_client.with_timeout(PATIENT_TIMEOUT);
     }
 
     /// Observes for a command, which takes what the comparisons of the keys have shown from `quorate up`.

@@ -94,11 +94,15 @@ fn adopt(lab: &Lab, variables: &[(&str, &str)]) -> String {
 pub(crate) fn release(lab: &Lab) {
     lab.hosts[0]
         .shell(&format!("{} release -y >/run/printed 2>&1 &", lab.dir.join("quorate").display()));
+    let prints = |text: &str| {
+        wait_for(text, || {
+            let printed = lab.hosts[0].run(Path::new("cat"), &["/run/printed"]).stdout;
+            require(printed.contains(text), printed)
+        });
+    };
+    prints("the members restart one at a time");
     lab.rolled(|host| host.node().is_none() && etcd(host).is_some());
-    wait_for("the command to end", || {
-        let printed = lab.hosts[0].run(Path::new("cat"), &["/run/printed"]).ok();
-        require(printed.contains("all members are released"), printed)
-    });
+    prints("all members are released");
 }
 
 #[test]

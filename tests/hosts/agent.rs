@@ -110,10 +110,15 @@ impl Host {
         self.find("node")
     }
 
-    /// Sends a signal to the process that serves, if there is one: an upstream etcd or the node.
-    pub(crate) fn signal_engine(&self, signal: Signal) {
+    /// The process that serves: an upstream etcd or the node.
+    pub(crate) fn engine(&self) -> Option<Process> {
         let upstream = self.processes(|args| args.first().is_some_and(|it| it.ends_with("etcd")));
-        if let Some(engine) = upstream.first().copied().or_else(|| self.node()) {
+        upstream.first().copied().or_else(|| self.node())
+    }
+
+    /// Sends a signal to the process that serves, if there is one.
+    pub(crate) fn signal_engine(&self, signal: Signal) {
+        if let Some(engine) = self.engine() {
             engine.signal(signal);
         }
     }

@@ -3,6 +3,7 @@
 use std::io::Write;
 
 use quorate_testkit::linearizability::truth::EMPTY;
+use quorate_testkit::process::while_stalled;
 use quorate_testkit::wire;
 
 use crate::apart::in_lab;
@@ -39,6 +40,11 @@ fn status_and_plan_cover_the_cluster_and_down_concerns_one_host() {
         }
 
         let [first, second, _] = lab.three();
+        let engines = lab.three().map(|host| host.engine().expect("an engine"));
+        let slow = while_stalled(&engines, || first.quorate(&["status"]).stdout);
+        assert!(slow.contains("MEMBER") && !slow.contains("no member answers"), "{slow}");
+        assert_eq!(lab.healed(), ids);
+
         first.quorate(&["down"]).ok();
         first.prints("the agent has ended with 0");
         wait_for("the node to end", || require(first.node().is_none(), "it runs"));

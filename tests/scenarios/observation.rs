@@ -9,9 +9,16 @@ use quorate_cluster::{MemberId, NodeName, ReplaceRequest, Timestamp, Wanted, spe
 use quorate_plan::{RemoveReason, Step, StopReason, next_step};
 use quorate_reconcile::{Outcome, carry_out};
 use quorate_testkit::cluster::{Cluster, HASTY, SOON};
-use quorate_testkit::process::Signal;
+use quorate_testkit::process::{Signal, while_stalled};
 use quorate_testkit::wait::{eventually, throughout};
 use quorate_testkit::wire::block_on;
+
+#[test]
+fn status_does_not_take_a_slow_answer_for_a_lost_quorum() {
+    let cluster = Cluster::ready(1);
+    let (code, report) = while_stalled(&[cluster.engine("etcd1")], || cluster.status());
+    assert_eq!(code, Some(0), "{report:#?}");
+}
 
 #[test]
 fn safety_5_a_member_list_that_auth_refuses_is_told_and_nothing_is_touched() {

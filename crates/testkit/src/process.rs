@@ -214,3 +214,21 @@ impl Ran {
         format!("{}{}", self.stdout, self.stderr)
     }
 }
+
+/// Calls `action` while the processes are frozen for two seconds, which is longer than a reconciler
+/// waits for an answer.
+pub fn while_stalled<T>(processes: &[Process], action: impl FnOnce() -> T) -> T {
+    let send = |signal| {
+        for process in processes {
+            process.signal(signal);
+        }
+    };
+    send(Signal::STOP);
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            std::thread::sleep(Duration::from_secs(2));
+            send(Signal::CONT);
+        });
+        action()
+    })
+}

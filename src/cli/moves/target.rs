@@ -66,8 +66,10 @@ impl TargetArgs {
         }
         let (home, record) = self.cluster.for_changing_command().find_cluster()?;
         let mut observer = Observer::open(&home, &record)?;
-        let (observed, has_tls) =
-            (observer.observe().await?.observed, serves_tls(home.read_status()?.as_ref()));
+        let (observed, has_tls) = (
+            observer.observe_and_confirm().await?.observed,
+            serves_tls(home.read_status()?.as_ref()),
+        );
         let list = observed.members.known().context("no quorum answers; see `quorate status`")?;
         let urls = list
             .members
