@@ -38,6 +38,9 @@ fn a_clone_at_another_address_runs_nothing() {
 #[ignore = "for `make torture`"]
 fn two_machines_that_alternate_at_one_address_are_reported() {
     in_lab(|lab| {
+        // Both machines may start the same new learner. If the leader meets the clone's data first,
+        // it refuses the original's until the learner times out and is added again.
+        lab.set_remediation("learnerTimeoutSeconds: 20");
         let (mut ids, writer) = (lab.found(), lab.writer());
         let ([leader, original, _], clone) = (lab.leader_first(), &lab.hosts[3]);
         clone_disk(original, clone);
