@@ -82,6 +82,10 @@ pub(super) async fn observe_quorum(
     Ok(observation.observed.members.known().is_some().then_some(observation))
 }
 
+fn does_own_agent_answer(observer: &HostObserver, observation: &HostObservation) -> bool {
+    observer.host_views(observation).iter().any(|it| it.this_host && it.answers)
+}
+
 /// Asks the agents for this spec, and waits until most of them have stored it.
 pub(super) async fn put_in_force(
     home: &ClusterHome,
@@ -92,8 +96,16 @@ pub(super) async fn put_in_force(
     let status = next_command::command_for_home(home.dir(), "status");
     let previous = observer.spec().text.clone();
     if previous != spec.text {
-        if !observer.host_views(observation).iter().any(|it| it.this_host && it.answers) {
-            bail!("nothing was applied: run this on a host of the cluster whose agent is running");
+        if !does_own_agent_answer(observer, observation) {
+            // An observer of its own asks again, so that the request stays one against the spec
+            // that the caller has checked.
+            let mut second = Box::new(HostObserver::open(home.clone())?);
+            let observation = Box::pin(second.observe_patiently()).await?;
+            if !does_own_agent_answer(&second, &observation) {
+                bail!(
+                    "nothing was applied: run this on a host of the cluster whose agent is running"
+                );
+            }
         }
         observer.request_spec(spec, ProcessRef::current()?)?;
     }

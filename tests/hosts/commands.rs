@@ -86,7 +86,8 @@ fn apply_and_replace_work_from_any_host_and_no_agent_writes_to_the_store() {
         let ids = lab.replaced(&ids, &[third]);
 
         let setting = lab.set_snapshot_count(5000);
-        second.quorate_on("apply", &lab.yaml()).ok();
+        // A slow agent must not be taken for one that is not running.
+        while_stalled(&[second.agent()], || second.quorate_on("apply", &lab.yaml())).ok();
         lab.rolled(|host| host.runs_with(&setting));
         third.reports("that no file was written", |status| {
             ids.keys().all(|node| status.host(node)["file"] == "differs")
