@@ -8,20 +8,20 @@
 //! | silent | answers | a healthy voter that gets no planned work |
 //! | silent | silent | unknown, or stopped once a person has given it up |
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_client::Status;
 use quorate_cluster::render::node_config;
 use quorate_cluster::{
     ClusterRecord, DataOwner, Disk, Exit, Health, MemberId, NodeName, Observed, ObservedNode,
-    Process, Timestamp, Wanted, founding_member_id,
+    Process, Role, Timestamp, Wanted, founding_member_id,
 };
 use quorate_node::home::ServiceState;
 use quorate_reconcile::history::{ObservationHistory, Readings};
 use quorate_reconcile::rollout::RolloutReadings;
 
 use super::page::{NodePage, StartSettings};
-use super::survey::{Place, Survey};
+use super::survey::{NoPage, Place, Survey};
 
 /// How long a member has to answer on a host whose agent runs no node before its home counts as
 /// deleted. For a moment this is normal, because the two are not asked at exactly the same time.
@@ -33,6 +33,9 @@ pub(super) struct Interpreter {
     pub(super) history: ObservationHistory,
     /// Since when a member has answered at each place whose agent says that no node runs.
     homeless_since: BTreeMap<NodeName, Timestamp>,
+    /// The learners at whose address two machines have answered. The leader may know such a learner
+    /// by the data of the other machine, and then never sends it anything (safety 32).
+    contested_learners: BTreeSet<MemberId>,
 }
 
 /// All that one observation is concluded from.
@@ -49,6 +52,7 @@ impl Interpreter {
         let wanted = facts.wanted.with_fallback(rollout.fallback(facts.wanted));
         let facts = Facts { wanted: &wanted, ..facts };
         let Facts { survey, now, .. } = facts;
+        self.update_contested_learners(survey);
         let places = survey.places.iter().filter(|(name, place)| !facts.is_vacated(name, place));
         let nodes = places.map(|(name, it)| (name.clone(), self.conclude_node(facts, name, it)));
         let nodes = nodes.collect();
@@ -67,6 +71,16 @@ impl Interpreter {
             facts.wanted,
             Readings { now, record, members, nodes, statuses, volumes, rollout },
         )
+    }
+
+    fn update_contested_learners(&mut self, survey: &Survey) {
+        let Some(list) = survey.members.known() else { return };
+        let is_shared = |it: &&Place| matches!(survey.page_at(it), Err(NoPage::TwoMachines));
+        let is_learner =
+            |id: &MemberId| list.members.iter().any(|it| it.id == *id && it.role == Role::Learner);
+        self.contested_learners
+            .extend(survey.places.values().filter(is_shared).filter_map(|it| it.member));
+        self.contested_learners.retain(is_learner);
     }
 
     fn conclude_node(&mut self, facts: Facts<'_>, name: &NodeName, place: &Place) -> ObservedNode {
@@ -99,8 +113,9 @@ impl Interpreter {
             || page.as_ref().is_ok_and(|it| it.is_released());
         let answers_only_locally =
             status.is_none() && page.as_ref().is_ok_and(|it| it.answers_locally);
-        if is_unknown || answers_only_locally && !is_given_up || survey.refusals.contains_key(name)
-        {
+        let is_contested = place.member.is_some_and(|it| self.contested_learners.contains(&it));
+        let may_be_starting = answers_only_locally && !is_given_up && !is_contested;
+        if is_unknown || may_be_starting || survey.refusals.contains_key(name) {
             self.history.restart_unhealthy_time(name, now);
         }
         let read_mib = page.as_ref().map_or(0, |it| it.read_mib);

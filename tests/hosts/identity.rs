@@ -18,6 +18,15 @@ fn clone_disk(original: &Host, clone: &Host) {
     copy_dir(&original.path("backup"), &clone.disk());
 }
 
+/// Plugs the two machines in by turns, and the original last.
+fn alternate(original: &Host, clone: &Host) {
+    for (from, to) in [(clone, original), (original, clone)].into_iter().cycle().take(5) {
+        sleep(Duration::from_secs(4));
+        from.unplug();
+        to.plug_in();
+    }
+}
+
 #[test]
 fn a_clone_at_another_address_runs_nothing() {
     in_lab(|lab| {
@@ -47,11 +56,7 @@ fn two_machines_that_alternate_at_one_address_are_reported() {
         clone.number.set(original.number.get());
         original.unplug();
         clone.boot();
-        for (from, to) in [(clone, original), (original, clone)].into_iter().cycle().take(5) {
-            sleep(Duration::from_secs(4));
-            from.unplug();
-            to.plug_in();
-        }
+        alternate(original, clone);
         leader.reports("two machines", |it| it.mentions("two machines answer"));
 
         // The clone's data was older, which may have cost this node its member.
@@ -59,6 +64,33 @@ fn two_machines_that_alternate_at_one_address_are_reported() {
         ids.remove(&original.name);
         lab.replaced(&ids, &[]);
         lab.verify(writer).none_failed();
+    });
+}
+
+#[test]
+#[ignore = "for `make torture`"]
+fn a_silent_learner_that_ran_on_two_machines_is_added_again() {
+    in_lab(|lab| {
+        lab.set_remediation("learnerTimeoutSeconds: 10");
+        let ids = lab.found();
+        let ([leader, original, _], clone) = (lab.leader_first(), &lab.hosts[3]);
+        // Like a learner that the leader refuses, this one answers only the agent of its own host.
+        original.close_port(2379);
+        delete(&original.data());
+        original.prints("wait for catch-up");
+        sleep(A_WHILE);
+        clone_disk(original, clone);
+        clone.number.set(original.number.get());
+        original.unplug();
+        clone.power_on();
+        clone.close_port(2379);
+        clone.start_agent(&[]);
+        alternate(original, clone);
+        clone.power_off();
+
+        leader.prints("the learner makes no progress");
+        original.open_firewall();
+        lab.replaced(&ids, &[original]);
     });
 }
 
