@@ -7,7 +7,7 @@ use serde_json::Value as Schema;
 use serde_yaml::Value;
 
 use super::check::check_kind;
-use super::error::may_hold_secret;
+use super::error::{may_hold_secret, quote_value};
 use super::{API_VERSION, EtcdCluster, KIND, SpecError, look_alikes};
 use crate::yaml;
 use crate::yaml::{PathPart, YamlError};
@@ -197,6 +197,15 @@ fn unknown_field_error(path: &[PathPart]) -> SpecError {
         Some(PathPart::Key(name)) => name.as_str(),
         _ => "",
     };
+    // In brackets, YAML reads all of `password:x` as a key, which would put the value into the path.
+    if let Some((key, _)) = name.split_once([':', '=', ' ']) {
+        let path = [&path[..path.len() - 1], &[PathPart::Key(key.to_owned())]].concat();
+        let path = yaml::format_path(&path);
+        if may_hold_secret(&path) {
+            let fix = "write a colon and a space between them";
+            return SpecError::at(path, "the field and its value are read as one key", fix);
+        }
+    }
     let distance = |field: &String| strsim::damerau_levenshtein(name, field);
     let similar_name = fields.iter().min_by_key(|field| distance(field));
     let fix = match similar_name.filter(|field| distance(field) <= 1.max(field.len() / 3)) {
@@ -257,12 +266,9 @@ fn type_error(path: &[PathPart], error: &str, typed: Option<&str>) -> SpecError 
     }
     let words = accepted_words(path);
     if text.contains("unknown variant") {
-        let what = format!("{:?} is none of the words it may be", quoted(&text));
-        return SpecError::at(
-            yaml::format_path(path),
-            what,
-            format!("write {}", words.join(" or ")),
-        );
+        let path = yaml::format_path(path);
+        let what = format!("{} is none of the words it may be", quote_value(&path, &quoted(&text)));
+        return SpecError::at(path, what, format!("write {}", words.join(" or ")));
     }
     let (found, wanted) = text.split_once(", expected ").unwrap_or((&text, ""));
     let found = found.rsplit(": ").next().unwrap_or(found);

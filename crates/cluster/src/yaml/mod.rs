@@ -9,6 +9,7 @@ mod indicators;
 mod locate;
 mod print;
 
+use core::net::Ipv6Addr;
 use std::cell::Cell;
 use std::fmt;
 
@@ -125,7 +126,8 @@ fn too_deep_error(at: Option<TextPosition>) -> YamlError {
     YamlError { at, path: Vec::new(), what, fix: "close the brackets, or nest less".to_owned() }
 }
 
-/// Turns an error of the parser or of [`ValueBuilder`] into one that says what to correct.
+/// Turns an error of the parser or of [`ValueBuilder`] into one that says what to correct. It does
+/// not quote a value, because in a text that cannot be parsed any value may be a password.
 fn explain_error(text: &str, path: &[PathPart], error: &serde_yaml::Error) -> YamlError {
     let at = error.location().map(|it| TextPosition { line: it.line(), column: it.column() });
     let message = error.to_string();
@@ -160,7 +162,7 @@ fn explain_error(text: &str, path: &[PathPart], error: &serde_yaml::Error) -> Ya
         let what = "``` is Markdown, which was copied along".to_owned();
         return YamlError { at, path: Vec::new(), what, fix: "delete this line".to_owned() };
     }
-    if let Some(word) = line.and_then(value_with_leading_colon) {
+    if let Some(word) = line.and_then(address_with_leading_colon) {
         let what =
             format!("in brackets the value {word} needs quotes, since it begins with a colon");
         return YamlError { at, path: Vec::new(), what, fix: format!("write \"{word}\"") };
@@ -168,14 +170,19 @@ fn explain_error(text: &str, path: &[PathPart], error: &serde_yaml::Error) -> Ya
     if let Some(found) = at.and_then(|at| missing_space_error(text, at.line)) {
         return found;
     }
+    // These two messages of the parser would repeat the value.
+    if message.contains("invalid value: ") || message.contains("invalid type: ") {
+        let what = "this value is too large a number, or does not fit its tag".to_owned();
+        return YamlError { at, path: path.to_vec(), what, fix: "put it in quotes".to_owned() };
+    }
     let what = format!("this is not YAML: {}", message.replace('\n', " "));
     YamlError { at, path: Vec::new(), what, fix: "correct it here".to_owned() }
 }
 
-/// A value in the line that begins with a colon, such as `::1`.
-fn value_with_leading_colon(line: &str) -> Option<&str> {
+/// An IPv6 address in the line that begins with a colon, such as `::1`.
+fn address_with_leading_colon(line: &str) -> Option<&str> {
     let rest = &line[line.find(" ::")? + 1..];
-    rest.split([' ', ',', ']', '}']).next()
+    rest.split([' ', ',', ']', '}']).next().filter(|it| it.parse::<Ipv6Addr>().is_ok())
 }
 
 /// The error for a key without a space after its colon, such as `name:etcd1`, on this line or the
@@ -191,7 +198,7 @@ fn missing_space_error(text: &str, line: usize) -> Option<YamlError> {
             at: Some(TextPosition { line: number + 1, column: line.len() - value.len() + 1 }),
             path: Vec::new(),
             what: format!("there is no space after the colon of {key}"),
-            fix: format!("write {key}: {value}"),
+            fix: "add one".to_owned(),
         })
     })
 }
