@@ -5,7 +5,7 @@ import re
 
 import pytest
 from harness import ROOT, run
-from prometheus import ALERTS, GUIDE, QUERIES, RULE_FILE
+from prometheus import ALERTS, DASHBOARD, GUIDE, QUERIES, RULE_FILE
 
 # A story lasts this long, with one sample a minute from the time 0.
 MINUTES = 80
@@ -105,9 +105,11 @@ HARMLESS = {
     "two members": voters(2, 2),
     "a repair takes eight minutes": {"cluster_failure_tolerance": "1x10 0x8 1x70"},
     "one scrape meets an election": {"cluster_has_quorum": "1x10 0 1x70"},
+    "scrapes are slower than backups": {DEADLINE % "changes": " ".join(f"{180 * it + 20} _ _" for it in range(27))},
     "rolling restarts": FOUR_DROPS | {STOPS: "0x30 1x60"},
     "three elections": {"cluster_leader_changes_total": "0x60 1 2 3x20"},
     "a pause holds a step back": WAITING | {"cluster_paused": 1},
+    "hibernation after four drops": {"cluster_healthy_voters": "3x30 2 3 2 3 2 3 2 stale"},
     "hibernation after an error": NOTHING | {"last_turn_timestamp_seconds": "0 60 stale", "turn_errors_total": "1 2x80"},
 }
 LEADS, FOLLOWS = {"operator_leads": 1}, {"operator_leads": 0}
@@ -119,6 +121,10 @@ DIFFERENT_VIEWS = {
     "each agent makes its first transfer": ([FOUR_CHANGES | {TRANSFERS: "0x60 1x20"}] * 3, []),
     "an agent makes more transfers": ([FOUR_CHANGES | {TRANSFERS: "1x60 2 3x20"}, FOUR_CHANGES], []),
     "an agent hangs as the quorum goes": ([HANGING, NO_QUORUM], ["QuorumLost", "ReconcilerStalled"]),
+    "an agent hangs as a member keeps crashing": ([HANGING, FOUR_DROPS], ["MemberFlapping", "ReconcilerStalled"]),
+    "a host does not see its own reboots": ([{}, FOUR_DROPS, FOUR_DROPS], ["MemberFlapping"]),
+    "only one agent sees drops": ([FOUR_DROPS, {}, {}], []),
+    "the operator has changed": ([NOTHING | {"cluster_healthy_voters": "3x25 stale"}, FOUR_DROPS], ["MemberFlapping"]),
     "the only reconciler hangs": ([HANGING | NO_QUORUM], ["QuorumLost", "ReconcilerStalled"]),
     "no turn ever succeeds": ([NOTHING | {"turn_errors_total": NOW}], ["ReconcilerStalled"]),
     "an agent is down": ([{}, NOTHING | {"up": 0}], ["AgentDown"]),
@@ -199,6 +205,36 @@ def test_the_first_command_fits_the_platform(scratch, cluster, command):
     }
     check = {"alertname": "QuorateBackupMissed", "eval_time": "20m", "exp_alerts": [alert]}
     promtool(scratch, [{DEADLINE % "full": 1}], cluster, alert_rule_test=[check])
+
+
+# Grafana leaves a panel blank if it shows names and gets no series, so three panels have a series for that case.
+PANELS = {
+    "no alert": ("Alerts", [{}], {'{alertname="None"}': 0}),
+    "an alert": ("Alerts", [store("NoSpace")], {'{alertname="QuorateWritesRefused",alertstate="firing"}': 1}),
+    "an alert without a cluster": ("Alerts", [FOLLOWS], {'{alertname="QuorateOperatorDown",alertstate="firing"}': 1}),
+    "no problem": ("Needs a person", [{}], {'{reason="No"}': 0}),
+    "a problem": ("Needs a person", [store("NoSpace")], {'{reason="NoSpace"}': 1}),
+    "no leader": ("Leader", [{}], {'{instance="Unknown"}': 0}),
+    "a hanging agent saw a quorum": ("Quorum", [HANGING, NO_QUORUM], {"{}": 0}),
+    "a hanging agent saw all voters": ("Failures tolerated", [HANGING, voters(2, 3)], {"{}": 0}),
+    "a hanging agent saw backups": ("Backups", [HANGING, {"cluster_backup_ready": 0}], {"{}": 0}),
+    "a hanging agent saw a problem": ("Needs a person", [HANGING | store("NoSpace"), {}], {'{reason="No"}': 0}),
+}
+
+
+@pytest.mark.parametrize("story", PANELS)
+def test_the_dashboard_agrees_with_the_alerts(scratch, story):
+    title, views, series = PANELS[story]
+    [query] = [it["targets"][0]["expr"] for it in DASHBOARD["panels"] if it["title"] == title]
+    samples = [{"labels": labels, "value": value} for labels, value in series.items()]
+    check = {"expr": query.replace("$cluster", "orders"), "eval_time": "10m", "exp_samples": samples}
+    promtool(scratch, views, promql_expr_test=[check])
+
+
+def test_rates_span_several_scrapes_with_the_defaults_of_prometheus_and_grafana():
+    # Prometheus scrapes once a minute, but without `interval` Grafana assumes 15 s and takes rates over one minute.
+    targets = [it for panel in DASHBOARD["panels"] for it in panel.get("targets", [])]
+    assert {it.get("interval") for it in targets if "$__rate_interval" in it["expr"]} == {"1m"}
 
 
 def test_every_alert_has_a_story_and_a_runbook():

@@ -160,11 +160,16 @@ groups:
       description: *first-command
       runbook: docs/runbooks.md#quorateslowdisk
 
-  # Each return of such a member would start the time of QuorateQuorumAtRisk anew.
+  # Each return of such a member would start the time of QuorateQuorumAtRisk anew. The median
+  # counts, because a host that reboots does not see itself drop out.
   - alert: QuorateMemberFlapping
     expr: |
       round(
-        min by (cluster) (resets(quorate_cluster_healthy_voters[1h]))
+        quantile by (cluster) (
+          0.5,
+          resets(quorate_cluster_healthy_voters[1h]) and quorate_cluster_healthy_voters
+          unless on (cluster, instance) quorate:outdated_view
+        )
         - sum by (cluster) (increase(quorate_steps_total{step=~"stop|defragment"}[1h]))
       ) >= 4
     for: 5m
@@ -188,13 +193,15 @@ groups:
       description: *first-command
       runbook: docs/runbooks.md#quoratefrequentelections
 
-  # Of several hosts only one has to back up, so the best report counts.
+  # Of several hosts only one has to back up, so the best report counts. The deadline can be
+  # nearer than the next scrape, so it is compared with the time of its own scrape.
   - alert: QuorateChangesNotArchived
     expr: |
-      time() > max by (cluster) (
+      max by (cluster) (
         quorate_cluster_backup_deadline_timestamp_seconds{kind="changes"}
+        - timestamp(quorate_cluster_backup_deadline_timestamp_seconds{kind="changes"})
         unless on (cluster, instance) quorate:outdated_view
-      )
+      ) < 0
     for: 1m
     labels: {severity: critical}
     annotations:
