@@ -51,6 +51,14 @@ def test_the_values_of_a_former_release_are_enough(scratch):
     assert render(chart=chart) == render()
 
 
+def test_a_target_label_does_not_replace_the_name_of_a_cluster(scratch, start_cluster):
+    [endpoint] = render()["ServiceMonitor"]["spec"]["endpoints"]
+    target = {"targets": [start_cluster(size=1).metrics_address], "labels": {"cluster": "production"}}
+    job = {"job_name": "operator", "honor_labels": endpoint.get("honorLabels", False), "static_configs": [target]}
+    with run_prometheus(scratch, {"scrape_configs": [job]}) as prometheus:
+        wait_for(lambda: prometheus.values('quorate_cluster_has_quorum{cluster="orders"}') == [1])
+
+
 def scrape_config(number, endpoint, addresses):
     """Stands in for the Prometheus operator, which sets these labels before an endpoint's relabelings."""
     targets = []

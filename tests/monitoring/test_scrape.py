@@ -55,7 +55,8 @@ def test_every_query_of_the_dashboard_returns_data(scratch, start_cluster):
             return prometheus.values(query.replace("$cluster", cluster.name).replace("$__rate_interval", "5m"))
 
         def all_have_data():
-            assert [it for it in QUERIES if not has_data(it)] == []
+            # What follows `or on ()` is a placeholder, which always has data.
+            assert [it for it in QUERIES if not has_data(it.split(" or on () ")[0])] == []
             return True
 
         wait_for(all_have_data)

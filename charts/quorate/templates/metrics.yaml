@@ -33,7 +33,11 @@ metadata:
     {{- end }}
 spec:
   endpoints:
-  - {port: metrics, path: /metrics, interval: {{ .Values.metrics.serviceMonitor.interval }}}
+  - port: metrics
+    path: /metrics
+    interval: {{ .Values.metrics.serviceMonitor.interval }}
+    # A target label `cluster` would merge all clusters, and a healthy one would hide a lost quorum.
+    honorLabels: true
   selector:
     matchLabels:
       {{- include "quorate.selectorLabels" . | nindent 6 }}
