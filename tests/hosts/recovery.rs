@@ -289,7 +289,7 @@ fn a_recovery_is_completed_wherever_the_agents_are_killed_and_can_follow_another
             returning.power_off();
             put(survivor, point);
             reinstalled.install(&lab.yaml());
-            survivor.reports("the loss", |it| it.mentions("no quorum (2 of 3)"));
+            survivor.reports("the loss", |it| it.mentions("it takes 2 of 3"));
             let marks = [survivor, returning].map(|it| it.printed().len());
             survivor.restart_agent(&[(ABORT, point)]);
             recover(survivor, &[returning]).ok();

@@ -132,7 +132,8 @@ def test_an_expiring_ca_alerts_until_it_is_replaced(scratch, start_cluster):
         cluster.change(tls={"issuer": {"files": {"directory": str(scratch)}}})
         prometheus.wait_for_alerts("QuorateCertificateExpires")
         wait_for(lambda: cluster.status()["tls"]["phase"] == "Settled")
-        assert cluster.status()["tls"]["problem"].startswith("the CA expires at ")
+        problem = cluster.status()["tls"]["problem"]
+        assert problem.startswith("the CA expires at ") and "renew the clients' certificates" in problem
         issue(ca_days=365)
         prometheus.wait_for_alerts()
 

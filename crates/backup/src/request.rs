@@ -28,7 +28,8 @@ impl Archive {
     fn check_job(&self, timeline: Timeline) -> Result<()> {
         if !crate::job::is_running(self, timeline.cluster)? {
             return Err(BackupError::Cluster(format!(
-                "no job backs up cluster {}; start it, or use `quorate snapshot save`",
+                "no job backs up cluster {}; start it, wait until it reaches the store, or use \
+                 `quorate snapshot save`",
                 timeline.cluster
             )));
         }

@@ -343,7 +343,9 @@ fn health_sentence(wanted: &Wanted, observed: &Observed, health: ClusterHealth) 
                 ReadResult::Known(_) => "",
             };
             let (quorum, voters) = (counts.quorum, counts.voters);
-            format!("{name} does not serve: no quorum ({quorum} of {voters}) answers: {why}.")
+            format!(
+                "{name} does not serve: no quorum answers (it takes {quorum} of {voters}): {why}."
+            )
         }
         ClusterHealth::Stopped => format!("{name} is stopped."),
     }

@@ -115,7 +115,7 @@ impl Certificates {
         let soon = expiry.filter(|(at, _)| *at < unix_time() + EXPIRY_NOTICE);
         let soon = soon.map(|(time, at)| {
             if self.bundles.has_ca_that_expires_at(*time) {
-                format!("the CA expires at {at}; have the clients trust a new one, and then give it to the issuer in spec.tls")
+                format!("the CA expires at {at}; have the clients trust a new one, give it to the issuer in spec.tls, and then renew the clients' certificates")
             } else {
                 format!("a certificate or an intermediate CA expires at {at}; renew it at the issuer in spec.tls")
             }
