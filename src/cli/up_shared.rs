@@ -53,6 +53,10 @@ impl UpStateWriter {
         executor: &LocalExecutor,
     ) -> anyhow::Result<()> {
         let last = self.last_state.as_ref();
+        let blocked_reason = match turn.map(|it| &it.step) {
+            Some(Step::Blocked { why }) => Some(why.reason().to_owned()),
+            _ => None,
+        };
         let mut state = UpState {
             process: last.map_or_else(ProcessRef::current, |it| Ok(it.process))?,
             step: turn.map_or_else(|| "starting".to_owned(), |it| it.step.to_string()),
@@ -60,7 +64,8 @@ impl UpStateWriter {
             spec_problem: spec_problem.map(str::to_owned),
             unreported_exits: executor.unreported_exits(),
             is_outage_lasting: executor.is_outage_lasting(),
-            is_blocked: turn.is_some_and(|it| matches!(it.step, Step::Blocked { .. })),
+            is_blocked: blocked_reason.is_some(),
+            blocked_reason,
             slow_disks: turn.map(|it| it.seen.upkeep.slow_disks.clone()).unwrap_or_default(),
             invocation: self.invocation.clone(),
         };

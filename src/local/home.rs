@@ -146,6 +146,9 @@ pub struct UpState {
     /// Whether its last step needs a person.
     #[serde(default)]
     pub is_blocked: bool,
+    /// The reason of that step, such as `RecoveryRequired`. Former releases did not write it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub blocked_reason: Option<String>,
     /// The nodes whose disks it has found to be slow.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub slow_disks: BTreeSet<NodeName>,

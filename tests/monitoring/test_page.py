@@ -96,7 +96,10 @@ def test_a_wiped_member_is_repaired_and_a_lost_quorum_comes_first_with_its_comma
     with cluster.frozen("etcd1", "etcd3"):
         cluster.wipe("etcd1", "etcd3")
         cluster.kill("etcd1", "etcd3")
-    browser.shows(".problem", "The quorum is lost", "etcd2 answers and has no leader", "quorate recover --home")
+    # The page must offer the recovery as soon as `up` asks for it, and not only a minute into the outage.
+    browser.shows(".problem", "what is left stays as it is", "etcd2 answers and has no leader")
+    assert browser.text(".problem").startswith("The quorum is lost")
+    browser.shows(".problem", "quorate recover --home")
     browser.shows("h1", "No quorum")
     browser.check_looks("lost")
 

@@ -161,7 +161,9 @@ fn add_problems(
         );
     } else if let Some(up) = up.as_ref().filter(|it| it.is_blocked && is_waiting) {
         page.step = None;
-        page.add_problem(if is_outage { "NoQuorum" } else { "Blocked" }, up.step.clone(), known);
+        let fallback = if is_outage { "NoQuorum" } else { "Blocked" };
+        let text = up.step.trim_start_matches("blocked: ").to_owned();
+        page.add_problem(up.blocked_reason.as_deref().unwrap_or(fallback), text, known);
     } else if is_outage {
         page.step.take_if(|_| is_waiting);
         page.add_problem("NoQuorum", report.sentence.clone(), known);
