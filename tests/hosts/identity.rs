@@ -79,6 +79,7 @@ fn a_silent_learner_that_ran_on_two_machines_is_added_again() {
         delete(&original.data());
         original.prints("wait for catch-up");
         sleep(A_WHILE);
+        let mark = leader.printed().len();
         clone_disk(original, clone);
         clone.number.set(original.number.get());
         original.unplug();
@@ -88,7 +89,8 @@ fn a_silent_learner_that_ran_on_two_machines_is_added_again() {
         alternate(original, clone);
         clone.power_off();
 
-        leader.prints("the learner makes no progress");
+        // The embedded engine's learner times out. An upstream etcd can end first, with older data.
+        leader.prints_after(mark, "add learner for");
         original.open_firewall();
         lab.replaced(&ids, &[original]);
     });
