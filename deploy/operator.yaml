@@ -1,6 +1,6 @@
 # The Quorate operator in one file: kubectl apply -f deploy/operator.yaml
 # Generated from charts/quorate by scripts/generate-deploy.sh; do not edit.
-# inputs: sha256 f083322245dbdc66610a12cf598688e01d0d18f5d99a1c45b37cccfe1935546e
+# inputs: sha256 ac927e7709980eeee5e3453822c889f69ac87bdd138dafbc3fe2956a96383d61
 # content: sha256 f99986567575ef1171ca0f09ae284b08a0f182402ea255447618a502dd99408c
 apiVersion: v1
 kind: Namespace
