@@ -47,7 +47,8 @@ class Browser(webdriver.Chrome):
             backgrounds.add(self.execute_script("return getComputedStyle(document.body).backgroundColor"))
             if directory := os.environ.get("SCREENSHOTS"):
                 self.emulate(width, scheme, self.execute_script("return document.body.scrollHeight"))
-                self.save_screenshot(f"{directory}/{name}-{scheme}.png")
+                os.makedirs(directory, exist_ok=True)
+                assert self.save_screenshot(f"{directory}/{name}-{scheme}.png")
         assert len(backgrounds) == 2
 
 
