@@ -201,7 +201,8 @@ pub(crate) async fn until<T>(
 
 /// A connection to the first member, for the generated clients.
 pub(crate) async fn connect(etcd: &Etcd) -> Channel {
-    Endpoint::from_shared(etcd.client(0)).unwrap().connect().await.unwrap()
+    // Without a timeout, a proposal that etcd has dropped would hang the test for ever.
+    Endpoint::from_shared(etcd.client(0)).unwrap().timeout(PATIENCE).connect().await.unwrap()
 }
 
 /// The sending end of a stream of requests, and the stream.

@@ -89,6 +89,13 @@ async fn a_member_is_looked_after_with_every_call() {
     assert_eq!(now.status(), ServingStatus::Serving);
 }
 
+/// etcd answers a change of the members before raft knows that it is applied, and until then raft
+/// drops the next one without an error. A write in between is answered only after that.
+async fn wait_until_applied(etcd: &Etcd) {
+    let put = PutRequest { key: "k".into(), ..PutRequest::default() };
+    KvClient::new(connect(etcd).await).put(put).await.unwrap();
+}
+
 #[tokio::test]
 async fn the_member_list_travels_whole() {
     let etcd = Etcd::start(1).await;
@@ -106,6 +113,7 @@ async fn the_member_list_travels_whole() {
     assert!(learner.client_urls.is_empty());
     assert!(added.members.len() == 2 && added.members.contains(&learner));
 
+    wait_until_applied(&etcd).await;
     let moved = vec!["http://127.0.0.1:3".to_owned()];
     let update = MemberUpdateRequest { id: learner.id, peer_urls: moved.clone() };
     let updated = cluster.member_update(update).await.unwrap().into_inner();
@@ -113,6 +121,7 @@ async fn the_member_list_travels_whole() {
     let promote = MemberPromoteRequest { id: learner.id };
     let behind = cluster.member_promote(promote).await.unwrap_err();
     assert_eq!(behind.code(), Code::FailedPrecondition);
+    wait_until_applied(&etcd).await;
     let remove = MemberRemoveRequest { id: learner.id };
     let left = cluster.member_remove(remove).await.unwrap().into_inner();
     assert_eq!(left.members, list.members);
