@@ -8,6 +8,7 @@ use std::process::Command;
 
 use quorate_cluster::{Disk, ExitKind, NodeReport};
 use quorate_node::home::NodeHome;
+use quorate_testkit::files::delete_dir;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::support::{Cluster, Engine, Node, bare, eventually, on_both_engines, quorate};
@@ -99,7 +100,7 @@ fn a_node_that_is_the_first_process_of_a_container_serves_and_ends_as_asked(engi
         assert_eq!(word.exit.unwrap().kind, ExitKind::Clean);
     }
     // An end of its own is told as well.
-    fs::remove_dir_all(node.home.data_dir()).unwrap();
+    delete_dir(node.home.data_dir());
     node.spawn(container(&program, node.home.dir()), start);
     node.ended().is(ExitKind::DataLost);
 }

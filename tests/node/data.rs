@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use quorate_cluster::{Disk, ExitKind};
 use quorate_node::{data, wal};
-use quorate_testkit::files::copy_dir;
+use quorate_testkit::files::{copy_dir, delete_dir};
 use quorate_testkit::small_disk::{SmallDisk, fill};
 
 use super::support::{Cluster, Engine, Node, bare, eventually, on_both_engines, quorate, spoil};
@@ -126,7 +126,7 @@ fn safety_10_a_data_dir_deleted_under_a_running_engine_is_reported_and_the_engin
 ) {
     let cluster = Cluster::running(engine, 3);
     let [a, _, c] = [&cluster.nodes[0], &cluster.nodes[1], &cluster.nodes[2]];
-    fs::remove_dir_all(c.home.data_dir()).unwrap();
+    delete_dir(c.home.data_dir());
     eventually("the deleted data dir is noticed", || c.state().filter(|it| it.data_gone));
     assert!(!c.has_ended());
     c.ask(&["put", "k", "still a good voter"]);
@@ -146,7 +146,7 @@ fn the_engines_first_files_are_no_data_and_do_not_stand_in_a_new_members_way() {
     // Without a stamp: not ours to judge.
     node.refuses(cluster.start(node)).is(ExitKind::Foreign);
     // Under the stamp of a founding that came to nothing: out of the way, but kept.
-    fs::remove_dir_all(node.home.data_dir()).unwrap();
+    delete_dir(node.home.data_dir());
     node.run(cluster.start(node).arg("--founding-id", "f1"));
     node.serves();
     node.stop();

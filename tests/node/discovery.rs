@@ -8,6 +8,7 @@ use hickory_resolver::proto::rr::rdata::SRV;
 use hickory_resolver::proto::rr::{Name, RData, Record};
 use parking_lot::Mutex;
 use quorate_cluster::{ExitKind, founding_member_id};
+use quorate_testkit::files::delete_dir;
 use tokio::net::UdpSocket;
 use tokio::runtime::Runtime;
 
@@ -82,7 +83,7 @@ fn srv_records_found_one_cluster_and_are_not_needed_again() {
     unlisted.refuses(start(unlisted)).is(ExitKind::NameNotInCluster).says(&first.peer);
 
     third.stop();
-    fs::remove_dir_all(third.home.data_dir()).unwrap();
+    delete_dir(third.home.data_dir());
     zone.lock().peers = vec![third.peer.clone()];
     third.refuses(start(third)).is(ExitKind::DataLost);
     zone.lock().peers = peers;

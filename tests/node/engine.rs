@@ -7,6 +7,7 @@ use std::path::Path;
 use quorate_cluster::ExitKind;
 use quorate_node::home::{MAX_LOG_BYTES, NodePhase, ProcessRef};
 use quorate_node::upstream::messages;
+use quorate_testkit::files::delete_dir;
 use rustix::process::Signal;
 
 use super::support::{Cluster, Engine, Node, Start, bare, eventually};
@@ -160,7 +161,7 @@ fn etcds_own_refusals_are_understood() {
     assert_eq!(last_words(&start()), Some(ExitKind::DataLost));
     // (The wiped voter is told an index that it no longer has, and panics.)
     assert_eq!(last_words(&start().existing()), Some(ExitKind::DataLost));
-    fs::remove_dir_all(b.home.data_dir()).unwrap();
+    delete_dir(b.home.data_dir());
     let alone = start().existing().set("ETCD_INITIAL_CLUSTER", format!("n2={}", b.peer));
     assert_eq!(last_words(&alone), Some(ExitKind::NoPeers));
     let wrong = format!("n1=http://127.9.3.1:1,n2={}", b.peer);

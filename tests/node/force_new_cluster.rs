@@ -3,6 +3,7 @@
 use std::fs;
 
 use quorate_cluster::{ClusterId, ExitKind, FoundingId};
+use quorate_testkit::files::delete_dir;
 use rustix::process::Signal;
 
 use super::support::{Cluster, Engine, Node, Start, eventually, on_both_engines};
@@ -55,7 +56,7 @@ fn a_survivor_keeps_its_writes_fences_the_others_and_grows_with_the_flag_still_s
     second.refuses(cluster.start(second)).is(ExitKind::ClusterIdMismatch);
     third.refuses(forced(&cluster, third)).is(ExitKind::ClusterIdMismatch);
 
-    fs::remove_dir_all(second.home.data_dir()).unwrap();
+    delete_dir(second.home.data_dir());
     let added = Cluster::add_learner(survivor, second);
     second.run(forced(&cluster, second).existing());
     Cluster::promote(survivor, added);

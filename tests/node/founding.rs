@@ -11,6 +11,7 @@ use quorate_cluster::{ExitKind, FoundingId, founding_cluster_id};
 use quorate_node::barrier::FoundingAnswer;
 use quorate_node::home::NodePhase;
 use quorate_node::{barrier, data};
+use quorate_testkit::files::delete_dir;
 use rustix::process::Signal;
 
 use super::support::{Cluster, Engine, HOST, Node, eventually, free_port, on_both_engines};
@@ -105,7 +106,7 @@ fn a_founder_that_lost_its_disk_never_founds_again(engine: Engine) {
     let [a, b, c] = [&cluster.nodes[0], &cluster.nodes[1], &cluster.nodes[2]];
     a.ask(&["put", "k", "acknowledged"]);
     c.stop();
-    fs::remove_dir_all(c.home.data_dir()).unwrap();
+    delete_dir(c.home.data_dir());
 
     // The others serve: the list says that its member has run, whatever state it is started in.
     c.refuses(cluster.start(c)).is(ExitKind::DataLost);
@@ -168,7 +169,7 @@ fn without_a_founding_id_the_same_list_and_token_are_the_same_founding(engine: E
     node.serves();
     node.stop();
     // An emptied disk under another token is not a reason to found either.
-    fs::remove_dir_all(node.home.data_dir()).unwrap();
+    delete_dir(node.home.data_dir());
     node.refuses(cluster.start(node)).is(ExitKind::DataLost);
 }
 
@@ -236,7 +237,7 @@ fn a_founder_killed_after_it_agreed_still_takes_its_part(engine: Engine) {
     assert_eq!(a.home.read_promise().unwrap(), None, "kept");
     // From now on an empty disk is lost data.
     a.stop();
-    fs::remove_dir_all(a.home.data_dir()).unwrap();
+    delete_dir(a.home.data_dir());
     a.refuses(start(a)).is(ExitKind::DataLost);
     b.stop();
 }

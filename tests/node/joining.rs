@@ -3,7 +3,7 @@
 use std::fs;
 
 use quorate_cluster::{ExitKind, MemberId};
-use quorate_testkit::files::copy_dir;
+use quorate_testkit::files::{copy_dir, delete_dir};
 use quorate_testkit::small_disk::{SmallDisk, fill};
 
 use super::support::{Cluster, Engine, eventually, on_both_engines, quorate};
@@ -133,7 +133,7 @@ fn a_learner_whose_first_start_failed_starts_again_and_one_that_ran_does_not(eng
         a.ask(&["member", "list"]).contains(", started, spare, ").then_some(())
     });
     b.stop();
-    fs::remove_dir_all(b.home.data_dir()).unwrap();
+    delete_dir(b.home.data_dir());
     b.refuses(join).is(ExitKind::DataLost).says("has run before");
 }
 

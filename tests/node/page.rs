@@ -9,6 +9,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use quorate_cluster::{Disk, ExitKind, NodePhase, NodeReport};
+use quorate_testkit::files::delete_dir;
 
 use super::support::{
     Cluster, Engine, HOST, Node, Start, eventually, free_port, now, on_both_engines,
@@ -131,7 +132,7 @@ fn the_page_tells_every_phase_without_a_quorum_and_that_the_data_is_gone(engine:
             known = mark;
         }
     });
-    fs::remove_dir_all(a.home.data_dir()).unwrap();
+    delete_dir(a.home.data_dir());
     let (status, other, body) = waits.join().unwrap();
     assert_eq!(status, 200);
     assert_ne!(mark, other);
@@ -209,7 +210,7 @@ fn the_last_word_is_what_the_home_says_and_what_the_disk_holds(engine: Engine) {
     node.stop();
     assert!(node.said().contains("the termination log cannot be written"), "{}", node.said());
 
-    fs::remove_dir_all(node.home.data_dir()).unwrap();
+    delete_dir(node.home.data_dir());
     let word = last(node, start(), &log, ExitKind::DataLost);
     assert_eq!((word.stamp, word.disk), (Some(stamp.data_owner()), Some(Disk::Empty)));
     assert_eq!(fs::metadata(&log).unwrap().ino(), file, "it is another file");

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use quorate_cluster::ExitKind;
 use quorate_node::home::NodePhase;
+use quorate_testkit::files::delete_dir;
 use serde_json::Value;
 
 use super::support::{Cluster, Engine, Node, QUORATE, Start, bare, eventually, on_both_engines};
@@ -67,7 +68,7 @@ fn a_service_manager_hears_of_a_node_that_serves_lives_and_stops(engine: Engine)
     manager.hears("STOPPING=1");
 
     // Why it has ended stays to be read.
-    std::fs::remove_dir_all(node.home.data_dir()).unwrap();
+    delete_dir(node.home.data_dir());
     node.refuses(manager.start(cluster.start(node))).is(ExitKind::DataLost);
     let last = std::iter::repeat_with(|| manager.next()).find(|it| it.contains("DataLost"));
     assert!(last.expect("endless").starts_with("STATUS=DataLost: "));

@@ -3,6 +3,7 @@
 use std::fs;
 
 use quorate_testkit::cluster::{Cluster, SOON, etcdctl};
+use quorate_testkit::files::delete_dir;
 use quorate_testkit::process::kill_all_of;
 use quorate_testkit::spec::write_whole;
 use quorate_testkit::up::engine_arguments;
@@ -45,7 +46,7 @@ fn users_and_roles_follow_the_file_and_a_member_is_replaced_with_authentication_
     cluster.kill_up();
     write_whole(&password, "second-secret");
     declare("/b/", "", "");
-    fs::remove_dir_all(cluster.data("etcd2")).unwrap();
+    delete_dir(cluster.data("etcd2"));
     cluster.up();
     cluster.told_in_order(&["remove", "promote"]);
     expect(&cluster, "client", "--user=bob:second-secret put /b/1 1", "OK");
@@ -79,7 +80,7 @@ fn a_recovery_from_the_backups_does_not_bring_back_a_removed_user() {
     eventually("the removal", SOON, || read("auth.json").find("removedUsers").ok_or("not yet"));
 
     kill_all_of(&cluster.home.path());
-    fs::remove_dir_all(cluster.data("etcd1")).unwrap();
+    delete_dir(cluster.data("etcd1"));
     cluster.declare(&["tls: {}", "auth: {}", &backup]);
     cluster.start_up(&[]);
     cluster.with_up(|up| up.wait_for_line("quorate recover", SOON));

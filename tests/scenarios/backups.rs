@@ -5,6 +5,7 @@ use std::path::Path;
 
 use age::secrecy::ExposeSecret;
 use quorate_testkit::cluster::{Cluster, SOON, verify_at};
+use quorate_testkit::files::delete_dir;
 use quorate_testkit::process::{Ran, Signal, kill_all_of};
 use quorate_testkit::wait::eventually;
 use quorate_testkit::writer::{PREFIX, Written};
@@ -135,7 +136,7 @@ fn backups_give_a_new_cluster_at_a_revision_and_bring_back_one_that_has_lost_all
     assert_eq!(cluster.quorate(&["recover", "--from-backup", "--yes"]).code, Some(2));
     kill_all_of(&cluster.home.path());
     for node in cluster.spec.names() {
-        fs::remove_dir_all(cluster.data(&node)).unwrap();
+        delete_dir(cluster.data(&node));
     }
     cluster.start_up(&[]);
     wait_for_blocked(&cluster);
@@ -156,7 +157,7 @@ fn a_recovery_from_one_node_goes_on_after_up_was_killed_and_loses_no_write() {
     let (written, former) = (cluster.verify(writer), cluster.member_id("etcd2"));
     kill_all_of(&cluster.home.path());
     for node in ["etcd1", "etcd3"] {
-        fs::remove_dir_all(cluster.data(node)).unwrap();
+        delete_dir(cluster.data(node));
     }
     cluster.start_up(&[("QUORATE_TEST_ABORT", "recover:decided")]);
     wait_for_blocked(&cluster);

@@ -8,6 +8,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use quorate_testkit::cluster::{Cluster, SOON};
+use quorate_testkit::files::delete_dir;
 use quorate_testkit::process::Process;
 use quorate_testkit::wait::{eventually, throughout};
 use quorate_testkit::wire;
@@ -73,14 +74,14 @@ impl Replaced {
 #[test]
 fn a_running_member_whose_data_dir_is_deleted_is_replaced() {
     is_replaced(Cluster::follower, |cluster, node| {
-        fs::remove_dir_all(cluster.data(node)).unwrap();
+        delete_dir(cluster.data(node));
     });
 }
 
 #[test]
 fn the_leader_whose_data_dir_is_deleted_while_it_runs_is_replaced() {
     is_replaced(Cluster::leader, |cluster, node| {
-        fs::remove_dir_all(cluster.data(node)).unwrap();
+        delete_dir(cluster.data(node));
     });
 }
 

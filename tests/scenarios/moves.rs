@@ -2,6 +2,7 @@
 //! the faults, the releases of etcd, Kubernetes and Patroni.
 
 use quorate_testkit::cluster::{Cluster, SOON, verify_at};
+use quorate_testkit::files::delete_dir;
 use quorate_testkit::process::Signal;
 use quorate_testkit::wait::eventually;
 use quorate_testkit::wire;
@@ -32,7 +33,7 @@ fn clients_move_to_a_standby_and_back_without_a_lost_write() {
     standby.up();
     let writer = standby.writer();
     writer.goes_on(20);
-    std::fs::remove_dir_all(standby.data("etcd2")).unwrap();
+    delete_dir(standby.data("etcd2"));
     standby.told_in_order(&["remove", "promote"]);
     says(&standby, 0, "clients are relayed");
 

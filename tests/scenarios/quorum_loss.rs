@@ -9,6 +9,7 @@ use std::time::Duration;
 use quorate_cluster::{Exit, ExitKind, MemberId, Timestamp, founding_cluster_id};
 use quorate_node::home::NodeHome;
 use quorate_testkit::cluster::{Cluster, SOON};
+use quorate_testkit::files::delete_dir;
 use quorate_testkit::process::Signal;
 use quorate_testkit::report::Report;
 use quorate_testkit::wait::{eventually, throughout};
@@ -105,7 +106,7 @@ fn two_members_broken_at_once_one_of_them_for_good_leave_a_whole_cluster() {
     cluster.while_up_is_frozen(|| {
         cluster.kill_node("etcd2");
         cluster.kill_node("etcd3");
-        fs::remove_dir_all(cluster.data("etcd3")).unwrap();
+        delete_dir(cluster.data("etcd3"));
     });
     let new = cluster.replaced("etcd3", before["etcd3"].id);
     history.stop().replaced_in_the_safe_order(before["etcd3"].id, new);
@@ -197,7 +198,7 @@ fn all_disks_lost_is_told_and_never_founded_again() {
     cluster.while_up_is_frozen(|| {
         for node in cluster.spec.names() {
             cluster.kill_node(&node);
-            fs::remove_dir_all(cluster.data(&node)).unwrap();
+            delete_dir(cluster.data(&node));
         }
     });
     no_quorum(&cluster);
@@ -277,7 +278,7 @@ fn a_cluster_of_one_is_rolled_but_never_replaced_or_founded_again() {
 
     cluster.while_up_is_frozen(|| {
         cluster.kill_node("etcd1");
-        fs::remove_dir_all(cluster.data("etcd1")).unwrap();
+        delete_dir(cluster.data("etcd1"));
     });
     let report = no_quorum(&cluster);
     assert_eq!(report.row("etcd1").disk.as_deref(), Some("empty"), "{report:#?}");

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use quorate_testkit::cluster::{Cluster, HASTY, SOON};
+use quorate_testkit::files::delete_dir;
 use quorate_testkit::process::{Ran, Signal};
 use quorate_testkit::quorate_binary;
 use quorate_testkit::up::engine_arguments;
@@ -130,7 +131,7 @@ fn up_killed_around_every_step_of_a_lost_disks_replacement_finishes_it() {
     let lose = |cluster: &Cluster, node: &str| {
         cluster.while_up_is_frozen(|| {
             cluster.kill_node(node);
-            std::fs::remove_dir_all(cluster.data(node)).unwrap();
+            delete_dir(cluster.data(node));
         });
     };
     up_dies_around(&["remove", "add-learner", "start", "promote"], Cluster::follower, lose);

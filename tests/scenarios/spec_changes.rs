@@ -4,6 +4,7 @@ use std::fs;
 use std::time::Duration;
 
 use quorate_testkit::cluster::{Cluster, SOON};
+use quorate_testkit::files::delete_dir;
 use quorate_testkit::spec::write_whole;
 use quorate_testkit::wait::{eventually, throughout};
 use quorate_testkit::writer::Writer;
@@ -190,7 +191,7 @@ fn the_file_changed_in_the_middle_of_a_replacement_gets_its_turn_afterwards() {
     let (writer, history) = (cluster.writer(), cluster.history());
     let node = cluster.follower();
     let old = before[&node].id;
-    fs::remove_dir_all(cluster.data(&node)).unwrap();
+    delete_dir(cluster.data(&node));
     eventually("the replacement to be under way", SOON, || {
         let members = cluster.list()?.members;
         if members.iter().any(|member| member.id == old) {
@@ -223,7 +224,7 @@ fn the_file_that_drops_the_node_under_repair_ends_the_repair() {
     let mut cluster = Cluster::ready(5);
     let writer = cluster.writer();
     let old = cluster.member_id("etcd5");
-    fs::remove_dir_all(cluster.data("etcd5")).unwrap();
+    delete_dir(cluster.data("etcd5"));
     eventually("the replacement to be under way", SOON, || {
         let members = cluster.list()?.members;
         if members.iter().any(|member| member.id == old) {

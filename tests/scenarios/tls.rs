@@ -8,6 +8,7 @@ use quorate::local::tls_files::{read_bundle, write_bundle};
 use quorate_client::Client;
 use quorate_io::tls::managed::{Authority, BundleName, Bundles, Purpose};
 use quorate_testkit::cluster::{Cluster, SOON, etcdctl, verify_at};
+use quorate_testkit::files::delete_dir;
 use quorate_testkit::process::{Ran, kill_all_of};
 use quorate_testkit::wait::eventually;
 use quorate_testkit::wire::block_on;
@@ -121,7 +122,7 @@ fn certificates_of_another_ca_found_nothing_and_right_ones_give_a_cluster_that_h
     let required = ["Required", "Required", "Settled"];
     let before = reaches(&cluster, required);
     put(&cluster, &dir.join("server"), &dir.join("root")).ok();
-    fs::remove_dir_all(cluster.data("etcd2")).unwrap();
+    delete_dir(cluster.data("etcd2"));
     cluster.with_up(|up| up.wait_for_line("promote", SOON));
     assert_eq!(reaches(&cluster, required)["clusterId"], before["clusterId"]);
 }
