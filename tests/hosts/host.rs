@@ -14,6 +14,7 @@ use std::sync::atomic::{AtomicI32, Ordering};
 
 use quorate_testkit::cluster::SOON;
 use quorate_testkit::files::copy_dir;
+pub(crate) use quorate_testkit::files::delete;
 use quorate_testkit::power::{Power, SYNC_MICROS};
 use quorate_testkit::process::{Process, Ran, Signal, arguments};
 use quorate_testkit::undo::{Loss, take_away};
@@ -282,14 +283,6 @@ fn children_of(holder: &Child) -> Vec<Process> {
         .collect();
     processes.sort_by_key(|process| (process.started, process.pid));
     processes
-}
-
-/// Deletes a directory if it exists, even while a process creates files in it.
-pub(crate) fn delete(dir: &Path) {
-    eventually("a directory to be deleted", SOON, || match fs::remove_dir_all(dir) {
-        Err(error) if dir.exists() => Err(error),
-        _ => Ok(()),
-    });
 }
 
 /// The start of a command line that runs on the host of this process.

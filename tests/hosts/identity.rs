@@ -89,7 +89,10 @@ fn a_silent_learner_that_ran_on_two_machines_is_added_again() {
         alternate(original, clone);
         clone.power_off();
 
-        // The embedded engine's learner times out. An upstream etcd can end first, with older data.
+        // An upstream etcd can end with older data before it times out.
+        if !std::env::var("QUORATE_TEST_ENGINE").is_ok_and(|it| it.ends_with("etcd")) {
+            leader.prints_after(mark, "the learner makes no progress");
+        }
         leader.prints_after(mark, "add learner for");
         original.open_firewall();
         lab.replaced(&ids, &[original]);

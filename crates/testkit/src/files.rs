@@ -1,9 +1,11 @@
 //! Directories of nodes as tests handle them.
 
 use std::fs;
-use std::io::ErrorKind;
 use std::path::Path;
 use std::process::Command;
+
+use crate::cluster::SOON;
+use crate::wait::eventually;
 
 /// Copies a directory that nobody writes to, to where there is none yet.
 pub fn copy_dir(from: &Path, to: &Path) {
@@ -11,14 +13,20 @@ pub fn copy_dir(from: &Path, to: &Path) {
     assert!(done.is_ok_and(|it| it.success()), "{} is not copied", from.display());
 }
 
-/// Deletes a directory in which a running member may create files meanwhile.
+/// Like [`delete`], but fails if there is no such directory, so that a wrong path is noticed.
 #[track_caller]
 pub fn delete_dir(dir: impl AsRef<Path>) {
     let dir = dir.as_ref();
-    let mut attempts = std::iter::repeat_with(|| fs::remove_dir_all(dir)).take(100);
-    let result =
-        attempts.find(|it| !it.as_ref().is_err_and(|it| it.kind() == ErrorKind::DirectoryNotEmpty));
-    assert!(matches!(result, Some(Ok(()))), "{} is not deleted: {result:?}", dir.display());
+    assert!(dir.exists(), "{} does not exist", dir.display());
+    delete(dir);
+}
+
+/// Deletes a directory if it exists, even while a process creates files in it.
+pub fn delete(dir: &Path) {
+    eventually("a directory to be deleted", SOON, || match fs::remove_dir_all(dir) {
+        Err(error) if dir.exists() => Err(error),
+        _ => Ok(()),
+    });
 }
 
 /// Corrupts the database of an upstream etcd, which has no checksums, while it runs.
