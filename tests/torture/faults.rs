@@ -3,14 +3,13 @@
 use std::fs::{self, OpenOptions};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::thread::sleep;
 use std::time::Duration;
 
 use quorate_testkit::chance::Chance;
+use quorate_testkit::files::delete;
 use quorate_testkit::process::{Process, Signal, kill_all_of};
 use quorate_testkit::small_disk::fill;
 use quorate_testkit::undo::{Loss, Taken};
-use quorate_testkit::wait::now;
 
 use crate::apart::Means;
 use crate::network;
@@ -332,12 +331,7 @@ fn gone(kind: Kind, node: &str, place: &mut Place, chance: &mut Chance) -> Fault
         place.while_down(&[node.to_owned()], || fs::remove_dir_all(&data).expect("ours"));
         return Fault::of(format!("DataGone {node}, stopped"));
     }
-    // Its engine may put a file there meanwhile.
-    let begun = now();
-    while fs::remove_dir_all(&data).is_err() && data.exists() {
-        assert!(begun.elapsed() < Duration::from_secs(10), "{} does not go", data.display());
-        sleep(Duration::from_millis(2));
-    }
+    delete(&data);
     Fault::of(format!("DataGone {node}, running"))
 }
 
