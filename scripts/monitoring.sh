@@ -10,7 +10,8 @@ cd "$(dirname "$0")/.."
 PATH="${CARGO_HOME:-$HOME/.cargo}/bin:$PATH:${TESTBED_HOME:-/var/lib/quorate-testbed}/cache/bin"
 
 if [ -z "${QUORATE:-}" ]; then
-    cargo build --locked --bin quorate
+    # With the examples, cargo chooses the same features as for the tests, and reuses their build.
+    cargo build --locked --bins --examples
     QUORATE=$(realpath -e "${CARGO_TARGET_DIR:-target}/debug/quorate")
 fi
 export QUORATE
