@@ -63,6 +63,8 @@ async fn back_up_and_restore(backups: &Backups, mib: i64, expected_warnings: &[&
         put(&live, &key.to_string(), value).await;
     }
     job.wait_for(1, mib + 1);
+    // The free pages of etcd's file hold copies of values, which could double the size of the full.
+    etcdctl(&live, "defrag");
     etcdctl(&live, "role add causes-a-full");
     job.wait_until(|it| {
         job.log().contains("deleted expired") || it.warnings.contains_key("deletion")
