@@ -15,7 +15,7 @@ use serde_json::Value;
 
 use crate::adoption::{NOBODY, etcd, power_on_with_systemd, release, user_of_etcd};
 use crate::apart::{in_lab, shell};
-use crate::host::{Host, delete};
+use crate::host::{Host, delete_dir_if_exists};
 use crate::lab::{A_WHILE, CLUSTER, Ids, Lab, require, wait_for};
 
 const PASSWORD: &str = "a secret";
@@ -282,7 +282,7 @@ impl Writes {
 
 fn replace_data_of(host: &Host, application: &Application) {
     let before = application.ids()[&host.name];
-    delete(&host.disk().join("var/etcd/db"));
+    delete_dir_if_exists(&host.disk().join("var/etcd/db"));
     wait_for("a new member", || {
         require(application.ids().get(&host.name).is_some_and(|it| *it != before), before)
     });
@@ -449,7 +449,7 @@ fn a_cluster_like_autobases_changes_to_its_own_ca_and_back_and_supplies_an_appli
         let read = "cd /etc/patroni; setpriv --reuid 1234 etcdctl --cacert ca.crt --cert tls.crt --key tls.key \
             --endpoints https://127.0.0.1:2379 get a";
         second.shell(&format!("{read}; cp tls.crt former; ! setpriv --reuid {NOBODY} cat tls.key"));
-        delete(&second.home().join("tls/client"));
+        delete_dir_if_exists(&second.home().join("tls/client"));
         second.shell(&format!(
             "while cmp /etc/patroni/tls.crt /etc/patroni/former; do sleep 1; done; sleep 1; {read}"
         ));

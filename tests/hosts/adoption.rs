@@ -10,7 +10,7 @@ use quorate_testkit::process::Process;
 
 use crate::agent::{ABORT, KILLED};
 use crate::apart::in_lab;
-use crate::host::{Host, delete};
+use crate::host::{Host, delete_dir_if_exists};
 use crate::lab::{A_WHILE, CLUSTER, Ids, Lab, nodes, require, wait_for};
 
 const CONFIG: &str = "/etc/etcd.conf";
@@ -204,7 +204,7 @@ fn an_adopted_cluster_is_repaired_released_and_taken_back_although_its_agents_ar
         lab.stays(&ids, A_WHILE);
         emptied.shell("mount --bind /var/lib/disk /var/lib/etcd");
         assert_eq!(lab.healed(), ids);
-        delete(&emptied.disk().join("var/disk").join(&emptied.name));
+        delete_dir_if_exists(&emptied.disk().join("var/disk").join(&emptied.name));
         let ids = lab.replaced(&ids, &[emptied]);
         assert_eq!(user_of_etcd(emptied), NOBODY);
         reinstalled.wipe();

@@ -10,7 +10,7 @@ use quorate_testkit::process::Signal;
 use quorate_testkit::wait::now;
 
 use crate::apart::{in_lab, shell};
-use crate::host::{Host, delete};
+use crate::host::{Host, delete_dir_if_exists};
 use crate::lab::{A_WHILE, Ids, Lab, leads, require, wait_for};
 
 #[test]
@@ -75,7 +75,7 @@ fn another_agent_finishes_the_work_of_a_frozen_lead_agent() {
         let (ids, writer) = (lab.found(), lab.writer());
         let [_, lost, _] = lab.leader_first();
         let agents = lab.three().map(|host| (host, host.agent()));
-        delete(&lost.data());
+        delete_dir_if_exists(&lost.data());
         let has_removed = |it: &Host| it.steps_after(0).iter().any(|it| it.starts_with("remove "));
         let (_, lead) = catch("the removal", || agents.iter().find(|(host, _)| has_removed(host)));
         lead.signal(Signal::STOP);

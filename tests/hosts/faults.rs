@@ -5,7 +5,7 @@ use quorate_testkit::process::Signal;
 use quorate_testkit::undo::Loss;
 
 use crate::agent::ABORT;
-use crate::host::{Host, delete};
+use crate::host::{Host, delete_dir_if_exists};
 use crate::lab::Lab;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,7 +75,7 @@ impl Fault {
             Fault::Partition => host.isolate(),
             Fault::Freeze => host.signal_all(Signal::STOP),
             Fault::ClockStep => host.set_clock(*chance.one_of(&[-86_400, -40, 40, 86_400])),
-            Fault::DataDeleted => delete(&host.data()),
+            Fault::DataDeleted => delete_dir_if_exists(&host.data()),
             Fault::Reinstall => {
                 host.wipe();
                 host.write_file(&lab.yaml());

@@ -12,7 +12,7 @@ use quorate_testkit::wire;
 use quorate_testkit::writer::Writer;
 
 use crate::apart::in_lab;
-use crate::host::{Host, delete};
+use crate::host::{Host, delete_dir_if_exists};
 use crate::lab::{A_WHILE, Lab, fill, require, wait_for};
 
 const SAMPLES: u64 = 3;
@@ -30,7 +30,9 @@ fn the_figures_of_three_hosts_are_measured() {
         fill(&lab.hosts[0], KEYS);
         measure_idle_agents(lab);
         for (role, at) in [("follower", 1), ("leader", 0)] {
-            measure_repair(lab, &format!("data of a {role} deleted"), at, |it| delete(&it.data()));
+            measure_repair(lab, &format!("data of a {role} deleted"), at, |it| {
+                delete_dir_if_exists(&it.data());
+            });
             measure_repair(lab, &format!("{role} reinstalled"), at, |it| it.install(&lab.yaml()));
         }
         measure_rolling_change(lab);

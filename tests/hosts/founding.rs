@@ -10,7 +10,7 @@ use quorate_testkit::wait::throughout;
 
 use crate::agent::{ABORT, KILLED};
 use crate::apart::in_lab;
-use crate::host::{Host, delete};
+use crate::host::{Host, delete_dir_if_exists};
 use crate::lab::{A_WHILE, CLUSTER, Lab, nodes, require, wait_for};
 
 /// Longer than a founding takes once all agents answer.
@@ -185,7 +185,7 @@ fn foreign_data_blocks_the_founding_and_is_left_alone() {
         let (copy, data) = (used.path("backup"), used.data());
         used.shell(&format!("diff -r '{}' '{}'", copy.display(), data.display()));
 
-        delete(&used.data());
+        delete_dir_if_exists(&used.data());
         lab.verify(lab.writer());
     });
 }

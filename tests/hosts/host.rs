@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicI32, Ordering};
 
 use quorate_testkit::cluster::SOON;
 use quorate_testkit::files::copy_dir;
-pub(crate) use quorate_testkit::files::delete;
+pub(crate) use quorate_testkit::files::delete_dir_if_exists;
 use quorate_testkit::power::{Power, SYNC_MICROS};
 use quorate_testkit::process::{Process, Ran, Signal, arguments};
 use quorate_testkit::undo::{Loss, take_away};
@@ -100,7 +100,7 @@ impl Host {
     /// Turns the host off and empties its disk.
     pub(crate) fn wipe(&self) {
         self.power_off();
-        delete(&self.disk());
+        delete_dir_if_exists(&self.disk());
         self.forget_journals();
         for name in ["etc", "var"] {
             fs::create_dir_all(self.disk().join(name)).unwrap();
@@ -112,7 +112,7 @@ impl Host {
         self.signal_all(Signal::STOP);
         // A thread finishes its system call before it stops, so a file may still be renamed.
         eventually("a copy of the disk", SOON, || {
-            delete(&self.path("backup"));
+            delete_dir_if_exists(&self.path("backup"));
             let status = Command::new("cp").arg("-a").arg(dir).arg(self.path("backup")).status();
             status.unwrap().success().then_some(()).ok_or("cp has failed")
         });
@@ -122,7 +122,7 @@ impl Host {
     /// Turns the host off and puts back what [`Host::back_up`] has copied.
     pub(crate) fn restore(&self, dir: &Path) {
         self.power_off();
-        delete(dir);
+        delete_dir_if_exists(dir);
         copy_dir(&self.path("backup"), dir);
         self.forget_journals();
     }
@@ -196,7 +196,7 @@ impl Host {
     }
 
     fn forget_journals(&self) {
-        delete(&self.disk().join("var/undo"));
+        delete_dir_if_exists(&self.disk().join("var/undo"));
         fs::create_dir_all(self.disk().join("var/undo").join(&self.name)).unwrap();
     }
 

@@ -9,12 +9,12 @@ use quorate_testkit::wait::throughout;
 use quorate_testkit::wire;
 
 use crate::apart::in_lab;
-use crate::host::{Host, address_of, delete};
+use crate::host::{Host, address_of, delete_dir_if_exists};
 use crate::lab::{A_WHILE, REMEMBERED, nodes, require, wait_for};
 
 fn clone_disk(original: &Host, clone: &Host) {
     original.back_up(&original.disk());
-    delete(&clone.disk());
+    delete_dir_if_exists(&clone.disk());
     copy_dir(&original.path("backup"), &clone.disk());
 }
 
@@ -76,7 +76,7 @@ fn a_silent_learner_that_ran_on_two_machines_is_added_again() {
         let ([leader, original, _], clone) = (lab.leader_first(), &lab.hosts[3]);
         // Like a learner that the leader refuses, this one answers only the agent of its own host.
         original.close_port(2379);
-        delete(&original.data());
+        delete_dir_if_exists(&original.data());
         original.prints("wait for catch-up");
         sleep(A_WHILE);
         let mark = leader.printed().len();

@@ -6,7 +6,7 @@ use quorate_testkit::wire;
 use quorate_testkit::writer::Writer;
 
 use crate::apart::in_lab;
-use crate::host::{Host, delete};
+use crate::host::{Host, delete_dir_if_exists};
 use crate::lab::{Lab, require, wait_for};
 use crate::security::with_fields;
 
@@ -46,7 +46,7 @@ fn a_standby_on_hosts_is_repaired_promoted_and_handed_over() {
         follower.open_firewall();
         first.is_healthy();
         let (writer, node) = (lab.writer(), second.node());
-        delete(&second.data());
+        delete_dir_if_exists(&second.data());
         wait_for("a new member", || {
             require(second.node().is_some() && second.node() != node, node)
         });

@@ -7,7 +7,7 @@ use quorate_testkit::process::Signal;
 use quorate_testkit::undo::Loss;
 
 use crate::apart::in_lab;
-use crate::host::{Host, delete};
+use crate::host::{Host, delete_dir_if_exists};
 use crate::lab::A_WHILE;
 
 const DAY_SECONDS: i64 = 86_400;
@@ -108,7 +108,7 @@ fn clocks_that_differ_or_jump_neither_cause_nor_hinder_a_step() {
         lab.stays(&ids, A_WHILE);
 
         let [_, follower, _] = lab.leader_first();
-        delete(&follower.data());
+        delete_dir_if_exists(&follower.data());
         set_clocks([-30, -60, -90]);
         let ids = lab.replaced(&ids, &[follower]);
 

@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use crate::agent::{ABORT, KILLED};
 use crate::apart::in_lab;
-use crate::host::{Host, delete};
+use crate::host::{Host, delete_dir_if_exists};
 use crate::lab::{A_WHILE, Lab, fill, nodes, require, wait_for};
 
 /// What the first recovery adds to the revision.
@@ -179,7 +179,7 @@ fn a_recovery_from_the_backups_is_completed_wherever_the_agent_is_killed() {
             reinstalled.power_off();
             survivor.power_off();
             if number == 1 {
-                delete(&survivor.data());
+                delete_dir_if_exists(&survivor.data());
             } else {
                 fs::write(survivor.node_home().join("member.json"), "damaged").unwrap();
             }

@@ -14,7 +14,7 @@ use quorate_testkit::wire::{self, channel, spawn};
 
 use crate::agent::{ABORT, KILLED, ONCE};
 use crate::apart::in_lab;
-use crate::host::delete;
+use crate::host::delete_dir_if_exists;
 use crate::lab::{A_WHILE, Lab, fill, nodes, require, wait_for};
 
 #[test]
@@ -23,7 +23,7 @@ fn a_deleted_data_dir_and_a_reinstalled_host_get_new_members() {
         let (ids, writer) = (lab.found(), lab.writer());
         let [leader, emptied, reinstalled] = lab.leader_first();
         let history = History::start(&[leader.endpoint()]);
-        delete(&emptied.data());
+        delete_dir_if_exists(&emptied.data());
         let ids = lab.replaced(&ids, &[emptied]);
         reinstalled.install(&lab.yaml());
         lab.replaced(&ids, &[reinstalled]);
@@ -78,7 +78,7 @@ fn a_leader_that_has_lost_its_disk_hands_over_before_it_is_removed() {
     in_lab(|lab| {
         let (ids, writer) = (lab.found(), lab.writer());
         let [leader, _, _] = lab.leader_first();
-        delete(&leader.data());
+        delete_dir_if_exists(&leader.data());
         lab.replaced(&ids, &[leader]);
         // Only the agent beside the leader removes members, so another node led by then.
         let steps = leader.steps_after(0);
@@ -114,7 +114,7 @@ fn agents_that_are_killed_around_any_step_finish_a_replacement() {
     in_lab(|lab| {
         agents_die_around(lab, &["remove", "add-learner", "start", "promote"], || {
             let (ids, [_, follower, _]) = (lab.ids(), lab.leader_first());
-            delete(&follower.data());
+            delete_dir_if_exists(&follower.data());
             lab.replaced(&ids, &[follower]);
         });
     });
@@ -143,7 +143,7 @@ fn the_learner_of_a_host_that_is_cut_off_is_kept() {
         let (ids, writer) = (lab.found(), lab.writer());
         let [_, lost, _] = lab.leader_first();
         lost.restart_agent(&[(ABORT, "start:before"), ONCE]);
-        delete(&lost.data());
+        delete_dir_if_exists(&lost.data());
         lost.prints(KILLED);
         lost.unplug();
         lost.start_agent(&[]);
@@ -204,7 +204,7 @@ fn a_home_that_is_deleted_under_its_running_node_gets_a_new_member() {
         let (ids, writer) = (lab.found(), lab.writer());
         let [_, follower, _] = lab.leader_first();
         let node = follower.node().unwrap();
-        delete(&follower.home());
+        delete_dir_if_exists(&follower.home());
         follower.prints("the agent has ended with 1\n");
         lab.replaced(&ids, &[follower]);
         assert!(!node.is_alive(), "the former node still runs");

@@ -3,7 +3,7 @@
 use quorate_testkit::cluster::etcdctl;
 
 use crate::apart::in_lab;
-use crate::host::delete;
+use crate::host::delete_dir_if_exists;
 use crate::lab::{A_WHILE, Lab, leads, require, wait_for};
 
 const SAMPLE: &str = include_str!("../../deploy/samples/howto.yaml");
@@ -40,7 +40,7 @@ fn by_hand(lab: &Lab, remove: impl FnOnce(), add: impl FnOnce()) {
 
     remove();
     wait_for("the removed node to end", || require(first.node().is_none(), "it runs"));
-    delete(&first.data());
+    delete_dir_if_exists(&first.data());
     let mut left = ids.clone();
     left.remove("etcd1");
     lab.stays(&left, A_WHILE);

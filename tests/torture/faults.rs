@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use quorate_testkit::chance::Chance;
-use quorate_testkit::files::delete;
+use quorate_testkit::files::delete_dir_if_exists;
 use quorate_testkit::process::{Process, Signal, kill_all_of};
 use quorate_testkit::small_disk::fill;
 use quorate_testkit::undo::{Loss, Taken};
@@ -331,7 +331,7 @@ fn gone(kind: Kind, node: &str, place: &mut Place, chance: &mut Chance) -> Fault
         place.while_down(&[node.to_owned()], || fs::remove_dir_all(&data).expect("ours"));
         return Fault::of(format!("DataGone {node}, stopped"));
     }
-    delete(&data);
+    delete_dir_if_exists(&data);
     Fault::of(format!("DataGone {node}, running"))
 }
 

@@ -13,18 +13,18 @@ pub fn copy_dir(from: &Path, to: &Path) {
     assert!(done.is_ok_and(|it| it.success()), "{} is not copied", from.display());
 }
 
-/// Like [`delete`], but fails if there is no such directory, so that a wrong path is noticed.
+/// Like [`delete_dir_if_exists`], but fails if there is none, so that a wrong path is noticed.
 #[track_caller]
 pub fn delete_dir(dir: impl AsRef<Path>) {
     let dir = dir.as_ref();
     assert!(dir.exists(), "{} does not exist", dir.display());
-    delete(dir);
+    delete_dir_if_exists(dir);
 }
 
 /// Deletes a directory if it exists, even while a process creates files in it.
-pub fn delete(dir: &Path) {
+pub fn delete_dir_if_exists(dir: &Path) {
     eventually("a directory to be deleted", SOON, || match fs::remove_dir_all(dir) {
-        Err(error) if dir.exists() => Err(error),
+        Err(error) if dir.try_exists().unwrap_or(true) => Err(error),
         _ => Ok(()),
     });
 }
