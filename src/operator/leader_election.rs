@@ -3,8 +3,9 @@
 //! the resource has changed (safety 23).
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use kube_lease_manager::{LeaseCreateMode, LeaseManagerBuilder};
+use kube_lease_manager::{LeaseCreateMode, LeaseManager, LeaseManagerBuilder};
 use quorate_reconcile::metrics::Metrics;
 use tokio::sync::watch;
 
@@ -15,6 +16,8 @@ use super::{KubeClients, LeaseRef, OperatorError, Options, controller};
 const LEASE_SECONDS: u64 = 15;
 /// How many seconds before its end the Lease is renewed.
 const RENEW_BEFORE_END_SECONDS: u64 = 5;
+/// The pause after a failed call, as in client-go. It leaves two more attempts before the Lease ends.
+const RETRY_PAUSE: Duration = Duration::from_secs(2);
 
 /// Waits for the Lease, manages all clusters while this operator holds it, and releases it at the
 /// end.
@@ -39,7 +42,8 @@ pub(super) async fn run_while_leader(
         .build()
         .await
         .map_err(OperatorError::Lease)?;
-    let (mut is_leader, task) = manager.watch().await;
+    let (sender, mut is_leader) = watch::channel(false);
+    let task = tokio::spawn(hold_lease(manager, sender));
     loop {
         tokio::select! {
             changed = is_leader.changed() => if changed.is_err() { break },
@@ -70,10 +74,33 @@ pub(super) async fn run_while_leader(
     }
     // When this receiver is dropped, the task releases the Lease and ends.
     drop(is_leader);
-    match task.await {
-        Ok(Ok(_)) | Err(_) => Ok(()),
-        Ok(Err(error)) => Err(OperatorError::Lease(error)),
+    task.await.unwrap_or(Ok(()))
+}
+
+/// Acquires and renews the Lease until nobody listens to `is_leader`, and then releases it.
+///
+/// `LeaseManager::watch` is not used, because it doubles its pause with each error and does not reset
+/// it after a renewal. The fourth error, even days after the first, would cost the Lease.
+async fn hold_lease(
+    manager: LeaseManager,
+    is_leader: watch::Sender<bool>,
+) -> Result<(), OperatorError> {
+    let follow = async {
+        loop {
+            match manager.changed().await {
+                Ok(is_held) => drop(is_leader.send_replace(is_held)),
+                Err(error) => {
+                    tracing::warn!(%error, "a call for the Lease has failed and is tried again");
+                    tokio::time::sleep(RETRY_PAUSE).await;
+                }
+            }
+        }
+    };
+    tokio::select! {
+        () = follow => {}
+        () = is_leader.closed() => {}
     }
+    manager.release().await.map_err(OperatorError::Lease)
 }
 
 async fn wait_for_shutdown_request(mut shutdown: watch::Receiver<bool>) {

@@ -98,6 +98,8 @@ pub async fn run(
     // A watch waits for minutes, but a call that hangs would delay all turns of its cluster.
     let mut call_config = config.clone();
     call_config.read_timeout = Some(API_CALL_TIMEOUT);
+    // Otherwise the time that a pooled connection was idle counts against its next call.
+    call_config.reset_reader_on_write = true;
     // After a refusal, such as an eviction that the budget forbids, the next turn plans again. The
     // same call is not repeated.
     call_config.default_retry = false;

@@ -24,7 +24,14 @@ async fn requests_of_a_minute(it: &Scenario) -> Option<(Vec<String>, Vec<String>
 
 #[tokio::test]
 async fn an_idle_cluster_has_only_its_secrets_read_and_gets_a_deleted_service_back() {
-    scenario("idle", async |it| check_idle_cluster(it, 8).await).await;
+    scenario("idle", async |it| {
+        let failures =
+            async || operator::log(&it.bed).await.matches("a call for the Lease").count();
+        let before = failures().await;
+        check_idle_cluster(it, 8).await;
+        assert_eq!(failures().await, before, "an idle connection has failed a call for the Lease");
+    })
+    .await;
 }
 
 #[tokio::test]
