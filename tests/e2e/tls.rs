@@ -148,6 +148,7 @@ async fn unusable_certificates_found_nothing_and_never_reach_a_running_member() 
         store(it, "peer", &peer).await;
         let first = reaches(it, [Required, Preferred], "Settled").await;
         it.expect_event("Certificates", "expires at").await;
+        it.expect_event("ServiceNameMissing", &format!("c-client.{}.svc", it.namespace)).await;
         it.write().await;
         store(it, "peer", &foreign).await;
         let pod = it.pod(&it.follower().await).await;

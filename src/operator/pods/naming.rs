@@ -92,7 +92,12 @@ impl ObjectNames {
     /// The URL of that Service, as any namespace can resolve it.
     pub(super) fn client_url(&self, spec: &ClusterSpec, has_tls: bool) -> String {
         let port = client_ports(spec).first().copied().unwrap_or_default();
-        with_scheme(&format!("{}.{}.svc:{port}", self.client_service(), self.namespace), has_tls)
+        with_scheme(&format!("{}:{port}", self.client_host()), has_tls)
+    }
+
+    /// The host in that URL.
+    pub(super) fn client_host(&self) -> String {
+        format!("{}.{}.svc", self.client_service(), self.namespace)
     }
 
     /// The name of the pods' service account, which has no permissions.

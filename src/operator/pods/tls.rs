@@ -47,6 +47,8 @@ pub(super) struct ClusterTls {
     checked: Option<(Timestamp, Option<i64>, Option<String>)>,
     /// The digest of the Certificates of cert-manager that were last applied, and when.
     pub(super) certificates_applied: Option<(String, Timestamp)>,
+    /// Whether an Event has said that the server certificate lacks the name of the Service.
+    has_reported_missing_name: bool,
 }
 
 impl PodExecutor {
@@ -252,7 +254,25 @@ impl PodExecutor {
             self.problems.notice = Some(Notice { reason: "NewCa", message });
         }
         self.use_bundles(next.bundles);
+        self.report_missing_service_name();
         Ok((next.phase, next.ca))
+    }
+
+    /// This is a warning and no refusal, because all clients may connect under other names.
+    fn report_missing_service_name(&mut self) {
+        let host = self.names.client_host();
+        let is_missing = self.tls_goal().client != TlsMode::Disabled
+            && self.tls.certificates.bundles.does_server_lack_name(&host);
+        if !is_missing {
+            self.tls.has_reported_missing_name = false;
+        } else if !self.tls.has_reported_missing_name && self.problems.notice.is_none() {
+            let message = format!(
+                "the server certificate is not valid for {host}, so clients that use the https URL in \
+                 status.endpoints refuse it; add that name to its subject alternative names"
+            );
+            self.problems.notice = Some(Notice { reason: "ServiceNameMissing", message });
+            self.tls.has_reported_missing_name = true;
+        }
     }
 
     fn certificate_request(&self, raw: &RawObservation) -> CertificateRequest {

@@ -241,6 +241,11 @@ impl Bundles {
         checked.err()
     }
 
+    /// Whether there is a server certificate, and it is not valid for this host.
+    pub fn does_server_lack_name(&self, host: &str) -> bool {
+        self.leaf(&Purpose::Server).is_some_and(|it| !it.pair.fields.is_valid_for(host))
+    }
+
     /// Logs which of the trusted CAs cannot sign certificates, once for each.
     pub fn log_ca_warnings(&self, now: Duration) {
         log_ca_warnings(&parse_all(&self.trusted_cas()), now);
