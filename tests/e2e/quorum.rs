@@ -1,9 +1,10 @@
-//! What is not done once a quorum is lost.
+//! What people are told once a quorum is lost, and what is not done.
 
 use kube::ResourceExt;
 use serde_json::json;
 
-use super::scenario::scenario;
+use super::scenario::{scenario, sole_scenario};
+use super::successors::while_cordoned;
 use super::wait::{seconds, throughout, until};
 
 #[tokio::test]
@@ -57,6 +58,34 @@ async fn a_lost_quorum_is_left_to_a_person_who_is_told_what_to_do() {
             }
         })
         .await;
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn an_outage_of_cordoned_machines_names_that_cause() {
+    sole_scenario("quorum-cordoned", async |it| {
+        it.make(json!({"replicas": 1, "remediation": {"unhealthySeconds": 10}})).await;
+        it.writer().pause().await;
+        let pod = it.pod("c-0").await;
+        let machine = pod.spec.as_ref().and_then(|it| it.node_name.clone()).expect("a machine");
+        while_cordoned(it, &machine, async {
+            it.delete_pod(&pod).await;
+            until("the status to say so", seconds(120), async || match it.status().await.blocked {
+                Some(why)
+                    if why.message.starts_with("c-0 has no machine (Unschedulable")
+                        && why.unblock.starts_with("uncordon") =>
+                {
+                    Ok(())
+                }
+                other => Err(format!("{other:?}")),
+            })
+            .await;
+        })
+        .await;
+        it.settles(1, seconds(90)).await;
+        it.writer().resume().await;
+        it.writer().goes_on(20).await;
     })
     .await;
 }

@@ -18,7 +18,7 @@ async fn machine_of(it: &Scenario, node: &str) -> String {
     it.pod(node).await.spec.and_then(|it| it.node_name).expect("a machine")
 }
 
-async fn while_cordoned(it: &Scenario, machine: &str, body: impl Future<Output = ()>) {
+pub(crate) async fn while_cordoned(it: &Scenario, machine: &str, body: impl Future<Output = ()>) {
     let machines = Api::<Node>::all(it.bed.kube.clone());
     let cordon = async |is: bool| {
         let patch = Patch::Merge(json!({"spec": {"unschedulable": is}}));

@@ -62,6 +62,9 @@ pub fn simulate(wanted: &Wanted, observed: &Observed, limit: usize) -> Vec<Plann
 /// served until it is back (safety 14).
 pub fn reason_for_step(wanted: &Wanted, observed: &Observed, step: &Step) -> &'static str {
     match step {
+        Step::Found { .. } if wanted.is_restored => {
+            "its first member begins with the restored data, and the others join it"
+        }
         Step::Found { .. } => "no node holds data and nothing was bootstrapped before",
         Step::Start { nodes } if nodes.iter().any(|n| n.replaces.is_some()) => {
             "it joins the members that are there; what a removed member left is kept for undo"

@@ -128,7 +128,7 @@ pub(super) fn pod_state(
             let kind =
                 if code > 128 { ExitKind::Killed } else { known.unwrap_or(ExitKind::Unknown) };
             let detail = match message {
-                Some(text) if !text.is_empty() => text,
+                Some(text) if !text.trim().is_empty() => text.trim_end().to_owned(),
                 _ => format!("the container ended with exit code {code}"),
             };
             Some(Exit { kind, member, at, detail })

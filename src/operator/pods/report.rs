@@ -246,7 +246,7 @@ impl PodExecutor {
         let previous_operation = self.status().operation.as_ref().map(|o| &o.kind);
         if !is_current || previous_operation != status.operation.as_ref().map(|o| &o.kind) {
             let planned_steps = simulate(wanted, seen, MAX_PLANNED_STEPS);
-            let steps = planned_steps.iter().map(|planned| planned.step.to_string());
+            let steps = planned_steps.into_iter().map(|planned| planned.text);
             status.plan = steps.filter(|step| step != "done").collect();
         }
         status.phase = Some(cluster_phase(&status, step, is_paused));
@@ -366,11 +366,17 @@ impl PodExecutor {
                     raw.pods.get(&self.place(node)?.pod)?.spec.as_ref()?.node_name.as_ref()?;
                 Some(format!("; {node} is on the machine {machine}"))
             });
-            return Some(Blocked {
-                reason: why.reason().to_owned(),
-                message: report.explain(why) + &machines.collect::<String>(),
-                unblock: self.advice(&why.how_to_unblock()),
-            });
+            let mut message = report.explain(why) + &machines.collect::<String>();
+            let mut unblock = self.advice(&why.how_to_unblock());
+            // The planner sees such a pod as a node that prepares, and would advise reading its log.
+            let is_outage = matches!(why, Obstacle::QuorumLost { .. });
+            if let Some(pods) = self.describe_unschedulable_pods(raw).filter(|_| is_outage) {
+                message = format!("{pods}; {message}");
+                unblock = format!(
+                    "uncordon the machines, bring them back or make room there (kubectl get nodes); {unblock}"
+                );
+            }
+            return Some(Blocked { reason: why.reason().to_owned(), message, unblock });
         }
         let refused = self
             .problems
@@ -383,6 +389,14 @@ impl PodExecutor {
             .or_else(|| self.blocked_by_certificates())
             .or_else(|| self.blocked_by_alarm(step))
             .or_else(|| self.blocked_by_auth())
+    }
+
+    fn describe_unschedulable_pods(&self, raw: &RawObservation) -> Option<String> {
+        let pods = self.pod_wait_reasons(raw).into_iter().filter_map(|(node, why)| {
+            interpret::is_unschedulable(raw.pods.get(&self.place(&node)?.pod)?)
+                .then(|| format!("{node} has no machine ({why})"))
+        });
+        pods.reduce(|all, it| format!("{all}; {it}"))
     }
 
     /// A step as a sentence. If the step waits for pods, the sentence contains why they wait.

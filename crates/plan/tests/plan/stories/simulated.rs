@@ -121,6 +121,12 @@ fn removals_and_stops_have_reasons_of_their_own() {
     assert_eq!(why(&stuck), "it has no vote to lose, and may get on if it begins anew");
     let mut founding = Paper::blank(3);
     assert_eq!(why(&founding), "no node holds data and nothing was bootstrapped before");
+    let mut restore = Paper::blank(3);
+    restore.wanted.is_restored = true;
+    assert_eq!(
+        why(&restore),
+        "its first member begins with the restored data, and the others join it"
+    );
     founding.founded(false);
     (1..=3).for_each(|i| founding.node(i).process = Process::Preparing);
     assert_eq!(
