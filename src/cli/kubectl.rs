@@ -9,9 +9,10 @@ use std::pin::pin;
 use std::process::ExitCode;
 
 use futures_util::StreamExt;
+use k8s_openapi::api::core::v1::Pod;
 use quorate_cluster::{NodeName, Role};
 use quorate_plan::StoreProblem;
-use quorate_plan::report::NodeHealth;
+use quorate_plan::report::{ClusterHealth, NodeHealth, ServiceStatus};
 
 use super::moves::target::Target;
 use super::moves::{hand_over, promote};
@@ -51,8 +52,8 @@ pub(crate) struct Args {
 enum Command {
     /// Show the state of all clusters of a namespace, or of one cluster with its members
     ///
-    /// Exit codes with a cluster's name: 0 healthy · 3 serves, but is degraded or is being changed
-    /// · 4 no quorum answers
+    /// Exit codes with a cluster's name: 0 healthy · 3 serves, but is degraded or is being changed,
+    /// or no operator keeps its status current · 4 no quorum answers
     Status {
         /// The cluster
         name: Option<String>,
@@ -217,6 +218,9 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
 /// Prints one line for each cluster of the namespace.
 async fn print_clusters(client: &ClusterClient, output: OutputFormat) -> anyhow::Result<ExitCode> {
     let clusters = client.list().await?;
+    if !clusters.is_empty() && client.is_operator_ready().await == Some(false) {
+        eprintln!("warning: {NO_OPERATOR}");
+    }
     if output.print_unless_table(&clusters)? {
         return Ok(ExitCode::SUCCESS);
     }
@@ -232,7 +236,7 @@ async fn print_clusters(client: &ClusterClient, output: OutputFormat) -> anyhow:
             status.phase.map_or_else(|| "-".to_owned(), |it| it.to_string()),
             format!("{}/{}", status.ready_replicas, cluster.spec.replicas.unwrap_or_default()),
             status.leader.as_ref().map_or_else(|| "-".to_owned(), ToString::to_string),
-            current_activity(&status),
+            activity_or_problem(&status),
         ]);
     }
     print_rows(&rows);
@@ -247,10 +251,14 @@ async fn print_cluster(
 ) -> anyhow::Result<ExitCode> {
     let object = find_cluster(client, name).await?;
     let status = object.status.clone().unwrap_or_default();
-    if client.is_operator_ready().await == Some(false) {
-        eprintln!("warning: {NO_OPERATOR}");
-    } else if client.do_pods_contradict(&object).await {
-        eprintln!("warning: {CONTRADICTED}");
+    let stale = if client.is_operator_ready().await == Some(false) {
+        Some(NO_OPERATOR)
+    } else {
+        let pods = client.member_pods(&status).await;
+        pods.is_some_and(|it| do_pods_contradict(&status, &it)).then_some(CONTRADICTED)
+    };
+    if let Some(why) = stale {
+        eprintln!("warning: {why}");
     }
     if !output.print_unless_table(&object)? {
         println!("{}", cluster_summary(name, &status));
@@ -292,11 +300,38 @@ async fn print_cluster(
             println!("now: {activity}");
         }
     }
-    Ok(ExitCode::from(match (is_condition_true(&status, "Available"), status.phase) {
+    let ClusterStatus { tls, auth, backup, phase, .. } = status.clone();
+    let is_healthy = stale.is_none()
+        && phase == Some(Phase::Ready)
+        && ServiceStatus { tls, auth, backup }.health() == ClusterHealth::Healthy;
+    Ok(ExitCode::from(match (is_condition_true(&status, "Available"), is_healthy) {
         (false, _) => EXIT_NO_QUORUM,
-        (true, Some(Phase::Ready)) => 0,
-        (true, _) => EXIT_DEGRADED,
+        (true, true) => 0,
+        (true, false) => EXIT_DEGRADED,
     }))
+}
+
+/// The current activity, or else a problem that leaves the phase `Ready`.
+fn activity_or_problem(status: &ClusterStatus) -> String {
+    let activity = Some(current_activity(status)).filter(|it| !it.is_empty());
+    let degraded = || {
+        let it = status.condition("Degraded").filter(|it| it.status == "True")?;
+        Some(format!("{}: {}", it.reason, it.message))
+    };
+    let backup = || Some(format!("backups fail: {}", status.backup.as_ref()?.problem.as_ref()?));
+    activity.or_else(degraded).or_else(backup).unwrap_or_default()
+}
+
+/// Whether the status of a ready cluster names a pod that is gone or not ready. Unlike the operator's
+/// Deployment, most users may see that.
+pub(super) fn do_pods_contradict(status: &ClusterStatus, pods: &[Pod]) -> bool {
+    let is_ready = |pod: &Pod| {
+        let mut conditions = pod.status.iter().flat_map(|it| &it.conditions).flatten();
+        conditions.any(|it| it.type_ == "Ready" && it.status == "True")
+    };
+    let has_ready_pod =
+        |it: &MemberStatus| pods.iter().any(|pod| pod.metadata.name == it.pod && is_ready(pod));
+    status.phase == Some(Phase::Ready) && !status.members.iter().all(has_ready_pod)
 }
 
 fn print_rows<const N: usize>(rows: &[[String; N]]) {

@@ -14,7 +14,7 @@ use quorate_io::tls::managed::{BundleName, Bundles, CertificateError, Purpose};
 use serde_json::{Value, json};
 
 use crate::operator::pods::resource::ClusterObject;
-use crate::operator::pods::status::Phase;
+use crate::operator::pods::status::ClusterStatus;
 use crate::operator::pods::{
     MEMBER_CONTAINER, REPLACE_ANNOTATION, bundle_of, secret_name, shared_server_name,
 };
@@ -154,27 +154,12 @@ impl ClusterClient {
         Ok(listed.map_err(api_error("list the Events"))?.into_iter().filter_map(describe).collect())
     }
 
-    /// Whether the status of a ready cluster names a pod that is known to be gone or not ready. Unlike the
-    /// operator's Deployment, most users may see that.
-    pub async fn do_pods_contradict(&self, cluster: &ClusterObject) -> bool {
-        let Some(status) = cluster.status.as_ref().filter(|it| it.phase == Some(Phase::Ready))
-        else {
-            return false;
-        };
-        let params = ListParams::default().labels(&status.selector);
-        let Ok(pods) =
-            Api::<Pod>::namespaced(self.kube.clone(), &self.namespace).list(&params).await
-        else {
-            return false;
-        };
-        let is_ready = |pod: &Pod| {
-            let mut conditions = pod.status.iter().flat_map(|it| &it.conditions).flatten();
-            conditions.any(|it| it.type_ == "Ready" && it.status == "True")
-        };
-        !status
-            .members
-            .iter()
-            .all(|it| pods.iter().any(|pod| pod.metadata.name == it.pod && is_ready(pod)))
+    /// The pods of a cluster's members; `None` if they cannot be read.
+    pub async fn member_pods(&self, status: &ClusterStatus) -> Option<Vec<Pod>> {
+        // An empty selector, that of a cluster which no operator has seen, would select all pods.
+        let selector = Some(&status.selector).filter(|it| !it.is_empty())?;
+        let pods = Api::<Pod>::namespaced(self.kube.clone(), &self.namespace);
+        Some(pods.list(&ListParams::default().labels(selector)).await.ok()?.items)
     }
 
     /// Whether an operator is ready; `None` if the user can see none of their Deployments.

@@ -232,6 +232,9 @@ async fn a_cluster_that_loses_all_volumes_comes_back_from_s3() {
         backups_are(it, is_refused).await;
         let status = it.status().await;
         assert_eq!(status.condition("BackupReady").expect("a condition").status, "False");
+        assert_eq!(plugin(it, &["status", CLUSTER]).status.code(), Some(3), "its backups fail");
+        let listed = String::from_utf8_lossy(&plugin(it, &["status"]).stdout).into_owned();
+        assert!(listed.contains("backups fail") && listed.contains("the Secret s3"), "{listed}");
         set_credentials(it, "right").await;
         is_proven(it).await;
         metrics_are_good(it).await;

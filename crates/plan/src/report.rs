@@ -168,7 +168,8 @@ impl ServiceStatus {
         self.backup.as_ref().is_some_and(|it| it.founded_empty.is_some())
     }
 
-    fn health(&self) -> ClusterHealth {
+    /// The health of a cluster whose members are all as the spec says.
+    pub fn health(&self) -> ClusterHealth {
         if self.is_founded_empty()
             || self.backup.as_ref().is_some_and(|it| it.problem.is_some())
             || self.tls.as_ref().is_some_and(|it| it.problem.is_some())

@@ -98,6 +98,7 @@ impl BackupReport {
     fn take_state(&mut self, state: &JobState, spec: &BackupSpec, on_pod: bool) {
         let status = &mut self.status;
         let problem = state.problems.values().next().map(|it| with_field_names(it, on_pod));
+        let problem = problem.map(|it| with_credentials_source(it, spec));
         let overdue = || "the last changes are not stored yet; check the job's log".to_owned();
         status.ready = state.ready;
         let warnings = state.warnings.values().map(|it| with_field_names(it, on_pod));
@@ -202,6 +203,15 @@ fn describe_drill(drill: &DrillReport) -> String {
 fn describe_size(bytes: u64) -> String {
     let (shift, unit) = if bytes < 1 << 20 { (10, "KiB") } else { (20, "MiB") };
     format!("{} {unit}", bytes.div_ceil(1 << shift))
+}
+
+/// Adds to a problem with the store's credentials where they are read from, which the job does not know.
+pub fn with_credentials_source(problem: String, spec: &BackupSpec) -> String {
+    let bucket = spec.store.bucket().filter(|_| problem.contains("credentials"));
+    match bucket.and_then(|(_, _, it)| it.credentials_secret.as_ref()) {
+        Some(secret) => format!("{problem}; the credentials are read from the Secret {secret}"),
+        None => problem,
+    }
 }
 
 /// The error with which a command of `quorate` has ended, from the end of its output.

@@ -28,6 +28,7 @@ pub(super) struct Commands {
     pub(super) status: String,
     /// Starts the reconciler, or shows why it does not run.
     pub(super) reconciler: String,
+    pub(super) reconciler_runbook: &'static str,
     pub(super) backup_log: Option<String>,
     pub(super) node_log: Box<dyn Fn(&str) -> String>,
     pub(super) replace: Box<dyn Fn(&str) -> String>,
@@ -55,6 +56,11 @@ impl ClusterPage {
             "RecoveryRequired" => {
                 ("The quorum is lost", one(&known.recover), "docs/runbooks.md#quoratequorumlost")
             }
+            "VoterMissing" => (
+                "A voter does not come back",
+                one(&known.machines),
+                "docs/runbooks.md#quoratequorumatrisk",
+            ),
             "NoSpace" => (
                 "Writes are refused for lack of space",
                 edit,
@@ -89,12 +95,19 @@ impl ClusterPage {
                 Vec::new(),
                 "docs/runbooks.md#quoratecertificateexpires",
             ),
+            "CertificatesUnusable" => (
+                "The certificates cannot be used",
+                Vec::new(),
+                "docs/runbooks.md#quoratecertificateproblem",
+            ),
             "Auth" => ("Users and roles are not applied", edit, "docs/auth.md"),
             "SpecRefused" => ("The spec is refused", edit, "docs/cluster-file.md"),
-            "Paused" => ("Repairs are paused", edit, "docs/operations.md"),
-            "NoReconciler" => {
-                ("Nothing looks after this cluster", one(&known.reconciler), "docs/runbooks.md")
-            }
+            "Paused" => ("Repairs are paused", edit, "docs/cluster-file.md#pause"),
+            "NoReconciler" => (
+                "Nothing looks after this cluster",
+                one(&known.reconciler),
+                known.reconciler_runbook,
+            ),
             "Host" => ("A host needs you", Vec::new(), "docs/hosts.md"),
             _ => ("The cluster needs you", logs, "docs/exit-codes.md"),
         };
@@ -123,11 +136,14 @@ impl ClusterPage {
     pub(super) fn add_common_problems(&mut self, is_paused: bool, known: &Commands) {
         let backup = self.backup.clone().unwrap_or_default();
         let pause = "no member is changed; take `paused: true` out of the spec";
+        self.is_paused = is_paused;
+        let is_unusable = self.tls.as_ref().is_some_and(|it| it.phase == "Blocked");
+        let tls_reason = if is_unusable { "CertificatesUnusable" } else { "Certificates" };
         let problems = [
             ("Backup", backup.founded_empty),
             ("Backup", backup.problem),
             ("Backup", backup.warning),
-            ("Certificates", self.tls.as_ref().and_then(|it| it.problem.clone())),
+            (tls_reason, self.tls.as_ref().and_then(|it| it.problem.clone())),
             ("Auth", self.auth.as_ref().and_then(|it| it.problem.clone())),
             ("Standby", self.standby.as_ref().and_then(|it| it.problem.clone())),
             ("Paused", is_paused.then(|| pause.to_owned())),

@@ -238,6 +238,7 @@ fn commands(home: &ClusterHome, ClusterState { wanted, hosts, .. }: &ClusterStat
         machines: command(home, "status"),
         status: command(home, "status"),
         reconciler,
+        reconciler_runbook: "docs/runbooks.md#quorateagentdown",
         backup_log: Some(tail(&home.backup_log())),
         node_log: Box::new(move |node| {
             let host = hosts.iter().find(|it| it.node.0 == node && !it.this_host);

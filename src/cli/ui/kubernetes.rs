@@ -7,19 +7,20 @@ use std::time::Duration;
 use anyhow::Context;
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
+use k8s_openapi::api::core::v1::Pod;
 use quorate_client::Client;
-use quorate_cluster::quorum;
 use quorate_cluster::tls::TlsMode;
+use quorate_cluster::{Role, Timestamp, quorum};
 use quorate_io::clock::{Clock, Moment};
 use quorate_plan::StoreProblem;
-use quorate_plan::report::ClusterHealth;
+use quorate_plan::report::{ClusterHealth, NodeHealth};
 use tokio::sync::watch;
 
 use super::Source;
 use super::attention::Commands;
 use super::page::{ClusterPage, MemberRow};
 use crate::cli::kubectl::{
-    CONTRADICTED, NO_OPERATOR, cluster_summary, find_cluster, is_condition_true,
+    CONTRADICTED, NO_OPERATOR, cluster_summary, do_pods_contradict, find_cluster, is_condition_true,
 };
 use crate::cli::next_command::shell_quote;
 use crate::cli::port_forward::forward;
@@ -35,6 +36,8 @@ const TUNNEL_LINGER: Duration = Duration::from_secs(10);
 /// How long a list of Events is used again while the status is the same. The API server has no cache for them.
 const EVENTS_LIFETIME: Duration = Duration::from_secs(5);
 const CONCURRENT_LISTS: usize = 8;
+/// After how long a missing voter needs a person, as for the alert `QuorateQuorumAtRisk`.
+const MISSING_VOTER_PATIENCE: Duration = Duration::from_mins(10);
 
 /// The local address of a tunnel or its failure; `None` while it is being opened.
 type Tunnel = watch::Receiver<Option<Result<String, String>>>;
@@ -143,8 +146,13 @@ impl Source for KubernetesSource {
             tokio::join!(find_cluster(&client, name), client.is_operator_ready());
         let object = object?;
         let mut page = describe(&object, is_operator_ready);
-        if client.do_pods_contradict(&object).await {
-            page.stale.get_or_insert(CONTRADICTED);
+        if let Some(status) = &object.status
+            && let Some(pods) = client.member_pods(status).await
+        {
+            if do_pods_contradict(status, &pods) {
+                page.stale.get_or_insert(CONTRADICTED);
+            }
+            add_machines(&mut page, &pods);
         }
         match self.read_events(&client, &object).await {
             Ok(steps) => page.past_steps.merge(steps),
@@ -248,6 +256,12 @@ fn describe(object: &ClusterObject, is_operator_ready: Option<bool>) -> ClusterP
     }
     page.add_common_problems(object.spec.is_paused(), &known);
     add_problems(&mut page, &status, &known);
+    if let Some(text) = describe_missing_voter(&status, Clock.now())
+        && is_available
+        && !object.spec.is_paused()
+    {
+        page.add_problem("VoterMissing", text, &known);
+    }
     page.health = status.phase.map(|phase| match phase {
         _ if status.hibernated => ClusterHealth::Stopped,
         Phase::Founding => ClusterHealth::Working,
@@ -276,6 +290,45 @@ fn add_problems(page: &mut ClusterPage, status: &ClusterStatus, known: &Commands
     }
 }
 
+/// Set if a voter stays away although the operator is not blocked, as when its pod cannot be scheduled.
+fn describe_missing_voter(status: &ClusterStatus, now: Timestamp) -> Option<String> {
+    let is_serving = |health| matches!(health, NodeHealth::Healthy | NodeHealth::DataGone);
+    let mut voters = status.members.iter().filter(|it| it.role == Some(Role::Voter));
+    let node = &voters.find(|it| !is_serving(it.health))?.name;
+    let degraded = status.condition("Degraded").filter(|it| it.reason == "NotHealthy")?;
+    let since = Timestamp(degraded.last_transition_time.0.as_millisecond().try_into().ok()?);
+    let lasting = Duration::from_millis(now.since(since));
+    (lasting >= MISSING_VOTER_PATIENCE).then(|| {
+        format!(
+            "the cluster has been degraded for {} minutes, and {node} does not serve; bring its machine back or \
+             uncordon it; if the machine is gone, replace {node}",
+            lasting.as_secs() / 60
+        )
+    })
+}
+
+/// Names each member's machine, and one that has more voters than may fail.
+fn add_machines(page: &mut ClusterPage, pods: &[Pod]) {
+    let mut voters = BTreeMap::<&str, usize>::new();
+    for row in &mut page.members {
+        let pod = pods.iter().find(|it| it.metadata.name == row.location);
+        let Some(machine) = pod.and_then(|it| it.spec.as_ref()?.node_name.as_deref()) else {
+            continue;
+        };
+        row.machine = Some(machine.to_owned());
+        if row.role == Some(Role::Voter) && row.health == NodeHealth::Healthy {
+            *voters.entry(machine).or_default() += 1;
+        }
+    }
+    let tolerance = page.tolerance.filter(|it| *it > 0);
+    let crowded = voters.into_iter().find(|(_, count)| tolerance.is_some_and(|it| *count > it));
+    page.placement = crowded.map(|(machine, count)| {
+        format!(
+            "{count} voters run on the machine {machine}, so its failure would cost the quorum."
+        )
+    });
+}
+
 fn commands(namespace: &str, name: &str, job: Option<String>) -> Commands {
     let plugin = |verb| format!("kubectl quorate {verb} -n {namespace} {name}");
     let for_node = |command: String| {
@@ -289,8 +342,58 @@ fn commands(namespace: &str, name: &str, job: Option<String>) -> Commands {
         ),
         status: format!("kubectl describe etcdcluster -n {namespace} {name}"),
         reconciler: format!("kubectl get deployments,pods -A -l {OPERATOR_SELECTOR}"),
+        reconciler_runbook: "docs/runbooks.md#quorateoperatordown",
         backup_log: job.map(|pod| format!("kubectl logs -n {namespace} {pod} --tail 50")),
         node_log: for_node(plugin("logs --tail 50")),
         replace: for_node(plugin("replace")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn page_of(health: &str, degraded_since: &str) -> ClusterPage {
+        let member =
+            |node, health| json!({"name": node, "role": "voter", "health": health, "pod": node});
+        let condition = |kind, reason| json!({"type": kind, "status": "True", "reason": reason, "message": "", "lastTransitionTime": degraded_since});
+        let status = json!({
+            "phase": "Progressing", "votingMembers": 3, "readyReplicas": 2,
+            "members": [member("c-0", "Healthy"), member("c-1", "Healthy"), member("c-2", health)],
+            "conditions": [condition("Available", "Quorum"), condition("Degraded", "NotHealthy")],
+        });
+        let object = json!({
+            "apiVersion": "quorate.dev/v1alpha1", "kind": "EtcdCluster",
+            "metadata": {"name": "c", "namespace": "db"}, "spec": {"replicas": 3}, "status": status,
+        });
+        describe(&serde_json::from_value(object).unwrap(), Some(true))
+    }
+
+    #[test]
+    fn a_voter_needs_a_person_only_once_it_has_been_missing_for_long() {
+        let now = quorate_cluster::time::format_time(Clock.now());
+        assert!(page_of("Starting", &now).attention.is_empty());
+        let attention = json!(page_of("Starting", "2020-01-01T00:00:00Z").attention);
+        assert_eq!(attention[0]["manual"], "docs/runbooks.md#quoratequorumatrisk");
+        assert_eq!(attention[0]["commands"][1], "kubectl quorate replace -n db c c-2");
+        assert_eq!(attention[1], Value::Null);
+    }
+
+    #[test]
+    fn a_machine_that_has_a_quorum_of_voters_is_named() {
+        let placement = |machines: [&str; 3]| {
+            let pod = |(at, machine)| json!({"metadata": {"name": format!("c-{at}")}, "spec": {"containers": [], "nodeName": machine}});
+            let pods = machines.iter().enumerate().map(pod).collect();
+            let mut page = page_of("Healthy", "2020-01-01T00:00:00Z");
+            add_machines(&mut page, &serde_json::from_value::<Vec<Pod>>(pods).unwrap());
+            page.placement
+        };
+        assert_eq!(placement(["a", "b", "c"]), None);
+        assert_eq!(
+            placement(["a", "b", "b"]).unwrap(),
+            "2 voters run on the machine b, so its failure would cost the quorum."
+        );
     }
 }

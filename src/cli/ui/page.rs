@@ -26,10 +26,14 @@ pub(super) struct ClusterPage {
     pub(super) stale: Option<&'static str>,
     /// How many more voters may fail; `None` without a quorum.
     pub(super) tolerance: Option<usize>,
+    /// Set if that many failures are fewer than one machine could cause.
+    pub(super) placement: Option<String>,
     pub(super) attention: Vec<Attention>,
     pub(super) members: Vec<MemberRow>,
     pub(super) step: Option<String>,
     pub(super) why: Option<String>,
+    /// Whether the step is only planned, and not carried out.
+    pub(super) is_paused: bool,
     pub(super) plan: Vec<String>,
     pub(super) past_steps: StepLog,
     pub(super) tls: Option<TlsStatus>,
@@ -52,6 +56,8 @@ pub(super) struct MemberRow {
     pub(super) health: NodeHealth,
     /// Its pod or its client URL.
     pub(super) location: Option<String>,
+    /// The Node of Kubernetes that runs its pod.
+    pub(super) machine: Option<String>,
     pub(super) note: String,
     pub(super) version: Option<String>,
     pub(super) quorate_version: Option<String>,

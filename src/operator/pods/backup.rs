@@ -8,7 +8,7 @@ use quorate_cluster::spec::BackupSpec;
 use quorate_cluster::tls::{TlsStatus, with_scheme};
 use quorate_cluster::{Founding, Timestamp};
 use quorate_io::clock::Clock;
-use quorate_reconcile::backup::{BackupReport, error_in_output};
+use quorate_reconcile::backup::{BackupReport, error_in_output, with_credentials_source};
 use serde_json::json;
 
 use super::backup_pods::ENDPOINTS_ANNOTATION;
@@ -154,10 +154,14 @@ impl PodExecutor {
 
     fn note_backup_pod(&mut self, pod: Option<&Pod>) {
         let is_founded = self.status().cluster_id.is_some();
-        let Some(report) = self.backup.report.as_mut().filter(|_| is_founded) else { return };
+        let report = self.backup.report.as_mut().filter(|_| is_founded);
+        let Some((report, spec)) = report.zip(self.object.spec.backup.as_ref()) else { return };
         report.status.pod = pod.map(ResourceExt::name_any);
         match (pod.and_then(interpret::job_failure), pod.and_then(pod_address)) {
-            (Some((why, _)), _) => report.fail(error_in_output(&why, true).unwrap_or(why)),
+            (Some((why, _)), _) => {
+                let why = error_in_output(&why, true).unwrap_or(why);
+                report.fail(with_credentials_source(why, spec));
+            }
             (None, Some(address)) => self.backup.address = Some(format!("{address}:{STATE_PORT}")),
             (None, None) => report.note_silence("the job does not start; describe its pod"),
         }

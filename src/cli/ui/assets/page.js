@@ -96,7 +96,7 @@ function members(page) {
   return table(
     ["Node", "Health", "Role", "Version", "Lag", "Size and quota"],
     page.members.map((it) => [
-      [it.node, el("small", it.location)],
+      [it.node, el("small", it.machine ? `${it.location} on ${it.machine}` : it.location)],
       [badge(state(it.health)), el("small", it.note)],
       [it.isLeader ? el("b", "Leader") : ({ voter: "Voter", learner: "Learner" }[it.role] ?? "–"), el("small", it.id)],
       it.quorateVersion ? [`Quorate ${it.quorateVersion}`, el("small", `API ${it.version}`)] : it.version && `API ${it.version}`,
@@ -169,6 +169,7 @@ function summary(page) {
     "section.summary",
     el("h1", { "aria-live": "polite" }, badge(clusterState(page)), " ", isFailing ? "Clients are affected" : survival(page)),
     page.health !== "no-quorum" && quiet(isFailing ? `The quorum ${survival(page).toLowerCase()}.` : page.sentence),
+    page.placement && el("p", el("b.warn", "Warning: "), page.placement),
   );
 }
 
@@ -176,7 +177,7 @@ const cluster = (page) => [
   summary(page),
   el("div.stack", { id: "attention" }, page.attention.map(problem)),
   card("members", "Members", members(page)),
-  el("div.columns", card("work", "Under way", work(page)), card("past", "Past steps", pastSteps(page.pastSteps))),
+  el("div.columns", card("work", page.isPaused ? "Held back by the pause" : "Under way", work(page)), card("past", "Past steps", pastSteps(page.pastSteps))),
   el("div.columns", plots()),
   el(
     "div.columns",

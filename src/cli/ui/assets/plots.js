@@ -77,7 +77,7 @@ function plot(title, name, format, whyEmpty) {
 
 export function plots() {
   const read = last.members.filter((it) => "+Inf" in it.fsync);
-  const unless = (why) => (read.length === 0 ? "No member's metrics are known" : why);
+  const unless = (why) => (read.length === 0 ? "No member's metrics have been read yet" : why);
   const isTimed = read.some((it) => it.quorateVersion || "+Inf" in it.latency);
   return [
     plot("Requests", "requests", rate, unless("None counted yet")),
