@@ -9,7 +9,6 @@ use std::pin::pin;
 use std::process::ExitCode;
 
 use futures_util::StreamExt;
-use k8s_openapi::api::core::v1::Pod;
 use quorate_cluster::{NodeName, Role};
 use quorate_plan::StoreProblem;
 use quorate_plan::report::{ClusterHealth, NodeHealth, ServiceStatus};
@@ -19,7 +18,7 @@ use super::moves::{hand_over, promote};
 use super::status::OutputFormat;
 use super::view::align_columns;
 use super::{BadInput, EXIT_DEGRADED, EXIT_NO_QUORUM, cert, confirm, print, recover, ui, view};
-use crate::operator::cluster_client::ClusterClient;
+use crate::operator::cluster_client::{ClusterClient, MemberPod};
 use crate::operator::pods::ROTATE_CA_ANNOTATION;
 use crate::operator::pods::resource::ClusterObject;
 use crate::operator::pods::status::{ClusterStatus, MemberStatus, Phase};
@@ -324,13 +323,9 @@ fn activity_or_problem(status: &ClusterStatus) -> String {
 
 /// Whether the status of a ready cluster names a pod that is gone or not ready. Unlike the operator's
 /// Deployment, most users may see that.
-pub(super) fn do_pods_contradict(status: &ClusterStatus, pods: &[Pod]) -> bool {
-    let is_ready = |pod: &Pod| {
-        let mut conditions = pod.status.iter().flat_map(|it| &it.conditions).flatten();
-        conditions.any(|it| it.type_ == "Ready" && it.status == "True")
-    };
+pub(super) fn do_pods_contradict(status: &ClusterStatus, pods: &[MemberPod]) -> bool {
     let has_ready_pod =
-        |it: &MemberStatus| pods.iter().any(|pod| pod.metadata.name == it.pod && is_ready(pod));
+        |it: &MemberStatus| pods.iter().any(|pod| pod.name == it.pod && pod.is_ready);
     status.phase == Some(Phase::Ready) && !status.members.iter().all(has_ready_pod)
 }
 

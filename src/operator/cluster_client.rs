@@ -61,6 +61,17 @@ impl ClusterClientError {
     }
 }
 
+/// What Kubernetes reports of a member's pod.
+#[derive(Debug)]
+pub struct MemberPod {
+    /// The pod's name.
+    pub name: Option<String>,
+    /// The Node that runs it; `None` until it is scheduled.
+    pub machine: Option<String>,
+    /// Whether its condition `Ready` is true.
+    pub is_ready: bool,
+}
+
 /// Reads the clusters of one namespace and writes requests on them.
 pub struct ClusterClient {
     kube: Client,
@@ -155,11 +166,20 @@ impl ClusterClient {
     }
 
     /// The pods of a cluster's members; `None` if they cannot be read.
-    pub async fn member_pods(&self, status: &ClusterStatus) -> Option<Vec<Pod>> {
+    pub async fn member_pods(&self, status: &ClusterStatus) -> Option<Vec<MemberPod>> {
         // An empty selector, that of a cluster which no operator has seen, would select all pods.
         let selector = Some(&status.selector).filter(|it| !it.is_empty())?;
         let pods = Api::<Pod>::namespaced(self.kube.clone(), &self.namespace);
-        Some(pods.list(&ListParams::default().labels(selector)).await.ok()?.items)
+        let describe = |pod: Pod| {
+            let mut conditions = pod.status.iter().flat_map(|it| &it.conditions).flatten();
+            MemberPod {
+                is_ready: conditions.any(|it| it.type_ == "Ready" && it.status == "True"),
+                name: pod.metadata.name,
+                machine: pod.spec.and_then(|it| it.node_name),
+            }
+        };
+        let listed = pods.list(&ListParams::default().labels(selector)).await.ok()?;
+        Some(listed.into_iter().map(describe).collect())
     }
 
     /// Whether an operator is ready; `None` if the user can see none of their Deployments.

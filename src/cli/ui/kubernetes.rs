@@ -7,7 +7,6 @@ use std::time::Duration;
 use anyhow::Context;
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
-use k8s_openapi::api::core::v1::Pod;
 use quorate_client::Client;
 use quorate_cluster::tls::TlsMode;
 use quorate_cluster::{Role, Timestamp, quorum};
@@ -25,7 +24,9 @@ use crate::cli::kubectl::{
 use crate::cli::next_command::shell_quote;
 use crate::cli::port_forward::forward;
 use crate::local::step_log::PastStep;
-use crate::operator::cluster_client::{ClusterClient, ClusterClientError, OPERATOR_SELECTOR};
+use crate::operator::cluster_client::{
+    ClusterClient, ClusterClientError, MemberPod, OPERATOR_SELECTOR,
+};
 use crate::operator::pods::resource::ClusterObject;
 use crate::operator::pods::status::{ClusterStatus, Phase};
 use crate::operator::pods::{CLUSTER_LABEL, client_ports, metrics_port};
@@ -308,11 +309,11 @@ fn describe_missing_voter(status: &ClusterStatus, now: Timestamp) -> Option<Stri
 }
 
 /// Names each member's machine, and one that has more voters than may fail.
-fn add_machines(page: &mut ClusterPage, pods: &[Pod]) {
+fn add_machines(page: &mut ClusterPage, pods: &[MemberPod]) {
     let mut voters = BTreeMap::<&str, usize>::new();
     for row in &mut page.members {
-        let pod = pods.iter().find(|it| it.metadata.name == row.location);
-        let Some(machine) = pod.and_then(|it| it.spec.as_ref()?.node_name.as_deref()) else {
+        let pod = pods.iter().find(|it| it.name == row.location);
+        let Some(machine) = pod.and_then(|it| it.machine.as_deref()) else {
             continue;
         };
         row.machine = Some(machine.to_owned());
@@ -384,10 +385,14 @@ mod tests {
     #[test]
     fn a_machine_that_has_a_quorum_of_voters_is_named() {
         let placement = |machines: [&str; 3]| {
-            let pod = |(at, machine)| json!({"metadata": {"name": format!("c-{at}")}, "spec": {"containers": [], "nodeName": machine}});
-            let pods = machines.iter().enumerate().map(pod).collect();
+            let pod = |(at, machine): (usize, &str)| MemberPod {
+                name: Some(format!("c-{at}")),
+                machine: Some(machine.to_owned()),
+                is_ready: true,
+            };
+            let pods: Vec<_> = machines.into_iter().enumerate().map(pod).collect();
             let mut page = page_of("Healthy", "2020-01-01T00:00:00Z");
-            add_machines(&mut page, &serde_json::from_value::<Vec<Pod>>(pods).unwrap());
+            add_machines(&mut page, &pods);
             page.placement
         };
         assert_eq!(placement(["a", "b", "c"]), None);
