@@ -51,8 +51,8 @@ pub(crate) struct Args {
 enum Command {
     /// Show the state of all clusters of a namespace, or of one cluster with its members
     ///
-    /// Exit codes with a cluster's name: 0 healthy · 3 serves, but is degraded or is being changed,
-    /// or no operator keeps its status current · 4 no quorum answers
+    /// Exit codes with a cluster's name: 0 healthy · 3 serves, but is degraded or is being changed
+    /// · 4 no quorum answers
     Status {
         /// The cluster
         name: Option<String>,
@@ -250,14 +250,12 @@ async fn print_cluster(
 ) -> anyhow::Result<ExitCode> {
     let object = find_cluster(client, name).await?;
     let status = object.status.clone().unwrap_or_default();
-    let stale = if client.is_operator_ready().await == Some(false) {
-        Some(NO_OPERATOR)
-    } else {
-        let pods = client.member_pods(&status).await;
-        pods.is_some_and(|it| do_pods_contradict(&status, &it)).then_some(CONTRADICTED)
-    };
-    if let Some(why) = stale {
-        eprintln!("warning: {why}");
+    let pods = client.member_pods(&status).await;
+    let is_contradicted = pods.is_some_and(|it| do_pods_contradict(&status, &it));
+    if client.is_operator_ready().await == Some(false) {
+        eprintln!("warning: {NO_OPERATOR}");
+    } else if is_contradicted {
+        eprintln!("warning: {CONTRADICTED}");
     }
     if !output.print_unless_table(&object)? {
         println!("{}", cluster_summary(name, &status));
@@ -300,7 +298,7 @@ async fn print_cluster(
         }
     }
     let ClusterStatus { tls, auth, backup, phase, .. } = status.clone();
-    let is_healthy = stale.is_none()
+    let is_healthy = !is_contradicted
         && phase == Some(Phase::Ready)
         && ServiceStatus { tls, auth, backup }.health() == ClusterHealth::Healthy;
     Ok(ExitCode::from(match (is_condition_true(&status, "Available"), is_healthy) {

@@ -205,7 +205,7 @@ fn describe_size(bytes: u64) -> String {
     format!("{} {unit}", bytes.div_ceil(1 << shift))
 }
 
-/// Adds to a problem with the store's credentials where they are read from, which the job does not know.
+/// Names the Secret in a problem with the store's credentials. The job sees only the mounted files.
 pub fn with_credentials_source(problem: String, spec: &BackupSpec) -> String {
     let bucket = spec.store.bucket().filter(|_| problem.contains("credentials"));
     match bucket.and_then(|(_, _, it)| it.credentials_secret.as_ref()) {

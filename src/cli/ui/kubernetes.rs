@@ -293,9 +293,8 @@ fn add_problems(page: &mut ClusterPage, status: &ClusterStatus, known: &Commands
 
 /// Set if a voter stays away although the operator is not blocked, as when its pod cannot be scheduled.
 fn describe_missing_voter(status: &ClusterStatus, now: Timestamp) -> Option<String> {
-    let is_serving = |health| matches!(health, NodeHealth::Healthy | NodeHealth::DataGone);
     let mut voters = status.members.iter().filter(|it| it.role == Some(Role::Voter));
-    let node = &voters.find(|it| !is_serving(it.health))?.name;
+    let node = &voters.find(|it| !it.is_serving())?.name;
     let degraded = status.condition("Degraded").filter(|it| it.reason == "NotHealthy")?;
     let since = Timestamp(degraded.last_transition_time.0.as_millisecond().try_into().ok()?);
     let lasting = Duration::from_millis(now.since(since));
@@ -308,7 +307,7 @@ fn describe_missing_voter(status: &ClusterStatus, now: Timestamp) -> Option<Stri
     })
 }
 
-/// Names each member's machine, and one that has more voters than may fail.
+/// Adds each member's machine, and a warning if the failure of one machine would cost the quorum.
 fn add_machines(page: &mut ClusterPage, pods: &[MemberPod]) {
     let mut voters = BTreeMap::<&str, usize>::new();
     for row in &mut page.members {

@@ -26,7 +26,7 @@ pub(super) struct ClusterPage {
     pub(super) stale: Option<&'static str>,
     /// How many more voters may fail; `None` without a quorum.
     pub(super) tolerance: Option<usize>,
-    /// Set if that many failures are fewer than one machine could cause.
+    /// A warning if the failure of one machine would cost the quorum.
     pub(super) placement: Option<String>,
     pub(super) attention: Vec<Attention>,
     pub(super) members: Vec<MemberRow>,

@@ -186,10 +186,7 @@ impl PodExecutor {
         {
             status.standby.clone_from(&report.moves);
         }
-        // A member whose volume is being deleted still serves.
-        let serves =
-            |m: &&MemberStatus| matches!(m.health, NodeHealth::Healthy | NodeHealth::DataGone);
-        let is_ready = |m: &&MemberStatus| m.role == Some(Role::Voter) && serves(m);
+        let is_ready = |m: &&MemberStatus| m.role == Some(Role::Voter) && m.is_serving();
         let ready = status.members.iter().filter(is_ready).count();
         status.ready_replicas = u32::try_from(ready).unwrap_or(u32::MAX);
         if list.is_some() {

@@ -258,6 +258,13 @@ pub struct MemberStatus {
     pub volume: Option<String>,
 }
 
+impl MemberStatus {
+    /// Whether the member answers clients, which it still does while its volume is being deleted.
+    pub fn is_serving(&self) -> bool {
+        matches!(self.health, NodeHealth::Healthy | NodeHealth::DataGone)
+    }
+}
+
 /// The place of a node: its pod, which gets a new name with each new member, and its volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
