@@ -1,7 +1,10 @@
 //! The files of the build that a test belongs to.
 
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::LazyLock;
+
+use tempfile::TempDir;
 
 /// Such as `target/debug`. Tests and benchmarks are in its folder `deps`.
 static PROFILE_DIR: LazyLock<PathBuf> = LazyLock::new(|| {
@@ -23,4 +26,15 @@ pub fn quorate_binary() -> &'static str {
 pub(crate) fn temporary_dir() -> &'static Path {
     static DIR: LazyLock<PathBuf> = LazyLock::new(|| PROFILE_DIR.with_file_name("tmp"));
     &DIR
+}
+
+/// Compiles `NAME.c` of this crate for `LD_PRELOAD`. Returns the library and the directory with it.
+pub(crate) fn preload_library(name: &str) -> (TempDir, PathBuf) {
+    let dir = tempfile::tempdir().expect("a directory");
+    let library = dir.path().join(format!("{name}.so"));
+    let source = format!("{}/src/{name}.c", env!("CARGO_MANIFEST_DIR"));
+    let mut cc = Command::new("cc");
+    cc.args(["-shared", "-fPIC", "-O2", "-o"]).arg(&library).args([&source, "-lpthread"]);
+    assert!(cc.status().is_ok_and(|it| it.success()), "cc does not build {source}");
+    (dir, library)
 }

@@ -16,6 +16,7 @@ pub mod chance;
 pub mod changed_etcd;
 pub mod cluster;
 pub mod files;
+pub mod hanging_disk;
 pub mod history;
 pub mod home;
 pub mod linearizability;

@@ -6,6 +6,8 @@ use std::sync::OnceLock;
 
 use tempfile::TempDir;
 
+use super::built::preload_library;
+
 /// What each sync takes at least, so that there is always something that is not durable yet.
 pub const SYNC_MICROS: &str = "1500";
 
@@ -19,15 +21,7 @@ pub struct Power {
 impl Power {
     pub fn new() -> Power {
         static BUILT: OnceLock<(TempDir, PathBuf)> = OnceLock::new();
-        let built = BUILT.get_or_init(|| {
-            let dir = tempfile::tempdir().expect("a directory");
-            let shim = dir.path().join("shim.so");
-            let source = concat!(env!("CARGO_MANIFEST_DIR"), "/src/shim.c");
-            let mut cc = Command::new("cc");
-            cc.args(["-shared", "-fPIC", "-O2", "-o"]).arg(&shim).args([source, "-lpthread"]);
-            assert!(cc.status().is_ok_and(|it| it.success()), "cc does not build {source}");
-            (dir, shim)
-        });
+        let built = BUILT.get_or_init(|| preload_library("shim"));
         Power { shim: built.1.clone(), is_deaf: false }
     }
 
