@@ -8,11 +8,15 @@ use quorate_client::Client;
 use quorate_cluster::{NodeName, Observed, Wanted, quorum};
 use quorate_plan::report::{Report, ServiceStatus, Supervision};
 use quorate_plan::{Step, next_step};
+use quorate_reconcile::stalls::{STALL_MS, lagging_nodes};
 
 use super::{checks, last_spec};
 use crate::hosts::{HostObservation, HostObserver, HostView, is_host_home};
 use crate::local::home::{ClusterHome, RecordFile, UpState};
 use crate::local::{Engine, LastStatus, LocalExecutor};
+
+/// The pause between two looks at a member that is behind another one.
+const LAG_PAUSE_MS: u64 = 100;
 
 /// The state of a cluster at one time.
 pub(super) struct ClusterState {
@@ -103,10 +107,22 @@ impl Observer {
         }
     }
 
+    /// Observes until each member that is behind another one has either got on, or counts as stalled.
+    async fn observe_progress(&mut self) -> anyhow::Result<ClusterState> {
+        let mut state = self.observe().await?;
+        let (mut lagging, first_at) = (lagging_nodes(&state.observed), state.observed.now);
+        while !lagging.is_empty() && state.observed.now.since(first_at) < 2 * STALL_MS {
+            tokio::time::sleep(Duration::from_millis(LAG_PAUSE_MS)).await;
+            state = self.observe().await?;
+            lagging = &lagging & &lagging_nodes(&state.observed);
+        }
+        Ok(state)
+    }
+
     /// Observes for a command that does so only once. If most members are silent, it asks again and
     /// waits longer, because a false report of a lost quorum sends a person to `quorate recover`.
     pub(super) async fn observe_and_confirm(&mut self) -> anyhow::Result<ClusterState> {
-        let state = self.observe().await?;
+        let state = self.observe_progress().await?;
         if state.statuses.len() >= quorum(state.observed.nodes.len()) {
             return Ok(state);
         }

@@ -49,9 +49,8 @@ pub(crate) struct ExitView {
 /// has it.
 pub(crate) fn member_id_of(node: &ObservedNode) -> Option<MemberId> {
     match (&node.health, &node.disk) {
-        (Health::Answers { member, .. }, _) | (_, Disk::Holds(DataOwner { member, .. })) => {
-            Some(*member)
-        }
+        (Health::Answers { member, .. } | Health::Stalled { member, .. }, _)
+        | (_, Disk::Holds(DataOwner { member, .. })) => Some(*member),
         (_, Disk::Damaged { stamp }) => Some(stamp.member),
         (_, Disk::Stale { log }) => Some(log.member),
         _ => node.exit.as_ref().and_then(|e| e.member),
@@ -100,6 +99,7 @@ fn node_health_word(node: &ObservedNode) -> &'static str {
         NodeHealth::Starting => "preparing",
         NodeHealth::Healthy | NodeHealth::DataGone => "healthy",
         NodeHealth::NoLeader => "starting",
+        NodeHealth::Stalled => "stalled",
         NodeHealth::Silent => "silent",
     }
 }
@@ -121,6 +121,10 @@ fn node_note(observed: &Observed, node: &ObservedNode) -> String {
     let mut notes = Vec::new();
     if node.data_gone {
         notes.push("its data dir was deleted under it".to_owned());
+    }
+    if let Health::Stalled { may_need_snapshot, .. } = node.health {
+        let or_snapshot = if may_need_snapshot { ", unless it is getting a snapshot" } else { "" };
+        notes.push(format!("answers, but stores no entries: check its disk{or_snapshot}"));
     }
     match &node.process {
         Process::Running { supervised: false } => {
@@ -236,7 +240,7 @@ pub(crate) fn colour_health(header: &str, line: &str) -> String {
     let colour = match word {
         "healthy" => Color::DarkGreen,
         "starting" | "preparing" => Color::DarkYellow,
-        "silent" | "stopped" | "unknown" => Color::DarkRed,
+        "silent" | "stalled" | "stopped" | "unknown" => Color::DarkRed,
         _ => return line.to_owned(),
     };
     format!("{before}{}{rest}", word.with(colour).bold())

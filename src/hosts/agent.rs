@@ -291,7 +291,8 @@ impl Agent {
             if matches!(node.process, Process::Running { .. })
                 && node.exit.is_none()
                 && (survey.statuses.contains_key(name)
-                    || peers.version(&place.peer_url, ANSWER_TIMEOUT / 2).await.is_ok())
+                    || self.observer.interpreter.history.may_be_starting(name, Clock.steady_now())
+                        && peers.version(&place.peer_url, ANSWER_TIMEOUT / 2).await.is_ok())
             {
                 answering.insert(place.node.clone());
             }

@@ -106,11 +106,12 @@ impl Interpreter {
         {
             node = ObservedNode { process: Process::Stopped, ..unknown_node(place, why) };
         }
-        let highest_index = survey.statuses.values().map(|it| it.raft_index).max().unwrap_or(0);
-        node.health = self.history.assess_health(&node.process, status, highest_index, now);
-        // A released member is never stopped, so it must not count as silent either.
+        node.health =
+            self.history.assess_health(name, &node.process, status, &survey.statuses, now);
+        // A released member is never stopped, so it must not count as silent either. Neither could
+        // a stalled one be stopped without its agent.
         let is_unknown = matches!(node.process, Process::Unknown(_))
-            || page.as_ref().is_ok_and(|it| it.is_released());
+            || page.as_ref().map_or(node.health.is_stalled(), |it| it.is_released());
         let answers_only_locally =
             status.is_none() && page.as_ref().is_ok_and(|it| it.answers_locally);
         let is_contested = place.member.is_some_and(|it| self.contested_learners.contains(&it));

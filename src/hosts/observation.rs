@@ -1,6 +1,6 @@
 //! One observation of a cluster on several hosts, and the step that is planned on it.
 
-use std::borrow::Borrow;
+use std::borrow::{Borrow, BorrowMut};
 use std::collections::BTreeMap;
 
 use quorate_cluster::tls::PeerIdentity;
@@ -105,6 +105,12 @@ impl HostObservation {
 impl Borrow<Observed> for HostObservation {
     fn borrow(&self) -> &Observed {
         &self.observed
+    }
+}
+
+impl BorrowMut<Observed> for HostObservation {
+    fn borrow_mut(&mut self) -> &mut Observed {
+        &mut self.observed
     }
 }
 

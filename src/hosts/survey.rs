@@ -185,11 +185,12 @@ impl Survey {
         self.voters().into_iter().map(|it| self.page_of(it)?.file.as_ref()).collect()
     }
 
-    /// The place of this host whose member says that it is the leader, with its status.
+    /// The place of this host whose member says that it is the leader, with its status. An etcd whose
+    /// disk hangs goes on saying so after the others have elected a leader for a later term.
     pub(super) fn own_leader(&self) -> Option<(&Place, &Status)> {
         let leaders = self.statuses.iter().filter(|(_, it)| it.leader == Some(it.member));
-        let mut leaders = leaders.filter_map(|(name, it)| Some((self.places.get(name)?, it)));
-        leaders.find(|(place, _)| self.is_own(place))
+        let (name, status) = leaders.max_by_key(|(_, it)| it.raft_term)?;
+        Some((self.places.get(name).filter(|it| self.is_own(it))?, status))
     }
 
     /// The raft term in which a node of this host is the leader, if a quorum has confirmed that.

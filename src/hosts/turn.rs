@@ -37,7 +37,7 @@ impl Executor for Agent {
             endpoints: Vec::from_iter(leader.map(|it| it.client_url.clone())),
             client_urls: urls.collect(),
             deadline: Some(Timestamp(survey.begun_at.0 + Timing::AGENTS.max_observation_age_ms)),
-            upkeep: &mut self.observer.interpreter.history.upkeep,
+            history: &mut self.observer.interpreter.history,
             auth: &mut self.local.auth,
         }
     }

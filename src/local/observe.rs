@@ -136,6 +136,7 @@ impl LocalExecutor {
         // others rejected the call for lack of permission.
         let mut starting_or_refused =
             nodes_answering_peers(&self.certificates.peer_client, &local_nodes, &statuses).await;
+        starting_or_refused.retain(|it| self.history.may_be_starting(it, self.clock.steady_now()));
         starting_or_refused.extend(refused.keys().cloned());
         let endpoints_with_leader: Vec<_> = endpoints
             .iter()
@@ -165,14 +166,14 @@ impl LocalExecutor {
             .iter()
             .map(|(n, s)| (n.clone(), LastStatus { status: s.clone(), at: now }))
             .collect();
-        let highest_index = statuses.values().map(|s| s.raft_index).max().unwrap_or(0);
         let mut nodes: BTreeMap<_, _> = local_nodes
             .into_iter()
             .map(|(name, local_node)| {
                 let health = self.history.assess_health(
+                    &name,
                     &local_node.reading.process,
                     statuses.get(&name),
-                    highest_index,
+                    &statuses,
                     now,
                 );
                 if starting_or_refused.contains(&name) {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use quorate_plan::{Step, WaitReason};
+use quorate_reconcile::stalls::{STALL_MS, lagging_nodes};
 use quorate_reconcile::{Outcome, Turn};
 
 use super::pods::resource::ClusterObject;
@@ -17,6 +18,8 @@ const REQUEUE_WHEN_DONE: Duration = Duration::from_secs(2);
 /// The same, while the operator also waits for changes on the nodes' state pages. These turns are
 /// most of what an idle operator costs.
 const REQUEUE_WHEN_DONE_AND_WATCHED: Duration = Duration::from_secs(10);
+/// The same, while a member is behind another one. If it has stalled, the next turn shows that.
+const REQUEUE_WHILE_LAGGING: Duration = Duration::from_millis(STALL_MS);
 /// The pause while the cluster is blocked until a person does something, or is paused.
 const REQUEUE_WHEN_BLOCKED: Duration = Duration::from_secs(3);
 /// The pause while other clusters are upgraded first. All clusters can be waiting at once.
@@ -33,6 +36,7 @@ pub(super) fn requeue_after(turn: &Turn, object: &ClusterObject, is_watched: boo
         Step::Done if object.status.as_ref().is_some_and(|it| it.operation.is_some()) => {
             REQUEUE_WHILE_WAITING
         }
+        Step::Done if is_watched && !lagging_nodes(&turn.seen).is_empty() => REQUEUE_WHILE_LAGGING,
         Step::Done if is_watched => REQUEUE_WHEN_DONE_AND_WATCHED,
         Step::Done => REQUEUE_WHEN_DONE,
         Step::Blocked { .. } => REQUEUE_WHEN_BLOCKED,

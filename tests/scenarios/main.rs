@@ -15,6 +15,7 @@ mod crashes;
 mod disks;
 mod folders;
 mod full_disks;
+mod hung_disks;
 mod logs;
 mod membership;
 mod moves;

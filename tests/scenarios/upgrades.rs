@@ -54,7 +54,8 @@ fn crash_canary(cluster: &Cluster) -> String {
 }
 
 #[test]
-fn a_setting_whose_canary_crashes_is_rolled_back_until_a_person_asks_for_it_again() {
+fn a_setting_whose_canary_crashes_or_refuses_writes_is_rolled_back_until_a_person_asks_for_it_again()
+ {
     let mut cluster = Cluster::ready(3);
     let (members, writer, before) = (cluster.members(), cluster.writer(), engines(&cluster));
     cluster.spec.options.push("snapshotCount: 7000".to_owned());
@@ -86,6 +87,17 @@ fn a_setting_whose_canary_crashes_is_rolled_back_until_a_person_asks_for_it_agai
     cluster.write_spec();
     assert_eq!((cluster.healed(), changed()), (members, 3));
     cluster.verify(writer).none_failed();
+
+    // This canary serves, but refuses every write. Neither that nor the proofs change the revision.
+    let revision =
+        || eventually("a status", SOON, || wire::status(&cluster.endpoints()[0])).revision;
+    let (before, revision_before) = (engines(&cluster), revision());
+    let mut spec = cluster.spec.clone();
+    spec.options.push("maxRequestBytes: 10".to_owned());
+    spec.write(&cluster.home.manifest());
+    assert!(status_says(&cluster, "was rolled back").contains("refuses a write of 4 KiB"));
+    assert_eq!(engines(&cluster).iter().filter(|it| before.contains(it)).count(), 2);
+    assert_eq!(revision(), revision_before);
 }
 
 #[test]

@@ -22,6 +22,7 @@ mod member_metrics;
 mod members;
 mod moves;
 pub mod peer;
+mod proof;
 mod public_pages;
 mod snapshot;
 mod status;

@@ -7,6 +7,7 @@ use super::{Client, ClientError};
 const DB_SIZE_METRIC: &str = "etcd_mvcc_db_total_size_in_bytes ";
 /// The embedded engine compresses its files, and its status shows the uncompressed size.
 const DISK_SIZE_METRIC: &str = "quorate_store_disk_bytes ";
+pub(super) const LOG_SYNCS_METRIC: &str = "etcd_disk_wal_fsync_duration_seconds_count ";
 
 /// How often a member has synced its log since its start.
 #[derive(Clone, Copy, Debug, Default)]
@@ -44,7 +45,7 @@ impl Client {
     /// The fsyncs of a member's log; `None` if its metrics cannot be read.
     pub async fn log_syncs(&self, endpoint: &str) -> Option<SyncCounts> {
         let page = self.read_page(endpoint, "metrics").await.ok()?;
-        let all = find_metric(&page, "etcd_disk_wal_fsync_duration_seconds_count ")?;
+        let all = find_metric(&page, LOG_SYNCS_METRIC)?;
         let above = |seconds| {
             let bucket =
                 format!("etcd_disk_wal_fsync_duration_seconds_bucket{{le=\"{seconds}\"}} ");

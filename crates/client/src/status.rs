@@ -41,6 +41,13 @@ pub struct Status {
     pub store: ObservedStore,
 }
 
+impl Status {
+    /// Whether the embedded engine reports that its own disk has stalled.
+    pub fn is_disk_stalled(&self) -> bool {
+        self.errors.iter().any(|it| it.starts_with("the disk has stalled"))
+    }
+}
+
 /// The stores of the members of this list that know a leader. Any other member may still report an
 /// alarm that was disarmed long ago.
 pub fn observed_stores(

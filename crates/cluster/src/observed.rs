@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::rollout::ObservedRollout;
 use super::{
     ClusterId, ClusterRecord, Exit, FoundingId, MemberId, MemberList, NodeName, ObservedStore,
-    ObservedUpkeep, Role, Timestamp,
+    ObservedUpkeep, Role, Timestamp, quorum,
 };
 
 /// The result of reading from one source, such as a member.
@@ -61,6 +61,20 @@ pub struct Observed {
     /// Whether no quorum has answered for [`LASTING_OUTAGE_SECONDS`], in which no node has got any
     /// further with reading its data. Nodes that restart in a loop do not postpone this.
     pub is_outage_lasting: bool,
+}
+
+impl Observed {
+    /// Whether members have stalled, and the voters that work are no quorum. Reads may then still
+    /// succeed, but nothing is committed.
+    pub fn is_stalled_below_quorum(&self) -> bool {
+        let Some(list) = self.members.known() else { return false };
+        let voters = list.members.iter().filter(|it| it.role == Role::Voter).count();
+        let works = |it: &&ObservedNode| {
+            matches!(it.health, Health::Answers { role: Role::Voter, has_leader: true, .. })
+        };
+        self.nodes.values().any(|it| it.health.is_stalled())
+            && self.nodes.values().filter(works).count() < quorum(voters)
+    }
 }
 
 /// After this time without a quorum, nodes no longer count as starting (safety 44).
@@ -182,7 +196,14 @@ pub enum Health {
     NotAsked,
     /// The node was asked, and did not answer in time.
     Silent,
-    /// The node answered.
+    /// The node answered, but its member has stopped storing entries, usually because its disk hangs.
+    Stalled {
+        /// The member that answered.
+        member: MemberId,
+        /// Whether it may just be waiting for a snapshot, which shows no progress until it is complete.
+        may_need_snapshot: bool,
+    },
+    /// The node answered, and its member is not known to have stalled.
     Answers {
         /// The member that answered.
         member: MemberId,
@@ -200,8 +221,21 @@ pub enum Health {
 }
 
 impl Health {
-    /// Whether the member answers and knows a leader.
+    /// Whether the member answers, knows a leader and has not stalled.
     pub fn has_leader(self) -> bool {
         matches!(self, Health::Answers { has_leader: true, .. })
+    }
+
+    /// Whether the member answers, but has stopped storing entries.
+    pub fn is_stalled(self) -> bool {
+        matches!(self, Health::Stalled { .. })
+    }
+
+    /// The member that has answered, whether or not it has stalled.
+    pub fn member(self) -> Option<MemberId> {
+        match self {
+            Health::Answers { member, .. } | Health::Stalled { member, .. } => Some(member),
+            Health::NotAsked | Health::Silent => None,
+        }
     }
 }

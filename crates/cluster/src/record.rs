@@ -83,7 +83,7 @@ pub enum Evidence {
     DataGone,
     /// The node's log or store cannot be read, or has other keys than those of a quorum.
     DataDamaged,
-    /// The running member has not answered, or has known no leader, for longer than
+    /// The running member has not answered, has known no leader or has been stalled, for longer than
     /// `unhealthySeconds` in the spec.
     Silent,
     /// A person asked for the replacement (`quorate replace NODE`).

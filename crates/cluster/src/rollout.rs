@@ -223,6 +223,22 @@ pub struct Canary {
     pub fault: Option<String>,
     /// What it was started with.
     pub program: Program,
+    /// Whether its present process takes a write of ordinary size.
+    pub test_write: TestWrite,
+}
+
+/// How a canary has answered a write of ordinary size.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum TestWrite {
+    /// It was not asked yet.
+    #[default]
+    Untried,
+    /// It has accepted the write, or need not, because the cluster refuses writes for another reason.
+    Passed,
+    /// The write exceeds one of its limits, according to this message.
+    Refused(String),
+    /// The write has failed with this error, which may pass.
+    Failed(String),
 }
 
 /// Whether the backups have the state before a change.

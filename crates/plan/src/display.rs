@@ -83,6 +83,15 @@ impl fmt::Display for WaitReason {
             WaitReason::RemediationDelay { node, .. } => {
                 write!(f, "{node} to answer; past the remediation delay it is replaced")
             }
+            WaitReason::Stall { node, until: Some(_) } => {
+                write!(
+                    f,
+                    "{node} to store entries again; past the remediation delay it is replaced"
+                )
+            }
+            WaitReason::Stall { node, until: None } => {
+                write!(f, "{node} to store entries again; the others are no quorum without it")
+            }
             WaitReason::HealthyVoters(why) => write!(f, "healthy voters: {why}"),
             WaitReason::Retry { node, detail } => {
                 write!(f, "another try to start {node}: {detail}")

@@ -2,8 +2,8 @@
 //! permitted without a person (safety 9-12).
 
 use quorate_cluster::{
-    Evidence, Exit, ExitKind, LedgerEntry, LedgerReason, Member, NodeName, Observed, ObservedNode,
-    Process, Role, Timestamp, Wanted,
+    Evidence, Exit, ExitKind, Health, LedgerEntry, LedgerReason, Member, NodeName, Observed,
+    ObservedNode, Process, Role, Timestamp, Wanted,
 };
 
 use super::obstacle::{MemberLoss, Obstacle};
@@ -92,8 +92,8 @@ fn has_run(view: &ClusterView<'_>, member: &Member, node: &ObservedNode) -> bool
     member.is_started() || member.role == Role::Voter && was_started_here
 }
 
-/// Whether a running voter has not answered, or has known no leader, for longer than the
-/// remediation delay. Learners have a longer delay of their own (safety 18).
+/// Whether a running voter has not answered, has known no leader or has been stalled, for longer than
+/// the remediation delay. Learners have a longer delay of their own (safety 18).
 fn is_silent_too_long(view: &ClusterView<'_>, member: &Member, node: &ObservedNode) -> bool {
     member.role == Role::Voter
         && rejection_by_peers(node).is_none()
@@ -122,7 +122,12 @@ pub(super) fn counts_as_lost_at(
     let runs = matches!(node.process, Process::Running { .. });
     let since = node.unhealthy_since.filter(|_| runs && !view.is_healthy(member))?;
     let since = since.max(node.process_since);
-    Some(Timestamp(since.0.saturating_add(remediation_delay_ms(view.wanted))))
+    let mut delay = remediation_delay_ms(view.wanted);
+    // A successor would need the same snapshot, so the voter gets as much time for it as a learner.
+    if matches!(node.health, Health::Stalled { may_need_snapshot: true, .. }) {
+        delay = delay.max(view.wanted.remediation.learner_timeout_seconds.saturating_mul(1000));
+    }
+    Some(Timestamp(since.0.saturating_add(delay)))
 }
 
 /// How long a running voter may be silent before it counts as lost.
@@ -150,6 +155,7 @@ pub(super) fn replacement_obstacle(
     if let Some(observed) = view.observed_node(member).filter(|it| blames_change(it, evidence)) {
         let detail = match &observed.exit {
             Some(exit) => exit.detail.clone(),
+            None if observed.health.is_stalled() => "it has stalled".to_owned(),
             None if evidence == Evidence::Silent => "it is silent, or has no leader".to_owned(),
             None => "its log cannot be read".to_owned(),
         };

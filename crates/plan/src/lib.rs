@@ -26,6 +26,7 @@ mod member_counts;
 mod obstacle;
 mod outage;
 mod peer_url;
+pub mod proof;
 pub mod recovery;
 pub mod report;
 mod retry;
@@ -81,7 +82,7 @@ impl RuleOutcome {
 /// The rules, in the order in which they are asked (safety 15). The first one that returns
 /// [`RuleOutcome::Act`] decides on the step. If none does, the first [`RuleOutcome::Hold`] gives
 /// the reason for waiting.
-const RULES: [fn(&ClusterView<'_>) -> RuleOutcome; 17] = [
+const RULES: [fn(&ClusterView<'_>) -> RuleOutcome; 18] = [
     restart::start_stopped_members,
     scale_down::stop_unlisted_members,
     restart::stop_stuck_start,
@@ -99,6 +100,7 @@ const RULES: [fn(&ClusterView<'_>) -> RuleOutcome; 17] = [
     update::change_voter_peer_url,
     scale_down::forget_unwanted_nodes,
     upkeep::raise_or_disarm_no_space,
+    repair::relieve_stalled_leader,
 ];
 
 /// Returns the next step from what was `observed` towards what is `wanted`.

@@ -233,6 +233,7 @@ fn describe_node(observed: &Observed, name: &NodeName, node: &ObservedNode) -> S
         (Process::Running { .. }, _) if node.data_gone => "runs, its data dir deleted",
         (Process::Running { .. }, _) => match node.health {
             Health::Silent => "runs and does not answer",
+            Health::Stalled { .. } => "answers and has stalled",
             Health::Answers { has_leader: true, .. } => "answers and has a leader",
             Health::Answers { .. } => "answers and has no leader",
             Health::NotAsked => "runs",

@@ -12,6 +12,7 @@ use quorate_cluster::{
 };
 use serde::{Deserialize, Serialize};
 
+use crate::obstacle::comma_separated;
 use crate::space::quota_bytes;
 use crate::{MemberCounts, Obstacle, Step, StoreProblem};
 
@@ -36,7 +37,7 @@ pub struct Report {
     pub moves: Option<MoveStatus>,
     /// Whether it is fenced or handed over, so that another cluster may have its clients; `None` if unknown.
     pub is_superseded: Option<bool>,
-    /// `None` during the bootstrap, and while the members refuse to be asked.
+    /// Whether a quorum answers and has not stalled. `None` during the bootstrap, and while the members refuse to be asked.
     pub has_quorum: Option<bool>,
     /// How many voters the spec asks for.
     pub desired_voters: usize,
@@ -108,6 +109,8 @@ pub enum NodeHealth {
     DataGone,
     /// Its member answers and knows no leader.
     NoLeader,
+    /// Its member answers, but has stopped storing entries.
+    Stalled,
     /// Its engine runs and does not answer.
     Silent,
     /// Its engine does not run yet.
@@ -122,10 +125,11 @@ pub enum NodeHealth {
 
 impl NodeHealth {
     /// All values.
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::Healthy,
         Self::DataGone,
         Self::NoLeader,
+        Self::Stalled,
         Self::Silent,
         Self::Starting,
         Self::Stopped,
@@ -139,6 +143,7 @@ impl NodeHealth {
             (Process::Stopped, _) => Self::Stopped,
             (Process::Preparing, _) => Self::Starting,
             (_, Health::Silent | Health::NotAsked) => Self::Silent,
+            (_, Health::Stalled { .. }) => Self::Stalled,
             (_, Health::Answers { has_leader: false, .. }) => Self::NoLeader,
             _ if node.data_gone => Self::DataGone,
             _ => Self::Healthy,
@@ -203,7 +208,7 @@ impl Report {
                 ClusterHealth::Degraded
             }
             _ if supervision.awaits_adoption => ClusterHealth::Working,
-            Some(_) if is_blocked => ClusterHealth::Degraded,
+            Some(_) if is_blocked || observed.is_stalled_below_quorum() => ClusterHealth::Degraded,
             Some(_) if moves.as_ref().is_some_and(|it| it.problem.is_some()) => {
                 ClusterHealth::Degraded
             }
@@ -248,7 +253,7 @@ impl Report {
             .map(|(node, it)| (node.clone(), (it.bytes_in_use, quota_bytes(wanted, observed, it))));
         Report {
             has_quorum: match observed.members {
-                ReadResult::Known(_) => Some(true),
+                ReadResult::Known(_) => Some(!observed.is_stalled_below_quorum()),
                 ReadResult::Unknown(_) => is_founded.then_some(false),
                 ReadResult::Refused(_) => None,
             },
@@ -313,12 +318,31 @@ fn member_counts(wanted: &Wanted, observed: &Observed) -> MemberCounts {
     MemberCounts { voters, quorum: quorum(voters), ..MemberCounts::default() }
 }
 
+/// Which members have stalled, as a clause.
+fn describe_stall(observed: &Observed) -> Option<String> {
+    let stalled = observed.nodes.iter().filter(|(_, it)| it.health.is_stalled());
+    let names: Vec<_> = stalled.map(|(name, _)| name).collect();
+    let have = if names.len() == 1 { "has" } else { "have" };
+    (!names.is_empty()).then(|| format!("{} {have} stalled", comma_separated(&names)))
+}
+
 /// The health of the cluster as one sentence, with the number of healthy voters.
 fn health_sentence(wanted: &Wanted, observed: &Observed, health: ClusterHealth) -> String {
     let name = &wanted.name;
     let counts = member_counts(wanted, observed);
     let voters =
         format!("{} of {} voters healthy, quorum {}", counts.healthy, counts.voters, counts.quorum);
+    if let Some(stall) = describe_stall(observed).filter(|_| observed.members.known().is_some()) {
+        return match health {
+            _ if observed.is_stalled_below_quorum() => {
+                format!("{name} commits no write, because {stall}: {voters}.")
+            }
+            ClusterHealth::Degraded => {
+                format!("{name} serves, but needs a person, and {stall}: {voters}.")
+            }
+            _ => format!("{name} serves, but {stall}: {voters}."),
+        };
+    }
     match health {
         ClusterHealth::Healthy => {
             let tolerance = match counts.tolerance {

@@ -2,13 +2,14 @@
 //! may get it (safety 49).
 
 use quorate_cluster::rollout::{
-    BackupCoverage, BackupMode, Canary, FailedChange, RolloutRecord, Setup,
+    BackupCoverage, BackupMode, Canary, FailedChange, RolloutRecord, Setup, TestWrite,
 };
 use quorate_cluster::{
     Alarm, ExitKind, NodeName, Observed, ObservedNode, ObservedStore, Process, Role, Wanted,
 };
 
 use crate::obstacle::Obstacle;
+use crate::proof::TEST_WRITE_BYTES;
 use crate::space::DEFAULT_QUOTA_BYTES;
 use crate::step::{Step, WaitReason};
 use crate::view::ClusterView;
@@ -97,7 +98,8 @@ fn find_passed(wanted: &Wanted, observed: &Observed) -> Option<Setup> {
     let (rollout, now) = (&observed.rollout, observed.now);
     let canary = rollout.canaries.values().find(|canary| {
         let since = canary.serving_since.filter(|_| canary.served_at == Some(now));
-        since.is_some_and(|it| now.since(it) >= wanted.rollout.canary_seconds * 1000)
+        canary.test_write == TestWrite::Passed
+            && since.is_some_and(|it| now.since(it) >= wanted.rollout.canary_seconds * 1000)
     })?;
     // A node that has crashed becomes a canary without waiting for the backups.
     let view = ClusterView::new(wanted, observed, observed.members.known()?);
@@ -138,6 +140,9 @@ fn describe_failure(
     if is_quota_too_small(observed, name) {
         return Some("the new quota is too small for its store".to_owned());
     }
+    if let Some(why) = describe_failed_write(wanted, observed, canary) {
+        return Some(why);
+    }
     let exit = node.exit.as_ref().filter(|it| {
         matches!(it.kind, ExitKind::BadConfig | ExitKind::DataDamaged | ExitKind::Unknown)
     });
@@ -153,7 +158,7 @@ fn describe_failure(
         Process::Preparing => ("its start has made no progress", node.process_since, delay),
         Process::Running { .. } if votes => match node.unhealthy_since {
             Some(since) if observed.now.since(since) >= delay * 1000 => {
-                ("it has been silent or without a leader", since, delay)
+                ("it has been silent, stalled or without a leader", since, delay)
             }
             _ => (
                 "it has been behind or not ready",
@@ -171,6 +176,21 @@ fn describe_failure(
     has_lasted.then(|| format!("{what} for {seconds} s"))
 }
 
+/// A limit refuses each further write too. Any other error gets as long as a canary that is behind.
+fn describe_failed_write(wanted: &Wanted, observed: &Observed, canary: &Canary) -> Option<String> {
+    let seconds =
+        wanted.remediation.unhealthy_seconds.max(wanted.remediation.learner_timeout_seconds);
+    match &canary.test_write {
+        TestWrite::Refused(why) => {
+            Some(format!("it refuses a write of {} KiB: {why}", TEST_WRITE_BYTES >> 10))
+        }
+        TestWrite::Failed(why) if observed.now.since(canary.serving_since?) >= seconds * 1000 => {
+            Some(format!("it has taken no write for {seconds} s: {why}"))
+        }
+        TestWrite::Untried | TestWrite::Passed | TestWrite::Failed(_) => None,
+    }
+}
+
 /// One member's alarm stops the writes of all, although that member serves.
 fn is_quota_too_small(observed: &Observed, node: &NodeName) -> bool {
     let quota = |setup: &Setup| {
@@ -179,7 +199,13 @@ fn is_quota_too_small(observed: &Observed, node: &NodeName) -> bool {
     };
     let (new, former) =
         (quota(&observed.rollout.target), observed.rollout.record.proven.as_ref().map(quota));
-    let is_full = |it: &ObservedStore| it.bytes_in_use > new || it.alarms.contains(&Alarm::NoSpace);
+    // The quota of an upstream etcd counts its whole file.
+    let counts_file = observed.upkeep.volumes.get(node).is_some_and(|it| it.has_etcd_file);
+    let is_full = |it: &ObservedStore| {
+        it.bytes_in_use > new
+            || counts_file && it.file_bytes > new
+            || it.alarms.contains(&Alarm::NoSpace)
+    };
     Some(new) < former && observed.stores.get(node).is_some_and(is_full)
 }
 

@@ -87,6 +87,11 @@ pub fn reason_for_step(wanted: &Wanted, observed: &Observed, step: &Step) -> &'s
         }
         Step::Stop { why: StopReason::Restart, .. } => "the others hold a quorum without it",
         Step::MoveLeader { .. } => "a leader that just stops costs an election",
+        Step::Remove { node: Some(node), why: RemoveReason::Replace(Evidence::Silent), .. }
+            if observed.nodes.get(node).is_some_and(|it| it.health.is_stalled()) =>
+        {
+            "the others hold a quorum without it, and it has stalled past the remediation delay"
+        }
         Step::Remove { why, .. } => reason_for_removal(*why),
         Step::AddLearner { .. } => "a learner costs no quorum while it catches up",
         Step::Promote { .. } => "it has caught up, so its vote cannot stall the others",
@@ -358,7 +363,8 @@ impl SimulatedCluster<'_> {
     /// Makes what a step waits for happen.
     fn finish_wait(&mut self, what: &WaitReason, since: Option<Timestamp>) {
         match what {
-            WaitReason::RemediationDelay { until, .. } => {
+            WaitReason::RemediationDelay { until, .. }
+            | WaitReason::Stall { until: Some(until), .. } => {
                 self.observed.now = self.observed.now.max(*until);
             }
             WaitReason::ForeignMember(_) | WaitReason::Retry { .. } => {
@@ -395,6 +401,7 @@ impl SimulatedCluster<'_> {
             | WaitReason::Defragmentation(_)
             | WaitReason::Agents(_)
             | WaitReason::Pause
+            | WaitReason::Stall { until: None, .. }
             | WaitReason::HealthyVoters(_) => {}
         }
     }

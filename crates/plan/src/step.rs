@@ -201,7 +201,7 @@ pub enum StopReason {
     FoundingGivenUp,
     /// It is started again afterwards, with a changed configuration or to be supervised again.
     Restart,
-    /// It has been silent for longer than the remediation delay. It is stopped by force at once
+    /// It has been silent or stalled for longer than the remediation delay. It is stopped by force at once
     /// (safety 11).
     Silent,
 }
@@ -236,6 +236,13 @@ pub enum WaitReason {
         node: NodeName,
         /// When it counts as lost.
         until: Timestamp,
+    },
+    /// A stalled node has to store entries again.
+    Stall {
+        /// The stalled node.
+        node: NodeName,
+        /// When it counts as lost; `None` if the others are no quorum, so that nothing can be changed.
+        until: Option<Timestamp>,
     },
     /// More voters have to be healthy, because the next change could cost the quorum otherwise.
     HealthyVoters(String),

@@ -80,15 +80,11 @@ pub(super) fn stamped_member(observed: &Observed, node: &ObservedNode) -> Option
 /// The member that a node runs, or ran last: the one that it answers as, or else the one that its
 /// stamp names, or else the one whose good data it has.
 pub(super) fn current_member(observed: &Observed, node: &ObservedNode) -> Option<MemberId> {
-    let answers = match node.health {
-        Health::Answers { member, .. } => Some(member),
-        Health::NotAsked | Health::Silent => None,
-    };
     let holds = || match NodeData::of(observed, node) {
         NodeData::Holds(id) => Some(id),
         _ => None,
     };
-    answers.or_else(|| stamped_member(observed, node)).or_else(holds)
+    node.health.member().or_else(|| stamped_member(observed, node)).or_else(holds)
 }
 
 /// The member that a node runs or ran last, as in [`current_member`], or else the one whose stale
@@ -199,6 +195,11 @@ impl<'a> ClusterView<'a> {
         self.observed_node(member).is_some_and(|node| answers_as(node, member, Role::Voter))
     }
 
+    /// Whether the member answers, but has stopped storing entries.
+    pub(super) fn is_stalled(&self, member: &Member) -> bool {
+        self.observed_node(member).is_some_and(|node| node.health.is_stalled())
+    }
+
     /// The number of healthy voters.
     pub(super) fn healthy_count(&self) -> usize {
         self.voters().filter(|m| self.is_healthy(m)).count()
@@ -304,8 +305,7 @@ fn match_members_to_nodes<'a>(
         has_url(member, observed.nodes.get(name).and_then(|n| n.peer_url.as_ref()))
     };
     let answers = |member: &Member, name: &NodeName| {
-        let health = observed.nodes.get(name).map(|n| n.health);
-        matches!(health, Some(Health::Answers { member: id, .. }) if id == member.id)
+        observed.nodes.get(name).and_then(|n| n.health.member()) == Some(member.id)
     };
     let is_current = |member: &Member, name: &NodeName| {
         observed.nodes.get(name).and_then(|n| current_member(observed, n)) == Some(member.id)
@@ -335,9 +335,11 @@ fn match_members_to_nodes<'a>(
     node_of
 }
 
-/// Whether the node runs this member in this role, according to its own Status answer, and knows a
-/// leader. It must also run at a peer URL that the member list has: after a change of the URL in
-/// the list and before the restart there, its peers may not reach it.
+/// Whether the node runs this member in this role, according to its own Status answer, knows a
+/// leader and has not stalled. It must also run at a peer URL that the member list has: after a change
+/// of the URL in the list and before the restart there, its peers may not reach it.
+///
+/// When a step is confirmed, a member without a [proof](crate::proof) counts as stalled.
 pub(super) fn answers_as(node: &ObservedNode, member: &Member, role: Role) -> bool {
     let has_listed_url = node.peer_url.as_ref().is_none_or(|url| member.peer_urls.contains(url));
     let is_member = matches!(

@@ -1,6 +1,6 @@
 //! What a platform supplies for a turn: observations, storage, nodes, jobs, and the right to act.
 
-use std::borrow::Borrow;
+use std::borrow::{Borrow, BorrowMut};
 use std::collections::BTreeMap;
 
 use quorate_client::Client;
@@ -13,7 +13,7 @@ use quorate_plan::security::SecurityProgress;
 use quorate_plan::{Step, next_step};
 
 use crate::auth::{AuthReconciler, Passwords};
-use crate::upkeep::UpkeepHistory;
+use crate::history::ObservationHistory;
 use crate::{Outcome, Turn};
 
 /// How the members of a cluster are called, and what is remembered of earlier calls.
@@ -27,8 +27,8 @@ pub struct Members<'a> {
     /// When the observation gets too old for a destructive step (safety 30); `None` if no other
     /// reconciler could act meanwhile.
     pub deadline: Option<Timestamp>,
-    /// The recent upkeep of their stores.
-    pub upkeep: &'a mut UpkeepHistory,
+    /// What earlier turns have seen of them.
+    pub history: &'a mut ObservationHistory,
     /// The last comparison of their users with the spec.
     pub auth: &'a mut AuthReconciler,
 }
@@ -41,7 +41,7 @@ pub trait Executor {
     /// Why the platform has failed. Nothing has to be undone, because the next turn observes again.
     type Error;
     /// The planner's observation, with all else that was read for it.
-    type Observation: Borrow<Observed>;
+    type Observation: BorrowMut<Observed>;
 
     /// The spec in force.
     fn spec(&self) -> &ClusterSpec;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_client::{Client, Status};
 use quorate_cluster::{
-    Alarm, HashVerdict, Health, MemberId, NodeName, Observed, Role, Timestamp, Wanted, quorum,
+    Alarm, HashVerdict, MemberId, NodeName, Observed, Role, Timestamp, Wanted, quorum,
 };
 use tokio::task::JoinSet;
 
@@ -80,10 +80,7 @@ impl HashCheck {
         let added = seen.first_seen.iter().filter(|(_, at)| **at > since).map(|(id, _)| *id);
         // The ledger also has the replacements from before the reconciler's start.
         let replaced = seen.record.ledger.iter().filter(|it| it.at > self.agreed_at);
-        let successors = replaced.filter_map(|it| match seen.nodes.get(&it.node)?.health {
-            Health::Answers { member, .. } => Some(member),
-            Health::NotAsked | Health::Silent => None,
-        });
+        let successors = replaced.filter_map(|it| seen.nodes.get(&it.node)?.health.member());
         added.chain(successors).collect()
     }
 

@@ -9,11 +9,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_client::{Status, observed_stores};
 use quorate_cluster::{
     ClusterRecord, DataVolume, Exit, Founding, FoundingId, Health, LASTING_OUTAGE_SECONDS,
-    MemberId, MemberList, NodeName, Observed, ObservedNode, Process, ReadResult, Timestamp, Wanted,
+    MemberId, MemberList, NodeName, Observed, ObservedNode, Process, ReadResult, Role, Timestamp,
+    Wanted,
 };
 
 use crate::rollout::{CanaryHistory, RolloutReadings};
+use crate::stalls::StallHistory;
 use crate::upkeep::UpkeepHistory;
+
+/// How long a voter that has served may answer only on its peer port, as an etcd does while it loads
+/// a snapshot. One whose disk hangs does so for good.
+const MAX_PEERS_ONLY_MS: u64 = 5 * 60 * 1000;
 
 /// Since when nodes and members are in their present state.
 #[derive(Debug, Default)]
@@ -32,8 +38,11 @@ pub struct ObservationHistory {
     applied_since: BTreeMap<MemberId, (u64, Timestamp)>,
     /// How each node last ended, and the time of that by the steady clock, which nobody can set.
     exits: BTreeMap<NodeName, (Exit, Timestamp)>,
+    /// When the present process of each node last answered as a voter with a leader.
+    served_at: BTreeMap<NodeName, Timestamp>,
     outage: Option<Outage>,
-    canaries: CanaryHistory,
+    pub(crate) stalls: StallHistory,
+    pub(crate) canaries: CanaryHistory,
     /// The fragmentation of the stores, and the recent upkeep.
     pub upkeep: UpkeepHistory,
 }
@@ -95,7 +104,9 @@ impl ObservationHistory {
     pub fn conclude(&mut self, wanted: &Wanted, readings: Readings<'_>) -> Observed {
         let Readings { now, record, members, mut nodes, statuses, mut volumes, rollout } = readings;
         let first_seen = self.record_members(members.known(), now);
-        let stores = observed_stores(statuses, members.known());
+        let mut stores = observed_stores(statuses, members.known());
+        // A stalled member still reports the alarms and the sizes that it had before.
+        stores.retain(|name, _| nodes.get(name).is_none_or(|it| !it.health.is_stalled()));
         let rollout = self.canaries.observe(wanted, rollout, &mut nodes, &stores, now);
         volumes.retain(|name, volume| {
             let (has_copy, answers) = (volume.is_defragmenting, statuses.contains_key(name));
@@ -109,7 +120,7 @@ impl ObservationHistory {
         let is_planned = nodes.len() == 1 && upkeep.defragmenting().next().is_some();
         self.record_quorum(record.founding.as_ref(), members.known().is_some() || is_planned, now);
         let is_outage_lasting = self.is_outage_lasting(now);
-        Observed {
+        let mut observed = Observed {
             now,
             record,
             members,
@@ -119,22 +130,54 @@ impl ObservationHistory {
             upkeep,
             rollout,
             is_outage_lasting,
+        };
+        self.excuse_common_stall(&mut observed);
+        observed
+    }
+
+    /// While the voters that work are no quorum, no stalled one is to blame alone. Otherwise the last
+    /// of several disks to come back would be replaced at once.
+    fn excuse_common_stall(&mut self, observed: &mut Observed) {
+        if observed.is_stalled_below_quorum() {
+            for (name, node) in observed.nodes.iter_mut().filter(|(_, it)| it.health.is_stalled()) {
+                self.restart_unhealthy_time(name, observed.now);
+                node.unhealthy_since = Some(observed.now);
+            }
         }
     }
 
+    /// Whether a node that answers only on its peer port counts as starting, and not as silent.
+    pub fn may_be_starting(&self, name: &NodeName, now: Timestamp) -> bool {
+        self.served_at.get(name).is_none_or(|at| now.since(*at) < MAX_PEERS_ONLY_MS)
+    }
+
     /// The health of a node's member according to its answer to a Status call, and the time of its
-    /// last progress. `highest_index` is the highest Raft index that any member has reported.
+    /// last progress. `all` are the answers of all members.
     pub fn assess_health(
         &mut self,
+        name: &NodeName,
         process: &Process,
         status: Option<&Status>,
-        highest_index: u64,
+        all: &BTreeMap<NodeName, Status>,
         now: Timestamp,
     ) -> Health {
         if !matches!(process, Process::Running { .. }) {
+            self.served_at.remove(name);
+            self.stalls.forget(name);
             return Health::NotAsked;
         }
+        if status.is_some_and(|it| it.role == Role::Voter && it.leader.is_some()) {
+            self.served_at.insert(name.clone(), now);
+        }
+        // An upstream etcd applies nothing while it hashes its keys.
+        if self.upkeep.hashing_node().as_ref() == Some(name) {
+            self.stalls.forget(name);
+        }
+        if let Some(stalled) = self.stalls.assess(name, status, all, now) {
+            return stalled;
+        }
         let Some(status) = status else { return Health::Silent };
+        let highest_index = all.values().map(|it| it.raft_index).max().unwrap_or(0);
         let applied_since = self.applied_since.entry(status.member).or_insert((0, now));
         if status.applied_index > applied_since.0 {
             *applied_since = (status.applied_index, now);
@@ -176,7 +219,7 @@ impl ObservationHistory {
         }
         if is_healthy {
             self.unhealthy_since.remove(name);
-        } else if !quorum_answers || was_silent && health != Health::Silent {
+        } else if !quorum_answers || was_silent && matches!(health, Health::Answers { .. }) {
             // Without a quorum, no node can be healthy, so the time begins only when a quorum
             // answers. A node that answers again after a silence may not have found its leader yet,
             // so its time begins again too.

@@ -211,7 +211,11 @@ impl ClusterGauges {
             "Members by their health",
             NodeHealth::ALL.map(count),
         );
-        self.add("quorate_cluster_has_quorum", "1 while a quorum answers", *has_quorum);
+        self.add(
+            "quorate_cluster_has_quorum",
+            "1 while a quorum answers and has not stalled",
+            *has_quorum,
+        );
         self.add(
             "quorate_cluster_desired_voters",
             "Voters in the spec",

@@ -1,20 +1,25 @@
 //! Finds the canaries of a change, and remembers how they fare (safety 49).
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
+use quorate_client::{Client, ClientError, Refusal};
 use quorate_cluster::backup::BackupStatus;
 use quorate_cluster::rollout::{
-    BackupCoverage, BackupMode, Canary, ObservedRollout, Program, RolloutRecord, Setup,
+    BackupCoverage, BackupMode, Canary, ObservedRollout, Program, RolloutRecord, Setup, TestWrite,
 };
 use quorate_cluster::time::parse_time;
 use quorate_cluster::{
-    Health, NodeName, ObservedNode, ObservedStore, Process, Role, Timestamp, Wanted,
+    Health, NodeName, Observed, ObservedNode, ObservedStore, Process, Role, Timestamp, Wanted,
 };
+use quorate_plan::proof::{TEST_WRITE_BYTES, needs_test_write};
 
 /// A canary may be late or behind for this long, as in an election, before its time begins again.
 const MAX_LAPSE_MS: u64 = 3_000;
 /// A canary that applies entries this much later than the fastest member still keeps up.
 const MAX_LAG_MS: u64 = 2_000;
+/// How long a turn waits for a canary to take a write. The next turn tries again.
+const TEST_WRITE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// What a platform has read of a change.
 #[derive(Debug, Default)]
@@ -137,6 +142,45 @@ impl CanaryHistory {
         }
         rollout
     }
+
+    /// Sends a write to each canary that serves and has not taken one yet, and notes the result in `seen`.
+    pub(crate) async fn test_writes(
+        &mut self,
+        client: &Client,
+        urls: &BTreeMap<NodeName, String>,
+        wanted: &Wanted,
+        seen: &mut Observed,
+    ) {
+        let client = client.sharing_connections(TEST_WRITE_TIMEOUT);
+        for (name, (canary, _)) in
+            self.nodes.iter_mut().filter_map(|(n, it)| Some((n, it.as_mut()?)))
+        {
+            let is_due =
+                canary.served_at == Some(seen.now) && canary.test_write != TestWrite::Passed;
+            let Some(url) = urls.get(name).filter(|_| is_due) else { continue };
+            canary.test_write = if needs_test_write(wanted, seen, name) {
+                let is_moving = seen.stores.get(name).is_some_and(|it| it.moves.is_some());
+                judge_write(client.test_write(url, TEST_WRITE_BYTES).await, is_moving)
+            } else {
+                TestWrite::Passed
+            };
+            seen.rollout.canaries.insert(name.clone(), canary.clone());
+        }
+    }
+}
+
+/// A cluster that `is_moving` may be a standby or handed over. It then refuses every write, but only
+/// after the write has passed the member's limits.
+fn judge_write(result: Result<(), ClientError>, is_moving: bool) -> TestWrite {
+    let Err(error) = result else { return TestWrite::Passed };
+    if let Some(limit) = error.exceeded_limit() {
+        return TestWrite::Refused(limit.to_owned());
+    }
+    match error {
+        ClientError::Refused { why: Refusal::NoSpace | Refusal::Corrupt, .. } => TestWrite::Passed,
+        ClientError::Other { .. } if is_moving => TestWrite::Passed,
+        error => TestWrite::Failed(error.to_string()),
+    }
 }
 
 fn follow_canary(
@@ -156,7 +200,9 @@ fn follow_canary(
         (_, Process::Running { .. }) => (false, LastSeen::Running),
         (_, Process::Stopped | Process::Unknown(_)) => (false, LastSeen::Absent),
     };
-    canary.exits += u32::from(has_ended);
+    if has_ended {
+        (canary.exits, canary.test_write) = (canary.exits + 1, TestWrite::Untried);
+    }
     if serves {
         canary.serving_since.get_or_insert(now);
         canary.served_at = Some(now);

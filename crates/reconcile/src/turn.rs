@@ -1,18 +1,20 @@
-//! The sequence of a turn: observe, plan, confirm, record, act, upkeep, report.
+//! The sequence of a turn: observe, plan, prove, confirm, record, act, upkeep, report.
 //!
 //! The upkeep comes after the step, so that its failures stop no repair. It also follows a step that has
 //! failed, because a rollback may be what that step needs. During a pause, only the certificates and the
 //! backups are kept up.
 
-use std::borrow::Borrow;
+use std::borrow::{Borrow, BorrowMut};
 
 use quorate_cluster::auth::AuthChange;
-use quorate_cluster::{Health, MemberId, Observed};
+use quorate_cluster::{MemberId, Observed};
 use quorate_plan::hosts::wait_for;
+use quorate_plan::proof::{discount_unproven, members_to_prove};
 use quorate_plan::report::{Report, Supervision};
 use quorate_plan::{Step, judge_rollout, reason_for_step};
 
 use crate::membership::{MembershipClient, is_destructive, not_now};
+use crate::proof::Proof;
 use crate::{Executor, Members, Outcome, security, test_abort};
 
 /// A turn that was taken.
@@ -50,7 +52,7 @@ pub async fn take_turn<E: Executor>(executor: &mut E) -> Result<Turn, E::Error> 
         (Outcome::Done, None)
     } else {
         let outcome = Box::pin(carry_out(executor, &mut seen, &step)).await;
-        let upkeep = Box::pin(keep_up(executor, &seen, &step, &mut auth_changes)).await;
+        let upkeep = Box::pin(keep_up(executor, &mut seen, &step, &mut auth_changes)).await;
         let outcome = outcome?;
         let pruned =
             if step == Step::Done { Box::pin(executor.prune(&seen)).await } else { Ok(()) };
@@ -65,8 +67,9 @@ pub async fn take_turn<E: Executor>(executor: &mut E) -> Result<Turn, E::Error> 
     Ok(turn)
 }
 
-/// Confirms, records and takes a step. A destructive one is planned again on a new observation, which
-/// replaces `seen` (safety 6).
+/// Confirms, records and takes a step. The members on which it counts first prove that they work
+/// (safety 14). A destructive step is then planned again on a new observation, which replaces `seen`
+/// (safety 6).
 ///
 /// # Errors
 ///
@@ -85,6 +88,8 @@ pub async fn carry_out<E: Executor>(
     if let Some(refusal) = executor.find_refusal(seen, step) {
         return Ok(refusal);
     }
+    let asked = members_to_prove(executor.wanted(), (*seen).borrow(), step);
+    let proof = Box::pin(Proof::obtain(executor.members(seen), (*seen).borrow(), &asked)).await;
     if is_destructive(step) {
         *seen = Box::pin(executor.observe()).await?;
         if executor.plan(seen) != *step
@@ -92,6 +97,9 @@ pub async fn carry_out<E: Executor>(
         {
             return Ok(not_now("the cluster has changed since this was planned"));
         }
+    }
+    if let Some(refusal) = check_proof(executor, seen, step, &proof) {
+        return Ok(refusal);
     }
     if let Some(refusal) = Box::pin(executor.record(seen, step)).await? {
         return Ok(refusal);
@@ -114,14 +122,29 @@ pub async fn carry_out<E: Executor>(
     Ok(outcome)
 }
 
+/// Refuses a step that the planner would not take without the members that lack a proof.
+fn check_proof<E: Executor>(
+    executor: &E,
+    seen: &mut E::Observation,
+    step: &Step,
+    proof: &Proof,
+) -> Option<Outcome> {
+    let observed: &mut Observed = (*seen).borrow_mut();
+    let nodes = observed.nodes.clone();
+    let unproven = discount_unproven(executor.wanted(), observed, step, &proof.proven());
+    let is_refused = !unproven.is_empty() && executor.plan(seen) != *step;
+    // A member that is only late must not look stalled to the rest of the turn.
+    BorrowMut::<Observed>::borrow_mut(seen).nodes = nodes;
+    is_refused.then(|| not_now(proof.explain(&unproven)))
+}
+
 /// Takes a step that only calls members; `None` for one that changes nodes.
 async fn call_members(members: Members<'_>, seen: &Observed, step: &Step) -> Option<Outcome> {
-    let Members { client, endpoints, client_urls, deadline, upkeep: history, .. } = members;
+    let Members { client, endpoints, client_urls, deadline, history, .. } = members;
     let deadline = deadline.filter(|_| is_destructive(step));
     let list = MembershipClient { client, endpoints: &endpoints, deadline };
     let url_of = |id: MemberId| {
-        let answers = |health| matches!(health, Health::Answers { member, .. } if member == id);
-        client_urls.get(seen.nodes.iter().find(|(_, it)| answers(it.health))?.0)
+        client_urls.get(seen.nodes.iter().find(|(_, it)| it.health.member() == Some(id))?.0)
     };
     Some(match step {
         Step::MoveLeader { from, to } => {
@@ -136,7 +159,7 @@ async fn call_members(members: Members<'_>, seen: &Observed, step: &Step) -> Opt
         Step::UpdatePeerUrls { member, peer_urls, .. } => {
             list.update_peer_urls(*member, peer_urls).await
         }
-        Step::Upkeep(upkeep) => history.carry_out(client, &client_urls, seen, upkeep).await,
+        Step::Upkeep(upkeep) => history.upkeep.carry_out(client, &client_urls, seen, upkeep).await,
         Step::Wait { .. } | Step::Blocked { .. } | Step::Done => Outcome::Done,
         Step::Found { .. } | Step::Start { .. } | Step::Stop { .. } | Step::ForgetNode { .. } => {
             return None;
@@ -147,13 +170,18 @@ async fn call_members(members: Members<'_>, seen: &Observed, step: &Step) -> Opt
 /// Does each part of the upkeep, whether or not another one has failed, and returns the first failure.
 async fn keep_up<E: Executor>(
     executor: &mut E,
-    seen: &E::Observation,
+    seen: &mut E::Observation,
     step: &Step,
     auth_changes: &mut Vec<AuthChange>,
 ) -> Result<(), E::Error> {
     let (wanted, is_paused) = (executor.wanted().clone(), executor.spec().is_paused());
     let is_in_charge = !is_paused && executor.is_in_charge(seen, step);
-    let Members { client, client_urls, upkeep, .. } = executor.members(seen);
+    let Members { client, client_urls, history, .. } = executor.members(seen);
+    history.stalls.recheck_unsynced(client, &client_urls).await;
+    if is_in_charge {
+        history.canaries.test_writes(client, &client_urls, &wanted, (*seen).borrow_mut()).await;
+    }
+    let (seen, upkeep) = (&*seen, &mut history.upkeep);
     upkeep.disk_check.start_if_due(client, &client_urls, &wanted, seen.borrow());
     // An agent that no longer leads has to go on until it can take its verdict back.
     if is_in_charge || !is_paused && !upkeep.hash_verdict().is_clean() {

@@ -194,7 +194,9 @@ impl UpkeepHistory {
 fn node_to_call<'a>(seen: &'a Observed, upkeep: &Upkeep) -> Option<&'a NodeName> {
     let id = upkeep.paused_member().or(seen.members.known()?.leader)?;
     let answers = |health| matches!(health, Health::Answers { member, .. } if member == id);
-    seen.nodes.iter().find(|(_, it)| answers(it.health)).map(|(name, _)| name)
+    let node = seen.nodes.iter().find(|(_, it)| answers(it.health)).map(|(name, _)| name);
+    // Any member can change an alarm, so that does not wait for a leader that has stalled.
+    node.or_else(|| seen.stores.keys().next().filter(|_| upkeep.paused_member().is_none()))
 }
 
 async fn disarm(

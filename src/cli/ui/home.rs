@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use futures_util::future::join_all;
-use quorate_cluster::Health;
 use quorate_cluster::tls::{TlsMode, with_scheme};
 use quorate_io::clock::{Clock, Moment};
 use quorate_plan::report::{ClusterHealth, Report};
@@ -101,7 +100,7 @@ fn describe(
     let has_tls = tls.as_ref().is_some_and(|it| it.stage.client != TlsMode::Disabled);
     let members = observed.nodes.iter().zip(view::member_views(observed, statuses));
     let members = members.map(|((name, node), view)| {
-        let answers = matches!(node.health, Health::Answers { .. });
+        let answers = node.health.member().is_some();
         let status = statuses.get(name).filter(|_| answers).map(|it| &it.status);
         let url = view.client_urls.first().or_else(|| wanted.nodes.get(name)?.client_urls.first());
         MemberRow {

@@ -36,7 +36,7 @@ pub(super) fn budgeted_members(wanted: &Wanted, seen: &Observed) -> Option<usize
             Health::Answers { member, caught_up, progress_at, .. } => {
                 member == learner.id && (caught_up || seen.now.since(progress_at) < patience)
             }
-            Health::NotAsked | Health::Silent => false,
+            Health::NotAsked | Health::Silent | Health::Stalled { .. } => false,
         })
     };
     Some(list.members.iter().filter(|m| m.role == Role::Voter || makes_progress(m)).count())

@@ -153,7 +153,6 @@ impl PodExecutor {
     /// Makes the observation for the planner.
     pub(super) fn build_observation(&mut self, wanted: &Wanted, raw: &RawObservation) -> Observed {
         let now = raw.steady_now;
-        let highest_index = raw.statuses.values().map(|s| s.raft_index).max().unwrap_or(0);
         let names: BTreeSet<NodeName> =
             wanted.nodes.keys().chain(self.status().places.keys()).cloned().collect();
         let mut nodes = BTreeMap::new();
@@ -165,7 +164,8 @@ impl PodExecutor {
                 pod_state.unwrap_or_else(|| interpret::pod_state(None, None, None, raw.now));
             let process = self.node_process(&name, &place, &pod_state, raw);
             let status = raw.statuses.get(&name).filter(|_| !is_draft);
-            let health = self.times.history.assess_health(&process, status, highest_index, now);
+            let health =
+                self.times.history.assess_health(&name, &process, status, &raw.statuses, now);
             if raw.dwell_exempt.contains(&name) {
                 self.times.history.restart_unhealthy_time(&name, now);
             }
@@ -200,7 +200,6 @@ impl PodExecutor {
         };
         self.problems.version_mismatch = self.find_version_mismatch(raw);
         self.detect_other_operator(raw);
-        self.times.availability.record(raw.members.known().is_some(), now);
         self.problems.foreign_volumes = self.describe_foreign_volumes(raw);
         let record = self.record_for_planner(raw);
         let volumes =
@@ -209,6 +208,8 @@ impl PodExecutor {
         let rollout = self.read_rollout(wanted, &nodes, raw);
         let readings = Readings { now, record, members, nodes, statuses, volumes, rollout };
         let seen = self.times.history.conclude(wanted, readings);
+        let can_commit = seen.members.known().is_some() && !seen.is_stalled_below_quorum();
+        self.times.availability.record(can_commit, now);
         self.note_member_problems(wanted, &seen, raw);
         seen
     }

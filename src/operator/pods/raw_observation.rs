@@ -188,7 +188,9 @@ impl PodExecutor {
         let client = &self.clients.members;
         let members =
             read_member_list(client, &endpoints, statuses.len(), why, founding.as_ref()).await;
-        let silent = client_urls.keys().filter(|n| !statuses.contains_key(*n));
+        let silent = client_urls.keys().filter(|n| {
+            !statuses.contains_key(*n) && self.times.history.may_be_starting(n, Clock.steady_now())
+        });
         // A node whose state page says that its engine runs, and that answers its peers, is still
         // starting.
         let dwell_exempt = self.nodes_answering_peers(silent, &addresses).await;

@@ -516,7 +516,7 @@ fn operation_of_step(step: &Step) -> Option<(&'static str, Option<MemberId>)> {
             WaitReason::OtherClusters => ("Queued", None),
             WaitReason::Quorum(_) => ("WaitingForQuorum", None),
             WaitReason::Unknown(_) | WaitReason::Agents(_) | WaitReason::Pause => ("Looking", None),
-            WaitReason::RemediationDelay { .. } => ("Dwelling", None),
+            WaitReason::RemediationDelay { .. } | WaitReason::Stall { .. } => ("Dwelling", None),
             WaitReason::HealthyVoters(_) => ("WaitingForVoters", None),
             WaitReason::ForeignMember(member) => ("WaitingForMember", Some(*member)),
         },

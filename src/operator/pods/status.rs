@@ -242,7 +242,7 @@ pub struct MemberStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<String>")]
     pub role: Option<Role>,
-    /// The state of the node in one word: Healthy, Starting, Stopped, Silent, `NoLeader`,
+    /// The state of the node in one word: Healthy, Starting, Stopped, Silent, Stalled, `NoLeader`,
     /// `DataGone` or Unknown.
     #[serde(default)]
     #[schemars(with = "String", transform = |it: &mut Schema| drop(it.remove("default")))]

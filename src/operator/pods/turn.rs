@@ -5,7 +5,7 @@
 //! members follow from the places of their nodes, and whether a node needs a new place follows from what
 //! was read. A place is the pod name and the volume of one member.
 
-use std::borrow::Borrow;
+use std::borrow::{Borrow, BorrowMut};
 use std::sync::Arc;
 
 use quorate_cluster::rollout::RolloutRecord;
@@ -159,6 +159,12 @@ impl Borrow<Observed> for PodObservation {
     }
 }
 
+impl BorrowMut<Observed> for PodObservation {
+    fn borrow_mut(&mut self) -> &mut Observed {
+        &mut self.observed
+    }
+}
+
 impl TurnInput {
     fn plan<'a>(&'a self, seen: &'a PodObservation, step: &'a Step) -> TurnPlan<'a> {
         TurnPlan { wanted: &self.wanted, seen: &seen.observed, step, raw: &seen.raw }
@@ -183,7 +189,7 @@ impl Executor for PodTurn<'_> {
             endpoints: seen.raw.endpoints.clone(),
             client_urls: seen.raw.client_urls.clone(),
             deadline: None,
-            upkeep: &mut self.pods.times.history.upkeep,
+            history: &mut self.pods.times.history,
             auth: &mut self.pods.auth,
         }
     }

@@ -371,7 +371,7 @@ pub struct RemediationSpec {
     /// replace` or, on Kubernetes, with the annotation `quorate.dev/replace`. Default: true.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub enabled: Option<bool>,
-    /// After how many seconds a voter that runs but does not answer is replaced. Default: 30, on
+    /// After how many seconds a voter that does not answer or is stalled is replaced. Default: 30, on
     /// Kubernetes 300.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 31_536_000))]

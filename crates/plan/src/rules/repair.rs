@@ -3,14 +3,13 @@
 //! still serve, but have lost their data or are to be replaced at a person's request.
 
 use quorate_cluster::{
-    Evidence, Exit, Health, LedgerReason, Member, NodeName, ObservedNode, Process, Role, Timestamp,
+    Evidence, Exit, Health, LedgerReason, Member, NodeName, ObservedNode, Process, Role,
 };
 
 use crate::RuleOutcome;
 use crate::availability::{move_leader, wait_for_healthy_others};
 use crate::evidence::{
-    count_removals, counts_as_lost_at, evidence, rejection_by_peers, remediation_delay_ms,
-    replacement_obstacle,
+    count_removals, counts_as_lost_at, evidence, rejection_by_peers, replacement_obstacle,
 };
 use crate::obstacle::{Loss, Obstacle};
 use crate::step::{RemoveReason, Step, WaitReason};
@@ -54,7 +53,7 @@ fn remove_learner_if_failed(
             return RuleOutcome::Pass;
         }
         Health::Answers { progress_at, member: id, .. } if id == member.id => progress_at,
-        Health::Answers { .. } | Health::NotAsked | Health::Silent => {
+        Health::Answers { .. } | Health::Stalled { .. } | Health::NotAsked | Health::Silent => {
             node.unhealthy_since.unwrap_or(view.observed.now)
         }
     };
@@ -223,18 +222,27 @@ fn blocked_as_only_voter(name: &NodeName, evidence: Evidence) -> Step {
     Step::Blocked { why }
 }
 
-/// Waits for the silent voter that will count as lost next. [`remove_voter_if_lost`] has handled
+/// Waits for the silent or stalled voter that will count as lost next. [`remove_voter_if_lost`] has handled
 /// those that count as lost already.
 fn wait_for_silent_voter(view: &ClusterView<'_>) -> RuleOutcome {
     let silent = view
         .members_with_nodes()
         .filter(|(m, ..)| m.role == Role::Voter)
-        .filter_map(|(m, name, n)| Some((counts_as_lost_at(view, m, n)?, name)));
-    silent.min().map_or(RuleOutcome::Pass, |(until, node)| {
-        let since = Some(Timestamp(until.0.saturating_sub(remediation_delay_ms(view.wanted))));
-        RuleOutcome::Hold(Step::Wait {
-            what: WaitReason::RemediationDelay { node: node.clone(), until },
-            since,
-        })
-    })
+        .filter_map(|(m, name, n)| Some((counts_as_lost_at(view, m, n)?, name, n)));
+    let Some((until, name, node)) = silent.min() else { return RuleOutcome::Pass };
+    let what = if node.health.is_stalled() {
+        let can_commit = !view.observed.is_stalled_below_quorum();
+        WaitReason::Stall { node: name.clone(), until: can_commit.then_some(until) }
+    } else {
+        WaitReason::RemediationDelay { node: name.clone(), until }
+    };
+    let since = node.unhealthy_since.map(|it| it.max(node.process_since));
+    RuleOutcome::Hold(Step::Wait { what, since })
+}
+
+/// Takes the leadership from a voter that has stalled, which the embedded engine before 0.3 does not
+/// give up by itself. This rule comes last, so that a transfer that keeps failing delays nothing else.
+pub(crate) fn relieve_stalled_leader(view: &ClusterView<'_>) -> RuleOutcome {
+    let leader = view.voters().find(|it| view.is_leader(it) && view.is_stalled(it));
+    leader.filter(|it| view.can_stop(it)).map_or(RuleOutcome::Pass, |it| move_leader(view, it))
 }

@@ -17,7 +17,7 @@ pub(crate) fn stop_unlisted_members(view: &ClusterView<'_>) -> RuleOutcome {
         view.observed.nodes.iter().find(|(name, node)| runs_unlisted_member(view, name, node));
     unlisted.map_or(RuleOutcome::Pass, |(name, node)| {
         let why = match node.health {
-            Health::Silent => StopReason::Silent,
+            Health::Silent | Health::Stalled { .. } => StopReason::Silent,
             Health::NotAsked | Health::Answers { .. } => StopReason::Retired,
         };
         // A node that prepares runs no member yet. Its stamp may still name an earlier one.

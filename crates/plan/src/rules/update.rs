@@ -94,7 +94,9 @@ fn update_first_voter<'a>(
     step: impl Fn(&Member, &NodeName) -> Step,
 ) -> RuleOutcome {
     let due = due.filter(|(m, name, _)| !(view.is_healthy(m) && rollout::is_spared(view, name)));
-    let first = due.min_by_key(|(m, name, _)| (view.is_leader(m), view.is_healthy(m), *name));
+    // A stalled leader may be unable to hand over, and its stop must not wait for that.
+    let hands_over = |member: &Member| view.is_leader(member) && !view.is_stalled(member);
+    let first = due.min_by_key(|(m, name, _)| (hands_over(m), view.is_healthy(m), *name));
     let Some((member, name, node)) = first else { return RuleOutcome::Pass };
     if let Some(detail) = node.engine_refusal.clone() {
         let why = Obstacle::EngineRefused { node: name.clone(), detail };
@@ -116,7 +118,7 @@ fn update_first_voter<'a>(
     if let Some(hold) = rollout::hold_back(view, name).filter(|_| view.is_healthy(member)) {
         return RuleOutcome::Hold(hold);
     }
-    if view.is_leader(member) && !is_only {
+    if hands_over(member) && !is_only {
         return move_leader(view, member);
     }
     RuleOutcome::Act(step(member, name))

@@ -20,6 +20,7 @@ const STATES = {
   Healthy: ["Healthy", "good"],
   DataGone: ["Data gone", "bad"],
   NoLeader: ["No leader", "warn"],
+  Stalled: ["Stalled", "bad"],
   Silent: ["No answer", "bad"],
   Starting: ["Starting", "busy"],
   Stopped: ["Stopped", "bad"],

@@ -11,5 +11,6 @@ mod paper;
 mod quorum;
 mod rollout;
 mod simulated;
+mod stalls;
 mod stores;
 mod upkeep;

@@ -1,8 +1,9 @@
 //! How a change is judged by its canary, and what it waits for.
 
-use quorate_cluster::rollout::{BackupCoverage, Canary, Program, Setup};
-use quorate_cluster::{ExitKind, Process};
+use quorate_cluster::rollout::{BackupCoverage, Canary, Program, Setup, TestWrite};
+use quorate_cluster::{Alarm, ExitKind, Process};
 use quorate_plan::judge_rollout;
+use quorate_plan::proof::needs_test_write;
 
 use super::paper::{NOW, Paper, ago, name};
 
@@ -23,7 +24,8 @@ fn upgrading(size: u64) -> Paper {
 fn canary(paper: &mut Paper, i: u64) -> &mut Canary {
     (paper.node(i).outdated, paper.node(i).on_trial) = (false, true);
     let program = Program { id: "new".into(), is_reversible: true, ..Program::default() };
-    let new = Canary { since: ago(15), served_at: Some(NOW), program, ..Canary::default() };
+    let (since, test_write) = (ago(15), TestWrite::Passed);
+    let new = Canary { since, served_at: Some(NOW), program, test_write, ..Canary::default() };
     paper.seen.rollout.canaries.entry(name(i)).or_insert(new)
 }
 
@@ -113,6 +115,47 @@ fn a_canary_passes_by_serving_and_fails_only_for_what_a_change_can_cause() {
         ends(it, 2, ExitKind::Unknown);
         canary(it, 2).program.is_reversible = false;
     });
+}
+
+#[test]
+fn a_canary_passes_only_if_it_takes_a_write() {
+    let failed = || TestWrite::Failed("no answer".into());
+    for (test_write, seconds, expected) in [
+        (TestWrite::Untried, 30, "open"),
+        (TestWrite::Refused("request is too large".into()), 0, "rolled back"),
+        (failed(), 299, "open"),
+        (failed(), 300, "rolled back"),
+    ] {
+        let mut paper = upgrading(3);
+        let canary = canary(&mut paper, 2);
+        (canary.test_write, canary.serving_since) = (test_write, Some(ago(seconds)));
+        assert_eq!(verdict(&paper), expected, "{:?}", paper.seen.rollout.canaries);
+    }
+}
+
+#[test]
+fn a_canary_need_not_take_a_write_that_the_cluster_would_refuse_without_its_change() {
+    fn limits(paper: &mut Paper, former: &str, new: &str) {
+        let rollout = &mut paper.seen.rollout;
+        for (setup, bytes) in
+            [(rollout.record.proven.as_mut().unwrap(), former), (&mut rollout.target, new)]
+        {
+            setup.settings.insert("max-request-bytes".into(), bytes.into());
+        }
+    }
+    let is_needed = |story: fn(&mut Paper)| {
+        let mut paper = upgrading(3);
+        story(&mut paper);
+        needs_test_write(&paper.wanted, &paper.seen, &name(2))
+    };
+    assert!(is_needed(|_| ()));
+    assert!(is_needed(|it| limits(it, "1572864", "10")));
+    assert!(is_needed(|it| limits(it, "2000", "10")));
+    assert!(!is_needed(|it| limits(it, "2000", "2000")));
+    assert!(!is_needed(|it| it.seen.stores.entry(name(2)).or_default().file_bytes = 2 << 30));
+    assert!(!is_needed(|it| {
+        it.seen.stores.entry(name(1)).or_default().alarms = [Alarm::NoSpace].into();
+    }));
 }
 
 #[test]

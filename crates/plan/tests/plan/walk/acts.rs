@@ -334,7 +334,7 @@ impl World {
                 Proc::Stopped
                 | Proc::Barrier { frozen: true, .. }
                 | Proc::Preparing { frozen: true, .. }
-                | Proc::Running { mode: Mode::Frozen, .. } => false,
+                | Proc::Running { mode: Mode::Frozen | Mode::Stalled { .. }, .. } => false,
                 Proc::Barrier { agreed, frozen: false } => w.at_barrier(i, agreed),
                 Proc::Preparing { expect, replaces, frozen: false } => {
                     w.prepare(i, expect, replaces)
@@ -347,7 +347,7 @@ impl World {
             }
             let thawed = match self.nodes[i].proc {
                 _ if fair => continue,
-                Proc::Running { mode: Mode::Frozen | Mode::Muted, supervised } => {
+                Proc::Running { mode, supervised } if mode != Mode::Fine => {
                     Proc::Running { mode: Mode::Fine, supervised }
                 }
                 Proc::Barrier { agreed, frozen: true } => Proc::Barrier { agreed, frozen: false },
@@ -361,6 +361,8 @@ impl World {
             w.settle();
             out.push(w);
         }
+        // A client may write, but a fair world can stay idle.
+        out.extend(Some(self.with_new_entry()).filter(|w| !fair && w != self));
         if let Some(stranger) = self.stranger.filter(|s| !s.started && !fair) {
             let mut w = *self;
             w.stranger = Some(super::world::Stranger { started: true, ..stranger });

@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use quorate_cluster::rollout::{Canary, ObservedRollout, Program, RolloutRecord, Setup};
+use quorate_cluster::rollout::{Canary, ObservedRollout, Program, RolloutRecord, Setup, TestWrite};
 use quorate_cluster::{EtcdVersion, ExitKind, Observed, Timestamp};
 use quorate_plan::{Step, StopReason, judge_rollout, next_step};
 
@@ -295,6 +295,7 @@ impl Rollout {
                 served_at,
                 serving_since: served_at.map(|_| since),
                 program,
+                test_write: TestWrite::Passed,
                 ..Canary::default()
             };
             seen.rollout.canaries.extend((!node.outdated).then(|| (name.clone(), canary)));

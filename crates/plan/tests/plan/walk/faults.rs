@@ -3,7 +3,7 @@
 use quorate_cluster::{ExitKind, quorum};
 
 use super::acts::{Plan, added};
-use super::world::{Blind, Data, Entry, Kind, Mode, Node, Proc, Stranger, Who, World};
+use super::world::{Blind, Data, Disks, Entry, Kind, Mode, Node, Proc, Stranger, Who, World};
 
 impl World {
     /// Every world that is one fault away.
@@ -60,6 +60,10 @@ impl Faults {
             }
             Proc::Running { supervised, .. } => {
                 for mode in [Mode::Frozen, Mode::Muted] {
+                    self.node(i, |n| n.proc = Proc::Running { mode, supervised });
+                }
+                if self.from.disks != Disks::Work {
+                    let mode = Mode::Stalled { shows: false };
                     self.node(i, |n| n.proc = Proc::Running { mode, supervised });
                 }
                 if let Proc::Running { mode, supervised: true } = proc {
@@ -174,12 +178,14 @@ impl Faults {
                     );
                     assert!(is_harmless, "safety 5: {:?} without a list\n{}", act, self.from);
                 }
-                let next = self.from.execute(&act, false);
+                let next = self.from.execute(&act, false).filter(|_| self.from.passes_proof(blind));
                 self.out.extend(next.inspect(|next| super::check(&self.from, next, &act)));
             }
         }
         if let Plan::Act(act) = self.from.plan(Blind::Not) {
-            self.out.extend(self.from.execute(&act, true));
+            self.out.extend(
+                self.from.execute(&act, true).filter(|_| self.from.passes_proof(Blind::Not)),
+            );
             let mut w = self.from;
             w.latch();
             w.pending = Some(act.kind);

@@ -15,6 +15,7 @@ mod faults;
 mod host_founding;
 mod search;
 mod security;
+mod stalls;
 mod upkeep;
 mod words;
 mod world;

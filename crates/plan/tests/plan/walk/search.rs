@@ -290,11 +290,12 @@ fn look_at(w: &World) -> Looked {
 fn turn(w: &World, plan: &Plan) -> Option<World> {
     let mut seen = *w;
     seen.latch();
-    if let Plan::Act(act) = plan
-        && let Some(next) = seen.execute(act, false)
-    {
-        check(w, &next, act);
-        return Some(next);
+    if let Plan::Act(act) = plan {
+        if let Some(next) = seen.execute(act, false).filter(|_| w.passes_proof(Blind::Not)) {
+            check(w, &next, act);
+            return Some(next);
+        }
+        seen = seen.with_new_entry();
     }
     (seen != *w).then_some(seen)
 }
@@ -308,7 +309,8 @@ fn execute_late(w: &World, kind: Kind) -> Option<World> {
     for (i, node) in free.nodes.iter_mut().enumerate() {
         act.parts[i] = node.pending.take();
     }
-    if needs_second_look(act.kind) && free.plan(Blind::Not) != Plan::Act(act) {
+    let is_confirmed = || free.plan(Blind::Not) == Plan::Act(act) && free.passes_proof(Blind::Not);
+    if needs_second_look(act.kind) && !is_confirmed() {
         return None;
     }
     let next = free.execute(&act, false)?;
@@ -325,7 +327,7 @@ fn needs_person(w: &World, reason: &str) -> bool {
             n.proc,
             Proc::Barrier { frozen: true, .. }
                 | Proc::Preparing { frozen: true, .. }
-                | Proc::Running { mode: Mode::Frozen | Mode::Muted, .. }
+                | Proc::Running { mode: Mode::Frozen | Mode::Muted | Mode::Stalled { .. }, .. }
         )
     };
     let is_foreign = |n: &Node| n.data == Data::Foreign;

@@ -4,7 +4,7 @@
 use quorate_cluster::{DataVolume, Observed, ObservedStore, Timestamp, Wanted, quorum};
 use quorate_plan::{Step, Upkeep, next_step};
 
-use super::world::{World, index};
+use super::world::{Disks, World, index};
 
 pub(super) fn check_defragmentation(w: &World, mut wanted: Wanted, mut seen: Observed) {
     wanted.upkeep.unused_seconds = 0;
@@ -27,6 +27,9 @@ pub(super) fn check_defragmentation(w: &World, mut wanted: Wanted, mut seen: Obs
         );
         return;
     };
+    if w.disks != Disks::Work && !w.confirms_step(&wanted, seen) {
+        return;
+    }
     let is_follower = w.nodes()[index(&node)].entry.is_some_and(|it| !it.leads);
     let can_be_spared = w.living_voters() == w.voters() && w.voters() > quorum(w.voters());
     assert!(is_follower && can_be_spared, "safety 47: {node} is defragmented\n{w}");

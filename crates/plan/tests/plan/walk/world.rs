@@ -66,6 +66,19 @@ pub(crate) enum Mode {
     Frozen,
     /// Serves its peers, and the reconciler cannot reach it.
     Muted,
+    /// Answers, and its disk hangs. That shows only once a new entry was committed without it.
+    Stalled {
+        shows: bool,
+    },
+}
+
+/// Whether disks hang. That multiplies the states, so only some walks have it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub(crate) enum Disks {
+    Work,
+    Hang,
+    /// The reconciler takes every member that answers for one that works.
+    HangWithoutProofs,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -185,6 +198,7 @@ pub(crate) struct World {
     pub(crate) acked: bool,
     /// A step planned on an earlier observation, yet to be executed.
     pub(crate) pending: Option<Kind>,
+    pub(crate) disks: Disks,
 }
 
 /// What a reconciler fails to see in one turn.
@@ -241,6 +255,7 @@ impl World {
             stranger: None,
             acked: false,
             pending: None,
+            disks: Disks::Work,
         }
     }
 
@@ -399,12 +414,20 @@ impl World {
 
     fn health(&self, i: usize, node: &Node) -> Health {
         match (node.proc, node.data) {
-            (Proc::Running { mode: Mode::Fine, .. }, Data::Of { who, .. }) => {
+            (Proc::Running { mode: Mode::Stalled { shows: true }, .. }, Data::Of { who, .. }) => {
+                Health::Stalled { member: member_id(i, who), may_need_snapshot: false }
+            }
+            (
+                Proc::Running { mode: Mode::Fine | Mode::Stalled { .. }, supervised },
+                Data::Of { who, .. },
+            ) => {
+                let working =
+                    Node { proc: Proc::Running { mode: Mode::Fine, supervised }, ..*node };
                 let entry = node.entry.filter(|_| who == Who::Current);
                 Health::Answers {
                     member: member_id(i, who),
                     role: if entry.is_some_and(|e| e.voter) { Role::Voter } else { Role::Learner },
-                    has_leader: self.lives(node) && self.has_quorum(),
+                    has_leader: self.lives(&working) && self.has_quorum(),
                     caught_up: entry.is_some_and(|e| e.voter || e.in_sync),
                     progress_at: time(entry.is_some_and(|e| e.old)),
                 }
