@@ -6,6 +6,8 @@ use age::secrecy::ExposeSecret;
 use quorate::local::tls_files::read_bundle;
 use quorate_client::Client;
 use quorate_client::peer::PeerClient;
+use quorate_cluster::time::parse_time;
+use quorate_io::clock::Clock;
 use quorate_io::tls::managed::{BundleName, Bundles, Purpose};
 use quorate_io::tls::{KeyPairFiles, Tls, TlsFile, TlsSettings};
 use quorate_testkit::cluster::{SOON, etcdctl};
@@ -102,6 +104,11 @@ fn hosts_with_one_ca_have_users_and_backups_and_are_restored_after_all_were_lost
         write_whole(&third.ca_file(), &ca);
         let id = second.is_healthy().json["clusterId"].clone();
         assert!(second.page().is_err(), "the page is served in plain text");
+        // `quorate install` compares the clocks by the date of the refusal.
+        let plain = second.endpoint().replace(":2379", ":2378/host");
+        let refusal = block_on(PeerClient::default().http_get(&plain, SOON)).unwrap();
+        let date = parse_time(refusal.headers["date"].to_str().unwrap()).unwrap();
+        assert!(refusal.status == 400 && date.0.abs_diff(Clock.now().0) < 60_000, "{date:?}");
         assert!(second.shows_page_to("members/peer.pem", "members/peer.pem"));
         assert!(!second.shows_page_to("client/tls.crt", "client/tls.key"));
         let cas = fs::read_to_string(third.home().join("tls/members/ca.crt")).unwrap();

@@ -26,8 +26,6 @@
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::error::Error;
-use std::io;
-use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -41,7 +39,6 @@ use quorate_cluster::{ClusterId, EtcdVersion, ExitKind, FoundingId, MemberId};
 use quorate_engine::platform::sockets;
 use quorate_io::tls::{Listener, PLAIN_TEXT_REFUSAL, Tls};
 use serde::{Deserialize, Serialize};
-use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
 use super::waiting::WaitReminder;
@@ -137,8 +134,10 @@ pub async fn wait_for_agreement(
     // The server stops when this is dropped, because the engine needs the port as soon as this
     // function returns.
     let mut server = JoinSet::new();
-    for url in &listen_urls::one_per_port(&plan.listen_urls) {
-        let listener = listen(url, &plan.tls).await?;
+    let urls = listen_urls::one_per_port(&plan.listen_urls);
+    for (socket, url) in sockets::listen(listen_urls::bind_sockets(&urls)?)?.into_iter().zip(&urls)
+    {
+        let listener = Listener { socket, tls: tls_of_port(url, &plan.tls)? };
         server.spawn(serve_founding_answers(listener, plan.clone(), Arc::clone(&phase)));
     }
 
@@ -317,23 +316,14 @@ async fn refuse_existing_cluster(plan: &FoundingPlan, url: &str) -> StartRefusal
     StartRefusal { kind, detail: format!("{url} runs in cluster {} already: {what}", plan.cluster) }
 }
 
-async fn listen(url: &str, tls: &Tls) -> Result<Listener, StartRefusal> {
-    let bad_config = |detail| StartRefusal { kind: ExitKind::BadConfig, detail };
-    let address = listen_urls::socket_address(url).map_err(bad_config)?;
+fn tls_of_port(url: &str, tls: &Tls) -> Result<Option<Tls>, StartRefusal> {
     let tls = listen_urls::tls_for(url, tls);
     if tls.as_ref().is_some_and(|it| !it.can_accept()) {
         let what = "needs a usable peer-cert-file and peer-key-file, or peer-auto-tls";
-        return Err(bad_config(format!("TLS on {url} {what}")));
+        let detail = format!("TLS on {url} {what}");
+        return Err(StartRefusal { kind: ExitKind::BadConfig, detail });
     }
-    let socket = TcpListener::bind(address).await.map_err(|e| port_refusal(address, &e))?;
-    Ok(Listener { socket, tls })
-}
-
-fn port_refusal(address: SocketAddr, error: &io::Error) -> StartRefusal {
-    StartRefusal {
-        kind: ExitKind::AddressInUse,
-        detail: sockets::describe_listen_error(address, error),
-    }
+    Ok(tls)
 }
 
 /// Answers the other nodes on the peer port until the task is aborted.

@@ -1,15 +1,16 @@
 //! Turns the URLs on which a node listens into socket addresses, and checks that these are free.
 
 use std::io;
-use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
+use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::Path;
 
 use quorate_cluster::render::NodeConfig;
 use quorate_cluster::tls::with_scheme;
 use quorate_cluster::{ExitKind, checked_url};
 use quorate_engine::api::SocketFile;
-use quorate_engine::platform::sockets::{AddressInUse, describe_listen_error};
+use quorate_engine::platform::sockets::{self, AddressInUse};
 use quorate_io::tls::Tls;
+use tokio::net::TcpSocket;
 
 use super::barrier::StartRefusal;
 
@@ -84,8 +85,28 @@ pub(super) fn tls_for(url: &str, tls: &Tls) -> Option<Tls> {
 /// What is wrong with it, in one line.
 pub fn resolve_address(authority: &str) -> Result<SocketAddr, String> {
     let none = "no address to listen on";
-    let mut found = authority.to_socket_addrs().map_err(|e| format!("{none} ({e})"))?;
-    found.next().ok_or_else(|| none.to_owned())
+    let found = authority.to_socket_addrs().map_err(|e| format!("{none} ({e})"))?;
+    // As in Go, `localhost` is 127.0.0.1, which etcdctl calls, even if the resolver puts ::1 first.
+    let prefers_ipv4 = authority.starts_with("localhost:");
+    found.min_by_key(|it| prefers_ipv4 && it.is_ipv6()).ok_or_else(|| none.to_owned())
+}
+
+/// Binds a socket to the address of each URL. Connections are refused until `sockets::listen` is
+/// called for the socket.
+pub(super) fn bind_sockets(urls: &[String]) -> Result<Vec<TcpSocket>, StartRefusal> {
+    let addresses: Result<Vec<_>, _> = urls.iter().map(|url| socket_address(url)).collect();
+    let addresses =
+        addresses.map_err(|detail| StartRefusal { kind: ExitKind::BadConfig, detail })?;
+    let bind = |it: &SocketAddr| {
+        sockets::bind_beside(*it, &addresses).map_err(|error| port_refusal(*it, &error))
+    };
+    addresses.iter().map(bind).collect()
+}
+
+/// The refusal of a node that cannot listen on a port, with the process that has it.
+pub(super) fn port_refusal(address: SocketAddr, error: &io::Error) -> StartRefusal {
+    let detail = sockets::describe_listen_error(address, error);
+    StartRefusal { kind: ExitKind::AddressInUse, detail }
 }
 
 /// The name of the setting with additional URLs that only serve metrics.
@@ -118,11 +139,7 @@ pub fn check_ports_free(config: &NodeConfig) -> Result<(), StartRefusal> {
     let others = client_and_metrics_urls(config);
     let urls = config.listen_peer_urls.iter().chain(&others);
     for address in urls.filter_map(|url| socket_address(url).ok()) {
-        // The port is free again at once, because the listener is dropped.
-        TcpListener::bind(address).map_err(|error| StartRefusal {
-            kind: ExitKind::AddressInUse,
-            detail: describe_listen_error(address, &error),
-        })?;
+        sockets::check_free(address).map_err(|error| port_refusal(address, &error))?;
     }
     for path in others.iter().filter_map(|url| socket_path(url)) {
         SocketFile::bind(path).map_err(|error| socket_refusal(path, &error))?;

@@ -28,7 +28,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use quorate_cluster::{DataVolume, ExitKind, NodeReport};
+use quorate_cluster::{DataVolume, NodeReport};
 use quorate_engine::platform::sockets;
 use quorate_engine::platform::sockets::AcceptErrorLogger;
 use quorate_io::tls;
@@ -102,13 +102,10 @@ fn etag(line: &str) -> String {
 ///
 /// # Errors
 ///
-/// [`ExitKind::AddressInUse`], with the process that uses the port.
+/// `AddressInUse`, with the process that uses the port.
 pub fn listen(address: SocketAddr) -> Result<TcpListener, StartRefusal> {
     let listening = sockets::bind(address).and_then(|socket| socket.listen(BACKLOG));
-    listening.map_err(|error| StartRefusal {
-        kind: ExitKind::AddressInUse,
-        detail: sockets::describe_listen_error(address, &error),
-    })
+    listening.map_err(|error| super::listen_urls::port_refusal(address, &error))
 }
 
 /// Serves the state page until the future is dropped.

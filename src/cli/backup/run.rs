@@ -10,10 +10,11 @@ use clap::value_parser;
 use quorate_backup::{Job, JobOptions, Retention, Schedule, Timeline, block_on, serve_pages};
 use quorate_cluster::Timestamp;
 use quorate_cluster::spec::BackupSpec;
+use quorate_engine::platform::sockets;
 use quorate_io::StopSignals;
 use quorate_io::clock::Clock;
 use quorate_node::embedded::LogSettings;
-use tokio::net::TcpListener;
+use quorate_node::listen_urls;
 
 use super::OWN_PROGRAM;
 use super::args::{SourceArgs, StoreArgs};
@@ -109,8 +110,10 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let job = Job::new(options, source, archive)?;
     if let Some(address) = &args.state_listen {
         let unusable =
-            |it| BadInput(format!("--state-listen {address}: {it}; give a free HOST:PORT"));
-        let listener = block_on(TcpListener::bind(address)).map_err(unusable)?;
+            |it: String| BadInput(format!("--state-listen {address}: {it}; give a free HOST:PORT"));
+        let address = listen_urls::resolve_address(address).map_err(unusable)?;
+        let listener =
+            block_on(async { sockets::open(address) }).map_err(|it| unusable(it.to_string()))?;
         tokio::spawn(serve_pages(listener, Arc::clone(&job)));
     }
     logging::init(&LogSettings { json: args.log_format == "json", ..LogSettings::default() });

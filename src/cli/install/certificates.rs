@@ -33,13 +33,12 @@ pub(super) async fn check_ca(spec: &ClusterSpec, installation: &Installation) ->
     let Installation { wanted, ca, home, .. } = installation;
     let ca = ca.clone().filter(|_| !home.bundle_dir(&BundleName::Ca).exists())?;
     let mut request = request_for(spec);
-    request
-        .member_hosts
-        .extend(wanted.nodes.values().filter_map(|it| Some(host_of(&it.peer_url)?.to_owned())));
+    let hosts = wanted.nodes.values().filter_map(|it| host_of(&it.peer_url));
+    request.member_hosts.extend(hosts.clone().map(|it| it.trim_matches(['[', ']']).to_owned()));
     let issuer = Issuer::Shared(Bundle([(AUTHORITY_FILE.to_owned(), ca)].into()));
     let issued = managed::reconcile(&Bundles::default(), &issuer, &request, unix_time()).ok()?;
     let client = PeerClient::new(issued.bundles.connector(&Purpose::Peer, None).ok()?);
-    let call = async |host: &String| {
+    let call = async |host: &str| {
         // An agent that answers in plain text does not depend on certificates yet.
         let url = |scheme| format!("{scheme}://{host}:{AGENT_PORT}/host");
         let plain = client.http_get(&url("http"), TIMEOUT).await.ok()?;
@@ -51,5 +50,5 @@ pub(super) async fn check_ca(spec: &ClusterSpec, installation: &Installation) ->
             wanted.name
         )))
     };
-    join_all(request.member_hosts.iter().map(call)).await.into_iter().flatten().next()
+    join_all(hosts.map(call)).await.into_iter().flatten().next()
 }

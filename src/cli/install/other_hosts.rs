@@ -8,7 +8,8 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use hyper::header::DATE;
 use quorate_client::peer;
-use quorate_cluster::{NodeName, Timestamp, WantedNode};
+use quorate_cluster::time::parse_time;
+use quorate_cluster::{NodeName, WantedNode};
 use quorate_io::clock::Clock;
 use tokio::net::TcpStream;
 
@@ -55,14 +56,20 @@ async fn check_host(name: &NodeName, node: &WantedNode) -> Option<Finding> {
     else {
         return Some(Finding::Note(format!("{name} ({host}) is reachable, and has no agent yet")));
     };
-    let their_time = parse_http_date(page.headers.get(DATE)?.to_str().ok()?)?;
+    // An agent that requires TLS refuses this request, and since 0.3 its refusal has the date too.
+    let Some(their_time) = page.headers.get(DATE).and_then(|it| parse_time(it.to_str().ok()?))
+    else {
+        return Some(Finding::Note(format!(
+            "the agent of {name} ({host}) does not tell its time; compare `date -u` on both hosts"
+        )));
+    };
     // The page was made at some moment during the request, so only the time outside of it counts.
     let (difference_ms, direction) =
         (their_time.since(Clock.now()), "ahead of").max((asked_at.since(their_time), "behind"));
     (difference_ms > MAX_CLOCK_DIFFERENCE_MS).then(|| {
         Finding::Warning(format!(
             "the clock of {name} ({host}) is {} s {direction} this host's, so their logs will be \
-             hard to compare; run `timedatectl set-ntp true` on both",
+             hard to compare, and new certificates may be refused; run `timedatectl set-ntp true` on both",
             difference_ms / 1_000
         ))
     })
@@ -76,24 +83,4 @@ async fn reach_port(host: &str, port: u16) -> Result<(), String> {
         Ok(_) => Ok(()),
         Err(_) => Err("no answer".to_owned()),
     }
-}
-
-/// Parses a date such as `Sun, 06 Nov 1994 08:49:37 GMT` (RFC 9110 §5.6.7).
-fn parse_http_date(text: &str) -> Option<Timestamp> {
-    const MONTHS: [&str; 12] =
-        ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
-    let month_lengths = |year: u64| {
-        let is_leap = year.is_multiple_of(if year.is_multiple_of(100) { 400 } else { 4 });
-        [31, 28 + u64::from(is_leap), 31, 30, 31, 30, 31, 31, 30, 31, 30, 31]
-    };
-    let number = |text: &str| text.parse::<u16>().ok().map(u64::from);
-
-    let fields: Vec<_> = text.split([' ', ':']).collect();
-    let [_, day, month, year, hour, minute, second, "GMT"] = fields[..] else { return None };
-    let (year, month) = (number(year)?, MONTHS.iter().position(|it| *it == month)?);
-    let days = (1970..year).flat_map(month_lengths).sum::<u64>()
-        + month_lengths(year)[..month].iter().sum::<u64>()
-        + number(day)?.checked_sub(1)?;
-    let seconds = ((days * 24 + number(hour)?) * 60 + number(minute)?) * 60 + number(second)?;
-    Some(Timestamp(seconds * 1_000))
 }

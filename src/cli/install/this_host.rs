@@ -2,12 +2,14 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use quorate_cluster::render;
-use quorate_engine::platform::sockets::{describe_listen_error, find_listening_process};
+use quorate_engine::platform::sockets::{
+    check_free, describe_listen_error, find_listening_process,
+};
 use quorate_node::home::NodeHome;
 use quorate_node::listen_urls;
 use quorate_node::listen_urls::{HTTP_URLS_SETTING, METRICS_URLS_SETTING};
@@ -136,7 +138,7 @@ fn listen_addresses(installation: &Installation) -> BTreeSet<SocketAddr> {
 }
 
 fn check_port(address: SocketAddr, own_pids: &BTreeSet<u32>) -> Option<Finding> {
-    let error = TcpListener::bind(address).err()?;
+    let error = check_free(address).err()?;
     match find_listening_process(address) {
         Some((pid, _)) if own_pids.contains(&pid) => None,
         Some((pid, command)) if address.port() == AGENT_PORT => Some(Finding::Error(format!(

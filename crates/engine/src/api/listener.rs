@@ -46,6 +46,7 @@ impl ClientListener {
         match self {
             ClientListener::Tcp(listener) => {
                 let (socket, peer) = listener.socket.accept().await?;
+                let peer = tls::unmapped(peer);
                 Ok((ClientSocket::Tcp(socket.into_std()?, listener.tls.clone()), peer.to_string()))
             }
             ClientListener::Unix(file, listener) => Ok((

@@ -1,12 +1,13 @@
 //! Listening sockets. An address is bound first and accepts connections only later, when the node
 //! is ready to serve them. If another process uses the address, the error names that process.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 use std::{fs, io};
 
 use quorate_io::clock::{Clock, Moment};
 use rustix::io::Errno;
+use rustix::net::sockopt;
 use tokio::net::TcpSocket;
 
 /// The maximum number of connections that wait to be accepted. The operating system may apply a
@@ -15,15 +16,61 @@ const LISTEN_BACKLOG: u32 = 1024;
 
 /// Binds an address without listening on it yet, so that connections are refused.
 ///
+/// As in etcd, `0.0.0.0` and `[::]` both stand for all addresses of IPv4 and IPv6, whatever
+/// `net.ipv6.bindv6only` says, and `0.0.0.0` also works on a kernel without IPv6
+/// (`favoriteAddrFamily` in Go's `net/ipsock_posix.go`).
+///
 /// # Errors
 ///
 /// The errors of `bind(2)`.
 pub fn bind(address: SocketAddr) -> io::Result<TcpSocket> {
-    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    bind_beside(address, &[])
+}
+
+/// As [`bind`], for one of several addresses that are opened together. If the same port is also
+/// opened on an address of the other family, a wildcard leaves that family alone. etcd refuses such
+/// a list, but it was the way to serve both families with Quorate 0.2.
+///
+/// # Errors
+///
+/// The errors of `bind(2)`.
+pub fn bind_beside(address: SocketAddr, others: &[SocketAddr]) -> io::Result<TcpSocket> {
+    let is_rival =
+        |it: &SocketAddr| it.port() == address.port() && it.is_ipv4() != address.is_ipv4();
+    let is_for_both = address.ip().is_unspecified() && !others.iter().any(is_rival);
+    let (socket, address) = match is_for_both.then(|| ipv6_socket(false)) {
+        Some(Ok(socket)) => (socket, SocketAddr::from((Ipv6Addr::UNSPECIFIED, address.port()))),
+        _ if address.is_ipv4() => (TcpSocket::new_v4()?, address),
+        _ => (ipv6_socket(address.ip().is_unspecified())?, address),
+    };
     // Connections of a former process may still be closing, and would make the bind fail.
     socket.set_reuseaddr(true)?;
     socket.bind(address)?;
     Ok(socket)
+}
+
+fn ipv6_socket(refuses_ipv4: bool) -> io::Result<TcpSocket> {
+    let socket = TcpSocket::new_v6()?;
+    sockopt::set_ipv6_v6only(&socket, refuses_ipv4)?;
+    Ok(socket)
+}
+
+/// Binds an address as [`bind`] does, and listens on it at once. This needs a tokio runtime.
+///
+/// # Errors
+///
+/// The errors of `bind(2)` and `listen(2)`.
+pub fn open(address: SocketAddr) -> io::Result<tokio::net::TcpListener> {
+    bind(address)?.listen(LISTEN_BACKLOG)
+}
+
+/// Checks that [`open`] would succeed, and leaves the port free.
+///
+/// # Errors
+///
+/// As [`open`].
+pub fn check_free(address: SocketAddr) -> io::Result<()> {
+    Ok(rustix::net::listen(bind(address)?, 1)?)
 }
 
 /// An address that was bound but cannot be listened on, because another process listens on it. With
@@ -126,8 +173,8 @@ pub fn describe_listen_error(address: SocketAddr, error: &io::Error) -> String {
     format!("{address} is in use: {process}; stop it, or choose another port")
 }
 
-/// The PID and the command of the process that listens on this address, or on the same port of all
-/// addresses; `None` if it cannot be found.
+/// The PID and the command of a process that listens on this address, where a wildcard on either
+/// side matches every address; `None` if it cannot be found.
 pub fn find_listening_process(address: SocketAddr) -> Option<(u32, String)> {
     let inodes: Vec<String> = ["/proc/net/tcp", "/proc/net/tcp6"]
         .iter()
@@ -159,7 +206,7 @@ fn listening_inodes(table: &str, address: SocketAddr) -> Vec<String> {
     let inode = |line: &str| {
         let fields: Vec<_> = line.split_whitespace().collect();
         let (ip, port) = fields.get(1)?.rsplit_once(':')?;
-        let is_wildcard = ip.bytes().all(|digit| digit == b'0');
+        let is_wildcard = address.ip().is_unspecified() || ip.bytes().all(|digit| digit == b'0');
         let is_match = u16::from_str_radix(port, 16) == Ok(address.port())
             && (is_wildcard || ip == format_kernel_address(address.ip()))
             && fields.get(3) == Some(&LISTEN_STATE);
@@ -186,5 +233,23 @@ mod tests {
         let error = std::net::TcpListener::bind(address).unwrap_err();
         let text = describe_listen_error(address, &error);
         assert!(text.contains(&format!("pid {}", std::process::id())), "{text}");
+    }
+
+    #[tokio::test]
+    async fn a_wildcard_serves_both_families_unless_the_other_has_an_address_of_its_own() {
+        let has_ipv6 = std::net::TcpListener::bind("[::1]:0").is_ok();
+        let answers = |ip: &str, port| std::net::TcpStream::connect((ip, port)).is_ok();
+        for wildcard in ["0.0.0.0:0", "[::]:0"].into_iter().take(1 + usize::from(has_ipv6)) {
+            let listener = open(wildcard.parse().unwrap()).unwrap();
+            let port = listener.local_addr().unwrap().port();
+            assert_eq!([answers("127.0.0.1", port), answers("::1", port)], [true, has_ipv6]);
+            assert!(check_free(([127, 0, 0, 1], port).into()).is_err());
+        }
+        if has_ipv6 {
+            let port = open("0.0.0.0:0".parse().unwrap()).unwrap().local_addr().unwrap().port();
+            let both = [SocketAddr::from(([0; 4], port)), (Ipv6Addr::LOCALHOST, port).into()];
+            let _listeners = listen(both.map(|it| bind_beside(it, &both).unwrap()).into()).unwrap();
+            assert!(answers("127.0.0.1", port) && answers("::1", port));
+        }
     }
 }

@@ -1,6 +1,7 @@
 //! Begins connections, as server and as client. The callers set the time limits.
 
 use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::certificate::CertificateFields;
-use super::context::Credentials;
+use super::context::{Credentials, unix_time};
 use super::failure::{Ends, is_new_warning};
 use super::files::KeyPair;
 use super::review::common_name_warning;
@@ -76,6 +77,18 @@ impl From<TcpListener> for Listener {
     }
 }
 
+/// The address as IPv4 if it is one like `::ffff:10.0.0.1`, as which a socket for both families
+/// reports the ends of an IPv4 connection.
+pub fn unmapped(mut address: SocketAddr) -> SocketAddr {
+    address.set_ip(address.ip().to_canonical());
+    address
+}
+
+/// The local and the remote address of an accepted connection.
+fn addresses_of(socket: &TcpStream) -> io::Result<(SocketAddr, SocketAddr)> {
+    Ok((unmapped(socket.local_addr()?), unmapped(socket.peer_addr()?)))
+}
+
 /// The host and the port of an `http://` or `https://` URL, and whether it is the latter.
 pub fn split_url(url: &Uri) -> Option<(&str, u16, bool)> {
     let (default_port, uses_tls) = match url.scheme_str()? {
@@ -104,7 +117,7 @@ pub async fn accept(
         (None, false) => return Ok(socket.into()),
         // The future is large, and would otherwise take memory in the task of every connection.
         (Some(tls), true) => return Box::pin(tls.accept(socket, versions)).await,
-        (Some(tls), false) if tls.allows_plain_text(socket.local_addr()?) => {
+        (Some(tls), false) if tls.allows_plain_text(unmapped(socket.local_addr()?)) => {
             // Probes and monitors begin with GET, and are no callers of the API.
             let address = socket.peer_addr()?.ip();
             let caller = (first != *b"G").then(|| tls.register_plain_text_caller(address));
@@ -113,12 +126,24 @@ pub async fn accept(
         (None, true) => TLS_REFUSAL,
         (Some(_), false) => PLAIN_TEXT_REFUSAL,
     };
-    let ends = Ends::Accepted { local: socket.local_addr()?, remote: socket.peer_addr()? };
-    let error = ends.report(reason);
-    let answer = format!("HTTP/1.1 400 Bad Request\r\nconnection: close\r\n\r\n{reason}\n");
+    let (local, remote) = addresses_of(&socket)?;
+    let error = Ends::Accepted { local, remote }.report(reason);
+    // The date lets `quorate install` compare the clocks without a certificate, which a wrong clock
+    // may make invalid.
+    let date = http_date(unix_time());
+    let answer =
+        format!("HTTP/1.1 400 Bad Request\r\ndate: {date}\r\nconnection: close\r\n\r\n{reason}\n");
     socket.write_all(answer.as_bytes()).await?;
     close_after_answer(socket).await;
     Err(error)
+}
+
+/// A time since the Unix epoch in the form `Sun, 06 Nov 1994 08:49:37 GMT` (RFC 9110 §5.6.7).
+fn http_date(time: Duration) -> String {
+    let time = rcgen::date_time_ymd(1970, 1, 1) + time;
+    let (weekday, month) = (time.weekday().to_string(), time.month().to_string());
+    let (day, year, (hour, minute, second)) = (time.day(), time.year(), time.to_hms());
+    format!("{weekday:.3}, {day:02} {month:.3} {year} {hour:02}:{minute:02}:{second:02} GMT")
 }
 
 /// Reads what a rejected client still sends. Closing a socket with unread bytes resets the
@@ -134,8 +159,8 @@ async fn close_after_answer(mut socket: TcpStream) {
 
 impl Tls {
     async fn accept(&self, socket: TcpStream, versions: HttpVersions) -> io::Result<Stream> {
-        let remote = socket.peer_addr()?;
-        let ends = Ends::Accepted { local: socket.local_addr()?, remote };
+        let (local, remote) = addresses_of(&socket)?;
+        let ends = Ends::Accepted { local, remote };
         self.wait_for_handshake_turn().await;
         let credentials = self.credentials();
         let acceptor = TlsAcceptor::from(Arc::new(self.server_config(&credentials, versions)?));

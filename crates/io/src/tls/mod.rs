@@ -36,7 +36,7 @@ mod verify;
 
 pub use context::Tls;
 pub use failure::{NO_TLS_REASON, find_rejection};
-pub use handshake::{HttpVersions, Listener, PLAIN_TEXT_REFUSAL, accept, split_url};
+pub use handshake::{HttpVersions, Listener, PLAIN_TEXT_REFUSAL, accept, split_url, unmapped};
 pub use https::https_config;
 pub use protocol::ProtocolOptions;
 pub use review::{Acceptance, CaFile};

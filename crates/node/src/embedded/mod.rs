@@ -19,7 +19,6 @@ mod gates;
 mod options;
 mod resources;
 
-use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,7 +40,6 @@ use quorate_engine::{raft, serve};
 use quorate_io::clock::Clock;
 use quorate_io::tls::{Listener, Tls};
 use resources::ClientThreads;
-use tokio::net::TcpSocket;
 use tokio::sync::{oneshot, watch};
 use tokio::task::{AbortHandle, JoinHandle};
 
@@ -106,7 +104,7 @@ impl PeerPorts {
     fn bind(urls: &[String], tls: &Tls) -> Result<PeerPorts, StartRefusal> {
         let urls = &listen_urls::one_per_port(urls);
         let (mut plain, mut encrypted) = (Vec::new(), Vec::new());
-        for (socket, url) in bind_sockets(urls)?.into_iter().zip(urls) {
+        for (socket, url) in listen_urls::bind_sockets(urls)?.into_iter().zip(urls) {
             let ports = if listen_urls::is_https(url) { &mut encrypted } else { &mut plain };
             #[allow(clippy::useless_conversion, reason = "it is one in a simulation")]
             ports.push(socket.into());
@@ -344,26 +342,13 @@ fn serve_clients(
 fn listen(urls: &[String], tls: &Tls) -> Result<Vec<ClientListener>, StartRefusal> {
     let mut port_urls = listen_urls::one_per_port(urls);
     port_urls.retain(|url| listen_urls::socket_path(url).is_none());
-    let ports = sockets::listen(bind_sockets(&port_urls)?)?.into_iter().zip(&port_urls);
+    let ports =
+        sockets::listen(listen_urls::bind_sockets(&port_urls)?)?.into_iter().zip(&port_urls);
     let ports = ports.map(|(socket, url)| Listener { socket, tls: listen_urls::tls_for(url, tls) });
     let files = urls.iter().filter_map(|url| listen_urls::socket_path(url)).map(|path| {
         ClientListener::unix(path).map_err(|error| listen_urls::socket_refusal(path, &error))
     });
     ports.map(ClientListener::Tcp).map(Ok).chain(files).collect()
-}
-
-/// Binds a socket to the address of each URL. Connections are refused until `sockets::listen` is
-/// called for the socket.
-fn bind_sockets(urls: &[String]) -> Result<Vec<TcpSocket>, StartRefusal> {
-    let bad = |detail| StartRefusal { kind: ExitKind::BadConfig, detail };
-    let bound = |url: &String| {
-        let address: SocketAddr = listen_urls::socket_address(url).map_err(bad)?;
-        sockets::bind(address).map_err(|error| StartRefusal {
-            kind: ExitKind::AddressInUse,
-            detail: sockets::describe_listen_error(address, &error),
-        })
-    };
-    urls.iter().map(bound).collect()
 }
 
 /// Raises this process's limit of open files as far as it may, because each connection counts as an
