@@ -27,7 +27,7 @@ spec:
       s3: {bucket: my-backups, prefix: etcd/payments, region: eu-west-1, credentialsSecret: s3}
     encryption: {identitySecret: backup-key}
   options:
-    quotaBackendBytes: 4294967296
+    quotaBackendBytes: 4Gi
     settings: {auto-compaction-retention: 1h}
   storage:
     volumeClaimTemplate: {size: 20Gi}

@@ -34,7 +34,7 @@ spec:
 
   options:
     # Writes stop past this size until something is compacted and deleted.
-    quotaBackendBytes: 4294967296
+    quotaBackendBytes: 4Gi
     settings:
       # Old revisions go after an hour. Without it the store grows until its quota.
       auto-compaction-mode: periodic

@@ -441,11 +441,11 @@ impl PodExecutor {
             return false;
         }
         let config = render::node_config(wanted, &[], name, "");
-        let digest = self.builder().pod_digest(&self.builder().pod_config(config));
+        let config = self.builder().pod_config(config);
         let made_from = pod.metadata.annotations.as_ref().and_then(|a| a.get(DIGEST_ANNOTATION));
         let is_founded = self.status().founding.as_ref().is_some_and(|f| f.cluster.is_some());
         let restarted_at = pod.annotations().get(RESTARTED_AT_ANNOTATION);
-        made_from != Some(&digest)
+        !self.builder().is_current_digest(made_from, &config)
             || wanted.rollout.asks_for_restart(restarted_at.map(String::as_str))
             || !is_founded && self.is_claim_outdated(place, raw)
     }

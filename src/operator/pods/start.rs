@@ -232,7 +232,7 @@ impl PodExecutor {
             return Ok(());
         }
         let annotation = |key| pod.metadata.annotations.as_ref().and_then(|a| a.get(key));
-        let is_outdated = annotation(DIGEST_ANNOTATION) != Some(&self.builder().pod_digest(config))
+        let is_outdated = !self.builder().is_current_digest(annotation(DIGEST_ANNOTATION), config)
             || self
                 .object
                 .spec

@@ -60,10 +60,41 @@ fn with_first_release_values(mut spec: Value) -> Value {
     spec
 }
 
+/// The spec of a pod with one spelling for each quantity, so that `1024Mi` for `1Gi` restarts nothing.
+fn with_canonical_quantities(mut spec: Value) -> Value {
+    let respell = |quantity: &mut Value| {
+        if let Some(text) = quantity.as_str().and_then(quorate_cluster::spec::canonical_quantity) {
+            *quantity = text.into();
+        }
+    };
+    for list in ["containers", "initContainers", "volumes"] {
+        for item in spec.get_mut(list).and_then(Value::as_array_mut).into_iter().flatten() {
+            item.pointer_mut("/emptyDir/sizeLimit").into_iter().for_each(respell);
+            for path in ["/resources/requests", "/resources/limits"] {
+                let quantities = item.pointer_mut(path).and_then(Value::as_object_mut);
+                quantities.into_iter().flat_map(|it| it.values_mut()).for_each(respell);
+            }
+        }
+    }
+    spec
+}
+
 impl ObjectBuilder<'_> {
     /// A digest of everything that a restart of a member can change. Settings that matter only to
     /// its first start are left out.
     pub(super) fn pod_digest(&self, config: &NodeConfig) -> String {
+        self.digest_with(config, with_canonical_quantities)
+    }
+
+    /// Whether a pod with this digest has that configuration. Up to 0.2, the digest had each
+    /// quantity as it was spelled.
+    pub(super) fn is_current_digest(&self, digest: Option<&String>, config: &NodeConfig) -> bool {
+        digest.is_some_and(|it| {
+            *it == self.pod_digest(config) || *it == self.digest_with(config, |spec| spec)
+        })
+    }
+
+    fn digest_with(&self, config: &NodeConfig, spell: fn(Value) -> Value) -> String {
         let lasting = NodeConfig {
             initial_cluster: Vec::new(),
             initial_cluster_state: InitialState::New,
@@ -74,7 +105,7 @@ impl ObjectBuilder<'_> {
             ..config.clone()
         };
         let spec = with_first_release_values(self.pod_spec("", "", None, PodStart::default()));
-        hex_digest(&json!([lasting.settings(), spec]))
+        hex_digest(&json!([lasting.settings(), spell(spec)]))
     }
 
     /// The pod that runs one member.
@@ -449,5 +480,13 @@ mod tests {
             *changed.pointer_mut(path).expect("a field") = value;
             assert_ne!(digest_of(&changed), cases[3].0, "{path}");
         }
+        // The same sizes in another spelling are no change.
+        let mut respelled = production;
+        respelled["resources"]["limits"]["memory"] = json!("4096Mi");
+        respelled["resources"]["requests"]["cpu"] = json!("0.5");
+        respelled["options"]["quotaBackendBytes"] = json!("4Gi");
+        assert_eq!(digest_of(&respelled), cases[3].0);
+        let volume = json!({"replicas": 1, "storage": {"emptyDir": {"sizeLimit": "1024Mi"}}});
+        assert_eq!(digest_of(&volume), cases[1].0);
     }
 }

@@ -3,8 +3,8 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::SpecError;
 use super::check::{CheckResult, MAX_JSON_INTEGER, YEAR_SECONDS, check_range};
+use super::{SpecError, size};
 use crate::{DailyWindow, UpkeepPolicy};
 
 /// The upkeep of the members' stores.
@@ -41,9 +41,13 @@ pub struct DefragmentationSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 10, max = 99))]
     pub unused_percent: Option<u64>,
-    /// How many bytes of the file have to be unused. Default: 104857600, which is 100 MiB.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(range(min = 1_048_576, max = 9_007_199_254_740_991_u64))]
+    /// How much of the file has to be unused, in bytes or with a unit. Default: 100Mi.
+    #[serde(
+        default,
+        skip_serializing_if = "Option::is_none",
+        deserialize_with = "size::deserialize"
+    )]
+    #[schemars(schema_with = "size::schema::<1_048_576, MAX_JSON_INTEGER>")]
     pub min_unused_bytes: Option<u64>,
     /// For how many seconds that much has to stay unused. Default: 3600.
     #[serde(default, skip_serializing_if = "Option::is_none")]

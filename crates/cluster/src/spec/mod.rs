@@ -28,6 +28,7 @@ mod maintenance;
 mod read;
 mod resolve;
 mod rollout;
+mod size;
 mod standby;
 mod store;
 mod tls;
@@ -46,7 +47,7 @@ pub use kubernetes::{
     DisruptionBudgetSpec, EMBEDDED_VERSION, EmptyDirSpec, Engine, EnvVar, ImagePullPolicy,
     InheritedMetadataSpec, NetworkPolicySpec, PodTemplateSpec, ResourcesSpec, SecretName,
     SecurityContextSpec, ServiceType, Storage, StorageSpec, UpdateStrategy, UpdateStrategySpec,
-    VolumeClaimSpec, quantity_bytes, quantity_nanos,
+    VolumeClaimSpec, canonical_quantity, quantity_bytes, quantity_nanos,
 };
 pub use maintenance::{DefragmentationSpec, MaintenanceSpec};
 pub use read::{parse_cluster_file, parse_saved_spec};
@@ -346,14 +347,23 @@ pub struct OptionsSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 9_007_199_254_740_991_u64))]
     pub snapshot_count: Option<u64>,
-    /// The largest size of the database, in bytes. With 0, or if it is not given, the engine's
-    /// default applies.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(range(max = 9_007_199_254_740_991_u64))]
+    /// The largest size of the database, in bytes or with a unit, such as 8Gi. With 0, or if it is
+    /// not given, the engine's default applies.
+    #[serde(
+        default,
+        skip_serializing_if = "Option::is_none",
+        deserialize_with = "size::deserialize"
+    )]
+    #[schemars(schema_with = "size::schema::<0, { check::MAX_JSON_INTEGER }>")]
     pub quota_backend_bytes: Option<u64>,
-    /// The largest size of a request, in bytes. Default: that of the engine.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(range(min = 1, max = 2_147_483_647))]
+    /// The largest size of a request, in bytes or with a unit, such as 10Mi. Default: that of the
+    /// engine.
+    #[serde(
+        default,
+        skip_serializing_if = "Option::is_none",
+        deserialize_with = "size::deserialize"
+    )]
+    #[schemars(schema_with = "size::schema::<1, 2_147_483_647>")]
     pub max_request_bytes: Option<u64>,
     /// Any other setting of etcd, by the name of its flag without dashes. The value is text, such
     /// as `auto-compaction-retention: "1h"`.

@@ -8,7 +8,7 @@ use serde_yaml::Value;
 
 use super::check::check_kind;
 use super::error::{may_hold_secret, quote_value};
-use super::{API_VERSION, EtcdCluster, KIND, SpecError, look_alikes};
+use super::{API_VERSION, EtcdCluster, KIND, SpecError, look_alikes, size};
 use crate::yaml;
 use crate::yaml::{PathPart, YamlError};
 
@@ -264,6 +264,10 @@ fn type_error(path: &[PathPart], error: &str, typed: Option<&str>) -> SpecError 
         path.push(PathPart::Key(quoted(&text)));
         return SpecError::at(yaml::format_path(&path), "the field is missing", "add it");
     }
+    let size_error = text.strip_suffix(size::HINT).and_then(|it| it.strip_suffix("; "));
+    if let Some(what) = size_error.filter(|it| it.starts_with('"')) {
+        return SpecError::at(yaml::format_path(path), what, size::HINT);
+    }
     let words = accepted_words(path);
     if text.contains("unknown variant") {
         let path = yaml::format_path(path);
@@ -288,6 +292,7 @@ fn type_error(path: &[PathPart], error: &str, typed: Option<&str>) -> SpecError 
     };
     let (wanted, fix) = match wanted {
         _ if !words.is_empty() => ("one of a few words", format!("write {}", words.join(" or "))),
+        _ if size_error.is_some() => ("a size", size::HINT.to_owned()),
         "a string" if found.starts_with("the number") || found.starts_with("the truth") => {
             ("text", format!("put it in quotes: \"{}\"", found.rsplit(' ').next().unwrap_or("")))
         }

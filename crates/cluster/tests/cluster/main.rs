@@ -5,3 +5,4 @@ mod render_forms;
 mod spec_read;
 mod spec_refusals;
 mod spec_secrets;
+mod spec_sizes;

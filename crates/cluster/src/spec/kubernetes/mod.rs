@@ -16,7 +16,7 @@ use std::fmt;
 pub(super) use check::{
     check_entry_count, check_kubernetes_fields, check_object_name, check_resources,
 };
-pub use quantity::{quantity_bytes, quantity_nanos};
+pub use quantity::{canonical_quantity, quantity_bytes, quantity_nanos};
 pub use quorate_types::EMBEDDED_VERSION;
 pub(super) use schema::{IMAGE_PATTERN, VERSION_PATTERN};
 use schemars::JsonSchema;

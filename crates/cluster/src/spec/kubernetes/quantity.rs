@@ -36,6 +36,27 @@ pub fn quantity_bytes(text: &str) -> Option<u128> {
     quantity_nanos(text).map(|nanos| nanos.div_ceil(NANOS_PER_UNIT))
 }
 
+/// The one spelling of all quantities with this value: a whole number of the largest unit that
+/// divides it. `None` as for [`quantity_nanos`].
+///
+/// ```
+/// # use quorate_cluster::spec::canonical_quantity;
+/// assert_eq!(canonical_quantity("1024Mi").as_deref(), Some("1Gi"));
+/// assert_eq!(canonical_quantity("0.5").as_deref(), Some("500m"));
+/// ```
+pub fn canonical_quantity(text: &str) -> Option<String> {
+    const SUFFIXES: [&str; 16] =
+        ["Ei", "E", "Pi", "P", "Ti", "T", "Gi", "G", "Mi", "M", "Ki", "k", "", "m", "u", "n"];
+    let nanos = quantity_nanos(text)?;
+    if nanos == 0 {
+        return Some("0".to_owned());
+    }
+    SUFFIXES.into_iter().find_map(|suffix| {
+        let unit = suffix_nanos(suffix)?;
+        nanos.is_multiple_of(unit).then(|| format!("{}{suffix}", nanos / unit))
+    })
+}
+
 /// The value of a suffix such as `Mi`, in billionths of a unit.
 fn suffix_nanos(suffix: &str) -> Option<u128> {
     let decimal = |power: u32| 10_u128.checked_pow(power);

@@ -1,0 +1,99 @@
+//! Sizes in a spec: a number of bytes, or a number with a unit of Kubernetes, such as `8Gi`.
+//!
+//! A size is a number as soon as it is read. So two spellings of it are the same spec, and all that
+//! Quorate stores of a spec can be read by releases that know no units.
+
+use std::fmt;
+
+use schemars::{Schema, SchemaGenerator, json_schema};
+use serde::de::{Deserializer, Error, Visitor};
+
+use super::quantity_bytes;
+
+/// How a size is written. Each error of [`deserialize`] ends with this.
+pub(super) const HINT: &str =
+    "write a whole number of bytes, or a number with Ki, Mi, Gi, Ti, k, M, G or T, such as 8Gi";
+
+/// Kubernetes' units but those below one, because `500m` is a typo here and not half a byte.
+const UNITS: [&str; 12] = ["k", "M", "G", "T", "P", "E", "Ki", "Mi", "Gi", "Ti", "Pi", "Ei"];
+const MAX_LENGTH: usize = 24;
+
+/// Reads an optional size. A fraction of a byte is rounded up, as Kubernetes does.
+pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u64>, D::Error> {
+    from.deserialize_any(SizeVisitor)
+}
+
+/// The schema of a size from `MIN` to `MAX` bytes. The API server has to refuse every text that
+/// [`deserialize`] does, because one resource that cannot be read would end the operator's watch.
+pub(super) fn schema<const MIN: u64, const MAX: u64>(_: &mut SchemaGenerator) -> Schema {
+    let compare = |bound| format!("quantity(self).compareTo(quantity('{bound}'))");
+    json_schema!({
+        "x-kubernetes-int-or-string": true,
+        "minimum": MIN,
+        "maximum": MAX,
+        "maxLength": MAX_LENGTH,
+        "pattern": format!(r"^[0-9]+((\.[0-9]+)?({}))?$", UNITS.join("|")),
+        "x-kubernetes-validations": [{
+            "rule": format!(
+                "type(self) == int || isQuantity(self) && {} >= 0 && {} <= 0",
+                compare(MIN),
+                compare(MAX)
+            ),
+            "message": format!("write a size from {MIN} to {MAX} bytes, with or without a unit")
+        }]
+    })
+}
+
+/// The bytes of a size that is written as text, or what is wrong with it.
+fn parse(text: &str) -> Result<u64, &'static str> {
+    let end = text.find(|it: char| !it.is_ascii_digit() && it != '.').unwrap_or(text.len());
+    let (number, unit) = text.split_at(end);
+    let parts: Vec<_> = number.split('.').collect();
+    let max_parts = if unit.is_empty() { 1 } else { 2 };
+    if parts.contains(&"")
+        || parts.len() > max_parts
+        || unit.contains(|it: char| it.is_ascii_digit())
+    {
+        return Err("is not a size");
+    }
+    if !unit.is_empty() && !UNITS.contains(&unit) {
+        return Err("has an unknown unit");
+    }
+    if text.len() > MAX_LENGTH {
+        return Err("has too many digits");
+    }
+    // Whole and fraction are multiplied apart, because billionths of them together could overflow.
+    let bytes = quantity_bytes(&format!("{}{unit}", parts[0])).and_then(|whole| {
+        let fraction = parts.get(1).map_or(Some(0), |it| fraction_bytes(it, unit))?;
+        u64::try_from(whole + fraction).ok()
+    });
+    bytes.ok_or("is too large")
+}
+
+/// The bytes that these digits after the point stand for, rounded up.
+fn fraction_bytes(digits: &str, unit: &str) -> Option<u128> {
+    let scaled = digits.parse::<u128>().ok()?.checked_mul(quantity_bytes(&format!("1{unit}"))?)?;
+    Some(scaled.div_ceil(10_u128.checked_pow(u32::try_from(digits.len()).ok()?)?))
+}
+
+struct SizeVisitor;
+
+impl Visitor<'_> for SizeVisitor {
+    type Value = Option<u64>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "a size; {HINT}")
+    }
+
+    fn visit_unit<E: Error>(self) -> Result<Self::Value, E> {
+        Ok(None)
+    }
+
+    fn visit_u64<E: Error>(self, bytes: u64) -> Result<Self::Value, E> {
+        Ok(Some(bytes))
+    }
+
+    fn visit_str<E: Error>(self, text: &str) -> Result<Self::Value, E> {
+        parse(text).map(Some).map_err(|what| E::custom(format!("{text:?} {what}; {HINT}")))
+    }
+}
