@@ -8,6 +8,7 @@ use anyhow::bail;
 use quorate_node::home::ProcessRef;
 
 use super::agent::HostHomeArg;
+use super::null_fields::FileUse;
 use super::{EXIT_NO_QUORUM, agent, checks, next_command};
 use crate::hosts::{HostObservation, HostObserver, HostSpec};
 use crate::local::home::ClusterHome;
@@ -45,14 +46,23 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         let bytes = agent::read_file(&args.file)?;
-        apply_spec(&home, &agent::check_file(bytes, &args.file, &home, &engine).await?).await
+        // The file is checked after the observation, which may find a newer spec in force.
+        let mut observer = HostObserver::open(home.clone())?;
+        let observation = observe_quorum(&mut observer).await?;
+        let file = (&*args.file, FileUse::Applied);
+        let spec = agent::check_file(bytes, file, &home, &engine, Some(&observer)).await?;
+        Box::pin(apply_spec(&home, &spec, observer, observation)).await
     })
 }
 
-async fn apply_spec(home: &ClusterHome, spec: &HostSpec) -> anyhow::Result<ExitCode> {
+async fn apply_spec(
+    home: &ClusterHome,
+    spec: &HostSpec,
+    mut observer: HostObserver,
+    observation: Option<HostObservation>,
+) -> anyhow::Result<ExitCode> {
     let status = next_command::command_for_home(home.dir(), "status");
-    let mut observer = HostObserver::open(home.clone())?;
-    let Some(observation) = observe_quorum(&mut observer).await? else {
+    let Some(observation) = observation else {
         eprintln!("error: no quorum answers, so nothing was applied; look at: {status}");
         return Ok(ExitCode::from(EXIT_NO_QUORUM));
     };

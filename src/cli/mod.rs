@@ -38,6 +38,7 @@ mod man_pages;
 mod moves;
 mod next_command;
 mod node;
+mod null_fields;
 mod observer;
 mod operator;
 mod plan;

@@ -13,6 +13,7 @@ use quorate_plan::{MemberCounts, PlannedStep, simulate};
 use serde::Serialize;
 
 use super::cluster_args::{self, HomeArg, SpecSource};
+use super::null_fields::{self, FileUse};
 use super::status::OutputFormat;
 use super::{agent, checks, view};
 use crate::hosts::{HostObserver, is_host_home};
@@ -115,6 +116,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         // This cluster runs on one machine, so `up` refuses addresses of others.
         cluster_args::refuse_remote_addresses(spec, &wanted, loaded.source())?;
     }
+    null_fields::check(spec, loaded.source(), &home, FileUse::Applied)?;
     let engine = checks::choose_engine(&home, args.engine.as_deref())?;
     checks::check_engine_of_data(&engine, &home)?;
     let mut tls = home.read_status::<TlsStatus>()?.unwrap_or_default();

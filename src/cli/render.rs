@@ -100,6 +100,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     for path in cluster.kubernetes_only_fields() {
         eprintln!("note: {file}: {path} means something on Kubernetes only; passed over");
     }
+    super::null_fields::warn(cluster, loaded.source());
     let wanted = cluster
         .resolve(&BTreeMap::new())
         .map_err(|error| cluster_args::SpecSource::spec_error(loaded.source(), error))?;

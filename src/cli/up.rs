@@ -17,6 +17,7 @@ use quorate_reconcile::{Turn, take_turn};
 use super::agent::{self, AgentEnd};
 use super::cluster_args::{self, HomeArg, SpecSource};
 use super::cluster_file::{ClusterFileChange, ClusterFileWatcher};
+use super::null_fields::{self, FileUse};
 use super::screen::Screen;
 use super::up_monitor::UpMonitor;
 use super::up_shared::{
@@ -114,6 +115,7 @@ fn run_on_this_machine(args: Args) -> anyhow::Result<ExitCode> {
     let recorded = home.read_record()?;
     let (wanted, _) = cluster_args::resolve_spec(spec, source, recorded.as_ref())?;
     cluster_args::refuse_remote_addresses(spec, &wanted, source)?;
+    null_fields::check(spec, source, &home, FileUse::Followed)?;
     checks::check_restore(&spec.spec, &home, source)?;
     // A cluster that exists starts with the certificates that it has.
     if recorded.as_ref().is_none_or(|it| it.record.founding.is_none()) {
@@ -308,6 +310,7 @@ impl UpSession {
         let recorded = self.home.read_record()?;
         let (wanted, record_file) = cluster_args::resolve_spec(&spec, source, recorded.as_ref())?;
         cluster_args::refuse_remote_addresses(&spec, &wanted, source)?;
+        null_fields::check_on_one_machine(&spec, SpecSource { path, text: &text }, &self.spec)?;
         checks::check_restore(&spec.spec, &self.home, source)?;
         // This is no `BadInput`, so that the same spec is tried again once the files are corrected.
         checks::check_issuer(&spec.spec, &wanted, &self.home, source)

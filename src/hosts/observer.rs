@@ -102,6 +102,11 @@ impl HostObserver {
         Ok(observer)
     }
 
+    /// Whether the host's cluster file has last had this spec, so that it is no new vote.
+    pub fn is_own_file(&self, spec: &HostSpec) -> bool {
+        self.host.file.text == spec.text
+    }
+
     /// How far the cluster has come with the spec that [`Self::spec`] returns.
     pub(super) fn progress(&self) -> Progress {
         // The lead agent has a new spec in force for a moment before it has read it, with the same progress.

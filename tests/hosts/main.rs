@@ -27,6 +27,7 @@ mod figures;
 mod file;
 mod founding;
 mod identity;
+mod ipv6;
 mod moves;
 mod power;
 mod recovery;

@@ -139,15 +139,24 @@ fn an_invalid_or_vanished_file_leaves_the_last_good_one_in_force() {
             if said { Ok(()) } else { Err(format!("no word of {what}: {report:#?}")) }
         });
     };
+    let bare_section = cluster.spec.yaml().replace("    unhealthySeconds", "#   unhealthySeconds");
     let texts = [
         ("", "empty"),
         (half, "YAML"),
         ("apiVersion: quorate.dev/v1alpha1\nkind: Else\n", "Else"),
         ("spec: [", "YAML"),
+        (&bare_section, "spec.remediation: this has no value"),
     ];
     for (text, what) in texts {
         write_whole(&manifest, text);
         is_told(what);
+    }
+    // A reconciler that starts with such a file knows the spec in force from the home.
+    let (file, home) = (manifest.to_str().unwrap(), cluster.home.path());
+    for command in ["up", "plan"] {
+        let args = [command, "-f", file, "--home", home.to_str().unwrap()];
+        let ran = quorate_testkit::process::Ran::of(quorate_testkit::quorate_binary(), &args);
+        assert!(ran.code == Some(2) && ran.stderr.contains(":10: spec.remediation: "), "{ran:#?}");
     }
     // Only the engine can tell that this is no duration of its own.
     let names = cluster.spec.names();

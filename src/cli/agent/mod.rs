@@ -16,9 +16,10 @@ use session::AgentSession;
 
 use super::cluster_args::{self, ClusterArg, HomeArg, SpecSource, canonical_file_path};
 use super::known_clusters::{self, KnownCluster};
+use super::null_fields::{self, FileUse};
 use super::up_monitor::UpMonitor;
 use super::{BadInput, EXIT_HOME_LOCKED, checks, cluster_file, last_spec, up};
-use crate::hosts::{AGENT_PORT, Agent, AgentOptions, HostSpec, Mark, is_host_home};
+use crate::hosts::{AGENT_PORT, Agent, AgentOptions, HostObserver, HostSpec, Mark, is_host_home};
 use crate::local::home::{ClusterHome, ClusterHomeError};
 use crate::local::tls_files::shared_ca_path;
 use crate::local::{Engine, home_hints, network};
@@ -158,19 +159,26 @@ pub(super) fn check_engine_for_handover(
     Err(SpecSource::spec_error(source, error))
 }
 
-/// Checks the content of a cluster file for the cluster in this home, and returns its spec.
+/// Checks the content of a cluster file for the cluster in this home, and returns its spec. An
+/// `observer` may know a newer spec in force than the home.
 pub(super) async fn check_file(
     bytes: Vec<u8>,
-    path: &Path,
+    (path, file_use): (&Path, FileUse),
     home: &ClusterHome,
     engine: &Engine,
+    observer: Option<&HostObserver>,
 ) -> anyhow::Result<HostSpec> {
     let (spec, text) = cluster_args::parse_spec(bytes, path)?;
-    let source = Some(SpecSource { path, text: &text });
+    let file = SpecSource { path, text: &text };
+    let source = Some(file);
     // A typo in the name or the token can be corrected as long as the home was never used.
     let recorded = home.read_record()?.filter(|_| !is_unused(home));
     let (wanted, _) = cluster_args::resolve_spec(&spec, source, recorded.as_ref())?;
     check_host_spec(&spec, &wanted, source)?;
+    match observer {
+        Some(observer) => null_fields::check_on_host(&spec, file, observer, file_use)?,
+        None => null_fields::check(&spec, source, home, file_use)?,
+    }
     check_engine_for_handover(&spec, engine, source)?;
     checks::check_restore(&spec.spec, home, source)?;
     checks::check_settings(engine, &spec.spec, &wanted, home, source).await?;
@@ -264,7 +272,9 @@ async fn open_session(
     let engine = checks::choose_engine(home, args.engine.as_deref())?;
     checks::check_engine_of_data(&engine, home)?;
     let (bytes, spec) = match read_file(file) {
-        Ok(bytes) => (bytes.clone(), check_file(bytes, file, home, &engine).await),
+        Ok(bytes) => {
+            (bytes.clone(), check_file(bytes, (file, FileUse::Followed), home, &engine, None).await)
+        }
         Err(error) => (Vec::new(), Err(error)),
     };
     let spec = match spec {

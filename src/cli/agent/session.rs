@@ -13,6 +13,7 @@ use quorate_reconcile::{Turn, take_turn};
 
 use super::{AgentEnd, check_file, discard_unused_home};
 use crate::cli::cluster_file::{ClusterFileChange, ClusterFileWatcher};
+use crate::cli::null_fields::FileUse;
 use crate::cli::screen::Screen;
 use crate::cli::up_monitor::UpMonitor;
 use crate::cli::up_shared::{self, IDLE_PAUSE, UpStateWriter};
@@ -153,7 +154,10 @@ impl AgentSession {
             ClusterFileChange::None => return Ok(None),
             ClusterFileChange::Unreadable(problem) => Err(problem),
             ClusterFileChange::Content(bytes) => {
-                check_file(bytes, &self.file, &self.home, &self.engine).await.map_err(|error| {
+                let (file, observer) = ((&*self.file, FileUse::Followed), self.agent.observer());
+                let checked =
+                    check_file(bytes, file, &self.home, &self.engine, Some(observer)).await;
+                checked.map_err(|error| {
                     // An error that is not the file's own, such as a full disk, may go away.
                     if error.downcast_ref::<BadInput>().is_none() {
                         self.file_watcher.report_again();

@@ -24,6 +24,7 @@ use quorate_io::tls::managed::{AUTHORITY_FILE, BundleName};
 
 use self::finding::Finding;
 use super::cluster_args::{self, LoadedSpec, SpecSource};
+use super::null_fields::{self, FileUse};
 use super::{BadInput, EXIT_BAD_INPUT, agent, checks};
 use crate::hosts::{HostSpec, RunningEtcd, is_host_home};
 use crate::local::home::ClusterHome;
@@ -138,6 +139,7 @@ async fn check_input(
     let own_nodes = find_own_nodes(&wanted, is_host_home(&home) || spec.spec.hosts.is_some())
         .map_err(|it| SpecSource::spec_error(source, it))?;
     agent::check_host_spec(spec, &wanted, source)?;
+    null_fields::check(spec, source, &home, FileUse::Followed)?;
     let host_spec = HostSpec::new(spec).map_err(|it| SpecSource::spec_error(source, it))?;
     let adopted = find_etcds_to_adopt(&host_spec, &own_nodes, &home).await?;
     let adopted_engine = adopted.first().map(|it| it.1.service.program.clone());

@@ -33,6 +33,7 @@ mod inherited;
 mod interpret;
 mod naming;
 mod network_policy;
+mod null_fields;
 mod object_watches;
 mod observe;
 mod other_operator;
@@ -332,6 +333,8 @@ impl PodExecutor {
             return Ok(());
         }
         let checked = self.object.to_cluster_file().check_on_kubernetes();
+        let in_force = self.spec_check.last_valid.as_ref();
+        let checked = checked.and_then(|()| null_fields::check(&self.object, in_force));
         match (
             checked.and_then(|()| passed_on::check(&self.object.spec)),
             &mut self.spec_check.last_valid,

@@ -25,6 +25,7 @@ mod hosts;
 mod kubernetes;
 mod look_alikes;
 mod maintenance;
+mod null_fields;
 mod read;
 mod resolve;
 mod rollout;
@@ -50,6 +51,7 @@ pub use kubernetes::{
     VolumeClaimSpec, canonical_quantity, quantity_bytes, quantity_nanos,
 };
 pub use maintenance::{DefragmentationSpec, MaintenanceSpec};
+pub use null_fields::NullFields;
 pub use read::{parse_cluster_file, parse_saved_spec};
 pub use resolve::{NodePorts, check_same_cluster, default_local_cluster, remote_address_error};
 pub use rollout::RolloutSpec;

@@ -2,6 +2,7 @@
 
 mod adopted_hosts;
 mod render_forms;
+mod spec_nulls;
 mod spec_read;
 mod spec_refusals;
 mod spec_secrets;
