@@ -189,6 +189,7 @@ impl Agent {
         self.follow_rollout(&observation.observed);
         self.services.note_other_hosts(&observation.survey);
         let (survey, now) = (&observation.survey, observation.observed.now);
+        self.observer.interpreter.history.record_times.drop_expired(&mut self.observer.record, now);
         self.observer.source.lock().authority.observe(survey.leading_term(), now);
         self.leader_watch.observe(survey, now);
         self.note_silent_hosts(survey, now);
@@ -368,6 +369,8 @@ impl Agent {
         let wanted = &self.observer.spec().wanted;
         let founding = self.stored_record.record.founding.clone();
         let is_founded = founding.as_ref().is_some_and(|it| it.cluster.is_some());
+        let record =
+            self.observer.interpreter.history.record_times.clone().date(record.clone(), now);
         let ledger = record.ledger.iter().map(|it| AgedLedgerEntry {
             node: it.node.clone(),
             member: it.member,

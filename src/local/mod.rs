@@ -39,7 +39,7 @@ pub(super) use process::own_command;
 use quorate_client::Client;
 use quorate_cluster::render::RenderError;
 use quorate_cluster::spec::RestoreSpec;
-use quorate_cluster::{Exit, NodeName, Observed, Timestamp, Wanted};
+use quorate_cluster::{Exit, NodeName, Observed, ReplaceRequest, Timestamp, Wanted};
 use quorate_io::clock::Clock;
 use quorate_io::tls::managed::CertificateError;
 use quorate_node::home::HomeError;
@@ -260,7 +260,11 @@ impl LocalExecutor {
         let mut updated = file.clone();
         membership::record_cluster_id(&mut updated.record, seen.and_then(|s| s.members.known()));
         let requests = self.home.pending_replace_requests()?;
-        updated.record.requests.extend(requests.clone());
+        // A request gets the clock of the ledger, which differs from the command's once it was set.
+        let at = self.clock.steady_now();
+        let taken = requests.iter().map(|(node, it)| (node.clone(), ReplaceRequest { at, ..*it }));
+        updated.record.requests.extend(taken);
+        self.history.record_times.drop_expired(&mut updated.record, at);
         if updated != file {
             self.home.write_record(&updated)?;
         }

@@ -18,6 +18,7 @@ use quorate_cluster::{
     DataOwner, Disk, Exit, Founding, FoundingId, Health, NodeName, Observed, ObservedNode, Process,
     Timestamp, Wanted, render,
 };
+use quorate_io::clock::Clock;
 use quorate_node::home::{NodeHome, NodePhase, NodeState};
 use quorate_reconcile::history::Readings;
 use quorate_reconcile::membership;
@@ -95,7 +96,9 @@ impl LocalNode {
             Process::Preparing | Process::Unknown(_) => return None,
         }
         let written = state.filter(|s| s.phase == NodePhase::Ended).and_then(|s| s.exit.clone());
-        later_exit(written, observed)
+        // An exit whose time lies in the future would otherwise hide all later ones.
+        let is_misdated = |it: &Exit| observed.is_some() && it.at.is_in_future(Clock.now());
+        later_exit(written.filter(|it| !is_misdated(it)), observed)
     }
 }
 

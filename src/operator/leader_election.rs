@@ -5,8 +5,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use k8s_openapi::api::coordination::v1::Lease;
+use kube::Api;
+use kube::api::{Patch, PatchParams};
 use kube_lease_manager::{LeaseCreateMode, LeaseManager, LeaseManagerBuilder};
+use quorate_cluster::Timestamp;
+use quorate_io::clock::Clock;
 use quorate_reconcile::metrics::Metrics;
+use serde_json::json;
 use tokio::sync::watch;
 
 use super::{KubeClients, LeaseRef, OperatorError, Options, controller};
@@ -33,17 +39,16 @@ pub(super) async fn run_while_leader(
         controller::run(clients, options, metrics, wait_for_shutdown_request(shutdown)).await;
         return Ok(());
     };
-    let manager = LeaseManagerBuilder::new(clients.kube.clone(), name)
-        .with_namespace(namespace)
-        .with_identity(&options.identity)
-        .with_create_mode(LeaseCreateMode::AutoCreate)
-        .with_duration(LEASE_SECONDS)
-        .with_grace(RENEW_BEFORE_END_SECONDS)
-        .build()
-        .await
-        .map_err(OperatorError::Lease)?;
+    let candidate = Candidate {
+        kube: clients.kube.clone(),
+        namespace: namespace.clone(),
+        name: name.clone(),
+        identity: options.identity.clone(),
+        misdated_version: None,
+    };
+    let manager = candidate.new_manager().await?;
     let (sender, mut is_leader) = watch::channel(false);
-    let task = tokio::spawn(hold_lease(manager, sender));
+    let task = tokio::spawn(hold_lease(candidate, manager, sender));
     loop {
         tokio::select! {
             changed = is_leader.changed() => if changed.is_err() { break },
@@ -77,21 +82,81 @@ pub(super) async fn run_while_leader(
     task.await.unwrap_or(Ok(()))
 }
 
+/// This operator's part in the election.
+struct Candidate {
+    kube: kube::Client,
+    namespace: String,
+    name: String,
+    identity: String,
+    /// The resource version of the Lease at the last look, if it was renewed in the future.
+    misdated_version: Option<String>,
+}
+
+impl Candidate {
+    async fn new_manager(&self) -> Result<LeaseManager, OperatorError> {
+        LeaseManagerBuilder::new(self.kube.clone(), &self.name)
+            .with_namespace(&self.namespace)
+            .with_identity(&self.identity)
+            .with_create_mode(LeaseCreateMode::AutoCreate)
+            .with_duration(LEASE_SECONDS)
+            .with_grace(RENEW_BEFORE_END_SECONDS)
+            .build()
+            .await
+            .map_err(OperatorError::Lease)
+    }
+
+    /// Frees a Lease that was renewed in the future and has not changed since the last call, which
+    /// has to be [`LEASE_SECONDS`] ago. The manager would wait for that time to come (safety 8).
+    async fn free_misdated_lease(&mut self) -> kube::Result<()> {
+        let api = Api::<Lease>::namespaced(self.kube.clone(), &self.namespace);
+        let lease = api.get(&self.name).await?;
+        let renewed_at =
+            lease.spec.and_then(|it| it.renew_time?.0.as_millisecond().try_into().ok());
+        let is_misdated = renewed_at.is_some_and(|it| Timestamp(it).is_in_future(Clock.now()));
+        let version = lease.metadata.resource_version.filter(|_| is_misdated);
+        if version.is_some() && version == self.misdated_version {
+            tracing::warn!("the Lease is freed: its time lies in the future, and nobody renews it");
+            let patch = json!({
+                "metadata": {"resourceVersion": version},
+                "spec": {"holderIdentity": null, "renewTime": null, "acquireTime": null},
+            });
+            api.patch(&self.name, &PatchParams::default(), &Patch::Merge(patch)).await?;
+        }
+        self.misdated_version = version;
+        Ok(())
+    }
+}
+
 /// Acquires and renews the Lease until nobody listens to `is_leader`, and then releases it.
 ///
 /// `LeaseManager::watch` is not used, because it doubles its pause with each error and does not reset
 /// it after a renewal. The fourth error, even days after the first, would cost the Lease.
 async fn hold_lease(
-    manager: LeaseManager,
+    mut candidate: Candidate,
+    mut manager: LeaseManager,
     is_leader: watch::Sender<bool>,
 ) -> Result<(), OperatorError> {
     let follow = async {
         loop {
-            match manager.changed().await {
-                Ok(is_held) => drop(is_leader.send_replace(is_held)),
-                Err(error) => {
+            let is_waiting = !*is_leader.borrow();
+            let changed = tokio::select! {
+                changed = manager.changed() => Some(changed),
+                () = tokio::time::sleep(Duration::from_secs(LEASE_SECONDS)), if is_waiting => None,
+            };
+            match changed {
+                Some(Ok(is_held)) => drop(is_leader.send_replace(is_held)),
+                Some(Err(error)) => {
                     tracing::warn!(%error, "a call for the Lease has failed and is tried again");
                     tokio::time::sleep(RETRY_PAUSE).await;
+                }
+                None => {
+                    if let Err(error) = candidate.free_misdated_lease().await {
+                        tracing::warn!(%error, "the time of the Lease cannot be checked");
+                    }
+                    // A manager does not read the Lease again before the end that it has last seen.
+                    if let Ok(new) = candidate.new_manager().await {
+                        manager = new;
+                    }
                 }
             }
         }

@@ -80,11 +80,16 @@ fn a_removed_member_is_replaced_and_every_wrong_way_has_its_typed_reason(engine:
     assert_eq!(code, 2, "{said}");
     assert!(said.contains("is running"), "{said}");
     c.stop();
+    // Data that is set aside later counts as newer, even if the clock was a year ahead before.
+    let next_year = asides[0].at.0 + 365 * 86_400_000;
+    let misdated = asides[0].path.with_file_name(format!("{old}-{next_year}"));
+    fs::rename(&asides[0].path, misdated).unwrap();
     let (code, said) = quorate(&["aside", "restore", &dir]);
     assert_eq!(code, 0, "{said}");
     assert_eq!(c.home.read_stamp().unwrap().unwrap().member, old);
     let now: Vec<_> = c.home.set_asides().unwrap().iter().map(|it| it.member).collect();
     assert_eq!(now, [new]);
+    assert!(c.home.set_asides().unwrap()[0].at.0 > next_year);
     c.refuses(start()).is(ExitKind::Removed);
     let (code, said) = quorate(&["inspect", &dir, "-o", "json"]);
     let seen: serde_json::Value = serde_json::from_str(&said).unwrap();

@@ -1,9 +1,16 @@
 //! Schedules, and times as text. Both are in UTC.
+//!
+//! A recorded time that lies in the future does not say when something happened, so the safe side
+//! is taken (safety 8): work that recurs is due at once ([`Schedule::is_due`]), and a delay begins
+//! when the time is noticed ([`FutureTimes`]).
+
+use std::collections::BTreeMap;
 
 use croner::Cron;
 use croner::parser::CronParser;
 use jiff::civil::DateTime;
 use jiff::tz::Offset;
+use serde::{Deserialize, Serialize};
 
 use super::{Timestamp, parse_duration_nanos};
 
@@ -39,6 +46,11 @@ impl Schedule {
         Ok(schedule)
     }
 
+    /// Whether work that was last done at this time has to be done again.
+    pub fn is_due(&self, last: Timestamp, now: Timestamp) -> bool {
+        last.is_in_future(now) || self.next_after(last).is_some_and(|it| it <= now)
+    }
+
     /// The first scheduled time after `time`; `None` if there is none.
     pub fn next_after(&self, time: Timestamp) -> Option<Timestamp> {
         match self {
@@ -48,6 +60,32 @@ impl Schedule {
                 from_jiff(Offset::UTC.to_timestamp(next).ok()?)
             }
         }
+    }
+}
+
+/// The recorded times that lie in the future, each with when that was first noticed.
+///
+/// The records themselves are not corrected, because it may be the present clock that is wrong. A
+/// delay would then end early as soon as that is set right.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FutureTimes(BTreeMap<Timestamp, Timestamp>);
+
+impl FutureTimes {
+    /// The time from which a delay counts: the recorded one or, as long as that lies in the future,
+    /// the `now` of the first call for it. What was recorded cannot have happened later.
+    pub fn date(&mut self, recorded: Timestamp, now: Timestamp) -> Timestamp {
+        self.0.retain(|it, _| it.is_in_future(now));
+        if !recorded.is_in_future(now) {
+            return recorded;
+        }
+        let noticed = self.0.entry(recorded).or_insert(now);
+        *noticed = now.min(*noticed);
+        *noticed
+    }
+
+    /// Whether no time is known to lie in the future.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
     }
 }
 
@@ -122,5 +160,23 @@ mod tests {
         let next = |text| Schedule::parse(text, time).ok()?.next_after(time);
         assert_eq!(next("CRON_TZ=UTC 0 3 * * *"), parse_time("2026-03-02T03:00:00Z"));
         assert_eq!(next("CRON_TZ=Asia/Tokyo 0 3 * * *"), None);
+    }
+
+    #[test]
+    fn a_time_in_the_future_makes_work_due_and_begins_a_delay() {
+        let hour = |it: u64| Timestamp(it * 3_600_000);
+        let daily = Schedule::parse("@every 24h", hour(0)).unwrap();
+        let a_little_ahead = Timestamp(hour(100).0 + 30_000);
+        let lasts = [hour(76), hour(77), a_little_ahead, hour(101)];
+        assert_eq!(lasts.map(|it| daily.is_due(it, hour(100))), [true, false, false, true]);
+
+        let mut times = FutureTimes::default();
+        assert_eq!(times.date(hour(90), hour(100)), hour(90));
+        assert_eq!([100, 130].map(|now| times.date(hour(900), hour(now))), [hour(100); 2]);
+        let stored = serde_json::to_value(&times).unwrap();
+        assert_eq!(serde_json::from_value::<FutureTimes>(stored).unwrap(), times);
+        // It was the present clock that was wrong, and it is set right.
+        assert_eq!(times.date(hour(900), hour(901)), hour(900));
+        assert!(times.is_empty());
     }
 }

@@ -59,8 +59,11 @@ fn accept(record: &RolloutRecord, setup: Setup) -> RolloutRecord {
 /// A full is requested only once nothing else holds the change up, so that it is not old by then.
 fn request_full(wanted: &Wanted, observed: &Observed) -> Option<RolloutRecord> {
     let (target, record) = (&observed.rollout.target, &observed.rollout.record);
+    // The job would wait for a request whose time lies in the future.
+    let is_requested = record.full_requested_for.as_ref() == Some(target)
+        && !record.full_requested_at.is_some_and(|it| it.is_in_future(observed.upkeep.wall_time));
     let is_due = wanted.rollout.backups == Some(BackupMode::FullsOnly)
-        && record.full_requested_for.as_ref() != Some(target)
+        && !is_requested
         && matches!(
             crate::next_step(wanted, observed),
             Step::Wait { what: WaitReason::Backup, .. }

@@ -134,7 +134,7 @@ impl BackupReport {
         let shown = status.restorable_until.as_deref().and_then(parse_time);
         let max_age = u64::from(spec.changes_seconds()) * 1000 + STANDSTILL_MS;
         let is_precise_enough = state.restorable_until.zip(shown).is_some_and(|(exact, shown)| {
-            exact.since(shown) < STATUS_PRECISION_MS && Clock.now().since(exact) < max_age
+            exact.0.abs_diff(shown.0) < STATUS_PRECISION_MS && Clock.now().since(exact) < max_age
         });
         // Each change of the status on Kubernetes is a write to the API server.
         if !(on_pod && state.ready && is_precise_enough) {
@@ -163,6 +163,12 @@ impl BackupReport {
             scheduled(full, time_of(&self.status.last_full), spec.full_schedule()),
             scheduled(drill, last_drill, spec.drill_schedule()),
         ]
+        .map(|it| {
+            // A job replaces a time in the future at once, so one that stays must not silence the alert.
+            let is_misdated = it.last.is_some_and(|last| last.is_in_future(Clock.now()));
+            let missed_at = it.missed_at.map(|at| if is_misdated { Clock.now() } else { at });
+            Deadline { missed_at, ..it }
+        })
     }
 }
 

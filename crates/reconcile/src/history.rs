@@ -13,6 +13,7 @@ use quorate_cluster::{
     Wanted,
 };
 
+use crate::record_times::RecordTimes;
 use crate::rollout::{CanaryHistory, RolloutReadings};
 use crate::stalls::StallHistory;
 use crate::upkeep::UpkeepHistory;
@@ -45,6 +46,8 @@ pub struct ObservationHistory {
     pub(crate) canaries: CanaryHistory,
     /// The fragmentation of the stores, and the recent upkeep.
     pub upkeep: UpkeepHistory,
+    /// The times in the record that lie in the future.
+    pub record_times: RecordTimes,
 }
 
 /// What a platform has read of a cluster in one turn.
@@ -103,6 +106,7 @@ impl ObservationHistory {
     /// Records what was read, and makes the planner's observation of it.
     pub fn conclude(&mut self, wanted: &Wanted, readings: Readings<'_>) -> Observed {
         let Readings { now, record, members, mut nodes, statuses, mut volumes, rollout } = readings;
+        let record = self.record_times.date(record, now);
         let first_seen = self.record_members(members.known(), now);
         let mut stores = observed_stores(statuses, members.known());
         // A stalled member still reports the alarms and the sizes that it had before.

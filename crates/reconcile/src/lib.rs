@@ -11,6 +11,7 @@ pub mod history;
 pub mod membership;
 pub mod metrics;
 mod proof;
+pub mod record_times;
 pub mod rollout;
 mod security;
 pub mod stalls;

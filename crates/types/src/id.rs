@@ -98,4 +98,11 @@ impl Timestamp {
     pub fn since(self, earlier: Timestamp) -> u64 {
         self.0.saturating_sub(earlier.0)
     }
+
+    /// Whether this recorded time is so far ahead of `now` that one of the two clocks was wrong.
+    /// Anything less is an ordinary difference between two machines, and is waited for.
+    pub fn is_in_future(self, now: Timestamp) -> bool {
+        const MAX_SKEW_MS: u64 = 60_000;
+        self.since(now) > MAX_SKEW_MS
+    }
 }

@@ -64,7 +64,9 @@ impl HomeSource {
         page.backup_command = Some(command(home, "backup list"));
         let known = commands(home, &state);
         if let Some((up, marked_at)) = up.as_ref().zip(home.last_marked_turn())
-            && Clock.now().since(marked_at.max(up.since)) > STALL_MS
+            && [marked_at, up.since]
+                .into_iter()
+                .all(|it| it.is_in_future(Clock.now()) || Clock.now().since(it) > STALL_MS)
         {
             page.stale = Some("`quorate up` no longer reports on backups and certificates");
             let pid = up.process.pid;

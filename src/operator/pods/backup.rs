@@ -119,6 +119,9 @@ impl PodExecutor {
             ListParams::default().labels(&format!("{BACKUP_LABEL}={}", self.names.cluster));
         let pods = with_retries(|| api.list(&of_job)).await;
         let mut pods = pods.map_err(PodsError::api_error("list pods"))?.items;
+        for pod in &mut pods {
+            super::future_times::date_pod(&mut self.times.future, pod, raw.now);
+        }
         pods.sort_by_key(ResourceExt::creation_timestamp);
         let annotation = |pod: &Pod, key| pod.annotations().get(key).cloned();
         let kept = pods.iter().position(|pod| {

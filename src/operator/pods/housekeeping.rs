@@ -76,6 +76,7 @@ impl PodExecutor {
         let mut status = self.status().clone();
         let mut record = status.record();
         membership::record_cluster_id(&mut record, seen.members.known());
+        self.times.history.record_times.drop_expired(&mut record, seen.now);
         status.set_record(record);
         self.record_founding_member_ids(&mut status);
         status.deleted_volumes = self.deleted_volumes(seen, raw);

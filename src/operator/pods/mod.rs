@@ -27,6 +27,7 @@ mod build;
 mod change_trial;
 mod conditions;
 mod founding;
+mod future_times;
 mod hibernation;
 mod housekeeping;
 mod inherited;
@@ -200,6 +201,8 @@ struct StateTimes {
     availability: Availability,
     /// Since when the cluster has been waiting for something that is not in the status yet.
     unreported_wait_since: Option<Timestamp>,
+    /// The times of pods and claims that lie in the future.
+    future: quorate_cluster::time::FutureTimes,
 }
 
 /// What saves calls to the API server while nothing changes. If it is lost, everything is read and

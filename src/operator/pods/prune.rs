@@ -159,7 +159,10 @@ impl PodExecutor {
                     if *count > keep.max(1) {
                         self.delete_volume(claim).await?;
                     } else if set_aside_at(claim).is_none() {
-                        let now = json!({SET_ASIDE_AT_ANNOTATION: raw.now.0.to_string()});
+                        // The newest claim must sort last even if an older one's time is in the future.
+                        let last = raw.claims.values().filter_map(set_aside_at).max();
+                        let at = raw.now.0.max(last.map_or(0, |it| it.saturating_add(1)));
+                        let now = json!({SET_ASIDE_AT_ANNOTATION: at.to_string()});
                         self.annotate_volume(&claim.name_any(), now).await?;
                     }
                 }

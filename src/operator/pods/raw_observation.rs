@@ -97,7 +97,7 @@ impl PodExecutor {
         let api = self.api::<Pod>();
         let pods = with_retries(|| api.list(&all_of_cluster)).await;
         let pods = pods.map_err(PodsError::api_error("list pods"))?;
-        let pods: BTreeMap<_, _> = pods.into_iter().filter_map(with_name).collect();
+        let mut pods: BTreeMap<_, _> = pods.into_iter().filter_map(with_name).collect();
         let api = self.api::<PersistentVolumeClaim>();
         let claims = with_retries(|| api.list(&all_of_cluster)).await;
         let claims = claims.map_err(PodsError::api_error("list volumes"))?;
@@ -111,6 +111,13 @@ impl PodExecutor {
             }
         }
 
+        let (times, now) = (&mut self.times.future, Clock.now());
+        for pod in pods.values_mut() {
+            super::future_times::date_pod(times, pod, now);
+        }
+        for claim in claims.values_mut() {
+            super::future_times::date_metadata(times, &mut claim.metadata, now);
+        }
         let objects = ApiObjects { pods, claims };
         self.cache.objects = serde_json::to_vec(&objects).ok().map(|json| (json.into(), at));
         Ok(objects)

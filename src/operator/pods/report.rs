@@ -22,7 +22,10 @@ use super::other_operator::TWO_OPERATORS;
 use super::raw_observation::RawObservation;
 use super::replacement::NO_PLACE;
 use super::resource::ClusterObject;
-use super::status::{Blocked, ClusterStatus, MemberStatus, Operation, Phase, to_kubernetes_time};
+use super::status::{
+    Blocked, ClusterStatus, MemberStatus, Operation, Phase, from_kubernetes_time,
+    to_kubernetes_time,
+};
 use super::turn::TurnPlan;
 use super::{PodExecutor, PodsError, interpret};
 
@@ -230,6 +233,7 @@ impl PodExecutor {
         };
         status.operation = kind.map(|(kind, member)| {
             let same = status.operation.as_ref().filter(|o| o.kind == kind && o.member == member);
+            let same = same.filter(|o| !from_kubernetes_time(&o.since).is_in_future(seen.now));
             Operation {
                 kind: kind.to_owned(),
                 step: text,

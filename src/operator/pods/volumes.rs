@@ -113,6 +113,7 @@ impl PodExecutor {
             }
         }
         deleted.retain(|volume, at| {
+            let at = seen.record.deleted_volumes.get(volume).unwrap_or(at);
             in_use.contains(volume) || seen.now.since(*at) < DELETED_VOLUME_KEPT_MS
         });
         deleted

@@ -130,9 +130,11 @@ impl Catalog {
         now: Timestamp,
     ) -> Vec<Object> {
         let start = now.0.saturating_sub(u64::from(retention.days) * MILLIS_PER_DAY);
-        // The beginning of the period is restored from the last full before it.
-        let by_age =
-            self.fulls.iter().take_while(|it| it.time.0 <= start).count().saturating_sub(1);
+        // The beginning of the period is restored from the last full before it. One whose time lies
+        // in the future is known to be that old only if a later one is.
+        let is_old = |it: &Object| it.time.0 <= start;
+        let passed = self.fulls.iter().take_while(|it| is_old(it) || it.time.is_in_future(now));
+        let by_age = self.fulls[..passed.count()].iter().rposition(is_old).unwrap_or(0);
         let by_count = self.fulls.len().saturating_sub(retention.fulls as usize);
         let by_drill = self.fulls.iter().position(|it| Some(it.time) == drilled);
         let (old, kept) = self.fulls.split_at(by_age.min(by_count).min(by_drill.unwrap_or(by_age)));
@@ -155,7 +157,7 @@ mod tests {
         let day = |day: u32| Timestamp(u64::from(day) * MILLIS_PER_DAY);
         let full = |it: u32| Object::new(Content::Full(MemberId(1)), 10 * i64::from(it), day(it));
         let segment = |it| Object { content: Content::Segment(full(it).revision - 9), ..full(it) };
-        let catalog = Catalog {
+        let mut catalog = Catalog {
             timeline: Timeline { cluster: ClusterId(1), number: 1 },
             head: None,
             fulls: (1..=5).map(full).collect(),
@@ -180,5 +182,14 @@ mod tests {
                 (1..oldest_kept).map(full).chain((2..=oldest_kept).map(segment)).collect();
             assert_eq!(expired, expected, "{days} days, {fulls} full backups, drilled {drilled:?}");
         }
+
+        // The clock was a year ahead on the second day. That full expires with the next one's age.
+        catalog.fulls[1].time = day(367);
+        for (days, expired_fulls) in [(1, 3), (2, 2), (3, 0), (9, 0)] {
+            let expired = catalog.expired(Retention { days, fulls: 1 }, None, now);
+            let count = expired.iter().filter(|it| catalog.fulls.contains(it)).count();
+            assert_eq!(count, expired_fulls, "{days} days");
+        }
+        assert_eq!(catalog.expired(Retention { days: 1, fulls: 1 }, None, Timestamp(0)), []);
     }
 }

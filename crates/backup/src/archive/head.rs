@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use quorate_cluster::Timestamp;
+use quorate_cluster::time::FutureTimes;
 use serde::{Deserialize, Serialize};
 
 use crate::{DrillReport, FullState, Gap};
@@ -31,6 +32,10 @@ pub(crate) struct Head {
     /// The ID of the last request for a full that was fulfilled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fulfilled_request: Option<u32>,
+    /// The ends of former timelines that lie in the future. They are kept here, because a job may
+    /// never run for as long as such a timeline is kept.
+    #[serde(default, skip_serializing_if = "FutureTimes::is_empty")]
+    pub future_times: FutureTimes,
 }
 
 /// Where the backups of one founding begin. A timeline that only follows a gap has the same.

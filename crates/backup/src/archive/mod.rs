@@ -92,7 +92,7 @@ impl Archive {
     /// If the store cannot be read, or the timeline has a newer format.
     pub fn catalog(&self, timeline: Timeline) -> Result<Catalog> {
         // The head is read first, so that the listing has all objects that it counts.
-        let head = match self.read_json(&format!("{timeline}/head.json")) {
+        let head: Option<Head> = match self.read_json(&format!("{timeline}/head.json")) {
             Err(BackupError::Damaged(_)) => None,
             head => head?,
         };
@@ -110,7 +110,11 @@ impl Archive {
                 damaged.push((object, format!("{name} is {what}: it has {size} of {bytes} bytes")));
             }
         }
-        fulls.sort_unstable_by_key(|it| (it.revision, it.time));
+        // Of two fulls with one revision the later counts, because users or keys may have changed.
+        // One that lies in the job's future is from before its clock was set right.
+        let now = head.as_ref().map(|it| it.position.complete_until);
+        let is_misdated = |full: &Object| now.is_some_and(|it| full.time.is_in_future(it));
+        fulls.sort_unstable_by_key(|it| (it.revision, !is_misdated(it), it.time));
         segments.sort_unstable_by_key(|it| (it.revision, it.time));
         Ok(Catalog { timeline, head, fulls, segments, damaged })
     }

@@ -19,6 +19,8 @@ use crate::{Archive, BackupError, Result};
 const RENEWAL_MARGIN: Duration = Duration::from_secs(2);
 /// S3 can refuse a conditional write as a conflict although no object results, and asks for a retry.
 const MAX_WRITE_ATTEMPTS: usize = 3;
+/// No job makes its claim valid for this long, because `changesSeconds` is at most 300.
+const MAX_WATCHED_SECONDS: u64 = 600;
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -105,12 +107,22 @@ impl Claim {
         own.map(drop).ok_or_else(gone)
     }
 
-    /// Whether a job still backs up this cluster, as far as the clocks agree.
+    /// Whether a job still backs up this cluster, as far as the clocks agree. A claim whose time lies
+    /// in the future is watched until it is renewed, or for as long as it is valid.
     pub(super) fn is_held(archive: &Archive, cluster: ClusterId) -> Result<bool> {
         let number = last_number(archive, cluster)?;
         let last = Claim { cluster, number, id: String::new(), valid_seconds: 0 };
-        let is_valid = |it: StoredClaim| Clock.now().since(it.renewed_at) / 1000 < it.valid_seconds;
-        Ok(last.read(archive, number)?.is_some_and(is_valid))
+        let Some(claim) = last.read(archive, number)? else { return Ok(false) };
+        if !claim.renewed_at.is_in_future(Clock.now()) {
+            return Ok(Clock.now().since(claim.renewed_at) / 1000 < claim.valid_seconds);
+        }
+        for _ in 0..claim.valid_seconds.min(MAX_WATCHED_SECONDS) {
+            std::thread::sleep(Duration::from_secs(1));
+            if let Some(current) = last.read(archive, number)?.filter(|it| *it != claim) {
+                return Ok(current.valid_seconds > 0);
+            }
+        }
+        Ok(false)
     }
 
     pub(super) fn renew(&self, archive: &Archive) -> Result<()> {

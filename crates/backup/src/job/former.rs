@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_cluster::ClusterId;
+use quorate_cluster::{ClusterId, Timestamp};
 use quorate_io::clock::Clock;
 
 use super::claim::Claim;
@@ -83,8 +83,10 @@ impl Search {
         timelines.retain(|it| !is_own || it.number < start.timeline);
         if let Some(last) = timelines.last().filter(|_| !is_own) {
             // A cluster that has run beside this one only shares the store.
+            let has_run_beside =
+                |until: Timestamp| until >= start.time && !until.is_in_future(Clock.now());
             match archive.read_json::<Head>(&format!("{last}/head.json")) {
-                Ok(Some(head)) if head.position.complete_until >= start.time => return Ok(()),
+                Ok(Some(head)) if has_run_beside(head.position.complete_until) => return Ok(()),
                 Ok(_) | Err(BackupError::Damaged(_)) => {}
                 Err(error) => return Err(error),
             }

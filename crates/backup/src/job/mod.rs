@@ -229,7 +229,12 @@ impl Job {
         }
         let max_lag = 1000 * (u64::from(self.options.changes_seconds) + LAG_TOLERANCE_SECONDS);
         let is_recent = |until| !self.archives_changes() || Clock.now().since(until) <= max_lag;
-        state.ready = state.problems.is_empty() && state.restorable_until.is_some_and(is_recent);
+        // A time in the future does not show that anything is recent, and is about to be replaced.
+        let times = [state.restorable_until, state.last_full.map(|it| it.time)];
+        let is_misdated = times.into_iter().flatten().any(|it| it.is_in_future(Clock.now()));
+        state.ready = state.problems.is_empty()
+            && state.restorable_until.is_some_and(is_recent)
+            && !is_misdated;
         state
     }
 

@@ -62,6 +62,7 @@ fn expire(session: &Session) -> Result<()> {
         let former = job.archive.catalog(timeline)?;
         let followed_until = former.head.as_ref().map(|it| it.position.complete_until);
         let end = former.objects().map(|it| it.time).max().max(followed_until);
+        let end = end.map(|it| session.head.lock().future_times.date(it, Clock.now()));
         if end.is_some_and(|it| Clock.now().since(it) >= u64::from(days) * DAY_MS) {
             delete_timeline(job, &former, check_claim)?;
         }

@@ -71,7 +71,7 @@ fn are_store_and_cluster_usable(session: &Session) -> bool {
 }
 
 fn is_due(schedule: &Schedule, last: Timestamp) -> bool {
-    schedule.next_after(last).is_some_and(|it| it <= Clock.now())
+    schedule.is_due(last, Clock.now())
 }
 
 fn reason_for_full(session: &Session, request: Option<u32>) -> Option<&'static str> {
@@ -102,6 +102,9 @@ fn take_full(session: &Session, request: Option<u32>, expiry: &mut Expiry) -> Re
     let (full, file) = archive.encode(timeline, full, pacer.reader(file))?;
     // Only the collector notices if the cluster was replaced just before the snapshot.
     while session.head.lock().position.complete_until <= full.time && !session.is_over() {
+        if full.time.is_in_future(Clock.now()) {
+            return Err(BackupError::Cluster("the clock was set back meanwhile".to_owned()));
+        }
         // In a store that has no room, the head advances only after something has expired.
         expiry.run_if_due();
         std::thread::sleep(POLL_PERIOD);
@@ -184,7 +187,8 @@ fn run_drill(session: &Session) -> Result<()> {
     head.drilled_full = proven.map(|it| it.full_time).or(head.drilled_full);
     let is_compared =
         report.restore.as_ref().is_some_and(|it| !matches!(it.comparison, Comparison::Skipped(_)));
-    head.uncompared_since = (!is_compared).then(|| head.uncompared_since.unwrap_or(report.time));
+    let since = head.uncompared_since.filter(|it| !it.is_in_future(report.time));
+    head.uncompared_since = (!is_compared).then(|| since.unwrap_or(report.time));
     head.last_drill = Some(report);
     drop(head);
     session.publish_state();

@@ -50,7 +50,9 @@ impl SelfSigned {
                 Ok(address) => pair.fields.ip_addresses.contains(&address),
                 Err(_) => pair.fields.dns_names.contains(&host.to_ascii_lowercase()),
             };
-            pair.fields.not_after > unix_time() + MIN_TIME_LEFT && self.hosts.iter().all(has_host)
+            pair.fields.not_before <= unix_time()
+                && pair.fields.not_after > unix_time() + MIN_TIME_LEFT
+                && self.hosts.iter().all(has_host)
         });
         if !is_usable {
             self.create(dir, &files).map_err(|error| {

@@ -121,9 +121,16 @@ impl NodeHome {
         Ok(target)
     }
 
+    /// The name for this member's data if it is set aside now. Its time is later than all others,
+    /// even those in the future, because the oldest set-asides are deleted first.
+    fn new_aside_name(&self, member: MemberId) -> Result<String, HomeError> {
+        let after_last = self.set_asides()?.last().map_or(0, |it| it.at.0.saturating_add(1));
+        Ok(format!("{member}-{}", Clock.now().0.max(after_last)))
+    }
+
     /// Renames the data directory; `None` if it cannot be renamed.
     fn move_data_dir(&self, member: MemberId) -> Result<Option<PathBuf>, HomeError> {
-        let target = self.aside_dir().join(new_name(member));
+        let target = self.aside_dir().join(self.new_aside_name(member)?);
         create_dir(&target)?;
         self.copy_home_stamp(&target)?;
         let (from, to) = (self.data_dir(), target.join("data"));
@@ -147,7 +154,8 @@ impl NodeHome {
         let (data, dir) = (self.data_dir(), self.inner_aside_dir());
         let unfinished =
             set_asides_in(&dir)?.into_iter().find(|it| it.member == member && !it.is_finished());
-        let target = unfinished.map_or_else(|| dir.join(new_name(member)), |it| it.path);
+        let new = dir.join(self.new_aside_name(member)?);
+        let target = unfinished.map_or(new, |it| it.path);
         create_dir(&target)?;
         write_text(&target, UNFINISHED_FILE, "")?;
         self.copy_home_stamp(&target)?;
@@ -273,11 +281,6 @@ fn put_back(from: &Path, data: &Path) -> Result<(), HomeError> {
         Err(e) if e.kind() != io::ErrorKind::NotFound => move_engine_files(from, data),
         _ => fs::rename(from, data).map_err(io_error("restore", from)),
     }
-}
-
-/// The name for this member's data if it is set aside now.
-fn new_name(member: MemberId) -> String {
-    format!("{member}-{}", Clock.now().0)
 }
 
 /// Moves the engine's files and the copy of the stamp one by one into another directory.

@@ -29,11 +29,7 @@ impl Job {
         self.progress.lock().source_streams = streams.map(|it| it.0);
         self.sync_users(member).await?;
         let is_due = |last: Comparison| {
-            source
-                .options
-                .compare_schedule
-                .next_after(Timestamp(last.time))
-                .is_some_and(|it| it <= Clock.now())
+            source.options.compare_schedule.is_due(Timestamp(last.time), Clock.now())
         };
         if self.state().comparison.is_none_or(is_due) {
             self.compare(member).await?;

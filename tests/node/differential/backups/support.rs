@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::os::unix::fs::symlink;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output};
 use std::time::Duration;
 
@@ -93,9 +93,15 @@ impl Backups {
     }
 
     pub fn start(&self, member: &Member, flags: &[&str]) -> Job {
+        self.start_with(member, flags, &[])
+    }
+
+    /// Starts a job with these environment variables.
+    pub fn start_with(&self, member: &Member, flags: &[&str], variables: &[(&str, &Path)]) -> Job {
         let address = format!("127.0.0.1:{}", free_port("127.0.0.1"));
         let (url, log) = (&member.client_url, self.path(&format!("{address}.log")));
         let mut command = self.command(&format!("run --endpoints={url} --state-listen={address}"));
+        command.envs(variables.iter().copied());
         let has_period = flags.iter().any(|it| it.starts_with("--changes-seconds"));
         command.args(flags).args((!has_period).then_some("--changes-seconds=1"));
         let process = Process(command.stderr(File::create(&log).unwrap()).spawn().unwrap());

@@ -1,7 +1,49 @@
-//! The forms of times and schedules.
+//! The forms of times and schedules, and a clock that was wrong.
+
+use std::fs;
 
 use quorate_backup::{Point, Schedule, format_time, parse_time};
 use quorate_io::clock::Clock;
+use quorate_testkit::power::Power;
+
+use super::support::{Backups, put};
+use crate::differential::member::{Engine, Member};
+
+#[tokio::test]
+async fn fulls_and_drills_go_on_after_the_clock_was_a_year_ahead() {
+    let (live, backups) = (Member::started(Engine::Quorate).await, Backups::new());
+    let revision = put(&live, "a", "1").await;
+    let job = backups.start(&live, &[]);
+    let timeline = job.wait_until(|it| it.last_drill.is_some()).timeline.unwrap();
+    job.stop();
+
+    // A drill's member would not get the wrong clock, so the time of the drill is changed by hand.
+    let (power, clocks) = (Power::new(), backups.path("clocks"));
+    fs::create_dir(&clocks).unwrap();
+    fs::write(clocks.join("up"), (365 * 86_400 * 1_000_000_000_i64).to_le_bytes()).unwrap();
+    let variables = [("LD_PRELOAD", power.shim()), ("PL_CLOCKS", &clocks)];
+    let job = backups.start_with(&live, &["--no-drill"], &variables);
+    let ahead =
+        job.wait_until(|it| it.last_full.is_some_and(|it| it.time.is_in_future(Clock.now())));
+    job.stop();
+    let path = backups.path(&format!("store/{timeline}/head.json"));
+    let mut head: serde_json::Value = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
+    *head.pointer_mut("/lastDrill/time").unwrap() = ahead.last_full.unwrap().time.0.into();
+    fs::write(&path, head.to_string()).unwrap();
+
+    let set_right_at = Clock.now();
+    let is_new = |time| (set_right_at..=Clock.now()).contains(&time);
+    let job = backups.start(&live, &[]);
+    let state = job.wait_until(|it| {
+        it.ready && it.last_drill.as_ref().is_some_and(|drill| is_new(drill.time))
+    });
+    let full = state.last_full.unwrap();
+    assert!(is_new(full.time) && full.revision == revision, "{}", job.log());
+    job.stop();
+    // The full from the future has the same revision, and must not count as the last one again.
+    let job = backups.start(&live, &[]);
+    assert_eq!(job.wait_for(1, revision).last_full.unwrap().time, full.time);
+}
 
 #[test]
 fn times_are_read_as_people_and_programs_write_them() {

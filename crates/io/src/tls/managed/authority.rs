@@ -108,9 +108,11 @@ impl Authority {
         fingerprint(&self.certificate)
     }
 
-    /// Whether `other` is one of the CAs that this one has replaced, as far as their ages tell.
+    /// Whether `other` is one of the CAs that this one has replaced, as far as their ages tell. A
+    /// successor has this one's cross-signed certificate, and looks older if a clock was wrong.
     pub fn supersedes(&self, other: &Authority) -> bool {
-        !self.cross_signed.is_empty() && other.fields.not_before < self.fields.not_before
+        self.cross_signed.first().is_some_and(|it| !other.cross_signed.contains(it))
+            && other.fields.not_before < self.fields.not_before
     }
 
     pub(super) fn is_due(&self, now: Duration) -> bool {

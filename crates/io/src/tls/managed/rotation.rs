@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
+use quorate_types::Timestamp;
 use quorate_types::tls::{CA_FILE, PeerRules, TlsReport};
 use rustls::pki_types::CertificateDer;
 
@@ -249,9 +250,20 @@ fn retire_former_cas(
         if offer.cas.contains(ca) {
             return true;
         }
-        let since = noted.get(&fingerprint(ca)).copied().unwrap_or(now.as_secs());
-        let is_kept = now.saturating_sub(Duration::from_secs(since)) < DAY * request.former_ca_days;
-        kept.extend(is_kept.then(|| (fingerprint(ca), since)));
+        let note = |key: String| {
+            let since = noted.get(&key).copied().unwrap_or(now.as_secs());
+            (key, since)
+        };
+        let mut notes = vec![note(fingerprint(ca))];
+        // While the noted time lies in the future, the days count from when that was noticed. It is
+        // not overwritten, because the present clock may be the wrong one (safety 8).
+        let time = |seconds: u64| Timestamp(seconds.saturating_mul(1000));
+        if time(notes[0].1).is_in_future(time(now.as_secs())) {
+            notes.push(note(format!("{}-noticed", fingerprint(ca))));
+        }
+        let since = Duration::from_secs(notes[notes.len() - 1].1);
+        let is_kept = now.saturating_sub(since) < DAY * request.former_ca_days;
+        kept.extend(notes.into_iter().filter(|_| is_kept));
         is_kept
     });
     if kept != noted {
@@ -356,4 +368,33 @@ fn checked_leaf(
         ));
     }
     Ok(leaf)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_former_ca_that_was_noted_in_the_future_is_kept_for_its_days_and_no_longer() {
+        let request = CertificateRequest { former_ca_days: 30, ..CertificateRequest::default() };
+        let kept_on = |days: &[u32]| {
+            let (mut members, mut cas) = (Bundle::default(), vec![CertificateDer::from(vec![1])]);
+            for day in days {
+                retire_former_cas(&mut members, &mut cas, &Offer::default(), &request, DAY * *day);
+            }
+            !cas.is_empty()
+        };
+        assert!(kept_on(&[900, 100, 129]) && !kept_on(&[900, 100, 129, 130]));
+        // Here it is the clock of day 100 that is wrong.
+        assert!(kept_on(&[900, 100, 929]) && !kept_on(&[900, 100, 930]));
+    }
+
+    #[test]
+    fn a_ca_from_the_future_does_not_supersede_its_successor() {
+        let create = |former, day| Authority::read(&Authority::create(former, DAY * day).unwrap());
+        let first = create(None, 100).unwrap();
+        let misdated = create(Some(&first), 900).unwrap();
+        let successor = create(Some(&misdated), 110).unwrap();
+        assert!(misdated.supersedes(&first) && !misdated.supersedes(&successor));
+    }
 }

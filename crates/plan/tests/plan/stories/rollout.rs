@@ -1,7 +1,7 @@
 //! How a change is judged by its canary, and what it waits for.
 
-use quorate_cluster::rollout::{BackupCoverage, Canary, Program, Setup, TestWrite};
-use quorate_cluster::{Alarm, ExitKind, Process};
+use quorate_cluster::rollout::{BackupCoverage, BackupMode, Canary, Program, Setup, TestWrite};
+use quorate_cluster::{Alarm, ExitKind, Process, Timestamp};
 use quorate_plan::judge_rollout;
 use quorate_plan::proof::needs_test_write;
 
@@ -59,6 +59,19 @@ fn the_plan_of_an_upgrade_has_the_backup_the_canary_and_the_leader_last() {
         "done",
     ];
     assert_eq!(paper.trace().join("; "), expected.join("; "));
+}
+
+#[test]
+fn a_full_that_was_requested_in_the_future_is_requested_again() {
+    let mut paper = upgrading(3);
+    paper.wanted.rollout.backups = Some(BackupMode::FullsOnly);
+    (paper.seen.rollout.backup, paper.seen.upkeep.wall_time) = (BackupCoverage::Pending, NOW);
+    paper.seen.rollout.record.full_requested_for = Some(setup("new"));
+    let requests = [ago(5), Timestamp(NOW.0 + 3_600_000)].map(|at| {
+        paper.seen.rollout.record.full_requested_at = Some(at);
+        judge_rollout(&paper.wanted, &paper.seen)?.full_requested_at
+    });
+    assert_eq!(requests, [None, Some(NOW)]);
 }
 
 #[test]
