@@ -30,7 +30,7 @@ struct Search {
 /// without them. A thread repeats the search for as long as its result can change.
 pub(super) fn watch(session: &Arc<Session>) {
     let Some(start) = session.head.lock().history_start else { return };
-    if !search_and_publish(session, start) {
+    if session.has_source || !search_and_publish(session, start) {
         return;
     }
     let session = Arc::clone(session);

@@ -22,6 +22,8 @@ pub(super) struct Session {
     pub(super) job: Arc<Job>,
     pub(super) claim: Claim,
     pub(super) timeline: Timeline,
+    /// Whether the cluster is or was a standby, and so has not begun empty.
+    pub(super) has_source: bool,
     pub(super) head: Mutex<Head>,
     /// All changes after this revision are stored, up to the position in the head.
     pub(super) unbroken_from: Mutex<i64>,
@@ -48,6 +50,7 @@ impl Session {
         let (timeline, head, unbroken_from, connection) = choose_timeline(job, cluster, ended)
             .inspect_err(|_| drop(claim.release(&job.archive)))?;
         let session = Session {
+            has_source: connection.has_source,
             job: Arc::clone(job),
             claim,
             timeline,
