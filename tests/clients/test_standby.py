@@ -223,6 +223,18 @@ def test_of_two_standbys_that_switch_at_once_one_is_promoted(start_cluster):
     wait_for(lambda: len(source.tool()("alarm list").splitlines()) == 1)
 
 
+@pytest.mark.parametrize("program", PROGRAMS)
+def test_other_standbys_are_no_direct_clients_and_hide_none(start_cluster, program):
+    source = start_cluster(program, "tls", size=1)
+    standby, stopped, other = [Standby(source, size=1, relay=False) for _ in range(3)]
+    for each in [standby, stopped, other]:
+        wait_until_equal(each)
+    stopped.members[0].kill()
+    with source.tool().start("watch key"):
+        wait_for_obstacle(standby, "streams: 1;")
+    promote(standby)
+
+
 def test_two_sites_switch_over_and_back_and_a_returning_source_is_fenced(start_cluster):
     east = start_cluster("quorate", size=1)
     east.tool()("put first east")

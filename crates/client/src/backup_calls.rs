@@ -12,7 +12,8 @@ use quorate_io::proto::{BATCHED_WATCH_KEY, etcdserverpb as pb};
 use tokio::sync::mpsc;
 use tonic::metadata::MetadataValue;
 
-use super::{Client, ClientError, Refusal};
+use super::own_watch::WatchMark;
+use super::{Client, ClientError, Refusal, TokenChannel};
 
 /// The largest answer that is accepted. A node accepts requests of up to 64 MiB.
 const MAX_ANSWER_BYTES: usize = 128 << 20;
@@ -42,6 +43,7 @@ pub enum WatchUpdate {
 #[derive(Debug)]
 pub struct Watch {
     endpoint: String,
+    _mark: WatchMark,
     /// Keeps the stream of requests open.
     _requests: mpsc::Sender<pb::WatchRequest>,
     responses: tonic::Streaming<pb::WatchResponse>,
@@ -57,7 +59,7 @@ impl Client {
     ///
     /// Any [`ClientError`].
     pub async fn watch_all(&self, endpoint: &str, revision: i64) -> Result<Watch, ClientError> {
-        let send = |channel| async move {
+        let send = |channel: TokenChannel| async move {
             let create = pb::watch_request::RequestUnion::CreateRequest(pb::WatchCreateRequest {
                 key: Bytes::from_static(&[0]),
                 range_end: Bytes::from_static(&[0]),
@@ -69,14 +71,21 @@ impl Client {
             let (sender, mut receiver) = mpsc::channel(1);
             // The channel is new, so it is open and has room.
             let _ = sender.try_send(pb::WatchRequest { request_union: Some(create) });
-            let mut client = WatchClient::new(channel).max_decoding_message_size(MAX_ANSWER_BYTES);
+            let mut client =
+                WatchClient::new(channel.clone()).max_decoding_message_size(MAX_ANSWER_BYTES);
             let mut call = tonic::Request::new(poll_fn(move |context| receiver.poll_recv(context)));
             call.metadata_mut().insert(BATCHED_WATCH_KEY, MetadataValue::from_static("true"));
             let answer = client.watch(call).await?;
-            Ok(answer.map(|responses| (sender, responses)))
+            Ok(answer.map(|responses| (WatchMark::open(channel), sender, responses)))
         };
-        let (sender, responses) = self.call(WATCH_CALL_NAME, endpoint, send).await?;
-        Ok(Watch { endpoint: endpoint.to_owned(), _requests: sender, responses, held_back: None })
+        let (mark, sender, responses) = self.call(WATCH_CALL_NAME, endpoint, send).await?;
+        Ok(Watch {
+            endpoint: endpoint.to_owned(),
+            _mark: mark,
+            _requests: sender,
+            responses,
+            held_back: None,
+        })
     }
 
     /// The TTL in seconds with which a lease was granted; `None` if it does not exist.

@@ -2,7 +2,7 @@
 //! cluster with authentication by means of these pages.
 
 use super::peer::{HttpAnswer, PeerClient, url_under};
-use super::{Client, ClientError};
+use super::{Client, ClientError, OpenStreams};
 
 const DB_SIZE_METRIC: &str = "etcd_mvcc_db_total_size_in_bytes ";
 /// The embedded engine compresses its files, and its status shows the uncompressed size.
@@ -66,30 +66,18 @@ impl Client {
         ))
     }
 
-    /// The number of open watch and keep-alive streams of a member; `None` if its metrics do not tell.
+    /// The open watch and keep-alive streams of a member; `None` if its metrics do not tell.
     ///
     /// # Errors
     ///
     /// Any [`ClientError`].
-    pub async fn open_streams(&self, endpoint: &str) -> Result<Option<u64>, ClientError> {
+    pub async fn open_streams(&self, endpoint: &str) -> Result<Option<OpenStreams>, ClientError> {
         // With `listen-client-http-urls`, this port speaks only gRPC.
         let page = match self.read_page(endpoint, "metrics").await {
             Err(ClientError::BadAnswer { .. }) => return Ok(None),
             page => page?,
         };
-        let text = String::from_utf8_lossy(&page.body);
-        let keep_alives = |name: &str| -> Option<u64> {
-            text.contains(name).then_some(())?;
-            let lines =
-                text.lines().filter(|it| it.starts_with(name) && it.contains("\"LeaseKeepAlive\""));
-            lines.map(|it| parse_count(it.rsplit(' ').next()?)).sum()
-        };
-        let renewals =
-            keep_alives("grpc_server_started_total").zip(keep_alives("grpc_server_handled_total"));
-        let watches = find_metric(&page, "etcd_debugging_mvcc_watch_stream_total ");
-        Ok(watches
-            .zip(renewals)
-            .map(|(watches, (started, ended))| watches + started.saturating_sub(ended)))
+        Ok(OpenStreams::from_metrics(&String::from_utf8_lossy(&page.body)))
     }
 
     pub(super) async fn read_page(

@@ -177,23 +177,25 @@ impl Job {
         Ok(comparison.revision)
     }
 
-    /// The number of watch and keep-alive streams that are not the job's, and the members that have any stream.
+    /// The number of watch and keep-alive streams that are not Quorate's own, and the members that have them.
     pub(super) async fn count_other_streams(
         &self,
         members: &[SourceMember],
     ) -> Result<(u64, Vec<String>)> {
         let counts = try_join_all(members.iter().map(|it| it.client.open_streams(&it.url))).await?;
-        let (mut sum, mut urls) = (0, Vec::new());
+        let (mut all, mut own, mut urls) = (0, 0, Vec::new());
         for (SourceMember { url, .. }, count) in members.iter().zip(counts) {
             let unknown = || {
                 Failure(format!(
                     "{url}/metrics does not show who is connected; make sure that no client is, and add --allow-direct-clients"
                 ))
             };
-            sum += count.ok_or_else(unknown)?;
-            urls.extend((count > Some(0)).then(|| url.clone()));
+            let count = count.ok_or_else(unknown)?;
+            (all, own) = (all + count.all, own + count.own);
+            urls.extend((count.all > count.own).then(|| url.clone()));
         }
-        Ok((sum.saturating_sub(self.is_watching().into()), urls))
+        // The job's own watch is known even if its mark has not arrived.
+        Ok((all.saturating_sub(own.max(self.is_watching().into())), urls))
     }
 
     async fn switch(&self, checked: &Checked) -> Result<MoveAnswer> {
@@ -311,7 +313,7 @@ fn refuse_streams((count, urls): (u64, Vec<String>)) -> Result {
         return Ok(());
     }
     fail(format!(
-        "clients use the source directly (streams: {count}; see `ss -tnp` beside {}), and would keep their locks there; stop them, or point them at a standby with clients: Relay. For backup jobs and other standbys, add --allow-direct-clients",
+        "clients use the source directly (streams: {count}; see `ss -tnp` beside {}), and would keep their locks there; stop them, or point them at a standby with clients: Relay. For backup jobs and standbys of Quorate 0.2, add --allow-direct-clients",
         urls.join(", ")
     ))
 }
