@@ -27,7 +27,8 @@ pub(super) fn write_spec(home: &ClusterHome, spec: &EtcdCluster) -> anyhow::Resu
 pub(super) fn read_wanted(home: &ClusterHome, record_file: &RecordFile) -> anyhow::Result<Wanted> {
     let (spec, text) = read_spec(home)?;
     let source = SpecSource { path: &home.dir().join(FILE_NAME), text: &text };
-    let (wanted, _) = cluster_args::resolve_spec(&spec, Some(source), Some(record_file))?;
+    let (mut wanted, _) = cluster_args::resolve_spec(&spec, Some(source), Some(record_file))?;
+    home.follow_standby_record(&mut wanted);
     Ok(home.wanted_in_stage(&wanted, &home.read_status::<TlsStatus>()?.unwrap_or_default().stage))
 }
 

@@ -141,7 +141,8 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     if tls.stage != goal {
         eprintln!("note: spec.tls is reached in several stages; the plan shows the next one");
     }
-    let (plain, wanted) = (&wanted, home.wanted_in_stage(&wanted, &tls.stage));
+    let (plain, mut wanted) = (&wanted, home.wanted_in_stage(&wanted, &tls.stage));
+    home.follow_standby_record(&mut wanted);
     let observed = check_and_observe(&home, &spec.spec, plain, &wanted, &engine, loaded.source())?;
     let steps: Vec<PlanRow> =
         simulate(&wanted, &observed, MAX_STEPS).into_iter().map(PlanRow::from).collect();

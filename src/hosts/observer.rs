@@ -115,9 +115,10 @@ impl HostObserver {
         in_force.map_or_else(|| self.spec.to_first().progress, |it| it.progress.clone())
     }
 
-    /// Brings the wanted nodes into the present stage of TLS, and into that of a restore.
+    /// Brings the wanted nodes into the present stage of TLS, of a standby and of a restore.
     fn follow_progress(&mut self) {
-        let stage = self.progress().stage;
+        let Progress { stage, rollout, .. } = self.progress();
+        self.spec.wanted.follow_standby_record(rollout.standby.as_ref());
         self.agents.requires_tls = stage.peer == TlsMode::Required;
         self.spec.wanted = self.home.wanted_in_stage(&self.spec.wanted, &stage);
         self.spec.wanted.is_restored = match &self.record.founding {
@@ -181,7 +182,9 @@ impl HostObserver {
     ///
     /// As [`Self::observe`].
     pub async fn preview(&mut self, wanted: &Wanted) -> Result<Observed, HostError> {
-        let mut observed = self.observe_for(Some(wanted), PATIENT_TIMEOUT).await?.observed;
+        let mut wanted = wanted.clone();
+        wanted.follow_standby_record(self.progress().rollout.standby.as_ref());
+        let mut observed = self.observe_for(Some(&wanted), PATIENT_TIMEOUT).await?.observed;
         for (name, node) in &mut observed.nodes {
             // Any file takes a release back, which restarts the members.
             node.outdated |= self.spec.is_releasing;

@@ -15,6 +15,7 @@ use quorate_reconcile::rollout::RolloutReadings;
 use rustix::fs::{Access, access};
 
 use super::change_trial::{Programs, last_programs, present_programs};
+use super::home::ClusterHome;
 use super::status_files::StoredStatus;
 use super::{Engine, LocalExecutor};
 
@@ -33,6 +34,16 @@ pub(super) struct LocalRollout {
     checksum: Option<(Programs, u32)>,
     /// The installed binaries for which the former etcd could not be copied.
     failed_copy: Option<Programs>,
+}
+
+impl ClusterHome {
+    /// Keeps the recorded settings of a standby in force. A record that cannot be read changes nothing here, and
+    /// holds up all restarts later in the turn.
+    pub fn follow_standby_record(&self, wanted: &mut Wanted) {
+        if let Ok(record) = self.read_status::<RolloutRecord>() {
+            wanted.follow_standby_record(record.and_then(|it| it.standby).as_ref());
+        }
+    }
 }
 
 impl LocalExecutor {

@@ -56,6 +56,7 @@ impl Executor for LocalTurn<'_> {
 
     async fn begin(&mut self) -> Result<Observed, LocalError> {
         self.local.update_record(None)?;
+        self.local.home.follow_standby_record(self.wanted);
         if !self.spec.is_paused() {
             self.wanted.is_restored =
                 self.local.prepare_restore(self.spec, self.wanted, self.print).await?;

@@ -1,6 +1,7 @@
 """Standbys of each release of etcd and of Quorate, with faults before and during the switch."""
 
 import random
+import re
 import shutil
 import signal
 from concurrent.futures import ThreadPoolExecutor
@@ -233,6 +234,28 @@ def test_other_standbys_are_no_direct_clients_and_hide_none(start_cluster, progr
     with source.tool().start("watch key"):
         wait_for_obstacle(standby, "streams: 1;")
     promote(standby)
+
+
+@pytest.mark.parametrize("program", PROGRAMS)
+def test_a_standby_without_tls_stops_following_once_its_source_has_users(start_cluster, program):
+    source = start_cluster(program, size=1)
+    standby = Standby(source, size=1, relay=False, flags=["--standby-credentials-dir=."])
+    (standby.directory / "password").write_text(PASSWORD)
+    wait_until_equal(standby)
+
+    def count_marks():
+        text = requests.get(f"{source.endpoints}/metrics").text
+        started, ended = [re.findall(rf'^grpc_server_{it}_total.*"Observe".* (\d+)$', text, re.M) for it in ["started", "handled"]]
+        return sum(map(int, started)) - sum(map(int, ended))
+
+    assert count_marks() == 1
+    for command in [f"user add root:{PASSWORD}", "auth enable"]:
+        source.tool()(command)
+    # The connection stays, so a mark that outlived its watch would hide a client.
+    wait_for(lambda: count_marks() == 0)
+    source.tool().using(user=f"root:{PASSWORD}")("put later secret")
+    wait_for_obstacle(standby, "the source has authentication enabled")
+    assert standby.tool()("get later") == ""
 
 
 def test_two_sites_switch_over_and_back_and_a_returning_source_is_fenced(start_cluster):

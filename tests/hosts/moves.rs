@@ -45,11 +45,15 @@ fn a_standby_on_hosts_is_repaired_promoted_and_handed_over() {
         });
         follower.open_firewall();
         first.is_healthy();
+        first.quorate_on("apply", &lab.yaml()).ok();
+        third.reports("the reverted spec", |it| it.mentions("RelayInUse"));
         let (writer, node) = (lab.writer(), second.node());
         delete_dir_if_exists(&second.data());
         wait_for("a new member", || {
             require(second.node().is_some() && second.node() != node, node)
         });
+        second.reports("the repair", |it| it.mentions("RelayInUse"));
+        first.quorate_on("apply", &with_fields(lab, &[&standby])).ok();
         second.is_healthy();
         // On a busy machine, a switch can take longer than its limit.
         wait_for("the promotion", || {

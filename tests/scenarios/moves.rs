@@ -3,9 +3,12 @@
 
 use quorate_testkit::cluster::{Cluster, SOON, verify_at};
 use quorate_testkit::files::delete_dir;
-use quorate_testkit::process::Signal;
+use quorate_testkit::process::{Ran, Signal};
+use quorate_testkit::quorate_binary;
 use quorate_testkit::wait::eventually;
 use quorate_testkit::wire;
+
+use crate::tls::tls_endpoints;
 
 #[track_caller]
 fn says(cluster: &Cluster, code: i32, words: &str) {
@@ -15,34 +18,109 @@ fn says(cluster: &Cluster, code: i32, words: &str) {
     });
 }
 
-#[test]
-fn clients_move_to_a_standby_and_back_without_a_lost_write() {
-    let source = Cluster::ready(1);
-    source.etcdctl_says(3, &["put", "deleted", "during the gap"]);
-    let standby = Cluster::declared(3).on_engine(&[]);
-    standby
-        .declare(&[&format!("standby: {{endpoints: {:?}, clients: Relay}}", source.endpoints())]);
-    standby.up();
-    says(&standby, 0, "hashes equal");
+#[track_caller]
+fn is_backed_up(cluster: &Cluster) {
+    eventually("the backups", SOON, || {
+        let status = cluster.quorate(&["status"]).text();
+        if status.contains("up to date") { Ok(()) } else { Err(status) }
+    });
+}
 
-    // The source compacts what the standby has missed.
-    standby.interrupt_up(Signal::INT);
-    source.etcdctl_says(3, &["del", "deleted"]);
-    let revision = wire::put(&source.endpoints(), "added", b"during the gap").unwrap();
-    source.etcdctl_says(3, &["compact", "--physical", &revision.to_string()]);
-    standby.up();
-    let writer = standby.writer();
-    writer.goes_on(20);
-    delete_dir(standby.data("etcd2"));
-    standby.told_in_order(&["remove", "promote"]);
-    says(&standby, 0, "clients are relayed");
-
-    assert_eq!(standby.quorate(&["promote"]).code, Some(2), "nobody has said yes");
-    // On a busy machine, a switch can take longer than its limit.
+/// On a busy machine, a switch can take longer than its limit.
+#[track_caller]
+fn promote(standby: &Cluster) {
     eventually("the promotion", SOON, || {
         let ran = standby.quorate(&["promote", "-y"]);
         if ran.code == Some(0) { Ok(()) } else { Err(ran.text()) }
     });
+}
+
+#[test]
+fn a_standby_serves_nobody_whom_its_source_refuses_unless_that_is_allowed() {
+    let (source, standby) = (Cluster::declared(1), Cluster::declared(1).on_engine(&[]));
+    source.declare(&["tls: {}"]);
+    source.up();
+    let credentials = source.home.path().join("tls/root");
+    let declare = |tls: &str, is_allowed: bool| {
+        let (urls, dir) = (tls_endpoints(&source), credentials.display());
+        let fields = format!(
+            "endpoints: {urls:?}, credentialsDir: {dir}, allowWeakerProtection: {is_allowed}"
+        );
+        standby.declare(&[tls, &format!("standby: {{{fields}}}")]);
+    };
+    let preferred = "tls: {client: {mode: Preferred}}";
+    declare(preferred, false);
+    standby.start_up(&[]);
+    says(&standby, 3, "nothing is copied, because the source requires client certificates");
+    declare(preferred, true);
+    says(&standby, 0, "hashes equal");
+    standby.etcdctl_says(3, &["get", "key"]);
+
+    // It is now like a standby of 0.2.
+    declare(preferred, false);
+    says(&standby, 3, "only until its promotion");
+    let (url, file) = (&standby.endpoints()[0], standby.home.dir().join("all.db"));
+    assert!(wire::local_keys(url, "key").unwrap_err().contains("requires a client certificate"));
+    for command in [["snapshot", "save", file.to_str().unwrap()], ["promote", "--force", "-y"]] {
+        let ran = Ran::of(quorate_binary(), &[&command[..], &["--endpoints", url]].concat());
+        assert!(ran.text().contains("requires a client certificate"), "{}", ran.text());
+    }
+    declare("", false);
+    standby.told_in_order(&["WeakerThanSource"]);
+    declare(preferred, false);
+    promote(&standby);
+    says(&standby, 3, "this cluster serves clients without one");
+}
+
+#[test]
+fn a_standby_that_is_created_again_beside_its_backups_is_not_called_empty() {
+    let (source, store) = (Cluster::ready(1), tempfile::tempdir().unwrap());
+    source.etcdctl_says(3, &["put", "key", "value"]);
+    for _ in 0..2 {
+        let standby = Cluster::declared(1).on_engine(&[]);
+        standby.declare(&[
+            &format!("standby: {{endpoints: {:?}}}", source.endpoints()),
+            &format!("backup: {{store: {{path: {}}}}}", store.path().display()),
+        ]);
+        standby.up();
+        is_backed_up(&standby);
+        says(&standby, 0, "hashes equal");
+        standby.interrupt_up(Signal::INT);
+    }
+}
+
+#[test]
+fn clients_move_to_a_standby_and_back_without_a_lost_write() {
+    let source = Cluster::ready(1);
+    source.etcdctl_says(3, &["put", "deleted", "during the gap"]);
+    // The watch of the source's backup job is no client that bypasses the relay.
+    let store = tempfile::tempdir().unwrap();
+    source.declare(&[&format!("backup: {{store: {{path: {}}}}}", store.path().display())]);
+    let standby = Cluster::declared(3).on_engine(&[]);
+    let relay = format!("standby: {{endpoints: {:?}, clients: Relay}}", source.endpoints());
+    standby.declare(&[&relay]);
+    standby.up();
+    says(&standby, 0, "hashes equal");
+
+    // The source compacts what the standby has missed, and `up` restarts with a reverted file.
+    standby.interrupt_up(Signal::INT);
+    standby.write_spec();
+    source.etcdctl_says(3, &["del", "deleted"]);
+    let revision = wire::put(&source.endpoints(), "added", b"during the gap").unwrap();
+    source.etcdctl_says(3, &["compact", "--physical", &revision.to_string()]);
+    standby.start_up(&[]);
+    standby.told_in_order(&["RelayInUse"]);
+    let writer = standby.writer();
+    writer.goes_on(20);
+    delete_dir(standby.data("etcd2"));
+    standby.told_in_order(&["remove", "promote"]);
+    says(&standby, 3, "clients are relayed");
+    standby.declare(&[&relay]);
+    says(&standby, 0, "clients are relayed");
+    is_backed_up(&source);
+
+    assert_eq!(standby.quorate(&["promote"]).code, Some(2), "nobody has said yes");
+    promote(&standby);
     writer.goes_on(20);
     assert!(source.etcdctl(3, &["put", "late", "write"]).text().contains("corrupt cluster"));
     says(&source, 3, "a standby has fenced it");

@@ -21,6 +21,7 @@ mod retention;
 pub mod rollout;
 mod setting;
 pub mod spec;
+pub mod standby;
 mod store;
 pub mod time;
 pub mod tls;

@@ -46,6 +46,7 @@ pub enum MovePhase {
 )]
 #[serde(rename_all = "camelCase", default)]
 #[schemars(inline)]
+#[allow(clippy::struct_excessive_bools, reason = "each is independent of the others")]
 pub struct MoveStatus {
     /// Copying, Following, Switching, Promoted, Ignored (the cluster has data of its own) or `HandedOver`.
     #[schemars(with = "String")]
@@ -55,6 +56,12 @@ pub struct MoveStatus {
     pub source: Option<String>,
     /// Whether clients are passed on to the source.
     pub relays: bool,
+    /// Whether they are, and no member of the source answers the member that has reported this.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_source: bool,
+    /// Whether the source refuses clients without a certificate.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub source_requires_certificates: bool,
     /// What needs a person, and what to do.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
@@ -65,7 +72,7 @@ pub struct MoveStatus {
     /// How long the source's last writes took to arrive.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lag_millis: Option<u64>,
-    /// The watch and keep-alive streams of other clients on the source, including relayed ones.
+    /// The watch and keep-alive streams on the source, including relayed ones, but not those of Quorate.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub source_streams: Option<u64>,
     /// The last comparison of the hashes.
@@ -105,7 +112,8 @@ impl MoveStatus {
             .stores
             .iter()
             .max_by_key(|(node, it)| {
-                (it.moves.as_deref().is_some_and(fails_to_relay), leads(*node))
+                let failing = it.moves.as_deref().filter(|it| fails_to_relay(it));
+                (failing.map(|it| it.lacks_source), leads(*node))
             })?
             .1
             .moves
@@ -157,9 +165,10 @@ impl fmt::Display for MoveStatus {
             MovePhase::HandedOver => "handed over to etcd".to_owned(),
         }];
         if self.is_standby() {
-            parts.push(
-                if self.relays { "clients are relayed" } else { "writes are refused" }.to_owned(),
-            );
+            // Nothing is relayed before the source is known.
+            let relays = self.relays && self.source.is_some();
+            parts
+                .push(if relays { "clients are relayed" } else { "writes are refused" }.to_owned());
             parts.extend(self.lag_millis.map(|it| format!("lag {}.{:03} s", it / 1000, it % 1000)));
             parts.extend(
                 self.last_comparison

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::standby::StandbyRecord;
 use super::{NodeName, Timestamp, Wanted};
 
 /// `spec.rollout` with its defaults filled in.
@@ -102,6 +103,9 @@ pub struct RolloutRecord {
     /// The change that has asked for it, until that has passed or failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub full_requested_for: Option<Setup>,
+    /// Set while the cluster is a standby. Version 0.2 has recorded none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub standby: Option<StandbyRecord>,
 }
 
 /// A change whose canary has failed.

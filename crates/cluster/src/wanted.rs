@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::rollout::RolloutPolicy;
+use super::standby::WantedStandby;
 use super::tls::WantedTls;
 use super::{NodeName, UpkeepPolicy};
 
@@ -34,6 +35,8 @@ pub struct Wanted {
     pub upkeep: UpkeepPolicy,
     /// How a change reaches the members.
     pub rollout: RolloutPolicy,
+    /// What it does as a standby. Its settings are among `options`.
+    pub standby: WantedStandby,
     /// Whether the cluster is to be founded from a snapshot. This has no effect once it is founded.
     pub is_restored: bool,
 }

@@ -226,6 +226,8 @@ api_errors! {
     Standby = FailedPrecondition, "quorate: this cluster is a standby; use its source, or run `quorate promote`";
     /// The keys of a standby are incomplete.
     StandbyCopying = Unavailable, "quorate: this standby has no whole copy of its source yet; see `quorate status`";
+    /// A standby serves nobody whom its source would refuse.
+    StandbyNeedsCertificate = PermissionDenied, "quorate: the source of this standby requires a client certificate, and none was verified here; see `quorate status`";
     /// An etcd may have taken the cluster's place.
     HandedOver = Unavailable, "quorate: this cluster was handed over to etcd; use that etcd's endpoints";
     /// A step of a move was decided in another term, phase or revision.

@@ -35,6 +35,7 @@ mod rules;
 pub mod security;
 mod simulate;
 mod space;
+mod standby;
 mod step;
 mod store_problem;
 mod view;
@@ -47,6 +48,7 @@ use quorate_cluster::{NodeName, Observed, Wanted};
 pub use rollout::judge_rollout;
 use rules::{join, repair, restart, scale_down, update, upkeep};
 pub use simulate::{PlannedStep, reason_for_step, simulate};
+pub use standby::record_standby;
 pub use step::{RemoveReason, StartNode, Step, StopReason, Upkeep, WaitReason};
 pub use store_problem::{Shortage, StoreProblem, Suspect};
 use view::ClusterView;
@@ -128,6 +130,7 @@ pub fn next_step(wanted: &Wanted, observed: &Observed) -> Step {
                 .then_some(Step::Blocked { why: Obstacle::KeysDiffer }))
             .or_else(|| upkeep::defragment(&view))
             .or_else(|| rollout::report_failure(&view))
+            .or_else(|| standby::report_held_change(wanted, observed))
             .unwrap_or(Step::Done),
     }
 }

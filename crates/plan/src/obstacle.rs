@@ -111,6 +111,8 @@ pub enum Obstacle {
     },
     /// What is left cannot become a quorum.
     RecoveryRequired(Loss),
+    /// The spec would end the relay of a standby that is not promoted, so the relay goes on (safety 52).
+    RelayInUse,
     /// A node needs a new member, and the spec permits that only if a person asks for it.
     RemediationDisabled {
         /// The node.
@@ -157,6 +159,8 @@ pub enum Obstacle {
         /// The names of the volumes.
         volumes: Vec<String>,
     },
+    /// The spec would make a standby more open than its source, so its TLS stays as it is (safety 52).
+    WeakerThanSource,
 }
 
 /// What was lost, see [`Obstacle::RecoveryRequired`].
@@ -221,16 +225,19 @@ reasons!(
     ReadRefused,
     RecoveredElsewhere,
     RecoveryRequired,
+    RelayInUse,
     RemediationDisabled,
     StartRefused,
     TooFewHealthy,
     TooFewVoters,
     TooManyReplacements,
     VolumesDeleted,
+    WeakerThanSource,
 );
 
 impl Obstacle {
     /// What was observed, in one sentence.
+    #[allow(clippy::too_many_lines, reason = "a table")]
     pub fn message(&self) -> String {
         match self {
             Obstacle::AddressTaken { node, peer_url, holder } => {
@@ -293,6 +300,13 @@ impl Obstacle {
             }
             Obstacle::RecoveryRequired(Loss::OnlyVoter { node, evidence }) => {
                 format!("{node} runs the only voter, and it is lost ({evidence})")
+            }
+            Obstacle::RelayInUse => {
+                "the spec has no relay any more, but clients may use it, so it goes on".into()
+            }
+            Obstacle::WeakerThanSource => {
+                "spec.tls is not followed, because it would let in those whom the source refuses"
+                    .into()
             }
             Obstacle::RemediationDisabled { node, cause: MemberLoss::Evidence(evidence) } => {
                 format!("{node} needs a new member ({evidence}), and remediation is off")
@@ -407,6 +421,14 @@ impl Obstacle {
                 "if it still serves, save its keys now: etcdctl snapshot save; then see what is \
                  left with: quorate recover"
                     .into()
+            }
+            Obstacle::RelayInUse => {
+                "put spec.standby back as it was; to end the relay, point the clients at the source, \
+                 and give spec.standby clients: ReadOnly and endRelay: true"
+                    .into()
+            }
+            Obstacle::WeakerThanSource => {
+                "take the change back, or set spec.standby.allowWeakerProtection".into()
             }
             Obstacle::StartRefused { exit: ExitKind::BadConfig, .. } => {
                 "correct the spec, and the node is started again at once; another binary is tried \

@@ -52,6 +52,7 @@ fn accept(record: &RolloutRecord, setup: Setup) -> RolloutRecord {
         proven: Some(setup),
         former_programs: replaced.map_or(&record.former_programs, |it| &it.programs).clone(),
         full_requested_at: record.full_requested_at,
+        standby: record.standby.clone(),
         ..RolloutRecord::default()
     }
 }

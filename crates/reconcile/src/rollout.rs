@@ -130,9 +130,11 @@ impl CanaryHistory {
                     Health::Answers { role: Role::Voter, has_leader: true, .. }
                 ) && stores.get(name).is_some_and(|it| it.applied_index >= due_index)
                     && !unready.contains(name);
+                let relay_fault = find_relay_fault(&rollout, stores.get(name));
+                let serves = serves && relay_fault.is_none();
                 let (canary, seen) = follow_canary(last, &node.process, serves, now);
-                let canary =
-                    Canary { program: program.clone(), fault: faults.remove(name), ..canary };
+                let fault = faults.remove(name).or(relay_fault);
+                let canary = Canary { program: program.clone(), fault, ..canary };
                 rollout.canaries.insert(name.clone(), canary.clone());
                 self.nodes.insert(name.clone(), Some((canary, seen)));
             } else if has_failed_setup || last.is_some() && node.outdated {
@@ -181,6 +183,15 @@ fn judge_write(result: Result<(), ClientError>, is_moving: bool) -> TestWrite {
         ClientError::Other { .. } if is_moving => TestWrite::Passed,
         error => TestWrite::Failed(error.to_string()),
     }
+}
+
+/// A member is healthy with wrong endpoints of its source, although its relayed clients all fail. With the same
+/// endpoints as before, the source is at fault and not the change.
+fn find_relay_fault(rollout: &ObservedRollout, store: Option<&ObservedStore>) -> Option<String> {
+    let [former, new] = [rollout.record.proven.as_ref()?, &rollout.target]
+        .map(|it| it.settings.get("standby-endpoints"));
+    (store?.moves.as_ref()?.lacks_source && former != new)
+        .then(|| "the source does not answer it at the new spec.standby.endpoints".to_owned())
 }
 
 fn follow_canary(

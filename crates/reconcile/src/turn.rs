@@ -11,7 +11,7 @@ use quorate_cluster::{MemberId, Observed};
 use quorate_plan::hosts::wait_for;
 use quorate_plan::proof::{discount_unproven, members_to_prove};
 use quorate_plan::report::{Report, Supervision};
-use quorate_plan::{Step, judge_rollout, reason_for_step};
+use quorate_plan::{Step, judge_rollout, reason_for_step, record_standby};
 
 use crate::membership::{MembershipClient, is_destructive, not_now};
 use crate::proof::Proof;
@@ -189,7 +189,8 @@ async fn keep_up<E: Executor>(
     }
     let mut result = Ok(());
     if is_in_charge {
-        if let Some(verdict) = judge_rollout(&wanted, seen.borrow()) {
+        let standby = record_standby(&wanted, seen.borrow());
+        if let Some(verdict) = standby.or_else(|| judge_rollout(&wanted, seen.borrow())) {
             result = Box::pin(executor.record_verdict(seen, verdict)).await;
         }
         result = result.and(Box::pin(security::advance(executor, seen, step, auth_changes)).await);

@@ -131,6 +131,18 @@ fn print_commands(file: &Path, list: &MemberList, quota: Option<u64>) {
     println!(
         "Add your flags for TLS, and listen on an IP address in place of a name. etcd 3.4 has etcdctl for etcdutl."
     );
+    // With only a certificate and a key, etcd would start, and serve everybody.
+    let has_tls = |urls: &[String]| urls.iter().any(|it| it.starts_with("https://"));
+    if members.iter().any(|it| has_tls(&it.client_urls)) {
+        println!(
+            "Without --trusted-ca-file and --client-cert-auth, clients will need NO certificate."
+        );
+    }
+    if members.iter().any(|it| has_tls(&it.peer_urls)) {
+        println!(
+            "Without --peer-trusted-ca-file and --peer-client-cert-auth, ANYBODY can act as a member, and without --peer-cert-allowed-cn every client of the same CA."
+        );
+    }
     for member in members {
         let [name, peers, clients, all] = [
             &member.name,

@@ -4,6 +4,7 @@ use quorate_backup::{Point, format_time};
 use quorate_cluster::backup::BackupStatus;
 use quorate_cluster::spec::ClusterSpec;
 use quorate_cluster::spec::RestorePointSpec;
+use quorate_cluster::standby::StandbyRecord;
 use quorate_cluster::{FoundingId, LogEnd, NodeName};
 use quorate_plan::recovery::{
     NewerBackups, NodeRemains, RecoveryChoice, RecoverySource, name_of_backups, newest_node,
@@ -38,7 +39,7 @@ pub(super) struct ChoiceArgs {
     /// their data
     #[arg(long, value_name = "NODE,...", value_delimiter = ',', requires = "source")]
     lost: Vec<String>,
-    /// Recover although the spec has `standby`. You confirm that the source is gone
+    /// Recover although the cluster is a standby. You confirm that the source is gone
     #[arg(long, requires = "source")]
     end_standby: bool,
     /// Recover although the cluster was fenced or handed over. You confirm that its successor is gone
@@ -92,6 +93,7 @@ impl ChoiceArgs {
     pub(super) fn check_single_writer(
         &self,
         spec: &ClusterSpec,
+        standby: Option<&StandbyRecord>,
         is_superseded: bool,
     ) -> Result<(), BadInput> {
         if is_superseded && !self.successor_lost {
@@ -99,10 +101,10 @@ impl ChoiceArgs {
                 one has taken its place, delete this one, and otherwise add --successor-lost";
             return Err(BadInput(what.to_owned()));
         }
-        if spec.standby.is_none() || self.end_standby {
+        if spec.standby.is_none() && standby.is_none() || self.end_standby {
             return Ok(());
         }
-        let what = "the spec has standby, and the recovered cluster would accept writes without fencing the source; if the source serves, create the standby again, and if it is gone, add --end-standby";
+        let what = "the spec has standby or the cluster still is one, and the recovered cluster would accept writes without fencing the source; if the source serves, create the standby again, and if it is gone, add --end-standby";
         Err(BadInput(what.to_owned()))
     }
 }

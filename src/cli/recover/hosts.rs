@@ -135,7 +135,8 @@ pub(super) async fn recover(
             let has_quorum = observation.observed.members.known().is_some();
             return Ok(ExitCode::from(if has_quorum { 0 } else { EXIT_NO_QUORUM }));
         };
-        args.check_single_writer(&observer.spec().given, home.is_superseded())?;
+        let standby = observation.observed.rollout.record.standby.as_ref();
+        args.check_single_writer(&observer.spec().given, standby, home.is_superseded())?;
         let (action, loss) =
             remains.check_choice(choice.clone(), keeps_revision).map_err(BadInput)?;
         print_nodes(&remains.options.nodes);

@@ -67,13 +67,15 @@ pub(in crate::cli) async fn run(client: &ClusterClient, args: Args) -> anyhow::R
         }
         return Ok(code);
     };
-    args.check_single_writer(&object.spec, status.superseded == Some(true))?;
+    let standby = status.rollout.as_ref().and_then(|it| it.standby.as_ref());
+    args.check_single_writer(&object.spec, standby, status.superseded == Some(true))?;
     choice.check(&object.spec, lost).map_err(BadInput)?;
     print_nodes(lost.nodes);
     if !args.confirm(&name, &choice)? {
         return Ok(ExitCode::FAILURE);
     }
-    let is_only_writer = status.superseded == Some(true) || object.spec.standby.is_some();
+    let is_only_writer =
+        status.superseded == Some(true) || object.spec.standby.is_some() || standby.is_some();
     let request = RecoveryAnnotation { choice, is_only_writer };
     client.annotate(&name, RECOVER_ANNOTATION, &json!(request).to_string()).await?;
     println!("the operator has the request, and goes on with it after Ctrl-C");

@@ -60,7 +60,7 @@ pub(super) async fn recover(
         let command = next_command::up(home, &record_file.name, home.last_invocation().as_ref());
         bail!(BadInput(format!("`quorate up` does the work; start it first: {command}")));
     }
-    args.check_single_writer(&spec, home.is_superseded())?;
+    args.check_single_writer(&spec, seen.rollout.record.standby.as_ref(), home.is_superseded())?;
     remains.check(&spec, &choice).map_err(BadInput)?;
     print_nodes(&remains.nodes);
     if !args.confirm(&record_file.name, &choice)? {

@@ -290,6 +290,7 @@ mod tests {
             remediation: RemediationLimits::on_kubernetes(),
             upkeep: UpkeepPolicy::default(),
             rollout: quorate_cluster::rollout::RolloutPolicy::default(),
+            standby: quorate_cluster::standby::WantedStandby::default(),
             is_restored: false,
         };
         let answers = |caught_up, progress_at| Health::Answers {

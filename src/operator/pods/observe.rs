@@ -45,6 +45,8 @@ impl PodExecutor {
         let recorded = || Some(self.status().founding.as_ref()?.spec_token().to_owned());
         wanted.token = corrected.or_else(recorded).unwrap_or_else(|| self.cluster_token());
         wanted.is_restored |= self.status().is_recovering();
+        wanted.standby.tls_goal = self.tls_goal();
+        wanted.follow_standby_record(self.object.standby_record());
         Ok(wanted.with_fallback(self.rollout.fallback.as_ref().map(|it| &it.setup)).into_owned())
     }
 

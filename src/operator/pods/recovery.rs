@@ -201,9 +201,9 @@ impl PodExecutor {
         if let Some(refusal) = find_refusal(plan.seen, plan.step, &status.remains) {
             return Err(refusal);
         }
-        if (status.superseded == Some(true) || self.object.spec.standby.is_some())
-            && !is_only_writer
-        {
+        let is_standby =
+            self.object.spec.standby.is_some() || self.object.standby_record().is_some();
+        if (status.superseded == Some(true) || is_standby) && !is_only_writer {
             return Err(format!(
                 "another cluster may accept these clients' writes; use: {command}"
             ));

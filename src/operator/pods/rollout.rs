@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_cluster::rollout::{Program, Setup};
-use quorate_cluster::spec::{ClusterSpec, Engine, PodTemplateSpec, ResourcesSpec};
+use quorate_cluster::spec::{ClusterSpec, Engine, PodTemplateSpec, ResourcesSpec, StandbySpec};
+use quorate_cluster::standby::StandbyRecord;
 use quorate_cluster::{NodeName, ObservedNode, Timestamp, Wanted};
 use quorate_plan::{Step, WaitReason};
 use quorate_reconcile::rollout::RolloutReadings;
@@ -15,7 +16,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::raw_observation::RawObservation;
 use super::turn::TurnPlan;
-use super::{PodExecutor, interpret};
+use super::{ClusterObject, PodExecutor, interpret};
 
 /// How long a cluster may hold up others, besides the time of its canary.
 const MAX_SLOT_MS: u64 = 15 * 60 * 1000;
@@ -49,6 +50,19 @@ impl PodRollout {
     }
 }
 
+impl ClusterObject {
+    /// Set while the cluster is a standby, also after `spec.standby` was removed.
+    pub(super) fn standby_record(&self) -> Option<&StandbyRecord> {
+        self.status.as_ref()?.rollout.as_ref()?.standby.as_ref()
+    }
+
+    /// The `spec.standby` that pods are made from.
+    pub(super) fn standby_in_force(&self) -> Option<StandbySpec> {
+        let given = self.spec.standby.as_ref();
+        self.standby_record().and_then(|it| it.substitute(given)).or_else(|| given.cloned())
+    }
+}
+
 impl PodExecutor {
     /// The program is the members' image, and for an upstream etcd that of Quorate after a space.
     fn target_setup(&self) -> Setup {
@@ -60,9 +74,11 @@ impl PodExecutor {
         };
         let mut pod_template = spec.pod_template.clone().unwrap_or_default();
         (pod_template.labels, pod_template.annotations) = Default::default();
+        let mut file = self.object.to_cluster_file();
+        file.spec.standby = self.object.standby_in_force();
         Setup {
             programs: [program].into(),
-            settings: self.object.to_cluster_file().options().settings(),
+            settings: file.options().settings(),
             pod: json!(PodFields { resources: spec.resources.clone(), pod_template }).to_string(),
         }
     }

@@ -224,9 +224,7 @@ impl ObjectBuilder<'_> {
         }
         volumes.extend(template.volumes);
         let mut containers = vec![self.container(config_map, start)];
-        if let Some(name) =
-            self.spec().standby.as_ref().and_then(|it| it.credentials_secret.as_ref())
-        {
+        if let Some(name) = self.object.standby_in_force().and_then(|it| it.credentials_secret) {
             // A member has to start even if the Secret was deleted together with the source.
             let secret = json!({"secretName": name, "defaultMode": 0o440, "optional": true});
             volumes.push(json!({"name": "standby-source", "secret": secret}));
@@ -408,10 +406,15 @@ mod tests {
     /// The digest that this release writes on the pods of a cluster. It is the same for all of
     /// them.
     fn digest_of(spec: &Value) -> String {
+        digest_with_status(spec, &Value::Null)
+    }
+
+    fn digest_with_status(spec: &Value, status: &Value) -> String {
         let object: ClusterObject = serde_json::from_value(json!({
             "apiVersion": API_VERSION, "kind": KIND,
             "metadata": {"name": "orders", "namespace": "databases"},
             "spec": spec,
+            "status": status,
         }))
         .expect("a cluster");
         let names = ObjectNames { cluster: "orders".to_owned(), namespace: "databases".to_owned() };
@@ -421,7 +424,8 @@ mod tests {
             (node, place)
         };
         let places = file.node_names().into_iter().map(at).collect();
-        let wanted = file.resolve_on_kubernetes(&places).expect("it can be followed");
+        let mut wanted = file.resolve_on_kubernetes(&places).expect("it can be followed");
+        wanted.follow_standby_record(object.standby_record());
         let builder = ObjectBuilder {
             names: &names,
             object: &object,
@@ -430,6 +434,16 @@ mod tests {
         };
         let node = wanted.nodes.keys().next().expect("a node");
         builder.pod_digest(&builder.pod_config(render::node_config(&wanted, &[], node, "")))
+    }
+
+    #[test]
+    fn the_pods_of_a_relay_keep_its_settings_and_its_secret_after_the_spec_has_lost_them() {
+        let standby = json!({"endpoints": ["https://old:2379"], "clients": "Relay", "credentialsSecret": "old"});
+        let status = json!({"rollout": {"standby": {"spec": standby}}});
+        assert_eq!(
+            digest_with_status(&json!({"replicas": 3}), &status),
+            digest_of(&json!({"replicas": 3, "standby": standby}))
+        );
     }
 
     /// The expected digests were computed with the first release, fe5edd1. If one of them differs

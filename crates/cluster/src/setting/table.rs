@@ -233,6 +233,7 @@ const SETTINGS: &[(&str, ValueKind, ConfigFileKey, (u8, u8))] = &[
     ("snapshot-count", Int, TopLevel, (4, 7)),
     ("socket-reuse-address", Bool, NotInFile, (5, 7)),
     ("socket-reuse-port", Bool, NotInFile, (5, 7)),
+    ("standby-allow-weaker-protection", Bool, TopLevel, NO_VERSION),
     ("standby-compare-schedule", Text, TopLevel, NO_VERSION),
     ("standby-credentials-dir", Text, TopLevel, NO_VERSION),
     ("standby-endpoints", Text, TopLevel, NO_VERSION),

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::check::{DEFAULT_PEER_PORT, Platform, ports_on_host};
 use super::{API_VERSION, ClusterSpec, EtcdCluster, KIND, Metadata, NodeSpec, SpecError};
+use crate::standby::WantedStandby;
 use crate::{EngineOptions, NodeName, RemediationLimits, Wanted, WantedNode, canonical_value};
 
 /// The ports that `quorate up` has chosen for a node on this machine. They are saved in the
@@ -179,6 +180,11 @@ impl EtcdCluster {
             remediation: self.remediation(default),
             upkeep: self.spec.maintenance.clone().unwrap_or_default().resolve(),
             rollout: self.spec.rollout_policy(),
+            standby: WantedStandby {
+                given: self.spec.standby.clone(),
+                substitute: None,
+                tls_goal: self.spec.tls_goal().unwrap_or_default(),
+            },
             is_restored: self.spec.restore.is_some(),
         }
     }

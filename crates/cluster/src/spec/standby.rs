@@ -11,7 +11,9 @@ use super::{ClusterSpec, Engine, SpecError};
 use crate::checked_url;
 
 /// The cluster that a standby follows, which is called its source.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(
+    Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema,
+)]
 #[serde(rename_all = "camelCase")]
 #[schemars(inline)]
 pub struct StandbySpec {
@@ -32,6 +34,14 @@ pub struct StandbySpec {
     /// source until the promotion. Default: `ReadOnly`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub clients: Option<StandbyClients>,
+    /// Confirms that no client uses the relay any more. Until then it goes on, even if `clients` or all of
+    /// `standby` is taken out of the spec. Default: false.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub end_relay: Option<bool>,
+    /// Copies and serves the keys although this cluster lets in clients or peers without a certificate, and
+    /// the source does not. Default: false.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub allow_weaker_protection: Option<bool>,
     /// When the hashes of both clusters are compared, as in cron and in UTC. Default: `0 * * * *`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 256))]
@@ -39,7 +49,9 @@ pub struct StandbySpec {
 }
 
 /// What a standby does with its clients.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema,
+)]
 #[schemars(inline)]
 #[allow(missing_docs, reason = "descriptions of variants make a schema that Kubernetes refuses")]
 pub enum StandbyClients {
@@ -51,14 +63,20 @@ impl StandbySpec {
     /// Where a pod has the Secret with the credentials.
     pub const SECRET_DIR: &str = "/etc/quorate/source";
 
+    /// Whether clients are passed on to the source.
+    pub fn relays(&self) -> bool {
+        self.clients == Some(StandbyClients::Relay)
+    }
+
     /// The settings of each node.
-    pub(super) fn settings(&self) -> impl Iterator<Item = (String, String)> {
+    pub(crate) fn settings(&self) -> impl Iterator<Item = (String, String)> {
         let mounted = self.credentials_secret.as_ref().map(|_| Self::SECRET_DIR.to_owned());
-        let relays = self.clients == Some(StandbyClients::Relay);
+        let flag = |is_set: bool| is_set.then(|| "true".to_owned());
         [
             ("standby-endpoints", Some(self.endpoints.join(","))),
             ("standby-credentials-dir", mounted.or(self.credentials_dir.clone())),
-            ("standby-relay", relays.then(|| "true".to_owned())),
+            ("standby-relay", flag(self.relays())),
+            ("standby-allow-weaker-protection", flag(self.allow_weaker_protection == Some(true))),
             ("standby-compare-schedule", self.compare_schedule.clone()),
         ]
         .into_iter()
@@ -89,6 +107,13 @@ impl StandbySpec {
                 "spec.standby",
                 "a standby gets all its data from its source",
                 "leave out spec.restore and spec.hosts.adopt",
+            ));
+        }
+        if self.relays() && self.end_relay == Some(true) {
+            return Err(SpecError::at(
+                "spec.standby.endRelay",
+                "this contradicts clients: Relay",
+                "write clients: ReadOnly, or leave out endRelay",
             ));
         }
         let path = "spec.standby.endpoints";

@@ -44,6 +44,8 @@ pub enum Treatment {
 pub trait Mover: Debug + Send + Sync {
     /// The present treatment, and its changes.
     fn treatment(&self) -> watch::Receiver<Treatment>;
+    /// Whether only clients with a verified certificate are served, although the port admits others.
+    fn requires_certificates(&self) -> bool;
     /// Relays a connection until it ends or the treatment changes.
     fn relay(&self, socket: TcpStream) -> BoxFuture<'_, ()>;
     /// What Status answers say about the move, if there is one.
@@ -73,6 +75,8 @@ pub(super) struct Pass {
     refusal: Option<ApiError>,
     /// `None` if the treatment does not concern the connection.
     changes: Option<watch::Receiver<Treatment>>,
+    /// Is asked at each request, also for Quorate's own clients, because anybody can have their mark.
+    mover: Option<Arc<dyn Mover>>,
     /// The connection that asks for a change has to outlive it, to get its answer.
     has_asked_for_move: AtomicBool,
 }
@@ -92,8 +96,9 @@ impl Pass {
             opener = timeout(options.header_timeout, peek_opener(&stream)).await.ok()?.ok()?;
             socket = ClientSocket::Tcp(stream.into_std().ok()?, tls);
         }
+        let pass = Pass { mover: Some(Arc::clone(mover)), ..Pass::default() };
         if opener == Opener::Quorate {
-            return Some((socket, Pass::default()));
+            return Some((socket, pass));
         }
         let decided = changes.wait_for(|it| *it != Treatment::Hold || opener == Opener::Probe);
         let treatment = *timeout(HOLD_TIMEOUT, decided).await.ok()?.ok()?;
@@ -108,7 +113,7 @@ impl Pass {
             }
             (Treatment::Relay | Treatment::Hold, socket) => (socket, Some(ApiError::Standby)),
         };
-        Some((socket, Pass { refusal, changes: Some(changes), ..Pass::default() }))
+        Some((socket, Pass { refusal, changes: Some(changes), ..pass }))
     }
 
     /// Whether an HTTP/1 client may send another request. After a probe, it may be one for the source.
@@ -128,12 +133,19 @@ impl Pass {
     }
 
     /// The answer to a request that is not served.
-    pub(super) fn refuse(&self, request: &Request<Incoming>) -> Option<ResponseFuture> {
+    pub(super) fn refuse(
+        &self,
+        request: &Request<Incoming>,
+        has_certificate: bool,
+    ) -> Option<ResponseFuture> {
         let path = request.uri().path();
         if path == methods::MOVE {
             self.has_asked_for_move.store(true, Ordering::Relaxed);
         }
-        let status = Status::from(self.refusal.filter(|_| !http::is_probe(path))?);
+        let is_stranger =
+            !has_certificate && self.mover.as_ref().is_some_and(|it| it.requires_certificates());
+        let refusal = self.refusal.or(is_stranger.then_some(ApiError::StandbyNeedsCertificate));
+        let status = Status::from(refusal.filter(|_| !http::is_probe(path))?);
         let response = if is_grpc(request) {
             status.into_http()
         } else {

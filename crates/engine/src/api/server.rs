@@ -375,7 +375,7 @@ impl<R: Replica> HttpConnection<R> {
                 if !is_probe {
                     lifecycle.wait_ready().await;
                 }
-                let refusal = pass.refuse(&request);
+                let refusal = pass.refuse(&request, common_name.is_some());
                 refusal
                     .unwrap_or_else(|| dispatcher.handle_request(request, common_name.as_ref()))
                     .await
@@ -418,7 +418,7 @@ impl<R: Replica> HttpConnection<R> {
         let mut scheduler = StreamScheduler::new();
         let common_name = self.common_name.clone();
         let service = service_fn(move |request| {
-            pass.refuse(&request)
+            pass.refuse(&request, common_name.is_some())
                 .unwrap_or_else(|| dispatcher.handle_request(request, common_name.as_ref()))
         });
         let connection = http2_builder(scheduler.spawner(), &self.options)

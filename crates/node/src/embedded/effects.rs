@@ -213,6 +213,7 @@ const SETTINGS: &[SettingSupport] = &[
     works("snapshot-count"),
     ignored("socket-reuse-address", &["false", "true"], "it is always so"),
     ignored("socket-reuse-port", &["false"], "a port belongs to one process"),
+    works_differently("standby-allow-weaker-protection", "as spec.standby.allowWeakerProtection"),
     works_differently("standby-compare-schedule", "as spec.standby.compareSchedule"),
     works_differently("standby-credentials-dir", "as spec.standby.credentialsDir"),
     works_differently("standby-endpoints", "a new cluster follows the one at these client URLs"),

@@ -157,7 +157,7 @@ pub fn read_options(config: &NodeConfig) -> Result<EmbeddedOptions, OptionError>
         http_urls,
         metrics_urls,
         corruption_checks: CorruptionChecks::default(),
-        standby: StandbyOptions::read(&config.extra)?,
+        standby: StandbyOptions::read(config)?,
         log: LogSettings::default(),
         warnings: tls::check_settings(config)?,
     };

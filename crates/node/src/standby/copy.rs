@@ -9,8 +9,8 @@ use std::io::Write;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
-use quorate_engine::apply::AuthData;
 use quorate_engine::apply::moves::{Batch, CopyEnd, MoveStep};
+use quorate_engine::apply::{AuthData, State};
 use quorate_engine::mvcc::{
     Cancellation, Direction, KeyRange, KeyReader, Record, Revision, StoreView,
 };
@@ -45,6 +45,9 @@ struct Difference {
 impl Job {
     pub(super) async fn copy(&self, member: &SourceMember) -> Result {
         self.check_may_have_auth(member.client.auth_state(&member.url).await?.0)?;
+        if self.node.read(State::is_unused) {
+            self.check_protection(member).await?;
+        }
         tracing::info!(from = member.url, "standby: copying a snapshot of the source");
         let (file, summary) = self.download(member).await?;
         let Summary { revision, compacted, bumped_to, .. } = summary;

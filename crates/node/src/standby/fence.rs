@@ -58,6 +58,7 @@ impl Job {
     }
 
     async fn begin(&self, member: &SourceMember, successor: Option<Fence>) -> Result {
+        self.check_protection(member).await?;
         self.node.require_format(MOVE_FORMAT).await?;
         let random = getrandom::u32().map_err(|it| Failure(it.to_string()))?;
         let standby = successor.map_or(random, number_after);

@@ -32,6 +32,7 @@ const CONTACT_RECORD_MILLIS: u64 = 10_000;
 impl Job {
     /// Copies a snapshot if that is needed, and otherwise follows until something fails or the standby is promoted.
     pub(super) async fn follow(&self, member: &SourceMember) -> Result {
+        self.check_auth_before_watch(member).await?;
         let (own, compacted) = self.node.read(|it| (it.revision(), it.kv.compacted()));
         let status = member.current_status().await?;
         if status.cluster.0 != self.state().pairing.source {
@@ -199,6 +200,7 @@ impl Job {
 
     async fn measure_lag(&self, member: &SourceMember) -> Result {
         while self.follows() {
+            self.check_later_auth()?;
             let (time, asked_at) = (Clock.now(), Clock.steady_now());
             self.wait_for_revision(member.current_status().await?.revision).await?;
             self.progress.lock().caught_up = Some((time, Clock.steady_now().since(asked_at)));

@@ -15,6 +15,7 @@ mod fence;
 mod follow;
 mod job;
 mod options;
+mod protection;
 mod relay;
 mod source;
 mod status;
@@ -28,10 +29,11 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::{BoxFuture, OptionFuture};
+use futures_util::future::{BoxFuture, OptionFuture, join};
 use job::Job;
 pub(crate) use options::StandbyOptions;
 use parking_lot::Mutex;
+use quorate_cluster::standby::CertificateCheck;
 use quorate_engine::api::{Mover, Treatment};
 use quorate_engine::api_error::ApiError;
 use quorate_engine::apply::Operation;
@@ -73,6 +75,8 @@ pub(crate) struct Standby {
     home: PathBuf,
     is_ready: AtomicBool,
     treatment: watch::Sender<Treatment>,
+    /// See [`Mover::requires_certificates`].
+    requires_certificates: AtomicBool,
     /// Each relayed connection holds a receiver.
     relayed: watch::Sender<()>,
     job: Mutex<Weak<Job>>,
@@ -90,6 +94,7 @@ impl Standby {
             home,
             is_ready: AtomicBool::new(false),
             treatment: watch::Sender::new(Treatment::Hold),
+            requires_certificates: AtomicBool::new(false),
             relayed: watch::Sender::new(()),
             job: Mutex::default(),
         };
@@ -105,7 +110,10 @@ impl Standby {
 
     /// Does the member's work until the future is dropped.
     pub(crate) async fn run(&self) {
-        let surveys = self.source.as_ref().map(|it| self.survey_regularly(it));
+        let surveys = self
+            .source
+            .as_ref()
+            .map(|it| join(self.survey_regularly(it), self.examine_regularly(it)));
         tokio::join!(
             self.follow_phases(),
             self.run_job_while_leader(),
@@ -128,6 +136,10 @@ impl Standby {
 
     fn update_treatment(&self) -> MoveState {
         let state = self.state();
+        let guarded = self.source.as_ref().filter(|it| state.is_standby() && it.needs_guard());
+        // If the port verifies no certificates, the reconciler has none either, and only its mark tells it apart.
+        let is_blind = guarded.is_some_and(|it| it.options.ports.clients == CertificateCheck::None);
+        self.requires_certificates.store(guarded.is_some() && !is_blind, Ordering::Relaxed);
         self.set_treatment(match state.phase() {
             _ if state.is_handed_over => Treatment::Refuse(ApiError::HandedOver),
             Phase::Primary | Phase::Promoted => Treatment::Serve,
@@ -135,6 +147,9 @@ impl Standby {
             Phase::Copying if !self.relays() || state.pairing.source == 0 => {
                 Treatment::Refuse(ApiError::StandbyCopying)
             }
+            // The copy would get older without a limit, and its readers could not tell.
+            _ if self.source.is_none() => Treatment::Refuse(ApiError::Standby),
+            _ if !self.relays() && is_blind => Treatment::Refuse(ApiError::StandbyNeedsCertificate),
             _ if !self.relays() => Treatment::Serve,
             Phase::Copying | Phase::Following => Treatment::Relay,
             Phase::Aborting if *self.treatment.borrow() == Treatment::Relay => Treatment::Relay,
@@ -207,6 +222,10 @@ impl Standby {
 impl Mover for Standby {
     fn treatment(&self) -> watch::Receiver<Treatment> {
         self.treatment.subscribe()
+    }
+
+    fn requires_certificates(&self) -> bool {
+        self.requires_certificates.load(Ordering::Relaxed)
     }
 
     fn relay(&self, socket: TcpStream) -> BoxFuture<'_, ()> {

@@ -1,15 +1,16 @@
 //! The settings of a standby, and the credentials for its source.
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use quorate_client::{Client, Credentials};
+use quorate_cluster::render::NodeConfig;
 use quorate_cluster::spec::StandbySpec;
 use quorate_cluster::time::Schedule;
 use quorate_cluster::{SettingError, Timestamp};
 use quorate_io::tls::{KeyPairFiles, Tls, TlsFile, TlsSettings};
 
+use super::protection::OwnPorts;
 use super::{Failure, Result, fail};
 
 const CREDENTIALS_DIR: &str = "standby-credentials-dir";
@@ -25,6 +26,8 @@ pub(crate) struct StandbyOptions {
     pub(super) compare_schedule: Schedule,
     /// Whether the reconciler can still log in once the source's users apply.
     pub(super) has_certificate_users: bool,
+    pub(super) ports: OwnPorts,
+    pub(super) allows_weaker_protection: bool,
 }
 
 /// The content of each of [`FILES`] that exists.
@@ -33,7 +36,8 @@ pub(super) struct CredentialFiles([Option<Vec<u8>>; 5]);
 
 impl StandbyOptions {
     /// `None` without `standby-endpoints`.
-    pub(crate) fn read(settings: &BTreeMap<String, String>) -> Result<Option<Self>, SettingError> {
+    pub(crate) fn read(config: &NodeConfig) -> Result<Option<Self>, SettingError> {
+        let settings = &config.extra;
         let get = |name| settings.get(name).map(String::as_str).filter(|it| !it.is_empty());
         let Some(urls) = get("standby-endpoints") else {
             // The node would otherwise serve as an empty cluster of its own.
@@ -63,6 +67,8 @@ impl StandbyOptions {
             relays: get("standby-relay") == Some("true"),
             compare_schedule: Schedule::parse(schedule, Timestamp(0)).map_err(invalid)?,
             has_certificate_users: get("client-cert-auth") == Some("true"),
+            ports: OwnPorts::of(config),
+            allows_weaker_protection: get("standby-allow-weaker-protection") == Some("true"),
         }))
     }
 
@@ -71,6 +77,18 @@ impl StandbyOptions {
             let path = self.credentials_dir.as_ref()?.join(name);
             path.try_exists().unwrap_or(true).then_some(TlsFile { setting: CREDENTIALS_DIR, path })
         })
+    }
+
+    pub(super) fn has_certificate(&self) -> bool {
+        let [_, certificate, ..] = self.files();
+        certificate.is_some()
+    }
+
+    /// A client that trusts the source, and has neither a certificate nor a password.
+    pub(super) fn new_client_without_credentials(&self) -> Result<Client> {
+        let [ca, ..] = self.files();
+        let settings = TlsSettings { ca_files: ca.into_iter().collect(), ..TlsSettings::default() };
+        Ok(Client::with_tls(CALL_TIMEOUT, Tls::load(settings)?))
     }
 
     pub(super) fn read_credentials(&self) -> Result<CredentialFiles> {

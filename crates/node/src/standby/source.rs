@@ -13,7 +13,9 @@ use quorate_engine::raft::RaftNode;
 use quorate_engine::replica::Replica;
 
 use super::options::CredentialFiles;
+use super::protection::Protection;
 use super::{Failure, Result, StandbyOptions, TICK, fail};
+use crate::listen_urls::is_https;
 
 /// A member reads all its data before it returns the first piece of a snapshot.
 const SCAN_TIMEOUT: Duration = Duration::from_secs(600);
@@ -24,6 +26,10 @@ pub(super) struct Source {
     /// What each endpoint has last answered.
     answers: Mutex<BTreeMap<String, Answer>>,
     relayed_count: AtomicUsize,
+    /// `None` until this process has examined the source.
+    pub(super) protection: Mutex<Option<Protection>>,
+    /// Whether the source is called with a certificate, and so probably requires one.
+    pub(super) presumes_certificates: bool,
 }
 
 #[derive(Clone)]
@@ -93,6 +99,9 @@ impl Answer {
 impl Source {
     pub(super) fn new(options: StandbyOptions) -> Source {
         Source {
+            presumes_certificates: options.has_certificate()
+                && options.endpoints.iter().any(|it| is_https(it)),
+            protection: Mutex::default(),
             options,
             client: Mutex::default(),
             answers: Mutex::default(),

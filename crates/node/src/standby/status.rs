@@ -11,8 +11,7 @@ use super::job::{Activity, Progress};
 use super::{Standby, TICK};
 
 pub(super) const HASHES_DIFFER: &str = "the hashes of the standby and its source differ; check the source with `etcdctl endpoint hashkv --cluster`, and if its members agree, create the standby again";
-pub(super) const NO_SOURCE: &str =
-    "spec.standby was removed before a promotion; put it back, or run `quorate promote --force`";
+pub(super) const NO_SOURCE: &str = "spec.standby was removed before a promotion, so all clients are refused; put it back, or run `quorate promote --force`";
 /// The status travels in a header.
 const MAX_PROBLEM_CHARS: usize = 1500;
 const MAX_HEALTHY_LAG_MILLIS: u64 = 60_000;
@@ -46,11 +45,16 @@ impl Standby {
             })
         };
         let problem = self.find_problem(&state, phase, progress.as_deref()).or_else(lags);
+        let problem = problem.into_iter().chain(self.describe_exposure(&state));
+        let problem = problem.reduce(|first, exposure| format!("{first}. Also, {exposure}"));
+        let source = self.source.as_ref().filter(|_| state.is_standby());
         Some(MoveStatus {
             phase,
             source: (state.pairing.source != 0)
                 .then(|| ClusterId(state.pairing.source).to_string()),
             relays: self.relays() && state.is_standby(),
+            lacks_source: self.relays() && source.is_some_and(|it| it.best_member().is_none()),
+            source_requires_certificates: source.is_some_and(|it| it.requires_certificates()),
             problem: problem.map(|it| it.chars().take(MAX_PROBLEM_CHARS).collect()),
             complete_until: complete_until.map(format_time),
             lag_millis,

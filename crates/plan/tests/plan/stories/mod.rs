@@ -12,5 +12,6 @@ mod quorum;
 mod rollout;
 mod simulated;
 mod stalls;
+mod standby;
 mod stores;
 mod upkeep;

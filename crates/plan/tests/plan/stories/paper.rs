@@ -98,6 +98,7 @@ impl Paper {
             remediation: RemediationLimits::default(),
             upkeep: UpkeepPolicy::default(),
             rollout: quorate_cluster::rollout::RolloutPolicy::default(),
+            standby: quorate_cluster::standby::WantedStandby::default(),
             is_restored: false,
         };
         let seen = Observed {

@@ -280,6 +280,7 @@ impl World {
             remediation: RemediationLimits::default(),
             upkeep: UpkeepPolicy::default(),
             rollout: quorate_cluster::rollout::RolloutPolicy::default(),
+            standby: quorate_cluster::standby::WantedStandby::default(),
             is_restored: false,
         }
     }

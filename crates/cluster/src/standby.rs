@@ -1,0 +1,95 @@
+//! Keeps a standby's settings in force while clients or a fence depend on them, whatever the spec says
+//! (safety 52).
+//!
+//! The reconciler records `spec.standby`, because it may restart with a spec that lacks it while no member
+//! runs that could be asked.
+
+use serde::{Deserialize, Serialize};
+
+use crate::Wanted;
+use crate::spec::{StandbyClients, StandbySpec};
+use crate::tls::{TlsMode, TlsStage};
+
+/// What a reconciler persists of a cluster from its first contact with its source until its promotion.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct StandbyRecord {
+    /// The last `spec.standby` that was in force.
+    pub spec: StandbySpec,
+    /// Whether an attempt to promote the cluster may have left a fence on the source.
+    pub is_switching: bool,
+    /// As the members have last reported it while they knew the source.
+    pub source_requires_certificates: bool,
+}
+
+impl StandbyRecord {
+    /// Whether this value of `spec.standby` would end the relay without saying so.
+    pub fn holds_relay(&self, given: Option<&StandbySpec>) -> bool {
+        self.spec.relays() && given.is_none_or(|it| !it.relays() && it.end_relay != Some(true))
+    }
+
+    /// What members are started with in the place of `given`; `None` if that can be followed.
+    pub fn substitute(&self, given: Option<&StandbySpec>) -> Option<StandbySpec> {
+        let holds_relay = self.holds_relay(given);
+        match given {
+            Some(given) => holds_relay
+                .then(|| StandbySpec { clients: Some(StandbyClients::Relay), ..given.clone() }),
+            // Only a member that knows the source can lift the fence.
+            None => (holds_relay || self.is_switching).then(|| self.spec.clone()),
+        }
+    }
+}
+
+/// What the spec asks of a standby.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct WantedStandby {
+    /// `spec.standby`.
+    pub given: Option<StandbySpec>,
+    /// See [`StandbyRecord::substitute`].
+    pub substitute: Option<StandbySpec>,
+    /// The stage of TLS that the members move towards.
+    pub tls_goal: TlsStage,
+}
+
+impl WantedStandby {
+    /// The `spec.standby` that members are started with.
+    pub fn in_force(&self) -> Option<&StandbySpec> {
+        self.substitute.as_ref().or(self.given.as_ref())
+    }
+}
+
+impl Wanted {
+    /// Gives the members the standby's settings that follow from the spec and this record.
+    pub fn follow_standby_record(&mut self, record: Option<&StandbyRecord>) {
+        for (name, _) in self.standby.in_force().into_iter().flat_map(StandbySpec::settings) {
+            self.options.extra.remove(&name);
+        }
+        self.standby.substitute = record.and_then(|it| it.substitute(self.standby.given.as_ref()));
+        self.options
+            .extra
+            .extend(self.standby.in_force().into_iter().flat_map(StandbySpec::settings));
+    }
+}
+
+/// How far a port tells those who have a certificate from those who have none. A later one is stricter.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum CertificateCheck {
+    /// Nobody is asked for a certificate.
+    None,
+    /// Certificates are verified, but one can also connect without, as in plain text.
+    Optional,
+    /// Nobody can connect without a certificate.
+    Required,
+}
+
+impl TlsStage {
+    /// Whether the client ports or the peer ports check less than in the `other` stage.
+    pub fn checks_less_than(&self, other: &TlsStage) -> bool {
+        let clients = |it: &TlsStage| match it.client {
+            TlsMode::Required if it.requires_certificates() => CertificateCheck::Required,
+            _ if it.client_certificates => CertificateCheck::Optional,
+            _ => CertificateCheck::None,
+        };
+        clients(self) < clients(other) || self.peer < other.peer
+    }
+}
