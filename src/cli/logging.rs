@@ -9,7 +9,8 @@ use std::fmt;
 use std::fs::File;
 use std::io::{self, IsTerminal, Write};
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use quorate_cluster::{Exit, ExitKind};
 use quorate_node::embedded::{LogLevel, LogOutput, LogSettings};
@@ -19,9 +20,16 @@ use tracing::{Event, Subscriber};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
-use tracing_subscriber::fmt::writer::{BoxMakeWriter, MakeWriterExt as _};
+use tracing_subscriber::fmt::writer::{BoxMakeWriter, MakeWriter as _, MakeWriterExt as _};
 use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
 use tracing_subscriber::registry::LookupSpan;
+
+use super::log_queue::LogQueue;
+
+/// The lines on their way to the outputs.
+static QUEUE: OnceLock<Arc<LogQueue>> = OnceLock::new();
+/// How long an ending process waits for an output that is behind.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The lowest level at which messages of each library are logged. Less severe messages do not help
 /// the user. For example, openraft logs a warning for each message to a peer that is down. Each
@@ -87,7 +95,7 @@ pub(super) fn init(log: &LogSettings) {
     let builder = tracing_subscriber::fmt()
         .log_internal_errors(false)
         .with_env_filter(filter)
-        .with_writer(open_outputs(&log.outputs, &mut failed_outputs));
+        .with_writer(with_queue(open_outputs(&log.outputs, &mut failed_outputs)));
     // This fails if the process has set up a log before, which is then used instead.
     let _ = if log.json {
         builder.event_format(JsonLineFormat).try_init()
@@ -136,6 +144,9 @@ pub(super) fn log_exit(log: &LogSettings, exit: &Exit) {
     let Exit { kind, member, detail, .. } = exit;
     let report = json!({ "exit": kind, "code": kind.code(), "member": member, "detail": detail });
     line.extend(report.as_object().cloned().unwrap_or_default());
+    if let Some(queue) = QUEUE.get() {
+        queue.drain(DRAIN_TIMEOUT);
+    }
     write_line(&Value::Object(line).to_string());
 }
 
@@ -177,6 +188,16 @@ fn open_outputs(outputs: &[LogOutput], failed_outputs: &mut Vec<String>) -> BoxM
     let writers = outputs.iter().map(open);
     let writer = writers.reduce(|writer, next| BoxMakeWriter::new(writer.and(next)));
     writer.unwrap_or_else(|| BoxMakeWriter::new(io::stderr))
+}
+
+/// Puts a [`LogQueue`] before the outputs, unless its thread cannot be started.
+fn with_queue(outputs: BoxMakeWriter) -> BoxMakeWriter {
+    let outputs = Arc::new(outputs);
+    let shared = Arc::clone(&outputs);
+    match LogQueue::start(move |line| drop(BoxMakeWriter::make_writer(&shared).write_all(line))) {
+        Ok(queue) => BoxMakeWriter::new(Arc::clone(QUEUE.get_or_init(|| queue))),
+        Err(_) => Arc::into_inner(outputs).unwrap_or_else(|| BoxMakeWriter::new(io::stderr)),
+    }
 }
 
 /// Opens a log file for appending. Tools for log rotation may then truncate the file while it is

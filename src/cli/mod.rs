@@ -33,6 +33,7 @@ mod known_clusters;
 mod kubectl;
 mod last_spec;
 mod list;
+mod log_queue;
 mod logging;
 mod man_pages;
 mod moves;

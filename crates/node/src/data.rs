@@ -192,7 +192,7 @@ fn to_wal_report(it: log::LogReport) -> WalReport {
 
 /// Notices when the data directory of a running engine is deleted or replaced (safety 10). The
 /// engine itself does not notice it, because it keeps its files open.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct DataWatch {
     data: PathBuf,
     id: Option<FileId>,

@@ -6,6 +6,7 @@ use std::time::Duration;
 use quorate_cluster::{Exit, ExitKind, MemberId};
 use quorate_io::StopSignals;
 use quorate_io::clock::Clock;
+use tokio::task::spawn_blocking;
 
 use super::barrier::StartRefusal;
 use super::data::DataWatch;
@@ -79,9 +80,17 @@ impl NodeProcess {
 
     /// Checks whether the data directory was deleted or replaced, and reports it once (safety 10).
     /// Also reports how much room is left there.
-    pub(super) fn check_data_dir(&mut self, data: &mut DataWatch) {
-        self.reporter.report_volume();
-        if !data.is_gone() || self.state.data_gone {
+    ///
+    /// What is done while the engine runs uses the disk only from another thread. The disk may hang,
+    /// and this thread still has to run raft and to answer the liveness probe.
+    pub(super) async fn check_data_dir(&mut self, data: &mut DataWatch) {
+        self.reporter.report_volume().await;
+        let mut watch = data.clone();
+        let Ok((is_gone, watch)) = spawn_blocking(move || (watch.is_gone(), watch)).await else {
+            return;
+        };
+        *data = watch;
+        if !is_gone || self.state.data_gone {
             return;
         }
         tracing::error!(
@@ -91,19 +100,14 @@ impl NodeProcess {
         );
         notify::report_status("the data directory was deleted under the running engine");
         self.state.data_gone = true;
-        self.publish_state();
+        self.reporter.report_from_other_thread(&self.state).await;
     }
 
     /// Rotates the log if it is too long.
     pub(super) async fn rotate_log(&mut self) {
-        if !self.log.is_too_long() {
-            return;
-        }
         let mut log = self.log.clone();
-        // On another thread, because copying takes a while and the engine has to answer its peers
-        // meanwhile.
-        let result = tokio::task::spawn_blocking(move || (log.rotate(), log)).await;
-        if let Ok((result, log)) = result {
+        let rotate = move || log.is_too_long().then(|| (log.rotate(), log));
+        if let Ok(Some((result, log))) = spawn_blocking(rotate).await {
             self.log = log;
             report_rotation(result);
         }
@@ -115,11 +119,11 @@ impl NodeProcess {
     }
 
     /// Publishes which certificates are loaded, if that has changed.
-    pub(super) fn publish_tls(&mut self, tls: &NodeTls) {
+    pub(super) async fn publish_tls(&mut self, tls: &NodeTls) {
         let report = tls.report();
         if report != self.state.tls {
             self.state.tls = report;
-            self.publish_state();
+            self.reporter.report_from_other_thread(&self.state).await;
         }
     }
 }

@@ -139,7 +139,7 @@ impl NodeProcess {
         };
         let tls = NodeTls::load(&run.config, self.home.dir(), engine_kind)
             .map_err(|it| StartRefusal { kind: ExitKind::BadConfig, detail: it.to_string() })?;
-        self.publish_tls(&tls);
+        self.publish_tls(&tls).await;
         let _file_watchers = tls.watch_files();
         let NodeProcess { lock, state, signals, reporter, .. } = self;
         let prepared = async {

@@ -11,7 +11,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use quorate_cluster::{DataVolume, Exit, NodeReport};
 use quorate_io::clock::Clock;
-use tokio::task::JoinSet;
+use tokio::task::{JoinSet, spawn_blocking};
 
 use super::barrier::StartRefusal;
 use super::home::{HomeLock, NodeHome, NodePhase, NodeState, ProcessRef};
@@ -72,18 +72,25 @@ impl StateReporter {
     /// Reports a new state. A failure is only logged, because nothing that the node does depends on
     /// it.
     pub(super) fn report(&self, state: &NodeState) {
-        let state = NodeState { read_mib: count_read_mib(), ..state.clone() };
-        self.published.publish(node_report(&self.home, &state));
-        if let Err(error) = self.home.write_state(&state) {
-            tracing::warn!(%error, "the state cannot be written");
+        *self.last_reported.lock() = publish_and_write(&self.home, &self.published, state.clone());
+    }
+
+    /// As [`StateReporter::report`], but the calling thread goes on if the disk hangs.
+    pub(super) async fn report_from_other_thread(&self, state: &NodeState) {
+        let (home, published, state) = (self.home.clone(), self.published.clone(), state.clone());
+        if let Ok(state) = spawn_blocking(move || publish_and_write(&home, &published, state)).await
+        {
+            *self.last_reported.lock() = state;
         }
-        *self.last_reported.lock() = state;
     }
 
     /// Measures the volume again for the state page. Whoever can read the home measures it there.
-    pub(super) fn report_volume(&self) {
-        if !self.page.is_empty() {
-            self.published.publish_volume(self.home.data_volume().map(DataVolume::rounded));
+    pub(super) async fn report_volume(&self) {
+        let home = self.home.clone();
+        if !self.page.is_empty()
+            && let Ok(volume) = spawn_blocking(move || home.data_volume()).await
+        {
+            self.published.publish_volume(volume.map(DataVolume::rounded));
         }
     }
 
@@ -178,6 +185,16 @@ pub(super) fn report_exit_without_lock(
         volume: None,
     };
     write_termination_log(log, &report);
+}
+
+/// Puts a state on the state page and into `state.json`, and returns it as it was reported.
+fn publish_and_write(home: &NodeHome, published: &PublishedReport, state: NodeState) -> NodeState {
+    let state = NodeState { read_mib: count_read_mib(), ..state };
+    published.publish(node_report(home, &state));
+    if let Err(error) = home.write_state(&state) {
+        tracing::warn!(%error, "the state cannot be written");
+    }
+    state
 }
 
 fn node_report(home: &NodeHome, state: &NodeState) -> NodeReport {

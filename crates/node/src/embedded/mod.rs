@@ -200,8 +200,8 @@ impl NodeProcess {
                     notify::report_ready(&format!("member {} serves {clients}", stamp.member));
                 }
                 _ = data_check.tick() => {
-                    self.check_data_dir(&mut data);
-                    self.publish_tls(tls);
+                    self.check_data_dir(&mut data).await;
+                    self.publish_tls(tls).await;
                     self.rotate_log().await;
                     if !is_ready {
                         notify::report_start_progress("waits for a quorum of the members");

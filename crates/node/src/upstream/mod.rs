@@ -123,7 +123,7 @@ impl NodeProcess {
                 }
                 is_refused = &mut plain_text_check, if !is_plain_text_checked && !stop_requested => {
                     (tls.refuses_plain_text, is_plain_text_checked) = (is_refused, true);
-                    self.publish_tls(&tls);
+                    self.publish_tls(&tls).await;
                     if is_refused {
                         tracing::warn!(
                             "etcd closes plain-text connections on a port that also has TLS, and \
@@ -135,8 +135,8 @@ impl NodeProcess {
                     peer_address::save_changed_peer_urls(&self.home, &self.lock, config, &tls).await;
                 }
                 _ = data_check.tick() => {
-                    self.check_data_dir(&mut data);
-                    self.publish_tls(&tls);
+                    self.check_data_dir(&mut data).await;
+                    self.publish_tls(&tls).await;
                     self.home.unmark_first_start_if_log_exists(&self.lock)?;
                     self.report_complaint(monitor.check_for_complaint(&self.log));
                     is_ready |= monitor.serves();
