@@ -232,4 +232,7 @@ api_errors! {
     HandedOver = Unavailable, "quorate: this cluster was handed over to etcd; use that etcd's endpoints";
     /// A step of a move was decided in another term, phase or revision.
     OutdatedMove = FailedPrecondition, "quorate: the leader or the phase of the standby has changed meanwhile";
+    /// The member refused the request before it had any effect. The reconciler knows the first four
+    /// words from the member's status.
+    DiskStalled = Unavailable, "the disk has stalled, and this member serves no clients until it has caught up; use another member";
 }

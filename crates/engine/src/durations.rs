@@ -8,6 +8,9 @@ use std::iter::successors;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use parking_lot::Mutex;
+use quorate_io::clock::{Clock, Moment};
+
 /// Counts durations. Its contents at one moment are a [`DurationHistogram`].
 #[derive(Debug)]
 pub struct DurationRecorder {
@@ -17,6 +20,26 @@ pub struct DurationRecorder {
     buckets: Box<[AtomicU64]>,
     /// The sum of all durations.
     total_nanoseconds: AtomicU64,
+}
+
+/// Tells other threads since when an operation has been going on. A histogram learns of one only at
+/// its end, which may never come. There is one operation at a time.
+#[derive(Debug, Default)]
+pub(crate) struct Stopwatch(Mutex<Option<Moment>>);
+
+impl Stopwatch {
+    /// Runs `operation`, which must not be cancelled unless the stopwatch is no longer read.
+    pub(crate) async fn time<T>(&self, operation: impl Future<Output = T>) -> T {
+        *self.0.lock() = Some(Clock.monotonic());
+        let result = operation.await;
+        *self.0.lock() = None;
+        result
+    }
+
+    /// When the present operation began; `None` if there is none.
+    pub(crate) fn start(&self) -> Option<Moment> {
+        *self.0.lock()
+    }
 }
 
 /// The durations that a [`DurationRecorder`] had counted at one moment.

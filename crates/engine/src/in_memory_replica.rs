@@ -58,13 +58,7 @@ impl InMemoryReplica {
 
     /// As [`InMemoryReplica::new`], with a quota in bytes.
     pub fn with_quota(cluster: ClusterId, member: MemberId, quota: u64) -> InMemoryReplica {
-        let raft_status = RaftStatus {
-            leader: Some(member),
-            term: 1,
-            committed: 0,
-            applied: 0,
-            is_learner: false,
-        };
+        let raft_status = RaftStatus { leader: Some(member), term: 1, ..RaftStatus::default() };
         let replica = InMemoryReplica {
             cluster,
             member,

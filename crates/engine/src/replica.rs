@@ -6,6 +6,7 @@
 //! [`InMemoryReplica`]: super::in_memory_replica::InMemoryReplica
 
 use std::future::Future;
+use std::time::Duration;
 
 use quorate_io::proto::etcdserverpb::Member;
 use quorate_types::{ClusterId, MemberId};
@@ -29,6 +30,9 @@ pub struct RaftStatus {
     pub applied: u64,
     /// Whether this member is a learner.
     pub is_learner: bool,
+    /// Whether this member's disk has stalled while the others are a working quorum, and it has not
+    /// caught up since. Clients are better served by the others then.
+    pub is_disk_stalled: bool,
 }
 
 /// What a member has counted and measured since its process started, for its `/metrics` page.
@@ -38,6 +42,8 @@ pub struct ReplicaMetrics {
     pub log_sync_durations: DurationHistogram,
     /// Durations of the checkpoint's flushes to disk.
     pub checkpoint_flush_durations: DurationHistogram,
+    /// How long the member has been in its present wait for the disk; zero if there is none.
+    pub disk_wait: Duration,
     /// Expired leases whose revocation was committed while this member was the leader.
     pub expired_leases: u64,
     /// Heartbeats that this member, as leader, sent more than one interval late.
@@ -56,6 +62,7 @@ impl Default for ReplicaMetrics {
         ReplicaMetrics {
             log_sync_durations: DurationRecorder::for_disk().histogram(),
             checkpoint_flush_durations: DurationRecorder::for_disk().histogram(),
+            disk_wait: Duration::ZERO,
             expired_leases: 0,
             late_heartbeats: 0,
             learner_promotions: 0,
@@ -83,9 +90,9 @@ pub trait Replica: Send + Sync + 'static {
     /// The member's current raft status.
     fn raft_status(&self) -> RaftStatus;
 
-    /// Notifies of each change of [`RaftStatus::leader`], [`RaftStatus::term`] and
-    /// [`RaftStatus::is_learner`]. The other fields of the received values are out of date;
-    /// [`Self::raft_status`] returns the current ones.
+    /// Notifies of each change of [`RaftStatus::leader`], [`RaftStatus::term`],
+    /// [`RaftStatus::is_learner`] and [`RaftStatus::is_disk_stalled`]. The other fields of the
+    /// received values are out of date; [`Self::raft_status`] returns the current ones.
     fn raft_status_changes(&self) -> tokio::sync::watch::Receiver<RaftStatus>;
 
     /// Proposes an operation, through the leader if this member is not the leader. Returns the

@@ -332,6 +332,9 @@ impl<R: Replica> Dispatcher<R> {
         if raft_status.is_learner && method.learner_access == LearnerAccess::Refused {
             return Err(ApiError::NotSupportedForLearner);
         }
+        if raft_status.is_disk_stalled && !method.is_served_when_stalled {
+            return Err(ApiError::DiskStalled);
+        }
         // A backup must never hold half a copy.
         if matches!(method.path, methods::WATCH | methods::SNAPSHOT)
             && self.api.replica().read(|it| it.moves().phase()) == Phase::Copying

@@ -91,10 +91,9 @@ impl Pass {
         let Some(mover) = &options.mover else { return Some((socket, Pass::default())) };
         let (mut changes, mut opener) = (mover.treatment(), Opener::Application);
         let is_moving = *changes.borrow() != Treatment::Serve;
-        if is_moving && let ClientSocket::Tcp(stream, tls) = socket {
-            let stream = TcpStream::from_std(stream).ok()?;
-            opener = timeout(options.header_timeout, peek_opener(&stream)).await.ok()?.ok()?;
-            socket = ClientSocket::Tcp(stream.into_std().ok()?, tls);
+        if is_moving {
+            (socket, opener) =
+                timeout(options.header_timeout, identify(socket)).await.ok()?.ok()?;
         }
         let pass = Pass { mover: Some(Arc::clone(mover)), ..Pass::default() };
         if opener == Opener::Quorate {
@@ -158,6 +157,14 @@ impl Pass {
         };
         Some(Box::pin(ready(Ok(response))))
     }
+}
+
+/// Finds out who has opened a connection, without reading from it. The caller has to set a timeout.
+pub(super) async fn identify(socket: ClientSocket) -> io::Result<(ClientSocket, Opener)> {
+    let ClientSocket::Tcp(stream, tls) = socket else { return Ok((socket, Opener::Application)) };
+    let stream = TcpStream::from_std(stream)?;
+    let opener = peek_opener(&stream).await?;
+    Ok((ClientSocket::Tcp(stream.into_std()?, tls), opener))
 }
 
 async fn peek_opener(stream: &TcpStream) -> io::Result<Opener> {

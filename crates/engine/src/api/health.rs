@@ -1,6 +1,6 @@
 //! gRPC's standard health service. It knows only the server as a whole (the empty service name),
-//! and reports it as serving until it stops. `/health` and `/readyz` report whether the cluster can
-//! serve requests.
+//! and reports it as serving unless it stops or its disk is stalled. `/health` and `/readyz` report
+//! whether the cluster can serve requests.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -28,7 +28,7 @@ impl<R: Replica> Health for HealthService<R> {
         if !request.get_ref().service.is_empty() {
             return Err(Status::not_found("unknown service"));
         }
-        Ok(Response::new(health_response(!self.0.is_stopping())))
+        Ok(Response::new(health_response(is_serving(&self.0))))
     }
 
     type WatchStream = Pin<Box<dyn Stream<Item = Result<HealthCheckResponse, Status>> + Send>>;
@@ -38,24 +38,28 @@ impl<R: Replica> Health for HealthService<R> {
         request: Request<HealthCheckRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
         let is_known = request.get_ref().service.is_empty();
-        // The client gets the present status, and another response when the server stops.
-        let responses = unfold((Arc::clone(&self.0), 0), move |(api, step)| async move {
-            let response = match step {
-                0 if is_known => health_response(!api.is_stopping()),
-                0 => HealthCheckResponse { status: ServingStatus::ServiceUnknown.into() },
-                1 => {
-                    api.wait_for_stop().await;
-                    if !is_known {
+        // The client gets the present status, and another response at each change.
+        let responses = unfold((Arc::clone(&self.0), None), move |(api, was_serving)| async move {
+            if let Some(was_serving) = was_serving {
+                let mut stall = api.stall_signal.clone();
+                tokio::select! {
+                    () = api.wait_for_stop() => if !is_known || !was_serving {
                         return None;
-                    }
-                    health_response(false)
+                    },
+                    () = stall.wait_for(was_serving), if is_known && !api.is_stopping() => {}
                 }
-                _ => return None,
-            };
-            Some((Ok(response), (api, step + 1)))
+            }
+            let is_serving = is_serving(&api);
+            let unknown = HealthCheckResponse { status: ServingStatus::ServiceUnknown.into() };
+            let response = if is_known { health_response(is_serving) } else { unknown };
+            Some((Ok(response), (api, Some(is_serving))))
         });
         Ok(Response::new(Box::pin(responses)))
     }
+}
+
+fn is_serving<R: Replica>(api: &Api<R>) -> bool {
+    !api.is_stopping() && !api.stall_signal.is_stalled()
 }
 
 fn health_response(is_serving: bool) -> HealthCheckResponse {

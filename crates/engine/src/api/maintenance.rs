@@ -154,7 +154,10 @@ impl<R: Replica> MaintenanceService<R> {
         request: AlarmRequest,
     ) -> Result<AlarmResponse, ApiError> {
         if request.action() == AlarmAction::Get {
-            self.0.read_barrier().await?;
+            // A stalled member cannot pass the barrier. It lists what its status lists.
+            if !self.0.stall_signal.is_stalled() {
+                self.0.read_barrier().await?;
+            }
             let alarms = self.0.replica().read(|state| state.alarms(request.alarm()));
             return Ok(AlarmResponse { header: Some(self.0.current_header()), alarms });
         }
@@ -175,6 +178,7 @@ impl<R: Replica> MaintenanceService<R> {
         // No size is 0, because clients divide by it, and JSON would leave the field out.
         let in_use = in_use.max(1);
         let no_leader = raft_status.leader.is_none().then(|| ApiError::NoLeader.to_string());
+        let stall = raft_status.is_disk_stalled.then(|| ApiError::DiskStalled.to_string());
         StatusResponse {
             header: Some(self.0.header(revision)),
             version: ETCD_VERSION.to_owned(),
@@ -183,7 +187,11 @@ impl<R: Replica> MaintenanceService<R> {
             raft_index: raft_status.committed,
             raft_term: raft_status.term,
             raft_applied_index: raft_status.applied,
-            errors: no_leader.into_iter().chain(alarms.iter().map(format_alarm)).collect(),
+            errors: no_leader
+                .into_iter()
+                .chain(stall)
+                .chain(alarms.iter().map(format_alarm))
+                .collect(),
             db_size_in_use: to_i64(in_use),
             is_learner: raft_status.is_learner,
             storage_version: STORAGE_VERSION.to_owned(),

@@ -60,6 +60,8 @@ pub(super) struct Method {
     /// Whether a call takes long on a healthy member, because it waits for another client, reads
     /// the whole store or hashes a password. etcd's alert for slow calls would fire for it.
     pub(super) is_slow_by_design: bool,
+    /// Whether a member whose disk is stalled takes a call, so that it can be observed.
+    pub(super) is_served_when_stalled: bool,
 }
 
 impl Method {
@@ -69,6 +71,10 @@ impl Method {
 
     const fn slow_by_design(self) -> Method {
         Method { is_slow_by_design: true, ..self }
+    }
+
+    const fn served_when_stalled(self) -> Method {
+        Method { is_served_when_stalled: true, ..self }
     }
 
     /// The names of the service and the method.
@@ -94,7 +100,15 @@ const fn method(
     kind: CallKind,
     learner_access: LearnerAccess,
 ) -> Method {
-    Method { path, service, kind, learner_access, access: Access::Root, is_slow_by_design: false }
+    Method {
+        path,
+        service,
+        kind,
+        learner_access,
+        access: Access::Root,
+        is_slow_by_design: false,
+        is_served_when_stalled: false,
+    }
 }
 
 const fn unary(path: &'static str, service: Service) -> Method {
@@ -132,7 +146,9 @@ pub(super) const ALL: &[Method] = &[
     unary("/etcdserverpb.Auth/UserList", Service::Auth),
     unary("/etcdserverpb.Auth/UserRevokeRole", Service::Auth),
     unary("/etcdserverpb.Cluster/MemberAdd", Service::Cluster).access(Access::Membership),
-    unary("/etcdserverpb.Cluster/MemberList", Service::Cluster).access(Access::Users),
+    unary("/etcdserverpb.Cluster/MemberList", Service::Cluster)
+        .access(Access::Users)
+        .served_when_stalled(),
     unary("/etcdserverpb.Cluster/MemberPromote", Service::Cluster).access(Access::Membership),
     unary("/etcdserverpb.Cluster/MemberRemove", Service::Cluster).access(Access::Membership),
     unary("/etcdserverpb.Cluster/MemberUpdate", Service::Cluster).access(Access::Membership),
@@ -159,12 +175,14 @@ pub(super) const ALL: &[Method] = &[
     unary("/etcdserverpb.Lease/LeaseLeases", Service::Lease).access(Access::Users),
     unary("/etcdserverpb.Lease/LeaseRevoke", Service::Lease).access(Access::Users),
     unary("/etcdserverpb.Lease/LeaseTimeToLive", Service::Lease).access(Access::Users),
-    unary("/etcdserverpb.Maintenance/Alarm", Service::Maintenance).access(Access::Users),
+    unary("/etcdserverpb.Maintenance/Alarm", Service::Maintenance)
+        .access(Access::Users)
+        .served_when_stalled(),
     unary("/etcdserverpb.Maintenance/Defragment", Service::Maintenance),
     unary("/etcdserverpb.Maintenance/Downgrade", Service::Maintenance),
     unary("/etcdserverpb.Maintenance/Hash", Service::Maintenance).slow_by_design(),
     unary("/etcdserverpb.Maintenance/HashKV", Service::Maintenance).slow_by_design(),
-    unary("/etcdserverpb.Maintenance/MoveLeader", Service::Maintenance),
+    unary("/etcdserverpb.Maintenance/MoveLeader", Service::Maintenance).served_when_stalled(),
     method(SNAPSHOT, Service::Maintenance, CallKind::ServerStream, LearnerAccess::Allowed),
     method(
         "/etcdserverpb.Maintenance/Status",
@@ -172,17 +190,21 @@ pub(super) const ALL: &[Method] = &[
         CallKind::Unary,
         LearnerAccess::Allowed,
     )
-    .access(Access::Users),
+    .access(Access::Users)
+    .served_when_stalled(),
     method(WATCH, Service::Watch, CallKind::BidiStream, LearnerAccess::Refused)
         .access(Access::Keys),
-    unary("/grpc.health.v1.Health/Check", Service::Health).access(Access::Public),
+    unary("/grpc.health.v1.Health/Check", Service::Health)
+        .access(Access::Public)
+        .served_when_stalled(),
     method(
         "/grpc.health.v1.Health/Watch",
         Service::Health,
         CallKind::ServerStream,
         LearnerAccess::Refused,
     )
-    .access(Access::Public),
+    .access(Access::Public)
+    .served_when_stalled(),
     method(
         "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
         Service::Reflection,

@@ -45,6 +45,7 @@ mod replica_access;
 mod server;
 mod slow_calls;
 mod snapshot_stream;
+mod stalled;
 mod stream_scheduler;
 mod unary;
 pub mod watch;

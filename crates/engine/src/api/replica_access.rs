@@ -25,6 +25,7 @@ use super::options::ApiOptions;
 use super::read_threads::ReadThreads;
 use super::slow_calls::SlowCallLogger;
 use super::snapshot_stream::MAX_CONCURRENT_SNAPSHOTS;
+use super::stalled::StallSignal;
 use crate::api_error::ApiError;
 use crate::apply;
 use crate::apply::{Caller, Operation};
@@ -56,6 +57,7 @@ pub struct Api<R> {
     options: ApiOptions,
     metrics: Arc<Metrics>,
     stopping: watch::Sender<bool>,
+    pub(super) stall_signal: StallSignal,
     /// Whether the `NOSPACE` alarm is being proposed already.
     is_activating_alarm: AtomicBool,
     /// The size of the operations that are proposed and not committed yet.
@@ -118,6 +120,7 @@ impl<R: Replica> Api<R> {
             watch_threads: threads(),
             hash_threads: threads(),
             passwords: PasswordHasher::new(options.auth.bcrypt_cost),
+            stall_signal: StallSignal(replica.raft_status_changes()),
             replica,
             options,
             metrics,
@@ -248,6 +251,9 @@ impl<R: Replica> Api<R> {
 
     /// Waits for [`Replica::read_barrier`]. Counts barriers that are slow or fail.
     pub(super) async fn read_barrier(&self) -> Result<(), ApiError> {
+        if self.stall_signal.is_stalled() {
+            return Err(ApiError::DiskStalled);
+        }
         // The caller may drop this future at its timeout. Then the barrier counts as slow, too.
         let mut slow_barrier = CountOnDrop(Some(&self.metrics.slow_read_indexes));
         let result = self.replica.read_barrier().await;
@@ -270,6 +276,9 @@ impl<R: Replica> Api<R> {
         operation: Operation,
     ) -> Result<apply::OperationResponse, ApiError> {
         let raft_status = self.replica.raft_status();
+        if raft_status.is_disk_stalled {
+            return Err(ApiError::DiskStalled);
+        }
         if raft_status.committed > raft_status.applied.saturating_add(MAX_UNAPPLIED_ENTRIES) {
             return Err(ApiError::TooManyRequests);
         }

@@ -19,6 +19,7 @@ use axum::http::{Request, Response};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use quorate_io::direct::Opener;
 use quorate_io::tls::Stream;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, watch};
@@ -29,11 +30,12 @@ use tonic::server::NamedService;
 
 use super::client_stream::{ClientStream, Protocol};
 use super::dispatch::{Dispatcher, ResponseFuture, WatchHandler};
-use super::gate::Pass;
+use super::gate::{Pass, identify};
 use super::http_limits::{http1_builder, http2_builder};
 use super::listener::{ClientListener, ClientSocket};
 use super::options::ApiOptions;
 use super::replica_access::Api;
+use super::stalled::StallSignal;
 use super::stream_scheduler::StreamScheduler;
 use crate::platform::sockets::{AcceptErrorLogger, ConnectionLimitLogger};
 use crate::replica::Replica;
@@ -96,7 +98,8 @@ impl<R: Replica> Server<R> {
         let options = self.api.options().clone();
         let (stop, stopping) = watch::channel(false);
         let dispatcher = Dispatcher::new(&self.api, self.watch);
-        let lifecycle = LifecycleSignals { is_ready: self.is_ready, stopping };
+        let stall = self.api.stall_signal.clone();
+        let lifecycle = LifecycleSignals { is_ready: self.is_ready, stopping, stall };
         let mut tasks = spawn_acceptors(listeners, dispatcher, &options, &lifecycle);
         let leader_change_counter = tokio::spawn(count_leader_changes(Arc::clone(&self.api)));
         shutdown.await;
@@ -131,7 +134,11 @@ pub async fn serve_metrics<R: Replica>(
     let max_connections = options.max_connections.min(MAX_METRICS_CONNECTIONS);
     let options = ApiOptions { max_connections, mover: None, ..options };
     let (_stop, stopping) = watch::channel(false);
-    let lifecycle = LifecycleSignals { is_ready: watch::channel(true).1, stopping };
+    let lifecycle = LifecycleSignals {
+        is_ready: watch::channel(true).1,
+        stopping,
+        stall: StallSignal::never(),
+    };
     let dispatcher = Dispatcher::for_metrics(&api);
     let mut tasks = spawn_acceptors(listeners, dispatcher, &options, &lifecycle);
     while tasks.join_next().await.is_some() {}
@@ -175,11 +182,13 @@ async fn count_leader_changes<R: Replica>(api: Arc<Api<R>>) {
     }
 }
 
-/// The signals that connections wait for: that the node is ready, and that the server stops.
+/// The signals that connections wait for: that the node is ready, that the server stops, and that
+/// the disk has stalled.
 #[derive(Clone)]
 struct LifecycleSignals {
     is_ready: watch::Receiver<bool>,
     stopping: watch::Receiver<bool>,
+    stall: StallSignal,
 }
 
 impl LifecycleSignals {
@@ -308,15 +317,23 @@ impl<R: Replica> HttpConnection<R> {
             _ = self.lifecycle.stopping.wait_for(|is| *is) => None,
         };
         let Some((socket, pass)) = admitted else { return };
+        let next_stall = self.lifecycle.stall.clone().next_stall();
         tokio::select! {
             biased;
             () = pass.expired() => {}
+            () = next_stall => {}
             () = self.serve(socket, peer, &pass) => {}
         }
     }
 
-    async fn serve(&mut self, socket: ClientSocket, peer: &str, pass: &Pass) {
+    async fn serve(&mut self, mut socket: ClientSocket, peer: &str, pass: &Pass) {
+        let (is_stalled, mut is_sent_away) = (self.lifecycle.stall.is_stalled(), false);
         let opening = async {
+            if is_stalled {
+                let opener;
+                (socket, opener) = identify(socket).await?;
+                is_sent_away = opener != Opener::Quorate;
+            }
             let stream = socket.open().await?;
             self.common_name = stream.remote_common_name().map(Arc::from);
             ClientStream::detect_protocol(stream).await
@@ -336,6 +353,7 @@ impl<R: Replica> HttpConnection<R> {
                 return;
             }
             Ok(Ok((Protocol::Http1, stream))) => self.serve_http1(stream, pass).await,
+            Ok(Ok((Protocol::Http2, _))) if is_sent_away => return,
             Ok(Ok((Protocol::Http2, stream))) => {
                 // The timeout also ends connections whose clients have gone away. That cannot be
                 // noticed while nothing is sent to them.
@@ -383,7 +401,7 @@ impl<R: Replica> HttpConnection<R> {
         });
         let mut connection = pin!(
             http1_builder()
-                .keep_alive(pass.allows_keep_alive())
+                .keep_alive(pass.allows_keep_alive() && !self.lifecycle.stall.is_stalled())
                 .serve_connection(TokioIo::new(stream), service)
         );
         let mut was_used = false;

@@ -6,6 +6,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorate_io::clock::Moment;
 use tokio::sync::oneshot;
 
 use super::log_state::{LogShared, LogState};
@@ -61,6 +62,11 @@ impl Log {
     /// The durations of the fdatasyncs. Every write waits for one.
     pub fn sync_durations(&self) -> DurationHistogram {
         self.inner.shared.sync_durations.histogram()
+    }
+
+    /// When the writer began the write that it has not completed yet; `None` while it is idle.
+    pub fn writing_since(&self) -> Option<Moment> {
+        self.inner.shared.current_write.start()
     }
 
     /// The error after which the log accepts no more requests, if there was one. The member has to

@@ -14,7 +14,7 @@ use super::record_reader::{RecordReader, RecordResult};
 use super::segment::Segment;
 use super::sparse_index::{EntryLocation, SparseIndex};
 use super::{Entry, EntryPosition, LogBounds, LogError, LogOptions, LogStats, MemberIds};
-use crate::durations::DurationRecorder;
+use crate::durations::{DurationRecorder, Stopwatch};
 
 /// What the users of a log and its writer share.
 #[derive(Debug)]
@@ -25,6 +25,8 @@ pub(super) struct LogShared {
     pub(super) queue_permits: Semaphore,
     /// The durations of the fdatasyncs.
     pub(super) sync_durations: DurationRecorder,
+    /// Times the group of requests that is being written.
+    pub(super) current_write: Stopwatch,
     pub(super) state: Mutex<LogState>,
 }
 

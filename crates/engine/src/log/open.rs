@@ -19,7 +19,7 @@ use super::segment::{
 use super::sparse_index::{EntryLocation, LocationSampler};
 use super::writer::LogWriter;
 use super::{Log, LogError, LogOptions, MemberIds, RecoveredLog};
-use crate::durations::DurationRecorder;
+use crate::durations::{DurationRecorder, Stopwatch};
 use crate::platform::disk;
 use crate::platform::threads::{Queue, Thread, queue};
 
@@ -178,7 +178,9 @@ fn start_threads(
     state.stats.segments = segments.len();
     let queue_permits = Semaphore::new(options.queue_bytes.max(1) as usize);
     let (sync_durations, state) = (DurationRecorder::for_disk(), Mutex::new(state));
-    let shared = Arc::new(LogShared { ids, options, queue_permits, sync_durations, state });
+    let current_write = Stopwatch::default();
+    let shared =
+        Arc::new(LogShared { ids, options, queue_permits, sync_durations, current_write, state });
     let (sender, requests) = queue();
     let (removal_sender, removals) = queue();
     let segments = VecDeque::from(segments);

@@ -128,7 +128,8 @@ impl LogWriter {
 
     /// Processes requests until the log is closed or all of its handles are dropped.
     pub(super) async fn run(mut self, mut requests: Queue<LogRequest>) {
-        self.resume_removals().await;
+        let shared = Arc::clone(&self.shared);
+        shared.current_write.time(self.resume_removals()).await;
         let max_group_bytes = self.shared.options.group_bytes;
         let mut group = Vec::new();
         while let Some(first) = self.next_request(&mut requests).await {
@@ -142,7 +143,7 @@ impl LogWriter {
             }
             let is_closing =
                 group.iter().any(|request| matches!(request.operation, LogOperation::Close));
-            let result = self.write_requests(&mut group).await;
+            let result = shared.current_write.time(self.write_requests(&mut group)).await;
             self.complete_requests(&mut group, &result);
             if is_closing {
                 return;

@@ -43,6 +43,8 @@ pub enum InjectedBug {
     QuorumNotChecked,
     /// The time without a quorum counts against the TTL of leases.
     OutageCountsForLeases,
+    /// A member whose disk hangs keeps the leadership and its clients.
+    StallIgnored,
 }
 
 /// Whether this bug is switched on. Without the feature `simulation`, none is.

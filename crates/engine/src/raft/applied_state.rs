@@ -22,6 +22,7 @@ use crate::apply::{
     AppliedOperation, ApplyError, Command, LeaseChange, Operation, OperationResponse, ProposalId,
     State,
 };
+use crate::durations::Stopwatch;
 use crate::lease::Lessor;
 use crate::log::MemberIds;
 use crate::logins::Logins;
@@ -74,6 +75,8 @@ pub(super) struct RaftShared {
     pub(super) election_timeout: Duration,
     pub(super) counters: Counters,
     pub(super) slow_apply_threshold: Duration,
+    /// Times the wait of applying for room in the backlog of the checkpoint.
+    pub(super) checkpoint_wait: Stopwatch,
 }
 
 /// What applying a group of entries has to report once the lock on the state is released.

@@ -39,6 +39,7 @@ impl RaftNode {
         ReplicaMetrics {
             log_sync_durations: self.inner.log.sync_durations(),
             checkpoint_flush_durations: self.inner.checkpointer.flush_durations(),
+            disk_wait: self.inner.disk_wait(),
             expired_leases: expired_leases.value(),
             late_heartbeats: late_heartbeats.value(),
             learner_promotions: learner_promotions.value(),

@@ -30,6 +30,7 @@ use super::snapshot::incoming::SnapshotReceiver;
 use super::store_hash::StoreHashes;
 use crate::apply::{MemberAttributes, OpenStateError, OperationCounts, State};
 use crate::checkpoint::{Checkpoint, CheckpointDirectory, DiskCheckpoint};
+use crate::durations::Stopwatch;
 use crate::log::{Log, LogError, MemberIds};
 use crate::logins::Logins;
 use crate::mvcc::{RecordSource, Revision, StoreError};
@@ -154,7 +155,6 @@ async fn start_node(config: RaftConfig) -> Result<RaftNode, StartError> {
     let clock = Clock;
     let election_timer = Arc::new(ElectionTimer::new(&openraft, options.election_timeout, clock));
     let log_storage = LogStorage::new(log.clone(), Arc::clone(&election_timer));
-    let random = platform::random().map_err(StartError::Random)?;
     let applied = applied_state.last_applied();
     let is_removed = applied_state.state.is_removed(ids.member);
     let shared = Arc::new(RaftShared {
@@ -162,7 +162,7 @@ async fn start_node(config: RaftConfig) -> Result<RaftNode, StartError> {
         next_to_apply: watch::Sender::new(applied.map_or(0, |it| it.index + 1)),
         last_applied_term: watch::Sender::new(applied.map_or(0, |it| *it.leader_id)),
         applied_state: RwLock::new(applied_state),
-        pending_proposals: PendingProposals::new(random),
+        pending_proposals: PendingProposals::new(platform::random().map_err(StartError::Random)?),
         lessor: Mutex::default(),
         lessor_changed: Notify::new(),
         change_listener,
@@ -175,6 +175,7 @@ async fn start_node(config: RaftConfig) -> Result<RaftNode, StartError> {
         election_timeout: options.election_timeout,
         counters: Counters::default(),
         slow_apply_threshold: options.slow_apply_threshold,
+        checkpoint_wait: Stopwatch::default(),
     });
     let retention = retention_from_options(&options);
     let persisted = log_storage.persisted_entries();
@@ -289,6 +290,7 @@ fn spawn_tasks(
     tasks.spawn(Arc::clone(inner).pause_heartbeats_without_quorum());
     tasks.spawn(Arc::clone(inner).offer_reverse_connections());
     tasks.spawn(Arc::clone(inner).watch_for_exit());
+    tasks.spawn(Arc::clone(inner).watch_for_stalls());
     tasks.spawn(Arc::clone(inner).serve_waiting_reads());
     tasks.spawn(Arc::clone(inner).promote_learners());
     tasks.spawn(Arc::clone(inner).revoke_expired_leases());

@@ -97,6 +97,8 @@ pub(super) async fn handle_health<R: Replica>(
     let alarm = alarms.iter().map(|it| it.alarm().as_str_name()).find(|it| !is_excluded(it));
     let reason = if let Some(alarm) = alarm {
         format!("ALARM {alarm}")
+    } else if !serializable && api.stall_signal.is_stalled() {
+        ApiError::DiskStalled.to_string()
     } else if !serializable && api.raft_status().leader.is_none() {
         "RAFT NO LEADER".to_owned()
     } else if let Err(fault) = check_read(&api, serializable).await {

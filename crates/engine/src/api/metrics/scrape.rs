@@ -126,6 +126,14 @@ impl ScrapedState {
         let help = "Of each flush of the store behind the log.";
         let name = "etcd_disk_backend_commit_duration_seconds";
         to.add_durations(name, help, &it.checkpoint_flush_durations);
+        let help = "How long the present wait for the disk has lasted.";
+        to.add_gauge("quorate_disk_wait_seconds", help, it.disk_wait.as_secs_f64());
+        let help = "Whether clients are sent away, because the disk has stalled.";
+        to.add_gauge(
+            "quorate_disk_stalled",
+            help,
+            u8::from(self.raft_status.is_disk_stalled).into(),
+        );
         let help = "Leases expired while this member led.";
         to.add_counter(
             "etcd_debugging_server_lease_expired_total",

@@ -20,6 +20,8 @@ use super::{SimulationRun, with_run};
 
 /// The size of a sector in bytes. A disk writes a sector either completely or not at all.
 const SECTOR_BYTES: usize = 512;
+/// How often an fdatasync looks whether its disk still hangs.
+const HANG_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Debug, Default)]
 pub(super) struct SimulatedDisks(BTreeMap<PathBuf, Disk>);
@@ -38,6 +40,8 @@ struct Disk {
     /// The shortest and the longest duration of an fdatasync.
     sync_duration: Range<Duration>,
     is_full: bool,
+    /// No fdatasync ends meanwhile.
+    is_hung: bool,
     /// Reports an fdatasync of the log as successful without making anything durable.
     ignores_log_syncs: bool,
 }
@@ -131,6 +135,15 @@ pub fn set_full(disk: &Path, is_full: bool) {
     with_run(|run| {
         if let Ok(it) = run.disk(disk) {
             it.is_full = is_full;
+        }
+    });
+}
+
+/// Makes each fdatasync wait, or lets those that wait end.
+pub fn set_hung(disk: &Path, is_hung: bool) {
+    with_run(|run| {
+        if let Ok(it) = run.disk(disk) {
+            it.is_hung = is_hung;
         }
     });
 }
@@ -330,6 +343,9 @@ impl File {
             Ok::<_, io::Error>(run.random_duration(&range))
         })?;
         tokio::time::sleep(duration).await;
+        while self.with_disk(|disk, _| Ok(disk.is_hung))? {
+            tokio::time::sleep(HANG_CHECK_INTERVAL).await;
+        }
         if self.with_disk(|disk, _| Ok(disk.ignores_log_syncs))? { Ok(()) } else { self.sync_all() }
     }
 

@@ -139,7 +139,7 @@ impl RaftStateMachine<RaftTypes> for StateMachineAdapter {
         let mut entries = entries.ready_chunks(MAX_ENTRIES_PER_LOCK);
         while let Some(some) = entries.next().await {
             let bytes = self.shared.apply_entries(some)?;
-            self.checkpointer.report_applied_bytes(bytes).await;
+            self.shared.checkpoint_wait.time(self.checkpointer.report_applied_bytes(bytes)).await;
         }
         Ok(())
     }

@@ -48,3 +48,5 @@ pub(crate) const ERROR_MALFORMED: u16 = 1;
 pub(crate) const ERROR_STOPPED: u16 = 2;
 /// The error of a member that refuses a snapshot.
 pub(crate) const ERROR_SNAPSHOT_REFUSED: u16 = 3;
+/// The error of a member whose disk hangs. A caller of any release retries after a pause.
+pub(crate) const ERROR_DISK_HANGS: u16 = 4;

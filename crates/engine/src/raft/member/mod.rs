@@ -13,4 +13,5 @@ pub(super) mod propose;
 pub(super) mod read_barrier;
 pub(super) mod removal_check;
 pub(super) mod replica_impl;
+pub(super) mod stall;
 pub(super) mod status;

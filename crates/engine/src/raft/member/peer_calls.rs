@@ -57,9 +57,19 @@ impl NodeInner {
         CallFailure { code: methods::ERROR_SNAPSHOT_REFUSED, detail }
     }
 
+    /// Refuses a message that would only wait in openraft's queue.
+    fn check_disk_takes_requests(&self) -> Result<(), CallFailure> {
+        if self.is_disk_overdue() {
+            let detail = "the member's disk hangs".to_owned();
+            return Err(CallFailure { code: methods::ERROR_DISK_HANGS, detail });
+        }
+        Ok(())
+    }
+
     async fn answer_pre_vote(&self, from: &Handshake, body: Bytes) -> Result<Bytes, CallFailure> {
         let request = codec::decode_vote_request(body)?;
         check_vote_owner(from, &request.vote)?;
+        self.check_disk_takes_requests()?;
         let (rival, rival_log) = (from.from.member, request.last_log_id);
         let answer = self.raft.pre_vote(request).await.map_err(openraft_stopped_failure)?;
         if answer.vote_granted && (rival_log > answer.last_log_id || rival < self.own_id()) {
@@ -84,6 +94,7 @@ impl NodeInner {
                 self.leader_returned.notify_one();
             }
         }
+        self.check_disk_takes_requests()?;
         let answer = self.raft.append_entries(request).await.map_err(openraft_stopped_failure)?;
         Ok(codec::encode_append_response(&answer))
     }
@@ -143,6 +154,7 @@ impl PeerService for NodeInner {
             methods::VOTE => {
                 let request = codec::decode_vote_request(body)?;
                 check_vote_owner(from, &request.vote)?;
+                self.check_disk_takes_requests()?;
                 let answer = self.raft.vote(request).await.map_err(openraft_stopped_failure)?;
                 if answer.vote_granted {
                     self.election_timer.expect_other_leader();

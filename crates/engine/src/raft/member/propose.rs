@@ -42,7 +42,7 @@ impl ProposalOutcome {
         })
     }
 
-    fn decode(bytes: &[u8]) -> ProposalOutcome {
+    pub(crate) fn decode(bytes: &[u8]) -> ProposalOutcome {
         match bytes {
             [0] => ProposalOutcome::Applied,
             [1] => ProposalOutcome::NotAppended,
@@ -155,6 +155,11 @@ impl NodeInner {
 
     /// Appends an operation to the log if this member is the leader, and waits until it is applied.
     pub(crate) async fn append_as_leader(&self, command: Command) -> ProposalOutcome {
+        // Here the command is dropped when its caller gives up, but not in openraft's queue.
+        while self.is_disk_overdue() {
+            // The box keeps this rare case from enlarging the future of every write.
+            Box::pin(tokio::time::sleep(self.options.election_timeout / 2)).await;
+        }
         let (responder, done) = ProgressResponder::complete_only();
         if self.raft.client_write_ff(LogCommand(command), Some(responder)).await.is_err() {
             return ProposalOutcome::NotAppended; // openraft has stopped

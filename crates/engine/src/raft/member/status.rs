@@ -82,15 +82,19 @@ impl NodeInner {
                 if is_leader { Some(quorum_acked_at) } else { self.last_message_time(leader) };
             let is_recent =
                 last_contact.is_some_and(|at| now.since(at) <= self.options.election_timeout);
-            let leader = leader.filter(|_| is_recent);
+            // A stalled member cannot persist a new term, so openraft still names the former leader.
+            let is_disk_stalled = self.raft_status.borrow().is_disk_stalled;
+            let heard = self.recently_heard_leader().filter(|_| is_disk_stalled);
+            let leader = heard.or(leader.filter(|_| is_recent));
             let raft_status =
-                RaftStatus { leader, term, committed: 0, applied: 0, is_learner: !is_voter };
+                RaftStatus { leader, term, is_learner: !is_voter, ..RaftStatus::default() };
             peer_logger.log_leader_change(self.own_id(), &raft_status);
             peer_logger.log_silent_members(
                 self.silent_members(is_leader && is_recent),
                 is_leader && is_recent,
             );
             self.raft_status.send_if_modified(|it| {
+                let raft_status = RaftStatus { is_disk_stalled: it.is_disk_stalled, ..raft_status };
                 let is_new = *it != raft_status;
                 if it.leader != leader {
                     *self.leader_since.lock() = leader.map(|_| now);

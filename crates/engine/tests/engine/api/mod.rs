@@ -15,5 +15,6 @@ mod limits;
 mod maintenance;
 mod reflection;
 mod snapshot;
+mod stalled;
 mod support;
 mod whole;

@@ -35,6 +35,7 @@ fn checkpointer(checkpoint: Arc<MemoryCheckpoint>) -> Arc<Checkpointer> {
         clock: quorate_io::clock::Clock,
         election_timeout: Duration::MAX,
         counters: Counters::default(),
+        checkpoint_wait: crate::durations::Stopwatch::default(),
         slow_apply_threshold: Duration::MAX,
     };
     let retention = LogRetention { purge_interval_entries: 1, catch_up_entries: 0 };
