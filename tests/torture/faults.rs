@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use quorate_testkit::chance::Chance;
 use quorate_testkit::files::delete_dir_if_exists;
+use quorate_testkit::hanging_disk::Hang;
 use quorate_testkit::process::{Process, Signal, kill_all_of};
 use quorate_testkit::small_disk::fill;
 use quorate_testkit::undo::{Loss, Taken};
@@ -38,6 +39,8 @@ pub(crate) enum Kind {
     SlowNetwork,
     LossyNetwork,
     DiskFull,
+    DiskHangs,
+    LeaderDiskHangs,
     DataGone,
     HomeGone,
     FlipInLog,
@@ -47,14 +50,15 @@ pub(crate) enum Kind {
 }
 
 use Kind::{
-    ClockOfAll, ClockOfOne, CutAll, CutBetweenTwo, CutOneWay, DataGone, DiskFull, FlipInLog,
-    FlipInStore, Freeze, FreezeLeader, FreezeUp, HomeGone, Isolate, IsolateLeader, KillAll,
-    KillMinority, KillOne, KillUp, LossyNetwork, PowerOfAll, PowerOfOne, SlowNetwork,
+    ClockOfAll, ClockOfOne, CutAll, CutBetweenTwo, CutOneWay, DataGone, DiskFull, DiskHangs,
+    FlipInLog, FlipInStore, Freeze, FreezeLeader, FreezeUp, HomeGone, Isolate, IsolateLeader,
+    KillAll, KillMinority, KillOne, KillUp, LeaderDiskHangs, LossyNetwork, PowerOfAll, PowerOfOne,
+    SlowNetwork,
 };
 
 impl Kind {
     /// In an order in which neighbours differ.
-    pub(crate) const ALL: [Kind; 23] = [
+    pub(crate) const ALL: [Kind; 25] = [
         KillOne,
         PowerOfAll,
         Freeze,
@@ -69,6 +73,7 @@ impl Kind {
         PowerOfOne,
         FreezeLeader,
         KillUp,
+        DiskHangs,
         CutBetweenTwo,
         FlipInStore,
         KillMinority,
@@ -77,6 +82,7 @@ impl Kind {
         ClockOfOne,
         IsolateLeader,
         FreezeUp,
+        LeaderDiskHangs,
         CutAll,
     ];
 
@@ -98,7 +104,10 @@ impl Kind {
     }
 
     fn is_of_disk(self) -> bool {
-        matches!(self, DiskFull | DataGone | HomeGone | FlipInLog | FlipInStore)
+        matches!(
+            self,
+            DiskFull | DiskHangs | LeaderDiskHangs | DataGone | HomeGone | FlipInLog | FlipInStore
+        )
     }
 
     pub(crate) fn is_of_power(self) -> bool {
@@ -124,6 +133,7 @@ pub(crate) struct Fault {
     harmed: Vec<(String, Harm)>,
     frozen: Vec<Process>,
     filler: Option<PathBuf>,
+    hang: Option<Hang>,
     network: bool,
 }
 
@@ -132,7 +142,7 @@ impl Fault {
     fn of(told: String) -> Fault {
         let lasts = Duration::ZERO;
         let (harmed, frozen) = (Vec::new(), Vec::new());
-        Fault { told, lasts, harmed, frozen, filler: None, network: false }
+        Fault { told, lasts, harmed, frozen, filler: None, hang: None, network: false }
     }
 
     fn for_millis(mut self, lasts: u64) -> Fault {
@@ -155,6 +165,7 @@ impl Fault {
             place.relieve(node, *harm);
         }
         self.frozen.iter().for_each(|it| it.signal(Signal::CONT));
+        drop(self.hang);
         if self.network {
             network::heal();
         }
@@ -167,7 +178,7 @@ impl Fault {
 /// Begins a fault.
 pub(crate) fn begin(kind: Kind, place: &mut Place, chance: &mut Chance) -> Fault {
     let names = place.names();
-    let leads = matches!(kind, FreezeLeader | IsolateLeader);
+    let leads = matches!(kind, FreezeLeader | IsolateLeader | LeaderDiskHangs);
     let leader = if leads { place.leader() } else { None };
     let node = leader.unwrap_or_else(|| chance.one_of(&names).clone());
     let fault = Fault::of(format!("{kind:?} {node}"));
@@ -195,6 +206,11 @@ pub(crate) fn begin(kind: Kind, place: &mut Place, chance: &mut Chance) -> Fault
             let mut fault = Fault::of(format!("DiskFull {node}"));
             fault.filler = Some(filler);
             fault.for_millis(chance.between(3000, 9000))
+        }
+        DiskHangs | LeaderDiskHangs => {
+            let mut fault = fault.for_millis(chance.between(3000, 15_000));
+            fault.hang = place.hanging_disks.as_ref().map(|it| it.hang(&node));
+            fault.harms(place, Harm::Hung, std::slice::from_ref(&node))
         }
         DataGone | HomeGone => gone(kind, &node, place, chance),
         FlipInLog | FlipInStore => flipped(kind, &node, place, chance),

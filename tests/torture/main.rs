@@ -14,6 +14,7 @@
 mod apart;
 mod durability;
 mod faults;
+mod hung_disk;
 mod network;
 mod place;
 mod rounds;

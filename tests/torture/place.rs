@@ -7,6 +7,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use quorate_testkit::cluster::{Cluster, SOON};
+use quorate_testkit::hanging_disk::HangingDisks;
 use quorate_testkit::home::Home;
 use quorate_testkit::power::SYNC_MICROS;
 use quorate_testkit::process::{Process, Signal, kill_all_of};
@@ -28,6 +29,8 @@ pub(crate) enum Harm {
     Isolated,
     /// Some of what it says or hears is late or lost.
     Troubled,
+    /// Its disk completes no write.
+    Hung,
     /// What was on its disk is not there.
     Emptied,
     /// What is on its disk is not what was written.
@@ -48,6 +51,7 @@ pub(crate) struct Harmed {
 pub(crate) struct Place {
     pub(crate) cluster: Cluster,
     pub(crate) harmed: Vec<Harmed>,
+    pub(crate) hanging_disks: Option<HangingDisks>,
     env: Vec<(String, String)>,
 }
 
@@ -60,6 +64,8 @@ pub(crate) struct Needs {
     pub(crate) power: bool,
     /// The last node has a small disk.
     pub(crate) small_disk: bool,
+    /// Disks that can hang.
+    pub(crate) hanging_disks: bool,
 }
 
 impl Place {
@@ -75,8 +81,15 @@ impl Place {
             let last = cluster.spec.names().pop().expect("nodes");
             assert!(cluster.home.mount_small(cluster.home.node(&last), 200));
         }
-        let env = env(&cluster, needs, means);
-        let place = Place { cluster, harmed: Vec::new(), env };
+        let hanging_disks = needs.hanging_disks.then(|| HangingDisks::new(&cluster.home));
+        let mut env = env(&cluster, needs, means);
+        for (name, value) in hanging_disks.iter().flat_map(HangingDisks::env) {
+            match env.iter_mut().find(|it| it.0 == name) {
+                Some((_, libraries)) => *libraries = format!("{libraries}:{value}"),
+                None => env.push((name.to_owned(), value.to_owned())),
+            }
+        }
+        let place = Place { cluster, harmed: Vec::new(), hanging_disks, env };
         place.starts_up();
         place.cluster.healed();
         place

@@ -106,6 +106,7 @@ fn round(kinds: &[Kind], means: &Means, chance: &mut Chance, tally: &mut Tally) 
         snapshots: *chance.one_of(&[100, 500, 10_000]),
         power: kinds.iter().any(|it| it.is_of_power()),
         small_disk: has(Kind::DiskFull),
+        hanging_disks: has(Kind::DiskHangs) || has(Kind::LeaderDiskHangs),
     };
     let mut place = Place::new(needs, means);
     let endpoints = place.cluster.endpoints();

@@ -292,7 +292,8 @@ impl Judge<'_> {
             "DataLost" | "DataGone" => of_node.any(|it| it.harm == Harm::Emptied),
             "DataDamaged" => of_node.any(|it| it.harm == Harm::Damaged),
             "Silent" => of_node.any(|it| {
-                let is_silent = matches!(it.harm, Harm::Frozen | Harm::Isolated | Harm::Troubled);
+                let is_silent =
+                    matches!(it.harm, Harm::Frozen | Harm::Isolated | Harm::Troubled | Harm::Hung);
                 // It takes a moment to find its place again.
                 let over = it.until.is_some_and(|until| until + DWELL < at);
                 is_silent && !over && (has_stepped || at - it.from + SETTLED > DWELL)

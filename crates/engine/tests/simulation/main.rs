@@ -4,11 +4,12 @@
 //!
 //! A run founds a cluster, lets clients and watchers at it, and does to it what the seed says:
 //! kills, power losses of one or of all, partitions in both directions or one, broken and slow
-//! connections, slow and full disks, changes of the members. In some runs all disks are slow from
+//! connections, slow, hung and full disks, changes of the members. In some runs all disks are slow from
 //! beginning to end, and writes have to succeed all the same. Then all is healed, and what every
 //! client was told has to have one order that explains it. What was compacted is told to be so and
 //! to nobody else, and a lease lives for its time after whoever keeps it alive was last told so.
-//! `liveness.rs` has the runs in which a fault of the network is never healed.
+//! `liveness.rs` has the runs in which a fault of the network is never healed, and
+//! `hung_disks.rs` those in which disks hang for minutes.
 //!
 //! `SEEDS=n` runs so many, `SEED=n` that one, and says what happened.
 
@@ -17,6 +18,7 @@
 mod clients;
 mod cluster;
 mod history;
+mod hung_disks;
 mod lease_holder;
 mod liveness;
 mod promises;

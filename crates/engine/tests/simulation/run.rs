@@ -220,6 +220,10 @@ async fn is_whole(world: &Shared) -> bool {
             world.note(format!("not ready: {ready:?}"));
             return false;
         }
+        if life.node.raft_status().is_disk_stalled {
+            world.note("a member is still stalled".to_owned());
+            return false;
+        }
     }
     if !last_word(world).await {
         world.note("the last word is not taken".to_owned());

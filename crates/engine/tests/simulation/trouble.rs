@@ -52,7 +52,7 @@ pub async fn trouble(world: &Shared, time: Duration) {
         // On slow disks a cluster needs longer to get over anything.
         let pause = if world.slow.is_some() { millis(100, 7000) } else { millis(10, 700) };
         tokio::time::sleep(pause).await;
-        match random_below(109) {
+        match random_below(114) {
             0..18 => fall(world, Crash::Killed),
             18..32 => fall(world, Crash::PowerLost),
             32..38 => all_fall(world),
@@ -64,6 +64,7 @@ pub async fn trouble(world: &Shared, time: Duration) {
             78..84 => storm(world),
             84..90 => hand_over(world),
             90..99 => bad_links(world),
+            99..104 => hung_disk(world),
             _ => change_members(world),
         }
     }
@@ -161,6 +162,15 @@ fn slow_disk(world: &Shared) {
     later(millis(100, 2000), move || disk::set_sync_duration(&drive, usual));
 }
 
+fn hung_disk(world: &Shared) {
+    let chosen = leader(world).filter(|_| random_bool(50)).map(|it| it.0).or_else(|| seat(world));
+    let Some(chosen) = chosen else { return };
+    world.note(format!("the disk of seat {chosen} hangs"));
+    disk::set_hung(&world.seats.lock()[chosen].drive(), true);
+    let world = Arc::clone(world);
+    later(millis(1000, 6000), move || disk::set_hung(&world.seats.lock()[chosen].drive(), false));
+}
+
 fn full_disk(world: &Shared) {
     let Some(chosen) = seat(world) else { return };
     world.note(format!("the disk of seat {chosen} is full"));
@@ -229,6 +239,7 @@ fn heal(world: &Shared) {
     for chosen in 0..count {
         let drive = world.seats.lock()[chosen].drive();
         disk::set_full(&drive, false);
+        disk::set_hung(&drive, false);
         disk::set_sync_duration(&drive, sync(world));
         power_on(world, chosen);
     }
