@@ -11,7 +11,6 @@ use super::support::{Cluster, Engine, eventually, on_both_engines, quorate};
 
 on_both_engines![
     the_other_engine_refuses_the_data_names_the_way_and_leaves_every_byte_as_it_was,
-    a_place_with_the_logs_of_both_is_damaged_and_never_empty,
     a_cluster_of_the_other_engine_is_not_joined_and_nothing_is_touched,
 ];
 
@@ -81,7 +80,10 @@ fn a_cluster_of_the_other_engine_is_not_joined_and_nothing_is_touched(engine: En
     });
 }
 
-fn a_place_with_the_logs_of_both_is_damaged_and_never_empty(engine: Engine) {
+/// The opposite, an etcd that has run on the embedded engine's data, is in `guard`.
+#[test]
+fn the_data_of_etcd_with_a_log_of_the_embedded_engine_is_damaged_and_never_empty() {
+    let engine = Engine::Upstream;
     let cluster = Cluster::running(engine, 1);
     let node = &cluster.nodes[0];
     let rival = Cluster::running(engine.other(), 1);

@@ -15,6 +15,7 @@ mod engine;
 mod flag_coverage;
 mod force_new_cluster;
 mod founding;
+mod guard;
 mod hostile;
 mod inspect;
 mod joining;

@@ -20,6 +20,7 @@ use quorate_cluster::{ClusterId, EtcdVersion, Incarnation, LogDefect, MemberId};
 use quorate_engine::log;
 use quorate_engine::log::LogError;
 
+use crate::home::has_stamp_of;
 use crate::wal;
 pub use crate::wal::LogEnd;
 use crate::wal::{WalError, WalIds, WalReport};
@@ -72,28 +73,38 @@ pub fn log_dir(data: &Path) -> PathBuf {
 /// Reads which cluster and member the log in a data directory belongs to; `None` if there is no
 /// log.
 ///
+/// If the directory is stamped as the embedded engine's, a log of etcd in it does not count. An
+/// etcd that was started there by mistake has left it.
+///
 /// # Errors
 ///
 /// [`WalError::Io`] if anything cannot be read or has the format of a later version.
-/// [`WalError::Damaged`] if a log has no IDs, or if there are logs of both engines.
+/// [`WalError::Damaged`] if a log has no IDs, or if there are logs of both engines otherwise.
 pub fn read_ids(data: &Path) -> Result<Option<DataIds>, WalError> {
+    let own = read_embedded_ids(data)?;
+    if own.is_some_and(|it| has_stamp_of(data, &it)) {
+        return Ok(own);
+    }
     let upstream = wal::read_ids(data)?.map(|it| DataIds {
         engine: EngineKind::Upstream,
         cluster: it.cluster,
         member: it.member,
         incarnation: None,
     });
-    let own = log::read_ids(&log_dir(data)).map_err(|it| to_wal_error(data, it))?;
-    let own = own.map(|it| DataIds {
-        engine: EngineKind::Embedded,
-        cluster: it.cluster,
-        member: it.member,
-        incarnation: Some(it.incarnation),
-    });
     match (upstream, own) {
         (Some(_), Some(_)) => Err(WalError::Damaged(two_logs_defect(data))),
         (upstream, own) => Ok(upstream.or(own)),
     }
+}
+
+fn read_embedded_ids(data: &Path) -> Result<Option<DataIds>, WalError> {
+    let ids = log::read_ids(&log_dir(data)).map_err(|it| to_wal_error(data, it))?;
+    Ok(ids.map(|it| DataIds {
+        engine: EngineKind::Embedded,
+        cluster: it.cluster,
+        member: it.member,
+        incarnation: Some(it.incarnation),
+    }))
 }
 
 /// Reads the whole log in a data directory and checks every record; `None` if there is no log.
@@ -103,7 +114,8 @@ pub fn read_ids(data: &Path) -> Result<Option<DataIds>, WalError> {
 ///
 /// [`WalError::Io`] if anything cannot be read.
 pub fn check_log(data: &Path) -> Result<Option<WalReport>, WalError> {
-    let upstream = wal::check_records(data)?;
+    let is_embedded = matches!(read_embedded_ids(data), Ok(Some(it)) if has_stamp_of(data, &it));
+    let upstream = if is_embedded { None } else { wal::check_records(data)? };
     let own = match log::check_records(&log_dir(data)) {
         Ok(own) => own.map(to_wal_report),
         Err(LogError::Damaged(defect)) => {

@@ -92,6 +92,18 @@ pub(super) fn wrong_engine_refusal(home: &NodeHome, engine: EngineKind) -> Start
     refusal(ExitKind::BadConfig, format!("the data in {} is of {whose}", home.data_dir().display()))
 }
 
+/// The refusal to start beside the files of an etcd to which clients may have written. Only a person
+/// can tell whether those writes are needed.
+pub(super) fn used_etcd_refusal(home: &NodeHome) -> StartRefusal {
+    let data = home.data_dir();
+    let data = data.display();
+    let what = format!(
+        "the data in {data} is intact, but an etcd has run there, and clients may have written to \
+         it; move {data}/member out of that directory, and the node starts without those writes"
+    );
+    refusal(ExitKind::BadConfig, what)
+}
+
 /// Refuses to join a cluster that runs the other engine, because the two have different protocols.
 /// The new member would wait for the leader for ever, and as a voter it would count for a quorum
 /// without ever answering.

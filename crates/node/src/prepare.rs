@@ -16,7 +16,7 @@ use quorate_cluster::{
 use super::barrier::{self, FoundingPlan, StartRefusal};
 use super::data::EngineKind;
 use super::decide::{Decision, StartContext, decide_start};
-use super::engine_check::check_engine;
+use super::engine_check::{check_engine, used_etcd_refusal};
 use super::founders::{Founders, derive_founding_id};
 use super::home::{HomeError, HomeLock, NodeHome, NodePhase, SetAside, Stamp, UnverifiedData};
 use super::listen_urls;
@@ -157,6 +157,9 @@ pub async fn prepare_node(
         }
         Decision::StartFromData { member } => {
             listen_urls::check_ports_free(&config)?;
+            if engine == EngineKind::Embedded && !home.move_unused_etcd_aside(lock)? {
+                return Err(used_etcd_refusal(home));
+            }
             if let (Some(data), Some(data_origin)) = (&unverified, &context.data_origin) {
                 peer_address::restore_stamp(home, lock, data, data_origin)?;
             }

@@ -122,7 +122,8 @@ pub(super) async fn import_file(
     if snapshot_file::read_records(file, append)? != *summary {
         return refuse("it has changed while it was read; restore a copy of it");
     }
-    Ok(data.finish(state, MemberIds { cluster, member, incarnation }, founders).await?)
+    data.finish(state, MemberIds { cluster, member, incarnation }, founders).await?;
+    Ok(crate::home::write_guard(data_dir)?)
 }
 
 fn refuse<T>(reason: impl Into<String>) -> Result<T, RestoreError> {
@@ -258,8 +259,9 @@ impl Drop for Target {
         let _ = fs::remove_dir_all(self.home.dir());
         if !self.is_complete {
             let _ = fs::remove_file(data_dir.join("quorate-stamp.json"));
-            let _ = fs::remove_dir_all(data_dir.join("log"));
-            let _ = fs::remove_dir_all(data_dir.join("store"));
+            for part in ["log", "store", "member"] {
+                let _ = fs::remove_dir_all(data_dir.join(part));
+            }
             if self.was_created {
                 let _ = fs::remove_dir(data_dir);
             }

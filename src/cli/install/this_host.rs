@@ -178,5 +178,6 @@ fn describe_other_etcd(own_pids: &BTreeSet<u32>) -> Vec<String> {
 
 fn find_etcd_data() -> Option<PathBuf> {
     let below = fs::read_dir(ETCD_DIR).ok()?.flatten().map(|it| it.path());
-    below.chain([PathBuf::from(ETCD_DIR)]).find(|it| it.join("member/wal").is_dir())
+    let is_of_etcd = |it: &PathBuf| it.join("member/wal").is_dir() && !it.join("store").is_dir();
+    below.chain([PathBuf::from(ETCD_DIR)]).find(is_of_etcd)
 }

@@ -27,14 +27,15 @@ fn a_cluster_of_the_former_release_is_upgraded_and_taken_back_under_load() {
     let nodes = nodes.run();
     let mut load = Load::start(&nodes.endpoints(), 8);
     load.goes_on(500, &nodes.all);
-    // An upgrade that is given up half-way is taken back by replacing members, because the former
-    // release cannot read their stores.
+    // An upgrade from 0.1 that is given up half-way is taken back by replacing members, because that
+    // release cannot read their stores. Later ones start from the data, beside the guard against etcd.
+    let is_0_1 = Ran::of(former.to_str().unwrap(), &["--version"]).text().contains(" 0.1.");
     let (a, b, c) = (&nodes.all[0], &nodes.all[1], &nodes.all[2]);
     for (node, program) in
         [(a, &this), (b, &this), (b, &former), (a, &former), (c, &this), (a, &this), (b, &this)]
     {
         let release = if *program == this { "this" } else { "the former" };
-        if *program == former {
+        if *program == former && is_0_1 {
             // With a complete log, the former release would build its store again.
             node.wait_until_log_is_purged();
         }
@@ -44,7 +45,7 @@ fn a_cluster_of_the_former_release_is_upgraded_and_taken_back_under_load() {
         // other release may lead.
         load.goes_on(1000, &nodes.all);
         node.runs_program(program);
-        if *program == former {
+        if *program == former && is_0_1 {
             nodes.start(node);
             node.ended().is(ExitKind::DataDamaged);
             node.wipe();

@@ -46,7 +46,7 @@ use tokio::task::{AbortHandle, JoinHandle};
 use super::barrier::StartRefusal;
 use super::data::DataWatch;
 use super::founders::Founders;
-use super::home::{NodePhase, Stamp};
+use super::home::{NodePhase, Stamp, write_guard};
 use super::node_process::{NodeProcess, clean_exit};
 use super::prepare::{PreparedNode, other_peer_urls};
 use super::standby::Standby;
@@ -176,6 +176,10 @@ impl NodeProcess {
         // The engine has a log now, which shows that the member has run. So the record of the
         // node's agreement to create the cluster is no longer needed.
         self.home.clear_promise(&self.lock)?;
+        if let Err(error) = write_guard(&self.home.data_dir()) {
+            let error = text_with_sources(&error);
+            tracing::warn!(%error, "an etcd that is started on this data would serve an empty store");
+        }
         self.state.engine = Some(self.state.wrapper);
         self.state.phase = NodePhase::Running;
         self.publish_state();

@@ -302,7 +302,9 @@ pub(super) fn move_engine_files(from: &Path, dir: &Path) -> Result<(), HomeError
 fn move_order(file_path: &Path) -> u8 {
     match file_path.file_name().and_then(|it| it.to_str()) {
         Some(STAMP_COPY_FILE) => 0,
-        Some("log" | "member") => 2,
+        Some("member") => 2,
+        // Beside `log`, `member` has only the guard against etcd.
+        Some("log") => 3,
         _ => 1,
     }
 }

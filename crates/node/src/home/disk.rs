@@ -213,6 +213,12 @@ fn is_stamp_of(stamp: &Stamp, ids: &DataIds) -> bool {
         && ids.incarnation.is_none_or(|it| it == stamp.incarnation)
 }
 
+/// Whether the copy of the stamp in a data directory can be read, and matches these IDs.
+pub(crate) fn has_stamp_of(data: &Path, ids: &DataIds) -> bool {
+    let copy = read_json::<StampCopy>(&data.join(STAMP_COPY_FILE));
+    copy.ok().flatten().is_some_and(|it| is_stamp_of(&it.stamp, ids))
+}
+
 /// The files and directories in a data directory that belong to the engine or to `quorate`.
 pub(super) fn engine_files(data: &Path) -> Result<Vec<PathBuf>, HomeError> {
     list_entries(data, |name| !is_unrelated_file(name))

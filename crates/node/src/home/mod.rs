@@ -23,6 +23,7 @@ mod aside;
 mod disk;
 mod durable_file;
 mod first_start;
+mod guard;
 mod location;
 mod lock;
 mod log_end;
@@ -40,8 +41,10 @@ use std::{fs, io};
 
 pub use aside::SetAside;
 pub use disk::UnverifiedData;
+pub(super) use disk::has_stamp_of;
 pub(super) use durable_file::sync_dir;
 pub use durable_file::{create_dirs, read_json, replace_file, write_json, write_text};
+pub(super) use guard::write_guard;
 pub use lock::{HomeLock, LockHolder};
 pub use log_file::{LogFile, MAX_LOG_BYTES};
 pub use process::ProcessRef;

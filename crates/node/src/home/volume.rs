@@ -8,6 +8,7 @@ use quorate_io::clock::Clock;
 
 use super::NodeHome;
 use super::lock::ETCD_DATABASE;
+use crate::data::log_dir;
 
 /// A defragmentation that has written nothing for this long hangs, or has left its copy behind.
 /// etcd writes after every 10,000 keys.
@@ -18,7 +19,8 @@ impl NodeHome {
     pub fn data_volume(&self) -> Option<DataVolume> {
         let stat = rustix::fs::statvfs(&self.data).ok().filter(|it| it.f_blocks > 0)?;
         let database = self.data.join(ETCD_DATABASE);
-        let has_etcd_file = database.try_exists().ok()?;
+        // An etcd that the guard stops has created its file by then.
+        let has_etcd_file = database.try_exists().ok()? && !log_dir(&self.data).exists();
         Some(DataVolume {
             capacity_bytes: stat.f_blocks.saturating_mul(stat.f_frsize),
             free_bytes: stat.f_bavail.saturating_mul(stat.f_frsize),

@@ -3,7 +3,7 @@
 //!
 //! A log is never changed here. [`read_ids`] reads only the first records of each segment, which is
 //! fast enough for every start of a node. [`check_records`] reads every record.
-//! [`copy_for_new_cluster`] writes a copy for a recovery.
+//! [`summarize`] reads what the entries mean. [`copy_for_new_cluster`] writes a copy for a recovery.
 //!
 //! A log that etcd starts from is reported as intact, and one that etcd refuses as damaged. There
 //! is one exception, which protects acknowledged entries. If the length field of a record points
@@ -15,6 +15,8 @@
 
 mod record;
 mod recover;
+mod snapshot_files;
+mod summary;
 
 use std::fs::{self, File};
 use std::io::{self, BufReader, Read};
@@ -30,6 +32,7 @@ use self::record::{
     read_frame,
 };
 pub use self::recover::copy_for_new_cluster;
+pub use self::summary::{LogSummary, RaftRole, newest_snapshot_path, summarize};
 
 /// The member that writes a log, as recorded at the beginning of each segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -19,6 +19,14 @@ pub(super) const KIND_HARD_STATE: i64 = 3;
 /// The kind of a record that says that a snapshot was taken.
 pub(super) const KIND_SNAPSHOT: i64 = 5;
 
+/// The type of a raft entry that changes the member list.
+pub(super) const ENTRY_CONF_CHANGE: i32 = 1;
+/// The types of such a change. Adding a voter also promotes a learner.
+pub(super) const ADD_VOTER: i32 = 0;
+pub(super) const REMOVE: i32 = 1;
+pub(super) const UPDATE: i32 = 2;
+pub(super) const ADD_LEARNER: i32 = 3;
+
 /// etcd before 3.5.5 refuses records of this length or more. Since then, a record may be as long as
 /// the rest of its file, and this is also the limit here. A segment has 64 MB, and only its last
 /// record may extend beyond them.
@@ -74,6 +82,16 @@ pub(super) struct Snapshot {
     /// Written since etcd 3.5.
     #[prost(message, optional, tag = "3")]
     pub(super) members: Option<ConfState>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct ConfChange {
+    #[prost(int32, tag = "2")]
+    pub(super) kind: i32,
+    #[prost(uint64, tag = "3")]
+    pub(super) member: u64,
+    #[prost(bytes = "vec", tag = "4")]
+    pub(super) context: Vec<u8>,
 }
 
 /// The members as of a snapshot.

@@ -8,7 +8,7 @@
 //! server, 3.4 and 3.6. etcd skips the removal of a member that is not in its list.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, BufWriter, Write};
 use std::path::Path;
 
@@ -17,46 +17,14 @@ use prost::Message;
 use quorate_cluster::ClusterId;
 
 use super::record::{
-    ConfState, Entry, HardState, KIND_CRC, KIND_ENTRY, KIND_HARD_STATE, KIND_METADATA,
-    KIND_SNAPSHOT, Metadata, Record, Snapshot, write_frame,
+    ADD_LEARNER, ADD_VOTER, ConfChange, ConfState, ENTRY_CONF_CHANGE, Entry, HardState, KIND_CRC,
+    KIND_ENTRY, KIND_HARD_STATE, KIND_METADATA, KIND_SNAPSHOT, Metadata, REMOVE, Record, Snapshot,
+    write_frame,
 };
-use super::{NextRecord, SegmentReader, check_records, list_segments, running_checksum, wal_dir};
-
-/// The type of a raft entry that changes the member list.
-const ENTRY_CONF_CHANGE: i32 = 1;
-/// The types of such a change. Adding a voter also promotes a learner.
-const ADD_VOTER: i32 = 0;
-const REMOVE: i32 = 1;
-const ADD_LEARNER: i32 = 3;
-
-#[derive(Clone, PartialEq, Message)]
-struct ConfChange {
-    #[prost(int32, tag = "2")]
-    kind: i32,
-    #[prost(uint64, tag = "3")]
-    member: u64,
-    #[prost(bytes = "vec", tag = "4")]
-    context: Vec<u8>,
-}
-
-/// A file `member/snap/*.snap`, of which only the members are read.
-#[derive(Clone, PartialEq, Message)]
-struct SnapshotFile {
-    #[prost(message, optional, tag = "2")]
-    snapshot: Option<RaftSnapshot>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct RaftSnapshot {
-    #[prost(message, optional, tag = "2")]
-    metadata: Option<SnapshotMetadata>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct SnapshotMetadata {
-    #[prost(message, optional, tag = "1")]
-    members: Option<ConfState>,
-}
+use super::{
+    NextRecord, SegmentReader, check_records, list_segments, running_checksum, snapshot_files,
+    wal_dir,
+};
 
 /// Writes the log of the data dir `from` into the data dir `to`, for a new cluster of its member
 /// alone. The log's directory in `to` has to exist. The files are synced, but not that directory.
@@ -139,13 +107,9 @@ impl MemberHistory {
     /// etcd 3.4 has the members of a snapshot only in these files, and not in its log.
     fn from_snapshot_files(data: &Path) -> io::Result<MemberHistory> {
         let mut history = MemberHistory::default();
-        for entry in fs::read_dir(data.join("member/snap"))? {
-            let path = entry?.path();
-            if path.extension().is_some_and(|it| it == "snap") {
-                // etcd skips a file that it cannot decode too, and starts from an older one.
-                let file = SnapshotFile::decode(fs::read(path)?.as_slice()).ok();
-                history.snapshots.extend(file.and_then(|it| it.snapshot?.metadata?.members));
-            }
+        for path in snapshot_files::list(data)? {
+            let snapshot = snapshot_files::read(&path)?;
+            history.snapshots.extend(snapshot.and_then(|it| it.metadata?.members));
         }
         Ok(history)
     }

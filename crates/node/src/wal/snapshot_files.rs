@@ -1,0 +1,82 @@
+//! Reads the files `member/snap/*.snap`, in which etcd keeps its raft snapshots: raft's
+//! configuration, and the whole store of the v2 API as JSON (etcd's `snappb` and `v2store`).
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use prost::Message;
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+
+use super::record::ConfState;
+
+/// The largest file that is read. Without keys of the v2 API, one has a few kilobytes.
+const MAX_FILE_BYTES: u64 = 1 << 30;
+
+#[derive(Clone, PartialEq, Message)]
+struct SnapshotFile {
+    #[prost(message, optional, tag = "2")]
+    snapshot: Option<RaftSnapshot>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct RaftSnapshot {
+    #[prost(bytes = "bytes", tag = "1")]
+    v2_store: Bytes,
+    #[prost(message, optional, tag = "2")]
+    pub(super) metadata: Option<SnapshotMetadata>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct SnapshotMetadata {
+    #[prost(message, optional, tag = "1")]
+    pub(super) members: Option<ConfState>,
+    #[prost(uint64, tag = "2")]
+    pub(super) index: u64,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct V2Store {
+    root: V2Directory<V2Directory<IgnoredAny>>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct V2Directory<Child> {
+    children: Option<BTreeMap<String, Child>>,
+}
+
+impl RaftSnapshot {
+    /// Whether clients have keys in the v2 store, which are below `/1`. A store that cannot be
+    /// parsed may have some.
+    pub(super) fn may_have_v2_keys(&self) -> bool {
+        let Ok(store) = serde_json::from_slice::<V2Store>(&self.v2_store) else { return true };
+        let keys = store.root.children.and_then(|mut it| it.remove("1")?.children);
+        keys.is_some_and(|it| !it.is_empty())
+    }
+}
+
+/// The snapshot files of a data dir, oldest first. Their names are `TERM-INDEX.snap`, both in 16
+/// hex digits.
+pub(super) fn list(data: &Path) -> io::Result<Vec<PathBuf>> {
+    let entries = fs::read_dir(data.join("member/snap"))?;
+    let mut paths = entries.map(|it| Ok(it?.path())).collect::<io::Result<Vec<_>>>()?;
+    paths.retain(|path| path.extension().is_some_and(|it| it == "snap"));
+    paths.sort();
+    Ok(paths)
+}
+
+/// `None` if the file cannot be decoded. etcd skips such a file too, and starts from an older one.
+pub(super) fn read(path: &Path) -> io::Result<Option<RaftSnapshot>> {
+    let mut file = File::open(path)?;
+    if file.metadata()?.len() > MAX_FILE_BYTES {
+        return Err(io::Error::other(format!("it has more than {MAX_FILE_BYTES} bytes")));
+    }
+    let mut content = Vec::new();
+    file.read_to_end(&mut content)?;
+    Ok(SnapshotFile::decode(Bytes::from(content)).ok().and_then(|it| it.snapshot))
+}

@@ -1,0 +1,236 @@
+//! Reads what no call to an upstream etcd tells: whether raft counts the member's vote, and what
+//! the v2 API has left in its data.
+//!
+//! Like etcd at its start, this takes the newest raft snapshot and goes through the entries after
+//! it. etcd may run meanwhile.
+//!
+//! Source: `applyConfChange` and `applyEntryNormal` in etcd's server, 3.4 to 3.6.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use prost::Message;
+
+use super::record::{
+    ADD_LEARNER, ADD_VOTER, ConfChange, ENTRY_CONF_CHANGE, Entry, KIND_ENTRY, KIND_SNAPSHOT,
+    Snapshot, UPDATE,
+};
+use super::snapshot_files::{self, RaftSnapshot};
+use super::{NextRecord, SegmentReader, WalError, damage_error, list_segments, read_ids, wal_dir};
+
+/// What raft's own configuration makes of a member. The member list is kept apart from it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RaftRole {
+    /// It was added as a voter, or promoted.
+    Voter,
+    /// It was added as a learner, and no promotion has followed.
+    Learner,
+    /// Its URL was updated while it was a learner, and a promotion has followed. An etcd that lists
+    /// such a learner as a voter skips the promotion, and the log does not show which etcd ran.
+    MaybePromoted,
+}
+
+/// What the data of an upstream etcd says beyond its keys.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LogSummary {
+    /// The role of the log's own member; `None` if the log does not reach its addition yet.
+    pub role: Option<RaftRole>,
+    /// The index of the last entry, or of the snapshot if none follows.
+    pub last_index: u64,
+    /// The last entry after the snapshot that is a request of the v2 API, at which etcd 3.6 panics.
+    pub last_v2_request: Option<u64>,
+    /// Whether there are keys of the v2 API. A deletion counts only from the next snapshot on.
+    pub may_have_v2_keys: bool,
+    /// Whether clients may have stored anything. A snapshot does not tell, and so counts.
+    pub may_have_client_writes: bool,
+}
+
+/// A request of the v2 API (`etcdserverpb.Request`).
+#[derive(Clone, PartialEq, Message)]
+struct V2Request {
+    #[prost(string, tag = "2")]
+    method: String,
+    #[prost(bytes = "bytes", tag = "3")]
+    path: Bytes,
+}
+
+/// The requests that give an empty store content (`etcdserverpb.InternalRaftRequest`).
+#[derive(Clone, PartialEq, Message)]
+struct InternalRequest {
+    #[prost(message, optional, tag = "2")]
+    v2: Option<V2Request>,
+    #[prost(bytes = "bytes", optional, tag = "4")]
+    put: Option<Bytes>,
+    #[prost(bytes = "bytes", optional, tag = "6")]
+    transaction: Option<Bytes>,
+    #[prost(bytes = "bytes", optional, tag = "1100")]
+    new_user: Option<Bytes>,
+    #[prost(bytes = "bytes", optional, tag = "1200")]
+    new_role: Option<Bytes>,
+}
+
+/// Reads the log and the newest snapshot of a data dir; `None` if there is no log.
+///
+/// # Errors
+///
+/// A file cannot be read, the log is damaged, or a running etcd has purged it meanwhile.
+pub fn summarize(data: &Path) -> Result<Option<LogSummary>, WalError> {
+    let Some(ids) = read_ids(data)? else { return Ok(None) };
+    let mut replay = Replay::new(ids.member.0, read_newest_snapshot(data)?);
+    let mut paths = list_segments(&wal_dir(data))?.into_iter().peekable();
+    while let Some(path) = paths.next() {
+        if paths.peek().and_then(|it| first_index(it)).is_some_and(|it| it <= replay.snapshot) {
+            continue;
+        }
+        let (mut reader, mut crc) = (SegmentReader::open(path.clone())?, None);
+        loop {
+            let (record, bytes) = match reader.next(&mut crc)? {
+                NextRecord::Record { record, bytes } => (record, bytes),
+                NextRecord::End => break,
+                NextRecord::Unreadable(_, true) if paths.peek().is_none() => break,
+                NextRecord::Unreadable(defect, _) => return Err(WalError::Damaged(defect)),
+            };
+            let added = match record.kind {
+                KIND_ENTRY => Entry::decode(record.data).ok().and_then(|it| replay.add(&it)),
+                KIND_SNAPSHOT => Snapshot::decode(record.data).ok().map(|it| {
+                    replay.summary.may_have_client_writes |= it.index > 0;
+                }),
+                _ => Some(()),
+            };
+            let what = "this entry cannot be decoded, or those before it are missing";
+            added.ok_or_else(|| damage_error(path.clone(), reader.offset, what))?;
+            reader.offset += bytes;
+        }
+    }
+    Ok(Some(replay.finish()))
+}
+
+/// The newest snapshot file, as a sign of whether etcd has taken another snapshot.
+pub fn newest_snapshot_path(data: &Path) -> Option<PathBuf> {
+    snapshot_files::list(data).ok()?.pop()
+}
+
+fn read_newest_snapshot(data: &Path) -> Result<Option<RaftSnapshot>, WalError> {
+    let paths = match snapshot_files::list(data) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        paths => paths.map_err(|source| WalError::Io { path: data.to_owned(), source })?,
+    };
+    let read =
+        |path: PathBuf| snapshot_files::read(&path).map_err(|source| WalError::Io { path, source });
+    paths.into_iter().rev().find_map(|path| read(path).transpose()).transpose()
+}
+
+/// The index of a segment's first entry, from its name.
+fn first_index(segment: &Path) -> Option<u64> {
+    u64::from_str_radix(segment.file_stem()?.to_str()?.split_once('-')?.1, 16).ok()
+}
+
+/// The summary of the entries that were read so far.
+struct Replay {
+    member: u64,
+    /// The index of the snapshot; 0 without one.
+    snapshot: u64,
+    /// The kinds of the changes of `member`, by log index.
+    changes: BTreeMap<u64, i32>,
+    summary: LogSummary,
+}
+
+impl Replay {
+    fn new(member: u64, snapshot: Option<RaftSnapshot>) -> Replay {
+        let may_have_v2_keys = snapshot.as_ref().is_some_and(RaftSnapshot::may_have_v2_keys);
+        let metadata = snapshot.and_then(|it| it.metadata).unwrap_or_default();
+        let members = metadata.members.unwrap_or_default();
+        let role = (members.voters.contains(&member).then_some(RaftRole::Voter))
+            .or(members.learners.contains(&member).then_some(RaftRole::Learner));
+        let summary = LogSummary {
+            role,
+            last_index: metadata.index,
+            last_v2_request: None,
+            may_have_v2_keys,
+            may_have_client_writes: metadata.index > 0,
+        };
+        Replay { member, snapshot: metadata.index, changes: BTreeMap::new(), summary }
+    }
+
+    /// `None` if the entry cannot be decoded, or does not follow those before it.
+    fn add(&mut self, entry: &Entry) -> Option<()> {
+        if entry.index <= self.snapshot {
+            return Some(());
+        }
+        if entry.index - 1 > self.summary.last_index {
+            return None;
+        }
+        // An entry replaces those that a former leader had written from its index on.
+        drop(self.changes.split_off(&entry.index));
+        self.summary.last_index = entry.index;
+        if entry.kind == ENTRY_CONF_CHANGE {
+            let change = ConfChange::decode(entry.data.clone()).ok()?;
+            self.changes
+                .extend((change.member == self.member).then_some((entry.index, change.kind)));
+            return Some(());
+        }
+        // As in etcd, what is no internal request is a bare request of the v2 API.
+        let v2 = match InternalRequest::decode(entry.data.clone()) {
+            Ok(InternalRequest { v2, put, transaction, new_user, new_role }) => {
+                let is_write = put.or(transaction).or(new_user).or(new_role).is_some();
+                self.summary.may_have_client_writes |= is_write;
+                v2
+            }
+            Err(_) => Some(V2Request::decode(entry.data.clone()).ok()?),
+        };
+        if let Some(request) = v2 {
+            self.add_v2_request(entry.index, &request);
+        }
+        Some(())
+    }
+
+    fn add_v2_request(&mut self, index: u64, V2Request { method, path }: &V2Request) {
+        // Members publish their attributes and the cluster's version below `/0`, and 3.6 accepts that.
+        if method == "PUT" && path.starts_with(b"/0/") {
+            return;
+        }
+        let is_write = matches!(method.as_str(), "PUT" | "POST");
+        self.summary.last_v2_request = Some(index);
+        self.summary.may_have_client_writes |= is_write;
+        self.summary.may_have_v2_keys |= is_write && path.starts_with(b"/1");
+    }
+
+    fn finish(self) -> LogSummary {
+        let (mut role, mut was_updated) = (self.summary.role, false);
+        for kind in self.changes.into_values() {
+            match (kind, role) {
+                (ADD_LEARNER, None) => role = Some(RaftRole::Learner),
+                (UPDATE, Some(RaftRole::Learner)) => was_updated = true,
+                (ADD_VOTER, _) if was_updated => role = Some(RaftRole::MaybePromoted),
+                (ADD_VOTER, _) => role = Some(RaftRole::Voter),
+                _ => {}
+            }
+        }
+        LogSummary { role, ..self.summary }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_role_follows_the_changes_of_the_own_member_that_were_not_overwritten() {
+        let role = |changes: &[(u64, i32, u64)]| {
+            let mut replay = Replay::new(7, None);
+            for &(index, kind, member) in changes {
+                let data = ConfChange { kind, member, context: Vec::new() }.encode_to_vec().into();
+                replay.add(&Entry { kind: ENTRY_CONF_CHANGE, term: 2, index, data })?;
+            }
+            replay.finish().role
+        };
+        let (added, updated) = ((1, ADD_LEARNER, 7), (2, UPDATE, 7));
+        assert_eq!(role(&[added, updated, (3, ADD_VOTER, 8)]), Some(RaftRole::Learner));
+        assert_eq!(role(&[added, updated, (3, ADD_VOTER, 7)]), Some(RaftRole::MaybePromoted));
+        assert_eq!(role(&[added, (2, ADD_VOTER, 7), (3, UPDATE, 7)]), Some(RaftRole::Voter));
+        assert_eq!(role(&[added, (2, ADD_VOTER, 7), (2, UPDATE, 8)]), Some(RaftRole::Learner));
+        assert_eq!(role(&[added, (3, UPDATE, 7)]), None, "the missing entry may be a promotion");
+    }
+}
