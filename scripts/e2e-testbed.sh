@@ -199,6 +199,15 @@ if [ -z "${QUORATE_E2E_ARCHIVES:-}" ]; then
         QUORATE_E2E_ARCHIVES=$QUORATE_E2E_ARCHIVES:$work/etcd.tar
         QUORATE_E2E_ETCD=etcd:e2e
         export QUORATE_E2E_ETCD
+        # `make upgrade` names the releases between which the operator upgrades etcd.
+        for release in ${QUORATE_E2E_ETCD_RELEASES:-}; do
+            # shellcheck disable=SC2086 # The variable is a list of arguments.
+            "$TESTBED/make-image" --tag "etcd:$release" --output "$work/etcd-$release.tar" ${libraries:-} \
+                --file "$(sh scripts/build-etcd.sh "$release")/etcd:/usr/local/bin/etcd" \
+                --entrypoint /usr/local/bin/etcd >/dev/null
+            QUORATE_E2E_ARCHIVES=$QUORATE_E2E_ARCHIVES:$work/etcd-$release.tar
+            export "QUORATE_E2E_ETCD_$(echo "${release%.*}" | tr . _)=etcd:$release"
+        done
     fi
 fi
 QUORATE_E2E_LOAD="$TESTBED/testbed load-image"

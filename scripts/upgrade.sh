@@ -10,6 +10,7 @@ later=$(sh scripts/build-etcd.sh)
 [ "$installed" -ge 6 ] || later=$(sh scripts/build-etcd.sh 3.6.18):$later
 [ "$installed" -ge 5 ] || later=$(sh scripts/build-etcd.sh 3.5.37):$later
 QUORATE_ETCD_DIRS=$later cargo test --locked --test scenarios -- --ignored --nocapture later_etcds
+QUORATE_E2E_ETCD_RELEASES="3.5.37 3.6.18" sh scripts/e2e-testbed.sh --if-possible --ignored etcd_3_5
 
 cargo test --locked --test torture --no-run
 for commit; do

@@ -170,6 +170,8 @@ pub(crate) fn run(mut args: Args, is_etcd: bool) -> anyhow::Result<ExitCode> {
                 config,
                 discovery,
                 forces_new_cluster,
+                has_auth: std::env::var(quorate_cluster::HAS_AUTH_VARIABLE)
+                    .is_ok_and(|it| it == "true"),
                 restore_file: args.restore_file.clone(),
                 request,
                 engine,

@@ -303,6 +303,7 @@ impl Agent {
 
     /// Ends the trials of this host's nodes that serve, and checks an engine that was replaced.
     async fn follow_engine_change(&mut self, survey: &Survey) {
+        let mut votes = BTreeMap::new();
         let (mut refusals, client) = (BTreeMap::new(), &self.observer.certificates.peer_client);
         for (name, place) in survey.places.iter().filter(|(_, it)| survey.is_own(it)) {
             let serving = survey.statuses.get(name).filter(|it| it.leader.is_some());
@@ -311,8 +312,11 @@ impl Agent {
             let check =
                 self.local.find_engine_refusal(&place.node, status, &place.peer_url, client);
             refusals.extend(check.await.map(|why| (place.node.clone(), why)));
+            let vote = self.local.find_unreported_vote(&place.node, status).await;
+            votes.extend(vote.map(|it| (place.node.clone(), it)));
         }
-        self.observer.source.lock().nodes.engine_refusals = refusals;
+        let nodes = &mut self.observer.source.lock().nodes;
+        (nodes.engine_refusals, nodes.unreported_votes) = (refusals, votes);
     }
 
     /// As the lead agent, puts the spec in force that was applied or has most votes. Returns
@@ -417,6 +421,7 @@ impl Agent {
             requests: requests.collect(),
             members: host.members.clone(),
             hashes: self.observer.interpreter.history.upkeep.hash_verdict().clone(),
+            hashing: self.observer.interpreter.history.upkeep.hashing_node(),
             certificates: self.services.certificates.clone(),
             backup: self.services.own_backup.clone(),
             backup_key: self.services.backup_key.map(|it| it.0),

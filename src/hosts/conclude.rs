@@ -204,7 +204,10 @@ impl<'a> Facts<'a> {
             let wanted = StartSettings::of(node_config(self.wanted, &[], name, ""));
             let is_asked = page.program.is_some()
                 && self.wanted.rollout.asks_for_restart(page.restarted_at.as_deref());
-            started.map_or(runs, |it| is_asked || page.has_newer_program || it.differ_from(&wanted))
+            page.etcd.needs_restart(self.wanted)
+                || started.map_or(runs, |it| {
+                    is_asked || page.has_newer_program || it.differ_from(&wanted)
+                })
         };
         let founding = self.record.founding.as_ref().filter(|_| survey.members.known().is_some());
         let process = if founding.is_some_and(|it| page.resumes_founding(it.id)) {
@@ -224,6 +227,7 @@ impl<'a> Facts<'a> {
                 detail: it.detail,
             }),
             data_gone: page.data_gone,
+            etcd: page.etcd,
             on_trial: page.on_trial,
             engine_refusal: page.engine_refusal.clone(),
             peer_url: started.and_then(|it| it.peer_urls.first().cloned()).or_else(last_known_url),
@@ -255,6 +259,7 @@ fn bare_node(place: &Place, process: Process, disk: Disk) -> ObservedNode {
         unhealthy_since: None,
         exit: None,
         data_gone: false,
+        etcd: quorate_cluster::EtcdFindings::default(),
         peer_url: place.member.map(|_| place.peer_url.clone()),
         outdated: false,
         on_trial: false,

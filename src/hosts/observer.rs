@@ -226,6 +226,7 @@ impl HostObserver {
         for page in survey.pages() {
             observed.upkeep.hashes.corrupt.extend(&page.hashes.corrupt);
             observed.upkeep.hashes.is_undecided |= page.hashes.is_undecided;
+            observed.upkeep.hashing = observed.upkeep.hashing.take().or(page.hashing.clone());
         }
         self.tracker.update(&mut self.host.members, wanted, &survey, &observed);
         let founding = self.record.founding.as_ref();

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_cluster::rollout::Program;
-use quorate_cluster::{Disk, MemberId, NodeName, Process, Wanted};
+use quorate_cluster::{Disk, EtcdFindings, MemberId, NodeName, Process, Vote, Wanted};
 use quorate_io::clock::Clock;
 use quorate_node::home::{NodeHome, ServiceState};
 use quorate_reconcile::history::ObservationHistory;
@@ -52,6 +52,8 @@ pub(super) struct OwnNodes {
     pub(super) cas: BTreeSet<String>,
     /// Why nodes that run could not be started again with the engine that is installed now.
     pub(super) engine_refusals: BTreeMap<NodeName, String>,
+    /// Whether raft counts the votes of members whose nodes do not report that.
+    pub(super) unreported_votes: BTreeMap<NodeName, Vote>,
     /// The engine with which nodes are started. `None` outside of an agent.
     pub(super) engine: Option<Engine>,
     /// The binaries that were installed in the agent's last turn.
@@ -72,6 +74,7 @@ impl OwnNodes {
             is_releasing: false,
             cas: BTreeSet::new(),
             engine_refusals: BTreeMap::new(),
+            unreported_votes: BTreeMap::new(),
             engine: None,
             program: None,
             unreported_exits: UnreportedExits::default(),
@@ -117,6 +120,10 @@ impl OwnNodes {
             exit,
             service,
             data_gone: node.is_data_gone(),
+            etcd: node.etcd_findings().unwrap_or_else(|| EtcdFindings {
+                vote: self.unreported_votes.get(name).copied().unwrap_or_default(),
+                ..EtcdFindings::default()
+            }),
             read_mib: node.read_mib(),
             has_newer_program: self.has_newer_program(&home)
                 || node.tls().is_some_and(|it| it.needs_restart(&self.cas)),

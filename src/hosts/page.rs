@@ -92,6 +92,8 @@ pub(super) struct HostPage {
     /// What this agent's comparisons of the keys have shown. A corrupt leader hands over before its
     /// removal, so the next lead agent needs this.
     pub(super) hashes: HashVerdict,
+    /// The node that hashes its keys for this agent, which may have handed over the lead for that.
+    pub(super) hashing: Option<NodeName>,
     /// The host's certificates; `None` if its cluster needs none.
     pub(super) certificates: Option<HostCertificates>,
     /// The state of the host's backup job; `None` if the job of another host does the work.
@@ -157,6 +159,9 @@ pub(super) struct NodePage {
     pub(super) exit: Option<AgedExit>,
     /// Whether the data directory was deleted under the running engine.
     pub(super) data_gone: bool,
+    /// What was found in the data of its upstream etcd.
+    #[serde(default)]
+    pub(super) etcd: quorate_cluster::EtcdFindings,
     /// How many MiB a starting node has read, which shows whether the start makes progress.
     pub(super) read_mib: u64,
     /// What the node was last started with; `None` if it never was.

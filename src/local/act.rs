@@ -351,6 +351,10 @@ impl LocalExecutor {
             .settings()
             .into_iter()
             .map(|(flag, value)| (render::env_name(&flag), value))
+            .chain([(
+                quorate_cluster::HAS_AUTH_VARIABLE.to_owned(),
+                wanted.options.has_auth.to_string(),
+            )])
             .collect();
         let engine = self.engine_in_force();
         let is_taken_back = change_trial::record_start(&home, &engine, config, &wanted.rollout)?;

@@ -153,6 +153,7 @@ pub struct LocalExecutor {
     last_statuses: BTreeMap<NodeName, LastStatus>,
     unreported_exits: UnreportedExits,
     installed_etcd: engine_change::InstalledEtcd,
+    etcd_logs: engine_change::EtcdLogs,
     /// How often each node was started in short succession, and when it was last started.
     recent_starts: BTreeMap<NodeName, (u32, Timestamp)>,
     /// Warnings, such as about kept set-asides, and whether each has been shown.
@@ -183,6 +184,7 @@ impl LocalExecutor {
             unreported_exits: UnreportedExits::default(),
             warnings: BTreeMap::new(),
             installed_etcd: None,
+            etcd_logs: engine_change::EtcdLogs::default(),
             recent_starts: BTreeMap::new(),
             unstoppable: BTreeMap::new(),
         }

@@ -80,6 +80,12 @@ impl LocalNode {
         self.reading.state.as_ref().filter(|_| is_running)?.tls.as_ref()
     }
 
+    /// What the running node has found in the data of its upstream etcd; `None` if it has not looked.
+    pub(crate) fn etcd_findings(&self) -> Option<quorate_cluster::EtcdFindings> {
+        let is_running = matches!(self.process(), Process::Running { .. });
+        self.reading.state.as_ref().filter(|_| is_running)?.etcd
+    }
+
     /// Whether the data directory was deleted under the running engine.
     pub(crate) fn is_data_gone(&self) -> bool {
         self.reading.state.as_ref().is_some_and(|it| it.data_gone)
@@ -198,6 +204,9 @@ impl LocalExecutor {
             if let Some((status, url)) = statuses.get(name).zip(node.peer_url.as_ref()) {
                 node.engine_refusal =
                     Box::pin(self.find_engine_refusal(name, status, url, &client)).await;
+                if let Some(vote) = Box::pin(self.find_unreported_vote(name, status)).await {
+                    node.etcd.vote = vote;
+                }
             }
         }
         let volume = |it: &NodeName| Some((it.clone(), self.home.node_home(it).data_volume()?));
@@ -255,12 +264,14 @@ impl LocalExecutor {
             promised: local_node.promised,
             exit: exit.map(|it| self.history.with_steady_time(name, it, self.clock.now(), now)),
             data_gone: local_node.is_data_gone(),
+            etcd: local_node.etcd_findings().unwrap_or_default(),
             peer_url: local_node
                 .config
                 .as_ref()
                 .and_then(|c| c.initial_advertise_peer_urls.first().cloned()),
             outdated: is_outdated(wanted, name, &self.home.node_home(name), &local_node)
                 || self.has_other_etcd(name)
+                || local_node.etcd_findings().is_some_and(|it| it.needs_restart(wanted))
                 || local_node.tls().is_some_and(|it| it.needs_restart(&self.certificates.cas)),
             on_trial: local_node.on_trial,
             engine_refusal: None,

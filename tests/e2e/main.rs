@@ -21,6 +21,7 @@
 //! | `QUORATE_E2E_PROFILE` | `release`: the image is optimised, and the operator's cost is asserted |
 //! | `QUORATE_E2E_TESTBED` | a command that can break machines: `testbed` |
 //! | `QUORATE_E2E_FORMER` | the image of the last release, for the upgrade from it |
+//! | `QUORATE_E2E_ETCD_3_5`, `QUORATE_E2E_ETCD_3_6` | images of these versions of etcd, for the upgrade |
 //! | `QUORATE_E2E_OUT` | where a scenario that fails leaves what was seen of it |
 //! | `QUORATE_E2E_KEEP` | leave the namespaces of failed scenarios |
 //!
@@ -47,6 +48,7 @@ mod backup_figures;
 mod clients;
 mod deletions;
 mod drains;
+mod etcd_upgrade;
 mod fields;
 mod former;
 mod foundings;

@@ -29,4 +29,5 @@ mod support;
 mod tls;
 mod torn;
 mod unstamped;
+mod v2_api;
 mod versions;

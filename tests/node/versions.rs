@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use quorate_cluster::{EtcdVersion, ExitKind};
+use quorate_cluster::{EtcdRelease, ExitKind};
 use quorate_engine::snapshot_file::read_cluster_version;
 use quorate_node::home::NodePhase;
 use quorate_node::upstream::admission::record_served_version;
@@ -47,6 +47,7 @@ fn an_etcd_that_skips_a_version_neither_founds_nor_restarts_nor_joins() {
     first.stop();
     run_newer(second, cluster.start(second)).is(ExitKind::BadConfig).says("3.99 skips a version");
 
-    record_served_version(&second.home, Cluster::founder(second), EtcdVersion(3, 99));
+    let release = EtcdRelease::from_number("3.99.0").unwrap();
+    record_served_version(&second.home, Cluster::founder(second), release);
     run_newer(second, cluster.start(second)).is(ExitKind::Unknown).says("the engine ended");
 }

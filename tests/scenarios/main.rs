@@ -27,3 +27,4 @@ mod spec_changes;
 mod tls;
 mod transcript;
 mod upgrades;
+mod upstream;

@@ -10,6 +10,7 @@
 pub mod auth;
 pub mod backup;
 pub mod backup_job;
+mod etcd_findings;
 mod exit;
 pub mod moves;
 mod node_log;
@@ -30,6 +31,7 @@ mod version;
 mod wanted;
 pub mod yaml;
 
+pub use etcd_findings::{EtcdFindings, HAS_AUTH_VARIABLE, V2Api, Vote};
 pub use exit::{Exit, ExitKind};
 pub use node_log::{LogEnd, NodeLog};
 pub use node_report::{NodePhase, NodeReport};
@@ -48,5 +50,5 @@ pub use setting::{
 };
 pub use store::{Alarm, FULL_VOLUMES_ID, ObservedStore};
 pub use upkeep::{DailyWindow, DataVolume, HashVerdict, ObservedUpkeep, UpkeepPolicy};
-pub use version::EtcdVersion;
+pub use version::{EtcdRelease, EtcdVersion};
 pub use wanted::{EngineOptions, RemediationLimits, Wanted, WantedNode};

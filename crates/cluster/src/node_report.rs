@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::tls::TlsReport;
-use super::{DataOwner, DataVolume, Disk, Exit, Incarnation, MemberId};
+use super::{DataOwner, DataVolume, Disk, EtcdFindings, Exit, Incarnation, MemberId};
 
 /// How far a node has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -55,6 +55,9 @@ pub struct NodeReport {
     /// The file system with the data of the running node, in rounded figures.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub volume: Option<DataVolume>,
+    /// What the running node has found in the data of its upstream etcd.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub etcd: Option<EtcdFindings>,
 }
 
 impl NodeReport {
@@ -139,6 +142,7 @@ mod tests {
             disk: None,
             tls: None,
             volume: None,
+            etcd: None,
         }
     }
 

@@ -114,6 +114,8 @@ pub struct ObservedNode {
     /// Whether the node has reported that its data directory was deleted while the engine was
     /// running, or its volume claim was deleted (safety 10).
     pub data_gone: bool,
+    /// What the running node has found in the data of its upstream etcd.
+    pub etcd: super::EtcdFindings,
     /// The peer URL with which it was last started, if it ever was. For a node that the spec no
     /// longer has, this tells which member it runs.
     pub peer_url: Option<String>,

@@ -142,6 +142,8 @@ pub struct ObservedUpkeep {
     pub has_just_disarmed: bool,
     /// What the comparisons of the members' keys have shown.
     pub hashes: HashVerdict,
+    /// The node whose upstream etcd hashes its keys, and applies no entry meanwhile.
+    pub hashing: Option<NodeName>,
     /// The nodes whose logs have lately been slow to sync. No step depends on them.
     pub slow_disks: BTreeSet<NodeName>,
 }
@@ -150,5 +152,10 @@ impl ObservedUpkeep {
     /// The nodes that are being defragmented.
     pub fn defragmenting(&self) -> impl Iterator<Item = &NodeName> {
         self.volumes.iter().filter(|(_, it)| it.is_defragmenting).map(|(node, _)| node)
+    }
+
+    /// The nodes whose members are paused on purpose (safety 47).
+    pub fn paused(&self) -> impl Iterator<Item = &NodeName> {
+        self.defragmenting().chain(&self.hashing)
     }
 }

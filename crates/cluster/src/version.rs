@@ -18,7 +18,7 @@ impl EtcdVersion {
 
     /// Reads the first line of `etcd --version`, `etcd Version: 3.4.23`.
     pub fn parse(output: &str) -> Option<Self> {
-        EtcdVersion::from_number(output.lines().next()?.strip_prefix("etcd Version: ")?)
+        EtcdRelease::parse(output).map(|it| it.version)
     }
 
     /// Whether this version has the setting `enable-v2`.
@@ -57,8 +57,77 @@ impl EtcdVersion {
     }
 }
 
+/// A release of etcd, such as 3.4.23.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct EtcdRelease {
+    /// Its major and minor version.
+    pub version: EtcdVersion,
+    /// Its patch level; `None` if that is not known.
+    pub patch: Option<u32>,
+}
+
+/// The patch levels that etcd's upgrade guides ask of all members before the next minor version.
+const MIN_PATCH_FOR_UPGRADE: [(EtcdVersion, u32); 2] =
+    [(EtcdVersion(3, 5), 32), (EtcdVersion(3, 6), 11)];
+
+impl EtcdRelease {
+    /// Reads a number such as `3.4.23` or `3.6.0-rc.1`.
+    pub fn from_number(number: &str) -> Option<Self> {
+        let patch = number.trim().split(['.', '-', '+']).nth(2).and_then(|it| it.parse().ok());
+        Some(EtcdRelease { version: EtcdVersion::from_number(number)?, patch })
+    }
+
+    /// Reads the first line of `etcd --version`, `etcd Version: 3.4.23`.
+    pub fn parse(output: &str) -> Option<Self> {
+        EtcdRelease::from_number(output.lines().next()?.strip_prefix("etcd Version: ")?)
+    }
+
+    /// Checks that a cluster with a member of this release may be upgraded to `engine`.
+    ///
+    /// # Errors
+    ///
+    /// The release to install first.
+    pub fn check_upgrade_to(self, engine: EtcdVersion) -> Result<(), String> {
+        let EtcdRelease { version, patch } = self;
+        let needed = MIN_PATCH_FOR_UPGRADE.iter().find(|it| it.0 == version && version < engine);
+        match needed.zip(patch) {
+            Some((&(_, needed), patch)) if patch < needed => Err(format!(
+                "etcd {engine} needs all members on {version}.{needed} or later first, and one has \
+                 {version}.{patch}; install the newest {version} before {engine}"
+            )),
+            _ => Ok(()),
+        }
+    }
+}
+
 impl fmt::Display for EtcdVersion {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}.{}", self.0, self.1)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_upgrade_to_a_later_minor_version_needs_a_patch_level() {
+        for (from, minor, is_allowed) in [
+            ("3.4.23", 5, true),
+            ("3.5.31", 6, false),
+            ("3.5.32", 6, true),
+            ("3.5.16", 5, true),
+            ("3.6.0-rc.1", 7, false),
+            ("3.6.10", 7, false),
+            ("3.6.11", 7, true),
+            ("3.6.10", 5, true),
+        ] {
+            let release = EtcdRelease::from_number(from).unwrap();
+            assert_eq!(
+                release.check_upgrade_to(EtcdVersion(3, minor)).is_ok(),
+                is_allowed,
+                "{from}"
+            );
+        }
     }
 }

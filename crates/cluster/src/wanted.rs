@@ -86,6 +86,8 @@ pub struct EngineOptions {
     pub metrics_urls: Vec<String>,
     /// Whether `--client-cert-auth` is left out, so that a certificate names no user.
     pub ignores_common_names: bool,
+    /// Whether the spec has `auth`, with which an upstream etcd has its v2 API off by default.
+    pub has_auth: bool,
     /// `None` for plain text. The reconciler sets this, because it depends on how far the members
     /// have moved towards `spec.tls`.
     pub tls: Option<WantedTls>,

@@ -32,6 +32,7 @@ pub(super) async fn check_engine(
             check_data_usable(home, engine, *member).await?;
             if let Some(version) = etcd {
                 admission::check_restart(version, home, &peers, &client).await?;
+                admission::check_log(version, home).await?;
             }
         }
         (Decision::JoinCluster { .. }, Some(live)) => {

@@ -59,6 +59,7 @@ impl NodeProcess {
             complaint: None,
             exit: None,
             tls: None,
+            etcd: None,
         };
         home.write_state(&state)?;
         let reporter = StateReporter::new(home.clone(), &state);

@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use quorate_client::ClientError;
 use quorate_client::peer::PeerMembers;
-use quorate_cluster::{Member, MemberId, MemberList, Role, quorum};
+use quorate_cluster::{EtcdVersion, Member, MemberId, MemberList, Role, quorum};
 
 use super::prepare::PEER_TIMEOUT;
 use super::tls::NodeTls;
@@ -96,13 +96,28 @@ async fn find_answer_without_login(lists: &LocalMemberLists, tls: &NodeTls) -> O
 }
 
 async fn read_list_if_healthy(member: &Member, tls: &NodeTls) -> Option<(MemberId, PeerMembers)> {
+    let version = tls.peer_client().version(member.peer_urls.first()?, PEER_TIMEOUT).await.ok()?;
+    let has_v2_api = EtcdVersion::from_number(&version.server).is_some_and(EtcdVersion::has_v2_api);
     for url in &member.client_urls {
-        if tls.client().is_healthy(url).await {
+        let has_read = if has_v2_api {
+            reads_before_refusing(url, tls).await
+        } else {
+            tls.client().is_healthy(url).await
+        };
+        if has_read {
             let lists = read_local_lists(member.peer_urls.iter().cloned().collect(), tls).await;
             return Some((member.id, lists.into_values().next()?));
         }
     }
     None
+}
+
+/// Whether an etcd 3.4 or 3.5 completes a linearizable read. Its health check may log a request of
+/// the v2 API, at which 3.6 panics. But these versions wait for the read index before they check the
+/// caller (`Range` in their `v3_server.go`), so the refusal of a read proves as much.
+async fn reads_before_refusing(client_url: &str, tls: &NodeTls) -> bool {
+    let error = tls.client().get(client_url, &[0], false).await.err();
+    error.is_none_or(|it| it.is_unauthorized())
 }
 
 /// The member list of a cluster with two voters, of which one has started and the other one is this

@@ -32,6 +32,8 @@ pub struct NodeRun {
     pub discovery: Option<Discovery>,
     /// `--force-new-cluster`.
     pub forces_new_cluster: bool,
+    /// Whether the cluster has `spec.auth`.
+    pub has_auth: bool,
     /// The snapshot file with which the node begins if it founds the cluster.
     pub restore_file: Option<PathBuf>,
     /// What `quorate up`, the operator or a person asks for, in addition to the configuration.
@@ -79,6 +81,7 @@ async fn run_until_exit(run: NodeRun) -> Exit {
     };
     node.state.phase = NodePhase::Ended;
     node.state.tls = None;
+    node.state.etcd = None;
     node.state.exit = Some(exit.clone());
     node.publish_state();
     notify::report_exit(&exit);
@@ -186,7 +189,7 @@ impl NodeProcess {
         match engine {
             CheckedEngine::Embedded(options) => self.run_embedded(options, &prepared, &tls).await,
             CheckedEngine::Upstream(engine) => {
-                self.run_upstream(&engine, &prepared.config, &tls).await
+                self.run_upstream(&engine, prepared.config, run.has_auth, &tls).await
             }
         }
     }

@@ -151,6 +151,7 @@ pub fn report_early_exit(home: Option<&NodeHome>, exit: &Exit, report_targets: &
             complaint: None,
             exit: Some(exit.clone()),
             tls: None,
+            etcd: None,
         };
         home.write_state(&state).ok()
     };
@@ -183,6 +184,7 @@ pub(super) fn report_exit_without_lock(
         disk: None,
         tls: None,
         volume: None,
+        etcd: None,
     };
     write_termination_log(log, &report);
 }
@@ -212,6 +214,7 @@ fn node_report(home: &NodeHome, state: &NodeState) -> NodeReport {
         incarnation: stamp.map(|it| it.incarnation),
         disk: None,
         tls: state.tls.clone(),
+        etcd: state.etcd,
         volume: home
             .data_volume()
             .filter(|_| state.phase == NodePhase::Running)

@@ -1,7 +1,7 @@
 //! What has to happen before a voter is stopped or removed: enough of the others become healthy
 //! (safety 14), and one of them takes over the leadership.
 
-use quorate_cluster::{Health, Member, ObservedNode, Process};
+use quorate_cluster::{Health, Member, ObservedNode, Process, Vote};
 
 use super::RuleOutcome;
 use super::evidence::{evidence, remediation_delay_ms};
@@ -50,6 +50,7 @@ pub(super) fn wait_for_healthy_others(view: &ClusterView<'_>, member: &Member) -
             (Process::Stopped, data) => {
                 data == NodeData::Holds(m.id) || view.wanted_node(m).is_some()
             }
+            _ if node.etcd.vote == Vote::Unconfirmed => true,
             _ => {
                 let since = node.unhealthy_since.unwrap_or(node.process_since);
                 !view.has_elapsed(since.max(node.process_since), remediation_delay_ms(view.wanted))

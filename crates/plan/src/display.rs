@@ -60,6 +60,8 @@ impl fmt::Display for RemoveReason {
             RemoveReason::Replace(evidence) => evidence.fmt(f),
             RemoveReason::Unwanted => f.write_str("not wanted any more"),
             RemoveReason::NoProgress => f.write_str("the learner makes no progress"),
+            RemoveReason::LearnerMoves => f.write_str("the learner is to have another address"),
+            RemoveReason::NeverVotes => f.write_str("listed as a voter, but a learner in raft"),
             RemoveReason::ForeignUnstarted => f.write_str("belongs to no node, and never started"),
         }
     }

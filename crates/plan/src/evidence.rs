@@ -109,14 +109,14 @@ pub(super) fn rejection_by_peers(node: &ObservedNode) -> Option<&Exit> {
 }
 
 /// The time at which a running voter that is not healthy counts as lost; `None` if it is healthy,
-/// does not run or is being defragmented. The time before the start of its present process does not
+/// does not run or is paused on purpose. The time before the start of its present process does not
 /// count.
 pub(super) fn counts_as_lost_at(
     view: &ClusterView<'_>,
     member: &Member,
     node: &ObservedNode,
 ) -> Option<Timestamp> {
-    if view.observed.upkeep.defragmenting().any(|it| Some(it) == view.node_of(member)) {
+    if view.observed.upkeep.paused().any(|it| Some(it) == view.node_of(member)) {
         return None;
     }
     let runs = matches!(node.process, Process::Running { .. });

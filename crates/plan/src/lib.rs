@@ -46,6 +46,7 @@ pub use member_counts::MemberCounts;
 pub use obstacle::{Loss, MemberLoss, Obstacle};
 use quorate_cluster::{NodeName, Observed, Wanted};
 pub use rollout::judge_rollout;
+pub use rules::upkeep::{MAX_LAG_ENTRIES, may_pause_for_hashes};
 use rules::{join, repair, restart, scale_down, update, upkeep};
 pub use simulate::{PlannedStep, reason_for_step, simulate};
 pub use standby::record_standby;
@@ -84,12 +85,13 @@ impl RuleOutcome {
 /// The rules, in the order in which they are asked (safety 15). The first one that returns
 /// [`RuleOutcome::Act`] decides on the step. If none does, the first [`RuleOutcome::Hold`] gives
 /// the reason for waiting.
-const RULES: [fn(&ClusterView<'_>) -> RuleOutcome; 18] = [
+const RULES: [fn(&ClusterView<'_>) -> RuleOutcome; 19] = [
     restart::start_stopped_members,
     scale_down::stop_unlisted_members,
     restart::stop_stuck_start,
     upkeep::disarm_corrupt,
     repair::remove_failed_learners,
+    repair::remove_false_voters,
     repair::remove_foreign_members,
     repair::remove_lost_voters,
     update::update_learner,

@@ -1,10 +1,10 @@
 //! The peer URL that a member is to have, and how the member list gets it (safety 20).
 
-use quorate_cluster::{Member, NodeName};
+use quorate_cluster::{Member, NodeName, Role};
 
 use super::RuleOutcome;
 use super::obstacle::Obstacle;
-use super::step::Step;
+use super::step::{RemoveReason, Step};
 use super::view::ClusterView;
 
 /// The peer URL that a member is to have: the one in the spec, or, if its node is no longer there,
@@ -23,6 +23,9 @@ pub(super) fn has_target_url(view: &ClusterView<'_>, member: &Member) -> bool {
 /// Puts the target URL of a member into the list, without regard to the quorum. This is for a
 /// learner, and for a stopped member that is about to be started at that URL. `None` if the list
 /// has the URL already.
+///
+/// A learner is removed instead, and is then added again with the new URL. After an update, etcd
+/// before 3.5.31 and 3.6.12 would list it as a voter, although raft does not count it.
 pub(super) fn correct_listed_peer_url(
     view: &ClusterView<'_>,
     member: &Member,
@@ -31,6 +34,11 @@ pub(super) fn correct_listed_peer_url(
     let url = target_url(view, member).filter(|_| !has_target_url(view, member))?;
     Some(match view.member_at_url(url, Some(member.id)) {
         Some(other) => RuleOutcome::Hold(blocked_by_taken_address(name, url, other)),
+        None if member.role == Role::Learner => RuleOutcome::Act(Step::Remove {
+            member: member.id,
+            node: Some(name.clone()),
+            why: RemoveReason::LearnerMoves,
+        }),
         None => RuleOutcome::Act(put_target_url_into_list(view, member, name)),
     })
 }

@@ -121,6 +121,8 @@ fn reason_for_removal(why: RemoveReason) -> &'static str {
     match why {
         RemoveReason::Unwanted => "the spec does not want it any more",
         RemoveReason::NoProgress => "it has no vote to lose, and may get on if it begins anew",
+        RemoveReason::LearnerMoves => "etcd may list a learner as a voter once its URL is updated",
+        RemoveReason::NeverVotes => "its vote never counts, and etcd refuses to promote it",
         RemoveReason::ForeignUnstarted => {
             "it counts as a voter and never votes, so one failure more would stall the others"
         }
@@ -327,6 +329,7 @@ impl SimulatedCluster<'_> {
                 unhealthy_since: None,
                 exit: None,
                 data_gone: false,
+                etcd: quorate_cluster::EtcdFindings::default(),
                 peer_url,
                 outdated: false,
                 on_trial: false,
@@ -351,7 +354,9 @@ impl SimulatedCluster<'_> {
         self.edit_member_list(|members| members.retain(|m| m.id != member));
         let what = match why {
             RemoveReason::Replace(evidence) => LedgerReason::Replaced(evidence),
-            RemoveReason::NoProgress => LedgerReason::LearnerGaveUp,
+            RemoveReason::NoProgress | RemoveReason::LearnerMoves | RemoveReason::NeverVotes => {
+                LedgerReason::LearnerGaveUp
+            }
             RemoveReason::Unwanted | RemoveReason::ForeignUnstarted => return,
         };
         if let Some(node) = node {

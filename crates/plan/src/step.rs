@@ -215,6 +215,10 @@ pub enum RemoveReason {
     Unwanted,
     /// It is a learner that made no progress in time.
     NoProgress,
+    /// It is a learner whose peer URL is to change (safety 20).
+    LearnerMoves,
+    /// It is listed as a voter, but raft has it as a learner (safety 7).
+    NeverVotes,
     /// It belongs to no known node and has never started (safety 19).
     ForeignUnstarted,
 }

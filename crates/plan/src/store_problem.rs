@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use quorate_cluster::{Alarm, MemberId, NodeName, Observed, Wanted};
+use quorate_cluster::{Alarm, MemberId, NodeName, Observed, V2Api, Vote, Wanted};
 
 use super::obstacle::comma_separated;
 use super::space::{Fullness, ROOM_PERCENT};
@@ -35,6 +35,10 @@ pub enum StoreProblem {
     VolumeNearlyFull(Vec<NodeName>),
     /// The disks of these nodes are slow enough to delay writes and to cause elections.
     SlowDisk(Vec<NodeName>),
+    /// Raft may not count the votes of these nodes' members, although they are listed as voters.
+    DoubtfulVoter(Vec<NodeName>),
+    /// etcd serves its v2 API despite `spec.auth`, because that has keys.
+    OpenV2Api,
 }
 
 /// What is lacking during the alarm `NOSPACE`.
@@ -63,8 +67,16 @@ pub enum Suspect {
 
 impl StoreProblem {
     /// What [`StoreProblem::reason`] can return.
-    pub const ALL_REASONS: [&str; 6] =
-        ["Corrupt", "NoSpace", "QuotaNearlyFull", "VolumeNearlyFull", "SlowDisk", "Fenced"];
+    pub const ALL_REASONS: [&str; 8] = [
+        "Corrupt",
+        "NoSpace",
+        "QuotaNearlyFull",
+        "VolumeNearlyFull",
+        "SlowDisk",
+        "Fenced",
+        "DoubtfulVoter",
+        "OpenV2Api",
+    ];
 
     /// The most severe problem that a member reports. Without a quorum, none is known.
     pub fn find(wanted: &Wanted, observed: &Observed) -> Option<StoreProblem> {
@@ -90,6 +102,7 @@ impl StoreProblem {
             (!nodes.is_empty())
                 .then_some(StoreProblem::VolumeNearlyFull(nodes))
                 .or((!slow.is_empty()).then_some(StoreProblem::SlowDisk(slow)))
+                .or_else(|| find_etcd_warning(&view))
         }
     }
 
@@ -103,7 +116,7 @@ impl StoreProblem {
 
     /// The problem as one word, for conditions, Events, JSON and metrics.
     pub fn reason(&self) -> &'static str {
-        let [corrupt, no_space, quota, volume, slow, fenced] = Self::ALL_REASONS;
+        let [corrupt, no_space, quota, volume, slow, fenced, doubtful, v2] = Self::ALL_REASONS;
         match self {
             StoreProblem::Corrupt(_) => corrupt,
             StoreProblem::NoSpace { .. } => no_space,
@@ -111,6 +124,8 @@ impl StoreProblem {
             StoreProblem::VolumeNearlyFull(_) => volume,
             StoreProblem::SlowDisk(_) => slow,
             StoreProblem::Fenced => fenced,
+            StoreProblem::DoubtfulVoter(_) => doubtful,
+            StoreProblem::OpenV2Api => v2,
         }
     }
 
@@ -143,6 +158,14 @@ impl StoreProblem {
                 "many fsyncs of {} take more than 128 ms, which can delay writes and cause elections",
                 comma_separated(nodes)
             ),
+            StoreProblem::DoubtfulVoter(nodes) => format!(
+                "raft may not count the vote of {}, whose peer URL was updated before its promotion",
+                comma_separated(nodes)
+            ),
+            StoreProblem::OpenV2Api => {
+                "etcd's v2 API stays on because it has keys, and spec.auth does not protect it"
+                    .into()
+            }
             StoreProblem::Fenced => {
                 "a standby has fenced it, to take its place (alarm CORRUPT)".into()
             }
@@ -198,6 +221,10 @@ impl StoreProblem {
                 }
             }
 StoreProblem::SlowDisk(_) => "look with `iostat -x 1` for what else uses the disk, or move the data to a faster one".into(),
+            StoreProblem::DoubtfulVoter(_) => "get a new member there with `quorate replace`".into(),
+            StoreProblem::OpenV2Api => {
+                "move those keys to v3 and set enable-v2 to false, or accept this with true".into()
+            }
             StoreProblem::Fenced => "do not disarm it; once that standby is promoted, stop this cluster".into(),
             StoreProblem::QuotaNearlyFull => format!("{RAISE}, or {COMPACT}"),
             StoreProblem::VolumeNearlyFull(_) => format!("{ENLARGE}, or {COMPACT}"),
@@ -209,6 +236,15 @@ impl fmt::Display for StoreProblem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}; {}", self.cause(), self.remedy())
     }
+}
+
+fn find_etcd_warning(view: &ClusterView<'_>) -> Option<StoreProblem> {
+    let doubtful = view.members_with_nodes().filter(|(.., it)| it.etcd.vote == Vote::Doubtful);
+    let doubtful: Vec<_> = doubtful.map(|(_, name, _)| name.clone()).collect();
+    let is_open = view.members_with_nodes().any(|(.., it)| it.etcd.v2_api == V2Api::KeptForKeys);
+    (!doubtful.is_empty())
+        .then_some(StoreProblem::DoubtfulVoter(doubtful))
+        .or(is_open.then_some(StoreProblem::OpenV2Api))
 }
 
 fn find_shortage(view: &ClusterView<'_>) -> Shortage {

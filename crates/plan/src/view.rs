@@ -192,7 +192,8 @@ impl<'a> ClusterView<'a> {
     /// Whether this is a healthy voter, according to both the member list and its own Status answer
     /// (safety 7).
     pub(super) fn is_healthy(&self, member: &Member) -> bool {
-        self.observed_node(member).is_some_and(|node| answers_as(node, member, Role::Voter))
+        let node = self.observed_node(member).filter(|it| it.etcd.vote.counts());
+        node.is_some_and(|node| answers_as(node, member, Role::Voter))
     }
 
     /// Whether the member answers, but has stopped storing entries.

@@ -1,13 +1,18 @@
 //! Compares the hashes of the members' keys, to find a corrupt member (safety 50).
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_client::{Client, Status};
+use parking_lot::Mutex;
+use quorate_client::Client;
 use quorate_cluster::{
-    Alarm, HashVerdict, MemberId, NodeName, Observed, Role, Timestamp, Wanted, quorum,
+    Alarm, HashVerdict, Health, MemberId, NodeName, Observed, Role, Timestamp, Wanted, quorum,
 };
+use quorate_plan::may_pause_for_hashes;
 use tokio::task::JoinSet;
+
+use crate::hash_pause::{PauseState, Pauses, Voter};
 
 /// How long a member may take to read all its keys.
 const HASH_TIMEOUT: Duration = Duration::from_secs(300);
@@ -41,6 +46,7 @@ pub(crate) struct HashCheck {
     last: HashVerdict,
     /// What that has in common with the one before.
     pub(crate) confirmed: HashVerdict,
+    pub(crate) pause: Arc<Mutex<PauseState>>,
 }
 
 /// Whose hashes decide.
@@ -93,6 +99,10 @@ impl HashCheck {
     ) {
         let has_alarm = seen.stores.values().flat_map(|it| &it.alarms).any(Alarm::is_corrupt);
         self.had_alarm &= has_alarm;
+        // On several hosts, the former lead agent may have handed over for the last hash.
+        if seen.upkeep.hashing.is_some() && self.running.is_empty() {
+            self.ended_at = Some(seen.now);
+        }
         let pause = self.pause_seconds(has_alarm).min(wanted.upkeep.hash_check_seconds);
         let members = seen.members.known().into_iter().flat_map(|it| &it.members);
         let voters = members.filter(|it| it.role == Role::Voter).count();
@@ -102,11 +112,29 @@ impl HashCheck {
         if pause == 0 || voters < 3 || !is_uniform || !is_due || !self.running.is_empty() {
             return;
         }
+        let is_upstream = seen.upkeep.volumes.values().any(|it| it.has_etcd_file);
+        let is_routine = !has_alarm && self.last.is_clean();
+        if is_upstream && is_routine && !may_pause_for_hashes(wanted, seen) {
+            return;
+        }
         self.had_alarm = has_alarm;
-        let urls: Vec<_> = seen.stores.keys().filter_map(|it| urls.get(it).cloned()).collect();
+        self.pause = Arc::default();
+        let may_lead = seen.nodes.values().filter_map(|it| match it.health {
+            Health::Answers { member, caught_up: true, .. } => Some(member),
+            _ => None,
+        });
+        let pauses = is_upstream.then(|| Pauses {
+            state: Arc::clone(&self.pause),
+            client: client.clone(),
+            is_routine,
+            may_lead: may_lead.collect(),
+        });
+        let urls = urls.iter().filter(|it| seen.stores.contains_key(it.0));
+        let urls = urls.map(|(node, url)| (node.clone(), url.clone())).collect();
         let client = client.with_timeout(HASH_TIMEOUT);
         let electorate = Electorate { voters, newcomers: self.newcomers(seen) };
-        self.running.spawn(async move { compare(&client, &urls, &electorate).await });
+        self.running
+            .spawn(async move { compare(&client, urls, pauses.as_ref(), &electorate).await });
     }
 
     fn pause_seconds(&self, has_alarm: bool) -> u64 {
@@ -122,32 +150,48 @@ impl HashCheck {
     }
 }
 
-async fn compare(client: &Client, urls: &[String], electorate: &Electorate) -> Option<HashVerdict> {
-    let mut members = Vec::new();
-    for url in urls {
-        members.push((url.as_str(), client.status(url).await.ok()?));
+async fn compare(
+    client: &Client,
+    urls: Vec<(NodeName, String)>,
+    pauses: Option<&Pauses>,
+    electorate: &Electorate,
+) -> Option<HashVerdict> {
+    let mut voters = Vec::new();
+    for (node, url) in urls {
+        voters.push(Voter { node, status: client.status(&url).await.ok()?, url });
     }
-    members.retain(|(_, it)| it.role == Role::Voter);
-    let common = members.iter().map(|(_, it)| it.revision).min()?;
+    voters.retain(|it| it.status.role == Role::Voter);
+    voters.sort_by_key(|it| it.status.leader == Some(it.status.member));
+    let common = voters.iter().map(|it| it.status.revision).min()?;
     // An idle etcd may have compacted at this revision. Asked for it by its number, it would refuse, or
     // answer from a cache that can be wrong (etcd's issues 14325 and 15919).
-    if members.iter().all(|(_, it)| it.revision == common)
-        && let Some(hashes) = read_hashes(client, &members, None).await
+    if voters.iter().all(|it| it.status.revision == common)
+        && let Some(hashes) = read_hashes(client, &voters, pauses, None).await
     {
         return judge(&hashes, electorate);
     }
-    judge(&read_hashes(client, &members, Some(common)).await?, electorate)
+    judge(&read_hashes(client, &voters, pauses, Some(common)).await?, electorate)
 }
 
 /// Asks one member after the other, so that the others have their disks for the clients.
 async fn read_hashes(
     client: &Client,
-    members: &[(&str, Status)],
+    voters: &[Voter],
+    pauses: Option<&Pauses>,
     revision: Option<i64>,
 ) -> Option<Vec<MemberHash>> {
-    let mut hashes = Vec::new();
-    for (url, status) in members {
+    let mut hashes: Vec<MemberHash> = Vec::new();
+    for voter in voters {
+        if let Some(pauses) = pauses {
+            let agree = hashes.windows(2).all(|it| it[0].hash == it[1].hash);
+            let agreeing: Vec<_> = hashes.iter().filter(|_| agree).map(|it| it.member).collect();
+            pauses.begin(voter, voters, &agreeing).await?;
+        }
+        let Voter { url, status, .. } = voter;
         let answer = client.hash_kv(url, revision.unwrap_or(0)).await.ok()?;
+        if let Some(pauses) = pauses {
+            pauses.end();
+        }
         // The latest revision is known only if no write has come meanwhile.
         let revision = revision.or(Some(answer.revision).filter(|it| *it == status.revision))?;
         let basis = (status.version.clone(), revision, answer.compact_revision);

@@ -118,7 +118,7 @@ impl ObservationHistory {
             nodes.get(name).is_some_and(|it| matches!(it.process, Process::Running { .. }))
         });
         let upkeep = self.upkeep.observe(wanted, &stores, volumes, now);
-        for name in upkeep.defragmenting() {
+        for name in upkeep.paused() {
             self.restart_unhealthy_time(name, now);
         }
         let is_planned = nodes.len() == 1 && upkeep.defragmenting().next().is_some();

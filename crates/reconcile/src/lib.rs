@@ -7,6 +7,7 @@ pub mod certificates;
 mod disk_check;
 mod executor;
 mod hash_check;
+mod hash_pause;
 pub mod history;
 pub mod membership;
 pub mod metrics;

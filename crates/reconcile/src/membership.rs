@@ -254,7 +254,9 @@ pub fn record_removal(
 ) -> bool {
     let what = match why {
         RemoveReason::Replace(evidence) => LedgerReason::Replaced(evidence),
-        RemoveReason::NoProgress => LedgerReason::LearnerGaveUp,
+        RemoveReason::NoProgress | RemoveReason::LearnerMoves | RemoveReason::NeverVotes => {
+            LedgerReason::LearnerGaveUp
+        }
         RemoveReason::Unwanted | RemoveReason::ForeignUnstarted => return false,
     };
     let Some(node) = node else { return false };

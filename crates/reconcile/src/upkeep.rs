@@ -62,6 +62,11 @@ impl UpkeepHistory {
         &self.hash_check.confirmed
     }
 
+    /// The node that hashes its keys for this reconciler now.
+    pub fn hashing_node(&self) -> Option<NodeName> {
+        self.hash_check.pause.lock().node.clone()
+    }
+
     /// Whether a node is paused by a defragmentation. One that answers has finished or failed.
     pub(crate) fn is_paused(
         &mut self,
@@ -102,6 +107,7 @@ impl UpkeepHistory {
         }
         ObservedUpkeep {
             hashes: self.hash_check.poll(wanted, now),
+            hashing: self.hashing_node(),
             slow_disks: self.disk_check.poll(wanted, now),
             defragmented_at: self.defragmented_at,
             wall_time: Clock.now(),
@@ -125,6 +131,8 @@ impl UpkeepHistory {
             self.hash_check.start_if_due(client, urls, wanted, seen);
             let endpoint = seen.stores.keys().find_map(|it| urls.get(it));
             self.refresh_sizes(client, endpoint, wanted, seen).await;
+        } else {
+            self.hash_check.pause.lock().is_interrupted = true;
         }
     }
 

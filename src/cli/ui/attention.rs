@@ -73,6 +73,8 @@ impl ClusterPage {
                 ("A disk is nearly full", Vec::new(), "docs/runbooks.md#quoratevolumenearlyfull")
             }
             "SlowDisk" => ("A disk is slow", Vec::new(), "docs/runbooks.md#quorateslowdisk"),
+            "DoubtfulVoter" => ("A voter may have no vote", Vec::new(), "docs/safety.md"),
+            "OpenV2Api" => ("The v2 API is not protected", edit, "docs/auth.md#the-v2-api-of-etcd"),
             "Corrupt" | "KeysDiffer" => {
                 ("The members have different keys", Vec::new(), "docs/runbooks.md#quoratecorrupt")
             }

@@ -12,6 +12,7 @@ use quorate_cluster::tls::{TlsMode, TlsStage};
 use quorate_cluster::{Member, NodeName, Role, Wanted};
 use quorate_node::listen_urls::is_https;
 use quorate_node::upstream::EtcdBinary;
+use quorate_node::upstream::findings::ENABLE_V2;
 
 use super::RunningEtcd;
 use super::certificates::is_set;
@@ -27,7 +28,6 @@ const TYPED_SETTINGS: [&str; 5] = [
     "quota-backend-bytes",
     "max-request-bytes",
 ];
-pub(super) const ENABLE_V2: &str = "enable-v2";
 
 /// Whether a spec cannot have this setting in any field, and it is not a node's name or address.
 pub(super) fn is_dropped_setting(name: &str) -> bool {

@@ -10,13 +10,12 @@ use quorate_cluster::spec::is_tls_setting;
 use quorate_cluster::{Disk, NodeName, render};
 use quorate_node::home::{Service, ServiceConfigFile, ServiceFormat, ServiceState, replace_file};
 use quorate_node::listen_urls::{HTTP_URLS_SETTING, extra_urls, socket_address};
-use quorate_node::upstream::{EtcdBinary, admission};
+use quorate_node::upstream::{EtcdBinary, admission, findings};
 use quorate_plan::StartNode;
 use quorate_reconcile::Outcome;
 use quorate_reconcile::membership::not_now;
 
 use super::certificates::restore_paths;
-use super::cluster_file::ENABLE_V2;
 use super::{UNITS_DIR, blocking_drop_in, file_error, sync_parent, write_system_file};
 use crate::hosts::survey::Survey;
 use crate::hosts::systemd::{read_property, systemctl};
@@ -72,9 +71,9 @@ impl Agent {
         let admitted = admission::check_restart(binary.version(), &home, &peers, client).await;
         admitted.map_err(|it| HostError::Refused(it.detail))?;
         let mut config = config.for_upstream(Some(binary.version().1));
-        if binary.version().has_v2_api() {
-            config.extra.entry(ENABLE_V2.to_owned()).or_insert_with(|| "true".to_owned());
-        }
+        // The released etcd keeps its v2 API as it would be under a node.
+        let has_auth = spec.wanted.options.has_auth;
+        findings::prepare_start(&mut config, binary.version(), home.data_dir(), has_auth).await;
         // After an upgrade to another binary, the unit's own command would start an older etcd.
         if service.unit.is_none()
             || program.canonicalize().ok() != service.program.canonicalize().ok()

@@ -262,6 +262,7 @@ mod tests {
             unhealthy_since: None,
             exit: None,
             data_gone: false,
+            etcd: quorate_cluster::EtcdFindings::default(),
             peer_url: None,
             outdated: false,
             on_trial: false,

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Service, ServiceAccount};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use quorate_cluster::render::NodeConfig;
-use quorate_cluster::spec::{ClusterSpec, Storage};
+use quorate_cluster::spec::{ClusterSpec, Engine, Storage};
 use quorate_cluster::tls::TlsMode;
 use quorate_cluster::{Founding, FoundingId, MemberId, NodeName, render};
 use serde::de::DeserializeOwned;
@@ -238,8 +238,10 @@ impl ObjectBuilder<'_> {
     /// A node's configuration in its pod. It listens on all addresses, as every node does that
     /// advertises a host name.
     pub(super) fn pod_config(&self, mut config: NodeConfig) -> NodeConfig {
-        // The kubelet's probes cannot present a client certificate.
-        if config.client_tls_mode() == TlsMode::Required {
+        // The kubelet's probes cannot present a client certificate. On the client port of etcd 3.5,
+        // each would log a request of the v2 API, at which 3.6 panics (`HandleHealthForV2`).
+        let is_upstream = self.spec().engine() == Engine::Etcd;
+        if config.client_tls_mode() == TlsMode::Required || is_upstream {
             let url = format!("http://0.0.0.0:{}", metrics_port(self.spec()));
             config.extra.insert("listen-metrics-urls".to_owned(), url);
         }

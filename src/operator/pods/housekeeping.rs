@@ -119,7 +119,7 @@ impl PodExecutor {
         let has_deleted_volumes_in_use =
             self.status().places.values().any(|place| is_volume_being_deleted(place, raw));
         let pauses_member = matches!(step, Step::Upkeep(it) if it.paused_member().is_some())
-            || seen.upkeep.defragmenting().next().is_some();
+            || seen.upkeep.paused().next().is_some();
         let now = SupportingObjectInputs {
             generation: self.object.metadata.generation,
             budgeted_members,

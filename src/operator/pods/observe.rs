@@ -300,6 +300,7 @@ impl PodExecutor {
             promised: None,
             disk: self.node_disk(name, place, &process, pod_state, raw),
             data_gone: is_running && (volume_lost || report.is_some_and(|w| w.data_gone)),
+            etcd: report.filter(|_| is_running).and_then(|it| it.etcd).unwrap_or_default(),
             peer_url: place.started.then(|| self.addresses_of(name, place).peer_url),
             outdated: !is_draft
                 && self.should_restart_outdated_pod(wanted, name, place, is_running, raw),
@@ -424,7 +425,9 @@ impl PodExecutor {
                 || self.is_only_copy_in_pod()
                 || housekeeping::is_volume_being_deleted(place, raw));
         let tls = raw.reports.get(name).and_then(|it| it.tls.as_ref()).filter(|_| is_running);
-        let needs_restart = tls.is_some_and(|it| it.needs_restart(&self.tls.certificates.cas));
+        let etcd = raw.reports.get(name).and_then(|it| it.etcd).filter(|_| is_running);
+        let needs_restart = tls.is_some_and(|it| it.needs_restart(&self.tls.certificates.cas))
+            || etcd.is_some_and(|it| it.needs_restart(wanted));
         !must_stay
             && (needs_restart || self.is_pod_outdated(wanted, name, place, raw))
             && !self.is_left_to_other_operator(place, raw)

@@ -503,7 +503,10 @@ fn operation_of_step(step: &Step) -> Option<(&'static str, Option<MemberId>)> {
         },
         Step::MoveLeader { from, .. } => ("MovingLeader", Some(*from)),
         Step::Remove { member, why, .. } => match why {
-            RemoveReason::Replace(_) | RemoveReason::NoProgress => ("Replacing", Some(*member)),
+            RemoveReason::Replace(_)
+            | RemoveReason::NoProgress
+            | RemoveReason::LearnerMoves
+            | RemoveReason::NeverVotes => ("Replacing", Some(*member)),
             RemoveReason::Unwanted | RemoveReason::ForeignUnstarted => ("Removing", Some(*member)),
         },
         Step::AddLearner { .. } => ("Joining", None),

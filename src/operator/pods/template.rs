@@ -95,7 +95,7 @@ impl ObjectBuilder<'_> {
     }
 
     fn digest_with(&self, config: &NodeConfig, spell: fn(Value) -> Value) -> String {
-        let lasting = NodeConfig {
+        let mut lasting = NodeConfig {
             initial_cluster: Vec::new(),
             initial_cluster_state: InitialState::New,
             initial_cluster_token: String::new(),
@@ -104,6 +104,10 @@ impl ObjectBuilder<'_> {
             name: String::new(),
             ..config.clone()
         };
+        // The port for the probes of an upstream etcd can wait for the next restart.
+        if config.client_tls_mode() != TlsMode::Required {
+            lasting.extra.remove("listen-metrics-urls");
+        }
         let spec = with_first_release_values(self.pod_spec("", "", None, PodStart::default()));
         hex_digest(&json!([lasting.settings(), spell(spec)]))
     }
@@ -161,9 +165,22 @@ impl ObjectBuilder<'_> {
                     "annotations": annotations,
                     "ownerReferences": [self.owner_reference()],
                 },
-                "spec": self.with_tls(spec, config),
+                "spec": self.with_tls(self.with_upstream_etcd(spec), config),
             }),
         )
+    }
+
+    /// Adds to a pod spec what an upstream etcd needs. The digest leaves this out: the probe can wait
+    /// for the next restart, and a node reports whether `spec.auth` calls for one.
+    fn with_upstream_etcd(&self, mut spec: Value) -> Value {
+        if self.spec().engine() == Engine::Etcd {
+            let container = &mut spec["containers"][0];
+            container["readinessProbe"]["httpGet"]["port"] = json!(metrics_port(self.spec()));
+            let (name, has_auth) =
+                (quorate_cluster::HAS_AUTH_VARIABLE, self.object.spec.auth.is_some());
+            push(&mut container["env"], json!({"name": name, "value": has_auth.to_string()}));
+        }
+        spec
     }
 
     /// Adds to a pod spec what the TLS in its configuration needs. The digest leaves this out, because

@@ -80,6 +80,10 @@ impl NodeConfig {
         let mut addresses = std::collections::BTreeSet::new();
         self.listen_peer_urls
             .retain(|url| !url.starts_with("http") || addresses.insert(with_scheme(url, false)));
+        // 3.6 has no v2 API, and refuses even the setting that turns it off.
+        if minor >= Some(6) {
+            self.extra.retain(|name, value| name != "enable-v2" || value != "false");
+        }
         // This setting got its name in 3.6, which refuses to start if it is given both names.
         let name = "peer-skip-client-san-verification";
         if let Some((value, minor)) = self.extra.remove(name).zip(minor) {

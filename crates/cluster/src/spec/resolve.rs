@@ -216,6 +216,7 @@ impl EtcdCluster {
             extra_client_urls: hosts.extra_client_urls,
             metrics_urls: hosts.metrics_urls,
             ignores_common_names: hosts.ignore_common_names == Some(true),
+            has_auth: self.spec.auth.is_some(),
             tls: None,
             heartbeat_interval_ms: options.heartbeat_interval_ms,
             election_timeout_ms: options.election_timeout_ms,

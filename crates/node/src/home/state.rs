@@ -2,7 +2,9 @@
 //! the node has.
 
 use quorate_cluster::tls::TlsReport;
-use quorate_cluster::{ClusterId, DataOwner, Exit, FoundingId, Incarnation, MemberId, NodePhase};
+use quorate_cluster::{
+    ClusterId, DataOwner, EtcdFindings, Exit, FoundingId, Incarnation, MemberId, NodePhase,
+};
 use serde::{Deserialize, Serialize};
 
 use super::ProcessRef;
@@ -35,6 +37,9 @@ pub struct NodeState {
     /// Which certificates the running node has loaded; `None` if it has none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<TlsReport>,
+    /// What the running node has found in the data of its upstream etcd. Nodes before 0.3 do not look.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub etcd: Option<EtcdFindings>,
 }
 
 /// The version of the format in which the stamp, the record of whose data this is, is written.

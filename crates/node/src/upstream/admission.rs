@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate_client::peer::PeerClient;
-use quorate_cluster::{ClusterId, EtcdVersion, ExitKind, MemberId};
+use quorate_cluster::{ClusterId, EtcdRelease, EtcdVersion, ExitKind, MemberId};
 use quorate_engine::snapshot_file::read_cluster_version;
 use serde::{Deserialize, Serialize};
 
+use super::findings::read_summary;
 use crate::barrier::StartRefusal;
 use crate::data;
 use crate::home::NodeHome;
@@ -24,6 +25,9 @@ const DECISION_TIMEOUT: Duration = Duration::from_secs(10);
 struct ServedVersion {
     member: MemberId,
     version: EtcdVersion,
+    /// Releases before 0.3 have not recorded it.
+    #[serde(default)]
+    patch: Option<u32>,
 }
 
 impl RecordFile for ServedVersion {
@@ -36,16 +40,18 @@ impl RecordFile for ServedVersion {
 
 /// Records that a member serves with this version. A failure is only logged, because the next start
 /// is then checked like that of a new version.
-pub fn record_served_version(home: &NodeHome, member: MemberId, version: EtcdVersion) {
-    if served_version(home, member) != Some(version)
-        && let Err(error) = (ServedVersion { member, version }).write(home)
+pub fn record_served_version(home: &NodeHome, member: MemberId, release: EtcdRelease) {
+    let EtcdRelease { version, patch } = release;
+    if served_release(home, member) != Some(release)
+        && let Err(error) = (ServedVersion { member, version, patch }).write(home)
     {
         tracing::warn!(%error, "the version of the engine cannot be recorded");
     }
 }
 
-fn served_version(home: &NodeHome, member: MemberId) -> Option<EtcdVersion> {
-    ServedVersion::read(home).ok()?.filter(|it| it.member == member).map(|it| it.version)
+fn served_release(home: &NodeHome, member: MemberId) -> Option<EtcdRelease> {
+    let served = ServedVersion::read(home).ok()?.filter(|it| it.member == member)?;
+    Some(EtcdRelease { version: served.version, patch: served.patch })
 }
 
 /// Checks that `engine` may start from the data in `home`. The peers know the cluster's version
@@ -62,13 +68,40 @@ pub async fn check_restart(
 ) -> Result<(), StartRefusal> {
     // The other checks of a start report data that cannot be read.
     let Ok(Some(ids)) = data::read_ids(&home.data_dir()) else { return Ok(()) };
-    let served = served_version(home, ids.member);
-    if served == Some(engine) {
+    let served = served_release(home, ids.member);
+    if served.is_some_and(|it| it.version == engine) {
         return Ok(());
     }
-    let live = ask_cluster_version(ids.cluster, peer_urls, client).await;
+    let (live, mut releases) = ask_versions(ids.cluster, peer_urls, client).await;
+    releases.extend(served);
     // The data of a founding or a restore has no version until its cluster has decided on one.
-    live.or_else(|| stored_cluster_version(home)).or(served).map_or(Ok(()), |it| check(it, engine))
+    let cluster = live.or_else(|| stored_cluster_version(home)).or(served.map(|it| it.version));
+    cluster.map_or(Ok(()), |it| check(it, &releases, engine))
+}
+
+/// Checks that `engine` would not panic at a request of the v2 API in the log, as 3.6 does at every
+/// one after the last raft snapshot (`v2ToV3Request` in its `apply_v2.go`). This reads the log.
+///
+/// # Errors
+///
+/// [`StartRefusal`], which says how to get a later snapshot.
+pub async fn check_log(engine: EtcdVersion, home: &NodeHome) -> Result<(), StartRefusal> {
+    if engine.has_v2_api() {
+        return Ok(());
+    }
+    let Ok(Some(ids)) = data::read_ids(&home.data_dir()) else { return Ok(()) };
+    if served_release(home, ids.member).is_some_and(|it| !it.version.has_v2_api()) {
+        return Ok(());
+    }
+    // The other checks of a start report a log that cannot be read.
+    let Ok(Some(log)) = read_summary(home.data_dir()).await else { return Ok(()) };
+    let Some(index) = log.last_v2_request else { return Ok(()) };
+    let what = format!(
+        "etcd {engine} would panic at entry {index} of the log, a request of the v2 API such as a \
+         health check; go back to 3.5, set spec.options.snapshotCount to 1 and the setting \
+         enable-v2 to false, and upgrade once all members have restarted with these"
+    );
+    Err(refusal(ExitKind::BadConfig, what))
 }
 
 /// Checks that `engine` may begin as a member without data. Returns false if no peer tells the
@@ -79,8 +112,8 @@ pub(crate) async fn check_join(
     peer_urls: &[String],
     client: &PeerClient,
 ) -> Result<bool, StartRefusal> {
-    let version = ask_cluster_version(cluster, peer_urls, client).await;
-    version.map_or(Ok(false), |it| check(it, engine).map(|()| true))
+    let (version, releases) = ask_versions(cluster, peer_urls, client).await;
+    version.map_or(Ok(false), |it| check(it, &releases, engine).map(|()| true))
 }
 
 /// Waits while all peers that answer say that the cluster's version is not decided, as they do
@@ -100,17 +133,26 @@ pub(crate) async fn wait_for_cluster_version(peer_urls: &[String], client: &Peer
     tokio::time::timeout(DECISION_TIMEOUT, decided).await.is_ok()
 }
 
-fn check(cluster: EtcdVersion, engine: EtcdVersion) -> Result<(), StartRefusal> {
-    cluster.check_admits(engine).map_err(|why| refusal(ExitKind::BadConfig, why))
+fn check(
+    cluster: EtcdVersion,
+    members: &[EtcdRelease],
+    engine: EtcdVersion,
+) -> Result<(), StartRefusal> {
+    cluster
+        .check_admits(engine)
+        .and_then(|()| members.iter().try_for_each(|it| it.check_upgrade_to(engine)))
+        .map_err(|why| refusal(ExitKind::BadConfig, why))
 }
 
-/// The highest cluster version that a peer knows, because others may not have applied it yet. If
+/// The cluster's version, and the releases that its members run.
+///
+/// The version is the highest that a peer knows, because others may not have applied it yet. If
 /// there is none, it is going to be the lowest version among the members.
-async fn ask_cluster_version(
+async fn ask_versions(
     cluster: ClusterId,
     peer_urls: &[String],
     client: &PeerClient,
-) -> Option<EtcdVersion> {
+) -> (Option<EtcdVersion>, Vec<EtcdRelease>) {
     let ask = async |url: &String| {
         client.cluster_id(url, PEER_TIMEOUT).await.ok().filter(|it| *it == cluster)?;
         client.version(url, PEER_TIMEOUT).await.ok()
@@ -118,7 +160,9 @@ async fn ask_cluster_version(
     let answers = join_all(peer_urls.iter().map(ask)).await;
     let answers = || answers.iter().flatten();
     let decided = answers().filter_map(|it| decided_version(it.cluster.as_ref()?)).max();
-    decided.or_else(|| answers().filter_map(|it| EtcdVersion::from_number(&it.server)).min())
+    let releases: Vec<_> =
+        answers().filter_map(|it| EtcdRelease::from_number(&it.server)).collect();
+    (decided.or_else(|| releases.iter().map(|it| it.version).min()), releases)
 }
 
 /// A database that cannot be read does not prevent the start, because the engine may be the one

@@ -7,8 +7,8 @@ use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
-use quorate_cluster::ExitKind;
 use quorate_cluster::render::NodeConfig;
+use quorate_cluster::{EtcdRelease, ExitKind};
 use tokio::process::{Child, Command};
 
 use super::messages::{EtcdVersion, OLDEST_VERSION, default_flags};
@@ -24,7 +24,7 @@ const FALLBACK_DIRS: [&str; 4] = ["/usr/local/bin", "/usr/bin", "/bin", "/"];
 #[derive(Clone, Debug)]
 pub struct EtcdBinary {
     path: PathBuf,
-    version: EtcdVersion,
+    release: EtcdRelease,
 }
 
 impl EtcdBinary {
@@ -54,10 +54,11 @@ impl EtcdBinary {
                 bad_config_refusal(format!("the engine {} cannot be run: {e}", path.display()))
             })?;
         let text = String::from_utf8_lossy(&output.stdout);
-        let version = EtcdVersion::parse(&text).ok_or_else(|| {
+        let release = EtcdRelease::parse(&text).ok_or_else(|| {
             let said = text.trim().lines().next().unwrap_or_default();
             bad_config_refusal(format!("{} is no etcd: it says {said:?}", path.display()))
         })?;
+        let version = release.version;
         if version < OLDEST_VERSION {
             return Err(bad_config_refusal(format!(
                 "{} is etcd {}.{}, which has no learners: 3.4 is the oldest that can be run",
@@ -66,7 +67,7 @@ impl EtcdBinary {
                 version.1
             )));
         }
-        Ok(EtcdBinary { path: path.to_owned(), version })
+        Ok(EtcdBinary { path: path.to_owned(), release })
     }
 
     /// Where the binary is.
@@ -81,7 +82,7 @@ impl EtcdBinary {
     ///
     /// [`StartRefusal`] if there is none.
     pub fn snapshot_tool(&self) -> Result<Command, StartRefusal> {
-        let name = if self.version.1 < 5 { "etcdctl" } else { "etcdutl" };
+        let name = if self.version().1 < 5 { "etcdctl" } else { "etcdutl" };
         let on_path = std::env::var_os("PATH").unwrap_or_default();
         let beside = self.path.parent().map(Path::to_owned);
         let tool = find_program(Path::new(name), beside.into_iter().chain(search_dirs(&on_path)));
@@ -93,7 +94,12 @@ impl EtcdBinary {
 
     /// The version of the binary.
     pub fn version(&self) -> EtcdVersion {
-        self.version
+        self.release.version
+    }
+
+    /// That version with its patch level.
+    pub fn release(&self) -> EtcdRelease {
+        self.release
     }
 
     /// Starts etcd. Its output goes directly to the node's log file and not through a pipe, because
@@ -138,13 +144,13 @@ impl EtcdBinary {
     ///
     /// [`StartRefusal`] if the configuration cannot be written as flags.
     pub fn command(&self, config: &NodeConfig) -> Result<Command, StartRefusal> {
-        let config = config.clone().for_upstream(Some(self.version.1));
+        let config = config.clone().for_upstream(Some(self.version().1));
         let flags = config.to_flags().map_err(|e| bad_config_refusal(e.to_string()))?;
         let given = |flag: &str| {
             let name = flag.trim_start_matches('-').split('=').next().unwrap_or_default();
             config.extra.contains_key(name)
         };
-        let own = default_flags(self.version).iter().filter(|flag| !given(flag));
+        let own = default_flags(self.version()).iter().filter(|flag| !given(flag));
         let mut command = command_without_settings(&self.path);
         command.args(flags).args(own).stdin(Stdio::null()).kill_on_drop(false);
         Ok(command)

@@ -16,13 +16,10 @@ use quorate_cluster::ExitKind;
 pub const OLDEST_VERSION: EtcdVersion = EtcdVersion(3, 4);
 
 /// Flags that every start of this version gets in addition to its configuration. They send the
-/// log to standard error as JSON, and enable the v2 API where it exists, because older
-/// instructions for etcdctl use it.
+/// log to standard error as JSON.
 pub fn default_flags(version: EtcdVersion) -> &'static [&'static str] {
     if version == OLDEST_VERSION {
-        &["--logger=zap", "--log-outputs=stderr", "--enable-v2=true"]
-    } else if version.has_v2_api() {
-        &["--log-outputs=stderr", "--enable-v2=true"]
+        &["--logger=zap", "--log-outputs=stderr"]
     } else {
         &["--log-outputs=stderr"]
     }

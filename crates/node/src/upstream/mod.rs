@@ -4,6 +4,7 @@
 pub mod admission;
 mod binary;
 mod empty_entry;
+pub mod findings;
 pub mod log_monitor;
 mod log_relay;
 pub mod messages;
@@ -14,15 +15,18 @@ use std::time::Duration;
 
 pub use binary::EtcdBinary;
 use empty_entry::EmptyEntryTask;
+use findings::LogFollower;
 use log_monitor::LogMonitor;
 use log_relay::LogRelay;
 use messages::EtcdVersion;
 use quorate_cluster::render::NodeConfig;
-use quorate_cluster::{Exit, ExitKind};
+use quorate_cluster::{EtcdFindings, EtcdRelease, Exit, ExitKind, V2Api};
 use quorate_engine::platform::sockets;
 use quorate_io::clock::Clock;
 use rustix::process::Signal;
 use tokio::process::Child;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
 
 use crate::barrier::StartRefusal;
 use crate::data::DataWatch;
@@ -48,14 +52,40 @@ const MAX_EXIT_LOG_BYTES: u64 = 4 << 20;
 /// full. etcd cannot go on with so little, because it allocates its log in segments of 64 MiB.
 const MIN_FREE_BYTES: u64 = 64 << 10;
 
+/// An etcd that was just started.
+struct RunningEtcd {
+    child: Child,
+    release: EtcdRelease,
+    /// The position in the node's log at which its output begins.
+    from: u64,
+    socket: Option<ReadinessSocket>,
+    /// Runs once etcd serves. Until then, it may list itself as it did before a promotion.
+    follower: Option<LogFollower>,
+}
+
 impl NodeProcess {
     /// Runs etcd until it ends, and returns why it ended.
     pub(crate) async fn run_upstream(
         &mut self,
         engine: &EtcdBinary,
-        config: &NodeConfig,
+        mut config: NodeConfig,
+        has_auth: bool,
         tls: &NodeTls,
     ) -> Result<Exit, StartRefusal> {
+        let (data, version) = (self.home.data_dir(), engine.version());
+        let has_v2_default = findings::has_v2_default(&config, version);
+        let found = findings::prepare_start(&mut config, version, data.clone(), has_auth).await;
+        self.state.etcd = Some(found);
+        let follower = self.state.member.map(|member| LogFollower {
+            data,
+            member,
+            version,
+            peer_urls: config.initial_advertise_peer_urls.clone(),
+            tls: tls.clone(),
+            is_v2_off_by_default: has_v2_default && found.v2_api == V2Api::AsWanted,
+            findings: watch::Sender::new(found),
+        });
+        let config = &config;
         self.lock.make_inheritable(&self.home)?;
         let from = self.log.end_position();
         // This is done before the start, because etcd writes its log at once, even if this process
@@ -63,28 +93,32 @@ impl NodeProcess {
         self.home.clear_promise(&self.lock)?;
         self.home.mark_first_start(&self.lock)?;
         let socket = ReadinessSocket::open(self.home.dir());
-        let mut child = engine.start(&self.home, config, socket.as_ref().map(|it| &*it.path))?;
+        let child = engine.start(&self.home, config, socket.as_ref().map(|it| &*it.path))?;
         self.state.engine = child.id().and_then(|pid| ProcessRef::of(pid).ok());
         self.state.phase = NodePhase::Running;
         self.publish_state();
-        let (status, stop_requested) = self
-            .watch_engine(&mut child, engine.version(), config, tls, from, socket.as_ref())
-            .await?;
-        Ok(self.determine_exit(config, engine.version(), status, stop_requested, from))
+        let etcd = RunningEtcd { child, release: engine.release(), from, socket, follower };
+        let (status, stop_requested) = self.watch_engine(etcd, config, tls).await?;
+        Ok(self.determine_exit(config, version, status, stop_requested, from))
+    }
+
+    fn publish_findings(&mut self, findings: Option<EtcdFindings>) {
+        if findings != self.state.etcd {
+            self.state.etcd = findings;
+            self.publish_state();
+        }
     }
 
     /// Waits until etcd ends. Meanwhile, forwards signals to it, checks its data directory, and
-    /// reads its log from position `from` on. Returns its exit status, and whether it was asked to
-    /// stop.
+    /// reads its log. Returns its exit status, and whether it was asked to stop.
     async fn watch_engine(
         &mut self,
-        child: &mut Child,
-        version: EtcdVersion,
+        RunningEtcd { mut child, release, from, socket, mut follower }: RunningEtcd,
         config: &NodeConfig,
         tls: &NodeTls,
-        from: u64,
-        socket: Option<&ReadinessSocket>,
     ) -> Result<(ExitStatus, bool), StartRefusal> {
+        let (findings, mut tasks) =
+            (follower.as_ref().map(|it| it.findings.subscribe()), JoinSet::new());
         let mut data = DataWatch::new(self.home.data_dir());
         let mut monitor = LogMonitor::new(from);
         let mut relay = LogRelay::new(from);
@@ -93,12 +127,12 @@ impl NodeProcess {
         let mut peer_urls_check = tokio::time::interval(PEER_URLS_CHECK_INTERVAL);
         let (mut stop_requested, mut is_ready) = (false, false);
         let ready = async {
-            match socket {
+            match &socket {
                 Some(socket) => socket.wait_until_ready().await,
                 None => std::future::pending().await,
             }
         };
-        let plain_text_check = plain_text::is_refused(version, &config.listen_client_urls);
+        let plain_text_check = plain_text::is_refused(release.version, &config.listen_client_urls);
         let (mut tls, mut is_plain_text_checked) = (tls.clone(), false);
         tokio::pin!(ready, plain_text_check);
         loop {
@@ -137,6 +171,7 @@ impl NodeProcess {
                 _ = data_check.tick() => {
                     self.check_data_dir(&mut data).await;
                     self.publish_tls(&tls).await;
+                    self.publish_findings(findings.as_ref().map(|it| *it.borrow()));
                     self.home.unmark_first_start_if_log_exists(&self.lock)?;
                     self.report_complaint(monitor.check_for_complaint(&self.log));
                     is_ready |= monitor.serves();
@@ -153,7 +188,10 @@ impl NodeProcess {
                 }
             }
             if let Some(member) = self.state.member.filter(|_| is_ready && !was_ready) {
-                admission::record_served_version(&self.home, member, version);
+                admission::record_served_version(&self.home, member, release);
+                if let Some(follower) = follower.take() {
+                    tasks.spawn(follower.run());
+                }
             }
             if is_ready && !stop_requested {
                 let clients = config.listen_client_urls.join(", ");

@@ -3,7 +3,8 @@
 //! still serve, but have lost their data or are to be replaced at a person's request.
 
 use quorate_cluster::{
-    Evidence, Exit, Health, LedgerReason, Member, NodeName, ObservedNode, Process, Role,
+    Evidence, Exit, Health, LedgerReason, Member, NodeName, ObservedNode, Process, Role, Vote,
+    quorum,
 };
 
 use crate::RuleOutcome;
@@ -60,10 +61,36 @@ fn remove_learner_if_failed(
     if !view.has_elapsed(since.max(view.first_seen(member)), timeout) {
         return RuleOutcome::Pass;
     }
+    give_up_learner(view, member, name, RemoveReason::NoProgress)
+}
+
+/// Removes a member that is listed as a voter, although raft has it as a learner (safety 7). It has
+/// no vote to lose, but the healthy voters still have to be a quorum of those that do vote.
+pub(crate) fn remove_false_voters(view: &ClusterView<'_>) -> RuleOutcome {
+    let false_voters: Vec<_> = view
+        .members_with_nodes()
+        .filter(|(m, _, node)| m.role == Role::Voter && node.etcd.vote == Vote::Missing)
+        .collect();
+    let has_quorum = view.healthy_count() >= quorum(view.voters().count() - false_voters.len());
+    RuleOutcome::first_act_or_hold(false_voters.into_iter().map(|(member, name, _)| {
+        if has_quorum {
+            give_up_learner(view, member, name, RemoveReason::NeverVotes)
+        } else {
+            RuleOutcome::Hold(wait_for_healthy_others(view, member))
+        }
+    }))
+}
+
+fn give_up_learner(
+    view: &ClusterView<'_>,
+    member: &Member,
+    name: &NodeName,
+    why: RemoveReason,
+) -> RuleOutcome {
     if count_removals(view, name, member, |what| what == LedgerReason::LearnerGaveUp)
         < MAX_FAILED_LEARNERS
     {
-        return remove(RemoveReason::NoProgress);
+        return RuleOutcome::Act(Step::Remove { member: member.id, node: Some(name.clone()), why });
     }
     RuleOutcome::Hold(Step::Blocked {
         why: Obstacle::LearnerStuck {

@@ -59,8 +59,8 @@ pub(crate) fn change_voter_peer_url(view: &ClusterView<'_>) -> RuleOutcome {
     }
 }
 
-/// Changes the peer URL of a learner, or restarts it with its changed configuration. It does not
-/// vote, so this needs no other condition.
+/// Removes a learner whose peer URL is to change, or restarts one with its changed configuration. It
+/// does not vote, so this needs no other condition.
 pub(crate) fn update_learner(view: &ClusterView<'_>) -> RuleOutcome {
     let learners = view
         .members_with_nodes()

@@ -1,7 +1,7 @@
 //! Looks after the stores: defragments upstream etcds (safety 47), raises and disarms the alarm
 //! `NOSPACE` (safety 48), and disarms `CORRUPT` after a replacement (safety 50).
 
-use quorate_cluster::{Alarm, Evidence, LedgerReason, NodeName, ObservedStore};
+use quorate_cluster::{Alarm, Evidence, LedgerReason, NodeName, Observed, ObservedStore, Wanted};
 
 use crate::RuleOutcome;
 use crate::availability::move_leader;
@@ -11,7 +11,7 @@ use crate::view::ClusterView;
 
 /// How many entries a member may be behind when another one is paused. At 5,000 it refuses writes
 /// (`maxGapBetweenApplyAndCommitIndex` in etcd's `v3_server.go`).
-const MAX_LAG_ENTRIES: u64 = 1_000;
+pub const MAX_LAG_ENTRIES: u64 = 1_000;
 /// The time between two members, in which the first one gets its clients back and their leases are
 /// renewed.
 const PAUSE_SECONDS: u64 = 30;
@@ -97,6 +97,17 @@ pub(crate) fn defragment(view: &ClusterView<'_>) -> Option<Step> {
     Some(Step::Upkeep(Upkeep::Defragment { member: member.id, node: node.clone() }))
 }
 
+/// Whether a routine comparison of the keys of upstream etcds may begin. Each of them applies no
+/// entry while it hashes, so this has the conditions of a defragmentation (safety 47, 50).
+pub fn may_pause_for_hashes(wanted: &Wanted, observed: &Observed) -> bool {
+    observed.members.known().is_some_and(|list| {
+        let view = ClusterView::new(wanted, observed, list);
+        view.members().all(|it| view.is_healthy(it))
+            && can_pause_a_voter(&view)
+            && is_in_window(&view)
+    })
+}
+
 /// Whether all members are upstream etcds that have caught up. The file of a corrupt one is left
 /// as it is, for whoever looks for the cause.
 fn can_pause_a_voter(view: &ClusterView<'_>) -> bool {
@@ -110,6 +121,7 @@ fn can_pause_a_voter(view: &ClusterView<'_>) -> bool {
     let is_only = view.voters().count() == 1;
     let pause_ms = PAUSE_SECONDS.min(view.wanted.upkeep.unused_seconds) * 1000;
     !upkeep.has_unfinished_defragmentation
+        && upkeep.paused().next().is_none()
         && !has_corrupt_alarm(view)
         && (view.has_no_space_alarm() || view.has_elapsed(upkeep.defragmented_at, pause_ms))
         && view.list.leader.is_some()

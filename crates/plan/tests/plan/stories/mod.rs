@@ -2,6 +2,7 @@
 //! are compared as people read them. What must hold in every state is in `crates/plan/tests/plan/walk/`.
 
 mod evidence;
+mod false_voters;
 mod founding;
 mod journeys;
 mod observation;

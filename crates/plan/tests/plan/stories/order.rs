@@ -449,19 +449,15 @@ fn safety_20_a_joining_node_does_not_take_a_living_members_address() {
 }
 
 #[test]
-fn safety_20_a_learner_is_moved_and_restarted_at_once() {
+fn safety_20_a_learner_joins_again_at_its_new_address_and_is_restarted_at_once() {
     let mut paper = joining();
     paper.moves(4, "http://m4:2380");
-    assert_eq!(
-        paper.trace(),
-        [
-            "move 44 of n4 to http://m4:2380",
-            "stop n4 (to restart it)",
-            "start n4 as existing",
-            "promote 44 of n4",
-            "done",
-        ]
-    );
+    let removal = "remove 44 of n4 (the learner is to have another address)";
+    let trace = paper.trace();
+    assert_eq!(trace[..3], [removal, "stop n4 (its member is gone)", "add learner for n4"]);
+    assert!(trace.iter().all(|it| !it.starts_with("move")) && trace.ends_with(&["done".into()]));
+    paper.stops(4);
+    assert_eq!(paper.says(), removal);
     let mut taken = joining();
     taken.moves(4, &url(3));
     // Where it is it serves as well; that its address is taken is said when nothing else is left.

@@ -63,6 +63,7 @@ pub(crate) fn empty_node() -> ObservedNode {
         unhealthy_since: None,
         exit: None,
         data_gone: false,
+        etcd: quorate_cluster::EtcdFindings::default(),
         peer_url: None,
         outdated: false,
         on_trial: false,

@@ -4,7 +4,7 @@ use quorate_cluster::time::parse_time;
 use quorate_cluster::{
     Alarm, DailyWindow, DataVolume, Evidence, ExitKind, LedgerReason, MemberId, ObservedStore,
 };
-use quorate_plan::StoreProblem;
+use quorate_plan::{StoreProblem, may_pause_for_hashes};
 
 use super::paper::{DAY, NOW, Paper, ago, name};
 
@@ -51,7 +51,8 @@ fn problem(paper: &Paper) -> String {
 #[test]
 fn members_are_defragmented_one_by_one_unless_anything_is_amiss() {
     assert_eq!(fragmented(3).trace(), [&ONE_BY_ONE[..], &["done"]].concat());
-    let obstacles: [fn(&mut Paper); 8] = [
+    let obstacles: [fn(&mut Paper); 9] = [
+        |it| it.seen.upkeep.hashing = Some(name(3)),
         |it| it.seen.upkeep.defragmented_at = ago(29),
         |it| it.wanted.upkeep.defragments = false,
         |it| it.wanted.upkeep.unused_seconds = DAY + 1,
@@ -66,6 +67,24 @@ fn members_are_defragmented_one_by_one_unless_anything_is_amiss() {
         obstacle(&mut paper);
         assert_eq!(paper.says(), "done", "obstacle {at}");
     }
+}
+
+#[test]
+fn upstream_etcds_are_hashed_under_the_conditions_of_a_defragmentation() {
+    let may_hash = |spoil: fn(&mut Paper)| {
+        let mut paper = fragmented(3);
+        spoil(&mut paper);
+        may_pause_for_hashes(&paper.wanted, &paper.seen)
+    };
+    assert!(may_hash(|it| it.wanted.upkeep.defragments = false));
+    assert!(!may_hash(|it| it.silent(3, NOW)));
+    assert!(!may_hash(|it| store(it, 3).applied_index -= 1001));
+    assert!(!may_hash(|it| it.wanted.upkeep.window = DailyWindow::parse("03:00-04:00")));
+
+    let mut paper = fragmented(3);
+    paper.silent(2, ago(DAY));
+    paper.seen.upkeep.hashing = Some(name(2));
+    assert!(paper.says().starts_with("wait"), "a member that hashes is not silent");
 }
 
 #[test]

@@ -291,6 +291,7 @@ impl World {
         let has_quorum = self.has_quorum();
         let entry = self.nodes[i].entry.as_mut().filter(|_| part.who == Some(Who::Current));
         let Some(entry) = entry.filter(|_| has_quorum) else { return false };
+        assert!(entry.voter, "safety 20: etcd would list the updated learner as a voter");
         entry.at_new_url = part.flag;
         true
     }

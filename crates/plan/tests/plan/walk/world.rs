@@ -505,6 +505,7 @@ impl World {
                 detail: String::new(),
             }),
             data_gone: node.gone && matches!(node.proc, Proc::Running { .. }),
+            etcd: quorate_cluster::EtcdFindings::default(),
             peer_url: node.managed.then(|| url(i, node.runs_at_new_url)),
             outdated: node.wanted && node.managed && node.runs_at_new_url != node.wants_new_url,
         }

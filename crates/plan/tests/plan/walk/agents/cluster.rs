@@ -230,6 +230,7 @@ impl Cluster {
             unhealthy_since: (!answers || !has_leader).then_some(NOW),
             exit: None,
             data_gone: false,
+            etcd: quorate_cluster::EtcdFindings::default(),
             peer_url: Some(url(i, false)),
             outdated: host.is_outdated && has_page && !is_passed_over,
         }

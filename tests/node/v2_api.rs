@@ -1,0 +1,49 @@
+//! etcd's v2 API: it is off with `spec.auth` unless it has keys (safety 41), and its requests keep
+//! etcd 3.6 from starting (safety 42).
+
+use quorate_cluster::{EtcdVersion, ExitKind, HAS_AUTH_VARIABLE, V2Api};
+use quorate_node::upstream::admission;
+use quorate_node::wal;
+
+use super::support::{Cluster, Engine, Node, Start, bare, eventually};
+
+fn calls_v2(node: &Node, args: &[&str]) -> bool {
+    let mut etcdctl = bare("etcdctl");
+    etcdctl.env("ETCDCTL_API", "2").args(["--no-sync", "--endpoints", &node.client]).args(args);
+    etcdctl.output().unwrap().status.success()
+}
+
+#[test]
+fn the_v2_api_is_off_with_users_unless_it_has_keys_and_its_requests_need_a_snapshot() {
+    let cluster = Cluster::running(Engine::Upstream, 1);
+    let node = &cluster.nodes[0];
+    let restart = |start: Start| {
+        node.stop();
+        node.run(start.set(HAS_AUTH_VARIABLE, "true"));
+        node.serves();
+        (calls_v2(node, &["ls"]), node.state().unwrap().etcd.unwrap().v2_api)
+    };
+    let upgrade = || {
+        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        runtime.block_on(admission::check_log(EtcdVersion(3, 6), &node.home))
+    };
+    let start = cluster.start(node);
+    assert_eq!(node.state().unwrap().etcd.unwrap().v2_api, V2Api::OnByDefault);
+    node.ask(&["put", "k", "v"]);
+    upgrade().expect("what a member publishes of itself is no obstacle");
+    eventually("a health check", || calls_v2(node, &["cluster-health"]).then_some(()));
+    let refusal = upgrade().unwrap_err();
+    assert!(refusal.kind == ExitKind::BadConfig && refusal.detail.contains("snapshotCount"));
+
+    let with_snapshots = start.clone().set("ETCD_SNAPSHOT_COUNT", "1");
+    assert_eq!(restart(with_snapshots.clone()), (false, V2Api::AsWanted));
+    eventually("a snapshot after the health check", || upgrade().ok());
+    assert_eq!(restart(start.clone().set("ETCD_ENABLE_V2", "true")), (true, V2Api::AsWanted));
+    eventually("a key", || calls_v2(node, &["set", "k", "v"]).then_some(()));
+    assert_eq!(restart(with_snapshots), (true, V2Api::KeptForKeys));
+    eventually("the key is only in a snapshot", || {
+        wal::summarize(&node.home.data_dir()).ok()?.filter(|it| it.last_v2_request.is_none())
+    });
+    assert_eq!(restart(start.clone()), (true, V2Api::KeptForKeys));
+    assert_eq!(restart(start.set("ETCD_ENABLE_V2", "false")), (false, V2Api::AsWanted));
+}
