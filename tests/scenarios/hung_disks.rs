@@ -4,10 +4,12 @@ use std::time::Duration;
 
 use quorate_testkit::cluster::{Cluster, SOON};
 use quorate_testkit::hanging_disk::HangingDisks;
-use quorate_testkit::wait::{eventually, throughout};
+use quorate_testkit::report::Report;
+use quorate_testkit::up::engine_arguments;
+use quorate_testkit::wait::{eventually, now, throughout};
 
 #[test]
-fn a_hung_disk_holds_up_a_restart_of_the_others_and_costs_its_member_only_after_the_delay() {
+fn a_hung_disk_holds_up_a_restart_of_the_others_even_in_an_idle_cluster() {
     let mut cluster = Cluster::declared(3);
     cluster.spec.remediation = vec!["unhealthySeconds: 600".to_owned()];
     cluster.write_spec();
@@ -28,25 +30,46 @@ fn a_hung_disk_holds_up_a_restart_of_the_others_and_costs_its_member_only_after_
     assert_eq!(engines(&cluster), before, "{}", cluster.printed());
     drop(hang);
     assert_eq!(cluster.healed(), members);
+}
 
-    let writer = cluster.writer();
+#[test]
+fn a_member_is_replaced_if_its_disk_hangs_alone_and_not_if_most_disks_do() {
+    const DELAY_SECONDS: u64 = 8;
+    let mut cluster = Cluster::declared(3);
+    cluster.spec.remediation = vec![format!("unhealthySeconds: {DELAY_SECONDS}")];
+    cluster.write_spec();
+    let disks = HangingDisks::new(&cluster.home);
+    cluster.start_up(&disks.env());
+    let (members, writer) = (cluster.healed(), cluster.writer());
+    // An etcd that is caught in a commit of its store would not answer at all, so only its log hangs.
+    let log = if engine_arguments().is_empty() { "data" } else { "data/member/wal" };
+    let status_shows = |what: &str, is_shown: &dyn Fn(&Report) -> bool| {
+        eventually(what, SOON, || {
+            let (code, report) = cluster.try_status()?;
+            if code != Some(0) && is_shown(&report) { Ok(()) } else { Err(format!("{report:#?}")) }
+        });
+    };
+
+    let leader = cluster.leader();
+    let followers = members.keys().filter(|it| **it != leader);
+    let hangs: Vec<_> = followers.map(|it| disks.hang_below(it, log)).collect();
+    status_shows("that nothing is committed", &|it| {
+        it.verdict == "no-quorum" || it.sentence.contains("commits no write")
+    });
+    throughout("every member's place", Duration::from_secs(DELAY_SECONDS + 1), || {
+        let printed = cluster.printed();
+        if printed.contains("remove ") { Err(printed) } else { Ok(()) }
+    });
+    drop(hangs);
+    assert_eq!(cluster.healed(), members);
+
     writer.goes_on(10);
     let hung = cluster.follower();
-    let hang = disks.hang_below(&hung, "data");
-    // An etcd that is caught in a commit of its store does not answer either.
-    eventually("the status to show the hang", Duration::from_secs(15), || {
-        let (code, report) = cluster.try_status()?;
-        let is_shown = matches!(report.row(&hung).health.as_str(), "stalled" | "silent");
-        if is_shown && code == Some(3) { Ok(()) } else { Err(format!("{report:#?}")) }
-    });
-    throughout("the member's place", Duration::from_secs(3), || {
-        (cluster.answered().members.len() == 3).then_some(()).ok_or(cluster.printed())
-    });
-    assert!(cluster.quorate(&["replace", &hung, "--no-wait"]).text().contains("asked"));
-    eventually("its removal", SOON, || {
-        let is_listed = cluster.answered().members.iter().any(|it| it.id == members[&hung].id);
-        (!is_listed).then_some(()).ok_or(cluster.printed())
-    });
+    let (hang, hung_at) = (disks.hang_below(&hung, log), now());
+    status_shows("the stall", &|it| it.row(&hung).health == "stalled");
+    assert!(hung_at.elapsed() < Duration::from_secs(15), "{:?}", hung_at.elapsed());
+    cluster.told_in_order(&[&format!("of {hung} (Silent)")]);
+    assert!(hung_at.elapsed() > Duration::from_secs(DELAY_SECONDS), "{}", cluster.printed());
     drop(hang);
     cluster.replaced(&hung, members[&hung].id);
     cluster.verify(writer);

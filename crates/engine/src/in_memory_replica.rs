@@ -189,6 +189,10 @@ impl Replica for InMemoryReplica {
         self.raft_status.borrow().clone()
     }
 
+    fn is_disk_overdue(&self) -> bool {
+        false
+    }
+
     fn raft_status_changes(&self) -> watch::Receiver<RaftStatus> {
         self.raft_status.subscribe()
     }

@@ -26,6 +26,10 @@ use crate::apply::{Caller, NO_QUOTA, Operation, State};
 use crate::mvcc::{KeyValueHash, ReadError};
 use crate::replica::Replica;
 
+/// The error of a member whose disk hangs while no other one can take its clients. It begins like
+/// [`ApiError::DiskStalled`], because the reconciler knows a stall by these words.
+const DISK_OVERDUE: &str = "the disk has stalled, and no other member is known to commit either";
+
 /// Implements `etcdserverpb.Maintenance`.
 #[derive(Debug)]
 pub(super) struct MaintenanceService<R>(pub(super) Arc<Api<R>>);
@@ -178,7 +182,11 @@ impl<R: Replica> MaintenanceService<R> {
         // No size is 0, because clients divide by it, and JSON would leave the field out.
         let in_use = in_use.max(1);
         let no_leader = raft_status.leader.is_none().then(|| ApiError::NoLeader.to_string());
-        let stall = raft_status.is_disk_stalled.then(|| ApiError::DiskStalled.to_string());
+        let stall = if raft_status.is_disk_stalled {
+            Some(ApiError::DiskStalled.to_string())
+        } else {
+            self.0.replica().is_disk_overdue().then(|| DISK_OVERDUE.to_owned())
+        };
         StatusResponse {
             header: Some(self.0.header(revision)),
             version: ETCD_VERSION.to_owned(),

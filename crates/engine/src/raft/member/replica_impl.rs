@@ -24,6 +24,10 @@ impl Replica for RaftNode {
         self.inner.raft_status()
     }
 
+    fn is_disk_overdue(&self) -> bool {
+        self.inner.is_disk_overdue()
+    }
+
     fn raft_status_changes(&self) -> watch::Receiver<RaftStatus> {
         self.inner.raft_status.subscribe()
     }
