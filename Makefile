@@ -24,7 +24,7 @@ ROUNDS ?= 25
 REPEATS ?= 5
 SECONDS ?= 600
 # The former releases.
-FORMER ?= fe5edd1 6491164
+FORMER ?= fe5edd1 6491164 28e71fb
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-18s %s\n", $$1, $$2 }' Makefile
