@@ -4,7 +4,7 @@
 MAKEFLAGS += --no-print-directory
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
-.PHONY: help prepare prepare-build up check verify release-check lint tests quick-test test walk simulate scenarios hosts clients monitoring stores smoke e2e e2e-testbed image package fix generate bench bench-kube measure torture torture-nodes torture-hosts torture-scenarios upgrade mutants fuzz deny
+.PHONY: help prepare prepare-build up check verify release-check lint tests quick-test test walk simulate scenarios hosts clients monitoring stores smoke oldest-kubernetes e2e e2e-testbed image package fix generate bench bench-kube measure torture torture-nodes torture-hosts torture-scenarios upgrade mutants fuzz deny
 
 # A toolchain that `prepare` has just installed is not yet on the caller's PATH.
 export PATH := $(or $(CARGO_HOME),$(HOME)/.cargo)/bin:$(PATH)
@@ -99,6 +99,9 @@ stores: prepare ## Backups on versitygw, SeaweedFS, rclone, Azurite and an emula
 
 smoke: prepare ## The operator on a real Kubernetes in short
 	@sh scripts/e2e-testbed.sh --if-possible smoke
+
+oldest-kubernetes: prepare ## The manifests and the rules of the CRD on the oldest Kubernetes that the chart names
+	@sh scripts/oldest-kubernetes.sh
 
 e2e: prepare-build ## The operator in a kind cluster of its own; KIND_IMAGE chooses its node image
 	@sh scripts/with-kind.sh sh scripts/e2e.sh $(ARGS)

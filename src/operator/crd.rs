@@ -12,7 +12,7 @@ use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::{
     JSONSchemaProps,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use quorate_cluster::spec::{API_VERSION, ClusterSpec, KIND, reserved_settings};
+use quorate_cluster::spec::{API_VERSION, ClusterSpec, KIND, reserved_settings, volume_size_rule};
 use serde_json::{Map, Value, json};
 
 use crate::operator::pods::status::ClusterStatus;
@@ -152,6 +152,12 @@ fn cluster_schema() -> Value {
         "rule": "self.metadata.name.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$') && self.metadata.name.size() <= 55",
         "message": "the name must be a DNS label of at most 55 characters"
     })];
+    // Kubernetes can be configured to accept such Services, so existing clusters may have such names.
+    rules.push(json!({
+        "rule": "oldSelf.hasValue() || self.metadata.name.matches('^[a-z]')",
+        "optionalOldSelf": true,
+        "message": "the name must begin with a letter, as the names of its Services must"
+    }));
     rules.extend(immutability_rules);
     json!({
         "type": "object",
@@ -215,8 +221,8 @@ fn fits_volumes_rule(path: &str) -> Option<String> {
             format!("has({VOLUME}) && !(has(self.spec.storage) && has(self.spec.storage.emptyDir))")
         }
         ".storage.volumeClaimTemplate.size" => format!(
-            "!has({VOLUME}) || quantity({}).compareTo(quantity({VOLUME}.size)) >= 0",
-            field("size", "'1Gi'")
+            "!has({VOLUME}) || {}.compareTo(quantity({VOLUME}.size)) >= 0",
+            volume_size_rule("self.spec")
         ),
         ".storage.volumeClaimTemplate.storageClassName" => equals("storageClassName", "'-'"),
         ".storage.volumeClaimTemplate.accessModes" => equals("accessModes", "['ReadWriteOnce']"),

@@ -57,7 +57,10 @@ fn walk(schema: &Value, path: &str, bounded: bool, rules: &mut usize) {
         let known = KNOWN.contains(&&**key) || key.starts_with("x-kubernetes-");
         assert!(known, "{path} has {key}");
     }
-    let kind = schema["type"].as_str().unwrap_or_else(|| panic!("{path} has no single type"));
+    // A field that also takes an integer needs the bounds of a text.
+    let text = (schema["x-kubernetes-int-or-string"] == true).then_some("string");
+    let kind =
+        schema["type"].as_str().or(text).unwrap_or_else(|| panic!("{path} has no single type"));
     let here = schema["x-kubernetes-validations"].as_array().map_or(0, Vec::len);
     *rules += here;
     let bounded = bounded || (here > 0 && !path.is_empty());
@@ -116,12 +119,13 @@ fn rules_columns_and_subresources_are_there() {
         .as_array()
         .expect("rules")
         .iter()
+        .filter(|rule| rule["optionalOldSelf"].is_null())
         .filter_map(|rule| rule["rule"].as_str().filter(|it| it.contains("oldSelf")))
         .collect();
     for part in [
         "self.spec.token == oldSelf.spec.token",
         "(has(oldSelf.spec.engine) && oldSelf.spec.engine == 'Etcd')",
-        "oldSelf.spec.storage.volumeClaimTemplate.size : '1Gi')",
+        "quantity(oldSelf.spec.storage.volumeClaimTemplate.size)",
         "has(oldSelf.spec.storage.emptyDir)",
         "oldSelf.spec.storage.volumeClaimTemplate.storageClassName",
         "has(oldSelf.spec.peerPort)",
@@ -155,6 +159,26 @@ fn rules_columns_and_subresources_are_there() {
     assert!(version["subresources"]["status"].is_object());
     assert_eq!(definition()["spec"]["names"]["categories"][0], "quorate");
     assert_eq!(definition()["spec"]["names"]["shortNames"][0], "etcd");
+}
+
+/// An API server refuses the whole definition for one function that it lacks. A function is added here
+/// once `make oldest-kubernetes` has passed with it.
+#[test]
+fn the_rules_call_only_functions_that_the_oldest_kubernetes_has() {
+    const KNOWN: &str = "add all compareTo exists_one filter has hasValue indexOf int isGreaterThan \
+                         isQuantity matches quantity size startsWith type";
+    let text = crd_yaml().expect("the definition");
+    let rules: Vec<_> = text.lines().filter_map(|it| it.trim().strip_prefix("rule: ")).collect();
+    assert!(rules.len() >= 24, "only {} rules are found", rules.len());
+    for rule in rules {
+        for call in rule.split_inclusive('(').filter_map(|it| it.strip_suffix('(')) {
+            let name = call
+                .rsplit(|it: char| !it.is_alphanumeric() && it != '_')
+                .next()
+                .unwrap_or_default();
+            assert!(name.is_empty() || KNOWN.split(' ').any(|it| it == name), "{name} in {rule}");
+        }
+    }
 }
 
 /// What an API server refuses in a status is lost, and with it what the operator has to remember:

@@ -48,7 +48,7 @@ pub use kubernetes::{
     DisruptionBudgetSpec, EMBEDDED_VERSION, EmptyDirSpec, Engine, EnvVar, ImagePullPolicy,
     InheritedMetadataSpec, NetworkPolicySpec, PodTemplateSpec, ResourcesSpec, SecretName,
     SecurityContextSpec, ServiceType, Storage, StorageSpec, UpdateStrategy, UpdateStrategySpec,
-    VolumeClaimSpec, canonical_quantity, quantity_bytes, quantity_nanos,
+    VolumeClaimSpec, canonical_quantity, quantity_bytes, quantity_nanos, volume_size_rule,
 };
 pub use maintenance::{DefragmentationSpec, MaintenanceSpec};
 pub use null_fields::NullFields;
@@ -147,7 +147,7 @@ pub struct Metadata {
         "fieldPath": ".storage"
     },
     {
-        "rule": "!isQuantity((has(self.storage) && has(self.storage.volumeClaimTemplate) ? self.storage.volumeClaimTemplate.size : '1Gi')) || quantity((has(self.storage) && has(self.storage.volumeClaimTemplate) ? self.storage.volumeClaimTemplate.size : '1Gi')).compareTo(quantity((has(oldSelf.storage) && has(oldSelf.storage.volumeClaimTemplate) ? oldSelf.storage.volumeClaimTemplate.size : '1Gi'))) >= 0",
+        "rule": format!("{}.compareTo({}) >= 0", volume_size_rule("self"), volume_size_rule("oldSelf")),
         "message": "a volume (1Gi where no size is given) can only grow; write at least status.smallestVolume.size, unless storage.replaceMembers is true and there are at least 3 members",
         "fieldPath": ".storage.volumeClaimTemplate.size"
     },

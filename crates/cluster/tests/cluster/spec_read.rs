@@ -177,6 +177,16 @@ spec:
 ";
 
 #[test]
+fn a_quantity_may_be_a_number_as_in_any_pod() {
+    let read = |cpu: &str, size: &str| {
+        let text = PODS.replace("cpu: 100m", cpu).replace("size: 10Gi", size);
+        parse_cluster_file(&text, "c.yaml").unwrap_or_else(|error| panic!("{error}"))
+    };
+    assert_eq!(read("cpu: 1", "size: 1e9"), read("cpu: '1'", "size: '1000000000'"));
+    assert_eq!(read("cpu: 0.5", "size: 4096"), read("cpu: '0.5'", "size: '4096'"));
+}
+
+#[test]
 fn what_is_said_of_pods_is_read_kept_and_passed_over_elsewhere() {
     let cluster = parse_cluster_file(PODS, "c.yaml").unwrap_or_else(|error| panic!("{error}"));
     assert_eq!(

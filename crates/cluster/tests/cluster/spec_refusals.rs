@@ -404,7 +404,7 @@ fn what_is_wrong_about_pods_is_told_in_the_same_way() {
         ),
         (volume(""), "storage.volumeClaimTemplate.size: ", "add it"),
         (volume("size: 10GB"), "storage.volumeClaimTemplate.size: ", "such as 10Gi"),
-        (volume("size: 10"), "storage.volumeClaimTemplate.size: ", "in quotes: \"10\""),
+        (volume("size: -10"), "storage.volumeClaimTemplate.size: ", "such as 10Gi"),
         (volume("size: '0'"), "storage.volumeClaimTemplate.size: ", "a size of 0"),
         (volume("size: 10m"), "storage.volumeClaimTemplate.size: ", "write 10Mi"),
         (

@@ -353,13 +353,13 @@ fn check_env(at: &str, variables: &[EnvVar]) -> CheckResult {
     let mut seen = BTreeMap::new();
     for (n, EnvVar { name, value }) in variables.iter().enumerate() {
         let path = format!("{at}[{n}].name");
-        let is_allowed = |b: u8| b.is_ascii_alphanumeric() || b == b'_';
+        let is_allowed = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'.' | b'_');
         if name.is_empty()
             || name.len() > 253
             || !name.bytes().all(is_allowed)
             || name.starts_with(|c: char| c.is_ascii_digit())
         {
-            let fix = "use letters, digits and _, not a digit first, at most 253";
+            let fix = "use letters, digits, -, . and _, not a digit first, at most 253";
             return Err(SpecError::at(path, format!("{name:?} is no name of a variable"), fix));
         }
         if name.starts_with("ETCD_") || name.starts_with("QUORATE_") {

@@ -18,6 +18,7 @@ pub(super) use check::{
 };
 pub use quantity::{canonical_quantity, quantity_bytes, quantity_nanos};
 pub use quorate_types::EMBEDDED_VERSION;
+pub use schema::volume_size_rule;
 pub(super) use schema::{IMAGE_PATTERN, VERSION_PATTERN};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -155,6 +156,7 @@ pub struct VolumeClaimSpec {
     pub access_modes: Vec<AccessMode>,
     /// The size of the volume, such as 10Gi. Less than the smallest volume of a member needs
     /// `replaceMembers`.
+    #[serde(deserialize_with = "quantity::deserialize")]
     #[schemars(schema_with = "schema::byte_quantity")]
     pub size: String,
 }
@@ -177,6 +179,7 @@ pub struct EmptyDirSpec {
     /// The size above which the pod is evicted, such as 1Gi. Default: limited only by the disk of
     /// the machine.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "quantity::deserialize_optional")]
     #[schemars(schema_with = "schema::byte_quantity")]
     pub size_limit: Option<String>,
 }
@@ -195,16 +198,19 @@ pub enum Storage {
 #[serde(rename_all = "camelCase")]
 #[schemars(inline)]
 #[schemars(extend("x-kubernetes-validations" = [{
-    "rule": "!has(self.requests) || !has(self.limits) || self.requests.all(name, !(name in self.limits) || !isQuantity(self.requests[name]) || !isQuantity(self.limits[name]) || quantity(self.requests[name]).compareTo(quantity(self.limits[name])) <= 0)",
+    "rule": schema::requests_within_limits_rule(),
     "message": "a request cannot be more than its limit"
 }]))]
 pub struct ResourcesSpec {
-    /// What is reserved for the container, such as {cpu: 500m, memory: 512Mi}.
+    /// What is reserved for the container, such as {cpu: 500m, memory: 512Mi}. Kubernetes takes
+    /// a fraction only in quotes, as "0.5".
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[serde(deserialize_with = "quantity::deserialize_map")]
     #[schemars(schema_with = "schema::resource_quantities")]
     pub requests: BTreeMap<String, String>,
     /// The most that the container may use.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[serde(deserialize_with = "quantity::deserialize_map")]
     #[schemars(schema_with = "schema::resource_quantities")]
     pub limits: BTreeMap<String, String>,
 }

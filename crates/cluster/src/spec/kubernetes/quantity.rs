@@ -1,6 +1,65 @@
 //! Reads Kubernetes quantities, such as `100m`, `1`, `1.5`, `512Mi`, `10Gi` or `1e3`.
 
+use std::collections::BTreeMap;
+use std::fmt;
+
+use serde::de::{Error, Visitor};
+use serde::{Deserialize, Deserializer};
+
 const NANOS_PER_UNIT: u128 = 1_000_000_000;
+
+/// A quantity as text, which may have been written as a number. Every number is read, and checked
+/// only later, because one resource that cannot be read would end the operator's watch of them all.
+struct QuantityText(String);
+
+impl<'de> Deserialize<'de> for QuantityText {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_any(QuantityVisitor).map(QuantityText)
+    }
+}
+
+struct QuantityVisitor;
+
+impl Visitor<'_> for QuantityVisitor {
+    type Value = String;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a string")
+    }
+
+    fn visit_str<E: Error>(self, text: &str) -> Result<String, E> {
+        Ok(text.to_owned())
+    }
+
+    fn visit_u64<E: Error>(self, number: u64) -> Result<String, E> {
+        Ok(number.to_string())
+    }
+
+    fn visit_i64<E: Error>(self, number: i64) -> Result<String, E> {
+        Ok(number.to_string())
+    }
+
+    fn visit_f64<E: Error>(self, number: f64) -> Result<String, E> {
+        Ok(number.to_string())
+    }
+}
+
+pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<String, D::Error> {
+    Ok(QuantityText::deserialize(from)?.0)
+}
+
+pub(super) fn deserialize_optional<'de, D: Deserializer<'de>>(
+    from: D,
+) -> Result<Option<String>, D::Error> {
+    Ok(Option::<QuantityText>::deserialize(from)?.map(|it| it.0))
+}
+
+pub(super) fn deserialize_map<'de, D: Deserializer<'de>>(
+    from: D,
+) -> Result<BTreeMap<String, String>, D::Error> {
+    let map = BTreeMap::<String, QuantityText>::deserialize(from)?;
+    Ok(map.into_iter().map(|(name, it)| (name, it.0)).collect())
+}
 
 /// The quantity in billionths of its unit, rounded up. The unit is a CPU, a byte or whatever is
 /// counted. `None` if the text is not a quantity, is negative, or is larger than Kubernetes can

@@ -3,9 +3,12 @@
 //!
 //! Every text, list and map has a limit on its size. The API server computes from these limits how
 //! much time a validation rule can take, and refuses a resource definition whose rules could take
-//! too much.
+//! too much. A rule may call only the functions of the oldest Kubernetes that is supported, which
+//! `make oldest-kubernetes` checks.
 
 use schemars::{Schema, SchemaGenerator, json_schema};
+
+use super::DEFAULT_VOLUME_SIZE;
 
 /// The pattern of a quantity that [`super::quantity_nanos`] can read.
 const QUANTITY_PATTERN: &str =
@@ -20,14 +23,40 @@ pub(in crate::spec) const VERSION_PATTERN: &str = r"^v?[0-9]+\.[0-9]+\.[0-9]+(-[
 /// The largest number of characters in a quantity.
 pub(super) const MAX_QUANTITY_LENGTH: usize = 32;
 
+/// The pattern of a label's key, without the limit on the length of its prefix.
+const LABEL_KEY_PATTERN: &str = "^([a-z0-9]([-a-z0-9]*[a-z0-9])?([.][a-z0-9]([-a-z0-9]*[a-z0-9])?)*/)?[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?$";
+const LABEL_VALUE_PATTERN: &str = "^([A-Za-z0-9]([-A-Za-z0-9_.]*[A-Za-z0-9])?)?$";
+
+/// The CEL expression for the quantity in a field that has a text or an integer. With `string()`,
+/// the API server could not estimate its cost.
+fn quantity_rule(field: &str) -> String {
+    format!("(type({field}) == string ? quantity({field}) : quantity('0').add(int({field})))")
+}
+
+/// The CEL expression for the size of each volume, as a quantity. `spec` is the path to the spec.
+pub fn volume_size_rule(spec: &str) -> String {
+    let claim = format!("{spec}.storage.volumeClaimTemplate");
+    let size = quantity_rule(&format!("{claim}.size"));
+    format!("(has({spec}.storage) && has({claim}) ? {size} : quantity('{DEFAULT_VOLUME_SIZE}'))")
+}
+
+pub(super) fn requests_within_limits_rule() -> String {
+    format!(
+        "!has(self.requests) || !has(self.limits) || \
+         self.requests.all(name, !(name in self.limits) || {}.compareTo({}) <= 0)",
+        quantity_rule("self.requests[name]"),
+        quantity_rule("self.limits[name]")
+    )
+}
+
 /// A quantity of bytes that is more than 0.
 pub(super) fn byte_quantity(_: &mut SchemaGenerator) -> Schema {
     json_schema!({
-        "type": "string",
+        "x-kubernetes-int-or-string": true,
         "maxLength": MAX_QUANTITY_LENGTH,
         "pattern": QUANTITY_PATTERN,
         "x-kubernetes-validations": [{
-            "rule": "!isQuantity(self) || quantity(self).isGreaterThan(quantity('0'))",
+            "rule": "type(self) == string ? !isQuantity(self) || quantity(self).isGreaterThan(quantity('0')) : self > 0",
             "message": "a size must be more than 0"
         }]
     })
@@ -39,7 +68,10 @@ pub(super) fn resource_quantities(_: &mut SchemaGenerator) -> Schema {
         "type": "object",
         "maxProperties": 8,
         "additionalProperties": {
-            "type": "string", "maxLength": MAX_QUANTITY_LENGTH, "pattern": QUANTITY_PATTERN
+            "x-kubernetes-int-or-string": true,
+            "minimum": 0,
+            "maxLength": MAX_QUANTITY_LENGTH,
+            "pattern": QUANTITY_PATTERN
         }
     })
 }
@@ -63,7 +95,7 @@ pub(super) fn labels(_: &mut SchemaGenerator) -> Schema {
         "x-kubernetes-validations".to_owned(),
         serde_json::json!([
             {
-                "rule": "self.all(key, !format.qualifiedName().validate(key).hasValue() && !format.labelValue().validate(self[key]).hasValue())",
+                "rule": format!("self.all(key, key.indexOf('/') <= 253 && key.matches('{LABEL_KEY_PATTERN}') && self[key].matches('{LABEL_VALUE_PATTERN}'))"),
                 "message": "a label is [prefix/]name: value, of letters, digits, -, _ and ., each up to 63 characters"
             },
             {
@@ -126,7 +158,7 @@ pub(super) fn env_name(_: &mut SchemaGenerator) -> Schema {
         "type": "string",
         "minLength": 1,
         "maxLength": 253,
-        "pattern": "^[A-Za-z_][A-Za-z0-9_]*$",
+        "pattern": "^[-._A-Za-z][-._A-Za-z0-9]*$",
         "x-kubernetes-validations": [{
             "rule": "!self.startsWith('ETCD_') && !self.startsWith('QUORATE_')",
             "message": "ETCD_* and QUORATE_* are set by Quorate itself; an engine's setting goes into spec.options"

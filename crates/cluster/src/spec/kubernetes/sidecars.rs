@@ -25,8 +25,22 @@ const CONTAINER_FIELDS: &[&str] = &[
     "livenessProbe",
     "lifecycle",
     "securityContext",
+    "resizePolicy",
+    "terminationMessagePath",
+    "terminationMessagePolicy",
+    "stdin",
+    "stdinOnce",
+    "tty",
 ];
-const MOUNT_FIELDS: &[&str] = &["name", "mountPath", "subPath", "readOnly"];
+const MOUNT_FIELDS: &[&str] = &[
+    "name",
+    "mountPath",
+    "subPath",
+    "subPathExpr",
+    "readOnly",
+    "recursiveReadOnly",
+    "mountPropagation",
+];
 const OWN_CONTAINERS: &[&str] = &["etcd", "quorate", "restore"];
 const OWN_VOLUMES: &[&str] = &[
     "data",
