@@ -15,7 +15,7 @@ use futures_util::future::join_all;
 use futures_util::stream::unfold;
 use futures_util::{Stream, StreamExt};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
-use kube::api::{DeleteParams, ListParams, Patch, PatchParams};
+use kube::api::{ListParams, Patch, PatchParams};
 use kube::runtime::controller::{self, Action, Controller};
 use kube::runtime::reflector::ObjectRef;
 use kube::runtime::{WatchStreamExt, reflector, watcher};
@@ -550,24 +550,18 @@ async fn finish_deletion(object: &ClusterObject, context: &Context) -> Result<()
     }
     if object.spec.deletion_policy() == DeletionPolicy::Delete {
         let claims: Api<PersistentVolumeClaim> = api(&context.kube, object.namespace().as_ref());
-        let failed = |source| TurnError::Api {
-            action: "delete the cluster's volumes",
-            source: Box::new(source),
-        };
+        let action = "delete the cluster's volumes";
+        let failed = |source| TurnError::Api { action, source: Box::new(source) };
         let all_of_cluster =
             ListParams::default().labels(&format!("{CLUSTER_LABEL}={}", object.name_any()));
         let status = object.status.clone().unwrap_or_default();
         for claim in claims.list(&all_of_cluster).await.map_err(failed)?.items {
-            if !status.owns_volume(&claim) {
+            if !object.owns(&claim) || !status.owns_volume(&claim) {
                 let why = format!("{} is kept: its data is not this cluster's", claim.name_any());
                 context.events.report_warning(object, "ForeignVolumes", &why).await;
                 continue;
             }
-            match claims.delete(&claim.name_any(), &DeleteParams::default()).await {
-                Ok(_) => {}
-                Err(kube::Error::Api(status)) if status.code == 404 => {}
-                Err(error) => return Err(failed(error)),
-            }
+            object.delete_owned(&claims, &claim, None, action).await?;
         }
     }
     let finalizers = object.finalizers().iter().filter(|f| *f != FINALIZER).cloned().collect();

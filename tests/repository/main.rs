@@ -2,5 +2,6 @@
 
 mod crd;
 mod documents;
+mod ownership;
 mod settings_page;
 mod walls;

@@ -74,7 +74,7 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 - apiGroups: [cert-manager.io]
   # Applied, if a cluster names an issuer of cert-manager. Setting their owner needs delete.
   resources: [certificates]
-  verbs: [create, patch, delete]
+  verbs: [get, create, patch, delete]
 - apiGroups: [networking.k8s.io]
   # Applied, if a cluster has spec.networkPolicy.
   resources: [networkpolicies]

@@ -198,6 +198,8 @@ pub struct ObservedRollout {
     pub backup: BackupCoverage,
     /// Whether the operator upgrades other clusters first.
     pub is_queued: bool,
+    /// Why Kubernetes would refuse the next pod of a running node, as a dry run has shown.
+    pub refused_pods: BTreeMap<NodeName, String>,
 }
 
 impl ObservedRollout {

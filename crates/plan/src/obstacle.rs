@@ -59,6 +59,13 @@ pub enum Obstacle {
         /// Why the engine cannot run in this cluster.
         detail: String,
     },
+    /// A voter is neither restarted nor replaced, because its next pod would be refused (safety 14).
+    PodRefused {
+        /// The node.
+        node: NodeName,
+        /// The API server's answer to a dry run.
+        detail: String,
+    },
     /// A node has data that must not be moved (safety 13).
     ForeignData {
         /// The node.
@@ -221,6 +228,7 @@ reasons!(
     MajorityMoved,
     MixedHomes,
     OnlyVoter,
+    PodRefused,
     QuorumLost,
     ReadRefused,
     RecoveredElsewhere,
@@ -256,6 +264,9 @@ impl Obstacle {
             ),
             Obstacle::EngineRefused { node, detail } => {
                 format!("{node} is left running, because the installed engine is refused: {detail}")
+            }
+            Obstacle::PodRefused { node, detail } => {
+                format!("{node} is left running, because its next pod would be refused: {detail}")
             }
             Obstacle::ClusterIdMismatch { node, detail } => {
                 format!("{node} runs, but its peers reject it: {detail}")
@@ -357,6 +368,9 @@ impl Obstacle {
             ),
             Obstacle::EngineRefused { node, .. } => {
                 format!("correct the binary on the host of {node}, which cannot start until then")
+            }
+            Obstacle::PodRefused { .. } => {
+                "correct the spec, create what it names, or change the quota or policy".into()
             }
             Obstacle::ClusterIdMismatch { node, .. } => format!(
                 "look at whose data {node} has; to give it a new member, say: quorate replace \

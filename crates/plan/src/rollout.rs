@@ -239,6 +239,9 @@ pub(crate) fn is_spared(view: &ClusterView<'_>, node: &NodeName) -> bool {
 
 /// Why a healthy voter does not get a change yet.
 pub(crate) fn hold_back(view: &ClusterView<'_>, node: &NodeName) -> Option<Step> {
+    if let Some(blocked) = blocked_by_refused_pod(view, node) {
+        return Some(blocked);
+    }
     let rollout = &view.observed.rollout;
     let is_next = rollout.affected.contains(node) && !rollout.canaries.contains_key(node);
     let canary = rollout.canaries.keys().find(|it| is_next && view.member_of(it).is_some());
@@ -252,6 +255,12 @@ pub(crate) fn hold_back(view: &ClusterView<'_>, node: &NodeName) -> Option<Step>
         },
     };
     Some(Step::Wait { what, since: None })
+}
+
+/// Blocked if a node would not get another pod once its present one is stopped.
+pub(crate) fn blocked_by_refused_pod(view: &ClusterView<'_>, node: &NodeName) -> Option<Step> {
+    let detail = view.observed.rollout.refused_pods.get(node)?.clone();
+    Some(Step::Blocked { why: Obstacle::PodRefused { node: node.clone(), detail } })
 }
 
 fn wait_for_backup(view: &ClusterView<'_>) -> Option<Step> {

@@ -82,7 +82,7 @@ impl ClusterPage {
                 ("Another cluster takes this one's place", Vec::new(), "docs/move.md")
             }
             "Standby" => ("The move from the source needs you", Vec::new(), "docs/move.md"),
-            "CanaryFailed" | "ChangeFailed" | "EngineRefused" => (
+            "CanaryFailed" | "ChangeFailed" | "EngineRefused" | "PodRefused" => (
                 "An upgrade or a change has failed",
                 [edit, logs].concat(),
                 "docs/runbooks.md#quorateupgradefailed",

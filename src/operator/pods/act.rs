@@ -2,13 +2,11 @@
 //!
 //! Each step is written into the status of the `EtcdCluster` resource before it is carried out. The
 //! write contains the resource version that was read, so it fails if somebody else has changed the
-//! resource since, and then nothing is done (safety 23). An object is deleted only if it still has
-//! the uid that was read.
+//! resource since, and then nothing is done (safety 23).
 //!
 //! A place is the pod name and the volume of one member.
 
 use k8s_openapi::api::core::v1::Pod;
-use kube::api::{DeleteParams, Patch, PatchParams, Preconditions};
 use quorate_cluster::{MemberId, NodeName, Observed, Role};
 use quorate_io::clock::Clock;
 use quorate_plan::{Step, StopReason};
@@ -18,6 +16,7 @@ use serde_json::{Value, json};
 
 use super::founding::refusal_to_stop_founding_node;
 use super::naming::{MEMBER_ID_ANNOTATION, ROLE_LABEL};
+use super::raw_observation::RawObservation;
 use super::status::{ClusterStatus, Phase};
 use super::turn::TurnPlan;
 use super::{PodExecutor, PodsError};
@@ -36,6 +35,9 @@ impl PodExecutor {
         match step {
             Step::Found { .. } if !self.tls.certificates.allow(&self.tls_stage()) => {
                 Some(not_now("there are no usable certificates"))
+            }
+            Step::Found { .. } if self.taken_name_that_pods_need().is_some() => {
+                self.taken_name_that_pods_need().cloned().map(not_now)
             }
             // A pod that was evicted just before the budget was closed may still answer.
             Step::Upkeep(it) if it.paused_member().is_some() && is_any_deleted => {
@@ -69,7 +71,9 @@ impl PodExecutor {
         let refusal = self.write_status(status).await?;
         match (&refusal, plan.step) {
             (None, Step::AddLearner { node, .. }) => drop(self.draft_places.remove(node)),
-            (None, Step::Remove { node: Some(node), .. }) => self.label_as_learner(node).await?,
+            (None, Step::Remove { node: Some(node), .. }) => {
+                self.label_as_learner(node, plan.raw).await?;
+            }
             _ => {}
         }
         Ok(refusal)
@@ -105,15 +109,7 @@ impl PodExecutor {
         if pod.metadata.deletion_timestamp.is_some() {
             return Ok(());
         }
-        let name = pod.metadata.name.clone().unwrap_or_default();
-        let deleted = self.api::<Pod>().delete(&name, &delete_params_with_uid(pod)).await;
-        self.writes.count_write();
-        match deleted {
-            Ok(_) => Ok(()),
-            // The pod is gone, or another one has its name now.
-            Err(e) if has_status_code(&e, 404) || has_status_code(&e, 409) => Ok(()),
-            Err(e) => Err(PodsError::api_error("delete a pod")(e)),
-        }
+        self.delete(pod, "delete a pod").await
     }
 
     async fn stop_node(
@@ -196,34 +192,23 @@ impl PodExecutor {
 
     /// Labels the pod of a member that is about to be removed as a learner's, so that the
     /// disruption budget no longer counts it.
-    async fn label_as_learner(&mut self, node: &NodeName) -> Result<(), PodsError> {
-        let Some(place) = self.status().places.get(node).cloned() else { return Ok(()) };
-        self.patch_pod_metadata(&place.pod, json!({"labels": {ROLE_LABEL: "learner"}})).await
+    async fn label_as_learner(
+        &mut self,
+        node: &NodeName,
+        raw: &RawObservation,
+    ) -> Result<(), PodsError> {
+        let pod = self.status().places.get(node).and_then(|it| raw.pods.get(&it.pod));
+        let Some(pod) = pod else { return Ok(()) };
+        self.patch_pod_metadata(pod, json!({"labels": {ROLE_LABEL: "learner"}})).await
     }
 
     /// Changes labels and annotations of a pod.
     pub(super) async fn patch_pod_metadata(
         &mut self,
-        pod: &str,
+        pod: &Pod,
         metadata: Value,
     ) -> Result<(), PodsError> {
-        let patch = json!({"metadata": metadata});
-        let patched =
-            self.api::<Pod>().patch(pod, &PatchParams::default(), &Patch::Merge(patch)).await;
-        self.writes.count_write();
-        match patched {
-            Ok(_) => Ok(()),
-            Err(e) if has_status_code(&e, 404) => Ok(()),
-            Err(e) => Err(PodsError::api_error("label a pod")(e)),
-        }
-    }
-}
-
-/// Options that delete an object only if it still has the same uid.
-pub(super) fn delete_params_with_uid<K: kube::ResourceExt>(object: &K) -> DeleteParams {
-    DeleteParams {
-        preconditions: Some(Preconditions { uid: object.uid(), resource_version: None }),
-        ..DeleteParams::default()
+        self.patch_metadata(pod, metadata, "label a pod").await
     }
 }
 

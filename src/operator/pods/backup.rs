@@ -3,7 +3,6 @@
 
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
-use kube::api::{ListParams, PostParams};
 use quorate_cluster::spec::BackupSpec;
 use quorate_cluster::tls::{TlsStatus, with_scheme};
 use quorate_cluster::{Founding, Timestamp};
@@ -16,7 +15,7 @@ use super::naming::{BACKUP_LABEL, DIGEST_ANNOTATION, STATE_PORT, client_ports};
 use super::observe::is_termination_overdue;
 use super::raw_observation::{RawObservation, client_port, pod_address};
 use super::tls::CLIENT_TLS_ANNOTATION;
-use super::{PodExecutor, PodsError, interpret, with_retries};
+use super::{PodExecutor, PodsError, interpret};
 
 /// How often the job is asked for its state at most, and its pod is read while it does not answer.
 const POLL_INTERVAL_MS: u64 = 1_500;
@@ -114,11 +113,8 @@ impl PodExecutor {
             return Ok(());
         }
         (self.backup.checked, self.backup.address) = (Some((wanted.clone(), now)), None);
-        let api = self.api::<Pod>();
-        let of_job =
-            ListParams::default().labels(&format!("{BACKUP_LABEL}={}", self.names.cluster));
-        let pods = with_retries(|| api.list(&of_job)).await;
-        let mut pods = pods.map_err(PodsError::api_error("list pods"))?.items;
+        let of_job = format!("{BACKUP_LABEL}={}", self.names.cluster);
+        let mut pods = self.list_owned::<Pod>(&of_job, "list pods").await?;
         for pod in &mut pods {
             super::future_times::date_pod(&mut self.times.future, pod, raw.now);
         }
@@ -139,15 +135,13 @@ impl PodExecutor {
         match (wanted, kept) {
             // The former job stores its last changes first, and may have the volume of the store.
             (Some(pod), None) if pods.iter().all(|it| is_termination_overdue(it, raw.now)) => {
-                let created = api.create(&PostParams::default(), &pod).await;
-                self.writes.count_write();
-                created.map(drop).map_err(PodsError::api_error("create a pod"))
+                self.create(&pod, "create a pod").await.map(drop)
             }
             (Some(wanted), Some(pod)) => {
                 let endpoints = annotation(&wanted, ENDPOINTS_ANNOTATION);
                 if annotation(&pod, ENDPOINTS_ANNOTATION) != endpoints {
                     let metadata = json!({"annotations": {ENDPOINTS_ANNOTATION: endpoints}});
-                    self.patch_pod_metadata(&pod.name_any(), metadata).await?;
+                    self.patch_pod_metadata(&pod, metadata).await?;
                 }
                 Ok(())
             }

@@ -18,6 +18,8 @@ use super::tls_secrets::secret_name;
 /// On the pod of the job: the client URLs of the members. The job reads them from a file, which
 /// the kubelet keeps up to date.
 pub(super) const ENDPOINTS_ANNOTATION: &str = "quorate.dev/endpoints";
+/// The name of the container that runs the job.
+pub(super) const BACKUP_CONTAINER: &str = "backup";
 /// The name of the init container that makes the snapshot.
 pub(super) const RESTORE_CONTAINER: &str = "restore";
 
@@ -122,7 +124,7 @@ impl ObjectBuilder<'_> {
         let mut line = CommandLine::backup_job(backup, &file, uses_tls.then_some(CERTIFICATE_DIR))
             .with_full_after(requested_at);
         line.add_flag("state-listen", Some(format!("0.0.0.0:{STATE_PORT}")));
-        let mut container = self.command_container("backup", &line, &mounts);
+        let mut container = self.command_container(BACKUP_CONTAINER, &line, &mounts);
         container["resources"] =
             json!(backup.resources.as_ref().or(self.spec().resources.as_ref()));
         container["ports"] = json!([{"name": "state", "containerPort": STATE_PORT}]);

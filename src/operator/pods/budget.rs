@@ -8,14 +8,14 @@ use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::ResourceExt;
-use kube::api::{EvictParams, ListParams};
+use kube::api::ListParams;
 use kube::core::{Selector, SelectorExt};
 use quorate_cluster::spec::Storage;
 use quorate_cluster::{Health, Member, NodeName, Observed, Role, Wanted, quorum};
 use quorate_reconcile::Outcome;
 use quorate_reconcile::membership::not_now;
 
-use super::act::{delete_params_with_uid, has_status_code};
+use super::act::has_status_code;
 use super::raw_observation::RawObservation;
 use super::status::NodePlace;
 use super::{Notice, PodExecutor, PodsError, SupportingObjectInputs, interpret, with_retries};
@@ -63,15 +63,13 @@ impl PodExecutor {
         })
     }
 
-    /// Applies the disruption budget, or deletes it if the spec does not want one. Then looks for
-    /// other budgets that select the same pods. `budgeted_members` is `None` while no member list
-    /// was ever read. Then the budget of a cluster that is being founded follows from the wanted
-    /// size, and a cluster that was founded before this operator started keeps the budget that it
-    /// has.
+    /// Applies the disruption budget, or deletes it if the spec does not want one.
+    /// `budgeted_members` is `None` while no member list was ever read. Then the budget of a cluster
+    /// that is being founded follows from the wanted size, and a cluster that was founded before
+    /// this operator started keeps the budget that it has.
     pub(super) async fn apply_or_delete_budget(
         &mut self,
         inputs: SupportingObjectInputs,
-        raw: &RawObservation,
     ) -> Result<(), PodsError> {
         let SupportingObjectInputs { budgeted_members, must_all_pods_stay, .. } = inputs;
         let name = self.names.cluster.clone();
@@ -91,23 +89,23 @@ impl PodExecutor {
                 None => current.filter(|_| is_founded).unwrap_or_else(|| quorum(target)),
             };
             let budget = self.builder().disruption_budget(min_available)?;
-            self.apply_if_changed_from(&name, &budget, live).await?;
+            self.apply_if_changed_from(&budget, live.as_ref()).await?;
             if let Some(warning) = self.drain_warning(budgeted_members) {
                 let notice = Notice { reason: "OnlyMember", message: warning.to_owned() };
                 self.problems.notice.get_or_insert(notice);
             }
-        } else if let Some(budget) = live {
-            api.delete(&name, &delete_params_with_uid(&budget))
-                .await
-                .map_err(PodsError::api_error("delete the budget"))?;
-            self.writes.count_write();
+        } else if let Some(budget) = live.filter(|it| self.object.owns(it)) {
+            self.delete(&budget, "delete the budget").await?;
         }
-        self.detect_budget_conflict(raw).await
+        Ok(())
     }
 
     /// Looks for pods that more than one budget selects. Kubernetes refuses to evict such a pod,
     /// whatever the budgets allow.
-    async fn detect_budget_conflict(&mut self, raw: &RawObservation) -> Result<(), PodsError> {
+    pub(super) async fn detect_budget_conflict(
+        &mut self,
+        raw: &RawObservation,
+    ) -> Result<(), PodsError> {
         let api = self.api::<PodDisruptionBudget>();
         let all = ListParams::default();
         let budgets = match with_retries(|| api.list(&all)).await {
@@ -138,13 +136,8 @@ impl PodExecutor {
         place: &NodePlace,
         pod: &Pod,
     ) -> Result<Outcome, PodsError> {
-        let evict = EvictParams {
-            delete_options: Some(delete_params_with_uid(pod)),
-            ..EvictParams::default()
-        };
-        let evicted = self.api::<Pod>().evict(&place.pod, &evict).await;
-        self.writes.count_write();
-        let is_refused = evicted.as_ref().is_err_and(|e| has_status_code(e, 429));
+        let Err(error) = self.evict(pod).await else { return Ok(Outcome::Done) };
+        let is_refused = error.status_code() == Some(429);
         if is_refused && self.is_eviction_blocked_by_probes(node).await? {
             tracing::warn!(
                 pod = place.pod,
@@ -153,15 +146,14 @@ impl PodExecutor {
             self.delete_pod(pod).await?;
             return Ok(Outcome::Done);
         }
-        match evicted {
-            Ok(_) => Ok(Outcome::Done),
-            Err(e) if has_status_code(&e, 404) => Ok(Outcome::Done),
-            Err(e) if has_status_code(&e, 429) || has_status_code(&e, 409) => {
-                Ok(not_now(format!("{} cannot be evicted now: {e}", place.pod)))
+        match error.status_code() {
+            Some(404) => Ok(Outcome::Done),
+            Some(429 | 409) => {
+                Ok(not_now(format!("{} cannot be evicted now: {}", place.pod, error.with_cause())))
             }
-            Err(e) => {
-                if has_status_code(&e, 500)
-                    && e.to_string().contains("more than one PodDisruptionBudget")
+            code => {
+                if code == Some(500)
+                    && error.with_cause().contains("more than one PodDisruptionBudget")
                 {
                     let found = self.problems.budget_conflict.take();
                     self.problems.budget_conflict = found.or_else(|| {
@@ -171,7 +163,7 @@ impl PodExecutor {
                     // be solved by then.
                     self.cache.supporting_objects_applied = None;
                 }
-                Err(PodsError::api_error("evict a pod")(e))
+                Err(error)
             }
         }
     }

@@ -6,7 +6,8 @@ use kube::ResourceExt;
 use quorate_cluster::Observed;
 use serde_json::json;
 
-use super::naming::{DIGEST_ANNOTATION, MEMBER_CONTAINER, SERVED_WITH_ANNOTATION};
+use super::interpret::member_container;
+use super::naming::{DIGEST_ANNOTATION, SERVED_WITH_ANNOTATION};
 use super::raw_observation::RawObservation;
 use super::status::NodePlace;
 use super::{PodExecutor, PodsError};
@@ -14,8 +15,7 @@ use super::{PodExecutor, PodsError};
 /// What a pod was made from, and the ID of its image, because a tag can move. `None` until the
 /// kubelet has reported that ID.
 fn setup_of(pod: &Pod) -> Option<String> {
-    let mut containers = pod.status.as_ref()?.container_statuses.iter().flatten();
-    let member = containers.find(|it| it.name == MEMBER_CONTAINER && !it.image_id.is_empty())?;
+    let member = member_container(pod).filter(|it| !it.image_id.is_empty())?;
     let image = member.image_id.rsplit('@').next()?;
     Some(format!("{} {image}", pod.annotations().get(DIGEST_ANNOTATION)?))
 }
@@ -39,7 +39,7 @@ impl PodExecutor {
         raw: &RawObservation,
     ) -> Result<(), PodsError> {
         for (name, place) in self.status().places.clone() {
-            let volume = place.volume.as_ref().filter(|it| raw.usable_claim(it).is_some());
+            let volume = place.volume.as_ref().and_then(|it| raw.usable_claim(it));
             let present = raw.pods.get(&place.pod).and_then(setup_of);
             let Some((volume, present)) = volume.zip(present) else { continue };
             let serves = seen.nodes.get(&name).is_some_and(|it| it.health.has_leader());

@@ -10,7 +10,7 @@
 
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::ResourceExt;
-use kube::api::{DeleteParams, ListParams, Preconditions};
+use kube::api::ListParams;
 use quorate_cluster::spec::{SpecError, Storage, quantity_bytes};
 use quorate_cluster::{Founding, FoundingId, NodeName, NodePhase, Process, Timestamp};
 use quorate_io::clock::Clock;
@@ -18,7 +18,6 @@ use quorate_plan::StuckFounding;
 use quorate_reconcile::Outcome;
 use quorate_reconcile::membership::not_now;
 
-use super::act::has_status_code;
 use super::naming::{FIRST_START_ANNOTATION, SET_ASIDE_AT_ANNOTATION};
 use super::observe::is_termination_overdue;
 use super::raw_observation::RawObservation;
@@ -48,7 +47,7 @@ impl FoundingStage {
         pod: Option<&Pod>,
         phase: Option<NodePhase>,
     ) -> FoundingStage {
-        let main = pod.and_then(|pod| pod.status.as_ref()?.container_statuses.as_ref()?.first());
+        let main = pod.and_then(interpret::member_container);
         if phase.is_some_and(|phase| phase != NodePhase::Preparing) {
             FoundingStage::Reported
         } else if main.is_some_and(|it| it.started == Some(true) || it.restart_count > 0) {
@@ -101,15 +100,11 @@ impl PodExecutor {
     /// there are none.
     pub(super) async fn reason_against_founding(&self) -> Result<Option<String>, PodsError> {
         let all_of_cluster = ListParams::default().labels(&self.names.label_selector());
-        let pods = self
-            .api::<Pod>()
-            .list(&all_of_cluster)
-            .await
-            .map_err(PodsError::api_error("list pods"))?;
+        let pods = self.list_owned::<Pod>(&self.names.label_selector(), "list pods").await?;
         // A person who asks for a recovery gives up the data and the machines that are lost.
         let (is_recovering, now) = (self.status().is_recovering(), Clock.now());
         let is_given_up = |pod: &Pod| is_recovering && is_termination_overdue(pod, now);
-        if let Some(pod) = pods.items.iter().find(|pod| !is_given_up(pod)) {
+        if let Some(pod) = pods.iter().find(|pod| !is_given_up(pod)) {
             let name = pod.metadata.name.clone().unwrap_or_default();
             return Ok(Some(format!("the pod {name} is still there")));
         }
@@ -273,24 +268,6 @@ impl PodExecutor {
         let mut status = self.status().clone();
         status.given_up = Some(founding);
         Ok(self.write_status(status).await?.unwrap_or(Outcome::Done))
-    }
-
-    /// Deletes a pod if it has not changed since it was read. A pod that is scheduled changes by
-    /// that. Returns whether it was deleted.
-    pub(super) async fn delete_pod_if_unchanged(&mut self, pod: &Pod) -> Result<bool, PodsError> {
-        let name = pod.metadata.name.clone().unwrap_or_default();
-        let preconditions = Some(Preconditions {
-            uid: pod.metadata.uid.clone(),
-            resource_version: pod.metadata.resource_version.clone(),
-        });
-        let params = DeleteParams { preconditions, ..DeleteParams::default() };
-        let deleted = self.api::<Pod>().delete(&name, &params).await;
-        self.writes.count_write();
-        match deleted {
-            Ok(_) => Ok(true),
-            Err(e) if has_status_code(&e, 409) || has_status_code(&e, 404) => Ok(false),
-            Err(e) => Err(PodsError::api_error("delete a pod")(e)),
-        }
     }
 }
 

@@ -2,7 +2,6 @@
 //! wakes up as it does after a power loss.
 
 use k8s_openapi::api::core::v1::Pod;
-use kube::api::ListParams;
 use quorate_io::clock::Clock;
 use quorate_plan::report::NodeHealth;
 
@@ -65,8 +64,7 @@ impl PodExecutor {
     }
 
     async fn list_pods(&self, selector: &str) -> Result<Vec<Pod>, PodsError> {
-        let listed = self.api::<Pod>().list(&ListParams::default().labels(selector)).await;
-        Ok(listed.map_err(PodsError::api_error("list pods"))?.items)
+        self.list_owned(selector, "list pods").await
     }
 
     fn hibernated_status(&self, is_complete: bool) -> ClusterStatus {

@@ -8,18 +8,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Pod, Service, ServiceAccount};
+use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Pod};
 use kube::ResourceExt;
 use kube::api::{ListParams, Patch, PatchParams};
 use quorate_cluster::spec::SpecError;
 use quorate_cluster::{Founding, FoundingId, MemberId, NodeName, Observed, Process, Role};
-use quorate_plan::Step;
 use quorate_reconcile::membership;
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use super::act::delete_params_with_uid;
 use super::naming::{
     CLUSTER_LABEL, FOUNDING_ID_ANNOTATION, FOUNDING_NODES_ANNOTATION, MEMBER_ID_ANNOTATION,
     PLACE_ANNOTATION, ROLE_LABEL, SET_ASIDE_AT_ANNOTATION, TOKEN_ANNOTATION,
@@ -28,15 +24,8 @@ use super::raw_observation::{RawObservation, node_of};
 use super::resource::ClusterObject;
 use super::status::{ClusterStatus, NodePlace};
 use super::turn::TurnPlan;
-use super::{
-    Notice, PodExecutor, PodsError, SPEC_REFUSED, SupportingObjectInputs, budget, founding,
-    interpret, with_retries,
-};
+use super::{Notice, PodExecutor, PodsError, founding, interpret};
 
-/// The name of the operator as a field manager in server-side apply.
-pub(super) const FIELD_MANAGER: &str = "quorate";
-/// How often objects that nobody else should change are read again at most.
-pub(super) const SUPPORTING_OBJECTS_RECHECK_MS: u64 = 60_000;
 /// How long a founding node that waits for the others is protected from eviction.
 const FOUNDING_NODE_PROTECTION_MS: u64 = 60_000;
 
@@ -107,132 +96,6 @@ impl PodExecutor {
         }
     }
 
-    /// Applies the Services, the service account and the disruption budget. This happens when a
-    /// value that they are made from has changed, or the objects themselves may have.
-    async fn apply_supporting_objects(
-        &mut self,
-        TurnPlan { wanted, seen, step, raw }: TurnPlan<'_>,
-    ) -> Result<(), PodsError> {
-        // While the member list cannot be read, the last known number applies.
-        let budgeted_members = budget::budgeted_members(wanted, seen)
-            .or_else(|| self.cache.supporting_objects_applied.and_then(|it| it.0.budgeted_members));
-        let has_deleted_volumes_in_use =
-            self.status().places.values().any(|place| is_volume_being_deleted(place, raw));
-        let pauses_member = matches!(step, Step::Upkeep(it) if it.paused_member().is_some())
-            || seen.upkeep.paused().next().is_some();
-        let now = SupportingObjectInputs {
-            generation: self.object.metadata.generation,
-            budgeted_members,
-            must_all_pods_stay: has_deleted_volumes_in_use || pauses_member,
-        };
-        let is_due = self.cache.supporting_objects_applied.is_none_or(|(then, at)| {
-            then != now || self.is_recheck_due(at, SUPPORTING_OBJECTS_RECHECK_MS)
-        });
-        if !is_due {
-            return Ok(());
-        }
-        let (peers, clients, account) = (
-            self.builder().peer_service()?,
-            self.builder().client_service()?,
-            self.builder().service_account()?,
-        );
-        self.apply_if_changed::<ServiceAccount>(&self.names.service_account(), &account).await?;
-        self.apply_if_changed::<Service>(&self.names.peer_service(), &peers).await?;
-        self.apply_client_service(&clients).await?;
-        Box::pin(self.reconcile_network_policy()).await?;
-        self.apply_or_delete_budget(now, raw).await?;
-        self.cache.supporting_objects_applied = Some((now, seen.now));
-        Ok(())
-    }
-
-    /// Applies the Service for clients. The members do not depend on it, so a refusal, such as by a
-    /// quota of load balancers, is reported and does not stop their repair.
-    async fn apply_client_service(&mut self, service: &Service) -> Result<(), PodsError> {
-        let Err(error) = self.apply_if_changed(&self.names.client_service(), service).await else {
-            self.problems.refused_client_service = None;
-            return Ok(());
-        };
-        let Some(why) = error.rejection_message() else { return Err(error) };
-        let refusal = SpecError {
-            file: String::new(),
-            line: None,
-            path: "spec.clientService".to_owned(),
-            what: why.to_owned(),
-            fix: "change this field, or the quota or policy that refuses it".to_owned(),
-        };
-        self.problems.notice = Some(Notice { reason: SPEC_REFUSED, message: refusal.to_string() });
-        self.problems.refused_client_service = Some(refusal);
-        Ok(())
-    }
-
-    /// Applies an object, unless the existing one already has all its values.
-    pub(super) async fn apply_if_changed<K>(
-        &mut self,
-        name: &str,
-        object: &K,
-    ) -> Result<(), PodsError>
-    where
-        K: kube::Resource<Scope = k8s_openapi::NamespaceResourceScope>
-            + DeserializeOwned
-            + Serialize
-            + Clone
-            + std::fmt::Debug,
-        K::DynamicType: Default,
-    {
-        let api = self.api::<K>();
-        let live = with_retries(|| api.get_opt(name)).await;
-        let live = live.map_err(PodsError::api_error("read an object that pods need"))?;
-        self.apply_if_changed_from(name, object, live).await
-    }
-
-    /// The same as [`Self::apply_if_changed`], for an object that was just read.
-    pub(super) async fn apply_if_changed_from<K>(
-        &mut self,
-        name: &str,
-        object: &K,
-        live: Option<K>,
-    ) -> Result<(), PodsError>
-    where
-        K: kube::Resource<Scope = k8s_openapi::NamespaceResourceScope>
-            + DeserializeOwned
-            + Serialize
-            + Clone
-            + std::fmt::Debug,
-        K::DynamicType: Default,
-    {
-        let wanted = serde_json::to_value(object).unwrap_or_default();
-        let live = serde_json::to_value(live).unwrap_or_default();
-        let generation = self.object.metadata.generation;
-        let last_applied = self.cache.supporting_objects_applied;
-        let is_changed = last_applied.is_some_and(|(then, _)| then.generation != generation);
-        let is_applied = is_applied(&wanted, &live);
-        // After a change of the spec the object is applied in any case, which also removes fields
-        // that the spec no longer sets. Once is enough: no step is taken until all objects are
-        // applied, and a failing API server seldom accepts so many writes in a row.
-        let is_current = self.cache.applied_generations.get(name) == Some(&generation);
-        if is_applied && (!is_changed || is_current) {
-            return Ok(());
-        }
-        if !is_applied
-            && !is_changed
-            && last_applied.is_some()
-            && name == self.names.client_service()
-            && self.problems.refused_client_service.is_none()
-        {
-            let message = format!(
-                "the Service {name} was changed by hand, and is again as the spec says: what it is \
-                 to be stands in spec.clientService; for anything else, make a Service of your own"
-            );
-            self.problems.notice = Some(Notice { reason: "Undone", message });
-        }
-        let patch = PatchParams::apply(FIELD_MANAGER).force();
-        let applied = self.api::<K>().patch(name, &patch, &Patch::Apply(object)).await;
-        self.writes.count_write();
-        applied.map_err(PodsError::api_error("apply an object that pods need"))?;
-        self.cache.applied_generations.insert(name.to_owned(), generation);
-        Ok(())
-    }
-
     /// Keeps the labels by which the disruption budget and the Service for clients select voters,
     /// and the annotation with the member that has run in a pod. A restarted container reads that
     /// annotation. Without it, a container on a volume that was emptied would start as a new member
@@ -264,7 +127,7 @@ impl PodExecutor {
                 if let Some(ran) = ran {
                     metadata["annotations"] = json!({MEMBER_ID_ANNOTATION: ran});
                 }
-                self.patch_pod_metadata(&place.pod, metadata).await?;
+                self.patch_pod_metadata(pod, metadata).await?;
             }
         }
         Ok(())
@@ -362,17 +225,10 @@ impl PodExecutor {
             .await
             .map_err(PodsError::api_error("list pods"))?;
         let used: BTreeSet<String> = pods.items.iter().flat_map(config_maps_of).collect();
-        let maps = self.api::<ConfigMap>();
-        let listed = maps
-            .list(&all_of_cluster)
-            .await
-            .map_err(PodsError::api_error("list configurations"))?;
-        for map in listed.items {
-            let name = map.metadata.name.clone().unwrap_or_default();
-            if !used.contains(&name) {
-                let deleted = maps.delete(&name, &delete_params_with_uid(&map)).await;
-                self.writes.count_write();
-                deleted.map_err(PodsError::api_error("delete a configuration"))?;
+        let selector = self.names.label_selector();
+        for map in self.list_owned::<ConfigMap>(&selector, "list configurations").await? {
+            if !used.contains(&map.name_any()) {
+                self.delete(&map, "delete a configuration").await?;
             }
         }
         self.prune_volumes(raw).await?;
@@ -509,18 +365,4 @@ fn config_maps_of(pod: &Pod) -> Vec<String> {
     let containers = pod.spec.iter().flat_map(|s| &s.containers);
     let sources = containers.flat_map(|c| c.env_from.iter().flatten());
     sources.filter_map(|s| Some(s.config_map_ref.as_ref()?.name.clone())).collect()
-}
-
-/// Whether the existing object has all values of the wanted one. It may have others too.
-pub(super) fn is_applied(wanted: &Value, live: &Value) -> bool {
-    match (wanted, live) {
-        (Value::Object(wanted), Value::Object(live)) => wanted.iter().all(|(key, value)| {
-            live.get(key).map_or(value.is_null(), |live| is_applied(value, live))
-        }),
-        (Value::Array(wanted), Value::Array(live)) => {
-            wanted.len() == live.len()
-                && wanted.iter().zip(live).all(|(wanted, live)| is_applied(wanted, live))
-        }
-        (wanted, live) => wanted == live,
-    }
 }

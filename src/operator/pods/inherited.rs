@@ -4,15 +4,13 @@
 use std::collections::BTreeMap;
 
 use kube::ResourceExt;
-use kube::api::{Patch, PatchParams};
 use quorate_cluster::spec::{ClusterSpec, InheritedMetadataSpec};
-use serde::de::DeserializeOwned;
 use serde_json::json;
 
-use super::act::has_status_code;
 use super::naming::SYNC_OPTIONS_ANNOTATION;
 use super::raw_observation::RawObservation;
 use super::volumes::complete_sync_options;
+use super::writes::Object;
 use super::{Notice, PodExecutor, PodsError};
 
 impl PodExecutor {
@@ -55,45 +53,26 @@ impl PodExecutor {
                     format!("the metadata of spec.podTemplate reaches only new pods: {why}");
                 self.problems.notice.get_or_insert(Notice { reason: "Refused", message });
             }
-            let owners = pod.owner_references();
-            let is_orphan = owners.iter().all(|it| it.controller != Some(true));
             // The pod may be an orphan because this very resource has just been deleted.
-            if is_orphan && self.is_cluster_object_current().await? {
-                let owners = owners.iter().map(|it| json!(it));
-                let owners: Vec<_> = owners.chain([self.builder().owner_reference()]).collect();
-                let metadata = json!({"uid": pod.uid(), "ownerReferences": owners});
-                self.patch_pod_metadata(&pod.name_any(), metadata).await?;
+            if self.needs_adoption(pod) && self.is_cluster_object_current().await? {
+                self.adopt(pod).await?;
             }
         }
         Ok(())
     }
 
-    async fn add_metadata<K>(
+    async fn add_metadata<K: Object>(
         &mut self,
         object: &K,
         wanted: &InheritedMetadataSpec,
         action: &'static str,
-    ) -> Result<(), PodsError>
-    where
-        K: kube::Resource<Scope = k8s_openapi::NamespaceResourceScope>
-            + DeserializeOwned
-            + Clone
-            + std::fmt::Debug,
-        K::DynamicType: Default,
-    {
+    ) -> Result<(), PodsError> {
         if contains_all(object.labels(), &wanted.labels)
             && contains_all(object.annotations(), &wanted.annotations)
         {
             return Ok(());
         }
-        let patch = Patch::Merge(json!({"metadata": wanted}));
-        let patched =
-            self.api::<K>().patch(&object.name_any(), &PatchParams::default(), &patch).await;
-        self.writes.count_write();
-        match patched {
-            Err(e) if !has_status_code(&e, 404) => Err(PodsError::api_error(action)(e)),
-            _ => Ok(()),
-        }
+        self.patch_metadata(object, json!(wanted), action).await
     }
 }
 

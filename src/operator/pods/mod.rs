@@ -26,21 +26,25 @@ mod budget;
 mod build;
 mod change_trial;
 mod conditions;
+mod dry_run;
 mod founding;
 mod future_times;
 mod hibernation;
 mod housekeeping;
 mod inherited;
 mod interpret;
+mod machines;
 mod naming;
 mod network_policy;
 mod null_fields;
 mod object_watches;
 mod observe;
 mod other_operator;
+mod ownership;
 mod passed_on;
 mod problems;
 mod prune;
+mod quota;
 mod raw_observation;
 mod recovery;
 mod replacement;
@@ -50,6 +54,7 @@ mod rollout;
 mod start;
 mod state_pages;
 pub mod status;
+mod supporting_objects;
 mod template;
 mod tls;
 mod tls_secrets;
@@ -57,6 +62,7 @@ mod trial_pod;
 mod turn;
 mod volume_change;
 mod volumes;
+mod writes;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
@@ -70,6 +76,7 @@ use naming::ObjectNames;
 pub use naming::{CLUSTER_LABEL, MEMBER_CONTAINER, client_ports, metrics_port, shared_server_name};
 pub use object_watches::ObjectWatches;
 use other_operator::OtherOperatorCheck;
+pub use ownership::NameTaken;
 pub use problems::Notice;
 use problems::Problems;
 use quorate_client::Client;
@@ -124,6 +131,9 @@ pub enum PodsError {
     /// The cluster cannot get its certificates. The text says what to do.
     #[error(transparent)]
     Certificates(#[from] CertificateError),
+    /// An object of somebody else has a name that the cluster needs.
+    #[error(transparent)]
+    NameTaken(#[from] NameTaken),
     /// The system's random numbers cannot be read.
     #[error("no random numbers from the system")]
     NoRandomness(#[source] getrandom::Error),
@@ -133,9 +143,38 @@ impl PodsError {
     /// The API server's words if it has rejected a call that it would reject again, as a quota or a
     /// policy does; `None` for any other error.
     pub fn rejection_message(&self) -> Option<&str> {
+        let status = self.api_status()?;
+        matches!(status.code, 400 | 403 | 413 | 422).then_some(status.message.as_str())
+    }
+
+    fn api_status(&self) -> Option<&kube::core::Status> {
         let PodsError::Api { source, .. } = self else { return None };
         let kube::Error::Api(status) = source.as_ref() else { return None };
-        matches!(status.code, 400 | 403 | 413 | 422).then_some(status.message.as_str())
+        Some(status)
+    }
+
+    fn status_code(&self) -> Option<u16> {
+        self.api_status().map(|it| it.code)
+    }
+
+    /// A response with code 409 and another reason, such as a conflict about a quota, says nothing
+    /// about the object.
+    fn is_already_exists(&self) -> bool {
+        self.api_status().is_some_and(|it| it.reason == "AlreadyExists")
+    }
+
+    /// Whether the object of a patch was deleted. If another one has its name, the uid is refused.
+    fn is_gone(&self) -> bool {
+        let details = self.api_status().and_then(|it| it.details.as_ref());
+        self.status_code() == Some(404)
+            || details.is_some_and(|it| it.causes.iter().any(|it| it.field == "metadata.uid"))
+    }
+
+    /// The error and its cause, for people.
+    fn with_cause(&self) -> String {
+        let message = self.api_status().map(|it| it.message.clone());
+        let cause = message.or_else(|| std::error::Error::source(self).map(ToString::to_string));
+        cause.map_or_else(|| self.to_string(), |it| format!("{self}: {it}"))
     }
 
     fn api_error(action: &'static str) -> impl FnOnce(kube::Error) -> PodsError {
@@ -158,6 +197,8 @@ pub struct PodExecutor {
     draft_places: BTreeMap<NodeName, NodePlace>,
     /// The incarnation of each node's data, as of the last housekeeping.
     incarnations: BTreeMap<NodeName, Incarnation>,
+    /// Whether the API server would admit the next pod of each node that is to be stopped.
+    dry_runs: BTreeMap<NodeName, dry_run::DryRun>,
     tls: tls::ClusterTls,
     auth: AuthReconciler,
     backup: backup::BackupJob,
@@ -269,6 +310,7 @@ impl PodExecutor {
             spec_check: SpecCheck::default(),
             draft_places: BTreeMap::new(),
             incarnations: BTreeMap::new(),
+            dry_runs: BTreeMap::new(),
             tls: tls::ClusterTls::default(),
             auth: AuthReconciler::default(),
             backup: backup::BackupJob::default(),

@@ -17,6 +17,10 @@ pub const CLUSTER_LABEL: &str = "quorate.dev/cluster";
 pub(super) const BACKUP_LABEL: &str = "quorate.dev/backup";
 /// On a trial pod, and on a volume claim that was made for one: the name of its cluster.
 pub(super) const TRIAL_LABEL: &str = "quorate.dev/trial";
+/// On every object: [`MANAGER`].
+pub(super) const MANAGED_BY_LABEL: &str = "app.kubernetes.io/managed-by";
+/// The name of the operator in that label, and as a field manager in server-side apply.
+pub(super) const MANAGER: &str = "quorate";
 /// On a pod or a volume claim: the name of its node.
 pub(super) const NODE_LABEL: &str = "quorate.dev/node";
 /// On a pod: `voter` or `learner`. It is set to `voter` after the promotion, and back to `learner`
@@ -109,7 +113,7 @@ impl ObjectNames {
     pub(super) fn labels(&self) -> BTreeMap<String, String> {
         [
             ("app.kubernetes.io/name", "quorate"),
-            ("app.kubernetes.io/managed-by", "quorate"),
+            (MANAGED_BY_LABEL, MANAGER),
             ("app.kubernetes.io/instance", &self.cluster),
             (CLUSTER_LABEL, &self.cluster),
         ]

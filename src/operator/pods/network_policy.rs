@@ -1,11 +1,10 @@
 //! Applies the `NetworkPolicy` of `spec.networkPolicy`, or deletes it.
 
 use k8s_openapi::api::networking::v1::NetworkPolicy;
-use kube::ResourceExt;
 use quorate_cluster::spec::{NetworkPolicySpec, SpecError};
 use serde_json::json;
 
-use super::act::{delete_params_with_uid, has_status_code};
+use super::act::has_status_code;
 use super::build::{BuildError, to_object};
 use super::naming::{BACKUP_LABEL, CLUSTER_LABEL, client_ports, metrics_port};
 use super::{PodExecutor, PodsError};
@@ -15,7 +14,7 @@ impl PodExecutor {
     pub(super) async fn reconcile_network_policy(&mut self) -> Result<(), PodsError> {
         let name = format!("{}-members", self.names.cluster);
         let result = match &self.object.spec.network_policy {
-            Some(spec) => self.apply_if_changed(&name, &self.network_policy(&name, spec)?).await,
+            Some(spec) => self.apply_if_changed(&self.network_policy(&name, spec)?).await,
             None => self.delete_network_policy(&name).await,
         };
         let refusal = result.as_ref().err().and_then(PodsError::rejection_message);
@@ -67,13 +66,8 @@ impl PodExecutor {
             Err(error) if has_status_code(&error, 403) => None,
             found => found.map_err(PodsError::api_error("read the network policy"))?,
         };
-        let uid = self.object.metadata.uid.as_ref();
-        if let Some(own) =
-            policy.filter(|it| it.owner_references().iter().any(|it| Some(&it.uid) == uid))
-        {
-            let deleted = api.delete(name, &delete_params_with_uid(&own)).await;
-            self.writes.count_write();
-            deleted.map_err(PodsError::api_error("delete the network policy"))?;
+        if let Some(own) = policy.filter(|it| self.object.owns(it)) {
+            self.delete(&own, "delete the network policy").await?;
         }
         Ok(())
     }

@@ -26,6 +26,8 @@ use super::{PodExecutor, PodsError, change_trial, housekeeping, random};
 
 /// If a pod still exists this long after it should have been deleted, its machine does not answer.
 const TERMINATION_OVERDUE_MS: u64 = 10_000;
+/// If a pod has not got its container by this age, it may be waiting for something that never comes.
+const CONTAINER_OVERDUE_MS: u64 = 15_000;
 
 impl PodExecutor {
     /// Resolves the spec with the addresses that follow from the places.
@@ -164,7 +166,12 @@ impl PodExecutor {
             let pod_state = raw.pod_states.get(&name).filter(|_| !is_draft).cloned();
             let pod_state =
                 pod_state.unwrap_or_else(|| interpret::pod_state(None, None, None, raw.now));
-            let process = self.node_process(&name, &place, &pod_state, raw);
+            let process = match self.node_process(&name, &place, &pod_state, raw) {
+                Process::Preparing if self.waits_in_vain(wanted, &name, &place, raw) => {
+                    Process::Stopped
+                }
+                process => process,
+            };
             let status = raw.statuses.get(&name).filter(|_| !is_draft);
             let health =
                 self.times.history.assess_health(&name, &process, status, &raw.statuses, now);
@@ -270,6 +277,27 @@ impl PodExecutor {
             }
             process => process.clone(),
         }
+    }
+
+    /// Whether a pod waits for a machine, a volume or an image with a spec that has been corrected or
+    /// rolled back since. Its node counts as stopped, so that it gets the new pod at once.
+    fn waits_in_vain(
+        &self,
+        wanted: &Wanted,
+        name: &NodeName,
+        place: &NodePlace,
+        raw: &RawObservation,
+    ) -> bool {
+        let is_stuck = |pod: &Pod| {
+            interpret::is_unschedulable(pod)
+                || interpret::lacks_image(pod)
+                    && interpret::age_ms(pod, raw.now) > CONTAINER_OVERDUE_MS
+        };
+        self.status().founding.as_ref().is_some_and(|it| it.cluster.is_some())
+            && !raw.reports.contains_key(name)
+            && raw.pods.get(&place.pod).is_some_and(is_stuck)
+            && !self.is_member_removed(place, raw)
+            && self.should_restart_outdated_pod(wanted, name, place, false, raw)
     }
 
     fn build_observed_node(

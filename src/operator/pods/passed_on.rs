@@ -20,7 +20,7 @@ pub(super) fn check(spec: &ClusterSpec) -> Result<(), SpecError> {
 
 fn check_list<T: DeserializeOwned + Serialize>(at: &str, items: &[Value]) -> Result<(), SpecError> {
     for (n, item) in items.iter().enumerate() {
-        let fix = "write it as `kubectl explain` describes it, with quantities in quotes";
+        let fix = "write it as `kubectl explain` describes it";
         let typed = T::deserialize(item)
             .map_err(|it| SpecError::at(format!("{at}[{n}]"), it.to_string(), fix))?;
         // A selector whose only field is misspelled would select everything.

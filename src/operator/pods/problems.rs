@@ -10,6 +10,7 @@ use quorate_plan::StoreProblem;
 use super::other_operator::TWO_OPERATORS;
 use super::raw_observation::RawObservation;
 use super::status::Blocked;
+use super::supporting_objects::{NAME_TAKEN, SupportingObject};
 use super::volumes::RefusedExpansion;
 use super::{PodExecutor, interpret};
 
@@ -18,6 +19,8 @@ use super::{PodExecutor, interpret};
 pub(super) struct Problems {
     /// Set if several disruption budgets select one pod: what that prevents, and how to fix it.
     pub(super) budget_conflict: Option<String>,
+    /// The objects whose names somebody else has taken, each with a sentence that has the fix.
+    pub(super) taken_names: BTreeMap<SupportingObject, String>,
     /// Set if another operator runs the members with another image: what that causes, and how to
     /// fix it.
     pub(super) other_operator: Option<String>,
@@ -122,6 +125,7 @@ impl PodExecutor {
         let foreign = || Some(("ForeignVolumes", self.problems.foreign_volumes.clone()?));
         conflict()
             .or_else(|| self.problems.lasting_failure.clone())
+            .or_else(|| Some((NAME_TAKEN, self.describe_taken_names()?)))
             .or_else(founded_empty)
             .or_else(rest)
             .or_else(foreign)

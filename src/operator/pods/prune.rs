@@ -8,16 +8,15 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt;
-use quorate_cluster::spec::quantity_bytes;
 use quorate_cluster::{FoundingId, MemberList};
 use serde_json::json;
 
-use super::act::{delete_params_with_uid, has_status_code};
 use super::founding::was_never_bound;
 use super::interpret::{volume_data_owner, volume_deleted_at};
 use super::naming::{
     CLUSTER_LABEL, FOUNDING_ID_ANNOTATION, PLACE_ANNOTATION, SET_ASIDE_AT_ANNOTATION, TRIAL_LABEL,
 };
+use super::quota::{UNIT, fits_quota};
 use super::raw_observation::{RawObservation, node_of};
 use super::recovery::is_kept_by_recovery;
 use super::status::ClusterStatus;
@@ -163,7 +162,7 @@ impl PodExecutor {
                         let last = raw.claims.values().filter_map(set_aside_at).max();
                         let at = raw.now.0.max(last.map_or(0, |it| it.saturating_add(1)));
                         let now = json!({SET_ASIDE_AT_ANNOTATION: at.to_string()});
-                        self.annotate_volume(&claim.name_any(), now).await?;
+                        self.annotate_volume(claim, now).await?;
                     }
                 }
                 Content::BeforeRecovery | Content::Foreign(_) => {}
@@ -186,7 +185,7 @@ impl PodExecutor {
         spare.retain(|(_, it)| matches!(it, Content::Empty | Content::RemovedMember));
         spare.sort_by_key(|(_, it)| *it != Content::Empty);
         let bytes = spare.iter().filter_map(|(it, _)| requested_bytes(it)).sum();
-        let helps = error.rejection_message().and_then(|it| fits_quota(it, spare.len(), bytes));
+        let helps = error.rejection_message().and_then(|it| makes_room(it, spare.len(), bytes));
         if let Some((first, _)) = spare.first().filter(|_| helps == Some(true))
             && self.is_cluster_object_current().await?
         {
@@ -197,34 +196,16 @@ impl PodExecutor {
     }
 
     async fn delete_volume(&mut self, claim: &PersistentVolumeClaim) -> Result<(), PodsError> {
-        let api = self.api::<PersistentVolumeClaim>();
-        let deleted = api.delete(&claim.name_any(), &delete_params_with_uid(claim)).await;
-        self.writes.count_write();
-        match deleted {
-            Err(e) if !has_status_code(&e, 404) => {
-                Err(PodsError::api_error("delete an unused volume")(e))
-            }
-            _ => Ok(()),
-        }
+        self.delete(claim, "delete an unused volume").await
     }
 }
 
 /// Whether a refused claim would fit if so many claims with so many bytes were deleted; `None` if
-/// the refusal is not a quota's. Its form is that of `CheckRequest` in Kubernetes' admission plugin
-/// `resourcequota`. The operator has no right to read the quota itself.
-fn fits_quota(refusal: &str, claims: usize, bytes: u128) -> Option<bool> {
-    let (_, amounts) = refusal.split_once("exceeded quota: ")?.1.split_once(", requested: ")?;
-    let (requested, rest) = amounts.split_once(", used: ")?;
-    let (used, limited) = rest.split_once(", limited: ")?;
-    let amount = |item: &str| quantity_bytes(item.split_once('=')?.1);
-    let mut fits = true;
-    for ((requested, used), limit) in
-        requested.split(',').zip(used.split(',')).zip(limited.split(','))
-    {
-        let freed = if requested.contains("requests.storage=") { bytes } else { claims as u128 };
-        fits &= amount(requested)? + amount(used)?.saturating_sub(freed) <= amount(limit)?;
-    }
-    Some(fits)
+/// the refusal is not a quota's.
+fn makes_room(refusal: &str, claims: usize, bytes: u128) -> Option<bool> {
+    fits_quota(refusal, |it| {
+        UNIT * if it.ends_with("requests.storage") { bytes } else { claims as u128 }
+    })
 }
 
 #[cfg(test)]
@@ -285,8 +266,8 @@ mod tests {
                  limited: persistentvolumeclaims=4,requests.storage=5Gi"
             )
         };
-        assert_eq!(fits_quota(&refusal("2Gi"), 1, 1 << 30), Some(true));
-        assert_eq!(fits_quota(&refusal("2Ti"), 1, 1 << 30), Some(false));
-        assert_eq!(fits_quota("the label team is required", 1, 1 << 30), None);
+        assert_eq!(makes_room(&refusal("2Gi"), 1, 1 << 30), Some(true));
+        assert_eq!(makes_room(&refusal("2Ti"), 1, 1 << 30), Some(false));
+        assert_eq!(makes_room("the label team is required", 1, 1 << 30), None);
     }
 }

@@ -8,9 +8,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::join_all;
-use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::ResourceExt;
-use kube::api::{Api, ListParams};
 use quorate_client::Status;
 use quorate_cluster::tls::with_scheme;
 use quorate_cluster::{MemberList, NodeName, NodeReport, Process, ReadResult, Timestamp};
@@ -18,16 +17,14 @@ use quorate_io::clock::Clock;
 use quorate_reconcile::membership::{authorization_refusal, read_member_list};
 use serde::{Deserialize, Serialize};
 
-use super::housekeeping::SUPPORTING_OBJECTS_RECHECK_MS;
 use super::interpret::{self, PodState};
 use super::naming::NODE_LABEL;
+use super::supporting_objects::SUPPORTING_OBJECTS_RECHECK_MS;
 use super::tls::CLIENT_TLS_ANNOTATION;
-use super::{PodExecutor, PodsError, StatePages, with_retries};
+use super::{PodExecutor, PodsError, StatePages};
 
 /// The age after which pods and claims are read again, unless the cluster is idle.
 const MAX_API_OBJECTS_AGE_MS: u64 = 30_000;
-/// The label by which a local volume names the machine that it is on.
-const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
 
 /// The pods and the volume claims of a cluster, by name.
 #[derive(Debug, Serialize, Deserialize)]
@@ -93,14 +90,10 @@ impl PodExecutor {
     /// Reads the pods and the claims of the cluster from the API server.
     async fn read_api_objects(&mut self) -> Result<ApiObjects, PodsError> {
         let at = Clock.steady_now();
-        let all_of_cluster = ListParams::default().labels(&self.names.label_selector());
-        let api = self.api::<Pod>();
-        let pods = with_retries(|| api.list(&all_of_cluster)).await;
-        let pods = pods.map_err(PodsError::api_error("list pods"))?;
+        let selector = self.names.label_selector();
+        let pods = self.list_owned::<Pod>(&selector, "list pods").await?;
         let mut pods: BTreeMap<_, _> = pods.into_iter().filter_map(with_name).collect();
-        let api = self.api::<PersistentVolumeClaim>();
-        let claims = with_retries(|| api.list(&all_of_cluster)).await;
-        let claims = claims.map_err(PodsError::api_error("list volumes"))?;
+        let claims = self.list_owned::<PersistentVolumeClaim>(&selector, "list volumes").await?;
         let mut claims: BTreeMap<_, _> = claims.into_iter().filter_map(with_name).collect();
         // A claim that has lost its label still exists, so it is read by its name.
         let used = self.status().places.values().filter_map(|place| place.volume.clone());
@@ -240,75 +233,6 @@ impl PodExecutor {
         });
         join_all(calls).await.into_iter().flatten().collect()
     }
-
-    /// Finds the claims whose volumes are bound to one machine that no longer exists: its Node was
-    /// deleted, or a person has marked it as out of service. Only the claims of nodes that do not
-    /// answer are checked.
-    async fn find_unreachable_volumes(
-        &self,
-        reports: &BTreeMap<NodeName, NodeReport>,
-        claims: &BTreeMap<String, PersistentVolumeClaim>,
-    ) -> Result<BTreeSet<String>, PodsError> {
-        let mut unreachable_volumes = BTreeSet::new();
-        for (node, place) in &self.status().places {
-            let has_reported = reports.contains_key(node);
-            let claim = place.volume.as_ref().filter(|_| !has_reported).and_then(|v| claims.get(v));
-            if let Some((name, claim)) = place.volume.as_ref().zip(claim)
-                && self.is_volume_unreachable(claim).await?
-            {
-                unreachable_volumes.insert(name.clone());
-            }
-        }
-        Ok(unreachable_volumes)
-    }
-
-    async fn is_volume_unreachable(
-        &self,
-        claim: &PersistentVolumeClaim,
-    ) -> Result<bool, PodsError> {
-        let Some(volume) = claim.spec.as_ref().and_then(|s| s.volume_name.as_ref()) else {
-            return Ok(false);
-        };
-        let volumes: Api<PersistentVolume> = Api::all(self.clients.kube.clone());
-        let volume = match volumes.get_opt(volume).await {
-            Ok(Some(volume)) => volume,
-            // Kubernetes sets the phase of such a claim to Lost, which is checked elsewhere.
-            Ok(None) => return Ok(false),
-            // An operator that is installed for single namespaces may not read volumes. Then a node
-            // counts as lost only after it has been silent for long enough.
-            Err(e) if is_forbidden(&e) => return Ok(false),
-            Err(e) => return Err(PodsError::api_error("read a volume")(e)),
-        };
-        let machines = machines_of(&volume);
-        if machines.is_empty() {
-            return Ok(false);
-        }
-        let nodes: Api<Node> = Api::all(self.clients.kube.clone());
-        for machine in machines {
-            // The label does not always have the same value as the name of the machine.
-            let labelled = ListParams::default().labels(&format!("{HOSTNAME_LABEL}={machine}"));
-            let found = match nodes.list(&labelled).await {
-                Ok(found) if found.items.is_empty() => nodes.get_opt(&machine).await,
-                Ok(found) => Ok(found.items.into_iter().find(|node| !is_out_of_service(node))),
-                // An older installation does not have the permission to list machines. The machine
-                // is then read by its name, but if there is none of that name, it is still unknown
-                // whether the machine exists.
-                Err(e) if is_forbidden(&e) => match nodes.get_opt(&machine).await {
-                    Ok(None) => Err(e),
-                    found => found,
-                },
-                Err(e) => Err(e),
-            };
-            match found {
-                Ok(None) => {}
-                Ok(Some(node)) if is_out_of_service(&node) => {}
-                Ok(Some(_)) => return Ok(false),
-                Err(e) if is_forbidden(&e) => return Ok(false),
-                Err(e) => return Err(PodsError::api_error("read a machine")(e)),
-            }
-        }
-        Ok(true)
-    }
 }
 
 fn with_name<K: ResourceExt>(mut object: K) -> Option<(String, K)> {
@@ -320,8 +244,7 @@ fn with_name<K: ResourceExt>(mut object: K) -> Option<(String, K)> {
 /// The IP address of a pod; `None` once the pod has ended, because another pod may have its address
 /// by then.
 pub(super) fn pod_address(pod: &Pod) -> Option<String> {
-    let phase = pod.status.as_ref().and_then(|s| s.phase.as_deref());
-    if matches!(phase, Some("Failed" | "Succeeded")) {
+    if interpret::has_ended(pod) {
         return None;
     }
     let ip = pod.status.as_ref()?.pod_ip.clone().filter(|ip| !ip.is_empty())?;
@@ -333,26 +256,6 @@ pub(super) fn client_port(pod: &Pod) -> Option<i32> {
     let containers = pod.spec.iter().flat_map(|s| &s.containers);
     let ports = containers.flat_map(|c| c.ports.iter().flatten());
     ports.into_iter().find(|p| p.name.as_deref() == Some("client")).map(|p| p.container_port)
-}
-
-fn is_forbidden(error: &kube::Error) -> bool {
-    matches!(error, kube::Error::Api(status) if status.code == 403)
-}
-
-/// The machines from which a local volume can be reached; empty if it is not bound to any.
-fn machines_of(volume: &PersistentVolume) -> Vec<String> {
-    let required = volume.spec.as_ref().and_then(|s| s.node_affinity.as_ref()?.required.as_ref());
-    let terms = required.into_iter().flat_map(|r| &r.node_selector_terms);
-    let wanted = terms.flat_map(|t| t.match_expressions.iter().flatten());
-    wanted
-        .filter(|e| e.key == HOSTNAME_LABEL && e.operator == "In")
-        .flat_map(|e| e.values.clone().unwrap_or_default())
-        .collect()
-}
-
-fn is_out_of_service(node: &Node) -> bool {
-    let taints = node.spec.as_ref().and_then(|s| s.taints.as_ref());
-    taints.into_iter().flatten().any(|t| t.key == "node.kubernetes.io/out-of-service")
 }
 
 /// The node that a pod or a claim belongs to.

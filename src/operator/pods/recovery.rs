@@ -136,7 +136,7 @@ impl PodExecutor {
             let unlabel = json!({"labels": {CLUSTER_LABEL: null}});
             if !is_in_use
                 && pod.metadata.deletion_timestamp.is_some()
-                && self.patch_pod_metadata(name, unlabel).await.is_err()
+                && self.patch_pod_metadata(pod, unlabel).await.is_err()
             {
                 still_listed.push(name.as_str());
             }
@@ -285,19 +285,19 @@ impl PodExecutor {
     }
 
     async fn remove_former_members(&mut self, raw: &RawObservation) -> Result<(), PodsError> {
-        for (name, pod) in &raw.pods {
+        for pod in raw.pods.values() {
             // Without ready pods, a Service falls back on terminating ones that it selects.
             if pod.labels().get(ROLE_LABEL).is_some_and(|it| it == "voter") {
-                self.patch_pod_metadata(name, json!({"labels": {ROLE_LABEL: "learner"}})).await?;
+                self.patch_pod_metadata(pod, json!({"labels": {ROLE_LABEL: "learner"}})).await?;
             }
             self.delete_pod(pod).await?;
         }
-        for (name, claim) in &raw.claims {
+        for claim in raw.claims.values() {
             if !claim.annotations().contains_key(SET_ASIDE_AT_ANNOTATION) {
                 let now = raw.now.0.to_string();
                 let cluster = volume_data_owner(claim).map(|it| it.cluster);
                 let annotations = json!({SET_ASIDE_AT_ANNOTATION: now, KEPT_ANNOTATION: cluster});
-                self.annotate_volume(name, annotations).await?;
+                self.annotate_volume(claim, annotations).await?;
             }
         }
         Ok(())

@@ -6,13 +6,12 @@
 //! the request only after that pod has succeeded, and goes on with all other work meanwhile.
 
 use k8s_openapi::api::core::v1::{Node, Pod};
-use kube::api::ListParams;
 use kube::{Api, ResourceExt};
 use quorate_cluster::spec::Storage;
 use quorate_cluster::{ClusterRecord, NodeName, ReplaceRequest, Role, Timestamp};
 use quorate_plan::member_of;
 
-use super::naming::{MEMBER_CONTAINER, TRIAL_LABEL, new_place};
+use super::naming::{TRIAL_LABEL, new_place};
 use super::raw_observation::RawObservation;
 use super::status::{Blocked, ClusterStatus, NodePlace, Successor};
 use super::turn::TurnPlan;
@@ -162,10 +161,8 @@ impl PodExecutor {
         if !self.has_successors() && !self.cache.needs_pruning {
             return Ok(());
         }
-        let api = self.api::<Pod>();
-        let trials = ListParams::default().labels(&format!("{TRIAL_LABEL}={}", self.names.cluster));
-        let pods = with_retries(|| api.list(&trials)).await;
-        let mut pods = pods.map_err(PodsError::api_error("list pods"))?.items;
+        let trials = format!("{TRIAL_LABEL}={}", self.names.cluster);
+        let mut pods = self.list_owned::<Pod>(&trials, "list pods").await?;
         for node in self.nodes_awaiting_place(raw) {
             let next = self.status().places.get(&node).and_then(|it| it.successor.clone());
             let Some(next) = next else { continue };
@@ -242,8 +239,7 @@ impl PodExecutor {
         raw: &RawObservation,
     ) -> Result<Option<String>, PodsError> {
         if pod.metadata.deletion_timestamp.is_some() || !has_succeeded(pod) {
-            let phase = pod.status.as_ref().and_then(|it| it.phase.as_deref());
-            if phase == Some("Failed") && age_ms(pod, raw.now) > TRIAL_VALIDITY_MS {
+            if interpret::has_ended(pod) && interpret::age_ms(pod, raw.now) > TRIAL_VALIDITY_MS {
                 self.delete_pod(pod).await?;
             }
             return Ok(trial_failure(pod, raw.now));
@@ -305,15 +301,11 @@ fn machine_of(pod: &Pod) -> Option<String> {
     pod.spec.as_ref()?.node_name.clone()
 }
 
-fn age_ms(pod: &Pod, now: Timestamp) -> u64 {
-    pod.creation_timestamp().map_or(0, |at| now.since(interpret::to_timestamp(&at.0)))
-}
-
 /// The container counts and not the pod, which a sidecar from a webhook may keep running.
 fn has_succeeded(pod: &Pod) -> bool {
-    let containers = pod.status.iter().flat_map(|it| it.container_statuses.iter().flatten());
-    let mut states = containers.filter(|it| it.name == MEMBER_CONTAINER).flat_map(|it| &it.state);
-    states.any(|it| it.terminated.as_ref().is_some_and(|end| end.exit_code == 0))
+    let end =
+        interpret::member_container(pod).and_then(|it| it.state.as_ref()?.terminated.as_ref());
+    end.is_some_and(|it| it.exit_code == 0)
 }
 
 /// Why a trial pod does not succeed; `None` while it may only be starting.
@@ -322,6 +314,6 @@ fn trial_failure(pod: &Pod, now: Timestamp) -> Option<String> {
     let is_stuck = state.exit.is_some() || interpret::is_unschedulable(pod);
     let patience = if is_stuck { SCHEDULING_GRACE_MS } else { TRIAL_TIMEOUT_MS };
     let why = state.detail.unwrap_or_else(|| "see its Events".to_owned());
-    (age_ms(pod, now) > patience)
+    (interpret::age_ms(pod, now) > patience)
         .then(|| format!("the pod {} does not run ({why})", pod.name_any()))
 }

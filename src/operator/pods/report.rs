@@ -26,6 +26,7 @@ use super::status::{
     Blocked, ClusterStatus, MemberStatus, Operation, Phase, from_kubernetes_time,
     to_kubernetes_time,
 };
+use super::supporting_objects::NAME_TAKEN;
 use super::turn::TurnPlan;
 use super::{PodExecutor, PodsError, interpret};
 
@@ -140,7 +141,7 @@ impl PodExecutor {
             obstacle: blocked
                 .as_ref()
                 .map(|it| &*it.reason)
-                .filter(|it| [SPEC_REFUSED, NO_PLACE].contains(it)),
+                .filter(|it| [SPEC_REFUSED, NO_PLACE, NAME_TAKEN].contains(it)),
             operation_since: operation
                 .as_ref()
                 .map(|it| Timestamp(it.since.0.as_millisecond().unsigned_abs())),
@@ -387,6 +388,7 @@ impl PodExecutor {
             .or(self.problems.refused_volume_change.as_ref());
         let by_spec = self.spec_check.error.as_ref().or(refused).map(blocked_by_spec);
         by_spec
+            .or_else(|| self.blocked_by_taken_names())
             .or_else(|| self.blocked_by_certificates())
             .or_else(|| self.blocked_by_alarm(step))
             .or_else(|| self.blocked_by_auth())

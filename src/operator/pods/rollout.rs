@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use k8s_openapi::api::core::v1::Pod;
 use quorate_cluster::rollout::{Program, Setup};
 use quorate_cluster::spec::{ClusterSpec, Engine, PodTemplateSpec, ResourcesSpec, StandbySpec};
 use quorate_cluster::standby::StandbyRecord;
@@ -144,6 +145,7 @@ impl PodExecutor {
             if pod.is_some_and(|it| interpret::unready_sidecars(it).next().is_some()) {
                 readings.unready.insert(name.clone());
             }
+            let fault = fault.or_else(|| self.find_unschedulable_only_member(wanted, pod?, raw));
             readings.faults.extend(fault.map(|it| (name.clone(), it)));
             let has_former_image =
                 pod.and_then(|it| self.operators_image(it)).is_some_and(|it| it != self.node_image);
@@ -151,6 +153,21 @@ impl PodExecutor {
                 has_former_image && self.rollout.slot.is_none() && self.rollout.fallback.is_none();
         }
         readings
+    }
+
+    /// Why the only member has found no machine within the time of a canary. Its clients wait
+    /// meanwhile, so it does not get the remediation delay, in which an autoscaler may add one.
+    fn find_unschedulable_only_member(
+        &self,
+        wanted: &Wanted,
+        pod: &Pod,
+        raw: &RawObservation,
+    ) -> Option<String> {
+        let is_down = self.status().voting_members == 1 && raw.members.known().is_none();
+        let is_preempting = pod.status.as_ref()?.nominated_node_name.is_some();
+        let is_overdue = interpret::age_ms(pod, raw.now) >= wanted.rollout.canary_seconds * 1000;
+        let why = interpret::scheduling_failure(pod)?;
+        (is_down && is_overdue && !is_preempting).then(|| format!("its pod has no machine ({why})"))
     }
 
     /// Takes or returns this cluster's slot for an upgrade. Returns whether it has just got one.

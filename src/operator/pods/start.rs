@@ -5,9 +5,8 @@
 //! new cluster wait until all of them are there.
 
 use k8s_openapi::api::core::v1::{ConfigMap, Pod};
-use kube::api::{ListParams, PostParams};
 use quorate_cluster::render::{InitialState, NodeConfig};
-use quorate_cluster::{Founding, FoundingId, MemberId, NodeName, Role, Wanted, render};
+use quorate_cluster::{Founding, FoundingId, MemberId, NodeName, Observed, Role, Wanted, render};
 use quorate_io::clock::Clock;
 use quorate_plan::StartNode;
 use quorate_reconcile::Outcome;
@@ -26,6 +25,9 @@ const MAX_BACKOFF_MS: u64 = 10_000;
 /// The same for a pod that has its data in itself, which is deleted with the pod. By then the
 /// kubelet has restarted the container several times.
 const MAX_BACKOFF_WITH_DATA_MS: u64 = 60_000;
+/// A pod that has ended is created again only at this age, because a kubelet that rejects it would
+/// reject the next one at once too.
+const MIN_ENDED_POD_AGE_MS: u64 = 5_000;
 
 impl PodExecutor {
     /// Starts founding nodes for the first time. All of them are recorded as started before that
@@ -98,6 +100,18 @@ impl PodExecutor {
         config
     }
 
+    /// The configuration of a node whose cluster exists.
+    pub(super) fn member_config(
+        &self,
+        wanted: &Wanted,
+        seen: &Observed,
+        node: &NodeName,
+    ) -> NodeConfig {
+        let members = seen.members.known().map_or(&[][..], |list| &list.members);
+        let config = render::node_config(&self.wanted_with_node(wanted, node), members, node, "");
+        NodeConfig { initial_cluster_state: InitialState::Existing, ..config }
+    }
+
     /// The wanted state with this node in it. A node that the spec no longer names counts towards
     /// the quorum until its member is removed, so it may have to be started.
     fn wanted_with_node(&self, wanted: &Wanted, node: &NodeName) -> Wanted {
@@ -151,9 +165,7 @@ impl PodExecutor {
                 let start = PodStart { founding: Some(founding.id), ..PodStart::default() };
                 (self.founding_config(wanted, founding, node), start)
             } else {
-                let mut config =
-                    render::node_config(&self.wanted_with_node(wanted, node), members, node, "");
-                config.initial_cluster_state = InitialState::Existing;
+                let config = self.member_config(wanted, seen, node);
                 let replaces = match replaces {
                     Some(id) => Some(*id),
                     None => self.former_member_on_volume(node, *member).await?,
@@ -228,7 +240,16 @@ impl PodExecutor {
         start: PodStart,
         has_quorum: bool,
     ) -> Result<(), PodsError> {
-        if interpret::is_container_running(pod) || self.is_from_other_operator(pod, Clock.now()) {
+        let now = Clock.now();
+        // No container of such a pod is ever restarted, and its `emptyDir` is gone.
+        if interpret::has_ended(pod) {
+            let is_due = interpret::age_ms(pod, now) >= MIN_ENDED_POD_AGE_MS;
+            if is_due && self.data_loss_risk(place, None).await?.is_none() {
+                self.delete_pod(pod).await?;
+            }
+            return Ok(());
+        }
+        if interpret::is_container_running(pod) || self.is_from_other_operator(pod, now) {
             return Ok(());
         }
         let annotation = |key| pod.metadata.annotations.as_ref().and_then(|a| a.get(key));
@@ -250,55 +271,17 @@ impl PodExecutor {
         let replaces = start.replaces.map(|id| format!("--replaces={id}"));
         let has_expected_arguments =
             [expected, replaces].into_iter().flatten().all(|arg| arguments.contains(&arg));
-        let phase = pod.status.as_ref().and_then(|s| s.phase.as_deref());
-        let holds_data = place.volume.is_none() && has_run && phase != Some("Failed");
+        let holds_data = place.volume.is_none() && has_run;
         if holds_data && !has_quorum {
             return Ok(());
         }
-        let now = Clock.now();
         let pod_state = interpret::pod_state(Some(pod), None, None, now);
         let max_backoff = if holds_data { MAX_BACKOFF_WITH_DATA_MS } else { MAX_BACKOFF_MS };
-        let is_backoff_too_long = pod_state
-            .ended_at
-            .is_some_and(|at| phase == Some("Failed") || now.since(at) > max_backoff);
+        let is_backoff_too_long = pod_state.ended_at.is_some_and(|at| now.since(at) > max_backoff);
         let must_go = is_outdated || !has_expected_arguments && !holds_data || is_backoff_too_long;
         if must_go && self.data_loss_risk(place, None).await?.is_none() {
             self.delete_pod(pod).await?;
         }
         Ok(())
-    }
-
-    /// Creates an object unless it exists. This is checked first, because a quota that is used up
-    /// refuses the creation even if the object exists. The object is looked up by listing, which
-    /// the permissions of an older installation allow. Returns the UID of a new object.
-    pub(super) async fn create_if_absent<K>(
-        &mut self,
-        object: &K,
-        action: &'static str,
-    ) -> Result<Option<String>, PodsError>
-    where
-        K: kube::Resource<Scope = k8s_openapi::NamespaceResourceScope>
-            + serde::de::DeserializeOwned
-            + serde::Serialize
-            + Clone
-            + std::fmt::Debug,
-        K::DynamicType: Default,
-    {
-        let name = object.meta().name.clone().unwrap_or_default();
-        let by_name = ListParams::default().fields(&format!("metadata.name={name}"));
-        let found = self.api::<K>().list(&by_name).await;
-        if !found.map_err(PodsError::api_error("check whether an object exists"))?.items.is_empty()
-        {
-            return Ok(None);
-        }
-        let created = self.api::<K>().create(&PostParams::default(), object).await;
-        self.writes.count_write();
-        match created {
-            Ok(created) => Ok(created.meta().uid.clone()),
-            // A response with code 409 and another reason, such as a conflict about a quota, has
-            // created nothing.
-            Err(kube::Error::Api(status)) if status.reason == "AlreadyExists" => Ok(None),
-            Err(e) => Err(PodsError::api_error(action)(e)),
-        }
     }
 }

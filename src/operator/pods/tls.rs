@@ -15,6 +15,7 @@ use serde_json::json;
 use super::build::hex_digest;
 use super::raw_observation::{RawObservation, pod_address};
 use super::status::{Blocked, ClusterStatus};
+use super::supporting_objects::SupportingObject;
 use super::tls_secrets::{StoredSecrets, secret_name};
 use super::{Notice, PodExecutor, PodsError};
 
@@ -59,6 +60,10 @@ impl PodExecutor {
 
     /// The URLs of the Service for clients that work on every member, also between two stages.
     pub(super) fn client_endpoints(&self) -> Vec<String> {
+        // Its name would lead clients to somebody else's pods.
+        if self.problems.taken_names.contains_key(&SupportingObject::ClientService) {
+            return Vec::new();
+        }
         let present = self.tls_stage().client;
         let previous = self.tls.status.as_ref().and_then(|it| it.previous_stage.as_ref());
         let modes = [present, previous.map_or(present, |it| it.client)];
@@ -181,13 +186,13 @@ impl PodExecutor {
             if let Some(claim) = place.volume.as_ref().and_then(|it| raw.claims.get(it))
                 && claim.annotations().get(STAGE_ANNOTATION) != Some(&stage)
             {
-                self.annotate_volume(&claim.name_any(), json!({STAGE_ANNOTATION: stage})).await?;
+                self.annotate_volume(claim, json!({STAGE_ANNOTATION: stage})).await?;
             }
             if let Some((pod, digest)) = raw.pods.get(&place.pod).zip(digest.as_ref())
                 && pod.annotations().get(REFRESH_ANNOTATION) != Some(digest)
             {
                 let metadata = json!({"annotations": {REFRESH_ANNOTATION: digest}});
-                self.patch_pod_metadata(&place.pod, metadata).await?;
+                self.patch_pod_metadata(pod, metadata).await?;
             }
         }
         Ok(())

@@ -4,23 +4,22 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use k8s_openapi::{ByteString, NamespaceResourceScope};
 use kube::ResourceExt;
-use kube::api::{
-    Api, ApiResource, DynamicObject, GroupVersionKind, Patch, PatchParams, PostParams,
-};
 use quorate_cluster::spec::{CertManagerSpec, DeletionPolicy, TlsSecretsSpec};
 use quorate_io::clock::Clock;
 use quorate_io::tls::managed::{
     Bundle, BundleName, Bundles, CertificateError, CertificateRequest, Issuer, Purpose,
 };
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::act::has_status_code;
 use super::build::{hex_digest, to_object};
-use super::housekeeping::{FIELD_MANAGER, is_applied};
-use super::naming::{CLUSTER_LABEL, ObjectNames};
+use super::naming::ObjectNames;
+use super::ownership::NameTaken;
+use super::supporting_objects::is_applied;
 use super::volumes::missing_argo_cd_annotations;
 use super::{PodExecutor, PodsError, with_retries};
 
@@ -29,6 +28,42 @@ const REAPPLY_MS: u64 = 3_600_000;
 
 /// The key of a client's Secret that has the URL to connect to.
 const ENDPOINTS_KEY: &str = "endpoints";
+
+/// On a Secret that cert-manager has filled: the name of its Certificate.
+const CERTIFICATE_ANNOTATION: &str = "cert-manager.io/certificate-name";
+
+/// A Certificate of cert-manager.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Certificate {
+    api_version: String,
+    kind: String,
+    metadata: ObjectMeta,
+    #[serde(default)]
+    spec: Value,
+}
+
+impl k8s_openapi::Resource for Certificate {
+    type Scope = NamespaceResourceScope;
+
+    const API_VERSION: &'static str = "cert-manager.io/v1";
+    const GROUP: &'static str = "cert-manager.io";
+    const KIND: &'static str = "Certificate";
+    const URL_PATH_SEGMENT: &'static str = "certificates";
+    const VERSION: &'static str = "v1";
+}
+
+impl k8s_openapi::Metadata for Certificate {
+    type Ty = ObjectMeta;
+
+    fn metadata(&self) -> &ObjectMeta {
+        &self.metadata
+    }
+
+    fn metadata_mut(&mut self) -> &mut ObjectMeta {
+        &mut self.metadata
+    }
+}
 
 /// The Secrets of the bundles that exist.
 pub(super) struct StoredSecrets(BTreeMap<BundleName, Secret>);
@@ -78,8 +113,8 @@ impl ObjectNames {
 impl PodsError {
     /// What keeps a cluster from getting its certificates until a person acts, and what to do.
     pub(super) fn lasting_reason(&self) -> Option<String> {
-        if let PodsError::Certificates(error) = self {
-            return Some(error.to_string());
+        if let PodsError::Certificates(_) | PodsError::NameTaken(_) = self {
+            return Some(self.to_string());
         }
         let fix = "give the operator the roles of its release, or change the quota or policy";
         Some(format!("{self}: {}; {fix}", self.rejection_message()?))
@@ -104,13 +139,7 @@ impl PodExecutor {
             }
             let name = secret_name(&self.names.cluster, &bundle);
             let Some(secret) = self.read_secret(&name).await? else { continue };
-            if secret.labels().get(CLUSTER_LABEL) != Some(&self.names.cluster) {
-                let what = format!(
-                    "the cluster needs the name of the Secret {name}, which belongs to somebody \
-                     else; move that Secret to another name"
-                );
-                return Err(CertificateError(what).into());
-            }
+            self.object.check_ownership(&secret)?;
             secrets.insert(bundle, secret);
         }
         Ok(StoredSecrets(secrets))
@@ -123,7 +152,6 @@ impl PodExecutor {
         bundles: &Bundles,
         stored: &StoredSecrets,
     ) -> Result<(), PodsError> {
-        let api = self.api::<Secret>();
         for (bundle_name, bundle) in &bundles.0 {
             let name = secret_name(&self.names.cluster, bundle_name);
             let mut secret: Secret = to_object(
@@ -140,7 +168,7 @@ impl PodExecutor {
                 let protection = missing_argo_cd_annotations(secret.annotations());
                 secret.annotations_mut().extend(protection);
             }
-            let written = if let Some(live) = stored.0.get(bundle_name) {
+            if let Some(live) = stored.0.get(bundle_name) {
                 if bundle_of(live) == *bundle
                     && secret.data.iter().flatten().all(|(key, value)| {
                         live.data.as_ref().is_some_and(|it| it.get(key) == Some(value))
@@ -152,12 +180,10 @@ impl PodExecutor {
                 }
                 secret.metadata.resource_version = live.resource_version();
                 secret.metadata.owner_references.get_or_insert_default();
-                api.patch(&name, &PatchParams::default(), &Patch::Merge(json!(secret))).await
+                self.patch(live, json!(secret), "write a Secret").await?;
             } else {
-                api.create(&PostParams::default(), &secret).await
-            };
-            self.writes.count_write();
-            written.map_err(PodsError::api_error("write a Secret"))?;
+                self.create(&secret, "write a Secret").await?;
+            }
         }
         Ok(())
     }
@@ -228,30 +254,39 @@ impl PodExecutor {
         {
             return Ok(());
         }
-        let kind = GroupVersionKind::gvk("cert-manager.io", "v1", "Certificate");
-        let (kube, resource) = (self.clients.kube.clone(), ApiResource::from_gvk(&kind));
-        let api: Api<DynamicObject> = Api::namespaced_with(kube, &self.names.namespace, &resource);
-        for (purpose, object) in purposes.iter().zip(objects) {
-            let (name, how) = (self.names.certificate(purpose), PatchParams::apply(FIELD_MANAGER));
-            let object: Value = to_object("Certificate", object)?;
-            let applied = api.patch(&name, &how.force(), &Patch::Apply(object)).await;
-            self.writes.count_write();
-            let what = match applied {
-                Ok(_) => continue,
-                Err(error) if has_status_code(&error, 404) => {
+        for object in objects {
+            let certificate: Certificate = to_object("Certificate", object)?;
+            let Err(error) = self.apply_certificate(&certificate).await else { continue };
+            let what = match error.api_status() {
+                Some(status) if status.code == 404 => {
                     "cert-manager is not installed; install it, or choose another issuer".to_owned()
                 }
                 // A webhook that is down must not keep the operator from repairing members.
-                Err(kube::Error::Api(status)) => format!(
-                    "the Certificate {name} was refused: {}; check cert-manager and the issuer",
+                Some(status) => format!(
+                    "the Certificate {} was refused: {}; check cert-manager and the issuer",
+                    certificate.name_any(),
                     status.message
                 ),
-                Err(error) => return Err(PodsError::api_error("apply a Certificate")(error)),
+                None => return Err(error),
             };
             return Err(CertificateError(what).into());
         }
         self.tls.certificates_applied = Some((digest, now));
         Ok(())
+    }
+
+    async fn apply_certificate(&mut self, certificate: &Certificate) -> Result<(), PodsError> {
+        let (api, name) = (self.api::<Certificate>(), certificate.name_any());
+        let live = with_retries(|| api.get_opt(&name)).await;
+        let live = live.map_err(PodsError::api_error("read a Certificate"))?;
+        // cert-manager overwrites whatever Secret a Certificate names.
+        if live.is_none()
+            && let Some(secret) = self.read_secret(&name).await?
+            && secret.annotations().get(CERTIFICATE_ANNOTATION) != Some(&name)
+        {
+            return Err(NameTaken::by(&secret).into());
+        }
+        self.apply(certificate, live.as_ref(), "apply a Certificate").await
     }
 
     fn certificate_object(

@@ -15,7 +15,7 @@ use quorate_cluster::NodeName;
 use serde_json::{Value, json};
 
 use super::build::{BuildError, ObjectBuilder, PodStart, to_object};
-use super::naming::{NODE_LABEL, ROLE_LABEL, TRIAL_LABEL};
+use super::naming::{MANAGED_BY_LABEL, MANAGER, NODE_LABEL, ROLE_LABEL, TRIAL_LABEL};
 use super::status::Successor;
 use super::template::{PREFERRED, push};
 
@@ -36,7 +36,7 @@ impl ObjectBuilder<'_> {
         let stand_in = NodeName(format!("{node}-next"));
         for (key, value) in [
             ("app.kubernetes.io/name", "quorate-trial"),
-            ("app.kubernetes.io/managed-by", "quorate"),
+            (MANAGED_BY_LABEL, MANAGER),
             ("app.kubernetes.io/instance", &stand_in.0),
             (NODE_LABEL, &stand_in.0),
             (TRIAL_LABEL, &self.names.cluster),

@@ -196,10 +196,10 @@ impl Executor for PodTurn<'_> {
 
     async fn begin(&mut self) -> Result<PodObservation, PodsError> {
         let TurnInput { wanted, raw, .. } = self.input;
-        Ok(PodObservation {
-            observed: self.pods.build_observation(wanted, raw),
-            raw: Arc::clone(raw),
-        })
+        let mut observed = self.pods.build_observation(wanted, raw);
+        Box::pin(self.pods.try_next_pods(wanted, &observed, raw)).await;
+        observed.rollout.refused_pods = self.pods.refused_pods();
+        Ok(PodObservation { observed, raw: Arc::clone(raw) })
     }
 
     async fn recover(&mut self, seen: &PodObservation, step: &Step) -> Result<bool, PodsError> {
@@ -241,7 +241,9 @@ impl Executor for PodTurn<'_> {
     async fn observe(&mut self) -> Result<PodObservation, PodsError> {
         self.owes_status = false;
         let raw = Arc::new(self.pods.read_raw_observation().await?);
-        Ok(PodObservation { observed: self.pods.build_observation(&self.input.wanted, &raw), raw })
+        let mut observed = self.pods.build_observation(&self.input.wanted, &raw);
+        observed.rollout.refused_pods = self.pods.refused_pods();
+        Ok(PodObservation { observed, raw })
     }
 
     async fn record(

@@ -4,13 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt;
-use kube::api::{Patch, PatchParams};
 use quorate_cluster::spec::{Storage, quantity_bytes};
 use quorate_cluster::{Member, MemberId, MemberList, NodeName, Observed, Role, Timestamp};
 use quorate_io::clock::Clock;
 use serde_json::{Value, json};
 
-use super::act::has_status_code;
 use super::founding::was_never_bound;
 use super::naming::{
     CLUSTER_ID_ANNOTATION, COMPARE_OPTIONS_ANNOTATION, FOUNDING_ID_ANNOTATION,
@@ -77,10 +75,10 @@ impl PodExecutor {
         &mut self,
         raw: &RawObservation,
     ) -> Result<(), PodsError> {
-        for (name, claim) in &raw.claims {
+        for claim in raw.claims.values() {
             let missing = missing_argo_cd_annotations(claim.annotations());
             if !missing.is_empty() {
-                self.annotate_volume(name, json!(missing)).await?;
+                self.annotate_volume(claim, json!(missing)).await?;
             }
         }
         Ok(())
@@ -171,8 +169,7 @@ impl PodExecutor {
             if annotations.iter().all(|(key, value)| has.get(*key) == Some(value)) {
                 continue;
             }
-            let name = place.volume.clone().unwrap_or_default();
-            self.annotate_volume(&name, json!(annotations)).await?;
+            self.annotate_volume(claim, json!(annotations)).await?;
         }
         Ok(())
     }
@@ -191,49 +188,46 @@ impl PodExecutor {
         let name = claim.metadata.name.clone().unwrap_or_default();
         let is_bound = claim.status.as_ref().and_then(|s| s.phase.as_deref()) == Some("Bound");
         let is_requested = requested_bytes(claim) == Some(wanted_size);
-        if wanted_size <= present_size || is_requested || !is_bound {
+        let (now, is_too_small) = (Clock.steady_now(), wanted_size > present_size);
+        if let Some(why) =
+            interpret::infeasible_expansion(claim).filter(|_| is_too_small && is_requested)
+        {
+            let refused = RefusedExpansion { size: wanted.size, why, at: now };
+            self.problems.refused_expansions.insert(name, refused);
+            return Ok(());
+        }
+        if !is_too_small || is_requested || !is_bound {
             self.problems.refused_expansions.remove(&name);
             return Ok(());
         }
-        let now = Clock.steady_now();
         let is_refused =
             |it: &RefusedExpansion| it.size == wanted.size && now.since(it.at) < EXPANSION_RETRY_MS;
         if self.problems.refused_expansions.get(&name).is_some_and(is_refused) {
             return Ok(());
         }
         let patch = json!({"spec": {"resources": {"requests": {"storage": wanted.size}}}});
-        let api = self.api::<PersistentVolumeClaim>();
-        let patched = api.patch(&name, &PatchParams::default(), &Patch::Merge(patch)).await;
-        self.writes.count_write();
-        match patched {
-            Ok(_) => drop(self.problems.refused_expansions.remove(&name)),
-            Err(kube::Error::Api(status)) if matches!(status.code, 403 | 422) => {
-                let why = status.message;
+        match self.patch(claim, patch, "make a volume larger").await {
+            Ok(()) => drop(self.problems.refused_expansions.remove(&name)),
+            Err(error) => {
+                let Some(why) = error.rejection_message().map(str::to_owned) else {
+                    return Err(error);
+                };
                 let refused = &mut self.problems.refused_expansions;
                 if !refused.contains_key(&name) {
                     tracing::warn!(volume = name, "it cannot be made larger: {why}");
                 }
                 refused.insert(name, RefusedExpansion { size: wanted.size, why, at: now });
             }
-            Err(e) => return Err(PodsError::api_error("make a volume larger")(e)),
         }
         Ok(())
     }
 
     pub(super) async fn annotate_volume(
         &mut self,
-        volume: &str,
+        claim: &PersistentVolumeClaim,
         annotations: Value,
     ) -> Result<(), PodsError> {
-        let patch = json!({"metadata": {"annotations": annotations}});
-        let api = self.api::<PersistentVolumeClaim>();
-        let patched = api.patch(volume, &PatchParams::default(), &Patch::Merge(patch)).await;
-        self.writes.count_write();
-        match patched {
-            Ok(_) => Ok(()),
-            Err(e) if has_status_code(&e, 404) => Ok(()),
-            Err(e) => Err(PodsError::api_error("annotate a volume")(e)),
-        }
+        self.patch_metadata(claim, json!({"annotations": annotations}), "annotate a volume").await
     }
 
     /// The member whose data was last noted on the claim of a node, if it is not this one.

@@ -227,6 +227,9 @@ fn replace_voter_if_possible(
         let why = Obstacle::EngineRefused { node: name.clone(), detail };
         return RuleOutcome::Hold(Step::Blocked { why });
     }
+    if let Some(blocked) = crate::rollout::blocked_by_refused_pod(view, name) {
+        return RuleOutcome::Hold(blocked);
+    }
     if !view.has_all_wanted_voters() || !view.are_others_healthy(member) || !view.can_remove(member)
     {
         return RuleOutcome::Hold(wait_for_healthy_others(view, member));

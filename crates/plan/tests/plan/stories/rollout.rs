@@ -75,6 +75,24 @@ fn a_full_that_was_requested_in_the_future_is_requested_again() {
 }
 
 #[test]
+fn a_voter_that_serves_is_not_stopped_for_a_pod_that_would_be_refused() {
+    let refusing = |mut paper: Paper| {
+        let refusals = paper.seen.nodes.keys().map(|it| (it.clone(), "no PriorityClass".into()));
+        paper.seen.rollout.refused_pods = refusals.collect();
+        paper
+    };
+    assert_eq!(refusing(upgrading(1)).blocked(), "PodRefused");
+    let mut paper = refusing(upgrading(3));
+    assert_eq!(paper.blocked(), "PodRefused");
+    paper.stops(3);
+    assert_eq!(paper.says(), "start n3 as existing");
+
+    let mut paper = refusing(Paper::well(3));
+    paper.asks(2, 2, NOW);
+    assert_eq!(paper.blocked(), "PodRefused");
+}
+
+#[test]
 fn failing_backups_hold_up_only_a_new_program() {
     let mut paper = upgrading(3);
     paper.seen.rollout.backup = BackupCoverage::Failing("no bucket".into());

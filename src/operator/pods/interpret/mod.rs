@@ -1,19 +1,22 @@
 //! Interprets a pod and a volume claim, as the API server returns them: whether the node runs, how
 //! it ended, and which member's data the volume holds. Pure: nothing is read here.
 
-use k8s_openapi::api::core::v1::{ContainerState, ContainerStatus, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::{
+    ContainerState, ContainerStatus, PersistentVolumeClaim, Pod, PodCondition,
+};
 use quorate_cluster::{
     DataOwner, Exit, ExitKind, Incarnation, MemberId, NodePhase, NodeReport, Process, Timestamp,
 };
 use quorate_reconcile::backup::error_in_output;
 
-use super::backup_pods::RESTORE_CONTAINER;
+use super::backup_pods::{BACKUP_CONTAINER, RESTORE_CONTAINER};
 use super::naming::{
     CLUSTER_ID_ANNOTATION, FOUNDING_ID_ANNOTATION, INCARNATION_ANNOTATION, MEMBER_CONTAINER,
     MEMBER_ID_ANNOTATION,
 };
 
-/// Reasons for which a container waits and that only a change of the spec can remove.
+/// Reasons for which a container waits until a person changes the spec or what it names. They are the
+/// errors of the kubelet's `startContainer` and `EnsureImageExists`.
 const PERMANENT_WAIT_REASONS: &[&str] = &[
     "CreateContainerConfigError",
     "CreateContainerError",
@@ -22,7 +25,12 @@ const PERMANENT_WAIT_REASONS: &[&str] = &[
     "ImageInspectError",
     "ImagePullBackOff",
     "InvalidImageName",
+    "PostStartHookError",
+    "PreCreateHookError",
+    "PreStartHookError",
+    "RegistryUnavailable",
     "RunContainerError",
+    "SignatureValidationFailed",
 ];
 
 const OUT_OF_MEMORY: &str = "OOMKilled: it needs more than spec.resources.limits.memory";
@@ -77,17 +85,18 @@ pub(super) fn pod_state(
             return pod_state;
         }
     }
-    if matches!(status.phase.as_deref(), Some("Failed" | "Succeeded")) {
-        let reason = status.reason.unwrap_or_else(|| "it ended".to_owned());
-        let detail = format!("{reason}: {}", status.message.unwrap_or_default());
+    if has_ended(pod) {
+        let detail = describe_end(pod);
         pod_state.detail = Some(detail.clone());
         pod_state.ended_at = Some(now);
         pod_state.exit = Some(Exit { kind: ExitKind::Killed, member, at: now, detail });
         return pod_state;
     }
-    let inits = status.init_container_statuses.unwrap_or_default();
-    let main = status.container_statuses.unwrap_or_default();
-    let main = main.iter().find(|c| c.name == MEMBER_CONTAINER);
+    let main = member_container(pod);
+    // An init container with `restartPolicy: Always`, as service meshes add one, is restarted beside
+    // a member that keeps running.
+    let mut inits = status.init_container_statuses.unwrap_or_default();
+    inits.retain(|it| !it.ready && !is_container_running(pod));
     let init_container_failure = || inits.iter().find_map(init_container_failure);
     if let Some(what) =
         inits.iter().chain(main).find_map(permanent_wait_reason).or_else(init_container_failure)
@@ -137,11 +146,45 @@ pub(super) fn pod_state(
     pod_state
 }
 
+/// Whether no container of a pod will ever run again. Despite `restartPolicy: Always`, that is so
+/// after the kubelet has evicted, preempted or rejected it, or has shut its machine down. The phase is
+/// `Succeeded` if all containers have exited with 0, as a member does on SIGTERM.
+pub(super) fn has_ended(pod: &Pod) -> bool {
+    matches!(pod.status.as_ref().and_then(|it| it.phase.as_deref()), Some("Failed" | "Succeeded"))
+}
+
+/// Why a pod has ended. The reason may be only in the condition of a disruption.
+fn describe_end(pod: &Pod) -> String {
+    let status = pod.status.clone().unwrap_or_default();
+    let disruption = condition(pod, "DisruptionTarget").filter(|it| it.status == "True");
+    let reason = status.reason.or_else(|| disruption?.reason.clone()).or(status.phase);
+    let message = status.message.or_else(|| disruption?.message.clone());
+    format!("{}: {}", reason.unwrap_or_default(), message.as_deref().unwrap_or("the pod has ended"))
+}
+
+fn condition<'a>(pod: &'a Pod, kind: &str) -> Option<&'a PodCondition> {
+    pod.status.as_ref()?.conditions.iter().flatten().find(|it| it.type_ == kind)
+}
+
+/// The kubelet sorts the containers by name, so the first one may be a sidecar.
+fn container<'a>(pod: &'a Pod, name: &str) -> Option<&'a ContainerStatus> {
+    pod.status.as_ref()?.container_statuses.iter().flatten().find(|it| it.name == name)
+}
+
+pub(super) fn member_container(pod: &Pod) -> Option<&ContainerStatus> {
+    container(pod, MEMBER_CONTAINER)
+}
+
+/// How long ago a pod was created. If the API server's clock is ahead, the difference counts too, so
+/// that no wait lasts as long as the skew.
+pub(super) fn age_ms(pod: &Pod, now: Timestamp) -> u64 {
+    pod.metadata.creation_timestamp.as_ref().map_or(0, |at| now.0.abs_diff(to_timestamp(&at.0).0))
+}
+
 /// Why the member's container last failed, if that is recent and the pod is not ready. In a crash
 /// loop, this stays the same while the container runs again.
 pub(super) fn recent_crash(pod: &Pod, now: Timestamp) -> Option<String> {
-    let mut containers = pod.status.as_ref()?.container_statuses.iter().flatten();
-    let main = containers.find(|it| it.name == MEMBER_CONTAINER && !it.ready)?;
+    let main = member_container(pod).filter(|it| !it.ready)?;
     let (at, code, message) = main.state.iter().chain(&main.last_state).find_map(termination)?;
     if code == 0 || now.since(at) > RECENT_CRASH_MS || pod.metadata.deletion_timestamp.is_some() {
         return None;
@@ -154,15 +197,16 @@ pub(super) fn recent_crash(pod: &Pod, now: Timestamp) -> Option<String> {
     }
 }
 
-/// Why the only container of a backup job's pod does not run, and when it has ended if it has.
+/// Why the container of a backup job's pod does not run, and when it has ended if it has.
 /// `None` while it runs or starts.
 pub(super) fn job_failure(pod: &Pod) -> Option<(String, Option<Timestamp>)> {
-    let status = pod.status.as_ref()?;
-    if status.phase.as_deref() == Some("Failed") {
-        let why = status.message.as_deref().unwrap_or("no reason is given");
-        return Some((format!("the job's pod has failed: {why}"), Some(Timestamp(0))));
+    if has_ended(pod) {
+        return Some((
+            format!("the job's pod has ended: {}", describe_end(pod)),
+            Some(Timestamp(0)),
+        ));
     }
-    let Some(container) = status.container_statuses.iter().flatten().next() else {
+    let Some(container) = container(pod, BACKUP_CONTAINER) else {
         return Some((format!("the job's pod has no machine: {}", scheduling_failure(pod)?), None));
     };
     let state = container.state.as_ref().filter(|it| it.running.is_none())?;
@@ -180,8 +224,7 @@ pub(super) fn job_failure(pod: &Pod) -> Option<(String, Option<Timestamp>)> {
 
 /// Whether the member's container has never been created.
 pub(super) fn lacks_image(pod: &Pod) -> bool {
-    let mut containers = pod.status.iter().flat_map(|it| it.container_statuses.iter().flatten());
-    !containers.any(|it| it.name == MEMBER_CONTAINER && !it.image_id.is_empty())
+    member_container(pod).is_none_or(|it| it.image_id.is_empty())
 }
 
 /// The containers beside the member's that keep its pod out of the Service.
@@ -202,9 +245,7 @@ pub(super) fn sidecar_failure(pod: &Pod) -> Option<String> {
 
 /// Whether the container with the member runs.
 pub(super) fn is_container_running(pod: &Pod) -> bool {
-    let main = pod.status.iter().flat_map(|s| s.container_statuses.iter().flatten());
-    let state = main.filter(|c| c.name == MEMBER_CONTAINER).find_map(|c| c.state.as_ref());
-    state.is_some_and(|state| state.running.is_some())
+    member_container(pod).and_then(|it| it.state.as_ref()).is_some_and(|it| it.running.is_some())
 }
 
 /// The image of the container with the member, as the pod names it.
@@ -264,9 +305,9 @@ fn parse_last_report(message: &str) -> Option<NodeReport> {
     message.lines().rev().find_map(|line| serde_json::from_str(line).ok())
 }
 
-fn scheduling_failure(pod: &Pod) -> Option<String> {
-    let conditions = pod.status.as_ref()?.conditions.as_ref()?;
-    let not = conditions.iter().find(|c| c.type_ == "PodScheduled" && c.status == "False")?;
+/// Why a pod has no machine; `None` if it has one, or the scheduler has not tried yet.
+pub(super) fn scheduling_failure(pod: &Pod) -> Option<String> {
+    let not = condition(pod, "PodScheduled").filter(|it| it.status == "False")?;
     Some(format!(
         "{}: {}",
         not.reason.as_deref().unwrap_or("Unschedulable"),
@@ -277,8 +318,7 @@ fn scheduling_failure(pod: &Pod) -> Option<String> {
 /// Since when the kubelet has reported a pod as not ready; `None` if it is ready, or was never
 /// probed.
 pub(super) fn unready_since(pod: &Pod) -> Option<Timestamp> {
-    let conditions = pod.status.as_ref()?.conditions.as_ref()?;
-    let ready = conditions.iter().find(|c| c.type_ == "Ready" && c.status != "True")?;
+    let ready = condition(pod, "Ready").filter(|it| it.status != "True")?;
     Some(to_timestamp(&ready.last_transition_time.as_ref()?.0))
 }
 
@@ -323,60 +363,15 @@ pub(super) fn is_volume_lost(claim: &PersistentVolumeClaim) -> bool {
     claim.metadata.deletion_timestamp.is_some() || phase == Some("Lost")
 }
 
-#[cfg(test)]
-mod tests {
-    use serde_json::{Value, json};
-
-    use super::*;
-
-    fn pod_state_with_init_container(init: &Value) -> PodState {
-        let waits = json!({"waiting": {"reason": "PodInitializing"}});
-        let status = |name: &str, state: &Value, last: &Value| {
-            json!({
-                "name": name, "image": "quorate:dev", "imageID": "", "ready": false,
-                "restartCount": 0, "state": state, "lastState": last,
-            })
-        };
-        let made = serde_json::from_value(json!({
-            "metadata": {"name": "c-0-abcde"},
-            "status": {
-                "phase": "Pending",
-                "initContainerStatuses": [status("quorate", &init["state"], &init["lastState"])],
-                "containerStatuses": [status(MEMBER_CONTAINER, &waits, &json!({}))],
-            },
-        }));
-        pod_state(Some(&made.expect("a pod")), None, None, Timestamp(5))
-    }
-
-    #[test]
-    fn a_container_that_was_killed_for_its_memory_names_the_field_to_raise() {
-        let state = serde_json::from_value(json!({"terminated": {
-            "exitCode": 137, "reason": "OOMKilled", "finishedAt": "2026-01-01T00:00:00Z",
-        }}));
-        let (_, code, message) = termination(&state.expect("a state")).expect("it has ended");
-        assert_eq!(code, 137);
-        assert!(message.expect("a message").contains("spec.resources.limits.memory"));
-    }
-
-    #[test]
-    fn an_init_container_that_fails_is_named_with_its_reason() {
-        let failed = json!({"terminated": {
-            "exitCode": 1, "reason": "Error", "message": "cannot write /quorate-bin/quorate\n",
-        }});
-        let waits = json!({"waiting": {"reason": "CrashLoopBackOff"}});
-        // The kubelet restarts the container again and again; the reported reason has to stay the
-        // same.
-        for state in [&waits, &json!({"running": {}}), &failed] {
-            let pod_state =
-                pod_state_with_init_container(&json!({"state": state, "lastState": failed}));
-            let detail = pod_state.exit.expect("it does not start").detail;
-            for part in ["c-0-abcde", "quorate (quorate:dev)", "exit code 1", "cannot write"] {
-                assert!(detail.contains(part), "{detail}");
-            }
-            assert_eq!(pod_state.process, Process::Stopped);
-        }
-        let done = json!({"terminated": {"exitCode": 0}});
-        let pod_state = pod_state_with_init_container(&json!({"state": done, "lastState": failed}));
-        assert_eq!((pod_state.process, pod_state.exit), (Process::Preparing, None));
-    }
+/// Why the driver has given up making a volume larger, after the API server had accepted the request.
+/// The conditions alone also report errors that are retried.
+pub(super) fn infeasible_expansion(claim: &PersistentVolumeClaim) -> Option<String> {
+    let status = claim.status.as_ref()?;
+    let state = status.allocated_resource_statuses.as_ref()?.get("storage")?;
+    let error = status.conditions.iter().flatten().find(|it| it.type_.ends_with("ResizeError"));
+    let message = error.and_then(|it| it.message.as_deref()).unwrap_or("see the claim's Events");
+    state.ends_with("Infeasible").then(|| format!("{state}: {message}"))
 }
+
+#[cfg(test)]
+mod tests;
