@@ -240,23 +240,25 @@ spec:
                       limits:
                         additionalProperties:
                           maxLength: 32
+                          minimum: 0
                           pattern: ^([0-9]+(\.[0-9]*)?|\.[0-9]+)(n|u|m|k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE][+-]?[0-9]+)?$
-                          type: string
+                          x-kubernetes-int-or-string: true
                         description: The most that the container may use.
                         maxProperties: 8
                         type: object
                       requests:
                         additionalProperties:
                           maxLength: 32
+                          minimum: 0
                           pattern: ^([0-9]+(\.[0-9]*)?|\.[0-9]+)(n|u|m|k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE][+-]?[0-9]+)?$
-                          type: string
-                        description: 'What is reserved for the container, such as {cpu: 500m, memory: 512Mi}.'
+                          x-kubernetes-int-or-string: true
+                        description: 'What is reserved for the container, such as {cpu: 500m, memory: 512Mi}. Kubernetes takes a fraction only in quotes, as "0.5".'
                         maxProperties: 8
                         type: object
                     type: object
                     x-kubernetes-validations:
                     - message: a request cannot be more than its limit
-                      rule: '!has(self.requests) || !has(self.limits) || self.requests.all(name, !(name in self.limits) || !isQuantity(self.requests[name]) || !isQuantity(self.limits[name]) || quantity(self.requests[name]).compareTo(quantity(self.limits[name])) <= 0)'
+                      rule: '!has(self.requests) || !has(self.limits) || self.requests.all(name, !(name in self.limits) || (type(self.requests[name]) == string ? quantity(self.requests[name]) : quantity(''0'').add(int(self.requests[name]))).compareTo((type(self.limits[name]) == string ? quantity(self.limits[name]) : quantity(''0'').add(int(self.limits[name])))) <= 0)'
                   store:
                     description: Where the backups go. Give one of its fields.
                     properties:
@@ -624,7 +626,7 @@ spec:
                     type: object
                     x-kubernetes-validations:
                     - message: 'a label is [prefix/]name: value, of letters, digits, -, _ and ., each up to 63 characters'
-                      rule: self.all(key, !format.qualifiedName().validate(key).hasValue() && !format.labelValue().validate(self[key]).hasValue())
+                      rule: self.all(key, key.indexOf('/') <= 253 && key.matches('^([a-z0-9]([-a-z0-9]*[a-z0-9])?([.][a-z0-9]([-a-z0-9]*[a-z0-9])?)*/)?[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?$') && self[key].matches('^([A-Za-z0-9]([-A-Za-z0-9_.]*[A-Za-z0-9])?)?$'))
                     - message: labels under quorate.dev/ and app.kubernetes.io/name, instance and managed-by are set by Quorate itself
                       rule: self.all(key, !key.startsWith('quorate.dev/') && !(key in ['app.kubernetes.io/name', 'app.kubernetes.io/instance', 'app.kubernetes.io/managed-by']))
                 type: object
@@ -638,11 +640,15 @@ spec:
                         description: 'If false, no member is defragmented, not even to end the alarm NOSPACE. Default: true.'
                         type: boolean
                       minUnusedBytes:
-                        description: 'How many bytes of the file have to be unused. Default: 104857600, which is 100 MiB.'
-                        format: int64
+                        description: 'How much of the file has to be unused, in bytes or with a unit. Default: 100Mi.'
+                        maxLength: 24
                         maximum: 9007199254740991
                         minimum: 1048576
-                        type: integer
+                        pattern: ^[0-9]+((\.[0-9]+)?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei))?$
+                        x-kubernetes-int-or-string: true
+                        x-kubernetes-validations:
+                        - message: write a size from 1048576 to 9007199254740991 bytes, with or without a unit
+                          rule: type(self) == int || isQuantity(self) && quantity(self).compareTo(quantity('1048576')) >= 0 && quantity(self).compareTo(quantity('9007199254740991')) <= 0
                       unusedPercent:
                         description: 'The share of a member''s database file that has to be unused. Default: 50.'
                         format: int64
@@ -751,17 +757,25 @@ spec:
                     minimum: 1
                     type: integer
                   maxRequestBytes:
-                    description: 'The largest size of a request, in bytes. Default: that of the engine.'
-                    format: int64
+                    description: 'The largest size of a request, in bytes or with a unit, such as 10Mi. Default: that of the engine.'
+                    maxLength: 24
                     maximum: 2147483647
                     minimum: 1
-                    type: integer
+                    pattern: ^[0-9]+((\.[0-9]+)?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei))?$
+                    x-kubernetes-int-or-string: true
+                    x-kubernetes-validations:
+                    - message: write a size from 1 to 2147483647 bytes, with or without a unit
+                      rule: type(self) == int || isQuantity(self) && quantity(self).compareTo(quantity('1')) >= 0 && quantity(self).compareTo(quantity('2147483647')) <= 0
                   quotaBackendBytes:
-                    description: The largest size of the database, in bytes. With 0, or if it is not given, the engine's default applies.
-                    format: int64
+                    description: The largest size of the database, in bytes or with a unit, such as 8Gi. With 0, or if it is not given, the engine's default applies.
+                    maxLength: 24
                     maximum: 9007199254740991
                     minimum: 0
-                    type: integer
+                    pattern: ^[0-9]+((\.[0-9]+)?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei))?$
+                    x-kubernetes-int-or-string: true
+                    x-kubernetes-validations:
+                    - message: write a size from 0 to 9007199254740991 bytes, with or without a unit
+                      rule: type(self) == int || isQuantity(self) && quantity(self).compareTo(quantity('0')) >= 0 && quantity(self).compareTo(quantity('9007199254740991')) <= 0
                   settings:
                     additionalProperties:
                       maxLength: 1024
@@ -824,7 +838,7 @@ spec:
                           description: The name of the variable. Names that begin with `ETCD_` or `QUORATE_` are reserved for Quorate.
                           maxLength: 253
                           minLength: 1
-                          pattern: ^[A-Za-z_][A-Za-z0-9_]*$
+                          pattern: ^[-._A-Za-z][-._A-Za-z0-9]*$
                           type: string
                           x-kubernetes-validations:
                           - message: ETCD_* and QUORATE_* are set by Quorate itself; an engine's setting goes into spec.options
@@ -875,7 +889,7 @@ spec:
                     type: object
                     x-kubernetes-validations:
                     - message: 'a label is [prefix/]name: value, of letters, digits, -, _ and ., each up to 63 characters'
-                      rule: self.all(key, !format.qualifiedName().validate(key).hasValue() && !format.labelValue().validate(self[key]).hasValue())
+                      rule: self.all(key, key.indexOf('/') <= 253 && key.matches('^([a-z0-9]([-a-z0-9]*[a-z0-9])?([.][a-z0-9]([-a-z0-9]*[a-z0-9])?)*/)?[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?$') && self[key].matches('^([A-Za-z0-9]([-A-Za-z0-9_.]*[A-Za-z0-9])?)?$'))
                     - message: labels under quorate.dev/ and app.kubernetes.io/name, instance and managed-by are set by Quorate itself
                       rule: self.all(key, !key.startsWith('quorate.dev/') && !(key in ['app.kubernetes.io/name', 'app.kubernetes.io/instance', 'app.kubernetes.io/managed-by']))
                   nodeSelector:
@@ -987,7 +1001,7 @@ spec:
                     minimum: 0
                     type: integer
                   unhealthySeconds:
-                    description: 'After how many seconds a voter that runs but does not answer is replaced. Default: 30, on Kubernetes 300.'
+                    description: 'After how many seconds a voter that does not answer or is stalled is replaced. Default: 30, on Kubernetes 300.'
                     format: int64
                     maximum: 31536000
                     minimum: 1
@@ -1008,23 +1022,25 @@ spec:
                   limits:
                     additionalProperties:
                       maxLength: 32
+                      minimum: 0
                       pattern: ^([0-9]+(\.[0-9]*)?|\.[0-9]+)(n|u|m|k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE][+-]?[0-9]+)?$
-                      type: string
+                      x-kubernetes-int-or-string: true
                     description: The most that the container may use.
                     maxProperties: 8
                     type: object
                   requests:
                     additionalProperties:
                       maxLength: 32
+                      minimum: 0
                       pattern: ^([0-9]+(\.[0-9]*)?|\.[0-9]+)(n|u|m|k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE][+-]?[0-9]+)?$
-                      type: string
-                    description: 'What is reserved for the container, such as {cpu: 500m, memory: 512Mi}.'
+                      x-kubernetes-int-or-string: true
+                    description: 'What is reserved for the container, such as {cpu: 500m, memory: 512Mi}. Kubernetes takes a fraction only in quotes, as "0.5".'
                     maxProperties: 8
                     type: object
                 type: object
                 x-kubernetes-validations:
                 - message: a request cannot be more than its limit
-                  rule: '!has(self.requests) || !has(self.limits) || self.requests.all(name, !(name in self.limits) || !isQuantity(self.requests[name]) || !isQuantity(self.limits[name]) || quantity(self.requests[name]).compareTo(quantity(self.limits[name])) <= 0)'
+                  rule: '!has(self.requests) || !has(self.limits) || self.requests.all(name, !(name in self.limits) || (type(self.requests[name]) == string ? quantity(self.requests[name]) : quantity(''0'').add(int(self.requests[name]))).compareTo((type(self.limits[name]) == string ? quantity(self.limits[name]) : quantity(''0'').add(int(self.limits[name])))) <= 0)'
               restore:
                 description: 'The backup or snapshot file from which the cluster is bootstrapped. After the bootstrap it has no effect, and can only be left out. Default: the cluster is bootstrapped empty.'
                 properties:
@@ -1306,6 +1322,9 @@ spec:
               standby:
                 description: 'Makes a new cluster a live copy of another one, until `quorate promote`. Default: none.'
                 properties:
+                  allowWeakerProtection:
+                    description: 'Copies and serves the keys although this cluster lets in clients or peers without a certificate, and the source does not. Default: false.'
+                    type: boolean
                   clients:
                     description: '`ReadOnly` serves reads and watches from the copy. `Relay` passes all connections on to the source until the promotion. Default: `ReadOnly`.'
                     enum:
@@ -1328,6 +1347,9 @@ spec:
                     maxLength: 253
                     minLength: 1
                     type: string
+                  endRelay:
+                    description: 'Confirms that no client uses the relay any more. Until then it goes on, even if `clients` or all of `standby` is taken out of the spec. Default: false.'
+                    type: boolean
                   endpoints:
                     description: The client URL of each member of the source. They have to work while it is not ready, so name no load balancer.
                     items:
@@ -1350,10 +1372,10 @@ spec:
                         description: 'The size above which the pod is evicted, such as 1Gi. Default: limited only by the disk of the machine.'
                         maxLength: 32
                         pattern: ^([0-9]+(\.[0-9]*)?|\.[0-9]+)(n|u|m|k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE][+-]?[0-9]+)?$
-                        type: string
+                        x-kubernetes-int-or-string: true
                         x-kubernetes-validations:
                         - message: a size must be more than 0
-                          rule: '!isQuantity(self) || quantity(self).isGreaterThan(quantity(''0''))'
+                          rule: 'type(self) == string ? !isQuantity(self) || quantity(self).isGreaterThan(quantity(''0'')) : self > 0'
                     type: object
                   replaceMembers:
                     description: 'Whether members are replaced, one at a time, if their volumes have another class or other access modes than the template, are larger, or cannot grow. Default: false.'
@@ -1377,10 +1399,10 @@ spec:
                         description: The size of the volume, such as 10Gi. Less than the smallest volume of a member needs `replaceMembers`.
                         maxLength: 32
                         pattern: ^([0-9]+(\.[0-9]*)?|\.[0-9]+)(n|u|m|k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei|[eE][+-]?[0-9]+)?$
-                        type: string
+                        x-kubernetes-int-or-string: true
                         x-kubernetes-validations:
                         - message: a size must be more than 0
-                          rule: '!isQuantity(self) || quantity(self).isGreaterThan(quantity(''0''))'
+                          rule: 'type(self) == string ? !isQuantity(self) || quantity(self).isGreaterThan(quantity(''0'')) : self > 0'
                       storageClassName:
                         description: 'The storage class. Another one than the volumes have needs `replaceMembers`. Default: the default class of the Kubernetes cluster.'
                         maxLength: 253
@@ -1783,7 +1805,7 @@ spec:
                   description: A node and its member.
                   properties:
                     health:
-                      description: 'The state of the node in one word: Healthy, Starting, Stopped, Silent, `NoLeader`, `DataGone` or Unknown.'
+                      description: 'The state of the node in one word: Healthy, Starting, Stopped, Silent, Stalled, `NoLeader`, `DataGone` or Unknown.'
                       type: string
                     id:
                       description: The ID of the member; absent while the node has none.
@@ -1915,6 +1937,9 @@ spec:
                   forced:
                     description: Whether that promotion was forced, so that the source may have later writes.
                     type: boolean
+                  lacksSource:
+                    description: Whether they are, and no member of the source answers the member that has reported this.
+                    type: boolean
                   lagMillis:
                     description: How long the source's last writes took to arrive.
                     format: int64
@@ -1950,8 +1975,11 @@ spec:
                   source:
                     description: The ID of the cluster that is followed.
                     type: string
+                  sourceRequiresCertificates:
+                    description: Whether the source refuses clients without a certificate.
+                    type: boolean
                   sourceStreams:
-                    description: The watch and keep-alive streams of other clients on the source, including relayed ones.
+                    description: The watch and keep-alive streams on the source, including relayed ones, but not those of Quorate.
                     format: int64
                     minimum: 0
                     type: integer
@@ -2060,6 +2088,9 @@ spec:
         x-kubernetes-validations:
         - message: the name must be a DNS label of at most 55 characters
           rule: self.metadata.name.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$') && self.metadata.name.size() <= 55
+        - message: the name must begin with a letter, as the names of its Services must
+          optionalOldSelf: true
+          rule: oldSelf.hasValue() || self.metadata.name.matches('^[a-z]')
         - fieldPath: .spec.token
           message: the token is part of the members' identity and cannot be changed
           rule: '!(has(oldSelf.status) && has(oldSelf.status.clusterId)) || (has(oldSelf.status.votingMembers) && oldSelf.status.votingMembers == 0) || (has(self.spec.token) == has(oldSelf.spec.token) && (!has(self.spec.token) || self.spec.token == oldSelf.spec.token))'
@@ -2074,7 +2105,7 @@ spec:
           rule: '!(has(oldSelf.status) && has(oldSelf.status.clusterId)) || (has(oldSelf.status.votingMembers) && oldSelf.status.votingMembers == 0) || ((has(self.spec.storage) && has(self.spec.storage.emptyDir)) == (has(oldSelf.spec.storage) && has(oldSelf.spec.storage.emptyDir))) || (has(oldSelf.status.smallestVolume) && !(has(self.spec.storage) && has(self.spec.storage.emptyDir))) || (has(self.spec.storage) && has(self.spec.storage.replaceMembers) && self.spec.storage.replaceMembers && has(oldSelf.status.votingMembers) && oldSelf.status.votingMembers > 1)'
         - fieldPath: .spec.storage.volumeClaimTemplate.size
           message: a volume (1Gi where no size is given) can only grow; write at least status.smallestVolume.size, unless storage.replaceMembers is true and there are at least 3 members
-          rule: '!(has(oldSelf.status) && has(oldSelf.status.clusterId)) || (has(oldSelf.status.votingMembers) && oldSelf.status.votingMembers == 0) || (!isQuantity((has(self.spec.storage) && has(self.spec.storage.volumeClaimTemplate) ? self.spec.storage.volumeClaimTemplate.size : ''1Gi'')) || quantity((has(self.spec.storage) && has(self.spec.storage.volumeClaimTemplate) ? self.spec.storage.volumeClaimTemplate.size : ''1Gi'')).compareTo(quantity((has(oldSelf.spec.storage) && has(oldSelf.spec.storage.volumeClaimTemplate) ? oldSelf.spec.storage.volumeClaimTemplate.size : ''1Gi''))) >= 0) || (!has(oldSelf.status.smallestVolume) || quantity((has(self.spec.storage) && has(self.spec.storage.volumeClaimTemplate) && has(self.spec.storage.volumeClaimTemplate.size) ? self.spec.storage.volumeClaimTemplate.size : ''1Gi'')).compareTo(quantity(oldSelf.status.smallestVolume.size)) >= 0) || (has(self.spec.storage) && has(self.spec.storage.replaceMembers) && self.spec.storage.replaceMembers && has(oldSelf.status.votingMembers) && oldSelf.status.votingMembers > 1)'
+          rule: '!(has(oldSelf.status) && has(oldSelf.status.clusterId)) || (has(oldSelf.status.votingMembers) && oldSelf.status.votingMembers == 0) || ((has(self.spec.storage) && has(self.spec.storage.volumeClaimTemplate) ? (type(self.spec.storage.volumeClaimTemplate.size) == string ? quantity(self.spec.storage.volumeClaimTemplate.size) : quantity(''0'').add(int(self.spec.storage.volumeClaimTemplate.size))) : quantity(''1Gi'')).compareTo((has(oldSelf.spec.storage) && has(oldSelf.spec.storage.volumeClaimTemplate) ? (type(oldSelf.spec.storage.volumeClaimTemplate.size) == string ? quantity(oldSelf.spec.storage.volumeClaimTemplate.size) : quantity(''0'').add(int(oldSelf.spec.storage.volumeClaimTemplate.size))) : quantity(''1Gi''))) >= 0) || (!has(oldSelf.status.smallestVolume) || (has(self.spec.storage) && has(self.spec.storage.volumeClaimTemplate) ? (type(self.spec.storage.volumeClaimTemplate.size) == string ? quantity(self.spec.storage.volumeClaimTemplate.size) : quantity(''0'').add(int(self.spec.storage.volumeClaimTemplate.size))) : quantity(''1Gi'')).compareTo(quantity(oldSelf.status.smallestVolume.size)) >= 0) || (has(self.spec.storage) && has(self.spec.storage.replaceMembers) && self.spec.storage.replaceMembers && has(oldSelf.status.votingMembers) && oldSelf.status.votingMembers > 1)'
         - fieldPath: .spec.storage.volumeClaimTemplate.storageClassName
           message: the storage class of a volume cannot be changed once the volume is there, unless storage.replaceMembers is true and there are at least 3 members
           rule: '!(has(oldSelf.status) && has(oldSelf.status.clusterId)) || (has(oldSelf.status.votingMembers) && oldSelf.status.votingMembers == 0) || ((has(self.spec.storage) && has(self.spec.storage.volumeClaimTemplate) && has(self.spec.storage.volumeClaimTemplate.storageClassName) ? self.spec.storage.volumeClaimTemplate.storageClassName : ''-'') == (has(oldSelf.spec.storage) && has(oldSelf.spec.storage.volumeClaimTemplate) && has(oldSelf.spec.storage.volumeClaimTemplate.storageClassName) ? oldSelf.spec.storage.volumeClaimTemplate.storageClassName : ''-'')) || (has(oldSelf.status.smallestVolume) && (has(self.spec.storage) && has(self.spec.storage.volumeClaimTemplate) && has(self.spec.storage.volumeClaimTemplate.storageClassName) ? self.spec.storage.volumeClaimTemplate.storageClassName : ''-'') == oldSelf.status.smallestVolume.storageClassName) || (has(self.spec.storage) && has(self.spec.storage.replaceMembers) && self.spec.storage.replaceMembers && has(oldSelf.status.votingMembers) && oldSelf.status.votingMembers > 1)'
