@@ -21,6 +21,10 @@ fn a_hung_disk_holds_up_a_restart_of_the_others_even_in_an_idle_cluster() {
     let leader = cluster.leader();
     let mut followers = members.keys().filter(|it| **it != leader);
     let (working, hung) = (followers.next().unwrap(), followers.next().unwrap());
+    // A member that has just restarted may not have made a single fsync.
+    cluster.kill_node(hung);
+    cluster.told_in_order(&[&format!("start {hung} as existing")]);
+    assert_eq!((cluster.healed(), cluster.leader()), (members.clone(), leader.clone()));
     let engines = |cluster: &Cluster| [&leader, working].map(|it| cluster.engine(it));
     let before = engines(&cluster);
     let hang = disks.hang_below(hung, "data");

@@ -46,6 +46,11 @@ impl Status {
     pub fn is_disk_stalled(&self) -> bool {
         self.errors.iter().any(|it| it.starts_with("the disk has stalled"))
     }
+
+    /// Whether that disk works again, and the engine only waits to see if it lasts.
+    pub fn is_disk_recovering(&self) -> bool {
+        self.errors.iter().any(|it| it == "the disk has stalled, but works again")
+    }
 }
 
 /// The stores of the members of this list that know a leader. Any other member may still report an

@@ -189,8 +189,8 @@ impl Replica for InMemoryReplica {
         self.raft_status.borrow().clone()
     }
 
-    fn is_disk_overdue(&self) -> bool {
-        false
+    fn disk_wait(&self) -> std::time::Duration {
+        std::time::Duration::ZERO
     }
 
     fn raft_status_changes(&self) -> watch::Receiver<RaftStatus> {

@@ -90,9 +90,9 @@ pub trait Replica: Send + Sync + 'static {
     /// The member's current raft status.
     fn raft_status(&self) -> RaftStatus;
 
-    /// Whether one wait for the disk has lasted for longer than any caller waits. Unlike
+    /// How long the present wait for the disk has lasted; zero if there is none. Unlike
     /// [`RaftStatus::is_disk_stalled`], this says nothing about the other members.
-    fn is_disk_overdue(&self) -> bool;
+    fn disk_wait(&self) -> Duration;
 
     /// Notifies of each change of [`RaftStatus::leader`], [`RaftStatus::term`],
     /// [`RaftStatus::is_learner`] and [`RaftStatus::is_disk_stalled`]. The other fields of the

@@ -139,11 +139,12 @@ impl ObservationHistory {
         observed
     }
 
-    /// While the voters that work are no quorum, no stalled one is to blame alone. Otherwise the last
-    /// of several disks to come back would be replaced at once.
+    /// While the voters that work are no quorum, no member is to blame alone. Otherwise the last of
+    /// several disks to come back would be replaced at once, or the leader that has lost its followers.
     fn excuse_common_stall(&mut self, observed: &mut Observed) {
         if observed.is_stalled_below_quorum() {
-            for (name, node) in observed.nodes.iter_mut().filter(|(_, it)| it.health.is_stalled()) {
+            for (name, node) in observed.nodes.iter_mut().filter(|(_, it)| !it.health.has_leader())
+            {
                 self.restart_unhealthy_time(name, observed.now);
                 node.unhealthy_since = Some(observed.now);
             }
@@ -178,6 +179,9 @@ impl ObservationHistory {
             self.stalls.forget(name);
         }
         if let Some(stalled) = self.stalls.assess(name, status, all, now) {
+            if status.is_some_and(Status::is_disk_recovering) {
+                self.restart_unhealthy_time(name, now);
+            }
             return stalled;
         }
         let Some(status) = status else { return Health::Silent };

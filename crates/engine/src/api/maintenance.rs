@@ -26,10 +26,6 @@ use crate::apply::{Caller, NO_QUOTA, Operation, State};
 use crate::mvcc::{KeyValueHash, ReadError};
 use crate::replica::Replica;
 
-/// The error of a member whose disk hangs while no other one can take its clients. It begins like
-/// [`ApiError::DiskStalled`], because the reconciler knows a stall by these words.
-const DISK_OVERDUE: &str = "the disk has stalled, and no other member is known to commit either";
-
 /// Implements `etcdserverpb.Maintenance`.
 #[derive(Debug)]
 pub(super) struct MaintenanceService<R>(pub(super) Arc<Api<R>>);
@@ -182,11 +178,7 @@ impl<R: Replica> MaintenanceService<R> {
         // No size is 0, because clients divide by it, and JSON would leave the field out.
         let in_use = in_use.max(1);
         let no_leader = raft_status.leader.is_none().then(|| ApiError::NoLeader.to_string());
-        let stall = if raft_status.is_disk_stalled {
-            Some(ApiError::DiskStalled.to_string())
-        } else {
-            self.0.replica().is_disk_overdue().then(|| DISK_OVERDUE.to_owned())
-        };
+        let stall = self.describe_stall(raft_status.is_disk_stalled);
         StatusResponse {
             header: Some(self.0.header(revision)),
             version: ETCD_VERSION.to_owned(),
@@ -205,6 +197,20 @@ impl<R: Replica> MaintenanceService<R> {
             storage_version: STORAGE_VERSION.to_owned(),
             db_size_quota: if quota == NO_QUOTA { -1 } else { to_i64(quota) },
             downgrade_info: Some(self.0.replica().read(State::downgrade)),
+        }
+    }
+
+    /// The error in the status of a member whose disk hangs, or has just done so. The reconciler
+    /// knows a stall by the first four words, and a disk that works again by the last two.
+    fn describe_stall(&self, sends_clients_away: bool) -> Option<String> {
+        let (wait, options) = (self.0.replica().disk_wait(), self.0.options());
+        if !sends_clients_away {
+            (wait >= options.request_timeout())
+                .then(|| "the disk has stalled, and no other member is known to commit".to_owned())
+        } else if wait < options.election_timeout {
+            Some("the disk has stalled, but works again".to_owned())
+        } else {
+            Some(ApiError::DiskStalled.to_string())
         }
     }
 

@@ -24,8 +24,8 @@ impl Replica for RaftNode {
         self.inner.raft_status()
     }
 
-    fn is_disk_overdue(&self) -> bool {
-        self.inner.is_disk_overdue()
+    fn disk_wait(&self) -> std::time::Duration {
+        self.inner.disk_wait()
     }
 
     fn raft_status_changes(&self) -> watch::Receiver<RaftStatus> {

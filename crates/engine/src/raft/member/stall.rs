@@ -34,10 +34,9 @@ use crate::raft::node::NodeInner;
 const PROBES: u32 = 3;
 /// A probe is quick if this member has already waited this many times as long for its disk.
 const MIN_SPEED_RATIO: u32 = 3;
-/// For how many election timeouts the disk has to keep up before clients are served again.
-const MIN_PROBATION: u32 = 3;
-/// The probation doubles up to this if the disk stalls again within as many election timeouts.
-const MAX_PROBATION: u32 = 48;
+/// For how many election timeouts the disk has to keep up before clients are served again. It does
+/// not grow with each stall, because disks that stall in turn would then all be on probation at once.
+const PROBATION: u32 = 3;
 /// The election timeouts between two handovers. If the checkpoints of all members hang, their logs
 /// still commit, and each leader in turn takes itself for the slow one.
 const HANDOVER_PAUSE: u32 = 10;
@@ -61,15 +60,12 @@ impl NodeInner {
             return;
         }
         let timeout = self.options.election_timeout;
-        let (mut probation, mut last_handover) = (MIN_PROBATION, None);
-        let mut recovered_at: Option<Moment> = None;
+        let mut last_handover = None;
         loop {
             let mut stall = None;
             while stall.is_none() {
                 stall = self.check_disk(None, &mut last_handover).await;
             }
-            let is_relapse = recovered_at.is_some_and(|at| self.age(at) < timeout * MAX_PROBATION);
-            probation = if is_relapse { MAX_PROBATION.min(2 * probation) } else { MIN_PROBATION };
             self.raft_status.send_modify(|it| it.is_disk_stalled = true);
             tracing::error!(
                 waited_ms = self.disk_wait().as_millis(),
@@ -78,13 +74,12 @@ impl NodeInner {
             while let Some(last) = stall {
                 stall = self.check_disk(stall, &mut last_handover).await;
                 if stall.is_none() {
-                    let is_over = self.age(last.seen_at) >= timeout * probation
+                    let is_over = self.age(last.seen_at) >= timeout * PROBATION
                         && self.can_serve_again().await;
                     stall = (!is_over).then_some(last);
                 }
             }
             self.raft_status.send_modify(|it| it.is_disk_stalled = false);
-            recovered_at = Some(self.shared.clock.monotonic());
             tracing::info!("the disk keeps up again; clients are served");
         }
     }
