@@ -2,6 +2,7 @@
 //! votes of members whose nodes are about to be restarted with this release (safety 7).
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -42,7 +43,7 @@ impl LocalExecutor {
         {
             return None;
         }
-        if !self.etcd_logs.votes.contains_key(&status.member) {
+        if let Entry::Vacant(entry) = self.etcd_logs.votes.entry(status.member) {
             let version = EtcdVersion::from_number(&status.version)?;
             let vote = match findings::read_summary(home.data_dir()).await {
                 // A promotion that was just applied may not be in the log yet.
@@ -50,7 +51,7 @@ impl LocalExecutor {
                 Ok(Some(log)) => findings::judge_vote(version, &log),
                 Ok(None) | Err(_) => Vote::AsListed,
             };
-            self.etcd_logs.votes.insert(status.member, vote);
+            entry.insert(vote);
         }
         self.etcd_logs.votes.get(&status.member).copied()
     }

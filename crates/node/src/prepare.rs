@@ -189,7 +189,7 @@ pub async fn prepare_node(
             let mut live = live.ok_or_else(no_list)?;
             listen_urls::check_ports_free(&config)?;
             let needed = required_bytes(&live, engine, tls).await?;
-            if let Some(former) = set_aside {
+            if set_aside.is_some() {
                 // A quorum is asked again right before the member's data is moved (safety 6, 13).
                 let again = find_quorum_answer(&other_peer_urls(&config), tls).await;
                 let what = "no quorum answers any more; nothing was set aside";
@@ -200,11 +200,9 @@ pub async fn prepare_node(
                     return Err(refusal(ExitKind::NoPeers, what));
                 }
                 live = again;
-                free_disk_space(home, needed, &live, request.founding)?;
-                home.set_aside(lock, former)?;
-            } else {
-                free_disk_space(home, needed, &live, request.founding)?;
             }
+            free_disk_space(home, needed, &live, request.founding)?;
+            set_aside.map(|former| home.set_aside(lock, former)).transpose()?;
             home.unmark_first_start(lock)?;
             let config = joining_config(config, &live, member);
             let stamp = new_stamp(live.cluster, member, request.founding)?;

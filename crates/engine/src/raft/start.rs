@@ -219,18 +219,17 @@ async fn start_node(config: RaftConfig) -> Result<RaftNode, StartError> {
         }
     };
     log_peer_port_open(&shared, started_at);
-    let raft_status = initial_raft_status(&raft);
 
     let inner = Arc::new(NodeInner {
         shared,
         checkpointer,
         network,
+        raft_status: watch::Sender::new(initial_raft_status(&raft)),
         raft,
         log,
         snapshot_receiver: SnapshotReceiver::new(checkpoint_directory, options.quota_bytes),
         store_hashes: StoreHashes::default(),
         options,
-        raft_status: watch::Sender::new(raft_status),
         read_barrier: ReadBarrier::default(),
         election_timer,
         membership_change_lock: tokio::sync::Mutex::default(),

@@ -103,7 +103,7 @@ fn a_step_is_confirmed_only_if_the_members_that_it_needs_have_proven_themselves(
         paper.loses(size);
         paper
     };
-    for (mut paper, step, proven, is_confirmed) in [
+    let steps = vec![
         (restarting(3), "stop n2", &[1, 3][..], true),
         (restarting(3), "stop n2", &[1, 2], false),
         (restarting(5), "stop n2", &[1, 3, 4], false),
@@ -113,7 +113,8 @@ fn a_step_is_confirmed_only_if_the_members_that_it_needs_have_proven_themselves(
         (repairing(5), "remove 5", &[1, 2], false),
         (promoting(), "promote 2", &[1, 2], true),
         (promoting(), "promote 2", &[1], false),
-    ] {
+    ];
+    for (mut paper, step, proven, is_confirmed) in steps {
         let planned = paper.step();
         assert!(planned.to_string().starts_with(step), "{planned}");
         let ids = proven.iter().copied().map(MemberId).collect();
