@@ -152,9 +152,10 @@ fn wait_for_quorum(wanted: &Wanted, observed: &Observed) -> Step {
     }
     let silent = known.iter().filter(|(_, n)| n.health == Health::Silent);
     let silent: Vec<_> = silent.map(|(name, _)| (*name).clone()).collect();
-    // If a node is silent, the quorum does not count as lost: the number of voters is not known for
-    // certain, and that node may be the one that is missing.
-    let is_lost = silent.is_empty() && left < quorum(voters);
+    // If a node is silent or stalled, the quorum does not count as lost: the number of voters is not
+    // known for certain, and that node may be the one that is missing.
+    let has_stalled = known.iter().any(|(_, n)| n.health.is_stalled());
+    let is_lost = silent.is_empty() && !has_stalled && left < quorum(voters);
     // A process that was started a short time ago may still answer. If the quorum is lost whatever
     // these processes do, a person is told sooner.
     let delay = remediation_delay_ms(wanted);

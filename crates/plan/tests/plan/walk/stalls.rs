@@ -8,7 +8,7 @@ use super::faults;
 use super::search::Walk;
 use super::world::{Blind, Disks, Mode, Node, Proc, Who, World, member_id};
 
-fn hides_stall(node: &Node) -> bool {
+pub(super) fn hides_stall(node: &Node) -> bool {
     matches!(node.proc, Proc::Running { mode: Mode::Stalled { shows: false }, .. })
 }
 

@@ -4,6 +4,7 @@
 use quorate_cluster::{DataVolume, Observed, ObservedStore, Timestamp, Wanted, quorum};
 use quorate_plan::{Step, Upkeep, next_step};
 
+use super::stalls::hides_stall;
 use super::world::{Disks, World, index};
 
 pub(super) fn check_defragmentation(w: &World, mut wanted: Wanted, mut seen: Observed) {
@@ -31,6 +32,9 @@ pub(super) fn check_defragmentation(w: &World, mut wanted: Wanted, mut seen: Obs
         return;
     }
     let is_follower = w.nodes()[index(&node)].entry.is_some_and(|it| !it.leads);
-    let can_be_spared = w.living_voters() == w.voters() && w.voters() > quorum(w.voters());
+    // Only the others give a proof, because pausing a member whose disk hangs takes no vote away.
+    let is_hung = hides_stall(&w.nodes()[index(&node)]);
+    let can_be_spared =
+        w.living_voters() + usize::from(is_hung) == w.voters() && w.voters() > quorum(w.voters());
     assert!(is_follower && can_be_spared, "safety 47: {node} is defragmented\n{w}");
 }

@@ -415,7 +415,10 @@ impl World {
 
     fn health(&self, i: usize, node: &Node) -> Health {
         match (node.proc, node.data) {
-            (Proc::Running { mode: Mode::Stalled { shows: true }, .. }, Data::Of { who, .. }) => {
+            // Without a quorum no other member gets ahead, but a write that never ends shows too.
+            (Proc::Running { mode: Mode::Stalled { shows }, .. }, Data::Of { who, .. })
+                if shows || !self.has_quorum() =>
+            {
                 Health::Stalled { member: member_id(i, who), may_need_snapshot: false }
             }
             (
