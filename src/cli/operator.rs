@@ -60,7 +60,7 @@ Environment:
 
 Examples:
   quorate crd | kubectl apply --server-side -f -
-  quorate operator --node-image quorate:0.2.0 --no-lease     outside of a pod, for a try
+  quorate operator --node-image quorate:0.3.0 --no-lease     outside of a pod, for a try
   helm install quorate charts/quorate -n quorate-system --create-namespace";
 
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
