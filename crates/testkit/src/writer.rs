@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use quorate_io::proto::etcdserverpb::PutRequest;
 use quorate_io::proto::etcdserverpb::kv_client::KvClient;
+use tokio::sync::Semaphore;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 use tonic::transport::Channel;
@@ -22,6 +23,9 @@ use super::wire::{block_on, channel, spawn};
 /// After this long without an acknowledgement, a write has failed. An election takes a second or
 /// two; on a machine that others keep busy it may take several times that.
 const GIVE_UP: Duration = Duration::from_secs(15);
+/// How many attempts run at once. On a busy machine, retries would otherwise leave the test no
+/// processor to read the answers. The wait for a turn counts towards a write's time.
+const MAX_ATTEMPTS_AT_ONCE: usize = 64;
 /// How long one endpoint may take; a frozen one never answers.
 const ATTEMPT: Duration = Duration::from_secs(1);
 /// Between two attempts at one write.
@@ -200,16 +204,17 @@ impl Drop for Writer {
 async fn write(shared: Arc<Shared>, beat: Duration) {
     let mut beats = tokio::time::interval(beat);
     let mut under_way = JoinSet::new();
+    let attempts = Arc::new(Semaphore::new(MAX_ATTEMPTS_AT_ONCE));
     while !shared.stop.load(Ordering::Relaxed) {
         beats.tick().await;
         while under_way.try_join_next().is_some() {}
         let number = shared.count.fetch_add(1, Ordering::Relaxed);
-        under_way.spawn(write_one(Arc::clone(&shared), number));
+        under_way.spawn(write_one(Arc::clone(&shared), Arc::clone(&attempts), number));
     }
     while under_way.join_next().await.is_some() {}
 }
 
-async fn write_one(shared: Arc<Shared>, number: u64) {
+async fn write_one(shared: Arc<Shared>, attempts: Arc<Semaphore>, number: u64) {
     let key = format!("{}/{number:08}", shared.name);
     let request =
         PutRequest { key: key.clone().into(), value: value_of(&key).into(), ..Default::default() };
@@ -220,14 +225,19 @@ async fn write_one(shared: Arc<Shared>, number: u64) {
             let endpoints = shared.endpoints.read().unwrap_or_else(PoisonError::into_inner);
             endpoints[turn % endpoints.len()].clone()
         };
-        let why = match timeout(ATTEMPT, client.put(request.clone())).await {
+        let permit = attempts.acquire().await;
+        // After a long outage, the writes that have waited in vain must not each take another second.
+        let limit = if begun.elapsed() < GIVE_UP { ATTEMPT } else { Duration::ZERO };
+        let answer = timeout(limit, client.put(request.clone())).await;
+        drop(permit);
+        let why = match answer {
             Ok(Ok(_)) => {
                 let latency = begun.elapsed();
                 lock(&shared.acked).push(Acked { key, latency });
                 return;
             }
             Ok(Err(status)) => format!("{:?} {}", status.code(), status.message()),
-            Err(_) => format!("no answer in {ATTEMPT:?}"),
+            Err(_) => format!("no answer in {limit:?}"),
         };
         if begun.elapsed() >= GIVE_UP {
             lock(&shared.failed).push(format!("{key}: {endpoint}: {why}"));
