@@ -17,15 +17,13 @@ fn a_hung_disk_holds_up_a_restart_of_the_others_even_in_an_idle_cluster() {
     cluster.start_up(&disks.env());
     let members = cluster.healed();
 
-    // Nobody writes, so nothing shows the hang, and the other follower would be restarted first.
-    let leader = cluster.leader();
-    let mut followers = members.keys().filter(|it| **it != leader);
-    let (working, hung) = (followers.next().unwrap(), followers.next().unwrap());
+    // Nobody writes, so nothing shows the hang, and members are restarted in the order of their names.
+    let hung = "etcd3";
     // A member that has just restarted may not have made a single fsync.
     cluster.kill_node(hung);
     cluster.told_in_order(&[&format!("start {hung} as existing")]);
-    assert_eq!((cluster.healed(), cluster.leader()), (members.clone(), leader.clone()));
-    let engines = |cluster: &Cluster| [&leader, working].map(|it| cluster.engine(it));
+    assert_eq!(cluster.healed(), members);
+    let engines = |cluster: &Cluster| ["etcd1", "etcd2"].map(|it| cluster.engine(it));
     let before = engines(&cluster);
     let hang = disks.hang_below(hung, "data");
     cluster.spec.rollout.push("restartedAt: now".to_owned());
