@@ -8,13 +8,19 @@ use quorate_testkit::report::Report;
 use quorate_testkit::up::engine_arguments;
 use quorate_testkit::wait::{eventually, now, throughout};
 
-#[test]
-fn a_hung_disk_holds_up_a_restart_of_the_others_even_in_an_idle_cluster() {
+fn on_hanging_disks(unhealthy_seconds: u64) -> (Cluster, HangingDisks) {
     let mut cluster = Cluster::declared(3);
-    cluster.spec.remediation = vec!["unhealthySeconds: 600".to_owned()];
+    cluster.spec.remediation = vec![format!("unhealthySeconds: {unhealthy_seconds}")];
     cluster.write_spec();
     let disks = HangingDisks::new(&cluster.home);
     cluster.start_up(&disks.env());
+    cluster.with_up(|up| up.wait_ready(SOON));
+    (cluster, disks)
+}
+
+#[test]
+fn a_hung_disk_holds_up_a_restart_of_the_others_even_in_an_idle_cluster() {
+    let (mut cluster, disks) = on_hanging_disks(600);
     let members = cluster.healed();
 
     // Nobody writes, so nothing shows the hang, and members are restarted in the order of their names.
@@ -37,11 +43,7 @@ fn a_hung_disk_holds_up_a_restart_of_the_others_even_in_an_idle_cluster() {
 #[test]
 fn a_member_is_replaced_if_its_disk_hangs_alone_and_not_if_most_disks_do() {
     const DELAY_SECONDS: u64 = 8;
-    let mut cluster = Cluster::declared(3);
-    cluster.spec.remediation = vec![format!("unhealthySeconds: {DELAY_SECONDS}")];
-    cluster.write_spec();
-    let disks = HangingDisks::new(&cluster.home);
-    cluster.start_up(&disks.env());
+    let (cluster, disks) = on_hanging_disks(DELAY_SECONDS);
     let (members, writer) = (cluster.healed(), cluster.writer());
     // An etcd that is caught in a commit of its store would not answer at all, so only its log hangs.
     let log = if engine_arguments().is_empty() { "data" } else { "data/member/wal" };

@@ -23,6 +23,8 @@ use super::trouble::{millis, pairs};
 /// Each fault gets one run for so many runs with random faults.
 const SEEDS_PER_RUN: u64 = 2000;
 const HANG: Duration = Duration::from_secs(150);
+/// How often an intermittent disk hangs in that time.
+const HANGS: usize = 15;
 const MAX_OUTAGE: Duration = Duration::from_secs(5);
 /// A call that takes longer has failed.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -98,7 +100,7 @@ impl Fault {
                 }
             }
             Fault::Intermittent => {
-                for _ in 0..HANG.as_secs() / 10 {
+                for _ in 0..HANGS {
                     set_hung(true);
                     sleep(Duration::from_secs(4)).await;
                     set_hung(false);
@@ -209,8 +211,7 @@ async fn story(fault: Fault) -> (Duration, Vec<String>) {
     if fault.leaves_a_quorum() && !is_intermittent && outage > MAX_OUTAGE {
         world.violated(format!("{CLIENTS_FAIL} {outage:?} after the disk has hung"));
     }
-    // A disk that has stalled again and again is trusted later.
-    sleep(if is_intermittent { 4 * RECOVERY } else { RECOVERY }).await;
+    sleep(RECOVERY).await;
     let recovered_at = Instant::now();
     sleep(2 * PATIENCE).await;
     check_end(&world, fault, affected, &observed.lock(), recovered_at);
@@ -229,7 +230,7 @@ fn check_end(
     for (seat, life) in world.running() {
         let expected = match fault {
             _ if !affected.contains(&seat) || !fault.leaves_a_quorum() => 0..=0,
-            Fault::Intermittent => 1..=3,
+            Fault::Intermittent => HANGS..=HANGS,
             _ => 1..=1,
         };
         let stalls = observed.stalls.iter().filter(|it| **it == seat).count();
