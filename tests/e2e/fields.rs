@@ -364,7 +364,7 @@ async fn put_spec(it: &Scenario, spec: &Value, change: &Value) {
     .await;
 }
 
-/// What only the API server can judge when a pod is made: one member waits, and an event says why.
+/// What only the API server can judge when a pod is made: no member is stopped, and an event says why.
 async fn not_taken(it: &Scenario) {
     it.patch(json!({"podTemplate": {"priorityClassName": "absent"}})).await;
     until("an event", seconds(30), async || {
@@ -376,7 +376,7 @@ async fn not_taken(it: &Scenario) {
     })
     .await;
     let ready = it.pods().await.iter().filter(|pod| super::watch::is_ready(pod)).count();
-    assert_eq!(ready, 2, "the others are left alone");
+    assert_eq!(ready, 3, "the dry run leaves every member alone");
     let begun = it.patch(json!({"podTemplate": {"priorityClassName": null}})).await;
     it.settles(3, seconds(60)).await;
     it.reached("a class put right", begun, seconds(20));
