@@ -304,13 +304,20 @@ impl Agent {
     /// Ends the trials of this host's nodes that serve, and checks an engine that was replaced.
     async fn follow_engine_change(&mut self, survey: &Survey) {
         let mut votes = BTreeMap::new();
-        let (mut refusals, client) = (BTreeMap::new(), &self.observer.certificates.peer_client);
+        let (mut refusals, peer_client) =
+            (BTreeMap::new(), &self.observer.certificates.peer_client);
+        let client = &self.observer.surveyor.clients.for_status;
         for (name, place) in survey.places.iter().filter(|(_, it)| survey.is_own(it)) {
             let serving = survey.statuses.get(name).filter(|it| it.leader.is_some());
             let Some(status) = serving else { continue };
             change_trial::end_trial(&self.observer.home.node_home(&place.node));
-            let check =
-                self.local.find_engine_refusal(&place.node, status, &place.peer_url, client);
+            let check = self.local.find_engine_refusal(
+                &place.node,
+                status,
+                &place.peer_url,
+                peer_client,
+                client,
+            );
             refusals.extend(check.await.map(|why| (place.node.clone(), why)));
             let vote = self.local.find_unreported_vote(&place.node, status).await;
             votes.extend(vote.map(|it| (place.node.clone(), it)));

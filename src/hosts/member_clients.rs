@@ -17,7 +17,7 @@ use crate::local::auth::read_password;
 const LOGIN_PAUSE_MS: u64 = 3_000;
 
 pub(super) struct MemberClients {
-    for_status: Client,
+    pub(super) for_status: Client,
     pub(super) for_list: Client,
     password: Option<String>,
     pub(super) credentials: Option<Credentials>,

@@ -6,9 +6,10 @@ use std::collections::btree_map::Entry;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use quorate_client::Status;
 use quorate_client::peer::PeerClient;
+use quorate_client::{Client, Status};
 use quorate_cluster::{EtcdRelease, EtcdVersion, MemberId, NodeName, Role, Vote};
+use quorate_node::upstream::v2_requests::{self, Peers};
 use quorate_node::upstream::{EtcdBinary, admission, findings};
 use quorate_node::wal;
 
@@ -70,7 +71,8 @@ impl LocalExecutor {
         node: &NodeName,
         status: &Status,
         peer_url: &str,
-        client: &PeerClient,
+        peer_client: &PeerClient,
+        client: &Client,
     ) -> Option<String> {
         let Engine::Upstream(path) = self.engine_in_force() else { return None };
         let (home, programs) =
@@ -91,15 +93,18 @@ impl LocalExecutor {
             },
         };
         self.installed_etcd = Some((programs, version));
-        let admitted =
-            admission::check_restart(version, &home, &[peer_url.to_owned()], client).await;
-        if let Err(refusal) = admitted {
+        let peers = Peers { urls: &[peer_url.to_owned()], peer_client, client };
+        let admitted = async {
+            admission::check_restart(version, &home, peers.urls, peer_client).await?;
+            v2_requests::check_peers(version, &home, &peers).await
+        };
+        if let Err(refusal) = admitted.await {
             return Some(refusal.detail);
         }
         let (key, snapshot) =
             ((status.member, version), wal::newest_snapshot_path(&home.data_dir()));
         if self.etcd_logs.refusals.get(&key).is_none_or(|it| it.0 != snapshot) {
-            let refusal = admission::check_log(version, &home).await.err().map(|it| it.detail);
+            let refusal = v2_requests::check_log(version, &home).await.err().map(|it| it.detail);
             self.etcd_logs.refusals.insert(key, (snapshot, refusal));
         }
         self.etcd_logs.refusals.get(&key)?.1.clone()

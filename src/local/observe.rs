@@ -199,11 +199,13 @@ impl LocalExecutor {
                 (name, seen)
             })
             .collect();
-        let client = self.certificates.peer_client.clone();
+        let (peer_client, client) =
+            (self.certificates.peer_client.clone(), self.status_client.clone());
         for (name, node) in &mut nodes {
             if let Some((status, url)) = statuses.get(name).zip(node.peer_url.as_ref()) {
                 node.engine_refusal =
-                    Box::pin(self.find_engine_refusal(name, status, url, &client)).await;
+                    Box::pin(self.find_engine_refusal(name, status, url, &peer_client, &client))
+                        .await;
                 if let Some(vote) = Box::pin(self.find_unreported_vote(name, status)).await {
                     node.etcd.vote = vote;
                 }

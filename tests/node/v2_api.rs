@@ -1,8 +1,13 @@
 //! etcd's v2 API: it is off with `spec.auth` unless it has keys (safety 41), and its requests keep
 //! etcd 3.6 from starting (safety 42).
 
+use std::slice;
+use std::time::Duration;
+
+use quorate_client::Client;
+use quorate_client::peer::PeerClient;
 use quorate_cluster::{EtcdVersion, ExitKind, HAS_AUTH_VARIABLE, V2Api};
-use quorate_node::upstream::admission;
+use quorate_node::upstream::v2_requests::{self, Peers};
 use quorate_node::wal;
 
 use super::support::{Cluster, Engine, Node, Start, bare, eventually};
@@ -25,7 +30,7 @@ fn the_v2_api_is_off_with_users_unless_it_has_keys_and_its_requests_need_a_snaps
     };
     let upgrade = || {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-        runtime.block_on(admission::check_log(EtcdVersion(3, 6), &node.home))
+        runtime.block_on(v2_requests::check_log(EtcdVersion(3, 6), &node.home))
     };
     let start = cluster.start(node);
     assert_eq!(node.state().unwrap().etcd.unwrap().v2_api, V2Api::OnByDefault);
@@ -46,4 +51,31 @@ fn the_v2_api_is_off_with_users_unless_it_has_keys_and_its_requests_need_a_snaps
     });
     assert_eq!(restart(start.clone()), (true, V2Api::KeptForKeys));
     assert_eq!(restart(start.set("ETCD_ENABLE_V2", "false")), (false, V2Api::AsWanted));
+}
+
+#[test]
+fn etcd_3_6_starts_only_once_no_other_member_serves_the_v2_api() {
+    let cluster = Cluster::running(Engine::Upstream, 2);
+    let (canary, other) = (&cluster.nodes[0], &cluster.nodes[1]);
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let (peer_client, client) = (PeerClient::default(), Client::new(Duration::from_secs(5)));
+    let peers =
+        Peers { urls: slice::from_ref(&other.peer), peer_client: &peer_client, client: &client };
+    let start = |version| runtime.block_on(v2_requests::check_peers(version, &canary.home, &peers));
+    start(EtcdVersion(3, 5)).expect("3.5 has the v2 API");
+    let refusal = start(EtcdVersion(3, 6)).unwrap_err();
+    assert_eq!(refusal.kind, ExitKind::BadConfig);
+    assert!(refusal.detail.contains(&format!("{} serves the v2 API", Cluster::founder(other))));
+
+    other.stop();
+    other.run(cluster.start(other).set("ETCD_ENABLE_V2", "false"));
+    other.serves();
+    start(EtcdVersion(3, 6)).expect("the canary's own API ends with its restart");
+
+    // A member that cannot be asked is not taken for one that has the API off.
+    other.stop();
+    let nowhere = &Cluster::spare(Engine::Upstream).nodes[0].client.clone();
+    other.run(cluster.start(other).set("ETCD_ADVERTISE_CLIENT_URLS", nowhere));
+    other.serves();
+    assert_eq!(start(EtcdVersion(3, 6)).unwrap_err().kind, ExitKind::NoPeers);
 }

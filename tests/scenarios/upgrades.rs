@@ -1,7 +1,9 @@
 //! A change reaches one member first, waits for the backups, and is rolled back if it fails.
 
 use std::fs;
-use std::path::PathBuf;
+use std::io::{self, Write};
+use std::net::TcpStream;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use quorate_testkit::changed_etcd::{PANICS, install, install_binary};
@@ -134,6 +136,28 @@ fn an_upgrade_waits_for_a_full_and_goes_back_to_the_former_binary_if_it_fails() 
     cluster.verify(writer).none_failed();
 }
 
+/// Shows that no member is restarted for 3.6 while the v2 API is on, and then follows the manual.
+fn prepare_for_3_6(cluster: &mut Cluster, etcd: &Path, etcd_3_5: Option<&Path>, etcd_3_6: &Path) {
+    let before = engines(cluster);
+    install_binary(etcd, Some(etcd_3_6));
+    status_says(cluster, "serves the v2 API");
+    for endpoint in cluster.endpoints() {
+        let mut balancer = TcpStream::connect(endpoint.trim_start_matches("http://")).unwrap();
+        balancer.write_all(b"GET /health HTTP/1.0\r\n\r\n").unwrap();
+        assert!(io::read_to_string(balancer).unwrap().contains(r#""health":"true""#));
+    }
+    assert_eq!(engines(cluster), before);
+
+    install_binary(etcd, etcd_3_5);
+    cluster.spec.options = vec!["snapshotCount: 1".into(), "settings: {enable-v2: 'false'}".into()];
+    cluster.write_spec();
+    eventually("all members to restart", SOON, || {
+        let now = engines(cluster);
+        if now.iter().any(|it| before.contains(it)) { Err(cluster.printed()) } else { Ok(()) }
+    });
+    cluster.healed();
+}
+
 #[test]
 #[ignore = "needs later releases of etcd in QUORATE_ETCD_DIRS, which `make upgrade` builds"]
 fn later_etcds_are_rolled_back_and_then_installed_one_after_the_other() {
@@ -148,8 +172,12 @@ fn later_etcds_are_rolled_back_and_then_installed_one_after_the_other() {
             .collect()
     };
     cluster.spec.rollout.push("restartedAt: first".to_owned());
+    let mut installed: Option<PathBuf> = None;
     for (attempt, dir) in std::env::split_paths(&dirs).enumerate() {
         let before = versions();
+        if before[0].starts_with("3.5.") {
+            prepare_for_3_6(&mut cluster, &etcd, installed.as_deref(), &dir.join("etcd"));
+        }
         "canarySeconds: 600".clone_into(&mut cluster.spec.rollout[0]);
         cluster.write_spec();
         eventually("the file to be followed", SOON, || {
@@ -157,9 +185,10 @@ fn later_etcds_are_rolled_back_and_then_installed_one_after_the_other() {
             if followed.contains("canarySeconds: 600") { Ok(()) } else { Err(followed) }
         });
         cluster.healed();
-        install_binary(&etcd, Some(&dir.join("etcd")));
+        install_binary(&etcd, Some(installed.insert(dir.join("etcd"))));
         crash_canary(&cluster);
         assert_eq!(versions(), before);
+        cluster.spec.options.clear();
         cluster.spec.rollout =
             vec!["canarySeconds: 3".to_owned(), format!("restartedAt: '{attempt}'")];
         cluster.write_spec();

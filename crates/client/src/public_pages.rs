@@ -27,6 +27,16 @@ impl Client {
         page.is_ok_and(|it| it.status == 200)
     }
 
+    /// Whether an upstream etcd serves its v2 API; `None` if it does not tell. This page adds nothing to
+    /// the log.
+    pub async fn serves_v2_api(&self, endpoint: &str) -> Option<bool> {
+        match self.read_page(endpoint, "v2/stats/self").await.ok()?.status {
+            200 => Some(true),
+            404 => Some(false),
+            _ => None,
+        }
+    }
+
     /// The size of a member's store on disk in bytes, from its status and its metrics.
     ///
     /// # Errors

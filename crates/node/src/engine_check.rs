@@ -11,6 +11,7 @@ use super::home::NodeHome;
 use super::prepare::{PEER_TIMEOUT, other_peer_urls, refusal};
 use super::tls::NodeTls;
 use super::upstream::admission;
+use super::upstream::v2_requests::{self, Peers};
 use crate::wal;
 
 /// Refuses a start that was decided on, if the engine is of the wrong kind or version. `etcd` is
@@ -27,22 +28,26 @@ pub(super) async fn check_engine(
     let (engine, client) = (EngineKind::of(etcd), tls.peer_client());
     let listed = live.iter().flat_map(|it| &it.members).flat_map(|it| it.peer_urls.clone());
     let peers: Vec<_> = listed.chain(other_peer_urls(config)).collect();
+    let others = Peers { urls: &peers, peer_client: &client, client: &tls.client() };
     match (decision, live) {
         (Decision::StartFromData { member }, _) => {
             check_data_usable(home, engine, *member).await?;
             if let Some(version) = etcd {
                 admission::check_restart(version, home, &peers, &client).await?;
-                admission::check_log(version, home).await?;
+                // Only once the API is off everywhere does the log stay as it is.
+                v2_requests::check_peers(version, home, &others).await?;
+                v2_requests::check_log(version, home).await?;
             }
         }
         (Decision::JoinCluster { .. }, Some(live)) => {
             check_cluster_engine(engine, live, tls).await?;
-            if let Some(version) = etcd
-                && !(admission::wait_for_cluster_version(&peers, &client).await
-                    && admission::check_join(version, live.cluster, &peers, &client).await?)
+            let Some(version) = etcd else { return Ok(()) };
+            if !(admission::wait_for_cluster_version(&peers, &client).await
+                && admission::check_join(version, live.cluster, &peers, &client).await?)
             {
                 return Err(refusal(ExitKind::NoPeers, "no member tells the cluster's version"));
             }
+            others.check(version, live.cluster, None).await?;
         }
         // The founding barrier compares versions, but the other founders may have left it.
         (Decision::StartNewCluster, _) if context.has_promised => {

@@ -10,7 +10,6 @@ use quorate_cluster::{ClusterId, EtcdRelease, EtcdVersion, ExitKind, MemberId};
 use quorate_engine::snapshot_file::read_cluster_version;
 use serde::{Deserialize, Serialize};
 
-use super::findings::read_summary;
 use crate::barrier::StartRefusal;
 use crate::data;
 use crate::home::NodeHome;
@@ -49,7 +48,7 @@ pub fn record_served_version(home: &NodeHome, member: MemberId, release: EtcdRel
     }
 }
 
-fn served_release(home: &NodeHome, member: MemberId) -> Option<EtcdRelease> {
+pub(super) fn served_release(home: &NodeHome, member: MemberId) -> Option<EtcdRelease> {
     let served = ServedVersion::read(home).ok()?.filter(|it| it.member == member)?;
     Some(EtcdRelease { version: served.version, patch: served.patch })
 }
@@ -77,31 +76,6 @@ pub async fn check_restart(
     // The data of a founding or a restore has no version until its cluster has decided on one.
     let cluster = live.or_else(|| stored_cluster_version(home)).or(served.map(|it| it.version));
     cluster.map_or(Ok(()), |it| check(it, &releases, engine))
-}
-
-/// Checks that `engine` would not panic at a request of the v2 API in the log, as 3.6 does at every
-/// one after the last raft snapshot (`v2ToV3Request` in its `apply_v2.go`). This reads the log.
-///
-/// # Errors
-///
-/// [`StartRefusal`], which says how to get a later snapshot.
-pub async fn check_log(engine: EtcdVersion, home: &NodeHome) -> Result<(), StartRefusal> {
-    if engine.has_v2_api() {
-        return Ok(());
-    }
-    let Ok(Some(ids)) = data::read_ids(&home.data_dir()) else { return Ok(()) };
-    if served_release(home, ids.member).is_some_and(|it| !it.version.has_v2_api()) {
-        return Ok(());
-    }
-    // The other checks of a start report a log that cannot be read.
-    let Ok(Some(log)) = read_summary(home.data_dir()).await else { return Ok(()) };
-    let Some(index) = log.last_v2_request else { return Ok(()) };
-    let what = format!(
-        "etcd {engine} would panic at entry {index} of the log, a request of the v2 API such as a \
-         health check; go back to 3.5, set spec.options.snapshotCount to 1 and the setting \
-         enable-v2 to false, and upgrade once all members have restarted with these"
-    );
-    Err(refusal(ExitKind::BadConfig, what))
 }
 
 /// Checks that `engine` may begin as a member without data. Returns false if no peer tells the

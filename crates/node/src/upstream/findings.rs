@@ -56,12 +56,12 @@ pub(super) fn has_v2_default(config: &NodeConfig, version: EtcdVersion) -> bool 
 /// Adds the default of `enable-v2` to a configuration, and returns the findings at the start.
 ///
 /// The API is on because older instructions for etcdctl use it. But it knows nothing of the users
-/// of v3, so with `spec.auth` it is on only if clients keep keys there.
+/// of v3, and its requests end etcd 3.6. So if `shuns_v2`, it is on only if clients keep keys there.
 pub async fn prepare_start(
     config: &mut NodeConfig,
     version: EtcdVersion,
     data: PathBuf,
-    has_auth: bool,
+    shuns_v2: bool,
 ) -> EtcdFindings {
     if version >= VOTES_AS_LISTED_SINCE {
         return EtcdFindings::default();
@@ -79,7 +79,7 @@ pub async fn prepare_start(
     if !has_v2_default(config, version) {
         return EtcdFindings { vote, v2_api: V2Api::AsWanted };
     }
-    let v2_api = match (has_auth, log.may_have_v2_keys) {
+    let v2_api = match (shuns_v2, log.may_have_v2_keys) {
         (false, _) => V2Api::OnByDefault,
         (true, true) => V2Api::KeptForKeys,
         (true, false) => V2Api::AsWanted,
@@ -95,7 +95,7 @@ pub(super) struct LogFollower {
     pub(super) version: EtcdVersion,
     pub(super) peer_urls: Vec<String>,
     pub(super) tls: NodeTls,
-    /// Whether `spec.auth` has turned the v2 API off, for lack of keys.
+    /// Whether the v2 API is off for lack of keys, and not by a setting.
     pub(super) is_v2_off_by_default: bool,
     pub(super) findings: watch::Sender<EtcdFindings>,
 }

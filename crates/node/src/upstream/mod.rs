@@ -9,6 +9,7 @@ pub mod log_monitor;
 mod log_relay;
 pub mod messages;
 mod plain_text;
+pub mod v2_requests;
 
 use std::process::ExitStatus;
 use std::time::Duration;
@@ -74,7 +75,10 @@ impl NodeProcess {
     ) -> Result<Exit, StartRefusal> {
         let (data, version) = (self.home.data_dir(), engine.version());
         let has_v2_default = findings::has_v2_default(&config, version);
-        let found = findings::prepare_start(&mut config, version, data.clone(), has_auth).await;
+        let (peers, client) = (other_peer_urls(&config), tls.peer_client());
+        let shuns_v2 = has_auth
+            || has_v2_default && v2_requests::would_end_a_peer(version, &peers, &client).await;
+        let found = findings::prepare_start(&mut config, version, data.clone(), shuns_v2).await;
         self.state.etcd = Some(found);
         let follower = self.state.member.map(|member| LogFollower {
             data,
