@@ -1,14 +1,21 @@
 #!/bin/sh
-# Makes the container image without a container engine: builds a static binary, unless one is given,
-# and packs it as an archive. `docker load`, `podman load`, `ctr images import`, `kind load
-# image-archive` and `skopeo copy oci-archive:` can read it. The same binary always results in the
-# same bytes. (deploy/Dockerfile makes the same image with an engine.)
+# Makes a container image without a container engine, as an archive. `docker load`, `podman load`,
+# `ctr images import`, `kind load image-archive` and `skopeo copy oci-archive:` can read it. The same
+# files always result in the same bytes. Relative paths begin at the root of the repository.
 #
-#     --tag NAME:TAG    the name of the image [quorate:dev]
-#     --output FILE     the archive to write [target/image/quorate.tar]
-#     --binary FILE     a static Linux binary to pack, instead of building one
+#     --tag NAME:TAG       the name of the image [quorate:dev]
+#     --output FILE        the archive to write [target/image/quorate.tar]
 #
-# If QUORATE_SOURCE_URL is set, the image names that address as its source.
+# By default this is Quorate's own image, with a static binary and the licences. (deploy/Dockerfile
+# makes the same image with an engine.) If QUORATE_SOURCE_URL is set, the image names that address
+# as its source.
+#
+#     --binary FILE        a static Linux binary to pack, instead of building one
+#
+# With --file it is an image for tests, which has only the given files and an empty /tmp.
+#
+#     --file SOURCE:PATH   a file, which keeps its permissions; can be repeated
+#     --entrypoint PATH    the program that a container runs
 set -eu
 cd "$(dirname "$0")/.."
 LC_ALL=C
@@ -19,47 +26,77 @@ die() {
     exit 1
 }
 
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+mkdir -p "$work/rootfs" "$work/image/blobs/sha256"
+
+# Copies a file into the image: add_file SOURCE:PATH
+add_file() {
+    source=${1%:*} path=/${1##*:}
+    case $1 in ?*:*[!/]) ;; *) die "--file $1 is not SOURCE:PATH" ;; esac
+    case $path/ in */../*) die "--file $1 has .. in its path" ;; esac
+    [ -f "$source" ] || die "$source is not there"
+    install -D -T -m "$(stat -L -c %a "$source")" "$source" "$work/rootfs$path"
+}
+
+# Copies the binary and the licences into the image, and sets its entrypoint and labels.
+add_quorate() {
+    case ${QUORATE_SOURCE_URL:-} in
+    '') source_label= ;;
+    *[\"\\[:space:]]*) die "QUORATE_SOURCE_URL is not a URL: $QUORATE_SOURCE_URL" ;;
+    *) source_label=",\"org.opencontainers.image.source\":\"$QUORATE_SOURCE_URL\"" ;;
+    esac
+    [ -n "$binary" ] || binary=$(sh scripts/build-static.sh)
+    [ -f "$binary" ] || die "$binary is not there"
+    # A dynamically linked binary would start on this machine, but not in the image, which has no
+    # loader.
+    headers=$(readelf --program-headers "$binary") || die "readelf (from binutils) could not read $binary"
+    if echo "$headers" | grep -qw INTERP; then
+        die "$binary is linked dynamically; the image has no loader and no libraries"
+    fi
+    install -m 755 "$binary" "$work/rootfs/quorate"
+    install -d -m 755 "$work/rootfs/licenses"
+    install -m 644 LICENSE deploy/licenses/* "$work/rootfs/licenses"
+
+    entrypoint=/quorate
+    version=$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml | head -n 1)
+    labels='"org.opencontainers.image.title":"quorate","org.opencontainers.image.version":"'$version'"'
+    labels=$labels',"org.opencontainers.image.licenses":"Apache-2.0 AND LGPL-2.1-or-later"'$source_label
+}
+
 tag=quorate:dev
 output=${CARGO_TARGET_DIR:-target}/image/quorate.tar
-binary=
+binary='' entrypoint='' labels='' has_files=''
 while [ $# -gt 0 ]; do
     case $1 in
-    --tag | --output | --binary) [ $# -ge 2 ] || die "$1 needs a value" ;;
-    *) die "unknown argument $1; there are --tag, --output and --binary" ;;
+    --tag | --output | --binary | --file | --entrypoint) [ $# -ge 2 ] || die "$1 needs a value" ;;
+    *) die "unknown argument $1; there are --tag, --output, --binary, --file and --entrypoint" ;;
     esac
     case $1 in
     --tag) tag=$2 ;;
     --output) output=$2 ;;
     --binary) binary=$2 ;;
+    --file) has_files=1; add_file "$2" ;;
+    --entrypoint) entrypoint=$2 ;;
     esac
     shift 2
 done
 case $tag in *[!A-Za-z0-9._:/-]* | *: | :*) die "$tag is no name of an image" ;; esac
 case ${tag##*/} in *:*) ;; *) tag=$tag:latest ;; esac
-case ${QUORATE_SOURCE_URL:-} in
-'') source_label= ;;
-*[\"\\[:space:]]*) die "QUORATE_SOURCE_URL is not a URL: $QUORATE_SOURCE_URL" ;;
-*) source_label=",\"org.opencontainers.image.source\":\"$QUORATE_SOURCE_URL\"" ;;
-esac
+case $entrypoint in *[\"\\[:cntrl:]]*) die "$entrypoint is no path of a program" ;; esac
 case $(uname -m) in
 x86_64) architecture=amd64 ;;
 aarch64 | arm64) architecture=arm64 ;;
 *) die "no image is made for $(uname -m)" ;;
 esac
 
-[ -n "$binary" ] || binary=$(sh scripts/build-static.sh)
-[ -f "$binary" ] || die "$binary is not there"
-# A dynamically linked binary would start on this machine, but not in the image, which has no
-# loader.
-headers=$(readelf --program-headers "$binary") || die "readelf (from binutils) could not read $binary"
-if echo "$headers" | grep -qw INTERP; then
-    die "$binary is linked dynamically; the image has no loader and no libraries"
+if [ -n "$has_files" ]; then
+    [ -z "$binary" ] || die "--binary and --file cannot be combined"
+    install -d -m 1777 "$work/rootfs/tmp"
+else
+    [ -z "$entrypoint" ] || die "--entrypoint needs --file"
+    add_quorate
 fi
-version=$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml | head -n 1)
-
-work=$(mktemp -d)
-trap 'rm -rf "$work"' EXIT
-mkdir -p "$work/rootfs" "$work/image/blobs/sha256" "$(dirname "$output")"
 
 sum() { sha256sum "$1" | cut -d' ' -f1; }
 size() { wc -c <"$1" | tr -d ' '; }
@@ -79,23 +116,29 @@ blob() {
     echo "$digest"
 }
 
-install -m 755 "$binary" "$work/rootfs/quorate"
-install -d -m 755 "$work/rootfs/licenses"
-install -m 644 LICENSE deploy/licenses/* "$work/rootfs/licenses"
-pack "$work/layer.tar" "$work/rootfs" licenses quorate
-unpacked=$(sum "$work/layer.tar")
-gzip -9 -n "$work/layer.tar"
-layer_size=$(size "$work/layer.tar.gz")
-layer=$(blob "$work/layer.tar.gz")
+find "$work/rootfs" -mindepth 1 -maxdepth 1 -printf '%P\0' | sort -z |
+    pack "$work/layer" "$work/rootfs" --null --files-from=-
+unpacked=$(sum "$work/layer")
+unpacked_size=$(size "$work/layer")
+layer_type=application/vnd.oci.image.layer.v1.tar
+# An image for tests stays on this machine, and compressing a debug build takes longer than loading it.
+if [ -z "$has_files" ]; then
+    gzip -9 -n "$work/layer"
+    mv "$work/layer.gz" "$work/layer"
+    layer_type=$layer_type+gzip
+fi
+layer_size=$(size "$work/layer")
+layer=$(blob "$work/layer")
 
+command=${entrypoint:+\"$entrypoint\"}
 cat >"$work/config" <<JSON
-{"architecture":"$architecture","os":"linux","created":"1970-01-01T00:00:00Z","config":{"Entrypoint":["/quorate"],"User":"65532:65532","WorkingDir":"/","Env":["PATH=/usr/local/bin:/usr/bin:/bin:/"],"Labels":{"org.opencontainers.image.title":"quorate","org.opencontainers.image.version":"$version","org.opencontainers.image.licenses":"Apache-2.0 AND LGPL-2.1-or-later"$source_label}},"rootfs":{"type":"layers","diff_ids":["sha256:$unpacked"]},"history":[{"created":"1970-01-01T00:00:00Z","created_by":"scripts/make-image.sh"}]}
+{"architecture":"$architecture","os":"linux","created":"1970-01-01T00:00:00Z","config":{"Entrypoint":[$command],"User":"65532:65532","WorkingDir":"/","Env":["PATH=/usr/local/bin:/usr/bin:/bin:/"],"Labels":{$labels}},"rootfs":{"type":"layers","diff_ids":["sha256:$unpacked"]},"history":[{"created":"1970-01-01T00:00:00Z","created_by":"scripts/make-image.sh"}]}
 JSON
 config_size=$(size "$work/config")
 config=$(blob "$work/config")
 
 cat >"$work/manifest" <<JSON
-{"schemaVersion":2,"mediaType":"application/vnd.oci.image.manifest.v1+json","config":{"mediaType":"application/vnd.oci.image.config.v1+json","digest":"sha256:$config","size":$config_size},"layers":[{"mediaType":"application/vnd.oci.image.layer.v1.tar+gzip","digest":"sha256:$layer","size":$layer_size}]}
+{"schemaVersion":2,"mediaType":"application/vnd.oci.image.manifest.v1+json","config":{"mediaType":"application/vnd.oci.image.config.v1+json","digest":"sha256:$config","size":$config_size},"layers":[{"mediaType":"$layer_type","digest":"sha256:$layer","size":$layer_size}]}
 JSON
 manifest_size=$(size "$work/manifest")
 manifest=$(blob "$work/manifest")
@@ -117,9 +160,10 @@ JSON
 chmod 644 "$work/image/blobs/sha256"/* "$work/image"/*.json "$work/image/oci-layout"
 chmod 755 "$work/image" "$work/image/blobs" "$work/image/blobs/sha256"
 pack "$work/archive.tar" "$work/image" blobs index.json manifest.json oci-layout
+mkdir -p "$(dirname "$output")"
 mv "$work/archive.tar" "$output.part"
 mv "$output.part" "$output"
 
 mebibytes() { awk -v n="$1" 'BEGIN { printf "%.1f MiB", n / 1048576 }'; }
-echo "image: $output: $tag ($architecture), $(mebibytes "$(size "$output")"), binary $(mebibytes "$(size "$binary")")"
+echo "image: $output: $tag ($architecture), $(mebibytes "$(size "$output")"), unpacked $(mebibytes "$unpacked_size")"
 echo "image: manifest sha256:$manifest"
