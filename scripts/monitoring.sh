@@ -6,7 +6,7 @@
 set -eu
 [ -z "${QUORATE:-}" ] || QUORATE=$(realpath -e "$QUORATE")
 cd "$(dirname "$0")/.."
-# Debian has no helm, which the tests of the chart need, but the testbed builds one.
+# Debian has no helm, which the tests of the chart need, but the testbed installs one.
 PATH="${CARGO_HOME:-$HOME/.cargo}/bin:$PATH:${TESTBED_HOME:-/var/lib/quorate-testbed}/cache/bin"
 
 if [ -z "${QUORATE:-}" ]; then

@@ -16,7 +16,8 @@ for tool in etcd openssl micromamba; do
     command -v $tool >/dev/null || die "$tool is missing; install it"
 done
 [ -x "$dir/bin/kube-apiserver" ] ||
-    micromamba create -qy -p "$dir" -c conda-forge "kubernetes-server=$version" "kubernetes-client=$version"
+    micromamba create -qy -p "$dir" --override-channels -c conda-forge \
+        "kubernetes-server=$version" "kubernetes-client=$version"
 
 work=$(mktemp -d) servers=
 # shellcheck disable=SC2086 # a list of pids
