@@ -21,6 +21,7 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/src/target \
     binary=$(sh scripts/build-static.sh) && \
     install -m 755 "$binary" /quorate && \
+    sh scripts/notices.sh >/THIRD-PARTY-NOTICES && \
     # A binary that needs a loader would not start in the image.
     readelf --program-headers /quorate >/tmp/headers && \
     ! grep -qw INTERP /tmp/headers && \
@@ -35,7 +36,7 @@ LABEL org.opencontainers.image.title="quorate" \
       org.opencontainers.image.licenses="Apache-2.0 AND LGPL-2.1-or-later" \
       org.opencontainers.image.source="${QUORATE_SOURCE_URL}"
 COPY LICENSE deploy/licenses/ /licenses/
-COPY --from=build /quorate /quorate
+COPY --from=build /quorate /THIRD-PARTY-NOTICES /
 ENV PATH=/usr/local/bin:/usr/bin:/bin:/
 USER 65532:65532
 WORKDIR /

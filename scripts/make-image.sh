@@ -6,9 +6,9 @@
 #     --tag NAME:TAG       the name of the image [quorate:dev]
 #     --output FILE        the archive to write [target/image/quorate.tar]
 #
-# By default this is Quorate's own image, with a static binary and the licences. (deploy/Dockerfile
-# makes the same image with an engine.) If QUORATE_SOURCE_URL is set, the image names that address
-# as its source.
+# By default this is Quorate's own image, with a static binary, the licences and the third-party
+# notices of this checkout. (deploy/Dockerfile makes the same image with an engine.) If
+# QUORATE_SOURCE_URL is set, the image names that address as its source.
 #
 #     --binary FILE        a static Linux binary to pack, instead of building one
 #
@@ -39,7 +39,7 @@ add_file() {
     install -D -T -m "$(stat -L -c %a "$source")" "$source" "$work/rootfs$path"
 }
 
-# Copies the binary and the licences into the image, and sets its entrypoint and labels.
+# Copies the binary, the licences and the notices into the image, and sets its entrypoint and labels.
 add_quorate() {
     case ${QUORATE_SOURCE_URL:-} in
     '') source_label= ;;
@@ -57,6 +57,8 @@ add_quorate() {
     install -m 755 "$binary" "$work/rootfs/quorate"
     install -d -m 755 "$work/rootfs/licenses"
     install -m 644 LICENSE deploy/licenses/* "$work/rootfs/licenses"
+    sh scripts/notices.sh >"$work/notices"
+    install -m 644 "$work/notices" "$work/rootfs/THIRD-PARTY-NOTICES"
 
     entrypoint=/quorate
     version=$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml | head -n 1)
