@@ -136,7 +136,7 @@ impl Peers<'_> {
                 let what = format!(
                     "member {id} does not tell at {} whether it serves the v2 API, which has to be \
                      off beside etcd {engine}; check that this node can call it there",
-                    member.client_urls.iter().cloned().collect::<Vec<_>>().join(", ")
+                    member.client_urls.join(", ")
                 );
                 Err(refusal(ExitKind::NoPeers, what))
             }
