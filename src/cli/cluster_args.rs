@@ -316,6 +316,11 @@ pub(crate) fn resolve_spec(
         network::allocate_ports(&mut ports, spec.node_names())?;
     }
     let mut wanted = spec.resolve(&ports).map_err(|error| SpecSource::spec_error(source, error))?;
+    // Tests shorten the planner's delays, as in `{"foreignMemberStartMs": 8000}`.
+    if let Ok(delays) = std::env::var("QUORATE_TEST_DELAYS") {
+        wanted.delays =
+            serde_json::from_str(&delays).context("QUORATE_TEST_DELAYS is not valid")?;
+    }
     wanted.is_restored |= recorded.is_some_and(|it| it.recovery.is_some());
     let mut record_file =
         recorded.cloned().unwrap_or_else(|| RecordFile::new(&wanted.name, &wanted.token));

@@ -10,6 +10,7 @@
 pub mod auth;
 pub mod backup;
 pub mod backup_job;
+mod delays;
 mod etcd_findings;
 mod exit;
 pub mod moves;
@@ -31,6 +32,7 @@ mod version;
 mod wanted;
 pub mod yaml;
 
+pub use delays::Delays;
 pub use etcd_findings::{EtcdFindings, HAS_AUTH_VARIABLE, V2Api, Vote};
 pub use exit::{Exit, ExitKind};
 pub use node_log::{LogEnd, NodeLog};

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::rollout::RolloutPolicy;
 use super::standby::WantedStandby;
 use super::tls::WantedTls;
-use super::{NodeName, UpkeepPolicy};
+use super::{Delays, NodeName, UpkeepPolicy};
 
 /// How long the first node may take to download and restore a snapshot, which shows no progress
 /// from outside.
@@ -31,6 +31,8 @@ pub struct Wanted {
     pub options: EngineOptions,
     /// Which repairs `quorate up` and the operator make without a person, and how soon.
     pub remediation: RemediationLimits,
+    /// How long the planner waits where the spec has no field for it.
+    pub delays: Delays,
     /// What is done to keep room in the members' stores.
     pub upkeep: UpkeepPolicy,
     /// How a change reaches the members.

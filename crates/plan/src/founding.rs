@@ -18,9 +18,6 @@ use super::view::NodeData;
 /// founding up. The other nodes may know already that all have agreed, and then leave the barrier
 /// in this time.
 const BARRIER_EXIT_MS: u64 = 3_000;
-/// How long a founding that no longer matches the spec may take without progress before it is given
-/// up, in milliseconds.
-const OUTDATED_FOUNDING_TIMEOUT_MS: u64 = 10_000;
 
 /// The next step while no member list is known and no quorum has ever answered with a cluster ID.
 pub(super) fn next_step(wanted: &Wanted, observed: &Observed, founding: Option<&Founding>) -> Step {
@@ -59,7 +56,7 @@ fn step_if_unreadable(wanted: &Wanted, observed: &Observed) -> Option<Step> {
     let unknown = missing
         .map(|name| Step::wait_until_readable(name, "it was not looked at"))
         .or_else(unread)?;
-    let (nodes, _) = nodes_to_start_without_list(observed);
+    let (nodes, _) = nodes_to_start_without_list(&wanted.delays, observed);
     Some(if nodes.is_empty() { unknown } else { Step::Start { nodes } })
 }
 
@@ -84,7 +81,7 @@ fn restart_promised_nodes(
     observed: &Observed,
     founding: &Founding,
 ) -> Option<Step> {
-    let (with_data, _) = nodes_to_start_without_list(observed);
+    let (with_data, _) = nodes_to_start_without_list(&wanted.delays, observed);
     let may_take_part = |name: &&NodeName| {
         let node = observed.nodes.get(*name);
         wanted.nodes.contains_key(*name)
@@ -157,7 +154,8 @@ fn continue_founding(wanted: &Wanted, observed: &Observed, founding: &Founding) 
         let is_as_wanted =
             matches_spec(wanted, founding) && !founding.started.iter().any(is_outdated);
         let delay = remediation_delay_ms(wanted);
-        let patience = if is_as_wanted { delay } else { delay.min(OUTDATED_FOUNDING_TIMEOUT_MS) };
+        let patience =
+            if is_as_wanted { delay } else { delay.min(wanted.delays.outdated_founding_ms) };
         let is_stuck = last_arrival.is_none_or(|since| observed.now.since(since) >= patience);
         return if is_stuck { begin_new_founding(wanted, observed) } else { waiting() };
     }

@@ -6,26 +6,22 @@
 //! hangs with a change that was taken back.
 
 use quorate_cluster::{
-    ExitKind, Founding, Health, NodeName, Observed, ObservedNode, Process, ReadResult, Role,
-    Timestamp, Wanted, quorum,
+    Delays, ExitKind, Founding, Health, NodeName, Observed, ObservedNode, Process, ReadResult,
+    Role, Timestamp, Wanted, quorum,
 };
 
 use super::evidence::remediation_delay_ms;
 use super::obstacle::{Loss, Obstacle};
-use super::retry::{LONG_RETRY_PAUSE_MS, has_ended_with, is_retry_due, step_instead_of_start};
+use super::retry::{has_ended_with, is_retry_due, step_instead_of_start};
 use super::step::{StartNode, Step, StopReason, WaitReason};
 use super::view::{NodeData, stamped_member};
-
-/// How long nodes must have run before a lost quorum is reported, in milliseconds. Until then, a
-/// data directory that was put back can still be noticed.
-const LOSS_REPORT_DELAY_MS: u64 = 10_000;
 
 /// The next step while no quorum answers.
 pub(super) fn next_step(wanted: &Wanted, observed: &Observed) -> Step {
     if let Some(blocked) = blocked_by_moved_majority(wanted, observed) {
         return blocked;
     }
-    let (nodes, hold) = nodes_to_start_without_list(observed);
+    let (nodes, hold) = nodes_to_start_without_list(&wanted.delays, observed);
     if !nodes.is_empty() {
         return Step::Start { nodes };
     }
@@ -45,9 +41,12 @@ pub(super) fn next_step(wanted: &Wanted, observed: &Observed) -> Step {
 ///
 /// A node whose last start reported that its member was removed is left out, because another start
 /// would report the same. One that found its log damaged is tried again after
-/// [`LONG_RETRY_PAUSE_MS`]: the binary may have been the cause, and a person may have put the
+/// [`Delays::long_retry_ms`]: the binary may have been the cause, and a person may have put the
 /// former one back.
-pub(super) fn nodes_to_start_without_list(observed: &Observed) -> (Vec<StartNode>, Option<Step>) {
+pub(super) fn nodes_to_start_without_list(
+    delays: &Delays,
+    observed: &Observed,
+) -> (Vec<StartNode>, Option<Step>) {
     let mut nodes = Vec::new();
     let mut hold = None;
     for (name, node) in &observed.nodes {
@@ -58,11 +57,11 @@ pub(super) fn nodes_to_start_without_list(observed: &Observed) -> (Vec<StartNode
         };
         let is_hopeless = has_ended_with(node, member, ExitKind::Removed)
             || has_ended_with(node, member, ExitKind::DataDamaged)
-                && !is_retry_due(observed, node, LONG_RETRY_PAUSE_MS);
+                && !is_retry_due(observed, node, delays.long_retry_ms);
         if node.process != Process::Stopped || is_hopeless {
             continue;
         }
-        match step_instead_of_start(observed, name, node, member) {
+        match step_instead_of_start(delays, observed, name, node, member) {
             Some(step) => hold = hold.or(Some(step)),
             None => nodes.push(StartNode { node: name.clone(), member, replaces: None }),
         }
@@ -159,7 +158,7 @@ fn wait_for_quorum(wanted: &Wanted, observed: &Observed) -> Step {
     // A process that was started a short time ago may still answer. If the quorum is lost whatever
     // these processes do, a person is told sooner.
     let delay = remediation_delay_ms(wanted);
-    let patience = if is_lost { delay.min(LOSS_REPORT_DELAY_MS) } else { delay };
+    let patience = if is_lost { delay.min(wanted.delays.loss_report_ms) } else { delay };
     let is_starting = |n: &ObservedNode| {
         n.process != Process::Stopped
             && !n.health.has_leader()
@@ -173,7 +172,7 @@ fn wait_for_quorum(wanted: &Wanted, observed: &Observed) -> Step {
         let has_just_started = |n: &ObservedNode| {
             n.process != Process::Stopped
                 && !n.data_gone
-                && observed.now.since(n.process_since) < LOSS_REPORT_DELAY_MS
+                && observed.now.since(n.process_since) < wanted.delays.loss_report_ms
         };
         let what = if known.iter().all(|(_, n)| has_just_started(n)) {
             let names: Vec<_> = known.iter().map(|(name, _)| name.to_string()).collect();

@@ -1,16 +1,9 @@
 //! Decides when a node is started again after a start that failed (safety 9).
 
-use quorate_cluster::{ExitKind, MemberId, NodeName, Observed, ObservedNode};
+use quorate_cluster::{Delays, ExitKind, MemberId, NodeName, Observed, ObservedNode};
 
 use super::obstacle::Obstacle;
 use super::step::{Step, WaitReason};
-
-/// How long after a failed start the node is started again, if the reason can pass without a
-/// person, such as an address in use.
-const RETRY_PAUSE_MS: u64 = 5_000;
-/// How long after a failed start the node is started again, if a person has to solve the problem
-/// first. If the person changes the node's configuration, it is started at once.
-pub(super) const LONG_RETRY_PAUSE_MS: u64 = 60_000;
 
 /// Whether the node's last process ran this member and ended for this reason.
 pub(super) fn has_ended_with(node: &ObservedNode, member: MemberId, kind: ExitKind) -> bool {
@@ -27,6 +20,7 @@ pub(super) fn is_retry_due(observed: &Observed, node: &ObservedNode, pause_ms: u
 /// which its last process ended: a [`Step::Wait`] or a [`Step::Blocked`]. `None` if the node can be
 /// started now. The end of an earlier member's process does not count.
 pub(super) fn step_instead_of_start(
+    delays: &Delays,
     observed: &Observed,
     name: &NodeName,
     node: &ObservedNode,
@@ -53,8 +47,8 @@ pub(super) fn step_instead_of_start(
         | ExitKind::Locked
         | ExitKind::Unknown => false,
     };
-    if is_retry_due(observed, node, if needs_person { LONG_RETRY_PAUSE_MS } else { RETRY_PAUSE_MS })
-    {
+    let pause_ms = if needs_person { delays.long_retry_ms } else { delays.retry_ms };
+    if is_retry_due(observed, node, pause_ms) {
         return None;
     }
     Some(if needs_person {

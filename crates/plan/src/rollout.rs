@@ -14,8 +14,6 @@ use crate::space::DEFAULT_QUOTA_BYTES;
 use crate::step::{Step, WaitReason};
 use crate::view::ClusterView;
 
-/// How long a canary may fail to start. The kubelet repeats a failed pull after ten seconds.
-const START_GRACE_MS: u64 = 15_000;
 /// How often a canary's process has to end if no reason points at the change. One kill may be a drain
 /// or a reboot.
 const MAX_EXITS: u32 = 3;
@@ -151,7 +149,8 @@ fn describe_failure(
         matches!(it.kind, ExitKind::BadConfig | ExitKind::DataDamaged | ExitKind::Unknown)
     });
     if let Some(fault) = exit.map(|it| &it.detail).or(canary.fault.as_ref()) {
-        return (observed.now.since(canary.since) >= START_GRACE_MS).then(|| fault.clone());
+        return (observed.now.since(canary.since) >= wanted.delays.canary_start_ms)
+            .then(|| fault.clone());
     }
     // Without a quorum no member can be healthy, and a learner has a delay of its own.
     let view = observed.members.known().map(|list| ClusterView::new(wanted, observed, list));

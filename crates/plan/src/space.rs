@@ -10,8 +10,6 @@ use super::view::ClusterView;
 pub(super) const DEFAULT_QUOTA_BYTES: u64 = 2 << 30;
 /// `NOSPACE` is disarmed up to this share of the quota. Above it, the alarm would soon be back.
 pub(super) const ROOM_PERCENT: u64 = 90;
-/// A voter that is unhealthy for less than this is expected back, as in a rolling restart.
-const BRIEF_ABSENCE_MS: u64 = 60_000;
 /// The size of a segment of etcd's write-ahead log, which is allocated at once.
 const LOG_SEGMENT_BYTES: u64 = 64_000_000;
 
@@ -91,10 +89,11 @@ impl ClusterView<'_> {
 
     /// Whether `NOSPACE` has to be raised because of the volumes.
     pub(super) fn is_running_out_of_disk(&self) -> bool {
+        let brief_ms = self.wanted.delays.brief_absence_ms;
         let is_expected_back = |voter: &Member| {
             self.observed_node(voter).is_some_and(|node| {
                 node.exit.as_ref().is_none_or(|it| it.kind != ExitKind::DiskFull)
-                    && node.unhealthy_since.is_none_or(|it| !self.has_elapsed(it, BRIEF_ABSENCE_MS))
+                    && node.unhealthy_since.is_none_or(|it| !self.has_elapsed(it, brief_ms))
             })
         };
         self.quorum_needs_volume(Fullness::Full, |it| self.is_healthy(it) || is_expected_back(it))

@@ -284,6 +284,7 @@ mod tests {
             upkeep: UpkeepPolicy::default(),
             rollout: quorate_cluster::rollout::RolloutPolicy::default(),
             standby: quorate_cluster::standby::WantedStandby::default(),
+            delays: quorate_cluster::Delays::default(),
             is_restored: false,
         };
         let answers = |caught_up, progress_at| Health::Answers {

@@ -178,6 +178,7 @@ impl EtcdCluster {
             nodes,
             options: self.options(),
             remediation: self.remediation(default),
+            delays: crate::Delays::default(),
             upkeep: self.spec.maintenance.clone().unwrap_or_default().resolve(),
             rollout: self.spec.rollout_policy(),
             standby: WantedStandby {

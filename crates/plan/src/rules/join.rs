@@ -33,7 +33,9 @@ fn start_member(
         Ok(replaces) => replaces,
         Err(step) => return RuleOutcome::Hold(step),
     };
-    if let Some(step) = step_instead_of_start(view.observed, name, node, member.id) {
+    if let Some(step) =
+        step_instead_of_start(&view.wanted.delays, view.observed, name, node, member.id)
+    {
         return RuleOutcome::Hold(step);
     }
     let start = StartNode { node: name.clone(), member: member.id, replaces };

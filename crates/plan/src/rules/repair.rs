@@ -19,8 +19,6 @@ use crate::view::ClusterView;
 /// How many learners of a node are removed for lack of progress within 24 hours. The next one
 /// without progress is left to a person.
 const MAX_FAILED_LEARNERS: u64 = 2;
-/// How long a member that belongs to no node may take to start before it is removed.
-const FOREIGN_MEMBER_START_TIMEOUT_MS: u64 = 60_000;
 
 /// Removes learners that are unwanted, have lost their data or make no progress (safety 15, 18).
 /// They do not vote, but the next member can only be added without them.
@@ -119,7 +117,7 @@ fn remove_foreign_member_if_unstarted(view: &ClusterView<'_>, member: &Member) -
         return RuleOutcome::Hold(Step::Blocked { why });
     }
     let since = view.first_seen(member);
-    if !view.has_elapsed(since, FOREIGN_MEMBER_START_TIMEOUT_MS) {
+    if !view.has_elapsed(since, view.wanted.delays.foreign_member_start_ms) {
         let what = WaitReason::ForeignMember(member.id);
         return RuleOutcome::Hold(Step::Wait { what, since: Some(since) });
     }

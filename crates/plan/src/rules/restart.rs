@@ -5,7 +5,7 @@ use quorate_cluster::{Process, Role};
 use crate::RuleOutcome;
 use crate::evidence::{blames_change, node_evidence, remediation_delay_ms};
 use crate::peer_url::correct_listed_peer_url;
-use crate::retry::{LONG_RETRY_PAUSE_MS, is_retry_due, step_instead_of_start};
+use crate::retry::{is_retry_due, step_instead_of_start};
 use crate::step::{StartNode, Step, StopReason};
 use crate::view::{ClusterView, NodeData};
 
@@ -21,7 +21,7 @@ pub(crate) fn start_stopped_members(view: &ClusterView<'_>) -> RuleOutcome {
             // Only another start shows whether a person has taken the change back.
             Some(evidence) => {
                 blames_change(node, evidence)
-                    && is_retry_due(view.observed, node, LONG_RETRY_PAUSE_MS)
+                    && is_retry_due(view.observed, node, view.wanted.delays.long_retry_ms)
             }
         };
         if node.process != Process::Stopped || !may_start {
@@ -39,7 +39,7 @@ pub(crate) fn start_stopped_members(view: &ClusterView<'_>) -> RuleOutcome {
             }
             continue;
         }
-        match step_instead_of_start(view.observed, name, node, member.id) {
+        match step_instead_of_start(&view.wanted.delays, view.observed, name, node, member.id) {
             Some(step) => hold = hold.or(Some(step)),
             None => nodes.push(StartNode { node: name.clone(), member: member.id, replaces: None }),
         }

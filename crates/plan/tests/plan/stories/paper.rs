@@ -100,6 +100,7 @@ impl Paper {
             upkeep: UpkeepPolicy::default(),
             rollout: quorate_cluster::rollout::RolloutPolicy::default(),
             standby: quorate_cluster::standby::WantedStandby::default(),
+            delays: quorate_cluster::Delays::default(),
             is_restored: false,
         };
         let seen = Observed {
