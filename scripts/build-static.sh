@@ -6,7 +6,8 @@
 set -eu
 cd "$(dirname "$0")/.."
 PATH="${CARGO_HOME:-$HOME/.cargo}/bin:$PATH"
-export PATH
+# An empty value replaces the flags of .cargo/config.toml, which only the tests need.
+export PATH RUSTFLAGS="${RUSTFLAGS:-}"
 
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 if [ "${1:-}" = --example ]; then built=examples/$2; else built=quorate && set -- --bin quorate; fi

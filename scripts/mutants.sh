@@ -44,7 +44,7 @@ judge() {
 }
 count() { wc -l <"$found/mutants.out/$1.txt"; }
 
-judge "$@" --timeout 30 -- --test=plan stories::
+judge "$@" --timeout 30 -- --test=plan
 seeded=$(($(count caught) + $(count timeout) + $(count missed)))
 hung=$(count timeout)
 echo "mutants: the stories let $(count missed) of $seeded live; the walk judges those"
@@ -54,7 +54,7 @@ if [ -s "$found/lived" ]; then
     while read -r line; do
         set -- "$@" --re "^$(printf '%s' "$line" | sed 's/[][\.*^$()+?{}|]/\\&/g')\$"
     done <"$found/lived"
-    judge "$@" --timeout 300 --profile simulation -- --test=plan walk::
+    judge "$@" --timeout 300 --cargo-arg=--config=.config/optimised.toml -- --test=walk
     hung=$((hung + $(count timeout)))
     cp "$found/mutants.out/missed.txt" "$found/lived"
 fi

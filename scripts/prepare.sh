@@ -1,7 +1,7 @@
 #!/bin/sh
 # Installs the tools for building and testing Quorate that this machine lacks: a C compiler and
 # linker, make, CA certificates, the Rust toolchain that rust-toolchain.toml names, for the tests
-# etcd and etcdctl from Debian, and for root the tools that partition a network.
+# cargo-nextest and Debian's etcd and etcdctl, and for root the tools that partition a network.
 #
 # The argument limits this: `build` installs only the tools for building, `image` those for a static
 # binary, `clients`, `monitoring` and `stores` those for these targets, and `fuzz` a C++ compiler
@@ -9,7 +9,8 @@
 # missing.
 set -eu
 cd "$(dirname "$0")/.."
-PATH="${CARGO_HOME:-$HOME/.cargo}/bin:$PATH"
+tools=$(realpath -m "${CARGO_TARGET_DIR:-target}")/tools
+PATH="$tools/bin:${CARGO_HOME:-$HOME/.cargo}/bin:$PATH"
 export PATH
 # The checks below call cargo and rustc. Without this setting, that could make rustup download a
 # toolchain.
@@ -142,6 +143,31 @@ if have rustup && ! pinned; then
     say "installing Rust $channel with rustfmt and clippy (rustup)"
     quietly rustup toolchain install "$channel" --profile minimal --component rustfmt,clippy ||
         no_rust "rustup could not install it."
+fi
+
+# The test runner goes below the target directory. Compiling it takes many minutes, so that comes last.
+nextest=$(sed -n 's/^nextest-version *= *"\(.*\)"/\1/p' .config/nextest.toml)
+has_nextest() {
+    at_least "$(cargo-nextest --version 2>/dev/null | sed -n 's/^release: //p')" "$nextest"
+}
+nextest_from_conda_forge() {
+    have micromamba || return 1
+    quietly micromamba create --yes --prefix "$tools/nextest" --override-channels --channel conda-forge \
+        --no-deps "cargo-nextest=$nextest" && ln -sf ../nextest/bin/cargo-nextest "$tools/bin/"
+}
+nextest_from_its_makers() {
+    case $(uname -m) in x86_64) platform=linux ;; aarch64) platform=linux-arm ;; *) return 1 ;; esac
+    quietly curl --proto '=https' --tlsv1.2 -sSfL "https://get.nexte.st/$nextest/$platform" -o "$script" &&
+        tar -xzf "$script" -C "$tools/bin" cargo-nextest
+}
+if [ "${1:-all}" = all ] && ! has_nextest; then
+    say "installing cargo-nextest $nextest into $tools/bin"
+    mkdir -p "$tools/bin"
+    if ! nextest_from_conda_forge && ! nextest_from_its_makers; then
+        say "no prebuilt cargo-nextest can be had, so it is compiled"
+        quietly cargo install --locked --debug --root "$tools" --version "$nextest" cargo-nextest ||
+            die "cargo-nextest could not be installed." "Put $nextest or later on PATH (https://nexte.st)."
+    fi
 fi
 if [ "${1:-all}" = fuzz ]; then
     nightly=${FUZZ_TOOLCHAIN:-nightly}

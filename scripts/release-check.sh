@@ -23,7 +23,7 @@ for part; do
     echo "release-check: error: there is no part $part; choose from: $all" >&2
     exit 2
 done
-for name in ARGS SEED SEEDS TARGETS QUORATE_WALK QUORATE_TEST_BINARY QUORATE_TEST_ENGINE QUORATE_E2E_ENGINE; do
+for name in ARGS SEED SEEDS TARGETS QUORATE_WALK QUORATE_TEST_BINARY QUORATE_E2E_ENGINE; do
     [ -n "$(printenv "$name")" ] || continue
     echo "release-check: error: $name would leave out tests; give it to a single target instead" >&2
     exit 2

@@ -80,25 +80,26 @@ fn the_code_map_is_complete_and_short() {
 #[test]
 fn every_make_target_that_a_document_names_exists() {
     let makefile = read("Makefile");
-    let described: BTreeSet<&str> = makefile
-        .lines()
-        .filter_map(|line| line.split_once(':').filter(|(_, rest)| rest.contains(" ## ")))
-        .filter(|(target, _)| !target.starts_with('\t'))
-        .map(|(target, _)| target)
-        .collect();
+    let is_name = |it: &&str| it.chars().all(|c| c.is_ascii_alphanumeric() || c == '-');
+    let targets: BTreeSet<&str> =
+        makefile.lines().filter_map(|line| Some(line.split_once(':')?.0)).filter(is_name).collect();
     let phony: BTreeSet<&str> = makefile
         .lines()
         .find_map(|line| line.strip_prefix(".PHONY: "))
         .expect("a .PHONY line")
         .split(' ')
         .collect();
-    assert_eq!(described, phony, "each target has its line of help and is phony");
+    assert_eq!(targets, phony, "each target is phony");
+    let manual = read("CONTRIBUTING.md");
+    for target in &targets {
+        assert!(manual.contains(&format!("`make {target}`")), "CONTRIBUTING.md lacks {target}");
+    }
     let mut found = 0;
     for document in documents().into_iter().chain([".ci/run".to_owned()]) {
         for line in read(&document).lines() {
             for target in commands(line, "make ") {
                 found += 1;
-                assert!(described.contains(target), "{document} names `make {target}`");
+                assert!(targets.contains(target), "{document} names `make {target}`");
             }
         }
     }

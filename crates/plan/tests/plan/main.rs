@@ -1,4 +1,3 @@
-//! The planner's decisions in examples, and its safety in every state of small clusters.
+//! The planner's decisions in examples.
 
 mod stories;
-mod walk;

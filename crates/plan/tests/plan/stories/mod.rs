@@ -1,5 +1,5 @@
 //! The planner's policy, told as stories: what is wanted and what was seen go in, and the steps
-//! are compared as people read them. What must hold in every state is in `crates/plan/tests/plan/walk/`.
+//! are compared as people read them. What must hold in every state is in `crates/plan/tests/walk/`.
 
 mod evidence;
 mod false_voters;

@@ -9,7 +9,7 @@ use quorate_plan::Step;
 use super::cluster::{Cluster, View};
 use super::state::{Event, Rules, State, Violation};
 
-type FastMap<K, V> = HashMap<K, V, BuildHasherDefault<crate::walk::search::Mix>>;
+type FastMap<K, V> = HashMap<K, V, BuildHasherDefault<crate::search::Mix>>;
 
 /// Stands for a step in a state, which has to be small.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -9,7 +9,7 @@ use quorate_cluster::{
 };
 use quorate_plan::{Step, next_step};
 
-use crate::walk::world::{World, index, name, url};
+use crate::world::{World, index, name, url};
 
 pub(super) const HOSTS: usize = 3;
 /// The present time of every state. When time passes, all earlier times move back instead, so that

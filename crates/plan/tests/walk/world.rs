@@ -281,6 +281,7 @@ impl World {
             upkeep: UpkeepPolicy::default(),
             rollout: quorate_cluster::rollout::RolloutPolicy::default(),
             standby: quorate_cluster::standby::WantedStandby::default(),
+            delays: quorate_cluster::Delays::default(),
             is_restored: false,
         }
     }
