@@ -41,7 +41,7 @@ spec:
     name: v1alpha1
     schema:
       openAPIV3Schema:
-        description: A cluster of etcd members that never loses quorum or data.
+        description: An etcd cluster that Quorate bootstraps, upgrades, and repairs while it has a quorum.
         properties:
           apiVersion:
             type: string

@@ -31,7 +31,7 @@ FROM scratch
 ARG VERSION=0.3.0
 ARG QUORATE_SOURCE_URL
 LABEL org.opencontainers.image.title="quorate" \
-      org.opencontainers.image.description="Runs etcd clusters so that they never lose quorum or data" \
+      org.opencontainers.image.description="Bootstraps, repairs and upgrades etcd clusters" \
       org.opencontainers.image.version="${VERSION}" \
       org.opencontainers.image.licenses="Apache-2.0 AND LGPL-2.1-or-later" \
       org.opencontainers.image.source="${QUORATE_SOURCE_URL}"

@@ -1,7 +1,7 @@
 # The Quorate operator in one file: kubectl apply -f deploy/operator.yaml
 # Generated from charts/quorate by scripts/generate-deploy.sh; do not edit.
-# inputs: sha256 f7728f213857ad4d22728df3a3b7c4d0cd713b9bf78078d77645d4b67b02880a
-# content: sha256 5b5b7002406afa4df541dbb4b029120cfcbc01d8079b96c3f03b58f817b44428
+# inputs: sha256 9a8e416e8483a4a6d6a069348858d71d8dd0bfb4c7c762f39b12ace91137d97b
+# content: sha256 13d37cfd1bca3c336b6b9b63f15cd6286d6a8f4d5050457ac59673c535193332
 apiVersion: v1
 kind: Namespace
 metadata:
@@ -96,7 +96,7 @@ spec:
     name: v1alpha1
     schema:
       openAPIV3Schema:
-        description: A cluster of etcd members that never loses quorum or data.
+        description: An etcd cluster that Quorate bootstraps, upgrades, and repairs while it has a quorum.
         properties:
           apiVersion:
             type: string

@@ -1,4 +1,4 @@
-//! Quorate runs etcd clusters so that they never lose their quorum or their data.
+//! Quorate bootstraps, repairs and upgrades etcd clusters.
 //!
 //! This crate has the commands ([`cli`]), the bootstrapper ([`local`] and [`hosts`]) and the
 //! [`operator`]. It exists for the `quorate` binary and its tests, and its names may change in

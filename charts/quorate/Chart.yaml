@@ -1,6 +1,6 @@
 apiVersion: v2
 name: quorate
-description: Runs etcd clusters on Kubernetes so that they never lose quorum or data
+description: An operator that bootstraps, repairs, upgrades and backs up etcd clusters
 type: application
 # The chart is released with the program, under the same number.
 version: 0.3.0

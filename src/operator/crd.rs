@@ -161,7 +161,7 @@ fn cluster_schema() -> Value {
     rules.extend(immutability_rules);
     json!({
         "type": "object",
-        "description": "A cluster of etcd members that never loses quorum or data.",
+        "description": "An etcd cluster that Quorate bootstraps, upgrades, and repairs while it has a quorum.",
         // Kubernetes skips a rule about a field that must not change if the parent of that field is
         // absent.
         "required": ["spec"],
