@@ -43,6 +43,7 @@ install -D -m 644 -t "$share/quorate" charts/quorate/files/alerts.yaml charts/qu
 mkdir -p "$share/doc/quorate" "$share/man/man1" "$share/bash-completion/completions" \
     "$share/zsh/vendor-completions" "$share/fish/vendor_completions.d"
 cp -R --no-preserve=mode docs "$share/doc/quorate"
+sh scripts/notices.sh >"$work/THIRD-PARTY-NOTICES"
 
 name=quorate-$(manifest version)-linux-$architecture
 install -D -m 755 "$binary" "$work/$name/quorate"
@@ -52,7 +53,7 @@ install -D -m 755 "$binary" "$work/$name/quorate"
 "$work/$name/quorate" man-pages "$share/man/man1"
 gzip -9n "$share"/man/man1/*.1
 
-install -m 644 LICENSE deploy/licenses/* deploy/quorate.service "$work/$name"
+install -m 644 LICENSE deploy/licenses/* "$work/THIRD-PARTY-NOTICES" deploy/quorate.service "$work/$name"
 cp -R "$share" "$work/$name"
 tar --create --file="$work/$name.tar" --directory="$work" --format=ustar --sort=name \
     --mtime="@$SOURCE_DATE_EPOCH" --owner=0 --group=0 --numeric-owner "$name"
@@ -66,7 +67,7 @@ install -D -m 755 "$binary" "$root/usr/bin/quorate"
 install -D -m 644 deploy/quorate.service "$root/usr/lib/systemd/system/quorate.service"
 cp -R "$share" "$root/usr"
 install -m 644 LICENSE "$root/usr/share/doc/quorate/copyright"
-install -m 644 deploy/licenses/* "$root/usr/share/doc/quorate"
+install -m 644 deploy/licenses/* "$work/THIRD-PARTY-NOTICES" "$root/usr/share/doc/quorate"
 install -D -m 755 -t "$root/DEBIAN" deploy/debian/postinst deploy/debian/prerm deploy/debian/postrm
 (cd "$root" && find usr -type f | sort | xargs md5sum >DEBIAN/md5sums)
 cat >"$root/DEBIAN/control" <<CONTROL
@@ -78,7 +79,7 @@ Installed-Size: $(($(find "$root/usr" -type f -exec cat {} + | wc -c) / 1024))
 Suggests: etcd-client
 Section: database
 Priority: optional
-Description: runs and repairs etcd-style clusters
+Description: bootstraps, repairs and upgrades etcd clusters
  Bootstraps a cluster on several hosts, replaces lost members, and applies changes
  one member at a time. Nothing runs until "quorate install -f cluster.yaml".
 CONTROL

@@ -2,6 +2,7 @@
 
 mod crd;
 mod documents;
+mod notices;
 mod ownership;
 mod settings_page;
 mod walls;
