@@ -9,9 +9,16 @@ on:
       kind_image:
         description: Node image, such as kindest/node:v1.35.4; empty for kind's own default
         required: false
+  workflow_call:
+    inputs:
+      engine:
+        description: etcd to run the clusters with an upstream etcd; empty for the embedded engine
+        type: string
+        required: false
 
+# The name of the calling workflow keeps a push from cancelling a scheduled run.
 concurrency:
-  group: e2e-${{ github.ref }}
+  group: e2e-${{ github.workflow }}-${{ inputs.engine }}-${{ github.ref }}
   cancel-in-progress: true
 
 permissions:
@@ -20,14 +27,24 @@ permissions:
 jobs:
   kind:
     runs-on: ubuntu-24.04
-    timeout-minutes: 60
+    timeout-minutes: 240
     env:
       KIND_IMAGE: ${{ inputs.kind_image }}
+      QUORATE_E2E_ENGINE: ${{ inputs.engine }}
+      # The tests run the kind of image that a release publishes.
+      QUORATE_E2E_STATIC: "1"
       KIND_VERSION: v0.33.0
       CARGO_INCREMENTAL: "0"
       CARGO_TERM_COLOR: always
     steps:
     - uses: actions/checkout@v4
+      with:
+        persist-credentials: false
+    # The S3 server and the upstream etcd are built with Go.
+    - uses: actions/setup-go@v5
+      with:
+        go-version: stable
+        cache: false
     - uses: actions/cache@v4
       with:
         path: |
@@ -57,6 +74,6 @@ jobs:
       if: failure()
       uses: actions/upload-artifact@v4
       with:
-        name: kind-logs
+        name: kind-logs-${{ inputs.engine || 'embedded' }}
         path: target/kind-logs
         if-no-files-found: ignore

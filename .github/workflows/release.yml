@@ -1,5 +1,5 @@
-# Publishes the image, the chart and the packages of a tag. All addresses follow from the repository
-# in which this runs.
+# Publishes the image, the chart and the packages of a tag, once its tests and the e2e on kind have
+# passed. All addresses follow from the repository in which this runs.
 name: release
 on:
   push:
@@ -15,9 +15,6 @@ defaults:
   run:
     # Naming the shell turns on pipefail.
     shell: bash
-
-env:
-  QUORATE_SOURCE_URL: ${{ github.server_url }}/${{ github.repository }}
 
 jobs:
   version:
@@ -40,47 +37,17 @@ jobs:
     needs: version
     uses: ./.github/workflows/verify.yml
 
+  e2e:
+    needs: version
+    uses: ./.github/workflows/e2e.yml
+
   build:
     needs: version
-    strategy:
-      matrix:
-        include:
-        - {architecture: amd64, runner: ubuntu-24.04}
-        - {architecture: arm64, runner: ubuntu-24.04-arm}
-    runs-on: ${{ matrix.runner }}
-    timeout-minutes: 60
-    env:
-      ARCHITECTURE: ${{ matrix.architecture }}
-    steps:
-    - uses: actions/checkout@v4
-      with:
-        persist-credentials: false
-    - name: Pack one binary as package, tarball and image
-      run: |
-        sh scripts/prepare.sh image
-        binary=$(sh scripts/build-static.sh)
-        BINARY=$binary sh scripts/make-package.sh
-        sh scripts/make-image.sh --binary "$binary" --output "target/image/$ARCHITECTURE.tar"
-        dpkg-query --show libc6-dev >"target/glibc-$ARCHITECTURE.txt"
-    - name: Try the package and the image
-      run: |
-        sudo dpkg --install target/package/*.deb
-        quorate --version
-        docker load --input "target/image/$ARCHITECTURE.tar"
-        docker run --rm --pull never quorate:dev --version
-    - uses: actions/upload-artifact@v4
-      with:
-        name: release-${{ matrix.architecture }}
-        path: |
-          target/package/*.deb
-          target/package/*.tar.gz
-          target/image/*.tar
-          target/glibc-*.txt
-        if-no-files-found: error
+    uses: ./.github/workflows/build.yml
 
   # Only this job may write. It compiles nothing, so no dependency's code runs with its token.
   publish:
-    needs: [verify, build]
+    needs: [verify, e2e, build]
     runs-on: ubuntu-24.04
     timeout-minutes: 20
     permissions:
