@@ -32,7 +32,8 @@ commands() {
         sed "s/^/flag: quorate $* /"
     echo "$help" | tr '\n' ' ' | grep -oE 'possible values: [^]]*' | sed 's/^possible values: //' |
         tr -s ', ' '\n\n' | sed "/^$/d; s/^/value: quorate $* /"
-    for subcommand in $(echo "$help" | sed -n '/^Commands:/,/^$/s/^  \([a-z-]\{1,\}\)  .*/\1/p'); do
+    # The commands are in one list, or in groups with headings of their own.
+    for subcommand in $(echo "$help" | sed -n '/^Usage:/,/^Options:/s/^  \([a-z][a-z-]*\)  .*/\1/p'); do
         [ "$subcommand" = help ] || (commands "$program" "$@" "$subcommand")
     done
 }

@@ -26,6 +26,7 @@ mod crd;
 mod create_ca;
 mod down;
 mod etcd;
+mod help;
 mod init;
 mod inspect;
 mod install;
@@ -85,7 +86,7 @@ pub(crate) const EXIT_HOME_LOCKED: u8 = 5;
 #[error("{0}")]
 pub(crate) struct BadInput(pub(crate) String);
 
-/// Runs etcd-style clusters so that they never lose quorum or data.
+/// The command line. The first line of its help is the description in `Cargo.toml`.
 #[derive(Debug, Parser)]
 #[command(name = "quorate", version = VERSION, about, long_about = None, propagate_version = true)]
 #[command(
@@ -232,7 +233,11 @@ fn parse_and_run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
 
 fn parse(args: &[OsString]) -> Result<Cli, clap::Error> {
     if !kubectl::is_called_as_plugin(args) {
-        return Cli::try_parse_from(args);
+        // clap returns the help as an error. Only then are the groups laid out, so that a member
+        // does not spend time and memory on them.
+        return Cli::try_parse_from(args).map_err(|error| {
+            help::with_groups(clap_command()).try_get_matches_from(args).err().unwrap_or(error)
+        });
     }
     // The usage should show what the user types, and not the name of the link.
     let args =

@@ -105,8 +105,9 @@ fn a_first_file_runs_as_it_is_and_no_command_minds_a_reader_that_leaves() {
     assert!(ready, "{:?}", run(dir, &["status"]));
 
     let help = String::from_utf8(run(dir, &["--help"]).stdout).unwrap();
-    let commands = help.lines().skip_while(|line| *line != "Commands:").skip(1);
-    let commands: Vec<_> = commands.map_while(|line| line.split_whitespace().next()).collect();
+    let groups = help.lines().take_while(|line| *line != "Options:");
+    let commands = groups.filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
+    let commands: Vec<_> = commands.filter(|name| !name.is_empty()).collect();
     for command in &commands {
         let is_known = PRINTS.iter().any(|(known, _)| known == command);
         assert!(is_known || *command == "help", "what does {command} print?");
@@ -157,13 +158,13 @@ fn the_commands_of_the_readme_and_the_tour_work_and_the_live_page_has_their_step
     "#;
     let home = tempfile::tempdir().unwrap();
     let dir = home.path();
-    std::fs::create_dir_all(dir.join("target/release")).unwrap();
-    std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_quorate"), dir.join("target/release/quorate"))
+    std::fs::create_dir_all(dir.join("target/debug")).unwrap();
+    std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_quorate"), dir.join("target/debug/quorate"))
         .unwrap();
     let _up = Up(quorate(dir, &["up"]).stdout(Stdio::null()).spawn().unwrap(), dir);
     let [readme] = scripts_in("README.md", "Try it");
     let [look, wipe, change] = scripts_in("docs/up.md", "A tour");
-    let ready = "until target/release/quorate status --home .quorate/local; do sleep 0.2; done";
+    let ready = "until target/debug/quorate status --home .quorate/local; do sleep 0.2; done";
     let script =
         [ready, &readme, &look, &wipe, READ_PAGE, &change, "quorate man-pages man"].join("\n");
     let mut shell = Command::new("timeout");
