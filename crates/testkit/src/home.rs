@@ -112,14 +112,18 @@ impl Drop for Home {
             std::thread::sleep(Duration::from_millis(20));
         }
         self.disks.clear();
-        let keeps = match std::env::var_os("QUORATE_TEST_KEEP") {
-            Some(which) if which == "failed" => std::thread::panicking(),
-            which => which.is_some(),
-        };
-        if keeps {
+        if keeps_directories() {
             eprintln!("kept: {}", self.dir.display());
         } else {
             let _ = fs::remove_dir_all(&self.dir);
         }
+    }
+}
+
+/// Whether `QUORATE_TEST_KEEP` asks to keep the directories of the test that is ending.
+pub(crate) fn keeps_directories() -> bool {
+    match std::env::var_os("QUORATE_TEST_KEEP") {
+        Some(which) if which == "failed" => std::thread::panicking(),
+        which => which.is_some(),
     }
 }

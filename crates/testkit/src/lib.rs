@@ -22,6 +22,7 @@ pub mod home;
 pub mod linearizability;
 pub mod lone_etcd;
 pub mod manual;
+pub mod member;
 pub mod ports;
 pub mod power;
 pub mod process;
