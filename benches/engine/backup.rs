@@ -1,5 +1,4 @@
-//! The part `backup` of the benchmark `race`: what a full of 1 GiB costs a cluster of three members,
-//! and how long its restore takes.
+//! Measures what a snapshot and a full backup cost a cluster, and how long a restore takes.
 
 use std::fmt;
 use std::fs::{self, File};
@@ -8,43 +7,91 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use age::secrecy::ExposeSecret;
+use quorate_io::proto::etcdserverpb::SnapshotRequest;
+use quorate_io::proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_testkit::cluster::Cluster;
 use quorate_testkit::home::Home;
-use quorate_testkit::process::Process;
+use quorate_testkit::process::{Process, Signal};
 use quorate_testkit::wait::{eventually, now};
 use quorate_testkit::{quorate_binary, wire};
-use rustix::process::Signal;
 
-use crate::engine::{Engine, RunningLoad, find_leader_url, run_load};
-use crate::measure::as_f64;
-use crate::parts::{Results, Settings};
+use crate::engine::leader_url;
+use crate::load::Load;
+use crate::measure::{as_f64, kib_to_mib, seconds, settle};
+use crate::parts::Trial;
+use crate::table::Goal::{AtLeast, Below, Unchecked};
 
+/// A quota of 8 GiB.
+const QUOTA: &str = "quotaBackendBytes: 8589934592";
+/// Without compactions, the growing history would slow the puts down, with or without a backup.
+const COMPACTION: &str = "settings: {auto-compaction-retention: 10s}";
 const TIMEOUT: Duration = Duration::from_mins(10);
-/// Is not measured at the start of a turn, because the job first fetches the changes that it has
+/// The start of a turn is not measured, because the job first fetches the changes that it has
 /// missed, and a snapshot first fills the buffers of a stopped job. The member's work for the watch
 /// goes on for longer, so the comparison leaves out most of it.
 const SETTLING_TIME: Duration = Duration::from_millis(300);
-/// Well below the job's timeouts, so that it keeps its connections.
+/// This is well below the job's timeouts, so that it keeps its connections.
 const STOPPED_TIME: Duration = Duration::from_millis(900);
 
-pub(crate) fn measure(engine: &Engine, settings: &Settings) -> Results {
-    let backups = Home::new();
-    let (cluster, _) = engine.start(declare_cluster(engine));
-    let url = find_leader_url(&cluster);
-    let fill = "put --sequential --clients 32 --total 65536 --value-size 16384 --prefix large/";
-    run_load(&url, &fill.split(' ').collect::<Vec<_>>());
-    std::thread::sleep(Duration::from_secs(3));
+pub(crate) fn snapshot(trial: &mut Trial) {
+    let cluster = trial.engine.declare(1, &[QUOTA]);
+    let url = start_and_fill(trial, &cluster);
+    let member = cluster.engine(&cluster.leader());
+    // This resets the peak of the process's memory; see proc_pid_clear_refs(5).
+    fs::write(format!("/proc/{}/clear_refs", member.pid), "5").expect("the member runs");
+    let before_kib = member.resident_kib();
+    trial.record("download", seconds(|| download(&url, trial.size)), "s", Unchecked);
+    let added = kib_to_mib(member.peak_kib().saturating_sub(before_kib));
+    trial.record("RSS added by it", added, "MiB", Below(64.0));
+
+    let puts = |seconds| Load::start(&url, &format!("put --clients 100 --duration {seconds}s"));
+    let rate_alone = || puts(3 * trial.options.seconds).wait().rate();
+    // The speed of a machine drifts, so the rate alone is measured before and after the snapshot.
+    let before = rate_alone();
+    let load = puts(600);
+    download(&url, trial.size);
+    let meanwhile = load.stop().rate();
+    let ratio = meanwhile / f64::midpoint(before, rate_alone());
+    trial.record("puts during it, to those without", ratio, "", AtLeast(0.7));
+}
+
+/// Receives a snapshot and discards it, because a real client writes it to another machine's disk.
+fn download(url: &str, data_mib: u64) {
+    wire::block_on(async {
+        let mut client = MaintenanceClient::new(wire::channel(url));
+        let response = client.snapshot(SnapshotRequest {}).await;
+        let (mut blobs, mut bytes) = (response.expect("a snapshot begins").into_inner(), 0);
+        while let Some(message) = blobs.message().await.expect("the snapshot is complete") {
+            bytes += message.blob.len() as u64;
+        }
+        assert!(bytes > data_mib << 20, "the snapshot has only {bytes} bytes");
+    });
+}
+
+pub(crate) fn backup(trial: &mut Trial) {
+    let (engine, backups) = (trial.engine, Home::new());
+    let declare = || engine.declare(3, &[QUOTA, COMPACTION]).patient(TIMEOUT);
+    let cluster = declare();
+    let url = start_and_fill(trial, &cluster);
     let revision = wire::status(&url).expect("the leader answers").revision;
 
-    let (job, begun) = (Job::start(&cluster, backups.dir()), now());
-    job.wait_for_log("stored a full", 1);
-    let quiet_seconds = begun.elapsed().as_secs_f64();
+    let job = Job::start(&cluster, backups.dir());
+    trial.record("full, no load", seconds(|| job.wait_for_log("stored a full", 1)), "s", Unchecked);
+    back_up_beside_puts(trial, &cluster, &url, job);
+    drop(cluster);
 
-    let put = ["put", "--clients", "100", "--key-space", "1000", "--duration", "3600s"];
-    let load = RunningLoad::start(&url, &put);
+    let (restored, dir) = (declare(), backups.dir().display());
+    let from = format!("{{store: {{path: {dir}/store}}, identityFile: {dir}/key}}");
+    restored.declare(&[&format!("restore: {{from: {from}, at: {{revision: {revision}}}}}")]);
+    trial.record("restore to three voters", seconds(|| restored.up()), "s", Below(60.0));
+}
+
+/// Measures how much a job slows down 100 clients: first between two fulls, then during one.
+fn back_up_beside_puts(trial: &mut Trial, cluster: &Cluster, url: &str, job: Job) {
+    let load = Load::start(url, "put --clients 100 --key-space 1000 --duration 3600s");
     // This builds up the history that the cluster has from then on.
     std::thread::sleep(Duration::from_secs(15));
-    let changes = job.compare_rates(&url, Puts::default(), |turns| turns >= 5 * settings.seconds);
+    let changes = job.compare_rates(url, Puts::default(), |it| it >= 5 * trial.options.seconds);
     // The job takes a full when the roles have changed.
     cluster.etcdctl_says(3, &["role", "add", "any"]);
     job.wait_for_log("taking a full", 2);
@@ -56,38 +103,29 @@ pub(crate) fn measure(engine: &Engine, settings: &Settings) -> Results {
     // A member reads all its data before it sends any, and stopping the job would not stop that.
     let mut running = Puts::default();
     while !job.is_downloading() && !is_stored() {
-        running.measure(&url, Duration::from_secs(1));
+        running.measure(url, Duration::from_secs(1));
     }
-    let full = job.compare_rates(&url, running, |_| is_stored());
+    let full = job.compare_rates(url, running, |_| is_stored());
     let busy_seconds = begun.elapsed().saturating_sub(full.stopped.time).as_secs_f64();
-    let job_kib = job.process.peak_kib();
+    let job_mib = kib_to_mib(job.process.peak_kib());
     assert_eq!(job.count_in_log("taking a full"), 2, "the changes have no gap");
     load.stop();
-    drop(job);
-    eprintln!("  puts a second: changes {changes}; full {full}");
-    drop(cluster);
 
-    let (restored, dir, begun) = (declare_cluster(engine), backups.dir().display(), now());
-    let from = format!("{{store: {{path: {dir}/store}}, identityFile: {dir}/key}}");
-    restored.declare(&[&format!("restore: {{from: {from}, at: {{revision: {revision}}}}}")]);
-    restored.up();
-    vec![
-        ("backup-time", quiet_seconds),
-        ("backup-busy-time", busy_seconds),
-        ("backup-memory", as_f64(job_kib) / 1024.0),
-        ("backup-puts", full.ratio()),
-        ("backup-changes", changes.ratio()),
-        ("backup-restore", begun.elapsed().as_secs_f64()),
-    ]
+    eprintln!("  puts a second: changes {changes}; full {full}");
+    trial.record("full beside 100 clients", busy_seconds, "s", Below(180.0));
+    trial.record("puts during it, to a stopped job", full.ratio(), "", AtLeast(0.65));
+    trial.record("puts between fulls, to a stopped job", changes.ratio(), "", Unchecked);
+    trial.record("peak RSS of the job", job_mib, "MiB", Below(64.0));
 }
 
-fn declare_cluster(engine: &Engine) -> Cluster {
-    let mut cluster = engine.declare_cluster(3).patient(TIMEOUT);
-    cluster.spec.options.push(format!("quotaBackendBytes: {}", 8_u64 << 30));
-    // Without compactions, the growing history would slow the puts down, with or without a full.
-    cluster.spec.options.push("settings: {auto-compaction-retention: 10s}".to_owned());
-    cluster.write_spec();
-    cluster
+/// Starts a cluster and fills it with values of 16 KiB. Returns the client URL of its leader.
+fn start_and_fill(trial: &Trial, cluster: &Cluster) -> String {
+    trial.engine.start(cluster);
+    let (url, keys) = (leader_url(cluster), trial.size * 64);
+    let load = "put --sequential --clients 32 --value-size 16KiB --prefix large/";
+    Load::run(&url, &format!("{load} --total {keys} --key-space {keys}"));
+    settle();
+    url
 }
 
 /// A running `quorate backup run`, which is killed when this is dropped.
@@ -105,13 +143,8 @@ impl Job {
         #[allow(deprecated, reason = "this is the kind of key that age-keygen makes")]
         fs::write(&key, age::x25519::Identity::generate().to_string().expose_secret()).unwrap();
         let mut command = Command::new(quorate_binary());
-        command.args([
-            "backup",
-            "run",
-            "--no-drill",
-            "--endpoints",
-            &cluster.endpoints().join(","),
-        ]);
+        command.args(["backup", "run", "--no-drill"]);
+        command.arg("--endpoints").arg(cluster.endpoints().join(","));
         command.arg("--store").arg(store).arg("--identity-file").arg(key);
         command.arg("--scratch-dir").arg(dir);
         command.stdin(Stdio::null()).stderr(File::create(&log).unwrap());
@@ -155,6 +188,13 @@ impl Job {
     }
 }
 
+impl Drop for Job {
+    fn drop(&mut self) {
+        // This fails only if the job has ended already.
+        let _ = self.child.kill().and_then(|()| self.child.wait());
+    }
+}
+
 /// The puts in several turns.
 #[derive(Default)]
 struct Puts {
@@ -193,12 +233,5 @@ impl Rates {
 impl fmt::Display for Rates {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:.0} with the job, {:.0} without", self.running.rate(), self.stopped.rate())
-    }
-}
-
-impl Drop for Job {
-    fn drop(&mut self) {
-        // This fails only if the job has ended already.
-        let _ = self.child.kill().and_then(|()| self.child.wait());
     }
 }

@@ -1,24 +1,74 @@
-//! Functions that the benchmarks share: the time until a cluster answers again, values from reports
-//! of `quorate bench`, and medians.
+//! Measures times and memory, and waits for members to answer.
 
-use std::future::Future;
 use std::time::{Duration, Instant};
 
 use quorate_io::proto::etcdserverpb::kv_client::KvClient;
 use quorate_io::proto::etcdserverpb::{PutRequest, RangeRequest};
+use quorate_testkit::cluster::Cluster;
+use quorate_testkit::process::{Process, Signal};
 use quorate_testkit::wait::now;
 use quorate_testkit::wire::{block_on, channel};
-use serde_json::Value;
 use tokio::sync::mpsc;
-
-/// The number at this place of a JSON report, such as `/latencyMs/p99`.
-pub(crate) fn report_value(report: &Value, path: &str) -> f64 {
-    report.pointer(path).and_then(Value::as_f64).unwrap_or_else(|| panic!("{path} in {report:#}"))
-}
+use tonic::transport::Channel;
 
 #[allow(clippy::cast_precision_loss, reason = "what is counted here is small")]
 pub(crate) fn as_f64(number: u64) -> f64 {
     number as f64
+}
+
+pub(crate) fn kib_to_mib(kib: u64) -> f64 {
+    as_f64(kib) / 1024.0
+}
+
+/// How many seconds an action takes.
+pub(crate) fn seconds(action: impl FnOnce()) -> f64 {
+    let begun = now();
+    action();
+    begun.elapsed().as_secs_f64()
+}
+
+/// Gives members the time to finish what they write after a load, such as checkpoints.
+pub(crate) fn settle() {
+    std::thread::sleep(Duration::from_secs(3));
+}
+
+/// For each member, the process that serves requests: an etcd, or the node with Quorate's engine.
+pub(crate) fn members(cluster: &Cluster) -> Vec<Process> {
+    cluster.spec.names().iter().map(|node| cluster.engine(node)).collect()
+}
+
+/// The memory of the largest of these processes.
+pub(crate) fn largest_mib(processes: &[Process], memory_kib: fn(Process) -> u64) -> f64 {
+    kib_to_mib(processes.iter().copied().map(memory_kib).max().unwrap_or(0))
+}
+
+/// The processor time that these processes have used so far.
+pub(crate) fn cpu_seconds(processes: &[Process]) -> f64 {
+    const TICKS_PER_SECOND: f64 = 100.0;
+    as_f64(processes.iter().map(|it| it.cpu_ticks()).sum()) / TICKS_PER_SECOND
+}
+
+/// Stops `quorate up` and all members in an orderly way, and returns the seconds that this took.
+pub(crate) fn stop_seconds(cluster: &Cluster) -> f64 {
+    seconds(|| assert_eq!(cluster.interrupt_up(Signal::TERM), Some(0), "{}", cluster.printed()))
+}
+
+/// Starts a stopped cluster, and returns the seconds until each member has answered a read.
+pub(crate) fn restart_seconds(cluster: &Cluster, timeout: Duration) -> f64 {
+    seconds(|| {
+        cluster.start_up(&[]);
+        for endpoint in cluster.endpoints() {
+            time_of_first_success(&[endpoint], timeout, can_read);
+        }
+    })
+}
+
+/// The number of keys in a range.
+pub(crate) fn count_keys(channel: &Channel, [key, end]: [&'static str; 2]) -> u64 {
+    let (key, range_end) = (key.into(), end.into());
+    let request = RangeRequest { key, range_end, count_only: true, ..Default::default() };
+    let response = block_on(KvClient::new(channel.clone()).range(request));
+    response.expect("the member counts its keys").into_inner().count.unsigned_abs()
 }
 
 /// Whether the member at this endpoint acknowledges a put.
@@ -28,7 +78,7 @@ pub(crate) async fn can_write(endpoint: String) -> bool {
 }
 
 /// Whether the member at this endpoint answers a linearizable read.
-pub(crate) async fn can_read(endpoint: String) -> bool {
+async fn can_read(endpoint: String) -> bool {
     let range = RangeRequest { key: "after".into(), ..Default::default() };
     KvClient::new(channel(&endpoint)).range(range).await.is_ok()
 }
@@ -71,17 +121,4 @@ where
             }
         }
     })
-}
-
-/// The median. `None` if there are no values.
-pub(crate) fn median(values: &[f64]) -> Option<f64> {
-    let mut sorted = values.to_vec();
-    sorted.sort_by(f64::total_cmp);
-    let (low, high) = (sorted.len().checked_sub(1)? / 2, sorted.len() / 2);
-    Some(f64::midpoint(sorted[low], sorted[high]))
-}
-
-/// Formats a value with about three significant digits; more would only be noise.
-pub(crate) fn format_short(value: f64) -> String {
-    if value >= 100.0 { format!("{value:.0}") } else { format!("{value:.2}") }
 }
