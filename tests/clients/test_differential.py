@@ -15,4 +15,5 @@ def test_quorate_agrees_with(release):
     tests = "differential::" if release == NEWEST_ETCD else "differential::snapshots"
     command = [Path(os.environ["CLIENTS_DIR"]) / "differential.test", tests]
     programs = {"ETCD": release / "etcd", "ETCDUTL": release / "etcdutl"}
+    programs["QUORATE_TEST_BINARY"] = os.environ["QUORATE"]
     subprocess.run(command, env=os.environ | programs, check=True)

@@ -3,74 +3,31 @@
 #![allow(missing_docs, reason = "a test has no outside")]
 
 use std::io::{Read, Write};
-use std::net::{Ipv4Addr, TcpListener};
+use std::net::TcpListener;
 use std::process::{Child, Command, Output, Stdio};
 use std::time::Duration;
 
+use quorate_testkit::member::{Engine, Member};
+use quorate_testkit::ports::free_port;
 use quorate_testkit::wait::{eventually, now};
 use quorate_testkit::wire;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
-use tempfile::TempDir;
 
 const SOON: Duration = Duration::from_mins(2);
 
-/// One etcd on an address of its own.
-struct Etcd {
-    home: TempDir,
-    addresses: quorate_testkit::spec::Addresses,
-    child: Child,
-}
+/// An etcd that serves.
+struct Etcd(Member);
 
 impl Etcd {
     fn start() -> Etcd {
-        let home = TempDir::new().expect("a directory");
-        let addresses = quorate_testkit::spec::Addresses::claim();
-        let child = Etcd::spawn(&home, &addresses);
-        let etcd = Etcd { home, addresses, child };
-        etcd.serves();
-        etcd
-    }
-
-    fn spawn(home: &TempDir, addresses: &quorate_testkit::spec::Addresses) -> Child {
-        let (client, peer) =
-            (Etcd::client(addresses), format!("http://{}:2380", addresses.host(1)));
-        let log = std::fs::File::options()
-            .create(true)
-            .append(true)
-            .open(home.path().join("log"))
-            .expect("a file");
-        Command::new("etcd")
-            .env_clear()
-            .arg("--data-dir")
-            .arg(home.path().join("data"))
-            .args(["--listen-client-urls", &client, "--advertise-client-urls", &client])
-            .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer])
-            .args(["--initial-cluster", &format!("default={peer}"), "--unsafe-no-fsync=true"])
-            .stdin(Stdio::null())
-            .stdout(log.try_clone().expect("a file"))
-            .stderr(log)
-            .spawn()
-            .expect("etcd can be started")
-    }
-
-    fn client(addresses: &quorate_testkit::spec::Addresses) -> String {
-        format!("http://{}:2379", addresses.host(1))
-    }
-
-    fn endpoint(&self) -> String {
-        Etcd::client(&self.addresses)
-    }
-
-    fn serves(&self) {
-        eventually("etcd to serve", SOON, || {
-            let status = wire::status(&self.endpoint())?;
-            if status.leader == 0 { Err("no leader".to_owned()) } else { Ok(()) }
-        });
+        let member = Member::new(Engine::Etcd, "default").with_flags(&["--unsafe-no-fsync=true"]);
+        member.start(&[]).serves();
+        Etcd(member)
     }
 
     fn revision(&self) -> i64 {
-        eventually("etcd to answer", SOON, || wire::status(&self.endpoint())).revision
+        eventually("etcd to answer", SOON, || wire::status(&self.0.client)).revision
     }
 
     /// Waits until so much has been written since that revision: a load is under way.
@@ -83,21 +40,8 @@ impl Etcd {
     }
 
     fn keys(&self, prefix: &str) -> Vec<Vec<u8>> {
-        let keys = || wire::local_keys(&self.endpoint(), prefix);
+        let keys = || wire::local_keys(&self.0.client, prefix);
         eventually("etcd to answer", SOON, keys).into_keys().collect()
-    }
-
-    fn signal(&self, signal: Signal) {
-        kill_process(Pid::from_child(&self.child), signal).expect("it runs");
-    }
-
-    fn kill(&mut self) {
-        self.child.kill().expect("it runs");
-        self.child.wait().expect("it has ended");
-    }
-
-    fn restart(&mut self) {
-        self.child = Etcd::spawn(&self.home, &self.addresses);
     }
 
     /// Runs a load on it.
@@ -109,16 +53,9 @@ impl Etcd {
     /// Starts a load on it.
     fn begin(&self, args: &[&str]) -> Child {
         command(args)
-            .args(["--endpoints", &self.endpoint(), "-o", "json"])
+            .args(["--endpoints", &self.0.client, "-o", "json"])
             .spawn()
             .expect("the program under test")
-    }
-}
-
-impl Drop for Etcd {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 
@@ -146,7 +83,8 @@ fn milliseconds(report: &Value, name: &str) -> f64 {
 }
 
 #[test]
-fn what_the_report_counts_is_what_the_member_has() {
+#[ignore = "needs etcd"]
+fn what_the_report_counts_is_what_the_member_has_on_a_real_etcd() {
     let etcd = Etcd::start();
     let before = etcd.revision();
     let put = ["put", "--sequential", "--total", "700", "--key-space", "500", "--clients", "20"];
@@ -177,7 +115,8 @@ fn what_the_report_counts_is_what_the_member_has() {
 }
 
 #[test]
-fn equal_seeds_write_equal_keys_whatever_the_clients() {
+#[ignore = "needs etcd"]
+fn equal_seeds_write_equal_keys_whatever_the_clients_on_a_real_etcd() {
     let etcd = Etcd::start();
     let put = ["put", "--total", "400", "--prefix", "s/", "--key-size", "20"];
     etcd.load(&[&put[..], &["--clients", "1"]].concat());
@@ -190,7 +129,8 @@ fn equal_seeds_write_equal_keys_whatever_the_clients() {
 }
 
 #[test]
-fn every_watcher_sees_every_put_and_strange_writes_count_for_nothing() {
+#[ignore = "needs etcd"]
+fn every_watcher_sees_every_put_and_strange_writes_count_for_nothing_on_a_real_etcd() {
     let etcd = Etcd::start();
     let watch = ["watch", "--watchers", "120", "--total", "25"];
     // Another writer of the watched key.
@@ -212,7 +152,8 @@ fn every_watcher_sees_every_put_and_strange_writes_count_for_nothing() {
 }
 
 #[test]
-fn an_interrupt_ends_a_load_at_once_and_prints_what_was_measured() {
+#[ignore = "needs etcd"]
+fn an_interrupt_ends_a_load_at_once_and_prints_what_was_measured_on_a_real_etcd() {
     let etcd = Etcd::start();
     let long = ["--duration", "10m"];
     for (load, writes) in
@@ -233,15 +174,16 @@ fn an_interrupt_ends_a_load_at_once_and_prints_what_was_measured() {
 }
 
 #[test]
-fn a_rate_is_kept_and_a_stall_is_not_hidden_by_what_it_held_up() {
+#[ignore = "needs etcd"]
+fn a_rate_is_kept_and_a_stall_is_not_hidden_by_what_it_held_up_on_a_real_etcd() {
     let etcd = Etcd::start();
     let rate = ["put", "--rate", "200", "--duration", "4s", "--clients", "2"];
     let before = etcd.revision();
     let child = etcd.begin(&rate);
     etcd.takes(20, before);
-    etcd.signal(Signal::STOP);
+    etcd.0.signal(Signal::STOP);
     std::thread::sleep(Duration::from_secs(2));
-    etcd.signal(Signal::CONT);
+    etcd.0.signal(Signal::CONT);
     let (code, report) = read(child.wait_with_output().expect("it ends"));
     assert_eq!((code, number(&report, "operations")), (Some(0), 800), "{report:#}");
     // Half of the operations were due during the stall, though only two were under way.
@@ -249,18 +191,16 @@ fn a_rate_is_kept_and_a_stall_is_not_hidden_by_what_it_held_up() {
 }
 
 #[test]
-fn errors_are_counted_by_their_text_and_the_load_goes_on_when_the_member_is_back() {
-    let mut etcd = Etcd::start();
+#[ignore = "needs etcd"]
+fn errors_are_counted_by_their_text_and_the_load_goes_on_when_the_member_is_back_on_a_real_etcd() {
+    let etcd = Etcd::start();
     // Long enough for a start that a busy machine makes long.
     let first = etcd.revision();
     let child = etcd.begin(&["put", "--clients", "5", "--duration", "15s", "--timeout", "2s"]);
     etcd.takes(20, first);
-    etcd.kill();
-    let before = {
-        etcd.restart();
-        etcd.serves();
-        etcd.revision()
-    };
+    etcd.0.kill();
+    etcd.0.start(&[]).serves();
+    let before = etcd.revision();
     let (code, report) = read(child.wait_with_output().expect("it ends"));
     assert_eq!((code, &report["end"]), (Some(3), &Value::from("complete")), "{report:#}");
     let texts = report["errorTexts"].as_object().expect("texts");
@@ -279,9 +219,8 @@ fn errors_are_counted_by_their_text_and_the_load_goes_on_when_the_member_is_back
 
 #[test]
 fn what_is_no_member_ends_the_command_with_4_and_one_line() {
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
-    let port = listener.local_addr().expect("an address").port();
-    let endpoint = format!("127.0.0.1:{port}");
+    let endpoint = format!("127.0.0.1:{}", free_port("127.0.0.1"));
+    let listener = TcpListener::bind(&endpoint).expect("a port");
     let server = std::thread::spawn(move || {
         // Plain HTTP, garbage, and nothing at all.
         for answer in [&b"HTTP/1.1 400 Bad Request\r\n\r\n"[..], &[0xff; 4096], b""] {
@@ -331,14 +270,15 @@ fn what_cannot_be_meant_is_refused_before_anything_is_sent() {
 }
 
 #[test]
-fn the_table_says_who_loaded_whom_with_how_many_connections() {
+#[ignore = "needs etcd"]
+fn the_table_says_who_loaded_whom_with_how_many_connections_on_a_real_etcd() {
     let etcd = Etcd::start();
     let args = ["put", "--total", "50", "--clients", "4", "--connections", "2"];
-    let output = command(&args).env("ETCDCTL_ENDPOINTS", etcd.endpoint()).output();
+    let output = command(&args).env("ETCDCTL_ENDPOINTS", &etcd.0.client).output();
     let output = output.expect("it ends");
     let table = String::from_utf8_lossy(&output.stdout);
     let first = table.lines().next().unwrap_or_default();
-    for part in ["put", "4 clients", "256 B", "2 connections", &etcd.endpoint()] {
+    for part in ["put", "4 clients", "256 B", "2 connections", &etcd.0.client] {
         assert!(first.contains(part), "{part}: {table}");
     }
     for part in ["operations       50", "errors           none", "p99.9", "max"] {

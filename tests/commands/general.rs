@@ -148,7 +148,9 @@ fn the_usage_of_the_plugin_shows_what_its_user_types() {
 }
 
 #[test]
-fn the_commands_of_the_readme_and_the_tour_work_and_the_live_page_has_their_steps() {
+#[ignore = "needs etcd"]
+fn the_commands_of_the_readme_and_the_tour_work_and_the_live_page_has_their_steps_with_a_real_etcdctl()
+ {
     const READ_PAGE: &str = r#"
         timeout 60 quorate ui --port 0 >ui.log 2>&1 &
         until url=$(grep -so 'http://[^ ]*' ui.log); do sleep 0.1; done

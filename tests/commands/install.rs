@@ -11,10 +11,10 @@ use std::net::TcpListener;
 use std::process::Command;
 use std::{env, fs, thread};
 
+use quorate_testkit::namespaces::{MACHINE, assert_on_own_machine, printed_by, test_in, unshare};
+
 /// The directory that becomes `/var/lib`. It is set only for the process inside of the namespaces.
 const DISK_VARIABLE: &str = "QUORATE_TEST_INSTALL_DISK";
-const NAMESPACES: [&str; 6] =
-    ["--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"];
 
 /// This host is 192.0.2.1. The local route lets a test answer for .2 and .3, although no interface
 /// has them. All other addresses are silent.
@@ -74,7 +74,8 @@ spec:
 const INSTALL: &str = "./quorate install -f cluster.yaml";
 
 #[test]
-fn a_host_is_installed_upgraded_and_handed_to_the_package_and_keeps_its_engine() {
+#[ignore = "needs etcd"]
+fn a_host_is_installed_upgraded_and_handed_to_the_package_and_keeps_its_engine_with_a_real_etcd() {
     on_new_host(|| {
         let agent = || run("xargs -0 </proc/$(cat properties/quorate.service.MainPID)/cmdline", 0);
         let printed = run_without_change(&format!("{INSTALL} --check"), 0);
@@ -132,7 +133,8 @@ fn the_quick_start_leaves_an_agent_that_waits_for_the_other_hosts() {
 }
 
 #[test]
-fn bad_input_is_refused_in_one_line_even_with_force() {
+#[ignore = "needs etcd"]
+fn bad_input_is_refused_in_one_line_even_with_force_with_a_real_etcd() {
     on_new_host(|| {
         for (command, reason) in [
             (install_edited("s/nodes/nodse/"), "nodse"),
@@ -154,7 +156,8 @@ fn bad_input_is_refused_in_one_line_even_with_force() {
 }
 
 #[test]
-fn all_that_is_in_the_way_is_reported_at_once_and_can_be_overridden() {
+#[ignore = "needs etcd"]
+fn all_that_is_in_the_way_is_reported_at_once_and_can_be_overridden_with_a_real_etcd() {
     on_new_host(|| {
         let _taken = TcpListener::bind("0.0.0.0:2380").unwrap();
         run(
@@ -266,31 +269,23 @@ fn an_agent_that_ends_at_once_fails_the_installation() {
 /// host when the story ends.
 fn on_new_host(story: impl FnOnce()) {
     if env::var_os(DISK_VARIABLE).is_some() {
-        let is_apart = std::process::id() == 1 && run("ip -o address", 0).is_empty();
-        assert!(is_apart, "{DISK_VARIABLE} is set outside of the namespaces");
+        assert_on_own_machine();
         run(SET_UP_HOST, 0);
         fs::write("/run/cluster.yaml", CLUSTER_FILE).unwrap();
         fs::write("/run/bin/systemctl", SYSTEMCTL).unwrap();
         run("chmod 755 bin/systemctl; chmod 644 cluster.yaml", 0);
         return story();
     }
-    let test = quorate_testkit::test_name();
     let disk = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let unshare = || {
-        let mut command = Command::new("setpriv");
-        command.args(["--pdeathsig", "KILL", "unshare"]).args(NAMESPACES);
-        command.env(DISK_VARIABLE, disk.path()).env("QUORATE", env!("CARGO_BIN_EXE_quorate"));
-        command
-    };
-    let probe = unshare().args(["sh", "-ec", SET_UP_HOST]).output();
+    let variables =
+        [(DISK_VARIABLE, disk.path()), ("QUORATE", env!("CARGO_BIN_EXE_quorate").as_ref())];
+    let probe = unshare(MACHINE).envs(variables).args(["sh", "-ec", SET_UP_HOST]).output();
     if !probe.as_ref().is_ok_and(|it| it.status.success()) {
         return quorate_testkit::skip_outside_ci(&format!(
             "needs root, namespaces and overlayfs: {probe:?}"
         ));
     }
-    let output = unshare().arg(env::current_exe().unwrap()).args(["--exact", &test]).output();
-    let printed = String::from_utf8(output.unwrap().stdout).unwrap();
-    assert!(printed.contains(" 1 passed;"), "{printed}");
+    printed_by(test_in(MACHINE, &quorate_testkit::test_name()).envs(variables));
 }
 
 /// Runs a script in `/run` that has to end with this exit code, and returns all that it printed.

@@ -4,25 +4,17 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
 
 use quorate_cluster::founding_member_id;
 use quorate_cluster::render::{NodeConfig, print_env, print_flags, print_systemd, print_yaml};
+use quorate_testkit::member::{Engine, Member, bare};
+use quorate_testkit::namespaces::shell;
 use quorate_testkit::ports::free_port;
 
 const HOST: &str = "127.0.3.17";
 const ODD: &str = "it's \"odd\" $HOME `id` %n 100% \\ #1";
-
-struct Engine(Child);
-
-impl Drop for Engine {
-    fn drop(&mut self) {
-        // Nothing can be done about a child that is gone already.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
 
 fn config(root: &Path) -> NodeConfig {
     let [peer, client, other] = [(); 3].map(|()| format!("http://{HOST}:{}", free_port(HOST)));
@@ -50,23 +42,16 @@ fn config(root: &Path) -> NodeConfig {
     }
 }
 
-/// An etcd that knows nothing of this test's own environment.
-fn bare(program: &str) -> Command {
-    let mut command = Command::new(program);
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    command.env_clear().env("PATH", path).stdout(Stdio::null()).stderr(Stdio::null());
-    command
-}
-
 /// Starts the engine and asks it, as soon as it answers, which member it is.
 fn check(mut start: Command, config: &NodeConfig) {
-    let mut engine = Engine(start.spawn().expect("started"));
+    let etcd = Member::new(Engine::Etcd, ODD);
+    etcd.spawn(&mut start);
     let endpoints = config.advertise_client_urls.join(",");
     let answer = (0..200).find_map(|_| {
-        assert_eq!(engine.0.try_wait().expect("a child"), None, "etcd has ended");
+        etcd.assert_alive();
         std::thread::sleep(Duration::from_millis(50));
         let mut list = bare("etcdctl");
-        list.env("ETCDCTL_API", "3").stdout(Stdio::piped());
+        list.env("ETCDCTL_API", "3");
         list.args(["--endpoints", &endpoints, "member", "list", "-w", "json"]);
         let output = list.output().expect("etcdctl");
         output.status.success().then_some(output.stdout)
@@ -81,6 +66,7 @@ fn check(mut start: Command, config: &NodeConfig) {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn a_shell_reads_the_environment_file() {
     let root = tempfile::tempdir().expect("a directory");
     let config = config(root.path());
@@ -92,6 +78,7 @@ fn a_shell_reads_the_environment_file() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn etcd_reads_the_config_file() {
     let root = tempfile::tempdir().expect("a directory");
     let config = config(root.path());
@@ -103,6 +90,7 @@ fn etcd_reads_the_config_file() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn a_shell_reads_the_flags_and_so_does_etcd() {
     let root = tempfile::tempdir().expect("a directory");
     let first = config(root.path());
@@ -119,18 +107,11 @@ fn a_shell_reads_the_flags_and_so_does_etcd() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn the_unit_starts_etcd_as_systemd_would() {
     let root = tempfile::tempdir().expect("a directory");
     let config = config(root.path());
-    let engine = String::from_utf8(
-        bare("sh")
-            .args(["-c", "command -v etcd"])
-            .stdout(Stdio::piped())
-            .output()
-            .expect("sh")
-            .stdout,
-    );
-    let engine = engine.expect("a path").trim().to_owned();
+    let engine = shell("command -v etcd").trim().to_owned();
     let unit = print_systemd(&config, &engine).expect("printed");
     let (exec, environment) = as_systemd(&unit);
     assert_eq!(exec, [&*engine]);

@@ -8,15 +8,31 @@ use std::time::Duration;
 
 use quorate_client::{Client, Credentials};
 use quorate_io::tls::{KeyPairFiles, Tls, TlsFile, TlsSettings};
+use quorate_testkit::member::Engine;
+use quorate_testkit::namespaces::shell;
+use quorate_testkit::on_etcd;
 use quorate_testkit::spec::write_whole;
 use quorate_testkit::wait::eventually;
 use quorate_testkit::wire::block_on;
 use serde_json::Value;
 
 use crate::adoption::{NOBODY, etcd, power_on_with_systemd, release, user_of_etcd};
-use crate::apart::{in_lab, shell};
+use crate::apart::in_lab;
 use crate::host::{Host, delete_dir_if_exists};
 use crate::lab::{A_WHILE, CLUSTER, Ids, Lab, require, wait_for};
+
+on_etcd![
+    #[ignore = "for `make torture`"]
+    a_cluster_like_pigstys_keeps_its_certificates_user_and_passwords,
+    #[ignore = "for `make torture`"]
+    a_cluster_like_kubesprays_keeps_its_metrics_and_gets_renewed_certificates_and_a_new_host,
+    #[ignore = "for `make torture`"]
+    a_cluster_like_kubeaszs_keeps_plain_text_on_loopback_and_nowhere_else,
+    #[ignore = "restarts every member eight times; for `make torture`"]
+    a_cluster_like_autobases_changes_to_its_own_ca_and_back_and_supplies_an_application,
+    #[ignore = "for `make torture`"]
+    a_cluster_with_passwords_and_tls_only_for_clients_survives_an_outage_and_is_recovered,
+];
 
 const PASSWORD: &str = "a secret";
 
@@ -300,10 +316,8 @@ fn reaches_identity(host: &Host, identity: &Value) {
     host.is_healthy();
 }
 
-#[test]
-#[ignore = "for `make torture`"]
-fn a_cluster_like_pigstys_keeps_its_certificates_user_and_passwords() {
-    in_lab(|lab| {
+fn a_cluster_like_pigstys_keeps_its_certificates_user_and_passwords(engine: Engine) {
+    in_lab(engine, |lab| {
         let (application, [first, second, third]) = (PIGSTY.set_up(lab), lab.three());
         let (ids, writes) = (application.ids(), application.write());
         assert!(first.quorate(&["adopt"]).stderr.contains("--root-password-file"));
@@ -342,10 +356,10 @@ fn a_cluster_like_pigstys_keeps_its_certificates_user_and_passwords() {
     });
 }
 
-#[test]
-#[ignore = "for `make torture`"]
-fn a_cluster_like_kubesprays_keeps_its_metrics_and_gets_renewed_certificates_and_a_new_host() {
-    in_lab(|lab| {
+fn a_cluster_like_kubesprays_keeps_its_metrics_and_gets_renewed_certificates_and_a_new_host(
+    engine: Engine,
+) {
+    in_lab(engine, |lab| {
         let (application, [first, second, third]) = (KUBESPRAY.set_up(lab), lab.three());
         let (writes, file) = (application.write(), KUBESPRAY.adopt(lab, &[]));
         let metrics =
@@ -391,10 +405,8 @@ fn a_cluster_like_kubesprays_keeps_its_metrics_and_gets_renewed_certificates_and
     });
 }
 
-#[test]
-#[ignore = "for `make torture`"]
-fn a_cluster_like_kubeaszs_keeps_plain_text_on_loopback_and_nowhere_else() {
-    in_lab(|lab| {
+fn a_cluster_like_kubeaszs_keeps_plain_text_on_loopback_and_nowhere_else(engine: Engine) {
+    in_lab(engine, |lab| {
         let (application, [first, second, _]) = (KUBEASZ.set_up(lab), lab.three());
         let writes = application.write();
         let file = first.quorate(&["adopt"]).ok();
@@ -415,10 +427,10 @@ fn a_cluster_like_kubeaszs_keeps_plain_text_on_loopback_and_nowhere_else() {
     });
 }
 
-#[test]
-#[ignore = "restarts every member eight times; for `make torture`"]
-fn a_cluster_like_autobases_changes_to_its_own_ca_and_back_and_supplies_an_application() {
-    in_lab(|lab| {
+fn a_cluster_like_autobases_changes_to_its_own_ca_and_back_and_supplies_an_application(
+    engine: Engine,
+) {
+    in_lab(engine, |lab| {
         let (application, hosts @ [first, second, _]) = (AUTOBASE.set_up(lab), lab.three());
         let (ids, file) = (application.ids(), AUTOBASE.adopt(lab, &[]));
         let ca = first.create_ca(&[]);
@@ -462,10 +474,10 @@ fn a_cluster_like_autobases_changes_to_its_own_ca_and_back_and_supplies_an_appli
     });
 }
 
-#[test]
-#[ignore = "for `make torture`"]
-fn a_cluster_with_passwords_and_tls_only_for_clients_survives_an_outage_and_is_recovered() {
-    in_lab(|lab| {
+fn a_cluster_with_passwords_and_tls_only_for_clients_survives_an_outage_and_is_recovered(
+    engine: Engine,
+) {
+    in_lab(engine, |lab| {
         let shape = Shape { schemes: ["https", "http"], ..PIGSTY };
         let (application, [first, second, third]) = (shape.set_up(lab), lab.three());
         let login = "--root-password-file=/etc/etcd.pass";

@@ -6,12 +6,24 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use quorate_testkit::cluster::verify_at;
+use quorate_testkit::member::Engine;
+use quorate_testkit::on_etcd;
 use quorate_testkit::process::Process;
 
 use crate::agent::{ABORT, KILLED};
 use crate::apart::in_lab;
 use crate::host::{Host, delete_dir_if_exists};
 use crate::lab::{A_WHILE, CLUSTER, Ids, Lab, nodes, require, wait_for};
+
+on_etcd![
+    a_cluster_set_up_by_hand_is_adopted_and_released_without_a_failed_write,
+    #[ignore = "for `make torture`"]
+    nothing_is_adopted_with_a_wrong_file_or_while_an_agent_is_missing,
+    #[ignore = "for `make torture`"]
+    an_adopted_cluster_is_repaired_released_and_taken_back_although_its_agents_are_killed,
+    #[ignore = "for `make torture`"]
+    a_single_etcd_is_adopted_and_released,
+];
 
 const CONFIG: &str = "/etc/etcd.conf";
 const BLOCK: &str = "/etc/systemd/system/etcd.service.d/zz-quorate.conf";
@@ -47,7 +59,6 @@ pub(crate) fn power_on_with_systemd(host: &Host) {
     host.shell(SET_UP_HOST);
     let path = format!("/run/bin:{}", std::env::var("PATH").unwrap());
     host.variables.borrow_mut().push(("PATH", path.into()));
-    *host.up_arguments.borrow_mut() = vec!["--engine=etcd".to_owned()];
 }
 
 /// Sets up three etcds by hand, which also listen on loopback and do not run as root.
@@ -105,9 +116,8 @@ pub(crate) fn release(lab: &Lab) {
     prints("all members are released");
 }
 
-#[test]
-fn a_cluster_set_up_by_hand_is_adopted_and_released_without_a_failed_write() {
-    in_lab(|lab| {
+fn a_cluster_set_up_by_hand_is_adopted_and_released_without_a_failed_write(engine: Engine) {
+    in_lab(engine, |lab| {
         let (ids, writer) = (set_up_by_hand(lab), lab.writer());
         let file = adopt(lab, &[]);
         assert!(file.contains("2a787c81fe23f900"), "{file}");
@@ -137,10 +147,8 @@ fn a_cluster_set_up_by_hand_is_adopted_and_released_without_a_failed_write() {
     });
 }
 
-#[test]
-#[ignore = "for `make torture`"]
-fn nothing_is_adopted_with_a_wrong_file_or_while_an_agent_is_missing() {
-    in_lab(|lab| {
+fn nothing_is_adopted_with_a_wrong_file_or_while_an_agent_is_missing(engine: Engine) {
+    in_lab(engine, |lab| {
         let ids = set_up_by_hand(lab);
         let [first, second, third] = lab.three();
         let (file, processes) = (first.quorate(&["adopt"]).ok(), lab.three().map(etcd));
@@ -188,10 +196,10 @@ fn nothing_is_adopted_with_a_wrong_file_or_while_an_agent_is_missing() {
     });
 }
 
-#[test]
-#[ignore = "for `make torture`"]
-fn an_adopted_cluster_is_repaired_released_and_taken_back_although_its_agents_are_killed() {
-    in_lab(|lab| {
+fn an_adopted_cluster_is_repaired_released_and_taken_back_although_its_agents_are_killed(
+    engine: Engine,
+) {
+    in_lab(engine, |lab| {
         let (ids, writer) = (set_up_by_hand(lab), lab.writer());
         let file = adopt(lab, &[(ABORT, "adopt:stamped")]);
         lab.three().iter().for_each(|it| it.prints(KILLED));
@@ -251,10 +259,8 @@ fn an_adopted_cluster_is_repaired_released_and_taken_back_although_its_agents_ar
     });
 }
 
-#[test]
-#[ignore = "for `make torture`"]
-fn a_single_etcd_is_adopted_and_released() {
-    in_lab(|lab| {
+fn a_single_etcd_is_adopted_and_released(engine: Engine) {
+    in_lab(engine, |lab| {
         lab.edit(|spec| spec.nodes = nodes(1));
         let (ids, writer) = (set_up_by_hand(lab), lab.writer());
         adopt(lab, &[]);

@@ -6,17 +6,42 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use quorate_testkit::cluster::SOON;
+use quorate_testkit::member::Engine;
+use quorate_testkit::namespaces::shell;
 use quorate_testkit::process::Signal;
 use quorate_testkit::wait::now;
+use quorate_testkit::{on_both_engines, on_embedded, on_etcd};
 
-use crate::apart::{in_lab, shell};
+use crate::apart::in_lab;
 use crate::host::{Host, delete_dir_if_exists};
 use crate::lab::{A_WHILE, Ids, Lab, leads, require, wait_for};
 
-#[test]
-#[ignore = "for `make torture`"]
-fn a_node_without_an_agent_is_left_alone_until_the_agent_is_back() {
-    in_lab(|lab| {
+on_both_engines![
+    #[ignore = "for `make torture`"]
+    a_node_without_an_agent_is_left_alone_until_the_agent_is_back,
+    a_second_agent_is_refused_and_the_leadership_leaves_a_host_without_one,
+    #[ignore = "for `make torture`"]
+    another_agent_finishes_the_work_of_a_frozen_lead_agent,
+    #[ignore = "for `make torture`"]
+    an_agent_that_was_frozen_with_a_permit_asks_again,
+    #[ignore = "for `make torture`"]
+    with_the_port_of_the_agents_closed_clients_are_served_and_nothing_flaps,
+    #[ignore = "for `make torture`"]
+    agents_that_are_upgraded_at_once_restart_their_nodes_one_at_a_time,
+];
+
+on_embedded![
+    #[ignore = "needs the former release's program in QUORATE_FORMER: `make upgrade`"]
+    hosts_of_the_former_release_are_upgraded_one_after_the_other,
+];
+
+on_etcd![
+    #[ignore = "for `make torture`"]
+    an_etcd_that_is_upgraded_everywhere_is_restarted_one_at_a_time,
+];
+
+fn a_node_without_an_agent_is_left_alone_until_the_agent_is_back(engine: Engine) {
+    in_lab(engine, |lab| {
         lab.set_remediation("unhealthySeconds: 10");
         let (ids, writer) = (lab.found(), lab.writer());
         let [leader, orphan, _] = lab.leader_first();
@@ -37,9 +62,8 @@ fn a_node_without_an_agent_is_left_alone_until_the_agent_is_back() {
     });
 }
 
-#[test]
-fn a_second_agent_is_refused_and_the_leadership_leaves_a_host_without_one() {
-    in_lab(|lab| {
+fn a_second_agent_is_refused_and_the_leadership_leaves_a_host_without_one(engine: Engine) {
+    in_lab(engine, |lab| {
         let (ids, writer) = (lab.found(), lab.writer());
         let [leader, second, third] = lab.leader_first();
         let processes = lab.node_processes();
@@ -68,10 +92,8 @@ fn catch<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
     }
 }
 
-#[test]
-#[ignore = "for `make torture`"]
-fn another_agent_finishes_the_work_of_a_frozen_lead_agent() {
-    in_lab(|lab| {
+fn another_agent_finishes_the_work_of_a_frozen_lead_agent(engine: Engine) {
+    in_lab(engine, |lab| {
         let (ids, writer) = (lab.found(), lab.writer());
         let [_, lost, _] = lab.leader_first();
         let agents = lab.three().map(|host| (host, host.agent()));
@@ -114,10 +136,8 @@ fn freeze_with_a_permit<'a>(lab: &'a Lab, ids: &Ids) -> (&'a Host, String) {
     panic!("each agent has used its permit before it could be frozen");
 }
 
-#[test]
-#[ignore = "for `make torture`"]
-fn an_agent_that_was_frozen_with_a_permit_asks_again() {
-    in_lab(|lab| {
+fn an_agent_that_was_frozen_with_a_permit_asks_again(engine: Engine) {
+    in_lab(engine, |lab| {
         let (ids, writer) = (lab.found(), lab.writer());
         let (frozen, setting) = freeze_with_a_permit(lab, &ids);
         let [_, second, third] = lab.leader_first();
@@ -136,10 +156,8 @@ fn an_agent_that_was_frozen_with_a_permit_asks_again() {
     });
 }
 
-#[test]
-#[ignore = "for `make torture`"]
-fn with_the_port_of_the_agents_closed_clients_are_served_and_nothing_flaps() {
-    in_lab(|lab| {
+fn with_the_port_of_the_agents_closed_clients_are_served_and_nothing_flaps(engine: Engine) {
+    in_lab(engine, |lab| {
         lab.set_remediation("unhealthySeconds: 10");
         let (ids, writer) = (lab.found(), lab.writer());
         let [leader, second, third] = lab.leader_first();
@@ -185,10 +203,8 @@ fn restarts_each_node_once(lab: &Lab, cause: impl FnOnce()) {
     lab.verify(writer).none_failed();
 }
 
-#[test]
-#[ignore = "for `make torture`"]
-fn agents_that_are_upgraded_at_once_restart_their_nodes_one_at_a_time() {
-    in_lab(|lab| {
+fn agents_that_are_upgraded_at_once_restart_their_nodes_one_at_a_time(engine: Engine) {
+    in_lab(engine, |lab| {
         restarts_each_node_once(lab, || {
             upgrade(&lab.dir.join("quorate"));
             for host in lab.three() {
@@ -201,12 +217,10 @@ fn agents_that_are_upgraded_at_once_restart_their_nodes_one_at_a_time() {
     });
 }
 
-#[test]
-#[ignore = "for `make torture`"]
-fn an_etcd_that_is_upgraded_everywhere_is_restarted_one_at_a_time() {
-    in_lab(|lab| {
+fn an_etcd_that_is_upgraded_everywhere_is_restarted_one_at_a_time(engine: Engine) {
+    in_lab(engine, |lab| {
         let etcd = lab.dir.join("etcd");
-        fs::copy(shell(r#"command -v "${QUORATE_TEST_ENGINE:-etcd}""#).trim(), &etcd).unwrap();
+        fs::copy(shell(&format!("command -v {}", engine.program())).trim(), &etcd).unwrap();
         for host in lab.three() {
             host.up_arguments.replace(vec!["--engine".to_owned(), etcd.display().to_string()]);
         }
@@ -214,10 +228,8 @@ fn an_etcd_that_is_upgraded_everywhere_is_restarted_one_at_a_time() {
     });
 }
 
-#[test]
-#[ignore = "needs the former release's program in QUORATE_FORMER: `make upgrade`"]
-fn hosts_of_the_former_release_are_upgraded_one_after_the_other() {
-    in_lab(|lab| {
+fn hosts_of_the_former_release_are_upgraded_one_after_the_other(engine: Engine) {
+    in_lab(engine, |lab| {
         let program = lab.dir.join("quorate");
         replace(&program, std::env::var_os("QUORATE_FORMER").expect("QUORATE_FORMER"));
         lab.edit(|spec| spec.rollout.clear());

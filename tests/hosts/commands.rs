@@ -3,15 +3,27 @@
 use std::io::Write;
 
 use quorate_testkit::linearizability::truth::EMPTY;
+use quorate_testkit::member::Engine;
 use quorate_testkit::process::while_stalled;
-use quorate_testkit::wire;
+use quorate_testkit::{on_both_engines, wire};
 
 use crate::apart::in_lab;
 use crate::lab::{A_WHILE, CLUSTER, leads, require, wait_for};
 
-#[test]
-fn status_and_plan_cover_the_cluster_and_down_concerns_one_host() {
-    in_lab(|lab| {
+on_both_engines![
+    status_and_plan_cover_the_cluster_and_down_concerns_one_host,
+    #[ignore = "for `make torture`"]
+    a_cluster_that_was_deleted_on_every_host_can_be_founded_again,
+    apply_and_replace_work_from_any_host_and_no_agent_writes_to_the_store,
+    #[ignore = "for `make torture`"]
+    an_applied_spec_outlasts_a_reboot_of_all_hosts_with_their_old_files,
+    #[ignore = "for `make torture`"]
+    replace_gives_up_the_member_of_a_silent_host,
+    bad_input_to_a_running_cluster_is_refused_and_changes_nothing,
+];
+
+fn status_and_plan_cover_the_cluster_and_down_concerns_one_host(engine: Engine) {
+    in_lab(engine, |lab| {
         let ids = lab.found();
         let written = lab.verify(lab.writer());
         let processes = lab.node_processes();
@@ -56,10 +68,8 @@ fn status_and_plan_cover_the_cluster_and_down_concerns_one_host() {
     });
 }
 
-#[test]
-#[ignore = "for `make torture`"]
-fn a_cluster_that_was_deleted_on_every_host_can_be_founded_again() {
-    in_lab(|lab| {
+fn a_cluster_that_was_deleted_on_every_host_can_be_founded_again(engine: Engine) {
+    in_lab(engine, |lab| {
         lab.found();
         lab.verify(lab.writer());
         for host in lab.three() {
@@ -77,9 +87,8 @@ fn a_cluster_that_was_deleted_on_every_host_can_be_founded_again() {
     });
 }
 
-#[test]
-fn apply_and_replace_work_from_any_host_and_no_agent_writes_to_the_store() {
-    in_lab(|lab| {
+fn apply_and_replace_work_from_any_host_and_no_agent_writes_to_the_store(engine: Engine) {
+    in_lab(engine, |lab| {
         let ids = lab.found();
         let [_, second, third] = lab.leader_first();
         second.quorate(&["replace", &third.name, "-y"]).ok();
@@ -98,10 +107,8 @@ fn apply_and_replace_work_from_any_host_and_no_agent_writes_to_the_store() {
     });
 }
 
-#[test]
-#[ignore = "for `make torture`"]
-fn an_applied_spec_outlasts_a_reboot_of_all_hosts_with_their_old_files() {
-    in_lab(|lab| {
+fn an_applied_spec_outlasts_a_reboot_of_all_hosts_with_their_old_files(engine: Engine) {
+    in_lab(engine, |lab| {
         let (ids, writer) = (lab.found(), lab.writer());
         let setting = lab.set_snapshot_count(5000);
         lab.hosts[1].quorate_on("apply", &lab.yaml()).ok();
@@ -118,10 +125,8 @@ fn an_applied_spec_outlasts_a_reboot_of_all_hosts_with_their_old_files() {
     });
 }
 
-#[test]
-#[ignore = "for `make torture`"]
-fn replace_gives_up_the_member_of_a_silent_host() {
-    in_lab(|lab| {
+fn replace_gives_up_the_member_of_a_silent_host(engine: Engine) {
+    in_lab(engine, |lab| {
         let (ids, writer) = (lab.found(), lab.writer());
         let [_, second, silent] = lab.leader_first();
         silent.power_off();
@@ -136,9 +141,8 @@ fn replace_gives_up_the_member_of_a_silent_host() {
     });
 }
 
-#[test]
-fn bad_input_to_a_running_cluster_is_refused_and_changes_nothing() {
-    in_lab(|lab| {
+fn bad_input_to_a_running_cluster_is_refused_and_changes_nothing(engine: Engine) {
+    in_lab(engine, |lab| {
         let (ids, writer) = (lab.found(), lab.writer());
         let [first, second, third] = lab.three();
         let (agent, processes) = (first.agent(), lab.node_processes());

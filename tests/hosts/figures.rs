@@ -7,13 +7,19 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use quorate_testkit::cluster::SOON;
+use quorate_testkit::member::Engine;
 use quorate_testkit::wait::{eventually, now};
-use quorate_testkit::wire;
 use quorate_testkit::writer::Writer;
+use quorate_testkit::{on_embedded, wire};
 
 use crate::apart::in_lab;
 use crate::host::{Host, delete_dir_if_exists};
 use crate::lab::{A_WHILE, Lab, fill, require, wait_for};
+
+on_embedded![
+    #[ignore = "measures for some minutes, and needs a quiet machine"]
+    the_figures_of_three_hosts_are_measured,
+];
 
 const SAMPLES: u64 = 3;
 const KEYS: usize = 100_000;
@@ -21,10 +27,8 @@ const PUTS_PER_SECOND: u32 = 200;
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(5);
 const IDLE_TIME: Duration = Duration::from_secs(30);
 
-#[test]
-#[ignore = "measures for some minutes, and needs a quiet machine"]
-fn the_figures_of_three_hosts_are_measured() {
-    in_lab(|lab| {
+fn the_figures_of_three_hosts_are_measured(engine: Engine) {
+    in_lab(engine, |lab| {
         lab.set_remediation("maxReplacementsPerDay: 1000");
         print_median("founding, s (goal < 3)", (0..SAMPLES).map(|_| found(lab)).collect());
         fill(&lab.hosts[0], KEYS);

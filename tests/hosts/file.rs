@@ -4,16 +4,35 @@ use std::thread::sleep;
 
 use quorate_testkit::cluster::{SOON, etcdctl};
 use quorate_testkit::history::History;
+use quorate_testkit::member::Engine;
 use quorate_testkit::process::Signal;
 use quorate_testkit::wait::eventually;
-use quorate_testkit::wire;
+use quorate_testkit::{on_both_engines, wire};
 
 use crate::apart::in_lab;
 use crate::lab::{A_WHILE, REMEMBERED, nodes, require, wait_for};
 
-#[test]
-fn a_file_counts_once_most_hosts_have_it_and_an_invalid_one_never() {
-    in_lab(|lab| {
+on_both_engines![
+    a_file_counts_once_most_hosts_have_it_and_an_invalid_one_never,
+    #[ignore = "for `make torture`"]
+    the_old_file_of_a_restored_image_has_no_vote,
+    #[ignore = "for `make torture`"]
+    growth_waits_while_a_host_is_silent,
+    a_cluster_grows_by_learners_and_shrinks_by_its_dead_member_first,
+    #[ignore = "for `make torture`"]
+    the_file_can_raise_a_quota_that_is_used_up,
+    #[ignore = "for `make torture`"]
+    the_old_hosts_can_correct_wrong_addresses_of_new_ones,
+    #[ignore = "for `make torture`"]
+    without_a_quorum_a_changed_file_sets_the_options_of_its_own_node_and_no_member,
+    #[ignore = "for `make torture`"]
+    hosts_that_lose_power_before_they_could_move_to_another_peer_port_come_back,
+    #[ignore = "for `make torture`"]
+    a_node_is_restarted_while_the_spec_in_force_has_a_typo_in_its_address,
+];
+
+fn a_file_counts_once_most_hosts_have_it_and_an_invalid_one_never(engine: Engine) {
+    in_lab(engine, |lab| {
         let (ids, writer) = (lab.found(), lab.writer());
         let [leader, second, third] = lab.leader_first();
         third.write_file(&lab.yaml().replace("clientPorts", "clientProts"));
@@ -39,10 +58,8 @@ fn a_file_counts_once_most_hosts_have_it_and_an_invalid_one_never() {
     });
 }
 
-#[test]
-#[ignore = "for `make torture`"]
-fn the_old_file_of_a_restored_image_has_no_vote() {
-    in_lab(|lab| {
+fn the_old_file_of_a_restored_image_has_no_vote(engine: Engine) {
+    in_lab(engine, |lab| {
         let (ids, writer) = (lab.found(), lab.writer());
         let [leader, restored, stale] = lab.leader_first();
         restored.back_up(&restored.disk());
@@ -65,10 +82,8 @@ fn the_old_file_of_a_restored_image_has_no_vote() {
     });
 }
 
-#[test]
-#[ignore = "for `make torture`"]
-fn growth_waits_while_a_host_is_silent() {
-    in_lab(|lab| {
+fn growth_waits_while_a_host_is_silent(engine: Engine) {
+    in_lab(engine, |lab| {
         let (ids, writer) = (lab.found(), lab.writer());
         let [_, silent, _] = lab.leader_first();
         silent.power_off();
@@ -84,9 +99,8 @@ fn growth_waits_while_a_host_is_silent() {
     });
 }
 
-#[test]
-fn a_cluster_grows_by_learners_and_shrinks_by_its_dead_member_first() {
-    in_lab(|lab| {
+fn a_cluster_grows_by_learners_and_shrinks_by_its_dead_member_first(engine: Engine) {
+    in_lab(engine, |lab| {
         let (ids, writer) = (lab.found(), lab.writer());
         let [first, _, _, dead, alive] = &lab.hosts;
         let history = History::start(&[first.endpoint()]);
@@ -116,10 +130,8 @@ fn a_cluster_grows_by_learners_and_shrinks_by_its_dead_member_first() {
     });
 }
 
-#[test]
-#[ignore = "for `make torture`"]
-fn the_file_can_raise_a_quota_that_is_used_up() {
-    in_lab(|lab| {
+fn the_file_can_raise_a_quota_that_is_used_up(engine: Engine) {
+    in_lab(engine, |lab| {
         lab.edit(|spec| spec.options = vec!["quotaBackendBytes: 4194304".to_owned()]);
         let ids = lab.found();
         let written = lab.verify(lab.writer());
@@ -141,10 +153,8 @@ fn the_file_can_raise_a_quota_that_is_used_up() {
     });
 }
 
-#[test]
-#[ignore = "for `make torture`"]
-fn the_old_hosts_can_correct_wrong_addresses_of_new_ones() {
-    in_lab(|lab| {
+fn the_old_hosts_can_correct_wrong_addresses_of_new_ones(engine: Engine) {
+    in_lab(engine, |lab| {
         let (ids, writer) = (lab.found(), lab.writer());
         lab.edit(|spec| spec.nodes = nodes(5));
         let wrong = lab.yaml().replace(".213", ".223").replace(".214", ".224");
@@ -167,10 +177,8 @@ fn the_old_hosts_can_correct_wrong_addresses_of_new_ones() {
     });
 }
 
-#[test]
-#[ignore = "for `make torture`"]
-fn without_a_quorum_a_changed_file_sets_the_options_of_its_own_node_and_no_member() {
-    in_lab(|lab| {
+fn without_a_quorum_a_changed_file_sets_the_options_of_its_own_node_and_no_member(engine: Engine) {
+    in_lab(engine, |lab| {
         let ids = lab.found();
         let written = lab.verify(lab.writer());
         let [first, second, third] = lab.three();
@@ -192,10 +200,8 @@ fn without_a_quorum_a_changed_file_sets_the_options_of_its_own_node_and_no_membe
     });
 }
 
-#[test]
-#[ignore = "for `make torture`"]
-fn hosts_that_lose_power_before_they_could_move_to_another_peer_port_come_back() {
-    in_lab(|lab| {
+fn hosts_that_lose_power_before_they_could_move_to_another_peer_port_come_back(engine: Engine) {
+    in_lab(engine, |lab| {
         for host in lab.three() {
             host.install(&format!("{}  peerPort: 2390\n", lab.yaml()));
         }
@@ -217,10 +223,8 @@ fn hosts_that_lose_power_before_they_could_move_to_another_peer_port_come_back()
     });
 }
 
-#[test]
-#[ignore = "for `make torture`"]
-fn a_node_is_restarted_while_the_spec_in_force_has_a_typo_in_its_address() {
-    in_lab(|lab| {
+fn a_node_is_restarted_while_the_spec_in_force_has_a_typo_in_its_address(engine: Engine) {
+    in_lab(engine, |lab| {
         let (ids, writer) = (lab.found(), lab.writer());
         let [first, _, third] = lab.three();
         first.quorate_on("apply", &lab.yaml().replace(".212", ".222")).ok();

@@ -5,6 +5,8 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use quorate_testkit::files::copy_dir;
+use quorate_testkit::member::Engine;
+use quorate_testkit::on_both_engines;
 use quorate_testkit::process::Signal;
 use quorate_testkit::wait::throughout;
 
@@ -13,12 +15,29 @@ use crate::apart::in_lab;
 use crate::host::{Host, delete_dir_if_exists};
 use crate::lab::{A_WHILE, CLUSTER, Lab, nodes, require, wait_for};
 
+on_both_engines![
+    all_wait_for_a_late_host_and_one_may_be_reinstalled_meanwhile,
+    nothing_starts_while_a_file_differs_or_is_of_another_cluster,
+    a_new_host_refuses_a_typo_and_a_file_without_its_address,
+    an_address_that_is_nobodys_is_named_and_can_be_corrected,
+    a_host_that_is_killed_after_its_promise_takes_part,
+    #[ignore = "for `make torture`"]
+    a_host_that_is_reinstalled_after_its_promise_does_not_block_the_founding,
+    #[ignore = "for `make torture`"]
+    agents_that_are_killed_during_the_founding_finish_it,
+    #[ignore = "for `make torture`"]
+    foreign_data_blocks_the_founding_and_is_left_alone,
+    #[ignore = "for `make torture`"]
+    the_founders_of_a_grown_cluster_found_no_second_one_when_they_are_reinstalled,
+    #[ignore = "for `make torture`"]
+    no_cluster_is_founded_when_members_that_were_run_by_hand_stop_one_by_one,
+];
+
 /// Longer than a founding takes once all agents answer.
 const A_MOMENT: Duration = Duration::from_secs(3);
 
-#[test]
-fn all_wait_for_a_late_host_and_one_may_be_reinstalled_meanwhile() {
-    in_lab(|lab| {
+fn all_wait_for_a_late_host_and_one_may_be_reinstalled_meanwhile(engine: Engine) {
+    in_lab(engine, |lab| {
         let [first, second, late] = lab.three();
         for host in [second, first] {
             host.install(&lab.yaml());
@@ -43,9 +62,8 @@ fn all_wait_for_a_late_host_and_one_may_be_reinstalled_meanwhile() {
     });
 }
 
-#[test]
-fn nothing_starts_while_a_file_differs_or_is_of_another_cluster() {
-    in_lab(|lab| {
+fn nothing_starts_while_a_file_differs_or_is_of_another_cluster(engine: Engine) {
+    in_lab(engine, |lab| {
         let [first, second, odd] = lab.three();
         first.install(&lab.yaml());
         second.install(&lab.yaml());
@@ -71,9 +89,8 @@ fn nothing_starts_while_a_file_differs_or_is_of_another_cluster() {
     });
 }
 
-#[test]
-fn a_new_host_refuses_a_typo_and_a_file_without_its_address() {
-    in_lab(|lab| {
+fn a_new_host_refuses_a_typo_and_a_file_without_its_address(engine: Engine) {
+    in_lab(engine, |lab| {
         let (listed, unlisted) = (&lab.hosts[0], &lab.hosts[3]);
         let typo = lab.yaml().replace("clientPorts", "clientProts");
         for (host, text, hint) in [(listed, typo, "clientProts"), (unlisted, lab.yaml(), "address")]
@@ -87,9 +104,8 @@ fn a_new_host_refuses_a_typo_and_a_file_without_its_address() {
     });
 }
 
-#[test]
-fn an_address_that_is_nobodys_is_named_and_can_be_corrected() {
-    in_lab(|lab| {
+fn an_address_that_is_nobodys_is_named_and_can_be_corrected(engine: Engine) {
+    in_lab(engine, |lab| {
         let [first, second, third] = lab.three();
         for host in [first, second] {
             host.install(&lab.yaml().replace(&third.address(), "192.168.2.221"));
@@ -121,9 +137,8 @@ fn after_a_promise(lab: &Lab, act: impl FnOnce(&Host)) {
     lab.verify(lab.writer());
 }
 
-#[test]
-fn a_host_that_is_killed_after_its_promise_takes_part() {
-    in_lab(|lab| {
+fn a_host_that_is_killed_after_its_promise_takes_part(engine: Engine) {
+    in_lab(engine, |lab| {
         after_a_promise(lab, |host| {
             host.power_off();
             host.boot();
@@ -131,16 +146,12 @@ fn a_host_that_is_killed_after_its_promise_takes_part() {
     });
 }
 
-#[test]
-#[ignore = "for `make torture`"]
-fn a_host_that_is_reinstalled_after_its_promise_does_not_block_the_founding() {
-    in_lab(|lab| after_a_promise(lab, |host| host.install(&lab.yaml())));
+fn a_host_that_is_reinstalled_after_its_promise_does_not_block_the_founding(engine: Engine) {
+    in_lab(engine, |lab| after_a_promise(lab, |host| host.install(&lab.yaml())));
 }
 
-#[test]
-#[ignore = "for `make torture`"]
-fn agents_that_are_killed_during_the_founding_finish_it() {
-    in_lab(|lab| {
+fn agents_that_are_killed_during_the_founding_finish_it(engine: Engine) {
+    in_lab(engine, |lab| {
         for step in ["found:before", "found:after"] {
             for host in lab.three() {
                 host.wipe();
@@ -159,10 +170,8 @@ fn agents_that_are_killed_during_the_founding_finish_it() {
     });
 }
 
-#[test]
-#[ignore = "for `make torture`"]
-fn foreign_data_blocks_the_founding_and_is_left_alone() {
-    in_lab(|lab| {
+fn foreign_data_blocks_the_founding_and_is_left_alone(engine: Engine) {
+    in_lab(engine, |lab| {
         let used = &lab.hosts[2];
         for host in lab.three() {
             host.install(&format!("{}  token: strangers\n", lab.yaml()));
@@ -190,10 +199,8 @@ fn foreign_data_blocks_the_founding_and_is_left_alone() {
     });
 }
 
-#[test]
-#[ignore = "for `make torture`"]
-fn the_founders_of_a_grown_cluster_found_no_second_one_when_they_are_reinstalled() {
-    in_lab(|lab| {
+fn the_founders_of_a_grown_cluster_found_no_second_one_when_they_are_reinstalled(engine: Engine) {
+    in_lab(engine, |lab| {
         lab.found();
         let old_file = lab.yaml();
         lab.edit(|spec| spec.nodes = nodes(5));
@@ -216,10 +223,8 @@ fn the_founders_of_a_grown_cluster_found_no_second_one_when_they_are_reinstalled
     });
 }
 
-#[test]
-#[ignore = "for `make torture`"]
-fn no_cluster_is_founded_when_members_that_were_run_by_hand_stop_one_by_one() {
-    in_lab(|lab| {
+fn no_cluster_is_founded_when_members_that_were_run_by_hand_stop_one_by_one(engine: Engine) {
+    in_lab(engine, |lab| {
         let peers = lab
             .three()
             .map(|it| format!("{}={}", it.name, lab.spec().peer_url(&it.name)))

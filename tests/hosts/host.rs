@@ -15,13 +15,14 @@ use std::sync::atomic::{AtomicI32, Ordering};
 use quorate_testkit::cluster::SOON;
 use quorate_testkit::files::copy_dir;
 pub(crate) use quorate_testkit::files::delete_dir_if_exists;
+use quorate_testkit::member::Engine;
+use quorate_testkit::namespaces::{MACHINE, shell};
 use quorate_testkit::power::{Power, SYNC_MICROS};
 use quorate_testkit::process::{Process, Ran, Signal, arguments};
 use quorate_testkit::undo::{Loss, take_away};
-use quorate_testkit::up::{HOMES, engine_arguments};
+use quorate_testkit::up::HOMES;
 use quorate_testkit::wait::eventually;
 
-use crate::apart::{NAMESPACES, shell};
 use crate::lab::CLUSTER;
 
 /// The first process of a host. It mounts the disk, and then reaps orphans as any init does.
@@ -53,12 +54,12 @@ pub(crate) struct Host {
 }
 
 impl Host {
-    pub(crate) fn new(lab_dir: &Path, number: u8) -> Host {
+    pub(crate) fn new(lab_dir: &Path, number: u8, engine: Engine) -> Host {
         let host = Host {
             name: format!("etcd{number}"),
             number: Cell::new(number),
             lab_dir: lab_dir.to_owned(),
-            up_arguments: RefCell::new(engine_arguments()),
+            up_arguments: RefCell::new(engine.up_arguments()),
             variables: RefCell::default(),
             first_pid: Arc::default(),
             running: RefCell::default(),
@@ -140,7 +141,7 @@ impl Host {
     pub(crate) fn power_on_without_address(&self) {
         assert!(!self.is_on(), "{} is on already", self.name);
         let mut command = Command::new("unshare");
-        command.args(NAMESPACES).args(["sh", "-ec", INIT, "init"]);
+        command.args(["--fork", "--kill-child"]).args(MACHINE).args(["sh", "-ec", INIT, "init"]);
         command.arg(self.disk()).arg(self.lab_dir.join("etc"));
         let mut holder = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
         let mut line = String::new();
@@ -171,14 +172,13 @@ impl Host {
 
     /// Gives the host a clock of its own and, with Quorate's engine, a disk that can lose what was
     /// not synced. An upstream etcd makes its system calls without the C library.
-    pub(crate) fn use_shim(&self) {
-        let power = Power::new();
+    pub(crate) fn use_shim(&self, power: &Power, engine: Engine) {
         fs::create_dir(self.path("clocks")).unwrap();
         fs::write(self.path("clocks/up"), [0; 8]).unwrap();
         fs::hard_link(self.path("clocks/up"), self.path("clocks").join(&self.name)).unwrap();
         let mut variables = self.variables.borrow_mut();
         variables.extend([("LD_PRELOAD", power.shim().into()), ("PL_CLOCKS", self.path("clocks"))]);
-        if engine_arguments().is_empty() {
+        if engine == Engine::Embedded {
             // The shim makes hard links, so its journals have to be on the mount of the data.
             variables.push(("PL_UNDOS", "/var/lib/undo".into()));
             variables.push(("PL_SYNC_MICROS", SYNC_MICROS.into()));

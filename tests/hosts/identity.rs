@@ -5,12 +5,33 @@ use std::time::Duration;
 
 use quorate_testkit::files::copy_dir;
 use quorate_testkit::history::History;
+use quorate_testkit::member::Engine;
 use quorate_testkit::wait::throughout;
-use quorate_testkit::wire;
+use quorate_testkit::{on_both_engines, wire};
 
 use crate::apart::in_lab;
 use crate::host::{Host, address_of, delete_dir_if_exists};
 use crate::lab::{A_WHILE, REMEMBERED, nodes, require, wait_for};
+
+on_both_engines![
+    a_clone_at_another_address_runs_nothing,
+    #[ignore = "for `make torture`"]
+    two_machines_that_alternate_at_one_address_are_reported,
+    #[ignore = "for `make torture`"]
+    a_silent_learner_that_ran_on_two_machines_is_added_again,
+    #[ignore = "for `make torture`"]
+    another_cluster_at_the_address_of_a_host_is_ignored,
+    older_data_is_replaced_if_the_others_have_a_quorum,
+    #[ignore = "for `make torture`"]
+    older_data_makes_no_quorum_with_a_member_that_has_missed_the_writes,
+    #[ignore = "for `make torture`"]
+    older_data_on_all_hosts_starts_only_when_it_is_trusted,
+    a_new_machine_joins_under_an_old_name_before_the_old_one_is_removed,
+    #[ignore = "for `make torture`"]
+    a_new_machine_takes_the_name_of_a_dead_one,
+    #[ignore = "for `make torture`"]
+    a_machine_that_gets_a_new_address_keeps_its_member,
+];
 
 fn clone_disk(original: &Host, clone: &Host) {
     original.back_up(&original.disk());
@@ -27,9 +48,8 @@ fn alternate(original: &Host, clone: &Host) {
     }
 }
 
-#[test]
-fn a_clone_at_another_address_runs_nothing() {
-    in_lab(|lab| {
+fn a_clone_at_another_address_runs_nothing(engine: Engine) {
+    in_lab(engine, |lab| {
         let (ids, writer) = (lab.found(), lab.writer());
         let ([_, original, _], clone) = (lab.leader_first(), &lab.hosts[3]);
         clone_disk(original, clone);
@@ -43,10 +63,8 @@ fn a_clone_at_another_address_runs_nothing() {
     });
 }
 
-#[test]
-#[ignore = "for `make torture`"]
-fn two_machines_that_alternate_at_one_address_are_reported() {
-    in_lab(|lab| {
+fn two_machines_that_alternate_at_one_address_are_reported(engine: Engine) {
+    in_lab(engine, |lab| {
         // Both machines may start the same new learner. If the leader meets the clone's data first,
         // it refuses the original's until the learner times out and is added again.
         lab.set_remediation("learnerTimeoutSeconds: 20");
@@ -67,10 +85,8 @@ fn two_machines_that_alternate_at_one_address_are_reported() {
     });
 }
 
-#[test]
-#[ignore = "for `make torture`"]
-fn a_silent_learner_that_ran_on_two_machines_is_added_again() {
-    in_lab(|lab| {
+fn a_silent_learner_that_ran_on_two_machines_is_added_again(engine: Engine) {
+    in_lab(engine, |lab| {
         lab.set_remediation("learnerTimeoutSeconds: 10");
         let ids = lab.found();
         let ([leader, original, _], clone) = (lab.leader_first(), &lab.hosts[3]);
@@ -90,7 +106,7 @@ fn a_silent_learner_that_ran_on_two_machines_is_added_again() {
         clone.power_off();
 
         // An upstream etcd can end with older data before it times out.
-        if !std::env::var("QUORATE_TEST_ENGINE").is_ok_and(|it| it.ends_with("etcd")) {
+        if engine == Engine::Embedded {
             leader.prints_after(mark, "the learner makes no progress");
         }
         leader.prints_after(mark, "add learner for");
@@ -99,10 +115,8 @@ fn a_silent_learner_that_ran_on_two_machines_is_added_again() {
     });
 }
 
-#[test]
-#[ignore = "for `make torture`"]
-fn another_cluster_at_the_address_of_a_host_is_ignored() {
-    in_lab(|lab| {
+fn another_cluster_at_the_address_of_a_host_is_ignored(engine: Engine) {
+    in_lab(engine, |lab| {
         lab.set_remediation("unhealthySeconds: 10");
         let (ids, writer) = (lab.found(), lab.writer());
         let [first, second, reused] = lab.three();
@@ -126,9 +140,8 @@ fn another_cluster_at_the_address_of_a_host_is_ignored() {
     });
 }
 
-#[test]
-fn older_data_is_replaced_if_the_others_have_a_quorum() {
-    in_lab(|lab| {
+fn older_data_is_replaced_if_the_others_have_a_quorum(engine: Engine) {
+    in_lab(engine, |lab| {
         let (ids, writer) = (lab.found(), lab.writer());
         let [_, host, _] = lab.leader_first();
         host.back_up(&host.data());
@@ -141,10 +154,8 @@ fn older_data_is_replaced_if_the_others_have_a_quorum() {
     });
 }
 
-#[test]
-#[ignore = "for `make torture`"]
-fn older_data_makes_no_quorum_with_a_member_that_has_missed_the_writes() {
-    in_lab(|lab| {
+fn older_data_makes_no_quorum_with_a_member_that_has_missed_the_writes(engine: Engine) {
+    in_lab(engine, |lab| {
         let (ids, writer) = (lab.found(), lab.writer());
         let [witness, restored, behind] = lab.leader_first();
         behind.power_off();
@@ -167,10 +178,8 @@ fn older_data_makes_no_quorum_with_a_member_that_has_missed_the_writes() {
     });
 }
 
-#[test]
-#[ignore = "for `make torture`"]
-fn older_data_on_all_hosts_starts_only_when_it_is_trusted() {
-    in_lab(|lab| {
+fn older_data_on_all_hosts_starts_only_when_it_is_trusted(engine: Engine) {
+    in_lab(engine, |lab| {
         let ids = lab.found();
         let kept = lab.verify(lab.writer());
         for host in lab.three() {
@@ -195,9 +204,8 @@ fn older_data_on_all_hosts_starts_only_when_it_is_trusted() {
     });
 }
 
-#[test]
-fn a_new_machine_joins_under_an_old_name_before_the_old_one_is_removed() {
-    in_lab(|lab| {
+fn a_new_machine_joins_under_an_old_name_before_the_old_one_is_removed(engine: Engine) {
+    in_lab(engine, |lab| {
         let (ids, writer) = (lab.found(), lab.writer());
         let [first, _, old, new, _] = &lab.hosts;
         let history = History::start(&[first.endpoint()]);
@@ -213,10 +221,8 @@ fn a_new_machine_joins_under_an_old_name_before_the_old_one_is_removed() {
     });
 }
 
-#[test]
-#[ignore = "for `make torture`"]
-fn a_new_machine_takes_the_name_of_a_dead_one() {
-    in_lab(|lab| {
+fn a_new_machine_takes_the_name_of_a_dead_one(engine: Engine) {
+    in_lab(engine, |lab| {
         let (ids, writer) = (lab.found(), lab.writer());
         let [_, _, old, new, _] = &lab.hosts;
         old.power_off();
@@ -234,10 +240,8 @@ fn a_new_machine_takes_the_name_of_a_dead_one() {
     });
 }
 
-#[test]
-#[ignore = "for `make torture`"]
-fn a_machine_that_gets_a_new_address_keeps_its_member() {
-    in_lab(|lab| {
+fn a_machine_that_gets_a_new_address_keeps_its_member(engine: Engine) {
+    in_lab(engine, |lab| {
         let (ids, writer) = (lab.found(), lab.writer());
         let moved = &lab.hosts[2];
         moved.power_off();

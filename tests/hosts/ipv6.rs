@@ -3,12 +3,16 @@
 use std::fs;
 use std::path::Path;
 
+use quorate_testkit::member::Engine;
+use quorate_testkit::on_both_engines;
 use quorate_testkit::spec::write_whole;
 
 use crate::apart::in_lab;
 use crate::host::Host;
 use crate::lab::{require, wait_for};
 use crate::security::with_fields;
+
+on_both_engines![hosts_on_ipv6_are_repaired_and_keep_their_tls_when_its_section_is_left_bare];
 
 fn address(host: &Host) -> String {
     format!("fd00::{}", host.number.get())
@@ -29,9 +33,8 @@ fn answers(host: &Host, endpoint: &str, command: &str, words: &str) {
     });
 }
 
-#[test]
-fn hosts_on_ipv6_are_repaired_and_keep_their_tls_when_its_section_is_left_bare() {
-    in_lab(|lab| {
+fn hosts_on_ipv6_are_repaired_and_keep_their_tls_when_its_section_is_left_bare(engine: Engine) {
+    in_lab(engine, |lab| {
         let hosts @ [first, second, third] = lab.three();
         lab.edit(|spec| spec.nodes = hosts.map(|it| (it.name.clone(), address(it))).into());
         let wildcard = "hosts: {clientListenAddress: 0.0.0.0}";

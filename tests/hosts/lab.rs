@@ -12,6 +12,7 @@ use std::time::Duration;
 use quorate_io::proto::etcdserverpb::PutRequest;
 use quorate_io::proto::etcdserverpb::kv_client::KvClient;
 use quorate_testkit::cluster::{SOON, as_declared, verify_at};
+use quorate_testkit::member::Engine;
 use quorate_testkit::process::Process;
 use quorate_testkit::spec::Spec;
 use quorate_testkit::wait::{eventually, now, throughout};
@@ -59,7 +60,7 @@ pub(crate) fn require(holds: bool, seen: impl Debug) -> Result<(), String> {
 
 impl Lab {
     /// Hosts that are off and empty, and a spec for three of them.
-    pub(crate) fn new(dir: PathBuf) -> Lab {
+    pub(crate) fn new(dir: PathBuf, engine: Engine) -> Lab {
         // The lab has its own name for the binary, so that a test can replace it and a build
         // cannot.
         let binary = fs::canonicalize(quorate_binary()).expect("the program under test exists");
@@ -76,7 +77,7 @@ impl Lab {
             remediation: Vec::new(),
             rollout: vec!["canarySeconds: 1".to_owned()],
         };
-        let hosts = [1, 2, 3, 4, 5].map(|number| Host::new(&dir, number));
+        let hosts = [1, 2, 3, 4, 5].map(|number| Host::new(&dir, number, engine));
         Lab { dir, hosts, spec: RefCell::new(spec), cluster_id: Cell::new(None) }
     }
 

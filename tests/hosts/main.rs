@@ -5,7 +5,7 @@
 //!
 //! | Variable | Meaning |
 //! |---|---|
-//! | `QUORATE_TEST_ENGINE` | An upstream etcd that runs the members, such as `etcd` |
+//! | `ETCD` | Another etcd than that on the `PATH`, for the agents in tests that end in `::etcd` |
 //! | `QUORATE_TEST_BINARY` | Another `quorate` than the one that was built with the tests |
 //! | `QUORATE_TEST_KEEP` | Keeps the hosts' disks and logs; with `failed`, only after a failure |
 //! | `QUORATE_ROUNDS`, `QUORATE_SEED` | How many rounds of faults, and the number of the first |

@@ -2,13 +2,24 @@
 
 use quorate_client::Client;
 use quorate_testkit::cluster::{SOON, etcdctl, verify_at};
-use quorate_testkit::wire;
+use quorate_testkit::member::Engine;
 use quorate_testkit::writer::Writer;
+use quorate_testkit::{on_both_engines, on_embedded, wire};
 
 use crate::apart::in_lab;
 use crate::host::{Host, delete_dir_if_exists};
 use crate::lab::{Lab, require, wait_for};
 use crate::security::with_fields;
+
+on_both_engines![
+    #[ignore = "for `make torture`"]
+    hosts_are_founded_from_a_snapshot_of_etcdctl,
+];
+
+on_embedded![
+    #[ignore = "for `make torture`"]
+    a_standby_on_hosts_is_repaired_promoted_and_handed_over,
+];
 
 /// Starts an upstream etcd on the fourth host.
 fn start_source(lab: &Lab) -> &Host {
@@ -27,14 +38,11 @@ fn is_leader(host: &Host) -> bool {
     status.leader == Some(status.member)
 }
 
-#[test]
-#[ignore = "for `make torture`"]
-fn a_standby_on_hosts_is_repaired_promoted_and_handed_over() {
-    in_lab(|lab| {
+fn a_standby_on_hosts_is_repaired_promoted_and_handed_over(engine: Engine) {
+    in_lab(engine, |lab| {
         let (source, hosts @ [first, second, third]) = (start_source(lab), lab.three());
         let standby = format!("standby: {{endpoints: ['{}'], clients: Relay}}", source.endpoint());
         for host in hosts {
-            host.up_arguments.borrow_mut().clear();
             host.install(&with_fields(lab, &[&standby]));
         }
         first.reports("equal hashes", |it| it.code == Some(0) && it.mentions("hashes equal"));
@@ -84,10 +92,8 @@ fn a_standby_on_hosts_is_repaired_promoted_and_handed_over() {
     });
 }
 
-#[test]
-#[ignore = "for `make torture`"]
-fn hosts_are_founded_from_a_snapshot_of_etcdctl() {
-    in_lab(|lab| {
+fn hosts_are_founded_from_a_snapshot_of_etcdctl(engine: Engine) {
+    in_lab(engine, |lab| {
         let source = [start_source(lab).endpoint()];
         let writer = Writer::start(&source, 100);
         writer.goes_on(100);

@@ -3,6 +3,9 @@
 use std::fs;
 use std::time::Duration;
 
+use quorate_testkit::member::Engine;
+use quorate_testkit::on_both_engines;
+use quorate_testkit::power::Power;
 use quorate_testkit::process::Signal;
 use quorate_testkit::undo::Loss;
 
@@ -10,14 +13,24 @@ use crate::apart::in_lab;
 use crate::host::{Host, delete_dir_if_exists};
 use crate::lab::A_WHILE;
 
+on_both_engines![
+    after_a_power_loss_each_starts_from_its_data_once_it_has_its_address,
+    #[ignore = "for `make torture`"]
+    a_host_whose_disk_is_mounted_late_keeps_its_member,
+    #[ignore = "for `make torture`"]
+    hosts_whose_disks_are_all_mounted_late_bootstrap_no_second_cluster,
+    #[ignore = "for `make torture`"]
+    clocks_that_differ_or_jump_neither_cause_nor_hinder_a_step,
+];
+
 const DAY_SECONDS: i64 = 86_400;
 
-#[test]
-fn after_a_power_loss_each_starts_from_its_data_once_it_has_its_address() {
-    in_lab(|lab| {
+fn after_a_power_loss_each_starts_from_its_data_once_it_has_its_address(engine: Engine) {
+    in_lab(engine, |lab| {
         let [first, second, late] = lab.three();
+        let power = Power::new();
         for host in lab.three() {
-            host.use_shim();
+            host.use_shim(&power, engine);
         }
         let (ids, writer) = (lab.found(), lab.writer());
         for host in lab.three() {
@@ -53,10 +66,8 @@ fn mount(host: &Host) {
     host.shell(&format!("mount --bind '{}' /var/lib", host.path("late").display()));
 }
 
-#[test]
-#[ignore = "for `make torture`"]
-fn a_host_whose_disk_is_mounted_late_keeps_its_member() {
-    in_lab(|lab| {
+fn a_host_whose_disk_is_mounted_late_keeps_its_member(engine: Engine) {
+    in_lab(engine, |lab| {
         let (ids, writer) = (lab.found(), lab.writer());
         let [_, late, _] = lab.leader_first();
         late.power_off();
@@ -68,10 +79,8 @@ fn a_host_whose_disk_is_mounted_late_keeps_its_member() {
     });
 }
 
-#[test]
-#[ignore = "for `make torture`"]
-fn hosts_whose_disks_are_all_mounted_late_bootstrap_no_second_cluster() {
-    in_lab(|lab| {
+fn hosts_whose_disks_are_all_mounted_late_bootstrap_no_second_cluster(engine: Engine) {
+    in_lab(engine, |lab| {
         let ids = lab.found();
         let written = lab.verify(lab.writer());
         for host in lab.three() {
@@ -90,17 +99,16 @@ fn hosts_whose_disks_are_all_mounted_late_bootstrap_no_second_cluster() {
     });
 }
 
-#[test]
-#[ignore = "for `make torture`"]
-fn clocks_that_differ_or_jump_neither_cause_nor_hinder_a_step() {
-    in_lab(|lab| {
+fn clocks_that_differ_or_jump_neither_cause_nor_hinder_a_step(engine: Engine) {
+    in_lab(engine, |lab| {
         let set_clocks = |days: [i64; 3]| {
             for (host, days) in lab.three().into_iter().zip(days) {
                 host.set_clock(days * DAY_SECONDS);
             }
         };
+        let power = Power::new();
         for host in lab.three() {
-            host.use_shim();
+            host.use_shim(&power, engine);
         }
         set_clocks([0, 400, -400]);
         let (ids, writer) = (lab.found(), lab.writer());

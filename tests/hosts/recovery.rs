@@ -4,14 +4,37 @@ use std::fs;
 use std::thread::sleep;
 
 use quorate_testkit::cluster::{etcdctl, verify_at};
+use quorate_testkit::member::Engine;
 use quorate_testkit::process::{Ran, Signal};
-use quorate_testkit::wire;
+use quorate_testkit::{on_both_engines, on_etcd, wire};
 use serde_json::Value;
 
 use crate::agent::{ABORT, KILLED};
 use crate::apart::in_lab;
 use crate::host::{Host, delete_dir_if_exists};
 use crate::lab::{A_WHILE, Lab, fill, nodes, require, wait_for};
+
+on_both_engines![
+    a_recovery_keeps_the_uncommitted_tail_and_lost_hosts_return_as_new_members,
+    a_recovery_from_the_backups_sets_aside_what_the_hosts_have,
+    #[ignore = "for `make torture`"]
+    a_recovery_from_the_backups_is_completed_wherever_the_agent_is_killed,
+    #[ignore = "for `make torture`"]
+    hosts_that_went_on_writing_behind_a_partition_join_only_when_a_person_says_so,
+    #[ignore = "for `make torture`"]
+    of_two_survivors_only_the_newer_one_is_accepted_and_the_other_joins_it,
+    #[ignore = "for `make torture`"]
+    a_recovery_is_completed_wherever_the_agents_are_killed_and_can_follow_another,
+    #[ignore = "for `make torture`"]
+    two_recoveries_that_did_not_know_of_each_other_are_not_mixed,
+];
+
+on_etcd![
+    #[ignore = "for `make torture`"]
+    an_etcd_with_an_intact_log_and_a_damaged_store_is_not_recovered_from,
+    #[ignore = "for `make torture`"]
+    a_recovery_does_not_drop_the_keys_of_the_v2_api,
+];
 
 /// What the first recovery adds to the revision.
 const BILLION: i64 = 1_000_000_000;
@@ -53,9 +76,8 @@ fn healed_as_new_cluster(lab: &Lab) {
     put(lab.listed()[0], "healed");
 }
 
-#[test]
-fn a_recovery_keeps_the_uncommitted_tail_and_lost_hosts_return_as_new_members() {
-    in_lab(|lab| {
+fn a_recovery_keeps_the_uncommitted_tail_and_lost_hosts_return_as_new_members(engine: Engine) {
+    in_lab(engine, |lab| {
         // The log is purged, so that the data is partly in a snapshot.
         lab.set_snapshot_count(50);
         lab.set_remediation("keepAside: 1");
@@ -135,9 +157,8 @@ fn put_and_archive(lab: &Lab, host: &Host, key: &str) -> i64 {
     revision
 }
 
-#[test]
-fn a_recovery_from_the_backups_sets_aside_what_the_hosts_have() {
-    in_lab(|lab| {
+fn a_recovery_from_the_backups_sets_aside_what_the_hosts_have(engine: Engine) {
+    in_lab(engine, |lab| {
         let file = found_with_backups(lab);
         let (ids, [emptied, survivor, lost]) = (lab.ids(), lab.three());
         put_and_archive(lab, emptied, "first");
@@ -166,10 +187,8 @@ fn a_recovery_from_the_backups_sets_aside_what_the_hosts_have() {
     });
 }
 
-#[test]
-#[ignore = "for `make torture`"]
-fn a_recovery_from_the_backups_is_completed_wherever_the_agent_is_killed() {
-    in_lab(|lab| {
+fn a_recovery_from_the_backups_is_completed_wherever_the_agent_is_killed(engine: Engine) {
+    in_lab(engine, |lab| {
         let file = found_with_backups(lab);
         let points = ["recover:before", "recover:decided", "recover:after"];
         for (number, point) in (1..).zip(points) {
@@ -209,10 +228,8 @@ fn a_recovery_from_the_backups_is_completed_wherever_the_agent_is_killed() {
     });
 }
 
-#[test]
-#[ignore = "for `make torture`"]
-fn hosts_that_went_on_writing_behind_a_partition_join_only_when_a_person_says_so() {
-    in_lab(|lab| {
+fn hosts_that_went_on_writing_behind_a_partition_join_only_when_a_person_says_so(engine: Engine) {
+    in_lab(engine, |lab| {
         found_with_backups(lab);
         let written = lab.verify(lab.writer());
         let [leader, other, cut_off] = lab.leader_first();
@@ -245,10 +262,8 @@ fn hosts_that_went_on_writing_behind_a_partition_join_only_when_a_person_says_so
     });
 }
 
-#[test]
-#[ignore = "for `make torture`"]
-fn of_two_survivors_only_the_newer_one_is_accepted_and_the_other_joins_it() {
-    in_lab(|lab| {
+fn of_two_survivors_only_the_newer_one_is_accepted_and_the_other_joins_it(engine: Engine) {
+    in_lab(engine, |lab| {
         lab.edit(|spec| spec.nodes = nodes(5));
         let (_, writer) = (lab.found(), lab.writer());
         let [leader, second, third, newer, older] = lab.leader_first();
@@ -278,10 +293,8 @@ fn of_two_survivors_only_the_newer_one_is_accepted_and_the_other_joins_it() {
     });
 }
 
-#[test]
-#[ignore = "for `make torture`"]
-fn a_recovery_is_completed_wherever_the_agents_are_killed_and_can_follow_another() {
-    in_lab(|lab| {
+fn a_recovery_is_completed_wherever_the_agents_are_killed_and_can_follow_another(engine: Engine) {
+    in_lab(engine, |lab| {
         lab.found();
         let written = lab.verify(lab.writer());
         for point in ["recover:before", "recover:decided", "recover:after"] {
@@ -304,10 +317,8 @@ fn a_recovery_is_completed_wherever_the_agents_are_killed_and_can_follow_another
     });
 }
 
-#[test]
-#[ignore = "for `make torture`"]
-fn two_recoveries_that_did_not_know_of_each_other_are_not_mixed() {
-    in_lab(|lab| {
+fn two_recoveries_that_did_not_know_of_each_other_are_not_mixed(engine: Engine) {
+    in_lab(engine, |lab| {
         lab.found();
         let written = lab.verify(lab.writer());
         let [first, second, third] = lab.three();
@@ -335,13 +346,8 @@ fn two_recoveries_that_did_not_know_of_each_other_are_not_mixed() {
     });
 }
 
-#[test]
-#[ignore = "for `make torture`"]
-fn an_etcd_with_an_intact_log_and_a_damaged_store_is_not_recovered_from() {
-    in_lab(|lab| {
-        for host in lab.three() {
-            *host.up_arguments.borrow_mut() = vec!["--engine=etcd".to_owned()];
-        }
+fn an_etcd_with_an_intact_log_and_a_damaged_store_is_not_recovered_from(engine: Engine) {
+    in_lab(engine, |lab| {
         lab.found();
         let written = lab.verify(lab.writer());
         let [damaged, good, lost] = lab.three();
@@ -367,13 +373,8 @@ fn an_etcd_with_an_intact_log_and_a_damaged_store_is_not_recovered_from() {
     });
 }
 
-#[test]
-#[ignore = "for `make torture`"]
-fn a_recovery_does_not_drop_the_keys_of_the_v2_api() {
-    in_lab(|lab| {
-        for host in lab.three() {
-            *host.up_arguments.borrow_mut() = vec!["--engine=etcd".to_owned()];
-        }
+fn a_recovery_does_not_drop_the_keys_of_the_v2_api(engine: Engine) {
+    in_lab(engine, |lab| {
         lab.found();
         let [survivor, first, second] = lab.leader_first();
         etcdctl(2, &[survivor.endpoint()], &["set", "old", "kept"]).ok();

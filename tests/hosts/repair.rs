@@ -9,17 +9,50 @@ use quorate_testkit::changed_etcd::{PANICS, SKIPS_VERSIONS, install, install_bin
 use quorate_testkit::cluster::etcdctl;
 use quorate_testkit::files::change_stored_bytes;
 use quorate_testkit::history::History;
+use quorate_testkit::member::Engine;
 use quorate_testkit::process::Signal;
 use quorate_testkit::wire::{self, channel, spawn};
+use quorate_testkit::{on_both_engines, on_etcd};
 
 use crate::agent::{ABORT, KILLED, ONCE};
 use crate::apart::in_lab;
 use crate::host::delete_dir_if_exists;
 use crate::lab::{A_WHILE, Lab, fill, nodes, require, wait_for};
 
-#[test]
-fn a_deleted_data_dir_and_a_reinstalled_host_get_new_members() {
-    in_lab(|lab| {
+on_both_engines![
+    a_deleted_data_dir_and_a_reinstalled_host_get_new_members,
+    #[ignore = "for `make torture`"]
+    every_host_can_be_reinstalled_in_turn,
+    #[ignore = "for `make torture`"]
+    two_of_five_are_lost_together_and_replaced,
+    a_leader_that_has_lost_its_disk_hands_over_before_it_is_removed,
+    #[ignore = "for `make torture`"]
+    agents_that_are_killed_around_any_step_finish_a_replacement,
+    #[ignore = "for `make torture`"]
+    agents_that_are_killed_around_any_step_finish_a_rolling_change,
+    #[ignore = "for `make torture`"]
+    the_learner_of_a_host_that_is_cut_off_is_kept,
+    #[ignore = "for `make torture`"]
+    a_host_that_is_off_for_long_keeps_its_member_and_catches_up,
+    #[ignore = "for `make torture`"]
+    a_killed_node_is_restarted_and_a_frozen_one_is_replaced,
+    #[ignore = "for `make torture`"]
+    a_home_that_is_deleted_under_its_running_node_gets_a_new_member,
+    with_two_of_three_reinstalled_nothing_changes_and_recovery_is_required,
+    #[ignore = "for `make torture`"]
+    nothing_is_removed_while_raft_terms_are_short,
+    #[ignore = "for `make torture`"]
+    the_agents_end_the_alarm_of_a_full_quota_after_a_compaction,
+];
+
+on_etcd![
+    an_etcd_binary_that_skips_a_version_or_panics_costs_no_member,
+    #[ignore = "for `make torture`"]
+    a_leader_whose_keys_differ_is_replaced_by_the_next_lead_agent,
+];
+
+fn a_deleted_data_dir_and_a_reinstalled_host_get_new_members(engine: Engine) {
+    in_lab(engine, |lab| {
         let (ids, writer) = (lab.found(), lab.writer());
         let [leader, emptied, reinstalled] = lab.leader_first();
         let history = History::start(&[leader.endpoint()]);
@@ -45,10 +78,8 @@ fn a_deleted_data_dir_and_a_reinstalled_host_get_new_members() {
     });
 }
 
-#[test]
-#[ignore = "for `make torture`"]
-fn every_host_can_be_reinstalled_in_turn() {
-    in_lab(|lab| {
+fn every_host_can_be_reinstalled_in_turn(engine: Engine) {
+    in_lab(engine, |lab| {
         let (mut ids, writer) = (lab.found(), lab.writer());
         for host in lab.leader_first::<3>() {
             host.install(&lab.yaml());
@@ -58,10 +89,8 @@ fn every_host_can_be_reinstalled_in_turn() {
     });
 }
 
-#[test]
-#[ignore = "for `make torture`"]
-fn two_of_five_are_lost_together_and_replaced() {
-    in_lab(|lab| {
+fn two_of_five_are_lost_together_and_replaced(engine: Engine) {
+    in_lab(engine, |lab| {
         lab.edit(|spec| spec.nodes = nodes(5));
         let (ids, writer) = (lab.found(), lab.writer());
         let [leader, follower, _, _, _] = lab.leader_first();
@@ -73,9 +102,8 @@ fn two_of_five_are_lost_together_and_replaced() {
     });
 }
 
-#[test]
-fn a_leader_that_has_lost_its_disk_hands_over_before_it_is_removed() {
-    in_lab(|lab| {
+fn a_leader_that_has_lost_its_disk_hands_over_before_it_is_removed(engine: Engine) {
+    in_lab(engine, |lab| {
         let (ids, writer) = (lab.found(), lab.writer());
         let [leader, _, _] = lab.leader_first();
         delete_dir_if_exists(&leader.data());
@@ -108,10 +136,8 @@ fn agents_die_around(lab: &Lab, steps: &[&str], mut work: impl FnMut()) {
     lab.verify(writer).none_failed();
 }
 
-#[test]
-#[ignore = "for `make torture`"]
-fn agents_that_are_killed_around_any_step_finish_a_replacement() {
-    in_lab(|lab| {
+fn agents_that_are_killed_around_any_step_finish_a_replacement(engine: Engine) {
+    in_lab(engine, |lab| {
         agents_die_around(lab, &["remove", "add-learner", "start", "promote"], || {
             let (ids, [_, follower, _]) = (lab.ids(), lab.leader_first());
             delete_dir_if_exists(&follower.data());
@@ -120,10 +146,8 @@ fn agents_that_are_killed_around_any_step_finish_a_replacement() {
     });
 }
 
-#[test]
-#[ignore = "for `make torture`"]
-fn agents_that_are_killed_around_any_step_finish_a_rolling_change() {
-    in_lab(|lab| {
+fn agents_that_are_killed_around_any_step_finish_a_rolling_change(engine: Engine) {
+    in_lab(engine, |lab| {
         let mut count = 5000;
         agents_die_around(lab, &["stop", "move-leader"], || {
             count += 1;
@@ -135,10 +159,8 @@ fn agents_that_are_killed_around_any_step_finish_a_rolling_change() {
     });
 }
 
-#[test]
-#[ignore = "for `make torture`"]
-fn the_learner_of_a_host_that_is_cut_off_is_kept() {
-    in_lab(|lab| {
+fn the_learner_of_a_host_that_is_cut_off_is_kept(engine: Engine) {
+    in_lab(engine, |lab| {
         lab.set_remediation("learnerTimeoutSeconds: 10");
         let (ids, writer) = (lab.found(), lab.writer());
         let [_, lost, _] = lab.leader_first();
@@ -158,10 +180,8 @@ fn the_learner_of_a_host_that_is_cut_off_is_kept() {
     });
 }
 
-#[test]
-#[ignore = "for `make torture`"]
-fn a_host_that_is_off_for_long_keeps_its_member_and_catches_up() {
-    in_lab(|lab| {
+fn a_host_that_is_off_for_long_keeps_its_member_and_catches_up(engine: Engine) {
+    in_lab(engine, |lab| {
         lab.set_remediation("unhealthySeconds: 10");
         lab.set_snapshot_count(100);
         let (ids, writer) = (lab.found(), lab.writer());
@@ -180,10 +200,8 @@ fn a_host_that_is_off_for_long_keeps_its_member_and_catches_up() {
     });
 }
 
-#[test]
-#[ignore = "for `make torture`"]
-fn a_killed_node_is_restarted_and_a_frozen_one_is_replaced() {
-    in_lab(|lab| {
+fn a_killed_node_is_restarted_and_a_frozen_one_is_replaced(engine: Engine) {
+    in_lab(engine, |lab| {
         lab.set_remediation("unhealthySeconds: 10");
         let (ids, writer) = (lab.found(), lab.writer());
         let [_, killed, frozen] = lab.leader_first();
@@ -197,10 +215,8 @@ fn a_killed_node_is_restarted_and_a_frozen_one_is_replaced() {
     });
 }
 
-#[test]
-#[ignore = "for `make torture`"]
-fn a_home_that_is_deleted_under_its_running_node_gets_a_new_member() {
-    in_lab(|lab| {
+fn a_home_that_is_deleted_under_its_running_node_gets_a_new_member(engine: Engine) {
+    in_lab(engine, |lab| {
         let (ids, writer) = (lab.found(), lab.writer());
         let [_, follower, _] = lab.leader_first();
         let node = follower.node().unwrap();
@@ -212,9 +228,8 @@ fn a_home_that_is_deleted_under_its_running_node_gets_a_new_member() {
     });
 }
 
-#[test]
-fn with_two_of_three_reinstalled_nothing_changes_and_recovery_is_required() {
-    in_lab(|lab| {
+fn with_two_of_three_reinstalled_nothing_changes_and_recovery_is_required(engine: Engine) {
+    in_lab(engine, |lab| {
         let ids = lab.found();
         let written = lab.verify(lab.writer());
         let [first, second, survivor] = lab.three();
@@ -237,10 +252,8 @@ fn with_two_of_three_reinstalled_nothing_changes_and_recovery_is_required() {
     });
 }
 
-#[test]
-#[ignore = "for `make torture`"]
-fn nothing_is_removed_while_raft_terms_are_short() {
-    in_lab(|lab| {
+fn nothing_is_removed_while_raft_terms_are_short(engine: Engine) {
+    in_lab(engine, |lab| {
         let (ids, writer) = (lab.found(), lab.writer());
         let [first, second, lost] = lab.leader_first();
         let moves = [(first, second), (second, first)]
@@ -266,11 +279,10 @@ fn nothing_is_removed_while_raft_terms_are_short() {
     });
 }
 
-#[test]
-fn an_etcd_binary_that_skips_a_version_or_panics_costs_no_member() {
-    in_lab(|lab| {
+fn an_etcd_binary_that_skips_a_version_or_panics_costs_no_member(engine: Engine) {
+    in_lab(engine, |lab| {
         let etcd = lab.dir.join("etcd");
-        install_binary(&etcd, None);
+        install_binary(&etcd, Some(engine.program().as_ref()));
         for host in lab.three() {
             host.up_arguments.replace(vec![format!("--engine={}", etcd.display())]);
         }
@@ -284,17 +296,15 @@ fn an_etcd_binary_that_skips_a_version_or_panics_costs_no_member() {
         leader.reports("the rollback", |it| it.mentions("was rolled back"));
         let after = lab.node_processes();
         assert_eq!(after.iter().filter(|it| !before.contains(it)).count(), 1);
-        install_binary(&etcd, None);
+        install_binary(&etcd, Some(engine.program().as_ref()));
         lab.rolled(|host| host.node().is_some() && !after.contains(&host.node()));
         assert_eq!(lab.healed(), ids);
         lab.verify(writer);
     });
 }
 
-#[test]
-#[ignore = "for `make torture`"]
-fn the_agents_end_the_alarm_of_a_full_quota_after_a_compaction() {
-    in_lab(|lab| {
+fn the_agents_end_the_alarm_of_a_full_quota_after_a_compaction(engine: Engine) {
+    in_lab(engine, |lab| {
         lab.edit(|spec| spec.options.push("quotaBackendBytes: 4194304".to_owned()));
         let (ids, writer, endpoints) = (lab.found(), lab.writer(), lab.endpoints());
         writer.goes_on(10);
@@ -307,13 +317,8 @@ fn the_agents_end_the_alarm_of_a_full_quota_after_a_compaction() {
     });
 }
 
-#[test]
-#[ignore = "for `make torture`"]
-fn a_leader_whose_keys_differ_is_replaced_by_the_next_lead_agent() {
-    in_lab(|lab| {
-        for host in lab.three() {
-            host.up_arguments.replace(vec!["--engine=etcd".to_owned()]);
-        }
+fn a_leader_whose_keys_differ_is_replaced_by_the_next_lead_agent(engine: Engine) {
+    in_lab(engine, |lab| {
         let (ids, writer) = (lab.found(), lab.writer());
         let [leader, ..] = lab.leader_first::<3>();
         wait_for("a put", || wire::put(&lab.endpoints(), "account", b"balance=100"));

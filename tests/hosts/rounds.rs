@@ -16,13 +16,20 @@ use quorate_testkit::linearizability::check::check;
 use quorate_testkit::linearizability::clients::{Clients, Habit};
 use quorate_testkit::linearizability::truth::Truth;
 use quorate_testkit::linearizability::watchers::{Watchers, compare, same_everywhere};
-use quorate_testkit::{test_name, wire};
+use quorate_testkit::member::Engine;
+use quorate_testkit::power::Power;
+use quorate_testkit::{on_embedded, test_name, wire};
 
 use crate::agent::KILLED;
 use crate::apart::{is_possible, lab_of_this_process, run_apart};
 use crate::faults::{Fault, arm_agents};
 use crate::host::Host;
 use crate::lab::{Lab, REMEMBERED, require, wait_for};
+
+on_embedded![
+    #[ignore = "takes half a minute for each round; QUORATE_ROUNDS sets how many, 25 by default"]
+    random_faults_on_three_hosts_lose_nothing_and_no_step_is_unsafe,
+];
 
 /// A step that is printed this long after a fault began cannot have been decided before it.
 const SETTLED: Duration = Duration::from_secs(3);
@@ -34,12 +41,10 @@ fn number(variable: &str) -> Option<u64> {
     Some(std::env::var(variable).ok()?.parse().expect("the variable holds a number"))
 }
 
-#[test]
-#[ignore = "takes half a minute for each round; QUORATE_ROUNDS sets how many, 25 by default"]
-fn random_faults_on_three_hosts_lose_nothing_and_no_step_is_unsafe() {
+fn random_faults_on_three_hosts_lose_nothing_and_no_step_is_unsafe(engine: Engine) {
     let first = number("QUORATE_SEED").unwrap_or_else(|| u64::from(std::process::id()) * 1000);
-    if let Some(lab) = lab_of_this_process() {
-        play(&lab, first);
+    if let Some(lab) = lab_of_this_process(engine) {
+        play(&lab, engine, first);
     } else if is_possible() {
         play_many(first, number("QUORATE_ROUNDS").unwrap_or(25));
     }
@@ -89,10 +94,11 @@ fn choose<'a>(lab: &'a Lab, seed: u64, chance: &mut Chance) -> Vec<(Fault, &'a H
     faults.into_iter().zip(hosts).collect()
 }
 
-fn play(lab: &Lab, seed: u64) {
+fn play(lab: &Lab, engine: Engine, seed: u64) {
     let chance = &mut Chance(mix(seed));
+    let power = Power::new();
     for host in lab.three() {
-        host.use_shim();
+        host.use_shim(&power, engine);
     }
     let snapshot_count = *chance.one_of(&[100, 500, 9000]);
     let mut setting = lab.set_snapshot_count(snapshot_count);

@@ -11,6 +11,8 @@ use quorate_io::clock::Clock;
 use quorate_io::tls::managed::{BundleName, Bundles, Purpose};
 use quorate_io::tls::{KeyPairFiles, Tls, TlsFile, TlsSettings};
 use quorate_testkit::cluster::{SOON, etcdctl};
+use quorate_testkit::member::Engine;
+use quorate_testkit::on_both_engines;
 use quorate_testkit::spec::write_whole;
 use quorate_testkit::wire::block_on;
 use quorate_testkit::writer::Writer;
@@ -19,6 +21,15 @@ use crate::agent::Status;
 use crate::apart::in_lab;
 use crate::host::Host;
 use crate::lab::{A_WHILE, CLUSTER, Lab, require, wait_for};
+
+on_both_engines![
+    hosts_with_one_ca_have_users_and_backups_and_are_restored_after_all_were_lost,
+    #[ignore = "restarts every member eight times; for `make torture`"]
+    hosts_move_to_tls_change_their_ca_and_move_back_without_a_failed_write,
+    #[ignore = "for `make torture`"]
+    hosts_with_tls_and_users_recover_from_a_lost_quorum,
+    another_backup_key_is_reported_and_a_restore_after_the_founding_is_refused,
+];
 
 impl Host {
     pub(crate) fn ca_file(&self) -> std::path::PathBuf {
@@ -81,9 +92,8 @@ fn install(host: &Host, file: &str, ca: &str) {
     write_whole(&host.ca_file(), ca);
 }
 
-#[test]
-fn hosts_with_one_ca_have_users_and_backups_and_are_restored_after_all_were_lost() {
-    in_lab(|lab| {
+fn hosts_with_one_ca_have_users_and_backups_and_are_restored_after_all_were_lost(engine: Engine) {
+    in_lab(engine, |lab| {
         let store = lab.dir.join("store");
         fs::create_dir(&store).unwrap();
         let store = format!("store: {{path: {}}}", store.display());
@@ -176,10 +186,8 @@ fn use_tls(writer: &Writer, lab: &Lab, host: &Host) {
     writer.goes_on(10);
 }
 
-#[test]
-#[ignore = "restarts every member eight times; for `make torture`"]
-fn hosts_move_to_tls_change_their_ca_and_move_back_without_a_failed_write() {
-    in_lab(|lab| {
+fn hosts_move_to_tls_change_their_ca_and_move_back_without_a_failed_write(engine: Engine) {
+    in_lab(engine, |lab| {
         let (ids, writer) = (lab.found(), lab.writer());
         let hosts @ [first, second, third] = lab.three();
         let apply = |fields: &[&str]| first.quorate_on("apply", &with_fields(lab, fields)).ok();
@@ -235,10 +243,8 @@ fn wait_for_move(host: &Host, peer: &str) {
     }
 }
 
-#[test]
-#[ignore = "for `make torture`"]
-fn hosts_with_tls_and_users_recover_from_a_lost_quorum() {
-    in_lab(|lab| {
+fn hosts_with_tls_and_users_recover_from_a_lost_quorum(engine: Engine) {
+    in_lab(engine, |lab| {
         let file = with_fields(lab, &["tls: {}", "auth: {}"]);
         let [survivor, returning, reinstalled] = lab.three();
         survivor.install(&file);
@@ -267,10 +273,9 @@ fn hosts_with_tls_and_users_recover_from_a_lost_quorum() {
     });
 }
 
-#[test]
 #[allow(deprecated, reason = "this is the kind of key that age-keygen makes")]
-fn another_backup_key_is_reported_and_a_restore_after_the_founding_is_refused() {
-    in_lab(|lab| {
+fn another_backup_key_is_reported_and_a_restore_after_the_founding_is_refused(engine: Engine) {
+    in_lab(engine, |lab| {
         let dir = lab.dir.display();
         fs::create_dir(lab.dir.join("store")).unwrap();
         let store = format!("store: {{path: {dir}/store}}");

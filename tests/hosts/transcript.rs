@@ -1,10 +1,20 @@
 //! The etcdctl session of a manual setup on three hosts, with its addresses and member IDs.
 
 use quorate_testkit::cluster::etcdctl;
+use quorate_testkit::member::Engine;
+use quorate_testkit::on_both_engines;
 
 use crate::apart::in_lab;
 use crate::host::delete_dir_if_exists;
 use crate::lab::{A_WHILE, Lab, leads, require, wait_for};
+
+on_both_engines![
+    the_transcript_answers_with_api_2_while_the_cluster_is_paused,
+    #[ignore = "for `make torture`"]
+    the_transcript_answers_with_api_3_while_the_cluster_is_paused,
+    #[ignore = "for `make torture`"]
+    a_paused_cluster_comes_back_after_a_power_loss_so_that_the_pause_can_be_ended,
+];
 
 const SAMPLE: &str = include_str!("../../deploy/samples/howto.yaml");
 const MEMBER_IDS: [&str; 3] = ["a8589aa8629b731b", "e4a3e95f72ced4a7", "a3ba19408fd4c829"];
@@ -53,9 +63,8 @@ fn by_hand(lab: &Lab, remove: impl FnOnce(), add: impl FnOnce()) {
     lab.verify(writer).none_failed();
 }
 
-#[test]
-fn the_transcript_answers_with_api_2_while_the_cluster_is_paused() {
-    in_lab(|lab| {
+fn the_transcript_answers_with_api_2_while_the_cluster_is_paused(engine: Engine) {
+    in_lab(engine, |lab| {
         let remove = || {
             for (host, id) in lab.three().into_iter().zip(MEMBER_IDS) {
                 let (name, url) = (&host.name, format!("http://{}", host.address()));
@@ -87,10 +96,8 @@ fn the_transcript_answers_with_api_2_while_the_cluster_is_paused() {
     });
 }
 
-#[test]
-#[ignore = "for `make torture`"]
-fn the_transcript_answers_with_api_3_while_the_cluster_is_paused() {
-    in_lab(|lab| {
+fn the_transcript_answers_with_api_3_while_the_cluster_is_paused(engine: Engine) {
+    in_lab(engine, |lab| {
         let remove = || {
             for (host, id) in lab.three().into_iter().zip(MEMBER_IDS) {
                 let (name, url) = (&host.name, format!("http://{}", host.address()));
@@ -114,10 +121,8 @@ fn the_transcript_answers_with_api_3_while_the_cluster_is_paused() {
     });
 }
 
-#[test]
-#[ignore = "for `make torture`"]
-fn a_paused_cluster_comes_back_after_a_power_loss_so_that_the_pause_can_be_ended() {
-    in_lab(|lab| {
+fn a_paused_cluster_comes_back_after_a_power_loss_so_that_the_pause_can_be_ended(engine: Engine) {
+    in_lab(engine, |lab| {
         let (ids, writer) = (lab.found(), lab.writer());
         for host in lab.three() {
             host.write_file(&format!("{}  paused: true\n", lab.yaml()));

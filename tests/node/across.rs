@@ -7,7 +7,7 @@ use quorate_cluster::{Disk, ExitKind};
 use quorate_node::data;
 use quorate_testkit::files::copy_dir;
 
-use super::support::{Cluster, Engine, eventually, on_both_engines, quorate};
+use super::support::{Cluster, Engine, eventually, log_dir, on_both_engines, quorate};
 
 on_both_engines![
     the_other_engine_refuses_the_data_names_the_way_and_leaves_every_byte_as_it_was,
@@ -38,7 +38,7 @@ fn the_other_engine_refuses_the_data_names_the_way_and_leaves_every_byte_as_it_w
     let (data, stamp) = (node.home.data_dir(), node.home.read_stamp().unwrap());
     let before = content(&data);
     let way = match engine {
-        Engine::Upstream => "an upstream etcd; run that one: --exec PATH",
+        Engine::Etcd => "an upstream etcd; run that one: --exec PATH",
         Engine::Embedded => "the embedded engine; run that one: without --exec",
     };
     for start in [cluster.start(node), cluster.start(node).existing()] {
@@ -83,15 +83,15 @@ fn a_cluster_of_the_other_engine_is_not_joined_and_nothing_is_touched(engine: En
 /// The opposite, an etcd that has run on the embedded engine's data, is in `guard`.
 #[test]
 fn the_data_of_etcd_with_a_log_of_the_embedded_engine_is_damaged_and_never_empty() {
-    let engine = Engine::Upstream;
+    let engine = Engine::Etcd;
     let cluster = Cluster::running(engine, 1);
     let node = &cluster.nodes[0];
     let rival = Cluster::running(engine.other(), 1);
     node.stop();
     rival.nodes[0].stop();
     let (data, others) =
-        (node.home.data_dir(), engine.other().log_dir(&rival.nodes[0].home.data_dir()));
-    let added = engine.other().log_dir(&data);
+        (node.home.data_dir(), log_dir(engine.other(), &rival.nodes[0].home.data_dir()));
+    let added = log_dir(engine.other(), &data);
     fs::create_dir_all(added.parent().unwrap()).unwrap();
     copy_dir(&others, &added);
     assert!(data::read_ids(&data).is_err());

@@ -4,7 +4,7 @@ use std::fs;
 
 use quorate_cluster::{ExitKind, founding_member_id};
 
-use super::support::{Cluster, Engine, Start, on_both_engines, quorate};
+use super::support::{Cluster, Engine, Start, log_dir, on_both_engines, quorate};
 
 on_both_engines![
     flags_win_over_the_environment_and_unknown_ones_are_told_by_kind,
@@ -24,7 +24,7 @@ fn flags_win_over_the_environment_and_unknown_ones_are_told_by_kind(engine: Engi
         .arg("--listen-client-urls", &node.client)
         .arg("--node-home", node.home.dir().display())
         .arg("-heartbeat-interval", "40");
-    node.run_exactly(engine.named(start));
+    node.run_exactly(start.on(engine));
     node.serves();
     let said = node.said();
     for warning in [
@@ -59,11 +59,11 @@ fn a_config_file_counts_alone_and_the_home_lies_beside_the_data_it_names(engine:
     );
     fs::write(&file, text).unwrap();
     let start = cluster.start(node).arg("--config-file", file.display());
-    node.run_exactly(engine.named(start));
+    node.run_exactly(start.on(engine));
     node.serves();
     let warning = "counts alone; ignored: ETCD_ADVERTISE_CLIENT_URLS";
     assert!(node.said().contains(warning), "{}", node.said());
-    assert!(engine.log_dir(&data).is_dir() && data.join("quorate-stamp.json").is_file());
+    assert!(log_dir(engine, &data).is_dir() && data.join("quorate-stamp.json").is_file());
     let home = cluster.dir().join("etcd1.quorate");
     assert!(home.join("member.json").is_file() && !node.home.data_dir().exists());
     // Both name the same node.

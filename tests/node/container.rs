@@ -80,12 +80,11 @@ fn a_node_that_is_the_first_process_of_a_container_serves_and_ends_as_asked(engi
     let program = copied(&cluster);
     // Before the others, as a container's is: it cannot be made there.
     let log = node.home.dir().join("termination-log");
-    let start = engine.named(
-        cluster
-            .start(node)
-            .arg("--node-home", node.home.dir().display())
-            .arg("--termination-log", log.display()),
-    );
+    let start = cluster
+        .start(node)
+        .arg("--node-home", node.home.dir().display())
+        .arg("--termination-log", log.display())
+        .on(engine);
 
     for round in 0..2 {
         node.spawn(container(&program, node.home.dir()), start.clone());
@@ -122,7 +121,7 @@ fn whoever_owns_the_data_dir_and_nothing_above_it_can_run_a_node(engine: Engine)
     for (round, spelled) in ["lib/etcd/", "lib/etcd", "lib/./etcd//"].into_iter().enumerate() {
         let node = &cluster.nodes[0];
         let spelled = format!("{}/{spelled}", cluster.dir().display());
-        let start = engine.named(cluster.start(node).set("ETCD_DATA_DIR", spelled));
+        let start = cluster.start(node).set("ETCD_DATA_DIR", spelled).on(engine);
         let mut command = bare("setpriv");
         let id = NOBODY.to_string();
         command.args(["--reuid", &id, "--regid", &id, "--clear-groups"]).arg(&program).arg("node");

@@ -21,7 +21,7 @@ fn segments(node: &Node) -> Vec<PathBuf> {
 
 #[test]
 fn a_log_is_read_to_its_end_and_damage_is_told_by_its_place() {
-    let cluster = Cluster::running(Engine::Upstream, 1);
+    let cluster = Cluster::running(Engine::Etcd, 1);
     let node = &cluster.nodes[0];
     for i in 0..20 {
         node.ask(&["put", &format!("k{i}"), &"v".repeat(100)]);
@@ -137,7 +137,7 @@ fn safety_10_a_data_dir_deleted_under_a_running_engine_is_reported_and_the_engin
 
 #[test]
 fn the_engines_first_files_are_no_data_and_do_not_stand_in_a_new_members_way() {
-    let cluster = Cluster::of(Engine::Upstream, 1);
+    let cluster = Cluster::of(Engine::Etcd, 1);
     let node = &cluster.nodes[0];
     // An engine that is killed before it has made its log leaves a store behind.
     let store = node.home.data_dir().join("member/snap");

@@ -105,7 +105,7 @@ fn srv_records_found_one_cluster_and_are_not_needed_again() {
 
 #[test]
 fn a_v3_service_with_a_password_founds_a_cluster_of_an_etcd_that_has_no_v3_discovery() {
-    let services = Cluster::of(Engine::Upstream, 1);
+    let services = Cluster::of(Engine::Etcd, 1);
     let service = &services.nodes[0];
     service.run(services.start(service).arg("--bcrypt-cost", 4));
     service.serves();
@@ -113,7 +113,7 @@ fn a_v3_service_with_a_password_founds_a_cluster_of_an_etcd_that_has_no_v3_disco
     let user = format!("root:{PASSWORD}");
     service.ask(&["user", "add", &user]);
     service.ask(&["auth", "enable"]);
-    let cluster = Cluster::of(Engine::Upstream, 3);
+    let cluster = Cluster::of(Engine::Etcd, 3);
     let [first, second, late] = &cluster.nodes[..] else { unreachable!() };
     let endpoints = format!("{HOST}:{},{}", free_port(), service.client);
     let start = |node| {
@@ -153,7 +153,7 @@ fn a_v3_service_with_a_password_founds_a_cluster_of_an_etcd_that_has_no_v3_disco
 
 #[test]
 fn a_member_that_a_v2_service_knows_never_founds_again_after_losing_its_whole_disk() {
-    let services = Cluster::of(Engine::Upstream, 1);
+    let services = Cluster::of(Engine::Etcd, 1);
     let service = &services.nodes[0];
     service.run(services.start(service).set("ETCD_ENABLE_V2", "true"));
     service.serves();

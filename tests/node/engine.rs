@@ -18,7 +18,7 @@ fn engine(node: &Node) -> ProcessRef {
 
 #[test]
 fn an_engine_outlives_its_wrapper_and_holds_the_lock_until_it_ends() {
-    let cluster = Cluster::running(Engine::Upstream, 1);
+    let cluster = Cluster::running(Engine::Etcd, 1);
     let node = &cluster.nodes[0];
     let engine = engine(node);
     node.signal(Signal::KILL);
@@ -41,7 +41,7 @@ fn an_engine_outlives_its_wrapper_and_holds_the_lock_until_it_ends() {
 
 #[test]
 fn signals_are_passed_on_and_a_foreign_kill_is_told_apart() {
-    let cluster = Cluster::running(Engine::Upstream, 1);
+    let cluster = Cluster::running(Engine::Etcd, 1);
     let node = &cluster.nodes[0];
     let first = engine(node);
     first.signal(Signal::KILL).unwrap();
@@ -63,7 +63,7 @@ fn signals_are_passed_on_and_a_foreign_kill_is_told_apart() {
 
 #[test]
 fn only_an_etcd_from_3_4_on_is_run() {
-    let cluster = Cluster::of(Engine::Upstream, 1);
+    let cluster = Cluster::of(Engine::Etcd, 1);
     let node = &cluster.nodes[0];
     let old = cluster.dir().join("old-etcd");
     let text = cluster.dir().join("text");
@@ -87,7 +87,7 @@ fn only_an_etcd_from_3_4_on_is_run() {
 
 #[test]
 fn a_long_log_is_cut_and_the_engines_last_words_are_understood_all_the_same() {
-    let cluster = Cluster::of(Engine::Upstream, 3);
+    let cluster = Cluster::of(Engine::Etcd, 3);
     let (a, c) = (&cluster.nodes[0], &cluster.nodes[2]);
     let log = c.home.log_path();
     let previous = log.with_extension("1");
@@ -143,7 +143,7 @@ fn last_words(start: &Start) -> Option<ExitKind> {
 #[test]
 fn etcds_own_refusals_are_understood() {
     // Only a leader that stays in office remembers how far the log of a wiped follower went.
-    let cluster = Cluster::running(Engine::Upstream, 3);
+    let cluster = Cluster::running(Engine::Etcd, 3);
     let [a, b, c] = [0, 1, 2].map(|it| &cluster.nodes[it]);
     a.ask(&["put", "k", "v"]);
     b.stop();

@@ -1,28 +1,18 @@
 //! A rollback starts etcd on the data of the embedded engine (safety 12).
 
 use std::fs;
-use std::process::{Child, Stdio};
 
 use quorate_cluster::{Disk, ExitKind};
 use quorate_testkit::files::delete_dir;
+use quorate_testkit::member::Member;
 
-use super::support::{Cluster, Engine, Node, bare, eventually, quorate};
+use super::support::{Cluster, Engine, Node, quorate};
 
-/// An etcd that runs without a node, and ends with the test.
-struct Etcd(Child);
-
-impl Etcd {
-    fn start(cluster: &Cluster, node: &Node) -> Etcd {
-        let mut etcd = bare("etcd");
-        etcd.args(cluster.start(node).flags()).stdout(Stdio::null()).stderr(Stdio::null());
-        Etcd(etcd.spawn().unwrap())
-    }
-}
-
-impl Drop for Etcd {
-    fn drop(&mut self) {
-        let _ = self.0.kill().and_then(|()| self.0.wait());
-    }
+/// Starts an etcd in the place of a node, without `quorate node`.
+fn start_etcd(cluster: &Cluster, node: &Node) -> Member {
+    let etcd = Member::new(Engine::Etcd, &node.name);
+    etcd.spawn(etcd.command().args(cluster.start(node).flags()));
+    etcd
 }
 
 #[test]
@@ -30,10 +20,7 @@ fn etcd_does_not_start_on_our_data_and_what_it_has_left_there_is_no_damage() {
     let cluster = Cluster::running(Engine::Embedded, 1);
     let node = &cluster.nodes[0];
     let (data, home) = (node.home.data_dir(), node.home.dir().display().to_string());
-    let is_guarded = || {
-        let mut etcd = Etcd::start(&cluster, node);
-        assert!(!eventually("etcd ends", || etcd.0.try_wait().unwrap()).success());
-    };
+    let is_guarded = || assert!(!start_etcd(&cluster, node).wait().success());
     let has_its_key = || {
         node.run(cluster.start(node));
         node.serves();
@@ -49,7 +36,7 @@ fn etcd_does_not_start_on_our_data_and_what_it_has_left_there_is_no_damage() {
     // Without the guard, the data is as version 0.2 leaves it.
     let run_etcd = |args: &[&str]| {
         delete_dir(data.join("member"));
-        let _etcd = Etcd::start(&cluster, node);
+        let _etcd = start_etcd(&cluster, node);
         node.ask(args)
     };
     assert_eq!(run_etcd(&["get", "k"]), "");

@@ -6,7 +6,7 @@ use quorate_cluster::{ExitKind, MemberId};
 use quorate_testkit::files::{copy_dir, delete_dir};
 use quorate_testkit::small_disk::{SmallDisk, fill};
 
-use super::support::{Cluster, Engine, eventually, on_both_engines, quorate};
+use super::support::{Cluster, Engine, eventually, log_dir, on_both_engines, quorate};
 
 on_both_engines![
     a_removed_member_is_replaced_and_every_wrong_way_has_its_typed_reason,
@@ -132,7 +132,7 @@ fn a_learner_whose_first_start_failed_starts_again_and_one_that_ran_does_not(eng
     let broken = join.clone().set("ETCD_ELECTION_TIMEOUT", "60");
     b.refuses(broken).is(ExitKind::BadConfig).says("election");
     let stamped = b.home.read_stamp().unwrap().map(|it| it.member);
-    assert_eq!(stamped, (engine == Engine::Upstream).then_some(new));
+    assert_eq!(stamped, (engine == Engine::Etcd).then_some(new));
     b.run(join.clone());
     eventually("the learner is started", || {
         a.ask(&["member", "list"]).contains(", started, spare, ").then_some(())
@@ -202,7 +202,7 @@ fn without_room_for_the_clusters_data_nothing_moves_and_the_oldest_set_aside_goe
     let stamp = c.home.read_stamp().unwrap();
     c.refuses(start.clone()).is(ExitKind::DiskFull).says("nothing was moved");
     assert_eq!((c.home.read_stamp().unwrap(), asides()), (stamp, vec![]), "nothing was moved");
-    assert!(engine.log_dir(&c.home.data_dir()).exists());
+    assert!(log_dir(engine, &c.home.data_dir()).exists());
     fs::remove_file(&filler).unwrap();
     c.run(start);
     votes(second);

@@ -120,7 +120,7 @@ fn the_page_tells_every_phase_without_a_quorum_and_that_the_data_is_gone(engine:
         is_quiet.then_some(mark)
     });
     eventually("the volume", || {
-        word(port)?.volume.filter(|it| it.has_etcd_file == matches!(engine, Engine::Upstream))
+        word(port)?.volume.filter(|it| it.has_etcd_file == matches!(engine, Engine::Etcd))
     });
     let mut known = mark.clone();
     let waits = std::thread::spawn(move || {

@@ -1,19 +1,23 @@
 //! Nodes of one small cluster, each in a home of its own, run by the real `quorate node` on its own
 //! engine or on the real etcd.
 
-use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, OpenOptions};
+use std::ops::{Deref, DerefMut};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
-use std::time::{Duration, Instant};
+use std::process::{Command, Output};
+use std::time::Duration;
 
-use quorate_cluster::{ExitKind, MemberId, founding_member_id};
+use quorate_cluster::{MemberId, founding_member_id};
 use quorate_node::home::{NodeHome, NodePhase, NodeState};
 use quorate_node::{data, wal};
+use quorate_testkit::member::{Ended, Member};
+pub(crate) use quorate_testkit::member::{Engine, bare};
+pub(crate) use quorate_testkit::on_both_engines;
 use quorate_testkit::ports;
 use quorate_testkit::small_disk::SmallDisk;
+pub(crate) use quorate_testkit::wait::now;
 use rustix::process::Signal;
 use serde_json::Value;
 
@@ -21,12 +25,6 @@ use serde_json::Value;
 const LONG: Duration = Duration::from_mins(2);
 pub(crate) const QUORATE: &str = env!("CARGO_BIN_EXE_quorate");
 pub(crate) const HOST: &str = "127.9.3.1";
-
-/// The time now.
-#[allow(clippy::disallowed_methods, reason = "tests measure what really happens")]
-pub(crate) fn now() -> Instant {
-    Instant::now()
-}
 
 /// Waits until `found` has something.
 #[track_caller]
@@ -47,61 +45,13 @@ pub(crate) fn free_port() -> u16 {
     ports::free_port(HOST)
 }
 
-/// A program without the test's own ETCD* environment.
-pub(crate) fn bare(program: impl AsRef<Path>) -> Command {
-    let mut command = Command::new(program.as_ref());
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    command.env_clear().env("PATH", path).stdin(Stdio::null());
-    command
-}
-
-/// What serves behind `quorate node`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Engine {
-    /// The real etcd, as `--exec`.
-    Upstream,
-    /// The process itself.
-    Embedded,
-}
-
-impl Engine {
-    /// The start, with its flag that says which engine.
-    pub(crate) fn named(self, start: Start) -> Start {
-        match self {
-            Engine::Upstream => start.arg("--exec", "etcd"),
-            Engine::Embedded => start,
-        }
-    }
-
-    /// The other one.
-    pub(crate) fn other(self) -> Engine {
-        match self {
-            Engine::Upstream => Engine::Embedded,
-            Engine::Embedded => Engine::Upstream,
-        }
-    }
-
-    /// Where it keeps its log.
-    pub(crate) fn log_dir(self, data: &Path) -> PathBuf {
-        match self {
-            Engine::Upstream => wal::wal_dir(data),
-            Engine::Embedded => data::log_dir(data),
-        }
+/// Where an engine keeps its log.
+pub(crate) fn log_dir(engine: Engine, data: &Path) -> PathBuf {
+    match engine {
+        Engine::Etcd => wal::wal_dir(data),
+        Engine::Embedded => data::log_dir(data),
     }
 }
-
-/// Makes a test on each engine of stories that take one; its name begins with that of the engine.
-macro_rules! on_both_engines {
-    ($($story:ident),+ $(,)?) => {
-        mod upstream {
-            $(#[test] fn $story() { super::$story(crate::support::Engine::Upstream); })+
-        }
-        mod embedded {
-            $(#[test] fn $story() { super::$story(crate::support::Engine::Embedded); })+
-        }
-    };
-}
-pub(crate) use on_both_engines;
 
 /// Nodes `n1`, `n2`, … of one cluster.
 pub(crate) struct Cluster {
@@ -112,16 +62,26 @@ pub(crate) struct Cluster {
     root: tempfile::TempDir,
 }
 
-/// One node: its place, and what runs there.
+/// A member with a home, which `quorate node` runs on either engine.
 pub(crate) struct Node {
-    pub(crate) name: String,
-    pub(crate) peer: String,
-    pub(crate) client: String,
+    member: Member,
     pub(crate) home: NodeHome,
     /// Further flags for etcdctl, such as its certificates.
     pub(crate) ctl_flags: Vec<String>,
-    engine: Engine,
-    wrapper: RefCell<Option<Child>>,
+}
+
+impl Deref for Node {
+    type Target = Member;
+
+    fn deref(&self) -> &Member {
+        &self.member
+    }
+}
+
+impl DerefMut for Node {
+    fn deref_mut(&mut self) -> &mut Member {
+        &mut self.member
+    }
 }
 
 /// How a node is started: its environment and its arguments.
@@ -146,6 +106,14 @@ impl Start {
     pub(crate) fn arg(mut self, flag: &str, value: impl ToString) -> Start {
         self.args.extend([flag.to_owned(), value.to_string()]);
         self
+    }
+
+    /// With the flag that chooses this engine.
+    pub(crate) fn on(self, engine: Engine) -> Start {
+        match engine {
+            Engine::Etcd => self.arg("--exec", engine.program()),
+            Engine::Embedded => self,
+        }
     }
 
     /// Gives another start the value that one of etcd's variables has in this one.
@@ -174,31 +142,6 @@ impl Start {
     }
 }
 
-/// How `quorate node` ended: its code, its JSON line, and all it printed.
-#[derive(Debug)]
-pub(crate) struct Ended {
-    pub(crate) code: i32,
-    pub(crate) exit: Value,
-    pub(crate) printed: String,
-}
-
-impl Ended {
-    /// Code, JSON line and the home's state must tell the same typed reason.
-    #[track_caller]
-    pub(crate) fn is(&self, kind: ExitKind) -> &Ended {
-        assert_eq!(self.exit["exit"], kind.to_string(), "{self:?}");
-        assert_eq!(self.code, i32::from(kind.code()), "{self:?}");
-        self
-    }
-
-    #[track_caller]
-    pub(crate) fn says(&self, text: impl AsRef<str>) -> &Ended {
-        let (detail, text) = (self.exit["detail"].as_str().unwrap_or_default(), text.as_ref());
-        assert!(detail.contains(text), "{text:?} is not in {detail:?}");
-        self
-    }
-}
-
 impl Cluster {
     pub(crate) fn of(engine: Engine, count: usize) -> Cluster {
         Cluster::named(engine, (1..=count).map(|i| format!("n{i}")))
@@ -211,14 +154,11 @@ impl Cluster {
 
     fn named(engine: Engine, names: impl IntoIterator<Item = String>) -> Cluster {
         let root = tempfile::tempdir().expect("a directory");
-        let node = |name: String| Node {
-            home: NodeHome::new(root.path().join(&name)),
-            peer: format!("http://{HOST}:{}", free_port()),
-            client: format!("http://{HOST}:{}", free_port()),
-            name,
-            engine,
-            ctl_flags: Vec::new(),
-            wrapper: RefCell::new(None),
+        let node = |name: String| {
+            let mut member = Member::new(engine, &name);
+            [member.peer, member.client] =
+                [(); 2].map(|()| format!("http://{HOST}:{}", free_port()));
+            Node { member, home: NodeHome::new(root.path().join(name)), ctl_flags: Vec::new() }
         };
         let nodes = names.into_iter().map(node).collect();
         Cluster { nodes, disk: None, root }
@@ -242,24 +182,16 @@ impl Cluster {
 
     /// How a founder is started.
     pub(crate) fn start(&self, node: &Node) -> Start {
-        let members: Vec<_> = self.nodes.iter().map(|n| format!("{}={}", n.name, n.peer)).collect();
-        let settings = [
-            ("NAME", node.name.as_str()),
-            ("DATA_DIR", &node.home.data_dir().display().to_string()),
-            ("LISTEN_PEER_URLS", &node.peer),
-            ("LISTEN_CLIENT_URLS", &node.client),
-            ("INITIAL_ADVERTISE_PEER_URLS", &node.peer),
-            ("ADVERTISE_CLIENT_URLS", &node.client),
-            ("INITIAL_CLUSTER", &members.join(",")),
-            ("INITIAL_CLUSTER_STATE", "new"),
-            ("INITIAL_CLUSTER_TOKEN", "story"),
+        let members: Vec<_> = self.nodes.iter().map(|it| it.named_peer()).collect();
+        Start { env: node.variables().into(), args: Vec::new() }
+            .set("ETCD_DATA_DIR", node.home.data_dir().display().to_string())
+            .set("ETCD_INITIAL_CLUSTER", members.join(","))
+            .set("ETCD_INITIAL_CLUSTER_STATE", "new")
+            .set("ETCD_INITIAL_CLUSTER_TOKEN", "story")
             // Spares the tests etcd's five seconds before each change.
-            ("STRICT_RECONFIG_CHECK", "false"),
-            ("HEARTBEAT_INTERVAL", "50"),
-            ("ELECTION_TIMEOUT", "500"),
-        ];
-        let env = settings.map(|(name, value)| (format!("ETCD_{name}"), value.to_owned())).into();
-        Start { env, args: Vec::new() }
+            .set("ETCD_STRICT_RECONFIG_CHECK", "false")
+            .set("ETCD_HEARTBEAT_INTERVAL", "50")
+            .set("ETCD_ELECTION_TIMEOUT", "500")
     }
 
     /// The member that this node became when it founded the cluster.
@@ -321,14 +253,9 @@ impl Cluster {
 }
 
 impl Node {
-    fn printed(&self) -> PathBuf {
-        self.home.dir().join("printed")
-    }
-
     /// What the node and its engine said so far.
     pub(crate) fn said(&self) -> String {
-        let read = |path: PathBuf| fs::read_to_string(path).unwrap_or_default();
-        read(self.printed()) + &read(self.home.log_path())
+        self.log() + &fs::read_to_string(self.home.log_path()).unwrap_or_default()
     }
 
     /// Starts `quorate node` with the node's engine.
@@ -339,7 +266,7 @@ impl Node {
     /// Starts `quorate node` with this engine, whichever the node's is.
     pub(crate) fn run_on(&self, engine: Engine, start: Start) {
         let home = self.home.dir().display();
-        self.run_exactly(engine.named(start.arg("--node-home", home)));
+        self.run_exactly(start.arg("--node-home", home).on(engine));
     }
 
     /// Starts `quorate node` with these arguments and no others.
@@ -352,12 +279,7 @@ impl Node {
     /// Starts a command that is this node, however it is called.
     pub(crate) fn spawn(&self, mut command: Command, start: Start) {
         fs::create_dir_all(self.home.dir()).expect("a home");
-        let out = File::create(self.printed()).expect("a file");
-        command.args(&start.args).envs(&start.env).current_dir(self.home.dir());
-        command.stdout(out.try_clone().expect("a file")).stderr(out);
-        let child = command.spawn().expect("quorate runs");
-        let former = self.wrapper.replace(Some(child));
-        assert!(former.is_none_or(|mut it| it.try_wait().expect("ours").is_some()), "it runs");
+        self.member.spawn(command.args(&start.args).envs(&start.env).current_dir(self.home.dir()));
     }
 
     /// Starts it and waits for it to end.
@@ -367,37 +289,6 @@ impl Node {
         self.ended()
     }
 
-    /// Waits for `quorate node` to end.
-    #[track_caller]
-    pub(crate) fn ended(&self) -> Ended {
-        let status = eventually(&format!("{} ends", self.name), || {
-            self.wrapper.borrow_mut().as_mut().expect("started").try_wait().expect("ours")
-        });
-        let printed = fs::read_to_string(self.printed()).expect("what it printed");
-        let exit = printed.lines().rev().find_map(|line| serde_json::from_str(line).ok());
-        Ended {
-            code: status.code().unwrap_or(-1),
-            exit: exit.unwrap_or_else(|| panic!("no JSON line in {printed:?}")),
-            printed,
-        }
-    }
-
-    pub(crate) fn has_ended(&self) -> bool {
-        let mut child = self.wrapper.borrow_mut();
-        child.as_mut().is_none_or(|it| it.try_wait().expect("ours").is_some())
-    }
-
-    pub(crate) fn signal(&self, signal: Signal) {
-        let child = self.wrapper.borrow();
-        let pid = rustix::process::Pid::from_child(child.as_ref().expect("started"));
-        rustix::process::kill_process(pid, signal).expect("ours");
-    }
-
-    /// The process that was started.
-    pub(crate) fn pid(&self) -> u32 {
-        self.wrapper.borrow().as_ref().expect("started").id()
-    }
-
     /// What it says of itself; `None` if it cannot be asked.
     pub(crate) fn status(&self) -> Option<Value> {
         let output = self.ctl(&["endpoint", "status", "-w", "json"]);
@@ -405,14 +296,7 @@ impl Node {
         Some(list.get(0)?["Status"].clone())
     }
 
-    /// Asks it to stop, and waits.
-    #[track_caller]
-    pub(crate) fn stop(&self) {
-        self.signal(Signal::TERM);
-        self.ended().is(ExitKind::Clean);
-    }
-
-    /// Waits until the node answers a quorum read itself.
+    /// Waits until the node answers a quorum read itself, of etcdctl with its flags.
     #[track_caller]
     pub(crate) fn serves(&self) {
         eventually(&format!("{} serves\n{}", self.name, self.said()), || {
@@ -476,11 +360,7 @@ impl Node {
 
 impl Drop for Node {
     fn drop(&mut self) {
-        if let Some(mut child) = self.wrapper.take() {
-            // Gone already, or gone now.
-            let _ = child.kill();
-            let _ = child.wait();
-        }
+        self.kill();
         if let Some(engine) = self.home.read_state().ok().flatten().and_then(|s| s.engine) {
             let _ = engine.signal(Signal::KILL);
             while engine.is_alive() {

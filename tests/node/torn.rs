@@ -1,20 +1,20 @@
 //! Logs of an upstream etcd as a power loss, or a fault of the disk, leaves them: what that etcd
 //! starts from is whole for `quorate node`, and what it refuses is damaged.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, OpenOptions};
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
 
 use quorate_cluster::ExitKind;
 use quorate_io::proto::etcdserverpb::PutRequest;
 use quorate_io::proto::etcdserverpb::kv_client::KvClient;
 use quorate_node::wal;
 use quorate_testkit::files::copy_dir;
+use quorate_testkit::member::Member;
 use tonic::transport::Endpoint;
 
-use super::support::{Cluster, Engine, Node, bare, eventually};
+use super::support::{Cluster, Engine, Node, eventually};
 
 const SECTOR: usize = 512;
 
@@ -61,7 +61,7 @@ fn files(data: &Path) -> Vec<PathBuf> {
 
 /// A stopped node, and its data without the room that is reserved for later records.
 fn stopped(keys: usize) -> (Cluster, PathBuf) {
-    let cluster = Cluster::running(Engine::Upstream, 1);
+    let cluster = Cluster::running(Engine::Etcd, 1);
     let node = &cluster.nodes[0];
     for i in 0..keys {
         node.ask(&["put", &format!("k{i}"), &"v".repeat(37 * i % 400)]);
@@ -80,22 +80,14 @@ fn stopped(keys: usize) -> (Cluster, PathBuf) {
 
 /// Whether the real etcd gets past its log.
 fn etcd_takes(cluster: &Cluster, node: &Node, data: &Path) -> bool {
-    let said = data.with_extension("said");
-    let out = File::create(&said).unwrap();
     let start = cluster.start(node).set("ETCD_DATA_DIR", data.display().to_string());
-    let mut etcd = bare("etcd");
-    etcd.args(start.flags()).args(["--logger=zap", "--log-outputs=stderr"]);
-    let mut etcd = etcd.stdout(Stdio::null()).stderr(out).spawn().expect("etcd runs");
-    let takes = eventually("etcd has read its log", || {
-        let said = fs::read_to_string(&said).unwrap();
+    let etcd = Member::new(Engine::Etcd, &node.name);
+    etcd.spawn(etcd.command().args(start.flags()).args(["--logger=zap", "--log-outputs=stderr"]));
+    eventually("etcd has read its log", || {
         // What it says once it has read all of it and knows whose it is.
-        let takes = said.contains("\"msg\":\"starting etcd server\"");
-        let has_ended = etcd.try_wait().expect("ours").is_some();
-        (takes || has_ended).then_some(takes)
-    });
-    let _ = etcd.kill(); // it may have ended
-    etcd.wait().expect("ours");
-    takes
+        let takes = etcd.log().contains("\"msg\":\"starting etcd server\"");
+        (takes || etcd.has_ended()).then_some(takes)
+    })
 }
 
 #[test]
@@ -246,14 +238,14 @@ fn a_request_of_more_than_ten_mib_is_read_again_and_reaches_every_member() {
         }
     };
     all_have_it();
-    cluster.nodes.iter().for_each(Node::stop);
+    cluster.nodes.iter().for_each(|it| it.stop());
     begin();
     all_have_it();
 }
 
 #[test]
 fn an_upstream_log_with_a_long_record_is_whole_even_where_that_etcd_cannot_read_it() {
-    let cluster = Cluster::of(Engine::Upstream, 1);
+    let cluster = Cluster::of(Engine::Etcd, 1);
     let node = &cluster.nodes[0];
     let start = || cluster.start(node).set("ETCD_MAX_REQUEST_BYTES", (16 << 20).to_string());
     node.run(start());

@@ -7,7 +7,7 @@ use quorate_cluster::ExitKind;
 use quorate_node::home::{NodeHome, NodePhase};
 use quorate_testkit::files::copy_dir;
 
-use super::support::{Cluster, Engine, Node, bare, eventually, on_both_engines};
+use super::support::{Cluster, Engine, Node, bare, eventually, log_dir, on_both_engines};
 
 on_both_engines![
     containers_made_anew_on_their_volumes_serve_again_all_at_once,
@@ -53,7 +53,7 @@ fn containers_made_anew_on_their_volumes_serve_again_all_at_once(engine: Engine)
     }
     let node = &cluster.nodes[2];
     lose_home(node);
-    fs::remove_dir_all(engine.log_dir(&node.home.data_dir())).unwrap();
+    fs::remove_dir_all(log_dir(engine, &node.home.data_dir())).unwrap();
     node.refuses(cluster.start(node)).is(ExitKind::DataLost);
 }
 
@@ -143,14 +143,14 @@ fn data_that_was_moved_starts_on_a_persons_word_and_two_never_run_on_one_volume(
 
 #[test]
 fn an_etcd_that_ran_by_itself_is_taken_over_and_left_alone_by_the_embedded_engine() {
-    let cluster = Cluster::of(Engine::Upstream, 1);
+    let cluster = Cluster::of(Engine::Etcd, 1);
     let node = &cluster.nodes[0];
     let flags = cluster.start(node).into_flags();
     fs::create_dir_all(node.home.data_dir()).unwrap();
     node.spawn(bare("etcd"), flags);
     node.serves();
     node.ask(&["put", "k", "v"]);
-    let other = Cluster::spare(Engine::Upstream);
+    let other = Cluster::spare(Engine::Etcd);
     let second = &other.nodes[0];
     let shared =
         other.start(second).set("ETCD_DATA_DIR", node.home.data_dir().display().to_string());

@@ -20,7 +20,7 @@ fn calls_v2(node: &Node, args: &[&str]) -> bool {
 
 #[test]
 fn the_v2_api_is_off_with_users_unless_it_has_keys_and_its_requests_need_a_snapshot() {
-    let cluster = Cluster::running(Engine::Upstream, 1);
+    let cluster = Cluster::running(Engine::Etcd, 1);
     let node = &cluster.nodes[0];
     let restart = |start: Start| {
         node.stop();

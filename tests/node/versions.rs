@@ -12,7 +12,7 @@ use super::support::{Cluster, Engine, Node, Start, eventually};
 
 #[test]
 fn an_etcd_that_skips_a_version_neither_founds_nor_restarts_nor_joins() {
-    let (cluster, spare) = (Cluster::of(Engine::Upstream, 2), Cluster::spare(Engine::Upstream));
+    let (cluster, spare) = (Cluster::of(Engine::Etcd, 2), Cluster::spare(Engine::Etcd));
     let (first, second, third) = (&cluster.nodes[0], &cluster.nodes[1], &spare.nodes[0]);
     let newer = cluster.dir().join("etcd");
     install(&newer, SKIPS_VERSIONS);

@@ -6,10 +6,21 @@ use quorate_io::proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_io::proto::etcdserverpb::{AlarmRequest, AlarmType};
 use quorate_testkit::cluster::{Cluster, SOON};
 use quorate_testkit::files::change_stored_bytes;
+use quorate_testkit::member::Engine;
 use quorate_testkit::process::Signal;
-use quorate_testkit::up::engine_arguments;
 use quorate_testkit::wait::eventually;
-use quorate_testkit::wire;
+use quorate_testkit::{on_both_engines, on_etcd, wire};
+
+on_both_engines![
+    the_status_leads_out_of_a_full_quota_and_of_a_corrupt_member,
+    a_nearly_full_disk_refuses_puts_and_still_serves_reads_and_deletions,
+    unused_space_is_given_back_while_a_client_writes,
+    #[ignore = "for `make torture`"]
+    twenty_times_the_quota_is_written_without_a_person,
+    a_slow_disk_is_named_and_costs_no_member,
+];
+
+on_etcd![a_leader_whose_keys_differ_is_replaced_and_only_its_own_alarm_is_disarmed];
 
 fn status_refuses_writes_with(cluster: &Cluster, words: &str) {
     eventually(words, SOON, || {
@@ -19,9 +30,8 @@ fn status_refuses_writes_with(cluster: &Cluster, words: &str) {
     });
 }
 
-#[test]
-fn the_status_leads_out_of_a_full_quota_and_of_a_corrupt_member() {
-    let mut cluster = Cluster::declared(3);
+fn the_status_leads_out_of_a_full_quota_and_of_a_corrupt_member(engine: Engine) {
+    let mut cluster = Cluster::declared_on(engine, 3);
     cluster.spec.options.push("quotaBackendBytes: 4194304".to_owned());
     cluster.write_spec();
     cluster.up();
@@ -55,13 +65,9 @@ fn the_status_leads_out_of_a_full_quota_and_of_a_corrupt_member() {
     cluster.verify_all(&written);
 }
 
-#[test]
-fn a_leader_whose_keys_differ_is_replaced_and_only_its_own_alarm_is_disarmed() {
-    // The embedded engine would find a changed byte by its checksum.
-    if engine_arguments().is_empty() {
-        return;
-    }
-    let cluster = Cluster::ready(3);
+/// The embedded engine would find a changed byte by its checksum.
+fn a_leader_whose_keys_differ_is_replaced_and_only_its_own_alarm_is_disarmed(engine: Engine) {
+    let cluster = Cluster::ready_on(engine, 3);
     let (node, endpoints, writer) = (cluster.leader(), cluster.endpoints(), cluster.writer());
     cluster.etcdctl_says(3, &["put", "account", "balance=100"]);
     writer.goes_on(20);
@@ -88,9 +94,8 @@ fn a_leader_whose_keys_differ_is_replaced_and_only_its_own_alarm_is_disarmed() {
     cluster.verify_all(&written);
 }
 
-#[test]
-fn a_nearly_full_disk_refuses_puts_and_still_serves_reads_and_deletions() {
-    let mut cluster = Cluster::declared(1);
+fn a_nearly_full_disk_refuses_puts_and_still_serves_reads_and_deletions(engine: Engine) {
+    let mut cluster = Cluster::declared_on(engine, 1);
     let home = cluster.home.node("etcd1");
     if !cluster.home.mount_small(home.clone(), 200) {
         return;
@@ -98,7 +103,7 @@ fn a_nearly_full_disk_refuses_puts_and_still_serves_reads_and_deletions() {
     cluster.up();
     let writer = cluster.writer();
     writer.goes_on(10);
-    let (written, engine) = (cluster.verify(writer), cluster.engine("etcd1"));
+    let (written, process) = (cluster.verify(writer), cluster.engine("etcd1"));
     cluster.etcdctl_says(3, &["put", "ballast", "kept"]);
     let stat = rustix::fs::statvfs(&home).expect("a file system");
     let filler = std::fs::File::create(home.join("filler")).expect("a file");
@@ -112,7 +117,7 @@ fn a_nearly_full_disk_refuses_puts_and_still_serves_reads_and_deletions() {
     assert!(put().is_err_and(|it| it.contains("space exceeded")));
     filler.set_len(0).expect("emptied");
     cluster.told_in_order(&["disarm the alarm NOSPACE"]);
-    assert_eq!(cluster.engine("etcd1"), engine, "the member has never ended");
+    assert_eq!(cluster.engine("etcd1"), process, "the member has never ended");
     cluster.interrupt_up(Signal::INT);
     cluster.up();
     cluster.healed();
@@ -125,9 +130,8 @@ fn a_nearly_full_disk_refuses_puts_and_still_serves_reads_and_deletions() {
     cluster.verify_all(&written);
 }
 
-#[test]
-fn unused_space_is_given_back_while_a_client_writes() {
-    let cluster = Cluster::declared(3);
+fn unused_space_is_given_back_while_a_client_writes(engine: Engine) {
+    let cluster = Cluster::declared_on(engine, 3);
     cluster
         .declare(&["maintenance: {defragmentation: {minUnusedBytes: 1048576, unusedSeconds: 2}}"]);
     cluster.up();
@@ -145,7 +149,7 @@ fn unused_space_is_given_back_while_a_client_writes() {
     writer.goes_on(10);
     cluster.verify(writer).none_failed();
     assert_eq!(cluster.healed(), members);
-    if engine_arguments().is_empty() {
+    if engine == Engine::Embedded {
         assert!(!cluster.printed().contains("defragment"), "the embedded engine needs no step");
     } else {
         let last = format!("defragment {leader}");
@@ -153,11 +157,9 @@ fn unused_space_is_given_back_while_a_client_writes() {
     }
 }
 
-#[test]
-#[ignore = "for `make torture`"]
-fn twenty_times_the_quota_is_written_without_a_person() {
+fn twenty_times_the_quota_is_written_without_a_person(engine: Engine) {
     const QUOTA: usize = 4 << 20;
-    let mut cluster = Cluster::declared(3);
+    let mut cluster = Cluster::declared_on(engine, 3);
     cluster.spec.options.push(format!("quotaBackendBytes: {QUOTA}"));
     cluster.spec.options.push("settings: {auto-compaction-retention: 2s}".to_owned());
     cluster.write_spec();
@@ -169,12 +171,11 @@ fn twenty_times_the_quota_is_written_without_a_person() {
     assert_eq!(cluster.healed(), members);
 }
 
-#[test]
-fn a_slow_disk_is_named_and_costs_no_member() {
+fn a_slow_disk_is_named_and_costs_no_member(engine: Engine) {
     if !rustix::process::geteuid().is_root() {
         return quorate_testkit::skip("only root can delay the fsyncs of a running member");
     }
-    let cluster = Cluster::ready(3);
+    let cluster = Cluster::ready_on(engine, 3);
     let (members, node, writer) = (cluster.healed(), cluster.follower(), cluster.writer());
     // strace ends with the member, also if this test fails.
     let mut strace = std::process::Command::new("strace");

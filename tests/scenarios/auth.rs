@@ -1,15 +1,26 @@
 //! `spec.auth`: users and roles follow the cluster file, and `up` keeps its access.
 
 use std::fs;
+use std::path::PathBuf;
 
 use quorate_testkit::cluster::{Cluster, SOON, etcdctl};
 use quorate_testkit::files::delete_dir;
+use quorate_testkit::member::Engine;
 use quorate_testkit::process::kill_all_of;
 use quorate_testkit::spec::write_whole;
-use quorate_testkit::up::engine_arguments;
 use quorate_testkit::wait::eventually;
+use quorate_testkit::{on_both_engines, on_embedded, on_etcd};
 
 use crate::tls::tls_endpoints;
+
+on_both_engines![
+    users_and_roles_follow_the_file_and_a_member_is_replaced_with_authentication_enabled,
+    a_recovery_from_the_backups_does_not_bring_back_a_removed_user,
+];
+
+on_embedded![a_password_is_enough_where_certificates_are_optional];
+
+on_etcd![optional_certificates_are_refused];
 
 /// Repeats a command of etcdctl with the certificate in `tls/PAIR` until it prints these words.
 #[track_caller]
@@ -24,9 +35,10 @@ fn expect(cluster: &Cluster, pair: &str, command: &str, words: &str) -> String {
     })
 }
 
-#[test]
-fn users_and_roles_follow_the_file_and_a_member_is_replaced_with_authentication_enabled() {
-    let cluster = Cluster::declared(3);
+fn users_and_roles_follow_the_file_and_a_member_is_replaced_with_authentication_enabled(
+    engine: Engine,
+) {
+    let cluster = Cluster::declared_on(engine, 3);
     let password = cluster.home.dir().join("password");
     write_whole(&password, "first-secret\r\n");
     let declare = |prefix: &str, alice: &str, more: &str| {
@@ -62,9 +74,8 @@ fn users_and_roles_follow_the_file_and_a_member_is_replaced_with_authentication_
     assert!(!(cluster.printed() + &state).contains("-secret"));
 }
 
-#[test]
-fn a_recovery_from_the_backups_does_not_bring_back_a_removed_user() {
-    let cluster = Cluster::declared(1);
+fn a_recovery_from_the_backups_does_not_bring_back_a_removed_user(engine: Engine) {
+    let cluster = Cluster::declared_on(engine, 1);
     let store = cluster.home.dir().join("store");
     fs::create_dir(&store).unwrap();
     let backup = format!("backup: {{store: {{path: {}}}, changesSeconds: 1}}", store.display());
@@ -89,9 +100,9 @@ fn a_recovery_from_the_backups_does_not_bring_back_a_removed_user() {
     expect(&cluster, "users/alice", "put a b", "permission denied");
 }
 
-#[test]
-fn a_password_is_enough_where_certificates_are_optional() {
-    let cluster = Cluster::declared(1);
+/// Starts an `up` on which certificates are optional, and returns the missing file of a password.
+fn with_optional_certificates(engine: Engine) -> (Cluster, PathBuf) {
+    let cluster = Cluster::declared_on(engine, 1);
     let password = cluster.home.dir().join("password");
     let auth = format!(
         "auth: {{users: [{{name: bob, roles: [root], passwordFile: {}}}]}}",
@@ -99,10 +110,16 @@ fn a_password_is_enough_where_certificates_are_optional() {
     );
     cluster.declare(&["tls: {client: {certificates: Optional}}", &auth]);
     cluster.start_up(&[]);
-    if !engine_arguments().is_empty() {
-        cluster.with_up(|up| up.wait_for_line("spec.tls.client.certificates", SOON));
-        return;
-    }
+    (cluster, password)
+}
+
+fn optional_certificates_are_refused(engine: Engine) {
+    let (cluster, _) = with_optional_certificates(engine);
+    cluster.with_up(|up| up.wait_for_line("spec.tls.client.certificates", SOON));
+}
+
+fn a_password_is_enough_where_certificates_are_optional(engine: Engine) {
+    let (cluster, password) = with_optional_certificates(engine);
     let ca = format!("--cacert={}", cluster.home.path().join("tls/client/ca.crt").display());
     let put = |more: &[&str]| {
         etcdctl(3, &tls_endpoints(&cluster), &[&[&ca, "put", "a", "b"], more].concat())

@@ -6,11 +6,18 @@ use std::path::Path;
 use age::secrecy::ExposeSecret;
 use quorate_testkit::cluster::{Cluster, SOON, verify_at};
 use quorate_testkit::files::delete_dir;
+use quorate_testkit::member::Engine;
 use quorate_testkit::process::{Ran, Signal, kill_all_of};
 use quorate_testkit::wait::eventually;
 use quorate_testkit::writer::{PREFIX, Written};
-use quorate_testkit::{quorate_binary, wire};
+use quorate_testkit::{on_both_engines, quorate_binary, wire};
 use serde_json::Value;
+
+on_both_engines![
+    backups_give_a_new_cluster_at_a_revision_and_bring_back_one_that_has_lost_all_data,
+    a_recovery_from_one_node_goes_on_after_up_was_killed_and_loses_no_write,
+    an_empty_cluster_beside_former_backups_is_degraded_until_a_person_acknowledges_them,
+];
 
 #[allow(deprecated, reason = "this is the kind of key that age-keygen makes")]
 fn create_key(file: &Path) {
@@ -81,9 +88,10 @@ fn check_target_of_put(cluster: &Cluster, other: &Cluster) {
     expect(&[], &[("QUORATE_BACKUP_STORE_CREDENTIALS", file)], 1, "no such key existed");
 }
 
-#[test]
-fn backups_give_a_new_cluster_at_a_revision_and_bring_back_one_that_has_lost_all_data() {
-    let cluster = Cluster::declared(3);
+fn backups_give_a_new_cluster_at_a_revision_and_bring_back_one_that_has_lost_all_data(
+    engine: Engine,
+) {
+    let cluster = Cluster::declared_on(engine, 3);
     let [store, key, wrong_key] = ["store", "key", "wrong"].map(|it| cluster.home.dir().join(it));
     create_key(&key);
     create_key(&wrong_key);
@@ -113,7 +121,7 @@ fn backups_give_a_new_cluster_at_a_revision_and_bring_back_one_that_has_lost_all
     cluster.etcdctl_says(3, &["del", "--prefix", PREFIX]);
     wait_for_archive(&cluster);
 
-    let copy = Cluster::declared(3);
+    let copy = Cluster::declared_on(engine, 3);
     let declare = |key: &Path| {
         let (from, identity) = source(key);
         copy.declare(&[&format!(
@@ -149,9 +157,8 @@ fn backups_give_a_new_cluster_at_a_revision_and_bring_back_one_that_has_lost_all
     wait_for_archive(&cluster);
 }
 
-#[test]
-fn a_recovery_from_one_node_goes_on_after_up_was_killed_and_loses_no_write() {
-    let cluster = Cluster::ready(3);
+fn a_recovery_from_one_node_goes_on_after_up_was_killed_and_loses_no_write(engine: Engine) {
+    let cluster = Cluster::ready_on(engine, 3);
     let (id, writer) = (cluster.answered().cluster, cluster.writer());
     writer.goes_on(30);
     let (written, former) = (cluster.verify(writer), cluster.member_id("etcd2"));
@@ -182,9 +189,10 @@ fn a_recovery_from_one_node_goes_on_after_up_was_killed_and_loses_no_write() {
     assert!(cluster.quorate(&["aside", "list"]).stdout.contains(&format!("{former:x}")));
 }
 
-#[test]
-fn an_empty_cluster_beside_former_backups_is_degraded_until_a_person_acknowledges_them() {
-    let [cluster, neighbour, successor] = [1; 3].map(Cluster::declared);
+fn an_empty_cluster_beside_former_backups_is_degraded_until_a_person_acknowledges_them(
+    engine: Engine,
+) {
+    let [cluster, neighbour, successor] = [1; 3].map(|it| Cluster::declared_on(engine, it));
     let store = cluster.home.dir().join("store");
     fs::create_dir(&store).unwrap();
     let declare = |cluster: &Cluster, more: &str| {

@@ -6,10 +6,34 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use quorate_testkit::cluster::{Cluster, SOON};
+use quorate_testkit::member::Engine;
 use quorate_testkit::process::{Process, Ran, Signal, kill_all_of};
-use quorate_testkit::quorate_binary;
 use quorate_testkit::wait::{eventually, now};
 use quorate_testkit::wire::Member;
+use quorate_testkit::{on_both_engines, on_embedded, on_etcd, quorate_binary};
+
+on_both_engines![
+    a_follower_killed_is_started_again_and_no_write_fails,
+    the_leader_killed_is_started_again_and_no_write_fails,
+    all_members_killed_at_once_are_started_together_from_their_data,
+    all_members_and_up_killed_at_once_come_back_with_the_next_up,
+    a_frozen_engine_is_replaced_after_the_delay_and_no_write_is_lost,
+    a_freeze_shorter_than_the_delay_costs_nothing,
+    a_founding_interrupted_before_the_first_start_is_finished,
+    a_founding_interrupted_after_the_first_start_is_finished,
+    a_founding_interrupted_after_the_second_start_is_finished,
+    a_founding_interrupted_after_the_last_start_is_finished,
+    a_founding_whose_nodes_were_killed_and_emptied_founds_one_cluster,
+    founders_that_had_agreed_and_never_ran_still_take_part,
+    a_disk_lost_at_any_moment_of_the_founding_leads_to_one_cluster,
+];
+
+on_embedded![a_start_that_reads_longer_than_the_delay_is_waited_for];
+
+on_etcd![
+    a_killed_wrapper_leaves_a_good_voter_that_gets_a_new_wrapper,
+    a_frozen_wrapper_does_not_cost_its_good_voter,
+];
 
 /// A crash is no loss: the same members run again, on the data they had.
 #[track_caller]
@@ -30,36 +54,33 @@ fn runs_again(cluster: &Cluster, node: &str, former: Process) {
     });
 }
 
-#[test]
-fn a_follower_killed_is_started_again_and_no_write_fails() {
-    let cluster = Cluster::ready(3);
+fn a_follower_killed_is_started_again_and_no_write_fails(engine: Engine) {
+    let cluster = Cluster::ready_on(engine, 3);
     let (before, writer) = (cluster.members(), cluster.writer());
     let follower = cluster.follower();
-    let engine = cluster.engine(&follower);
+    let process = cluster.engine(&follower);
     writer.goes_on(10);
     cluster.kill_node(&follower);
-    runs_again(&cluster, &follower, engine);
+    runs_again(&cluster, &follower, process);
     same_members(&cluster, &before);
     cluster.verify(writer).none_failed();
 }
 
-#[test]
-fn the_leader_killed_is_started_again_and_no_write_fails() {
-    let cluster = Cluster::ready(3);
+fn the_leader_killed_is_started_again_and_no_write_fails(engine: Engine) {
+    let cluster = Cluster::ready_on(engine, 3);
     let (before, writer) = (cluster.members(), cluster.writer());
     let leader = cluster.leader();
-    let engine = cluster.engine(&leader);
+    let process = cluster.engine(&leader);
     writer.goes_on(10);
     // The engine alone: its wrapper has to notice and to say so.
-    engine.kill_9();
-    runs_again(&cluster, &leader, engine);
+    process.kill_9();
+    runs_again(&cluster, &leader, process);
     same_members(&cluster, &before);
     cluster.verify(writer).none_failed();
 }
 
-#[test]
-fn all_members_killed_at_once_are_started_together_from_their_data() {
-    let cluster = Cluster::ready(3);
+fn all_members_killed_at_once_are_started_together_from_their_data(engine: Engine) {
+    let cluster = Cluster::ready_on(engine, 3);
     let (before, writer) = (cluster.members(), cluster.writer());
     writer.goes_on(20);
     let names = cluster.spec.names();
@@ -73,9 +94,8 @@ fn all_members_killed_at_once_are_started_together_from_their_data() {
     cluster.verify(writer);
 }
 
-#[test]
-fn all_members_and_up_killed_at_once_come_back_with_the_next_up() {
-    let cluster = Cluster::ready(3);
+fn all_members_and_up_killed_at_once_come_back_with_the_next_up(engine: Engine) {
+    let cluster = Cluster::ready_on(engine, 3);
     let (before, writer) = (cluster.members(), cluster.writer());
     writer.goes_on(20);
     let names = cluster.spec.names();
@@ -90,17 +110,13 @@ fn all_members_and_up_killed_at_once_come_back_with_the_next_up() {
     cluster.verify(writer);
 }
 
-#[test]
-fn a_killed_wrapper_leaves_a_good_voter_that_gets_a_new_wrapper() {
-    let cluster = Cluster::ready(3);
+/// The embedded engine dies with its process, which is the test of a killed leader.
+fn a_killed_wrapper_leaves_a_good_voter_that_gets_a_new_wrapper(engine: Engine) {
+    let cluster = Cluster::ready_on(engine, 3);
     let (before, writer) = (cluster.members(), cluster.writer());
     let history = cluster.history();
     let leader = cluster.leader();
     let seen = cluster.running(&leader);
-    if seen.engine == seen.wrapper {
-        // An embedded engine dies with its process: that is the test of a killed leader.
-        return;
-    }
     seen.wrapper.unwrap().kill_9();
     assert!(seen.engine.unwrap().is_alive(), "the engine must outlive its wrapper");
     eventually("a new wrapper", SOON, || {
@@ -113,16 +129,15 @@ fn a_killed_wrapper_leaves_a_good_voter_that_gets_a_new_wrapper() {
     cluster.verify(writer).none_failed();
 }
 
-#[test]
-fn a_frozen_engine_is_replaced_after_the_delay_and_no_write_is_lost() {
-    let cluster = Cluster::ready(3);
+fn a_frozen_engine_is_replaced_after_the_delay_and_no_write_is_lost(engine: Engine) {
+    let cluster = Cluster::ready_on(engine, 3);
     let (writer, history) = (cluster.writer(), cluster.history());
     let leader = cluster.leader();
     let old = cluster.member_id(&leader);
-    let engine = cluster.engine(&leader);
-    engine.signal(Signal::STOP);
+    let process = cluster.engine(&leader);
+    process.signal(Signal::STOP);
     let new = cluster.replaced(&leader, old);
-    assert!(!engine.is_alive(), "the frozen engine must be gone before its place is taken");
+    assert!(!process.is_alive(), "the frozen engine must be gone before its place is taken");
     history.stop().replaced_in_the_safe_order(old, new);
     let asides = cluster.home.set_asides(&leader);
     let kept = asides.iter().any(|dir| dir.to_string_lossy().contains(&format!("{old:x}")));
@@ -130,38 +145,34 @@ fn a_frozen_engine_is_replaced_after_the_delay_and_no_write_is_lost() {
     cluster.verify(writer).none_failed();
 }
 
-#[test]
-fn a_freeze_shorter_than_the_delay_costs_nothing() {
-    let mut cluster = Cluster::declared(3);
+fn a_freeze_shorter_than_the_delay_costs_nothing(engine: Engine) {
+    let mut cluster = Cluster::declared_on(engine, 3);
     cluster.spec.remediation = vec!["unhealthySeconds: 90".to_owned()];
     cluster.write_spec();
     cluster.up();
     let before = cluster.healed();
     let writer = cluster.writer();
     let follower = cluster.follower();
-    let engine = cluster.engine(&follower);
-    engine.signal(Signal::STOP);
+    let process = cluster.engine(&follower);
+    process.signal(Signal::STOP);
     eventually("status to say that it is silent", SOON, || {
         let (code, report) = cluster.try_status()?;
         let row = report.row(&follower);
         if row.health == "silent" && code == Some(3) { Ok(()) } else { Err(format!("{report:#?}")) }
     });
-    engine.signal(Signal::CONT);
+    process.signal(Signal::CONT);
     same_members(&cluster, &before);
-    assert!(engine.is_alive(), "the engine was restarted for a short silence");
+    assert!(process.is_alive(), "the engine was restarted for a short silence");
     cluster.verify(writer).none_failed();
 }
 
-#[test]
-fn a_frozen_wrapper_does_not_cost_its_good_voter() {
-    let cluster = Cluster::ready(3);
+fn a_frozen_wrapper_does_not_cost_its_good_voter(engine: Engine) {
+    let cluster = Cluster::ready_on(engine, 3);
     let (before, writer) = (cluster.members(), cluster.writer());
     let history = cluster.history();
     let follower = cluster.follower();
     let seen = cluster.running(&follower);
-    if seen.engine == seen.wrapper {
-        return;
-    }
+    assert_ne!(seen.engine, seen.wrapper);
     let wrapper = seen.wrapper.unwrap();
     wrapper.signal(Signal::STOP);
     // It is dealt with, by a restart under another wrapper: the member stays.
@@ -176,13 +187,8 @@ fn a_frozen_wrapper_does_not_cost_its_good_voter() {
     cluster.verify(writer).none_failed();
 }
 
-#[test]
-fn a_start_that_reads_longer_than_the_delay_is_waited_for() {
-    let mut cluster = Cluster::ready(3);
-    let seen = cluster.running("etcd1");
-    if seen.engine != seen.wrapper {
-        return;
-    }
+fn a_start_that_reads_longer_than_the_delay_is_waited_for(engine: Engine) {
+    let mut cluster = Cluster::ready_on(engine, 3);
     let before = cluster.members();
     let endpoints = cluster.endpoints().join(",");
     let fill = ["bench", "put", "--sequential", "--clients", "100", "--endpoints", &endpoints];
@@ -247,8 +253,8 @@ fn slow_down_start(home: &Path) -> Option<Duration> {
 /// Founding is interrupted right after the first, then after the second node was started, and
 /// right before and after the whole step.
 #[track_caller]
-fn founding_is_interrupted(at: &str) {
-    let cluster = Cluster::declared(3);
+fn founding_is_interrupted(engine: Engine, at: &str) {
+    let cluster = Cluster::declared_on(engine, 3);
     cluster.up_aborts_at(at);
     cluster.up();
     let members = cluster.healed();
@@ -262,29 +268,24 @@ fn founding_is_interrupted(at: &str) {
     cluster.verify(writer).none_failed();
 }
 
-#[test]
-fn a_founding_interrupted_before_the_first_start_is_finished() {
-    founding_is_interrupted("found:before");
+fn a_founding_interrupted_before_the_first_start_is_finished(engine: Engine) {
+    founding_is_interrupted(engine, "found:before");
 }
 
-#[test]
-fn a_founding_interrupted_after_the_first_start_is_finished() {
-    founding_is_interrupted("found:1");
+fn a_founding_interrupted_after_the_first_start_is_finished(engine: Engine) {
+    founding_is_interrupted(engine, "found:1");
 }
 
-#[test]
-fn a_founding_interrupted_after_the_second_start_is_finished() {
-    founding_is_interrupted("found:2");
+fn a_founding_interrupted_after_the_second_start_is_finished(engine: Engine) {
+    founding_is_interrupted(engine, "found:2");
 }
 
-#[test]
-fn a_founding_interrupted_after_the_last_start_is_finished() {
-    founding_is_interrupted("found:after");
+fn a_founding_interrupted_after_the_last_start_is_finished(engine: Engine) {
+    founding_is_interrupted(engine, "found:after");
 }
 
-#[test]
-fn a_founding_whose_nodes_were_killed_and_emptied_founds_one_cluster() {
-    let cluster = Cluster::declared(3);
+fn a_founding_whose_nodes_were_killed_and_emptied_founds_one_cluster(engine: Engine) {
+    let cluster = Cluster::declared_on(engine, 3);
     cluster.up_aborts_at("found:2");
     // No node can have founded anything: the third never answered at the barrier.
     kill_all_of(&cluster.home.path());
@@ -300,13 +301,12 @@ fn a_founding_whose_nodes_were_killed_and_emptied_founds_one_cluster() {
     cluster.verify(writer).none_failed();
 }
 
-#[test]
-fn founders_that_had_agreed_and_never_ran_still_take_part() {
+fn founders_that_had_agreed_and_never_ran_still_take_part(engine: Engine) {
     // All are killed in the moment in which the first has left the barrier, until that has been one
     // in which another had agreed and had no log yet: the first has no quorum without it.
     let mut caught = 0;
     for _ in 0..60 {
-        let cluster = Cluster::declared(3);
+        let cluster = Cluster::declared_on(engine, 3);
         cluster.up_aborts_at("found:after");
         let homes: Vec<_> = cluster.spec.names().iter().map(|it| cluster.home.node(it)).collect();
         let names = cluster.spec.names();
@@ -348,12 +348,11 @@ fn has_log(home: &Path) -> bool {
     ["data/member/wal", "data/log"].iter().any(|it| home.join(it).is_dir())
 }
 
-#[test]
-fn a_disk_lost_at_any_moment_of_the_founding_leads_to_one_cluster() {
+fn a_disk_lost_at_any_moment_of_the_founding_leads_to_one_cluster(engine: Engine) {
     // The hole that was seen: two of three found and acknowledge a write, one of them loses its
     // disk, and the emptied one and the third found a second cluster with the very same IDs.
     for pause in [0, 150, 400, 1000] {
-        let cluster = Cluster::declared(3);
+        let cluster = Cluster::declared_on(engine, 3);
         cluster.up_aborts_at("found:after");
         std::thread::sleep(Duration::from_millis(pause));
         kill_all_of(&cluster.home.path());

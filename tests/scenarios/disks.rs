@@ -4,14 +4,27 @@ use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use quorate_testkit::cluster::{Cluster, SOON};
 use quorate_testkit::files::delete_dir;
-use quorate_testkit::process::Process;
+use quorate_testkit::member::{Engine, Member};
 use quorate_testkit::wait::{eventually, throughout};
-use quorate_testkit::wire;
+use quorate_testkit::{on_both_engines, wire};
+
+on_both_engines![
+    a_running_member_whose_data_dir_is_deleted_is_replaced,
+    the_leader_whose_data_dir_is_deleted_while_it_runs_is_replaced,
+    a_stopped_member_whose_data_dir_is_deleted_is_replaced,
+    a_node_whose_whole_home_is_deleted_is_replaced,
+    a_member_whose_record_is_damaged_in_the_middle_of_the_log_is_replaced_and_its_data_kept,
+    a_member_whose_frame_is_damaged_in_the_middle_of_the_log_is_replaced_and_its_data_kept,
+    a_stale_data_dir_put_back_is_never_run_but_replaced,
+    with_remediation_off_a_lost_disk_waits_for_a_person_who_says_replace,
+    the_replaced_members_data_can_be_restored_on_a_stopped_node,
+    data_of_a_stranger_is_never_touched,
+    a_strangers_etcd_on_a_wanted_port_is_left_alone_and_named,
+];
 
 /// Stops a node while the reconciler does not look, does something to its disk, and lets go.
 pub(crate) fn to_a_stopped_node(cluster: &Cluster, node: &str, act: impl FnOnce(&Path)) {
@@ -24,8 +37,12 @@ pub(crate) fn to_a_stopped_node(cluster: &Cluster, node: &str, act: impl FnOnce(
 /// The whole story of a member that cannot be saved: it gets a successor, in the safe order, and
 /// not a write is lost.
 #[track_caller]
-fn is_replaced(node: impl Fn(&Cluster) -> String, breaks: impl FnOnce(&Cluster, &str)) -> Replaced {
-    let cluster = Cluster::ready(3);
+fn is_replaced(
+    engine: Engine,
+    node: impl Fn(&Cluster) -> String,
+    breaks: impl FnOnce(&Cluster, &str),
+) -> Replaced {
+    let cluster = Cluster::ready_on(engine, 3);
     let (writer, history) = (cluster.writer(), cluster.history());
     let node = node(&cluster);
     let before = cluster.members();
@@ -71,38 +88,34 @@ impl Replaced {
     }
 }
 
-#[test]
-fn a_running_member_whose_data_dir_is_deleted_is_replaced() {
-    is_replaced(Cluster::follower, |cluster, node| {
+fn a_running_member_whose_data_dir_is_deleted_is_replaced(engine: Engine) {
+    is_replaced(engine, Cluster::follower, |cluster, node| {
         delete_dir(cluster.data(node));
     });
 }
 
-#[test]
-fn the_leader_whose_data_dir_is_deleted_while_it_runs_is_replaced() {
-    is_replaced(Cluster::leader, |cluster, node| {
+fn the_leader_whose_data_dir_is_deleted_while_it_runs_is_replaced(engine: Engine) {
+    is_replaced(engine, Cluster::leader, |cluster, node| {
         delete_dir(cluster.data(node));
     });
 }
 
-#[test]
-fn a_stopped_member_whose_data_dir_is_deleted_is_replaced() {
-    is_replaced(Cluster::follower, |cluster, node| {
+fn a_stopped_member_whose_data_dir_is_deleted_is_replaced(engine: Engine) {
+    is_replaced(engine, Cluster::follower, |cluster, node| {
         to_a_stopped_node(cluster, node, |home| fs::remove_dir_all(home.join("data")).unwrap());
     });
 }
 
-#[test]
-fn a_node_whose_whole_home_is_deleted_is_replaced() {
-    is_replaced(Cluster::follower, |cluster, node| {
+fn a_node_whose_whole_home_is_deleted_is_replaced(engine: Engine) {
+    is_replaced(engine, Cluster::follower, |cluster, node| {
         to_a_stopped_node(cluster, node, |home| fs::remove_dir_all(home).unwrap());
     });
 }
 
 /// Damages the log of a stopped member in its middle; `which` bytes of the middle frame are given.
 #[track_caller]
-fn log_is_damaged(which: impl Fn(&mut [u8])) {
-    let story = is_replaced(Cluster::follower, |cluster, node| {
+fn log_is_damaged(engine: Engine, which: impl Fn(&mut [u8])) {
+    let story = is_replaced(engine, Cluster::follower, |cluster, node| {
         // What others have acknowledged, this one may yet have to write.
         eventually("the log to have a middle", SOON, || {
             let log = first_log(&cluster.data(node));
@@ -153,20 +166,22 @@ fn frames(file: &Path, log: &[u8]) -> Vec<(usize, usize)> {
     found
 }
 
-#[test]
-fn a_member_whose_record_is_damaged_in_the_middle_of_the_log_is_replaced_and_its_data_kept() {
-    log_is_damaged(|frame| {
+fn a_member_whose_record_is_damaged_in_the_middle_of_the_log_is_replaced_and_its_data_kept(
+    engine: Engine,
+) {
+    log_is_damaged(engine, |frame| {
         for byte in &mut frame[12..20] {
             *byte ^= 0x5a;
         }
     });
 }
 
-#[test]
-fn a_member_whose_frame_is_damaged_in_the_middle_of_the_log_is_replaced_and_its_data_kept() {
+fn a_member_whose_frame_is_damaged_in_the_middle_of_the_log_is_replaced_and_its_data_kept(
+    engine: Engine,
+) {
     // A length that leads beyond the end: an engine could take the rest for a torn tail, cut it
     // off, and with it what it has acknowledged. It is in the first eight bytes of either log.
-    log_is_damaged(|frame| {
+    log_is_damaged(engine, |frame| {
         frame[3] = 0x7f;
         frame[7] = 0x7f;
     });
@@ -193,9 +208,8 @@ pub(crate) fn find(dir: &Path, extension: &str, found: &mut Vec<PathBuf>) {
     }
 }
 
-#[test]
-fn a_stale_data_dir_put_back_is_never_run_but_replaced() {
-    let story = is_replaced(Cluster::follower, |cluster, node| {
+fn a_stale_data_dir_put_back_is_never_run_but_replaced(engine: Engine) {
+    let story = is_replaced(engine, Cluster::follower, |cluster, node| {
         fs::remove_dir_all(cluster.data(node)).unwrap_or_default();
     });
     // That was only to have two incarnations; now the story proper, with real stale data.
@@ -223,9 +237,8 @@ fn a_stale_data_dir_put_back_is_never_run_but_replaced() {
     cluster.verify(writer).none_failed();
 }
 
-#[test]
-fn with_remediation_off_a_lost_disk_waits_for_a_person_who_says_replace() {
-    let mut cluster = Cluster::declared(3);
+fn with_remediation_off_a_lost_disk_waits_for_a_person_who_says_replace(engine: Engine) {
+    let mut cluster = Cluster::declared_on(engine, 3);
     cluster.spec.remediation = vec!["enabled: false".to_owned()];
     cluster.write_spec();
     cluster.up();
@@ -252,9 +265,8 @@ fn with_remediation_off_a_lost_disk_waits_for_a_person_who_says_replace() {
     cluster.verify(writer).none_failed();
 }
 
-#[test]
-fn the_replaced_members_data_can_be_restored_on_a_stopped_node() {
-    let cluster = Cluster::ready(3);
+fn the_replaced_members_data_can_be_restored_on_a_stopped_node(engine: Engine) {
+    let cluster = Cluster::ready_on(engine, 3);
     let writer = cluster.writer();
     writer.goes_on(20);
     let node = cluster.follower();
@@ -301,26 +313,18 @@ fn the_replaced_members_data_can_be_restored_on_a_stopped_node() {
 
 /// Runs an engine that nobody here knows on a data dir, until the data is there.
 fn strangers_data(data: &Path, address: &str) {
-    let mut stranger = stranger(data, address);
+    let _stranger = stranger(data, address);
     eventually("the stranger's data", SOON, || {
         wire::put(&[format!("http://{address}:2379")], "stranger", b"was here")
     });
-    stranger.kill().unwrap();
-    stranger.wait().unwrap();
 }
 
-fn stranger(data: &Path, address: &str) -> std::process::Child {
-    let (peer, client) = (format!("http://{address}:2380"), format!("http://{address}:2379"));
-    Command::new("etcd")
-        .args(["--name", "stranger", "--data-dir"])
-        .arg(data)
-        .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer])
-        .args(["--listen-client-urls", &client, "--advertise-client-urls", &client])
-        .args(["--initial-cluster", &format!("stranger={peer}")])
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .spawn()
-        .expect("etcd is on the PATH")
+/// An etcd that runs until it is dropped.
+fn stranger(data: &Path, address: &str) -> Member {
+    let mut stranger = Member::new(Engine::Etcd, "stranger").on_host(address);
+    data.clone_into(&mut stranger.data_dir);
+    stranger.start(&[]);
+    stranger
 }
 
 /// Every file of a directory and what is in it.
@@ -337,9 +341,8 @@ fn everything_in(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     all
 }
 
-#[test]
-fn data_of_a_stranger_is_never_touched() {
-    let cluster = Cluster::declared(3);
+fn data_of_a_stranger_is_never_touched(engine: Engine) {
+    let cluster = Cluster::declared_on(engine, 3);
     let data = cluster.data("etcd2");
     fs::create_dir_all(data.parent().unwrap()).unwrap();
     strangers_data(&data, &cluster.addresses.host(99));
@@ -365,14 +368,12 @@ fn data_of_a_stranger_is_never_touched() {
     cluster.verify(writer).none_failed();
 }
 
-#[test]
-fn a_strangers_etcd_on_a_wanted_port_is_left_alone_and_named() {
-    let cluster = Cluster::declared(3);
+fn a_strangers_etcd_on_a_wanted_port_is_left_alone_and_named(engine: Engine) {
+    let cluster = Cluster::declared_on(engine, 3);
     let address = cluster.spec.address("etcd2").to_owned();
     let elsewhere = cluster.home.dir().join("elsewhere");
-    let mut child = stranger(&elsewhere, &address);
-    let pid = i32::try_from(child.id()).unwrap();
-    let process = Process::of(pid).expect("the stranger runs");
+    let stranger = stranger(&elsewhere, &address);
+    let (pid, process) = (stranger.pid(), stranger.process());
     let endpoint = [cluster.spec.client_url("etcd2")];
     eventually("the stranger to serve", SOON, || wire::put(&endpoint, "stranger", b"was here"));
 
@@ -392,8 +393,7 @@ fn a_strangers_etcd_on_a_wanted_port_is_left_alone_and_named() {
     });
     eventually("it to serve on", SOON, || wire::put(&endpoint, "stranger", b"is still here"));
 
-    child.kill().unwrap();
-    child.wait().unwrap();
+    stranger.kill();
     cluster.with_up(|up| up.wait_ready(SOON));
     let writer = cluster.writer();
     writer.goes_on(10);

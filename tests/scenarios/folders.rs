@@ -8,28 +8,37 @@ use std::process::Command;
 use quorate_testkit::cluster::{SOON, etcdctl};
 use quorate_testkit::files::copy_dir;
 use quorate_testkit::home::Home;
+use quorate_testkit::member::Engine;
 use quorate_testkit::process::{Process, Ran, Signal, all_of};
-use quorate_testkit::quorate_binary;
 use quorate_testkit::spec::{Addresses, Spec};
-use quorate_testkit::up::{HOMES, Up, engine_arguments};
+use quorate_testkit::up::{HOMES, Up};
 use quorate_testkit::wait::eventually;
+use quorate_testkit::{on_both_engines, quorate_binary};
+
+on_both_engines![
+    a_cluster_is_found_from_any_folder_and_each_printed_command_does_what_it_says,
+    a_home_that_is_deleted_or_made_anew_is_left_alone_and_its_members_can_be_ended,
+];
 
 /// A cluster of one whose commands are typed as a person types them, without `--home`.
 struct Desk {
     home: Home,
     spec: Spec,
+    /// `quorate up` on the test's file and engine.
+    up_line: String,
     _addresses: Addresses,
 }
 
 impl Desk {
-    fn new(folders: &[&str]) -> Desk {
+    fn new(engine: Engine, folders: &[&str]) -> Desk {
         let addresses = Addresses::claim();
         let (home, spec) = (Home::new(), Spec::of(1, &addresses));
         spec.write(&home.manifest());
         for folder in folders {
             fs::create_dir(home.dir().join(folder)).unwrap();
         }
-        Desk { home, spec, _addresses: addresses }
+        let up_line = format!("quorate up -f ../cluster.yaml {}", engine.up_arguments().join(" "));
+        Desk { home, spec, up_line, _addresses: addresses }
     }
 
     fn folder(&self, name: &str) -> PathBuf {
@@ -58,9 +67,9 @@ impl Desk {
         Up::of(self.shell(folder, line), self.home.dir())
     }
 
-    /// `quorate up` on the test's file and engine, ready.
+    /// An `up` that is ready.
     fn up(&self, folder: &str) -> Up {
-        let mut up = self.start(folder, &up_line());
+        let mut up = self.start(folder, &self.up_line);
         up.wait_ready(SOON);
         up
     }
@@ -113,13 +122,8 @@ fn interrupted(mut up: Up) -> String {
     up.text()
 }
 
-fn up_line() -> String {
-    format!("quorate up -f ../cluster.yaml {}", engine_arguments().join(" "))
-}
-
-#[test]
-fn a_cluster_is_found_from_any_folder_and_each_printed_command_does_what_it_says() {
-    let desk = Desk::new(&["one", "it's another"]);
+fn a_cluster_is_found_from_any_folder_and_each_printed_command_does_what_it_says(engine: Engine) {
+    let desk = Desk::new(engine, &["one", "it's another"]);
     let mut first = desk.up("one");
     desk.etcdctl(&["put", "greeting", "hello"]);
     let running = desk.processes();
@@ -156,14 +160,14 @@ fn a_cluster_is_found_from_any_folder_and_each_printed_command_does_what_it_says
     // A copy of the home, as of a whole folder.
     let copy = desk.home_in("it's another");
     copy_dir(&desk.folder("one").join(".quorate"), &desk.folder("it's another").join(".quorate"));
-    let doubt = desk.run("it's another", &up_line());
+    let doubt = desk.run("it's another", &desk.up_line);
     assert_eq!(doubt.code, Some(2), "{doubt:#?}");
     assert!(doubt.stderr.contains(home.to_str().unwrap()), "{doubt:#?}");
-    let chosen = format!("{} --home \"{}\"", up_line(), copy.display());
+    let chosen = format!("{} --home \"{}\"", desk.up_line, copy.display());
     let mut up = desk.start("it's another", &chosen);
     up.wait_ready(SOON);
     desk.still_greets();
-    let refused = desk.run("one", &up_line());
+    let refused = desk.run("one", &desk.up_line);
     assert_eq!(refused.code, Some(2), "{refused:#?}");
     assert!(refused.stderr.contains("is a copy of"), "{refused:#?}");
     up.kill_9();
@@ -171,9 +175,8 @@ fn a_cluster_is_found_from_any_folder_and_each_printed_command_does_what_it_says
     assert_eq!(all_of(&copy), []);
 }
 
-#[test]
-fn a_home_that_is_deleted_or_made_anew_is_left_alone_and_its_members_can_be_ended() {
-    let desk = Desk::new(&["one"]);
+fn a_home_that_is_deleted_or_made_anew_is_left_alone_and_its_members_can_be_ended(engine: Engine) {
+    let desk = Desk::new(engine, &["one"]);
     let mut up = desk.up("one");
     let homes = desk.folder("one").join(".quorate");
     fs::remove_dir_all(&homes).unwrap();
@@ -181,7 +184,7 @@ fn a_home_that_is_deleted_or_made_anew_is_left_alone_and_its_members_can_be_ende
     let left = desk.processes();
     assert!(!left.is_empty() && !homes.exists(), "{}", up.text());
     assert!(left.iter().any(|it| up.text().contains(&it.pid.to_string())), "{}", up.text());
-    let again = desk.run("one", &up_line());
+    let again = desk.run("one", &desk.up_line);
     assert_eq!(again.code, Some(2), "{again:#?}");
     assert!(!homes.exists(), "a home was made: {again:#?}");
     let ended = desk.run("one", &told(&again.stderr, "end it with: ")).ok();

@@ -7,17 +7,24 @@ use std::process::Command;
 use std::time::Duration;
 
 use quorate_testkit::cluster::{Cluster, HASTY, SOON};
+use quorate_testkit::member::Engine;
 use quorate_testkit::small_disk::fill;
 use quorate_testkit::up::Up;
 use quorate_testkit::wait::{eventually, throughout};
-use quorate_testkit::wire;
 use quorate_testkit::wire::Member;
+use quorate_testkit::{on_both_engines, wire};
 
 use super::disks::{find, to_a_stopped_node};
 
-#[test]
-fn a_full_disk_is_never_repaired_by_wiping() {
-    let mut cluster = Cluster::declared(3);
+on_both_engines![
+    a_full_disk_is_never_repaired_by_wiping,
+    a_full_disk_of_one_holds_up_no_repair_of_another,
+    a_disk_that_turned_read_only_holds_up_no_repair_of_another,
+    a_full_disk_under_the_whole_home_ends_no_supervision,
+];
+
+fn a_full_disk_is_never_repaired_by_wiping(engine: Engine) {
+    let mut cluster = Cluster::declared_on(engine, 3);
     cluster.spec.remediation = vec![HASTY.to_owned()];
     cluster.write_spec();
     // The engine reserves two log segments of 64 MiB; what is left is soon full.
@@ -125,8 +132,8 @@ const POOR: &str = "etcd5";
 
 /// Five nodes that are up, one of them on a small disk; `None` if the test has to be skipped.
 #[track_caller]
-fn five_with_a_small_disk() -> Option<Cluster> {
-    let mut cluster = Cluster::declared(5);
+fn five_with_a_small_disk(engine: Engine) -> Option<Cluster> {
+    let mut cluster = Cluster::declared_on(engine, 5);
     let place = cluster.home.node(POOR);
     // An upstream engine reserves two log segments of 64 MiB.
     if !cluster.home.mount_small(place, 200) {
@@ -183,9 +190,8 @@ fn holds_up_no_repair(
     cluster.verify(writer).none_failed();
 }
 
-#[test]
-fn a_full_disk_of_one_holds_up_no_repair_of_another() {
-    let Some(cluster) = five_with_a_small_disk() else { return };
+fn a_full_disk_of_one_holds_up_no_repair_of_another(engine: Engine) {
+    let Some(cluster) = five_with_a_small_disk(engine) else { return };
     let rest = cluster.home.node(POOR).join("rest");
     let breaks = || {
         gives_up_for_want_of_room(&cluster, POOR);
@@ -201,16 +207,14 @@ fn a_full_disk_of_one_holds_up_no_repair_of_another() {
     });
 }
 
-#[test]
-fn a_disk_that_turned_read_only_holds_up_no_repair_of_another() {
-    let Some(cluster) = five_with_a_small_disk() else { return };
+fn a_disk_that_turned_read_only_holds_up_no_repair_of_another(engine: Engine) {
+    let Some(cluster) = five_with_a_small_disk(engine) else { return };
     let breaks = || to_a_stopped_node(&cluster, POOR, |home| remount(home, "ro"));
     holds_up_no_repair(&cluster, "Unknown", breaks, |home| remount(home, "rw"));
 }
 
-#[test]
-fn a_full_disk_under_the_whole_home_ends_no_supervision() {
-    let mut cluster = Cluster::declared(1);
+fn a_full_disk_under_the_whole_home_ends_no_supervision(engine: Engine) {
+    let mut cluster = Cluster::declared_on(engine, 1);
     let place = cluster.home.path();
     if !cluster.home.mount_small(place, 400) {
         return;

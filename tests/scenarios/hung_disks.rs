@@ -4,12 +4,18 @@ use std::time::Duration;
 
 use quorate_testkit::cluster::{Cluster, SOON};
 use quorate_testkit::hanging_disk::HangingDisks;
+use quorate_testkit::member::Engine;
+use quorate_testkit::on_both_engines;
 use quorate_testkit::report::Report;
-use quorate_testkit::up::engine_arguments;
 use quorate_testkit::wait::{eventually, now, throughout};
 
-fn on_hanging_disks(unhealthy_seconds: u64) -> (Cluster, HangingDisks) {
-    let mut cluster = Cluster::declared(3);
+on_both_engines![
+    a_hung_disk_holds_up_a_restart_of_the_others_even_in_an_idle_cluster,
+    a_member_is_replaced_if_its_disk_hangs_alone_and_not_if_most_disks_do,
+];
+
+fn on_hanging_disks(engine: Engine, unhealthy_seconds: u64) -> (Cluster, HangingDisks) {
+    let mut cluster = Cluster::declared_on(engine, 3);
     cluster.spec.remediation = vec![format!("unhealthySeconds: {unhealthy_seconds}")];
     cluster.write_spec();
     let disks = HangingDisks::new(&cluster.home);
@@ -18,9 +24,8 @@ fn on_hanging_disks(unhealthy_seconds: u64) -> (Cluster, HangingDisks) {
     (cluster, disks)
 }
 
-#[test]
-fn a_hung_disk_holds_up_a_restart_of_the_others_even_in_an_idle_cluster() {
-    let (mut cluster, disks) = on_hanging_disks(600);
+fn a_hung_disk_holds_up_a_restart_of_the_others_even_in_an_idle_cluster(engine: Engine) {
+    let (mut cluster, disks) = on_hanging_disks(engine, 600);
     let members = cluster.healed();
 
     // Nobody writes, so nothing shows the hang, and members are restarted in the order of their names.
@@ -40,13 +45,12 @@ fn a_hung_disk_holds_up_a_restart_of_the_others_even_in_an_idle_cluster() {
     assert_eq!(cluster.healed(), members);
 }
 
-#[test]
-fn a_member_is_replaced_if_its_disk_hangs_alone_and_not_if_most_disks_do() {
+fn a_member_is_replaced_if_its_disk_hangs_alone_and_not_if_most_disks_do(engine: Engine) {
     const DELAY_SECONDS: u64 = 8;
-    let (cluster, disks) = on_hanging_disks(DELAY_SECONDS);
+    let (cluster, disks) = on_hanging_disks(engine, DELAY_SECONDS);
     let (members, writer) = (cluster.healed(), cluster.writer());
     // An etcd that is caught in a commit of its store would not answer at all, so only its log hangs.
-    let log = if engine_arguments().is_empty() { "data" } else { "data/member/wal" };
+    let log = if engine == Engine::Embedded { "data" } else { "data/member/wal" };
     let status_shows = |what: &str, is_shown: &dyn Fn(&Report) -> bool| {
         eventually(what, SOON, || {
             let (code, report) = cluster.try_status()?;

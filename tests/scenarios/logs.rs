@@ -5,12 +5,15 @@ use std::io::Write;
 
 use quorate_node::home::MAX_LOG_BYTES;
 use quorate_testkit::cluster::{Cluster, SOON};
+use quorate_testkit::member::Engine;
+use quorate_testkit::on_both_engines;
 use quorate_testkit::process::Signal;
 use quorate_testkit::wait::eventually;
 
-#[test]
-fn a_node_that_talks_too_much_keeps_the_end_of_it_and_nothing_else_changes() {
-    let cluster = Cluster::ready(3);
+on_both_engines![a_node_that_talks_too_much_keeps_the_end_of_it_and_nothing_else_changes];
+
+fn a_node_that_talks_too_much_keeps_the_end_of_it_and_nothing_else_changes(engine: Engine) {
+    let cluster = Cluster::ready_on(engine, 3);
     let (before, writer) = (cluster.members(), cluster.writer());
     let node = cluster.leader();
     let processes = cluster.running(&node);

@@ -3,8 +3,8 @@
 //! without one acknowledged write lost.
 //!
 //! A writer runs throughout each of them; `Cluster::verify_all` compares what it was promised
-//! with what every member holds. `QUORATE_TEST_ENGINE=PATH` names the engine; without it, `up`
-//! takes its default. `QUORATE_TEST_KEEP=1` keeps the homes.
+//! with what every member holds. A scenario that depends on the engine ends in `::embedded` or
+//! `::etcd`. `ETCD` names another etcd than that on the `PATH`. `QUORATE_TEST_KEEP=1` keeps the homes.
 
 #![allow(clippy::expect_used, clippy::unwrap_used, reason = "a test that cannot go on ends here")]
 

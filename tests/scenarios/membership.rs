@@ -1,13 +1,23 @@
 //! Members that somebody removes, adds or moves by hand.
 
 use std::fs;
-use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use quorate_testkit::cluster::{Cluster, SOON};
-use quorate_testkit::quorate_binary;
-use quorate_testkit::up::engine_arguments;
+use quorate_testkit::member::{Engine, Member};
+use quorate_testkit::on_both_engines;
 use quorate_testkit::wait::{eventually, now, throughout};
+
+on_both_engines![
+    a_member_removed_by_hand_joins_again_under_a_new_id,
+    the_leader_removed_by_hand_with_the_old_api_joins_again_under_a_new_id,
+    a_member_added_by_hand_that_never_starts_is_removed_after_a_minute,
+    a_member_added_by_hand_at_a_wanted_nodes_url_is_adopted,
+    a_stranger_that_joined_and_runs_is_named_but_never_removed,
+    a_peer_url_changed_by_hand_is_put_right,
+    a_healthy_follower_is_replaced_on_request_without_a_failed_or_slow_write,
+    the_healthy_leader_is_replaced_on_request_without_a_failed_or_slow_write,
+];
 
 /// The ID in the line `Member ID added to cluster …`.
 fn added_id(text: &str) -> u64 {
@@ -41,9 +51,8 @@ fn added_by_hand(cluster: &Cluster, name: &str, url: &str) -> u64 {
     })
 }
 
-#[test]
-fn a_member_removed_by_hand_joins_again_under_a_new_id() {
-    let cluster = Cluster::ready(3);
+fn a_member_removed_by_hand_joins_again_under_a_new_id(engine: Engine) {
+    let cluster = Cluster::ready_on(engine, 3);
     let (writer, history) = (cluster.writer(), cluster.history());
     let node = cluster.follower();
     let old = cluster.member_id(&node);
@@ -94,9 +103,8 @@ fn only_data_of_removed_members_is_pruned(cluster: &Cluster, node: &str) {
     assert!(cluster.home.set_asides(node).is_empty(), "{}", ran.text());
 }
 
-#[test]
-fn the_leader_removed_by_hand_with_the_old_api_joins_again_under_a_new_id() {
-    let cluster = Cluster::ready(3);
+fn the_leader_removed_by_hand_with_the_old_api_joins_again_under_a_new_id(engine: Engine) {
+    let cluster = Cluster::ready_on(engine, 3);
     let writer = cluster.writer();
     let node = cluster.leader();
     let old = cluster.member_id(&node);
@@ -117,9 +125,8 @@ fn the_leader_removed_by_hand_with_the_old_api_joins_again_under_a_new_id() {
     cluster.verify(writer).none_failed();
 }
 
-#[test]
-fn a_member_added_by_hand_that_never_starts_is_removed_after_a_minute() {
-    let cluster = Cluster::ready(3);
+fn a_member_added_by_hand_that_never_starts_is_removed_after_a_minute(engine: Engine) {
+    let cluster = Cluster::ready_on(engine, 3);
     let before = cluster.members();
     let (writer, history) = (cluster.writer(), cluster.history());
     let url = format!("http://{}:2380", cluster.addresses.host(77));
@@ -137,9 +144,8 @@ fn a_member_added_by_hand_that_never_starts_is_removed_after_a_minute() {
     cluster.verify(writer).none_failed();
 }
 
-#[test]
-fn a_member_added_by_hand_at_a_wanted_nodes_url_is_adopted() {
-    let cluster = Cluster::ready(3);
+fn a_member_added_by_hand_at_a_wanted_nodes_url_is_adopted(engine: Engine) {
+    let cluster = Cluster::ready_on(engine, 3);
     let writer = cluster.writer();
     let node = cluster.follower();
     let old = cluster.member_id(&node);
@@ -154,44 +160,18 @@ fn a_member_added_by_hand_at_a_wanted_nodes_url_is_adopted() {
     cluster.verify(writer).none_failed();
 }
 
-/// An engine started by hand for a member added by hand.
-struct ByHand(Child);
-
-impl Drop for ByHand {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
-#[test]
-fn a_stranger_that_joined_and_runs_is_named_but_never_removed() {
-    let cluster = Cluster::ready(3);
+fn a_stranger_that_joined_and_runs_is_named_but_never_removed(engine: Engine) {
+    let cluster = Cluster::ready_on(engine, 3);
     let before = cluster.members();
     let writer = cluster.writer();
-    let address = cluster.addresses.host(88);
-    let (peer, client) = (format!("http://{address}:2380"), format!("http://{address}:2379"));
-    let added = added_by_hand(&cluster, "stranger", &peer);
+    let mut stranger = Member::new(engine, "stranger").on_host(&cluster.addresses.host(88));
+    let added = added_by_hand(&cluster, "stranger", &stranger.peer);
     let nodes = cluster.spec.names();
     let mut initial: Vec<_> =
         nodes.iter().map(|node| format!("{node}={}", cluster.spec.peer_url(node))).collect();
-    initial.push(format!("stranger={peer}"));
-    // The same engine as the others have.
-    let engine = engine_arguments().pop().filter(|it| *it != "embedded");
-    let mut command = Command::new(engine.as_deref().unwrap_or(quorate_binary()));
-    if engine.is_none() {
-        command.arg("node");
-    }
-    let child = command
-        .args(["--name", "stranger", "--data-dir"])
-        .arg(cluster.home.dir().join("stranger"))
-        .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer])
-        .args(["--listen-client-urls", &client, "--advertise-client-urls", &client])
-        .args(["--initial-cluster", &initial.join(","), "--initial-cluster-state", "existing"])
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .spawn();
-    let _stranger = ByHand(child.expect("the engine can be run"));
+    initial.push(stranger.named_peer());
+    stranger.initial_cluster = Some(initial.join(","));
+    stranger.start(&["--initial-cluster-state=existing"]);
     let listed = || {
         let members = cluster.answered().members;
         members.iter().any(|member| member.id == added && !member.name.is_empty())
@@ -211,9 +191,8 @@ fn a_stranger_that_joined_and_runs_is_named_but_never_removed() {
     cluster.verify(writer).none_failed();
 }
 
-#[test]
-fn a_peer_url_changed_by_hand_is_put_right() {
-    let cluster = Cluster::ready(3);
+fn a_peer_url_changed_by_hand_is_put_right(engine: Engine) {
+    let cluster = Cluster::ready_on(engine, 3);
     let before = cluster.members();
     let writer = cluster.writer();
     let node = cluster.follower();
@@ -227,8 +206,8 @@ fn a_peer_url_changed_by_hand_is_put_right() {
 
 /// A healthy member is replaced under load, and no client notices.
 #[track_caller]
-fn replaced_under_load(choose: impl Fn(&Cluster) -> String) {
-    let cluster = Cluster::ready(3);
+fn replaced_under_load(engine: Engine, choose: impl Fn(&Cluster) -> String) {
+    let cluster = Cluster::ready_on(engine, 3);
     let history = cluster.history();
     let node = choose(&cluster);
     let old = cluster.member_id(&node);
@@ -250,12 +229,10 @@ fn replaced_under_load(choose: impl Fn(&Cluster) -> String) {
     assert!(asides.iter().any(|dir| dir.to_string_lossy().contains(&former)), "{asides:?}");
 }
 
-#[test]
-fn a_healthy_follower_is_replaced_on_request_without_a_failed_or_slow_write() {
-    replaced_under_load(Cluster::follower);
+fn a_healthy_follower_is_replaced_on_request_without_a_failed_or_slow_write(engine: Engine) {
+    replaced_under_load(engine, Cluster::follower);
 }
 
-#[test]
-fn the_healthy_leader_is_replaced_on_request_without_a_failed_or_slow_write() {
-    replaced_under_load(Cluster::leader);
+fn the_healthy_leader_is_replaced_on_request_without_a_failed_or_slow_write(engine: Engine) {
+    replaced_under_load(engine, Cluster::leader);
 }

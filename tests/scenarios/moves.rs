@@ -3,12 +3,18 @@
 
 use quorate_testkit::cluster::{Cluster, SOON, verify_at};
 use quorate_testkit::files::delete_dir;
+use quorate_testkit::member::Engine;
 use quorate_testkit::process::{Ran, Signal};
-use quorate_testkit::quorate_binary;
 use quorate_testkit::wait::eventually;
-use quorate_testkit::wire;
+use quorate_testkit::{on_both_engines, quorate_binary, wire};
 
 use crate::tls::tls_endpoints;
+
+on_both_engines![
+    a_standby_serves_nobody_whom_its_source_refuses_unless_that_is_allowed,
+    a_standby_that_is_created_again_beside_its_backups_is_not_called_empty,
+    clients_move_to_a_standby_and_back_without_a_lost_write,
+];
 
 #[track_caller]
 fn says(cluster: &Cluster, code: i32, words: &str) {
@@ -35,9 +41,9 @@ fn promote(standby: &Cluster) {
     });
 }
 
-#[test]
-fn a_standby_serves_nobody_whom_its_source_refuses_unless_that_is_allowed() {
-    let (source, standby) = (Cluster::declared(1), Cluster::declared(1).on_engine(&[]));
+fn a_standby_serves_nobody_whom_its_source_refuses_unless_that_is_allowed(engine: Engine) {
+    let (source, standby) =
+        (Cluster::declared_on(engine, 1), Cluster::declared_on(Engine::Embedded, 1));
     source.declare(&["tls: {}"]);
     source.up();
     let credentials = source.home.path().join("tls/root");
@@ -72,12 +78,11 @@ fn a_standby_serves_nobody_whom_its_source_refuses_unless_that_is_allowed() {
     says(&standby, 3, "this cluster serves clients without one");
 }
 
-#[test]
-fn a_standby_that_is_created_again_beside_its_backups_is_not_called_empty() {
-    let (source, store) = (Cluster::ready(1), tempfile::tempdir().unwrap());
+fn a_standby_that_is_created_again_beside_its_backups_is_not_called_empty(engine: Engine) {
+    let (source, store) = (Cluster::ready_on(engine, 1), tempfile::tempdir().unwrap());
     source.etcdctl_says(3, &["put", "key", "value"]);
     for _ in 0..2 {
-        let standby = Cluster::declared(1).on_engine(&[]);
+        let standby = Cluster::declared_on(Engine::Embedded, 1);
         standby.declare(&[
             &format!("standby: {{endpoints: {:?}}}", source.endpoints()),
             &format!("backup: {{store: {{path: {}}}}}", store.path().display()),
@@ -89,14 +94,13 @@ fn a_standby_that_is_created_again_beside_its_backups_is_not_called_empty() {
     }
 }
 
-#[test]
-fn clients_move_to_a_standby_and_back_without_a_lost_write() {
-    let source = Cluster::ready(1);
+fn clients_move_to_a_standby_and_back_without_a_lost_write(engine: Engine) {
+    let source = Cluster::ready_on(engine, 1);
     source.etcdctl_says(3, &["put", "deleted", "during the gap"]);
     // The watch of the source's backup job is no client that bypasses the relay.
     let store = tempfile::tempdir().unwrap();
     source.declare(&[&format!("backup: {{store: {{path: {}}}}}", store.path().display())]);
-    let standby = Cluster::declared(3).on_engine(&[]);
+    let standby = Cluster::declared_on(Engine::Embedded, 3);
     let relay = format!("standby: {{endpoints: {:?}, clients: Relay}}", source.endpoints());
     standby.declare(&[&relay]);
     standby.up();
@@ -144,7 +148,7 @@ fn clients_move_to_a_standby_and_back_without_a_lost_write() {
         wire::local_keys(&standby.endpoints()[0], "added").unwrap_err().contains("handed over")
     );
 
-    let successor = Cluster::declared(1);
+    let successor = Cluster::declared_on(engine, 1);
     for (file, refusal) in [("none.db", "no such file"), ("cluster.yaml", "not a snapshot")] {
         successor.declare(&[&format!(
             "restore: {{from: {{store: {{path: {dir}}}, snapshot: {file}}}}}"

@@ -4,25 +4,36 @@ use std::fs;
 use std::time::Duration;
 
 use quorate::local::home::ClusterHome;
-use quorate::local::{Engine, LocalExecutor, LocalTurn};
+use quorate::local::{LocalExecutor, LocalTurn};
 use quorate_cluster::{MemberId, NodeName, ReplaceRequest, Timestamp, Wanted, spec};
 use quorate_plan::{RemoveReason, Step, StopReason, next_step};
 use quorate_reconcile::{Outcome, carry_out};
 use quorate_testkit::cluster::{Cluster, HASTY, SOON};
+use quorate_testkit::member::Engine;
 use quorate_testkit::process::{Signal, while_stalled};
 use quorate_testkit::wait::{eventually, throughout};
 use quorate_testkit::wire::block_on;
+use quorate_testkit::{on_both_engines, on_etcd};
 
-#[test]
-fn status_does_not_take_a_slow_answer_for_a_lost_quorum() {
-    let cluster = Cluster::ready(1);
+on_both_engines![
+    status_does_not_take_a_slow_answer_for_a_lost_quorum,
+    safety_5_a_member_list_that_auth_refuses_is_told_and_nothing_is_touched,
+    a_running_members_lost_settings_cost_a_restart_and_no_member,
+    what_cannot_be_looked_at_keeps_no_member_running,
+    safety_6_a_step_planned_before_another_failure_is_refused,
+    a_second_ctrl_c_stops_members_that_hang,
+];
+
+on_etcd![an_engine_that_nobody_wrote_down_is_found_by_its_lock];
+
+fn status_does_not_take_a_slow_answer_for_a_lost_quorum(engine: Engine) {
+    let cluster = Cluster::ready_on(engine, 1);
     let (code, report) = while_stalled(&[cluster.engine("etcd1")], || cluster.status());
     assert_eq!(code, Some(0), "{report:#?}");
 }
 
-#[test]
-fn safety_5_a_member_list_that_auth_refuses_is_told_and_nothing_is_touched() {
-    let mut cluster = Cluster::declared(3);
+fn safety_5_a_member_list_that_auth_refuses_is_told_and_nothing_is_touched(engine: Engine) {
+    let mut cluster = Cluster::declared_on(engine, 3);
     cluster.spec.remediation = vec![HASTY.to_owned()];
     cluster.write_spec();
     cluster.up();
@@ -62,27 +73,26 @@ fn safety_5_a_member_list_that_auth_refuses_is_told_and_nothing_is_touched() {
     cluster.verify_all(&promised);
 }
 
-#[test]
-fn a_running_members_lost_settings_cost_a_restart_and_no_member() {
-    let cluster = Cluster::hasty(3);
+fn a_running_members_lost_settings_cost_a_restart_and_no_member(engine: Engine) {
+    let cluster = Cluster::hasty_on(engine, 3);
     let (before, writer) = (cluster.members(), cluster.writer());
     let history = cluster.history();
     let node = cluster.follower();
-    let engine = cluster.engine(&node);
+    let process = cluster.engine(&node);
     let settings = cluster.home.node(&node).join("config.env");
     fs::remove_file(&settings).unwrap();
     eventually("settings to be there again", SOON, || {
-        let restarted = cluster.home.processes(&node).engine.is_some_and(|now| now != engine);
+        let restarted = cluster.home.processes(&node).engine.is_some_and(|now| now != process);
         if restarted && settings.exists() { Ok(()) } else { Err("not yet") }
     });
     assert_eq!(cluster.healed(), before);
 
     // What is there and cannot be read is unknown: it is not even restarted.
-    let engine = cluster.engine(&node);
+    let process = cluster.engine(&node);
     let good = fs::read(&settings).unwrap();
     fs::write(&settings, "ETCD_NAME='half\n").unwrap();
     throughout("the member with unreadable settings", Duration::from_secs(8), || {
-        if !engine.is_alive() {
+        if !process.is_alive() {
             return Err("its engine was stopped".to_owned());
         }
         let listed = cluster.answered().members.iter().any(|it| it.id == before[&node].id);
@@ -98,9 +108,8 @@ fn a_running_members_lost_settings_cost_a_restart_and_no_member() {
     cluster.verify(writer).none_failed();
 }
 
-#[test]
-fn what_cannot_be_looked_at_keeps_no_member_running() {
-    let cluster = Cluster::ready(3);
+fn what_cannot_be_looked_at_keeps_no_member_running(engine: Engine) {
+    let cluster = Cluster::ready_on(engine, 3);
     let odd = cluster.home.node("odd");
     fs::create_dir_all(&odd).unwrap();
     std::os::unix::fs::symlink("lock", odd.join("lock")).unwrap(); // to itself
@@ -111,15 +120,12 @@ fn what_cannot_be_looked_at_keeps_no_member_running() {
     assert!(engines.iter().all(|it| !it.is_alive()), "a member still runs");
 }
 
-#[test]
-fn an_engine_that_nobody_wrote_down_is_found_by_its_lock() {
-    let cluster = Cluster::ready(3);
+/// The embedded engine is its own wrapper, and so has written itself down.
+fn an_engine_that_nobody_wrote_down_is_found_by_its_lock(engine: Engine) {
+    let cluster = Cluster::ready_on(engine, 3);
     let (before, writer) = (cluster.members(), cluster.writer());
     let node = cluster.follower();
     let seen = cluster.running(&node);
-    if seen.engine == seen.wrapper {
-        return; // An engine that is its own wrapper has written itself down.
-    }
     // As if the wrapper had died between starting its engine and writing that down.
     cluster.kill_up();
     seen.wrapper.unwrap().kill_9();
@@ -139,15 +145,14 @@ fn an_engine_that_nobody_wrote_down_is_found_by_its_lock() {
     cluster.verify(writer).none_failed();
 }
 
-#[test]
-fn safety_6_a_step_planned_before_another_failure_is_refused() {
-    let cluster = Cluster::ready(3);
+fn safety_6_a_step_planned_before_another_failure_is_refused(engine: Engine) {
+    let cluster = Cluster::ready_on(engine, 3);
     let writer = cluster.writer();
     writer.goes_on(10);
     cluster.kill_up();
     let wanted = wanted(&cluster);
     let home = ClusterHome::new(cluster.home.path());
-    let mut local = LocalExecutor::new(home.clone(), Engine::Embedded);
+    let mut local = LocalExecutor::new(home.clone(), quorate::local::Engine::Embedded);
     let node = cluster.follower();
     let member = MemberId(cluster.member_id(&node));
     let request = ReplaceRequest { member: Some(member), at: Timestamp(0) };
@@ -181,13 +186,13 @@ fn safety_6_a_step_planned_before_another_failure_is_refused() {
         Step::ForgetNode { node: name.clone(), data_of: Some(member) },
         Step::Found { nodes: vec![name.clone()], founding: None },
     ];
-    let engine = cluster.engine(&node);
+    let process = cluster.engine(&node);
     let (spec, mut wanted, mut print) = (spec::ClusterSpec::default(), wanted, |_: &str| ());
     let mut turn = LocalTurn::new(&mut local, &spec, &mut wanted, &mut print);
     for step in stale {
         let outcome = block_on(carry_out(&mut turn, &mut seen.clone(), &step)).unwrap();
         assert!(matches!(outcome, Outcome::NotNow(_)), "{step} was carried out");
-        assert!(engine.is_alive(), "{step} stopped a voter that the quorum needs");
+        assert!(process.is_alive(), "{step} stopped a voter that the quorum needs");
     }
     cluster.up();
     cluster.replaced(&node, member.0);
@@ -203,9 +208,8 @@ fn wanted(cluster: &Cluster) -> Wanted {
     read.resolve(&std::collections::BTreeMap::default()).unwrap()
 }
 
-#[test]
-fn a_second_ctrl_c_stops_members_that_hang() {
-    let cluster = Cluster::ready(3);
+fn a_second_ctrl_c_stops_members_that_hang(engine: Engine) {
+    let cluster = Cluster::ready_on(engine, 3);
     let (before, writer) = (cluster.members(), cluster.writer());
     writer.goes_on(10);
     let promised = cluster.verify(writer);

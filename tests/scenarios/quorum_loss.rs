@@ -10,10 +10,22 @@ use quorate_cluster::{Exit, ExitKind, MemberId, Timestamp, founding_cluster_id};
 use quorate_node::home::NodeHome;
 use quorate_testkit::cluster::{Cluster, SOON};
 use quorate_testkit::files::delete_dir;
+use quorate_testkit::member::Engine;
+use quorate_testkit::on_both_engines;
 use quorate_testkit::process::Signal;
 use quorate_testkit::report::Report;
 use quorate_testkit::wait::{eventually, throughout};
 use quorate_testkit::wire::{Member, vouched_list};
+
+on_both_engines![
+    two_lost_disks_of_three_destroy_nothing_and_heal_when_the_data_comes_back,
+    two_members_broken_at_once_one_of_them_for_good_leave_a_whole_cluster,
+    two_members_frozen_past_the_delay_are_not_killed_and_thaw_as_they_were,
+    a_survivor_restarted_without_a_quorum_is_left_in_peace,
+    all_disks_lost_is_told_and_never_founded_again,
+    a_cluster_that_a_bad_binary_called_damaged_comes_back,
+    a_cluster_of_one_is_rolled_but_never_replaced_or_founded_again,
+];
 
 /// What must not change while there is no quorum: which data dirs are there, and whose they are.
 fn property(cluster: &Cluster) -> BTreeMap<String, (bool, Option<String>, Vec<PathBuf>)> {
@@ -47,9 +59,8 @@ fn says(cluster: &Cluster, words: &[&str]) {
     });
 }
 
-#[test]
-fn two_lost_disks_of_three_destroy_nothing_and_heal_when_the_data_comes_back() {
-    let cluster = Cluster::hasty(3);
+fn two_lost_disks_of_three_destroy_nothing_and_heal_when_the_data_comes_back(engine: Engine) {
+    let cluster = Cluster::hasty_on(engine, 3);
     let (before, writer) = (cluster.members(), cluster.writer());
     writer.goes_on(20);
     let safe = cluster.home.dir().join("safe");
@@ -97,9 +108,8 @@ fn founded_id(members: &BTreeMap<String, Member>) -> String {
     founding_cluster_id(ids).to_string()
 }
 
-#[test]
-fn two_members_broken_at_once_one_of_them_for_good_leave_a_whole_cluster() {
-    let cluster = Cluster::ready(3);
+fn two_members_broken_at_once_one_of_them_for_good_leave_a_whole_cluster(engine: Engine) {
+    let cluster = Cluster::ready_on(engine, 3);
     let (before, writer) = (cluster.members(), cluster.writer());
     let history = cluster.history();
     writer.goes_on(20);
@@ -118,9 +128,8 @@ fn two_members_broken_at_once_one_of_them_for_good_leave_a_whole_cluster() {
     cluster.verify(writer);
 }
 
-#[test]
-fn two_members_frozen_past_the_delay_are_not_killed_and_thaw_as_they_were() {
-    let cluster = Cluster::hasty(3);
+fn two_members_frozen_past_the_delay_are_not_killed_and_thaw_as_they_were(engine: Engine) {
+    let cluster = Cluster::hasty_on(engine, 3);
     let (before, writer) = (cluster.members(), cluster.writer());
     writer.goes_on(20);
     let engines = ["etcd2", "etcd3"].map(|node| cluster.engine(node));
@@ -151,9 +160,8 @@ fn two_members_frozen_past_the_delay_are_not_killed_and_thaw_as_they_were() {
     cluster.verify(writer);
 }
 
-#[test]
-fn a_survivor_restarted_without_a_quorum_is_left_in_peace() {
-    let cluster = Cluster::hasty(3);
+fn a_survivor_restarted_without_a_quorum_is_left_in_peace(engine: Engine) {
+    let cluster = Cluster::hasty_on(engine, 3);
     let (before, writer) = (cluster.members(), cluster.writer());
     writer.goes_on(20);
     let safe = cluster.home.dir().join("safe");
@@ -189,9 +197,8 @@ fn a_survivor_restarted_without_a_quorum_is_left_in_peace() {
     cluster.verify(writer);
 }
 
-#[test]
-fn all_disks_lost_is_told_and_never_founded_again() {
-    let cluster = Cluster::hasty(3);
+fn all_disks_lost_is_told_and_never_founded_again(engine: Engine) {
+    let cluster = Cluster::hasty_on(engine, 3);
     let writer = cluster.writer();
     writer.goes_on(20);
     drop(writer);
@@ -238,9 +245,8 @@ fn calls_damaged(cluster: &Cluster, node: &str, member: u64) {
     home.write_state(&state).unwrap();
 }
 
-#[test]
-fn a_cluster_that_a_bad_binary_called_damaged_comes_back() {
-    let cluster = Cluster::ready(3);
+fn a_cluster_that_a_bad_binary_called_damaged_comes_back(engine: Engine) {
+    let cluster = Cluster::ready_on(engine, 3);
     let (before, writer) = (cluster.members(), cluster.writer());
     writer.goes_on(20);
     let promised = cluster.verify(writer);
@@ -258,20 +264,19 @@ fn a_cluster_that_a_bad_binary_called_damaged_comes_back() {
     cluster.verify_all(&promised);
 }
 
-#[test]
-fn a_cluster_of_one_is_rolled_but_never_replaced_or_founded_again() {
-    let mut cluster = Cluster::hasty(1);
+fn a_cluster_of_one_is_rolled_but_never_replaced_or_founded_again(engine: Engine) {
+    let mut cluster = Cluster::hasty_on(engine, 1);
     let before = cluster.members();
     let writer = cluster.writer();
     writer.goes_on(10);
     let refused = cluster.quorate(&["replace", "etcd1", "-y"]);
     assert_ne!(refused.code, Some(0), "{refused:#?}");
-    let engine = cluster.engine("etcd1");
+    let process = cluster.engine("etcd1");
     cluster.spec.options = vec!["snapshotCount: 5000".to_owned()];
     cluster.write_spec();
     eventually("the roll of the only voter", SOON, || {
         let now = cluster.home.processes("etcd1").engine;
-        if now.is_some_and(|now| now != engine) { Ok(()) } else { Err(format!("{now:?}")) }
+        if now.is_some_and(|now| now != process) { Ok(()) } else { Err(format!("{now:?}")) }
     });
     assert_eq!(cluster.healed(), before);
     cluster.verify(writer);

@@ -4,14 +4,26 @@ use std::time::Duration;
 
 use quorate_testkit::cluster::{Cluster, HASTY, SOON};
 use quorate_testkit::files::delete_dir;
-use quorate_testkit::process::{Ran, Signal};
-use quorate_testkit::quorate_binary;
-use quorate_testkit::up::engine_arguments;
+use quorate_testkit::member::Engine;
+use quorate_testkit::on_both_engines;
+use quorate_testkit::process::Signal;
 use quorate_testkit::wait::eventually;
 
-#[test]
-fn members_outlive_a_killed_up_and_the_next_one_adopts_them() {
-    let cluster = Cluster::ready(3);
+on_both_engines![
+    members_outlive_a_killed_up_and_the_next_one_adopts_them,
+    a_second_up_on_the_same_home_is_refused_and_told_who_holds_it,
+    up_killed_around_every_step_of_a_requested_replacement_finishes_it,
+    up_killed_around_the_stop_of_a_frozen_member_finishes_its_replacement,
+    up_killed_around_the_removal_of_a_frozen_member_finishes_its_replacement,
+    up_killed_around_the_addition_for_a_frozen_member_finishes_its_replacement,
+    up_killed_around_every_step_of_a_lost_disks_replacement_finishes_it,
+    up_killed_while_it_moves_a_member_finishes_the_move,
+    up_killed_while_it_forgets_a_node_finishes_that,
+    up_killed_at_any_time_under_load_is_no_event,
+];
+
+fn members_outlive_a_killed_up_and_the_next_one_adopts_them(engine: Engine) {
+    let cluster = Cluster::ready_on(engine, 3);
     let (before, writer) = (cluster.members(), cluster.writer());
     let names = cluster.spec.names();
     let running: Vec<_> = names.iter().map(|node| cluster.running(node)).collect();
@@ -26,27 +38,22 @@ fn members_outlive_a_killed_up_and_the_next_one_adopts_them() {
 
     // Adopted members are looked after like own children.
     let follower = cluster.follower();
-    let engine = cluster.engine(&follower);
+    let process = cluster.engine(&follower);
     cluster.kill_node(&follower);
     eventually("the adopted and killed member to run again", SOON, || {
         let now = cluster.home.processes(&follower).engine;
-        if now.is_some_and(|now| now != engine) { Ok(()) } else { Err(format!("{now:?}")) }
+        if now.is_some_and(|now| now != process) { Ok(()) } else { Err(format!("{now:?}")) }
     });
     assert_eq!(cluster.healed(), before);
     cluster.verify(writer).none_failed();
 }
 
-#[test]
-fn a_second_up_on_the_same_home_is_refused_and_told_who_holds_it() {
-    let cluster = Cluster::ready(3);
+fn a_second_up_on_the_same_home_is_refused_and_told_who_holds_it(engine: Engine) {
+    let cluster = Cluster::ready_on(engine, 3);
     let writer = cluster.writer();
     let names = cluster.spec.names();
     let running: Vec<_> = names.iter().map(|node| cluster.running(node)).collect();
-    let (manifest, home) = (cluster.home.manifest(), cluster.home.path());
-    let mut args = vec!["up", "-f", manifest.to_str().unwrap(), "--home", home.to_str().unwrap()];
-    let engine = engine_arguments();
-    args.extend(engine.iter().map(String::as_str));
-    let second = Ran::of(quorate_binary(), &args);
+    let second = cluster.run_up();
     assert_eq!(second.code, Some(5), "{second:#?}");
     let holder = cluster.up_process().pid.to_string();
     assert!(second.stderr.contains(&holder), "{second:#?}");
@@ -61,11 +68,12 @@ fn a_second_up_on_the_same_home_is_refused_and_told_who_holds_it() {
 /// The node is chosen and broken anew each time, so that the step is really due.
 #[track_caller]
 fn up_dies_around(
+    engine: Engine,
     steps: &[&str],
     choose: impl Fn(&Cluster) -> String,
     breaks: impl Fn(&Cluster, &str),
 ) {
-    let mut cluster = Cluster::declared(3);
+    let mut cluster = Cluster::declared_on(engine, 3);
     // One node is replaced more often here than any limit for a day would allow.
     let often = "maxReplacementsPerDay: 1000";
     cluster.spec.remediation = [HASTY, often].map(str::to_owned).to_vec();
@@ -97,50 +105,44 @@ fn up_dies_around(
     written.none_failed();
 }
 
-#[test]
-fn up_killed_around_every_step_of_a_requested_replacement_finishes_it() {
+fn up_killed_around_every_step_of_a_requested_replacement_finishes_it(engine: Engine) {
     let request = |cluster: &Cluster, node: &str| {
         cluster.quorate(&["replace", node, "-y", "--no-wait"]).ok();
     };
     let steps = ["move-leader", "remove", "add-learner", "start", "promote"];
-    up_dies_around(&steps, Cluster::leader, request);
+    up_dies_around(engine, &steps, Cluster::leader, request);
 }
 
 // A frozen member is waited for each time, so each step has a cluster of its own.
-#[test]
-fn up_killed_around_the_stop_of_a_frozen_member_finishes_its_replacement() {
-    up_dies_around(&["stop"], Cluster::follower, freeze);
+fn up_killed_around_the_stop_of_a_frozen_member_finishes_its_replacement(engine: Engine) {
+    up_dies_around(engine, &["stop"], Cluster::follower, freeze);
 }
 
-#[test]
-fn up_killed_around_the_removal_of_a_frozen_member_finishes_its_replacement() {
-    up_dies_around(&["remove"], Cluster::follower, freeze);
+fn up_killed_around_the_removal_of_a_frozen_member_finishes_its_replacement(engine: Engine) {
+    up_dies_around(engine, &["remove"], Cluster::follower, freeze);
 }
 
-#[test]
-fn up_killed_around_the_addition_for_a_frozen_member_finishes_its_replacement() {
-    up_dies_around(&["add-learner"], Cluster::follower, freeze);
+fn up_killed_around_the_addition_for_a_frozen_member_finishes_its_replacement(engine: Engine) {
+    up_dies_around(engine, &["add-learner"], Cluster::follower, freeze);
 }
 
 fn freeze(cluster: &Cluster, node: &str) {
     cluster.engine(node).signal(Signal::STOP);
 }
 
-#[test]
-fn up_killed_around_every_step_of_a_lost_disks_replacement_finishes_it() {
+fn up_killed_around_every_step_of_a_lost_disks_replacement_finishes_it(engine: Engine) {
     let lose = |cluster: &Cluster, node: &str| {
         cluster.while_up_is_frozen(|| {
             cluster.kill_node(node);
             delete_dir(cluster.data(node));
         });
     };
-    up_dies_around(&["remove", "add-learner", "start", "promote"], Cluster::follower, lose);
+    up_dies_around(engine, &["remove", "add-learner", "start", "promote"], Cluster::follower, lose);
 }
 
-#[test]
-fn up_killed_while_it_moves_a_member_finishes_the_move() {
+fn up_killed_while_it_moves_a_member_finishes_the_move(engine: Engine) {
     for when in ["before", "after"] {
-        let mut cluster = Cluster::ready(3);
+        let mut cluster = Cluster::ready_on(engine, 3);
         let before = cluster.members();
         let writer = cluster.writer();
         cluster.kill_up();
@@ -159,10 +161,9 @@ fn up_killed_while_it_moves_a_member_finishes_the_move() {
     }
 }
 
-#[test]
-fn up_killed_while_it_forgets_a_node_finishes_that() {
+fn up_killed_while_it_forgets_a_node_finishes_that(engine: Engine) {
     for when in ["before", "after"] {
-        let mut cluster = Cluster::ready(3);
+        let mut cluster = Cluster::ready_on(engine, 3);
         let writer = cluster.writer();
         cluster.kill_up();
         cluster.start_up(&[("QUORATE_TEST_ABORT", &format!("forget-node:{when}"))]);
@@ -182,9 +183,8 @@ fn up_killed_while_it_forgets_a_node_finishes_that() {
     }
 }
 
-#[test]
-fn up_killed_at_any_time_under_load_is_no_event() {
-    let cluster = Cluster::ready(3);
+fn up_killed_at_any_time_under_load_is_no_event(engine: Engine) {
+    let cluster = Cluster::ready_on(engine, 3);
     let (before, writer) = (cluster.members(), cluster.writer());
     let mut pause = Duration::from_millis(20);
     for _ in 0..5 {

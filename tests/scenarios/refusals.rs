@@ -4,19 +4,12 @@
 use std::fs;
 
 use quorate_testkit::cluster::Cluster;
-use quorate_testkit::process::{Ran, all_of};
-use quorate_testkit::quorate_binary;
+use quorate_testkit::member::Engine;
+use quorate_testkit::on_both_engines;
+use quorate_testkit::process::all_of;
 use quorate_testkit::spec::{Addresses, Spec};
-use quorate_testkit::up::engine_arguments;
 
-/// Runs `up` on a file that is to be refused.
-fn up_on(cluster: &Cluster) -> Ran {
-    let (manifest, home) = (cluster.home.manifest(), cluster.home.path());
-    let mut args = vec!["up", "-f", manifest.to_str().unwrap(), "--home", home.to_str().unwrap()];
-    let engine = engine_arguments();
-    args.extend(engine.iter().map(String::as_str));
-    Ran::of(quorate_binary(), &args)
-}
+on_both_engines![another_name_or_token_on_an_existing_home_is_refused_and_the_home_untouched];
 
 #[test]
 fn each_kind_of_bad_file_is_refused_in_one_line_and_nothing_is_started() {
@@ -79,7 +72,7 @@ fn each_kind_of_bad_file_is_refused_in_one_line_and_nothing_is_started() {
         let cluster = Cluster::declared(3);
         let manifest = cluster.home.manifest();
         fs::write(&manifest, &text).unwrap();
-        let ran = up_on(&cluster);
+        let ran = cluster.run_up();
         assert_eq!(ran.code, Some(2), "{what}: {ran:#?}");
         assert_eq!(ran.stderr.lines().count(), 1, "{what}: {ran:#?}");
         assert!(ran.stderr.contains(manifest.to_str().unwrap()), "{what}: names no file: {ran:#?}");
@@ -96,21 +89,20 @@ fn a_file_that_is_not_there_or_cannot_be_read_is_refused() {
     let cluster = Cluster::declared(3);
     let manifest = cluster.home.manifest();
     fs::remove_file(&manifest).unwrap();
-    let ran = up_on(&cluster);
+    let ran = cluster.run_up();
     assert_eq!((ran.code, ran.stderr.lines().count()), (Some(2), 1), "{ran:#?}");
     fs::create_dir(&manifest).unwrap();
-    let ran = up_on(&cluster);
+    let ran = cluster.run_up();
     assert_eq!((ran.code, ran.stderr.lines().count()), (Some(2), 1), "{ran:#?}");
     fs::remove_dir(&manifest).unwrap();
     fs::write(&manifest, b"spec: \xff\xfe\n").unwrap();
-    let ran = up_on(&cluster);
+    let ran = cluster.run_up();
     assert_eq!((ran.code, ran.stderr.lines().count()), (Some(2), 1), "{ran:#?}");
     assert!(!cluster.home.path().exists());
 }
 
-#[test]
-fn another_name_or_token_on_an_existing_home_is_refused_and_the_home_untouched() {
-    let mut cluster = Cluster::ready(3);
+fn another_name_or_token_on_an_existing_home_is_refused_and_the_home_untouched(engine: Engine) {
+    let mut cluster = Cluster::ready_on(engine, 3);
     let before = cluster.members();
     let writer = cluster.writer();
     writer.goes_on(10);
@@ -122,10 +114,10 @@ fn another_name_or_token_on_an_existing_home_is_refused_and_the_home_untouched()
 
     cluster.spec.name = "another".to_owned();
     cluster.write_spec();
-    let other_name = up_on(&cluster);
+    let other_name = cluster.run_up();
     fs::write(cluster.home.manifest(), good.yaml().replace("spec:\n", "spec:\n  token: other\n"))
         .unwrap();
-    let other_token = up_on(&cluster);
+    let other_token = cluster.run_up();
     for (ran, says) in [(other_name, ":3: metadata.name: another"), (other_token, "spec.token")] {
         assert_eq!((ran.code, ran.stderr.lines().count()), (Some(2), 1), "{ran:#?}");
         assert!(ran.stderr.contains(says), "{ran:#?}");

@@ -5,13 +5,26 @@ use std::time::Duration;
 
 use quorate_testkit::cluster::{Cluster, SOON};
 use quorate_testkit::files::delete_dir;
+use quorate_testkit::member::Engine;
+use quorate_testkit::on_both_engines;
 use quorate_testkit::spec::write_whole;
 use quorate_testkit::wait::{eventually, throughout};
 use quorate_testkit::writer::Writer;
 
-#[test]
-fn three_nodes_become_five_and_three_again_without_a_failed_write() {
-    let mut cluster = Cluster::ready(3);
+on_both_engines![
+    three_nodes_become_five_and_three_again_without_a_failed_write,
+    the_leader_that_the_file_no_longer_names_hands_over_first,
+    a_changed_address_moves_the_member_and_keeps_its_id,
+    a_changed_option_is_rolled_out_one_by_one_and_to_the_leader_last,
+    an_invalid_or_vanished_file_leaves_the_last_good_one_in_force,
+    the_file_changed_in_the_middle_of_a_replacement_gets_its_turn_afterwards,
+    the_file_that_drops_the_node_under_repair_ends_the_repair,
+    a_renamed_node_is_a_new_place_with_a_new_member,
+    an_address_that_another_live_member_has_is_refused_while_running,
+];
+
+fn three_nodes_become_five_and_three_again_without_a_failed_write(engine: Engine) {
+    let mut cluster = Cluster::ready_on(engine, 3);
     let three = cluster.members();
     let (writer, history) = (cluster.writer(), cluster.history());
     for at in [4, 5] {
@@ -43,9 +56,8 @@ fn three_nodes_become_five_and_three_again_without_a_failed_write() {
     cluster.verify(writer).none_failed();
 }
 
-#[test]
-fn the_leader_that_the_file_no_longer_names_hands_over_first() {
-    let mut cluster = Cluster::ready(5);
+fn the_leader_that_the_file_no_longer_names_hands_over_first(engine: Engine) {
+    let mut cluster = Cluster::ready_on(engine, 5);
     let writer = Writer::start(&cluster.endpoints(), 100);
     let leader = cluster.leader();
     cluster.spec.nodes.retain(|(name, _)| *name != leader);
@@ -59,9 +71,8 @@ fn the_leader_that_the_file_no_longer_names_hands_over_first() {
     written.none_failed().none_slower_than(Duration::from_secs(10));
 }
 
-#[test]
-fn a_changed_address_moves_the_member_and_keeps_its_id() {
-    let mut cluster = Cluster::ready(3);
+fn a_changed_address_moves_the_member_and_keeps_its_id(engine: Engine) {
+    let mut cluster = Cluster::ready_on(engine, 3);
     let before = cluster.members();
     let (writer, history) = (cluster.writer(), cluster.history());
     let leader = cluster.leader();
@@ -83,9 +94,8 @@ fn a_changed_address_moves_the_member_and_keeps_its_id() {
     cluster.verify(writer).none_failed();
 }
 
-#[test]
-fn a_changed_option_is_rolled_out_one_by_one_and_to_the_leader_last() {
-    let mut cluster = Cluster::declared(3);
+fn a_changed_option_is_rolled_out_one_by_one_and_to_the_leader_last(engine: Engine) {
+    let mut cluster = Cluster::declared_on(engine, 3);
     // A busy machine is not to make another one the leader meanwhile.
     let patient = "electionTimeoutMs: 3000".to_owned();
     cluster.spec.options = vec![patient.clone()];
@@ -121,9 +131,8 @@ fn a_changed_option_is_rolled_out_one_by_one_and_to_the_leader_last() {
     written.none_failed();
 }
 
-#[test]
-fn an_invalid_or_vanished_file_leaves_the_last_good_one_in_force() {
-    let mut cluster = Cluster::ready(3);
+fn an_invalid_or_vanished_file_leaves_the_last_good_one_in_force(engine: Engine) {
+    let mut cluster = Cluster::ready_on(engine, 3);
     let before = cluster.members();
     let writer = cluster.writer();
     let manifest = cluster.home.manifest();
@@ -173,11 +182,11 @@ fn an_invalid_or_vanished_file_leaves_the_last_good_one_in_force() {
     assert_eq!(now, engines, "a member was stopped for a file that is not followed");
     // The last good spec is looked after, not just remembered.
     let follower = cluster.follower();
-    let engine = cluster.engine(&follower);
+    let process = cluster.engine(&follower);
     cluster.kill_node(&follower);
     eventually("the killed member to run again", SOON, || {
         let now = cluster.home.processes(&follower).engine;
-        if now.is_some_and(|now| now != engine) { Ok(()) } else { Err(format!("{now:?}")) }
+        if now.is_some_and(|now| now != process) { Ok(()) } else { Err(format!("{now:?}")) }
     });
     let list = eventually("the same members", SOON, || cluster.list());
     assert_eq!(list.members.len(), before.len());
@@ -193,9 +202,8 @@ fn an_invalid_or_vanished_file_leaves_the_last_good_one_in_force() {
     cluster.verify(writer).none_failed();
 }
 
-#[test]
-fn the_file_changed_in_the_middle_of_a_replacement_gets_its_turn_afterwards() {
-    let mut cluster = Cluster::ready(3);
+fn the_file_changed_in_the_middle_of_a_replacement_gets_its_turn_afterwards(engine: Engine) {
+    let mut cluster = Cluster::ready_on(engine, 3);
     let before = cluster.members();
     let (writer, history) = (cluster.writer(), cluster.history());
     let node = cluster.follower();
@@ -228,9 +236,8 @@ fn the_file_changed_in_the_middle_of_a_replacement_gets_its_turn_afterwards() {
     cluster.verify(writer).none_failed();
 }
 
-#[test]
-fn the_file_that_drops_the_node_under_repair_ends_the_repair() {
-    let mut cluster = Cluster::ready(5);
+fn the_file_that_drops_the_node_under_repair_ends_the_repair(engine: Engine) {
+    let mut cluster = Cluster::ready_on(engine, 5);
     let writer = cluster.writer();
     let old = cluster.member_id("etcd5");
     delete_dir(cluster.data("etcd5"));
@@ -256,9 +263,8 @@ fn the_file_that_drops_the_node_under_repair_ends_the_repair() {
     cluster.verify(writer).none_failed();
 }
 
-#[test]
-fn a_renamed_node_is_a_new_place_with_a_new_member() {
-    let mut cluster = Cluster::ready(3);
+fn a_renamed_node_is_a_new_place_with_a_new_member(engine: Engine) {
+    let mut cluster = Cluster::ready_on(engine, 3);
     let before = cluster.members();
     let (writer, history) = (cluster.writer(), cluster.history());
     cluster.spec.nodes[2] = ("etcd9".to_owned(), cluster.addresses.host(9));
@@ -272,9 +278,8 @@ fn a_renamed_node_is_a_new_place_with_a_new_member() {
     cluster.verify(writer).none_failed();
 }
 
-#[test]
-fn an_address_that_another_live_member_has_is_refused_while_running() {
-    let mut cluster = Cluster::ready(3);
+fn an_address_that_another_live_member_has_is_refused_while_running(engine: Engine) {
+    let mut cluster = Cluster::ready_on(engine, 3);
     let before = cluster.members();
     let writer = cluster.writer();
     let spec = cluster.spec.clone();

@@ -9,11 +9,21 @@ use quorate_client::Client;
 use quorate_io::tls::managed::{Authority, BundleName, Bundles, Purpose};
 use quorate_testkit::cluster::{Cluster, SOON, etcdctl, verify_at};
 use quorate_testkit::files::delete_dir;
+use quorate_testkit::member::Engine;
+use quorate_testkit::on_both_engines;
 use quorate_testkit::process::{Ran, kill_all_of};
 use quorate_testkit::wait::eventually;
 use quorate_testkit::wire::block_on;
 use quorate_testkit::writer::Writer;
 use serde_json::Value;
+
+on_both_engines![
+    a_cluster_moves_to_tls_changes_its_ca_and_moves_back_without_a_failed_write,
+    certificates_of_another_ca_found_nothing_and_right_ones_give_a_cluster_that_heals,
+    no_member_is_restarted_until_an_unusable_certificate_is_replaced,
+    #[ignore = "restarts every member several times; `make torture` runs it"]
+    a_move_to_tls_goes_on_after_all_processes_were_killed_at_each_peer_url,
+];
 
 fn declare(cluster: &Cluster, tls: &str) {
     cluster.declare(&[&format!("tls: {tls}")]);
@@ -55,9 +65,8 @@ fn put(cluster: &Cluster, cas: &Path, pair: &Path) -> Ran {
     etcdctl(3, &tls_endpoints(cluster), &[&a, &b, &c, "--command-timeout=3s", "put", "a", "b"])
 }
 
-#[test]
-fn a_cluster_moves_to_tls_changes_its_ca_and_moves_back_without_a_failed_write() {
-    let cluster = Cluster::ready(3);
+fn a_cluster_moves_to_tls_changes_its_ca_and_moves_back_without_a_failed_write(engine: Engine) {
+    let cluster = Cluster::ready_on(engine, 3);
     let (members, writer) = (cluster.members(), Writer::start(&cluster.endpoints(), 10));
     let (client, alice) =
         (cluster.home.path().join("tls/client"), cluster.home.dir().join("alice"));
@@ -96,9 +105,10 @@ fn a_cluster_moves_to_tls_changes_its_ca_and_moves_back_without_a_failed_write()
     cluster.verify(writer).none_failed();
 }
 
-#[test]
-fn certificates_of_another_ca_found_nothing_and_right_ones_give_a_cluster_that_heals() {
-    let cluster = Cluster::declared(3);
+fn certificates_of_another_ca_found_nothing_and_right_ones_give_a_cluster_that_heals(
+    engine: Engine,
+) {
+    let cluster = Cluster::declared_on(engine, 3);
     let dir = cluster.home.dir().join("pki");
     let now = Duration::from_millis(quorate_io::clock::Clock.now().0);
     let hosts = cluster.spec.nodes.iter().map(|(_, address)| address.clone()).collect();
@@ -127,9 +137,8 @@ fn certificates_of_another_ca_found_nothing_and_right_ones_give_a_cluster_that_h
     assert_eq!(reaches(&cluster, required)["clusterId"], before["clusterId"]);
 }
 
-#[test]
-fn no_member_is_restarted_until_an_unusable_certificate_is_replaced() {
-    let mut cluster = Cluster::declared(1);
+fn no_member_is_restarted_until_an_unusable_certificate_is_replaced(engine: Engine) {
+    let mut cluster = Cluster::declared_on(engine, 1);
     let (dir, home) = (cluster.home.dir().join("pki"), cluster.home.path());
     let now = Duration::from_millis(quorate_io::clock::Clock.now().0);
     let hosts = cluster.spec.nodes.iter().map(|(_, address)| address.clone()).collect();
@@ -160,10 +169,8 @@ fn no_member_is_restarted_until_an_unusable_certificate_is_replaced() {
     reaches(&cluster, ["Required", "Required", "Settled"]);
 }
 
-#[test]
-#[ignore = "restarts every member several times; `make torture` runs it"]
-fn a_move_to_tls_goes_on_after_all_processes_were_killed_at_each_peer_url() {
-    let cluster = Cluster::ready(3);
+fn a_move_to_tls_goes_on_after_all_processes_were_killed_at_each_peer_url(engine: Engine) {
+    let cluster = Cluster::ready_on(engine, 3);
     let (members, writer) = (cluster.members(), Writer::start(&cluster.endpoints(), 10));
     cluster.kill_up();
     declare(&cluster, "{client: {mode: Preferred}}");

@@ -6,17 +6,25 @@ use std::path::Path;
 use quorate_cluster::founding_member_id;
 use quorate_testkit::cluster::{Cluster, SOON, etcdctl};
 use quorate_testkit::home::Home;
+use quorate_testkit::member::Engine;
 use quorate_testkit::process::Signal;
 use quorate_testkit::spec::{Addresses, Spec, write_whole};
 use quorate_testkit::up::Up;
 use quorate_testkit::wait::eventually;
-use quorate_testkit::wire;
 use quorate_testkit::writer::{Acked, PREFIX, Writer};
+use quorate_testkit::{on_both_engines, wire};
+
+on_both_engines![
+    etcdctl_shows_the_same_as_for_a_manual_setup_while_up_runs,
+    up_prints_plain_lines_and_ends_in_order_with_its_data_kept,
+    up_without_a_file_runs_three_nodes_on_ports_that_it_keeps,
+    status_and_plan_tell_what_is_and_change_nothing,
+];
 
 const TOKEN: &str = "hilinux-etcd-cluster";
 
 /// The sample as it stands in the tree, up and ready.
-fn three_hosts() -> Cluster {
+fn three_hosts(engine: Engine) -> Cluster {
     let addresses = Addresses::claim_fixed([127, 0, 2]);
     let hosts = ["210", "211", "212"];
     let names = (1..).map(|at| format!("etcd{at}"));
@@ -28,7 +36,7 @@ fn three_hosts() -> Cluster {
         remediation: Vec::new(),
         rollout: Vec::new(),
     };
-    let cluster = Cluster::with(spec, addresses);
+    let cluster = Cluster::with(engine, spec, addresses);
     let sample = Path::new(env!("CARGO_MANIFEST_DIR")).join("deploy/samples/howto-local.yaml");
     let text = std::fs::read_to_string(sample).expect("the sample is in the tree");
     write_whole(&cluster.home.manifest(), &text);
@@ -61,9 +69,8 @@ fn shows_lines(cluster: &Cluster, api: u8, args: &[&str], lines: impl Fn() -> Ve
     });
 }
 
-#[test]
-fn etcdctl_shows_the_same_as_for_a_manual_setup_while_up_runs() {
-    let cluster = three_hosts();
+fn etcdctl_shows_the_same_as_for_a_manual_setup_while_up_runs(engine: Engine) {
+    let cluster = three_hosts(engine);
     let members = cluster.healed();
     let ids = derived_ids(&cluster);
     let found: BTreeMap<_, _> =
@@ -155,9 +162,8 @@ fn version_3(cluster: &Cluster, ids: &BTreeMap<String, String>) {
     assert!(updated.trim_end().starts_with(&start), "{updated}");
 }
 
-#[test]
-fn up_prints_plain_lines_and_ends_in_order_with_its_data_kept() {
-    let cluster = Cluster::ready(3);
+fn up_prints_plain_lines_and_ends_in_order_with_its_data_kept(engine: Engine) {
+    let cluster = Cluster::ready_on(engine, 3);
     let before = cluster.members();
     let writer = cluster.writer();
     writer.goes_on(20);
@@ -194,10 +200,9 @@ fn up_prints_plain_lines_and_ends_in_order_with_its_data_kept() {
     }
 }
 
-#[test]
-fn up_without_a_file_runs_three_nodes_on_ports_that_it_keeps() {
+fn up_without_a_file_runs_three_nodes_on_ports_that_it_keeps(engine: Engine) {
     let home = Home::new();
-    let mut up = Up::start(home.dir(), None, &home.path(), &[]);
+    let mut up = Up::start(&engine.up_arguments(), home.dir(), None, &home.path(), &[]);
     up.wait_ready(SOON);
     let export = up.export_line().unwrap();
     let (_, urls) = export.split_once("ETCDCTL_ENDPOINTS=").unwrap();
@@ -221,7 +226,7 @@ fn up_without_a_file_runs_three_nodes_on_ports_that_it_keeps() {
     up.signal(Signal::INT);
     up.signal(Signal::INT);
     assert_eq!(up.wait(SOON).code(), Some(0), "{}", up.text());
-    let mut up = Up::start(home.dir(), None, &home.path(), &[]);
+    let mut up = Up::start(&engine.up_arguments(), home.dir(), None, &home.path(), &[]);
     up.wait_ready(SOON);
     assert_eq!(up.export_line(), Some(export), "clients find the members where they were");
     assert_eq!(list().lines().count(), 3);
@@ -235,9 +240,8 @@ fn up_without_a_file_runs_three_nodes_on_ports_that_it_keeps() {
     }
 }
 
-#[test]
-fn status_and_plan_tell_what_is_and_change_nothing() {
-    let cluster = Cluster::declared(3);
+fn status_and_plan_tell_what_is_and_change_nothing(engine: Engine) {
+    let cluster = Cluster::declared_on(engine, 3);
     let manifest = cluster.home.manifest();
     let manifest = manifest.to_str().unwrap();
     let plan = cluster.quorate(&["plan", "-f", manifest]).ok();

@@ -8,15 +8,25 @@ use std::time::Duration;
 
 use quorate_testkit::changed_etcd::{PANICS, install, install_binary};
 use quorate_testkit::cluster::{Cluster, SOON};
+use quorate_testkit::member::Engine;
 use quorate_testkit::process::Process;
-use quorate_testkit::up::engine_arguments;
 use quorate_testkit::wait::{eventually, throughout};
-use quorate_testkit::wire;
+use quorate_testkit::{on_both_engines, on_etcd, wire};
 
-fn on_own_etcd() -> (Cluster, PathBuf) {
-    let cluster = Cluster::declared(3);
+on_both_engines![
+    a_setting_whose_canary_crashes_or_refuses_writes_is_rolled_back_until_a_person_asks_for_it_again,
+];
+
+on_etcd![
+    an_upgrade_waits_for_a_full_and_goes_back_to_the_former_binary_if_it_fails,
+    #[ignore = "needs later releases of etcd in QUORATE_ETCD_DIRS, which `make upgrade` builds"]
+    later_etcds_are_rolled_back_and_then_installed_one_after_the_other,
+];
+
+fn on_own_etcd(engine: Engine) -> (Cluster, PathBuf) {
+    let cluster = Cluster::declared_on(engine, 3);
     let etcd = cluster.home.dir().join("etcd");
-    install_binary(&etcd, None);
+    install_binary(&etcd, Some(engine.program().as_ref()));
     (cluster.on_engine(&[format!("--engine={}", etcd.display())]), etcd)
 }
 
@@ -55,10 +65,10 @@ fn crash_canary(cluster: &Cluster) -> String {
     canary
 }
 
-#[test]
-fn a_setting_whose_canary_crashes_or_refuses_writes_is_rolled_back_until_a_person_asks_for_it_again()
- {
-    let mut cluster = Cluster::ready(3);
+fn a_setting_whose_canary_crashes_or_refuses_writes_is_rolled_back_until_a_person_asks_for_it_again(
+    engine: Engine,
+) {
+    let mut cluster = Cluster::ready_on(engine, 3);
     let (members, writer, before) = (cluster.members(), cluster.writer(), engines(&cluster));
     cluster.spec.options.push("snapshotCount: 7000".to_owned());
     cluster.spec.rollout = vec!["canarySeconds: 600".to_owned()];
@@ -102,13 +112,8 @@ fn a_setting_whose_canary_crashes_or_refuses_writes_is_rolled_back_until_a_perso
     assert_eq!(revision(), revision_before);
 }
 
-#[test]
-fn an_upgrade_waits_for_a_full_and_goes_back_to_the_former_binary_if_it_fails() {
-    // The test has an etcd of its own, so one of the two runs of the scenarios is enough.
-    if !engine_arguments().is_empty() {
-        return;
-    }
-    let (cluster, etcd) = on_own_etcd();
+fn an_upgrade_waits_for_a_full_and_goes_back_to_the_former_binary_if_it_fails(engine: Engine) {
+    let (cluster, etcd) = on_own_etcd(engine);
     let store = cluster.home.dir().join("store");
     let backup =
         format!("store: {{path: {}}}, changesSeconds: 0, drillSchedule: never", store.display());
@@ -130,7 +135,7 @@ fn an_upgrade_waits_for_a_full_and_goes_back_to_the_former_binary_if_it_fails() 
     let full: serde_json::Value = serde_json::from_str(&ran.stdout).unwrap_or_default();
     assert!(full["revision"].as_i64() >= Some(revision), "{ran:#?}");
 
-    install_binary(&etcd, None);
+    install_binary(&etcd, Some(engine.program().as_ref()));
     assert_eq!(cluster.healed(), members);
     assert!(!cluster.home.path().join("former-etcd").exists());
     cluster.verify(writer).none_failed();
@@ -158,11 +163,9 @@ fn prepare_for_3_6(cluster: &mut Cluster, etcd: &Path, etcd_3_5: Option<&Path>, 
     cluster.healed();
 }
 
-#[test]
-#[ignore = "needs later releases of etcd in QUORATE_ETCD_DIRS, which `make upgrade` builds"]
-fn later_etcds_are_rolled_back_and_then_installed_one_after_the_other() {
+fn later_etcds_are_rolled_back_and_then_installed_one_after_the_other(engine: Engine) {
     let dirs = std::env::var_os("QUORATE_ETCD_DIRS").expect("QUORATE_ETCD_DIRS");
-    let (mut cluster, etcd) = on_own_etcd();
+    let (mut cluster, etcd) = on_own_etcd(engine);
     cluster.up();
     let (members, writer, endpoints) = (cluster.healed(), cluster.writer(), cluster.endpoints());
     let versions = || -> Vec<_> {

@@ -4,16 +4,17 @@ use std::process::Command;
 
 use quorate_testkit::cluster::{Cluster, SOON};
 use quorate_testkit::files::delete_dir;
-use quorate_testkit::up::engine_arguments;
+use quorate_testkit::member::Engine;
 use quorate_testkit::wait::eventually;
-use quorate_testkit::wire;
+use quorate_testkit::{on_etcd, wire};
 
-#[test]
-fn a_learner_that_etcd_lists_as_a_voter_is_found_and_joins_again() {
-    if engine_arguments().is_empty() {
-        return;
-    }
-    let cluster = Cluster::ready(3);
+on_etcd![
+    a_learner_that_etcd_lists_as_a_voter_is_found_and_joins_again,
+    a_leader_hands_over_before_it_hashes_a_large_store,
+];
+
+fn a_learner_that_etcd_lists_as_a_voter_is_found_and_joins_again(engine: Engine) {
+    let cluster = Cluster::ready_on(engine, 3);
     let node = cluster.follower();
     let replaced = cluster.member_id(&node);
     cluster.kill_up();
@@ -27,7 +28,7 @@ fn a_learner_that_etcd_lists_as_a_voter_is_found_and_joins_again() {
         let ran = cluster.etcdctl(3, &["member", "update", &id, "--peer-urls", &url]);
         if ran.code == Some(0) { Ok(()) } else { Err(ran.text()) }
     });
-    let version = Command::new("etcd").arg("--version").output().expect("etcd").stdout;
+    let version = Command::new(engine.program()).arg("--version").output().expect("etcd").stdout;
     if !String::from_utf8_lossy(&version).contains("Version: 3.4.") {
         return quorate_testkit::skip("only etcd 3.4 has this fault in all its releases");
     }
@@ -48,12 +49,8 @@ fn a_learner_that_etcd_lists_as_a_voter_is_found_and_joins_again() {
     cluster.verify(writer);
 }
 
-#[test]
-fn a_leader_hands_over_before_it_hashes_a_large_store() {
-    if engine_arguments().is_empty() {
-        return;
-    }
-    let cluster = Cluster::ready(3);
+fn a_leader_hands_over_before_it_hashes_a_large_store(engine: Engine) {
+    let cluster = Cluster::ready_on(engine, 3);
     let (members, endpoints) = (cluster.healed(), cluster.endpoints());
     for _ in 0..20 {
         eventually("a put", SOON, || wire::put(&endpoints, "ballast", &vec![b'x'; 512 << 10]));

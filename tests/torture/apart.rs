@@ -1,12 +1,15 @@
 //! Namespaces of this test's own: what it does to the network and to disks stays in them.
 
 use std::env;
-use std::process::{Command, Stdio};
 
+use quorate_testkit::namespaces::{can_run, test_in};
 use quorate_testkit::power::Power;
 use quorate_testkit::{skip_outside_ci, test_name};
 
 use crate::network;
+
+/// There is no PID namespace, because the names of homes and the first seed follow from the pid.
+const NAMESPACES: &[&str] = &["--net", "--mount"];
 
 /// Set for the process inside.
 const INSIDE: &str = "QUORATE_TORTURE_INSIDE";
@@ -40,24 +43,12 @@ pub(crate) fn entered(is_ignored: bool) -> Apart {
     if env::var_os(INSIDE).is_some() {
         return Apart::Inside(means(network::is_up(), is_ignored));
     }
-    let is_possible = Command::new("unshare")
-        .args(["--net", "--mount", "true"])
-        .stdin(Stdio::null())
-        .stderr(Stdio::null())
-        .status()
-        .is_ok_and(|it| it.success());
-    if !is_possible {
+    if !can_run(NAMESPACES, "true") {
         skip_outside_ci("partitions, slow networks and full disks need root and namespaces");
         return Apart::Inside(means(false, is_ignored));
     }
-    let own = env::current_exe().expect("this file");
-    let mut command = Command::new("unshare");
-    command.args(["--net", "--mount", "--kill-child"]).arg(own).args(["--exact", &test_name()]);
-    if is_ignored {
-        command.arg("--ignored");
-    }
-    let status = command.args(["--nocapture", "--test-threads=1"]).env(INSIDE, "1").status();
-    let status = status.expect("unshare was just there");
+    // The rounds may take hours, so their output is passed on as it comes.
+    let status = test_in(NAMESPACES, &test_name()).env(INSIDE, "1").status().expect("setpriv runs");
     assert!(status.success(), "what ran apart has failed: {status}");
     Apart::Done
 }

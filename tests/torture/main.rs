@@ -8,6 +8,8 @@
 //!
 //! The process and all that it starts have a network and a mount namespace of their own, so that
 //! partitions, full disks and slow networks are nobody else's. That takes root.
+//!
+//! The tests run clusters at full load, so they have to run one at a time.
 
 #![allow(clippy::expect_used, clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 

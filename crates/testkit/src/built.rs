@@ -2,9 +2,9 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 
-use tempfile::TempDir;
+use tempfile::TempPath;
 
 /// Such as `target/debug`. Tests and benchmarks are in its folder `deps`.
 static PROFILE_DIR: LazyLock<PathBuf> = LazyLock::new(|| {
@@ -28,13 +28,12 @@ pub(crate) fn temporary_dir() -> &'static Path {
     &DIR
 }
 
-/// Compiles `NAME.c` of this crate for `LD_PRELOAD`. Returns the library and the directory with it.
-pub(crate) fn preload_library(name: &str) -> (TempDir, PathBuf) {
-    let dir = tempfile::tempdir().expect("a directory");
-    let library = dir.path().join(format!("{name}.so"));
+/// Compiles `NAME.c` of this crate for `LD_PRELOAD`. The library is removed with the last clone.
+pub(crate) fn preload_library(name: &str) -> Arc<TempPath> {
+    let library = tempfile::NamedTempFile::with_suffix(".so").expect("a file").into_temp_path();
     let source = format!("{}/src/{name}.c", env!("CARGO_MANIFEST_DIR"));
     let mut cc = Command::new("cc");
     cc.args(["-shared", "-fPIC", "-O2", "-o"]).arg(&library).args([&source, "-lpthread"]);
     assert!(cc.status().is_ok_and(|it| it.success()), "cc does not build {source}");
-    (dir, library)
+    Arc::new(library)
 }

@@ -8,10 +8,11 @@ use std::time::Duration;
 
 use super::history::History;
 use super::home::Home;
+use super::member::Engine;
 use super::process::{NodeProcesses, Process, Ran, Signal};
 use super::report::Report;
 use super::spec::{Addresses, Spec, write_whole};
-use super::up::{Up, engine_arguments};
+use super::up::Up;
 use super::wait::eventually;
 use super::wire::{self, List, Member};
 use super::writer::{PREFIX, Writer, Written, value_of};
@@ -43,19 +44,24 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// A manifest and an empty home; nothing runs yet.
+    /// A manifest and an empty home, for the embedded engine; nothing runs yet.
     pub fn declared(count: u8) -> Cluster {
-        let addresses = Addresses::claim();
-        let spec = Spec::of(count, &addresses);
-        Cluster::with(spec, addresses)
+        Cluster::declared_on(Engine::Embedded, count)
     }
 
-    /// As [`Cluster::declared`], of a spec of the test's own.
-    pub fn with(spec: Spec, addresses: Addresses) -> Cluster {
+    /// As [`Cluster::declared`], for this engine.
+    pub fn declared_on(engine: Engine, count: u8) -> Cluster {
+        let addresses = Addresses::claim();
+        let spec = Spec::of(count, &addresses);
+        Cluster::with(engine, spec, addresses)
+    }
+
+    /// As [`Cluster::declared_on`], of a spec of the test's own.
+    pub fn with(engine: Engine, spec: Spec, addresses: Addresses) -> Cluster {
         let home = Home::new();
         spec.write(&home.manifest());
         let (id, printed) = (Cell::new(None), RefCell::default());
-        let engine = engine_arguments();
+        let engine = engine.up_arguments();
         let up = RefCell::new(None);
         Cluster { spec, up, home, addresses, id, printed, engine, patience: SOON }
     }
@@ -72,20 +78,26 @@ impl Cluster {
         self
     }
 
-    /// A cluster that is up and ready.
+    /// A cluster of the embedded engine that is up and ready.
     #[track_caller]
     pub fn ready(count: u8) -> Cluster {
-        let cluster = Cluster::declared(count);
+        Cluster::ready_on(Engine::Embedded, count)
+    }
+
+    /// As [`Cluster::ready`], of this engine.
+    #[track_caller]
+    pub fn ready_on(engine: Engine, count: u8) -> Cluster {
+        let cluster = Cluster::declared_on(engine, count);
         cluster.up();
         cluster.healed();
         cluster
     }
 
-    /// As [`Cluster::ready`], with a remediation delay that is soon over: for a test that waits for
+    /// As [`Cluster::ready_on`], with a remediation delay that is soon over: for a test that waits for
     /// longer than that.
     #[track_caller]
-    pub fn hasty(count: u8) -> Cluster {
-        let mut cluster = Cluster::declared(count);
+    pub fn hasty_on(engine: Engine, count: u8) -> Cluster {
+        let mut cluster = Cluster::declared_on(engine, count);
         cluster.spec.remediation = vec![HASTY.to_owned()];
         cluster.write_spec();
         cluster.up();
@@ -105,7 +117,7 @@ impl Cluster {
         self.forget_up();
         let manifest = self.home.manifest();
         let (dir, home) = (self.home.dir(), self.home.path());
-        let up = Up::start_on(&self.engine, dir, Some(&manifest), &home, env);
+        let up = Up::start(&self.engine, dir, Some(&manifest), &home, env);
         *self.up.borrow_mut() = Some(up);
     }
 
@@ -205,6 +217,14 @@ impl Cluster {
         let mut args = args.to_vec();
         args.extend(["--home", home.to_str().expect("the path is UTF-8")]);
         Ran::of(quorate_binary(), &args)
+    }
+
+    /// Runs another `up` on this manifest, home and engine to its end.
+    pub fn run_up(&self) -> Ran {
+        let manifest = self.home.manifest();
+        let mut args = vec!["up", "-f", manifest.to_str().expect("the path is UTF-8")];
+        args.extend(self.engine.iter().map(String::as_str));
+        self.quorate(&args)
     }
 
     /// `quorate status`: its exit code and its report.

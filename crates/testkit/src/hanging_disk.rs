@@ -13,10 +13,10 @@
 
 use std::fs;
 use std::os::unix::fs::symlink;
-use std::path::{Path, PathBuf};
-use std::sync::OnceLock;
+use std::path::PathBuf;
+use std::sync::Arc;
 
-use tempfile::TempDir;
+use tempfile::TempPath;
 
 use super::built::preload_library;
 use super::home::Home;
@@ -24,7 +24,7 @@ use super::home::Home;
 /// The disks of the nodes of one home.
 #[derive(Clone, Debug)]
 pub struct HangingDisks {
-    library: &'static Path,
+    library: Arc<TempPath>,
     home: PathBuf,
     /// The directory with a link for each node whose disk hangs; see `hanging_disk.c`.
     links: PathBuf,
@@ -37,16 +37,14 @@ pub struct Hang(PathBuf);
 
 impl HangingDisks {
     pub fn new(home: &Home) -> HangingDisks {
-        static BUILT: OnceLock<(TempDir, PathBuf)> = OnceLock::new();
         let links = home.dir().join("hanging");
         fs::create_dir_all(&links).expect("a test can write its own directory");
-        let library = &BUILT.get_or_init(|| preload_library("hanging_disk")).1;
-        HangingDisks { library, home: home.path(), links }
+        HangingDisks { library: preload_library("hanging_disk"), home: home.path(), links }
     }
 
     /// The variables with which `up` has to be started. Its nodes inherit them.
     pub fn env(&self) -> [(&str, &str); 2] {
-        [("LD_PRELOAD", self.library), ("HANGING_DISKS", &self.links)]
+        [("LD_PRELOAD", &**self.library), ("HANGING_DISKS", self.links.as_path())]
             .map(|(name, path)| (name, path.to_str().expect("the path is UTF-8")))
     }
 

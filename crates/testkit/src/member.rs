@@ -1,13 +1,10 @@
 //! One member of either engine, which a test or a benchmark starts without `quorate up`.
 //!
 //! ```text
-//! let [a, b, c] = Member::founders(Engine::Etcd, ["a", "b", "c"]);
-//! for member in [&a, &b, &c] {
-//!     member.start(&["--snapshot-count=100"]);
-//! }
-//! a.serves();
-//! a.kill();
-//! a.start(&[]).serves(); // from its data
+//! let member = Member::new(Engine::Etcd, "only");
+//! member.start(&["--snapshot-count=100"]).serves();
+//! member.kill();
+//! member.start(&[]).serves(); // from its data
 //! ```
 //!
 //! A member inherits only `PATH` from the environment. It is killed when it is dropped, and its
@@ -17,7 +14,7 @@
 use std::cell::{Cell, RefCell};
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::time::Duration;
 
 use quorate_cluster::ExitKind;
@@ -29,15 +26,19 @@ use tempfile::TempDir;
 use tokio::time::{sleep, timeout};
 use tonic::transport::{Channel, Endpoint};
 
-use crate::cluster::SOON;
 use crate::home::keeps_directories;
 use crate::ports::free_port;
 use crate::process::Process;
 use crate::wait::{eventually, now};
 use crate::{quorate_binary, wire};
 
+/// Far more than a start or an end takes, also with much data on a busy disk.
+const LONG: Duration = Duration::from_mins(3);
 /// How long one read may take while a member starts. It may have gone to a leader that is gone.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The number of threads that serve clients. A small machine would have none for that by default.
+pub const CLIENT_THREADS: &str = "QUORATE_CLIENT_THREADS";
 
 /// What serves a member's clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,6 +58,29 @@ impl Engine {
         }
     }
 
+    /// The arguments with which `quorate up` runs this engine.
+    pub fn up_arguments(self) -> Vec<String> {
+        match self {
+            Engine::Embedded => Vec::new(),
+            Engine::Etcd => vec!["--engine".to_owned(), self.program()],
+        }
+    }
+
+    /// The engine's program for calls to a running member: `quorate` or etcdctl.
+    pub fn tool(self) -> Command {
+        let mut command = bare(if self == Engine::Etcd { "etcdctl" } else { quorate_binary() });
+        command.env(CLIENT_THREADS, "2");
+        command
+    }
+
+    /// The engine's program for snapshot files. Since etcd 3.5 that is etcdutl, which `ETCDUTL` names.
+    pub fn file_tool(self) -> Command {
+        match (self, std::env::var_os("ETCDUTL")) {
+            (Engine::Etcd, Some(etcdutl)) => Command::new(etcdutl),
+            _ => self.tool(),
+        }
+    }
+
     pub fn other(self) -> Engine {
         match self {
             Engine::Embedded => Engine::Etcd,
@@ -71,6 +95,13 @@ pub fn bare(program: impl AsRef<Path>) -> Command {
     let path = std::env::var_os("PATH").unwrap_or_default();
     command.env_clear().env("PATH", path).stdin(Stdio::null());
     command
+}
+
+/// The standard output of a command that has to succeed.
+#[track_caller]
+pub fn succeeded(output: Output) -> String {
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8(output.stdout).unwrap()
 }
 
 /// A URL on 127.0.0.1 at which nobody listens.
@@ -122,11 +153,23 @@ impl Member {
         }
     }
 
-    /// The members that found one cluster. They do not run yet.
-    pub fn founders<const N: usize>(engine: Engine, names: [&str; N]) -> [Member; N] {
-        let mut members = names.map(|name| Member::new(engine, name));
-        found_together(&mut members);
-        members
+    /// As [`Member::new`], for tests of calls and not for measuring: an etcd, which waits for an
+    /// election before it serves, holds that soon, and Quorate serves from several threads.
+    pub fn tuned(engine: Engine, name: &str) -> Member {
+        let member = Member::new(engine, name);
+        match engine {
+            Engine::Embedded => member.with_env(CLIENT_THREADS, "2"),
+            Engine::Etcd => {
+                member.with_flags(&["--heartbeat-interval=20", "--election-timeout=200"])
+            }
+        }
+    }
+
+    /// A [`Member::tuned`] that serves.
+    pub async fn started(engine: Engine) -> Member {
+        let member = Member::tuned(engine, "only");
+        member.start(&[]).wait_ready().await;
+        member
     }
 
     /// Uses etcd's standard ports on an address that the caller has claimed.
@@ -177,12 +220,23 @@ impl Member {
         format!("{}={}", self.name, self.peer)
     }
 
-    /// The names and values of the flags that say which member it is and where it listens.
+    /// Makes its initial cluster that of `other` and itself, as `member add` prints it.
+    pub fn joining(mut self, other: &Member) -> Member {
+        self.initial_cluster = Some(format!("{},{}", other.initial_peers(), self.named_peer()));
+        self
+    }
+
+    fn initial_peers(&self) -> String {
+        self.initial_cluster.clone().unwrap_or_else(|| self.named_peer())
+    }
+
+    /// The names and values of the flags that say which member it is (the first four), and where
+    /// it listens.
     pub fn settings(&self) -> [(&'static str, String); 7] {
         [
             ("name", self.name.clone()),
             ("data-dir", self.data_dir.display().to_string()),
-            ("initial-cluster", self.initial_cluster.clone().unwrap_or_else(|| self.named_peer())),
+            ("initial-cluster", self.initial_peers()),
             ("initial-advertise-peer-urls", self.peer.clone()),
             ("listen-peer-urls", self.peer.clone()),
             ("listen-client-urls", self.client.clone()),
@@ -202,6 +256,22 @@ impl Member {
         command.args((self.engine == Engine::Embedded).then_some("node"));
         command.envs(self.env.iter().cloned());
         command
+    }
+
+    /// Makes its data directory from a snapshot file, with the tool of its engine.
+    pub fn restore(&self, file: &Path, flags: &[&str]) -> Output {
+        let mut command = self.engine.file_tool();
+        command.current_dir(self.dir()).args(["snapshot", "restore"]).arg(file).args(flags);
+        command.args(self.settings()[..4].iter().map(|(flag, value)| format!("--{flag}={value}")));
+        command.output().unwrap()
+    }
+
+    /// Runs the tool of an engine in its directory, with it as the endpoint. That has to succeed.
+    #[track_caller]
+    pub fn run(&self, tool: Engine, args: &[&str]) -> String {
+        let mut command = tool.tool();
+        command.env("ETCDCTL_ENDPOINTS", &self.client).env("ETCDCTL_DIAL_TIMEOUT", "20s");
+        succeeded(command.current_dir(self.dir()).args(args).output().unwrap())
     }
 
     /// Starts it, with these flags after its own, and does not wait.
@@ -281,12 +351,19 @@ impl Member {
         self.ended().is(ExitKind::Clean);
     }
 
+    /// Waits until its process has ended by itself.
+    #[track_caller]
+    pub fn wait(&self) -> ExitStatus {
+        let what = format!("{} to end", self.name);
+        let status = eventually(&what, LONG, || self.exit_status().ok_or_else(|| self.log_tail()));
+        self.child.take();
+        status
+    }
+
     /// Waits until `quorate node` has ended by itself, with its JSON line.
     #[track_caller]
     pub fn ended(&self) -> Ended {
-        let what = format!("{} to end", self.name);
-        let status = eventually(&what, SOON, || self.exit_status().ok_or_else(|| self.log_tail()));
-        self.child.take();
+        let status = self.wait();
         let printed = self.log();
         let exit = printed.lines().rev().find_map(|line| serde_json::from_str(line).ok());
         let exit = exit.unwrap_or_else(|| panic!("no JSON line, {status}:\n{printed}"));
@@ -329,9 +406,19 @@ impl Member {
             if matches!(answer, Ok(Ok(_))) {
                 return;
             }
-            assert!(begun.elapsed() < SOON, "{}: {answer:?}\n{}", self.name, self.log_tail());
+            assert!(begun.elapsed() < LONG, "{}: {answer:?}\n{}", self.name, self.log_tail());
             sleep(Duration::from_millis(20)).await;
         }
+    }
+
+    /// Waits, for a minute at most, until something holds. Its process may end meanwhile.
+    pub async fn wait_until(&self, is_done: impl AsyncFn() -> bool) {
+        let polling = async {
+            while !is_done().await {
+                sleep(Duration::from_millis(20)).await;
+            }
+        };
+        assert!(timeout(Duration::from_mins(1), polling).await.is_ok(), "{}", self.log());
     }
 
     /// As [`Member::wait_ready`], for callers that have no runtime.

@@ -1,28 +1,26 @@
-//! The shim that makes a loss of power possible, built once.
+//! The shim that makes a loss of power possible.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
-use std::sync::OnceLock;
+use std::sync::Arc;
 
-use tempfile::TempDir;
+use tempfile::TempPath;
 
 use super::built::preload_library;
 
 /// What each sync takes at least, so that there is always something that is not durable yet.
 pub const SYNC_MICROS: &str = "1500";
 
-/// A node's disk whose power can fail.
+/// A node's disk whose power can fail. It has to live as long as processes are started with its shim.
 #[derive(Clone, Debug)]
 pub struct Power {
-    shim: PathBuf,
+    shim: Arc<TempPath>,
     is_deaf: bool,
 }
 
 impl Power {
     pub fn new() -> Power {
-        static BUILT: OnceLock<(TempDir, PathBuf)> = OnceLock::new();
-        let built = BUILT.get_or_init(|| preload_library("shim"));
-        Power { shim: built.1.clone(), is_deaf: false }
+        Power { shim: preload_library("shim"), is_deaf: false }
     }
 
     /// The library, for whoever sets its variables by himself; `shim.c` tells them.
@@ -39,7 +37,7 @@ impl Power {
     pub fn on(&self, command: &mut Command, home: &Path, undo: &Path) {
         assert!(!undo.join("journal-0000").exists(), "what its last life left was not decided on");
         command
-            .env("LD_PRELOAD", &self.shim)
+            .env("LD_PRELOAD", self.shim())
             .env("PL_DIR", home)
             .env("PL_UNDO", undo)
             .env("PL_SYNC_MICROS", SYNC_MICROS);

@@ -30,9 +30,9 @@ impl Addresses {
         }
     }
 
-    /// Claims this very part, once whoever has it is done.
+    /// Claims this very part, once whoever has it is done, which may be a whole test on a busy machine.
     pub fn claim_fixed(prefix: [u8; 3]) -> Addresses {
-        let claim = eventually("the addresses of the sample", Duration::from_mins(2), || {
+        let claim = eventually("the addresses of the sample", Duration::from_mins(10), || {
             bind(prefix).ok_or("another test has them")
         });
         Addresses { prefix, _claim: claim }

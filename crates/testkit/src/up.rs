@@ -18,12 +18,6 @@ pub fn homes_beside(home: &Path) -> PathBuf {
     home.with_file_name("homes")
 }
 
-/// The arguments that choose the engine: what `QUORATE_TEST_ENGINE` names, or the default.
-pub fn engine_arguments() -> Vec<String> {
-    let named = std::env::var("QUORATE_TEST_ENGINE").ok();
-    named.map_or_else(Vec::new, |path| vec!["--engine".to_owned(), path])
-}
-
 /// A running, or ended, `quorate up`. Ends with `kill -9` when dropped.
 pub struct Up {
     child: Child,
@@ -33,13 +27,8 @@ pub struct Up {
 
 impl Up {
     /// Starts `up` on a manifest, or without one, and a home; what it prints goes to a file in
-    /// `dir`.
-    pub fn start(dir: &Path, manifest: Option<&Path>, home: &Path, env: &[(&str, &str)]) -> Up {
-        Up::start_on(&engine_arguments(), dir, manifest, home, env)
-    }
-
-    /// As [`Up::start`], with the engine that these arguments of `up` choose.
-    pub fn start_on(
+    /// `dir`. `engine` has the arguments that choose the engine.
+    pub fn start(
         engine: &[String],
         dir: &Path,
         manifest: Option<&Path>,

@@ -8,10 +8,10 @@ use quorate_io::proto::v3electionpb::{
 };
 use quorate_io::proto::v3lockpb::lock_client::LockClient;
 use quorate_io::proto::v3lockpb::{LockRequest, UnlockRequest};
+use quorate_testkit::member::Engine::{Embedded, Etcd};
+use quorate_testkit::member::{Engine, Member};
 use tokio::time::timeout;
 
-use crate::differential::member::Engine::{Etcd, Quorate};
-use crate::differential::member::{Engine, Member};
 use crate::differential::watches::PATIENCE;
 
 async fn member_with_leases(engine: Engine) -> Member {
@@ -67,7 +67,7 @@ async fn pass_a_lock_on(engine: Engine) {
 
 #[tokio::test]
 async fn a_lock_passes_to_those_who_still_wait_in_the_order_of_their_calls() {
-    for engine in [Etcd, Quorate] {
+    for engine in [Etcd, Embedded] {
         timeout(PATIENCE, pass_a_lock_on(engine)).await.unwrap();
     }
 }
@@ -98,7 +98,7 @@ async fn observe_two_leaders(member: &Member) {
 
 #[tokio::test]
 async fn an_observer_sees_each_leader_and_each_of_its_values() {
-    for engine in [Etcd, Quorate] {
+    for engine in [Etcd, Embedded] {
         timeout(PATIENCE, observe_two_leaders(&member_with_leases(engine).await)).await.unwrap();
     }
 }

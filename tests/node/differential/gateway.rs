@@ -4,9 +4,10 @@ use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 
+use quorate_testkit::member::Engine::{Embedded, Etcd};
+use quorate_testkit::member::Member;
+
 use crate::differential::concurrency::wait_for_queue_length;
-use crate::differential::member::Engine::{Etcd, Quorate};
-use crate::differential::member::Member;
 use crate::differential::watches::PATIENCE;
 
 /// A request on a connection of its own.
@@ -14,7 +15,7 @@ struct Call(BufReader<TcpStream>);
 
 impl Call {
     async fn open(member: &Member, path: &str, header: &str) -> Call {
-        let stream = TcpStream::connect(member.client_url.trim_start_matches("http://")).await;
+        let stream = TcpStream::connect(member.client.trim_start_matches("http://")).await;
         let mut call = Call(BufReader::new(stream.unwrap()));
         call.send(&format!(
             "POST /{path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n{header}\r\n\r\n"
@@ -102,7 +103,7 @@ v3/kv/range 1 key=a"#;
 
 #[tokio::test]
 async fn json_requests_get_the_responses_of_a_real_etcd() {
-    let (ours, etcd) = tokio::join!(Member::started(Quorate), Member::started(Etcd));
+    let (ours, etcd) = tokio::join!(Member::started(Embedded), Member::started(Etcd));
     for line in REQUESTS.lines() {
         let mut words = line.split(' ');
         let [path, count, json] = [(); 3].map(|()| words.next().unwrap_or_default());
@@ -116,12 +117,12 @@ async fn json_requests_get_the_responses_of_a_real_etcd() {
         }
     }
     let list = Call::post(&ours, "v3/cluster/member/list", "").await.json().await;
-    assert_eq!(list["members"][0]["peerURLs"][0], ours.peer_url);
+    assert_eq!(list["members"][0]["peerURLs"][0], ours.peer);
 }
 
 #[tokio::test]
 async fn a_stream_answers_while_its_requests_arrive_and_a_closed_connection_cancels_its_call() {
-    let ours = Member::started(Quorate).await;
+    let ours = Member::started(Embedded).await;
     let mut watch = Call::open(&ours, "v3/watch", "Transfer-Encoding: chunked").await;
     watch.send_chunk(r#"{"create_request":{"key":"YQ=="}} {"cancel_"#).await;
     assert_eq!(watch.json().await["result"]["created"], true);
@@ -142,7 +143,7 @@ async fn a_stream_answers_while_its_requests_arrive_and_a_closed_connection_canc
 
 #[tokio::test]
 async fn bad_requests_and_web_pages_are_refused_and_the_gateway_can_be_turned_off() {
-    let mut ours = Member::new(Quorate, "ours");
+    let ours = Member::tuned(Embedded, "ours");
     ours.start(&["--max-request-bytes=1024"]).wait_ready().await;
     let nested =
         |n| format!("{}{{}}{}", r#"{"success":[{"request_txn":"#.repeat(n), "}]}".repeat(n));

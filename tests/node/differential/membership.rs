@@ -6,11 +6,10 @@ use quorate_io::proto::etcdserverpb::cluster_client::ClusterClient;
 use quorate_io::proto::etcdserverpb::{MemberAddRequest, MemberRemoveRequest, MemberUpdateRequest};
 use quorate_io::proto::health::HealthCheckRequest;
 use quorate_io::proto::health::health_client::HealthClient;
-use quorate_testkit::lone_etcd::urls;
+use quorate_testkit::member::Engine::{Embedded, Etcd};
+use quorate_testkit::member::{Engine, Member, free_url};
 
 use crate::differential::asks::Refusal;
-use crate::differential::member::Engine::{Etcd, Quorate};
-use crate::differential::member::{Engine, Member};
 
 /// The learner as each response shows it, without its ID.
 async fn change_a_learner(engine: Engine, urls: &[String]) -> [Vec<etcdserverpb::Member>; 4] {
@@ -40,13 +39,13 @@ async fn change_a_learner(engine: Engine, urls: &[String]) -> [Vec<etcdserverpb:
 
 #[tokio::test]
 async fn a_learner_is_added_updated_and_removed_as_in_etcd() {
-    let urls = urls();
-    assert_eq!(change_a_learner(Quorate, &urls).await, change_a_learner(Etcd, &urls).await);
+    let urls = [free_url(), free_url()];
+    assert_eq!(change_a_learner(Embedded, &urls).await, change_a_learner(Etcd, &urls).await);
 }
 
 #[tokio::test]
 async fn health_checks_get_the_responses_of_a_real_etcd() {
-    let (ours, etcd) = tokio::join!(Member::started(Quorate), Member::started(Etcd));
+    let (ours, etcd) = tokio::join!(Member::started(Embedded), Member::started(Etcd));
     for service in ["", "etcdserverpb.KV"] {
         let check = async |member: &Member| {
             let request = HealthCheckRequest { service: service.to_owned() };

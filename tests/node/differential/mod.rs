@@ -1,9 +1,9 @@
 //! The very same requests, over gRPC, to a whole node of ours and to a real etcd: what either
 //! replies is compared field by field, headers, codes and texts of refusals included.
 //!
-//! `ETCD`, `ETCDUTL` and `QUORATE` name other programs than `etcd`, `etcdctl` and this build, as
-//! `make clients` does. `SEED` is the first seed (1), and `ROUNDS` the number of seeds (3), each of
-//! which gets fresh servers. A failure prints the values that repeat its requests.
+//! `ETCD`, `ETCDUTL` and `QUORATE_TEST_BINARY` name other programs than `etcd`, `etcdctl` and this
+//! build, as `make clients` does. `SEED` is the first seed (1), and `ROUNDS` the number of seeds (3),
+//! each of which gets fresh servers. A failure prints the values that repeat its requests.
 //!
 //! What may differ is listed in `differences`, and only there. The IDs of cluster and member, the
 //! term and the URLs are each server's own: they are compared as that, so they have to be the same
@@ -22,7 +22,6 @@ mod concurrency;
 mod corners;
 mod differences;
 mod gateway;
-mod member;
 mod membership;
 mod plain;
 mod serving;
@@ -35,6 +34,7 @@ use chance::Now;
 use differences::Met;
 use proptest::strategy::{Strategy, ValueTree};
 use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
+use quorate_testkit::member::Engine;
 use side::Side;
 
 /// Requests of one seed.
@@ -52,7 +52,7 @@ struct Pair {
 
 impl Pair {
     async fn start(name: String) -> Pair {
-        let (ours, theirs) = tokio::join!(Side::ours(), Side::theirs());
+        let (ours, theirs) = tokio::join!(Side::of(Engine::Embedded), Side::of(Engine::Etcd));
         Pair { name, ours, theirs, asked: 0, refused: 0, known: Vec::new() }
     }
 

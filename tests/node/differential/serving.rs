@@ -13,12 +13,12 @@ use quorate_io::proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_io::proto::etcdserverpb::{
     LeaseGrantRequest, PutRequest, RangeRequest, StatusRequest, WatchCreateRequest, WatchRequest,
 };
+use quorate_testkit::member::Engine::{Embedded, Etcd};
+use quorate_testkit::member::{Member, found_together, succeeded};
 use rustix::process::Signal;
 use tonic::Code;
 use tonic::codec::CompressionEncoding::Gzip;
 
-use crate::differential::member::Engine::{Etcd, Quorate};
-use crate::differential::member::{Member, succeeded};
 use crate::differential::watches::PATIENCE;
 
 fn put(key: &str, bytes: usize) -> PutRequest {
@@ -31,8 +31,8 @@ fn get(key: &str) -> RangeRequest {
 
 #[tokio::test]
 async fn a_put_that_the_quota_refuses_is_not_stored() {
-    for engine in [Quorate, Etcd] {
-        let mut member = Member::new(engine, "only");
+    for engine in [Embedded, Etcd] {
+        let member = Member::tuned(engine, "only");
         member.start(&["--quota-backend-bytes=1000000"]).wait_ready().await;
         let refusal = member.kv().put(put("a", 1_200_000)).await.unwrap_err();
         assert_eq!(refusal.message(), "etcdserver: mvcc: database space exceeded");
@@ -43,7 +43,7 @@ async fn a_put_that_the_quota_refuses_is_not_stored() {
 
 #[tokio::test]
 async fn concurrent_puts_fill_the_quota_with_true_answers_and_the_status_shows_it() {
-    let mut member = Member::new(Quorate, "only");
+    let member = Member::tuned(Embedded, "only");
     member.start(&["--quota-backend-bytes=4000000"]).wait_ready().await;
     let mut maintenance = MaintenanceClient::new(member.channel());
     let empty = maintenance.status(StatusRequest {}).await.unwrap().into_inner();
@@ -59,13 +59,13 @@ async fn concurrent_puts_fill_the_quota_with_true_answers_and_the_status_shows_i
     let full = maintenance.status(StatusRequest {}).await.unwrap().into_inner();
     assert!((3_800_000..=full.db_size).contains(&full.db_size_in_use), "{full:?}");
     // A member that joins needs room only for the compressed files.
-    let on_disk = Client::new(PATIENCE).db_size(&member.client_url).await.unwrap();
+    let on_disk = Client::new(PATIENCE).db_size(&member.client).await.unwrap();
     assert!(on_disk < 2_000_000, "{on_disk}");
 }
 
 #[tokio::test]
 async fn calls_may_be_compressed_and_the_size_limit_counts_them_uncompressed() {
-    let mut member = Member::new(Quorate, "only");
+    let member = Member::tuned(Embedded, "only");
     member.start(&["--max-request-bytes=2000"]).wait_ready().await;
     let mut kv = member.kv().send_compressed(Gzip);
     kv.put(put("a", 1000)).await.unwrap();
@@ -83,19 +83,19 @@ async fn calls_may_be_compressed_and_the_size_limit_counts_them_uncompressed() {
 #[tokio::test]
 async fn a_unix_socket_serves_clients_also_after_a_kill_and_replaces_nothing_in_use() {
     const URL: &str = "unix://clients:0";
-    let mut member = Member::new(Quorate, "only");
-    let socket = member.dir.path().join("clients:0");
-    let flag = format!("--listen-client-urls={URL},{}", member.client_url);
+    let member = Member::tuned(Embedded, "only");
+    let socket = member.dir().join("clients:0");
+    let flag = format!("--listen-client-urls={URL},{}", member.client);
     for args in [&["put", "a", "OK"], &["get", "a", "--print-value-only"]] {
         member.kill();
         member.start(&[&flag]).wait_ready().await;
         let mut etcdctl = Etcd.tool();
-        etcdctl.current_dir(&member.dir).args(["--dial-timeout=20s", "--endpoints", URL]);
+        etcdctl.current_dir(member.dir()).args(["--dial-timeout=20s", "--endpoints", URL]);
         assert_eq!(succeeded(etcdctl.args(args).output().unwrap()), "OK\n");
     }
-    let file = member.dir.path().join("stderr");
+    let file = member.log_path();
     for (path, reason) in [(&socket, "AddressInUse"), (&file, "is not a socket")] {
-        let mut other = Member::new(Quorate, "other");
+        let other = Member::tuned(Embedded, "other");
         other.start(&[&format!("--listen-metrics-urls=unix://{}", path.display())]);
         other.wait_until(async || other.log().contains(reason)).await;
         assert!(path.exists());
@@ -106,10 +106,10 @@ async fn a_unix_socket_serves_clients_also_after_a_kill_and_replaces_nothing_in_
 
 #[tokio::test]
 async fn slow_reads_and_writes_are_logged_and_so_is_a_call_that_its_client_gave_up() {
-    let [mut member, mut other] = ["a", "b"].map(|name| Member::new(Quorate, name));
-    let initial_cluster = format!("{},{}", member.initial_cluster, other.initial_cluster);
-    for it in [&mut member, &mut other] {
-        it.initial_cluster.clone_from(&initial_cluster);
+    let mut members = ["a", "b"].map(|name| Member::tuned(Embedded, name));
+    found_together(&mut members);
+    let [member, other] = &members;
+    for it in &members {
         it.start(&["--warning-apply-duration=1ns", "--warning-unary-request-duration=1ns"]);
     }
     let has_line =

@@ -1,30 +1,22 @@
 //! One of the two servers: asked, and its answers freed of what only says which of the two it is.
 
 use std::collections::BTreeMap;
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use quorate_io::proto::etcdserverpb::{RangeRequest, StatusRequest, WatchCreateRequest};
-use quorate_testkit::lone_etcd;
-use quorate_testkit::lone_etcd::LoneEtcd;
+use quorate_testkit::member::{Engine, Member};
+use quorate_testkit::wait::now;
 
 use crate::differential::asks::{Answer, Ask, Clients, Refusal, Reply};
 use crate::differential::differences::Version;
-use crate::differential::member::Engine;
 use crate::differential::plain::{OWN, Own};
 use crate::differential::watches::{PATIENCE, Watches};
 
 /// The most operations of a transaction: few, so that it is met.
 pub const MAX_TXN_OPS: usize = 6;
 
-/// The time now.
-#[allow(clippy::disallowed_methods, reason = "tests measure what really happens")]
-fn now() -> Instant {
-    Instant::now()
-}
-
 pub struct Side {
-    _process: LoneEtcd,
+    _member: Member,
     clients: Clients,
     pub watches: Watches,
     own: Own,
@@ -39,33 +31,21 @@ pub struct Side {
 }
 
 impl Side {
-    /// The real etcd.
-    pub async fn theirs() -> Side {
-        let program = std::env::var("ETCD").unwrap_or_else(|_| "etcd".to_owned());
-        Side::of(Command::new(program)).await
-    }
-
-    /// The whole node as users start it.
-    pub async fn ours() -> Side {
-        let mut command = Engine::Quorate.tool();
-        command.arg("node");
-        Side::of(command).await
-    }
-
-    async fn of(command: Command) -> Side {
-        let urls = lone_etcd::urls();
-        let flags = [format!("--max-txn-ops={MAX_TXN_OPS}")];
-        let process = LoneEtcd::start_as(command, &urls, &flags).await;
-        let clients = Clients::new(&process.channel);
+    /// The real etcd, or the whole node as users start it.
+    pub async fn of(engine: Engine) -> Side {
+        let member = Member::new(engine, "default");
+        member.start(&[&format!("--max-txn-ops={MAX_TXN_OPS}")]).wait_ready().await;
+        let (channel, urls) = (member.channel(), [member.client.clone(), member.peer.clone()]);
+        let clients = Clients::new(&channel);
         let status = clients.ask(&Ask::Status(StatusRequest {})).await.unwrap();
         let Reply::Status(status) = status else { unreachable!("it was asked for its status") };
         let header = status.header.unwrap();
         assert!(header.cluster_id > OWN && header.member_id > OWN, "{header:?}");
         assert!(header.raft_term > 0, "{header:?}");
-        let watches = Watches::open(&process.channel, header).await;
+        let watches = Watches::open(&channel, header).await;
         let mut parts = status.version.split('.').map(|it| it.parse().unwrap());
         Side {
-            _process: process,
+            _member: member,
             clients,
             watches,
             own: Own { header, urls },

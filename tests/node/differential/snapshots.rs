@@ -10,10 +10,9 @@ use quorate_io::proto::etcdserverpb::{
     LeaseGrantRequest, LeaseTimeToLiveRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 use quorate_io::proto::mvccpb::KeyValue;
+use quorate_testkit::member::Engine::{Embedded, Etcd};
+use quorate_testkit::member::{Engine, Member, found_together, succeeded};
 use serde_json::Value;
-
-use crate::differential::member::Engine::{Etcd, Quorate};
-use crate::differential::member::{Engine, Member, succeeded};
 
 const LEASES: [i64; 2] = [7, i64::MAX];
 
@@ -70,28 +69,25 @@ async fn fill(member: &Member) {
 
 fn save(member: &Member, tool: Engine, name: &str) -> PathBuf {
     member.run(tool, &["snapshot", "save", name]);
-    member.dir.path().join(name)
+    member.dir().join(name)
 }
 
 fn status(member: &Member, tool: Engine, name: &str) -> [u64; 3] {
     let args = ["snapshot", "status", name, "-w", "json"];
-    let json = succeeded(tool.file_tool().current_dir(&member.dir).args(args).output().unwrap());
+    let json = succeeded(tool.file_tool().current_dir(member.dir()).args(args).output().unwrap());
     let json: Value = serde_json::from_str(&json).unwrap();
     ["revision", "hash", "totalSize"].map(|key| json[key].as_u64().unwrap())
 }
 
 fn three_members() -> [Member; 3] {
-    let mut members = ["a", "b", "c"].map(|name| Member::new(Quorate, name));
-    let all = members.each_ref().map(|it| it.initial_cluster.clone()).join(",");
-    for member in &mut members {
-        member.initial_cluster.clone_from(&all);
-    }
+    let mut members = ["a", "b", "c"].map(|name| Member::tuned(Embedded, name));
+    found_together(&mut members);
     members
 }
 
-fn delete_data(member: &mut Member) {
+fn delete_data(member: &Member) {
     member.kill();
-    fs::remove_dir_all(member.dir.path().join("data")).unwrap();
+    fs::remove_dir_all(member.data()).unwrap();
 }
 
 #[track_caller]
@@ -107,11 +103,11 @@ async fn data_moves_from_etcd_to_three_nodes_and_back_even_without_a_quorum() {
     let expected = content(&etcd).await;
     assert_eq!(expected.history.iter().flatten().count(), 3);
     assert_eq!(expected.leases, [(900, 0), (900, 2)]);
-    let file = save(&etcd, Quorate, "in.db");
-    assert_eq!(status(&etcd, Quorate, "in.db"), status(&etcd, Etcd, "in.db"));
+    let file = save(&etcd, Embedded, "in.db");
+    assert_eq!(status(&etcd, Embedded, "in.db"), status(&etcd, Etcd, "in.db"));
 
-    let mut members = three_members();
-    for member in &mut members {
+    let members = three_members();
+    for member in &members {
         succeeded(member.restore(&file, &[]));
         member.start(&[]);
     }
@@ -123,52 +119,51 @@ async fn data_moves_from_etcd_to_three_nodes_and_back_even_without_a_quorum() {
     etcd.run(Etcd, &["lease", "revoke", "7fffffffffffffff"]);
     drop(others);
     let file = save(&survivor, Etcd, "out.db");
-    assert_eq!(status(&survivor, Quorate, "out.db"), status(&survivor, Etcd, "out.db"));
+    assert_eq!(status(&survivor, Embedded, "out.db"), status(&survivor, Etcd, "out.db"));
 
-    let mut back = Member::new(Etcd, "back");
+    let back = Member::tuned(Etcd, "back");
     succeeded(back.restore(&file, &[]));
     assert!(content(back.start(&[])).await == content(&etcd).await);
     // Deleting records makes bolt rebalance the tree that we have written.
     back.run(Etcd, &["compact", "--physical", "8"]);
     save(&back, Etcd, "again.db");
-    assert_eq!(status(&back, Quorate, "again.db")[1], status(&back, Etcd, "again.db")[1]);
+    assert_eq!(status(&back, Embedded, "again.db")[1], status(&back, Etcd, "again.db")[1]);
 }
 
 #[tokio::test]
 async fn a_node_is_restored_in_place_survives_a_kill_and_gives_its_data_to_a_new_member() {
-    let mut first = Member::started(Quorate).await;
+    let first = Member::started(Embedded).await;
     fill(&first).await;
     let negative = LeaseGrantRequest { id: -5, ttl: 900 };
     LeaseClient::new(first.channel()).lease_grant(negative).await.unwrap();
-    let (expected, file) = (content(&first).await, save(&first, Quorate, "own.db"));
+    let (expected, file) = (content(&first).await, save(&first, Embedded, "own.db"));
     first.run(Etcd, &["del", "a", "z"]);
     assert_refused(first.restore(&file, &[]), "is not empty");
-    delete_data(&mut first);
+    delete_data(&first);
     assert!(succeeded(first.restore(&file, &[])).contains("leases: 3"));
     first.start(&[]).wait_ready().await;
     first.kill();
     assert!(content(first.start(&[])).await == expected);
 
-    let mut second = Member::new(Quorate, "second");
-    second.initial_cluster = format!("{},{}", first.initial_cluster, second.initial_cluster);
-    first.run(Etcd, &["member", "add", "second", "--peer-urls", &second.peer_url]);
+    let second = Member::tuned(Embedded, "second").joining(&first);
+    first.run(Etcd, &["member", "add", "second", "--peer-urls", &second.peer]);
     assert!(content(second.start(&["--initial-cluster-state=existing"])).await == expected);
 }
 
 #[tokio::test]
 async fn a_member_that_was_restored_from_another_file_or_a_second_time_cannot_join() {
-    let source = Member::started(Quorate).await;
-    let older = save(&source, Quorate, "older.db");
+    let source = Member::started(Embedded).await;
+    let older = save(&source, Embedded, "older.db");
     source.run(Etcd, &["put", "k", "v"]);
-    let newer = save(&source, Quorate, "newer.db");
-    let [mut a, mut b, mut c] = three_members();
-    for member in [&mut a, &mut b, &mut c] {
+    let newer = save(&source, Embedded, "newer.db");
+    let [a, b, c] = three_members();
+    for member in [&a, &b, &c] {
         succeeded(member.restore(&newer, &[]));
         member.start(&[]);
     }
     c.wait_ready().await;
     for (file, reason) in [(older, "ClusterIdMismatch"), (newer, "StaleData")] {
-        delete_data(&mut c);
+        delete_data(&c);
         succeeded(c.restore(&file, &[]));
         tokio::join!(a.wait_ready(), b.wait_ready());
         c.start(&[]);
@@ -178,10 +173,10 @@ async fn a_member_that_was_restored_from_another_file_or_a_second_time_cannot_jo
 
 #[tokio::test]
 async fn a_bumped_revision_hides_the_history_and_survives_a_move_to_etcd() {
-    let mut ours = Member::started(Quorate).await;
+    let ours = Member::started(Embedded).await;
     ours.run(Etcd, &["put", "k", "v"]);
-    let file = save(&ours, Quorate, "before.db");
-    delete_data(&mut ours);
+    let file = save(&ours, Embedded, "before.db");
+    delete_data(&ours);
     assert_refused(ours.restore(&file, &["--bump-revision=5"]), "--mark-compacted");
     let too_much = ["--bump-revision=18446744073709551615", "--mark-compacted"];
     assert_refused(ours.restore(&file, &too_much), "may be at most");
@@ -190,32 +185,32 @@ async fn a_bumped_revision_hides_the_history_and_survives_a_move_to_etcd() {
     assert_eq!(bumped.history.iter().flatten().count(), 1);
     assert_eq!(bumped.history[7 - 1].as_ref().unwrap()[0].mod_revision, 2);
 
-    let mut etcd = Member::new(Etcd, "etcd");
+    let etcd = Member::tuned(Etcd, "etcd");
     succeeded(etcd.restore(&save(&ours, Etcd, "after.db"), &[]));
     assert!(content(etcd.start(&[])).await == bumped);
 }
 
 #[tokio::test]
 async fn a_snapshot_is_saved_over_tls_from_the_endpoint_that_answers() {
-    let mut ours = Member::new(Quorate, "ours");
-    ours.client_url = ours.client_url.replace("http:", "https:");
+    let mut ours = Member::tuned(Embedded, "ours");
+    ours.client = ours.client.replace("http:", "https:");
     ours.start(&["--auto-tls"]);
     ours.wait_until(async || ours.log().contains("ready to serve")).await;
-    let stopped = Member::new(Quorate, "stopped").client_url.replace("http://", "");
-    let endpoints = format!("--endpoints={stopped},{}", ours.client_url);
-    ours.run(Quorate, &["snapshot", "save", "tls.db", &endpoints, "--insecure-skip-tls-verify"]);
-    assert_eq!(status(&ours, Quorate, "tls.db")[0], 1);
+    let stopped = Member::tuned(Embedded, "stopped").client.replace("http://", "");
+    let endpoints = format!("--endpoints={stopped},{}", ours.client);
+    ours.run(Embedded, &["snapshot", "save", "tls.db", &endpoints, "--insecure-skip-tls-verify"]);
+    assert_eq!(status(&ours, Embedded, "tls.db")[0], 1);
 }
 
 #[tokio::test]
 async fn damaged_files_are_refused_and_leave_nothing_behind_and_users_can_be_dropped() {
-    let mut etcd = Member::started(Etcd).await;
+    let etcd = Member::started(Etcd).await;
     etcd.run(Etcd, &["put", "k", "a value"]);
     let intact = fs::read(save(&etcd, Etcd, "plain.db")).unwrap();
-    let mut ours = Member::new(Quorate, "ours");
+    let ours = Member::tuned(Embedded, "ours");
     let mut changed = intact.clone();
     changed[intact.windows(7).position(|it| it == b"a value").unwrap()] ^= 1;
-    let bad = etcd.dir.path().join("bad.db");
+    let bad = etcd.dir().join("bad.db");
     for (bytes, reason) in [
         (&changed[..], "checksum is wrong"),
         (&intact[..9000], "ends after 9000 of"),
@@ -228,20 +223,14 @@ async fn damaged_files_are_refused_and_leave_nothing_behind_and_users_can_be_dro
     }
     etcd.run(Etcd, &["user", "add", "root", "--no-password"]);
     etcd.run(Etcd, &["auth", "enable"]);
-    let database = etcd.dir.path().join("data/member/snap/db");
+    let database = etcd.dir().join("data/member/snap/db");
     assert_refused(ours.restore(&database, &["--skip-hash-check"]), "an etcd is using");
     etcd.kill();
 
-    let mut failing = Quorate.tool();
-    failing.current_dir(&ours.dir).args([
-        "snapshot",
-        "save",
-        "x.db",
-        "--endpoints",
-        &etcd.client_url,
-    ]);
+    let mut failing = Embedded.tool();
+    failing.current_dir(ours.dir()).args(["snapshot", "save", "x.db", "--endpoints", &etcd.client]);
     assert_eq!(failing.output().unwrap().status.code(), Some(1));
-    assert_eq!(fs::read_dir(&ours.dir).unwrap().count(), 0);
+    assert_eq!(fs::read_dir(ours.dir()).unwrap().count(), 0);
 
     succeeded(ours.restore(&database, &["--skip-hash-check", "--drop-auth"]));
     ours.start(&[]).wait_ready().await;

@@ -53,7 +53,7 @@ impl Case {
         self.nodes.start(victim);
         let serves =
             eventually(&format!("{told}: serves or ends"), crate::durability::nodes::LONG, || {
-                if !victim.has_not_ended() {
+                if victim.has_ended() {
                     return Ok(false);
                 }
                 victim.linear_revision().map(|_| true)
@@ -139,7 +139,7 @@ fn a_damaged_store_whose_log_was_purged_is_data_damaged_and_never_served() {
     let served = case.serves_what_is_right_or_says_data_damaged("the store is gone");
     assert!(!served, "neither log nor store has what came first");
     // The others go on without it.
-    case.nodes.all[1..].iter().for_each(Node::serves);
+    case.nodes.all[1..].iter().for_each(|it| it.serves());
     case.load.is_kept_by(&case.nodes.all[1..].iter().collect::<Vec<_>>(), "without it");
 }
 
@@ -158,12 +158,12 @@ fn a_former_copy_of_the_data_that_is_put_back_ends_that_node_or_is_brought_up_to
     fs::remove_dir_all(&data).unwrap();
     copy_dir(&kept, &data);
     let others = || case.nodes.all[1..].iter();
-    others().for_each(Node::serves);
+    others().for_each(|it| it.serves());
     case.nodes.start(case.victim());
     // Who led while it acknowledged what it lacks now tells it so with the next heartbeat, and the
     // node ends; a leader that was elected since brings it up to date.
     let serves = eventually("it serves or ends", crate::durability::nodes::LONG, || {
-        if !case.victim().has_not_ended() {
+        if case.victim().has_ended() {
             return Ok(false);
         }
         case.victim().linear_revision().map(|_| true)

@@ -14,17 +14,16 @@ fn etcdctl(node: &Node, args: &str) -> Ran {
 
 fn wait_until_protected(node: &Node) {
     eventually("a refused read", LONG, || {
-        node.is_alive();
+        node.assert_alive();
         let error = node.linear_revision().unwrap_err();
         if error.contains("user name is empty") { Ok(()) } else { Err(error) }
     });
 }
 
 fn assert_ends_without_serving(node: &Node, start: impl FnOnce()) {
-    let earlier = node.said().len();
     start();
-    node.ended();
-    let log = node.said().split_off(earlier);
+    node.wait();
+    let log = node.log();
     assert!(!log.contains("ready to serve"), "{log}");
     let reasons = ["has format 2", "has format 3", "cannot be applied", "NoPeers"];
     assert!(reasons.iter().any(|it| log.contains(it)), "{log}");
@@ -38,7 +37,7 @@ fn the_former_release_prevents_authentication_and_never_serves_a_cluster_that_ha
     let nodes = Nodes::of(3).run();
     let (a, c) = (&nodes.all[0], &nodes.all[2]);
     let start = |program: &PathBuf, state| {
-        c.runs_program(program);
+        c.use_program(program);
         nodes.start_as(c, state);
     };
     // Calls without effect leave the way back open.
@@ -60,7 +59,7 @@ fn the_former_release_prevents_authentication_and_never_serves_a_cluster_that_ha
     etcdctl(a, "auth enable").ok();
     // After the crash, the new format is usually only in the log, and after the stop in the
     // checkpoint too.
-    for end in [Node::kill_9, Node::stop] {
+    for end in [Node::kill_9, |it: &Node| it.stop()] {
         end(c);
         assert_ends_without_serving(c, || start(&former, "new"));
         start(&this, "new");
@@ -86,11 +85,11 @@ fn data_of_the_former_release_is_handed_over_once_all_members_are_upgraded() {
     let former = std::env::var_os("QUORATE_FORMER").expect("QUORATE_FORMER names a program");
     let (former, this) = (PathBuf::from(former), env!("CARGO_BIN_EXE_quorate"));
     let nodes = Nodes::of(3);
-    nodes.all.iter().for_each(|it| it.runs_program(&former));
+    nodes.all.iter().for_each(|it| it.use_program(&former));
     let (nodes, dir) = (nodes.run(), tempfile::tempdir().unwrap());
     let (a, c) = (&nodes.all[0], &nodes.all[2]);
     let start = |node: &Node, program: &Path| {
-        node.runs_program(program);
+        node.use_program(program);
         nodes.start_as(node, "new");
     };
     let endpoints = nodes.all.iter().map(|it| &*it.client).collect::<Vec<_>>().join(",");

@@ -114,7 +114,7 @@ impl Load {
     pub(crate) fn goes_on(&self, more: usize, nodes: &[Node]) {
         let wanted = self.count() + more;
         eventually(&format!("{more} more writes"), LONG, || {
-            nodes.iter().filter(|it| it.runs()).for_each(Node::is_alive);
+            nodes.iter().filter(|it| it.is_started()).for_each(|it| it.assert_alive());
             let count = self.count();
             if count < wanted { Err(format!("{count} of {wanted}")) } else { Ok(()) }
         });

@@ -65,7 +65,7 @@ fn a_clean_restart_and_kill_9_of_all_keep_every_key_and_the_revision() {
     }
     let revision = nodes.agree();
     for is_clean in [true, false] {
-        let end = |it| if is_clean { Node::stop(it) } else { Node::kill_9(it) };
+        let end = |it: &Node| if is_clean { it.stop() } else { it.kill_9() };
         nodes.all.iter().for_each(end);
         nodes = nodes.run();
         assert_eq!(all_hold(&nodes, "k/"), expected, "clean: {is_clean}");

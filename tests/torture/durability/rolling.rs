@@ -23,7 +23,7 @@ fn a_cluster_of_the_former_release_is_upgraded_and_taken_back_under_load() {
     let former = std::env::var_os("QUORATE_FORMER").expect("QUORATE_FORMER names a program");
     let (former, this) = (PathBuf::from(former), PathBuf::from(env!("CARGO_BIN_EXE_quorate")));
     let nodes = Nodes::of(3).with_short_logs().set("STRICT_RECONFIG_CHECK", false);
-    nodes.all.iter().for_each(|node| node.runs_program(&former));
+    nodes.all.iter().for_each(|node| node.use_program(&former));
     let nodes = nodes.run();
     let mut load = Load::start(&nodes.endpoints(), 8);
     load.goes_on(500, &nodes.all);
@@ -44,7 +44,7 @@ fn a_cluster_of_the_former_release_is_upgraded_and_taken_back_under_load() {
         // More than the logs keep, so that a member of one release sends it a snapshot, and one of the
         // other release may lead.
         load.goes_on(1000, &nodes.all);
-        node.runs_program(program);
+        node.use_program(program);
         if *program == former && is_0_1 {
             nodes.start(node);
             node.ended().is(ExitKind::DataDamaged);
@@ -59,7 +59,7 @@ fn a_cluster_of_the_former_release_is_upgraded_and_taken_back_under_load() {
         leader.kill_9();
         load.goes_on(200, &nodes.all);
         nodes.start(leader);
-        nodes.all.iter().for_each(Node::serves);
+        nodes.all.iter().for_each(|it| it.serves());
         nodes.agree();
         let told = format!("{} runs {release} release", node.name);
         load.is_kept_by(&nodes.all.iter().collect::<Vec<_>>(), &told);

@@ -113,7 +113,7 @@ fn play(nodes: Nodes, rounds: u64, seed: u64) {
             fall(again, &mut chance);
             nodes.start(again);
         }
-        nodes.all.iter().for_each(Node::serves);
+        nodes.all.iter().for_each(|it| it.serves());
         load.goes_on(200, &nodes.all);
         nodes.agree();
         load.is_kept_by(&nodes.all.iter().collect::<Vec<_>>(), &told);

@@ -43,7 +43,7 @@ fn a_wiped_member_catches_up_when_the_sender_is_killed_in_the_midst_of_the_snaps
 fn changed<T>(nodes: &[Node], what: &str, call: impl Fn(&Node) -> Result<T, tonic::Status>) -> T {
     eventually(what, LONG, || {
         let mut failures = Vec::new();
-        for node in nodes.iter().filter(|it| it.runs()) {
+        for node in nodes.iter().filter(|it| it.is_started()) {
             match call(node) {
                 Ok(done) => return Ok(done),
                 Err(status) => failures.push(format!("{}: {status}", node.name)),
@@ -121,7 +121,7 @@ fn wiped(broken: Broken) {
     nodes.start_as(victim, "existing");
     if broken != Broken::Nobody {
         eventually("a snapshot comes in", LONG, || {
-            victim.is_alive();
+            victim.assert_alive();
             if is_importing(victim) { Ok(()) } else { Err(victim.said()) }
         });
         let sender = nodes.all.iter().find(|it| it.name == leader).unwrap();
@@ -139,11 +139,11 @@ fn wiped(broken: Broken) {
         });
     }
     eventually("it is a voter", LONG, || {
-        nodes.all.iter().for_each(Node::is_alive);
+        nodes.all.iter().for_each(|it| it.assert_alive());
         let status = wire::status(&victim.client)?;
         if status.learner || status.member != new { Err(format!("{status:?}")) } else { Ok(()) }
     });
-    nodes.all.iter().for_each(Node::serves);
+    nodes.all.iter().for_each(|it| it.serves());
     load.goes_on(200, &nodes.all);
     nodes.agree();
     load.pause();

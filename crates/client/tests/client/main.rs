@@ -1,4 +1,5 @@
 //! The client, on a real etcd and on peer ports.
 
-mod grpc;
 mod peer;
+mod real_etcd;
+mod wire_new;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use quorate_client::{ClientError, peer};
 use quorate_cluster::{ClusterId, MemberId, Role};
+use quorate_testkit::member::free_url;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
@@ -97,8 +98,7 @@ async fn what_is_no_member_is_told_apart() {
     let error = peer::members(&url, TIMEOUT).await.unwrap_err();
     assert!(matches!(error, ClientError::Interrupted { .. }), "{error:?}");
 
-    let closed = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
-    for url in [format!("http://{closed}"), "https://127.0.0.1".to_owned(), "nonsense".to_owned()] {
+    for url in [free_url(), "https://127.0.0.1".to_owned(), "nonsense".to_owned()] {
         let error = peer::members(&url, TIMEOUT).await.unwrap_err();
         assert!(matches!(error, ClientError::Unreachable { .. }), "{error:?}");
     }

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use quorate_client::peer::http_get;
+use quorate_testkit::member::{Engine, Member};
 use serde_json::Value;
 
 use super::{BAD_TOKEN, DENIED, FAST_HASHES, METHODS, NO_USER, Session, enable_auth, start};
-use crate::differential::member::{Engine, Member};
 use crate::differential::watches::PATIENCE;
 
 /// Plays `script.txt` on one server, and remembers the last token of each user.
@@ -40,7 +40,7 @@ impl Player {
 #[tokio::test]
 async fn users_roles_and_permissions_give_the_same_answers_as_in_etcd() {
     let (mut ours, mut theirs) =
-        tokio::join!(Player::start(Engine::Quorate), Player::start(Engine::Etcd));
+        tokio::join!(Player::start(Engine::Embedded), Player::start(Engine::Etcd));
     let status = Session::new(&theirs.member, "").ok("Status", "").await;
     let is_current = status["version"].as_str().unwrap().starts_with("3.7.");
     let mut failures = Vec::new();
@@ -69,7 +69,7 @@ async fn users_roles_and_permissions_give_the_same_answers_as_in_etcd() {
 /// A method that is added to the API has to refuse everybody but root, or be listed here.
 #[tokio::test]
 async fn every_defined_method_refuses_callers_without_the_right() {
-    let member = start(Engine::Quorate, &[FAST_HASHES]).await;
+    let member = start(Engine::Embedded, &[FAST_HASHES]).await;
     let root = enable_auth(&member).await;
     root.ok("LeaseGrant", "ID: 7, TTL: 600").await;
     root.ok("Put", "key: `k`, lease: 7").await;
@@ -114,11 +114,11 @@ async fn every_defined_method_refuses_callers_without_the_right() {
 async fn http_pages_and_the_gateway_need_the_same_rights() {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-    let member = start(Engine::Quorate, &[FAST_HASHES]).await;
+    let member = start(Engine::Embedded, &[FAST_HASHES]).await;
     let root = enable_auth(&member).await.token;
     let alice = Session::log_in(&member, "alice").await.token;
     for page in ["health", "readyz", "livez", "metrics", "version"] {
-        let answer = http_get(&format!("{}/{page}", member.client_url), PATIENCE).await;
+        let answer = http_get(&format!("{}/{page}", member.client), PATIENCE).await;
         assert_eq!(answer.unwrap().status, 200, "{page}");
     }
     for (request, header, token, status) in [
@@ -135,7 +135,7 @@ async fn http_pages_and_the_gateway_need_the_same_rights() {
         ("DELETE /v2/members/1", "Authorization:", &alice, "403"),
         ("DELETE /v2/members/1", "Authorization:", &root, "404"),
     ] {
-        let address = member.client_url.trim_start_matches("http://");
+        let address = member.client.trim_start_matches("http://");
         let mut socket = tokio::net::TcpStream::connect(address).await.unwrap();
         let text = format!(
             "{request} HTTP/1.0\r\n{header} {token}\r\nContent-Length: 14\r\n\r\n{{\"key\":\"aw==\"}}"

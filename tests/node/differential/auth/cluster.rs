@@ -2,9 +2,10 @@
 
 use std::fs;
 
+use quorate_testkit::member::Engine::{Embedded, Etcd};
+use quorate_testkit::member::{Member, found_together, succeeded};
+
 use super::{BAD_TOKEN, DENIED, FAST_HASHES, NO_USER, Session, enable_auth, start, wait_ready};
-use crate::differential::member::Engine::{Etcd, Quorate};
-use crate::differential::member::{Member, succeeded};
 
 const ROOT: &str = "--user=root:secret-of-root";
 
@@ -23,10 +24,9 @@ async fn assert_protected(member: &Member) {
 #[tokio::test]
 async fn three_nodes_keep_their_users_through_kill_9_and_log_no_secret() {
     let flags = [FAST_HASHES, "--log-level=debug"];
-    let mut members = ["a", "b", "c"].map(|name| Member::new(Quorate, name));
-    let all = members.each_ref().map(|it| it.initial_cluster.clone()).join(",");
-    for member in &mut members {
-        member.initial_cluster.clone_from(&all);
+    let mut members = ["a", "b", "c"].map(|name| Member::tuned(Embedded, name));
+    found_together(&mut members);
+    for member in &members {
         member.start(&flags);
     }
     let commands = [
@@ -44,7 +44,7 @@ async fn three_nodes_keep_their_users_through_kill_9_and_log_no_secret() {
     let list = Session::new(&members[0], "").ok("MemberList", "").await;
     let follower =
         list["members"].as_array().unwrap().iter().find(|it| it["ID"] != status["leader"]).unwrap();
-    let follower = members.iter_mut().find(|it| it.peer_url == follower["peerURLs"][0]).unwrap();
+    let follower = members.iter().find(|it| it.peer == follower["peerURLs"][0]).unwrap();
     // A restarted follower knows the leader as soon as it serves, or resumed watches would end.
     follower.kill();
     wait_ready(follower.start(&flags)).await;
@@ -66,12 +66,12 @@ async fn three_nodes_keep_their_users_through_kill_9_and_log_no_secret() {
     // One member restarts from its checkpoint, which this call flushes, and the others from the log.
     root.ok("Defragment", "").await;
     assert!(members[1].log().contains("added user \"alice\""));
-    for member in &mut members {
+    for member in &members {
         member.kill();
         let log = member.log();
         assert!(!secrets.iter().any(|it| log.contains(it)), "{log}");
     }
-    for member in &mut members {
+    for member in &members {
         member.start(&flags);
     }
     for member in &members {
@@ -85,9 +85,8 @@ async fn three_nodes_keep_their_users_through_kill_9_and_log_no_secret() {
 
 /// Adds a member and starts it, without giving it any credentials.
 fn join(cluster: &Member) -> Member {
-    let mut new = Member::new(Quorate, "new");
-    etcdctl(cluster, &format!("{ROOT} member add new --peer-urls={}", new.peer_url));
-    new.initial_cluster = format!("{},{}", cluster.initial_cluster, new.initial_cluster);
+    let new = Member::tuned(Embedded, "new").joining(cluster);
+    etcdctl(cluster, &format!("{ROOT} member add new --peer-urls={}", new.peer));
     new.start(&["--initial-cluster-state=existing"]);
     new
 }
@@ -96,9 +95,9 @@ fn join(cluster: &Member) -> Member {
 async fn users_move_through_snapshots_from_etcd_to_a_new_member_and_back() {
     let etcd = start(Etcd, &[FAST_HASHES]).await;
     enable_auth(&etcd).await.ok("UserAdd", "name: cert, options: {no_password: true}").await;
-    etcd.run(Quorate, &["snapshot", "save", "in.db", ROOT]);
-    let mut first = Member::new(Quorate, "first");
-    succeeded(first.restore(&etcd.dir.path().join("in.db"), &[]));
+    etcd.run(Embedded, &["snapshot", "save", "in.db", ROOT]);
+    let first = Member::tuned(Embedded, "first");
+    succeeded(first.restore(&etcd.dir().join("in.db"), &[]));
     assert_protected(first.start(&[FAST_HASHES])).await;
     etcdctl(&first, &format!("{ROOT} user add bob:secret-of-bob"));
 
@@ -106,8 +105,8 @@ async fn users_move_through_snapshots_from_etcd_to_a_new_member_and_back() {
     assert_protected(&second).await;
     assert!(second.log().contains("installed a snapshot"));
     etcdctl(&second, &format!("{ROOT} snapshot save out.db"));
-    let mut back = Member::new(Etcd, "back");
-    succeeded(back.restore(&second.dir.path().join("out.db"), &[]));
+    let back = Member::tuned(Etcd, "back");
+    succeeded(back.restore(&second.dir().join("out.db"), &[]));
     assert_protected(back.start(&[])).await;
     let bob = Session::log_in(&back, "bob").await;
     assert!(bob.error("Authenticate", "name: cert").await.contains("no password user"));
@@ -115,9 +114,9 @@ async fn users_move_through_snapshots_from_etcd_to_a_new_member_and_back() {
 
 #[tokio::test]
 async fn commands_take_a_password_without_argv_and_never_print_it() {
-    let member = start(Quorate, &[FAST_HASHES]).await;
+    let member = start(Embedded, &[FAST_HASHES]).await;
     enable_auth(&member).await;
-    let (save, input) = ("snapshot save x.db", member.dir.path().join("input"));
+    let (save, input) = ("snapshot save x.db", member.dir().join("input"));
     for (args, user, password, stdin, code, text) in [
         (save, "root", "secret-of-root", "", 0, "Saved"),
         (save, "root", "", "secret-of-root\r\n", 0, "Saved"),
@@ -130,10 +129,10 @@ async fn commands_take_a_password_without_argv_and_never_print_it() {
         ("bench put --total 5", "root", "secret-of-root", "", 0, "put"),
     ] {
         fs::write(&input, stdin).unwrap();
-        let mut command = Quorate.tool();
-        command.args(args.split(' ')).current_dir(&member.dir);
+        let mut command = Embedded.tool();
+        command.args(args.split(' ')).current_dir(member.dir());
         command.env("ETCDCTL_USER", user).env("ETCDCTL_PASSWORD", password);
-        command.env("ETCDCTL_ENDPOINTS", &member.client_url);
+        command.env("ETCDCTL_ENDPOINTS", &member.client);
         let output = command.stdin(fs::File::open(&input).unwrap()).output().unwrap();
         let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
         assert_eq!(output.status.code(), Some(code), "{printed}");

@@ -12,11 +12,11 @@ use futures_util::stream;
 use prost::Message;
 use prost_reflect::{DescriptorPool, DynamicMessage, MethodDescriptor};
 use quorate_io::proto::FILE_DESCRIPTOR_SET;
+use quorate_testkit::member::{Engine, Member};
 use serde_json::Value;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::{Request, Status, Streaming};
 
-use crate::differential::member::{Engine, Member};
 use crate::differential::watches::PATIENCE;
 
 const FAST_HASHES: &str = "--bcrypt-cost=4";
@@ -155,7 +155,7 @@ async fn wait_ready(member: &Member) {
 }
 
 async fn start(engine: Engine, flags: &[&str]) -> Member {
-    let mut member = Member::new(engine, "only");
+    let member = Member::tuned(engine, "only");
     wait_ready(member.start(flags)).await;
     member
 }

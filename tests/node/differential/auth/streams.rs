@@ -2,15 +2,16 @@
 
 use std::time::Duration;
 
+use quorate_testkit::member::Engine::Embedded;
+
 use super::{BAD_TOKEN, DENIED, FAST_HASHES, Session, enable_auth, next, start};
-use crate::differential::member::Engine::Quorate;
 
 const LOG_IN_AGAIN: &str =
     "Unavailable: quorate: the stream has no valid credentials any more; log in and open it again";
 
 #[tokio::test]
 async fn a_watch_ends_with_its_permission_and_the_others_on_its_stream_go_on() {
-    let member = start(Quorate, &[FAST_HASHES]).await;
+    let member = start(Embedded, &[FAST_HASHES]).await;
     let watches = ["create_request: {key: `k`}", "create_request: {key: `app/k`}"];
     let mut anonymous = Session::new(&member, "").open("Watch", &watches[..1]).await.unwrap();
     next(&mut anonymous).await.unwrap();
@@ -33,7 +34,7 @@ async fn a_watch_ends_with_its_permission_and_the_others_on_its_stream_go_on() {
 
 #[tokio::test]
 async fn an_unused_token_expires_while_its_lock_waits_for_a_lease_to_expire() {
-    let member = start(Quorate, &[FAST_HASHES, "--auth-token-ttl=2"]).await;
+    let member = start(Embedded, &[FAST_HASHES, "--auth-token-ttl=2"]).await;
     let root = enable_auth(&member).await;
     let alice = Session::log_in(&member, "alice").await;
     root.ok("LeaseGrant", "ID: 7, TTL: 3").await;
@@ -50,7 +51,7 @@ async fn an_unused_token_expires_while_its_lock_waits_for_a_lease_to_expire() {
 
 #[tokio::test]
 async fn a_flood_of_logins_is_limited_and_delays_no_other_call() {
-    let mut member = start(Quorate, &[FAST_HASHES]).await;
+    let member = start(Embedded, &[FAST_HASHES]).await;
     enable_auth(&member).await;
     member.kill();
     // From now on, the check for an unknown user takes days, while root keeps its cheap hash.

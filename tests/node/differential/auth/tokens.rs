@@ -7,13 +7,13 @@ use base64::prelude::{BASE64_URL_SAFE_NO_PAD as BASE64, Engine as _};
 use quorate_client::{Client, Credentials};
 use quorate_engine::api::JwtSettings;
 use quorate_io::tls::{SignMethod, TlsFile, TokenKey};
+use quorate_testkit::member::Engine::{Embedded, Etcd};
+use quorate_testkit::member::succeeded;
 use ring::hmac;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::{BAD_TOKEN, DENIED, FAST_HASHES, Session, enable_auth, start};
-use crate::differential::member::Engine::{Etcd, Quorate};
-use crate::differential::member::succeeded;
 use crate::differential::watches::PATIENCE;
 
 const OLD_REVISION: &str = "InvalidArgument: etcdserver: revision of auth store is old";
@@ -48,19 +48,19 @@ async fn quorate_and_etcd_accept_each_others_tokens_until_a_role_changes() {
     let keys = create_keys();
     let compare = async |method, key| {
         let flags = [FAST_HASHES, &jwt_flag(method, &keys.path().join(key))];
-        let members: [_; 2] = tokio::join!(start(Quorate, &flags), start(Etcd, &flags)).into();
+        let members: [_; 2] = tokio::join!(start(Embedded, &flags), start(Etcd, &flags)).into();
         let roots = [enable_auth(&members[0]).await, enable_auth(&members[1]).await];
         for (member, issuer) in members.iter().zip(roots.iter().rev()) {
             let client = Client::new(PATIENCE)
                 .with_credentials(Some(Credentials::new("alice", "secret-of-alice")));
-            client.put(&member.client_url, b"app/k", b"").await.unwrap();
+            client.put(&member.client, b"app/k", b"").await.unwrap();
             let root = Session::new(member, &issuer.token);
             root.ok("Put", "key: `k`").await;
             root.ok("RoleAdd", "name: one").await;
             root.ok("RoleAdd", "name: two").await;
             assert_eq!(root.error("Put", "key: `k`").await, OLD_REVISION, "{method}");
             // The client logs in again by itself.
-            client.put(&member.client_url, b"app/k", b"").await.unwrap();
+            client.put(&member.client, b"app/k", b"").await.unwrap();
         }
     };
     tokio::join!(compare("RS256", "rsa"), compare("ES256", "p256"), compare("ES512", "p521"));
@@ -110,7 +110,7 @@ fn every_method_signs_with_its_kind_of_key_and_bad_settings_say_what_to_change()
 async fn a_token_counts_only_with_the_right_signature_times_and_password() {
     let key = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&key, "secret").unwrap();
-    let member = start(Quorate, &[FAST_HASHES, &jwt_flag("HS256", key.path())]).await;
+    let member = start(Embedded, &[FAST_HASHES, &jwt_flag("HS256", key.path())]).await;
     let root = enable_auth(&member).await;
     let session = |alg: &str, secret: &str, claims: Value| {
         let text =

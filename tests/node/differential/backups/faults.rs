@@ -10,10 +10,10 @@ use quorate_client::{Client, ClientError};
 use quorate_io::clock::Clock;
 use quorate_io::proto::etcdserverpb::request_op::Request;
 use quorate_io::proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
+use quorate_testkit::member::{Engine, Member, succeeded};
 use rustix::process::Signal;
 
 use super::support::{Backups, etcdctl, put};
-use crate::differential::member::{Engine, Member, succeeded};
 
 pub const EACH_SECOND: &str = "--full-schedule=* * * * * *";
 /// Neither drills nor scheduled fulls, which would depend on the time of the test.
@@ -29,7 +29,7 @@ fn break_listing(object: &Path) -> PathBuf {
 
 #[tokio::test]
 async fn no_change_is_lost_to_a_killed_job_or_an_outage_of_store_scratch_or_cluster() {
-    let (mut live, backups) = (Member::started(Engine::Etcd).await, Backups::new());
+    let (live, backups) = (Member::started(Engine::Etcd).await, Backups::new());
     let job = backups.start(&live, QUIET);
     let timeline = job.wait_for(1, 1).timeline.unwrap();
     let head_path = backups.path(&format!("store/{timeline}/head.json"));
@@ -85,7 +85,7 @@ async fn no_change_is_lost_to_a_killed_job_or_an_outage_of_store_scratch_or_clus
 
 #[tokio::test]
 async fn an_unmounted_store_is_reported_and_continued_when_it_is_back() {
-    let (live, backups) = (Member::started(Engine::Quorate).await, Backups::new());
+    let (live, backups) = (Member::started(Engine::Embedded).await, Backups::new());
     let job = backups.start(&live, QUIET);
     job.wait_for(1, 1);
     let mount = |dir: &str| {
@@ -104,7 +104,7 @@ async fn an_unmounted_store_is_reported_and_continued_when_it_is_back() {
 
 #[tokio::test]
 async fn a_second_job_is_refused_and_a_frozen_one_ends_after_a_takeover() {
-    let (live, backups) = (Member::started(Engine::Quorate).await, Backups::new());
+    let (live, backups) = (Member::started(Engine::Embedded).await, Backups::new());
     // The longer period keeps the claim valid on a busy machine.
     let first = backups.start(&live, &["--no-drill", "--changes-seconds=4"]);
     first.wait_for(1, 1);
@@ -124,10 +124,10 @@ async fn a_second_job_is_refused_and_a_frozen_one_ends_after_a_takeover() {
 
 #[tokio::test]
 async fn another_history_under_the_same_id_neither_joins_nor_deletes_the_former_backups() {
-    let (mut live, backups) = (Member::started(Engine::Etcd).await, Backups::new());
-    let wipe = |member: &mut Member| {
+    let (live, backups) = (Member::started(Engine::Etcd).await, Backups::new());
+    let wipe = |member: &Member| {
         member.kill();
-        fs::remove_dir_all(member.dir.path().join("data")).unwrap();
+        fs::remove_dir_all(member.data()).unwrap();
     };
     let job = backups.start(&live, QUIET);
     job.wait_for(1, 1);
@@ -138,13 +138,13 @@ async fn another_history_under_the_same_id_neither_joins_nor_deletes_the_former_
     let before = former_objects();
 
     // The new founding has the same last change, and a higher revision and raft index.
-    wipe(&mut live);
+    wipe(&live);
     live.start(&[]).wait_ready().await;
     put(&live, "a", "new").await;
     for _ in 0..30 {
         put(&live, "b", "same").await;
     }
-    backups.expect(&format!("verify --endpoints={}", live.client_url), 1, "differs from member");
+    backups.expect(&format!("verify --endpoints={}", live.client), 1, "differs from member");
     let job = backups.start(&live, &["--no-drill", EACH_SECOND, "--keep-days=0", "--keep-fulls=1"]);
     let state = job.wait_for(2, 32);
     assert!(state.last_gap.as_ref().unwrap().reason.contains("revision 2 has other changes"));
@@ -158,7 +158,7 @@ async fn another_history_under_the_same_id_neither_joins_nor_deletes_the_former_
     backups.run("export out.db --timeline=2");
 
     // A restore to the very same keys and revision, while the job runs.
-    wipe(&mut live);
+    wipe(&live);
     succeeded(live.restore(&backups.path("out.db"), &[]));
     live.start(&[]).wait_ready().await;
     job.wait_for(3, 33);
@@ -190,7 +190,7 @@ async fn another_history_under_the_same_id_neither_joins_nor_deletes_the_former_
 
 #[tokio::test]
 async fn former_timelines_expire_on_request_and_those_of_a_lost_cluster_only_by_name() {
-    let (mut live, backups) = (Member::started(Engine::Etcd).await, Backups::new());
+    let (live, backups) = (Member::started(Engine::Etcd).await, Backups::new());
     let archive = async |live: &Member, timeline, flags: &[&str]| {
         let revision = put(live, "timeline", format!("{timeline}")).await;
         let job = backups.start(live, &[QUIET, flags].concat());
@@ -199,7 +199,7 @@ async fn former_timelines_expire_on_request_and_those_of_a_lost_cluster_only_by_
     let (lost, job) = archive(&live, 1, &[]).await;
     job.stop();
     live.kill();
-    fs::remove_dir_all(live.dir.path().join("data")).unwrap();
+    fs::remove_dir_all(live.data()).unwrap();
     live.start(&[]).wait_ready().await;
     let (before_gap, job) = archive(&live, 2, &[]).await;
     job.stop();
@@ -222,7 +222,7 @@ async fn former_timelines_expire_on_request_and_those_of_a_lost_cluster_only_by_
 
 #[tokio::test]
 async fn a_drill_names_a_damaged_object_and_what_is_still_good() {
-    let (live, backups) = (Member::started(Engine::Quorate).await, Backups::new());
+    let (live, backups) = (Member::started(Engine::Embedded).await, Backups::new());
     let job = backups.start(&live, QUIET);
     let state = job.wait_for(1, 1);
     for value in ["2", "3", "4"] {
@@ -268,7 +268,7 @@ async fn a_drill_names_a_damaged_object_and_what_is_still_good() {
 
 #[tokio::test]
 async fn objects_that_are_deleted_under_the_job_are_reported_and_replaced_by_a_full() {
-    let (live, backups) = (Member::started(Engine::Quorate).await, Backups::new());
+    let (live, backups) = (Member::started(Engine::Embedded).await, Backups::new());
     backups.expect("list", 3, "No backups were found");
     let job = backups.start(&live, QUIET);
     job.wait_for(1, 1);
@@ -302,7 +302,7 @@ async fn objects_that_are_deleted_under_the_job_are_reported_and_replaced_by_a_f
 /// A full is decoded while its parts arrive, so the decoder meets damage before the checksum does.
 #[tokio::test]
 async fn a_full_of_several_parts_is_read_in_order_and_damage_in_any_of_them_is_named() {
-    let (live, backups) = (Member::started(Engine::Quorate).await, Backups::new());
+    let (live, backups) = (Member::started(Engine::Embedded).await, Backups::new());
     let mut value = vec![0; 1 << 20];
     for key in 0..11 {
         getrandom::fill(&mut value).unwrap();
@@ -324,7 +324,7 @@ async fn a_full_of_several_parts_is_read_in_order_and_damage_in_any_of_them_is_n
 
 #[tokio::test]
 async fn backups_expire_although_each_full_meets_a_drill() {
-    let (live, backups) = (Member::started(Engine::Quorate).await, Backups::new());
+    let (live, backups) = (Member::started(Engine::Embedded).await, Backups::new());
     let together = ["--full-schedule=*/3 * * * * *", "--drill-schedule=*/3 * * * * *"];
     let job = backups.start(&live, &[&together[..], &["--keep-days=0", "--keep-fulls=1"]].concat());
     let first = backups.objects(&job.wait_for(1, 1), "full").remove(0);
@@ -333,7 +333,7 @@ async fn backups_expire_although_each_full_meets_a_drill() {
 
 #[tokio::test]
 async fn backups_expire_without_a_new_full_and_after_a_failed_attempt() {
-    let (live, backups) = (Member::started(Engine::Quorate).await, Backups::new());
+    let (live, backups) = (Member::started(Engine::Embedded).await, Backups::new());
     let job = backups.start(&live, &["--no-drill", EACH_SECOND]);
     let state = job.wait_for(1, 1);
     let fulls = || backups.objects(&state, "full");
@@ -353,18 +353,18 @@ async fn backups_expire_without_a_new_full_and_after_a_failed_attempt() {
 
 #[tokio::test]
 async fn a_snapshot_does_not_wait_for_its_whole_timeout_if_the_member_falls_silent() {
-    let live = Member::started(Engine::Quorate).await;
+    let live = Member::started(Engine::Embedded).await;
     let client = Client::new(Duration::from_secs(600));
-    client.status(&live.client_url).await.unwrap();
+    client.status(&live.client).await.unwrap();
     live.signal(Signal::STOP);
-    let call = tokio::time::timeout(Duration::from_secs(60), client.snapshot(&live.client_url));
+    let call = tokio::time::timeout(Duration::from_secs(60), client.snapshot(&live.client));
     let result = call.await.expect("the call ends");
     assert!(matches!(result, Err(ClientError::Interrupted { .. })), "{result:?}");
 }
 
 #[tokio::test]
 async fn a_time_right_after_the_job_has_ended_gets_a_warning() {
-    let (live, backups) = (Member::started(Engine::Quorate).await, Backups::new());
+    let (live, backups) = (Member::started(Engine::Embedded).await, Backups::new());
     let job = backups.start(&live, QUIET);
     job.wait_for(1, put(&live, "a", "old").await);
     job.stop();

@@ -6,13 +6,14 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
+use quorate_testkit::member::{Engine, Member};
+
 use super::faults::QUIET;
 use super::support::{Backups, etcdctl};
-use crate::differential::member::{Engine, Member};
 
 #[tokio::test]
 async fn a_lost_key_is_reported_and_so_are_the_fulls_that_its_successor_cannot_read() {
-    let (live, backups) = (Member::started(Engine::Quorate).await, Backups::new());
+    let (live, backups) = (Member::started(Engine::Embedded).await, Backups::new());
     backups.replace_key();
     let job = backups.start(&live, &["--drill-schedule=@every 2s"]);
     job.wait_until(|it| it.ready && it.last_drill.is_some());
@@ -28,15 +29,15 @@ async fn a_lost_key_is_reported_and_so_are_the_fulls_that_its_successor_cannot_r
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_login_may_take_longer_than_other_calls() {
-    let (mut live, backups) = (Member::new(Engine::Quorate, "only"), Backups::new());
+    let (mut live, backups) = (Member::tuned(Engine::Embedded, "only"), Backups::new());
     live.start(&["--bcrypt-cost=4"]).wait_ready().await;
     for it in ["user add root:slowly", "role add root", "user grant-role root root", "auth enable"]
     {
         etcdctl(&live, it);
     }
     let relay = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let member = live.client_url.replace("http://", "");
-    live.client_url = format!("http://{}", relay.local_addr().unwrap());
+    let member = live.client.replace("http://", "");
+    live.client = format!("http://{}", relay.local_addr().unwrap());
     tokio::spawn(async move {
         while let Ok((client, _)) = relay.accept().await {
             tokio::spawn(delay_passwords(client, member.clone()));

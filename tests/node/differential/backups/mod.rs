@@ -13,18 +13,18 @@ use std::fs;
 
 use quorate_backup::format_time;
 use quorate_io::clock::Clock;
+use quorate_testkit::member::{Engine, Member, succeeded};
 
 use self::support::{Backups, etcdctl, put, read_all};
-use crate::differential::member::{Engine, Member, succeeded};
 
 #[tokio::test]
 async fn any_moment_of_quorate_is_restored_by_etcd() {
-    back_up_and_restore(Engine::Quorate, Engine::Etcd).await;
+    back_up_and_restore(Engine::Embedded, Engine::Etcd).await;
 }
 
 #[tokio::test]
 async fn any_moment_of_etcd_is_restored_by_quorate() {
-    back_up_and_restore(Engine::Etcd, Engine::Quorate).await;
+    back_up_and_restore(Engine::Etcd, Engine::Embedded).await;
 }
 
 async fn back_up_and_restore(engine: Engine, other_engine: Engine) {
@@ -50,7 +50,7 @@ async fn back_up_and_restore(engine: Engine, other_engine: Engine) {
 
     for (point, revision) in [(time, before), ((before + 1).to_string(), before + 1)] {
         backups.expect(&format!("export out.db --at={point}"), 0, &format!("revision {revision} "));
-        let mut restored = Member::new(other_engine, "restored");
+        let restored = Member::tuned(other_engine, "restored");
         succeeded(restored.restore(&backups.path("out.db"), &[]));
         restored.start(&[]).wait_ready().await;
         assert_eq!(read_all(&restored, 0).await, (revision, read_all(&live, revision).await.1));
@@ -70,7 +70,7 @@ async fn back_up_and_restore(engine: Engine, other_engine: Engine) {
     assert!(column(1).eq(["2", "4", "6", "7"]), "{found}");
     assert!(column(3).eq(["put", "put", "delete", "put"]), "{found}");
     assert_eq!(backups.run("get --prefix /app/"), "/app/a\nthird\n");
-    let undo = format!("get --prefix /app/ --at={before} --put --endpoints={}", live.client_url);
+    let undo = format!("get --prefix /app/ --at={before} --put --endpoints={}", live.client);
     let undone = backups.expect(&undo, 3, "Wrote 2 of 3");
     assert!(undone.contains("left out /app/a, because it has another value now"), "{undone}");
     backups.expect(&format!("{undo} --overwrite"), 0, "Wrote 1 of 3");
@@ -89,7 +89,7 @@ async fn back_up_and_restore(engine: Engine, other_engine: Engine) {
 
 #[tokio::test]
 async fn history_that_would_exceed_the_quota_is_left_out() {
-    let (live, backups) = (Member::started(Engine::Quorate).await, Backups::new());
+    let (live, backups) = (Member::started(Engine::Embedded).await, Backups::new());
     let job = backups.start(&live, &["--no-drill"]);
     job.wait_for(1, 1);
     for value in 0..10 {
@@ -103,8 +103,8 @@ async fn history_that_would_exceed_the_quota_is_left_out() {
     backups.expect("export out.db --quota-backend-bytes=200000", 0, "may refuse writes");
     let quota = "--quota-backend-bytes=2000000";
     backups.expect(&format!("export out.db {quota}"), 0, "the history is left out");
-    for engine in [Engine::Quorate, Engine::Etcd] {
-        let mut restored = Member::new(engine, "restored");
+    for engine in [Engine::Embedded, Engine::Etcd] {
+        let restored = Member::tuned(engine, "restored");
         succeeded(restored.restore(&backups.path("out.db"), &[]));
         restored.start(&[quota]).wait_ready().await;
         assert!(read_all(&restored, 0).await == (last + 1, read_all(&live, 0).await.1));
@@ -114,7 +114,7 @@ async fn history_that_would_exceed_the_quota_is_left_out() {
 
 #[tokio::test]
 async fn with_fulls_only_the_timeline_outlasts_a_compaction() {
-    let (live, backups) = (Member::started(Engine::Quorate).await, Backups::new());
+    let (live, backups) = (Member::started(Engine::Embedded).await, Backups::new());
     let job = backups.start(&live, &["--no-drill", "--changes-seconds=0", faults::EACH_SECOND]);
     job.wait_for(1, 1);
     put(&live, "a", "1").await;
@@ -128,14 +128,14 @@ async fn with_fulls_only_the_timeline_outlasts_a_compaction() {
 
 #[tokio::test]
 async fn a_cluster_with_authentication_is_backed_up_with_its_users() {
-    let (mut live, backups) = (Member::new(Engine::Quorate, "only"), Backups::new());
+    let (live, backups) = (Member::tuned(Engine::Embedded, "only"), Backups::new());
     live.start(&["--bcrypt-cost=4"]).wait_ready().await;
     for command in
         ["user add root:secret", "role add root", "user grant-role root root", "auth enable"]
     {
         etcdctl(&live, command);
     }
-    backups.expect(&format!("run --endpoints={}", live.client_url), 1, "--user with the role root");
+    backups.expect(&format!("run --endpoints={}", live.client), 1, "--user with the role root");
     let job = backups.start(&live, &["--user=root:secret"]);
     let first = job.wait_until(|it| it.last_drill.is_some());
     assert!(first.last_drill.unwrap().proven_restore().is_some(), "{}", job.log());

@@ -6,14 +6,15 @@ use std::os::unix::ffi::OsStrExt;
 
 use axum::response::IntoResponse;
 
+use quorate_testkit::member::{Engine, Member};
+
 use super::bucket::{Bucket, Quirk, count, refusal};
 use super::faults::QUIET;
 use super::support::{Backups, KEEP_ONE, etcdctl, put};
-use crate::differential::member::{Engine, Member};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_bucket_with_object_lock_and_foreign_names_is_restored_from() {
-    let live = Member::started(Engine::Quorate).await;
+    let live = Member::started(Engine::Embedded).await;
     let (bucket, backups, _) = Bucket::start(|it, _| {
         (it.method == "PUT" && !it.headers.contains_key("x-amz-checksum-sha256"))
             .then(|| refusal(400, "InvalidRequest", "Content-MD5 OR x-amz-checksum- is required"))
@@ -57,7 +58,7 @@ async fn a_snapshot_of_etcdctl_is_taken_from_a_bucket_unless_it_is_damaged() {
 
 #[tokio::test]
 async fn foreign_files_in_a_directory_are_ignored() {
-    let (live, backups) = (Member::started(Engine::Quorate).await, Backups::new());
+    let (live, backups) = (Member::started(Engine::Embedded).await, Backups::new());
     let job = backups.start(&live, QUIET);
     let timeline = job.wait_for(1, put(&live, "a", "1").await).timeline.unwrap();
     job.stop();
@@ -75,7 +76,7 @@ async fn foreign_files_in_a_directory_are_ignored() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_job_does_not_start_on_a_store_that_lacks_what_it_needs() {
     const TRUNCATED: &str = "<ListBucketResult><IsTruncated>true</IsTruncated></ListBucketResult>";
-    let live = Member::started(Engine::Quorate).await;
+    let live = Member::started(Engine::Embedded).await;
     let cases: [(Quirk, &str); 5] = [
         (|it, _| it.headers.remove("range").and(None), "cannot read a range"),
         (|it, _| it.uri.query().map(|_| "<ListBucketResult/>".into_response()), "is not listed"),
@@ -97,14 +98,14 @@ async fn a_job_does_not_start_on_a_store_that_lacks_what_it_needs() {
     ];
     for (quirk, expected) in cases {
         let (bucket, backups, _) = Bucket::start(quirk).await;
-        backups.expect(&format!("run --endpoints={}", live.client_url), 1, expected);
+        backups.expect(&format!("run --endpoints={}", live.client), 1, expected);
         assert_eq!(bucket.count("owner"), 0);
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn refused_deletions_only_warn_and_a_full_store_is_freed_at_the_start() {
-    let (mut live, flags) = (Member::started(Engine::Etcd).await, [QUIET, KEEP_ONE].concat());
+    let (live, flags) = (Member::started(Engine::Etcd).await, [QUIET, KEEP_ONE].concat());
     let (bucket, backups, _) = Bucket::start(|it, _| {
         it.headers.remove("if-none-match");
         (it.method == "DELETE" && it.uri.path().contains("/full/"))
@@ -133,9 +134,9 @@ async fn refused_deletions_only_warn_and_a_full_store_is_freed_at_the_start() {
     // An empty cluster with the same ID must not make room at the cost of the lost one.
     bucket.objects.lock().clone_from(&before);
     live.kill();
-    fs::remove_dir_all(live.dir.path().join("data")).unwrap();
+    fs::remove_dir_all(live.data()).unwrap();
     live.start(&[]).wait_ready().await;
-    let run = format!("run --endpoints={} {}", live.client_url, KEEP_ONE.join(" "));
+    let run = format!("run --endpoints={} {}", live.client, KEEP_ONE.join(" "));
     backups.expect(&run, 1, "nothing expires");
     assert!(*bucket.objects.lock() == before);
 }
@@ -168,7 +169,7 @@ async fn a_workload_identity_of_azure_needs_only_the_name_of_the_account() {
     let url = format!("http://{address}");
     let settings = format!("AZURE_AUTHORITY_HOST={url}\nAZURE_MSI_ENDPOINT={url}");
     fs::write(backups.path("env"), settings).unwrap();
-    let mut command = Engine::Quorate.tool();
+    let mut command = Engine::Embedded.tool();
     command.current_dir(backups.path("")).env("AZURE_FEDERATED_TOKEN_FILE", "token");
     command.envs([("AZURE_CLIENT_ID", "client"), ("AZURE_TENANT_ID", "tenant")]);
     command.args(["backup", "list", "--store=az://b", "--store-endpoint", &url]);

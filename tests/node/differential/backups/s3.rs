@@ -5,9 +5,9 @@ use std::fs;
 use axum::Router;
 use axum::http::{HeaderMap, StatusCode};
 use quorate_backup::{Store, StoreOptions};
+use quorate_testkit::member::{Engine, Member};
 
 use super::support::Backups;
-use crate::differential::member::{Engine, Member};
 
 /// `Store::open` sends no request, so this test cannot reach a metadata service even if it fails.
 #[test]
@@ -69,7 +69,7 @@ async fn expired_credentials_are_named_without_their_token() {
     }
     assert!(!backups.path("restored.db").exists());
 
-    let live = Member::started(Engine::Quorate).await;
+    let live = Member::started(Engine::Embedded).await;
     let job = backups.start(&live, &["--retry-start"]);
     let state = job.wait_until(|it| it.problems.contains_key("store"));
     assert!(!state.ready && state.problems["store"].contains(expected), "{state:?}");

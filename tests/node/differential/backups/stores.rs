@@ -13,12 +13,12 @@ use axum::http::{HeaderValue, Method};
 use axum::response::Response;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use hyper_util::rt::TokioIo;
+use quorate_testkit::member::{Engine, Member, succeeded};
 use quorate_testkit::ports::free_port;
 use ring::hmac;
 
 use super::faults::{EACH_SECOND, QUIET};
 use super::support::{Backups, KEEP_ONE, Process, S3_CREDENTIALS, etcdctl, put, serve};
-use crate::differential::member::{Engine, Member, succeeded};
 
 /// A full of this size is uploaded and downloaded in three parts.
 const MULTIPART_MIB: i64 = 11;
@@ -208,7 +208,7 @@ async fn versitygw_keeps_the_backups_through_an_outage_and_new_credentials() {
     };
     let server = start_server("hidden-one");
     live.wait_until(async || TcpStream::connect(&address).is_ok()).await;
-    let run = format!("run --endpoints={}", live.client_url);
+    let run = format!("run --endpoints={}", live.client);
     set_secret("hidden-wrong");
     assert!(!backups.expect(&run, 1, "403 Forbidden (SignatureDoesNotMatch)").contains("hidden"));
     set_secret("hidden-one");

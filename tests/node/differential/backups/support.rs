@@ -12,11 +12,10 @@ use age::secrecy::ExposeSecret;
 use quorate_backup::JobState;
 use quorate_io::proto::etcdserverpb::{PutRequest, RangeRequest};
 use quorate_io::proto::mvccpb::KeyValue;
+use quorate_testkit::member::{Engine, Member, succeeded};
 use quorate_testkit::ports::free_port;
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
-
-use crate::differential::member::{Engine, Member, succeeded};
 
 pub const S3_CREDENTIALS: &str = "AWS_ACCESS_KEY_ID=hidden-id\nAWS_SECRET_ACCESS_KEY=hidden-one";
 pub const KEEP_ONE: &[&str] = &["--keep-days=0", "--keep-fulls=1"];
@@ -66,7 +65,7 @@ impl Backups {
     }
 
     fn command(&self, arguments: &str) -> Command {
-        let mut command = Engine::Quorate.tool();
+        let mut command = Engine::Embedded.tool();
         command.current_dir(&self.dir).arg("backup").args(arguments.split_whitespace());
         command.args(self.store_flags.split(' ')).arg("--scratch-dir=scratch");
         command.args(self.path("key").exists().then_some("--identity-file=key"));
@@ -89,7 +88,7 @@ impl Backups {
 
     #[track_caller]
     pub fn assert_equal_to(&self, member: &Member) {
-        self.expect(&format!("verify --endpoints={}", member.client_url), 0, "equal to");
+        self.expect(&format!("verify --endpoints={}", member.client), 0, "equal to");
     }
 
     pub fn start(&self, member: &Member, flags: &[&str]) -> Job {
@@ -99,7 +98,7 @@ impl Backups {
     /// Starts a job with these environment variables.
     pub fn start_with(&self, member: &Member, flags: &[&str], variables: &[(&str, &Path)]) -> Job {
         let address = format!("127.0.0.1:{}", free_port("127.0.0.1"));
-        let (url, log) = (&member.client_url, self.path(&format!("{address}.log")));
+        let (url, log) = (&member.client, self.path(&format!("{address}.log")));
         let mut command = self.command(&format!("run --endpoints={url} --state-listen={address}"));
         command.envs(variables.iter().copied());
         let has_period = flags.iter().any(|it| it.starts_with("--changes-seconds"));

@@ -4,14 +4,14 @@ use std::fs;
 
 use quorate_backup::{Point, Schedule, format_time, parse_time};
 use quorate_io::clock::Clock;
+use quorate_testkit::member::{Engine, Member};
 use quorate_testkit::power::Power;
 
 use super::support::{Backups, put};
-use crate::differential::member::{Engine, Member};
 
 #[tokio::test]
 async fn fulls_and_drills_go_on_after_the_clock_was_a_year_ahead() {
-    let (live, backups) = (Member::started(Engine::Quorate).await, Backups::new());
+    let (live, backups) = (Member::started(Engine::Embedded).await, Backups::new());
     let revision = put(&live, "a", "1").await;
     let job = backups.start(&live, &[]);
     let timeline = job.wait_until(|it| it.last_drill.is_some()).timeline.unwrap();

@@ -8,18 +8,16 @@ mod keys;
 mod pki;
 mod store;
 
-use std::process::Command;
-
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use quorate_io::tls::{CaFile, HttpVersions, Tls, accept};
-use quorate_testkit::lone_etcd::{LoneEtcd, urls};
+use quorate_testkit::member::{Engine, Member, free_url};
+use quorate_testkit::process::Ran;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
 use self::pki::{Chain, Pki};
-use crate::differential::member::Engine;
 
 const VERSIONS: [&str; 2] = ["-tls1_3", "-tls1_2"];
 
@@ -92,10 +90,10 @@ async fn compare(table: &str, flag: &str) {
     let rows = lines.map(|it| it.split(" | ").collect::<Vec<_>>());
     let rows: Vec<_> = rows.filter_map(|it| Some((it[0], it[1], pki.chain(&it[2..])?))).collect();
     let own = pki.chain(&["subjectAltName=IP:127.0.0.1"]).unwrap();
-    let mut node = Engine::Quorate.tool();
-    node.arg("node");
-    let ((_ours, ours), (_theirs, theirs)) =
-        tokio::join!(start(node, &pki, &own, flag), start(etcd(), &pki, &own, flag));
+    let ((_ours, ours), (_theirs, theirs)) = tokio::join!(
+        start(Engine::Embedded, &pki, &own, flag),
+        start(Engine::Etcd, &pki, &own, flag)
+    );
     let (cas, go) = (CaFile::read(&pki.file("cas.pem")).unwrap(), go_minor_version());
     let mut faults = Vec::new();
     for (name, verdict, chain) in rows {
@@ -118,34 +116,29 @@ async fn compare(table: &str, flag: &str) {
     assert!(faults.is_empty(), "{}", faults.join("\n"));
 }
 
-fn etcd() -> Command {
-    Command::new(std::env::var("ETCD").unwrap_or_else(|_| "etcd".to_owned()))
-}
-
 fn go_minor_version() -> u32 {
-    let text = String::from_utf8(etcd().arg("--version").output().unwrap().stdout).unwrap();
+    let text = Ran::of(Engine::Etcd.program(), &["--version"]).stdout;
     let version = text.split_once("go1.").unwrap().1;
     version.split(|it: char| !it.is_ascii_digit()).next().unwrap().parse().unwrap()
 }
 
 /// Starts a member with TLS on the port to which `flag` applies, and returns that port's address.
-async fn start(command: Command, pki: &Pki, own: &Chain, flag: &str) -> (LoneEtcd, String) {
-    let ([client, mut peer], address) = (urls(), urls()[0].replace("http://", ""));
-    // A single member waits for one election before it serves.
-    let mut flags =
-        [flag, "--heartbeat-interval=20", "--election-timeout=200"].map(str::to_owned).to_vec();
+async fn start(engine: Engine, pki: &Pki, own: &Chain, flag: &str) -> (Member, String) {
+    let (mut member, address) = (Member::new(engine, "default"), free_url().replace("http://", ""));
     let prefix = if flag.starts_with("--peer-") {
-        peer = format!("https://{address}");
+        member.peer = format!("https://{address}");
         "--peer-"
     } else {
-        flags.push(format!("--listen-client-urls={client},https://{address}"));
+        member.flags.push(format!("--listen-client-urls={},https://{address}", member.client));
         "--"
     };
     for (name, file) in [("cert", &*own.certificates), ("key", &own.key), ("trusted-ca", "cas.pem")]
     {
-        flags.push(format!("{prefix}{name}-file={}", pki.file(file).path.display()));
+        member.flags.push(format!("{prefix}{name}-file={}", pki.file(file).path.display()));
     }
-    (LoneEtcd::start_as(command, &[client, peer], &flags).await, address)
+    // A single member waits for one election before it serves.
+    member.start(&[flag, "--heartbeat-interval=20", "--election-timeout=200"]).wait_ready().await;
+    (member, address)
 }
 
 /// Whether a request is answered. At security level 0, openssl presents even the weakest chain.

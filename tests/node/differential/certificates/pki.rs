@@ -12,9 +12,8 @@ use std::fs;
 use std::process::Command;
 
 use quorate_io::tls::TlsFile;
+use quorate_testkit::member::succeeded;
 use tempfile::TempDir;
-
-use crate::differential::member::succeeded;
 
 const CONFIG: &str = "[empty]\n[corp]\nO=corp\n[ca]\ndefault_ca=own\n[own]\ndatabase=index\n\
     serial=serial\nnew_certs_dir=.\npolicy=empty\ndefault_md=sha256\n\

@@ -1,12 +1,12 @@
 //! The certificates of a backup store, and of the services beside it.
 
 use quorate_io::tls::{KeyPairFiles, Tls, TlsSettings, https_config};
+use quorate_testkit::member::Engine;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 
 use super::pki::{Chain, Pki};
 use super::serve;
-use crate::differential::member::Engine;
 
 const HOSTS: &str = "subjectAltName=IP:127.0.0.1,DNS:localhost";
 
@@ -26,7 +26,7 @@ async fn a_store_may_be_its_own_ca_but_may_not_have_an_expired_one() {
     ] {
         let chain = pki.chain(descriptions).unwrap();
         let address = serve_with(&pki, &chain).await;
-        let mut list = Engine::Quorate.tool();
+        let mut list = Engine::Embedded.tool();
         list.env_clear().env("AWS_ACCESS_KEY_ID", "dummy-id").env("AWS_SECRET_ACCESS_KEY", "dummy");
         list.args([
             "backup",

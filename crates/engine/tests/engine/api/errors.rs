@@ -239,7 +239,8 @@ async fn what_is_not_built_says_so() {
 }
 
 #[tokio::test]
-async fn a_store_that_is_full_says_so_and_raises_the_alarm() {
+#[ignore = "needs etcd"]
+async fn a_store_that_is_full_says_so_and_raises_the_alarm_that_a_real_etcdctl_disarms() {
     let served = Served::start_with(ApiOptions::default(), 4096).await;
     let channel = served.channel().await;
     let mut kv = KvClient::new(channel.clone());

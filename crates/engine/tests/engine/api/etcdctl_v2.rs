@@ -81,7 +81,8 @@ async fn ctl(served: &Served, args: &[&str]) -> (Option<i32>, String) {
 }
 
 #[tokio::test]
-async fn etcdctl_of_version_2_manages_the_members() {
+#[ignore = "needs etcd"]
+async fn etcdctl_of_version_2_manages_the_members_as_with_a_real_etcd() {
     let served = Served::start().await;
     let url = served.url();
     let own = format!(

@@ -5,7 +5,6 @@
 mod bytes;
 mod connections;
 mod errors;
-mod etcdctl;
 mod etcdctl_v2;
 mod http;
 mod keys;
@@ -13,6 +12,7 @@ mod large_responses;
 mod leases;
 mod limits;
 mod maintenance;
+mod real_etcdctl;
 mod reflection;
 mod snapshot;
 mod stalled;

@@ -12,11 +12,12 @@ use prost::Message;
 use prost::bytes::Bytes;
 use quorate_engine::api::ApiOptions;
 use quorate_engine::apply::NO_QUOTA;
+use quorate_io::proto::etcdserverpb::kv_client::KvClient;
 use quorate_io::proto::etcdserverpb::{PutRequest, RangeRequest, RangeResponse};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::api::support::{PATIENCE, Served};
+use crate::api::support::{self, PATIENCE, Served};
 
 const PUT: &str = "/etcdserverpb.KV/Put";
 const RANGE: &str = "/etcdserverpb.KV/Range";
@@ -92,7 +93,7 @@ async fn a_request_is_answered_the_same_in_one_frame_and_in_pieces() {
     let get = |key: &'static str, revision| {
         RangeRequest { key: key.into(), revision, ..Default::default() }.encode_to_vec()
     };
-    served.ctl(&["put", "a", "b"]).await;
+    KvClient::new(served.channel().await).put(support::put("a", "b")).await.unwrap();
 
     let found = asked(&served, RANGE, &[], &framed(0, &get("a", 0))).await;
     assert_eq!(found.trailers, [("grpc-status".to_owned(), b"0".to_vec())]);

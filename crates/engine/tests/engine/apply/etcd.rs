@@ -11,7 +11,7 @@ use quorate_engine::apply::{Operation, OperationResponse};
 use quorate_io::proto::etcdserverpb::kv_client::KvClient;
 use quorate_io::proto::etcdserverpb::lease_client::LeaseClient;
 use quorate_io::proto::etcdserverpb::{LeaseTimeToLiveRequest, ResponseHeader};
-use quorate_testkit::lone_etcd::LoneEtcd;
+use quorate_testkit::member::{Engine, Member};
 use tonic::Status;
 use tonic::transport::Channel;
 
@@ -20,16 +20,17 @@ use crate::apply::ops::{MAX_TXN_OPS, Op, calm_sequence, corners};
 use crate::apply::subject::{Answer, Subject};
 
 struct Etcd {
-    _process: LoneEtcd,
+    _process: Member,
     keys: KvClient<Channel>,
     leases: LeaseClient<Channel>,
 }
 
 impl Etcd {
     async fn start() -> Etcd {
-        let etcd = LoneEtcd::start(&[format!("--max-txn-ops={MAX_TXN_OPS}")]).await;
-        let keys = KvClient::new(etcd.channel.clone());
-        let leases = LeaseClient::new(etcd.channel.clone());
+        let etcd = Member::new(Engine::Etcd, "default");
+        etcd.start(&[&format!("--max-txn-ops={MAX_TXN_OPS}")]).wait_ready().await;
+        let keys = etcd.kv();
+        let leases = LeaseClient::new(etcd.channel());
         Etcd { _process: etcd, keys, leases }
     }
 
@@ -89,6 +90,7 @@ fn said(fault: ApiError) -> (String, String) {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn every_answer_is_that_of_a_real_etcd() {
     let mut runner = TestRunner::default();
     let rounds = std::env::var("ROUNDS").map_or(3, |it| it.parse().unwrap());

@@ -49,6 +49,7 @@ fn checks_the_store_and_continues_until_it_is_killed() {
 }
 
 fn lose_power_before_each_sync(original: &Path, work: &str) {
+    let power = Power::new();
     for sync in 1.. {
         for loss in [Loss::All, Loss::Part(sync)] {
             // The loss is played from a journal, so real syncs would only take time.
@@ -64,7 +65,7 @@ fn lose_power_before_each_sync(original: &Path, work: &str) {
                 child.env("PATH", dir.path());
                 child
             });
-            Power::new().on(&mut interrupted, &disk, &undo);
+            power.on(&mut interrupted, &disk, &undo);
             let first = interrupted
                 .env("PL_LAST_SYNC", sync.to_string())
                 .env("PL_SYNC_MICROS", "0")

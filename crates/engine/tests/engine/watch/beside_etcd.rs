@@ -20,7 +20,7 @@ use quorate_io::proto::etcdserverpb::{
     WatchCreateRequest, WatchRequest,
 };
 use quorate_io::proto::mvccpb::Event;
-use quorate_testkit::lone_etcd::LoneEtcd;
+use quorate_testkit::member::{Engine, Member};
 use tonic::transport::Channel;
 
 use crate::watch::support::{Served, Watching, bytes, watch};
@@ -253,14 +253,16 @@ async fn level(theirs: &mut Side, ours: &mut Side) {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn every_watch_hears_what_it_hears_of_a_real_etcd() {
     let mut runner = TestRunner::default();
     let rounds = std::env::var("ROUNDS").map_or(1, |it| it.parse().unwrap());
     let (mut watches, mut events, mut compacted) = (0, 0, 0);
     for round in 0..rounds {
-        let etcd = LoneEtcd::start(&[]).await;
+        let etcd = Member::new(Engine::Etcd, "default");
+        etcd.start(&[]).wait_ready().await;
         let served = Served::start().await;
-        let mut theirs = Side::new(etcd.channel.clone()).await;
+        let mut theirs = Side::new(etcd.channel()).await;
         let mut ours = Side::new(served.channel().await).await;
         let ops = prop::collection::vec(op(), 200..201).new_tree(&mut runner).unwrap().current();
         for (number, op) in ops.iter().enumerate() {

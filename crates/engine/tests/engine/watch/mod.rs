@@ -4,9 +4,9 @@
 
 mod batches;
 mod beside_etcd;
-mod etcdctl;
 mod many;
 mod model;
+mod real_etcdctl;
 mod slow;
 mod stream;
 mod support;

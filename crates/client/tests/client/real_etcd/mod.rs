@@ -13,5 +13,4 @@ mod wire_kv;
 mod wire_lease;
 mod wire_lock;
 mod wire_maintenance;
-mod wire_new;
 mod wire_watch;

@@ -14,7 +14,7 @@ use tokio::sync::mpsc;
 use tonic::Streaming;
 use tonic::transport::Channel;
 
-use crate::grpc::etcd::{Etcd, PATIENCE, connect, feed};
+use crate::real_etcd::etcd::{Etcd, PATIENCE, connect, feed};
 
 struct Watch {
     requests: mpsc::Sender<WatchRequest>,
@@ -58,6 +58,7 @@ fn put(key: &'static str, value: impl Into<Bytes>) -> PutRequest {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn changes_are_followed_from_the_past_on_until_cancelled() {
     let etcd = Etcd::start(1).await;
     let channel = connect(&etcd).await;
@@ -144,6 +145,7 @@ async fn changes_are_followed_from_the_past_on_until_cancelled() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn a_large_answer_comes_in_fragments_when_asked_for() {
     let etcd = Etcd::start(1).await;
     let channel = connect(&etcd).await;

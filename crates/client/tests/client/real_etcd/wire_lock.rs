@@ -11,9 +11,10 @@ use quorate_io::proto::v3electionpb::{
 use quorate_io::proto::v3lockpb::lock_client::LockClient;
 use quorate_io::proto::v3lockpb::{LockRequest, UnlockRequest};
 
-use crate::grpc::etcd::{Etcd, connect};
+use crate::real_etcd::etcd::{Etcd, connect};
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn a_lock_is_held_by_one_at_a_time() {
     let etcd = Etcd::start(1).await;
     let channel = connect(&etcd).await;
@@ -36,6 +37,7 @@ async fn a_lock_is_held_by_one_at_a_time() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn an_election_is_won_observed_and_given_up() {
     let etcd = Etcd::start(1).await;
     let channel = connect(&etcd).await;

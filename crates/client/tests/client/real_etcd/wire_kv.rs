@@ -14,7 +14,7 @@ use quorate_io::proto::etcdserverpb::{
 use tonic::Code;
 use tonic::transport::Channel;
 
-use crate::grpc::etcd::{Etcd, connect};
+use crate::real_etcd::etcd::{Etcd, connect};
 
 fn bytes(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())
@@ -38,6 +38,7 @@ async fn read(kv: &mut KvClient<Channel>, request: RangeRequest) -> RangeRespons
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn keys_are_written_read_in_every_way_deleted_and_compacted() {
     let etcd = Etcd::start(1).await;
     let channel = connect(&etcd).await;
@@ -118,6 +119,7 @@ async fn keys_are_written_read_in_every_way_deleted_and_compacted() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn a_transaction_compares_by_everything_and_nests() {
     use CompareResult::{Equal, Greater, Less, NotEqual};
     use CompareTarget::{Create, Lease, Mod, Value, Version};

@@ -6,11 +6,12 @@ use quorate_client::{Client, Refusal, peer};
 use quorate_cluster::{ClusterId, MemberId, Role, founding_cluster_id, founding_member_id};
 use tokio::time::{Instant, sleep};
 
-use crate::grpc::etcd::{Etcd, PATIENCE, until};
+use crate::real_etcd::etcd::{Etcd, PATIENCE, until};
 
 const NOBODY: MemberId = MemberId(0xdead);
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn agreeing_on_nothing_is_an_entry_of_the_log_and_no_revision() {
     let etcd = Etcd::start(1).await;
     let client = Client::new(PATIENCE);
@@ -23,6 +24,7 @@ async fn agreeing_on_nothing_is_an_entry_of_the_log_and_no_revision() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn a_learner_is_added_caught_up_promoted_and_removed() {
     let mut etcd = Etcd::start(3).await;
     let client = Client::new(PATIENCE);
@@ -82,6 +84,7 @@ async fn a_learner_is_added_caught_up_promoted_and_removed() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn the_list_has_the_ids_urls_and_leader_that_etcd_gives() {
     let etcd = Etcd::start(3).await;
     let client = Client::new(PATIENCE);
@@ -129,6 +132,7 @@ async fn the_list_has_the_ids_urls_and_leader_that_etcd_gives() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn a_moved_member_and_a_moved_leader_are_told_apart_from_impossible_ones() {
     let etcd = Etcd::start(3).await;
     let client = Client::new(PATIENCE);
@@ -159,6 +163,7 @@ async fn a_moved_member_and_a_moved_leader_are_told_apart_from_impossible_ones()
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn a_voter_is_added_by_hand_and_then_counts_as_unstarted() {
     let etcd = Etcd::start(1).await;
     let client = Client::new(PATIENCE);

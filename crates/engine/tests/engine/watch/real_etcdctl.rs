@@ -43,6 +43,7 @@ async fn until_watched(served: &Served, count: i64) {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn etcdctl_watches_keys_prefixes_and_history() {
     let served = Served::start().await;
     served.put("a", "0");
@@ -61,6 +62,7 @@ async fn etcdctl_watches_keys_prefixes_and_history() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn etcdctl_is_told_that_its_history_is_gone() {
     let served = Served::start().await;
     served.put("a", "0");

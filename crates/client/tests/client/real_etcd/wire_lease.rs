@@ -8,9 +8,10 @@ use quorate_io::proto::etcdserverpb::{
 };
 use tonic::Code;
 
-use crate::grpc::etcd::{Etcd, connect, feed};
+use crate::real_etcd::etcd::{Etcd, connect, feed};
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn a_lease_is_granted_listed_renewed_and_revoked_with_its_keys() {
     let etcd = Etcd::start(1).await;
     let channel = connect(&etcd).await;

@@ -6,7 +6,7 @@ use quorate_client::{Client, ClientError, Refusal};
 use quorate_cluster::MemberId;
 use tokio::time::{Instant, sleep};
 
-use crate::grpc::etcd::{Etcd, PATIENCE, until};
+use crate::real_etcd::etcd::{Etcd, PATIENCE, until};
 
 /// Enough for a healthy call on a busy machine, and far below the deadlines that nobody is to wait
 /// for.
@@ -14,8 +14,9 @@ const PROMPT: Duration = Duration::from_secs(5);
 
 /// Safety 5: without a quorum the list is unknown, whatever a lone member says.
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn safety_5_a_lone_member_cannot_vouch_for_the_list_it_still_tells() {
-    let mut etcd = Etcd::start(3).await;
+    let etcd = Etcd::start(3).await;
     let client = Client::new(Duration::from_secs(1));
     let patient = Client::new(PATIENCE);
     let before = until(async || client.linearizable_members(&etcd.clients()).await, |_| true).await;
@@ -72,6 +73,7 @@ async fn safety_5_a_lone_member_cannot_vouch_for_the_list_it_still_tells() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn a_frozen_member_times_out_alone_and_thaws_without_delay() {
     let etcd = Etcd::start(3).await;
     let client = Client::new(Duration::from_secs(10));
@@ -113,8 +115,9 @@ async fn a_frozen_member_times_out_alone_and_thaws_without_delay() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn a_dead_member_is_told_from_a_broken_call() {
-    let mut etcd = Etcd::start(3).await;
+    let etcd = Etcd::start(3).await;
     let client = Client::new(Duration::from_secs(20));
     // The leader stays for now: an election would take its own time.
     let (leader, dead) = etcd.leader_and_follower().await;
@@ -156,6 +159,7 @@ async fn a_dead_member_is_told_from_a_broken_call() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn many_calls_share_one_connection() {
     let etcd = Etcd::start(1).await;
     let client = Client::new(PATIENCE);
@@ -173,10 +177,11 @@ async fn many_calls_share_one_connection() {
     assert_eq!(keys.len(), 110);
     assert_eq!(keys[0], b"k1.0");
     assert_eq!(client.count_keys(&endpoint, b"", false).await.unwrap(), 200);
-    assert_eq!(connections_of_ours(etcd.host()), 1);
+    assert_eq!(connections_of_ours(&etcd.host()), 1);
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn members_that_agree_have_equal_hashes_and_a_full_store_says_so() {
     let etcd = Etcd::start_with(3, &["--quota-backend-bytes", "262144"]).await;
     let client = Client::new(PATIENCE);

@@ -16,7 +16,7 @@ use quorate_io::proto::etcdserverpb::{
 };
 use tonic::{Code, Request};
 
-use crate::grpc::etcd::{Etcd, PATIENCE, connect};
+use crate::real_etcd::etcd::{Etcd, PATIENCE, connect};
 
 fn user(name: &str, password: &str) -> AuthUserAddRequest {
     let (name, password) = (name.to_owned(), password.to_owned());
@@ -30,6 +30,7 @@ fn with_token<T>(token: &str, message: T) -> Request<T> {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn users_and_roles_come_to_count_and_go_again() {
     let etcd = Etcd::start(1).await;
     let channel = connect(&etcd).await;

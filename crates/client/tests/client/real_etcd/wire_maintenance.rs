@@ -15,9 +15,10 @@ use quorate_io::proto::health::health_check_response::ServingStatus;
 use quorate_io::proto::health::health_client::HealthClient;
 use tonic::Code;
 
-use crate::grpc::etcd::{Etcd, connect};
+use crate::real_etcd::etcd::{Etcd, connect};
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn a_member_is_looked_after_with_every_call() {
     let etcd = Etcd::start(1).await;
     let channel = connect(&etcd).await;
@@ -97,6 +98,7 @@ async fn wait_until_applied(etcd: &Etcd) {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn the_member_list_travels_whole() {
     let etcd = Etcd::start(1).await;
     let mut cluster = ClusterClient::new(connect(&etcd).await);

@@ -8,6 +8,7 @@ use crate::api::support::{Served, put};
 const CLUSTER: &str = "e531d2f7f342a2d1";
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn keys_leases_and_alarms() {
     let served = Served::start().await;
     assert_eq!(served.ctl(&["put", "a:b", "x"]).await, "OK\n");
@@ -47,6 +48,7 @@ async fn keys_leases_and_alarms() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn a_transaction_by_standard_input() {
     let served = Served::start().await;
     served.ctl(&["put", "k", "old"]).await;
@@ -61,6 +63,7 @@ async fn a_transaction_by_standard_input() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn members() {
     let served = Served::start().await;
     let url = served.url();
@@ -95,6 +98,7 @@ async fn members() {
 
 /// These send `http://HOST:PORT` as `:authority`.
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn the_calls_whose_authority_is_none() {
     let served = Served::start().await;
     let url = served.url();
