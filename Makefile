@@ -68,9 +68,9 @@ package: prepare-build ## A .deb and a static tarball for hosts, in target/packa
 
 bench: prepare ## The benchmarks, beside the newest etcd. Needs Go
 	@$(if $(ARGS),,sh scripts/bench-kube.sh)
-	@etcds=$${QUORATE_RACE_BASELINES:-$$(sh scripts/build-etcd.sh)/etcd} && \
-		static=$$(sh scripts/build-static.sh) && export QUORATE_TEST_BINARY=$${static%/*}/with-symbols/quorate && \
-		QUORATE_RACE_BASELINES=$$etcds RUSTFLAGS="$${RUSTFLAGS:-}" cargo bench --locked -p quorate $(ARGS)
+	@etcd=$${QUORATE_BENCH_ETCD:-$$(sh scripts/build-etcd.sh)/etcd} && static=$$(sh scripts/build-static.sh) && \
+		QUORATE_BENCH_ETCD=$$etcd QUORATE_TEST_BINARY=$${static%/*}/with-symbols/quorate RUSTFLAGS="$${RUSTFLAGS:-}" \
+		cargo bench --locked -p quorate --bench engine -- $(ARGS)
 
 generate: prepare-build ## Write crds/ anew from the Rust types, and what is made from it. Needs helm
 	cargo build --locked --bins --examples

@@ -11,7 +11,7 @@ use quorate_testkit::wait::{eventually, now, throughout};
 on_both_engines![
     a_member_removed_by_hand_joins_again_under_a_new_id,
     the_leader_removed_by_hand_with_the_old_api_joins_again_under_a_new_id,
-    a_member_added_by_hand_that_never_starts_is_removed_after_a_minute,
+    a_member_added_by_hand_that_never_starts_is_removed_after_its_delay,
     a_member_added_by_hand_at_a_wanted_nodes_url_is_adopted,
     a_stranger_that_joined_and_runs_is_named_but_never_removed,
     a_peer_url_changed_by_hand_is_put_right,
@@ -125,17 +125,18 @@ fn the_leader_removed_by_hand_with_the_old_api_joins_again_under_a_new_id(engine
     cluster.verify(writer).none_failed();
 }
 
-fn a_member_added_by_hand_that_never_starts_is_removed_after_a_minute(engine: Engine) {
-    let cluster = Cluster::ready_on(engine, 3);
-    let before = cluster.members();
+fn a_member_added_by_hand_that_never_starts_is_removed_after_its_delay(engine: Engine) {
+    let cluster = Cluster::declared_on(engine, 3);
+    cluster.start_up(&[("QUORATE_TEST_DELAYS", r#"{"foreignMemberStartMs": 12000}"#)]);
+    let before = cluster.healed();
     let (writer, history) = (cluster.writer(), cluster.history());
     let url = format!("http://{}:2380", cluster.addresses.host(77));
     let begun = now();
     let added = added_by_hand(&cluster, "nobody", &url);
-    throughout("its time to start", Duration::from_secs(45), || {
+    throughout("its time to start", Duration::from_secs(9), || {
         let listed = cluster.answered().members.iter().any(|member| member.id == added);
         // A look may itself take long.
-        let is_due = begun.elapsed() >= Duration::from_mins(1);
+        let is_due = begun.elapsed() >= Duration::from_secs(12);
         if listed || is_due { Ok(()) } else { Err("it was removed too early") }
     });
     let after = cluster.healed();

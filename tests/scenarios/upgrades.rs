@@ -118,7 +118,7 @@ fn an_upgrade_waits_for_a_full_and_goes_back_to_the_former_binary_if_it_fails(en
     let backup =
         format!("store: {{path: {}}}, changesSeconds: 0, drillSchedule: never", store.display());
     cluster.declare(&[&format!("backup: {{{backup}}}")]);
-    cluster.start_up(&[]);
+    cluster.start_up(&[("QUORATE_TEST_DELAYS", r#"{"canaryStartMs": 5000}"#)]);
     cluster.told_in_order(&["nothing is known to be restorable"]);
     let (members, writer, before) = (cluster.members(), cluster.writer(), engines(&cluster));
     install(&etcd, PANICS);
