@@ -1,20 +1,57 @@
 #!/bin/sh
-# Runs the end-to-end tests of the operator in the cluster that KUBECONFIG names, with static images
-# that are made here. scripts/with-kind.sh makes such a cluster and describes the variables.
-# Arguments are passed to the tests.
+# Makes the images and runs the end-to-end tests of the operator, in the Kubernetes that
+# scripts/with-kind.sh or scripts/e2e-testbed.sh has started.
+#
+# Arguments are passed to the tests. Without arguments all tests run, and then the operator's calls in
+# the API server's audit log are compared with its permissions. With --few-images as the first
+# argument, neither an S3 server nor an upstream etcd is built, unless a variable asks for etcd.
+#
+#     QUORATE_E2E_ARCHIVES         archives of images to use instead of making them, separated by colons
+#     QUORATE_E2E_ENGINE=etcd      the clusters run an upstream etcd
+#     QUORATE_E2E_ETCD_RELEASES    the versions of etcd for the test of its upgrade
+#     QUORATE_E2E_THREADS          how many scenarios run at a time, if they disturb no other [1]
+#     QUORATE_FORMER               the program of the last release, for the test of an upgrade from it
+#
+# scripts/make-test-images.sh and tests/e2e/main.rs list more variables.
 set -eu
 cd "$(dirname "$0")/.."
 PATH="${CARGO_HOME:-$HOME/.cargo}/bin:$PATH"
-target=${CARGO_TARGET_DIR:-target}
+etcd_version=3.6.18
 
-quorate=$(sh scripts/build-static.sh)
-writer=$(sh scripts/build-static.sh --example quorate-e2e-writer)
-sh scripts/make-image.sh --tag quorate-e2e-writer:dev --output "$target/image/writer.tar" \
-    --binary "$writer"
-# The same program under another tag, for the tests that change a cluster's image.
-sh scripts/make-image.sh --tag quorate:next --output "$target/image/next.tar" --binary "$quorate"
-QUORATE_E2E_IMAGE=$QUORATE_IMAGE
-QUORATE_E2E_ARCHIVES=$target/image/writer.tar:$target/image/next.tar
-QUORATE_E2E_LOAD=$QUORATE_LOAD_IMAGE
-export QUORATE_E2E_IMAGE QUORATE_E2E_ARCHIVES QUORATE_E2E_LOAD
-cargo test --locked --test e2e -- --nocapture --test-threads=1 "$@"
+few_images=
+if [ "${1:-}" = --few-images ]; then
+    few_images=1
+    shift
+fi
+
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+trap 'exit 129' HUP
+trap 'exit 130' INT
+trap 'exit 143' TERM
+
+# Has an image made, and names it to the tests: add_image VARIABLE IMAGE
+add_image() {
+    export "$1=$2"
+    case " $images " in *" $2 "*) ;; *) images="$images $2" ;; esac
+}
+
+if [ -z "${QUORATE_E2E_ARCHIVES:-}" ]; then
+    images="quorate:dev quorate:next quorate-e2e-writer:dev"
+    [ -z "${QUORATE_FORMER:-}" ] || add_image QUORATE_E2E_FORMER quorate:former
+    [ -n "$few_images" ] || add_image QUORATE_E2E_S3 versitygw:e2e
+    if [ -z "$few_images" ] || [ "${QUORATE_E2E_ENGINE:-}" = etcd ]; then
+        add_image QUORATE_E2E_ETCD "etcd:$etcd_version"
+    fi
+    for release in ${QUORATE_E2E_ETCD_RELEASES:-}; do
+        add_image "QUORATE_E2E_ETCD_$(echo "${release%.*}" | tr . _)" "etcd:$release"
+    done
+    # shellcheck disable=SC2086 # The variable is a list of arguments.
+    sh scripts/make-test-images.sh "$work" $images >"$work/archives"
+    QUORATE_E2E_ARCHIVES=$(paste -s -d : "$work/archives")
+    export QUORATE_E2E_ARCHIVES
+fi
+
+e2e() { cargo test --locked --test e2e -- --nocapture --test-threads="${QUORATE_E2E_THREADS:-1}" "$@"; }
+e2e "$@"
+if [ $# = 0 ]; then e2e --ignored nothing_was_refused; fi

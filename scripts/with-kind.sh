@@ -1,17 +1,11 @@
 #!/bin/sh
-# Runs a command with a new kind cluster that has the operator's image, and deletes the cluster
-# afterwards. The command gets these variables:
+# Runs a command with a new kind cluster that is set up for the end-to-end tests, and deletes the
+# cluster afterwards. The command gets KUBECONFIG and the variables with which the tests find the
+# cluster, its container engine and its audit log (tests/e2e/main.rs).
 #
-#     KUBECONFIG               the configuration for kubectl
-#     QUORATE_IMAGE            the name of the operator's image
-#     QUORATE_IMAGE_ARCHIVE    the archive of that image
-#     QUORATE_LOAD_IMAGE       a command that loads an archive into every machine of the cluster; the
-#                              path of the archive has to be appended
-#
-# The script itself reads these variables: KIND_IMAGE is the node image (kind's default if empty),
-# KIND_CLUSTER the name of the cluster, KIND_WORKERS the number of machines for pods [3], and
-# KIND_KEEP=1 keeps the cluster, to inspect it. If QUORATE_IMAGE_ARCHIVE is set, that image is used
-# and none is built.
+#     KIND_IMAGE      the image of the nodes [kind's default]
+#     KIND_CLUSTER    the name of the cluster [quorate-e2e]
+#     KIND_KEEP=1     keep the cluster, to inspect it or to run more tests in it
 set -eu
 cd "$(dirname "$0")/.."
 
@@ -20,24 +14,21 @@ die() {
     exit 1
 }
 [ $# -gt 0 ] || die "name the command to run"
-for tool in kind kubectl; do
+for tool in kind kubectl helm; do
     command -v "$tool" >/dev/null 2>&1 || die "there is no $tool on PATH"
 done
 
 cluster=${KIND_CLUSTER:-quorate-e2e}
-case " $(kind get clusters 2>/dev/null | tr '\n' ' ') " in
-*" $cluster "*) die "there is a cluster $cluster already: kind delete cluster --name $cluster" ;;
-esac
-QUORATE_IMAGE=${QUORATE_IMAGE:-quorate:dev}
-if [ -z "${QUORATE_IMAGE_ARCHIVE:-}" ]; then
-    QUORATE_IMAGE_ARCHIVE=${CARGO_TARGET_DIR:-target}/image/quorate.tar
-    sh scripts/make-image.sh --tag "$QUORATE_IMAGE" --output "$QUORATE_IMAGE_ARCHIVE"
+if kind get clusters 2>/dev/null | grep -qxF "$cluster"; then
+    die "there is a cluster $cluster already: kind delete cluster --name $cluster"
 fi
 
+# KUBECONFIG is set before the trap, so that nothing below can reach another cluster.
 work=$(mktemp -d)
+export KUBECONFIG="$work/kubeconfig"
 cleanup() {
     if [ -n "${KIND_KEEP:-}" ]; then
-        echo "kind: the cluster is left: export KUBECONFIG=$work/kubeconfig" >&2
+        echo "kind: the cluster $cluster is kept. To use it: . $work/env" >&2
         return
     fi
     kind delete cluster --name "$cluster" >/dev/null 2>&1 || echo "kind: $cluster could not be deleted" >&2
@@ -48,21 +39,91 @@ trap 'exit 129' HUP
 trap 'exit 130' INT
 trap 'exit 143' TERM
 
-{
-    echo 'kind: Cluster'
-    echo 'apiVersion: kind.x-k8s.io/v1alpha4'
-    echo 'nodes:'
-    echo '- role: control-plane'
-    for _ in $(seq "${KIND_WORKERS:-3}"); do echo '- role: worker'; done
-} >"$work/kind.yaml"
-KUBECONFIG=$work/kubeconfig
-QUORATE_LOAD_IMAGE="kind load image-archive --name $cluster"
-export KUBECONFIG QUORATE_IMAGE QUORATE_IMAGE_ARCHIVE QUORATE_LOAD_IMAGE
-kind create cluster --name "$cluster" --config "$work/kind.yaml" --wait 3m \
+# The log is created here, because only root could read one that the API server creates.
+mkdir "$work/audit"
+cp tests/e2e/audit-policy.yaml "$work/audit/policy.yaml"
+: >"$work/audit/log"
+
+# Prints the flags of the control plane as a patch: control_plane_patch API_VERSION FORMAT_OF_A_FLAG
+#
+# The API server gets the flags that scripts/e2e-testbed.sh explains. As on the testbed, a silent
+# machine is noticed after 20 s and its pods are evicted 30 s later, instead of after six minutes.
+# Without elections, the controllers do not exit when a busy machine delays their leases.
+# shellcheck disable=SC2059 # The format is an argument.
+control_plane_patch() {
+    cat <<YAML
+- |
+  apiVersion: kubeadm.k8s.io/$1
+  kind: ClusterConfiguration
+  apiServer:
+    extraVolumes: [{name: audit, hostPath: /audit, mountPath: /audit}]
+    extraArgs:
+$(printf "      $2\n" \
+        audit-policy-file /audit/policy.yaml audit-log-path /audit/log audit-log-maxsize 10000 \
+        enable-admission-plugins NodeRestriction,OwnerReferencesPermissionEnforcement \
+        default-not-ready-toleration-seconds 30 default-unreachable-toleration-seconds 30)
+  controllerManager:
+    extraArgs:
+$(printf "      $2\n" node-monitor-grace-period 20s leader-elect false)
+  scheduler:
+    extraArgs:
+$(printf "      $2\n" leader-elect false)
+  etcd:
+    local:
+      extraArgs:
+$(printf "        $2\n" unsafe-no-fsync true)
+YAML
+}
+
+# kind applies the patch whose version it uses for this Kubernetes, and ignores the other.
+cat >"$work/kind.yaml" <<YAML
+kind: Cluster
+apiVersion: kind.x-k8s.io/v1alpha4
+nodes:
+- role: control-plane
+  extraMounts: [{hostPath: "$work/audit", containerPath: /audit}]
+$(printf -- '- {role: worker, labels: {topology.kubernetes.io/zone: zone-%s}}\n' 1 2 3)
+kubeadmConfigPatches:
+$(control_plane_patch v1beta3 '%s: "%s"')
+$(control_plane_patch v1beta4 '- {name: %s, value: "%s"}')
+- |
+  kind: KubeletConfiguration
+  nodeLeaseDurationSeconds: 20
+YAML
+kind create cluster --name "$cluster" --config "$work/kind.yaml" --wait 5m \
     ${KIND_IMAGE:+--image "$KIND_IMAGE"}
 # kind waits only for the control plane.
-kubectl wait --for=condition=Ready nodes --all --timeout=3m
-$QUORATE_LOAD_IMAGE "$QUORATE_IMAGE_ARCHIVE"
+kubectl wait --for=condition=Ready nodes --all --timeout=5m
+
+# The tests break workers, which must not take DNS or the provisioner of volumes with them.
+on_control_plane='{"spec": {"template": {"spec": {"nodeSelector": {"node-role.kubernetes.io/control-plane": ""}}}}}'
+for namespace in kube-system local-path-storage; do
+    for deployment in $(kubectl -n "$namespace" get deployments -o name); do
+        kubectl -n "$namespace" patch "$deployment" --patch "$on_control_plane"
+        kubectl -n "$namespace" rollout status "$deployment" --timeout=5m
+    done
+done
+# kind's volumes are of the type hostPath by default, to which a kubelet does not apply a pod's fsGroup.
+# One test changes the user of the members, and needs that.
+kubectl annotate storageclass standard defaultVolumeType=local
+
+# kind does not say which engine it has chosen, so each is asked for the container, in kind's order.
+engine=
+for candidate in ${KIND_EXPERIMENTAL_PROVIDER:-docker nerdctl finch podman}; do
+    if "$candidate" container inspect "$cluster-control-plane" >/dev/null 2>&1; then
+        engine=$candidate
+        break
+    fi
+done
+[ -n "$engine" ] || die "no container engine knows $cluster-control-plane; set KIND_EXPERIMENTAL_PROVIDER"
+
+cat >"$work/env" <<ENV
+unset QUORATE_E2E_TESTBED
+export KUBECONFIG='$KUBECONFIG' QUORATE_E2E_AUDIT='$work/audit/log'
+export QUORATE_E2E_KIND='$cluster' QUORATE_E2E_KIND_ENGINE='$engine'
+ENV
+# shellcheck disable=SC1091 # The file was written just now.
+. "$work/env"
 
 rc=0
 "$@" || rc=$?

@@ -271,7 +271,7 @@ async fn shell_in_store(it: &Scenario) -> impl Fn(&str) -> String {
     let (machine, path) = it.files("backups").await;
     move |script| {
         let script = format!("set -e; cd $(find {path} -type d -name {id})/..; {script}");
-        it.bed.testbed(&["node", "exec", &machine, "sh", "-c", &script])
+        it.bed.platform.run(&machine, &script)
     }
 }
 
@@ -287,9 +287,7 @@ async fn a_cluster_that_loses_its_quorum_is_recovered_from_one_volume() {
         });
         it.make(json!({"replicas": 3, "backup": backup})).await;
         let first = backups_are(it, |backup| backup.ready).await;
-        if it.bed.breaks_machines() {
-            only_own_backups_expire(it).await;
-        }
+        only_own_backups_expire(it).await;
         let second = backups_are(it, |backup| backup.last_full != first.last_full).await;
         assert_eq!(second.last_drill, None);
         let pods = it.bed.api("v1", "Pod", Some(&it.namespace));
@@ -325,9 +323,6 @@ async fn a_cluster_that_loses_its_quorum_is_recovered_from_one_volume() {
 #[tokio::test]
 async fn members_that_were_cut_off_during_a_recovery_do_not_come_back() {
     sole_scenario("fenced", async |it| {
-        if !it.bed.breaks_machines() {
-            return skip("no machine can be cut off");
-        }
         all_machines(it).await;
         let stays = it.stays().await;
         // The operator waits this long for silent members before it asks for a person.
@@ -338,17 +333,16 @@ async fn members_that_were_cut_off_during_a_recovery_do_not_come_back() {
         let former = it.status().await;
         let (mut survivor, mut lost, mut machines) = (None, Vec::new(), Vec::new());
         for member in &former.members {
-            let pod = it.pod(&member.name.0).await;
-            match pod.spec.and_then(|it| it.node_name).expect("it was scheduled") {
+            match it.machine_of(&member.name.0).await {
                 machine if machine == stays => survivor = Some(&*member.name.0),
                 machine => {
                     lost.push(&*member.name.0);
-                    machines.push(machine.trim_start_matches("node-").to_owned());
+                    machines.push(machine);
                 }
             }
         }
         for machine in &machines {
-            it.bed.testbed(&["partition", machine]);
+            it.bed.platform.cut_off(machine);
         }
         waits_for_recovery(it).await;
 
@@ -372,7 +366,7 @@ async fn members_that_were_cut_off_during_a_recovery_do_not_come_back() {
         // At the end of the scenario, only one cluster may have answered the writer since the
         // recovery, and each member has to hold all acknowledged writes.
         for machine in &machines {
-            it.bed.testbed(&["heal", machine]);
+            it.bed.platform.repair(machine);
         }
         it.settles(3, seconds(240)).await;
         for member in it.status().await.members {
@@ -473,9 +467,6 @@ async fn a_deleted_key_comes_back_from_a_time_into_the_cluster_and_into_a_new_on
 #[tokio::test]
 async fn a_drill_finds_damage_and_a_truncated_or_foreign_backup_founds_nothing() {
     scenario("damage", async |it| {
-        if !it.bed.breaks_machines() {
-            return skip("the files of a volume cannot be reached");
-        }
         let store = create_claim(it, "1Gi").await;
         let backup = json!({"store": store, "changesSeconds": 2, "drillSchedule": "* * * * *"});
         it.make(json!({"replicas": 3, "backup": backup})).await;

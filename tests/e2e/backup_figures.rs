@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
-use quorate_testkit::skip;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use tokio::process::Command;
@@ -95,7 +94,7 @@ async fn puts_during_a_full_to_a_volume() {
     .await;
 }
 
-/// On the testbed, the S3 server takes its processor time from the cluster too.
+/// The S3 server runs on the same machine, and takes its processor time from the cluster too.
 #[tokio::test]
 #[ignore = "a measurement, for QUORATE_E2E_PROFILE=release"]
 async fn puts_during_a_full_to_s3() {
@@ -109,9 +108,6 @@ async fn puts_during_a_full_to_s3() {
 /// The puts are counted in turns with the job running and stopped, because the speed of a machine
 /// drifts too much within the minutes of a full of 1 GiB to compare it with the time before or after.
 async fn measure_puts(it: &Scenario, store: &Value) {
-    if !it.bed.breaks_machines() {
-        return skip("the process of the job cannot be reached");
-    }
     // Without compactions, the growing history would slow the puts down, with or without a full.
     let settings = json!({"auto-compaction-retention": "10s"});
     let options = json!({"quotaBackendBytes": 8_u64 << 30, "settings": settings});

@@ -1,8 +1,8 @@
-//! The Kubernetes that the tests run on, and the commands that come with it.
+//! The Kubernetes that the tests run on, with the operator and the images under test.
 
 use std::env;
 use std::path::PathBuf;
-use std::process::{Command, Stdio};
+use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Namespace;
 use kube::api::{
@@ -10,11 +10,11 @@ use kube::api::{
 };
 use kube::core::Request;
 use kube::{Api, Client, Config, ResourceExt};
-use quorate_testkit::skip;
 use serde_json::{Value, json};
 use tokio::sync::OnceCell;
 
 use super::operator;
+use super::platform::{self, Platform};
 use super::wait::{seconds, until};
 
 /// On every namespace that the tests make.
@@ -32,7 +32,7 @@ pub(crate) struct Bed {
     pub(crate) next: String,
     /// The image of which the writer is the entrypoint.
     pub(crate) writer: String,
-    testbed: Option<String>,
+    pub(crate) platform: Arc<dyn Platform>,
 }
 
 /// Done once in a run.
@@ -45,16 +45,17 @@ pub(crate) fn variable(name: &str) -> Option<String> {
 impl Bed {
     /// The bed, with the operator on it.
     pub(crate) async fn open() -> Bed {
-        let (Some(_), Some(load)) = (variable("KUBECONFIG"), variable("QUORATE_E2E_LOAD")) else {
-            panic!("there is no Kubernetes for tests; run `make e2e` or `make e2e-testbed`");
-        };
         let bed = Bed::bare().await;
-        PREPARED.get_or_init(|| bed.prepare(&load)).await;
+        PREPARED.get_or_init(|| bed.prepare()).await;
         bed
     }
 
     /// The bed as it is.
     pub(crate) async fn bare() -> Bed {
+        let (Some(_), Some(platform)) = (variable("KUBECONFIG"), platform::from_environment())
+        else {
+            panic!("there is no Kubernetes for tests; run `make e2e` or `make e2e-testbed`");
+        };
         let or = |name: &str, default: &str| variable(name).unwrap_or_else(|| default.to_owned());
         let mut config = Config::infer().await.expect("KUBECONFIG names a cluster");
         // The client would repeat a refused eviction until it is allowed.
@@ -64,14 +65,14 @@ impl Bed {
             image: or("QUORATE_E2E_IMAGE", "quorate:dev"),
             next: or("QUORATE_E2E_NEXT", "quorate:next"),
             writer: or("QUORATE_E2E_WRITER", "quorate-e2e-writer:dev"),
-            testbed: variable("QUORATE_E2E_TESTBED"),
+            platform,
         }
     }
 
-    async fn prepare(&self, load: &str) {
+    async fn prepare(&self) {
         for archive in variable("QUORATE_E2E_ARCHIVES").iter().flat_map(|it| it.split(':')) {
             println!("loading {archive}");
-            run(load, &[archive]);
+            self.platform.load_image(archive);
         }
         self.sweep().await;
         operator::install(self).await;
@@ -165,25 +166,11 @@ impl Bed {
         self.kube.request_text(request).await.map_err(|error| error.to_string())
     }
 
-    /// Whether machines can be broken; where they cannot, says SKIPPED.
-    pub(crate) fn breaks_machines(&self) -> bool {
-        if self.testbed.is_none() {
-            let is_promised = env::var("QUORATE_E2E_TESTBED").is_ok() && env::var("CI").is_ok();
-            assert!(!is_promised, "QUORATE_E2E_TESTBED was promised and is empty");
-            skip("QUORATE_E2E_TESTBED names no testbed whose machines can be broken");
-        }
-        self.testbed.is_some()
-    }
-
-    /// Runs the testbed's command.
-    pub(crate) fn testbed(&self, arguments: &[&str]) -> String {
-        run(self.testbed.as_deref().expect("a testbed"), arguments)
-    }
-
     /// Deletes the data on a volume. An attempt fails if the member creates a file meanwhile.
     pub(crate) fn wipe_data(&self, machine: &str, volume_path: &str) {
-        let script = r#"for _ in 1 2 3 4 5; do rm -rf "$0/data" && exit; done; exit 1"#;
-        self.testbed(&["node", "exec", machine, "sh", "-c", script, volume_path]);
+        let script =
+            format!("for _ in 1 2 3 4 5; do rm -rf {volume_path}/data && exit; done; exit 1");
+        self.platform.run(machine, &script);
     }
 
     /// Where a failed scenario leaves what was seen.
@@ -202,15 +189,4 @@ impl Bed {
 pub(crate) fn upstream_image() -> Option<String> {
     let is_upstream = variable("QUORATE_E2E_ENGINE").is_some_and(|it| it == "etcd");
     is_upstream.then(|| variable("QUORATE_E2E_ETCD").expect("QUORATE_E2E_ETCD names an image"))
-}
-
-/// Runs a command, which may have arguments of its own, to its good end.
-fn run(command: &str, arguments: &[&str]) -> String {
-    let mut words = command.split_whitespace();
-    let program = words.next().expect("a command");
-    let done = Command::new(program).args(words).args(arguments).stdin(Stdio::null()).output();
-    let done = done.unwrap_or_else(|error| panic!("{command}: {error}"));
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    assert!(done.status.success(), "{command} {arguments:?}: {}", text(&done.stderr));
-    text(&done.stdout)
 }

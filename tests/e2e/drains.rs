@@ -8,7 +8,6 @@ use kube::ResourceExt;
 use kube::api::{DeleteParams, EvictParams, ListParams, PostParams};
 use serde_json::json;
 
-use super::bed::Bed;
 use super::restarts::{kill_until_it_waits, signal_all};
 use super::scenario::{CLUSTER, Scenario, scenario, sole_scenario};
 use super::wait::{seconds, until};
@@ -56,14 +55,11 @@ async fn a_drain_gets_one_member_and_is_refused_the_second() {
 
 #[tokio::test]
 async fn a_drain_of_two_machines_takes_nobody_while_no_member_is_ready() {
-    if !Bed::open().await.breaks_machines() {
-        return;
-    }
     sole_scenario("drain-of-two", async |it| {
         // What goes with its pod is what a drain could cost for good.
         it.make(json!({"replicas": 3, "storage": {"emptyDir": {}}})).await;
         let pods = it.pods().await;
-        let machines: BTreeSet<String> = ["1", "2", "3"].map(ToOwned::to_owned).into();
+        let machines = it.bed.platform.machines();
         it.writer().pause().await;
         it.watch.note("freeze every member");
         signal_all(it, &machines, "", "STOP");
@@ -91,9 +87,6 @@ async fn a_drain_of_two_machines_takes_nobody_while_no_member_is_ready() {
 
 #[tokio::test]
 async fn a_drain_gets_a_crash_looping_member_and_nobody_beside_it() {
-    if !Bed::open().await.breaks_machines() {
-        return;
-    }
     sole_scenario("drain-beside", async |it| {
         it.make(json!({"replicas": 3})).await;
         let node = it.follower().await;

@@ -176,14 +176,14 @@ fn merge(into: &mut Value, change: Value) {
     }
 }
 
-/// Makes the class, of the provisioner that the default class has.
+/// Makes the class as a copy of the default one.
 async fn class_that_grows(bed: &Bed) {
     let classes: Api<StorageClass> = Api::all(bed.kube.clone());
-    let all = classes.list(&ListParams::default()).await.expect("classes").items;
-    let mark = "storageclass.kubernetes.io/is-default-class";
-    let default = all.iter().find(|it| it.annotations().get(mark).is_some_and(|is| is == "true"));
-    let mut class = json!(default.expect("a default class"));
-    class["metadata"] = json!({"name": GROWS});
+    let mut default = classes.get(bed.platform.storage_class()).await.expect("the default class");
+    // Its other annotations are settings of the provisioner.
+    default.annotations_mut().retain(|key, _| !key.contains("kubernetes.io/"));
+    let mut class = json!(default);
+    class["metadata"] = json!({"name": GROWS, "annotations": default.annotations()});
     class["allowVolumeExpansion"] = json!(true);
     bed.apply(class, "storage.k8s.io/v1", "StorageClass").await;
 }

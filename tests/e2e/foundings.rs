@@ -30,13 +30,14 @@ async fn has_no_others(it: &Scenario, count: usize) {
 }
 
 /// Three members that must not share a machine, and may run on one only.
-fn crowded() -> Value {
+fn crowded(it: &Scenario) -> Value {
+    let [machine, ..] = it.bed.platform.machines();
     let apart = json!({
         "topologyKey": "kubernetes.io/hostname",
         "labelSelector": {"matchLabels": {"quorate.dev/cluster": CLUSTER}},
     });
     json!({
-        "nodeSelector": {"kubernetes.io/hostname": "node-1"},
+        "nodeSelector": {"kubernetes.io/hostname": machine},
         "affinity": {
             "podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [apart]},
         },
@@ -48,7 +49,7 @@ async fn a_founding_that_finds_no_machines_is_given_up_once_the_spec_is_correcte
     scenario("no-machines", async |it| {
         for storage in [json!({"volumeClaimTemplate": {"size": "1Gi"}}), json!({"emptyDir": {}})] {
             let spec = |replicas: u32| {
-                json!({"replicas": replicas, "podTemplate": crowded(), "storage": storage})
+                json!({"replicas": replicas, "podTemplate": crowded(it), "storage": storage})
             };
             for is_made_anew in [false, true] {
                 it.apply(spec(3)).await;
@@ -76,22 +77,23 @@ async fn a_founding_that_finds_no_machines_is_given_up_once_the_spec_is_correcte
 #[tokio::test]
 async fn a_misspelt_storage_class_can_be_corrected() {
     scenario("class", async |it| {
+        let right = it.bed.platform.storage_class();
         let spec = |class: &str, size: &str| {
             let claim = json!({"size": size, "storageClassName": class});
             json!({"replicas": 3, "storage": {"volumeClaimTemplate": claim}})
         };
         for is_made_anew in [false, true] {
-            it.apply(spec("lcoal", "2Gi")).await;
-            names(it, "lcoal").await;
+            it.apply(spec("misspelt", "2Gi")).await;
+            names(it, "misspelt").await;
             if is_made_anew {
                 it.delete().await;
             }
-            let begun = it.apply(spec("local", "1Gi")).await;
+            let begun = it.apply(spec(right, "1Gi")).await;
             it.settles(3, seconds(120)).await;
             it.reached("a corrected class to three voters", begun, seconds(30));
             has_no_others(it, 3).await;
             let classes: Vec<_> = it.volumes().await.into_iter().map(class_of).collect();
-            assert!(classes.iter().all(|it| it.as_deref() == Some("local")), "{classes:?}");
+            assert!(classes.iter().all(|it| it.as_deref() == Some(right)), "{classes:?}");
             // Once there is data it is too late.
             let api = it.bed.api("quorate.dev/v1alpha1", "EtcdCluster", Some(&it.namespace));
             let patch = kube::api::Patch::Merge(json!({"spec": spec("other", "1Gi")}));

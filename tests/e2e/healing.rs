@@ -3,7 +3,6 @@
 use serde_json::json;
 use tokio::time::Instant;
 
-use super::bed::Bed;
 use super::scenario::scenario;
 use super::wait::{seconds, until};
 
@@ -37,9 +36,6 @@ async fn a_deleted_pod_comes_back_as_the_same_member() {
 
 #[tokio::test]
 async fn a_wiped_data_dir_is_replaced_by_a_new_member_on_the_same_volume() {
-    if !Bed::open().await.breaks_machines() {
-        return;
-    }
     scenario("wipe", async |it| {
         it.make(json!({"replicas": 3})).await;
         for node in [it.follower().await, it.leader().await] {

@@ -31,7 +31,7 @@ async fn a_cluster_sleeps_without_pods_and_wakes_up_whole() {
             it.pods().await.is_empty() && it.api::<Pod>().get_opt(&job).await.unwrap().is_none()
         );
 
-        // The testbed enforces no policy, so this only shows that the operator would be let in.
+        // Not every platform enforces policies, so this shows that the operator would be let in.
         let policy = async || {
             json!(it.api::<NetworkPolicy>().get_opt(&format!("{CLUSTER}-members")).await.unwrap())
         };

@@ -1,4 +1,4 @@
-//! Machines that are lost, and machines that cannot be heard.
+//! Machines that are lost, cut off or frozen.
 
 use std::panic::{AssertUnwindSafe, resume_unwind};
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, Pod};
 use kube::Api;
-use kube::api::{DeleteParams, Patch, PatchParams, PostParams};
+use kube::api::{DeleteParams, Patch, PatchParams};
 use quorate::operator::pods::status::MemberStatus;
 use quorate::operator::pods::status::Phase;
 use quorate_cluster::Role;
@@ -14,30 +14,30 @@ use serde_json::json;
 use tokio::time::Instant;
 
 use super::bed::Bed;
+use super::disks::{create_volume, delete_volume};
+use super::platform::Platform;
 use super::restarts::{kill_until_it_waits, waits};
 use super::scenario::{Scenario, sole_scenario};
 use super::wait::{seconds, throughout, until};
 
-const MACHINES: [&str; 3] = ["1", "2", "3"];
 /// A volume that the tests make, and what its machine is labelled with.
 const LABELLED: &str = "quorate-e2e-labelled";
 
-/// A member that is not on the machine that stays, and the number of its machine.
+/// A member that is not on the machine that stays, and its machine.
 async fn victim(it: &Scenario, stays: &str) -> (MemberStatus, String) {
     first_elsewhere(it, it.status().await.members, stays).await
 }
 
-/// The first of these members that is not on the machine that stays, and the number of its own.
+/// The first of these members that is not on the machine that stays, and its own.
 async fn first_elsewhere(
     it: &Scenario,
     members: impl IntoIterator<Item = MemberStatus>,
     stays: &str,
 ) -> (MemberStatus, String) {
     for member in members {
-        let pod = it.pod(&member.name.0).await;
-        let machine = pod.spec.and_then(|it| it.node_name).expect("it was scheduled");
+        let machine = it.machine_of(&member.name.0).await;
         if machine != stays {
-            return (member, machine.trim_start_matches("node-").to_owned());
+            return (member, machine);
         }
     }
     panic!("each of them is on {stays}");
@@ -46,7 +46,7 @@ async fn first_elsewhere(
 async fn is_ready(it: &Scenario, machine: &str) {
     let nodes: Api<Node> = Api::all(it.bed.kube.clone());
     until("the machine to be ready", seconds(60), async || {
-        let node = nodes.get_opt(&format!("node-{machine}")).await.ok().flatten();
+        let node = nodes.get_opt(machine).await.ok().flatten();
         let conditions =
             node.and_then(|it| it.status).and_then(|it| it.conditions).unwrap_or_default();
         match conditions.iter().find(|it| it.type_ == "Ready") {
@@ -57,16 +57,11 @@ async fn is_ready(it: &Scenario, machine: &str) {
     .await;
 }
 
-async fn breaks_machines() -> bool {
-    Bed::open().await.breaks_machines()
-}
-
 /// Three machines, whatever a scenario before this one has left: each is to hold one member.
 pub(crate) async fn all_machines(it: &Scenario) {
-    for machine in MACHINES {
-        it.bed.testbed(&["heal", machine]);
-        it.bed.testbed(&["node", "start", machine]);
-        is_ready(it, machine).await;
+    for machine in it.bed.platform.machines() {
+        it.bed.platform.repair(&machine);
+        is_ready(it, &machine).await;
     }
 }
 
@@ -95,7 +90,7 @@ async fn replaced_elsewhere(it: &Scenario, old: &MemberStatus) -> Duration {
 /// A machine that was cut off is heard again, and all three members are ready.
 async fn is_heard_again(it: &Scenario, machine: &str) {
     it.watch.note(&format!("machine {machine} is heard again"));
-    it.bed.testbed(&["heal", machine]);
+    it.bed.platform.repair(machine);
     is_ready(it, machine).await;
     it.settles(3, seconds(120)).await;
 }
@@ -105,54 +100,27 @@ async fn label(bed: &Bed, machine: &str, name: &str) {
     let nodes: Api<Node> = Api::all(bed.kube.clone());
     let label = Patch::Merge(json!({"metadata": {"labels": {"kubernetes.io/hostname": name}}}));
     let how = PatchParams::default();
-    nodes.patch(&format!("node-{machine}"), &how, &label).await.expect("it is labelled");
+    nodes.patch(machine, &how, &label).await.expect("it is labelled");
 }
 
-/// Makes a volume for the one machine that is labelled so. The testbed's own would name the Node,
-/// so that no pod could use it there.
+/// Makes a volume for the one machine that is labelled so. A provisioner might name the Node, so that
+/// no pod could use the volume there.
 async fn labelled_volume(bed: &Bed, machine: &str) {
-    let path = format!("/var/lib/volumes/{LABELLED}");
-    let empty = format!("rm -rf {path} && mkdir -p -m 777 {path}");
-    bed.testbed(&["node", "exec", machine, "sh", "-c", &empty]);
-    let here = json!({"key": "kubernetes.io/hostname", "operator": "In", "values": [LABELLED]});
-    let volume = serde_json::from_value::<PersistentVolume>(json!({
-        "apiVersion": "v1",
-        "kind": "PersistentVolume",
-        "metadata": {"name": LABELLED},
-        "spec": {
-            "storageClassName": "local",
-            "capacity": {"storage": "1Gi"},
-            "accessModes": ["ReadWriteOnce"],
-            "persistentVolumeReclaimPolicy": "Retain",
-            "local": {"path": path},
-            "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [here]}]}},
-        },
-    }));
-    let volume = volume.expect("a volume");
-    let volumes: Api<PersistentVolume> = Api::all(bed.kube.clone());
-    // That of an earlier run may be about to go.
-    until("the volume to be made", seconds(60), async || {
-        let made = volumes.create(&PostParams::default(), &volume).await;
-        made.map(drop).map_err(|error| error.to_string())
-    })
-    .await;
+    let path = format!("/var/lib/{LABELLED}");
+    bed.platform.run(machine, &format!("rm -rf {path} && mkdir -m 777 {path}"));
+    create_volume(bed, LABELLED, bed.platform.storage_class(), LABELLED, &path).await;
 }
 
 /// Labels each machine with its own name again, and lets the volume go.
 async fn unlabel(bed: &Bed) {
-    for machine in MACHINES {
-        label(bed, machine, &format!("node-{machine}")).await;
+    for machine in bed.platform.machines() {
+        label(bed, &machine, &machine).await;
     }
-    let volumes: Api<PersistentVolume> = Api::all(bed.kube.clone());
-    // None is as good.
-    let _ = volumes.delete(LABELLED, &DeleteParams::default()).await;
+    delete_volume(bed, LABELLED).await;
 }
 
 #[tokio::test]
 async fn a_machine_that_is_lost_and_deleted_is_replaced_and_one_that_comes_back_is_used_again() {
-    if !breaks_machines().await {
-        return;
-    }
     sole_scenario("machine-lost", async |it| {
         all_machines(it).await;
         let stays = it.stays().await;
@@ -165,17 +133,17 @@ async fn a_machine_that_is_lost_and_deleted_is_replaced_and_one_that_comes_back_
         it.bed.apply(quota, "v1", "ResourceQuota").await;
         let (member, machine) = victim(it, &stays).await;
         it.watch.note(&format!("machine {machine} of {} is lost", member.name));
-        it.bed.testbed(&["node", "kill", &machine]);
+        it.bed.platform.lose(&machine);
         // A silent machine is no lost one: nothing may be replaced yet.
         keeps_its_member(it, &member, seconds(10)).await;
         let nodes: Api<Node> = Api::all(it.bed.kube.clone());
         let begun = Instant::now();
         it.watch.note("its Node is deleted");
-        nodes.delete(&format!("node-{machine}"), &DeleteParams::default()).await.expect("deleted");
+        nodes.delete(&machine, &DeleteParams::default()).await.expect("deleted");
         it.replaced(&member).await;
         it.reached("machine deleted to three voters", begun, seconds(60));
         it.writer().none_failed("a machine lost").await;
-        it.bed.testbed(&["node", "start", &machine]);
+        it.bed.platform.repair(&machine);
         is_ready(it, &machine).await;
         it.settles(3, seconds(60)).await;
         it.writer().none_failed("a machine that came back").await;
@@ -185,21 +153,29 @@ async fn a_machine_that_is_lost_and_deleted_is_replaced_and_one_that_comes_back_
 
 #[tokio::test]
 async fn a_machine_that_cannot_be_heard_for_a_while_keeps_its_member() {
-    if !breaks_machines().await {
-        return;
-    }
-    sole_scenario("partition", async |it| {
+    outlasts("partition", |platform, machine| platform.cut_off(machine)).await;
+}
+
+/// Unlike one that is cut off, it still accepts connections.
+#[tokio::test]
+async fn a_machine_that_is_frozen_for_a_while_keeps_its_member() {
+    outlasts("freeze", |platform, machine| platform.freeze(machine)).await;
+}
+
+/// A member outlasts a fault of its machine, and no write fails meanwhile.
+async fn outlasts(name: &str, fault: fn(&dyn Platform, &str)) {
+    sole_scenario(name, async |it| {
         all_machines(it).await;
         let stays = it.stays().await;
-        // The delay is longer than the partition: nothing is to be replaced.
+        // The delay is longer than the fault: nothing is to be replaced.
         it.make(json!({"replicas": 3, "remediation": {"unhealthySeconds": 600}})).await;
         let (member, machine) = victim(it, &stays).await;
-        it.watch.note(&format!("machine {machine} of {} is cut off", member.name));
-        it.bed.testbed(&["partition", &machine]);
+        it.watch.note(&format!("{name} of machine {machine}, of {}", member.name));
+        fault(&*it.bed.platform, &machine);
         keeps_its_member(it, &member, seconds(30)).await;
-        it.writer().none_failed("a machine cut off").await;
+        it.writer().none_failed(&format!("the {name} of a machine")).await;
         let begun = Instant::now();
-        it.bed.testbed(&["heal", &machine]);
+        it.bed.platform.repair(&machine);
         is_ready(it, &machine).await;
         it.settles(3, seconds(120)).await;
         it.reached("healed to three voters", begun, seconds(40));
@@ -211,9 +187,6 @@ async fn a_machine_that_cannot_be_heard_for_a_while_keeps_its_member() {
 
 #[tokio::test]
 async fn a_machine_that_is_silent_for_longer_than_the_delay_loses_its_member() {
-    if !breaks_machines().await {
-        return;
-    }
     sole_scenario("silent", async |it| {
         all_machines(it).await;
         let stays = it.stays().await;
@@ -221,7 +194,7 @@ async fn a_machine_that_is_silent_for_longer_than_the_delay_loses_its_member() {
         let (member, machine) = victim(it, &stays).await;
         let volume = member.volume.clone().expect("a volume");
         it.watch.note(&format!("machine {machine} of {} is cut off", member.name));
-        it.bed.testbed(&["partition", &machine]);
+        it.bed.platform.cut_off(&machine);
         let begun = Instant::now();
         let took = replaced_elsewhere(it, &member).await;
         it.reached("silent for 10 s to three voters", begun, seconds(80));
@@ -237,9 +210,6 @@ async fn a_machine_that_is_silent_for_longer_than_the_delay_loses_its_member() {
 
 #[tokio::test]
 async fn a_member_that_ended_just_before_its_machine_fell_silent_is_replaced() {
-    if !breaks_machines().await {
-        return;
-    }
     sole_scenario("ended-silent", async |it| {
         all_machines(it).await;
         let stays = it.stays().await;
@@ -253,7 +223,7 @@ async fn a_member_that_ended_just_before_its_machine_fell_silent_is_replaced() {
         // While its kubelet waits there is time to cut the machine off.
         kill_until_it_waits(it, &member.name.0).await;
         it.watch.note(&format!("machine {machine} of {} is cut off", member.name));
-        it.bed.testbed(&["partition", &machine]);
+        it.bed.platform.cut_off(&machine);
         let begun = Instant::now();
         assert!(waits(&it.pod(&member.name.0).await), "the last that is heard of it is its end");
         replaced_elsewhere(it, &member).await;
@@ -267,9 +237,6 @@ async fn a_member_that_ended_just_before_its_machine_fell_silent_is_replaced() {
 
 #[tokio::test]
 async fn a_cluster_shrinks_although_a_machine_is_silent() {
-    if !breaks_machines().await {
-        return;
-    }
     sole_scenario("shrinks", async |it| {
         all_machines(it).await;
         let stays = it.stays().await;
@@ -282,7 +249,7 @@ async fn a_cluster_shrinks_although_a_machine_is_silent() {
         let surplus = it.status().await.members.into_iter().skip(3).rev();
         let (silent, machine) = first_elsewhere(it, surplus, &stays).await;
         it.watch.note(&format!("machine {machine} of {} is cut off", silent.name));
-        it.bed.testbed(&["partition", &machine]);
+        it.bed.platform.cut_off(&machine);
         let begun = it.patch(json!({"replicas": 3})).await;
         until("the first three to be the only voters", seconds(120), async || {
             let status = it.status().await;
@@ -309,15 +276,12 @@ async fn a_cluster_shrinks_although_a_machine_is_silent() {
 #[tokio::test]
 async fn a_machine_whose_hostname_label_is_not_its_name_keeps_its_member() {
     let bed = Bed::open().await;
-    if !bed.breaks_machines() {
-        return;
-    }
     let result = AssertUnwindSafe(sole_scenario("labelled", async |it| {
         all_machines(it).await;
         let stays = it.stays().await;
         unlabel(&it.bed).await;
-        let machine = MACHINES.into_iter().find(|it| format!("node-{it}") != stays);
-        let machine = machine.expect("one that does not stay");
+        let machine = it.bed.platform.machines().into_iter().find(|it| *it != stays);
+        let machine = &machine.expect("one that does not stay");
         label(&it.bed, machine, LABELLED).await;
         labelled_volume(&it.bed, machine).await;
         it.make(json!({"replicas": 3})).await;
@@ -329,7 +293,7 @@ async fn a_machine_whose_hostname_label_is_not_its_name_keeps_its_member() {
         it.pod_comes_back(&member.name.0).await;
         it.writer().none_failed("a pod deleted").await;
         it.watch.note(&format!("machine {machine} of {} is cut off", member.name));
-        it.bed.testbed(&["partition", machine]);
+        it.bed.platform.cut_off(machine);
         keeps_its_member(it, &member, seconds(10)).await;
         is_heard_again(it, machine).await;
         it.is_same(&member).await;

@@ -1,13 +1,15 @@
 //! The operator on a real Kubernetes: clusters are made, broken, changed and deleted, and what must
 //! always hold is watched meanwhile.
 //!
-//! Needs `KUBECONFIG` of a cluster made for tests, and `QUORATE_E2E_LOAD`, a command that loads an
-//! image archive into its nodes; without both, each test fails. The operator runs as a pod
+//! Needs `KUBECONFIG` of a cluster made for tests, and the variables that name its [`platform`];
+//! without them, each test fails. The operator runs as a pod
 //! with the account and the rights that are shipped, once for all; each scenario has a namespace of its own that
 //! enforces the Pod Security level `restricted`. Scenarios that disturb no other can run at the same time.
 //!
 //! | variable | |
 //! | --- | --- |
+//! | `QUORATE_E2E_TESTBED` | the path of `testbed`, if the tests run there |
+//! | `QUORATE_E2E_KIND`, `QUORATE_E2E_KIND_ENGINE` | otherwise the name of a kind cluster, and its container engine |
 //! | `QUORATE_E2E_ARCHIVES` | archives to load first, separated by colons |
 //! | `QUORATE_E2E_IMAGE` | the image under test, `quorate:dev` |
 //! | `QUORATE_E2E_NEXT` | the same under another name, to change to: `quorate:next` |
@@ -19,7 +21,6 @@
 //! | `QUORATE_E2E_CLUSTERS` | how many clusters there are while the idle operator is measured: 60 |
 //! | `QUORATE_E2E_CLIENTS` | how many clients put while the cost of a backup is measured: 100 |
 //! | `QUORATE_E2E_PROFILE` | `release`: the image is optimised, and the operator's cost is asserted |
-//! | `QUORATE_E2E_TESTBED` | a command that can break machines: `testbed` |
 //! | `QUORATE_E2E_FORMER` | the image of the last release, for the upgrade from it |
 //! | `QUORATE_E2E_ETCD_3_5`, `QUORATE_E2E_ETCD_3_6` | images of these versions of etcd, for the upgrade |
 //! | `QUORATE_E2E_OUT` | where a scenario that fails leaves what was seen of it |
@@ -33,8 +34,10 @@
 
 mod audit;
 mod bed;
+mod disks;
 mod exec;
 mod operator;
+mod platform;
 mod pod_process;
 mod promises;
 mod scenario;
@@ -70,6 +73,7 @@ mod reports;
 mod restarts;
 mod rolling;
 mod smoke;
+mod stalls;
 mod stateful_set;
 mod successors;
 mod tls;

@@ -4,9 +4,8 @@ use std::fs;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
-use k8s_openapi::api::core::v1::Node;
-use kube::api::{DeleteParams, ListParams, PostParams};
-use kube::{Api, ResourceExt};
+use kube::ResourceExt;
+use kube::api::{DeleteParams, PostParams};
 use quorate::operator::pods::resource::ClusterObject;
 use quorate_testkit::skip;
 use serde_json::{Value, json};
@@ -55,14 +54,6 @@ async fn becomes_ready(it: &Scenario, file: &str, mut sample: Value) {
             return;
         };
         sample["spec"]["image"] = json!(image);
-    }
-    if sample["spec"]["podTemplate"].to_string().contains("topology.kubernetes.io/zone") {
-        let nodes: Api<Node> = Api::all(it.bed.kube.clone());
-        let zoned = ListParams::default().labels("topology.kubernetes.io/zone");
-        if nodes.list(&zoned).await.expect("nodes").items.len() < 3 {
-            skip(&format!("{file}: the machines here are in no zones"));
-            return;
-        }
     }
     let begun = tokio::time::Instant::now();
     let name = sample["metadata"]["name"].as_str().expect("a name").to_owned();

@@ -1,5 +1,5 @@
-//! A process in a pod of a scenario. It can be reached only on the testbed, whose pods run on the
-//! machine of the test.
+//! A process in a pod of a scenario. It can be reached only by root, and only if the pods share
+//! the kernel of the test.
 
 use std::fs;
 

@@ -9,19 +9,18 @@ use kube::ResourceExt;
 use serde_json::json;
 use tokio::time::sleep;
 
-use super::bed::Bed;
 use super::operator;
 use super::scenario::{Scenario, sole_scenario};
 use super::wait::{seconds, throughout, until};
 use super::watch::is_ready;
 
-/// Kills every member on the testbed's machines, whatever else is to be done there first.
-fn kill_all(it: &Scenario, machines: &BTreeSet<String>, first: &str) {
+/// Kills every member on these machines, whatever else is to be done there first.
+fn kill_all(it: &Scenario, machines: &[String], first: &str) {
     signal_all(it, machines, first, "KILL");
 }
 
-/// Sends a signal to every member on the testbed's machines.
-pub(crate) fn signal_all(it: &Scenario, machines: &BTreeSet<String>, first: &str, signal: &str) {
+/// Sends a signal to every member on these machines.
+pub(crate) fn signal_all(it: &Scenario, machines: &[String], first: &str, signal: &str) {
     // In brackets, so that it does not find the shell that says it.
     let nodes = "[-]-node-home=/var/lib/quorate";
     // An upstream etcd is a child of its node, and would go on serving while that is frozen.
@@ -29,15 +28,14 @@ pub(crate) fn signal_all(it: &Scenario, machines: &BTreeSet<String>, first: &str
         "{first} for node in $(pgrep -f '{nodes}'); do kill -{signal} $node; pkill -{signal} -P $node; done; true"
     );
     for machine in machines {
-        it.bed.testbed(&["node", "exec", machine, "sh", "-c", &kill]);
+        it.bed.platform.run(machine, &kill);
     }
 }
 
 /// Kills a node's member again and again, until its kubelet waits before it starts it once more,
 /// which it does for 10 s after the second time.
 pub(crate) async fn kill_until_it_waits(it: &Scenario, node: &str) {
-    let machine = it.pod(node).await.spec.and_then(|it| it.node_name).expect("it was scheduled");
-    let machine = BTreeSet::from([machine.trim_start_matches("node-").to_owned()]);
+    let machine = [it.machine_of(node).await];
     it.watch.note(&format!("kill the member on {node} until its kubelet waits"));
     until("the kubelet to wait", seconds(60), async || {
         kill_all(it, &machine, "");
@@ -66,13 +64,10 @@ fn uids(pods: &[Pod]) -> BTreeSet<Option<String>> {
 
 #[tokio::test]
 async fn a_cluster_whose_containers_all_restart_while_it_is_founded_is_founded_once() {
-    if !Bed::open().await.breaks_machines() {
-        return;
-    }
     for pause in [600, 1_000, 1_500] {
         sole_scenario(&format!("restarts-{pause}"), async |it| {
             it.apply(json!({"replicas": 3})).await;
-            let machines = ["1", "2", "3"].map(ToOwned::to_owned).into();
+            let machines = it.bed.platform.machines();
             for _ in 0..4 {
                 sleep(Duration::from_millis(pause)).await;
                 it.watch.note("kill every member");
@@ -90,9 +85,6 @@ async fn a_cluster_whose_containers_all_restart_while_it_is_founded_is_founded_o
 
 #[tokio::test]
 async fn an_only_copy_whose_container_is_killed_comes_back_in_the_same_pod() {
-    if !Bed::open().await.breaks_machines() {
-        return;
-    }
     sole_scenario("only-copy", async |it| {
         it.make(json!({"replicas": 1, "storage": {"emptyDir": {}}})).await;
         let pods = uids(&it.pods().await);
@@ -108,14 +100,11 @@ async fn an_only_copy_whose_container_is_killed_comes_back_in_the_same_pod() {
 
 #[tokio::test]
 async fn members_whose_containers_are_all_killed_come_back_in_their_pods() {
-    if !Bed::open().await.breaks_machines() {
-        return;
-    }
     for (name, storage) in [("volumes", json!({})), ("directories", json!({"emptyDir": {}}))] {
         sole_scenario(&format!("all-killed-{name}"), async |it| {
             it.make(json!({"replicas": 3, "storage": storage})).await;
             let before = it.pods().await;
-            let machines = ["1", "2", "3"].map(ToOwned::to_owned).into();
+            let machines = it.bed.platform.machines();
             it.watch.note("kill every member");
             // Once: then no kubelet waits before it starts it again.
             kill_all(it, &machines, "");
@@ -135,9 +124,6 @@ async fn members_whose_containers_are_all_killed_come_back_in_their_pods() {
 
 #[tokio::test]
 async fn volumes_emptied_under_all_members_are_never_founded_anew() {
-    if !Bed::open().await.breaks_machines() {
-        return;
-    }
     sole_scenario("emptied", async |it| {
         it.make(json!({"replicas": 3})).await;
         it.is_lost();
@@ -153,7 +139,7 @@ async fn volumes_emptied_under_all_members_are_never_founded_anew() {
         // The operator would make their pods anew, and a pod made anew founds nothing.
         it.take_away_operator().await;
         it.watch.note("empty all volumes and kill every member");
-        kill_all(it, &machines, &empty.concat());
+        kill_all(it, &Vec::from_iter(machines), &empty.concat());
         until("each to refuse to be founded again", seconds(60), async || {
             let words: Vec<_> = it.pods().await.iter().map(last_words).collect();
             let refused = words.iter().filter(|it| it.contains("DataLost")).count();

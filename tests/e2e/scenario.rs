@@ -83,7 +83,7 @@ async fn run(name: &str, body: impl AsyncFnOnce(&Scenario)) {
     if result.is_err() {
         it.leave(name).await;
         // The namespace cannot be deleted while one of its pods is on a machine that is cut off.
-        if it.stays.initialized() && !Bed::keeps() && it.bed.breaks_machines() {
+        if it.stays.initialized() && !Bed::keeps() {
             super::machines::all_machines(&it).await;
         }
     }
@@ -348,6 +348,11 @@ impl Scenario {
         self.api::<Pod>().get(&name).await.expect("the pod is there")
     }
 
+    /// The machine that a node's member runs on.
+    pub(crate) async fn machine_of(&self, node: &str) -> String {
+        self.pod(node).await.spec.and_then(|it| it.node_name).expect("it was scheduled")
+    }
+
     /// Why so many voters are not yet all ready, by the operator's and the kubelets' word; `Ok`
     /// if nothing is under way either.
     pub(crate) async fn settled(&self, voters: u32) -> Result<(), String> {
@@ -539,15 +544,14 @@ impl Scenario {
         self.watch.is_ending(false);
     }
 
-    /// Where on which of the testbed's machines a volume's files are.
+    /// The machine that has a volume's files, and their directory there.
     pub(crate) async fn files(&self, volume: &str) -> (String, String) {
         let claim = self.api::<PersistentVolumeClaim>().get(volume).await.expect("the volume");
+        let machine = claim.annotations().get("volume.kubernetes.io/selected-node").cloned();
         let name = claim.spec.and_then(|it| it.volume_name).expect("it is bound");
         let volumes: Api<PersistentVolume> = Api::all(self.bed.kube.clone());
-        let spec = json!(volumes.get(&name).await.expect("the volume's other half").spec);
-        let of = |path: &str| spec.pointer(path).and_then(Value::as_str).map(ToOwned::to_owned);
-        let node = of("/nodeAffinity/required/nodeSelectorTerms/0/matchExpressions/0/values/0");
-        let number = node.expect("a node").trim_start_matches("node-").to_owned();
-        (number, of("/local/path").expect("a local volume"))
+        let spec = volumes.get(&name).await.expect("the volume's other half").spec.expect("a spec");
+        let path = spec.local.map(|it| it.path).or(spec.host_path.map(|it| it.path));
+        (machine.expect("the scheduler has chosen a machine"), path.expect("a directory"))
     }
 }

@@ -20,16 +20,14 @@ async fn a_cluster_is_made_and_heals_though_the_operator_is_killed() {
         // The writer speaks plain text, as the clients of a manifest without `tls` do.
         reaches(it, [Required, Preferred], "Settled").await;
 
-        if it.bed.breaks_machines() {
-            let member = it.member(&it.leader().await).await;
-            let (machine, path) = it.files(member.volume.as_ref().expect("a volume")).await;
-            let begun = Instant::now();
-            it.watch.note(&format!("wipe {path} on {machine}"));
-            it.bed.wipe_data(&machine, &path);
-            it.replaced(&member).await;
-            it.reached("data wiped to three voters", begun, seconds(20));
-            it.writer().none_failed("data wiped").await;
-        }
+        let member = it.member(&it.leader().await).await;
+        let (machine, path) = it.files(member.volume.as_ref().expect("a volume")).await;
+        let begun = Instant::now();
+        it.watch.note(&format!("wipe {path} on {machine}"));
+        it.bed.wipe_data(&machine, &path);
+        it.replaced(&member).await;
+        it.reached("data wiped to three voters", begun, seconds(20));
+        it.writer().none_failed("data wiped").await;
 
         let member = it.member(&it.follower().await).await;
         let pod = it.pod(&member.name.0).await;

@@ -9,14 +9,9 @@ use kube::Api;
 use kube::api::{ListParams, Patch, PatchParams};
 use serde_json::json;
 
-use super::bed::Bed;
 use super::scenario::{CLUSTER, Scenario, sole_scenario};
 use super::volumes::expect_volumes;
 use super::wait::{seconds, until};
-
-async fn machine_of(it: &Scenario, node: &str) -> String {
-    it.pod(node).await.spec.and_then(|it| it.node_name).expect("a machine")
-}
 
 pub(crate) async fn while_cordoned(it: &Scenario, machine: &str, body: impl Future<Output = ()>) {
     let machines = Api::<Node>::all(it.bed.kube.clone());
@@ -42,18 +37,15 @@ pub(crate) async fn expect_no_place(it: &Scenario, words: &str) {
 
 #[tokio::test]
 async fn a_replaced_member_leaves_its_volume_and_its_cordoned_machine() {
-    if !Bed::open().await.breaks_machines() {
-        return;
-    }
     sole_scenario("successor", async |it| {
         it.make(json!({"replicas": 3})).await;
-        let (old, machine) = (it.member("c-1").await, machine_of(it, "c-1").await);
+        let (old, machine) = (it.member("c-1").await, it.machine_of("c-1").await);
         while_cordoned(it, &machine, async {
             it.ask_to_replace("c-1").await;
             assert_ne!(it.replaced(&old).await.volume, old.volume);
         })
         .await;
-        assert_ne!(machine_of(it, "c-1").await, machine);
+        assert_ne!(it.machine_of("c-1").await, machine);
         assert!(expect_volumes(it, 4).await.contains(&old.volume.expect("a volume")));
         it.writer().none_failed("a member that moves").await;
     })
@@ -62,9 +54,6 @@ async fn a_replaced_member_leaves_its_volume_and_its_cordoned_machine() {
 
 #[tokio::test]
 async fn a_voter_stays_until_its_successor_has_a_place() {
-    if !Bed::open().await.breaks_machines() {
-        return;
-    }
     // Each of the three machines is a zone, so both rules leave only the member's own machine.
     let members = json!({"matchLabels": {"quorate.dev/cluster": CLUSTER}});
     let zone = "topology.kubernetes.io/zone";
@@ -80,7 +69,7 @@ async fn a_voter_stays_until_its_successor_has_a_place() {
     for (name, template) in [("anti-affinity", apart), ("spread", spread)] {
         sole_scenario(name, async |it| {
             it.make(json!({"replicas": 3, "podTemplate": template})).await;
-            let (old, machine) = (it.member("c-1").await, machine_of(it, "c-1").await);
+            let (old, machine) = (it.member("c-1").await, it.machine_of("c-1").await);
             while_cordoned(it, &machine, async {
                 it.ask_to_replace("c-1").await;
                 expect_no_place(it, name).await;

@@ -1,0 +1,70 @@
+#!/bin/sh
+# Starts a kind cluster with the chart and a sample of three members, or deletes it: kind-demo.sh up|down
+#
+# `up` can be repeated, and then goes on with what exists. It changes the current context of kubectl,
+# as kind always does. scripts/make-test-images.sh describes the image and its variables.
+#
+#     KIND_IMAGE      the image of the nodes [kind's default]
+#     KIND_CLUSTER    the name of the cluster [quorate]
+set -eu
+cd "$(dirname "$0")/.."
+cluster=${KIND_CLUSTER:-quorate}
+context=kind-$cluster
+sample=hilinux-etcd-cluster
+
+die() {
+    echo "kind: error: $*" >&2
+    exit 1
+}
+
+need() {
+    for tool; do
+        command -v "$tool" >/dev/null 2>&1 || die "there is no $tool on PATH"
+    done
+}
+
+up() {
+    need kind kubectl helm
+    work=$(mktemp -d)
+    trap 'rm -rf "$work"' EXIT
+    trap 'exit 130' INT TERM
+    archive=$(sh scripts/make-test-images.sh "$work" quorate:dev)
+    if kind get clusters 2>/dev/null | grep -qxF "$cluster"; then
+        kind export kubeconfig --name "$cluster"
+    else
+        kind create cluster --name "$cluster" --config - --wait 5m ${KIND_IMAGE:+--image "$KIND_IMAGE"} <<YAML
+kind: Cluster
+apiVersion: kind.x-k8s.io/v1alpha4
+nodes: [{role: control-plane}, {role: worker}, {role: worker}, {role: worker}]
+YAML
+    fi
+    # kind waits only for the control plane.
+    kubectl --context "$context" wait --for=condition=Ready nodes --all --timeout=5m
+    kind load image-archive --name "$cluster" "$archive"
+    helm --kube-context "$context" upgrade --install quorate charts/quorate \
+        --namespace quorate-system --create-namespace --wait >/dev/null
+    kubectl --context "$context" apply -f deploy/samples/howto-kubernetes.yaml
+    kubectl --context "$context" wait --for=condition=Ready "etcdcluster/$sample" --timeout=5m
+    kubectl --context "$context" get etcdclusters,pods
+    cat <<TEXT
+
+Three members are running in the kind cluster $cluster. To put a key, forward their port:
+
+    kubectl --context $context port-forward service/$sample-client 23790:2379
+
+Then, in another terminal:
+
+    etcdctl --endpoints 127.0.0.1:23790 put greeting hello
+    etcdctl --endpoints 127.0.0.1:23790 get greeting
+
+To delete it all:
+
+    make kind-down${KIND_CLUSTER:+ KIND_CLUSTER=$cluster}
+TEXT
+}
+
+case ${1:-} in
+up) up ;;
+down) need kind && kind delete cluster --name "$cluster" ;;
+*) die "usage: kind-demo.sh up|down" ;;
+esac
