@@ -191,8 +191,8 @@ async fn class_that_grows(bed: &Bed) {
 /// What the table's options and ports mean, as a client feels it.
 async fn limits_hold(it: &Scenario) {
     let writer = it.writer();
-    writer.try_once("put", 900).await.expect("it is small enough");
-    let refused = writer.try_once("put", 3000).await.expect_err("2048 is the most");
+    writer.try_once("put", 7000).await.expect("it is small enough");
+    let refused = writer.try_once("put", 9000).await.expect_err("8192 is the most");
     assert!(refused.contains("request is too large"), "{refused}");
     writer.try_once("txn", 3).await.expect("it has few enough operations");
     let refused = writer.try_once("txn", 4).await.expect_err("3 are the most");

@@ -318,7 +318,8 @@ fn options() -> Vec<Field> {
             )
             .wrong(json!(-1), "greater than or equal to 0"),
         field("options.maxRequestBytes")
-            .set(json!(2048), &[("/env/ETCD_MAX_REQUEST_BYTES", json!("2048"))])
+            // A limit below the canary's test write of 4 KiB would be rolled back.
+            .set(json!(8192), &[("/env/ETCD_MAX_REQUEST_BYTES", json!("8192"))])
             .wrong(json!(0), "greater than or equal to 1"),
         field("options.settings")
             .set(json!({"max-txn-ops": "3"}), &[("/env/ETCD_MAX_TXN_OPS", json!("3"))])
