@@ -15,8 +15,12 @@ export PATH := $(abspath $(OUT))/tools/bin:$(or $(CARGO_HOME),$(HOME)/.cargo)/bi
 cargo_test = cargo test --locked
 # .config/nextest.toml has the tiers, and says how many tests run at once.
 nextest = cargo nextest run --locked
-# Plain `cargo test` leaves out the programs that need etcd or root.
-programs = --tests --test node --test scenarios --test hosts --test torture
+# All test programs are named, because plain cargo leaves out those that need etcd or root.
+names = $(notdir $(patsubst %/main.rs,%,$(wildcard tests/*/main.rs crates/*/tests/*/main.rs)))
+programs = --lib $(addprefix --test=,$(filter-out e2e simulation walk,$(names)))
+# `--all-targets` leaves out the same programs, and ignores names that are given with it.
+clippy = cargo clippy --locked $(1) --all-targets -- -D warnings && \
+	cargo clippy --locked $(1) $(addprefix --test=,$(filter-out simulation,$(names))) -- -D warnings
 # The simulation and the walk only compute, so their own crates are optimised.
 optimised = $(cargo_test) --config .config/optimised.toml --features quorate-engine/simulation
 ROUNDS ?= 25
@@ -87,7 +91,7 @@ prepare-build:
 
 lint: prepare
 	cargo fmt --check
-	cargo clippy --locked --all-targets $(programs) --test e2e --test walk -- -D warnings
+	$(call clippy)
 	cargo clippy --locked --features quorate-engine/simulation --test simulation -- -D warnings
 	RUSTDOCFLAGS=-Dwarnings cargo doc --locked --no-deps --lib --examples
 	@sh scripts/generated.sh --check
@@ -95,7 +99,7 @@ lint: prepare
 
 fix: prepare ## Format the code, and apply what the lints suggest
 	cargo fmt
-	cargo clippy --locked --all-targets $(programs) --test e2e --test walk --fix --allow-dirty --allow-staged
+	$(call clippy,--fix --allow-dirty --allow-staged)
 
 quick-test: prepare
 	$(nextest) --lib --test cluster --test plan --test repository
@@ -105,8 +109,11 @@ short-tests: prepare
 	$(nextest) $(programs) --run-ignored only -E 'test(real_etcd)'
 	$(cargo_test) --doc
 
+# On several hosts, etcd gets only the tests that are about etcd itself. `torture-hosts` has the others.
+repeated_on_etcd = binary(hosts) & test(/::etcd$$/) - test(/^adoption::|::an_etcd_/)
+
 long-tests: prepare
-	$(nextest) $(programs) --profile short --ignore-default-filter -E 'not default()'
+	$(nextest) $(programs) --profile short --ignore-default-filter -E 'not default() - ($(repeated_on_etcd))'
 
 # What only computes runs at the lowest priority, beside the tests that wait for real clusters.
 verify-rest: prepare

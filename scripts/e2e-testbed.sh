@@ -10,51 +10,17 @@
 # tests are skipped if this machine cannot run a testbed. A testbed that fails to build or to start is
 # always an error.
 #
-#     TESTBED               the directory with `testbed` and `make-image` [tests/testbed]
+#     TESTBED               the directory with the program `testbed` [tests/testbed]
 #     QUORATE_SKIPS         a file to which a skip is appended, as one line
 #     QUORATE_E2E_KEEP=1    keep the testbed, the operator and the namespaces, to inspect them
 set -eu
 cd "$(dirname "$0")/.."
-# The testbed is built with Go, whose directory is often not on the PATH.
-PATH="$PATH:/usr/local/go/bin"
 TESTBED=${TESTBED:-tests/testbed}
 home=${TESTBED_HOME:-/var/lib/quorate-testbed}
 
 die() {
     echo "e2e: error: $*" >&2
     exit 1
-}
-
-# Creates and removes a cgroup, because a container can forbid that whatever the permissions say.
-has_writable_cgroups() {
-    for controller in blkio cpu cpuacct cpuset devices freezer memory pids systemd; do
-        [ -f "/sys/fs/cgroup/$controller/tasks" ] || return 1
-        probe=$(mktemp -d "/sys/fs/cgroup/$controller/quorate-probe.XXXXXX" 2>/dev/null) || return 1
-        rmdir "$probe"
-    done
-}
-
-# Succeeds if Go's module proxy cannot be resolved (curl's codes 5 and 6), cannot be connected to (7)
-# or does not answer (28). Any other error is left for the build to report.
-is_offline() {
-    proxies=$(go env GOPROXY 2>/dev/null) || proxies=${GOPROXY:-https://proxy.golang.org}
-    case $proxies in http://* | https://*) ;; *) return 1 ;; esac
-    code=0
-    curl --silent --head --max-time 20 "${proxies%%[,|]*}" >/dev/null 2>&1 || code=$?
-    case $code in 5 | 6 | 7 | 28) ;; *) return 1 ;; esac
-}
-
-# Prints why this machine cannot run a testbed, or nothing if it can.
-find_obstacle() {
-    if [ "$(id -u)" != 0 ]; then
-        echo "the testbed needs root"
-    elif ! unshare --mount --uts --ipc --net --pid --fork --mount-proc true 2>/dev/null; then
-        echo "namespaces cannot be created"
-    elif ! has_writable_cgroups; then
-        echo "there are no writable cgroup v1 controllers"
-    elif ! "$TESTBED/testbed" is-built && is_offline; then
-        echo "the testbed is not built yet, and the internet cannot be reached"
-    fi
 }
 
 if_possible=
@@ -65,9 +31,9 @@ fi
 [ -x "$TESTBED/testbed" ] || die "there is no testbed in $TESTBED; TESTBED names its folder"
 TESTBED=$(cd "$TESTBED" && pwd)
 
-obstacle=$(find_obstacle)
+obstacle=$("$TESTBED/testbed" obstacle)
 if [ -n "$obstacle" ]; then
-    [ -n "$if_possible" ] || die "$obstacle"
+    [ -n "$if_possible" ] || die "$obstacle; \`make e2e\` runs the same tests on kind"
     skip="e2e on the testbed${1:+ ($*)}: $obstacle"
     echo "SKIPPED $skip"
     [ -z "${QUORATE_SKIPS:-}" ] || echo "$skip" >>"$QUORATE_SKIPS"

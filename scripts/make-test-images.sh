@@ -33,7 +33,7 @@ pack() {
     for library in $(ldd "$linked" 2>/dev/null | grep -o '/[^ ]*'); do
         set -- "$@" --file "$(readlink -f "$library"):$library"
     done
-    "${TESTBED:-tests/testbed}/make-image" --tag "$image" --output "$archive" \
+    sh scripts/make-image.sh --tag "$image" --output "$archive" \
         --file "$directory/program:$path" --entrypoint "$path" "$@" >&2
     rm "$directory/program"
 }

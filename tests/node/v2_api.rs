@@ -55,7 +55,7 @@ fn the_v2_api_is_off_with_users_unless_it_has_keys_and_its_requests_need_a_snaps
 
 #[test]
 fn etcd_3_6_starts_only_once_no_other_member_serves_the_v2_api() {
-    let cluster = Cluster::running(Engine::Upstream, 2);
+    let cluster = Cluster::running(Engine::Etcd, 2);
     let (canary, other) = (&cluster.nodes[0], &cluster.nodes[1]);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let (peer_client, client) = (PeerClient::default(), Client::new(Duration::from_secs(5)));
@@ -74,7 +74,7 @@ fn etcd_3_6_starts_only_once_no_other_member_serves_the_v2_api() {
 
     // A member that cannot be asked is not taken for one that has the API off.
     other.stop();
-    let nowhere = &Cluster::spare(Engine::Upstream).nodes[0].client.clone();
+    let nowhere = &Cluster::spare(Engine::Etcd).nodes[0].client.clone();
     other.run(cluster.start(other).set("ETCD_ADVERTISE_CLIENT_URLS", nowhere));
     other.serves();
     assert_eq!(start(EtcdVersion(3, 6)).unwrap_err().kind, ExitKind::NoPeers);

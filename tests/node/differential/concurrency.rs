@@ -52,7 +52,7 @@ async fn pass_a_lock_on(engine: Engine) {
     LockClient::new(member.channel()).unlock(UnlockRequest { key }).await.unwrap();
     assert_eq!(next.await.unwrap().unwrap(), "q/2");
     // etcd 3.4 grants the lock to this client too, although its lease is gone.
-    if engine == Quorate {
+    if engine == Embedded {
         assert_eq!(expired.await.unwrap().unwrap_err().message(), "mutex: session is expired");
     }
     assert!(!last.is_finished());

@@ -1,9 +1,10 @@
 //! The forms of a server's own private key.
 
 use quorate_io::tls::{KeyPairFiles, Tls, TlsSettings};
+use quorate_testkit::member::Engine;
 
 use super::pki::{Chain, Pki};
-use super::{VERSIONS, etcd, is_served, serve, start};
+use super::{VERSIONS, is_served, serve, start};
 
 const UNSUPPORTED: Option<&str> = Some("this key is not supported; use RSA");
 
@@ -40,7 +41,7 @@ async fn both_serve_with_the_same_forms_of_keys() {
     let own = Chain { certificates: "own.pem".to_owned(), key: "own.key".to_owned() };
     pki.run(&format!("cp {} own.pem; cp {} own.key", client.certificates, client.key));
     // etcd reads the two files for each handshake.
-    let (_etcd, theirs) = start(etcd(), &pki, &own, "--client-cert-auth").await;
+    let (_etcd, theirs) = start(Engine::Etcd, &pki, &own, "--client-cert-auth").await;
     for (kind, convert, etcd_serves, refusal) in FORMS {
         let Chain { certificates, key } = pki.chain(&[&format!("LEAF key:{kind}")]).unwrap();
         pki.run(&format!("cp {certificates} own.pem; ({convert}) <{key} >own.key"));
