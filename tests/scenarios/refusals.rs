@@ -112,7 +112,7 @@ fn another_name_or_token_on_an_existing_home_is_refused_and_the_home_untouched(e
     let remembered = fs::read(&record).unwrap();
     let good = cluster.spec.clone();
 
-    cluster.spec.name = "another".to_owned();
+    "another".clone_into(&mut cluster.spec.name);
     cluster.write_spec();
     let other_name = cluster.run_up();
     fs::write(cluster.home.manifest(), good.yaml().replace("spec:\n", "spec:\n  token: other\n"))
