@@ -8,7 +8,7 @@ use crate::documents::ROOT;
 
 fn run_script(root: &Path) -> Output {
     let mut script = Command::new("sh");
-    script.arg(root.join("scripts/notices.sh")).env("CARGO_NET_OFFLINE", "true");
+    script.arg(root.join("scripts/notices.sh"));
     script.output().expect("sh starts")
 }
 
