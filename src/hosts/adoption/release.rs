@@ -10,6 +10,7 @@ use quorate_cluster::spec::is_tls_setting;
 use quorate_cluster::{Disk, NodeName, render};
 use quorate_node::home::{Service, ServiceConfigFile, ServiceFormat, ServiceState, replace_file};
 use quorate_node::listen_urls::{HTTP_URLS_SETTING, extra_urls, socket_address};
+use quorate_node::upstream::v2_requests::{self, Peers};
 use quorate_node::upstream::{EtcdBinary, admission, findings};
 use quorate_plan::StartNode;
 use quorate_reconcile::Outcome;
@@ -68,12 +69,19 @@ impl Agent {
         let binary = EtcdBinary::new(&program).await.map_err(|it| HostError::Refused(it.detail))?;
         let peers: Vec<_> = members.iter().flat_map(|it| it.peer_urls.clone()).collect();
         let client = &self.observer.certificates.peer_client;
-        let admitted = admission::check_restart(binary.version(), &home, &peers, client).await;
-        admitted.map_err(|it| HostError::Refused(it.detail))?;
+        let for_status = &self.observer.surveyor.clients.for_status;
+        let others = Peers { urls: &peers, peer_client: client, client: for_status };
+        let admitted = async {
+            admission::check_restart(binary.version(), &home, &peers, client).await?;
+            v2_requests::check_peers(binary.version(), &home, &others).await?;
+            v2_requests::check_log(binary.version(), &home).await
+        };
+        admitted.await.map_err(|it| HostError::Refused(it.detail))?;
         let mut config = config.for_upstream(Some(binary.version().1));
         // The released etcd keeps its v2 API as it would be under a node.
-        let has_auth = spec.wanted.options.has_auth;
-        findings::prepare_start(&mut config, binary.version(), home.data_dir(), has_auth).await;
+        let shuns_v2 = spec.wanted.options.has_auth
+            || v2_requests::would_end_a_peer(binary.version(), &peers, client).await;
+        findings::prepare_start(&mut config, binary.version(), home.data_dir(), shuns_v2).await;
         // After an upgrade to another binary, the unit's own command would start an older etcd.
         if service.unit.is_none()
             || program.canonicalize().ok() != service.program.canonicalize().ok()
