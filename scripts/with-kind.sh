@@ -17,6 +17,8 @@ die() {
 for tool in kind kubectl helm; do
     command -v "$tool" >/dev/null 2>&1 || die "there is no $tool on PATH"
 done
+# The tests of the chart pass --force-conflicts, which Helm 3 does not have.
+case $(helm version --short) in v[23].*) die "the tests need Helm 4 or newer" ;; esac
 
 cluster=${KIND_CLUSTER:-quorate-e2e}
 if kind get clusters 2>/dev/null | grep -qxF "$cluster"; then

@@ -34,6 +34,7 @@ jobs:
       # The tests run the kind of image that a release publishes.
       QUORATE_E2E_STATIC: "1"
       KIND_VERSION: v0.33.0
+      HELM_VERSION: v4.2.0
       CARGO_INCREMENTAL: "0"
       CARGO_TERM_COLOR: always
     steps:
@@ -69,6 +70,14 @@ jobs:
         helm template quorate charts/quorate >/dev/null
         helm template quorate charts/quorate --set 'watchNamespaces={a,b}' >/dev/null
         helm template quorate charts/quorate --set metrics.serviceMonitor.enabled=true >/dev/null
+    # The runner's image has Helm 3, with which the chart was checked above. The tests need Helm 4.
+    - name: Helm 4
+      working-directory: ${{ runner.temp }}
+      run: |
+        archive=helm-$HELM_VERSION-linux-amd64.tar.gz
+        curl -sSfL "https://get.helm.sh/$archive" -o "$archive"
+        curl -sSfL "https://get.helm.sh/$archive.sha256sum" | sha256sum --check
+        tar -xzf "$archive" -C "$HOME/bin" --strip-components=1 linux-amd64/helm
     - run: make e2e
     - name: Logs
       if: failure()
