@@ -25,6 +25,14 @@ if kind get clusters 2>/dev/null | grep -qxF "$cluster"; then
     die "there is a cluster $cluster already: kind delete cluster --name $cluster"
 fi
 
+# All nodes share this limit, and with cgroup v2 each container in them takes an instance. It is only a
+# warning, because the engine may run on another kernel.
+instances=$(cat /proc/sys/fs/inotify/max_user_instances 2>/dev/null) || instances=
+if [ "${instances:-512}" -lt 512 ]; then
+    echo "kind: warning: with $instances inotify instances, nodes and pods may fail with \"too many open files\"." \
+        "To raise the limit: sudo sysctl fs.inotify.max_user_instances=512" >&2
+fi
+
 # KUBECONFIG is set before the trap, so that nothing below can reach another cluster.
 work=$(mktemp -d)
 export KUBECONFIG="$work/kubeconfig"
