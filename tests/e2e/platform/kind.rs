@@ -71,6 +71,9 @@ impl Platform for Kind {
         self.cut_off(machine);
         // An attempt fails if a member creates a file meanwhile.
         self.run(machine, &format!("for _ in 1 2 3 4 5; do rm -rf {paths} && exit; done; exit 1"));
+        // A Node that registers again gets another range of addresses. With the former configuration
+        // it would be ready at once, and give pods old addresses until kindnet has written a new one.
+        self.run(machine, "rm -f /etc/cni/net.d/10-kindnet.conflist");
         self.engine(&["stop", "-t", "0", machine]);
     }
 
