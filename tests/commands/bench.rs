@@ -21,7 +21,9 @@ struct Etcd(Member);
 
 impl Etcd {
     fn start() -> Etcd {
-        let member = Member::new(Engine::Etcd, "default").with_flags(&["--unsafe-no-fsync=true"]);
+        let mut member =
+            Member::new(Engine::Etcd, "default").with_flags(&["--unsafe-no-fsync=true"]);
+        member.patience = SOON;
         member.start(&[]).serves();
         Etcd(member)
     }

@@ -156,6 +156,7 @@ impl Cluster {
         let root = tempfile::tempdir().expect("a directory");
         let node = |name: String| {
             let mut member = Member::new(engine, &name);
+            member.patience = LONG;
             [member.peer, member.client] =
                 [(); 2].map(|()| format!("http://{HOST}:{}", free_port()));
             Node { member, home: NodeHome::new(root.path().join(name)), ctl_flags: Vec::new() }

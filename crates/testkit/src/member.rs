@@ -32,8 +32,6 @@ use crate::process::Process;
 use crate::wait::{eventually, now};
 use crate::{quorate_binary, wire};
 
-/// Far more than a start or an end takes, also with much data on a busy disk.
-const LONG: Duration = Duration::from_mins(3);
 /// How long one read may take while a member starts. It may have gone to a leader that is gone.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -127,6 +125,8 @@ pub struct Member {
     pub flags: Vec<String>,
     /// Environment variables for every start.
     pub env: Vec<(String, String)>,
+    /// How long a start or an end may take. The default of a minute is for members with little data.
+    pub patience: Duration,
     program: RefCell<PathBuf>,
     child: RefCell<Option<Child>>,
     /// The length of the log file at the latest start, in bytes.
@@ -146,6 +146,7 @@ impl Member {
             data_dir: "data".into(),
             flags: Vec::new(),
             env: Vec::new(),
+            patience: Duration::from_mins(1),
             program: RefCell::new(engine.program().into()),
             child: RefCell::new(None),
             log_start: Cell::new(0),
@@ -355,7 +356,8 @@ impl Member {
     #[track_caller]
     pub fn wait(&self) -> ExitStatus {
         let what = format!("{} to end", self.name);
-        let status = eventually(&what, LONG, || self.exit_status().ok_or_else(|| self.log_tail()));
+        let status =
+            eventually(&what, self.patience, || self.exit_status().ok_or_else(|| self.log_tail()));
         self.child.take();
         status
     }
@@ -406,7 +408,12 @@ impl Member {
             if matches!(answer, Ok(Ok(_))) {
                 return;
             }
-            assert!(begun.elapsed() < LONG, "{}: {answer:?}\n{}", self.name, self.log_tail());
+            assert!(
+                begun.elapsed() < self.patience,
+                "{}: {answer:?}\n{}",
+                self.name,
+                self.log_tail()
+            );
             sleep(Duration::from_millis(20)).await;
         }
     }

@@ -63,6 +63,7 @@ impl Nodes {
             let [home, undo] = ["home", "undo"].map(|name| member.dir().join(name));
             fs::create_dir(&home).and_then(|()| fs::create_dir(&undo)).expect("directories");
             member.data_dir = home.join("data");
+            member.patience = LONG;
             Node { member, home, undo }
         };
         let all = members.into_iter().map(node).collect();
