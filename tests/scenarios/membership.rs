@@ -1,7 +1,7 @@
 //! Members that somebody removes, adds or moves by hand.
 
 use std::fs;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use quorate_testkit::cluster::{Cluster, SOON};
 use quorate_testkit::member::{Engine, Member};
@@ -37,18 +37,25 @@ fn removed_by_hand(cluster: &Cluster, id: u64) {
     });
 }
 
-/// Adds a member at this URL as a person would, in the same way; its ID.
+/// Adds a member at this URL as a person would, in the same way. Returns its ID, and the last moment
+/// at which it was certainly not listed, because a young cluster refuses additions for seconds.
 #[track_caller]
-fn added_by_hand(cluster: &Cluster, name: &str, url: &str) -> u64 {
-    eventually("the addition by hand", SOON, || {
+fn added_by_hand(cluster: &Cluster, name: &str, url: &str) -> (u64, Instant) {
+    let mut unlisted_at = now();
+    let id = eventually("the addition by hand", SOON, || {
         let ran = cluster.etcdctl(3, &["member", "add", name, "--peer-urls", url]);
         if ran.code == Some(0) {
             return Ok(added_id(&ran.stdout));
         }
+        let asked = now();
         let members = cluster.list()?.members;
-        let found = members.iter().find(|member| member.peer_urls == [url]);
-        found.map(|member| member.id).ok_or_else(|| ran.text())
-    })
+        if let Some(member) = members.iter().find(|member| member.peer_urls == [url]) {
+            return Ok(member.id);
+        }
+        unlisted_at = asked;
+        Err(ran.text())
+    });
+    (id, unlisted_at)
 }
 
 fn a_member_removed_by_hand_joins_again_under_a_new_id(engine: Engine) {
@@ -128,15 +135,15 @@ fn the_leader_removed_by_hand_with_the_old_api_joins_again_under_a_new_id(engine
 fn a_member_added_by_hand_that_never_starts_is_removed_after_its_delay(engine: Engine) {
     let cluster = Cluster::declared_on(engine, 3);
     cluster.start_up(&[("QUORATE_TEST_DELAYS", r#"{"foreignMemberStartMs": 12000}"#)]);
+    cluster.with_up(|up| up.wait_ready(SOON));
     let before = cluster.healed();
     let (writer, history) = (cluster.writer(), cluster.history());
     let url = format!("http://{}:2380", cluster.addresses.host(77));
-    let begun = now();
-    let added = added_by_hand(&cluster, "nobody", &url);
+    let (added, unlisted_at) = added_by_hand(&cluster, "nobody", &url);
     throughout("its time to start", Duration::from_secs(9), || {
         let listed = cluster.answered().members.iter().any(|member| member.id == added);
         // A look may itself take long.
-        let is_due = begun.elapsed() >= Duration::from_secs(12);
+        let is_due = unlisted_at.elapsed() >= Duration::from_secs(12);
         if listed || is_due { Ok(()) } else { Err("it was removed too early") }
     });
     let after = cluster.healed();
@@ -152,7 +159,7 @@ fn a_member_added_by_hand_at_a_wanted_nodes_url_is_adopted(engine: Engine) {
     let old = cluster.member_id(&node);
     writer.goes_on(10);
     // Both by hand, before the reconciler looks again.
-    let added = cluster.while_up_is_frozen(|| {
+    let (added, _) = cluster.while_up_is_frozen(|| {
         removed_by_hand(&cluster, old);
         added_by_hand(&cluster, &node, &cluster.spec.peer_url(&node))
     });
@@ -166,7 +173,7 @@ fn a_stranger_that_joined_and_runs_is_named_but_never_removed(engine: Engine) {
     let before = cluster.members();
     let writer = cluster.writer();
     let mut stranger = Member::new(engine, "stranger").on_host(&cluster.addresses.host(88));
-    let added = added_by_hand(&cluster, "stranger", &stranger.peer);
+    let (added, _) = added_by_hand(&cluster, "stranger", &stranger.peer);
     let nodes = cluster.spec.names();
     let mut initial: Vec<_> =
         nodes.iter().map(|node| format!("{node}={}", cluster.spec.peer_url(node))).collect();
