@@ -9,10 +9,13 @@ use quorate_testkit::on_both_engines;
 use quorate_testkit::process::all_of;
 use quorate_testkit::spec::{Addresses, Spec};
 
-on_both_engines![another_name_or_token_on_an_existing_home_is_refused_and_the_home_untouched];
+on_both_engines![
+    each_kind_of_bad_file_is_refused_in_one_line_and_nothing_is_started,
+    a_file_that_is_not_there_or_cannot_be_read_is_refused,
+    another_name_or_token_on_an_existing_home_is_refused_and_the_home_untouched,
+];
 
-#[test]
-fn each_kind_of_bad_file_is_refused_in_one_line_and_nothing_is_started() {
+fn each_kind_of_bad_file_is_refused_in_one_line_and_nothing_is_started(engine: Engine) {
     let addresses = Addresses::claim();
     let good = Spec::of(3, &addresses).yaml();
     let second = addresses.host(2);
@@ -69,7 +72,7 @@ fn each_kind_of_bad_file_is_refused_in_one_line_and_nothing_is_started() {
         ("an address elsewhere", remote, vec![there.as_str(), "render", "127.0.0.1"]),
     ];
     for (what, text, says) in cases {
-        let cluster = Cluster::declared(3);
+        let cluster = Cluster::declared_on(engine, 3);
         let manifest = cluster.home.manifest();
         fs::write(&manifest, &text).unwrap();
         let ran = cluster.run_up();
@@ -84,9 +87,8 @@ fn each_kind_of_bad_file_is_refused_in_one_line_and_nothing_is_started() {
     }
 }
 
-#[test]
-fn a_file_that_is_not_there_or_cannot_be_read_is_refused() {
-    let cluster = Cluster::declared(3);
+fn a_file_that_is_not_there_or_cannot_be_read_is_refused(engine: Engine) {
+    let cluster = Cluster::declared_on(engine, 3);
     let manifest = cluster.home.manifest();
     fs::remove_file(&manifest).unwrap();
     let ran = cluster.run_up();
