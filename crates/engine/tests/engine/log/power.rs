@@ -36,9 +36,11 @@ fn three_times_without_power_nothing_acknowledged_is_lost() {
 
 /// `make torture-nodes`
 #[test]
-#[ignore = "takes a minute; QUORATE_ROUNDS sets how many, 40 by default"]
+#[ignore = "takes a minute; QUORATE_ROUNDS can ask for more than 40"]
 fn torture_forty_times_without_power_nothing_acknowledged_is_lost() {
-    let rounds = std::env::var("QUORATE_ROUNDS").ok().and_then(|r| r.parse().ok()).unwrap_or(40);
+    // `make torture` sets the variable for the rounds of whole clusters too, which are fewer.
+    let rounds = std::env::var("QUORATE_ROUNDS").ok().and_then(|r| r.parse().ok());
+    let rounds = std::cmp::max(rounds.unwrap_or(0), 40);
     lose_power(rounds, u64::from(std::process::id()));
 }
 
