@@ -132,7 +132,8 @@ fn a_long_log_is_cut_and_the_engines_last_words_are_understood_all_the_same() {
 fn last_words(start: &Start) -> Option<ExitKind> {
     // One that does not end is a failure, not a reason to wait for ever.
     let mut etcd = bare("timeout");
-    etcd.args(["--kill-after=1", "60", "etcd"])
+    etcd.args(["--kill-after=1", "60"])
+        .arg(Engine::Etcd.program())
         .args(start.flags())
         .args(["--logger=zap", "--log-outputs=stderr"]);
     let output = etcd.output().expect("etcd runs");

@@ -147,7 +147,7 @@ fn an_etcd_that_ran_by_itself_is_taken_over_and_left_alone_by_the_embedded_engin
     let node = &cluster.nodes[0];
     let flags = cluster.start(node).into_flags();
     fs::create_dir_all(node.home.data_dir()).unwrap();
-    node.spawn(bare("etcd"), flags);
+    node.spawn(bare(Engine::Etcd.program()), flags);
     node.serves();
     node.ask(&["put", "k", "v"]);
     let other = Cluster::spare(Engine::Etcd);
