@@ -78,6 +78,17 @@ fn safety_01_all_at_the_barrier_are_waited_for_as_long_as_the_remediation_delay(
 }
 
 #[test]
+fn safety_01_an_outdated_founding_is_waited_for_only_10_s() {
+    let outdated = |since| {
+        let mut paper = at_barrier(since);
+        paper.node(2).outdated = true;
+        paper.says()
+    };
+    assert_eq!(outdated(millis_ago(9_999)), "wait for n1, n2, n3 to be ready");
+    assert_eq!(outdated(ago(10)), "stop n2 (its bootstrap is abandoned)");
+}
+
+#[test]
 fn safety_01_a_founding_node_that_ended_is_lost_after_3_s() {
     let ended = |at| {
         let mut paper = at_barrier(ago(10));

@@ -6,7 +6,7 @@ use quorate_cluster::{
 };
 use quorate_plan::{StoreProblem, may_pause_for_hashes};
 
-use super::paper::{DAY, NOW, Paper, ago, name};
+use super::paper::{DAY, NOW, Paper, ago, millis_ago, name};
 
 const MIB: u64 = 1 << 20;
 const ONE_BY_ONE: [&str; 4] =
@@ -154,6 +154,13 @@ fn full_volumes_stop_the_writes_only_if_they_would_cost_the_quorum() {
     let mut degraded = paper.clone();
     degraded.silent(3, ago(5));
     assert!(degraded.says().starts_with("wait"), "n3 is expected back");
+    // The remediation delay is longer here, so that n3 is not replaced meanwhile.
+    let mut absent = degraded.clone();
+    absent.wanted.remediation.unhealthy_seconds = 600;
+    absent.silent(3, millis_ago(59_999));
+    assert!(absent.says().starts_with("wait"), "n3 is expected back for a minute");
+    absent.silent(3, ago(60));
+    assert_eq!(absent.says(), "raise the alarm NOSPACE");
     degraded.stops(3);
     degraded.ended(3, ExitKind::DiskFull, 3, NOW);
     assert_eq!(degraded.says(), "raise the alarm NOSPACE");
