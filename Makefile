@@ -13,8 +13,9 @@ OUT = $(or $(CARGO_TARGET_DIR),target)
 export PATH := $(abspath $(OUT))/tools/bin:$(or $(CARGO_HOME),$(HOME)/.cargo)/bin:$(PATH)
 
 cargo_test = cargo test --locked
-# .config/nextest.toml has the tiers, and says how many tests run at once.
-nextest = cargo nextest run --locked
+# .config/nextest.toml has the tiers, and says how many tests run at once. To nextest, a test that skips
+# itself has passed, so those are listed afterwards.
+nextest = sh scripts/list-skips.sh cargo nextest run --locked
 # All test programs are named, because plain cargo leaves out those that need etcd or root.
 names = $(notdir $(patsubst %/main.rs,%,$(wildcard tests/*/main.rs crates/*/tests/*/main.rs)))
 programs = --lib $(addprefix --test=,$(filter-out e2e simulation walk,$(names)))
@@ -56,7 +57,7 @@ release-check: prepare ## Every test that there is, for hours. It resumes; PARTS
 	@MAKE="$(MAKE)" sh scripts/list-skips.sh sh scripts/release-check.sh $(PARTS)
 
 e2e: prepare-build ## Test the operator in a kind cluster of its own; KIND_IMAGE chooses its node image
-	@sh scripts/with-kind.sh sh scripts/e2e.sh $(ARGS)
+	@sh scripts/list-skips.sh sh scripts/with-kind.sh sh scripts/e2e.sh $(ARGS)
 
 kind-up: prepare-build ## Leave a kind cluster with the chart and the sample running; `make kind-down` deletes it
 	@sh scripts/kind-demo.sh up
@@ -156,7 +157,7 @@ oldest-kubernetes: prepare
 	@sh scripts/oldest-kubernetes.sh
 
 e2e-testbed: prepare-build
-	@sh scripts/e2e-testbed.sh $(ARGS)
+	@sh scripts/list-skips.sh sh scripts/e2e-testbed.sh $(ARGS)
 
 bench-kube:
 	@exec sh scripts/bench-kube.sh $(ARGS)

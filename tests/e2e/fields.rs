@@ -75,7 +75,7 @@ fn leaves(schema: &Value, path: &str, found: &mut BTreeSet<String>) {
 /// Whether the clusters run the embedded engine, whose figures and answers are looked at here.
 fn is_embedded() -> bool {
     if upstream_image().is_some() {
-        println!("this does not apply, because it is about the embedded engine");
+        quorate_testkit::skip("it is about the embedded engine, and this run is with etcd");
     }
     upstream_image().is_none()
 }
