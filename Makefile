@@ -1,5 +1,5 @@
 # The two commands of the README are `make try` and `make test`. `make help` lists the common targets,
-# and CONTRIBUTING.md all. Each installs what it needs first, so a fresh machine needs nothing else.
+# and CONTRIBUTING.md all. Each first installs what it needs, except for the programs that its help names.
 
 MAKEFLAGS += --no-print-directory
 .DEFAULT_GOAL := help
@@ -38,6 +38,7 @@ help:
 try: prepare-build ## Build quickly, and run three members until Ctrl-C; ARGS="-f FILE" for your own cluster
 	cargo build --locked --bins --examples
 	@echo "This build is not optimised, so do not measure it. \`make up\` runs the optimised one."
+	@echo "Other terminals find \`quorate\` with: export PATH=\"$(abspath $(OUT))/debug:\$$PATH\""
 	@exec $(OUT)/debug/quorate up $(ARGS)
 
 up: prepare-build ## The same with the optimised build
@@ -56,10 +57,10 @@ verify: prepare ## All that CI runs; changes no tracked file
 release-check: prepare ## Every test that there is, for hours. It resumes; PARTS="..." for some parts
 	@MAKE="$(MAKE)" sh scripts/list-skips.sh sh scripts/release-check.sh $(PARTS)
 
-e2e: prepare-build ## Test the operator in a kind cluster of its own; KIND_IMAGE chooses its node image
+e2e: ## Test the operator in a kind cluster of its own. Needs kind, kubectl, Helm 4 and Go
 	@sh scripts/list-skips.sh sh scripts/with-kind.sh sh scripts/e2e.sh $(ARGS)
 
-kind-up: prepare-build ## Leave a kind cluster with the chart and the sample running; `make kind-down` deletes it
+kind-up: ## Run the chart and a sample in kind, until `make kind-down`. Needs kind, kubectl and helm
 	@sh scripts/kind-demo.sh up
 
 kind-down:

@@ -24,6 +24,7 @@ if [ "${1:-}" = --few-images ]; then
     shift
 fi
 
+sh scripts/prepare.sh build
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 trap 'exit 129' HUP

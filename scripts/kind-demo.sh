@@ -9,27 +9,24 @@
 set -eu
 cd "$(dirname "$0")/.."
 cluster=${KIND_CLUSTER:-quorate}
+name=${KIND_CLUSTER:+ KIND_CLUSTER=$cluster}
 context=kind-$cluster
-sample=hilinux-etcd-cluster
+sample=three-replicas
 
 die() {
     echo "kind: error: $*" >&2
     exit 1
 }
 
-need() {
-    for tool; do
-        command -v "$tool" >/dev/null 2>&1 || die "there is no $tool on PATH"
-    done
-}
-
 up() {
-    need kind kubectl helm
-    work=$(mktemp -d)
-    trap 'rm -rf "$work"' EXIT
+    clusters=$(sh scripts/kind-clusters.sh kubectl helm)
+    sh scripts/prepare.sh build
+    work=$(mktemp -d) if_unfinished=
+    trap 'rm -rf "$work"; [ -z "$if_unfinished" ] || echo "$if_unfinished" >&2' EXIT
     trap 'exit 130' INT TERM
     archive=$(sh scripts/make-test-images.sh "$work" quorate:dev)
-    if kind get clusters 2>/dev/null | grep -qxF "$cluster"; then
+    if_unfinished="kind: this is not finished. \`make kind-up$name\` goes on, and \`make kind-down$name\` deletes the cluster."
+    if echo "$clusters" | grep -qxF "$cluster"; then
         kind export kubeconfig --name "$cluster"
     else
         kind create cluster --name "$cluster" --config - --wait 5m ${KIND_IMAGE:+--image "$KIND_IMAGE"} <<YAML
@@ -41,11 +38,13 @@ YAML
     # kind waits only for the control plane.
     kubectl --context "$context" wait --for=condition=Ready nodes --all --timeout=5m
     kind load image-archive --name "$cluster" "$archive"
+    echo "Installing the operator, and waiting for its pods ..."
     helm --kube-context "$context" upgrade --install quorate charts/quorate \
         --namespace quorate-system --create-namespace --wait >/dev/null
-    kubectl --context "$context" apply -f deploy/samples/howto-kubernetes.yaml
+    kubectl --context "$context" apply -f "deploy/samples/$sample.yaml"
     kubectl --context "$context" wait --for=condition=Ready "etcdcluster/$sample" --timeout=5m
     kubectl --context "$context" get etcdclusters,pods
+    if_unfinished=
     cat <<TEXT
 
 Three members are running in the kind cluster $cluster. To put a key, forward their port:
@@ -59,12 +58,15 @@ Then, in another terminal:
 
 To delete it all:
 
-    make kind-down${KIND_CLUSTER:+ KIND_CLUSTER=$cluster}
+    make kind-down$name
 TEXT
 }
 
 case ${1:-} in
 up) up ;;
-down) need kind && kind delete cluster --name "$cluster" ;;
+down)
+    sh scripts/kind-clusters.sh >/dev/null
+    kind delete cluster --name "$cluster"
+    ;;
 *) die "usage: kind-demo.sh up|down" ;;
 esac

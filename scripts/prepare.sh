@@ -29,6 +29,11 @@ die() {
 }
 have() { command -v "$1" >/dev/null 2>&1; }
 
+case ${1:-all} in
+all | build | image | clients | monitoring | stores | fuzz) ;;
+*) die "there is no part $1" "Name none, or one of build, image, clients, monitoring, stores and fuzz." ;;
+esac
+
 # Runs a command and prints its output only if it fails.
 quietly() { "$@" >"$log" 2>&1 </dev/null || { cat "$log" >&2; return 1; }; }
 

@@ -28,6 +28,15 @@ for name in ARGS SEED SEEDS TARGETS QUORATE_WALK QUORATE_TEST_BINARY QUORATE_E2E
     echo "release-check: error: $name would leave out tests; give it to a single target instead" >&2
     exit 2
 done
+# With one of these flags, make succeeds for a part that has failed or not run at all.
+flags=${MAKEFLAGS:-}
+case ${flags%% *} in
+-*) ;;
+*[inqt]*)
+    echo "release-check: error: run make without -i, -n, -q and -t, or each part would count as passed" >&2
+    exit 2
+    ;;
+esac
 
 tree=$(git rev-parse 'HEAD^{tree}')
 key=$({

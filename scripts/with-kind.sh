@@ -14,34 +14,27 @@ die() {
     exit 1
 }
 [ $# -gt 0 ] || die "name the command to run"
-for tool in kind kubectl helm; do
-    command -v "$tool" >/dev/null 2>&1 || die "there is no $tool on PATH"
-done
+clusters=$(sh scripts/kind-clusters.sh kubectl helm go)
 # The tests of the chart pass --force-conflicts, which Helm 3 does not have.
 case $(helm version --short) in v[23].*) die "the tests need Helm 4 or newer" ;; esac
 
 cluster=${KIND_CLUSTER:-quorate-e2e}
-if kind get clusters 2>/dev/null | grep -qxF "$cluster"; then
+if echo "$clusters" | grep -qxF "$cluster"; then
     die "there is a cluster $cluster already: kind delete cluster --name $cluster"
-fi
-
-# All nodes share this limit, and with cgroup v2 each container in them takes an instance. It is only a
-# warning, because the engine may run on another kernel.
-instances=$(cat /proc/sys/fs/inotify/max_user_instances 2>/dev/null) || instances=
-if [ "${instances:-512}" -lt 512 ]; then
-    echo "kind: warning: with $instances inotify instances, nodes and pods may fail with \"too many open files\"." \
-        "To raise the limit: sudo sysctl fs.inotify.max_user_instances=512" >&2
 fi
 
 # KUBECONFIG is set before the trap, so that nothing below can reach another cluster.
 work=$(mktemp -d)
 export KUBECONFIG="$work/kubeconfig"
 cleanup() {
-    if [ -n "${KIND_KEEP:-}" ]; then
+    if [ "${KIND_KEEP:-}" = 1 ] && [ -e "$work/env" ]; then
         echo "kind: the cluster $cluster is kept. To use it: . $work/env" >&2
         return
     fi
-    kind delete cluster --name "$cluster" >/dev/null 2>&1 || echo "kind: $cluster could not be deleted" >&2
+    # A second Ctrl-C ends only the deletion, so that the user still learns what is left.
+    trap : INT
+    kind delete cluster --name "$cluster" >&2 ||
+        echo "kind: the cluster is left; to delete it: kind delete cluster --name $cluster" >&2
     rm -rf "$work"
 }
 trap cleanup EXIT
