@@ -35,7 +35,7 @@ fi
 echo "$printed"
 
 # All nodes share this limit, and with cgroup v2 each container in them takes an instance. It is only a
-# warning, because the engine may run on another kernel.
+# warning, because the engine may run on another kernel. A caller that names no tool only deletes.
 instances=$(cat /proc/sys/fs/inotify/max_user_instances 2>/dev/null) || instances=
 if [ $# -gt 0 ] && [ "${instances:-512}" -lt 512 ]; then
     echo "kind: warning: with $instances inotify instances, nodes and pods may fail with \"too many open files\"." \

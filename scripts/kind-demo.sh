@@ -9,7 +9,7 @@
 set -eu
 cd "$(dirname "$0")/.."
 cluster=${KIND_CLUSTER:-quorate}
-name=${KIND_CLUSTER:+ KIND_CLUSTER=$cluster}
+make_argument=${KIND_CLUSTER:+ KIND_CLUSTER=$cluster}
 context=kind-$cluster
 sample=three-replicas
 
@@ -21,11 +21,11 @@ die() {
 up() {
     clusters=$(sh scripts/kind-clusters.sh kubectl helm)
     sh scripts/prepare.sh build
-    work=$(mktemp -d) if_unfinished=
-    trap 'rm -rf "$work"; [ -z "$if_unfinished" ] || echo "$if_unfinished" >&2' EXIT
+    work=$(mktemp -d) advice_on_exit=
+    trap 'rm -rf "$work"; [ -z "$advice_on_exit" ] || echo "$advice_on_exit" >&2' EXIT
     trap 'exit 130' INT TERM
     archive=$(sh scripts/make-test-images.sh "$work" quorate:dev)
-    if_unfinished="kind: this is not finished. \`make kind-up$name\` goes on, and \`make kind-down$name\` deletes the cluster."
+    advice_on_exit="kind: this is not finished. \`make kind-up$make_argument\` goes on, and \`make kind-down$make_argument\` deletes the cluster."
     if echo "$clusters" | grep -qxF "$cluster"; then
         kind export kubeconfig --name "$cluster"
     else
@@ -44,7 +44,7 @@ YAML
     kubectl --context "$context" apply -f "deploy/samples/$sample.yaml"
     kubectl --context "$context" wait --for=condition=Ready "etcdcluster/$sample" --timeout=5m
     kubectl --context "$context" get etcdclusters,pods
-    if_unfinished=
+    advice_on_exit=
     cat <<TEXT
 
 Three members are running in the kind cluster $cluster. To put a key, forward their port:
@@ -58,7 +58,7 @@ Then, in another terminal:
 
 To delete it all:
 
-    make kind-down$name
+    make kind-down$make_argument
 TEXT
 }
 

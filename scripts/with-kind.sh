@@ -27,8 +27,9 @@ fi
 work=$(mktemp -d)
 export KUBECONFIG="$work/kubeconfig"
 cleanup() {
-    if [ "${KIND_KEEP:-}" = 1 ] && [ -e "$work/env" ]; then
-        echo "kind: the cluster $cluster is kept. To use it: . $work/env" >&2
+    if [ "${KIND_KEEP:-0}" != 0 ]; then
+        echo "kind: whatever exists of the cluster $cluster is kept." >&2
+        [ ! -e "$work/env" ] || echo "kind: to use it: . $work/env" >&2
         return
     fi
     # A second Ctrl-C ends only the deletion, so that the user still learns what is left.
