@@ -11,7 +11,7 @@ use super::home::NodeHome;
 use super::prepare::{PEER_TIMEOUT, other_peer_urls, refusal};
 use super::tls::NodeTls;
 use super::upstream::admission;
-use super::upstream::v2_requests::{self, Peers};
+use super::upstream::v2_requests::Peers;
 use crate::wal;
 
 /// Refuses a start that was decided on, if the engine is of the wrong kind or version. `etcd` is
@@ -33,10 +33,7 @@ pub(super) async fn check_engine(
         (Decision::StartFromData { member }, _) => {
             check_data_usable(home, engine, *member).await?;
             if let Some(version) = etcd {
-                admission::check_restart(version, home, &peers, &client).await?;
-                // Only once the API is off everywhere does the log stay as it is.
-                v2_requests::check_peers(version, home, &others).await?;
-                v2_requests::check_log(version, home).await?;
+                admission::check_start_from_data(version, home, &others).await?;
             }
         }
         (Decision::JoinCluster { .. }, Some(live)) => {

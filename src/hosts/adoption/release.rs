@@ -71,17 +71,13 @@ impl Agent {
         let client = &self.observer.certificates.peer_client;
         let for_status = &self.observer.surveyor.clients.for_status;
         let others = Peers { urls: &peers, peer_client: client, client: for_status };
-        let admitted = async {
-            admission::check_restart(binary.version(), &home, &peers, client).await?;
-            v2_requests::check_peers(binary.version(), &home, &others).await?;
-            v2_requests::check_log(binary.version(), &home).await
-        };
-        admitted.await.map_err(|it| HostError::Refused(it.detail))?;
+        let admitted = admission::check_start_from_data(binary.version(), &home, &others).await;
+        admitted.map_err(|it| HostError::Refused(it.detail))?;
         let mut config = config.for_upstream(Some(binary.version().1));
         // The released etcd keeps its v2 API as it would be under a node.
-        let shuns_v2 = spec.wanted.options.has_auth
+        let turns_v2_off = spec.wanted.options.has_auth
             || v2_requests::would_end_a_peer(binary.version(), &peers, client).await;
-        findings::prepare_start(&mut config, binary.version(), home.data_dir(), shuns_v2).await;
+        findings::prepare_start(&mut config, binary.version(), home.data_dir(), turns_v2_off).await;
         // After an upgrade to another binary, the unit's own command would start an older etcd.
         if service.unit.is_none()
             || program.canonicalize().ok() != service.program.canonicalize().ok()

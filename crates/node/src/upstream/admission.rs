@@ -10,6 +10,7 @@ use quorate_cluster::{ClusterId, EtcdRelease, EtcdVersion, ExitKind, MemberId};
 use quorate_engine::snapshot_file::read_cluster_version;
 use serde::{Deserialize, Serialize};
 
+use super::v2_requests::{self, Peers};
 use crate::barrier::StartRefusal;
 use crate::data;
 use crate::home::NodeHome;
@@ -53,8 +54,24 @@ pub(super) fn served_release(home: &NodeHome, member: MemberId) -> Option<EtcdRe
     Some(EtcdRelease { version: served.version, patch: served.patch })
 }
 
-/// Checks that `engine` may start from the data in `home`. The peers know the cluster's version
-/// best; if none answers, the data has it.
+/// All checks before `engine` starts from the data in `home`, under a node or under systemd.
+///
+/// # Errors
+///
+/// [`StartRefusal`] for its version, or for a request of the v2 API that would end it.
+pub async fn check_start_from_data(
+    engine: EtcdVersion,
+    home: &NodeHome,
+    peers: &Peers<'_>,
+) -> Result<(), StartRefusal> {
+    check_restart(engine, home, peers.urls, peers.peer_client).await?;
+    // Only once the API is off everywhere does the log stay as it is.
+    v2_requests::check_peers(engine, home, peers).await?;
+    v2_requests::check_log(engine, home).await
+}
+
+/// Checks that the cluster admits the version `engine` for the data in `home`. The peers know the
+/// cluster's version best; if none answers, the data has it.
 ///
 /// # Errors
 ///
