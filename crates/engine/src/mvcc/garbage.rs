@@ -5,12 +5,13 @@
 //! compaction ends a reader, however large it is, and neither do writes that are slower than the
 //! reader. Beyond the limit, the reader's pin expires, and its further reads fail.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
 use super::error::StoreError;
 use super::revision::Revision;
+use super::sorted_runs::SortedRuns;
 
 /// Gives the reader of a small store some time, too.
 const SPARE_BYTES: u64 = 128 << 20;
@@ -47,7 +48,7 @@ struct Generation {
     readers: Option<Weak<AtomicBool>>,
     /// How much those readers may keep, by this generation and all later ones.
     max_bytes: u64,
-    records: BTreeSet<Revision>,
+    records: SortedRuns,
     /// The size of all records that were added.
     bytes: u64,
 }
@@ -59,7 +60,7 @@ impl Garbage {
 
     /// All records, ascending.
     pub(super) fn to_vec(&self) -> Vec<Revision> {
-        let waiting = self.generations.iter().flat_map(|it| &it.records);
+        let waiting = self.generations.iter().flat_map(|it| it.records.iter());
         let mut all: Vec<_> = self.being_deleted.iter().chain(waiting).copied().collect();
         all.sort_unstable();
         all
@@ -85,13 +86,13 @@ impl Garbage {
             self.generations.push_back(Generation::default());
         }
         if let Some(latest) = self.generations.back_mut() {
-            latest.records.insert(at);
+            latest.records.push(at);
             latest.bytes += bytes;
         }
     }
 
     /// The oldest generation's records, unless readers may keep them.
-    fn release_oldest(&mut self) -> Option<&mut BTreeSet<Revision>> {
+    fn release_oldest(&mut self) -> Option<&mut SortedRuns> {
         let kept_bytes: u64 = self.generations.iter().map(|it| it.bytes).sum();
         let oldest = self.generations.front_mut()?;
         if let Some(has_expired) = oldest.readers.as_ref().and_then(Weak::upgrade) {
@@ -110,9 +111,7 @@ impl Garbage {
         // A tombstone must not be deleted before the records that it hides. These are in the same
         // generation, and have lower revisions, or in an earlier one.
         while let Some(records) = self.release_oldest() {
-            while taken.len() < limit && records.first().is_some_and(|it| *it <= last) {
-                taken.extend(records.pop_first());
-            }
+            taken.extend(std::iter::from_fn(|| records.pop_up_to(last)).take(limit - taken.len()));
             if !records.is_empty() {
                 break;
             }

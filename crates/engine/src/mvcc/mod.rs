@@ -28,6 +28,7 @@ mod recent;
 mod records;
 mod revision;
 mod scan;
+mod sorted_runs;
 mod store;
 mod txn;
 mod view;

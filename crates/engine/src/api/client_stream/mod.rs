@@ -39,7 +39,7 @@ const JOINED_FRAMES_BYTES: usize = 128 << 10;
 const MIN_FULL_FRAME_BYTES: usize = 15_000;
 /// Reading pauses after this many bytes in a row. h2 parses all that it can read before it returns,
 /// and thousands of requests would keep the thread from other connections.
-const MAX_BURST_BYTES: usize = 64 << 10;
+const MAX_BURST_BYTES: usize = 16 << 10;
 
 /// A client's connection, as the HTTP library reads and writes it.
 #[derive(Debug)]
