@@ -400,6 +400,10 @@ mod tests {
         let later = Clock.monotonic().plus(2 * ABANDONED_AFTER);
         let being_installed = Arc::clone(&receiver.in_use);
         receiver.discard_abandoned(later).await;
+        let begun = receiver.receive_begin(SnapshotBegin { id: other }.encode()).await;
+        for refused in [announce(other, 1 << 60).await, begun] {
+            assert!(matches!(refused, Err(ReceiveError::Installing)), "{refused:?}");
+        }
         assert!(has_import());
         drop(being_installed);
         receiver.discard_abandoned(later).await;
