@@ -1,21 +1,17 @@
 """Kubernetes, Patroni and a large store move from etcd to Quorate while they run."""
 
-import json
 import os
 import re
 import shlex
 import signal
-import sys
-import tempfile
 import time
 import urllib.request
-from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
-import requests
-from cluster import HOST, NEWEST_ETCD, Process, Tool, free_port, wait_for
+from cluster import HOST, NEWEST_ETCD, Tool, wait_for
 from moves import Standby, Writer, promote, quorate, wait_until_equal
+from postgres import run_patroni
 from test_kubernetes import CONFIG_MAPS, KUBE_DIR, Kubernetes, read_names_until
 
 pytestmark = pytest.mark.timeout(900)
@@ -61,41 +57,9 @@ def test_kubernetes_lists_nothing_again_and_goes_back_to_etcd(start_cluster):
     writer.assert_kept(standby, "/registry/configmaps/default/")
 
 
-@contextmanager
 def patroni(cluster, scope, uses_proxies):
-    """Runs Patroni with PostgreSQL, and returns a function that reads its state."""
-    programs = max(Path("/usr/lib/postgresql").glob("*/bin"), default=None)
-    assert programs, "PostgreSQL is missing; install the package postgresql"
-    with tempfile.TemporaryDirectory() as directory, open(cluster.path(f"{scope}.log"), "w") as log:
-        rest, database = [f"{HOST}:{free_port()}" for _ in range(2)]
-        config = {
-            "scope": scope,
-            "name": "first",
-            "restapi": {"listen": rest, "connect_address": rest},
-            "etcd3": {"hosts": [f"{HOST}:{it.port}" for it in cluster.members], "use_proxies": uses_proxies},
-            "bootstrap": {"dcs": {"ttl": 20, "loop_wait": 2, "retry_timeout": 9}, "initdb": ["no-sync"]},
-            "postgresql": {
-                "listen": database,
-                "connect_address": database,
-                "bin_dir": str(programs),
-                "data_dir": f"{directory}/data",
-                "pgpass": f"{directory}/pgpass",
-                "parameters": {"unix_socket_directories": directory},
-                "pg_hba": ["host all,replication all 127.0.0.0/8 trust"],
-                "authentication": {"superuser": {"username": "postgres"}, "replication": {"username": "copy"}},
-            },
-        }
-        Path(directory, "patroni.yml").write_text(json.dumps(config))
-        # PostgreSQL refuses to run as root.
-        as_user = ["unshare", "--map-user=nobody"] if os.getuid() == 0 else []
-        command = [*as_user, sys.executable, "-m", "patroni", "patroni.yml"]
-        with Process(command, cwd=directory, stdout=log, stderr=log) as process:
-            try:
-                wait_for(lambda: requests.get(f"http://{rest}/leader").ok)
-                yield lambda: requests.get(f"http://{rest}/patroni").json()
-            finally:
-                process.terminate()
-                process.wait()
+    hosts = [f"{HOST}:{it.port}" for it in cluster.members]
+    return run_patroni(cluster.directory, scope, {"hosts": hosts, "use_proxies": uses_proxies})
 
 
 def test_a_direct_patroni_aborts_the_switch_and_a_relayed_one_stays_the_leader(start_cluster):
