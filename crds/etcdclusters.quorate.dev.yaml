@@ -1608,6 +1608,21 @@ spec:
                   enabled:
                     description: Whether authentication was enabled when it was last checked.
                     type: boolean
+                  fault:
+                    description: The same, with cause and fix apart.
+                    properties:
+                      cause:
+                        description: What was observed.
+                        type: string
+                      fix:
+                        description: What to do, in words that are true on every platform.
+                        type: string
+                      fixedBy:
+                        description: The kind of command that belongs to the fix.
+                        type: string
+                    required:
+                    - cause
+                    type: object
                   passwords:
                     additionalProperties:
                       type: string
@@ -1647,6 +1662,21 @@ spec:
               backup:
                 description: The state of the backups; absent without `spec.backup`.
                 properties:
+                  fault:
+                    description: The same, with cause and fix apart.
+                    properties:
+                      cause:
+                        description: What was observed.
+                        type: string
+                      fix:
+                        description: What to do, in words that are true on every platform.
+                        type: string
+                      fixedBy:
+                        description: The kind of command that belongs to the fix.
+                        type: string
+                    required:
+                    - cause
+                    type: object
                   foundedEmpty:
                     description: Set if the cluster was bootstrapped empty although its store has earlier backups, until `spec.backup.acknowledgeFormer` names them. It says which they are, and what to do.
                     type: string
@@ -1804,6 +1834,10 @@ spec:
                 items:
                   description: A node and its member.
                   properties:
+                    downSince:
+                      description: Since when the node has not been healthy.
+                      format: date-time
+                      type: string
                     health:
                       description: 'The state of the node in one word: Healthy, Starting, Stopped, Silent, Stalled, `NoLeader`, `DataGone` or Unknown.'
                       type: string
@@ -1812,6 +1846,9 @@ spec:
                       type: string
                     incarnation:
                       description: A random number that identifies the member's data directory. It changes when the directory is created anew.
+                      type: string
+                    machine:
+                      description: The Node of Kubernetes that has the pod.
                       type: string
                     name:
                       description: The node's name.
@@ -1864,7 +1901,7 @@ spec:
                 - since
                 type: object
               phase:
-                description: 'The state of the cluster in one word: Founding, Progressing, Ready, Blocked, `RecoveryRequired`, Paused, Hibernating or Hibernated.'
+                description: 'The state of the cluster in one word: Founding, Progressing, Ready, Blocked, `RecoveryRequired`, Paused, Hibernating, Hibernated or Deleting.'
                 type: string
               places:
                 description: The pod and the volume claim of each node.
@@ -1874,6 +1911,53 @@ spec:
                 description: The next steps, one sentence each.
                 items:
                   type: string
+                type: array
+              problems:
+                description: What a person should know, the worst first, and each consequence below its cause. At most 20 are listed.
+                items:
+                  properties:
+                    cause:
+                      description: What was observed.
+                      type: string
+                    causedBy:
+                      description: The reason of an earlier problem, of which this one is a consequence.
+                      type: string
+                    node:
+                      description: The node that it is about, if there is exactly one.
+                      type: string
+                    reason:
+                      description: The kind of the problem in one word.
+                      type: string
+                    remedies:
+                      description: What a person can do, in the order in which to try it.
+                      items:
+                        properties:
+                          command:
+                            description: A whole command for it.
+                            type: string
+                          text:
+                            description: What to do.
+                            type: string
+                        required:
+                        - text
+                        type: object
+                      type: array
+                    runbook:
+                      description: The section of the manual that says what to do.
+                      type: string
+                    severity:
+                      description: '`critical` if clients fail, `error` if a person is needed, or `warning`.'
+                      type: string
+                    title:
+                      description: A heading.
+                      type: string
+                  required:
+                  - reason
+                  - severity
+                  - title
+                  - cause
+                  - runbook
+                  type: object
                 type: array
               readyReplicas:
                 description: The number of voting members that answer and follow a leader.
@@ -1931,6 +2015,24 @@ spec:
                   completeUntil:
                     description: The standby has all writes before this time. On Kubernetes, this and the next two fields are updated only every five minutes while nothing else changes.
                     type: string
+                  faults:
+                    description: The same, with each cause and its fix apart.
+                    items:
+                      description: What is wrong with a part of a cluster, and what to do.
+                      properties:
+                        cause:
+                          description: What was observed.
+                          type: string
+                        fix:
+                          description: What to do, in words that are true on every platform.
+                          type: string
+                        fixedBy:
+                          description: The kind of command that belongs to the fix.
+                          type: string
+                      required:
+                      - cause
+                      type: object
+                    type: array
                   fence:
                     description: After a promotion, the ID of the alarm that stops the source's writes.
                     type: string
@@ -1984,6 +2086,23 @@ spec:
                     minimum: 0
                     type: integer
                 type: object
+              store:
+                description: The size of the fullest member's store; absent until a member has answered.
+                properties:
+                  quotaMib:
+                    description: The quota, in MiB.
+                    format: int64
+                    minimum: 0
+                    type: integer
+                  usedMib:
+                    description: What keys and history take, in MiB. It may be off by 8 MiB or a tenth, whichever is more.
+                    format: int64
+                    minimum: 0
+                    type: integer
+                required:
+                - usedMib
+                - quotaMib
+                type: object
               superseded:
                 description: True if the cluster was fenced or handed over when it last had a quorum.
                 type: boolean
@@ -1993,6 +2112,28 @@ spec:
                   ca:
                     description: The SHA-256 fingerprint of the issuing CA.
                     type: string
+                  faults:
+                    description: The same by kind, with cause and fix apart, and also what is only a warning.
+                    items:
+                      description: Something that is wrong with a cluster's certificates.
+                      properties:
+                        cause:
+                          description: What was observed.
+                          type: string
+                        fix:
+                          description: What to do, in words that are true on every platform.
+                          type: string
+                        fixedBy:
+                          description: The kind of command that belongs to the fix.
+                          type: string
+                        kind:
+                          description: '`Unusable`, `HeldForAuth`, `Expiring`, `Expired` or `FormerCaExpiring`.'
+                          type: string
+                      required:
+                      - kind
+                      - cause
+                      type: object
+                    type: array
                   nextExpiry:
                     description: When the first of the certificates expires.
                     type: string
@@ -2039,6 +2180,9 @@ spec:
                     type: object
                   problem:
                     description: What is wrong with the certificates, and what to do.
+                    type: string
+                  renewBy:
+                    description: 'When the first certificate or CA becomes a problem unless it is renewed: 21 days before it expires, or at the last quarter of its lifetime if that is later.'
                     type: string
                   stage:
                     description: How the members are set up, or are being restarted to be.

@@ -1,7 +1,7 @@
 # The Quorate operator in one file: kubectl apply -f deploy/operator.yaml
 # Generated from charts/quorate by scripts/generate-deploy.sh; do not edit.
-# inputs: sha256 c89a118909d47b3bbcd55685d1dae8cd75ae7624888c07cbd6e70dc666da9a3a
-# content: sha256 53400138f2a8f288079f928eab7e70f0c63e4c532536c4750662d4d73468d6a5
+# inputs: sha256 0f72d7d3df190f9cb7da1f7f08cb239f68f1c3ac9302b058bd5a74c40ac7f305
+# content: sha256 7d26400e681f8baeaf68bb29cb10cefb73a29e12a997e4f9fc5c9bd1aa444d36
 apiVersion: v1
 kind: Namespace
 metadata:
@@ -1663,6 +1663,21 @@ spec:
                   enabled:
                     description: Whether authentication was enabled when it was last checked.
                     type: boolean
+                  fault:
+                    description: The same, with cause and fix apart.
+                    properties:
+                      cause:
+                        description: What was observed.
+                        type: string
+                      fix:
+                        description: What to do, in words that are true on every platform.
+                        type: string
+                      fixedBy:
+                        description: The kind of command that belongs to the fix.
+                        type: string
+                    required:
+                    - cause
+                    type: object
                   passwords:
                     additionalProperties:
                       type: string
@@ -1702,6 +1717,21 @@ spec:
               backup:
                 description: The state of the backups; absent without `spec.backup`.
                 properties:
+                  fault:
+                    description: The same, with cause and fix apart.
+                    properties:
+                      cause:
+                        description: What was observed.
+                        type: string
+                      fix:
+                        description: What to do, in words that are true on every platform.
+                        type: string
+                      fixedBy:
+                        description: The kind of command that belongs to the fix.
+                        type: string
+                    required:
+                    - cause
+                    type: object
                   foundedEmpty:
                     description: Set if the cluster was bootstrapped empty although its store has earlier backups, until `spec.backup.acknowledgeFormer` names them. It says which they are, and what to do.
                     type: string
@@ -1859,6 +1889,10 @@ spec:
                 items:
                   description: A node and its member.
                   properties:
+                    downSince:
+                      description: Since when the node has not been healthy.
+                      format: date-time
+                      type: string
                     health:
                       description: 'The state of the node in one word: Healthy, Starting, Stopped, Silent, Stalled, `NoLeader`, `DataGone` or Unknown.'
                       type: string
@@ -1867,6 +1901,9 @@ spec:
                       type: string
                     incarnation:
                       description: A random number that identifies the member's data directory. It changes when the directory is created anew.
+                      type: string
+                    machine:
+                      description: The Node of Kubernetes that has the pod.
                       type: string
                     name:
                       description: The node's name.
@@ -1919,7 +1956,7 @@ spec:
                 - since
                 type: object
               phase:
-                description: 'The state of the cluster in one word: Founding, Progressing, Ready, Blocked, `RecoveryRequired`, Paused, Hibernating or Hibernated.'
+                description: 'The state of the cluster in one word: Founding, Progressing, Ready, Blocked, `RecoveryRequired`, Paused, Hibernating, Hibernated or Deleting.'
                 type: string
               places:
                 description: The pod and the volume claim of each node.
@@ -1929,6 +1966,53 @@ spec:
                 description: The next steps, one sentence each.
                 items:
                   type: string
+                type: array
+              problems:
+                description: What a person should know, the worst first, and each consequence below its cause. At most 20 are listed.
+                items:
+                  properties:
+                    cause:
+                      description: What was observed.
+                      type: string
+                    causedBy:
+                      description: The reason of an earlier problem, of which this one is a consequence.
+                      type: string
+                    node:
+                      description: The node that it is about, if there is exactly one.
+                      type: string
+                    reason:
+                      description: The kind of the problem in one word.
+                      type: string
+                    remedies:
+                      description: What a person can do, in the order in which to try it.
+                      items:
+                        properties:
+                          command:
+                            description: A whole command for it.
+                            type: string
+                          text:
+                            description: What to do.
+                            type: string
+                        required:
+                        - text
+                        type: object
+                      type: array
+                    runbook:
+                      description: The section of the manual that says what to do.
+                      type: string
+                    severity:
+                      description: '`critical` if clients fail, `error` if a person is needed, or `warning`.'
+                      type: string
+                    title:
+                      description: A heading.
+                      type: string
+                  required:
+                  - reason
+                  - severity
+                  - title
+                  - cause
+                  - runbook
+                  type: object
                 type: array
               readyReplicas:
                 description: The number of voting members that answer and follow a leader.
@@ -1986,6 +2070,24 @@ spec:
                   completeUntil:
                     description: The standby has all writes before this time. On Kubernetes, this and the next two fields are updated only every five minutes while nothing else changes.
                     type: string
+                  faults:
+                    description: The same, with each cause and its fix apart.
+                    items:
+                      description: What is wrong with a part of a cluster, and what to do.
+                      properties:
+                        cause:
+                          description: What was observed.
+                          type: string
+                        fix:
+                          description: What to do, in words that are true on every platform.
+                          type: string
+                        fixedBy:
+                          description: The kind of command that belongs to the fix.
+                          type: string
+                      required:
+                      - cause
+                      type: object
+                    type: array
                   fence:
                     description: After a promotion, the ID of the alarm that stops the source's writes.
                     type: string
@@ -2039,6 +2141,23 @@ spec:
                     minimum: 0
                     type: integer
                 type: object
+              store:
+                description: The size of the fullest member's store; absent until a member has answered.
+                properties:
+                  quotaMib:
+                    description: The quota, in MiB.
+                    format: int64
+                    minimum: 0
+                    type: integer
+                  usedMib:
+                    description: What keys and history take, in MiB. It may be off by 8 MiB or a tenth, whichever is more.
+                    format: int64
+                    minimum: 0
+                    type: integer
+                required:
+                - usedMib
+                - quotaMib
+                type: object
               superseded:
                 description: True if the cluster was fenced or handed over when it last had a quorum.
                 type: boolean
@@ -2048,6 +2167,28 @@ spec:
                   ca:
                     description: The SHA-256 fingerprint of the issuing CA.
                     type: string
+                  faults:
+                    description: The same by kind, with cause and fix apart, and also what is only a warning.
+                    items:
+                      description: Something that is wrong with a cluster's certificates.
+                      properties:
+                        cause:
+                          description: What was observed.
+                          type: string
+                        fix:
+                          description: What to do, in words that are true on every platform.
+                          type: string
+                        fixedBy:
+                          description: The kind of command that belongs to the fix.
+                          type: string
+                        kind:
+                          description: '`Unusable`, `HeldForAuth`, `Expiring`, `Expired` or `FormerCaExpiring`.'
+                          type: string
+                      required:
+                      - kind
+                      - cause
+                      type: object
+                    type: array
                   nextExpiry:
                     description: When the first of the certificates expires.
                     type: string
@@ -2094,6 +2235,9 @@ spec:
                     type: object
                   problem:
                     description: What is wrong with the certificates, and what to do.
+                    type: string
+                  renewBy:
+                    description: 'When the first certificate or CA becomes a problem unless it is renewed: 21 days before it expires, or at the last quarter of its lifetime if that is later.'
                     type: string
                   stage:
                     description: How the members are set up, or are being restarted to be.
@@ -2269,6 +2413,10 @@ rules:
   # Listed to name a second one, under which no member can be evicted.
   resources: [poddisruptionbudgets]
   verbs: [get, list, watch, create, patch, delete]
+- apiGroups: [""]
+  # Read during an outage, so that nobody is advised to recover a cluster whose namespace is deleted.
+  resources: [namespaces]
+  verbs: [get]
 - apiGroups: [events.k8s.io]
   resources: [events]
   verbs: [create, patch]
@@ -2279,7 +2427,7 @@ rules:
 - apiGroups: [""]
   # Whether a machine is: a volume names it by a label, which need not be its name.
   resources: [nodes]
-  verbs: [get, list]
+  verbs: [get, list, watch]
 ---
 # Source: quorate/templates/rbac.yaml
 apiVersion: rbac.authorization.k8s.io/v1

@@ -5,8 +5,9 @@ use std::process::ExitCode;
 
 use quorate_cluster::yaml::to_yaml_text;
 
+use super::BadInput;
 use super::next_command::shell_quote;
-use super::{BadInput, agent};
+use crate::hosts::checks::check_host_spec;
 use crate::hosts::{HostSpec, RunningEtcd, find_etcd_processes};
 use crate::local::Engine;
 
@@ -44,7 +45,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let cluster = etcd.to_spec(args.name).map_err(BadInput)?;
     let spec = HostSpec::new(&cluster)
         .map_err(|error| BadInput(format!("no valid file describes this cluster: {error}")))?;
-    agent::check_host_spec(&cluster, &spec.wanted, None)?;
+    check_host_spec(&cluster, &spec.wanted, None)?;
     let unlisted = || BadInput("the etcd here is not in its cluster's member list".to_owned());
     let node = etcd.node_in(&spec).ok_or_else(unlisted)?;
     let program = &etcd.service.program;

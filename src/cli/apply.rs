@@ -8,10 +8,11 @@ use anyhow::bail;
 use quorate_node::home::ProcessRef;
 
 use super::agent::HostHomeArg;
-use super::null_fields::FileUse;
-use super::{EXIT_NO_QUORUM, agent, checks, next_command};
+use super::{EXIT_NO_QUORUM, next_command, print_finding};
+use crate::hosts::checks::{FileUse, check_file};
 use crate::hosts::{HostObservation, HostObserver, HostSpec};
 use crate::local::home::ClusterHome;
+use crate::local::{checks, cluster_file};
 
 /// How long the agents may take to adopt the spec. It includes the 10 s after which another agent
 /// takes over from a lead agent that is down.
@@ -45,12 +46,13 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let engine = checks::choose_engine(&home, None)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
-        let bytes = agent::read_file(&args.file)?;
+        let bytes = cluster_file::read_file(&args.file)?;
         // The file is checked after the observation, which may find a newer spec in force.
         let mut observer = HostObserver::open(home.clone())?;
         let observation = observe_quorum(&mut observer).await?;
         let file = (&*args.file, FileUse::Applied);
-        let spec = agent::check_file(bytes, file, &home, &engine, Some(&observer)).await?;
+        let spec =
+            check_file(bytes, file, &home, &engine, Some(&observer), &mut print_finding).await?;
         Box::pin(apply_spec(&home, &spec, observer, observation)).await
     })
 }

@@ -12,11 +12,12 @@ use quorate_io::tls::managed::{
 };
 use quorate_reconcile::certificates::unix_time;
 
+use super::BadInput;
 use super::cluster_args::ClusterArg;
 use super::next_command::shell_quote;
-use super::{BadInput, last_spec};
 use crate::hosts::is_host_home;
 use crate::local::home::ClusterHome;
+use crate::local::last_spec;
 use crate::local::tls_files::write_bundle;
 
 /// The longest common name in a certificate (RFC 5280, appendix A.1).

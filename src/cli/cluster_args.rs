@@ -1,5 +1,5 @@
-//! Finds the cluster for which a command was called, and reads its cluster file. Most commands
-//! begin with the functions of this module.
+//! Finds the cluster for which a command was called. Most commands begin with the functions of this
+//! module.
 //!
 //! The user names a cluster by its home (`--home`) or by its cluster file (`--file`). The home is
 //! the directory with the data of the nodes. It also contains `cluster.json`, in which `quorate up`
@@ -8,21 +8,17 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
-use quorate_cluster::spec::EtcdCluster;
-use quorate_cluster::{Wanted, spec, text};
 
 use super::known_clusters::{self, KnownCluster};
-use super::{BadInput, cluster_file, last_spec, next_command};
+use super::{BadInput, next_command};
 use crate::hosts::is_host_home;
+use crate::local::cluster_file::{DEFAULT_CLUSTER_NAME, LoadedSpec, read_spec};
 use crate::local::home::{ClusterHome, RecordFile};
-use crate::local::network;
+use crate::local::last_spec;
 use crate::local::process_discovery::{describe_processes, discover_processes_in, real_path};
 
 /// The subdirectory of the current directory in which new homes are created.
 pub(super) const HOMES_DIR: &str = ".quorate";
-/// The name of the default cluster, which `quorate up` runs without a cluster file: three nodes on
-/// loopback.
-pub(super) const DEFAULT_CLUSTER_NAME: &str = "local";
 
 /// The option `--home` of commands that read a cluster file.
 #[derive(Debug, Clone, clap::Args)]
@@ -191,18 +187,6 @@ pub(super) fn cluster_home(dir: &Path) -> anyhow::Result<ClusterHome> {
     Ok(ClusterHome::new(dir))
 }
 
-/// The absolute path of a file, so that paths which were given in different directories can be
-/// compared. Symbolic links in the path of its directory are resolved. If the file itself is a
-/// symbolic link, the path of the link is returned, because the link may later point to a newer
-/// version of the file.
-pub(super) fn canonical_file_path(path: &Path) -> PathBuf {
-    let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
-    match (path.parent(), path.file_name()) {
-        (Some(folder), Some(name)) => real_path(folder).join(name),
-        _ => path,
-    }
-}
-
 /// The default home of a cluster with this name: `./.quorate/NAME`, as an absolute path.
 pub(super) fn default_home(name: &str) -> anyhow::Result<ClusterHome> {
     cluster_home(&Path::new(HOMES_DIR).join(name))
@@ -229,120 +213,4 @@ pub(super) fn read_record_file(home: ClusterHome) -> anyhow::Result<(ClusterHome
         "{dir}: no cluster lives here (no cluster.json); `quorate list` shows those of this machine"
     ))
     .into())
-}
-
-/// The cluster file that a spec was read from: the path as the user wrote it, and the text that was
-/// read. Error messages use both to name the file and the line of a wrong field.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct SpecSource<'a> {
-    pub(crate) path: &'a Path,
-    pub(crate) text: &'a str,
-}
-
-impl SpecSource<'_> {
-    /// The error for an invalid spec. It is one line, which also names the file and the position in
-    /// it, unless `source` is `None`.
-    pub(crate) fn spec_error(
-        source: Option<SpecSource<'_>>,
-        error: spec::SpecError,
-    ) -> anyhow::Error {
-        let text = match source {
-            Some(SpecSource { path, text }) => {
-                error.in_file(&path.display().to_string(), text).to_string()
-            }
-            None => format!("quorate up: {error}"),
-        };
-        BadInput(text).into()
-    }
-}
-
-/// A spec, and the cluster file that it was read from. The default cluster has no file, so its
-/// `file` is `None` and its `text` is empty.
-pub(crate) struct LoadedSpec<'a> {
-    pub(crate) spec: EtcdCluster,
-    file: Option<&'a Path>,
-    text: String,
-}
-
-impl LoadedSpec<'_> {
-    /// The cluster file. `None` for the default cluster.
-    pub(crate) fn source(&self) -> Option<SpecSource<'_>> {
-        self.file.map(|path| SpecSource { path, text: &self.text })
-    }
-}
-
-/// Reads the spec in a cluster file (`-` is standard input). If `file` is `None`, returns the spec
-/// of the default cluster.
-pub(crate) fn read_spec(file: Option<&Path>) -> anyhow::Result<LoadedSpec<'_>> {
-    let Some(path) = file else {
-        let spec = spec::default_local_cluster(DEFAULT_CLUSTER_NAME);
-        return Ok(LoadedSpec { spec, file: None, text: String::new() });
-    };
-    let name = path.display();
-    let bytes = cluster_file::read_bytes(path).map_err(|e| {
-        BadInput(format!("{name}: cannot be read ({e}); give a file that holds an EtcdCluster"))
-    })?;
-    let (spec, text) = parse_spec(bytes, path)?;
-    Ok(LoadedSpec { spec, file, text })
-}
-
-/// Parses the bytes of a cluster file. Returns the spec and the decoded text. `path` is only used
-/// in error messages.
-pub(crate) fn parse_spec(bytes: Vec<u8>, path: &Path) -> anyhow::Result<(EtcdCluster, String)> {
-    let name = path.display().to_string();
-    let text = text::decode_text(&bytes).map_err(|e| BadInput(format!("{name}: {e}")))?;
-    let spec = spec::parse_cluster_file(&text, &name).map_err(|e| BadInput(e.to_string()))?;
-    Ok((spec, text))
-}
-
-/// Fills in the defaults of a spec, which gives the desired state of the cluster. Also returns the
-/// content that `cluster.json` must have for it. Nothing is written to disk.
-///
-/// `recorded` is the present content of `cluster.json`. It contains the ports of nodes for which
-/// the spec gives no addresses. These nodes keep their ports, and new ones get free ports.
-///
-/// Returns an error if the spec is invalid, or if it changes the cluster's name or token.
-pub(crate) fn resolve_spec(
-    spec: &EtcdCluster,
-    source: Option<SpecSource<'_>>,
-    recorded: Option<&RecordFile>,
-) -> anyhow::Result<(Wanted, RecordFile)> {
-    if let Some(recorded) = recorded {
-        spec::check_same_cluster(&recorded.name, &recorded.token, spec)
-            .map_err(|error| SpecSource::spec_error(source, error))?;
-    }
-    let mut ports = recorded.map(|it| it.ports.clone()).unwrap_or_default();
-    if spec.needs_ports() {
-        network::allocate_ports(&mut ports, spec.node_names())?;
-    }
-    let mut wanted = spec.resolve(&ports).map_err(|error| SpecSource::spec_error(source, error))?;
-    // Tests shorten the planner's delays, as in `{"foreignMemberStartMs": 8000}`.
-    if let Ok(delays) = std::env::var("QUORATE_TEST_DELAYS") {
-        wanted.delays =
-            serde_json::from_str(&delays).context("QUORATE_TEST_DELAYS is not valid")?;
-    }
-    wanted.is_restored |= recorded.is_some_and(|it| it.recovery.is_some());
-    let mut record_file =
-        recorded.cloned().unwrap_or_else(|| RecordFile::new(&wanted.name, &wanted.token));
-    record_file.ports = ports;
-    Ok((wanted, record_file))
-}
-
-/// Returns an error if a node has an address of another machine, for a cluster that runs on
-/// this one alone. Callers make this check before they connect to any of the addresses.
-pub(crate) fn refuse_remote_addresses(
-    spec: &EtcdCluster,
-    wanted: &Wanted,
-    source: Option<SpecSource<'_>>,
-) -> anyhow::Result<()> {
-    let error = match network::first_remote_node(wanted) {
-        Some((node, address)) => spec::remote_address_error(spec, node, &address),
-        None if spec.spec.hosts.is_some() => spec::SpecError::at(
-            "spec.hosts",
-            "this is for a cluster on several hosts",
-            "leave it out",
-        ),
-        None => return Ok(()),
-    };
-    Err(SpecSource::spec_error(source, error))
 }

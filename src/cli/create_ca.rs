@@ -11,7 +11,7 @@ use quorate_node::home::replace_file;
 use quorate_reconcile::certificates::unix_time;
 
 use super::BadInput;
-use super::cluster_args::{self, canonical_file_path};
+use crate::local::cluster_file::{self, canonical_file_path};
 use crate::local::tls_files::{read_shared_ca, shared_ca_path};
 
 /// Create the CA for a cluster with `spec.tls` on several hosts
@@ -32,7 +32,7 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(Args { file, replace }: Args) -> anyhow::Result<ExitCode> {
-    let name = cluster_args::read_spec(Some(&file))?.spec.metadata.name;
+    let name = cluster_file::read_spec(Some(&file))?.spec.metadata.name;
     let path = shared_ca_path(&canonical_file_path(&file), &name);
     let (former, shown) = (read_shared_ca(&path).map_err(|it| BadInput(it.0))?, path.display());
     if former.is_some() != replace {

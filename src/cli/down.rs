@@ -9,10 +9,12 @@ use quorate_node::home::ServiceState;
 use rustix::process::Signal;
 
 use super::cluster_args::{self, ClusterArg};
-use super::{BadInput, EXIT_HOME_LOCKED, last_spec, next_command, up_shared};
+use super::{BadInput, EXIT_HOME_LOCKED, next_command};
 use crate::hosts::{Mark, blocking_drop_in, is_host_home};
 use crate::local::home::{ClusterHome, ClusterHomeError};
+use crate::local::last_spec;
 use crate::local::process_discovery::{discover_processes_in, real_path};
+use crate::local::run::stop::{nodes_in_stop_order, stop_nodes};
 use crate::local::{Engine, LocalExecutor, home_hints};
 
 /// How long a running `quorate up` may take to stop its members and to end.
@@ -67,8 +69,8 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
             Ok(wanted) => executor.observe_from_outside(&wanted).await.ok(),
             Err(_) => None,
         };
-        let nodes = up_shared::nodes_in_stop_order(&home, observed.as_ref())?;
-        up_shared::stop_nodes(&executor, &nodes, false, &mut |what| println!("{what}")).await
+        let nodes = nodes_in_stop_order(&home, observed.as_ref())?;
+        stop_nodes(&executor, &nodes, false, &mut |what| println!("{what}")).await
     })?;
     if args.delete_data {
         let file = home.last_invocation().and_then(|it| it.file).filter(|_| is_host_home(&home));
@@ -125,10 +127,10 @@ fn find_remains(home: &ClusterHome) -> anyhow::Result<Vec<String>> {
 
 /// Stops members that still run although their home, or the file `cluster.json` in it, was deleted.
 async fn stop_without_home(home: ClusterHome) -> anyhow::Result<ExitCode> {
-    let nodes = up_shared::nodes_in_stop_order(&home, None)?;
+    let nodes = nodes_in_stop_order(&home, None)?;
     let dir = home.dir().to_owned();
     let executor = LocalExecutor::new(home, Engine::Embedded);
-    up_shared::stop_nodes(&executor, &nodes, false, &mut |what| println!("{what}")).await?;
+    stop_nodes(&executor, &nodes, false, &mut |what| println!("{what}")).await?;
     if dir.exists() {
         println!("{} has lost its cluster.json; what data there is stays", dir.display());
     } else {

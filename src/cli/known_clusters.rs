@@ -14,12 +14,14 @@ use std::path::{Path, PathBuf};
 use quorate_cluster::tls::with_scheme;
 use quorate_cluster::{Disk, FoundingId};
 
-use super::cluster_args::{HOMES_DIR, LoadedSpec, canonical_file_path};
-use super::{BadInput, last_spec, next_command};
+use super::cluster_args::HOMES_DIR;
+use super::{BadInput, next_command};
 use crate::hosts::is_host_home;
+use crate::local::cluster_file::{LoadedSpec, canonical_file_path};
 use crate::local::home::{ClusterHome, RecordFile, UpInvocation};
 use crate::local::home_hints;
 use crate::local::home_hints::HomeHint;
+use crate::local::last_spec;
 use crate::local::process_discovery::{
     DiscoveredProcess, describe_processes, discover_processes, real_path,
 };

@@ -10,23 +10,17 @@ use std::process::ExitCode;
 
 use futures_util::StreamExt;
 use quorate_cluster::{NodeName, Role};
-use quorate_plan::StoreProblem;
-use quorate_plan::report::{ClusterHealth, NodeHealth, ServiceStatus};
+use quorate_plan::report::NodeHealth;
 
+use super::kubectl_status::{current_activity, print_cluster, print_clusters};
 use super::moves::target::Target;
 use super::moves::{hand_over, promote};
 use super::status::OutputFormat;
-use super::view::align_columns;
-use super::{BadInput, EXIT_DEGRADED, EXIT_NO_QUORUM, cert, confirm, print, recover, ui, view};
-use crate::operator::cluster_client::{ClusterClient, MemberPod};
+use super::{BadInput, cert, confirm, print, recover, ui};
+use crate::operator::cluster_client::ClusterClient;
 use crate::operator::pods::ROTATE_CA_ANNOTATION;
-use crate::operator::pods::resource::ClusterObject;
-use crate::operator::pods::status::{ClusterStatus, MemberStatus, Phase};
-
-// Why a cluster's status may be outdated.
-pub(super) const NO_OPERATOR: &str = "no operator is ready, and this is its last report";
-pub(super) const CONTRADICTED: &str =
-    "the operator calls members healthy whose pods are gone or not ready; check that it runs";
+use crate::operator::resource::ClusterObject;
+use crate::operator::status::MemberStatus;
 
 /// Show clusters in Kubernetes, and have a member replaced
 ///
@@ -212,169 +206,6 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
             }
         }
     })
-}
-
-/// Prints one line for each cluster of the namespace.
-async fn print_clusters(client: &ClusterClient, output: OutputFormat) -> anyhow::Result<ExitCode> {
-    let clusters = client.list().await?;
-    if !clusters.is_empty() && client.is_operator_ready().await == Some(false) {
-        eprintln!("warning: {NO_OPERATOR}");
-    }
-    if output.print_unless_table(&clusters)? {
-        return Ok(ExitCode::SUCCESS);
-    }
-    if clusters.is_empty() {
-        println!("no clusters in the namespace {}", client.namespace());
-        return Ok(ExitCode::SUCCESS);
-    }
-    let mut rows = vec![["CLUSTER", "PHASE", "READY", "LEADER", "NOW"].map(str::to_owned)];
-    for cluster in clusters {
-        let status = cluster.status.unwrap_or_default();
-        rows.push([
-            cluster.metadata.name.unwrap_or_default(),
-            status.phase.map_or_else(|| "-".to_owned(), |it| it.to_string()),
-            format!("{}/{}", status.ready_replicas, cluster.spec.replicas.unwrap_or_default()),
-            status.leader.as_ref().map_or_else(|| "-".to_owned(), ToString::to_string),
-            activity_or_problem(&status),
-        ]);
-    }
-    print_rows(&rows);
-    Ok(ExitCode::SUCCESS)
-}
-
-/// Prints one cluster with its members. The exit code tells how healthy the cluster is.
-async fn print_cluster(
-    client: &ClusterClient,
-    name: &str,
-    output: OutputFormat,
-) -> anyhow::Result<ExitCode> {
-    let object = find_cluster(client, name).await?;
-    let status = object.status.clone().unwrap_or_default();
-    let pods = client.member_pods(&status).await;
-    let is_contradicted = pods.is_some_and(|it| do_pods_contradict(&status, &it));
-    if client.is_operator_ready().await == Some(false) {
-        eprintln!("warning: {NO_OPERATOR}");
-    } else if is_contradicted {
-        eprintln!("warning: {CONTRADICTED}");
-    }
-    if !output.print_unless_table(&object)? {
-        println!("{}", cluster_summary(name, &status));
-        let mut rows = vec![
-            ["  NODE", "MEMBER", "ROLE", "HEALTH", "VERSION", "POD", "VOLUME"].map(str::to_owned),
-        ];
-        let dash = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
-        for m in &status.members {
-            let star = if status.leader.as_ref() == Some(&m.name) { "* " } else { "  " };
-            rows.push([
-                format!("{star}{}", m.name),
-                dash(m.id.map(|id| id.to_string())),
-                dash(m.role.map(|role| role_word(role).to_owned())),
-                m.health.to_string(),
-                dash(m.version.clone()),
-                dash(m.pod.clone()),
-                dash(m.volume.clone()),
-            ]);
-        }
-        print_rows(&rows);
-        if let Some(tls) = &status.tls {
-            println!("tls: {}", cert::describe_tls(tls));
-        }
-        for (label, text) in view::security_lines(status.auth.as_ref(), status.backup.as_ref()) {
-            println!("{label}: {text}");
-        }
-        if let Some(standby) = &status.standby {
-            println!("standby: {standby}");
-        }
-        let warnings = status.conditions.iter().filter(|it| {
-            it.status == "True" && StoreProblem::ALL_REASONS.contains(&it.reason.as_str())
-                || it.type_ == "Degraded" && it.status == "True" && status.blocked.is_none()
-        });
-        for warning in warnings {
-            println!("warning: {}: {}", warning.reason, warning.message);
-        }
-        let activity = current_activity(&status);
-        if !activity.is_empty() {
-            println!("now: {activity}");
-        }
-    }
-    let ClusterStatus { tls, auth, backup, phase, .. } = status.clone();
-    let is_healthy = !is_contradicted
-        && phase == Some(Phase::Ready)
-        && ServiceStatus { tls, auth, backup }.health() == ClusterHealth::Healthy;
-    Ok(ExitCode::from(match (is_condition_true(&status, "Available"), is_healthy) {
-        (false, _) => EXIT_NO_QUORUM,
-        (true, true) => 0,
-        (true, false) => EXIT_DEGRADED,
-    }))
-}
-
-/// The current activity, or else a problem that leaves the phase `Ready`.
-fn activity_or_problem(status: &ClusterStatus) -> String {
-    let activity = Some(current_activity(status)).filter(|it| !it.is_empty());
-    let degraded = || {
-        let it = status.condition("Degraded").filter(|it| it.status == "True")?;
-        Some(format!("{}: {}", it.reason, it.message))
-    };
-    let backup = || Some(format!("backups fail: {}", status.backup.as_ref()?.problem.as_ref()?));
-    activity.or_else(degraded).or_else(backup).unwrap_or_default()
-}
-
-/// Whether the status of a ready cluster names a pod that is gone or not ready. Unlike the operator's
-/// Deployment, most users may see that.
-pub(super) fn do_pods_contradict(status: &ClusterStatus, pods: &[MemberPod]) -> bool {
-    let has_ready_pod =
-        |it: &MemberStatus| pods.iter().any(|pod| pod.name == it.pod && pod.is_ready);
-    status.phase == Some(Phase::Ready) && !status.members.iter().all(has_ready_pod)
-}
-
-fn print_rows<const N: usize>(rows: &[[String; N]]) {
-    for row in align_columns(rows) {
-        println!("{row}");
-    }
-}
-
-fn role_word(role: Role) -> &'static str {
-    match role {
-        Role::Voter => "voter",
-        Role::Learner => "learner",
-    }
-}
-
-pub(super) fn is_condition_true(status: &ClusterStatus, kind: &str) -> bool {
-    status.condition(kind).is_some_and(|condition| condition.status == "True")
-}
-
-/// The state of a cluster in one line: whether it serves requests, and how many voters are healthy.
-pub(super) fn cluster_summary(name: &str, status: &ClusterStatus) -> String {
-    let phase =
-        status.phase.map_or_else(|| "not seen by an operator yet".to_owned(), |it| it.to_string());
-    if let Some(alarm) = status.condition("StoreHealthy").filter(|it| it.status == "False") {
-        return format!("{name} refuses writes ({phase}): {}", alarm.message);
-    }
-    if let Some(it) = status
-        .standby
-        .as_ref()
-        .filter(|it| it.refuses_writes() && is_condition_true(status, "Available"))
-    {
-        return format!("{name} ({phase}) is {}", it.without_figures());
-    }
-    let service = if is_condition_true(status, "Available") { "serves" } else { "does not serve" };
-    format!(
-        "{name} {service} ({phase}): {} of {} voters are healthy",
-        status.healthy_voters(),
-        status.voting_members
-    )
-}
-
-/// What the operator does now, or why it waits for a person to act. Empty if it does nothing.
-pub(super) fn current_activity(status: &ClusterStatus) -> String {
-    match (&status.blocked, &status.operation) {
-        (Some(blocked), _) => {
-            format!("{}: {}; {}", blocked.reason, blocked.message, blocked.unblock)
-        }
-        (None, Some(operation)) => operation.step.clone(),
-        (None, None) => String::new(),
-    }
 }
 
 /// Prints the steps that the operator will take next. It has written them into the cluster's

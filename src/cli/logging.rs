@@ -45,7 +45,7 @@ const LIBRARY_LEVELS: &str = "\
 const MODULE_TARGETS: &[(&str, &str)] = &[
     ("quorate::execute::hosts", "quorate::hosts"),
     ("quorate::execute::local", "quorate::local"),
-    ("quorate::execute::pods", "quorate::operator::pods"),
+    ("quorate::execute::pods", "quorate::operator"),
     ("quorate::execute", "quorate_reconcile"),
     ("quorate::tls", "quorate_io::tls"),
     ("quorate::wal", "quorate_node::wal"),

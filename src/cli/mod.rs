@@ -1,8 +1,7 @@
 //! The `quorate` command line: parses the arguments and calls the module of the chosen command.
 //!
 //! Each command has a module of its own. The decisions about members are not made here, but in
-//! `crates/plan/src/` and `crates/node/src/`. `up` contains the loop that keeps a cluster on this machine in its
-//! desired state, and `bench` contains a load generator.
+//! `crates/plan/src/` and `crates/node/src/`, and the loop of `up` is in `src/local/run/`.
 //!
 //! All commands use the same exit codes. `docs/exit-codes.md` lists them.
 
@@ -17,9 +16,7 @@ mod backup;
 mod bench;
 mod cert;
 mod check_certs;
-mod checks;
 mod cluster_args;
-mod cluster_file;
 mod completions;
 mod copy_self;
 mod crd;
@@ -32,7 +29,7 @@ mod inspect;
 mod install;
 mod known_clusters;
 mod kubectl;
-mod last_spec;
+mod kubectl_status;
 mod list;
 mod log_queue;
 mod logging;
@@ -40,7 +37,6 @@ mod man_pages;
 mod moves;
 mod next_command;
 mod node;
-mod null_fields;
 mod observer;
 mod operator;
 mod plan;
@@ -55,9 +51,9 @@ mod status;
 mod tls_args;
 mod ui;
 mod up;
-mod up_monitor;
-mod up_shared;
 mod user_args;
+#[cfg(test)]
+mod verdicts;
 mod view;
 
 use std::ffi::OsString;
@@ -65,6 +61,11 @@ use std::io::{IsTerminal, stdin};
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
+
+pub(crate) use crate::local::BadInput;
+use crate::local::RunError;
+use crate::local::finding::Finding;
+use crate::local::home::ClusterHomeError;
 
 /// The version with its commit, as it is shown to people.
 const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (", env!("BUILT_FROM_COMMIT"), ")");
@@ -80,11 +81,6 @@ pub(crate) const EXIT_NO_QUORUM: u8 = 4;
 /// The exit code of `up` and `down` if another `quorate up` manages the same cluster. That process
 /// holds a lock in the cluster's home directory.
 pub(crate) const EXIT_HOME_LOCKED: u8 = 5;
-
-/// The error for invalid input. Its text is printed as one line after `error: `.
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub(crate) struct BadInput(pub(crate) String);
 
 /// The command line. The first line of its help is the description in `Cargo.toml`.
 #[derive(Debug, Parser)]
@@ -222,13 +218,25 @@ fn parse_and_run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         Command::ManPages(args) => man_pages::run(args),
     };
     result.unwrap_or_else(|error| {
-        if let Some(BadInput(line)) = error.downcast_ref() {
-            eprintln!("error: {line}");
-            return ExitCode::from(EXIT_BAD_INPUT);
-        }
-        eprintln!("error: {error:#}");
-        ExitCode::FAILURE
+        let (line, code) = match (error.downcast_ref(), error.downcast_ref()) {
+            (Some(BadInput(line)), _) | (_, Some(RunError::BadInput(BadInput(line)))) => {
+                (line.clone(), EXIT_BAD_INPUT)
+            }
+            (_, Some(RunError::AddressInUse(member))) => {
+                (up::describe_address_in_use(member), EXIT_BAD_INPUT)
+            }
+            (_, Some(RunError::Home(held @ ClusterHomeError::Held { .. }))) => {
+                (held.to_string(), EXIT_HOME_LOCKED)
+            }
+            _ => (format!("{error:#}"), 1),
+        };
+        eprintln!("error: {line}");
+        ExitCode::from(code)
     })
+}
+
+fn print_finding(finding: Finding) {
+    eprintln!("{finding}");
 }
 
 fn parse(args: &[OsString]) -> Result<Cli, clap::Error> {

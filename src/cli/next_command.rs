@@ -5,10 +5,11 @@ use std::path::{Path, PathBuf};
 
 use quorate_node::data;
 use quorate_node::data::EngineKind;
+use quorate_plan::report::shell_word;
 
-use super::cluster_args::DEFAULT_CLUSTER_NAME;
-use super::last_spec;
+use crate::local::cluster_file::DEFAULT_CLUSTER_NAME;
 use crate::local::home::{ClusterHome, UpInvocation};
+use crate::local::last_spec;
 use crate::local::process_discovery::real_path;
 
 /// The `quorate up` command that starts a stopped cluster again, with the same options as before.
@@ -20,22 +21,37 @@ pub(super) fn up(
     cluster: &str,
     last_invocation: Option<&UpInvocation>,
 ) -> String {
+    build_up(home, cluster, last_invocation, relative_path, home_option(home, cluster))
+}
+
+/// The same command with absolute paths, for any directory.
+pub(super) fn up_from_anywhere(home: &ClusterHome, cluster: &str) -> String {
+    let dir = Some(home.dir().to_owned());
+    build_up(home, cluster, home.last_invocation().as_ref(), Path::to_owned, dir)
+}
+
+fn build_up(
+    home: &ClusterHome,
+    cluster: &str,
+    last_invocation: Option<&UpInvocation>,
+    shorten: fn(&Path) -> PathBuf,
+    home_option: Option<PathBuf>,
+) -> String {
     // Earlier releases did not record how `up` was called. `folder` is then `None`, and the options
     // are derived from the home.
     let last_invocation = last_invocation.filter(|it| it.folder.is_some());
     let cluster_file = match last_invocation.map(|it| it.file.as_ref()) {
-        Some(Some(file)) if file.is_file() => Some(relative_path(file)),
+        Some(Some(file)) if file.is_file() => Some(shorten(file)),
         // The default cluster is started without a file.
         Some(None) if cluster == DEFAULT_CLUSTER_NAME => None,
-        _ => Some(relative_path(&home.dir().join(last_spec::FILE_NAME))),
+        _ => Some(shorten(&home.dir().join(last_spec::FILE_NAME))),
     };
     let engine = match last_invocation {
         Some(invocation) => invocation.engine.clone(),
         None => has_upstream_data(home).then(|| "etcd".into()),
     };
     let mut words = vec!["quorate".to_owned(), "up".to_owned()];
-    let options =
-        [("-f", cluster_file), ("--home", home_option(home, cluster)), ("--engine", engine)];
+    let options = [("-f", cluster_file), ("--home", home_option), ("--engine", engine)];
     for (option, value) in options {
         if let Some(value) = value {
             words.extend([option.to_owned(), shell_quote(&value)]);
@@ -79,12 +95,7 @@ fn relative_path(path: &Path) -> PathBuf {
 /// The path as a single word of a POSIX shell. It gets quotes only if it contains special
 /// characters.
 pub(super) fn shell_quote(path: &Path) -> String {
-    let text = path.to_string_lossy();
-    let is_plain = |c: char| c.is_alphanumeric() || "_./:,=@%+-".contains(c);
-    if !text.is_empty() && text.chars().all(is_plain) {
-        return text.into_owned();
-    }
-    format!("'{}'", text.replace('\'', r"'\''"))
+    shell_word(&path.to_string_lossy())
 }
 
 #[cfg(test)]

@@ -5,15 +5,16 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_client::Client;
-use quorate_cluster::{NodeName, Observed, Wanted, quorum};
-use quorate_plan::report::{Report, ServiceStatus, Supervision};
+use quorate_cluster::backup::BackupStatus;
+use quorate_cluster::{Fault, NodeName, Observed, Wanted, quorum};
+use quorate_plan::report::{Facts, Platform, ProblemView, Reconciler, Report, ServiceStatus};
 use quorate_plan::{Step, next_step};
 use quorate_reconcile::stalls::{STALL_MS, lagging_nodes};
 
-use super::{checks, last_spec};
+use super::next_command;
 use crate::hosts::{HostObservation, HostObserver, HostView, is_host_home};
 use crate::local::home::{ClusterHome, RecordFile, UpState};
-use crate::local::{Engine, LastStatus, LocalExecutor};
+use crate::local::{Engine, LastStatus, LocalExecutor, checks, last_spec};
 
 /// The pause between two looks at a member that is behind another one.
 const LAG_PAUSE_MS: u64 = 100;
@@ -30,47 +31,85 @@ pub(super) struct ClusterState {
     pub(super) hosts: Vec<HostView>,
     /// Whether `spec.paused` is set.
     pub(super) is_paused: bool,
-    /// Whether the agents are to take over a running cluster, and have not begun.
-    pub(super) awaits_adoption: bool,
+    /// What the pages of the agents say; `None` on one machine.
+    pages: Option<Box<PageFacts>>,
+}
+
+struct PageFacts {
+    facts: Facts,
+    /// The state of the backup job of another host.
+    backup: Option<BackupStatus>,
+}
+
+/// The verdict on a cluster.
+pub(super) struct Assessment {
+    pub(super) report: Report,
+    /// The problems of the report, with commands that work in any directory.
+    pub(super) problems: Vec<ProblemView>,
+    /// Whether a `quorate up` runs and completes no turns, so that its files are out of date.
+    pub(super) is_reconciler_hung: bool,
 }
 
 impl ClusterState {
-    fn of_hosts(observer: &HostObserver, observation: HostObservation) -> ClusterState {
+    fn of_hosts(
+        observer: &HostObserver,
+        observation: HostObservation,
+    ) -> anyhow::Result<ClusterState> {
         let spec = observer.spec();
-        ClusterState {
+        let file_problem = observer.home().read_up_state()?.and_then(|it| it.spec_problem);
+        let facts = observer.facts(&observation, file_problem.as_deref());
+        Ok(ClusterState {
             wanted: spec.wanted.clone(),
             statuses: observation.statuses(),
             step: observation.next_step(&spec.wanted),
             hosts: observer.host_views(&observation),
             is_paused: spec.is_paused,
-            awaits_adoption: spec.adopted_cluster.is_some() && !observation.is_founded(),
+            pages: Some(Box::new(PageFacts { facts, backup: observation.backup_elsewhere() })),
             observed: observation.observed,
-        }
+        })
     }
 
-    /// The report, with what `quorate up` has written into the home.
-    pub(super) fn report(
+    /// Where the cluster runs, for the commands in a message.
+    pub(super) fn platform(&self, home: &ClusterHome) -> Platform {
+        let of_hosts = self.pages.as_ref().map(|it| it.facts.platform.clone());
+        of_hosts.unwrap_or_else(|| Platform::Machine(home.paths()))
+    }
+
+    /// Makes the report, with what `quorate up` has written into the home.
+    pub(super) fn assess(
         &mut self,
         home: &ClusterHome,
         up: Option<&UpState>,
-    ) -> anyhow::Result<Report> {
-        let mut services = ServiceStatus {
+    ) -> anyhow::Result<Assessment> {
+        let mut facts = match &self.pages {
+            Some(pages) => pages.facts.clone(),
+            None => home.facts(self.is_paused, up.and_then(|it| it.spec_problem.as_deref())),
+        };
+        home.add_facts_of_up(&mut facts, up);
+        if let Platform::Machine(paths) = &mut facts.platform {
+            paths.up_command = Some(next_command::up_from_anywhere(home, &self.wanted.name));
+        }
+        facts.services = ServiceStatus {
             tls: home.read_status()?,
             auth: home.read_status()?,
             backup: home.read_status()?,
         };
-        if let Some(backup) = services.backup.as_mut().filter(|_| up.is_none()) {
-            (backup.ready, backup.problem) =
-                (false, Some("the job runs only with `quorate up`".to_owned()));
+        if let Some(backup) = facts.services.backup.as_mut().filter(|_| up.is_none()) {
+            if let Some(elsewhere) = self.pages.as_ref().and_then(|it| it.backup.clone()) {
+                *backup = elsewhere;
+            } else {
+                backup.ready = false;
+                backup
+                    .set_fault(Some(Fault::new("the job runs only with `quorate up`", "start it")));
+            }
         }
         self.observed.upkeep.slow_disks.extend(up.iter().flat_map(|it| it.slow_disks.clone()));
-        let supervision = Supervision {
-            has_reconciler: up.is_some(),
-            is_paused: self.is_paused,
-            has_gaps: self.hosts.iter().any(|it| !it.answers || it.released || it.locked_out),
-            awaits_adoption: self.awaits_adoption,
-        };
-        Ok(Report::new(&self.wanted, &self.observed, self.step.clone(), services, supervision))
+        let report = Report::new(&self.wanted, &self.observed, self.step.clone(), &facts);
+        Ok(Assessment {
+            problems: report.problem_views(),
+            is_reconciler_hung: matches!(facts.reconciler, Reconciler::Stalled { .. }),
+            report,
+        })
     }
 }
 
@@ -133,7 +172,7 @@ impl Observer {
             }
             Observer::Hosts(observer) => {
                 let observation = observer.observe_patiently().await?;
-                Ok(ClusterState::of_hosts(observer, observation))
+                ClusterState::of_hosts(observer, observation)
             }
         }
     }
@@ -151,13 +190,13 @@ impl Observer {
                     step: next_step(wanted, &observed),
                     hosts: Vec::new(),
                     is_paused: *is_paused,
-                    awaits_adoption: false,
+                    pages: None,
                     observed,
                 }
             }
             Observer::Hosts(observer) => {
                 let observation = observer.observe().await?;
-                ClusterState::of_hosts(observer, observation)
+                ClusterState::of_hosts(observer, observation)?
             }
         })
     }

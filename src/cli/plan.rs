@@ -12,11 +12,13 @@ use quorate_plan::security::{SecurityProgress, TlsSituation, founding_stage};
 use quorate_plan::{MemberCounts, PlannedStep, simulate};
 use serde::Serialize;
 
-use super::cluster_args::{self, HomeArg, SpecSource};
-use super::null_fields::{self, FileUse};
+use super::cluster_args::HomeArg;
 use super::status::OutputFormat;
-use super::{agent, checks, view};
+use super::{print_finding, view};
+use crate::hosts::checks::{FileUse, check_host_spec, check_null_fields};
 use crate::hosts::{HostObserver, is_host_home};
+use crate::local::checks;
+use crate::local::cluster_file::{self, SpecSource};
 use crate::local::home::ClusterHome;
 use crate::local::{Engine, LocalExecutor};
 
@@ -99,11 +101,11 @@ impl From<PlannedStep> for PlanRow {
 }
 
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
-    let loaded = cluster_args::read_spec(Some(&args.file))?;
+    let loaded = cluster_file::read_spec(Some(&args.file))?;
     let spec = &loaded.spec;
     let home = args.home.find_home(&loaded)?;
     let recorded = home.read_record()?;
-    let (wanted, _) = cluster_args::resolve_spec(spec, loaded.source(), recorded.as_ref())?;
+    let (wanted, _) = cluster_file::resolve_spec(spec, loaded.source(), recorded.as_ref())?;
     let is_founded = recorded.as_ref().is_some_and(|it| it.record.founding.is_some());
     if !is_founded && spec.spec.hosts.as_ref().is_some_and(|it| it.adopt.is_some()) {
         let what = "this file adopts a running cluster, whose members then restart one at a time; \
@@ -111,12 +113,12 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         return Err(super::BadInput(what.to_owned()).into());
     }
     if is_host_home(&home) {
-        agent::check_host_spec(spec, &wanted, loaded.source())?;
+        check_host_spec(spec, &wanted, loaded.source())?;
     } else if recorded.is_some() {
         // This cluster runs on one machine, so `up` refuses addresses of others.
-        cluster_args::refuse_remote_addresses(spec, &wanted, loaded.source())?;
+        cluster_file::refuse_remote_addresses(spec, &wanted, loaded.source())?;
     }
-    null_fields::check(spec, loaded.source(), &home, FileUse::Applied)?;
+    check_null_fields(spec, loaded.source(), &home, FileUse::Applied, &mut print_finding)?;
     let engine = checks::choose_engine(&home, args.engine.as_deref())?;
     checks::check_engine_of_data(&engine, &home)?;
     let mut tls = home.read_status::<TlsStatus>()?.unwrap_or_default();
@@ -181,7 +183,7 @@ fn check_and_observe(
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         checks::check_settings(engine, spec, without_tls, home, source).await?;
-        checks::warn_of_ignored_settings(engine, without_tls);
+        checks::warn_of_ignored_settings(engine, without_tls, &mut print_finding);
         if is_host_home(home) {
             return Ok(HostObserver::open(home.clone())?.preview(wanted).await?);
         }

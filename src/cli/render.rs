@@ -13,7 +13,8 @@ use quorate_cluster::render::{
 };
 use quorate_cluster::{NodeName, Wanted};
 
-use super::{BadInput, cluster_args};
+use super::{BadInput, print_finding};
+use crate::local::{cluster_file, null_fields};
 
 /// Print the static configuration of each node
 ///
@@ -95,15 +96,15 @@ impl RenderFormat {
 #[allow(clippy::needless_pass_by_value, reason = "all commands take their arguments by value")]
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let file = args.file.display().to_string();
-    let loaded = cluster_args::read_spec(Some(&args.file))?;
+    let loaded = cluster_file::read_spec(Some(&args.file))?;
     let cluster = &loaded.spec;
     for path in cluster.kubernetes_only_fields() {
         eprintln!("note: {file}: {path} means something on Kubernetes only; passed over");
     }
-    super::null_fields::warn(cluster, loaded.source());
+    null_fields::warn(cluster, loaded.source(), &mut print_finding);
     let wanted = cluster
         .resolve(&BTreeMap::new())
-        .map_err(|error| cluster_args::SpecSource::spec_error(loaded.source(), error))?;
+        .map_err(|error| cluster_file::SpecSource::spec_error(loaded.source(), error))?;
     let wanted = wanted.with_tls(&cluster.spec.tls_goal().unwrap_or_default(), &args.tls_dir);
     if wanted.options.tls.is_some() {
         eprintln!("note: each node needs its certificates in {}; see --help", args.tls_dir);

@@ -135,7 +135,9 @@ async fn wait_for_replacement(
         // `up` may be blocked because it has replaced members of this node too often. The request
         // ends that, so an error counts only after `up` has read the request.
         let is_request_read = !home.pending_replace_requests()?.contains_key(node);
-        let ClusterState { observed, hosts, .. } = observer.observe().await?;
+        let state = observer.observe().await?;
+        let platform = state.platform(home);
+        let ClusterState { observed, hosts, .. } = state;
         let stages = replacement_stages(wanted, &observed, node, old_member);
         while let Some((text, true)) = stages.get(printed_stages) {
             println!("  ✓ {text}");
@@ -153,7 +155,7 @@ async fn wait_for_replacement(
         if let step @ Step::Blocked { .. } = next_step(wanted, &observed)
             && is_request_read
         {
-            anyhow::bail!("{step}");
+            anyhow::bail!("{}", step.describe(&platform));
         }
         if home.read_up_state()?.is_none() {
             let up = next_command::up(home, &wanted.name, home.last_invocation().as_ref());

@@ -19,11 +19,15 @@ use quorate_plan::{Step, StoreProblem};
 use quorate_reconcile::{Outcome, Turn};
 
 use super::view::{self, MemberView};
-use super::{cert, next_command};
+use super::{cert, next_command, print_finding};
+use crate::local::home::ClusterHome;
+use crate::local::run::Event;
+use crate::local::with_causes;
 
 /// Prints events, and draws the table of the members.
 #[derive(Debug)]
 pub(super) struct Screen {
+    home: ClusterHome,
     is_terminal: bool,
     has_colours: bool,
     /// The number of lines of the table that is on the terminal now.
@@ -38,8 +42,6 @@ pub(super) struct Screen {
     last_states: BTreeMap<&'static str, String>,
     /// The text of the last step or failure. It is not printed again if the next turn has the same.
     last_event: String,
-    /// Why the cluster file is not used at present, if it is not.
-    spec_problem: Option<String>,
     /// Whether the user was told that the cluster is in its desired state. Reset when it is not any
     /// more.
     is_ready_announced: bool,
@@ -48,9 +50,9 @@ pub(super) struct Screen {
 }
 
 impl Screen {
-    /// Prints the first line, which names the cluster and its home.
-    pub(super) fn new(wanted: &Wanted, home: &Path) -> Self {
-        let mut screen = Screen {
+    pub(super) fn new(home: &ClusterHome) -> Self {
+        Screen {
+            home: ClusterHome::new(home.dir()),
             is_terminal: stdout().is_terminal(),
             has_colours: view::has_colours(),
             drawn_lines: 0,
@@ -59,23 +61,58 @@ impl Screen {
             tls_variables: String::new(),
             last_states: BTreeMap::new(),
             last_event: String::new(),
-            spec_problem: None,
             is_ready_announced: false,
             reported_exits: BTreeMap::new(),
-        };
-        screen.set_wanted(wanted);
-        let nodes = wanted.nodes.len();
+        }
+    }
+
+    /// Prints what the user does not know yet of an event.
+    pub(super) fn show(&mut self, event: Event<'_>) {
+        match event {
+            Event::Finding(finding) => print_finding(finding),
+            Event::AwaitingMount(timeout) => {
+                let (home, seconds) = (self.home.dir().display(), timeout.as_secs());
+                self.print_line(&format!(
+                    "this host has had a home in {home}, which is missing; waiting {seconds} s for \
+                     its disk to be mounted"
+                ));
+            }
+            Event::Started(wanted) => self.show_start(wanted),
+            Event::Wanted(wanted) => self.set_wanted(wanted),
+            Event::FileRefused(why) => {
+                self.print_event(&format!("{why}; the last good spec stays in force"));
+            }
+            Event::MetricsNotServed(why) => self.show_state("warning", why.to_owned()),
+            Event::Progress(text) => self.print_event(text),
+            Event::Turn { turn, spec, statuses } => {
+                let members = view::member_views(&turn.seen, statuses);
+                self.show_turn(turn, &members, &cert::admin_bundle_dir(spec, &self.home));
+            }
+            Event::Problem(problem) => {
+                // One line with a prefix, so that nobody takes a remedy for a step that was taken.
+                let (severity, runbook) = (problem.severity.word(), &problem.runbook);
+                self.print_event(&format!("{severity}: {problem} (see {runbook})"));
+            }
+            Event::AllClear => self.print_event("all clear: no problem is left"),
+            Event::Failed(error) => {
+                self.print_unless_repeated(&format!("failed: {}", with_causes(error)));
+            }
+            Event::Ending(text) => self.print_final_event(text),
+        }
+    }
+
+    /// Prints the first lines, which name the cluster and its home.
+    fn show_start(&mut self, wanted: &Wanted) {
+        self.set_wanted(wanted);
+        let (home, nodes) = (self.home.dir().to_owned(), wanted.nodes.len());
         let plural = if nodes == 1 { "node" } else { "nodes" };
-        screen.print_event(&format!("{}: {nodes} {plural}, home {}", wanted.name, home.display()));
-        screen.print_event(&format!(
-            "live page: quorate ui --home {}",
-            next_command::shell_quote(home)
-        ));
-        screen
+        self.print_event(&format!("{}: {nodes} {plural}, home {}", wanted.name, home.display()));
+        let home = next_command::shell_quote(&home);
+        self.print_event(&format!("live page: quorate ui --home {home}"));
     }
 
     /// Uses a new desired state from now on. The user is told when the cluster has reached it.
-    pub(super) fn set_wanted(&mut self, wanted: &Wanted) {
+    fn set_wanted(&mut self, wanted: &Wanted) {
         let urls: Vec<_> = wanted.nodes.values().filter_map(|n| n.client_urls.first()).collect();
         let has_tls =
             wanted.options.tls.as_ref().is_some_and(|it| it.stage.client != TlsMode::Disabled);
@@ -123,30 +160,16 @@ impl Screen {
     }
 
     /// Prints a text unless it is the last one with this label.
-    pub(super) fn show_state(&mut self, label: &'static str, text: String) {
+    fn show_state(&mut self, label: &'static str, text: String) {
         if self.last_states.get(label) != Some(&text) {
             self.print_event(&format!("{label}: {text}"));
             self.last_states.insert(label, text);
         }
     }
 
-    /// Why the present cluster file is not used, if it is not.
-    pub(super) fn spec_problem(&self) -> Option<&str> {
-        self.spec_problem.as_deref()
-    }
-
-    /// Tells the user why the present cluster file is not used; the same reason is printed once.
-    /// `None` means that the file is used again.
-    pub(super) fn set_spec_problem(&mut self, problem: Option<String>) {
-        if let Some(text) = problem.as_ref().filter(|p| Some(*p) != self.spec_problem.as_ref()) {
-            self.print_event(&format!("{text}; the last good spec stays in force"));
-        }
-        self.spec_problem = problem;
-    }
-
     /// Shows the result of a turn: prints an event for the step and updates the table. `client_dir` has
     /// the certificate for etcdctl.
-    pub(super) fn show_turn(&mut self, turn: &Turn, members: &[MemberView], client_dir: &Path) {
+    fn show_turn(&mut self, turn: &Turn, members: &[MemberView], client_dir: &Path) {
         for change in &turn.auth_changes {
             self.print_event(&change.to_string());
         }
@@ -198,12 +221,6 @@ impl Screen {
                 self.reported_exits.insert(name.clone(), reason);
             }
         }
-    }
-
-    /// Prints the error of a failed turn. `up` tries again in the next turn, so the same error may
-    /// occur many times in a row; it is printed once.
-    pub(super) fn report_failure(&mut self, text: &str) {
-        self.print_unless_repeated(&format!("failed: {text}"));
     }
 
     /// Prints one line that begins with the time of day.

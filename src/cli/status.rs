@@ -7,16 +7,19 @@ use std::process::ExitCode;
 use quorate_cluster::auth::AuthStatus;
 use quorate_cluster::backup::BackupStatus;
 use quorate_cluster::moves::MoveStatus;
-use quorate_cluster::tls::TlsStatus;
+use quorate_cluster::tls::{TlsMode, TlsStatus, with_scheme};
 use quorate_cluster::yaml::to_yaml_text;
 use quorate_cluster::{ClusterId, NodeName};
 use quorate_io::version;
-use quorate_plan::report::{ClusterHealth, Report, ServiceStatus};
+use quorate_plan::Step;
+use quorate_plan::report::{ClusterHealth, ProblemView, Report, ServiceStatus};
 use serde::Serialize;
 
+use super::cert::describe_tls;
 use super::cluster_args::ClusterArg;
-use super::observer::{ClusterState, Observer};
-use super::view::{self, MemberView};
+use super::inspect::human_bytes;
+use super::observer::{Assessment, ClusterState, Observer};
+use super::view::{self, MemberView, labelled};
 use super::{EXIT_DEGRADED, EXIT_NO_QUORUM};
 use crate::hosts::HostView;
 use crate::local::LastStatus;
@@ -46,7 +49,7 @@ impl OutputFormat {
     }
 }
 
-/// Show the state of a cluster and the next step
+/// Show the state of a cluster, its problems and the next step
 ///
 /// Reads the cluster's home on this machine and asks the members themselves. No `quorate up` has to
 /// run, and nothing is changed. On one of several hosts, it also asks the agents of all hosts.
@@ -96,7 +99,13 @@ struct StatusView {
     health: ClusterHealth,
     /// The health in one sentence.
     sentence: String,
+    /// What a person should know, with each cause before its consequences.
+    problems: Vec<ProblemView>,
     cluster_id: Option<ClusterId>,
+    /// The first client URL of each node.
+    endpoints: Vec<String>,
+    /// The smallest quota of a member; `None` if it is unknown, or if there is none.
+    quota_bytes: Option<u64>,
     voters: usize,
     healthy: usize,
     quorum: usize,
@@ -121,6 +130,9 @@ struct StatusView {
     store_problem: Option<StoreProblemView>,
     /// The step that the planner would take now.
     step: String,
+    /// Whether that step is to wait for a person.
+    #[serde(skip)]
+    is_blocked: bool,
     /// The step that the running `quorate up` takes now, if it has anything to do.
     operation: Option<String>,
     /// Whether the agents leave the members alone. Only for a cluster on several hosts.
@@ -140,11 +152,16 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     if !args.output.print_unless_table(&status)? {
         print_table(&status);
     }
-    Ok(ExitCode::from(match status.health {
+    Ok(ExitCode::from(exit_code(status.health)))
+}
+
+/// The code with which a command that shows the status ends, on every platform.
+pub(super) fn exit_code(health: ClusterHealth) -> u8 {
+    match health {
         ClusterHealth::Healthy => 0,
         ClusterHealth::Working | ClusterHealth::Degraded => EXIT_DEGRADED,
         ClusterHealth::NoQuorum | ClusterHealth::Stopped => EXIT_NO_QUORUM,
-    }))
+    }
 }
 
 fn status_view(
@@ -152,10 +169,18 @@ fn status_view(
     home: &ClusterHome,
     up: Option<UpState>,
 ) -> anyhow::Result<StatusView> {
-    let Report { health, sentence, counts, step, services, store_problem, moves, .. } =
-        state.report(home, up.as_ref())?;
+    let Assessment { report, problems, .. } = state.assess(home, up.as_ref())?;
+    let Report { health, sentence, counts, step, services, store_problem, moves, quotas, .. } =
+        report;
     let ClusterState { wanted, observed, statuses, hosts, is_paused, .. } = state;
     let ServiceStatus { tls, auth, backup } = services;
+    let has_tls = tls.as_ref().is_some_and(|it| it.stage.client != TlsMode::Disabled);
+    let members = view::member_views(&observed, &statuses);
+    // The spec is ahead of a member that has not restarted with its new address yet.
+    let endpoints = members.iter().filter_map(|member| {
+        let in_spec = || wanted.nodes.get(&NodeName(member.node.clone()))?.client_urls.first();
+        Some(with_scheme(member.client_urls.first().or_else(in_spec)?, has_tls))
+    });
     Ok(StatusView {
         cluster: wanted.name.clone(),
         home: home.dir().display().to_string(),
@@ -163,6 +188,9 @@ fn status_view(
         commit: version::commit(),
         health,
         sentence,
+        problems,
+        endpoints: endpoints.collect(),
+        quota_bytes: quotas.values().map(|it| it.1).min().filter(|it| *it != u64::MAX),
         cluster_id: observed.record.founding.as_ref().and_then(|f| f.cluster),
         voters: counts.voters,
         healthy: counts.healthy,
@@ -173,7 +201,7 @@ fn status_view(
         auth,
         backup,
         standby: moves,
-        members: view::member_views(&observed, &statuses),
+        members,
         alarms: active_alarms(&statuses),
         store_problem: store_problem.map(|it| StoreProblemView {
             reason: it.reason(),
@@ -181,6 +209,7 @@ fn status_view(
             message: it.to_string(),
         }),
         step: step.to_string(),
+        is_blocked: matches!(step, Step::Blocked { .. }),
         operation: up.as_ref().map(|u| u.step.clone()).filter(|step| step != IDLE_STEP),
         up,
         paused: (is_paused || !hosts.is_empty()).then_some(is_paused),
@@ -191,6 +220,9 @@ fn status_view(
 fn print_table(view: &StatusView) {
     println!("{}", view.sentence);
     println!();
+    for problem in &view.problems {
+        println!("{}\n", view::problem_lines(problem).join("\n"));
+    }
     let table = view::member_table(&view.members);
     let header = table.first().map_or("", String::as_str);
     for line in &table {
@@ -204,46 +236,47 @@ fn print_table(view: &StatusView) {
     if !view.hosts.is_empty() {
         print_hosts(&view.hosts);
     }
-    match &view.up {
-        Some(up) if up.step == IDLE_STEP => {
-            println!("under way:  nothing (quorate up, pid {}, looks after it)", up.process.pid);
-        }
-        Some(up) => println!("under way:  {} (quorate up, pid {})", up.step, up.process.pid),
-        None if !view.hosts.is_empty() => println!("under way:  nothing here: no agent runs"),
-        None => println!("under way:  nothing: no `quorate up` looks after this cluster"),
+    for (label, text) in details(view) {
+        println!("{}", labelled(label, &text));
     }
-    println!("next:       {}", view.step);
-    if view.cluster_id.is_some() && view.health == ClusterHealth::NoQuorum {
-        println!("recovery:   `quorate recover` shows what is left, and changes nothing");
-    }
-    let tls = view.tls.as_ref().map(super::cert::describe_tls);
-    println!("tls:        {}", tls.as_deref().unwrap_or("none (see spec.tls)"));
-    for (label, text) in view::security_lines(view.auth.as_ref(), view.backup.as_ref()) {
-        println!("{:11} {text}", format!("{label}:"));
-    }
-    for alarm in &view.alarms {
-        println!("alarm:      {alarm}");
-    }
-    if let Some(problem) = view.store_problem.as_ref().filter(|it| !it.refuses_writes) {
-        println!("warning:    {}", problem.message);
-    }
-    if view.hosts.iter().any(|it| it.released) {
-        println!(
-            "released:   systemd runs these members, and nothing repairs them. End the agents,"
-        );
-        println!("            or take the members back: quorate apply -f FILE");
-    }
-    if view.paused == Some(true) {
-        println!("paused:     no member is changed until `paused: true` is taken out of the spec");
-    }
-    if let Some(problem) = &view.spec_problem {
-        println!("spec:       {problem}; the last good spec stays in force");
-    }
-    println!("quorate:    {}", super::VERSION);
-    println!("home:       {}", view.home);
 }
 
-/// Prints a table of the hosts, and below it what a person should look at.
+/// The lines below the tables, with their labels. They do not repeat what the problems say.
+fn details(view: &StatusView) -> Vec<(&'static str, String)> {
+    let under_way = match &view.up {
+        Some(up) if up.step == IDLE_STEP || up.is_blocked && view.is_blocked => {
+            format!("nothing (quorate up, pid {}, looks after it)", up.process.pid)
+        }
+        Some(up) => format!("{} (quorate up, pid {})", up.step, up.process.pid),
+        None if !view.hosts.is_empty() => "nothing here: no agent runs".to_owned(),
+        None => "nothing: no `quorate up` looks after this cluster".to_owned(),
+    };
+    let next = if view.is_blocked { "blocked; see above" } else { &view.step };
+    let mut lines = vec![
+        ("under way", under_way),
+        ("next", next.to_owned()),
+        ("endpoints", view.endpoints.join(",")),
+    ];
+    lines.extend(describe_space(view).map(|it| ("space", it)));
+    let tls = view.tls.clone().map(|it| describe_tls(&TlsStatus { problem: None, ..it }));
+    lines.push(("tls", tls.unwrap_or_else(|| "none (see spec.tls)".to_owned())));
+    let auth = view.auth.clone().map(|it| AuthStatus { problem: None, ..it });
+    let backup = view.backup.clone().map(|it| BackupStatus { founded_empty: None, ..it });
+    lines.extend(view::security_lines(auth.as_ref(), backup.as_ref()));
+    lines.extend(view.alarms.iter().map(|it| ("alarm", it.clone())));
+    lines.extend([("quorate", super::VERSION.to_string()), ("home", view.home.clone())]);
+    lines
+}
+
+/// How much room the fullest store and the fullest disk have; `None` if no member answers.
+fn describe_space(view: &StatusView) -> Option<String> {
+    let used = human_bytes(view.members.iter().filter_map(|it| it.bytes_in_use).max()?);
+    let quota = view.quota_bytes.map(|it| format!(" of a quota of {}", human_bytes(it)));
+    let free = view.members.iter().filter_map(|it| it.free_disk_bytes).min();
+    let free = free.map(|it| format!("; {} free on the fullest disk", human_bytes(it)));
+    Some(format!("{used} in use{}{}", quota.unwrap_or_default(), free.unwrap_or_default()))
+}
+
 fn print_hosts(hosts: &[HostView]) {
     let mut rows =
         vec![["  NODE", "HOST", "AGENT", "VERSION", "FILE", "COMMIT"].map(str::to_owned)];
@@ -269,12 +302,4 @@ fn print_hosts(hosts: &[HostView]) {
         println!("{line}");
     }
     println!();
-    for host in hosts {
-        for problem in &host.problems {
-            println!("{:11} {problem}", format!("{}:", host.node));
-        }
-        if !host.answers && !host.other_cluster {
-            println!("{:11} check the host, its firewall and `systemctl status quorate` there", "");
-        }
-    }
 }

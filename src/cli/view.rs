@@ -9,13 +9,14 @@ use crossterm::terminal;
 use quorate_cluster::auth::AuthStatus;
 use quorate_cluster::backup::BackupStatus;
 use quorate_cluster::{
-    DataOwner, Disk, ExitKind, Health, MemberId, NodeName, Observed, ObservedNode, Process, Role,
+    Disk, ExitKind, Health, MemberId, NodeName, Observed, ObservedNode, Process, Role,
 };
 use quorate_plan::MemberCounts;
-use quorate_plan::report::NodeHealth;
+use quorate_plan::report::{NodeHealth, ProblemView};
 use serde::Serialize;
 
-use crate::local::LastStatus;
+use super::inspect::human_bytes;
+use crate::local::{LastStatus, member_id_of};
 
 /// A node and the member that it runs, as a row of the table and as JSON.
 #[derive(Clone, Debug, Serialize)]
@@ -30,6 +31,12 @@ pub(crate) struct MemberView {
     pub(crate) client_urls: Vec<String>,
     /// The revision of the key-value store, when the member last answered.
     pub(crate) revision: Option<i64>,
+    /// The size of its keys and their history, which counts towards the quota.
+    pub(crate) bytes_in_use: Option<u64>,
+    /// The same with what a defragmentation would free.
+    pub(crate) file_bytes: Option<u64>,
+    /// The free space on the file system of its data.
+    pub(crate) free_disk_bytes: Option<u64>,
     /// Whether the node can start from the data on its disk, in one word.
     pub(crate) disk: &'static str,
     pub(crate) exit: Option<ExitView>,
@@ -42,19 +49,6 @@ pub(crate) struct MemberView {
 pub(crate) struct ExitView {
     pub(crate) kind: ExitKind,
     pub(crate) detail: String,
-}
-
-/// The member that a node runs, or ran last. Its ID comes from the member's own answer, from the
-/// data on the disk, or from the report that the node wrote when it ended. `None` if none of these
-/// has it.
-pub(crate) fn member_id_of(node: &ObservedNode) -> Option<MemberId> {
-    match (&node.health, &node.disk) {
-        (Health::Answers { member, .. } | Health::Stalled { member, .. }, _)
-        | (_, Disk::Holds(DataOwner { member, .. })) => Some(*member),
-        (_, Disk::Damaged { stamp }) => Some(stamp.member),
-        (_, Disk::Stale { log }) => Some(log.member),
-        _ => node.exit.as_ref().and_then(|e| e.member),
-    }
 }
 
 /// The state of every observed node, in the order of their names.
@@ -70,6 +64,7 @@ pub(crate) fn member_views(
         let member = member_id_of(node).or_else(|| at_url(url?));
         let list_entry = list.and_then(|l| l.members.iter().find(|m| Some(m.id) == member));
         let last_status = last_statuses.get(name);
+        let volumes = [&observed.upkeep.volumes, &observed.upkeep.idle_volumes];
         MemberView {
             node: name.0.clone(),
             member,
@@ -79,6 +74,9 @@ pub(crate) fn member_views(
             peer_url: node.peer_url.clone(),
             client_urls: list_entry.map(|m| m.client_urls.clone()).unwrap_or_default(),
             revision: last_status.map(|it| it.status.revision),
+            bytes_in_use: last_status.map(|it| it.status.store.bytes_in_use),
+            file_bytes: last_status.map(|it| it.status.store.file_bytes),
+            free_disk_bytes: volumes.iter().find_map(|it| it.get(name)).map(|it| it.free_bytes),
             disk: disk_word(&node.disk),
             exit: node.exit.as_ref().map(|e| ExitView { kind: e.kind, detail: e.detail.clone() }),
             note: if observed.upkeep.defragmenting().any(|it| it == name) {
@@ -160,8 +158,8 @@ fn node_note(observed: &Observed, node: &ObservedNode) -> String {
 /// The lines of a table with one row for each member. The first line is the header, and a star
 /// marks the leader.
 pub(crate) fn member_table(members: &[MemberView]) -> Vec<String> {
-    let mut rows =
-        vec![["  NODE", "MEMBER", "ROLE", "HEALTH", "REVISION", "NOW"].map(str::to_owned)];
+    let header = ["  NODE", "MEMBER", "ROLE", "HEALTH", "REVISION", "SIZE", "NOW"];
+    let mut rows = vec![header.map(str::to_owned)];
     for m in members {
         let star = if m.leader { "* " } else { "  " };
         rows.push([
@@ -170,10 +168,29 @@ pub(crate) fn member_table(members: &[MemberView]) -> Vec<String> {
             m.role.map_or("-", role_word).to_owned(),
             m.health.to_owned(),
             m.revision.map_or_else(|| "-".to_owned(), |r| r.to_string()),
+            m.bytes_in_use.map_or_else(|| "-".to_owned(), human_bytes),
             m.note.clone(),
         ]);
     }
     align_columns(&rows)
+}
+
+/// A line whose text begins in the same column as that of all other labels.
+pub(crate) fn labelled(label: &str, text: &str) -> String {
+    format!("{:11} {text}", format!("{label}:"))
+}
+
+/// The lines of a problem: its cause, its remedies and its runbook. Each command has a line of its
+/// own, so that it can be copied.
+pub(crate) fn problem_lines(problem: &ProblemView) -> Vec<String> {
+    let label = if problem.caused_by.is_some() { "effect" } else { problem.severity.word() };
+    let mut lines = vec![labelled(label, &problem.cause)];
+    for remedy in &problem.remedies {
+        lines.push(labelled("  remedy", &remedy.text));
+        lines.extend(remedy.command.iter().map(|it| format!("{:14}{it}", "")));
+    }
+    lines.push(labelled("  runbook", &format!("{} ({})", problem.runbook, problem.reason)));
+    lines
 }
 
 /// Turns the rows of a table into lines of text in which the columns are aligned.

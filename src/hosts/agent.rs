@@ -16,7 +16,9 @@ use super::files::{ApplyRequest, HostFile, Mark};
 use super::log_check::ShortLogs;
 use super::observation::HostObservation;
 use super::observer::HostObserver;
-use super::page::{AgedLedgerEntry, AgedRequest, HostPage, PAGE_FORMAT};
+use super::page::{
+    AGENT_PORT, AgedLedgerEntry, AgedRequest, HostPage, PAGE_FORMAT, UnansweredPort,
+};
 use super::server::PageServer;
 use super::services::Services;
 use super::spec::{HostSpec, Proposal};
@@ -68,9 +70,14 @@ pub struct Agent {
     host_stored_at: Timestamp,
     /// Since when the page at each address has not been readable.
     silent_since: BTreeMap<String, Timestamp>,
+    /// The nodes of this host whose client ports have answered in the last observation.
+    serving: BTreeSet<NodeName>,
+    /// The ports of other nodes that do not answer, and since when.
+    unanswered: BTreeMap<NodeName, (u16, Timestamp)>,
     /// What went wrong in the last observation, for people.
     problems: Vec<String>,
-    is_locked_out: bool,
+    /// The answer with which the members refuse this agent.
+    lockout: Option<String>,
     pub(super) last_step: String,
     pub(super) last_observation: Option<HostObservation>,
     instance: u32,
@@ -118,7 +125,9 @@ impl Agent {
             leader_watch: LeaderWatch::default(),
             silent_since: BTreeMap::new(),
             problems: Vec::new(),
-            is_locked_out: false,
+            serving: BTreeSet::new(),
+            unanswered: BTreeMap::new(),
+            lockout: None,
             last_step: String::new(),
             last_observation: None,
             instance: getrandom::u32()?,
@@ -193,18 +202,17 @@ impl Agent {
         self.observer.source.lock().authority.observe(survey.leading_term(), now);
         self.leader_watch.observe(survey, now);
         self.note_silent_hosts(survey, now);
+        self.note_unanswered_ports(survey, now);
         self.note_answering_nodes(survey).await;
         Box::pin(self.follow_engine_change(survey)).await;
         let adopted = self.follow_adoption().await;
         self.problems.extend(adopted.err().map(|it| it.with_cause()));
-        let is_locked_out = matches!(survey.members, ReadResult::Refused(_));
-        if let ReadResult::Refused(why) = &survey.members {
-            self.problems
-                .push(format!("the members refuse its agent: {why}; see `quorate status` there"));
-        }
+        self.lockout = match &survey.members {
+            ReadResult::Refused(why) => Some(why.to_string()),
+            ReadResult::Known(_) | ReadResult::Unknown(_) => None,
+        };
         let has_quorum = survey.members.known().is_some();
         self.has_quorum = has_quorum;
-        self.is_locked_out = is_locked_out;
         if has_quorum && survey.own_nodes.values().all(|it| it.process != Process::Stopped) {
             self.options.trusts_data = false;
         }
@@ -220,7 +228,7 @@ impl Agent {
             && let Err(error) = self.persist()
         {
             self.problems.push(error.with_cause());
-        } else if !is_locked_out {
+        } else if self.lockout.is_none() {
             // An agent that cannot write its home or call the members cannot repair them, so another
             // one has to lead.
             self.observer.source.lock().observed_at = now;
@@ -279,6 +287,30 @@ impl Agent {
             // `quorate status` asks only once, so it cannot find this out by itself.
             if *why == NoPage::TwoMachines {
                 self.problems.push(format!("{address}: {why}"));
+            }
+        }
+    }
+
+    fn note_unanswered_ports(&mut self, survey: &Survey, now: Timestamp) {
+        let earlier = std::mem::take(&mut self.unanswered);
+        self.serving.clear();
+        for (name, place) in &survey.places {
+            let has_answered =
+                survey.statuses.contains_key(name) || survey.refusals.contains_key(name);
+            let port = match survey.page_at(place) {
+                _ if survey.is_own(place) => {
+                    self.serving.extend(has_answered.then(|| name.clone()));
+                    None
+                }
+                Err(NoPage::Silent) => Some(AGENT_PORT),
+                Ok(page) if page.serves(name) && !has_answered => {
+                    place.client_url.rsplit_once(':').and_then(|it| it.1.parse().ok())
+                }
+                Ok(_) | Err(_) => None,
+            };
+            if let Some(port) = port {
+                let known = earlier.get(name).copied().filter(|it| it.0 == port);
+                self.unanswered.insert(name.clone(), known.unwrap_or((port, now)));
             }
         }
     }
@@ -373,6 +405,19 @@ impl Agent {
         })
     }
 
+    /// What a person should look at on this host, and the part of it that only these sentences tell.
+    fn describe_problems(&self) -> (Vec<String>, Vec<String>) {
+        let others = self.problems.iter().chain(self.services.problems()).cloned();
+        let others: Vec<_> = others.chain(self.short_logs.problems()).collect();
+        let lockout = self
+            .lockout
+            .as_ref()
+            .map(|why| format!("the members refuse its agent: {why}; see `quorate status` there"));
+        let certificates = self.observer.certificates.error().map(ToString::to_string);
+        let typed = [lockout, self.services.hidden_backup_problem.clone(), certificates];
+        (others.iter().cloned().chain(typed.into_iter().flatten()).collect(), others)
+    }
+
     /// Puts what the agent knows now on its page.
     pub(super) fn publish_page(&self) {
         let now = Clock.steady_now();
@@ -391,8 +436,10 @@ impl Agent {
         let requests = record.requests.iter().map(|(node, it)| {
             (node.clone(), AgedRequest { member: it.member, age_ms: now.since(it.at) })
         });
-        let problems = self.problems.iter().chain(self.services.problems());
-        let problems = problems.chain(self.observer.certificates.error());
+        let unanswered = self.unanswered.iter().map(|(node, &(port, since))| {
+            (node.clone(), UnansweredPort { port, age_ms: now.since(since) })
+        });
+        let (problems, other_problems) = self.describe_problems();
         let page = HostPage {
             format: PAGE_FORMAT,
             version: version::NUMBER.to_owned(),
@@ -406,12 +453,14 @@ impl Agent {
             founding,
             recoveries: self.stored_host.recoveries.clone(),
             has_quorum: self.has_quorum,
-            is_locked_out: self.is_locked_out,
+            is_locked_out: self.lockout.is_some(),
+            lockout: self.lockout.clone(),
             has_systemd: super::systemd::is_booted(),
             founding_veto: if is_founded { None } else { self.founding_veto() },
             spec: self.stored_host.spec.clone(),
             file: self.file_problem.is_none().then(|| host.file.clone()),
             file_problem: self.file_problem.clone(),
+            file_path: self.file_problem.as_ref().and_then(|_| home.paths().file),
             applied: ApplyRequest::read(home),
             step: self.last_step.clone(),
             observation_age_ms: 0,
@@ -421,8 +470,13 @@ impl Agent {
                 .iter()
                 .map(|(a, at)| (a.clone(), now.since(*at)))
                 .collect(),
+            serving: self.serving.clone(),
+            unanswered: unanswered.collect(),
+            clock_ms: None,
             unattended_leader: self.leader_watch.unattended_leader(now),
-            problems: problems.cloned().chain(self.short_logs.problems()).collect(),
+            problems,
+            other_problems: Some(other_problems),
+            tls_faults: self.services.tls_faults.clone(),
             ledger: ledger.collect(),
             adopted: record.adopted.clone(),
             requests: requests.collect(),

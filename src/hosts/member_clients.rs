@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate_client::{Client, ClientError, Credentials, Refusal, Status};
-use quorate_cluster::Timestamp;
+use quorate_cluster::{CallRefusal, Timestamp};
 use quorate_io::clock::Clock;
 use quorate_io::tls::Tls;
 use quorate_reconcile::membership::authorization_refusal;
@@ -27,7 +27,7 @@ pub(super) struct MemberClients {
     /// Whether members refuse calls only because there is no quorum to log in with.
     pub(super) is_login_unanswered: bool,
     /// Why the last login was refused. The calls without a token only say that they need one.
-    pub(super) login_refusal: Option<String>,
+    pub(super) login_refusal: Option<CallRefusal>,
 }
 
 impl fmt::Debug for MemberClients {
@@ -66,7 +66,8 @@ impl MemberClients {
 
     /// Logs in with the password in this file from now on.
     pub(super) fn load_password(&mut self, file: Option<&str>) {
-        let read = file.map(|it| Ok::<_, String>(read_password(it)?.into_text())).transpose();
+        let read = file.map(read_password).transpose().map_err(|it| it.to_string());
+        let read = read.map(|it| it.map(quorate_reconcile::auth::Password::into_text));
         self.password_problem =
             read.as_ref().err().map(|why| format!("spec.hosts.rootPasswordFile: {why}"));
         let Some(password) = read.ok().filter(|it| *it != self.password) else { return };

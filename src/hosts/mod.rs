@@ -15,16 +15,19 @@
 //! The first three are joined in `observer`, which commands such as `quorate status` use too.
 //! `quorate_plan::authority` decides which agent may take a step, and the executor for local
 //! processes carries it out. `recovery` and `adoption` have what happens only if a person asks for
-//! it.
+//! it. `run` joins the agent to the loop of `quorate up`, and `install` sets it up under systemd.
 
 mod act;
 mod adoption;
 mod agent;
 mod agent_client;
 mod certificate_copies;
+pub(crate) mod checks;
 mod conclude;
+mod facts;
 mod files;
 mod founding;
+pub(crate) mod install;
 mod log_check;
 mod member_clients;
 mod merge;
@@ -35,6 +38,7 @@ mod page;
 mod recovery;
 mod report;
 mod rollout;
+pub(crate) mod run;
 mod server;
 mod services;
 mod spec;
@@ -60,8 +64,8 @@ pub use recovery::{RecoveryAction, RecoveryOptions, RecoveryRequest};
 pub use report::HostView;
 pub use spec::HostSpec;
 
-use crate::local::LocalError;
 use crate::local::home::ClusterHomeError;
+use crate::local::{LocalError, RunError};
 
 /// Why an operation on this host failed. What cannot be read of other hosts is never an error.
 #[derive(Debug, thiserror::Error)]
@@ -107,6 +111,12 @@ pub enum HostError {
     /// A thread of the agent has panicked, which is a bug.
     #[error("a thread has failed")]
     Thread(#[from] tokio::task::JoinError),
+}
+
+impl From<HostError> for RunError {
+    fn from(error: HostError) -> RunError {
+        RunError::Other(error.into())
+    }
 }
 
 impl HostError {

@@ -3,6 +3,7 @@
 use std::borrow::{Borrow, BorrowMut};
 use std::collections::BTreeMap;
 
+use quorate_cluster::backup::BackupStatus;
 use quorate_cluster::tls::PeerIdentity;
 use quorate_cluster::{Disk, NodeName, Observed, Process, Wanted, WantedNode};
 use quorate_plan::Step;
@@ -91,6 +92,13 @@ impl HostObservation {
             stopped_voters: stopped.collect(),
             ..AgentSituation::default()
         }
+    }
+
+    /// The state of the backup job of another host, if possible of one that works.
+    pub fn backup_elsewhere(&self) -> Option<BackupStatus> {
+        let Survey { pages, own_addresses, .. } = &self.survey;
+        let others = pages.iter().filter(|it| !own_addresses.contains(it.0));
+        others.filter_map(|it| it.1.as_ref().ok()?.backup.clone()).max_by_key(|it| it.ready)
     }
 
     /// The answers of the members to a Status call.

@@ -154,6 +154,11 @@ impl HostObserver {
         &self.spec
     }
 
+    /// The home of this host.
+    pub fn home(&self) -> &ClusterHome {
+        &self.home
+    }
+
     /// Calls the members as root, in the same way as the last observation.
     pub fn root_client(&self, timeout: Duration) -> Client {
         self.surveyor.clients.with_timeout(timeout)

@@ -2,14 +2,14 @@
 //!
 //! Agents of different releases read each other's pages during an upgrade. So fields are only ever
 //! added, each with a default, and unknown ones are ignored. Times are stated as ages, because the
-//! clocks of the hosts may differ (safety 27).
+//! clocks of the hosts may differ (safety 27). The one reading of a clock serves only to warn of that.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_cluster::backup::BackupStatus;
 use quorate_cluster::render::NodeConfig;
 use quorate_cluster::rollout::Program;
-use quorate_cluster::tls::{TlsReport, with_scheme};
+use quorate_cluster::tls::{TlsFault, TlsReport, with_scheme};
 use quorate_cluster::{
     DataOwner, DataVolume, Disk, Exit, ExitKind, Founding, FoundingId, HashVerdict, HostId,
     LedgerReason, MemberId, NodeName, Process,
@@ -29,6 +29,8 @@ pub(super) const PAGE_PATH: &str = "/host";
 pub(super) const FOUNDED_QUERY: &str = "founded=";
 /// The version of the page's format. A page with another one counts as no answer.
 pub(super) const PAGE_FORMAT: u32 = 1;
+/// What an agent has observed is reported to people only for this long.
+const MAX_OBSERVATION_AGE_MS: u64 = 5_000;
 
 /// The page of one agent.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -67,6 +69,8 @@ pub(super) struct HostPage {
     pub(super) file: Option<Proposal>,
     /// The error of the host's cluster file.
     pub(super) file_problem: Option<String>,
+    /// Where that file is, if it has an error.
+    pub(super) file_path: Option<String>,
     /// The spec that a running `quorate apply` on this host asks for.
     pub(super) applied: Option<Proposal>,
     /// The step that the agent has planned last, as a sentence.
@@ -77,11 +81,23 @@ pub(super) struct HostPage {
     pub(super) permit: Option<MemberId>,
     /// The hosts whose pages this agent cannot read, by address, and for how many milliseconds.
     pub(super) silent_ms: BTreeMap<String, u64>,
+    /// The nodes of this host whose client ports answer this agent.
+    pub(super) serving: BTreeSet<NodeName>,
+    /// The nodes of other hosts whose agent does not answer here, or which serve there and not here.
+    pub(super) unanswered: BTreeMap<NodeName, UnansweredPort>,
+    /// The host's wall clock when the page was served, in milliseconds since 1970.
+    pub(super) clock_ms: Option<u64>,
     /// The raft leader, if this agent has found it without a working agent for too long (safety
     /// 26).
     pub(super) unattended_leader: Option<MemberId>,
     /// What a person should look at on this host.
     pub(super) problems: Vec<String>,
+    /// Those of these problems that no other field has. Agents of earlier releases do not tell them apart.
+    pub(super) other_problems: Option<Vec<String>>,
+    /// What is wrong with the certificates of this host.
+    pub(super) tls_faults: Vec<TlsFault>,
+    /// The answer with which the members refuse this agent.
+    pub(super) lockout: Option<String>,
     /// Whether the members refuse this agent, so that it can repair nothing.
     #[serde(default)]
     pub(super) is_locked_out: bool,
@@ -100,6 +116,15 @@ pub(super) struct HostPage {
     pub(super) backup: Option<BackupStatus>,
     /// The checksum of the public key with which that job encrypts, if it has an identity file.
     pub(super) backup_key: Option<u32>,
+}
+
+/// A port of another host that does not answer.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct UnansweredPort {
+    pub(super) port: u16,
+    /// How long ago the first call failed.
+    pub(super) age_ms: u64,
 }
 
 /// The certificates of one host. CAs are named by their fingerprints.
@@ -124,6 +149,16 @@ pub(super) struct HostCertificates {
 impl HostPage {
     pub(super) fn spec_rank(&self) -> Option<SpecRank> {
         self.spec.as_ref().map(NumberedSpec::rank)
+    }
+
+    /// Whether this node's client port answers on its own host. An agent that hangs does not know.
+    pub(super) fn serves(&self, node: &NodeName) -> bool {
+        self.is_current() && self.serving.contains(node)
+    }
+
+    /// Whether the agent has lately completed an observation.
+    pub(super) fn is_current(&self) -> bool {
+        self.observation_age_ms < MAX_OBSERVATION_AGE_MS
     }
 
     /// The CA that issues this host's certificates, if it has usable ones.

@@ -1,7 +1,8 @@
 //! Describes the hosts of a cluster for people and scripts.
 
-use quorate_cluster::{HostId, NodeName, Observed, Process};
+use quorate_cluster::{Fault, HostId, NodeName, Observed, Process};
 use quorate_node::home::ServiceState;
+use quorate_plan::report::hosts::HostFault;
 use serde::Serialize;
 
 use super::page::{HostPage, NodePage};
@@ -47,6 +48,9 @@ pub struct HostView {
     pub votes_missing: Option<usize>,
     /// What a person should look at.
     pub problems: Vec<String>,
+    /// The same by kind, but for certificates and backups.
+    #[serde(skip)]
+    pub(super) faults: Vec<HostFault>,
 }
 
 /// The hosts of all observed nodes. `in_force` is `None` until the cluster is founded; `spec` is
@@ -79,12 +83,14 @@ pub(super) fn host_views(
             file: None,
             votes_missing: None,
             problems: page.map_or_else(|why| vec![why.to_string()], |it| it.problems.clone()),
+            faults: page_faults(page),
         };
+        view.faults.extend(view.released.then_some(HostFault::Released));
         let serves =
             |it: &NodePage| it.answers_locally && matches!(it.process, Process::Running { .. });
         if survey.node_at(place).is_ok_and(serves) && !survey.statuses.contains_key(name) {
             let url = &place.client_url;
-            view.problems.push(match survey.refusals.get(name) {
+            view.add_problem(match survey.refusals.get(name) {
                 Some(why) => format!("{url} refuses this host: {why}"),
                 None => format!(
                     "{url} does not answer this host: its node is starting, or the port is closed"
@@ -95,7 +101,7 @@ pub(super) fn host_views(
             it.service == Some(ServiceState::Releasing) && it.process == Process::Stopped
         };
         if survey.node_at(place).is_ok_and(awaits_unit) {
-            view.problems.push("it is being released, and its unit does not run; see the journal there, or take the \
+            view.add_problem("it is being released, and its unit does not run; see the journal there, or take the \
                  release back with `quorate apply`".to_owned());
         }
         if let Ok(page) = page {
@@ -106,7 +112,24 @@ pub(super) fn host_views(
     survey.places.iter().filter(|(name, _)| observed.nodes.contains_key(name)).map(view).collect()
 }
 
+fn page_faults(page: Result<&HostPage, &NoPage>) -> Vec<HostFault> {
+    match page {
+        Err(why @ NoPage::Silent) => vec![HostFault::Silent(why.to_string())],
+        Err(why) => vec![HostFault::Foreign(why.to_string())],
+        Ok(page) => {
+            let lockout = page.is_locked_out.then(|| HostFault::LockedOut(page.lockout.clone()));
+            let others = page.other_problems.as_ref().unwrap_or(&page.problems);
+            lockout.into_iter().chain(others.iter().cloned().map(HostFault::Other)).collect()
+        }
+    }
+}
+
 impl HostView {
+    fn add_problem(&mut self, text: String) {
+        self.faults.push(HostFault::Other(text.clone()));
+        self.problems.push(text);
+    }
+
     fn describe_file(
         &mut self,
         page: &HostPage,
@@ -117,6 +140,8 @@ impl HostView {
         let Some(file) = &page.file else {
             self.file = Some("invalid");
             self.problems.extend(page.file_problem.clone());
+            let refusal = |why| HostFault::FileRefused { why, path: page.file_path.clone() };
+            self.faults.extend(page.file_problem.clone().map(refusal));
             return;
         };
         // `quorate release` changes the spec in force, and nobody should update a file for that.
@@ -140,7 +165,8 @@ impl HostView {
             "it has no vote; update it, or put it in force with `quorate apply`".to_owned()
         };
         let difference = describe_difference(&file.text, &spec.text);
-        self.problems
-            .push(format!("its file differs from the spec in force ({difference}): {advice}"));
+        let cause = format!("its file differs from the spec in force ({difference})");
+        self.problems.push(format!("{cause}: {advice}"));
+        self.faults.push(HostFault::FileDiffers(Fault::new(cause, advice)));
     }
 }

@@ -62,6 +62,7 @@ impl PageSource {
         page.nodes = self.nodes.read();
         let now = Clock.steady_now();
         page.permit = self.authority.shown_permit(now);
+        page.clock_ms = Some(Clock.now().0);
         page.observation_age_ms = now.since(self.observed_at);
         let is_asked = self.asked_by_member_at.is_some_and(|at| now.since(at) < VETO_DURATION_MS);
         if is_asked && !page.shows_founded_cluster() {

@@ -11,9 +11,10 @@
 //! (safety 33).
 
 use quorate_backup::Keys;
-use quorate_cluster::Timestamp;
 use quorate_cluster::backup::BackupStatus;
 use quorate_cluster::spec::BackupSpec;
+use quorate_cluster::tls::TlsFault;
+use quorate_cluster::{Fault, Timestamp};
 use quorate_io::clock::Clock;
 use quorate_plan::report::ServiceStatus;
 use quorate_reconcile::Outcome;
@@ -25,7 +26,7 @@ use super::observation::HostObservation;
 use super::page::HostCertificates;
 use super::spec::Progress;
 use super::survey::{NoPage, Survey};
-use super::tls::OtherHosts;
+use super::tls::{OtherHosts, compare_tls};
 use crate::local::auth::find_password_problems;
 
 /// The pause before a backup that could not be exported is read again.
@@ -45,6 +46,10 @@ pub(super) struct Services {
     /// The checksum of this host's public key for backups, and when its file was read.
     pub(super) backup_key: Option<(u32, Timestamp)>,
     pub(super) status: ServiceStatus,
+    /// What is wrong with this host's own certificates.
+    pub(super) tls_faults: Vec<TlsFault>,
+    /// Why this host's backup job fails, if that of another host works.
+    pub(super) hidden_backup_problem: Option<String>,
     /// What has failed after the last step.
     pub(super) failure: Option<String>,
     /// What would fail if this host had to do the work of another, such as a missing file.
@@ -60,11 +65,7 @@ impl Services {
 
     /// Reports a host that shares the store and has another key. Whatever its job stored after a
     /// takeover would pass its drills, and be lost with that host.
-    fn compare_backup_keys(
-        &mut self,
-        spec: Option<&BackupSpec>,
-        survey: &Survey,
-    ) -> Option<String> {
+    fn compare_backup_keys(&mut self, spec: Option<&BackupSpec>, survey: &Survey) -> Option<Fault> {
         let now = Clock.steady_now();
         if self.backup_key.is_none_or(|(_, read_at)| now.since(read_at) >= KEY_CHECK_MS) {
             // The job reports a file that cannot be read.
@@ -81,7 +82,8 @@ impl Services {
                 shares_store && it.backup_key.is_some_and(|key| key != own)
             })
         })?;
-        Some(format!("{address} has another key in identityFile; give all hosts the same file"))
+        let cause = format!("{address} has another key in identityFile");
+        Some(Fault::new(cause, "give all hosts the same file"))
     }
 
     /// What a person should look at on this host.
@@ -122,7 +124,9 @@ impl Agent {
         observation: &HostObservation,
     ) -> Result<(), HostError> {
         let (survey, spec) = (&observation.survey, self.observer.spec().given.clone());
-        let tls = self.report_tls(survey);
+        let own_tls = self.report_own_tls();
+        self.services.tls_faults = own_tls.iter().flat_map(|it| it.faults.clone()).collect();
+        let tls = own_tls.map(|it| compare_tls(it, survey));
         let auth = spec.auth.as_ref().map(|declared| {
             let mut status = self.observer.progress().auth.unwrap_or_default();
             status.add_declared(declared);
@@ -156,20 +160,19 @@ impl Agent {
             )
             .await?;
         self.services.own_backup = own.clone().filter(|_| !self.local.is_backup_standby());
-        let others = survey.pages.iter().filter(|it| !survey.own_addresses.contains(it.0));
-        let working =
-            others.filter_map(|it| it.1.as_ref().ok()?.backup.clone()).max_by_key(|it| it.ready);
+        let working = observation.backup_elsewhere();
         // The other hosts show the job that works, so this is where they learn of one that does not.
         let own_problem = self.services.own_backup.as_ref().and_then(|it| it.problem.as_ref());
         let hidden = own_problem.filter(|_| working.as_ref().is_some_and(|it| it.ready));
         let passwords = spec.auth.iter().flat_map(find_password_problems);
-        self.services.standby_problems =
-            passwords.chain(hidden.map(|it| format!("its backup job fails: {it}"))).collect();
+        self.services.hidden_backup_problem =
+            hidden.map(|it| format!("its backup job fails: {it}"));
+        self.services.standby_problems = passwords.collect();
         let mut backup =
             self.services.own_backup.clone().or(working.filter(|_| own.is_some())).or(own);
         let other_key = self.services.compare_backup_keys(spec.backup.as_ref(), survey);
         if let Some(status) = backup.as_mut().filter(|it| it.problem.is_none()) {
-            status.problem = other_key;
+            status.set_fault(other_key);
         }
         self.services.status = ServiceStatus { tls, auth, backup };
         recorded.and(home.update_status(self.services.status.backup.as_ref()))?;

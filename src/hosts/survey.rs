@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use quorate_client::Status;
 use quorate_cluster::{
-    Founding, MemberId, MemberList, NodeName, ReadResult, Role, Timestamp, Wanted,
+    CallRefusal, Founding, MemberId, MemberList, NodeName, ReadResult, Role, Timestamp, Wanted,
 };
 use quorate_io::clock::Clock;
 use quorate_reconcile::membership::{authorization_refusal, read_member_list};
@@ -91,7 +91,7 @@ pub(super) struct Survey {
     /// The status of each place whose member belongs to this cluster and has answered.
     pub(super) statuses: BTreeMap<NodeName, Status>,
     /// The places whose members rejected the call for lack of permission, with the reason.
-    pub(super) refusals: BTreeMap<NodeName, String>,
+    pub(super) refusals: BTreeMap<NodeName, CallRefusal>,
     /// The description of a member that has answered although this host knows of no founding.
     pub(super) unmanaged_member: Option<String>,
     pub(super) members: ReadResult<MemberList>,

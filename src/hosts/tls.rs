@@ -3,7 +3,9 @@
 
 use std::collections::BTreeSet;
 
+use quorate_cluster::Fault;
 use quorate_cluster::Process;
+use quorate_cluster::tls::TlsFaultKind;
 use quorate_cluster::tls::{PeerIdentity, PeerRules, TlsReport, TlsStatus};
 use quorate_io::tls::managed::{
     Authority, BundleName, Bundles, CertificateError, Issuer, Reconciled, reconcile,
@@ -246,8 +248,8 @@ impl Agent {
             && (!is_exchanging || survey.pages().all(has_exchanged))
     }
 
-    /// The state of TLS as this host sees it; `None` if the cluster has never had any.
-    pub(super) fn report_tls(&self, survey: &Survey) -> Option<TlsStatus> {
+    /// The state of TLS on this host; `None` if the cluster has never had any.
+    pub(super) fn report_own_tls(&self) -> Option<TlsStatus> {
         let (progress, spec) = (self.observer.progress(), &self.observer.spec().given);
         let (mut tls, goal) = (progress.tls(), spec.tls_goal().unwrap_or_default());
         if !tls.uses_tls() && !goal.uses_tls() {
@@ -258,20 +260,24 @@ impl Agent {
             &goal,
             progress.is_held_for_auth && spec.auth.is_none(),
         );
-        let differs = |page: &HostPage| tls.ca.is_some() && page.issuing_ca() != tls.ca.as_ref();
-        let other = survey.pages.iter().find(|(_, page)| page.as_ref().is_ok_and(differs));
-        if let Some((address, page)) = other.filter(|it| !survey.own_addresses.contains(it.0)) {
-            let problem = if page.as_ref().is_ok_and(|it| it.issuing_ca().is_some()) {
-                format!("{address} has another CA than this host; give all hosts the newest one")
-            } else {
-                format!("{address} cannot get its certificates; see `quorate status` there")
-            };
-            tls.problem.get_or_insert(problem);
-        }
-        let reports =
-            survey.pages().flat_map(|it| it.nodes.values()).filter_map(|it| it.tls.as_ref());
-        let clients: BTreeSet<_> = reports.flat_map(|it| &it.plain_text_clients).collect();
-        tls.plain_text_clients = clients.into_iter().map(ToString::to_string).collect();
         Some(tls)
     }
+}
+
+/// Adds to the state of TLS on this host what the pages of the others show.
+pub(super) fn compare_tls(mut tls: TlsStatus, survey: &Survey) -> TlsStatus {
+    let differs = |page: &HostPage| tls.ca.is_some() && page.issuing_ca() != tls.ca.as_ref();
+    let other = survey.pages.iter().find(|(_, page)| page.as_ref().is_ok_and(differs));
+    if let Some((address, page)) = other.filter(|it| !survey.own_addresses.contains(it.0)) {
+        let (what, fix) = if page.as_ref().is_ok_and(|it| it.issuing_ca().is_some()) {
+            ("has another CA than this host", "give all hosts the newest one")
+        } else {
+            ("cannot get its certificates", "see `quorate status` there")
+        };
+        tls.add_fault(TlsFaultKind::Unusable, Fault::new(format!("{address} {what}"), fix));
+    }
+    let reports = survey.pages().flat_map(|it| it.nodes.values()).filter_map(|it| it.tls.as_ref());
+    let clients: BTreeSet<_> = reports.flat_map(|it| &it.plain_text_clients).collect();
+    tls.plain_text_clients = clients.into_iter().map(ToString::to_string).collect();
+    tls
 }

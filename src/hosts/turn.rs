@@ -6,12 +6,12 @@ use quorate_cluster::{Timestamp, Wanted};
 use quorate_io::clock::Clock;
 use quorate_plan::authority::Timing;
 use quorate_plan::hosts::FoundingStep;
-use quorate_plan::report::ServiceStatus;
+use quorate_plan::report::Facts;
 use quorate_plan::security::SecurityProgress;
 use quorate_plan::{Step, WaitReason};
 use quorate_reconcile::auth::Passwords;
 use quorate_reconcile::membership::record_removal;
-use quorate_reconcile::{Executor, Members, Outcome, Turn};
+use quorate_reconcile::{Executor, Members, Outcome, StatusWrite, Turn};
 
 use super::takeover::takeover_step;
 use super::{Agent, HostError, HostObservation};
@@ -146,30 +146,33 @@ impl Executor for Agent {
         &mut self,
         seen: &HostObservation,
         new: SecurityProgress,
-    ) -> Result<(), HostError> {
+    ) -> Result<Option<Outcome>, HostError> {
         self.record_progress(&seen.survey, |it| {
             (it.stage, it.previous_stage) = (new.tls.stage, new.tls.previous_stage);
             (it.is_held_for_auth, it.auth) = (new.is_held_for_auth, new.auth);
-        })
+        })?;
+        Ok(None)
     }
 
     async fn run_backup_job(&mut self, seen: &HostObservation) -> Result<(), HostError> {
         self.run_job_and_report(seen).await
     }
 
-    async fn prune(&mut self, seen: &HostObservation) -> Result<(), HostError> {
+    async fn prune(&mut self, seen: &HostObservation, _: StatusWrite) -> Result<(), HostError> {
         let wanted = self.wanted_for_own_nodes(&seen.survey);
         Ok(self.local.prune_set_asides(&wanted, &seen.observed)?)
     }
 
-    fn services(&self, _: &HostObservation) -> ServiceStatus {
-        self.services.status.clone()
+    fn facts(&self, seen: &HostObservation) -> Facts {
+        let facts = self.observer.facts(seen, self.file_problem.as_deref());
+        Facts { services: self.services.status.clone(), ..facts }
     }
 
     async fn publish(
         &mut self,
         seen: HostObservation,
         turn: &Turn,
+        _: StatusWrite,
         failure: Option<HostError>,
     ) -> Result<(), HostError> {
         self.last_step = match &turn.outcome {

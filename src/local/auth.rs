@@ -4,6 +4,7 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
 
+use quorate_cluster::Fault;
 use quorate_cluster::spec::AuthSpec;
 use quorate_reconcile::auth::{Password, Passwords};
 
@@ -20,11 +21,11 @@ pub(crate) fn read_passwords(auth: &AuthSpec) -> Passwords {
 /// What is wrong with the password files of these users on this machine.
 pub(crate) fn find_password_problems(auth: &AuthSpec) -> Vec<String> {
     let files = auth.users.iter().filter_map(|user| user.password_file.as_deref());
-    files.filter_map(|path| read_password(path).err()).collect()
+    files.filter_map(|path| read_password(path).err()).map(|it| it.to_string()).collect()
 }
 
 /// The version of the password is the time at which its file was last changed.
-pub(crate) fn read_password(path: &str) -> Result<Password, String> {
+pub(crate) fn read_password(path: &str) -> Result<Password, Fault> {
     let read = || -> io::Result<_> {
         // Opening a pipe would block until somebody writes to it.
         let metadata = std::fs::metadata(path)?;
@@ -35,7 +36,8 @@ pub(crate) fn read_password(path: &str) -> Result<Password, String> {
         File::open(path)?.take(MAX_FILE_BYTES).read_to_end(&mut content)?;
         Ok((content, metadata.mtime()))
     };
-    let unreadable = |error| format!("cannot read {path}: {error}; write the password into it");
+    let unreadable =
+        |error| Fault::new(format!("cannot read {path}: {error}"), "write the password into it");
     let (content, version) = read().map_err(unreadable)?;
-    Password::parse(&content, version.to_string()).map_err(|why| format!("{path} {why}"))
+    Password::parse(path, &content, version.to_string())
 }

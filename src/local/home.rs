@@ -17,6 +17,7 @@ use std::path::{Path, PathBuf};
 use quorate_cluster::spec::NodePorts;
 use quorate_cluster::{ClusterId, ClusterRecord, Exit, NodeName, ReplaceRequest, Timestamp};
 use quorate_node::home::{NodeHome, ProcessRef, create_dirs};
+use quorate_plan::report::ProblemView;
 use serde::{Deserialize, Serialize};
 
 use super::lock::UpLock;
@@ -149,6 +150,12 @@ pub struct UpState {
     /// The reason of that step, such as `RecoveryRequired`. Former releases did not write it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub blocked_reason: Option<String>,
+    /// That step as a problem. Former releases did not write it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub obstacle: Option<ProblemView>,
+    /// Since when it has seen each unhealthy node as unhealthy.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub away_since: BTreeMap<NodeName, Timestamp>,
     /// The nodes whose disks it has found to be slow.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub slow_disks: BTreeSet<NodeName>,

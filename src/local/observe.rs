@@ -15,8 +15,8 @@ use quorate_client::peer::PeerClient;
 use quorate_cluster::render::NodeConfig;
 use quorate_cluster::tls::TlsReport;
 use quorate_cluster::{
-    DataOwner, Disk, Exit, Founding, FoundingId, Health, NodeName, Observed, ObservedNode, Process,
-    Timestamp, Wanted, render,
+    CallRefusal, DataOwner, Disk, Exit, Founding, FoundingId, Health, NodeName, Observed,
+    ObservedNode, Process, Timestamp, Wanted, render,
 };
 use quorate_io::clock::Clock;
 use quorate_node::home::{NodeHome, NodePhase, NodeState};
@@ -44,7 +44,7 @@ pub struct LastStatus {
 struct StatusAnswers {
     statuses: BTreeMap<NodeName, Status>,
     /// Members that rejected the call for lack of permission, with the reason.
-    refused: BTreeMap<NodeName, String>,
+    refused: BTreeMap<NodeName, CallRefusal>,
 }
 
 /// What the files of one node say about it. Its member is asked afterwards.

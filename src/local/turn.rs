@@ -6,11 +6,11 @@ use quorate_cluster::rollout::RolloutRecord;
 use quorate_cluster::spec::{AuthSpec, ClusterSpec};
 use quorate_cluster::{Observed, Wanted};
 use quorate_plan::Step;
-use quorate_plan::report::ServiceStatus;
+use quorate_plan::report::{Facts, ServiceStatus};
 use quorate_plan::security::SecurityProgress;
 use quorate_reconcile::auth::Passwords;
 use quorate_reconcile::membership::{not_now, record_removal};
-use quorate_reconcile::{Executor, Members, Outcome, Turn};
+use quorate_reconcile::{Executor, Members, Outcome, StatusWrite, Turn};
 
 use super::{LocalError, LocalExecutor, auth, change_trial};
 
@@ -21,6 +21,7 @@ pub struct LocalTurn<'a> {
     wanted: &'a mut Wanted,
     print: &'a mut dyn FnMut(&str),
     services: ServiceStatus,
+    spec_problem: Option<&'a str>,
 }
 
 impl<'a> LocalTurn<'a> {
@@ -32,7 +33,28 @@ impl<'a> LocalTurn<'a> {
         wanted: &'a mut Wanted,
         print: &'a mut dyn FnMut(&str),
     ) -> Self {
-        LocalTurn { local, spec, wanted, print, services: ServiceStatus::default() }
+        let services = ServiceStatus::default();
+        LocalTurn { local, spec, wanted, print, services, spec_problem: None }
+    }
+
+    /// The same turn, whose report says why the present cluster file is not followed.
+    pub(super) fn with_spec_problem(self, spec_problem: Option<&'a str>) -> Self {
+        LocalTurn { spec_problem, ..self }
+    }
+
+    /// The state of TLS, users and backups.
+    fn services(&self) -> ServiceStatus {
+        let mut services = self.services.clone();
+        if let Some(tls) = &mut services.tls {
+            let is_held = self.local.is_held_for_auth && self.spec.auth.is_none();
+            self.local.certificates.report(tls, &self.tls_goal(), is_held);
+        }
+        // Users whose state cannot be read do not count as applied.
+        let auth = self.local.home.read_status().ok().flatten();
+        ServiceStatus {
+            auth: self.spec.auth.as_ref().map(|_| auth.unwrap_or_default()),
+            ..services
+        }
     }
 }
 
@@ -133,13 +155,14 @@ impl Executor for LocalTurn<'_> {
 
     async fn record_security(
         &mut self,
-        seen: &Observed,
+        _: &Observed,
         progress: SecurityProgress,
-    ) -> Result<(), LocalError> {
+    ) -> Result<Option<Outcome>, LocalError> {
         self.local.is_held_for_auth = progress.is_held_for_auth;
         self.services.tls = self.services.tls.as_ref().map(|_| progress.tls);
         self.local.home.update_status(progress.auth.as_ref())?;
-        self.local.home.update_status(self.services(seen).tls.as_ref())
+        self.local.home.update_status(self.services().tls.as_ref())?;
+        Ok(None)
     }
 
     async fn run_backup_job(&mut self, seen: &Observed) -> Result<(), LocalError> {
@@ -149,28 +172,20 @@ impl Executor for LocalTurn<'_> {
         Ok(())
     }
 
-    async fn prune(&mut self, seen: &Observed) -> Result<(), LocalError> {
+    async fn prune(&mut self, seen: &Observed, _: StatusWrite) -> Result<(), LocalError> {
         self.local.prune_set_asides(self.wanted, seen)
     }
 
-    fn services(&self, _: &Observed) -> ServiceStatus {
-        let mut services = self.services.clone();
-        if let Some(tls) = &mut services.tls {
-            let is_held = self.local.is_held_for_auth && self.spec.auth.is_none();
-            self.local.certificates.report(tls, &self.tls_goal(), is_held);
-        }
-        // Users whose state cannot be read do not count as applied.
-        let auth = self.local.home.read_status().ok().flatten();
-        ServiceStatus {
-            auth: self.spec.auth.as_ref().map(|_| auth.unwrap_or_default()),
-            ..services
-        }
+    fn facts(&self, _: &Observed) -> Facts {
+        let facts = self.local.home.facts(self.spec.is_paused(), self.spec_problem);
+        Facts { services: self.services(), ..facts }
     }
 
     async fn publish(
         &mut self,
         seen: Observed,
         turn: &Turn,
+        _: StatusWrite,
         failure: Option<LocalError>,
     ) -> Result<(), LocalError> {
         let LocalExecutor { home, warnings, .. } = self.local;

@@ -13,12 +13,12 @@ use quorate_io::tls::Tls;
 use quorate_io::tls::managed::{BundleName, Bundles, CertificateError, Purpose};
 use serde_json::{Value, json};
 
-use crate::operator::pods::resource::ClusterObject;
-use crate::operator::pods::status::ClusterStatus;
 use crate::operator::pods::{
     MEMBER_CONTAINER, REPLACE_ANNOTATION, RESTORE_CONTAINER, bundle_of, secret_name,
     shared_server_name,
 };
+use crate::operator::resource::ClusterObject;
+use crate::operator::status::ClusterStatus;
 
 /// Selects the Deployments and the pods of operators.
 pub const OPERATOR_SELECTOR: &str = "app.kubernetes.io/name=quorate-operator";

@@ -1,5 +1,5 @@
-//! Kubernetes events of a cluster: one sentence for each step, never the same one twice in a row.
-//! They are also written into the operator's log.
+//! Publishes the Events of a cluster: one for each step, never the same one twice in a row, and
+//! those of its problems. They are also written into the operator's log.
 
 use std::collections::HashMap;
 
@@ -10,8 +10,14 @@ use quorate_plan::Step;
 use quorate_reconcile::{Outcome, Turn, step_kind};
 
 use super::controller::cluster_key;
-use crate::operator::pods::resource::ClusterObject;
-use crate::operator::pods::{PodExecutor, kubectl_advice};
+use crate::operator::pods::PodExecutor;
+use crate::operator::resource::ClusterObject;
+use crate::operator::status::events::ProblemEvent;
+use crate::operator::status::report::shorten;
+
+/// Kubernetes accepts no longer note and no longer action.
+const MAX_NOTE_BYTES: usize = 1024;
+const MAX_ACTION_BYTES: usize = 128;
 
 /// Publishes events.
 pub(super) struct EventPublisher {
@@ -32,19 +38,20 @@ impl EventPublisher {
         EventPublisher { kube, reporter, recorder, last_notes: Mutex::default() }
     }
 
-    /// Reports a step that was carried out, a step that needs a person, or that the cluster is
-    /// healthy.
+    /// Reports a step that was carried out, or that the cluster is healthy.
     pub(super) async fn report_turn(&self, object: &ClusterObject, turn: &Turn) {
-        let Some((type_, reason)) = event_type_and_reason(turn) else { return };
         let uid = object.uid().unwrap_or_default();
         let is_unconfirmed = turn.outcome != Outcome::Done
             && object.status.as_ref().is_some_and(|it| it.operation.is_some());
-        if turn.step == Step::Done && (is_unconfirmed || !turn.report.is_ready()) {
+        // An obstacle has the Event of its problem. The step after it is new, even if it was taken before.
+        if matches!(turn.step, Step::Blocked { .. })
+            || turn.step == Step::Done && (is_unconfirmed || !turn.report.is_ready())
+        {
             self.record_if_new(object, uid, String::new());
             return;
         }
+        let Some((type_, reason)) = event_type_and_reason(turn) else { return };
         let note = match &turn.step {
-            Step::Blocked { .. } => advice(object, &turn.step.to_string()),
             Step::Done => turn.why.to_owned(),
             _ => format!("{}: {}", turn.step, turn.why),
         };
@@ -53,39 +60,16 @@ impl EventPublisher {
         }
     }
 
-    /// Reports the problems that the last turn has found.
+    /// Reports the problems that have begun, changed or ended, and the notice of the last turn.
     pub(super) async fn report_problems(&self, executor: &mut PodExecutor) {
-        let notice = executor.take_notice();
+        let (notice, events) = (executor.take_notice(), executor.take_problem_events());
         let object = executor.object();
         if let Some(notice) = notice {
             self.report_warning(object, notice.reason, &notice.message).await;
         }
-        if let Some((reason, why)) = executor.most_important_problem() {
-            self.report_warning(object, reason, &why).await;
-        }
-        if let Some(why) = executor.backups().and_then(|(_, it)| it.status.problem.as_ref()) {
-            self.report_warning(object, "BackupFailing", why).await;
-        }
-        let store = executor.store_problem().map(|it| (it.reason(), it.to_string()));
-        self.report_change(object, "store", store).await;
-        let moves = object.status.as_ref().and_then(|it| it.standby.as_ref()?.problem.clone());
-        self.report_change(object, "move", moves.map(|it| ("Standby", it))).await;
-        let crashes = executor.crashes().map(|it| ("MemberCrashed", it.to_owned()));
-        self.report_change(object, "crashes", crashes).await;
-    }
-
-    /// Reports a problem, given by its reason and its text, each time that it begins or changes.
-    async fn report_change(
-        &self,
-        object: &ClusterObject,
-        subject: &str,
-        problem: Option<(&str, String)>,
-    ) {
-        let key = format!("{} {subject}", object.uid().unwrap_or_default());
-        let (reason, text) = problem.unwrap_or_default();
-        if self.record_if_new(object, key, text.clone()) && !text.is_empty() {
-            let note = advice(object, &text);
-            self.publish(object, EventType::Warning, reason, note, None).await;
+        for ProblemEvent { is_warning, reason, note } in events {
+            let type_ = if is_warning { EventType::Warning } else { EventType::Normal };
+            self.publish(object, type_, &reason, note, None).await;
         }
     }
 
@@ -116,7 +100,7 @@ impl EventPublisher {
         object: &ClusterObject,
         type_: EventType,
         reason: &str,
-        note: String,
+        mut note: String,
         step: Option<&Step>,
     ) {
         let cluster = cluster_key(object);
@@ -126,22 +110,20 @@ impl EventPublisher {
             EventType::Normal => tracing::info!(cluster, step, member, reason, "{note}"),
             EventType::Warning => tracing::warn!(cluster, step, member, reason, "{note}"),
         }
-        let event = Event {
-            type_,
-            reason: reason.to_owned(),
-            // Kubernetes accepts at most 1 kB.
-            note: Some(note.chars().take(900).collect()),
-            // Kubernetes counts events that differ only in the note as one, and shows the first
-            // note. This field makes them differ.
-            action: note.chars().take(128).collect(),
-            secondary: None,
-        };
+        // Kubernetes counts events that differ only in the note as one, and shows the first note. The
+        // action makes them differ.
+        let mut action = note.clone();
+        shorten(&mut action, MAX_ACTION_BYTES);
+        shorten(&mut note, MAX_NOTE_BYTES);
+        let event =
+            Event { type_, reason: reason.to_owned(), note: Some(note), action, secondary: None };
         // A recorder publishes a repeated event as another occurrence of the first one, which keeps
         // its place in the list of `kubectl describe`. Steps have to be listed in the order in
-        // which they were taken, so each of them gets a new recorder.
-        let recorder = match step {
-            Some(_) => &Recorder::new(self.kube.clone(), self.reporter.clone()),
-            None => &self.recorder,
+        // which they were taken, and an all-clear after its problem, so these get a new recorder.
+        let recorder = if step.is_some() || type_ == EventType::Normal {
+            &Recorder::new(self.kube.clone(), self.reporter.clone())
+        } else {
+            &self.recorder
         };
         if let Err(error) = recorder.publish(&event, &object.object_ref(&())).await {
             tracing::debug!(%error, "an event could not be published");
@@ -172,7 +154,7 @@ fn member_ids(step: &Step) -> Vec<String> {
 /// The type and the reason of the event for a turn; `None` if the turn is not reported.
 fn event_type_and_reason(turn: &Turn) -> Option<(EventType, &'static str)> {
     use EventType::{Normal, Warning};
-    if !matches!(turn.step, Step::Blocked { .. } | Step::Done) && turn.outcome != Outcome::Done {
+    if turn.step != Step::Done && turn.outcome != Outcome::Done {
         return None;
     }
     Some(match &turn.step {
@@ -186,12 +168,7 @@ fn event_type_and_reason(turn: &Turn) -> Option<(EventType, &'static str)> {
         Step::UpdatePeerUrls { .. } => (Normal, "MovingMember"),
         Step::ForgetNode { .. } => (Normal, "ForgettingNode"),
         Step::Upkeep(upkeep) => (Normal, upkeep.operation()),
-        Step::Blocked { why } => (Warning, why.reason()),
         Step::Done => (Normal, "Ready"),
-        Step::Wait { .. } => return None,
+        Step::Wait { .. } | Step::Blocked { .. } => return None,
     })
-}
-
-fn advice(object: &ClusterObject, text: &str) -> String {
-    kubectl_advice(&object.namespace().unwrap_or_default(), &object.name_any(), text)
 }

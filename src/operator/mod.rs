@@ -1,18 +1,30 @@
 //! The Kubernetes operator. For each `EtcdCluster` resource it observes the cluster, plans one step
 //! and carries it out, again and again.
 //!
-//! The planner is the same as in `quorate up`, and `crate::operator::pods` runs the nodes. This
-//! module adds the watches that start a turn, the leader election, events, metrics and the resource
-//! definition.
+//! The planner is the same as in `quorate up`. [`pods`] is the executor, which joins these parts into a
+//! turn: `read` turns API objects into facts, `decide` and `objects` are pure, `write` changes objects,
+//! and [`status`] formats the report. The files beside them add the watches that start a turn, the
+//! leader election, events, metrics and the resource definition.
 
+mod cluster;
 pub mod cluster_client;
 mod controller;
 pub mod crd;
+mod decide;
+mod error;
 mod events;
 mod leader_election;
+mod memory;
+pub(crate) mod objects;
+#[cfg(test)]
+pub(crate) mod paper;
 pub mod pods;
-mod requeue;
+pub(crate) mod read;
+pub mod resource;
 mod serve;
+pub mod status;
+mod upgrade_slot;
+mod write;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -94,7 +106,7 @@ pub async fn run(
     mut shutdown: watch::Receiver<bool>,
 ) -> Result<(), OperatorError> {
     let no_kubernetes = |error| OperatorError::NoKubernetes(error);
-    let config = kube::Config::infer().await.map_err(|e| no_kubernetes(Box::new(e)))?;
+    let mut config = kube::Config::infer().await.map_err(|e| no_kubernetes(Box::new(e)))?;
     // A watch waits for minutes, but a call that hangs would delay all turns of its cluster.
     let mut call_config = config.clone();
     call_config.read_timeout = Some(API_CALL_TIMEOUT);
@@ -103,6 +115,8 @@ pub async fn run(
     // After a refusal, such as an eviction that the budget forbids, the next turn plans again. The
     // same call is not repeated.
     call_config.default_retry = false;
+    // The watches retry by themselves, and have to see each error.
+    config.default_retry = false;
     let watch_client = kube::Client::try_from(config).map_err(|e| no_kubernetes(Box::new(e)))?;
     let kube = kube::Client::try_from(call_config).map_err(|e| no_kubernetes(Box::new(e)))?;
     let clients = KubeClients { kube, watch_client };

@@ -110,6 +110,15 @@ impl Audit {
         self.calls().into_iter().filter(is_here).map(|it| it.uri).collect()
     }
 
+    /// The requests that the operator has made for any cluster, including those for machines and
+    /// volumes, which are in no namespace. Its Lease and its watches serve all clusters.
+    pub(crate) fn requests_for_clusters(&self) -> Vec<String> {
+        let is_shared = |it: &Event| {
+            it.verb == "watch" || it.object_ref.as_ref().is_some_and(|it| it.resource == "leases")
+        };
+        self.calls().into_iter().filter(|it| !is_shared(it)).map(|it| it.uri).collect()
+    }
+
     /// What the operator wrote in a namespace; its Lease is in another.
     pub(crate) fn writes(&self, namespace: &str) -> Vec<String> {
         let is_read = |verb: &str| matches!(verb, "get" | "list" | "watch");

@@ -12,7 +12,7 @@ use k8s_openapi::api::storage::v1::StorageClass;
 use kube::api::{DeleteParams, ListParams, Patch, PatchParams, PostParams};
 use kube::{Api, ResourceExt};
 use quorate::operator::crd::crd;
-use quorate::operator::pods::resource::ClusterObject;
+use quorate::operator::resource::ClusterObject;
 use quorate_testkit::skip;
 use serde_json::{Value, json};
 use table::{Field, Names, table};

@@ -27,6 +27,7 @@ async fn a_cluster_sleeps_without_pods_and_wakes_up_whole() {
             if about.starts_with("Hibernated") { Ok(()) } else { Err(about) }
         })
         .await;
+        assert_eq!(it.status().await.problems, []);
         assert!(
             it.pods().await.is_empty() && it.api::<Pod>().get_opt(&job).await.unwrap().is_none()
         );

@@ -3,7 +3,7 @@
 
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::{DeleteParams, ListParams};
-use quorate::operator::pods::resource::ClusterObject;
+use quorate::operator::resource::ClusterObject;
 use serde_json::json;
 
 use super::operator;

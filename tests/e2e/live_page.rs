@@ -24,11 +24,15 @@ pub(crate) async fn shows_a_repair(it: &Scenario) {
     };
     let name = format!("{}/{CLUSTER}", it.namespace);
     assert!(read("").await.as_array().unwrap().iter().any(|it| it["name"] == name));
-    until("the page to have the metrics and the Events", seconds(90), async || {
+    until("the page to have the metrics, the disks and the Events", seconds(90), async || {
         let page = read(&name).await;
         let is_whole = page["tolerance"] == 1
             && page["pastSteps"].to_string().contains("promote ")
-            && (0..3).all(|it| page["members"][it]["quotaBytes"].as_u64() > Some(0));
+            && (0..3).map(|it| &page["members"][it]).all(|it| {
+                it["quotaBytes"].as_u64() > Some(0)
+                    && it["volume"]["freeBytes"].as_u64() > Some(0)
+                    && it["downSince"].is_null()
+            });
         if is_whole { Ok(()) } else { Err(page.to_string()) }
     })
     .await;

@@ -48,6 +48,7 @@ async fn a_standby_is_promoted_under_load_and_handed_over() {
         it.expect_event("Standby", "stop it for good").await;
         it.delete_as("old").await;
         it.settles(3, seconds(120)).await;
+        it.expect_event("AllClear", " left").await;
         it.writer().none_failed("the switch").await;
 
         it.writer().pause().await;

@@ -6,7 +6,7 @@ use std::process::{Command, Output, Stdio};
 
 use kube::ResourceExt;
 use kube::api::{DeleteParams, PostParams};
-use quorate::operator::pods::resource::ClusterObject;
+use quorate::operator::resource::ClusterObject;
 use quorate_testkit::skip;
 use serde_json::{Value, json};
 
@@ -98,6 +98,7 @@ async fn the_plugin_tells_how_a_cluster_is_and_has_a_member_replaced() {
         assert!(all.contains("Ready") && all.contains("3/3"), "{all}");
         let one = said(it, &["status", CLUSTER]);
         assert!(one.contains("serves (Ready): 3 of 3 voters are healthy"), "{one}");
+        assert!(one.contains("\nendpoints: http") && one.contains("MiB of a quota of"), "{one}");
         for member in it.status().await.members {
             let id = member.id.expect("an ID").to_string();
             assert!(one.contains(&id) && one.contains(&member.name.0), "{one}");

@@ -2,7 +2,9 @@
 
 use kube::ResourceExt;
 use serde_json::json;
+use tokio::time::Instant;
 
+use super::audit::Audit;
 use super::scenario::{scenario, sole_scenario};
 use super::successors::while_cordoned;
 use super::wait::{seconds, throughout, until};
@@ -37,6 +39,10 @@ async fn a_lost_quorum_is_left_to_a_person_who_is_told_what_to_do() {
         println!("  {}: {}; {}", blocked.reason, blocked.message, blocked.unblock);
         assert_eq!(blocked.reason, "RecoveryRequired");
         assert!(!blocked.unblock.is_empty(), "what to do next");
+        let problems = it.status().await.problems;
+        let first: Vec<_> =
+            problems.iter().take(2).map(|it| (&*it.reason, it.caused_by.as_deref())).collect();
+        assert_eq!(first, [("ClaimDeleted", None), ("RecoveryRequired", Some("ClaimDeleted"))]);
         let volumes = it.volumes().await;
         let volume =
             volumes.iter().find(|v| Some(v.name_any()) == left.volume).expect("the last copy");
@@ -62,6 +68,25 @@ async fn a_lost_quorum_is_left_to_a_person_who_is_told_what_to_do() {
     .await;
 }
 
+/// Waits for half a minute with five requests at most. The count may start over, because the last
+/// changes are still being read, and those of the Services only after a minute.
+async fn expect_ten_requests_a_minute() {
+    let Some(audit) = Audit::from_now() else {
+        return quorate_testkit::skip("the requests of a waiting operator: there is no audit log");
+    };
+    let mut window = (audit, Instant::now());
+    until("the operator to back off", seconds(100), async || {
+        let (lasted, requests) = (window.1.elapsed(), window.0.requests_for_clusters());
+        if requests.len() > 5 {
+            window = (Audit::from_now().expect("an audit log"), Instant::now());
+        } else if lasted >= seconds(30) {
+            return Ok(());
+        }
+        Err(format!("in {lasted:?}: {requests:#?}"))
+    })
+    .await;
+}
+
 #[tokio::test]
 async fn an_outage_of_cordoned_machines_names_that_cause() {
     sole_scenario("quorum-cordoned", async |it| {
@@ -81,6 +106,7 @@ async fn an_outage_of_cordoned_machines_names_that_cause() {
                 other => Err(format!("{other:?}")),
             })
             .await;
+            expect_ten_requests_a_minute().await;
         })
         .await;
         it.settles(1, seconds(90)).await;

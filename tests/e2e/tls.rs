@@ -6,7 +6,7 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::Secret;
 use kube::ResourceExt;
 use kube::api::{DeleteParams, ListParams, Patch, PatchParams};
-use quorate::operator::pods::resource::ClusterObject;
+use quorate::operator::resource::ClusterObject;
 use quorate_cluster::tls::TlsMode::{Disabled, Preferred, Required};
 use quorate_cluster::tls::{TlsMode, TlsStatus};
 use quorate_io::tls::managed::{Authority, Bundle, BundleName, Bundles, Purpose};
@@ -113,12 +113,21 @@ async fn certificates_and_the_ca_change_without_a_restart_or_a_failed_write() {
 
 /// A certificate for the cluster, from a new CA.
 fn issue(it: &Scenario, purpose: &Purpose, days: u32) -> Bundle {
-    issue_for(format!("*.c-peers.{}.svc", it.namespace), purpose, days)
+    issue_for(member_names(it), purpose, days)
+}
+
+fn member_names(it: &Scenario) -> String {
+    format!("*.c-peers.{}.svc", it.namespace)
 }
 
 /// A certificate for this host, from a new CA.
 pub(crate) fn issue_for(host: String, purpose: &Purpose, days: u32) -> Bundle {
+    issue_days_ago(host, purpose, days, 0)
+}
+
+fn issue_days_ago(host: String, purpose: &Purpose, days: u32, age: u64) -> Bundle {
     let now = Duration::from_millis(quorate_io::clock::Clock.now().0);
+    let now = now.saturating_sub(Duration::from_hours(24 * age));
     let ca = Bundles([(BundleName::Ca, Authority::create(None, now).expect("a CA"))].into());
     let authority = Authority::of(&ca).ok().flatten().expect("a CA");
     authority.issue(purpose, &[host].into(), Some(days), &ca, now).expect("a certificate")
@@ -136,7 +145,9 @@ async fn unusable_certificates_found_nothing_and_never_reach_a_running_member() 
         let tls = json!({"issuer": {"secrets": secrets}, "client": client, "formerCaDays": 0});
         it.apply(json!({"replicas": 3, "tls": tls})).await;
         is_blocked_with(it, "there is no Secret server").await;
-        let (peer, root) = (issue(it, &Purpose::Peer, 10), issue(it, &Purpose::Root, 90));
+        // It has ten of its 90 days left.
+        let peer = issue_days_ago(member_names(it), &Purpose::Peer, 90, 80);
+        let root = issue(it, &Purpose::Root, 90);
         let mut foreign = peer.clone();
         foreign.0.insert("ca.crt".to_owned(), root.0["ca.crt"].clone());
         store(it, "server", &issue(it, &Purpose::Server, 90)).await;

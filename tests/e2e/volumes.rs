@@ -4,7 +4,7 @@
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, ResourceQuota};
 use kube::ResourceExt;
 use kube::api::{Patch, PatchParams};
-use quorate::operator::pods::resource::ClusterObject;
+use quorate::operator::resource::ClusterObject;
 use serde_json::{Value, json};
 
 use super::scenario::{CLUSTER, Scenario, scenario};

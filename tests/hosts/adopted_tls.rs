@@ -339,7 +339,9 @@ fn a_cluster_like_pigstys_keeps_its_certificates_user_and_passwords(engine: Engi
         first.reports("a backup", |it| it.json["backup"]["ready"] == true);
         replace_data_of(third, &application);
         second.shell("cp /etc/etcd.pass /etc/right; echo wrong >/etc/etcd.pass");
-        second.reports("the wrong password", |it| it.mentions("rootPasswordFile, on every host"));
+        second.reports("the wrong password", |it| {
+            it.code == Some(3) && it.mentions("rootPasswordFile, on every host")
+        });
         first.reports("the locked-out agent", |it| {
             it.mentions("refuse its agent")
                 && it.host("etcd2")["lead"] == false

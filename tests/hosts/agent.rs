@@ -42,6 +42,12 @@ impl Status {
         rows.find(|row| row["node"] == node).unwrap_or(&Value::Null)
     }
 
+    /// The problem with this reason that is about a node, or null.
+    pub(crate) fn problem(&self, reason: &str, node: &str) -> &Value {
+        let mut problems = self.json["problems"].as_array().into_iter().flatten();
+        problems.find(|it| it["reason"] == reason && it["node"] == node).unwrap_or(&Value::Null)
+    }
+
     pub(crate) fn mentions(&self, text: &str) -> bool {
         self.json.to_string().contains(text)
     }

@@ -165,6 +165,9 @@ fn with_the_port_of_the_agents_closed_clients_are_served_and_nothing_flaps(engin
         second.reports("the closed port", |it| {
             it.code == Some(3) && it.host(&leader.name)["answers"] == false
         });
+        leader.reports("its own closed port", |it| {
+            it.code == Some(3) && it.problem("HostUnreachable", &leader.name).is_object()
+        });
         lab.stays(&ids, 3 * A_WHILE);
         second.close_port(2378);
         third.close_port(2378);

@@ -61,6 +61,13 @@ fn status_and_plan_cover_the_cluster_and_down_concerns_one_host(engine: Engine) 
         first.prints("the agent has ended with 0");
         wait_for("the node to end", || require(first.node().is_none(), "it runs"));
         second.reports("two healthy voters", |it| it.code == Some(3) && it.json["healthy"] == 2);
+        for host in lab.three() {
+            host.reports("the missing agent", |it| {
+                it.code == Some(3)
+                    && it.json["problems"][0] == *it.problem("AgentDown", &first.name)
+                    && it.json["sentence"].to_string().contains(&first.address())
+            });
+        }
         assert_eq!(lab.node_processes()[1..], processes[1..]);
         first.start_agent(&[]);
         assert_eq!(lab.healed(), ids);

@@ -37,6 +37,16 @@ fn a_file_counts_once_most_hosts_have_it_and_an_invalid_one_never(engine: Engine
         let [leader, second, third] = lab.leader_first();
         third.write_file(&lab.yaml().replace("clientPorts", "clientProts"));
         third.prints("clientProts");
+        for host in [leader, second, third] {
+            let status = host.reports("the typo", |it| {
+                let sentence = it.json["sentence"].as_str().unwrap_or_default();
+                it.code == Some(3) && sentence.contains("clientProts")
+            });
+            let remedies = status.problem("SpecRefused", &third.name)["remedies"].to_string();
+            assert!(remedies.contains("etc/cluster.yaml"), "{}", status.json);
+            let ssh = format!("ssh -t {} ", third.address());
+            assert_eq!(remedies.contains(&ssh), host.name != third.name, "{remedies}");
+        }
         third.power_off();
         third.boot();
         assert_eq!(wait_for("the node to start all the same", || lab.ready_voters()), ids);

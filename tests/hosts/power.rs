@@ -113,6 +113,17 @@ fn clocks_that_differ_or_jump_neither_cause_nor_hinder_a_step(engine: Engine) {
         set_clocks([0, 400, -400]);
         let (ids, writer) = (lab.found(), lab.writer());
         set_clocks([30, -2, 2]);
+        for host in lab.three() {
+            host.reports("the clocks as a mere warning", |it| {
+                let says = |node, words| {
+                    let cause = it.problem("ClocksDiffer", node)["cause"].as_str();
+                    cause.is_some_and(|it| it.contains(words))
+                };
+                it.code == Some(0)
+                    && says("etcd1", "more than a day ahead of that of etcd3")
+                    && says("etcd2", "more than a day behind that of etcd3")
+            });
+        }
         lab.stays(&ids, A_WHILE);
 
         let [_, follower, _] = lab.leader_first();

@@ -1,14 +1,20 @@
 """The live page in a real browser, while real clusters are broken. SCREENSHOTS names a directory for pictures."""
 
+import itertools
+import json
 import os
 import re
 import shutil
 import signal
+import threading
+from contextlib import contextmanager
+from functools import partial
 from http.client import HTTPConnection
+from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 from urllib.parse import urlsplit
 
 import pytest
-from harness import QUORATE, run, server, wait_for
+from harness import QUORATE, ROOT, run, server, wait_for
 from selenium import webdriver
 from selenium.webdriver.chrome.service import Service
 from selenium.webdriver.common.keys import Keys
@@ -34,6 +40,20 @@ class Browser(webdriver.Chrome):
 
         wait_for(matches)
 
+    def copy(self, beginning):
+        """Goes to the button of a command by keyboard, and returns what it copies."""
+        self.set_permissions("clipboard-read", "granted")
+        focused = "return document.activeElement.closest('.command')?.innerText ?? ''"
+
+        def reaches_button():
+            webdriver.ActionChains(self).send_keys(Keys.TAB).perform()
+            return self.execute_script(focused).startswith(beginning)
+
+        wait_for(reaches_button, 20)
+        # The focus has to outlast the updates of the page.
+        webdriver.ActionChains(self).pause(3).send_keys(Keys.ENTER).perform()
+        return wait_for(lambda: self.execute_script("return navigator.clipboard.readText()"), 10)
+
     def emulate(self, width, scheme, height=900):
         size = {"width": width, "height": height, "deviceScaleFactor": 1, "mobile": False}
         self.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", size)
@@ -50,6 +70,26 @@ class Browser(webdriver.Chrome):
                 os.makedirs(directory, exist_ok=True)
                 assert self.save_screenshot(f"{directory}/{name}-{scheme}.png")
         assert len(backgrounds) == 2
+
+
+@contextmanager
+def serve_made_up(page):
+    """Serves the page's files with the data that `page` returns, and yields the address."""
+
+    class Handler(SimpleHTTPRequestHandler):
+        def do_GET(self):
+            if not self.path.startswith("/clusters/"):
+                return super().do_GET()
+            self.send_response(200)
+            self.end_headers()
+            self.wfile.write(json.dumps(page()).encode())
+
+    with ThreadingHTTPServer(("127.0.0.1", 0), partial(Handler, directory=ROOT / "src/cli/ui/assets")) as http:
+        threading.Thread(target=http.serve_forever).start()
+        try:
+            yield f"http://127.0.0.1:{http.server_port}/"
+        finally:
+            http.shutdown()
 
 
 @pytest.fixture
@@ -75,11 +115,13 @@ def test_a_wiped_member_is_repaired_and_a_lost_quorum_comes_first_with_its_comma
     load = ["bench", "put", "--rate=100", "--clients=4", "--duration=600s", f"--endpoints=http://{cluster.client_addresses['etcd1']}"]
     with server([QUORATE, *load], cluster.directory / "load.log"):
         browser.shows("h1", "Healthy Survives 1 more failure")
-        browser.shows("#members", "Leader", r"Quorate \d", "0 entries", "iB of 2 GiB")
+        browser.shows("#members", "Leader", r"Quorate \d", "0 entries", "iB of 2 GiB", r"iB\nof [\d.]+ [MGT]iB")
         browser.shows("#backups", "Up to date", "equal at revision")
         browser.shows("#certificates", r"in \d+ days")
         for plot in ["#requests", "#latency", "#fsync"]:
             browser.shows(plot, r"Peak (?!0/s).* last (3[1-9]|[4-9]\d|\d{3}) s")
+        browser.shows("#requests .legend", r"etcd1\s[1-9].*/s", "etcd2", "etcd3")
+        browser.shows("#fsync .legend", *(rf"etcd{it}\s[\d.]+ m?s" for it in "123"))
         assert browser.text("#attention") == ""
         assert not re.search("secret-|PRIVATE", browser.execute_script("return fetch('clusters/').then(it => it.text())"))
 
@@ -102,11 +144,10 @@ def test_a_wiped_member_is_repaired_and_a_lost_quorum_comes_first_with_its_comma
     assert browser.text(".problem").startswith("The quorum is lost")
     browser.shows(".problem", "quorate recover --home")
     browser.shows("h1", "No quorum")
+    assert browser.text("#attention > :not(:first-child, .consequence)") == ""
     browser.check_looks("lost")
 
-    browser.set_permissions("clipboard-read", "granted")
-    webdriver.ActionChains(browser).send_keys(Keys.TAB).pause(3).send_keys(Keys.ENTER).perform()
-    copied = wait_for(lambda: browser.execute_script("return navigator.clipboard.readText()"), 10)
+    copied = browser.copy("quorate recover")
     assert "etcd2" in run(QUORATE, *copied.split()[1:], codes=(4,), env=cluster.variables)
 
 
@@ -149,6 +190,45 @@ def test_markup_stays_text_and_old_data_is_called_stale(start_cluster, browser):
     browser.shows("#stale", "does not answer")
 
 
+def test_problems_of_unknown_kinds_are_shown_whole_and_each_member_has_its_own_line(browser):
+    def problem(reason, severity, *remedies, **more):
+        texts = {key: f"{key} of {reason}" for key in ["title", "cause", "runbook"]}
+        return texts | {"reason": reason, "severity": severity, "remedies": remedies} | more
+
+    def member(node, rate, seconds):
+        unknown = dict.fromkeys(["appliedIndex", "bytesInUse"])
+        counters = {"requests": rate * seconds, "latency": {}, "fsync": {"0.001": 0, "0.002": 100 * seconds, "+Inf": 100 * seconds}}
+        return unknown | counters | {"node": node, "health": "Healthy"}
+
+    remedies = [{"text": "wait"}, {"text": "pump", "command": "pump; dry 'the floor'"}]
+    problems = [problem("Flood", "warning", *remedies), problem("Rust", "error", causedBy="Flood"), problem("Mice", "warning")]
+    times = itertools.count(step=8)
+
+    def page():
+        seconds = next(times)
+        members = [member("a", 300, seconds), member("b", 75, seconds)]
+        report = {"name": "c", "health": "degraded", "sentence": "c is wet.", "tolerance": 1, "attention": problems}
+        return report | {"at": 1000 * seconds, "members": members, "pastSteps": [], "unread": []}
+
+    with serve_made_up(page) as url:
+        browser.get(f"{url}#c")
+        browser.shows("h1", "Needs you Survives 1 more failure")
+        browser.shows(".problem", r"^title of Flood\s+Warning\s+cause of Flood\s+wait\s+pump\s", "runbook of Flood")
+        browser.shows(".problem + .consequence", r"^title of Rust\s+Needs you\s+A consequence of: title of Flood")
+        browser.shows(".consequence + .problem:not(.consequence)", "^title of Mice")
+        assert browser.copy("pump") == "pump; dry 'the floor'"
+
+        browser.shows("#requests", "375/s in all", r"300/s\s150/s\s0/s\s−\d min\s−\d+ (s|min)\snow", r"a\s300/s\sb\s75/s")
+        browser.shows("#fsync", "1.99 ms at worst", r"2 ms\s1 ms\s0 ms")
+        lines = browser.find_elements("css selector", "#requests .chart .line")
+        assert [set(re.findall(r" ([\d.]+)h0", it.get_attribute("d"))) for it in lines] == [{"0.0"}, {"75.0"}]
+        for trait in ["stroke", "stroke-dasharray"]:
+            keys = browser.find_elements("css selector", "#requests .legend .line")
+            looks = [it.value_of_css_property(trait) for it in lines]
+            assert len(set(looks)) == 2 and looks == [it.value_of_css_property(trait) for it in keys]
+        browser.check_looks("unknown")
+
+
 def test_a_standby_shows_its_lag(start_cluster, browser):
     browser.open(start_cluster("copy", size=1, standby={"endpoints": start_cluster(size=1).endpoints}))
     browser.shows("#standby", "Following", r"Lag\s+[\d,]+ ms", "Equal")
@@ -163,6 +243,11 @@ def test_members_that_hang_and_a_change_that_fails_are_named(start_cluster, brow
     browser.shows("#attention", "what was changed: the setting quota-backend-bytes")
     cluster.change(options={})
     browser.shows("h1", "Healthy")
+    with cluster.frozen("etcd3"):
+        browser.shows("#members tbody tr:last-child", r"Down for ([3-9]|\d\d) seconds, since\s20\S+Z")
+        assert len(browser.find_elements("css selector", ".down")) == 1
+    browser.shows("h1", "Healthy")
+    browser.shows(".down", "^$")
     with cluster.frozen("etcd1", "etcd2"):
         browser.shows(".problem", "Too few members answer", "etcd1, etcd2 if they hang")
     browser.shows("h1", "Healthy")

@@ -58,6 +58,11 @@ def voters(healthy, desired):
     }
 
 
+def for_three_days(renew_by):
+    """The other stories lack the time of the renewal, as a reconciler of an earlier release does."""
+    return {"certificate_renewal_timestamp_seconds": renew_by, "certificate_expiry_timestamp_seconds": renew_by + DAY * 3 // 4}
+
+
 NOTHING = dict.fromkeys(HEALTHY)
 UNKNOWN_VOTERS = dict.fromkeys(["cluster_has_quorum", "cluster_healthy_voters", "cluster_failure_tolerance"])
 FOUR_DROPS = {"cluster_healthy_voters": "3x30" + " 2x7 3" * 4 + " 3x20"}
@@ -95,12 +100,15 @@ FAULTS = {
     "a drill is late": ({DEADLINE % "drill": 100}, "BackupMissed"),
     "backups fail": ({"cluster_backup_ready": 0}, "BackupFailing"),
     "a CA expires": (EXPIRING, "CertificateExpires"),
+    "a certificate for three days is not renewed": (for_three_days(0) | {"certificate_problem": 1}, "CertificateExpires"),
+    "the issuer of a certificate for three days fails": (for_three_days(DAY) | {"certificate_problem": 1}, "CertificateProblem"),
     "an issuer fails": ({"certificate_problem": 1}, "CertificateProblem"),
     "a standby lags": ({"standby_lag_seconds": 61, "standby_problem": 1}, "StandbyLagging"),
     "a former source runs": ({"standby_lag_seconds": None, "standby_problem": 1}, "StandbyProblem"),
 }
 HARMLESS = {
     "all is well": {},
+    "a certificate for three days is new": for_three_days(2 * DAY),
     "one member": voters(1, 1),
     "two members": voters(2, 2),
     "a repair takes eight minutes": {"cluster_failure_tolerance": "1x10 0x8 1x70"},

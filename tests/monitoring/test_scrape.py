@@ -114,13 +114,26 @@ def test_a_store_that_fails_alerts_until_it_is_back(scratch, start_cluster):
         prometheus.wait_for_alerts()
 
 
+def create_ca(folder, days_left):
+    """The CA has been valid for years, because only the last part of a lifetime is reported."""
+    (folder / "index").write_text("")
+    (folder / "ca.cnf").write_text(
+        "[ca]\ndefault_ca=own\n[own]\ndatabase=index\nserial=serial\nnew_certs_dir=.\npolicy=names\nx509_extensions=extensions\n"
+        "[names]\ncommonName=supplied\n[extensions]\nbasicConstraints=critical,CA:TRUE\n"
+    )
+    request = "openssl req -new -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout ca.key -out ca.csr"
+    run(*f"{request} -subj /CN=ca{days_left}".split(), cwd=folder)
+    sign = "openssl ca -config ca.cnf -batch -notext -selfsign -rand_serial -md sha256 -keyfile ca.key -in ca.csr"
+    run(*f"{sign} -startdate 20200101000000Z -days {days_left} -out ca.crt".split(), cwd=folder)
+
+
 def test_an_expiring_ca_alerts_until_it_is_replaced(scratch, start_cluster):
     cluster = start_cluster(size=1, wait=False)
     [host] = [it["address"] for it in cluster.spec["nodes"]]
 
     def issue(ca_days):
         new = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes"
-        run(*f"{new} -days {ca_days} -subj /CN=ca{ca_days} -out ca.crt -keyout ca.key".split(), cwd=scratch)
+        create_ca(scratch, days_left=ca_days)
         signed = f"-CA ../ca.crt -CAkey ../ca.key -addext basicConstraints=CA:FALSE -addext subjectAltName=IP:{host}"
         for folder, name in [("server", "server"), ("peer", "quorate-peer"), ("root", "root")]:
             (scratch / folder).mkdir(exist_ok=True)

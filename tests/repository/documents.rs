@@ -9,6 +9,7 @@ use quorate::operator::pods::SPEC_REFUSED;
 use quorate_cluster::ExitKind;
 use quorate_cluster::spec::API_VERSION;
 use quorate_plan::Obstacle;
+use quorate_plan::report::ProblemKind;
 
 pub(crate) const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 /// The documents outside of `docs/`.
@@ -182,9 +183,21 @@ fn the_page_of_exit_codes_lists_every_reason_why_a_cluster_is_blocked_and_no_oth
 }
 
 #[test]
+fn every_kind_of_problem_has_a_runbook_that_exists() {
+    for kind in ProblemKind::ALL {
+        let (page, wanted) = kind.runbook().split_once('#').expect("a runbook is a section");
+        let text = read(page);
+        let mut headings = text.lines().filter(|line| line.starts_with('#'));
+        assert!(headings.any(|it| anchor(it) == wanted), "{kind:?}: {page} lacks #{wanted}");
+    }
+}
+
+#[test]
 fn the_page_on_kubernetes_lists_every_label_and_annotation_and_no_other() {
     let is_inside = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
-    let mut used = words_in("", "quorate.dev/", is_inside);
+    // A hyphen at the end makes kubectl remove the label.
+    let words = words_in("", "quorate.dev/", is_inside);
+    let mut used: BTreeSet<_> = words.iter().map(|it| it.trim_end_matches('-').to_owned()).collect();
     // These are the domain alone and the version of the API.
     used.retain(|name| name != "quorate.dev/" && name != API_VERSION);
     assert_eq!(first_cells("docs/kubernetes.md", "| Name | On |"), used);

@@ -75,7 +75,43 @@ fn a_standby_serves_nobody_whom_its_source_refuses_unless_that_is_allowed(engine
     standby.told_in_order(&["WeakerThanSource"]);
     declare(preferred, false);
     promote(&standby);
-    says(&standby, 3, "this cluster serves clients without one");
+    says(&standby, 3, "the former source still runs");
+    eventually("the exposure, as a problem of its own", SOON, || {
+        let problems = standby.try_status()?.1.problems;
+        let is_told = problems.iter().any(|it| {
+            it.severity == "error" && it.cause.contains("this cluster serves clients without one")
+        });
+        if is_told { Ok(()) } else { Err(format!("{problems:#?}")) }
+    });
+}
+
+#[test]
+fn a_relay_needs_a_name_that_the_certificates_of_both_clusters_have() {
+    const FAULT: &str = "relayed clients cannot verify the source's certificate";
+    let [source, standby] = [(); 2].map(|()| Cluster::declared_on(Engine::Embedded, 1));
+    source.declare(&["tls: {}"]);
+    source.up();
+    let (urls, dir) = (tls_endpoints(&source), source.home.path().join("tls/root"));
+    let relay = format!(
+        "standby: {{endpoints: {urls:?}, credentialsDir: {}, clients: Relay}}",
+        dir.display()
+    );
+    let with_name = "tls: {client: {names: [etcd.example]}}";
+    standby.declare(&[with_name, &relay]);
+    standby.start_up(&[]);
+    says(&standby, 3, FAULT);
+    // The clusters have different CAs, which is an obstacle of the same check.
+    let is_obstacle = |expected: bool| {
+        eventually("the check of the promotion", SOON, || {
+            let text = standby.quorate(&["promote", "--check"]).text();
+            let is_told = text.contains("spec.tls.client.names, or add --allow-other-tls");
+            if text.contains("locked out") && is_told == expected { Ok(()) } else { Err(text) }
+        });
+    };
+    is_obstacle(true);
+    source.declare(&[with_name]);
+    is_obstacle(false);
+    says(&standby, 0, "clients are relayed");
 }
 
 fn a_standby_that_is_created_again_beside_its_backups_is_not_called_empty(engine: Engine) {

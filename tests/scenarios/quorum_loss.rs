@@ -81,6 +81,11 @@ fn two_lost_disks_of_three_destroy_nothing_and_heal_when_the_data_comes_back(eng
     let told = format!("{} {}", report.sentence, report.step.clone().unwrap_or_default());
     assert!(told.contains("etcd2") && told.contains("etcd3"), "who would help? {told}");
     says(&cluster, &["RecoveryRequired", "bring a lost data dir back", "quorate recover"]);
+    let report = no_quorum(&cluster);
+    let problem = &report.problems[0];
+    assert_eq!((&*problem.reason, &*problem.severity), ("RecoveryRequired", "critical"));
+    let recover = format!("quorate recover --home {}", cluster.home.path().display());
+    assert!(problem.commands().contains(&&*recover), "{problem:#?}");
 
     let owned = property(&cluster);
     let survivor = cluster.engine("etcd1");

@@ -3,12 +3,15 @@
 use std::fs;
 use std::time::Duration;
 
+use quorate_client::peer::http_get;
 use quorate_testkit::cluster::{Cluster, SOON};
 use quorate_testkit::files::delete_dir;
 use quorate_testkit::member::Engine;
 use quorate_testkit::on_both_engines;
+use quorate_testkit::ports::free_port;
 use quorate_testkit::spec::write_whole;
 use quorate_testkit::wait::{eventually, throughout};
+use quorate_testkit::wire::block_on;
 use quorate_testkit::writer::Writer;
 
 on_both_engines![
@@ -131,9 +134,28 @@ fn a_changed_option_is_rolled_out_one_by_one_and_to_the_leader_last(engine: Engi
     written.none_failed();
 }
 
+/// Waits until the status, its exit code and the metrics agree on whether the file is refused.
+#[track_caller]
+fn all_agree(cluster: &Cluster, metrics_address: &str, is_refused: bool) {
+    let expected = if is_refused { (Some(3), "degraded") } else { (Some(0), "healthy") };
+    eventually("one verdict in the status and the metrics", SOON, || {
+        let (code, report) = cluster.try_status()?;
+        let page = block_on(http_get(&format!("http://{metrics_address}/metrics"), SOON));
+        let page = String::from_utf8_lossy(&page.map_err(|it| it.to_string())?.body).into_owned();
+        let mut blocked = page.lines().filter(|it| it.starts_with("quorate_cluster_blocked{"));
+        let agree = (code, report.verdict.as_str()) == expected
+            && report.problem("SpecRefused").is_some() == is_refused
+            && blocked.any(|it| it.ends_with("reason=\"SpecRefused\"} 1")) == is_refused;
+        if agree { Ok(()) } else { Err(format!("{code:?} {report:#?}\n{page}")) }
+    });
+}
+
 fn an_invalid_or_vanished_file_leaves_the_last_good_one_in_force(engine: Engine) {
-    let mut cluster = Cluster::ready_on(engine, 3);
-    let before = cluster.members();
+    let mut cluster = Cluster::declared_on(engine, 3);
+    let host = cluster.spec.address("etcd1");
+    let metrics_address = format!("{host}:{}", free_port(host));
+    cluster.start_up(&[("QUORATE_METRICS_LISTEN", &metrics_address)]);
+    let before = cluster.healed();
     let writer = cluster.writer();
     let manifest = cluster.home.manifest();
     let half = cluster.spec.yaml();
@@ -160,6 +182,12 @@ fn an_invalid_or_vanished_file_leaves_the_last_good_one_in_force(engine: Engine)
         write_whole(&manifest, text);
         is_told(what);
     }
+    all_agree(&cluster, &metrics_address, true);
+    let table = cluster.quorate(&["status"]).stdout;
+    let first_line = table.lines().next().unwrap_or_default();
+    assert!(first_line.contains("spec.remediation: this has no value"), "{table}");
+    let edit = format!("  ${{EDITOR:-vi}} {}\n", fs::canonicalize(&manifest).unwrap().display());
+    assert!(table.contains(&edit) && table.contains(".md#quorateblocked (SpecRefused)"), "{table}");
     // A reconciler that starts with such a file knows the spec in force from the home.
     let (file, home) = (manifest.to_str().unwrap(), cluster.home.path());
     for command in ["up", "plan"] {
@@ -178,6 +206,10 @@ fn an_invalid_or_vanished_file_leaves_the_last_good_one_in_force(engine: Engine)
     assert_eq!(plan.code, Some(2), "{plan:#?}");
     fs::remove_file(&manifest).unwrap();
     is_told("cannot be read");
+    cluster.with_up(|up| {
+        up.wait_for_line("; the last good spec stays in force", SOON);
+        up.wait_for_line(&format!("  error: {file}: cannot be read"), SOON);
+    });
     let now: Vec<_> = names.iter().map(|node| cluster.engine(node)).collect();
     assert_eq!(now, engines, "a member was stopped for a file that is not followed");
     // The last good spec is looked after, not just remembered.
@@ -199,6 +231,8 @@ fn an_invalid_or_vanished_file_leaves_the_last_good_one_in_force(engine: Engine)
         if now.is_some_and(|now| now != former) { Ok(()) } else { Err(format!("{now:?}")) }
     });
     assert_eq!(cluster.healed(), before);
+    all_agree(&cluster, &metrics_address, false);
+    cluster.with_up(|up| up.wait_for_line("  all clear: ", SOON));
     cluster.verify(writer).none_failed();
 }
 

@@ -193,6 +193,10 @@ fn up_prints_plain_lines_and_ends_in_order_with_its_data_kept(engine: Engine) {
         let (code, report) = cluster.status();
         assert_eq!((code, report.verdict.as_str()), (Some(4), "stopped"), "{report:#?}");
         assert!(report.up.is_none(), "{report:#?}");
+        let commands = report.problem("NoReconciler").expect("a problem").commands();
+        let home = format!(" --home {}", cluster.home.path().display());
+        let is_whole = commands[0].starts_with("quorate up -f /") && commands[0].contains(&home);
+        assert!(is_whole, "{commands:?}");
 
         cluster.up();
         assert_eq!(cluster.healed(), before, "the same members run on the data that was kept");
@@ -260,6 +264,9 @@ fn status_and_plan_tell_what_is_and_change_nothing(engine: Engine) {
     });
     assert_eq!(report.cluster, cluster.spec.name);
     assert!(!report.sentence.is_empty());
+    assert_eq!(report.endpoints, cluster.endpoints());
+    let table = cluster.quorate(&["status"]).stdout;
+    assert!(table.contains(&format!("endpoints:  {}\n", cluster.endpoints().join(","))), "{table}");
     let numbers = (report.voters, report.healthy, report.quorum, report.tolerance);
     assert_eq!(numbers, (Some(3), Some(3), Some(2), Some(1)), "{report:#?}");
     let cluster_id = format!("{:x}", cluster.answered().cluster);
@@ -272,7 +279,7 @@ fn status_and_plan_tell_what_is_and_change_nothing(engine: Engine) {
         assert_eq!(row.leader, *node == leader, "{row:#?}");
         assert_eq!(row.peer_url.as_deref(), Some(&*cluster.spec.peer_url(node)));
         assert_eq!(row.client_urls, [cluster.spec.client_url(node)]);
-        assert!(row.revision.is_some(), "{row:#?}");
+        assert!(row.revision.is_some() && row.bytes_in_use.is_some(), "{row:#?}");
         assert!(row.exit.is_none(), "{row:#?}");
     }
 

@@ -232,17 +232,22 @@ groups:
       description: *first-command
       runbook: docs/runbooks.md#quoratebackupfailing
 
+  # Earlier releases report only the expiry.
+  - record: quorate:certificate_renewal_in
+    expr: |
+      (
+        quorate_certificate_renewal_timestamp_seconds
+        or (quorate_certificate_expiry_timestamp_seconds > 0) - 21 * 86400
+      ) - time()
+
   # Each host has certificates of its own, so the worst report counts.
   - alert: QuorateCertificateExpires
     expr: |
-      min by (cluster) (
-        quorate_certificate_expiry_timestamp_seconds > 0
-        unless on (cluster, instance) quorate:outdated_view
-      ) - time() < 21 * 86400
+      min by (cluster) (quorate:certificate_renewal_in unless on (cluster, instance) quorate:outdated_view) < 0
     for: 15m
     labels: {severity: warning}
     annotations:
-      summary: A certificate of {{ $labels.cluster }}, or its CA, expires within 21 days.
+      summary: A certificate of {{ $labels.cluster }}, or its CA, is about to expire.
       description: *first-command
       runbook: docs/runbooks.md#quoratecertificateexpires
 
@@ -251,7 +256,7 @@ groups:
     expr: |
       max by (cluster) (
         quorate_certificate_problem
-        unless quorate_certificate_expiry_timestamp_seconds - time() < 21 * 86400
+        unless quorate:certificate_renewal_in < 0
         unless on (cluster, instance) quorate:outdated_view
       ) == 1
     for: 15m

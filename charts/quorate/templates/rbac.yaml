@@ -48,7 +48,7 @@ rules:
 - apiGroups: [""]
   # Whether a machine is: a volume names it by a label, which need not be its name.
   resources: [nodes]
-  verbs: [get, list]
+  verbs: [get, list, watch]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding

@@ -8,8 +8,8 @@ use std::fmt;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::ClusterId;
 use super::spec::AuthSpec;
+use super::{ClusterId, Fault};
 
 /// The name of the user and of the role that may do everything.
 pub const ROOT: &str = "root";
@@ -155,9 +155,22 @@ pub struct AuthStatus {
     /// What cannot be applied, and what to do.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
+    /// The same, with cause and fix apart.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fault: Option<Fault>,
 }
 
 impl AuthStatus {
+    /// What fails, if anything does.
+    pub fn fault(&self) -> Option<Fault> {
+        Fault::behind(self.problem.as_ref(), self.fault.as_ref())
+    }
+
+    /// Sets what fails, and `problem` from it.
+    pub fn set_fault(&mut self, fault: Option<Fault>) {
+        (self.problem, self.fault) = (fault.as_ref().map(Fault::to_string), fault);
+    }
+
     /// Adds the names that the spec declares.
     pub fn add_declared(&mut self, spec: &AuthSpec) {
         self.roles.extend(spec.roles.iter().map(|it| it.name.clone()));

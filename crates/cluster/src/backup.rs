@@ -3,6 +3,8 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::Fault;
+
 /// The state of a cluster's backups.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
@@ -13,6 +15,9 @@ pub struct BackupStatus {
     /// What fails, and what to do. Absent while the job starts or takes its first full backup.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
+    /// The same, with cause and fix apart.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fault: Option<Fault>,
     /// What needs attention although the latest state can be restored, such as refused deletions.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,
@@ -55,6 +60,16 @@ pub struct BackupEvent {
 }
 
 impl BackupStatus {
+    /// What fails, if anything does.
+    pub fn fault(&self) -> Option<Fault> {
+        Fault::behind(self.problem.as_ref(), self.fault.as_ref())
+    }
+
+    /// Sets what fails, and `problem` from it.
+    pub fn set_fault(&mut self, fault: Option<Fault>) {
+        (self.problem, self.fault) = (fault.as_ref().map(Fault::to_string), fault);
+    }
+
     /// The current timeline, if it follows another one and has no full backup yet.
     pub fn timeline_without_full(&self) -> Option<u32> {
         self.timeline.filter(|it| *it > 1 && self.last_full.is_none())

@@ -13,6 +13,7 @@ pub mod backup_job;
 mod delays;
 mod etcd_findings;
 mod exit;
+mod fault;
 pub mod moves;
 mod node_log;
 mod node_report;
@@ -35,15 +36,17 @@ pub mod yaml;
 pub use delays::Delays;
 pub use etcd_findings::{EtcdFindings, HAS_AUTH_VARIABLE, V2Api, Vote};
 pub use exit::{Exit, ExitKind, compatible_exit};
+pub use fault::{Fault, FixedBy};
 pub use node_log::{LogEnd, NodeLog};
 pub use node_report::{NodePhase, NodeReport};
 pub use observed::{
-    DataOwner, Disk, Health, LASTING_OUTAGE_SECONDS, Observed, ObservedNode, Process, ReadResult,
+    CallRefusal, DataOwner, Disk, Health, LASTING_OUTAGE_SECONDS, Observed, ObservedNode, Process,
+    ReadResult, RefusalKind,
 };
 pub use quorate_types::{
     ClusterId, Fence, FoundingId, HostId, Incarnation, LogDefect, Member, MemberId, MemberList,
-    NodeName, Role, Timestamp, added_member_id, format_duration_nanos, founding_cluster_id,
-    founding_member_id, parse_duration_nanos, quorum, text,
+    NodeName, NotAMember, Role, Timestamp, added_member_id, format_duration_nanos,
+    founding_cluster_id, founding_member_id, parse_duration_nanos, quorum, text,
 };
 pub use record::{ClusterRecord, Evidence, Founding, LedgerEntry, LedgerReason, ReplaceRequest};
 pub use setting::{

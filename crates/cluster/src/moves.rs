@@ -5,8 +5,8 @@ use std::fmt;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::Observed;
 use crate::time::parse_time;
+use crate::{Fault, Observed};
 
 /// How far a move has come.
 #[derive(
@@ -65,6 +65,9 @@ pub struct MoveStatus {
     /// What needs a person, and what to do.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
+    /// The same, with each cause and its fix apart.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub faults: Vec<Fault>,
     /// The standby has all writes before this time. On Kubernetes, this and the next two fields are
     /// updated only every five minutes while nothing else changes.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -100,6 +103,14 @@ pub struct HashComparison {
 }
 
 impl MoveStatus {
+    /// What needs a person. A member of an earlier release reports only a sentence.
+    pub fn faults(&self) -> Vec<Fault> {
+        match &self.problem {
+            Some(problem) if self.faults.is_empty() => vec![Fault::without_fix(problem)],
+            _ => self.faults.clone(),
+        }
+    }
+
     /// The report of the leader, which knows most problems, or else that of any member. One whose relay
     /// fails comes first, because only it knows that.
     pub fn of(observed: &Observed) -> Option<&MoveStatus> {
@@ -153,6 +164,14 @@ impl MoveStatus {
 
 impl fmt::Display for MoveStatus {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.describe_phase())?;
+        self.problem.iter().try_for_each(|it| write!(f, "; {it}"))
+    }
+}
+
+impl MoveStatus {
+    /// The state without the problems, as the end of a sentence that begins with "It is".
+    pub fn describe_phase(&self) -> String {
         let source =
             self.source.as_ref().map_or("the source".to_owned(), |it| format!("cluster {it}"));
         let mut parts = vec![match self.phase {
@@ -177,8 +196,7 @@ impl fmt::Display for MoveStatus {
                     .map(|it| format!("hashes equal at {}", it.time)),
             );
         }
-        parts.extend(self.problem.clone());
-        f.write_str(&parts.join("; "))
+        parts.join("; ")
     }
 }
 

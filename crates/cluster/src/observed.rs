@@ -22,7 +22,33 @@ pub enum ReadResult<T> {
     Unknown(String),
     /// The source answered that this client is not authorised. Another try would not help: a person
     /// has to change the permissions (safety 5).
-    Refused(String),
+    Refused(CallRefusal),
+}
+
+/// Why a member refuses the reconciler's calls. `Display` has the answer.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct CallRefusal {
+    /// What has to be corrected.
+    pub kind: RefusalKind,
+    /// The refusal in words.
+    pub answer: String,
+}
+
+/// At which point a member refuses a call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum RefusalKind {
+    /// One side does not accept the other's certificate.
+    Tls,
+    /// The password of root is wrong.
+    WrongPassword,
+    /// The caller is not logged in as root.
+    NotRoot,
+}
+
+impl std::fmt::Display for CallRefusal {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.answer)
+    }
 }
 
 impl<T> ReadResult<T> {

@@ -225,6 +225,8 @@ pub struct Canary {
     pub served_at: Option<Timestamp>,
     /// How often its process has ended.
     pub exits: u32,
+    /// Why it has last ended. This outlives the next start, and a pod that is rolled back.
+    pub last_exit: Option<String>,
     /// What fails besides the node, such as a sidecar.
     pub fault: Option<String>,
     /// What it was started with.

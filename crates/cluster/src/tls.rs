@@ -18,7 +18,7 @@ pub use quorate_types::tls::{
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Health, NodeName, Observed, Wanted, WantedNode};
+use super::{Fault, Health, NodeName, Observed, Wanted, WantedNode};
 
 /// Whether a port uses TLS.
 #[derive(
@@ -244,9 +244,65 @@ pub struct TlsStatus {
     /// What is wrong with the certificates, and what to do.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
+    /// The same by kind, with cause and fix apart, and also what is only a warning.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub faults: Vec<TlsFault>,
+    /// When the first certificate or CA becomes a problem unless it is renewed: 21 days before it
+    /// expires, or at the last quarter of its lifetime if that is later.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub renew_by: Option<String>,
+}
+
+/// Something that is wrong with a cluster's certificates.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
+pub struct TlsFault {
+    /// `Unusable`, `HeldForAuth`, `Expiring`, `Expired` or `FormerCaExpiring`.
+    #[schemars(with = "String")]
+    pub kind: TlsFaultKind,
+    /// The cause and the fix.
+    #[serde(flatten)]
+    pub fault: Fault,
+}
+
+/// What kind of thing is wrong with a cluster's certificates.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum TlsFaultKind {
+    /// Client certificates stay, because authentication needs them.
+    HeldForAuth,
+    /// A certificate or CA of the members is about to expire.
+    Expiring,
+    /// One has expired.
+    Expired,
+    /// A former CA that clients may still use is about to expire. This is only a warning.
+    FormerCaExpiring,
+    /// The issuer provides nothing usable, or a later release has written another word.
+    #[serde(other)]
+    Unusable,
 }
 
 impl TlsStatus {
+    /// The phase while the issuer provides nothing usable.
+    pub const BLOCKED: &str = "Blocked";
+
+    /// What is wrong. A reconciler of an earlier release has written only a sentence.
+    pub fn faults(&self) -> Vec<TlsFault> {
+        let Some(problem) = self.problem.as_ref().filter(|_| self.faults.is_empty()) else {
+            return self.faults.clone();
+        };
+        let is_blocked = self.phase == Self::BLOCKED;
+        let kind = if is_blocked { TlsFaultKind::Unusable } else { TlsFaultKind::Expiring };
+        vec![TlsFault { kind, fault: Fault::without_fix(problem) }]
+    }
+
+    /// Adds a fault. The first one that is no mere warning becomes `problem`.
+    pub fn add_fault(&mut self, kind: TlsFaultKind, fault: Fault) {
+        if kind != TlsFaultKind::FormerCaExpiring {
+            self.problem.get_or_insert_with(|| fault.to_string());
+        }
+        self.faults.push(TlsFault { kind, fault });
+    }
+
     /// The phase until the stage of the spec is reached.
     pub const MOVING: &str = "Moving";
 

@@ -80,9 +80,9 @@ pub(super) fn clear_record(home: &NodeHome) -> Result<(), HomeError> {
 }
 
 fn draft_refusal(error: HomeError) -> StartRefusal {
+    let is_removed = matches!(&error, HomeError::Io { source, .. } if quorate_cluster::NotAMember::is_in(source));
     let StartRefusal { kind, detail } = error.into();
-    // The copies of both engines report this case only in the text of an I/O error.
-    if detail.contains("its member was removed") {
+    if is_removed {
         return refusal(ExitKind::Removed, format!("{detail}; use another member, or a snapshot"));
     }
     refusal(kind, detail)

@@ -3,43 +3,64 @@
 
 use std::fmt;
 
+use quorate_cluster::MemberId;
+
 use super::obstacle::comma_separated;
+use super::report::Platform;
 use super::step::{RemoveReason, Step, StopReason, Upkeep, WaitReason};
 
-impl fmt::Display for Step {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+impl Step {
+    /// The step in words, with the commands of this platform if it is blocked.
+    pub fn describe(&self, platform: &Platform) -> String {
+        match self {
+            Step::Blocked { why } => format!("blocked: {}", why.describe(platform)),
+            step => step.to_string(),
+        }
+    }
+
+    /// The step in words, with the members that it acts on or waits for called by `name`.
+    pub(super) fn describe_members(&self, name: &dyn Fn(MemberId) -> String) -> String {
         match self {
             Step::Found { nodes, .. } => {
-                write!(f, "bootstrap the cluster with {}", comma_separated(nodes))
+                format!("bootstrap the cluster with {}", comma_separated(nodes))
             }
             Step::Start { nodes } => {
                 let names: Vec<_> = nodes.iter().map(|n| n.node.clone()).collect();
-                write!(f, "start {} as existing", comma_separated(&names))?;
                 let sets_aside = nodes.iter().any(|n| n.replaces.is_some());
-                if sets_aside { f.write_str(", former data set aside") } else { Ok(()) }
+                let aside = if sets_aside { ", former data set aside" } else { "" };
+                format!("start {} as existing{aside}", comma_separated(&names))
             }
-            Step::Stop { node, why, .. } => write!(f, "stop {node} ({why})"),
-            Step::MoveLeader { from, to } => write!(f, "move the leadership from {from} to {to}"),
+            Step::Stop { node, why, .. } => format!("stop {node} ({why})"),
+            Step::MoveLeader { from, to } => {
+                format!("move the leadership from {} to {}", name(*from), name(*to))
+            }
             Step::Remove { member, node: Some(node), why } => {
-                write!(f, "remove {member} of {node} ({why})")
+                format!("remove {} of {node} ({why})", name(*member))
             }
-            Step::Remove { member, node: None, why } => write!(f, "remove {member} ({why})"),
-            Step::AddLearner { node, .. } => write!(f, "add learner for {node}"),
-            Step::Promote { member, node } => write!(f, "promote {member} of {node}"),
+            Step::Remove { member, node: None, why } => format!("remove {} ({why})", name(*member)),
+            Step::AddLearner { node, .. } => format!("add learner for {node}"),
+            Step::Promote { member, node } => format!("promote {} of {node}", name(*member)),
             Step::UpdatePeerUrls { member, node, peer_urls } => {
-                write!(f, "move {member} of {node} to {}", peer_urls.join(","))
+                format!("move {} of {node} to {}", name(*member), peer_urls.join(","))
             }
-            Step::ForgetNode { node, .. } => write!(f, "forget {node}, its data set aside"),
-            Step::Upkeep(Upkeep::Defragment { node, .. }) => write!(f, "defragment {node}"),
-            Step::Upkeep(Upkeep::RaiseNoSpace) => f.write_str("raise the alarm NOSPACE"),
-            Step::Upkeep(Upkeep::DisarmNoSpace) => f.write_str("disarm the alarm NOSPACE"),
-            Step::Upkeep(Upkeep::DisarmCorrupt(id)) => {
-                write!(f, "disarm the alarm CORRUPT of {id}")
+            Step::ForgetNode { node, .. } => format!("forget {node}, its data set aside"),
+            Step::Upkeep(Upkeep::Defragment { node, .. }) => format!("defragment {node}"),
+            Step::Upkeep(Upkeep::RaiseNoSpace) => "raise the alarm NOSPACE".to_owned(),
+            Step::Upkeep(Upkeep::DisarmNoSpace) => "disarm the alarm NOSPACE".to_owned(),
+            Step::Upkeep(Upkeep::DisarmCorrupt(id)) => format!("disarm the alarm CORRUPT of {id}"),
+            Step::Wait { what: WaitReason::CatchUp(member), .. } => {
+                format!("wait for catch-up of {}", name(*member))
             }
-            Step::Wait { what, .. } => write!(f, "wait for {what}"),
-            Step::Blocked { why } => write!(f, "blocked: {why}"),
-            Step::Done => f.write_str("done"),
+            Step::Wait { what, .. } => format!("wait for {what}"),
+            Step::Blocked { why } => format!("blocked: {why}"),
+            Step::Done => "done".to_owned(),
         }
+    }
+}
+
+impl fmt::Display for Step {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.describe_members(&|id| id.to_string()))
     }
 }
 

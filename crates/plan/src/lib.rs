@@ -15,12 +15,14 @@
 //! started ([`founding`], [`outage`]). With a member list that has a quorum behind it, a list of
 //! [`rules`] is asked in a fixed order (safety 15): first those that repair, then those that add
 //! members, then those that change healthy members, and last the upkeep of the stores.
+//! A [`hibernation`] begins when they have nothing left to do.
 
 pub mod authority;
 mod availability;
 mod display;
 mod evidence;
 mod founding;
+pub mod hibernation;
 pub mod hosts;
 mod member_counts;
 mod obstacle;

@@ -2,13 +2,14 @@
 
 use std::fmt;
 
-use quorate_cluster::{Evidence, ExitKind, MemberId, NodeName};
+use quorate_cluster::{CallRefusal, Evidence, ExitKind, MemberId, NodeName, RefusalKind};
+
+use super::report::{Command, Platform, Problem, ProblemKind, Remedy};
 
 /// Why a cluster is blocked, see [`Step::Blocked`](super::Step::Blocked).
 ///
 /// Each variant has the data that its text needs, and nothing else, so that two obstacles are equal
-/// if a person reads the same of both. `Display` has the whole text: what was observed, the reason
-/// in one word, and what a person can do.
+/// if a person reads the same of both. `Display` is [`Obstacle::describe`] for one machine.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Obstacle {
     /// A node is to be at a peer URL that another member has (safety 20).
@@ -105,9 +106,13 @@ pub enum Obstacle {
         nodes: String,
         /// The nodes that run and do not answer.
         silent: Vec<NodeName>,
+        /// The nodes that can still be part of a quorum.
+        left: Vec<NodeName>,
+        /// Whether the only member has its data and has not failed, so that it may just be slow.
+        is_slow_start: bool,
     },
-    /// The members refuse to be read from (safety 5). The text is their answer.
-    ReadRefused(String),
+    /// The members refuse to be read from (safety 5).
+    ReadRefused(CallRefusal),
     /// Another host has recovered the cluster, and this host cannot join that without losing data
     /// (safety 35). Only the agents of several hosts report this.
     RecoveredElsewhere {
@@ -194,19 +199,18 @@ pub enum MemberLoss {
     Removed(MemberId),
 }
 
-/// Defines [`Obstacle::ALL_REASONS`] and [`Obstacle::reason`] from the names of all variants. The
-/// `match` does not compile if one is missing.
+/// Defines [`Obstacle::ALL_REASONS`] and [`Obstacle::kind`] from the names of all variants, each of
+/// which is a [`ProblemKind`] too. The `match` does not compile if one is missing.
 macro_rules! reasons {
     ($($variant:ident),+ $(,)?) => {
         impl Obstacle {
             /// What [`Obstacle::reason`] can return.
             pub const ALL_REASONS: &[&str] = &[$(stringify!($variant)),+];
 
-            /// The reason as one word, such as `RecoveryRequired`. Scripts compare it in the
-            /// status, in JSON and in metrics, so the variants keep their names.
-            pub fn reason(&self) -> &'static str {
+            /// The kind of problem that it is.
+            pub fn kind(&self) -> ProblemKind {
                 match self {
-                    $(Obstacle::$variant { .. } => stringify!($variant)),+
+                    $(Obstacle::$variant { .. } => ProblemKind::$variant),+
                 }
             }
         }
@@ -244,6 +248,45 @@ reasons!(
 );
 
 impl Obstacle {
+    /// The reason as one word, such as `RecoveryRequired`.
+    pub fn reason(&self) -> &'static str {
+        self.kind().reason()
+    }
+
+    /// The obstacle as a problem of the report.
+    pub fn problem(&self) -> Problem {
+        let (node, remedies) = (self.node().cloned(), self.remedies());
+        Problem { node, remedies, ..Problem::new(self.kind(), self.message()) }
+    }
+
+    /// The whole text: what was observed, the reason in one word, and what a person can do.
+    pub fn describe(&self, platform: &Platform) -> String {
+        let view = self.problem().render(platform);
+        format!("{} ({}); {}", view.cause, view.reason, view.advice())
+    }
+
+    /// The node that it is about, if there is exactly one.
+    fn node(&self) -> Option<&NodeName> {
+        match self {
+            Obstacle::AddressTaken { node, .. }
+            | Obstacle::CanaryFailed { node, .. }
+            | Obstacle::ChangeFailed { node, .. }
+            | Obstacle::ClusterIdMismatch { node, .. }
+            | Obstacle::DamageTwice { node, .. }
+            | Obstacle::EngineRefused { node, .. }
+            | Obstacle::PodRefused { node, .. }
+            | Obstacle::ForeignData { node, .. }
+            | Obstacle::LearnerStuck { node, .. }
+            | Obstacle::OnlyVoter(node)
+            | Obstacle::RecoveryRequired(Loss::OnlyVoter { node, .. })
+            | Obstacle::RemediationDisabled { node, .. }
+            | Obstacle::StartRefused { node, .. }
+            | Obstacle::TooManyReplacements { node, .. }
+            | Obstacle::VolumesDeleted { node, .. } => Some(node),
+            _ => None,
+        }
+    }
+
     /// What was observed, in one sentence.
     #[allow(clippy::too_many_lines, reason = "a table")]
     pub fn message(&self) -> String {
@@ -347,128 +390,149 @@ impl Obstacle {
         }
     }
 
-    /// What a person can do, in one sentence.
+    /// What a person can do, in the order in which to try it.
     #[allow(clippy::too_many_lines, reason = "a table")]
-    pub fn how_to_unblock(&self) -> String {
+    fn remedies(&self) -> Vec<Remedy> {
+        let recover = |text: &str| Remedy::run(text, Command::Recover);
+        let etcdctl = |text: &str, arguments: &str| {
+            Remedy::run(text, Command::Exact(format!("etcdctl {arguments}")))
+        };
         match self {
-            Obstacle::AddressTaken { .. } => {
-                "addresses cannot be swapped in one go: move one to a free address first".into()
-            }
-            Obstacle::BackupRequired(_) => {
-                "repair the backups, or set spec.rollout.waitForBackup to false".into()
-            }
-            Obstacle::CanaryFailed { .. } => {
+            Obstacle::AddressTaken { .. } => vec![Remedy::edit_spec(
+                "addresses cannot be swapped in one go: move one to a free address first",
+            )],
+            Obstacle::BackupRequired(_) => vec![Remedy::edit_spec(
+                "repair the backups, or set spec.rollout.waitForBackup to false",
+            )],
+            Obstacle::CanaryFailed { .. } => vec![Remedy::edit_spec(
                 "correct the change or take it back; to try it again, give \
-                 spec.rollout.restartedAt a new value"
-                    .into()
-            }
-            Obstacle::ChangeFailed { node, .. } => format!(
-                "unless it is rolled back in a moment, take the change back; if its data or its \
-                 machine is the cause, say: quorate replace {node}"
-            ),
-            Obstacle::EngineRefused { node, .. } => {
-                format!("correct the binary on the host of {node}, which cannot start until then")
-            }
-            Obstacle::PodRefused { .. } => {
-                "correct the spec, create what it names, or change the quota or policy".into()
-            }
-            Obstacle::ClusterIdMismatch { node, .. } => format!(
-                "look at whose data {node} has; to give it a new member, say: quorate replace \
-                 {node}"
-            ),
+                 spec.rollout.restartedAt a new value",
+            )],
+            Obstacle::ChangeFailed { node, .. } => vec![
+                Remedy::edit_spec("unless it is rolled back in a moment, take the change back"),
+                Remedy::replace("if its data or its machine is the cause, say", node),
+            ],
+            Obstacle::EngineRefused { node, .. } => vec![Remedy::say(format!(
+                "correct the binary on the host of {node}, which cannot start until then"
+            ))],
+            Obstacle::PodRefused { .. } => vec![Remedy::edit_spec(
+                "correct the spec, create what it names, or change the quota or policy",
+            )],
+            Obstacle::ClusterIdMismatch { node, .. } => vec![
+                Remedy::run(
+                    format!("look at whose data {node} has"),
+                    Command::InspectData(Some(node.clone())),
+                ),
+                Remedy::replace("to give it a new member, say", node),
+            ],
             Obstacle::DamageTwice { node, .. }
+            | Obstacle::LearnerStuck { node, .. }
             | Obstacle::RemediationDisabled { node, .. }
             | Obstacle::TooManyReplacements { node, .. } => {
-                format!("look at {node}, then say: quorate replace {node}")
+                vec![Remedy::read_log(node), Remedy::replace("then say", node)]
             }
-            Obstacle::ForeignData { node, .. } => {
-                format!("move it out of the home of {node}; the rest then goes by itself")
+            Obstacle::ForeignData { node, .. } => vec![Remedy::MoveForeignData(Some(node.clone()))],
+            Obstacle::ForeignMember { member, .. } => vec![etcdctl(
+                "add its node to the spec, or remove it",
+                &format!("member remove {member}"),
+            )],
+            Obstacle::KeysDiffer => vec![
+                etcdctl("compare their keys", "endpoint hashkv --cluster"),
+                Remedy::say("move the leadership to a right one, and replace each wrong one"),
+            ],
+            Obstacle::MajorityMoved(_) => vec![Remedy::edit_spec(
+                "put the old addresses back, start, then change one at a time",
+            )],
+            Obstacle::MixedHomes(_) => vec![Remedy::MoveForeignData(None)],
+            Obstacle::OnlyVoter(_) => {
+                vec![Remedy::run("scale to 3 nodes first", Command::Scale(3))]
             }
-            Obstacle::ForeignMember { member, .. } => {
-                format!("add its node to the spec, or remove it: etcdctl member remove {member}")
+            Obstacle::QuorumLost { is_slow_start: true, left, silent, .. } => {
+                let hung = (!silent.is_empty()).then(|| Remedy::EndHungMembers(silent.clone()));
+                left.iter().flat_map(Remedy::for_slow_start).chain(hung).collect()
             }
-            Obstacle::KeysDiffer => {
-                "compare their keys, move the leadership to a right one, and say for each wrong \
-                 one: quorate replace NODE"
-                    .into()
+            Obstacle::QuorumLost { silent, left, .. } if silent.is_empty() => {
+                let logs = left.first().map_or(Command::Status, |it| Command::Log(it.clone()));
+                vec![
+                    Remedy::run("look at the logs of those that are left", logs),
+                    Remedy::say("if an address was changed, put the old one back"),
+                    recover("if they cannot be made to run, see what is left with"),
+                ]
             }
-            Obstacle::LearnerStuck { node, .. } => {
-                format!("look at the log of {node}, then say: quorate replace {node}")
-            }
-            Obstacle::MajorityMoved(_) => {
-                "put the old addresses back, start, then change one at a time".into()
-            }
-            Obstacle::MixedHomes(_) => {
-                "move the data that does not belong here out of its home".into()
-            }
-            Obstacle::OnlyVoter(_) => "scale to 3 nodes first".into(),
-            Obstacle::QuorumLost { silent, .. } if silent.is_empty() => {
-                "look at the logs of those that are left; if an address was changed, put the old \
-                 one back; if they cannot be made to run, see what is left with: quorate recover"
-                    .into()
-            }
-            Obstacle::QuorumLost { silent, .. } => format!(
-                "end the processes of {} if they hang (kill -9): they are started again from their \
-                 data; if most data is gone for good, see what is left with: quorate recover",
-                comma_separated(silent)
-            ),
-            Obstacle::ReadRefused(answer) if answer.contains("password is wrong") => {
-                "write root's password into the file of spec.hosts.rootPasswordFile, on every host"
-                    .into()
-            }
-            Obstacle::ReadRefused(_) => {
-                "quorate logs in as root with a client certificate; without spec.tls, turn \
-                 authentication off first: etcdctl --user root auth disable"
-                    .into()
-            }
-            Obstacle::RecoveredElsewhere { node, .. } => format!(
-                "choose the cluster to keep (docs/recover.md); for that of {node}, set this host's \
-                 data aside with: quorate recover --join {node}"
-            ),
-            Obstacle::RecoveryRequired(Loss::Quorum(_)) => {
-                "bring a lost data dir back (quorate aside list NODE); if data counts as damaged \
-                 since a change of version, put back the version of quorate that ran last: it is \
-                 looked at again every minute; or see what a recovery or a salvage would lose \
-                 with: quorate recover"
-                    .into()
-            }
-            Obstacle::RecoveryRequired(Loss::OnlyVoter { .. }) => {
-                "if it still serves, save its keys now: etcdctl snapshot save; then see what is \
-                 left with: quorate recover"
-                    .into()
-            }
-            Obstacle::RelayInUse => {
+            Obstacle::QuorumLost { silent, .. } => vec![
+                Remedy::EndHungMembers(silent.clone()),
+                recover("if most data is gone for good, see what is left with"),
+            ],
+            Obstacle::ReadRefused(refusal) => vec![match refusal.kind {
+                RefusalKind::Tls => Remedy::say(
+                    "renew or correct the certificates at the issuer in spec.tls, and check the \
+                     clocks",
+                ),
+                RefusalKind::WrongPassword => Remedy::say(
+                    "write root's password into the file of spec.hosts.rootPasswordFile, on every \
+                     host",
+                ),
+                RefusalKind::NotRoot => etcdctl(
+                    "quorate logs in as root with a client certificate; without spec.tls, turn \
+                     authentication off first",
+                    "--user root auth disable",
+                ),
+            }],
+            Obstacle::RecoveredElsewhere { node, .. } => vec![
+                Remedy::say("choose the cluster to keep (docs/recover.md)"),
+                Remedy::run(
+                    format!("for that of {node}, set this host's data aside with"),
+                    Command::JoinRecovered(node.clone()),
+                ),
+            ],
+            Obstacle::RecoveryRequired(Loss::Quorum(_)) => vec![
+                Remedy::BringBackData,
+                Remedy::say(
+                    "if data counts as damaged since a change of version, put back the version of \
+                     quorate that ran last: it is looked at again every minute",
+                ),
+                recover("or see what a recovery or a salvage would lose with"),
+            ],
+            Obstacle::RecoveryRequired(Loss::OnlyVoter { .. }) => vec![
+                etcdctl("if it still serves, save its keys now", "snapshot save keys.db"),
+                recover("then see what is left with"),
+            ],
+            Obstacle::RelayInUse => vec![Remedy::edit_spec(
                 "put spec.standby back as it was; to end the relay, point the clients at the source, \
-                 and give spec.standby clients: ReadOnly and endRelay: true"
-                    .into()
-            }
-            Obstacle::WeakerThanSource => {
-                "take the change back, or set spec.standby.allowWeakerProtection".into()
-            }
-            Obstacle::StartRefused { exit: ExitKind::BadConfig, .. } => {
-                "correct the spec, and the node is started again at once; another binary is tried \
-                 within a minute"
-                    .into()
-            }
+                 and give spec.standby clients: ReadOnly and endRelay: true",
+            )],
+            Obstacle::WeakerThanSource => vec![Remedy::edit_spec(
+                "take the change back, or set spec.standby.allowWeakerProtection",
+            )],
+            Obstacle::StartRefused { exit: ExitKind::BadConfig, .. } => vec![
+                Remedy::edit_spec("correct the spec, and the node is started again at once"),
+                Remedy::say("another binary is tried within a minute"),
+            ],
             Obstacle::StartRefused { node, .. } => {
-                format!("look at the log of {node}; it is tried again every minute")
+                vec![Remedy::read_log(node), Remedy::say("it is tried again every minute")]
             }
-            Obstacle::TooFewHealthy { unhealthy, .. } => format!(
-                "bring {} back: look at the log, end what hangs (kill -9), start what is not ours",
-                comma_separated(unhealthy)
-            ),
-            Obstacle::TooFewVoters(_) => "scale to 3 nodes".into(),
-            Obstacle::VolumesDeleted { node, .. } => format!(
-                "find out who deletes them, and end it; then say: quorate replace {node}; left \
-                 alone, it goes on by itself after 10 minutes"
-            ),
+            Obstacle::TooFewHealthy { unhealthy, .. } => {
+                let nodes: Vec<_> = unhealthy.iter().cloned().map(NodeName).collect();
+                let logs = nodes.iter().take(1).map(Remedy::read_log).collect();
+                let start = format!(
+                    "bring {} back, and start what is not ours",
+                    comma_separated(unhealthy)
+                );
+                [vec![Remedy::say(start)], logs, vec![Remedy::EndHungMembers(nodes)]].concat()
+            }
+            Obstacle::TooFewVoters(_) => vec![Remedy::run("scale to 3 nodes", Command::Scale(3))],
+            Obstacle::VolumesDeleted { node, .. } => vec![
+                Remedy::say("find out who deletes them, and end it"),
+                Remedy::replace("then say", node),
+                Remedy::say("left alone, it goes on by itself after 10 minutes"),
+            ],
         }
     }
 }
 
 impl fmt::Display for Obstacle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} ({}); {}", self.message(), self.reason(), self.how_to_unblock())
+        f.write_str(&self.describe(&Platform::default()))
     }
 }
 

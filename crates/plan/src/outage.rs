@@ -135,7 +135,8 @@ fn wait_for_quorum(wanted: &Wanted, observed: &Observed) -> Step {
     let left = known.iter().filter(|(_, n)| can_be_in_quorum(n)).count();
     let voters = known.iter().filter(|(_, n)| !was_member_removed(observed, n)).count();
     let why_unknown = match &observed.members {
-        ReadResult::Unknown(why) | ReadResult::Refused(why) => why.as_str(),
+        ReadResult::Unknown(why) => why.as_str(),
+        ReadResult::Refused(why) => why.answer.as_str(),
         ReadResult::Known(_) => "",
     };
     let facts = format!(
@@ -186,9 +187,27 @@ fn wait_for_quorum(wanted: &Wanted, observed: &Observed) -> Step {
     let why = if is_lost {
         Obstacle::RecoveryRequired(Loss::Quorum(facts))
     } else {
-        Obstacle::QuorumLost { cause: why_unknown.to_owned(), nodes: facts, silent }
+        let left = known.iter().filter(|(_, n)| can_be_in_quorum(n));
+        Obstacle::QuorumLost {
+            cause: why_unknown.to_owned(),
+            nodes: facts,
+            silent,
+            left: left.map(|(name, _)| (*name).clone()).collect(),
+            is_slow_start: slow_starter(observed).is_some(),
+        }
     };
     Step::Blocked { why }
+}
+
+/// The node of a cluster of one, if it has its data, has not failed, and does not answer yet. A
+/// recovery could give it nothing that it does not have.
+pub(super) fn slow_starter(observed: &Observed) -> Option<&NodeName> {
+    let (name, node) = observed.nodes.first_key_value().filter(|_| observed.nodes.len() == 1)?;
+    let has_failed = node.exit.as_ref().is_some_and(|it| it.kind != ExitKind::Clean);
+    let has_data = matches!(NodeData::of(observed, node), NodeData::Holds(_)) && !node.data_gone;
+    let is_starting = matches!(node.process, Process::Preparing | Process::Running { .. })
+        && matches!(node.health, Health::NotAsked | Health::Silent);
+    (has_data && is_starting && !has_failed).then_some(name)
 }
 
 /// Whether this node may have a voter. Without a member list this is not known for certain, so it

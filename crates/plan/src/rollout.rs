@@ -136,7 +136,8 @@ fn describe_failure(
     node: &ObservedNode,
 ) -> Option<String> {
     if canary.exits >= MAX_EXITS {
-        let why = node.exit.as_ref().map(|it| format!(": {}", it.detail)).unwrap_or_default();
+        let why = node.exit.as_ref().map(|it| &it.detail).or(canary.last_exit.as_ref());
+        let why = why.map(|it| format!(": {it}")).unwrap_or_default();
         return Some(format!("it has ended {MAX_EXITS} times{why}"));
     }
     if is_quota_too_small(observed, name) {

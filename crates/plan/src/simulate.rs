@@ -229,8 +229,9 @@ impl SimulatedCluster<'_> {
     /// The text of a step, without the IDs of simulated members.
     fn describe_step(&self, step: &Step) -> String {
         let simulated = FIRST_SIMULATED_ID..self.next_id;
-        simulated
-            .fold(step.to_string(), |text, id| text.replace(&format!("{id:x}"), "the new member"))
+        step.describe_members(&|id| {
+            if simulated.contains(&id.0) { "the new member".to_owned() } else { id.to_string() }
+        })
     }
 
     fn new_member_id(&mut self) -> MemberId {

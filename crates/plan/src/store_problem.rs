@@ -8,6 +8,7 @@ use std::fmt;
 use quorate_cluster::{Alarm, MemberId, NodeName, Observed, V2Api, Vote, Wanted};
 
 use super::obstacle::comma_separated;
+use super::report::{Command, Platform, Problem, ProblemKind, Remedy};
 use super::space::{Fullness, ROOM_PERCENT};
 use super::view::ClusterView;
 
@@ -15,7 +16,7 @@ use super::view::ClusterView;
 /// alarm for an upstream etcd too, which fills the free pages of its file before it grows the file.
 const NEARLY_FULL_PERCENT: u64 = 80;
 
-/// A problem of the key-value store. `Display` has the cause and the remedy.
+/// A problem of the key-value store. `Display` has the cause and the remedies for one machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StoreProblem {
     /// The alarm `CORRUPT` is active.
@@ -69,16 +70,16 @@ pub enum Suspect {
 }
 
 impl StoreProblem {
-    /// What [`StoreProblem::reason`] can return.
-    pub const ALL_REASONS: [&str; 8] = [
-        "Corrupt",
-        "NoSpace",
-        "QuotaNearlyFull",
-        "VolumeNearlyFull",
-        "SlowDisk",
-        "Fenced",
-        "DoubtfulVoter",
-        "OpenV2Api",
+    /// What [`StoreProblem::kind`] can return.
+    pub const KINDS: [ProblemKind; 8] = [
+        ProblemKind::Corrupt,
+        ProblemKind::NoSpace,
+        ProblemKind::QuotaNearlyFull,
+        ProblemKind::VolumeNearlyFull,
+        ProblemKind::SlowDisk,
+        ProblemKind::Fenced,
+        ProblemKind::DoubtfulVoter,
+        ProblemKind::OpenV2Api,
     ];
 
     /// The most severe problem that a member reports. Without a quorum, none is known.
@@ -119,19 +120,30 @@ impl StoreProblem {
         )
     }
 
+    /// The kind of problem that it is.
+    pub fn kind(&self) -> ProblemKind {
+        match self {
+            StoreProblem::Corrupt(_) => ProblemKind::Corrupt,
+            StoreProblem::NoSpace { .. } => ProblemKind::NoSpace,
+            StoreProblem::QuotaNearlyFull => ProblemKind::QuotaNearlyFull,
+            StoreProblem::VolumeNearlyFull(_) | StoreProblem::NoRoomForSnapshot(_) => {
+                ProblemKind::VolumeNearlyFull
+            }
+            StoreProblem::SlowDisk(_) => ProblemKind::SlowDisk,
+            StoreProblem::Fenced => ProblemKind::Fenced,
+            StoreProblem::DoubtfulVoter(_) => ProblemKind::DoubtfulVoter,
+            StoreProblem::OpenV2Api => ProblemKind::OpenV2Api,
+        }
+    }
+
     /// The problem as one word, for conditions, Events, JSON and metrics.
     pub fn reason(&self) -> &'static str {
-        let [corrupt, no_space, quota, volume, slow, fenced, doubtful, v2] = Self::ALL_REASONS;
-        match self {
-            StoreProblem::Corrupt(_) => corrupt,
-            StoreProblem::NoSpace { .. } => no_space,
-            StoreProblem::QuotaNearlyFull => quota,
-            StoreProblem::VolumeNearlyFull(_) | StoreProblem::NoRoomForSnapshot(_) => volume,
-            StoreProblem::SlowDisk(_) => slow,
-            StoreProblem::Fenced => fenced,
-            StoreProblem::DoubtfulVoter(_) => doubtful,
-            StoreProblem::OpenV2Api => v2,
-        }
+        self.kind().reason()
+    }
+
+    /// The same as a problem of the report.
+    pub fn problem(&self) -> Problem {
+        Problem { remedies: self.remedies(), ..Problem::new(self.kind(), self.cause()) }
     }
 
     /// What was observed.
@@ -185,68 +197,88 @@ impl StoreProblem {
         }
     }
 
-    /// What a person can do.
-    pub fn remedy(&self) -> String {
-        const RAISE: &str = "raise spec.options.quotaBackendBytes";
-        const ENLARGE: &str = "enlarge the volumes or free other space on them";
-        const COMPACT: &str = "delete keys and discard their history with `etcdctl compact \
-            REVISION`, or regularly with the setting auto-compaction-retention";
-        // The quota of an upstream etcd counts its whole file, which only a defragmentation shrinks.
-        const DISARM: &str = "run `etcdctl defrag --cluster` and `etcdctl alarm disarm`";
+    /// What a person can do, in the order in which to try it.
+    fn remedies(&self) -> Vec<Remedy> {
+        let etcdctl = |text: &str, line: &str| Remedy::run(text, Command::Exact(line.to_owned()));
+        let disarm = |text| etcdctl(text, "etcdctl alarm disarm");
+        let compare = |text| etcdctl(text, "etcdctl endpoint hashkv --cluster");
         match self {
-            StoreProblem::Corrupt(Suspect::Node(node)) => {
-                // The periodic check of an upstream etcd compares with the leader, right or wrong.
-                format!(
-                    "do not disarm it yet; if `etcdctl endpoint hashkv --cluster` shows that \
-                     all others agree, run: quorate replace {node}"
-                )
-            }
+            // The periodic check of an upstream etcd compares with the leader, right or wrong.
+            StoreProblem::Corrupt(Suspect::Node(node)) => vec![
+                compare("do not disarm it yet, but compare the members"),
+                Remedy::replace("if all others agree, run", node),
+            ],
             StoreProblem::Corrupt(Suspect::Unlisted(_)) => {
-                "if that member was replaced, run `etcdctl alarm disarm`".into()
+                vec![disarm("if that member was replaced, run")]
             }
             StoreProblem::Corrupt(Suspect::Unknown) => {
-                "compare them with `etcdctl endpoint hashkv --cluster`, replace the wrong ones, \
-                 and then run `etcdctl alarm disarm`"
-                    .into()
+                vec![compare("compare them"), disarm("replace the wrong ones, and then run")]
             }
-            StoreProblem::NoSpace { shortage, is_manual } => {
-                // Whether a defragmentation is safe is known only once there is room.
-                let end = if *is_manual {
-                    "this status says how to end the alarm"
-                } else {
-                    "Quorate ends the alarm"
-                };
-                match shortage {
-                    Shortage::Quota => format!("{RAISE}, or {COMPACT}; then {end}"),
-                    Shortage::Volumes(_) => {
-                        format!("stop clients that retry their puts, and {ENLARGE}; then {end}")
-                    }
-                    Shortage::Defragmentation(risk) => format!("{risk}, or {RAISE}"),
-                    Shortage::Over if *is_manual => {
-                        format!("{DISARM}; if the alarm returns, {RAISE}")
-                    }
-                    Shortage::Over => {
-                        format!("{end} once all members are healthy; if it does not, {DISARM}")
-                    }
-                }
+            StoreProblem::NoSpace { shortage, is_manual } => shortage.remedies(*is_manual),
+            StoreProblem::SlowDisk(_) => vec![Remedy::say(
+                "look with `iostat -x 1` for what else uses the disk, or move the data to a faster \
+                 one",
+            )],
+            StoreProblem::DoubtfulVoter(nodes) => nodes
+                .iter()
+                .map(|node| Remedy::replace(format!("give {node} a new member"), node))
+                .collect(),
+            StoreProblem::OpenV2Api => vec![Remedy::edit_spec(
+                "move those keys to v3 and set enable-v2 to false, or accept this with true",
+            )],
+            StoreProblem::Fenced => vec![Remedy::say(
+                "do not disarm it; once that standby is promoted, stop this cluster",
+            )],
+            StoreProblem::QuotaNearlyFull => {
+                vec![Remedy::edit_spec(RAISE), Remedy::say(OR_COMPACT)]
             }
-StoreProblem::SlowDisk(_) => "look with `iostat -x 1` for what else uses the disk, or move the data to a faster one".into(),
-            StoreProblem::DoubtfulVoter(_) => "get a new member there with `quorate replace`".into(),
-            StoreProblem::OpenV2Api => {
-                "move those keys to v3 and set enable-v2 to false, or accept this with true".into()
-            }
-            StoreProblem::Fenced => "do not disarm it; once that standby is promoted, stop this cluster".into(),
-            StoreProblem::QuotaNearlyFull => format!("{RAISE}, or {COMPACT}"),
             StoreProblem::VolumeNearlyFull(_) | StoreProblem::NoRoomForSnapshot(_) => {
-                format!("{ENLARGE}, or {COMPACT}")
+                vec![Remedy::say(ENLARGE), Remedy::say(OR_COMPACT)]
             }
+        }
+    }
+}
+
+const RAISE: &str = "raise spec.options.quotaBackendBytes";
+const ENLARGE: &str = "enlarge the volumes or free other space on them";
+const OR_COMPACT: &str = "or delete keys and discard their history with `etcdctl compact \
+    REVISION`, or regularly with the setting auto-compaction-retention";
+
+impl Shortage {
+    fn remedies(&self, is_manual: bool) -> Vec<Remedy> {
+        // The quota of an upstream etcd counts its whole file, which only a defragmentation shrinks.
+        let disarm = |text: &str| {
+            let line = "etcdctl defrag --cluster && etcdctl alarm disarm";
+            Remedy::run(text, Command::Exact(line.to_owned()))
+        };
+        // Whether a defragmentation is safe is known only once there is room.
+        let end = Remedy::say(if is_manual {
+            "then this status says how to end the alarm"
+        } else {
+            "then Quorate ends the alarm"
+        });
+        match self {
+            Shortage::Quota => vec![Remedy::edit_spec(RAISE), Remedy::say(OR_COMPACT), end],
+            Shortage::Volumes(_) => {
+                vec![Remedy::say(format!("stop clients that retry their puts, and {ENLARGE}")), end]
+            }
+            Shortage::Defragmentation(risk) => {
+                vec![Remedy::edit_spec(format!("{risk}, or {RAISE}"))]
+            }
+            Shortage::Over if is_manual => {
+                vec![disarm("run"), Remedy::edit_spec(format!("if the alarm returns, {RAISE}"))]
+            }
+            Shortage::Over => vec![
+                Remedy::say("Quorate ends the alarm once all members are healthy"),
+                disarm("if it does not, run"),
+            ],
         }
     }
 }
 
 impl fmt::Display for StoreProblem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}; {}", self.cause(), self.remedy())
+        self.problem().render(&Platform::default()).fmt(f)
     }
 }
 

@@ -10,7 +10,7 @@ use quorate_client::{Client, ClientError, LoginResult};
 use quorate_cluster::auth::{AuthChange, AuthPhase, AuthStatus, ROOT, plan_changes};
 use quorate_cluster::spec::AuthSpec;
 use quorate_cluster::text::decode_text;
-use quorate_cluster::{ClusterId, Timestamp};
+use quorate_cluster::{ClusterId, Fault, Timestamp};
 use quorate_io::clock::Clock;
 
 /// The longest password. bcrypt would ignore the rest.
@@ -21,10 +21,6 @@ const PASS_MS: u64 = 2_000;
 const RECHECK_MS: u64 = 25_000;
 /// The same while something is blocked.
 const BLOCKED_RECHECK_MS: u64 = 3_000;
-
-/// Why client certificates are kept although the spec no longer asks for them.
-pub const CERTIFICATES_NEEDED: &str = "authentication is enabled, and without client \
-    certificates Quorate could not log in; write auth: {enabled: false}, or keep the certificates";
 
 /// A user's password.
 #[derive(Clone, PartialEq, Eq)]
@@ -44,20 +40,26 @@ impl Password {
     ///
     /// # Errors
     ///
-    /// Why the content is no password. The text never quotes it.
-    pub fn parse(content: &[u8], version: String) -> Result<Password, &'static str> {
-        let text = decode_text(content).map_err(|_| "is no text; write a password into it")?;
+    /// Why the content of `origin`, a file or a key of a Secret, is no password. It is never quoted.
+    pub fn parse(origin: &str, content: &[u8], version: String) -> Result<Password, Fault> {
+        let fault = |what: &str, fix: &str| Fault::new(format!("{origin} {what}"), fix);
+        let write = "write a password into it";
+        let text = decode_text(content).map_err(|_| fault("is no text", write))?;
         match text.trim_end_matches(['\r', '\n']) {
-            "" => Err("is empty; write a password into it"),
-            it if it.len() > MAX_PASSWORD_BYTES => Err("has more than 72 bytes; shorten it"),
-            it if it.contains(['\r', '\n']) => Err("has several lines; keep only the password"),
+            "" => Err(fault("is empty", write)),
+            it if it.len() > MAX_PASSWORD_BYTES => {
+                Err(fault("has more than 72 bytes", "shorten it"))
+            }
+            it if it.contains(['\r', '\n']) => {
+                Err(fault("has several lines", "keep only the password"))
+            }
             it => Ok(Password { text: it.to_owned(), version }),
         }
     }
 }
 
 /// For each user with a password: the password, or why it cannot be read and what to do.
-pub type Passwords = BTreeMap<String, Result<Password, String>>;
+pub type Passwords = BTreeMap<String, Result<Password, Fault>>;
 
 /// What is declared.
 #[derive(Clone, PartialEq, Eq)]
@@ -146,17 +148,19 @@ impl AuthReconciler {
         let mut made = Vec::new();
         let result = self.run_pass(target, &declared, status, &mut made).await;
         let unreadable = declared.passwords.values().find_map(|it| it.as_ref().err()).cloned();
-        (status.phase, status.problem) = match (result, unreadable) {
-            (_, Some(problem)) => (AuthPhase::Blocked, Some(problem)),
+        let (phase, fault) = match (result, unreadable) {
+            (_, Some(fault)) => (AuthPhase::Blocked, Some(fault)),
             (Ok(true), None) => (AuthPhase::Applied, None),
             (Err(error @ ClientError::Other { .. }), None) if !error.is_ambiguous() => {
                 let fix = "see the log of that member, and bring all members up to date";
-                (AuthPhase::Blocked, Some(format!("{error}; {fix}")))
+                (AuthPhase::Blocked, Some(Fault::new(error.to_string(), fix)))
             }
             // An election during a check of an unchanged spec is not worth a report.
-            (Err(_), None) if is_same && made.is_empty() => (status.phase, status.problem.take()),
+            (Err(_), None) if is_same && made.is_empty() => (status.phase, status.fault()),
             (Ok(false) | Err(_), None) => (AuthPhase::Applying, None),
         };
+        status.phase = phase;
+        status.set_fault(fault);
         self.last_pass = Some((declared, Clock.steady_now()));
         made
     }
@@ -314,7 +318,8 @@ mod tests {
 
     #[test]
     fn a_password_is_the_same_however_its_file_was_saved() {
-        let parse = |content: &[u8]| Password::parse(content, String::new()).map(|it| it.text);
+        let parse =
+            |content: &[u8]| Password::parse("it", content, String::new()).map(|it| it.text);
         for content in [&b"p w "[..], b"p w \n", b"\xef\xbb\xbfp w \r\n", b"\xff\xfep\0 \0w\0 \0"] {
             assert_eq!(parse(content).as_deref(), Ok("p w "));
         }

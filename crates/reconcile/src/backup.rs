@@ -4,12 +4,12 @@
 use std::time::Duration;
 
 use quorate_client::peer;
-use quorate_cluster::Timestamp;
 use quorate_cluster::backup::{BackupEvent, BackupStatus};
 use quorate_cluster::backup_job::{Comparison, DrillReport, FormerBackups, JobState};
 use quorate_cluster::render::backup::with_field_names;
 use quorate_cluster::spec::BackupSpec;
 use quorate_cluster::time::{Schedule, format_time, parse_time};
+use quorate_cluster::{Fault, FixedBy, Timestamp};
 use quorate_io::clock::Clock;
 
 const PAGE_TIMEOUT: Duration = Duration::from_millis(800);
@@ -65,7 +65,7 @@ impl BackupReport {
     pub async fn poll(&mut self, address: &str, spec: &BackupSpec, on_pod: bool) -> bool {
         let answer = peer::http_get(&format!("http://{address}/state"), PAGE_TIMEOUT).await;
         let Some(state) = answer.ok().and_then(|it| serde_json::from_slice(&it.body).ok()) else {
-            self.note_silence("the job does not answer; look at its log");
+            self.note_silence(see_log("the job does not answer"));
             return false;
         };
         self.silent_since = None;
@@ -74,37 +74,47 @@ impl BackupReport {
         if self.status.ready && self.status.problem.is_none() {
             self.ready_at = Some(now);
         } else if self.ready_at.is_some_and(|at| now.since(at) < HICCUP_MS) {
-            (self.status.ready, self.status.problem) = (false, None);
+            self.status.ready = false;
+            self.status.set_fault(None);
         }
         true
     }
 
     /// Notes that there is no job to ask. That becomes the problem if it lasts, and if there is no
     /// more exact one.
-    pub fn note_silence(&mut self, why: &str) {
+    pub fn note_silence(&mut self, why: Fault) {
         let now = Clock.steady_now();
         if now.since(*self.silent_since.get_or_insert(now)) >= SILENCE_MS {
-            let known = self.status.problem.take();
-            self.fail(known.unwrap_or_else(|| why.to_owned()));
+            self.fail_with(self.status.fault().unwrap_or(why));
         }
     }
 
-    /// Notes why no job runs.
-    pub fn fail(&mut self, problem: String) {
-        (self.status.ready, self.status.problem) = (false, Some(problem));
+    /// Notes the error for which no job runs.
+    pub fn fail(&mut self, error: String) {
+        self.fail_with(Fault::without_fix(error));
+    }
+
+    fn fail_with(&mut self, fault: Fault) {
+        self.status.ready = false;
+        self.status.set_fault(Some(fault));
         self.status.restorable_until = self.restorable_until.map(format_time);
     }
 
     fn take_state(&mut self, state: &JobState, spec: &BackupSpec, on_pod: bool) {
         let status = &mut self.status;
-        let problem = state.problems.values().next().map(|it| with_field_names(it, on_pod));
-        let problem = problem.map(|it| with_credentials_source(it, spec));
-        let overdue = || "the last changes are not stored yet; check the job's log".to_owned();
+        let problem = state.problems.values().next();
+        let failed_drill = state.last_drill.as_ref().filter(|it| {
+            state.timeline.is_some() && it.failure().is_some_and(|it| Some(&it) == problem)
+        });
+        let problem = failed_drill
+            .map(describe_drill)
+            .or_else(|| Some(with_credentials_source(with_field_names(problem?, on_pod), spec)));
+        let is_overdue = state.restorable_until.is_some() && !state.ready;
+        let overdue = || is_overdue.then(|| see_log("the last changes are not stored yet"));
         status.ready = state.ready;
         let warnings = state.warnings.values().map(|it| with_field_names(it, on_pod));
         status.warning = warnings.reduce(|all, it| format!("{all}; {it}"));
-        status.problem =
-            problem.or_else(|| state.restorable_until.filter(|_| !state.ready).map(|_| overdue()));
+        status.set_fault(problem.map(Fault::without_fix).or_else(overdue));
         // A job that has not reached its store knows nothing of the earlier backups.
         let Some(timeline) = state.timeline else {
             status.restorable_until = self.restorable_until.map(format_time);
@@ -124,11 +134,6 @@ impl BackupReport {
         status.last_gap = state.last_gap.as_ref().map(|it| {
             event(it.time, format!("after revision {}: {}", it.after_revision, it.reason))
         });
-        if let Some((problem, drill)) = status.problem.as_mut().zip(state.last_drill.as_ref())
-            && drill.failure().is_some_and(|it| it == *problem)
-        {
-            *problem = describe_drill(drill);
-        }
         self.restorable_until = state.restorable_until;
         self.uncompared_since = state.uncompared_since;
         let shown = status.restorable_until.as_deref().and_then(parse_time);
@@ -170,6 +175,10 @@ impl BackupReport {
             Deadline { missed_at, ..it }
         })
     }
+}
+
+fn see_log(cause: &str) -> Fault {
+    Fault::new(cause, "look at the job's log").fixed_by(FixedBy::ReadingBackupLog)
 }
 
 fn describe_former(all: &[FormerBackups], newest: &FormerBackups) -> String {

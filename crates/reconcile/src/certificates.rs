@@ -5,23 +5,21 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quorate_client::peer::PeerClient;
-use quorate_cluster::Wanted;
 use quorate_cluster::spec::ClusterSpec;
-use quorate_cluster::tls::{TlsMode, TlsStage, TlsStatus};
+use quorate_cluster::tls::{TlsFaultKind, TlsMode, TlsStage, TlsStatus};
+use quorate_cluster::{Fault, FixedBy, Wanted};
 use quorate_io::clock::Clock;
 use quorate_io::tls::Tls;
 use quorate_io::tls::managed::{
-    self, Bundles, CertificateError, CertificateRequest, Issuer, Purpose, Reconciled, RotationPhase,
+    self, Bundles, CertificateError, CertificateRequest, Expiring, Expiry, Issuer, Purpose,
+    Reconciled, RotationPhase,
 };
 use quorate_plan::{Step, StopReason};
 
 use crate::Outcome;
-use crate::auth::CERTIFICATES_NEEDED;
 
 /// How long a pause keeps a former CA trusted.
 const MAX_PAUSE_DAYS: u32 = 3650;
-/// A certificate that expires within this time is reported as a problem.
-const EXPIRY_NOTICE: Duration = Duration::from_hours(21 * 24);
 
 /// The certificates of a cluster as they were last read or written.
 #[derive(Debug, Default)]
@@ -34,7 +32,7 @@ pub struct Certificates {
     pub root: Tls,
     /// Calls the peer ports with them.
     pub peer_client: PeerClient,
-    next_expiry: Option<(Duration, String)>,
+    expiries: BTreeSet<Expiry>,
     /// The phase and the issuing CA after the last attempt to reconcile them, or why it failed.
     pub outcome: Option<Result<(RotationPhase, Option<String>), String>>,
 }
@@ -52,7 +50,7 @@ impl Certificates {
         if let Ok(peer) = bundles.connector(&Purpose::Peer, server_name) {
             self.peer_client = PeerClient::new(peer);
         }
-        (self.cas, self.next_expiry) = (bundles.ca_fingerprints(), bundles.next_expiry());
+        (self.cas, self.expiries) = (bundles.ca_fingerprints(), bundles.expiries());
         self.bundles = bundles;
         true
     }
@@ -100,7 +98,7 @@ impl Certificates {
     /// authentication that the spec does not mention, and so will not disable.
     pub fn report(&self, status: &mut TlsStatus, goal: &TlsStage, is_held_for_auth: bool) {
         status.phase = match &self.outcome {
-            Some(Err(_)) => "Blocked".to_owned(),
+            Some(Err(_)) => TlsStatus::BLOCKED.to_owned(),
             _ if !status.has_reached(goal) => TlsStatus::MOVING.to_owned(),
             Some(Ok((phase, _))) => format!("{phase:?}"),
             None => "Settled".to_owned(),
@@ -110,24 +108,58 @@ impl Certificates {
             Some(Err(_)) => {}
             None => status.ca = None,
         }
-        let expiry = self.next_expiry.as_ref().filter(|_| status.uses_tls());
-        status.next_expiry = expiry.map(|(_, text)| text.clone());
-        let soon = expiry.filter(|(at, _)| *at < unix_time() + EXPIRY_NOTICE);
-        let soon = soon.map(|(time, at)| {
-            if self.bundles.has_ca_that_expires_at(*time) {
-                format!("the CA expires at {at}; have the clients trust a new one, give it to the issuer in spec.tls, and then renew the clients' certificates")
-            } else {
-                format!("a certificate or an intermediate CA expires at {at}; renew it at the issuer in spec.tls")
-            }
-        });
-        let error = self.error().map(|error| {
-            match find_unusable(&self.bundles, &status.stage, unix_time()) {
+        (status.problem, status.faults) = (None, Vec::new());
+        if let Some(error) = self.error() {
+            let text = match find_unusable(&self.bundles, &status.stage, unix_time()) {
                 Some(_) => format!("{error}. No member is restarted until then"),
                 None => error.clone(),
-            }
-        });
-        status.problem =
-            error.or(is_held_for_auth.then(|| CERTIFICATES_NEEDED.to_owned())).or(soon);
+            };
+            status.add_fault(TlsFaultKind::Unusable, Fault::without_fix(text));
+        }
+        if is_held_for_auth {
+            let cause = "authentication is enabled, and without client certificates Quorate could \
+                not log in";
+            let fault = Fault::new(cause, "write auth: {enabled: false}, or keep the certificates");
+            status.add_fault(TlsFaultKind::HeldForAuth, fault.fixed_by(FixedBy::EditingSpec));
+        }
+        let none = BTreeSet::new();
+        report_expiries(
+            status,
+            if status.uses_tls() { &self.expiries } else { &none },
+            unix_time(),
+        );
+    }
+}
+
+fn report_expiries(status: &mut TlsStatus, expiries: &BTreeSet<Expiry>, now: Duration) {
+    let (former, own): (Vec<&Expiry>, Vec<&Expiry>) =
+        expiries.iter().partition(|it| it.subject == Expiring::FormerCa);
+    status.next_expiry = own.first().map(|it| it.at_text());
+    status.renew_by = own.iter().min_by_key(|it| it.renew_by).map(|it| it.renew_by_text());
+    if let Some(due) = own.iter().find(|it| it.renew_by <= now) {
+        let (kind, verb) = if due.at < now {
+            (TlsFaultKind::Expired, "has expired")
+        } else {
+            (TlsFaultKind::Expiring, "expires")
+        };
+        let (what, fix) = if due.subject == Expiring::Ca {
+            let fix = "have the clients trust a new one, give it to the issuer in spec.tls, and then \
+                renew the clients' certificates";
+            ("the CA", fix)
+        } else {
+            ("a certificate or an intermediate CA", "renew it at the issuer in spec.tls")
+        };
+        status.add_fault(kind, Fault::new(format!("{what} {verb} at {}", due.at_text()), fix));
+    }
+    // After its end, a former CA lets nobody in, and the warning could help nobody.
+    if let Some(due) = former.iter().find(|it| (it.renew_by..=it.at).contains(&now)) {
+        let cause = format!(
+            "a trusted CA that the members no longer use expires at {}, and with it the client \
+             certificates that it has signed",
+            due.at_text()
+        );
+        let fix = "give those clients the present CA and new certificates before then";
+        status.add_fault(TlsFaultKind::FormerCaExpiring, Fault::new(cause, fix));
     }
 }
 
@@ -160,7 +192,8 @@ pub fn renew(
         request.former_ca_days = MAX_PAUSE_DAYS;
     }
     let next = managed::reconcile(known, issuer, &request, unix_time())?;
-    let can_wait = || known.next_expiry().is_none_or(|it| it.0 > unix_time() + EXPIRY_NOTICE);
+    let is_due = |it: &Expiry| it.subject != Expiring::FormerCa && it.renew_by <= unix_time();
+    let can_wait = || !known.expiries().iter().any(is_due);
     if is_paused && next.bundles.ca_fingerprints() != known.ca_fingerprints() && can_wait() {
         let what = "the change of the CA is held back; end the pause";
         return Err(CertificateError(what.to_owned()));
@@ -190,12 +223,69 @@ pub fn find_unusable(bundles: &Bundles, stage: &TlsStage, now: Duration) -> Opti
 mod tests {
     use super::*;
 
-    #[test]
-    fn a_pause_holds_back_a_new_ca_and_lets_no_certificate_expire() {
-        let request = CertificateRequest {
+    const DAY: Duration = Duration::from_hours(24);
+    /// The certificates of these tests are issued at this time.
+    const START: Duration = Duration::from_hours(24 * 20_000);
+
+    fn request() -> CertificateRequest {
+        CertificateRequest {
             member_hosts: ["host".to_owned()].into(),
             ..request_for(&ClusterSpec::default())
-        };
+        }
+    }
+
+    /// The bundles after a CA that was made at `ca_time` has given certificates for so many days.
+    fn issued(stored: &Bundles, ca_time: Duration, days: u32, now: Duration) -> Bundles {
+        let ca = managed::Authority::create(None, ca_time).unwrap();
+        let authority = managed::Authority::read(&ca).unwrap();
+        let given = [Purpose::Server, Purpose::Peer, Purpose::Root].map(|purpose| {
+            let hosts = request().hosts(&purpose);
+            let bundle = authority.issue(&purpose, &hosts, Some(days), &Bundles::default(), now);
+            (purpose, (String::new(), bundle.unwrap()))
+        });
+        managed::reconcile(stored, &Issuer::External(given.into()), &request(), now)
+            .unwrap()
+            .bundles
+    }
+
+    fn faults_at(bundles: &Bundles, now: Duration) -> (Vec<TlsFaultKind>, Option<String>) {
+        let mut status = TlsStatus::default();
+        report_expiries(&mut status, &bundles.expiries(), now);
+        (status.faults.iter().map(|it| it.kind).collect(), status.problem)
+    }
+
+    #[test]
+    fn a_certificate_is_reported_in_the_last_quarter_of_its_lifetime_and_for_21_days_at_most() {
+        // Quorate's certificates are valid from a day before they are issued.
+        for (days, last_quiet_hour) in [(3, 47), (90, 69 * 24 - 1)] {
+            let bundles = issued(&Bundles::default(), START, days, START);
+            let kinds = |hours| faults_at(&bundles, START + Duration::from_hours(hours)).0;
+            assert_eq!((kinds(0), kinds(last_quiet_hour)), (vec![], vec![]), "{days}");
+            assert_eq!(kinds(last_quiet_hour + 1), [TlsFaultKind::Expiring], "{days}");
+            let (kinds, problem) = faults_at(&bundles, START + DAY * (days + 1));
+            assert_eq!(kinds, [TlsFaultKind::Expired]);
+            assert!(problem.unwrap().contains("has expired at"));
+        }
+    }
+
+    #[test]
+    fn a_ca_is_reported_although_a_new_certificate_expires_before_it() {
+        let now = START + DAY * 3640;
+        let bundles = issued(&Bundles::default(), START, 3, now);
+        assert!(faults_at(&bundles, now).1.unwrap().starts_with("the CA expires at"));
+    }
+
+    #[test]
+    fn a_former_ca_that_is_about_to_expire_is_only_a_warning() {
+        let now = START + DAY * 3640;
+        let bundles = issued(&issued(&Bundles::default(), START, 3650, START), now, 90, now);
+        assert_eq!(faults_at(&bundles, now), (vec![TlsFaultKind::FormerCaExpiring], None));
+        assert_eq!(faults_at(&bundles, now + DAY * 11), (vec![], None));
+    }
+
+    #[test]
+    fn a_pause_holds_back_a_new_ca_and_lets_no_certificate_expire() {
+        let request = request();
         let own = Issuer::Own { replaces: None };
         for (days, is_renewed, is_held) in [(1, false, true), (65, true, true), (80, true, false)] {
             let then = unix_time().saturating_sub(Duration::from_hours(24 * days));

@@ -8,13 +8,14 @@ use quorate_cluster::rollout::RolloutRecord;
 use quorate_cluster::spec::{AuthSpec, ClusterSpec};
 use quorate_cluster::tls::TlsStage;
 use quorate_cluster::{NodeName, Observed, Timestamp, Wanted};
-use quorate_plan::report::ServiceStatus;
+use quorate_plan::hibernation::{Hibernation, HibernationStep};
+use quorate_plan::report::Facts;
 use quorate_plan::security::SecurityProgress;
 use quorate_plan::{Step, next_step};
 
 use crate::auth::{AuthReconciler, Passwords};
 use crate::history::ObservationHistory;
-use crate::{Outcome, Turn};
+use crate::{Outcome, StatusWrite, Turn};
 
 /// How the members of a cluster are called, and what is remembered of earlier calls.
 pub struct Members<'a> {
@@ -58,6 +59,20 @@ pub trait Executor {
     /// Asks the planner.
     fn plan(&self, seen: &Self::Observation) -> Step {
         next_step(self.wanted(), seen.borrow())
+    }
+
+    /// What is known of a hibernation; `None` on a platform that has none.
+    fn hibernation(&self, _seen: &Self::Observation) -> Option<Hibernation> {
+        None
+    }
+
+    /// Takes a step of a hibernation. Until that is recorded, this follows [`Self::prepare`].
+    async fn hibernate(
+        &mut self,
+        _seen: &Self::Observation,
+        _step: &HibernationStep,
+    ) -> Result<Outcome, Self::Error> {
+        Ok(Outcome::Done)
     }
 
     /// Takes up a person's request for a recovery. Returns whether the observation is outdated now.
@@ -122,27 +137,33 @@ pub trait Executor {
     /// Whether each node is known to run with the present stage, and has certificates for the goal.
     fn can_move_tls(&self, seen: &Self::Observation) -> bool;
 
-    /// Persists how far TLS and the users have come.
+    /// Persists how far TLS and the users have come. Returns the refusal if somebody else has changed the
+    /// record meanwhile.
     async fn record_security(
         &mut self,
         seen: &Self::Observation,
         progress: SecurityProgress,
-    ) -> Result<(), Self::Error>;
+    ) -> Result<Option<Outcome>, Self::Error>;
 
     /// Starts, restarts or stops the backup job.
     async fn run_backup_job(&mut self, seen: &Self::Observation) -> Result<(), Self::Error>;
 
     /// Deletes what a cluster that matches its spec no longer needs.
-    async fn prune(&mut self, seen: &Self::Observation) -> Result<(), Self::Error>;
+    async fn prune(
+        &mut self,
+        seen: &Self::Observation,
+        status_write: StatusWrite,
+    ) -> Result<(), Self::Error>;
 
-    /// The state of TLS, users and backups.
-    fn services(&self, seen: &Self::Observation) -> ServiceStatus;
+    /// What the platform knows for the report, besides the observation.
+    fn facts(&self, seen: &Self::Observation) -> Facts;
 
     /// Makes the turn known, with the first `failure` of its upkeep.
     async fn publish(
         &mut self,
         seen: Self::Observation,
         turn: &Turn,
+        status_write: StatusWrite,
         failure: Option<Self::Error>,
     ) -> Result<(), Self::Error>;
 }

@@ -22,7 +22,7 @@ pub mod upkeep;
 
 pub use executor::{Executor, Members};
 use quorate_plan::{Step, Upkeep};
-pub use turn::{Turn, carry_out, take_turn};
+pub use turn::{StatusWrite, Turn, carry_out, take_turn};
 
 /// The result of a step.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use quorate_client::{Client, ClientError, Refusal};
 use quorate_cluster::{
-    ClusterRecord, Founding, LedgerEntry, LedgerReason, MemberId, MemberList, NodeName, Observed,
-    ReadResult, Role, Timestamp,
+    CallRefusal, ClusterRecord, Founding, LedgerEntry, LedgerReason, MemberId, MemberList,
+    NodeName, Observed, ReadResult, RefusalKind, Role, Timestamp,
 };
 use quorate_io::clock::Clock;
 use quorate_plan::authority::Delay;
@@ -171,7 +171,7 @@ pub async fn read_member_list(
     client: &Client,
     endpoints: &[String],
     answering: usize,
-    refused: Option<&String>,
+    refused: Option<&CallRefusal>,
     founding: Option<&Founding>,
 ) -> ReadResult<MemberList> {
     if endpoints.is_empty() {
@@ -211,13 +211,18 @@ pub async fn read_member_list(
 
 /// Why a member rejected a call for lack of authentication or permission; `None` for any other
 /// error (safety 5).
-pub fn authorization_refusal(error: &ClientError) -> Option<String> {
+pub fn authorization_refusal(error: &ClientError) -> Option<CallRefusal> {
     if let Some(why) = quorate_io::tls::find_rejection(error) {
-        return Some(format!("TLS fails, because {why}"));
+        let answer = format!("TLS fails, because {why}");
+        return Some(CallRefusal { kind: RefusalKind::Tls, answer });
     }
     let why = error.refusal()?;
-    matches!(why, Refusal::AuthRequired | Refusal::PermissionDenied | Refusal::WrongPassword)
-        .then(|| why.to_string())
+    let kind = match why {
+        Refusal::WrongPassword => RefusalKind::WrongPassword,
+        Refusal::AuthRequired | Refusal::PermissionDenied => RefusalKind::NotRoot,
+        _ => return None,
+    };
+    Some(CallRefusal { kind, answer: why.to_string() })
 }
 
 /// Whether a step can interrupt the service or cannot be undone. Executors observe the cluster and

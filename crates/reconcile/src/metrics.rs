@@ -11,19 +11,18 @@ use parking_lot::Mutex;
 use prometheus::{
     GaugeVec, HistogramOpts, HistogramVec, IntCounterVec, IntGauge, Opts, Registry, TextEncoder,
 };
-use quorate_cluster::auth::AuthPhase;
 use quorate_cluster::time::parse_time;
 use quorate_cluster::{MemberId, Timestamp};
 use quorate_io::clock::Clock;
 use quorate_io::version;
-use quorate_plan::report::{NodeHealth, Report, ServiceStatus};
-use quorate_plan::{Step, StoreProblem};
+use quorate_plan::StoreProblem;
+use quorate_plan::report::{NodeHealth, Problem, ProblemKind, Report, ServiceStatus};
 
 use crate::backup::Deadline;
 use crate::{Outcome, Turn, step_kind};
 
 /// The reason under which an invalid spec is reported.
-pub const SPEC_REFUSED: &str = "SpecRefused";
+pub const SPEC_REFUSED: &str = ProblemKind::SpecRefused.reason();
 
 /// The metrics of all clusters of one reconciler.
 #[derive(Debug)]
@@ -34,16 +33,13 @@ pub struct Metrics {
     steps: IntCounterVec,
     refusals: IntCounterVec,
     leader_changes: IntCounterVec,
+    watch_errors: IntCounterVec,
     clusters: Mutex<BTreeMap<String, ClusterGauges>>,
 }
 
 /// What a platform knows of a cluster besides the report.
 #[derive(Clone, Copy, Debug)]
-pub struct PlatformFacts<'a> {
-    /// The problem of the store, which the operator keeps during an election.
-    pub store_problem: Option<&'a StoreProblem>,
-    /// The reason for an obstacle that the planner does not know, such as [`SPEC_REFUSED`].
-    pub obstacle: Option<&'a str>,
+pub struct PlatformFacts {
     /// When the present operation began.
     pub operation_since: Option<Timestamp>,
     /// `None` unless this reconciler runs the backup job.
@@ -99,6 +95,11 @@ impl Metrics {
                 "Changes of the leader that the reconciler has seen",
                 &["cluster"],
             )?,
+            watch_errors: counter(
+                "quorate_watch_errors_total",
+                "Errors of the operator's watches",
+                &["resource"],
+            )?,
             clusters: Mutex::default(),
             turns,
             registry,
@@ -121,8 +122,13 @@ impl Metrics {
         self.errors.with_label_values(&[cluster]).inc_by(has_failed.into());
     }
 
+    /// Records an error of the operator's watch of a resource, such as `pods`.
+    pub fn count_watch_error(&self, resource: &str) {
+        self.watch_errors.with_label_values(&[resource]).inc();
+    }
+
     /// Records the step and the report of a turn.
-    pub fn update_cluster(&self, cluster: &str, turn: &Turn, facts: &PlatformFacts<'_>) {
+    pub fn update_cluster(&self, cluster: &str, turn: &Turn, facts: &PlatformFacts) {
         // Prometheus misses the first increase of a counter that it has not seen at 0, and alerts subtract these.
         for step in ["move-leader", "stop", "defragment"] {
             self.steps.with_label_values(&[cluster, step]);
@@ -142,14 +148,15 @@ impl Metrics {
         gauges.samples.clear();
         gauges.add_members(&turn.report);
         gauges.add_progress(&turn.report, facts);
-        gauges.add_store(&turn.report, facts);
-        gauges.add_services(&turn.report.services, facts);
+        gauges.add_problems(&turn.report.problems);
+        gauges.add_store(&turn.report);
+        gauges.add_services(&turn.report, facts);
     }
 
     /// Records that no valid spec of a cluster is known, so that no turn can be taken.
     pub fn refuse_cluster(&self, cluster: &str) {
         let mut gauges = ClusterGauges::default();
-        gauges.add_obstacles(&[Some(SPEC_REFUSED)]);
+        gauges.add_problems(&[Problem::new(ProblemKind::SpecRefused, "")]);
         self.clusters.lock().insert(cluster.to_owned(), gauges);
     }
 
@@ -230,24 +237,21 @@ impl ClusterGauges {
         }
     }
 
-    fn add_obstacles(&mut self, reasons: &[Option<&str>]) {
+    fn add_problems(&mut self, problems: &[Problem]) {
+        let kinds = || problems.iter().map(|it| it.kind);
+        self.add_by(
+            ("quorate_cluster_problem", "reason"),
+            "1 for each kind of problem that the status shows, including warnings",
+            kinds().map(|it| (it.reason(), 1.0)),
+        );
         self.add_by(
             ("quorate_cluster_blocked", "reason"),
             "1 for the reason why the reconciler waits for a person",
-            reasons.iter().flatten().map(|it| (it, 1.0)),
+            kinds().filter(|it| it.blocks()).map(|it| (it.reason(), 1.0)),
         );
     }
 
-    fn add_progress(&mut self, report: &Report, facts: &PlatformFacts<'_>) {
-        let obstacle =
-            if let Step::Blocked { why } = &report.step { Some(why.reason()) } else { None };
-        let services = &report.services;
-        self.add_obstacles(&[
-            obstacle,
-            facts.obstacle,
-            (services.auth_phase() == AuthPhase::Blocked).then_some("AuthNotApplied"),
-            services.is_founded_empty().then_some("FoundedEmpty"),
-        ]);
+    fn add_progress(&mut self, report: &Report, facts: &PlatformFacts) {
         self.add(
             "quorate_cluster_rollout_failed",
             "1 while the image, binary or settings that are asked for have failed",
@@ -271,12 +275,12 @@ impl ClusterGauges {
         );
     }
 
-    fn add_store(&mut self, Report { quotas, moves, .. }: &Report, facts: &PlatformFacts<'_>) {
-        let reason = facts.store_problem.map(StoreProblem::reason);
+    fn add_store(&mut self, report: &Report) {
+        let (Report { quotas, moves, .. }, has) = (report, |kind| report.problem(kind).is_some());
         self.add_by(
             ("quorate_store_problem", "reason"),
             "1 for the reason why writes are refused, or soon will be",
-            StoreProblem::ALL_REASONS.map(|it| (it, f64::from(reason == Some(it)))),
+            StoreProblem::KINDS.map(|it| (it.reason(), f64::from(has(it)))),
         );
         self.add(
             "quorate_cluster_quota_used_ratio",
@@ -291,24 +295,28 @@ impl ClusterGauges {
         self.add(
             "quorate_standby_problem",
             "1 while a standby or its former source needs a person",
-            Some(moves.as_ref().is_some_and(|it| it.problem.is_some())),
+            Some(has(ProblemKind::Standby) || has(ProblemKind::HandedOver)),
         );
     }
 
-    fn add_services(
-        &mut self,
-        ServiceStatus { tls, backup, .. }: &ServiceStatus,
-        facts: &PlatformFacts<'_>,
-    ) {
+    fn add_services(&mut self, report: &Report, facts: &PlatformFacts) {
+        let ServiceStatus { tls, backup, .. } = &report.services;
+        let has = |kind| report.problem(kind).is_some();
         self.add(
             "quorate_certificate_expiry_timestamp_seconds",
             "When the first of the cluster's certificates expires, in Unix time",
             tls.as_ref().and_then(|it| parse_time(it.next_expiry.as_ref()?)).map(seconds),
         );
         self.add(
+            "quorate_certificate_renewal_timestamp_seconds",
+            "From when on the expiry of a certificate or CA is a problem, in Unix time",
+            tls.as_ref().and_then(|it| parse_time(it.renew_by.as_ref()?)).map(seconds),
+        );
+        self.add(
             "quorate_certificate_problem",
             "1 while the certificates need a person",
-            tls.as_ref().map(|it| it.problem.is_some()),
+            tls.as_ref()
+                .map(|_| has(ProblemKind::Certificates) || has(ProblemKind::CertificatesUnusable)),
         );
         self.add(
             "quorate_plain_text_clients",

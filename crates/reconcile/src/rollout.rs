@@ -134,7 +134,8 @@ impl CanaryHistory {
                 let serves = serves && relay_fault.is_none();
                 let (canary, seen) = follow_canary(last, &node.process, serves, now);
                 let fault = faults.remove(name).or(relay_fault);
-                let canary = Canary { program: program.clone(), fault, ..canary };
+                let last_exit = node.exit.as_ref().map(|it| it.detail.clone()).or(canary.last_exit);
+                let canary = Canary { program: program.clone(), fault, last_exit, ..canary };
                 rollout.canaries.insert(name.clone(), canary.clone());
                 self.nodes.insert(name.clone(), Some((canary, seen)));
             } else if has_failed_setup || last.is_some() && node.outdated {

@@ -10,14 +10,15 @@ use quorate_plan::Step;
 use quorate_plan::security::TlsSituation;
 
 use crate::auth::{AuthTarget, Declared};
-use crate::{Executor, Members};
+use crate::{Executor, Members, Outcome};
 
+/// Returns the refusal if the progress could not be recorded.
 pub(crate) async fn advance<E: Executor>(
     executor: &mut E,
     seen: &E::Observation,
     step: &Step,
     auth_changes: &mut Vec<AuthChange>,
-) -> Result<(), E::Error> {
+) -> Result<Option<Outcome>, E::Error> {
     let observed: &Observed = seen.borrow();
     let (recorded, is_done) = (executor.recorded_security()?, *step == Step::Done);
     let (mut progress, goal) = (recorded.clone(), executor.tls_goal());
@@ -52,7 +53,7 @@ pub(crate) async fn advance<E: Executor>(
         if is_settled { is_auth_enabled(executor.members(seen)).await } else { None };
     let nodes = &nodes_in_moving_order(observed);
     progress.move_tls(TlsSituation { goal: &goal, is_settled, is_auth_enabled, nodes });
-    if progress == recorded { Ok(()) } else { executor.record_security(seen, progress).await }
+    if progress == recorded { Ok(None) } else { executor.record_security(seen, progress).await }
 }
 
 async fn is_auth_enabled(Members { client, endpoints, .. }: Members<'_>) -> Option<bool> {

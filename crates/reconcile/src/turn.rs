@@ -2,15 +2,16 @@
 //!
 //! The upkeep comes after the step, so that its failures stop no repair. It also follows a step that has
 //! failed, because a rollback may be what that step needs. During a pause, only the certificates and the
-//! backups are kept up.
+//! backups are kept up. A hibernation that is recorded takes the place of the step and of the upkeep.
 
 use std::borrow::{Borrow, BorrowMut};
 
 use quorate_cluster::auth::AuthChange;
 use quorate_cluster::{MemberId, Observed};
+use quorate_plan::hibernation::Hibernation;
 use quorate_plan::hosts::wait_for;
 use quorate_plan::proof::{discount_unproven, members_to_prove};
-use quorate_plan::report::{Report, Supervision};
+use quorate_plan::report::Report;
 use quorate_plan::{Step, judge_rollout, reason_for_step, record_standby};
 
 use crate::membership::{MembershipClient, is_destructive, not_now};
@@ -34,6 +35,15 @@ pub struct Turn {
     pub report: Report,
 }
 
+/// Whether a status that shows the planned step has to be written at the end of a turn.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StatusWrite {
+    /// Nothing has recorded the step, and it is still the one to take.
+    Due,
+    /// The step is recorded already, or may no longer be the one to take.
+    NotDue,
+}
+
 /// Takes one turn.
 ///
 /// # Errors
@@ -47,23 +57,32 @@ pub async fn take_turn<E: Executor>(executor: &mut E) -> Result<Turn, E::Error> 
     let mut step = if is_held { Step::PAUSED } else { planned.clone() };
     let observed = Observed::clone(seen.borrow());
     let mut auth_changes = Vec::new();
-    let (outcome, failure) = if Box::pin(executor.recover(&seen, &planned)).await? {
+    let hibernation = executor.hibernation(&seen).filter(Hibernation::is_recorded);
+    let hibernation_step = hibernation.and_then(|it| it.next_step(&planned));
+    let (outcome, status_write, failure) = if let Some(it) = hibernation_step {
+        step = wait_for("the end of the hibernation");
+        (Box::pin(executor.hibernate(&seen, &it)).await?, StatusWrite::NotDue, None)
+    } else if Box::pin(executor.recover(&seen, &planned)).await? {
         step = wait_for("a new observation after the recovery");
-        (Outcome::Done, None)
+        (Outcome::Done, StatusWrite::NotDue, None)
     } else {
-        let outcome = Box::pin(carry_out(executor, &mut seen, &step)).await;
-        let upkeep = Box::pin(keep_up(executor, &mut seen, &step, &mut auth_changes)).await;
-        let outcome = outcome?;
-        let pruned =
-            if step == Step::Done { Box::pin(executor.prune(&seen)).await } else { Ok(()) };
-        (outcome, upkeep.and(pruned).err())
+        let attempt = Box::pin(attempt(executor, &mut seen, &step)).await;
+        let (upkeep, after_upkeep) =
+            Box::pin(keep_up(executor, &mut seen, &step, &mut auth_changes)).await;
+        let (outcome, after_step) = attempt?;
+        let status_write = if after_step == StatusWrite::Due { after_upkeep } else { after_step };
+        let pruned = if step == Step::Done {
+            Box::pin(executor.prune(&seen, status_write)).await
+        } else {
+            Ok(())
+        };
+        (outcome, status_write, upkeep.and(pruned).err())
     };
-    let (wanted, services) = (executor.wanted(), executor.services(&seen));
-    let report =
-        Report::new(wanted, &observed, planned, services, Supervision::by_reconciler(is_paused));
+    let wanted = executor.wanted();
+    let report = Report::new(wanted, &observed, planned, &executor.facts(&seen));
     let why = reason_for_step(wanted, &observed, &step);
     let turn = Turn { seen: observed, step, why, outcome, auth_changes, report };
-    Box::pin(executor.publish(seen, &turn, failure)).await?;
+    Box::pin(executor.publish(seen, &turn, status_write, failure)).await?;
     Ok(turn)
 }
 
@@ -79,15 +98,43 @@ pub async fn carry_out<E: Executor>(
     seen: &mut E::Observation,
     step: &Step,
 ) -> Result<Outcome, E::Error> {
+    Ok(attempt(executor, seen, step).await?.0)
+}
+
+/// The same as [`carry_out`], which also says whether the status has yet to show the step.
+async fn attempt<E: Executor>(
+    executor: &mut E,
+    seen: &mut E::Observation,
+    step: &Step,
+) -> Result<(Outcome, StatusWrite), E::Error> {
     if let Some(outcome) = Box::pin(executor.prepare(seen, step)).await? {
-        return Ok(outcome);
+        return Ok((outcome, StatusWrite::NotDue));
+    }
+    // This comes after the preparation, which may have taken up a request that has to be met first.
+    if let Some(it) = executor.hibernation(seen).and_then(|it| it.next_step(step)) {
+        Box::pin(executor.hibernate(seen, &it)).await?;
     }
     if step.is_passive() {
-        return Ok(Outcome::Done);
+        return Ok((Outcome::Done, StatusWrite::Due));
     }
     if let Some(refusal) = executor.find_refusal(seen, step) {
-        return Ok(refusal);
+        return Ok((refusal, StatusWrite::Due));
     }
+    if let Some(refusal) = Box::pin(confirm(executor, seen, step)).await? {
+        // A destructive step was planned on an observation that has been replaced since.
+        let status_write =
+            if is_destructive(step) { StatusWrite::NotDue } else { StatusWrite::Due };
+        return Ok((refusal, status_write));
+    }
+    Ok((Box::pin(record_and_act(executor, seen, step)).await?, StatusWrite::NotDue))
+}
+
+/// Refuses a step whose members do not prove that they work, or that is not planned again.
+async fn confirm<E: Executor>(
+    executor: &mut E,
+    seen: &mut E::Observation,
+    step: &Step,
+) -> Result<Option<Outcome>, E::Error> {
     let asked = members_to_prove(executor.wanted(), (*seen).borrow(), step);
     let proof = Box::pin(Proof::obtain(executor.members(seen), (*seen).borrow(), &asked)).await;
     if is_destructive(step) {
@@ -95,12 +142,17 @@ pub async fn carry_out<E: Executor>(
         if executor.plan(seen) != *step
             || executor.spec().is_paused() && !executor.overrides_pause(seen, step)
         {
-            return Ok(not_now("the cluster has changed since this was planned"));
+            return Ok(Some(not_now("the cluster has changed since this was planned")));
         }
     }
-    if let Some(refusal) = check_proof(executor, seen, step, &proof) {
-        return Ok(refusal);
-    }
+    Ok(check_proof(executor, seen, step, &proof))
+}
+
+async fn record_and_act<E: Executor>(
+    executor: &mut E,
+    seen: &E::Observation,
+    step: &Step,
+) -> Result<Outcome, E::Error> {
     if let Some(refusal) = Box::pin(executor.record(seen, step)).await? {
         return Ok(refusal);
     }
@@ -111,8 +163,7 @@ pub async fn carry_out<E: Executor>(
         return Ok(refusal);
     }
     test_abort::abort_before(step);
-    let outcome = match Box::pin(call_members(executor.members(seen), (*seen).borrow(), step)).await
-    {
+    let outcome = match Box::pin(call_members(executor.members(seen), seen.borrow(), step)).await {
         Some(outcome) => outcome,
         None => Box::pin(executor.change_nodes(seen, step)).await?,
     };
@@ -173,7 +224,7 @@ async fn keep_up<E: Executor>(
     seen: &mut E::Observation,
     step: &Step,
     auth_changes: &mut Vec<AuthChange>,
-) -> Result<(), E::Error> {
+) -> (Result<(), E::Error>, StatusWrite) {
     let (wanted, is_paused) = (executor.wanted().clone(), executor.spec().is_paused());
     let is_in_charge = !is_paused && executor.is_in_charge(seen, step);
     let Members { client, client_urls, history, .. } = executor.members(seen);
@@ -187,13 +238,18 @@ async fn keep_up<E: Executor>(
     if is_in_charge || !is_paused && !upkeep.hash_verdict().is_clean() {
         upkeep.probe(client, &client_urls, &wanted, seen.borrow(), step).await;
     }
-    let mut result = Ok(());
+    let (mut result, mut status_write) = (Ok(()), StatusWrite::Due);
     if is_in_charge {
         let standby = record_standby(&wanted, seen.borrow());
         if let Some(verdict) = standby.or_else(|| judge_rollout(&wanted, seen.borrow())) {
             result = Box::pin(executor.record_verdict(seen, verdict)).await;
         }
-        result = result.and(Box::pin(security::advance(executor, seen, step, auth_changes)).await);
+        let advanced = Box::pin(security::advance(executor, seen, step, auth_changes)).await;
+        // Without this progress, the status would call the cluster ready too early.
+        if !matches!(advanced, Ok(None)) {
+            status_write = StatusWrite::NotDue;
+        }
+        result = result.and(advanced.map(drop));
     }
-    result.and(Box::pin(executor.run_backup_job(seen)).await)
+    (result.and(Box::pin(executor.run_backup_job(seen)).await), status_write)
 }

@@ -9,6 +9,11 @@ pub struct Report {
     pub cluster: String,
     pub verdict: String,
     pub sentence: String,
+    /// Former releases have none.
+    #[serde(default)]
+    pub problems: Vec<Problem>,
+    #[serde(default)]
+    pub endpoints: Vec<String>,
     pub cluster_id: Option<String>,
     pub voters: Option<u64>,
     pub healthy: Option<u64>,
@@ -20,6 +25,23 @@ pub struct Report {
     pub operation: Option<String>,
     /// Why the file is not followed, if it is not.
     pub spec_problem: Option<String>,
+}
+
+/// Something that a person should know.
+#[derive(Clone, Debug, Deserialize)]
+pub struct Problem {
+    pub reason: String,
+    pub severity: String,
+    pub cause: String,
+    pub remedies: Vec<Remedy>,
+    pub runbook: String,
+}
+
+/// What a person can do about a problem.
+#[derive(Clone, Debug, Deserialize)]
+pub struct Remedy {
+    pub text: String,
+    pub command: Option<String>,
 }
 
 /// Who holds the home.
@@ -46,6 +68,7 @@ pub struct Row {
     pub peer_url: Option<String>,
     pub client_urls: Vec<String>,
     pub revision: Option<i64>,
+    pub bytes_in_use: Option<u64>,
     pub disk: Option<String>,
     pub exit: Option<End>,
 }
@@ -57,7 +80,19 @@ pub struct End {
     pub detail: String,
 }
 
+impl Problem {
+    /// The commands of its remedies.
+    pub fn commands(&self) -> Vec<&str> {
+        self.remedies.iter().filter_map(|it| it.command.as_deref()).collect()
+    }
+}
+
 impl Report {
+    /// The first problem with this reason.
+    pub fn problem(&self, reason: &str) -> Option<&Problem> {
+        self.problems.iter().find(|it| it.reason == reason)
+    }
+
     /// The row of a node.
     #[track_caller]
     pub fn row(&self, node: &str) -> &Row {

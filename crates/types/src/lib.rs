@@ -16,7 +16,7 @@ pub use etcd_ids::{added_member_id, founding_cluster_id, founding_member_id};
 pub use fence::Fence;
 pub use id::{ClusterId, FoundingId, HostId, Incarnation, MemberId, NodeName, Timestamp};
 pub use log_defect::LogDefect;
-pub use member::{Member, MemberList, Role, quorum};
+pub use member::{Member, MemberList, NotAMember, Role, quorum};
 pub use tls::TlsReport;
 
 /// The version of etcd whose API the embedded engine implements, and which it reports as its own.

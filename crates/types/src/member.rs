@@ -63,3 +63,15 @@ pub struct MemberList {
 pub fn quorum(voters: usize) -> usize {
     voters / 2 + 1
 }
+
+/// Data cannot become a new cluster, because its own member list lacks its member.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+#[error("its member was removed, or had not finished joining")]
+pub struct NotAMember;
+
+impl NotAMember {
+    /// Whether this is the cause of an I/O error.
+    pub fn is_in(error: &std::io::Error) -> bool {
+        error.get_ref().is_some_and(|it| it.downcast_ref::<NotAMember>().is_some())
+    }
+}

@@ -7,9 +7,10 @@ use anyhow::bail;
 use quorate_backup::Endpoints;
 
 use super::OWN_PROGRAM;
+use crate::cli::BadInput;
 use crate::cli::cluster_args::{ClusterArg, HomeArg};
-use crate::cli::{BadInput, last_spec};
 use crate::local::home::ClusterHome;
+use crate::local::last_spec;
 
 /// In the shell, these may be meant for another cluster, a user who is not root, or another store,
 /// which would get the requests that are signed with this store's credentials.

@@ -11,7 +11,8 @@ use serde_json::json;
 
 use super::choice::{CLIENT_ADVICE, ChoiceArgs, describe_ways, print_nodes};
 use super::{POLL_INTERVAL, PROGRESS_INTERVAL};
-use crate::cli::kubectl::{current_activity, find_cluster, is_condition_true};
+use crate::cli::kubectl::find_cluster;
+use crate::cli::kubectl_status::current_activity;
 use crate::cli::snapshot::{REPORT_END, REPORT_START};
 use crate::cli::{BadInput, EXIT_NO_QUORUM};
 use crate::operator::cluster_client::ClusterClient;
@@ -44,7 +45,7 @@ pub(in crate::cli) async fn run(client: &ClusterClient, args: Args) -> anyhow::R
     let object = find_cluster(client, &name).await?;
     let status = object.status.clone().unwrap_or_default();
     // The condition stays true for some seconds, so that an election does not change it.
-    let has_quorum = is_condition_true(&status, "Available") && status.remains.is_empty();
+    let has_quorum = status.is_true("Available") && status.remains.is_empty();
     let code = ExitCode::from(if has_quorum { 0 } else { EXIT_NO_QUORUM });
     let lost = status.lost_cluster().zip(status.founding.as_ref()).filter(|_| !has_quorum);
     let Some((lost, founding)) = lost else {

@@ -10,8 +10,9 @@ use quorate_plan::recovery::PAUSED;
 
 use super::choice::{CLIENT_ADVICE, ChoiceArgs, describe_ways, print_nodes};
 use super::{POLL_INTERVAL, PROGRESS_INTERVAL, print_salvage_report};
-use crate::cli::{BadInput, EXIT_NO_QUORUM, last_spec, next_command};
+use crate::cli::{BadInput, EXIT_NO_QUORUM, next_command};
 use crate::local::home::{ClusterHome, RecordFile};
+use crate::local::last_spec;
 use crate::local::{Engine, LocalError, LocalExecutor, LocalRecoveryRequest};
 
 pub(super) async fn recover(

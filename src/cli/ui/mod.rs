@@ -3,15 +3,17 @@
 //! ```text
 //! browser (assets/) ── JSON (page.rs) ── server.rs ── home.rs        observes as `quorate status` does
 //!                                                  └─ kubernetes.rs  reads what the operator has reported
+//!                                                     └─ tunnels.rs  reaches the pods for their figures
 //! ```
 //!
-//! A cluster is read only when a browser asks, and nothing is written to it.
+//! A cluster is read only when a browser asks, and nothing is written to it. The page formats the cluster's report,
+//! and decides neither its health nor its problems.
 
-mod attention;
 mod home;
 mod kubernetes;
 mod page;
 mod server;
+mod tunnels;
 
 use std::process::ExitCode;
 
@@ -56,6 +58,21 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     // A thread may still wait for a name server, which must not delay the end.
     runtime.shutdown_background();
     result
+}
+
+/// What the browser gets of a cluster in Kubernetes, without its Events and metrics.
+#[cfg(test)]
+pub(super) fn page_json(
+    object: &crate::operator::resource::ClusterObject,
+    sighting: &crate::operator::status::Sighting<'_>,
+) -> serde_json::Value {
+    serde_json::json!(kubernetes::describe(object, sighting))
+}
+
+/// What the browser gets of these problems, on any platform.
+#[cfg(test)]
+pub(super) fn problems_json(problems: Vec<quorate_plan::report::ProblemView>) -> serde_json::Value {
+    serde_json::json!(page::ClusterPage::of_problems(problems))
 }
 
 pub(super) async fn run_for_kubernetes(

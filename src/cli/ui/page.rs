@@ -5,11 +5,10 @@ use quorate_cluster::auth::AuthStatus;
 use quorate_cluster::backup::BackupStatus;
 use quorate_cluster::moves::MoveStatus;
 use quorate_cluster::tls::TlsStatus;
-use quorate_cluster::{MemberId, Role, Timestamp};
-use quorate_plan::report::{ClusterHealth, NodeHealth};
+use quorate_cluster::{DataVolume, MemberId, Role, Timestamp};
+use quorate_plan::report::{ClusterHealth, NodeHealth, ProblemKind, ProblemView, Severity};
 use serde::Serialize;
 
-use super::attention::Attention;
 use crate::local::step_log::StepLog;
 
 #[derive(Debug, Default, Serialize)]
@@ -26,8 +25,9 @@ pub(super) struct ClusterPage {
     pub(super) stale: Option<&'static str>,
     /// How many more voters may fail; `None` without a quorum.
     pub(super) tolerance: Option<usize>,
-    /// A warning if the failure of one machine would cost the quorum.
+    /// A warning if the failure of one machine would cost the quorum. It is among the problems too.
     pub(super) placement: Option<String>,
+    /// The problems of the report, in its order.
     pub(super) attention: Vec<Attention>,
     pub(super) members: Vec<MemberRow>,
     pub(super) step: Option<String>,
@@ -46,6 +46,44 @@ pub(super) struct ClusterPage {
     pub(super) unread: Vec<String>,
 }
 
+impl ClusterPage {
+    /// A page that has only these problems.
+    pub(super) fn of_problems(problems: Vec<ProblemView>) -> ClusterPage {
+        let placement =
+            problems.iter().find(|it| it.kind().is_some_and(ProblemKind::is_of_placement));
+        ClusterPage {
+            placement: placement.map(|it| it.cause.clone()),
+            attention: problems.into_iter().map(Attention::from).collect(),
+            ..ClusterPage::default()
+        }
+    }
+}
+
+/// A problem, with the keys under which former releases have served its parts.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Attention {
+    #[serde(flatten)]
+    problem: ProblemView,
+    /// Whether clients fail because of it.
+    is_critical: bool,
+    text: String,
+    commands: Vec<String>,
+    manual: String,
+}
+
+impl From<ProblemView> for Attention {
+    fn from(problem: ProblemView) -> Attention {
+        Attention {
+            is_critical: problem.severity == Severity::Critical,
+            text: problem.to_string(),
+            commands: problem.remedies.iter().filter_map(|it| it.command.clone()).collect(),
+            manual: problem.runbook.clone(),
+            problem,
+        }
+    }
+}
+
 #[derive(Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct MemberRow {
@@ -54,6 +92,8 @@ pub(super) struct MemberRow {
     pub(super) role: Option<Role>,
     pub(super) is_leader: bool,
     pub(super) health: NodeHealth,
+    /// Since when the reconciler has seen it unhealthy, by the wall clock.
+    pub(super) down_since: Option<Timestamp>,
     /// Its pod or its client URL.
     pub(super) location: Option<String>,
     /// The Node of Kubernetes that runs its pod.
@@ -64,6 +104,8 @@ pub(super) struct MemberRow {
     pub(super) applied_index: Option<u64>,
     pub(super) bytes_in_use: Option<u64>,
     pub(super) quota_bytes: Option<u64>,
+    /// The file system of its data.
+    pub(super) volume: Option<DataVolume>,
     pub(super) requests: Option<u64>,
     pub(super) latency: Buckets,
     pub(super) fsync: Buckets,

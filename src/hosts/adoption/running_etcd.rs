@@ -92,7 +92,8 @@ impl RunningEtcd {
     ///
     /// Why it cannot be adopted, with what to do.
     pub async fn read(pid: u32, root_password_file: Option<&str>) -> Result<RunningEtcd, String> {
-        let password = root_password_file.map(read_password).transpose()?;
+        let password = root_password_file.map(read_password).transpose();
+        let password = password.map_err(|it| it.to_string())?;
         let credentials = password.map(|it| Credentials::new("root", it.into_text()));
         let connect = |service: &Service, stage: &TlsStage| {
             let tls = root_connector(service, stage).map_err(|it| it.0)?;

@@ -88,16 +88,15 @@ impl RecoveryRequest {
     }
 }
 
-#[allow(clippy::needless_pass_by_value, reason = "it is an argument of `map_err`")]
-fn suggest_copy(error: HostError) -> HostError {
+/// A salvage is for a damaged store, whose copy would be damaged too.
+fn suggest_copy(error: &HostError, is_salvage: bool) -> HostError {
     let why = error.with_cause();
-    // A copy of the files would be damaged too.
-    if why.contains("salvage") {
+    if is_salvage {
         return HostError::Refused(why);
     }
     HostError::Refused(format!(
-        "{why}. With --keep-revision, the node's files are copied instead, and you have to restart \
-         the clients"
+        "{why}. With --keep-revision, the node's files are copied instead, which helps unless they \
+         are damaged, and you have to restart the clients"
     ))
 }
 
@@ -172,10 +171,12 @@ impl Agent {
                 let draft = if *keeps_revision {
                     self.copy_draft(place).await?
                 } else {
-                    warnings =
-                        self.make_snapshot_of_node(place, *salvage).await.map_err(suggest_copy)?;
+                    warnings = self
+                        .make_snapshot_of_node(place, *salvage)
+                        .await
+                        .map_err(|it| suggest_copy(&it, *salvage))?;
                     self.check_still_needed(survey, request).await?;
-                    self.restore_draft(place).await.map_err(suggest_copy)?
+                    self.restore_draft(place).await.map_err(|it| suggest_copy(&it, false))?
                 };
                 (place, log_end, draft)
             }

@@ -8,20 +8,47 @@
 use std::borrow::{Borrow, BorrowMut};
 use std::sync::Arc;
 
+use quorate_cluster::auth::AuthPhase;
 use quorate_cluster::rollout::RolloutRecord;
 use quorate_cluster::spec::{AuthSpec, ClusterSpec};
 use quorate_cluster::tls::TlsStage;
 use quorate_cluster::{Observed, Wanted};
-use quorate_plan::report::ServiceStatus;
+use quorate_plan::Step;
+use quorate_plan::hibernation::{Hibernation, HibernationStep};
+use quorate_plan::report::Facts;
 use quorate_plan::security::SecurityProgress;
-use quorate_plan::{Step, StoreProblem};
 use quorate_reconcile::auth::Passwords;
 use quorate_reconcile::membership::not_now;
-use quorate_reconcile::{Executor, Members, Outcome, Turn};
+use quorate_reconcile::{Executor, Members, Outcome, StatusWrite, Turn};
 
-use super::raw_observation::RawObservation;
-use super::status::ClusterStatus;
-use super::{PodExecutor, PodsError, StatePages};
+use super::PodExecutor;
+use crate::operator::decide::TurnPlan;
+use crate::operator::decide::hibernation::hibernation_facts;
+use crate::operator::decide::places::choose_places;
+use crate::operator::decide::rollout::find_fallback;
+use crate::operator::decide::steps::{find_refusal, is_short_wait, refused_pods};
+use crate::operator::error::PodsError;
+use crate::operator::read::auth::read_passwords_if_due;
+use crate::operator::read::backup::{may_backup_job_run, poll_backup_job};
+use crate::operator::read::namespace::note_namespace_deletion;
+use crate::operator::read::observe::{build_observation, is_pod_outdated};
+use crate::operator::read::random;
+use crate::operator::read::raw_observation::{RawObservation, read_raw_observation};
+use crate::operator::read::remains::read_remains_if_due;
+use crate::operator::read::state_pages::StatePages;
+use crate::operator::status::facts::facts;
+use crate::operator::status::report::build_status;
+use crate::operator::status::{ClusterStatus, Phase};
+use crate::operator::write::act::{change_nodes, record_step};
+use crate::operator::write::backup::reconcile_backup_job;
+use crate::operator::write::dry_run::try_next_pods;
+use crate::operator::write::founding::restore_record_from_volumes;
+use crate::operator::write::hibernation::hibernate;
+use crate::operator::write::housekeeping::{do_housekeeping, prune_configs_and_volumes};
+use crate::operator::write::inherited::complete_pod_metadata;
+use crate::operator::write::recovery::follow_recovery;
+use crate::operator::write::status::record_intent;
+use crate::operator::write::tls::{load_certificates, prepare_tls, with_tls_report};
 
 /// Why a turn on reused or outdated objects leaves the work to the next one.
 const READ_AGAIN: &str = "what has changed is read again first";
@@ -29,28 +56,18 @@ const READ_AGAIN: &str = "what has changed is read again first";
 /// What a turn begins with: all that was read for it, and the resolved spec.
 #[derive(Debug)]
 pub struct TurnInput {
-    wanted: Wanted,
-    raw: Arc<RawObservation>,
-    /// Whether the pods and claims in `raw` were read in an earlier turn. No step is taken on
-    /// such an observation.
+    pub(super) wanted: Wanted,
+    pub(super) raw: Arc<RawObservation>,
+    /// Whether the pods and claims in `raw` were read in an earlier turn, which makes this turn a
+    /// check. Its outcome is [`Outcome::NotNow`] unless its step is passive and the status says so.
     has_reused_objects: bool,
 }
 
 impl TurnInput {
-    /// The state pages of all nodes, to wait for a change on one of them; `None` if a node did not
-    /// answer, or does not support waiting.
+    /// The state pages on which a change can be waited for; `None` if there are none.
     pub fn into_state_pages(self) -> Option<StatePages> {
         self.raw.state_pages.clone()
     }
-}
-
-/// A planned step, with all that it was planned on.
-#[derive(Clone, Copy)]
-pub(super) struct TurnPlan<'a> {
-    pub(super) wanted: &'a Wanted,
-    pub(super) seen: &'a Observed,
-    pub(super) step: &'a Step,
-    pub(super) raw: &'a RawObservation,
 }
 
 impl PodExecutor {
@@ -61,51 +78,39 @@ impl PodExecutor {
     ///
     /// [`PodsError`]. It is [`PodsError::Spec`] if the spec cannot be resolved.
     pub async fn read_cluster(&mut self) -> Result<TurnInput, PodsError> {
-        self.choose_spec()?;
-        self.rollout.fallback = self.find_fallback();
-        self.load_certificates().await?;
-        let raw = self.read_raw_observation().await?;
+        let PodExecutor { cluster, memory, reader, .. } = self;
+        cluster.choose_spec()?;
+        cluster.fallback = find_fallback(cluster);
+        if !cluster.status().hibernated {
+            load_certificates(cluster, &mut memory.tls, reader).await?;
+        }
+        let raw = read_raw_observation(cluster, memory, reader).await?;
+        note_namespace_deletion(cluster, &mut memory.problems, reader, &raw).await;
         self.prepare_input(raw, false).await
-    }
-
-    /// The same as [`PodExecutor::read_cluster`], but asks only the members, and reuses the pods and
-    /// claims of an earlier turn. This is for a caller whose watches have reported no change since.
-    /// Returns `None` if it is time to read from the API server again. A turn on such an input
-    /// takes no step: its outcome is [`Outcome::NotNow`] unless the cluster matches its spec and its
-    /// status says so.
-    ///
-    /// `unchanged_pages` are the state pages of the last turn, if the caller has been waiting for a
-    /// change on them ever since. They are then not read again, which saves a connection per node.
-    ///
-    /// # Errors
-    ///
-    /// As [`PodExecutor::read_cluster`].
-    pub async fn read_members(
-        &mut self,
-        unchanged_pages: Option<&StatePages>,
-    ) -> Result<Option<TurnInput>, PodsError> {
-        let is_quiet = self.tls.certificates.are_settled()
-            && !self.store_problem().is_some_and(StoreProblem::refuses_writes)
-            && !self.has_successors()
-            && !self.object.spec.is_hibernated()
-            && !self.is_backup_job_missing();
-        let Some(objects) = self.recent_api_objects().filter(|_| is_quiet) else { return Ok(None) };
-        let raw = self.read_raw_observation_with(objects, unchanged_pages).await?;
-        self.prepare_input(raw, true).await.map(Some)
     }
 
     /// Restores a lost record from the volume claims, chooses the places, and resolves the spec
     /// with them. A restored record is written into the status at once.
-    async fn prepare_input(
+    pub(super) async fn prepare_input(
         &mut self,
         raw: RawObservation,
         has_reused_objects: bool,
     ) -> Result<TurnInput, PodsError> {
-        self.restore_record_from_volumes(&raw).await?;
-        self.choose_places(&raw)?;
-        Box::pin(self.prepare_tls(&raw)).await?;
-        self.poll_backup_job().await;
-        let wanted = self.resolve_spec()?;
+        let PodExecutor { cluster, memory, reader, writer } = self;
+        let failure = reader.watches.failure(&cluster.names.namespace);
+        memory.problems.watch_failure = failure.map(|it| (it.resource, it.error));
+        // Nothing is renewed or written for a cluster that sleeps.
+        if cluster.status().hibernated {
+            choose_places(cluster, &raw, random)?;
+        } else {
+            Box::pin(restore_record_from_volumes(cluster, &mut memory.problems, writer, &raw))
+                .await?;
+            choose_places(cluster, &raw, random)?;
+            Box::pin(prepare_tls(cluster, memory, reader, writer, &raw, has_reused_objects))
+                .await?;
+            poll_backup_job(cluster, &mut memory.backup).await;
+        }
+        let wanted = cluster.resolve_spec()?;
         Ok(TurnInput { wanted, raw: Arc::new(raw), has_reused_objects })
     }
 
@@ -115,25 +120,27 @@ impl PodExecutor {
     ///
     /// [`PodsError`]. Nothing has to be undone, because the next turn reads the state again.
     pub async fn take_turn(&mut self, input: &TurnInput) -> Result<Turn, PodsError> {
-        let mut executor = PodTurn { pods: self, input, owes_status: true };
+        self.memory.cache.has_unrecorded_verdict = false;
+        let mut executor = PodTurn { pods: self, input };
         let mut turn = Box::pin(quorate_reconcile::take_turn(&mut executor)).await?;
+        let PodExecutor { cluster, memory, .. } = self;
         if input.has_reused_objects {
             let plan = TurnPlan {
                 wanted: &input.wanted,
                 seen: &turn.seen,
-                step: &turn.step,
+                step: &turn.report.step,
                 raw: &input.raw,
             };
-            if self.build_status(plan) != *self.status()
-                || self.problems.notice.is_some()
-                || !self.tls.certificates.are_settled()
+            if build_status(cluster, memory, plan) != *cluster.status()
+                || memory.problems.notice.is_some()
+                || memory.cache.has_unrecorded_verdict
             {
                 turn.outcome = not_now(READ_AGAIN);
             }
         }
         for change in &turn.auth_changes {
             tracing::info!(
-                cluster = format!("{}/{}", self.names.namespace, self.names.cluster),
+                cluster = format!("{}/{}", cluster.names.namespace, cluster.names.cluster),
                 "{change}"
             );
         }
@@ -144,13 +151,13 @@ impl PodExecutor {
 struct PodTurn<'a> {
     pods: &'a mut PodExecutor,
     input: &'a TurnInput,
-    /// False once the step is in the status, or may no longer be the one to take.
-    owes_status: bool,
 }
 
 struct PodObservation {
     observed: Observed,
     raw: Arc<RawObservation>,
+    /// Whether the backup job may still run. It is looked for only if a hibernation waits for that.
+    has_backup_job: bool,
 }
 
 impl Borrow<Observed> for PodObservation {
@@ -169,6 +176,11 @@ impl TurnInput {
     fn plan<'a>(&'a self, seen: &'a PodObservation, step: &'a Step) -> TurnPlan<'a> {
         TurnPlan { wanted: &self.wanted, seen: &seen.observed, step, raw: &seen.raw }
     }
+
+    /// A turn on reused objects writes nothing.
+    fn writes_status(&self, status_write: StatusWrite) -> bool {
+        status_write == StatusWrite::Due && !self.has_reused_objects
+    }
 }
 
 impl Executor for PodTurn<'_> {
@@ -176,7 +188,7 @@ impl Executor for PodTurn<'_> {
     type Observation = PodObservation;
 
     fn spec(&self) -> &ClusterSpec {
-        &self.pods.object.spec
+        &self.pods.cluster.object.spec
     }
 
     fn wanted(&self) -> &Wanted {
@@ -184,29 +196,56 @@ impl Executor for PodTurn<'_> {
     }
 
     fn members(&mut self, seen: &PodObservation) -> Members<'_> {
+        let PodExecutor { memory, reader, .. } = &mut *self.pods;
         Members {
-            client: &self.pods.clients.members,
+            client: &reader.members,
             endpoints: seen.raw.endpoints.clone(),
             client_urls: seen.raw.client_urls.clone(),
             deadline: None,
-            history: &mut self.pods.times.history,
-            auth: &mut self.pods.auth,
+            history: &mut memory.times.history,
+            auth: &mut memory.auth,
         }
     }
 
     async fn begin(&mut self) -> Result<PodObservation, PodsError> {
+        let PodExecutor { cluster, memory, reader, writer } = &mut *self.pods;
         let TurnInput { wanted, raw, .. } = self.input;
-        let mut observed = self.pods.build_observation(wanted, raw);
-        Box::pin(self.pods.try_next_pods(wanted, &observed, raw)).await;
-        observed.rollout.refused_pods = self.pods.refused_pods();
-        Ok(PodObservation { observed, raw: Arc::clone(raw) })
+        let mut observed = build_observation(cluster, memory, wanted, raw);
+        let is_awake = !cluster.status().hibernated;
+        let may_call = is_awake && !self.input.has_reused_objects;
+        if may_call {
+            Box::pin(try_next_pods(cluster, memory, writer, wanted, &observed, raw)).await;
+        }
+        observed.rollout.refused_pods = refused_pods(memory);
+        let is_awaited = may_call && cluster.object.spec.is_hibernated();
+        let has_backup_job = !is_awaited || may_backup_job_run(cluster, reader, raw.now).await;
+        Ok(PodObservation { observed, raw: Arc::clone(raw), has_backup_job })
+    }
+
+    fn hibernation(&self, seen: &PodObservation) -> Option<Hibernation> {
+        Some(hibernation_facts(&self.pods.cluster, &seen.raw, seen.has_backup_job))
+    }
+
+    async fn hibernate(
+        &mut self,
+        seen: &PodObservation,
+        step: &HibernationStep,
+    ) -> Result<Outcome, PodsError> {
+        if self.input.has_reused_objects {
+            return Ok(not_now(READ_AGAIN));
+        }
+        let PodExecutor { cluster, memory, reader, writer } = &mut *self.pods;
+        hibernate(cluster, memory, reader, writer, step, &seen.raw).await
     }
 
     async fn recover(&mut self, seen: &PodObservation, step: &Step) -> Result<bool, PodsError> {
-        let is_ended = !self.input.has_reused_objects
-            && self.pods.follow_recovery(self.input.plan(seen, step)).await?;
-        self.owes_status = !is_ended;
-        Ok(is_ended)
+        let PodExecutor { cluster, memory, reader, writer } = &mut *self.pods;
+        let plan = self.input.plan(seen, step);
+        if self.input.has_reused_objects {
+            read_remains_if_due(cluster, &mut memory.outage, plan, false).await;
+            return Ok(false);
+        }
+        follow_recovery(cluster, memory, reader, writer, plan).await
     }
 
     async fn prepare(
@@ -214,36 +253,34 @@ impl Executor for PodTurn<'_> {
         seen: &PodObservation,
         step: &Step,
     ) -> Result<Option<Outcome>, PodsError> {
+        let PodExecutor { cluster, memory, reader, writer } = &mut *self.pods;
         let plan = self.input.plan(seen, step);
-        let has_new_slot = self.pods.update_upgrade_slot(plan);
+        let has_new_slot = memory.upgrade_slot.update(cluster, plan);
         if has_new_slot || self.input.has_reused_objects {
-            self.owes_status = false;
-            return Ok(
-                (has_new_slot || !self.is_in_charge(seen, step)).then(|| not_now(READ_AGAIN))
-            );
+            let has_work = has_new_slot || !step.is_passive();
+            return Ok(Some(if has_work { not_now(READ_AGAIN) } else { Outcome::Done }));
         }
-        let was_restoring = self.pods.builder().snapshot_origin().is_some();
-        Box::pin(self.pods.do_housekeeping(plan)).await?;
+        let was_restoring = cluster.builder().snapshot_origin().is_some();
+        Box::pin(do_housekeeping(cluster, memory, reader, writer, plan)).await?;
         // Recording the cluster's ID ends a restore and outdates the pod that ran it. A cluster of
         // one member would otherwise be called ready just before that member is restarted.
-        let has_restore_ended = was_restoring && self.pods.builder().snapshot_origin().is_none();
+        let has_restore_ended = was_restoring && cluster.builder().snapshot_origin().is_none();
         if has_restore_ended && *step == Step::Done {
-            self.owes_status = false;
             return Ok(Some(not_now(READ_AGAIN)));
         }
         Ok(None)
     }
 
     fn find_refusal(&self, seen: &PodObservation, step: &Step) -> Option<Outcome> {
-        self.pods.find_refusal(self.input.plan(seen, step))
+        find_refusal(&self.pods.cluster, &self.pods.memory, self.input.plan(seen, step))
     }
 
     async fn observe(&mut self) -> Result<PodObservation, PodsError> {
-        self.owes_status = false;
-        let raw = Arc::new(self.pods.read_raw_observation().await?);
-        let mut observed = self.pods.build_observation(&self.input.wanted, &raw);
-        observed.rollout.refused_pods = self.pods.refused_pods();
-        Ok(PodObservation { observed, raw })
+        let PodExecutor { cluster, memory, reader, .. } = &mut *self.pods;
+        let raw = Arc::new(read_raw_observation(cluster, memory, reader).await?);
+        let mut observed = build_observation(cluster, memory, &self.input.wanted, &raw);
+        observed.rollout.refused_pods = refused_pods(memory);
+        Ok(PodObservation { observed, raw, has_backup_job: true })
     }
 
     async fn record(
@@ -251,8 +288,8 @@ impl Executor for PodTurn<'_> {
         seen: &PodObservation,
         step: &Step,
     ) -> Result<Option<Outcome>, PodsError> {
-        self.owes_status = false;
-        self.pods.record_step(self.input.plan(seen, step)).await
+        let PodExecutor { cluster, memory, writer, .. } = &mut *self.pods;
+        record_step(cluster, memory, writer, self.input.plan(seen, step)).await
     }
 
     async fn change_nodes(
@@ -260,12 +297,12 @@ impl Executor for PodTurn<'_> {
         seen: &PodObservation,
         step: &Step,
     ) -> Result<Outcome, PodsError> {
-        self.pods.change_nodes(self.input.plan(seen, step)).await
+        let PodExecutor { cluster, memory, reader, writer } = &mut *self.pods;
+        change_nodes(cluster, memory, reader, writer, self.input.plan(seen, step)).await
     }
 
-    fn is_in_charge(&self, seen: &PodObservation, step: &Step) -> bool {
-        !self.input.has_reused_objects
-            || *step == Step::Done && seen.observed.rollout.canaries.is_empty()
+    fn is_in_charge(&self, _: &PodObservation, step: &Step) -> bool {
+        !self.input.has_reused_objects || step.is_passive()
     }
 
     async fn record_verdict(
@@ -273,35 +310,50 @@ impl Executor for PodTurn<'_> {
         _: &PodObservation,
         verdict: RolloutRecord,
     ) -> Result<(), PodsError> {
+        let PodExecutor { cluster, memory, writer, .. } = &mut *self.pods;
         // Two operators would overwrite each other's verdicts.
-        if self.pods.problems.other_operator.is_none() {
-            let status = ClusterStatus { rollout: Some(verdict), ..self.pods.status().clone() };
-            self.pods.write_status(status).await?;
+        if memory.problems.other_operator.is_none() {
+            let status = ClusterStatus { rollout: Some(verdict), ..cluster.status().clone() };
+            if self.input.has_reused_objects {
+                memory.cache.has_unrecorded_verdict = status != *cluster.status();
+            } else {
+                writer.write_status(cluster, status).await?;
+            }
         }
         Ok(())
     }
 
     fn recorded_security(&self) -> Result<SecurityProgress, PodsError> {
+        let PodExecutor { cluster, memory, .. } = &*self.pods;
         Ok(SecurityProgress {
-            tls: self.pods.tls.status.clone().unwrap_or_default(),
-            is_held_for_auth: self.pods.tls.is_held_for_auth,
-            auth: self.pods.status().auth.clone(),
+            tls: cluster.tls_status.clone().unwrap_or_default(),
+            is_held_for_auth: memory.tls.is_held_for_auth,
+            auth: cluster.status().auth.clone(),
         })
     }
 
     async fn read_passwords(&self, auth: &AuthSpec) -> Option<Passwords> {
-        self.pods.read_passwords_if_due(auth).await
+        let PodExecutor { cluster, memory, reader, .. } = &*self.pods;
+        // While the cluster waits or the users are blocked, the Secrets are polled by fresh turns only.
+        let status = cluster.status();
+        let is_idle = status.phase == Some(Phase::Ready)
+            && status.auth.as_ref().is_some_and(|it| it.phase == AuthPhase::Applied);
+        if self.input.has_reused_objects && !is_idle {
+            return None;
+        }
+        read_passwords_if_due(cluster, &memory.auth, reader, auth).await
     }
 
     fn tls_goal(&self) -> TlsStage {
-        self.pods.tls_goal()
+        self.pods.cluster.tls_goal()
     }
 
     fn can_move_tls(&self, seen: &PodObservation) -> bool {
         // With the update strategy `OnDelete`, the planner is done while pods are outdated.
-        let mut places = self.pods.status().places.iter();
-        places.all(|(node, it)| !self.pods.is_pod_outdated(self.wanted(), node, it, &seen.raw))
-            && self.pods.tls.certificates.allow(&self.tls_goal())
+        let mut places = self.pods.cluster.status().places.iter();
+        places.all(|(node, it)| {
+            !is_pod_outdated(&self.pods.cluster, self.wanted(), node, it, &seen.raw)
+        }) && self.pods.memory.tls.certificates.allow(&self.tls_goal())
             && !self.spec().is_hibernated()
     }
 
@@ -309,48 +361,64 @@ impl Executor for PodTurn<'_> {
         &mut self,
         _: &PodObservation,
         progress: SecurityProgress,
-    ) -> Result<(), PodsError> {
-        self.pods.tls.is_held_for_auth = progress.is_held_for_auth;
-        let tls = self.pods.tls.status.as_ref().map(|_| self.pods.with_tls_report(progress.tls));
+    ) -> Result<Option<Outcome>, PodsError> {
+        let PodExecutor { cluster, memory, writer, .. } = &mut *self.pods;
+        memory.tls.is_held_for_auth = progress.is_held_for_auth;
+        let tls = cluster
+            .tls_status
+            .as_ref()
+            .map(|_| with_tls_report(cluster, &memory.tls, progress.tls));
         let status =
-            ClusterStatus { tls: tls.clone(), auth: progress.auth, ..self.pods.status().clone() };
-        // Without this progress, the status would call the cluster ready too early.
-        let owes_status = std::mem::take(&mut self.owes_status);
-        if self.pods.write_status(status).await?.is_none() {
-            (self.pods.tls.status, self.owes_status) = (tls, owes_status);
+            ClusterStatus { tls: tls.clone(), auth: progress.auth, ..cluster.status().clone() };
+        let refusal = writer.write_status(cluster, status).await?;
+        if refusal.is_none() {
+            cluster.tls_status = tls;
         }
-        Ok(())
+        Ok(refusal)
     }
 
     async fn run_backup_job(&mut self, seen: &PodObservation) -> Result<(), PodsError> {
+        let PodExecutor { cluster, memory, reader, writer } = &mut *self.pods;
         if !self.input.has_reused_objects {
-            self.pods.reconcile_backup_job(&seen.raw).await;
+            reconcile_backup_job(cluster, memory, reader, writer, &seen.raw).await;
         }
         Ok(())
     }
 
-    async fn prune(&mut self, seen: &PodObservation) -> Result<(), PodsError> {
+    async fn prune(
+        &mut self,
+        seen: &PodObservation,
+        status_write: StatusWrite,
+    ) -> Result<(), PodsError> {
+        let PodExecutor { cluster, memory, reader, writer } = &mut *self.pods;
         // The status is written first, so that it never names a volume that is deleted.
         let plan = self.input.plan(seen, &Step::Done);
-        if !self.owes_status || self.pods.record_intent(plan, |_| ()).await?.is_some() {
+        if !self.input.writes_status(status_write)
+            || record_intent(cluster, memory, writer, plan, |_| ()).await?.is_some()
+        {
             return Ok(());
         }
-        self.pods.prune_configs_and_volumes(&seen.raw).await?;
-        self.pods.complete_pod_metadata(&seen.raw).await
+        prune_configs_and_volumes(cluster, &mut memory.cache, reader, writer, &seen.raw).await?;
+        complete_pod_metadata(cluster, &mut memory.problems, reader, writer, &seen.raw).await
     }
 
-    fn services(&self, _: &PodObservation) -> ServiceStatus {
-        self.pods.services()
+    fn facts(&self, seen: &PodObservation) -> Facts {
+        facts(&self.pods.cluster, &self.pods.memory, &seen.raw)
     }
 
     async fn publish(
         &mut self,
         seen: PodObservation,
         turn: &Turn,
+        status_write: StatusWrite,
         failure: Option<PodsError>,
     ) -> Result<(), PodsError> {
-        if !self.pods.is_short_wait(&turn.seen, &turn.step) && self.owes_status {
-            self.pods.record_intent(self.input.plan(&seen, &turn.report.step), |_| ()).await?;
+        let PodExecutor { cluster, memory, writer, .. } = &mut *self.pods;
+        if !is_short_wait(cluster, &mut memory.times, &turn.seen, &turn.step)
+            && self.input.writes_status(status_write)
+        {
+            let plan = self.input.plan(&seen, &turn.report.step);
+            record_intent(cluster, memory, writer, plan, |_| ()).await?;
         }
         match failure {
             // A failed turn is reported and followed by a backoff, which must not delay a repair.

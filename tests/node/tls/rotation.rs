@@ -68,16 +68,16 @@ fn peer(bundles: &Bundles) -> &str {
 #[test]
 fn certificates_are_renewed_in_time_also_while_a_node_is_silent() {
     let first = on_day(0, &Bundles::default(), None);
-    assert_eq!(first.bundles.next_expiry().unwrap().0, day(90));
+    assert_eq!(first.bundles.next_expiry().unwrap().at, day(90));
     assert_eq!(on_day(59, &first.bundles, None).bundles, first.bundles);
     // On the last of these days the CA is due as well.
     for (number, cas) in [(60, 1), (500, 1), (2920, 2)] {
         let renewed = on_day(number, &first.bundles, None).bundles;
-        assert_eq!(renewed.next_expiry().unwrap().0, day(number + 90));
+        assert_eq!(renewed.next_expiry().unwrap().at, day(number + 90));
         assert_ne!(peer(&renewed), peer(&first.bundles));
         assert_eq!(renewed.ca_fingerprints().len(), cas);
         // If the clock was wrong on that day, correcting it is enough.
-        assert_eq!(on_day(1, &renewed, None).bundles.next_expiry().unwrap().0, day(91));
+        assert_eq!(on_day(1, &renewed, None).bundles.next_expiry().unwrap().at, day(91));
     }
 }
 

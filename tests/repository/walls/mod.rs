@@ -1,5 +1,5 @@
 //! Checks the walls that manifests cannot express: which modules of one crate may import each other,
-//! which are pure, where a dependency may be named, and who may read the clock.
+//! which are pure, where a dependency may be named, and who may read the clock or take a turn.
 //!
 //! The checker reads the source as text, so it also sees what is compiled out; `source.rs` says what
 //! it understands of Rust. `engine/raft` stands for the module `raft` of the crate `quorate-engine`.
@@ -18,6 +18,22 @@ const APART: &[(&str, &[&str])] = &[
     ("quorate/local", &["quorate/cli", "quorate/operator"]),
     ("quorate/hosts", &["quorate/cli", "quorate/operator"]),
     ("quorate/operator", &["quorate/cli", "quorate/local", "quorate/hosts"]),
+    ("quorate/operator/write", &["quorate/operator/pods"]),
+    ("quorate/operator/read", &["quorate/operator/pods", "quorate/operator/write"]),
+    ("quorate/operator/cluster", OPERATOR_EFFECTS),
+    ("quorate/operator/decide", OPERATOR_EFFECTS),
+    ("quorate/operator/objects", OPERATOR_EFFECTS),
+    ("quorate/operator/resource", OPERATOR_EFFECTS),
+    ("quorate/operator/status", OPERATOR_EFFECTS),
+];
+
+/// What the pure parts of the operator may not import. They may take the facts that `read` yields.
+const OPERATOR_EFFECTS: &[&str] = &[
+    "io/clock",
+    "quorate/operator/pods",
+    "quorate/operator/read/Reader",
+    "quorate/operator/read/random",
+    "quorate/operator/write",
 ];
 
 /// Folders in which no module may import another one.
@@ -37,6 +53,9 @@ const CRATES: &[(&str, &[&str])] = &[
     ("sled", &["engine/checkpoint"]),
 ];
 
+/// Modules, and functions that they may not name, however they are imported or called.
+const NOT_CALLED: &[(&str, &[&str])] = &[("quorate/cli", &["take_turn"])];
+
 /// Modules that may name but a few others of ours, and not some crates.
 const NARROW: &[(&str, &[&str], &[&str])] = &[(
     "engine/watch",
@@ -46,6 +65,20 @@ const NARROW: &[(&str, &[&str], &[&str])] = &[(
 
 /// Modules that are functions of their arguments.
 const PURE: &[&str] = &["types", "cluster", "plan", "engine/apply", "engine/mvcc"];
+
+/// The same, of which some arguments are Kubernetes objects.
+const PURE_ON_OBJECTS: &[&str] = &[
+    "quorate/operator/cluster",
+    "quorate/operator/controller/schedule",
+    "quorate/operator/decide",
+    "quorate/operator/objects",
+    "quorate/operator/read/interpret",
+    "quorate/operator/resource",
+    "quorate/operator/status",
+];
+
+/// The types of those objects, without a way to the API server.
+const OBJECT_TYPES: &[&str] = &["k8s_openapi", "kube::Resource", "kube::ResourceExt", "kube::core"];
 
 /// What a pure module may not name.
 const IMPURE: &[&str] = &[
@@ -98,16 +131,19 @@ fn the_walls_stand() {
         for file in rust_files(&src) {
             let name = format!("{name}/{}", file.strip_prefix(&src).expect("under src").display());
             faults.extend(check(&name, &fs::read_to_string(file).expect("readable source")));
-            names.push(name);
+            names.push(module(&name).join("/"));
         }
     }
     assert!(faults.is_empty(), "\n{}", faults.join("\n"));
-    for module in PURE.iter().chain(INDEPENDENT).chain(APART.iter().map(|it| &it.0)) {
+    for module in
+        PURE.iter().chain(PURE_ON_OBJECTS).chain(INDEPENDENT).chain(APART.iter().map(|it| &it.0))
+    {
         assert!(names.iter().any(|it| is_in(it, module, "/")), "there is no `{module}`");
     }
 }
 
 const NOT_CLI: &str = "1: `quorate/local` may not import `quorate/cli`";
+const NO_TURN: &str = "1: `quorate/cli` may not name `take_turn`";
 
 /// Faults the checker must find: the file, its text, and the faults.
 const SEEDED: &[(&str, &str, &[&str])] = &[
@@ -132,6 +168,9 @@ const SEEDED: &[(&str, &str, &[&str])] = &[
     ("quorate/cli/up.rs", "use ::k8s_openapi as k;", &["1: `k8s_openapi` may not be named here"]),
     ("node/store.rs", "extern crate sled;", &["1: `sled` may not be named here"]),
     ("client/mod.rs", "fn f() -> anyhow::Result<()> {}", &["1: `anyhow` may not be named here"]),
+    // The loop is outside of the commands.
+    ("quorate/cli/up.rs", "use quorate_reconcile::{Turn, take_turn as t};", &[NO_TURN]),
+    ("quorate/cli/ui/mod.rs", "fn f() { executor.take_turn(&input) }", &[NO_TURN]),
     // Purity.
     (
         "cluster/render/x.rs",
@@ -159,6 +198,28 @@ const SEEDED: &[(&str, &str, &[&str])] = &[
         "engine/apply/state.rs",
         "use std::collections::HashMap; use tracing::info;",
         &["1: is pure and names `std::collections::HashMap`", "1: is pure and names `tracing`"],
+    ),
+    // The operator reads, decides and writes in separate places.
+    (
+        "quorate/operator/decide/x.rs",
+        "use kube::{Api, ResourceExt};",
+        &["1: is pure and names `kube`"],
+    ),
+    ("quorate/operator/status/x.rs", "async fn f() {}", &["1: is pure and names `async`"]),
+    (
+        "quorate/operator/objects/x.rs",
+        "use quorate_io::clock::Clock;",
+        &["1: `quorate/operator/objects` may not import `io/clock`"],
+    ),
+    (
+        "quorate/operator/decide/x.rs",
+        "use crate::operator::read::{Reader, interpret};",
+        &["1: `quorate/operator/decide` may not import `quorate/operator/read/Reader`"],
+    ),
+    (
+        "quorate/operator/read/x.rs",
+        "use crate::operator::write::Writer;",
+        &["1: `quorate/operator/read` may not import `quorate/operator/write`"],
     ),
     // What has to stay narrow.
     (
@@ -221,8 +282,10 @@ const FINE: &[(&str, &str)] = &[
     ),
     ("plan/rules/join.rs", "use super::join::f; use crate::{RuleOutcome, retry::f};"),
     ("plan/mod.rs", "use rules::{join, repair}; use self::rules::update::f;"),
-    ("quorate/operator/pods/apply.rs", "use kube::Api; use crate::plan::Step;"),
+    ("quorate/operator/write/api.rs", "use kube::Api; use crate::plan::Step;"),
+    ("quorate/operator/decide/x.rs", "use k8s_openapi::api::Pod; use kube::ResourceExt;"),
     ("quorate/operator/crd.rs", "use k8s_openapi::x; async fn f() { println!() }"),
+    ("quorate/local/run/machine.rs", "use quorate_reconcile::take_turn;"),
     ("io/clock.rs", "use crate::cluster::Timestamp; fn f() { SystemTime::now(); }"),
 ];
 
@@ -241,7 +304,9 @@ fn the_checker_finds_every_seeded_fault_and_no_other() {
 fn check(file: &str, text: &str) -> Vec<String> {
     let home = module(file);
     let words = source::words(text);
-    let is_pure = PURE.iter().any(|pure| is_in(&home.join("/"), pure, "/"));
+    let is_one_of = |modules: &[&str]| modules.iter().any(|it| is_in(&home.join("/"), it, "/"));
+    let takes_objects = is_one_of(PURE_ON_OBJECTS);
+    let is_pure = takes_objects || is_one_of(PURE);
     let mut faults = Vec::new();
 
     for Named { line, path } in source::paths(text, &home) {
@@ -269,7 +334,8 @@ fn check(file: &str, text: &str) -> Vec<String> {
                         faults.push((line, format!("`{name}` may not be named here")));
                     }
                 }
-                for name in IMPURE.iter().filter(|_| is_pure) {
+                let is_type = takes_objects && OBJECT_TYPES.iter().any(|it| is_in(&path, it, "::"));
+                for name in IMPURE.iter().filter(|_| is_pure && !is_type) {
                     if is_in(&path, name, "::") {
                         faults.push((line, format!("is pure and names `{name}`")));
                     }
@@ -286,6 +352,11 @@ fn check(file: &str, text: &str) -> Vec<String> {
                 || (word == "elapsed" && at(1) == "." && next(1) == "(" && next(2) == ")");
         if reads_time && file != CLOCK {
             faults.push((*line, "reads the time: take it from clock.rs".to_owned()));
+        }
+        for (module, functions) in NOT_CALLED {
+            if is_in(&home.join("/"), module, "/") && functions.contains(&word.as_str()) {
+                faults.push((*line, format!("`{module}` may not name `{word}`")));
+            }
         }
         if word == "path" && at(1) == "[" && at(2) == "#" {
             faults.push((*line, "`#[path]` goes round the walls".to_owned()));

@@ -330,6 +330,15 @@ fn check_remediation(remediation: &RemediationSpec) -> CheckResult {
     Ok(())
 }
 
+/// The settings that have a field of their own in `spec.options`.
+const SETTINGS_WITH_FIELDS: [(&str, &str); 5] = [
+    ("heartbeat-interval", "heartbeatIntervalMs"),
+    ("election-timeout", "electionTimeoutMs"),
+    ("snapshot-count", "snapshotCount"),
+    ("quota-backend-bytes", "quotaBackendBytes"),
+    ("max-request-bytes", "maxRequestBytes"),
+];
+
 fn check_setting(name: &str, value: &str) -> CheckResult {
     let path = format!("spec.options.settings.{name}");
     let refuse = |what: String, fix: &str| Err(SpecError::at(&*path, what, fix));
@@ -339,12 +348,11 @@ fn check_setting(name: &str, value: &str) -> CheckResult {
         return refuse("a setting goes by its flag name".to_owned(), &format!("write {bare}"));
     }
     if let Some((_, instead)) = find_reserved_setting(name) {
-        let what = if instead.starts_with("write spec.options") {
-            format!("{name} has a field of its own")
-        } else {
-            format!("{name} is set by Quorate itself")
-        };
-        return refuse(what, instead);
+        return refuse(format!("{name} is set by Quorate itself"), instead);
+    }
+    if let Some((_, field)) = SETTINGS_WITH_FIELDS.iter().find(|it| it.0 == name) {
+        let fix = format!("write spec.options.{field}");
+        return refuse(format!("{name} has a field of its own"), &fix);
     }
     match canonical_value(name, value) {
         Err(SettingError::Unknown { similar_name, .. }) => {
@@ -370,8 +378,8 @@ fn check_setting(name: &str, value: &str) -> CheckResult {
     }
 }
 
-/// The settings that Quorate sets itself or that have a field of their own, and what to write
-/// instead. A name that ends with a dash stands for all settings that begin with it.
+/// The settings that Quorate sets itself, and what to write instead. A name that ends with a
+/// dash stands for all settings that begin with it.
 const RESERVED_SETTINGS: &[(&str, &str)] = &[
     ("name", "name the node under spec.nodes"),
     ("data-dir", "leave it out; it follows from --home or --data-root"),
@@ -393,22 +401,18 @@ const RESERVED_SETTINGS: &[(&str, &str)] = &[
     ("log-format", "leave it out; Quorate reads the engine's log"),
     ("log-package-levels", "leave it out; Quorate reads the engine's log"),
     ("enable-log-rotation", "leave it out; Quorate reads the engine's log"),
-    ("heartbeat-interval", "write spec.options.heartbeatIntervalMs"),
-    ("election-timeout", "write spec.options.electionTimeoutMs"),
-    ("snapshot-count", "write spec.options.snapshotCount"),
-    ("quota-backend-bytes", "write spec.options.quotaBackendBytes"),
-    ("max-request-bytes", "write spec.options.maxRequestBytes"),
 ];
 
 /// The settings that a spec must not have under `spec.options.settings`. A name that ends with a
 /// dash stands for all settings that begin with it.
 pub fn reserved_settings() -> impl Iterator<Item = &'static str> {
-    RESERVED_SETTINGS.iter().map(|(name, _)| *name)
+    RESERVED_SETTINGS.iter().chain(&SETTINGS_WITH_FIELDS).map(|(name, _)| *name)
 }
 
 /// Whether a spec must not have this setting under `spec.options.settings`.
 pub fn is_reserved_setting(name: &str) -> bool {
-    find_reserved_setting(name).is_some() || is_tls_setting(name)
+    let has_field = SETTINGS_WITH_FIELDS.iter().any(|it| it.0 == name);
+    has_field || find_reserved_setting(name).is_some() || is_tls_setting(name)
 }
 
 /// Whether this is one of the settings that `spec.tls` decides.

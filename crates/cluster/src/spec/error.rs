@@ -4,6 +4,7 @@ use std::fmt::{self, Write as _};
 
 use super::read::find_cluster;
 use crate::yaml::{line_of, parse_path};
+use crate::{Fault, FixedBy};
 
 /// Why a spec was refused. `Display` gives one line with the file, the line, the field, what is
 /// wrong and what to write instead.
@@ -45,6 +46,13 @@ impl SpecError {
     ) -> SpecError {
         let (path, what, fix) = (path.into(), what.into(), fix.into());
         SpecError { file: String::new(), line: None, path, what, fix }
+    }
+}
+
+impl From<&SpecError> for Fault {
+    fn from(error: &SpecError) -> Fault {
+        let cause = format!("{}{}", Location(error), OneLine(&error.what));
+        Fault::new(cause, OneLine(&error.fix).to_string()).fixed_by(FixedBy::EditingSpec)
     }
 }
 

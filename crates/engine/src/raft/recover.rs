@@ -66,8 +66,7 @@ pub async fn copy_for_new_cluster(from: &Path, to: &Path, cluster: ClusterId) ->
         append(&new, entries).await?;
     }
 
-    let own_info = own_info
-        .ok_or_else(|| io::Error::other("its member was removed, or had not finished joining"))?;
+    let own_info = own_info.ok_or_else(|| io::Error::other(quorate_types::NotAMember))?;
     let alone = Membership::new(vec![BTreeSet::from([own])], BTreeMap::from([(own, own_info)]));
     let last = new.bounds().last.unwrap_or_default();
     let voted = found.vote.map(codec::decode_vote).transpose()?;

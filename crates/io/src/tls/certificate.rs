@@ -103,7 +103,17 @@ pub(super) struct CertificateFields {
     pub(super) unhandled_extension: Option<Vec<u8>>,
 }
 
+/// The longest time before its expiry in which a certificate is reported.
+const MAX_EXPIRY_NOTICE: Duration = Duration::from_hours(21 * 24);
+
 impl CertificateFields {
+    /// From when on the expiry is reported: for the last quarter of the lifetime, because issuers
+    /// such as cert-manager renew when a third is left.
+    pub(super) fn renew_by(&self) -> Duration {
+        let lifetime = self.not_after.saturating_sub(self.not_before);
+        self.not_after.saturating_sub(MAX_EXPIRY_NOTICE.min(lifetime / 4))
+    }
+
     pub(super) fn parse(bytes: &[u8]) -> der::Result<CertificateFields> {
         let Certificate { body, algorithm, signature } = Certificate::from_der(bytes)?;
         let signed = SignedData::new(body.to_der()?, algorithm, signature)?;

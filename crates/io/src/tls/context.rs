@@ -26,9 +26,6 @@ use crate::clock::{Clock, Moment};
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// How often the expiry of the certificates is checked.
 const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_hours(1);
-/// A warning is logged for a certificate in the last tenth of its lifetime, but at most this long
-/// before it expires.
-const MAX_EXPIRY_NOTICE: Duration = Duration::from_hours(21 * 24);
 /// How many handshakes begin before other tasks run. Each takes up to several milliseconds for its
 /// signature, on the thread that also sends raft's heartbeats.
 const HANDSHAKES_PER_ROUND: usize = 4;
@@ -304,10 +301,8 @@ impl FileWatcher {
 }
 
 fn describe_near_expiry(certificate: &CertificateFields, now: Duration) -> Option<String> {
-    let lifetime = certificate.not_after.saturating_sub(certificate.not_before);
-    let left = certificate.not_after.saturating_sub(now);
-    let verb = if left.is_zero() { "expired" } else { "expires" };
-    (left <= MAX_EXPIRY_NOTICE.min(lifetime / 10))
+    let verb = if now >= certificate.not_after { "expired" } else { "expires" };
+    (now >= certificate.renew_by())
         .then(|| format!("{verb} at {}", format_time(certificate.not_after.as_secs())))
 }
 

@@ -64,6 +64,16 @@ impl CaFile {
     }
 }
 
+/// The DNS names and IP addresses of the first certificate in a file.
+///
+/// # Errors
+///
+/// As [`CaFile::read`].
+pub fn read_hosts(file: &TlsFile) -> Result<Vec<String>, TlsError> {
+    let chain = parse_all(&files::read_certificates(file)?);
+    Ok(chain.first().map(CertificateFields::hosts).unwrap_or_default())
+}
+
 /// Logs which of the trusted certificates cannot sign others.
 pub(super) fn log_ca_warnings(cas: &[CertificateFields], now: Duration) {
     for warning in ca_warnings(cas, now).iter().filter(|it| failure::is_new_warning(it)) {

@@ -17,6 +17,7 @@ mod job;
 mod options;
 mod protection;
 mod relay;
+mod relay_names;
 mod source;
 mod status;
 mod switch;

@@ -28,6 +28,10 @@ pub(crate) struct StandbyOptions {
     pub(super) has_certificate_users: bool,
     pub(super) ports: OwnPorts,
     pub(super) allows_weaker_protection: bool,
+    /// The certificate of this member's client port.
+    pub(super) own_certificate: Option<TlsFile>,
+    /// The URLs that this member advertises to clients.
+    pub(super) own_urls: Vec<String>,
 }
 
 /// The content of each of [`FILES`] that exists.
@@ -68,6 +72,9 @@ impl StandbyOptions {
             compare_schedule: Schedule::parse(schedule, Timestamp(0)).map_err(invalid)?,
             has_certificate_users: get("client-cert-auth") == Some("true"),
             ports: OwnPorts::of(config),
+            own_certificate: get("cert-file")
+                .map(|path| TlsFile { setting: "cert-file", path: path.into() }),
+            own_urls: config.advertise_client_urls.clone(),
             allows_weaker_protection: get("standby-allow-weaker-protection") == Some("true"),
         }))
     }
@@ -91,6 +98,22 @@ impl StandbyOptions {
         Ok(Client::with_tls(CALL_TIMEOUT, Tls::load(settings)?))
     }
 
+    /// A client without a password that verifies the source under another name than that of its URL.
+    pub(super) fn new_client_for_name(&self, name: &str) -> Result<Client> {
+        Ok(Client::with_tls(CALL_TIMEOUT, self.load_tls(Some(name.to_owned()))?))
+    }
+
+    fn load_tls(&self, server_name: Option<String>) -> Result<Tls> {
+        let [ca, certificate, key, ..] = self.files();
+        let pair = certificate.zip(key).map(|(certificate, key)| KeyPairFiles { certificate, key });
+        Ok(Tls::load(TlsSettings {
+            client_pairs: pair.into_iter().collect(),
+            ca_files: ca.into_iter().collect(),
+            server_name,
+            ..TlsSettings::default()
+        })?)
+    }
+
     pub(super) fn read_credentials(&self) -> Result<CredentialFiles> {
         let mut read = CredentialFiles::default();
         for (content, file) in read.0.iter_mut().zip(self.files()) {
@@ -110,22 +133,13 @@ impl StandbyOptions {
         &self,
         CredentialFiles([.., user, password]): &CredentialFiles,
     ) -> Result<Client> {
-        let [ca, certificate, key, ..] = self.files();
+        let [_, certificate, key, ..] = self.files();
         if certificate.is_some() != key.is_some() || user.is_some() && password.is_none() {
             return fail(
                 "the credentials of spec.standby are incomplete; tls.crt needs tls.key, and username needs password",
             );
         }
-        let client_pairs = certificate
-            .zip(key)
-            .map(|(certificate, key)| KeyPairFiles { certificate, key })
-            .into_iter()
-            .collect();
-        let tls = Tls::load(TlsSettings {
-            client_pairs,
-            ca_files: ca.into_iter().collect(),
-            ..TlsSettings::default()
-        })?;
+        let tls = self.load_tls(None)?;
         let text = |bytes| {
             let text = str::from_utf8(bytes)
                 .map(|it| it.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']));

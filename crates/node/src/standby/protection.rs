@@ -9,6 +9,7 @@ use quorate_client::ClientError;
 use quorate_cluster::render::NodeConfig;
 use quorate_cluster::standby::CertificateCheck;
 use quorate_cluster::tls::with_scheme;
+use quorate_cluster::{Fault, FixedBy};
 use quorate_engine::apply::moves::MoveState;
 use tokio::time::sleep;
 
@@ -21,6 +22,8 @@ use crate::listen_urls;
 const OPEN_INTERVAL: Duration = Duration::from_secs(10);
 /// The same for one that does, and that logs each connection which it refuses.
 const CLOSED_INTERVAL: Duration = Duration::from_mins(10);
+/// The longest pause while relayed clients cannot verify the source, so that a repair is noticed.
+const NAMES_INTERVAL: Duration = Duration::from_mins(1);
 /// A refusal can look like a broken connection, so a single one proves nothing.
 const ATTEMPTS: usize = 2;
 
@@ -148,6 +151,9 @@ impl Standby {
                     pause =
                         if found.requires_certificates { CLOSED_INTERVAL } else { OPEN_INTERVAL };
                     self.update_treatment();
+                    if source.compare_names(&member).await.is_some() {
+                        pause = pause.min(NAMES_INTERVAL);
+                    }
                 }
             }
             sleep(pause).await;
@@ -155,7 +161,7 @@ impl Standby {
     }
 
     /// What a stranger can do here and not at the source, and how to end that.
-    pub(super) fn describe_exposure(&self, state: &MoveState) -> Option<String> {
+    pub(super) fn describe_exposure(&self, state: &MoveState) -> Option<Fault> {
         let is_paired = state.pairing.source != 0 && !state.is_handed_over;
         let source = self.source.as_ref().filter(|_| is_paired)?;
         let what = match (source.find_gap()?, source.options.ports.clients) {
@@ -172,7 +178,7 @@ impl Standby {
                 "the source requires client certificates, and this cluster refuses clients without one only until its promotion"
             }
         };
-        Some(format!("{what}; {FIX}"))
+        Some(Fault::new(what, FIX).fixed_by(FixedBy::EditingSpec))
     }
 }
 

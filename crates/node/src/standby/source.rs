@@ -8,7 +8,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use quorate_client::{Client, ClientError, Status};
-use quorate_cluster::ClusterId;
+use quorate_cluster::{ClusterId, Fault};
 use quorate_engine::raft::RaftNode;
 use quorate_engine::replica::Replica;
 
@@ -28,6 +28,8 @@ pub(super) struct Source {
     relayed_count: AtomicUsize,
     /// `None` until this process has examined the source.
     pub(super) protection: Mutex<Option<Protection>>,
+    /// Set if the last comparison has found no name that relayed clients could dial.
+    pub(super) name_fault: Mutex<Option<Fault>>,
     /// Whether the source is called with a certificate, and so probably requires one.
     pub(super) presumes_certificates: bool,
 }
@@ -102,6 +104,7 @@ impl Source {
             presumes_certificates: options.has_certificate()
                 && options.endpoints.iter().any(|it| is_https(it)),
             protection: Mutex::default(),
+            name_fault: Mutex::default(),
             options,
             client: Mutex::default(),
             answers: Mutex::default(),

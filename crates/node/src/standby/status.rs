@@ -2,7 +2,7 @@
 
 use quorate_cluster::moves::{HashComparison, MovePhase, MoveStatus};
 use quorate_cluster::time::format_time;
-use quorate_cluster::{ClusterId, Timestamp};
+use quorate_cluster::{ClusterId, Fault, FixedBy, Timestamp};
 use quorate_engine::apply::moves::{MoveState, Phase};
 use quorate_engine::replica::Replica;
 use quorate_io::clock::Clock;
@@ -10,11 +10,21 @@ use quorate_io::clock::Clock;
 use super::job::{Activity, Progress};
 use super::{Standby, TICK};
 
-pub(super) const HASHES_DIFFER: &str = "the hashes of the standby and its source differ; check the source with `etcdctl endpoint hashkv --cluster`, and if its members agree, create the standby again";
-pub(super) const NO_SOURCE: &str = "spec.standby was removed before a promotion, so all clients are refused; put it back, or run `quorate promote --force`";
-/// The status travels in a header.
-const MAX_PROBLEM_CHARS: usize = 1500;
+/// The status travels in a header, and has each cause twice.
+const MAX_CAUSE_CHARS: usize = 600;
 const MAX_HEALTHY_LAG_MILLIS: u64 = 60_000;
+
+pub(super) fn hashes_differ() -> Fault {
+    Fault::new(
+        "the hashes of the standby and its source differ",
+        "check the source with `etcdctl endpoint hashkv --cluster`, and if its members agree, create the standby again",
+    )
+}
+
+pub(super) fn no_source() -> Fault {
+    let cause = "spec.standby was removed before a promotion, so all clients are refused";
+    Fault::new(cause, "put it back, or force the promotion").fixed_by(FixedBy::ForcingPromotion)
+}
 
 impl Standby {
     pub(super) fn report(&self) -> Option<MoveStatus> {
@@ -40,13 +50,17 @@ impl Standby {
         });
         let lags = || {
             (lag_millis? > MAX_HEALTHY_LAG_MILLIS && phase == MovePhase::Following).then(|| {
-                "it lags by more than a minute; check the network and the load of both clusters"
-                    .to_owned()
+                let fix = "check the network and the load of both clusters";
+                Fault::new("it lags by more than a minute", fix)
             })
         };
-        let problem = self.find_problem(&state, phase, progress.as_deref()).or_else(lags);
-        let problem = problem.into_iter().chain(self.describe_exposure(&state));
-        let problem = problem.reduce(|first, exposure| format!("{first}. Also, {exposure}"));
+        let first = self.find_problem(&state, phase, progress.as_deref()).or_else(lags);
+        let faults = [first, self.describe_exposure(&state), self.find_relay_fault(&state)];
+        let shorten =
+            |it: Fault| Fault { cause: it.cause.chars().take(MAX_CAUSE_CHARS).collect(), ..it };
+        let faults: Vec<_> = faults.into_iter().flatten().map(shorten).collect();
+        let problem =
+            faults.iter().map(Fault::to_string).reduce(|all, it| format!("{all}. Also, {it}"));
         let source = self.source.as_ref().filter(|_| state.is_standby());
         Some(MoveStatus {
             phase,
@@ -55,7 +69,8 @@ impl Standby {
             relays: self.relays() && state.is_standby(),
             lacks_source: self.relays() && source.is_some_and(|it| it.best_member().is_none()),
             source_requires_certificates: source.is_some_and(|it| it.requires_certificates()),
-            problem: problem.map(|it| it.chars().take(MAX_PROBLEM_CHARS).collect()),
+            problem,
+            faults,
             complete_until: complete_until.map(format_time),
             lag_millis,
             source_streams: progress
@@ -76,28 +91,62 @@ impl Standby {
         state: &MoveState,
         phase: MovePhase,
         progress: Option<&Progress>,
-    ) -> Option<String> {
+    ) -> Option<Fault> {
         // An election in the source is no problem of the standby.
         let mut lasting = progress
             .iter()
             .flat_map(|it| &it.failures)
             .filter(|(_, it)| Clock.monotonic().since(it.0) >= 3 * TICK);
+        let edit = |cause: &str, fix: &str| Fault::new(cause, fix).fixed_by(FixedBy::EditingSpec);
         Some(match (phase, &state.divergence) {
-            (MovePhase::HandedOver, _) => "all clients are refused; stop this cluster and start etcd, or see `quorate hand-over --help`".to_owned(),
-            (MovePhase::Ignored, _) => "the cluster has data of its own, and only a new one can become a standby; remove spec.standby".to_owned(),
-            (MovePhase::Promoted, _) if self.source.is_none() || state.is_source_released || progress?.has_source_stopped => return None,
+            (MovePhase::HandedOver, _) => Fault::new(
+                "all clients are refused",
+                "stop this cluster and start etcd, or take the hand-over back",
+            )
+            .fixed_by(FixedBy::UndoingHandOver),
+            (MovePhase::Ignored, _) => edit(
+                "the cluster has data of its own, and only a new one can become a standby",
+                "remove spec.standby",
+            ),
+            (MovePhase::Promoted, _)
+                if self.source.is_none()
+                    || state.is_source_released
+                    || progress?.has_source_stopped =>
+            {
+                return None;
+            }
             (MovePhase::Promoted, _) => {
-                let failure = lasting.find(|it| *it.0 == Activity::Supervise).map(|(_, it)| format!(" ({})", it.1));
-                format!("the former source still runs{}, and its clients can read stale keys and renew leases; stop it for good, and then remove spec.standby", failure.unwrap_or_default())
+                let failure = lasting
+                    .find(|it| *it.0 == Activity::Supervise)
+                    .map(|(_, it)| format!(" ({})", it.1));
+                let cause = format!(
+                    "the former source still runs{}, and its clients can read stale keys and renew leases",
+                    failure.unwrap_or_default()
+                );
+                edit(&cause, "stop it for good, and then remove spec.standby")
             }
-            (MovePhase::Switching, _) if self.source.is_none() => "spec.standby was removed during a switch, and the source may still be fenced; put it back".to_owned(),
-            (_, Some(evidence)) => format!("the source was restored or bootstrapped again: {evidence}; create the standby again, or keep its data with `quorate promote --force`"),
-            _ if self.source.is_none() => NO_SOURCE.to_owned(),
-            _ if state.comparison.is_some_and(|it| !it.is_equal) => HASHES_DIFFER.to_owned(),
+            (MovePhase::Switching, _) if self.source.is_none() => edit(
+                "spec.standby was removed during a switch, and the source may still be fenced",
+                "put it back",
+            ),
+            (_, Some(evidence)) => {
+                let cause = format!("the source was restored or bootstrapped again: {evidence}");
+                Fault::new(
+                    cause,
+                    "create the standby again, or keep its data by forcing the promotion",
+                )
+                .fixed_by(FixedBy::ForcingPromotion)
+            }
+            _ if self.source.is_none() => no_source(),
+            _ if state.comparison.is_some_and(|it| !it.is_equal) => hashes_differ(),
             _ if progress.is_none() && self.relays() && self.source.as_ref()?.is_unreachable() => {
-                format!("member {} cannot reach the source, so its relayed clients fail; check its network", self.node.member_id())
+                let cause = format!(
+                    "member {} cannot reach the source, so its relayed clients fail",
+                    self.node.member_id()
+                );
+                Fault::new(cause, "check its network")
             }
-            _ => lasting.next()?.1.1.clone(),
+            _ => Fault::without_fix(&lasting.next()?.1.1),
         })
     }
 }

@@ -19,7 +19,7 @@ use tokio::time::{sleep, timeout};
 use super::follow::read_ttls;
 use super::job::{Job, POLL_INTERVAL};
 use super::source::SourceMember;
-use super::status::{HASHES_DIFFER, NO_SOURCE};
+use super::status::{hashes_differ, no_source};
 use super::{Failure, Result, TICK, fail};
 
 /// Clients are held for this long at most before an attempt is aborted.
@@ -81,7 +81,7 @@ impl Job {
         allows_direct_clients: bool,
         allows_other_tls: bool,
     ) -> Result<Checked, Vec<String>> {
-        let source = self.source.as_ref().ok_or_else(|| vec![NO_SOURCE.to_owned()])?;
+        let source = self.source.as_ref().ok_or_else(|| vec![no_source().to_string()])?;
         let answers = source.survey(&self.node).await;
         let mut obstacles: Vec<_> =
             answers.into_iter().filter_map(|it| it.member().err()).collect();
@@ -93,6 +93,9 @@ impl Job {
                 members.first().filter(|_| source.options.relays && !allows_other_tls)
             {
                 obstacles.extend(self.check_own_port(member).await.err());
+                let fault = source.compare_names(member).await;
+                obstacles
+                    .extend(fault.map(|it| Failure(format!("{it}, or add --allow-other-tls"))));
             }
             if !allows_direct_clients {
                 // With the relay, only the switch itself shows whose streams they are.
@@ -166,7 +169,7 @@ impl Job {
         }
         let comparison = self.compare(member).await?;
         if !comparison.is_equal {
-            return fail(HASHES_DIFFER);
+            return fail(hashes_differ().to_string());
         }
         let caught_up =
             timeout(2 * TICK, self.wait_for_revision(member.current_status().await?.revision))

@@ -199,7 +199,7 @@ impl LineKind {
             let ends = fatal.iter().any(|mark| line.contains(mark));
             return if ends { LineKind::Fatal } else { LineKind::Running };
         }
-        if line.starts_with("panic:") || line.starts_with("fatal error:") {
+        if begins_crash(line) {
             LineKind::Fatal
         } else if in_stack_trace || line.starts_with("goroutine ") {
             LineKind::StackTrace
@@ -209,14 +209,23 @@ impl LineKind {
     }
 }
 
+/// Whether Go's runtime begins the report of a crash with this line, such as `SIGBUS: bus error`.
+/// The stacks of all goroutines follow, and after a signal the registers.
+fn begins_crash(line: &str) -> bool {
+    let is_signal = |name: &str| name.bytes().all(|it| it.is_ascii_uppercase());
+    let (head, _) = line.split_once(':').unwrap_or_default();
+    matches!(head, "panic" | "fatal error") || head.strip_prefix("SIG").is_some_and(is_signal)
+}
+
 /// The last error message in a log, for an exit whose reason is unknown.
 pub fn last_message(log_text: &str) -> String {
     let is_reason = |line: &&str| {
         let marks = ["\"level\":\"fatal\"", "\"level\":\"panic\"", "\"level\":\"error\""];
-        let marked = marks.iter().any(|mark| line.contains(mark));
-        marked || line.starts_with("panic:") || line.starts_with("fatal error:")
+        marks.iter().any(|mark| line.contains(mark)) || begins_crash(line)
     };
-    let line = log_text.lines().rev().find(is_reason).or_else(|| log_text.lines().last());
+    let before_stacks = log_text.lines().take_while(|it| !it.starts_with("goroutine "));
+    let last_said = || before_stacks.filter(|it| !it.trim().is_empty()).last();
+    let line = log_text.lines().rev().find(is_reason).or_else(last_said);
     line.map_or_else(|| "it said nothing".to_owned(), message_text)
 }
 
@@ -254,6 +263,19 @@ mod tests {
             )
             .is_none()
         );
+    }
+
+    #[test]
+    fn a_crash_is_told_by_its_first_line_and_not_by_the_last_register() {
+        let stacks =
+            "\n\ngoroutine 0 gp=0x1 m=0 [idle]:\nruntime.futex()\n\nfs     0x0\ngs     0x0\n";
+        let earlier = "{\"level\":\"error\",\"msg\":\"it went on after this\"}\n";
+        for reason in ["SIGSEGV: segmentation violation", "SIGABRT: abort", "SIGQUIT: quit"] {
+            let log_text = format!("{earlier}{reason}\nPC=0x47b6e1 m=0 sigcode=0{stacks}");
+            assert!(find_exit_reason(OLDEST_VERSION, &log_text).is_none());
+            assert_eq!(last_message(&log_text), reason);
+        }
+        assert_eq!(last_message(&format!("an unknown report{stacks}")), "an unknown report");
     }
 
     #[test]

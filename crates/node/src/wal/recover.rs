@@ -137,7 +137,7 @@ impl MemberHistory {
         members.extend(self.snapshots.iter().flat_map(|it| &it.learners));
         members.extend(with_kind(ADD_LEARNER).map(|it| &it.member));
         if !members.remove(&own) || with_kind(REMOVE).any(|it| it.member == own) {
-            return Err(io::Error::other("its member was removed, or had not finished joining"));
+            return Err(io::Error::other(quorate_cluster::NotAMember));
         }
         // The promotion comes first, because raft panics if the last voter is removed.
         let promotion = (!voters.contains(&own)).then(|| {

@@ -107,14 +107,20 @@ impl World {
 
     /// What is planned, which must be fit to be planned here.
     pub(crate) fn plan(&self, blind: Blind) -> Plan {
+        self.step_and_plan(blind).1
+    }
+
+    /// The same, with the planner's own step.
+    pub(crate) fn step_and_plan(&self, blind: Blind) -> (Step, Plan) {
         let (wanted, seen) = (self.wanted(), self.observe(blind));
-        let plan = Plan::of(&next_step(&wanted, &seen));
+        let step = next_step(&wanted, &seen);
+        let plan = Plan::of(&step);
         if let Plan::Act(act) = &plan {
             super::check_plan(self, act);
         } else if seen.members.known().is_some() {
             super::upkeep::check_defragmentation(self, wanted, seen);
         }
-        plan
+        (step, plan)
     }
 
     /// The reconciler writes down the cluster ID whenever a quorum answers it.

@@ -12,6 +12,7 @@ mod acts;
 mod agents;
 mod changes;
 mod faults;
+mod hibernation;
 mod host_founding;
 mod search;
 mod security;

@@ -5,6 +5,7 @@ use std::hash::{BuildHasherDefault, Hasher};
 use std::time::Instant;
 
 use super::acts::{Act, Plan};
+use super::hibernation::check_hibernation;
 use super::world::{Blind, Data, Kind, MAX, Mode, Node, Proc, Who, World};
 use super::{check, check_memory, needs_second_look};
 
@@ -263,7 +264,8 @@ fn look_at(w: &World) -> Looked {
             (Plan::Wait, Some(late.unwrap_or(dropped)))
         }
         None => {
-            let plan = w.plan(Blind::Not);
+            let (step, plan) = w.step_and_plan(Blind::Not);
+            check_hibernation(w, &step);
             (plan, turn(w, &plan))
         }
     };

@@ -12,10 +12,10 @@
 use std::collections::BTreeMap;
 
 use quorate_cluster::{
-    ClusterId, ClusterRecord, DataOwner, Disk, EngineOptions, Exit, ExitKind, Founding, FoundingId,
-    Health, Member, MemberId, MemberList, NodeName, Observed, ObservedNode, ObservedUpkeep,
-    Process, ReadResult, RemediationLimits, ReplaceRequest, Role, Timestamp, UpkeepPolicy, Wanted,
-    WantedNode, quorum,
+    CallRefusal, ClusterId, ClusterRecord, DataOwner, Disk, EngineOptions, Exit, ExitKind,
+    Founding, FoundingId, Health, Member, MemberId, MemberList, NodeName, Observed, ObservedNode,
+    ObservedUpkeep, Process, ReadResult, RefusalKind, RemediationLimits, ReplaceRequest, Role,
+    Timestamp, UpkeepPolicy, Wanted, WantedNode, quorum,
 };
 
 /// The most nodes a world has.
@@ -456,7 +456,10 @@ impl World {
         let members = if has_list {
             ReadResult::Known(self.member_list())
         } else if blind == Blind::Refused {
-            ReadResult::Refused("auth is on".to_owned())
+            ReadResult::Refused(CallRefusal {
+                kind: RefusalKind::NotRoot,
+                answer: "auth is on".into(),
+            })
         } else {
             ReadResult::Unknown("no quorum".to_owned())
         };

@@ -26,10 +26,8 @@ const STATES = {
   Stopped: ["Stopped", "bad"],
 };
 const state = (health) => STATES[health] ?? ["Unknown", "off"];
-function clusterState({ health, attention: [worst] }) {
-  if (!worst || ["no-quorum", "stopped"].includes(health)) return state(health);
-  return worst.isCritical ? ["Failing", "bad"] : state("degraded");
-}
+const SEVERITIES = { warning: ["Warning", "warn"], error: ["Needs you", "warn"], critical: ["Clients fail", "bad"] };
+const severity = (problem) => SEVERITIES[problem.severity] ?? SEVERITIES.error;
 const badge = ([word, tone]) => el(`span.badge.${tone}`, word);
 
 const main = document.querySelector("main");
@@ -43,15 +41,26 @@ function size(bytes) {
   return `${Number((bytes / 1024 ** power).toFixed(1))} ${["B", "KiB", "MiB", "GiB", "TiB"][power]}`;
 }
 
+// A duration as a count of the largest unit of which it has at least two.
+function inUnits(ms) {
+  const units = Object.entries({ day: 86_400_000, hour: 3_600_000, minute: 60_000 });
+  const [unit, length] = units.find((it) => Math.abs(ms) >= 2 * it[1]) ?? ["second", 1000];
+  return [Math.trunc(ms / length), unit];
+}
+
 function relative(time) {
-  const seconds = (new Date(time) - shown.data.at) / 1000;
-  if (Number.isNaN(seconds)) return time;
-  const units = Object.entries({ day: 86400, hour: 3600, minute: 60 });
-  const [unit, length] = units.find((it) => Math.abs(seconds) >= 2 * it[1]) ?? ["second", 1];
-  return new Intl.RelativeTimeFormat("en").format(Math.trunc(seconds / length), unit);
+  const ms = new Date(time) - shown.data.at;
+  return Number.isNaN(ms) ? time : new Intl.RelativeTimeFormat("en").format(...inUnits(ms));
+}
+
+function lasting(ms) {
+  // The clock of the machine that has noted the beginning may be ahead.
+  const [count, unit] = inUnits(Math.max(0, ms));
+  return count.toLocaleString("en", { style: "unit", unit, unitDisplay: "long" });
 }
 
 // Times are in UTC, like those of logs and of `--at`.
+const utc = (ms) => `${new Date(ms).toJSON()?.slice(0, 19)}Z`;
 const moment = (time) => time && [relative(time), el("small", `${time.slice(0, 19)}Z`)];
 const prose = (text) => text.split(/`([^`]+)`/).map((part, index) => (index % 2 ? el("code", part) : part));
 const words = (name = "Unknown") => name.replace(/(?<=.)[A-Z]/g, (it) => ` ${it.toLowerCase()}`).replace(/ ca$/, " CA");
@@ -63,7 +72,8 @@ const command = (text) =>
   el("div.command", el("code", text), el("button", { "aria-live": "polite" }, text === copied ? "Copied" : "Copy"));
 
 function table(names, rows) {
-  const cell = (it, index) => (index ? el("td", { "data-label": names[index] }, it ?? "–") : el("th", { scope: "row" }, it));
+  const cell = (it, index) =>
+    index ? el(it == null ? "td.empty" : "td", { "data-label": names[index] }, it ?? "–") : el("th", { scope: "row" }, it);
   return el(
     "table",
     el("thead", el("tr", names.map((it) => el("th", { scope: "col" }, it)))),
@@ -71,21 +81,27 @@ function table(names, rows) {
   );
 }
 
-function survival({ tolerance, health }) {
-  if (tolerance === null) return { "no-quorum": "Clients wait or fail", stopped: "No member runs" }[health] ?? "Not serving yet";
+function headline({ tolerance, health, attention }) {
+  if (health === "no-quorum") return "Clients wait or fail";
+  if (attention.some((it) => it.isCritical)) return "Clients are affected";
+  if (tolerance === null) return { stopped: "No member runs", working: "Not serving yet" }[health] ?? "The quorum is not known";
   if (tolerance === 0) return "Survives no further failure";
   return `Survives ${tolerance} more ${tolerance === 1 ? "failure" : "failures"}`;
 }
 
-const problem = (it) =>
-  el(
-    `section.card.problem.${it.isCritical ? "bad" : "warn"}`,
-    el("h2", it.title),
-    // A message has its cause first, and then one clause for each remedy.
-    el("p", it.text.split(/(?<=;) /).map((clause) => [prose(clause), el("br")])),
-    it.commands.map(command),
-    el("small", "In the manual: ", el("code", it.manual)),
+// The report has each consequence after its cause.
+function problem(it, index, all) {
+  const cause = all.slice(0, index).findLast((other) => other.reason === it.causedBy);
+  const remedy = ({ text, command: line }) => el("li", el("p", prose(text)), line && command(line));
+  return el(
+    `section.card.problem.${severity(it)[1]}${cause ? ".consequence" : ""}`,
+    el("div.heading", el("h2", it.title), badge(severity(it))),
+    cause && el("small", `A consequence of: ${cause.title}`),
+    el("p", prose(it.cause)),
+    it.remedies.length > 0 && el("ul.remedies", { "aria-label": "Remedies" }, it.remedies.map(remedy)),
+    el("small", "Runbook: ", el("code", it.runbook)),
   );
+}
 
 function members(page) {
   const newest = Math.max(...page.members.map((it) => it.appliedIndex ?? 0));
@@ -94,15 +110,20 @@ function members(page) {
     size(used),
     quota > 0 && [` of ${size(quota)}`, el("meter", { value: used / quota, low: 0.8, high: 0.95, optimum: 0, "aria-label": "Quota in use" })],
   ];
+  const disk = ({ freeBytes: free, capacityBytes: capacity }) => [size(free), el("small", `of ${size(capacity)}`)];
+  // A member whose data is gone still serves.
+  const down = ({ downSince: since, health }) =>
+    since && health !== "DataGone" && el("small.down", `Down for ${lasting(page.at - since)}, since `, el("time", utc(since)));
   return table(
-    ["Node", "Health", "Role", "Version", "Lag", "Size and quota"],
+    ["Node", "Health", "Role", "Version", "Lag", "Size and quota", "Free disk"],
     page.members.map((it) => [
       [it.node, el("small", it.machine ? `${it.location} on ${it.machine}` : it.location)],
-      [badge(state(it.health)), el("small", it.note)],
+      [badge(state(it.health)), down(it), el("small", it.note)],
       [it.isLeader ? el("b", "Leader") : ({ voter: "Voter", learner: "Learner" }[it.role] ?? "–"), el("small", it.id)],
       it.quorateVersion ? [`Quorate ${it.quorateVersion}`, el("small", `API ${it.version}`)] : it.version && `API ${it.version}`,
       it.appliedIndex === null ? null : lag(newest - it.appliedIndex),
       it.bytesInUse === null ? null : usage(it),
+      it.volume && disk(it.volume),
     ]),
   );
 }
@@ -120,8 +141,7 @@ function pastSteps(steps) {
   if (steps.length === 0) return quiet("None is known.");
   const item = (it) => {
     const datetime = new Date(it.at).toJSON();
-    // The remedies of a past problem would only push other steps out of sight.
-    const text = it.isWarning ? [el("b.warn", "Warning: "), prose(it.text.split("; ")[0])] : it.text;
+    const text = it.isWarning ? [el("b.warn", "Warning: "), prose(it.text)] : it.text;
     return el("li", el("time", { datetime, title: datetime }, relative(it.at)), el("span", { title: it.text }, text));
   };
   return el("ul", { tabindex: 0, "aria-label": "Past steps, newest first" }, steps.map(item).reverse());
@@ -164,15 +184,8 @@ const standby = ({ phase, problem, source, lagMillis, completeUntil, lastCompari
     Hashes: compared && [compared.equal ? "Equal" : "Different", el("small", `${relative(compared.time)}, at revision ${compared.revision}`)],
   });
 
-function summary(page) {
-  const isFailing = page.tolerance !== null && page.attention[0]?.isCritical;
-  return el(
-    "section.summary",
-    el("h1", { "aria-live": "polite" }, badge(clusterState(page)), " ", isFailing ? "Clients are affected" : survival(page)),
-    page.health !== "no-quorum" && quiet(isFailing ? `The quorum ${survival(page).toLowerCase()}.` : page.sentence),
-    page.placement && el("p", el("b.warn", "Warning: "), page.placement),
-  );
-}
+const summary = (page) =>
+  el("section.summary", el("h1", { "aria-live": "polite" }, badge(state(page.health)), " ", headline(page)), quiet(page.sentence));
 
 const cluster = (page) => [
   summary(page),
@@ -191,13 +204,15 @@ const cluster = (page) => [
 
 function list(pages) {
   if (pages.length === 0) return quiet("There is no cluster that you may read. Check `-n` and the context of kubectl.");
-  const urgency = (page) => ["bad", "warn", "busy", "off", "good"].indexOf(clusterState(page)[1]);
-  pages.sort((a, b) => urgency(a) - urgency(b) || a.name.localeCompare(b.name));
+  const rank = ([, tone]) => ["bad", "warn", "busy", "off", "good"].indexOf(tone);
+  const health = (page) => rank(state(page.health));
+  const worst = (page) => Math.min(rank(STATES.healthy), ...page.attention.map((it) => rank(severity(it))));
+  pages.sort((a, b) => health(a) - health(b) || worst(a) - worst(b) || a.name.localeCompare(b.name));
   const row = (it) => [
     el("a", { href: `#${it.name}` }, it.name),
-    [badge(clusterState(it)), it.stale && el("small", `Stale: ${it.stale}`)],
-    survival(it),
-    it.attention[0]?.title ?? it.step,
+    [badge(state(it.health)), it.stale && el("small", `Stale: ${it.stale}`)],
+    headline(it),
+    it.attention.length > 0 ? it.attention.map((problem) => el("p", problem.title)) : it.step,
   ];
   return el("section.card", { id: "clusters" }, el("h1", "Clusters"), table(["Cluster", "Health", "Quorum", "Now"], pages.map(row)));
 }
@@ -207,7 +222,7 @@ function showAge() {
   const isOld = data && (failure || Date.now() - readAt > STALE_AFTER_MS);
   const why = failure ?? (isOld ? "no newer answer has come" : readAt - currentAt > REPORT_DELAY_MS && data.stale);
   const name = location.hash.slice(1);
-  const word = why ? "Stale" : data?.members && clusterState(data)[0];
+  const word = why ? "Stale" : data?.members && state(data.health)[0];
   document.title = [word, name, "Quorate"].filter(Boolean).join(" · ");
   main.classList.toggle("stale", Boolean(why));
   update(document.querySelector("#name"), name && ` / ${name}`);

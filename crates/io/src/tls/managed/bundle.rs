@@ -14,7 +14,7 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 use super::authority::AUTHORITY_FILE;
 use super::rotation::FORMER_CAS_FILE;
 use super::{Authority, CertificateError};
-use crate::tls::certificate::{CertificateFields, fingerprint, format_time};
+use crate::tls::certificate::fingerprint;
 use crate::tls::context::Credentials;
 use crate::tls::files::{KeyPair, parse_intact_certificates, parse_key_pair, pem_text};
 use crate::tls::review::log_ca_warnings;
@@ -214,22 +214,6 @@ impl Bundles {
         self.trusted_cas().iter().map(|it| fingerprint(it)).collect()
     }
 
-    /// When the first certificate or CA expires that the cluster depends on, since the Unix epoch
-    /// and as in RFC 3339.
-    pub fn next_expiry(&self) -> Option<(Duration, String)> {
-        let cas = self.trusted_cas();
-        let purposes = [Purpose::Server, Purpose::Peer, Purpose::Root];
-        let first = purposes.iter().filter_map(|it| self.leaf(it)?.expiry(it, &cas)).min()?;
-        Some((first, format_time(first.as_secs())))
-    }
-
-    /// Whether a trusted CA expires at this time, since the Unix epoch.
-    pub fn has_ca_that_expires_at(&self, time: Duration) -> bool {
-        self.trusted_cas()
-            .iter()
-            .any(|it| CertificateFields::parse(it).is_ok_and(|it| it.not_after == time))
-    }
-
     /// Why the certificate for this purpose would be refused; `None` also if it is not stored yet.
     pub fn find_fault(&self, purpose: &Purpose, now: Duration) -> Option<String> {
         let (bundle, files) = purpose.location();
@@ -370,13 +354,5 @@ impl Leaf {
             return Ok(());
         }
         Err(format!("the peers would refuse the certificate; issue it for {allowed}"))
-    }
-
-    /// The last second in which the certificate is accepted. An intermediate CA or the root may
-    /// expire before the certificate does.
-    fn expiry(&self, purpose: &Purpose, cas: &[CertificateDer<'static>]) -> Option<Duration> {
-        let end_of = |it: &CertificateDer<'_>| Some(CertificateFields::parse(it).ok()?.not_after);
-        let ends: BTreeSet<_> = self.chain().iter().chain(cas).filter_map(end_of).collect();
-        ends.into_iter().rev().find(|end| self.verify(purpose, cas, *end).is_ok())
     }
 }

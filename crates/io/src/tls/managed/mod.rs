@@ -11,10 +11,12 @@
 
 mod authority;
 mod bundle;
+mod expiry;
 mod rotation;
 
 pub use authority::{AUTHORITY_FILE, Authority};
 pub use bundle::{Bundle, BundleName, Bundles, CERTIFICATE_FILE, KEY_FILE, Purpose};
+pub use expiry::{Expiring, Expiry};
 pub use rotation::{CertificateRequest, Issuer, Reconciled, RotationPhase, reconcile};
 
 /// Why certificates cannot be issued or used. The text says what to do, and never quotes a key.

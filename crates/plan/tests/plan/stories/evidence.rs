@@ -269,7 +269,7 @@ fn safety_09_a_second_damaged_log_within_ten_minutes_takes_a_person() {
     assert_eq!(
         near.says(),
         "blocked: the logs of n2 and n4 were damaged within 10 minutes of each other, which looks \
-         like a bad binary rather than two bad disks (DamageTwice); look at n2, then say: quorate \
+         like a bad binary rather than two bad disks (DamageTwice); look at the log of n2; then say: quorate \
          replace n2"
     );
     let replaced = "remove 2 of n2 (DataDamaged)";
@@ -403,7 +403,7 @@ fn safety_11_the_sixth_replacement_in_a_day_takes_a_person() {
     assert_eq!(
         often.says(),
         "blocked: n2 was replaced 5 times in a day and is lost again (DataLost) \
-         (TooManyReplacements); look at n2, then say: quorate replace n2"
+         (TooManyReplacements); look at the log of n2; then say: quorate replace n2"
     );
     let mut asked = often.clone();
     asked.asks(2, 2, NOW);
@@ -454,7 +454,7 @@ fn safety_11_with_remediation_off_members_are_restarted_and_never_replaced() {
     assert_eq!(
         paper.says(),
         "blocked: n2 needs a new member (DataLost), and remediation is off (RemediationDisabled); \
-         look at n2, then say: quorate replace n2"
+         look at the log of n2; then say: quorate replace n2"
     );
     paper.asks(2, 2, NOW);
     assert_eq!(paper.says(), "remove 2 of n2 (DataLost)");
@@ -470,7 +470,7 @@ fn safety_11_with_remediation_off_a_node_that_had_a_member_joins_only_if_asked()
     assert_eq!(
         paper.says(),
         "blocked: n2 ran member 2, which is no longer in the member list, and remediation is off \
-         (RemediationDisabled); look at n2, then say: quorate replace n2"
+         (RemediationDisabled); look at the log of n2; then say: quorate replace n2"
     );
     let joins = "add learner for n2";
     // A wish of long ago for another member was fulfilled then.

@@ -4,11 +4,14 @@
 mod evidence;
 mod false_voters;
 mod founding;
+mod hibernation;
+mod host_problems;
 mod journeys;
 mod observation;
 mod order;
 mod outage;
 mod paper;
+mod problems;
 mod quorum;
 mod rollout;
 mod simulated;

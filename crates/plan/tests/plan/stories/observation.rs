@@ -1,6 +1,6 @@
 //! What an observation may be taken for (safety 4 to 8, 21).
 
-use quorate_cluster::{ClusterId, Disk, FoundingId, Health, MemberId, Process, ReadResult, Role};
+use quorate_cluster::{ClusterId, Disk, FoundingId, Health, MemberId, Process, Role};
 use quorate_plan::member_of;
 
 use super::paper::{NOW, Paper, ago, answers, empty_node, identity, member, millis_ago, name, url};
@@ -27,7 +27,10 @@ fn safety_05_an_unknown_list_is_never_acted_on() {
 #[test]
 fn safety_05_members_that_refuse_to_be_asked_take_a_person() {
     let mut paper = Paper::well(3);
-    paper.seen.members = ReadResult::Refused("etcdserver: user name is empty".to_owned());
+    paper.seen.members = super::paper::refused(
+        quorate_cluster::RefusalKind::NotRoot,
+        "etcdserver: user name is empty",
+    );
     paper.loses(3);
     let blocked = "blocked: the members answer, and refuse to be asked: etcdserver: user name is \
                    empty (ReadRefused); quorate logs in as root with a client certificate; without \

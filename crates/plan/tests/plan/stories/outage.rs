@@ -1,9 +1,9 @@
 //! No quorum answers: what is started, and what is said (safety 3, 5, 20).
 
-use quorate_cluster::{Disk, ExitKind, Health, MemberId, Process, ReadResult, Role};
+use quorate_cluster::{Disk, ExitKind, Health, MemberId, Process, RefusalKind, Role};
 use quorate_plan::{Step, WaitReason};
 
-use super::paper::{NOW, Paper, ago, answers, identity, millis_ago, url};
+use super::paper::{NOW, Paper, ago, answers, identity, millis_ago, refused, url};
 
 /// All are stopped, with their data.
 fn out(size: u64) -> Paper {
@@ -210,7 +210,7 @@ fn a_lost_quorum_says_what_is_known_of_every_node() {
         "blocked: the quorum is lost, and what is left stays as it is; left: n1 cannot be read, n9 \
          prepares; lost: n2 holds outdated data, n3 has damaged data, n4 has no data, n5 \
          has no data, n6 has damaged data, n7 was removed from the list, n8 holds data that is not \
-         ours (RecoveryRequired); bring a lost data dir back (quorate aside list NODE); if data \
+         ours (RecoveryRequired); bring a lost data dir back: quorate aside list; if data \
          counts as damaged since a change of version, put back the version of quorate that ran \
          last: it is looked at again every minute; or see what a recovery or a salvage would \
          lose with: quorate recover"
@@ -330,7 +330,7 @@ fn a_quorum_that_answers_without_a_list_is_a_list_that_cannot_be_read() {
     // Learners vouch for nothing.
     paper.node(2).health = answers(2, Role::Learner);
     assert_eq!(paper.blocked(), "QuorumLost");
-    paper.seen.members = ReadResult::Refused("auth".to_owned());
+    paper.seen.members = refused(RefusalKind::NotRoot, "auth");
     assert_eq!(paper.blocked(), "ReadRefused");
 }
 

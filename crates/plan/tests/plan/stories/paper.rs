@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_cluster::{
-    ClusterId, ClusterRecord, DataOwner, Disk, EngineOptions, Evidence, Exit, ExitKind, Founding,
-    FoundingId, Health, LedgerEntry, LedgerReason, Member, MemberId, MemberList, NodeName,
-    Observed, ObservedNode, ObservedUpkeep, Process, ReadResult, RemediationLimits, ReplaceRequest,
-    Role, Timestamp, UpkeepPolicy, Wanted, WantedNode,
+    CallRefusal, ClusterId, ClusterRecord, DataOwner, Disk, EngineOptions, Evidence, Exit,
+    ExitKind, Founding, FoundingId, Health, LedgerEntry, LedgerReason, Member, MemberId,
+    MemberList, NodeName, Observed, ObservedNode, ObservedUpkeep, Process, ReadResult, RefusalKind,
+    RemediationLimits, ReplaceRequest, Role, Timestamp, UpkeepPolicy, Wanted, WantedNode,
 };
 use quorate_plan::{PlannedStep, Step, next_step, simulate};
 
@@ -30,6 +30,10 @@ pub(crate) fn name(i: u64) -> NodeName {
 
 pub(crate) fn url(i: u64) -> String {
     format!("http://n{i}:2380")
+}
+
+pub(crate) fn refused(kind: RefusalKind, answer: &str) -> ReadResult<MemberList> {
+    ReadResult::Refused(CallRefusal { kind, answer: answer.to_owned() })
 }
 
 pub(crate) fn wanted_node(i: u64) -> WantedNode {

@@ -193,7 +193,7 @@ fn safety_14_the_only_voter_is_never_replaced() {
          scale to 3 nodes first"
     );
     let lost = "blocked: n1 runs the only voter, and it is lost (DataGone) (RecoveryRequired); if \
-                it still serves, save its keys now: etcdctl snapshot save; then see what is left \
+                it still serves, save its keys now: etcdctl snapshot save keys.db; then see what is left \
                 with: quorate recover";
     let mut gone = Paper::well(1);
     gone.node(1).data_gone = true;
@@ -217,8 +217,9 @@ fn safety_14_what_ails_for_long_is_not_waited_for() {
         paper.says()
     };
     let blocked = "blocked: n3 can only go while the others hold a quorum and nothing else is \
-                   under way; 1 of 2 are healthy (TooFewHealthy); bring n2 back: look at the log, \
-                   end what hangs (kill -9), start what is not ours";
+                   under way; 1 of 2 are healthy (TooFewHealthy); bring n2 back, and start what is \
+                   not ours; look at the log of n2; end the processes of n2 if they hang (kill -9): \
+                   they are started again from their data";
     let hope = "wait for healthy voters: n3 can only go while the others hold a quorum and \
                 nothing else is under way; 1 of 2 are healthy";
     let hangs = |since| {

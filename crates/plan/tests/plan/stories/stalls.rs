@@ -2,7 +2,7 @@
 
 use quorate_cluster::{Health, MemberId, Role, Timestamp};
 use quorate_plan::proof::{discount_unproven, members_to_prove};
-use quorate_plan::report::{ClusterHealth, Report, ServiceStatus, Supervision};
+use quorate_plan::report::{ClusterHealth, Facts, Report};
 
 use super::paper::{NOW, Paper, ago};
 
@@ -12,8 +12,7 @@ fn stalls(paper: &mut Paper, i: u64, since: Timestamp) {
 }
 
 fn report(paper: &Paper) -> Report {
-    let (services, supervision) = (ServiceStatus::default(), Supervision::by_reconciler(false));
-    Report::new(&paper.wanted, &paper.seen, paper.step(), services, supervision)
+    Report::new(&paper.wanted, &paper.seen, paper.step(), &Facts::default())
 }
 
 fn restarting(size: u64) -> Paper {

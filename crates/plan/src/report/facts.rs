@@ -1,0 +1,119 @@
+//! What a platform knows of a cluster besides the observation.
+
+use std::collections::BTreeMap;
+
+use quorate_cluster::auth::{AuthPhase, AuthStatus};
+use quorate_cluster::backup::BackupStatus;
+use quorate_cluster::tls::TlsStatus;
+use quorate_cluster::{Fault, NodeName, Observed, Timestamp, Wanted};
+
+use super::hosts::HostFacts;
+use super::kubernetes::KubernetesFacts;
+use super::{NodeHealth, Platform};
+use crate::{Step, StoreProblem};
+
+/// What a platform knows of a cluster besides the observation. The default is a cluster on one
+/// machine whose reconciler runs, and about which nothing else is known.
+#[derive(Clone, Debug, Default)]
+pub struct Facts {
+    /// Where the cluster runs.
+    pub platform: Platform,
+    /// TLS, users and backups.
+    pub services: ServiceStatus,
+    /// Whether a reconciler takes steps.
+    pub reconciler: Reconciler,
+    /// Whether `spec.paused` is set.
+    pub is_paused: bool,
+    /// Whether agents are to take over a running cluster, and have not begun.
+    pub awaits_adoption: bool,
+    /// Set once the members are being stopped on purpose. The report then has no problems.
+    pub shutdown: Option<Shutdown>,
+    /// Why the present spec, or parts of it, are not followed.
+    pub refused_specs: Vec<Fault>,
+    /// The machine of each node, where that is known and the nodes are meant to be spread.
+    pub machines: BTreeMap<NodeName, String>,
+    /// Since when nodes have been unhealthy, where that is known for longer than the observation
+    /// remembers.
+    pub away_since: BTreeMap<NodeName, Timestamp>,
+    /// The problem of the store when a quorum last answered, so that an election does not end it.
+    pub last_store_problem: Option<StoreProblem>,
+    /// The facts of processes on one machine or several hosts.
+    pub hosts: HostFacts,
+    /// The facts of pods.
+    pub kubernetes: KubernetesFacts,
+}
+
+/// The state of the process that takes the steps.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Reconciler {
+    /// It runs, and is about to start stopped members.
+    #[default]
+    Runs,
+    /// It runs as this process, but has not completed a turn for over a minute.
+    Stalled {
+        /// The ID of the process.
+        pid: u32,
+    },
+    /// None runs.
+    Absent,
+}
+
+/// Why the members are meant to be stopped.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Shutdown {
+    /// The cluster hibernates, or its pods are being deleted for that.
+    Hibernation,
+    /// The cluster or its namespace is being deleted.
+    Deletion,
+}
+
+/// The state of a cluster's TLS, users and backups.
+#[derive(Clone, Debug, Default)]
+pub struct ServiceStatus {
+    /// `None` if the cluster uses no TLS.
+    pub tls: Option<TlsStatus>,
+    /// `None` without `spec.auth`.
+    pub auth: Option<AuthStatus>,
+    /// `None` without `spec.backup`.
+    pub backup: Option<BackupStatus>,
+}
+
+impl ServiceStatus {
+    /// Whether the members are between two stages of TLS.
+    pub fn is_moving_tls(&self) -> bool {
+        self.tls.as_ref().is_some_and(TlsStatus::is_moving)
+    }
+
+    /// How far the users are; `Applied` if the spec has none.
+    pub fn auth_phase(&self) -> AuthPhase {
+        self.auth.as_ref().map_or(AuthPhase::Applied, |it| it.phase)
+    }
+}
+
+/// The input of every rule that finds problems.
+#[derive(Clone, Copy)]
+pub(super) struct Situation<'a> {
+    pub(super) wanted: &'a Wanted,
+    pub(super) observed: &'a Observed,
+    /// The step that was planned on the observation.
+    pub(super) step: &'a Step,
+    pub(super) facts: &'a Facts,
+}
+
+impl Situation<'_> {
+    /// Whether a quorum has ever answered.
+    pub(super) fn is_founded(self) -> bool {
+        self.observed.record.founding.as_ref().is_some_and(|it| it.cluster.is_some())
+    }
+
+    /// Since when each unhealthy node has been so, by the earliest time that is known.
+    pub(super) fn away_since(self) -> BTreeMap<NodeName, Timestamp> {
+        let nodes = self.observed.nodes.iter();
+        let away = nodes.filter(|(_, it)| NodeHealth::of(it) != NodeHealth::Healthy);
+        away.filter_map(|(name, node)| {
+            let known = self.facts.away_since.get(name).copied();
+            Some((name.clone(), known.into_iter().chain(node.unhealthy_since).min()?))
+        })
+        .collect()
+    }
+}

@@ -1,0 +1,183 @@
+//! The table of all kinds of problems, each with its severity, its title and its runbook.
+
+use super::Severity;
+
+/// Defines [`ProblemKind`] from rows of the form `Reason: severity, "title", "runbook";`.
+macro_rules! kinds {
+    ($($kind:ident: $severity:ident, $title:literal, $runbook:literal;)+) => {
+        /// What kind of problem a cluster has. Scripts compare the names, so they never change.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+        pub enum ProblemKind {
+            $(#[doc = $title] $kind),+
+        }
+
+        impl ProblemKind {
+            /// All kinds.
+            pub const ALL: &[ProblemKind] = &[$(ProblemKind::$kind),+];
+
+            /// The kind as one word, for JSON, conditions, Events and metrics.
+            pub const fn reason(self) -> &'static str {
+                match self {
+                    $(ProblemKind::$kind => stringify!($kind)),+
+                }
+            }
+
+            /// The severity that a problem of this kind has, unless its rule gives it another.
+            pub fn severity(self) -> Severity {
+                match self {
+                    $(ProblemKind::$kind => Severity::$severity),+
+                }
+            }
+
+            /// The heading of a problem, as a sentence without its full stop.
+            pub fn title(self) -> &'static str {
+                match self {
+                    $(ProblemKind::$kind => $title),+
+                }
+            }
+
+            /// The section of the manual that says what to do, as a path in the repository.
+            pub fn runbook(self) -> &'static str {
+                match self {
+                    $(ProblemKind::$kind => concat!("docs/", $runbook)),+
+                }
+            }
+        }
+    };
+}
+
+kinds! {
+    // No quorum.
+    NoQuorum: Critical, "Too few members answer", "runbooks.md#quoratequorumlost";
+    QuorumLost: Critical, "Too few members answer", "runbooks.md#quoratequorumlost";
+    RecoveryRequired: Critical, "The quorum is lost", "runbooks.md#quoratequorumlost";
+    MembersStalled: Critical, "Too many members have stalled", "operations.md#a-disk-hangs";
+    SlowStart: Critical, "The only member is still starting", "runbooks.md#the-only-member-starts-slowly";
+
+    // The other obstacles of the planner.
+    AddressTaken: Error, "An address is taken", "exit-codes.md#why-a-cluster-is-blocked";
+    BackupRequired: Error, "An upgrade waits for the backups", "runbooks.md#quoratebackupfailing";
+    CanaryFailed: Error, "An upgrade or a change has failed", "runbooks.md#quorateupgradefailed";
+    ChangeFailed: Error, "An upgrade or a change has failed", "runbooks.md#quorateupgradefailed";
+    ClusterIdMismatch: Error, "A member belongs to another cluster", "exit-codes.md#why-a-cluster-is-blocked";
+    DamageTwice: Error, "Two logs were damaged at once", "exit-codes.md#why-a-cluster-is-blocked";
+    EngineRefused: Error, "The installed engine is refused", "runbooks.md#quorateupgradefailed";
+    ForeignData: Error, "A node holds foreign data", "exit-codes.md#why-a-cluster-is-blocked";
+    ForeignMember: Error, "A member runs on none of the nodes", "exit-codes.md#why-a-cluster-is-blocked";
+    KeysDiffer: Error, "The members have different keys", "runbooks.md#quoratecorrupt";
+    LearnerStuck: Error, "A learner does not catch up", "exit-codes.md#why-a-cluster-is-blocked";
+    MajorityMoved: Error, "Most members would change their addresses", "exit-codes.md#why-a-cluster-is-blocked";
+    MixedHomes: Error, "The nodes hold data of different clusters", "exit-codes.md#why-a-cluster-is-blocked";
+    OnlyVoter: Error, "The only voter cannot be replaced", "exit-codes.md#why-a-cluster-is-blocked";
+    PodRefused: Error, "The next pod would be refused", "kubernetes.md#quotas-and-policies";
+    ReadRefused: Error, "The members refuse Quorate's calls", "exit-codes.md#why-a-cluster-is-blocked";
+    RecoveredElsewhere: Error, "Another host has recovered the cluster", "exit-codes.md#why-a-cluster-is-blocked";
+    RelayInUse: Error, "The relay may still be in use", "exit-codes.md#why-a-cluster-is-blocked";
+    RemediationDisabled: Error, "A lost member is not replaced", "exit-codes.md#why-a-cluster-is-blocked";
+    StartRefused: Error, "A node does not start", "exit-codes.md#why-a-node-ended";
+    TooFewHealthy: Error, "Too few voters are healthy for the next step", "exit-codes.md#why-a-cluster-is-blocked";
+    TooFewVoters: Error, "Two voters cannot be restarted", "exit-codes.md#why-a-cluster-is-blocked";
+    TooManyReplacements: Error, "A member was replaced too often", "exit-codes.md#why-a-cluster-is-blocked";
+    VolumesDeleted: Error, "Volumes are being deleted", "exit-codes.md#why-a-cluster-is-blocked";
+    WeakerThanSource: Error, "The standby would be more open than its source", "exit-codes.md#why-a-cluster-is-blocked";
+
+    // The store.
+    Corrupt: Critical, "The members have different keys", "runbooks.md#quoratecorrupt";
+    Fenced: Critical, "Another cluster takes this one's place", "runbooks.md#quoratestandbyproblem";
+    NoSpace: Critical, "Writes are refused for lack of space", "runbooks.md#quoratewritesrefused";
+    QuotaNearlyFull: Warning, "The quota is nearly full", "runbooks.md#quoratequotanearlyfull";
+    VolumeNearlyFull: Warning, "A disk is nearly full", "runbooks.md#quoratevolumenearlyfull";
+    SlowDisk: Warning, "A disk is slow", "runbooks.md#quorateslowdisk";
+    DoubtfulVoter: Warning, "A voter may have no vote", "safety.md#observation";
+    OpenV2Api: Warning, "The v2 API is not protected", "auth.md#the-v2-api-of-etcd";
+
+    // The members.
+    VoterMissing: Warning, "A voter does not come back", "runbooks.md#quoratequorumatrisk";
+    SharedMachine: Warning, "Voters share a machine", "runbooks.md#voters-share-a-machine";
+    MemberCrashed: Warning, "A member has crashed", "exit-codes.md#why-a-node-ended";
+
+    // Certificates, users, backups and moves.
+    CertificatesUnusable: Error, "The certificates cannot be used", "runbooks.md#quoratecertificateproblem";
+    Certificates: Error, "The certificates need you", "runbooks.md#quoratecertificateexpires";
+    FormerCaExpires: Warning, "A former CA is about to expire", "runbooks.md#a-former-ca-expires";
+    AuthNotApplied: Error, "Users and roles are not applied", "auth.md#in-the-spec";
+    BackupFailing: Error, "The backups fail", "runbooks.md#quoratebackupfailing";
+    BackupWarning: Warning, "The backups need a look", "runbooks.md#quoratebackupfailing";
+    FoundedEmpty: Error, "The cluster began empty beside former backups", "recover.md#an-empty-cluster-beside-former-backups";
+    Standby: Error, "The move from the source needs you", "runbooks.md#quoratestandbyproblem";
+    HandedOver: Error, "The cluster was handed over to etcd", "runbooks.md#quoratestandbyproblem";
+
+    // The spec and the reconciler.
+    SpecRefused: Error, "The spec is refused", "runbooks.md#quorateblocked";
+    Paused: Error, "Repairs are paused", "cluster-file.md#pause";
+    NoReconciler: Warning, "Nothing looks after this cluster", "runbooks.md#no-reconciler-runs";
+    ReconcilerStalled: Warning, "The reconciler has stalled", "runbooks.md#quoratereconcilerstalled";
+
+    // Several hosts.
+    AgentDown: Error, "An agent does not answer", "runbooks.md#quorateagentdown";
+    AgentForeign: Error, "A host does not work with this one", "hosts.md#problems-of-hosts";
+    AgentLockedOut: Error, "An agent is locked out", "hosts.md#problems-of-hosts";
+    HostUnreachable: Error, "A host cannot reach another", "hosts.md#problems-of-hosts";
+    Released: Error, "The members are released", "adopt.md#release";
+    FileDiffers: Warning, "A host's file is not in force", "hosts.md#change-the-cluster";
+    ClocksDiffer: Warning, "The hosts' clocks differ", "hosts.md#problems-of-hosts";
+    HostWarning: Warning, "A host needs a look", "hosts.md#problems-of-hosts";
+
+    // Kubernetes.
+    NoPlaceForSuccessor: Error, "The next member has no place", "kubernetes.md#replace-a-member";
+    NameTaken: Error, "A name that the cluster needs is taken", "kubernetes.md#objects-of-others";
+    Refused: Error, "Kubernetes refuses an object", "kubernetes.md#quotas-and-policies";
+    Failing: Error, "The operator's calls keep failing", "runbooks.md#quoratereconcilerstalled";
+    Unschedulable: Warning, "A pod has no machine", "runbooks.md#quoratequorumatrisk";
+    ClaimDeleted: Warning, "A member's claim was deleted", "operations.md#the-quorum-is-lost";
+    TwoBudgets: Warning, "Two disruption budgets select the members", "operations.md#what-the-spec-asks-for-and-does-not-get";
+    TwoOperators: Warning, "Two operators manage this cluster", "kubernetes.md#two-operators";
+    OtherVersion: Warning, "A member runs another version", "operations.md#what-the-spec-asks-for-and-does-not-get";
+    OnlyCopy: Warning, "A restart would lose the only copy", "operations.md#what-the-spec-asks-for-and-does-not-get";
+    VolumeTooSmall: Warning, "A volume cannot grow", "kubernetes.md#volume-size";
+    ForeignVolumes: Warning, "Unused claims hold data", "kubernetes.md#copies-of-volumes";
+    OnlyMember: Warning, "A drain would wait forever", "kubernetes.md#drain-a-machine";
+    WatchFailing: Warning, "The operator cannot watch its objects", "kubernetes.md#requests-to-the-api-server";
+    StaleStatus: Warning, "The status is out of date", "runbooks.md#quorateoperatordown";
+}
+
+impl ProblemKind {
+    /// The kind with this reason; `None` for one of another release.
+    pub fn from_reason(reason: &str) -> Option<ProblemKind> {
+        ProblemKind::ALL.iter().copied().find(|it| it.reason() == reason)
+    }
+
+    /// Whether it says that no quorum answers or commits.
+    pub fn is_outage(self) -> bool {
+        use ProblemKind::{MembersStalled, NoQuorum, QuorumLost, RecoveryRequired, SlowStart};
+        matches!(self, NoQuorum | QuorumLost | RecoveryRequired | MembersStalled | SlowStart)
+    }
+
+    /// Whether it is about which machines the voters run on.
+    pub fn is_of_placement(self) -> bool {
+        self == ProblemKind::SharedMachine
+    }
+
+    /// Whether it is an [`Obstacle`](crate::Obstacle) of the planner.
+    pub fn is_obstacle(self) -> bool {
+        crate::Obstacle::ALL_REASONS.contains(&self.reason())
+    }
+
+    /// Whether it is a [`StoreProblem`](crate::StoreProblem).
+    pub fn is_of_store(self) -> bool {
+        crate::StoreProblem::KINDS.contains(&self)
+    }
+
+    /// Whether the reconciler waits for a decision, which the alert `QuorateBlocked` reports. The
+    /// other kinds have alerts of their own, or need none.
+    pub fn blocks(self) -> bool {
+        use ProblemKind::{
+            AuthNotApplied, FoundedEmpty, NameTaken, NoPlaceForSuccessor, SpecRefused,
+        };
+        self.is_obstacle()
+            || matches!(
+                self,
+                SpecRefused | NoPlaceForSuccessor | NameTaken | AuthNotApplied | FoundedEmpty
+            )
+    }
+}

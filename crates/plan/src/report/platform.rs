@@ -1,0 +1,208 @@
+//! Where a cluster runs, and the whole command for each thing that a person can do there.
+
+use std::collections::BTreeMap;
+
+use quorate_cluster::NodeName;
+
+/// Where a cluster runs, with all that its commands have to name.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Platform {
+    /// Processes on one machine.
+    Machine(Home),
+    /// Processes on several hosts, seen from one of them.
+    Hosts(Home),
+    /// Pods.
+    Kubernetes(Resource),
+}
+
+impl Default for Platform {
+    /// One machine, with commands that find the cluster by themselves.
+    fn default() -> Platform {
+        Platform::Machine(Home::default())
+    }
+}
+
+/// The files of a cluster of processes. A command that needs a missing path is left out.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Home {
+    /// The cluster's home. It is absolute, because a command may be pasted into any terminal.
+    pub dir: Option<String>,
+    /// The cluster file, also absolute; `None` if the cluster was started without one.
+    pub file: Option<String>,
+    /// On one machine, the whole command that starts `quorate up` as it ran last.
+    pub up_command: Option<String>,
+    /// The addresses of the nodes that run on other hosts.
+    pub other_hosts: BTreeMap<NodeName, String>,
+}
+
+/// An `EtcdCluster` and its pods.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Resource {
+    /// Every command names it, because another namespace may have a cluster of the same name.
+    pub namespace: String,
+    /// The name of the cluster.
+    pub name: String,
+    /// The pod of each node that has one.
+    pub pods: BTreeMap<NodeName, String>,
+}
+
+/// Something to run, whatever the platform.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Command {
+    /// Change the spec, and put it in force.
+    EditSpec,
+    /// Show the status.
+    Status,
+    /// Show the end of a node's log.
+    Log(NodeName),
+    /// The same for its run before a crash.
+    PreviousLog(NodeName),
+    /// Show the end of the backup job's log.
+    BackupLog,
+    /// Ask for a new member on a node.
+    Replace(NodeName),
+    /// Show what a recovery would keep.
+    Recover,
+    /// Join the recovered cluster that this node runs.
+    JoinRecovered(NodeName),
+    /// Promote a standby without its source.
+    ForcePromotion,
+    /// Take a hand-over back.
+    UndoHandOver,
+    /// Set the number of nodes.
+    Scale(usize),
+    /// Show whether the members' machines run.
+    Machines,
+    /// List the members' processes on this machine.
+    Processes,
+    /// Delete the pods of these nodes.
+    DeletePods(Vec<NodeName>),
+    /// List the data that is kept of former members.
+    KeptData,
+    /// Show whose data this node has, or all nodes.
+    InspectData(Option<NodeName>),
+    /// Start the reconciler, or show why it does not run.
+    Reconciler,
+    /// Show the end of the reconciler's log.
+    ReconcilerLog,
+    /// A whole command, for the rules of a single platform. See [`shell_word`].
+    Exact(String),
+}
+
+const LOG_LINES: usize = 50;
+const OPERATOR_SELECTOR: &str = "app.kubernetes.io/name=quorate-operator";
+
+impl Command {
+    /// The command as a line for a shell; `None` if the platform has none, or lacks a path for it.
+    pub fn render(&self, platform: &Platform) -> Option<String> {
+        match platform {
+            Platform::Machine(home) => self.for_processes(home, false),
+            Platform::Hosts(home) => self.for_processes(home, true),
+            Platform::Kubernetes(resource) => self.for_pods(resource),
+        }
+    }
+
+    fn for_processes(&self, home: &Home, has_agents: bool) -> Option<String> {
+        let quorate = |words: &str| match &home.dir {
+            Some(dir) => format!("quorate {words} --home {}", shell_word(dir)),
+            None => format!("quorate {words}"),
+        };
+        let tail = |file: &str| {
+            let path = format!("{}/{file}", home.dir.as_ref()?);
+            Some(format!("tail -n {LOG_LINES} {}", shell_word(&path)))
+        };
+        // The shell of the other host reads the command once more.
+        let on_host_of = |node: &NodeName, command: String| match home.other_hosts.get(node) {
+            Some(address) => {
+                format!("ssh {} {}", shell_word(address), shell_word(&format!("sudo {command}")))
+            }
+            None => command,
+        };
+        Some(match self {
+            Command::EditSpec | Command::Scale(_) => {
+                let file = shell_word(home.file.as_ref()?);
+                let edit = format!("${{EDITOR:-vi}} {file}");
+                if has_agents { format!("{edit} && quorate apply -f {file}") } else { edit }
+            }
+            Command::Status | Command::Machines => home.dir.as_ref().map(|_| quorate("status"))?,
+            Command::Log(node) | Command::PreviousLog(node) => {
+                on_host_of(node, tail(&format!("{node}/log"))?)
+            }
+            Command::BackupLog => tail("backup.log")?,
+            Command::Replace(node) => quorate(&format!("replace {}", shell_word(&node.0))),
+            Command::Recover => quorate("recover"),
+            Command::JoinRecovered(node) => {
+                quorate(&format!("recover --join {}", shell_word(&node.0)))
+            }
+            Command::ForcePromotion => quorate("promote --force"),
+            Command::UndoHandOver => quorate("hand-over --undo"),
+            Command::Processes => {
+                home.dir.as_ref().map(|_| "pgrep -af 'node --node-home'".to_owned())?
+            }
+            Command::KeptData => quorate("aside list"),
+            Command::InspectData(node) => {
+                let node = node.as_ref().filter(|_| home.dir.is_some())?;
+                on_host_of(node, quorate(&format!("inspect {}", shell_word(&node.0))))
+            }
+            Command::Reconciler if has_agents => "systemctl status quorate".to_owned(),
+            Command::Reconciler => home.up_command.clone()?,
+            Command::ReconcilerLog if has_agents => format!("journalctl -u quorate -n {LOG_LINES}"),
+            Command::ReconcilerLog | Command::DeletePods(_) => return None,
+            Command::Exact(command) => command.clone(),
+        })
+    }
+
+    fn for_pods(&self, Resource { namespace, name, pods }: &Resource) -> Option<String> {
+        let cluster = format!("{name} -n {namespace}");
+        let of_cluster = format!("-n {namespace} -l quorate.dev/cluster={name}");
+        let log = |node: &NodeName, option: &str| {
+            if let Some(pod) = pods.get(node) {
+                return format!("kubectl logs {option} {} -n {namespace}", shell_word(pod));
+            }
+            format!("kubectl quorate logs {option} {name} {} -n {namespace}", shell_word(&node.0))
+        };
+        Some(match self {
+            Command::EditSpec => format!("kubectl edit etcdcluster {cluster}"),
+            Command::Status => format!("kubectl describe etcdcluster {cluster}"),
+            Command::Log(node) => log(node, &format!("--tail={LOG_LINES}")),
+            Command::PreviousLog(node) => log(node, "--previous"),
+            Command::BackupLog => format!(
+                "kubectl logs --tail={LOG_LINES} -n {namespace} -l quorate.dev/backup={name}"
+            ),
+            Command::Replace(node) => format!(
+                "kubectl annotate etcdcluster {cluster} quorate.dev/replace={}",
+                shell_word(&node.0)
+            ),
+            Command::Recover => format!("kubectl quorate recover {cluster}"),
+            Command::ForcePromotion => format!("kubectl quorate promote {cluster} --force"),
+            Command::UndoHandOver => format!("kubectl quorate hand-over {cluster} --undo"),
+            Command::Scale(count) => {
+                format!("kubectl scale etcdcluster {cluster} --replicas={count}")
+            }
+            Command::Machines => {
+                format!("kubectl get nodes && kubectl get pods -o wide {of_cluster}")
+            }
+            Command::DeletePods(nodes) => {
+                let names = nodes.iter().filter_map(|it| pods.get(it)).map(|it| shell_word(it));
+                let names = names.reduce(|all, it| format!("{all} {it}"))?;
+                format!("kubectl delete pod {names} -n {namespace}")
+            }
+            Command::KeptData => "kubectl get pv".to_owned(),
+            Command::InspectData(_) => format!("kubectl describe pvc {of_cluster}"),
+            Command::Reconciler | Command::ReconcilerLog => {
+                format!("kubectl get deployments,pods -A -l {OPERATOR_SELECTOR}")
+            }
+            Command::JoinRecovered(_) | Command::Processes => return None,
+            Command::Exact(command) => command.clone(),
+        })
+    }
+}
+
+/// The text as a single word of a POSIX shell. It gets quotes only if it has special characters.
+pub fn shell_word(text: &str) -> String {
+    let is_plain = |c: char| c.is_alphanumeric() || "_./:,=@%+-".contains(c);
+    if !text.is_empty() && text.chars().all(is_plain) {
+        return text.to_owned();
+    }
+    format!("'{}'", text.replace('\'', r"'\''"))
+}

@@ -1,0 +1,158 @@
+//! What a person can do about a problem, as values, and their words on each platform.
+
+use std::fmt;
+
+use quorate_cluster::{Fault, FixedBy, NodeName};
+use serde::{Deserialize, Serialize};
+
+use super::{Command, Platform};
+use crate::obstacle::comma_separated;
+
+/// Something that a person can do about a problem.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Remedy {
+    /// Advice that is true on every platform, and has no command.
+    Say(String),
+    /// Advice, and the command that follows it. The words have to be complete without the command,
+    /// because a platform may not know it.
+    Run(String, Command),
+    /// End the members of these nodes if they hang, so that they start again from their data.
+    EndHungMembers(Vec<NodeName>),
+    /// Bring the machines of these nodes back.
+    BringBackMachines(Vec<NodeName>),
+    /// Find data that was deleted or set aside.
+    BringBackData,
+    /// Take data that does not belong to the cluster away from this node, or from any node.
+    MoveForeignData(Option<NodeName>),
+}
+
+/// A remedy in words, with a whole command. `Display` has both in one line.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RemedyView {
+    /// What to do, as a clause.
+    pub text: String,
+    /// A command that can be pasted into a shell.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub command: Option<String>,
+}
+
+impl Remedy {
+    /// Advice without a command.
+    pub fn say(text: impl Into<String>) -> Remedy {
+        Remedy::Say(text.into())
+    }
+
+    /// Advice with a command.
+    pub fn run(text: impl Into<String>, command: Command) -> Remedy {
+        Remedy::Run(text.into(), command)
+    }
+
+    /// Advice to change the spec.
+    pub fn edit_spec(text: impl Into<String>) -> Remedy {
+        Remedy::run(text, Command::EditSpec)
+    }
+
+    /// Advice to read the log of a node.
+    pub fn read_log(node: &NodeName) -> Remedy {
+        Remedy::run(format!("look at the log of {node}"), Command::Log(node.clone()))
+    }
+
+    /// Advice that ends with the replacement of a node's member.
+    pub fn replace(text: impl Into<String>, node: &NodeName) -> Remedy {
+        Remedy::run(text, Command::Replace(node.clone()))
+    }
+
+    /// What to do while the only member, which has its data, takes long to start.
+    pub(crate) fn for_slow_start(node: &NodeName) -> [Remedy; 2] {
+        let wait =
+            "its data is there, so wait if it is still starting: a large store takes minutes";
+        [Remedy::say(wait), Remedy::read_log(node)]
+    }
+
+    /// The fix of a fault, if it has one.
+    pub(super) fn of_fault(fault: &Fault) -> Vec<Remedy> {
+        let command = match fault.fixed_by {
+            Some(FixedBy::EditingSpec) => Some(Command::EditSpec),
+            Some(FixedBy::ReadingBackupLog) => Some(Command::BackupLog),
+            Some(FixedBy::ForcingPromotion) => Some(Command::ForcePromotion),
+            Some(FixedBy::UndoingHandOver) => Some(Command::UndoHandOver),
+            Some(FixedBy::Unknown) | None => None,
+        };
+        let remedy = fault.fix.clone().map(|fix| match command {
+            Some(command) => Remedy::Run(fix, command),
+            None => Remedy::Say(fix),
+        });
+        remedy.into_iter().collect()
+    }
+
+    /// The remedy on a platform, where it can take several commands.
+    pub fn render(&self, platform: &Platform) -> Vec<RemedyView> {
+        let view = |text: String, command: Option<Command>| RemedyView {
+            text,
+            command: command.and_then(|it| it.render(platform)),
+        };
+        let is_on_pods = matches!(platform, Platform::Kubernetes(_));
+        match self {
+            Remedy::Say(text) => vec![view(text.clone(), None)],
+            Remedy::Run(text, command) => vec![view(text.clone(), Some(command.clone()))],
+            Remedy::EndHungMembers(nodes) if is_on_pods => {
+                let names = comma_separated(nodes);
+                let delete = format!(
+                    "or else delete the pods of {names} if they hang, and they are started again \
+                     from their data"
+                );
+                vec![
+                    view("bring back machines that are down".into(), Some(Command::Machines)),
+                    view(delete, Some(Command::DeletePods(nodes.clone()))),
+                ]
+            }
+            Remedy::EndHungMembers(nodes) => {
+                let text = format!(
+                    "end the processes of {} if they hang (kill -9): they are started again from \
+                     their data",
+                    comma_separated(nodes)
+                );
+                vec![view(text, Some(Command::Processes))]
+            }
+            Remedy::BringBackMachines(nodes) => {
+                let names = comma_separated(nodes);
+                let text = match platform {
+                    Platform::Machine(_) => format!("see what keeps {names} from running"),
+                    Platform::Hosts(_) => format!("bring the host of {names} back"),
+                    Platform::Kubernetes(_) => {
+                        format!("bring the machine of {names} back, or uncordon it")
+                    }
+                };
+                vec![view(text, Some(Command::Machines))]
+            }
+            Remedy::BringBackData => {
+                let what = if is_on_pods { "volume" } else { "data dir" };
+                vec![view(format!("bring a lost {what} back"), Some(Command::KeptData))]
+            }
+            Remedy::MoveForeignData(node) => {
+                let text = match (node, is_on_pods) {
+                    (Some(node), false) => {
+                        format!("move it out of the home of {node}; the rest then goes by itself")
+                    }
+                    (Some(node), true) => {
+                        format!("move it off the volume of {node}; the rest then goes by itself")
+                    }
+                    (None, false) => {
+                        "move the data that does not belong here out of its home".to_owned()
+                    }
+                    (None, true) => "take the label quorate.dev/cluster off the claims that do \
+                        not belong here"
+                        .to_owned(),
+                };
+                vec![view(text, Some(Command::InspectData(node.clone())))]
+            }
+        }
+    }
+}
+
+impl fmt::Display for RemedyView {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)?;
+        self.command.iter().try_for_each(|it| write!(f, ": {it}"))
+    }
+}

@@ -1,0 +1,305 @@
+//! The rules that find the problems which a cluster can have on every platform.
+
+use std::collections::BTreeMap;
+
+use quorate_cluster::auth::{AuthPhase, AuthStatus};
+use quorate_cluster::backup::BackupStatus;
+use quorate_cluster::moves::{MovePhase, MoveStatus};
+use quorate_cluster::tls::{TlsFault, TlsFaultKind, TlsStatus};
+use quorate_cluster::{CallRefusal, NodeName, ReadResult, RefusalKind, quorum};
+
+use super::facts::Situation;
+use super::sentence::describe_stall;
+use super::{Command, NodeHealth, Platform, Problem, ProblemKind, Reconciler, Remedy, Severity};
+use crate::obstacle::comma_separated;
+use crate::outage::slow_starter;
+use crate::view::ClusterView;
+use crate::{Obstacle, Step, StoreProblem};
+
+/// How long a voter may be away before it is reported. Restarts and repairs take less, and the
+/// alert `QuorateQuorumAtRisk` waits as long.
+const MISSING_VOTER_MINUTES: u64 = 10;
+
+/// Among problems of the same severity, those of an earlier rule come first.
+const RULES: [fn(Situation<'_>) -> Vec<Problem>; 11] = [
+    obstacle,
+    outage,
+    refused_specs,
+    certificates,
+    users,
+    moves,
+    backups,
+    pause,
+    reconciler,
+    missing_voters,
+    shared_machines,
+];
+
+pub(super) fn common_problems(
+    situation: Situation<'_>,
+    store: Option<&StoreProblem>,
+) -> Vec<Problem> {
+    let by_rules = RULES.iter().flat_map(|rule| rule(situation));
+    by_rules.chain(store.map(StoreProblem::problem)).collect()
+}
+
+/// Names the cause of each problem that follows from another, unless a rule has done so.
+pub(super) fn link_consequences(situation: Situation<'_>, problems: &mut [Problem]) {
+    use ProblemKind as Kind;
+    let find = |is_cause: &dyn Fn(&Problem) -> bool| {
+        problems.iter().find(|it| is_cause(it)).map(|it| it.kind)
+    };
+    let outage = find(&|it| it.kind.is_outage() || it.kind == Kind::ReadRefused);
+    let obstacle = find(&|it| it.kind.is_obstacle());
+    let expired = find(&|it| it.kind == Kind::Certificates && it.severity == Severity::Critical);
+    let certificates = expired.or(find(&|it| it.kind == Kind::CertificatesUnusable));
+    let backups = find(&|it| it.kind == Kind::BackupFailing);
+    // The backup job of processes runs only with their reconciler.
+    let is_on_pods = matches!(situation.facts.platform, Platform::Kubernetes(_));
+    let no_job = find(&|it| it.kind == Kind::NoReconciler && !is_on_pods);
+    let is_tls_refused = matches!(
+        situation.observed.members,
+        ReadResult::Refused(CallRefusal { kind: RefusalKind::Tls, .. })
+    );
+    for problem in problems {
+        problem.caused_by = problem.caused_by.or(match problem.kind {
+            Kind::ReadRefused if is_tls_refused => certificates,
+            Kind::QuorumLost => expired,
+            Kind::NoQuorum => obstacle.or(expired),
+            Kind::BackupRequired => backups,
+            Kind::BackupFailing => no_job.or(outage).or(expired),
+            Kind::BackupWarning | Kind::AuthNotApplied | Kind::Standby => outage,
+            _ => None,
+        });
+    }
+}
+
+fn obstacle(Situation { wanted, observed, step, facts }: Situation<'_>) -> Vec<Problem> {
+    let Step::Blocked { why } = step else { return Vec::new() };
+    let mut problem = why.problem();
+    let (Obstacle::CanaryFailed { node, .. } | Obstacle::ChangeFailed { node, .. }) = why else {
+        return vec![problem];
+    };
+    let failure = observed.rollout.failure(wanted);
+    if let Some(change) = failure.and_then(|_| observed.rollout.record.describe_failed_change()) {
+        problem.cause = format!("{}; {change}", problem.cause);
+    }
+    // A rollback deletes a pod with its log, so there the cause quotes all that is left.
+    let is_rolled_back = matches!(why, Obstacle::CanaryFailed { is_rolled_back: true, .. });
+    if !is_rolled_back || !matches!(facts.platform, Platform::Kubernetes(_)) {
+        problem.remedies.insert(0, Remedy::read_log(node));
+    }
+    vec![problem]
+}
+
+/// No quorum answers or commits, and the planner has not given up on it.
+fn outage(situation: Situation<'_>) -> Vec<Problem> {
+    let Situation { observed, step, .. } = situation;
+    if matches!(step, Step::Blocked { why } if why.kind().is_outage()) {
+        return Vec::new();
+    }
+    let problem = match &observed.members {
+        ReadResult::Known(_) if observed.is_stalled_below_quorum() => {
+            let stall = describe_stall(observed).unwrap_or_default();
+            let cause = format!("no write is committed, because {stall}");
+            let fix = "repair their storage, and they go on by themselves";
+            Problem::new(ProblemKind::MembersStalled, cause).remedy(Remedy::say(fix))
+        }
+        ReadResult::Unknown(why) if situation.is_founded() && !situation.is_stopped() => {
+            if let Some(node) = slow_starter(observed) {
+                let cause = format!("{node} runs the only member, and does not answer yet");
+                let remedies = Remedy::for_slow_start(node).into();
+                Problem { remedies, ..Problem::new(ProblemKind::SlowStart, cause).on(node) }
+            } else {
+                let fix = "the quorum returns by itself once most members run and reach each other";
+                Problem::new(ProblemKind::NoQuorum, format!("no quorum answers: {why}"))
+                    .remedy(Remedy::run(fix, Command::Machines))
+            }
+        }
+        _ => return Vec::new(),
+    };
+    vec![problem]
+}
+
+fn refused_specs(Situation { facts, .. }: Situation<'_>) -> Vec<Problem> {
+    let is_on_pods = matches!(facts.platform, Platform::Kubernetes(_));
+    let problems = facts.refused_specs.iter().map(|fault| {
+        let mut problem = Problem::of_fault(ProblemKind::SpecRefused, fault);
+        // On Kubernetes, a spec can also be refused in part.
+        if !is_on_pods {
+            problem.remedies.push(Remedy::say("the last good spec stays in force"));
+        }
+        if fault.fix.is_none() {
+            problem.remedies.push(Remedy::edit_spec("correct it"));
+        }
+        problem
+    });
+    problems.collect()
+}
+
+fn certificates(Situation { facts, .. }: Situation<'_>) -> Vec<Problem> {
+    facts.services.tls.iter().flat_map(certificate_problems).collect()
+}
+
+/// The problems of one reconciler's certificates.
+pub(super) fn certificate_problems(status: &TlsStatus) -> Vec<Problem> {
+    let problems = status.faults().into_iter().map(|TlsFault { kind, fault }| {
+        let of_kind = |kind| Problem::of_fault(kind, &fault);
+        match kind {
+            TlsFaultKind::Unusable if fault.fix.is_none() => {
+                let fix = "the members keep their certificates until the issuer in spec.tls \
+                    provides usable ones";
+                of_kind(ProblemKind::CertificatesUnusable).remedy(Remedy::say(fix))
+            }
+            TlsFaultKind::Unusable => of_kind(ProblemKind::CertificatesUnusable),
+            TlsFaultKind::HeldForAuth => of_kind(ProblemKind::AuthNotApplied),
+            TlsFaultKind::Expiring => of_kind(ProblemKind::Certificates),
+            TlsFaultKind::Expired => {
+                of_kind(ProblemKind::Certificates).with_severity(Severity::Critical)
+            }
+            TlsFaultKind::FormerCaExpiring => of_kind(ProblemKind::FormerCaExpires),
+        }
+    });
+    problems.collect()
+}
+
+fn users(Situation { facts, .. }: Situation<'_>) -> Vec<Problem> {
+    let blocked = facts.services.auth.as_ref().filter(|it| it.phase == AuthPhase::Blocked);
+    let fault = blocked.and_then(AuthStatus::fault);
+    let problem = fault.map(|fault| {
+        let problem = Problem::of_fault(ProblemKind::AuthNotApplied, &fault);
+        match fault.fix {
+            Some(_) => problem,
+            None => problem.remedy(Remedy::edit_spec("correct spec.auth, or what it names")),
+        }
+    });
+    problem.into_iter().collect()
+}
+
+fn moves(Situation { observed, .. }: Situation<'_>) -> Vec<Problem> {
+    let Some(status) = MoveStatus::of(observed) else { return Vec::new() };
+    let is_handed_over = status.phase == MovePhase::HandedOver;
+    let kind = if is_handed_over { ProblemKind::HandedOver } else { ProblemKind::Standby };
+    let problems = status.faults().into_iter().map(|fault| match fault.fix {
+        Some(_) => Problem::of_fault(kind, &fault),
+        None => Problem::of_fault(kind, &fault).remedy(Remedy::say("it is tried again")),
+    });
+    problems.collect()
+}
+
+fn backups(Situation { facts, .. }: Situation<'_>) -> Vec<Problem> {
+    facts.services.backup.iter().flat_map(backup_problems).collect()
+}
+
+/// The problems of one backup job.
+pub(super) fn backup_problems(status: &BackupStatus) -> Vec<Problem> {
+    let log = || Remedy::run("the job's log has more", Command::BackupLog);
+    let founded_empty = status.founded_empty.iter().map(|text| {
+        Problem::new(ProblemKind::FoundedEmpty, text).remedy(Remedy::edit_spec("change the spec"))
+    });
+    let failure = status.fault().map(|fault| match fault.fix {
+        Some(_) => Problem::of_fault(ProblemKind::BackupFailing, &fault),
+        None => Problem::of_fault(ProblemKind::BackupFailing, &fault).remedy(log()),
+    });
+    let warning = status.warning.iter();
+    let warning = warning.map(|text| Problem::new(ProblemKind::BackupWarning, text).remedy(log()));
+    founded_empty.chain(failure).chain(warning).collect()
+}
+
+fn pause(Situation { facts, .. }: Situation<'_>) -> Vec<Problem> {
+    let problem = facts.is_paused.then(|| {
+        Problem::new(ProblemKind::Paused, "no member is changed")
+            .remedy(Remedy::edit_spec("take `paused: true` out of the spec"))
+    });
+    problem.into_iter().collect()
+}
+
+fn reconciler(Situation { facts, .. }: Situation<'_>) -> Vec<Problem> {
+    match facts.reconciler {
+        Reconciler::Runs => Vec::new(),
+        Reconciler::Absent => vec![Problem::no_reconciler(&facts.platform)],
+        Reconciler::Stalled { pid } => {
+            let cause =
+                format!("`quorate up` (pid {pid}) has not completed a turn for over a minute");
+            let look = Remedy::run("look for a full or hanging disk", Command::ReconcilerLog);
+            let restart = Remedy::say("restarting it is safe at any time");
+            vec![Problem::new(ProblemKind::ReconcilerStalled, cause).remedy(look).remedy(restart)]
+        }
+    }
+}
+
+impl Problem {
+    /// No reconciler runs. A reader finds this out by itself, because nobody is left to report it.
+    pub fn no_reconciler(platform: &Platform) -> Problem {
+        let (who, fix) = match platform {
+            Platform::Machine(_) => ("no `quorate up` runs here", "start it"),
+            Platform::Hosts(_) => ("no agent runs here", "see why, and start it"),
+            Platform::Kubernetes(_) => ("no operator is ready", "see why its pods are not"),
+        };
+        Problem::new(ProblemKind::NoReconciler, format!("{who}, so no step is taken"))
+            .remedy(Remedy::run(fix, Command::Reconciler))
+    }
+}
+
+/// The nodes of the voters, if a quorum answers.
+fn voter_nodes(Situation { wanted, observed, .. }: Situation<'_>) -> Vec<&NodeName> {
+    let Some(list) = observed.members.known() else { return Vec::new() };
+    let view = ClusterView::new(wanted, observed, list);
+    view.voters().filter_map(|it| view.node_of(it)).collect()
+}
+
+fn missing_voters(situation: Situation<'_>) -> Vec<Problem> {
+    let Situation { observed, step, facts, .. } = situation;
+    // A pause, or an obstacle about the node, says better why nothing is repaired.
+    let explained = if let Step::Blocked { why } = step { why.problem().node } else { None };
+    let away_since = situation.away_since();
+    let is_missing = |node: &&NodeName| {
+        let health = observed.nodes.get(*node).map(NodeHealth::of);
+        let is_long = |since| observed.now.since(since) >= MISSING_VOTER_MINUTES * 60_000;
+        away_since.get(*node).copied().is_some_and(is_long)
+            && health != Some(NodeHealth::DataGone)
+            && !facts.is_paused
+            && explained.as_ref() != Some(*node)
+    };
+    let problems = voter_nodes(situation).into_iter().filter(is_missing).map(|node| {
+        let cause = format!("{node} has not served for more than {MISSING_VOTER_MINUTES} minutes");
+        Problem::new(ProblemKind::VoterMissing, cause)
+            .on(node)
+            .remedy(Remedy::BringBackMachines(vec![node.clone()]))
+            .remedy(match facts.platform {
+                Platform::Hosts(_) => {
+                    Remedy::edit_spec("if it is gone, give the node another address")
+                }
+                _ => Remedy::replace("if it is gone, replace the member", node),
+            })
+    });
+    problems.collect()
+}
+
+/// The failure of one machine would cost a quorum that should survive it.
+fn shared_machines(situation: Situation<'_>) -> Vec<Problem> {
+    let (voters, facts) = (voter_nodes(situation), situation.facts);
+    let tolerance = voters.len().saturating_sub(quorum(voters.len()));
+    let mut on_machine = BTreeMap::<&str, Vec<&NodeName>>::new();
+    for node in voters {
+        if let Some(machine) = facts.machines.get(node) {
+            on_machine.entry(machine).or_default().push(node);
+        }
+    }
+    let crowded = on_machine.into_iter().filter(|it| tolerance > 0 && it.1.len() > tolerance);
+    let problems = crowded.map(|(machine, nodes)| {
+        let cause = format!(
+            "{} voters run on the machine {machine} ({}), so its failure would cost the quorum",
+            nodes.len(),
+            comma_separated(&nodes)
+        );
+        let last = nodes[nodes.len() - 1];
+        Problem::new(ProblemKind::SharedMachine, cause).remedy(match facts.platform {
+            Platform::Kubernetes(_) => {
+                Remedy::replace("once another machine has room, move one of them there", last)
+            }
+            _ => Remedy::edit_spec(format!("give {last} the address of another machine")),
+        })
+    });
+    problems.collect()
+}

@@ -1,0 +1,72 @@
+//! Finds the home of this host's agent from a command's arguments, and with it whether `quorate up`
+//! is an agent at all.
+
+use std::path::{Path, PathBuf};
+
+use super::BadInput;
+use super::cluster_args::{self, ClusterArg, HomeArg};
+use super::known_clusters::{self, KnownCluster};
+use crate::hosts::checks::is_loopback;
+use crate::hosts::run::default_home;
+use crate::hosts::{Mark, is_host_home};
+use crate::local::cluster_file::{self, canonical_file_path};
+use crate::local::home::ClusterHome;
+use crate::local::network;
+
+/// The option of commands that work only on one host among several.
+#[derive(Debug, clap::Args)]
+pub(super) struct HostHomeArg {
+    /// The cluster's home on this host [default: the home of this host's agent]
+    #[arg(long, value_name = "DIR")]
+    home: Option<PathBuf>,
+}
+
+impl HostHomeArg {
+    /// Finds the home. For a cluster on one machine, the error ends with `advice`.
+    pub(super) fn find(&self, advice: &str) -> anyhow::Result<ClusterHome> {
+        let (home, _) = ClusterArg::from(HomeArg { home: self.home.clone() }).find_cluster()?;
+        if !is_host_home(&home) {
+            let dir = home.dir().display();
+            return Err(BadInput(format!("{dir} has a cluster on one machine; {advice}")).into());
+        }
+        Ok(home)
+    }
+}
+
+/// The home in which `quorate up` runs as an agent with this file. `None` if the file describes a
+/// cluster on one machine, or has an error that `up` has to report.
+pub(super) fn find_home(file: &Path, home: &HomeArg) -> anyhow::Result<Option<ClusterHome>> {
+    // A pipe can be read only once, and has no directory for the mark.
+    if file == Path::new("-") || file.metadata().is_ok_and(|it| !it.is_file()) {
+        return Ok(None);
+    }
+    let path = canonical_file_path(file);
+    let named = home.home.as_deref().map(cluster_args::cluster_home).transpose()?;
+    // The file is not read for this, because an error in it must not keep the node off.
+    let last_used = || find_host_home(|it| it.invocation.file.as_ref() == Some(&path));
+    if let Some(home) = named.clone().or_else(last_used).filter(is_host_home) {
+        return Ok(Some(home));
+    }
+    let loaded = cluster_file::read_spec(Some(file))?;
+    if loaded.spec.needs_ports() {
+        return Ok(None);
+    }
+    let (wanted, _) = cluster_file::resolve_spec(&loaded.spec, loaded.source(), None)?;
+    if wanted.nodes.values().any(|it| is_loopback(&it.peer_url)) {
+        return Ok(None);
+    }
+    let with_name = || find_host_home(|it| it.name == wanted.name);
+    let host_home = named.or_else(with_name).unwrap_or_else(|| default_home(&wanted.name));
+    if is_host_home(&host_home) || Mark::beside(&path, &wanted.name).path().exists() {
+        return Ok(Some(host_home));
+    }
+    let own = network::local_nodes(&wanted).len();
+    let is_spread = own > 0 && (own < wanted.nodes.len() || loaded.spec.spec.hosts.is_some());
+    // A cluster that was founded on this machine alone stays there.
+    Ok((is_spread && home.find_home(&loaded)?.read_record()?.is_none()).then_some(host_home))
+}
+
+/// The first home of an agent on this machine that meets the condition.
+fn find_host_home(condition: impl Fn(&KnownCluster) -> bool) -> Option<ClusterHome> {
+    known_clusters::find_all().into_iter().filter(condition).map(|it| it.home).find(is_host_home)
+}

@@ -1,0 +1,89 @@
+//! The command `quorate install`, which prints what `src/hosts/install/` finds and changes on this
+//! host.
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use anyhow::Context as _;
+
+use super::{BadInput, EXIT_BAD_INPUT, print_finding};
+use crate::hosts::install;
+use crate::local::cluster_file;
+use crate::local::finding::Finding;
+
+/// Check this host, and run its agent under systemd
+///
+/// For a cluster on several hosts: run it as root on each host, with the same file, in any order.
+/// It copies this program to /usr/local/bin (unless it is /usr/bin/quorate) and the file to
+/// /etc/quorate/cluster.yaml, creates /var/lib/quorate, and enables and starts quorate.service.
+///
+/// Before it changes anything, it checks the file, the ports, the disk, the other hosts and their
+/// clocks, the CA, the password files, the key and the store of the backups, and looks
+/// for an etcd that is there already.
+///
+/// To upgrade, run the newer program's `install`. The node keeps running while its agent restarts.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:\n  \
+    quorate install -f cluster.yaml --check         only check, and show what would change\n  \
+    quorate install -f cluster.yaml --engine etcd   install, with an upstream etcd\n  \
+    ./quorate install                               upgrade to this program\n\n\
+    Exit codes: 0 installed, or no check failed · 1 failed · 2 bad input or a failed check, \
+    nothing changed")]
+pub(crate) struct Args {
+    /// The cluster file, with the addresses of all hosts
+    #[arg(short, long, value_name = "FILE", default_value = install::CLUSTER_FILE)]
+    file: PathBuf,
+    /// The engine of the node: `embedded`, or an etcd binary by its path or its name on the PATH
+    /// [default: the etcd that the file adopts, else the engine that is installed or ran last,
+    /// else embedded]
+    #[arg(long, value_name = "PATH")]
+    engine: Option<PathBuf>,
+    /// Make the checks and show what would change, but change nothing
+    #[arg(long)]
+    check: bool,
+    /// Treat what the checks find on this host as warnings. An invalid file is still refused
+    #[arg(long)]
+    force: bool,
+}
+
+pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
+    let loaded = cluster_file::read_spec(Some(&args.file))?;
+    // The checks need root too, to read the home and to see the processes of other users.
+    if !rustix::process::geteuid().is_root() {
+        return Err(BadInput("only root can check and set up a host; use sudo".to_owned()).into());
+    }
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let installation =
+        runtime.block_on(install::check_input(&loaded, args.engine, &mut print_finding))?;
+    install::check_systemd()?;
+    let changes = install::plan_changes(&installation)?;
+
+    let mut findings = runtime.block_on(install::check_host(&loaded.spec.spec, &installation))?;
+    if args.force {
+        findings = findings.into_iter().map(Finding::tolerate).collect();
+    }
+    for finding in &findings {
+        eprintln!("{finding}");
+    }
+    if findings.iter().any(Finding::is_error) {
+        eprintln!("note: nothing was changed; --force installs in spite of these errors");
+        return Ok(ExitCode::from(EXIT_BAD_INPUT));
+    }
+
+    let nodes: Vec<_> = installation.own_nodes.iter().map(ToString::to_string).collect();
+    let agent = format!("the agent of {} in {}", nodes.join(", "), installation.wanted.name);
+    if args.check {
+        for change in &changes {
+            println!("would {change}");
+        }
+        println!("would enable and start {agent}");
+        return Ok(ExitCode::SUCCESS);
+    }
+    for change in &changes {
+        println!("{change}");
+        change.make().with_context(|| format!("cannot {change}"))?;
+    }
+    install::restart_agent(&installation.home)?;
+    println!("{agent} runs; see `quorate status` and `journalctl -u quorate`");
+    Ok(ExitCode::SUCCESS)
+}

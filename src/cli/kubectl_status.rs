@@ -1,0 +1,152 @@
+//! Prints `kubectl quorate status`. It only formats the status of a cluster and the verdict on it.
+
+use std::process::ExitCode;
+
+use quorate_cluster::Role;
+use quorate_io::clock::Clock;
+use quorate_plan::report::{ClusterHealth, ProblemView};
+
+use super::kubectl::find_cluster;
+use super::status::{self, OutputFormat};
+use super::view::{self, align_columns};
+use super::{EXIT_NO_QUORUM, cert};
+use crate::operator::cluster_client::ClusterClient;
+use crate::operator::status::{ClusterStatus, NO_OPERATOR, Sighting, StoreSize, Verdict};
+
+/// Prints one line for each cluster of the namespace.
+pub(super) async fn print_clusters(
+    client: &ClusterClient,
+    output: OutputFormat,
+) -> anyhow::Result<ExitCode> {
+    let clusters = client.list().await?;
+    if !clusters.is_empty() && client.is_operator_ready().await == Some(false) {
+        eprintln!("warning: {NO_OPERATOR}");
+    }
+    if output.print_unless_table(&clusters)? {
+        return Ok(ExitCode::SUCCESS);
+    }
+    if clusters.is_empty() {
+        println!("no clusters in the namespace {}", client.namespace());
+        return Ok(ExitCode::SUCCESS);
+    }
+    // A missing operator is told once above, and would hide each cluster's own problem.
+    let sighting = Sighting { is_operator_ready: None, pods: None, now: Clock.now() };
+    let mut rows = vec![["CLUSTER", "PHASE", "READY", "LEADER", "NOW"].map(str::to_owned)];
+    for cluster in clusters {
+        let verdict = Verdict::of(&cluster, &sighting);
+        let status = cluster.status.unwrap_or_default();
+        rows.push([
+            cluster.metadata.name.unwrap_or_default(),
+            or_dash(status.phase),
+            format!("{}/{}", status.ready_replicas, cluster.spec.replicas.unwrap_or_default()),
+            or_dash(status.leader.as_ref()),
+            problem_or_step(&status, &verdict),
+        ]);
+    }
+    for row in align_columns(&rows) {
+        println!("{row}");
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Prints one cluster with its members. The exit code tells how healthy the cluster is.
+pub(super) async fn print_cluster(
+    client: &ClusterClient,
+    name: &str,
+    output: OutputFormat,
+) -> anyhow::Result<ExitCode> {
+    let object = find_cluster(client, name).await?;
+    let status = object.status.clone().unwrap_or_default();
+    let (pods, is_operator_ready) =
+        tokio::join!(client.member_pods(&status), client.is_operator_ready());
+    let sighting = Sighting { is_operator_ready, pods: pods.as_deref(), now: Clock.now() };
+    let verdict = Verdict::of(&object, &sighting);
+    if let Some(why) = verdict.stale {
+        eprintln!("warning: {why}");
+    }
+    if !output.print_unless_table(&object)? {
+        for line in status_lines(&status, &verdict) {
+            println!("{line}");
+        }
+    }
+    Ok(ExitCode::from(exit_code(&verdict)))
+}
+
+/// A cluster that is being bootstrapped is at work, but does not serve yet.
+pub(super) fn exit_code(verdict: &Verdict) -> u8 {
+    if verdict.serves {
+        status::exit_code(verdict.health.unwrap_or(ClusterHealth::Working))
+    } else {
+        EXIT_NO_QUORUM
+    }
+}
+
+/// All that is printed of one cluster.
+pub(super) fn status_lines(status: &ClusterStatus, verdict: &Verdict) -> Vec<String> {
+    let mut lines = vec![verdict.sentence.clone()];
+    lines.extend(member_table(status, verdict));
+    let facts = [
+        ("endpoints", Some(status.endpoints.join(",")).filter(|it| !it.is_empty())),
+        ("sizes", describe_sizes(status)),
+        ("tls", status.tls.as_ref().map(cert::describe_tls)),
+    ];
+    let facts = facts
+        .into_iter()
+        .filter_map(|(label, text)| Some((label, text?)))
+        .chain(view::security_lines(status.auth.as_ref(), status.backup.as_ref()))
+        .chain(status.standby.as_ref().map(|it| ("standby", it.to_string())))
+        .chain(status.operation.as_ref().map(|it| ("now", it.step.clone())));
+    lines.extend(facts.map(|(label, text)| format!("{label}: {text}")));
+    lines.extend(verdict.problems.iter().flat_map(view::problem_lines));
+    lines
+}
+
+fn member_table(status: &ClusterStatus, verdict: &Verdict) -> Vec<String> {
+    let heads = ["  NODE", "MEMBER", "ROLE", "HEALTH", "VERSION", "POD", "VOLUME", "MACHINE"];
+    let members = verdict.members.iter().map(|it| {
+        let star = if status.leader.as_ref() == Some(&it.name) { "* " } else { "  " };
+        [
+            format!("{star}{}", it.name),
+            or_dash(it.id),
+            or_dash(it.role.map(|role| if role == Role::Voter { "voter" } else { "learner" })),
+            it.health.to_string(),
+            or_dash(it.version.as_ref()),
+            or_dash(it.pod.as_ref()),
+            or_dash(it.volume.as_ref()),
+            or_dash(it.machine.as_ref()),
+        ]
+    });
+    align_columns(&[heads.map(str::to_owned)].into_iter().chain(members).collect::<Vec<_>>())
+}
+
+fn describe_sizes(status: &ClusterStatus) -> Option<String> {
+    let store = status.store.map(|StoreSize { used_mib, quota_mib }| {
+        format!("keys and history take about {used_mib} MiB of a quota of {quota_mib} MiB")
+    });
+    let volume = status.smallest_volume.as_ref();
+    let volume = volume.map(|it| format!("the smallest volume has {}", it.size));
+    store.into_iter().chain(volume).reduce(|all, it| format!("{all}; {it}"))
+}
+
+/// The first problem if a person is needed, or else the present step, or else the first warning.
+fn problem_or_step(status: &ClusterStatus, verdict: &Verdict) -> String {
+    let problem = verdict.problems.first().map(|it| format!("{}: {}: {it}", it.reason, it.title));
+    let step = status.operation.as_ref().map(|it| it.step.clone());
+    let needs_person = verdict.problems.iter().any(ProblemView::needs_person);
+    if needs_person { problem } else { step.or(problem) }.unwrap_or_default()
+}
+
+/// What the operator does now, or why it waits for a person to act. Empty if it does nothing.
+pub(super) fn current_activity(status: &ClusterStatus) -> String {
+    match (&status.blocked, &status.operation) {
+        (Some(blocked), _) => {
+            format!("{}: {}; {}", blocked.reason, blocked.message, blocked.unblock)
+        }
+        (None, Some(operation)) => operation.step.clone(),
+        (None, None) => String::new(),
+    }
+}
+
+fn or_dash(value: Option<impl ToString>) -> String {
+    value.map_or_else(|| "-".to_owned(), |it| it.to_string())
+}

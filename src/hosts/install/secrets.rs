@@ -1,0 +1,45 @@
+//! Checks the password files, and the key and the store of the backups. A host that lacks them works
+//! until the day on which it has to take over from another.
+
+use std::time::Duration;
+
+use quorate_backup::Keys;
+use quorate_cluster::render::backup::{CommandLine, with_field_names};
+use quorate_cluster::spec::{BackupSpec, ClusterSpec};
+use quorate_reconcile::backup::error_in_output;
+
+use crate::local::auth::find_password_problems;
+use crate::local::finding::Finding;
+use crate::local::own_command;
+
+const STORE_TIMEOUT: Duration = Duration::from_secs(15);
+
+pub(super) async fn check(spec: &ClusterSpec) -> Vec<Finding> {
+    let passwords = spec.auth.iter().flat_map(find_password_problems);
+    let mut findings: Vec<_> =
+        passwords.map(|it| Finding::Error(format!("spec.auth: {it}"))).collect();
+    let Some(backup) = &spec.backup else { return findings };
+    if let Err(error) = Keys::load(&[], backup.identity().file.map(AsRef::as_ref)) {
+        let why = with_field_names(&error.to_string(), false);
+        findings.push(Finding::Error(format!("spec.backup.encryption: {why}")));
+    }
+    // A store that is down must not keep a host from being repaired.
+    findings.extend(
+        find_store_problem(backup)
+            .await
+            .map(|it| Finding::Warning(format!("spec.backup.store: {it}"))),
+    );
+    findings
+}
+
+/// Lists the store with the job's variables. No timeline has the number 0, so no backups are listed.
+async fn find_store_problem(backup: &BackupSpec) -> Option<String> {
+    let mut command = own_command().ok()?;
+    command
+        .args(["backup", "list", "--timeline=0"])
+        .envs(CommandLine::backup_job(backup, "", None).env);
+    match tokio::time::timeout(STORE_TIMEOUT, command.kill_on_drop(true).output()).await {
+        Ok(output) => error_in_output(&String::from_utf8_lossy(&output.ok()?.stderr), false),
+        Err(_) => Some("it does not answer; check its endpoint and the firewalls".to_owned()),
+    }
+}

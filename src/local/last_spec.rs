@@ -1,0 +1,47 @@
+//! Writes and reads `spec.yaml`, the copy of the cluster file that `quorate up` keeps in the
+//! cluster's home. Commands such as `quorate status` read it, because the user does not name the
+//! cluster file again for them.
+
+use quorate_cluster::Wanted;
+use quorate_cluster::spec::{EtcdCluster, parse_saved_spec};
+use quorate_cluster::tls::TlsStatus;
+use quorate_cluster::yaml::to_yaml_text;
+
+use super::cluster_file::{self, SpecSource};
+use super::home::{ClusterHome, RecordFile};
+use super::{BadInput, RunError};
+
+/// The name of the copy in the home directory.
+pub(crate) const FILE_NAME: &str = "spec.yaml";
+
+/// Writes the spec that `up` uses from now on, in place of the previous one.
+pub(crate) fn write_spec(home: &ClusterHome, spec: &EtcdCluster) -> Result<(), RunError> {
+    let text = to_yaml_text(spec).map_err(|it| RunError::Other(it.into()))?;
+    home.write_text(FILE_NAME, &text)?;
+    Ok(())
+}
+
+/// The desired state of the cluster: the copy with its defaults filled in, and with the ports that
+/// `up` chose and wrote into `record_file`, in the present stage of TLS.
+pub(crate) fn read_wanted(
+    home: &ClusterHome,
+    record_file: &RecordFile,
+) -> Result<Wanted, RunError> {
+    let (spec, text) = read_spec(home)?;
+    let source = SpecSource { path: &home.dir().join(FILE_NAME), text: &text };
+    let (mut wanted, _) = cluster_file::resolve_spec(&spec, Some(source), Some(record_file))?;
+    home.follow_standby_record(&mut wanted);
+    Ok(home.wanted_in_stage(&wanted, &home.read_status::<TlsStatus>()?.unwrap_or_default().stage))
+}
+
+/// The spec as it was written, without its defaults filled in, and its text.
+pub(crate) fn read_spec(home: &ClusterHome) -> Result<(EtcdCluster, String), RunError> {
+    let path = home.dir().join(FILE_NAME);
+    let text = std::fs::read_to_string(&path).map_err(|it| RunError::Failed {
+        what: format!("cannot read {} (`quorate up` writes it)", path.display()),
+        source: it.into(),
+    })?;
+    let name = path.display().to_string();
+    let spec = parse_saved_spec(&text, &name).map_err(|e| BadInput(e.to_string()))?;
+    Ok((spec, text))
+}

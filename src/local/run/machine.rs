@@ -1,0 +1,224 @@
+//! What the loop of `quorate up` does on one machine: checks the cluster file, makes it the desired
+//! state as soon as it is valid, and stops the members at the end.
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::time::Duration;
+
+use quorate_cluster::spec::EtcdCluster;
+use quorate_cluster::{Observed, Wanted};
+use quorate_io::StopSignals;
+use quorate_reconcile::{Turn, take_turn};
+
+use super::stop::{nodes_in_stop_order, stop_nodes};
+use super::{Emit, End, Event, Platform, Run, pause_after, write_home_hint};
+use crate::local::cluster_file::{self, LoadedSpec, SpecSource};
+use crate::local::finding::OnFinding;
+use crate::local::home::{ClusterHome, RecordFile, UpInvocation};
+use crate::local::{
+    BadInput, Engine, LocalError, LocalExecutor, LocalTurn, RunError, checks, last_spec,
+    null_fields, with_causes,
+};
+
+/// A cluster that is about to be started. Its methods are called in their order, and nothing is
+/// written before [`Start::lock_home`], so that an error in the input changes nothing.
+pub(crate) struct Start<'a> {
+    loaded: LoadedSpec<'a>,
+    pub(crate) home: ClusterHome,
+    engine: Engine,
+    wanted: Wanted,
+    /// Whether no `up` has used this home before.
+    pub(crate) is_new: bool,
+}
+
+impl<'a> Start<'a> {
+    /// Makes the checks that start no process and call no member.
+    pub(crate) fn check(
+        loaded: LoadedSpec<'a>,
+        home: ClusterHome,
+        engine: Option<&Path>,
+        found: OnFinding<'_>,
+    ) -> Result<Self, RunError> {
+        let (spec, source) = (&loaded.spec, loaded.source());
+        let recorded = home.read_record()?;
+        let (wanted, _) = cluster_file::resolve_spec(spec, source, recorded.as_ref())?;
+        cluster_file::refuse_remote_addresses(spec, &wanted, source)?;
+        null_fields::check(spec, source, &home, found)?;
+        checks::check_restore(&spec.spec, &home, source)?;
+        // A cluster that exists starts with the certificates that it has.
+        if recorded.as_ref().is_none_or(|it| it.record.founding.is_none()) {
+            checks::check_issuer(&spec.spec, &wanted, &home, source)?;
+        }
+        let engine = checks::choose_engine(&home, engine)?;
+        checks::check_engine_of_data(&engine, &home)?;
+        Ok(Start { loaded, home, engine, wanted, is_new: recorded.is_none() })
+    }
+
+    /// Makes the other checks, which may take seconds.
+    pub(crate) async fn check_settings_and_addresses(
+        &self,
+        found: OnFinding<'_>,
+    ) -> Result<(), RunError> {
+        let Start { loaded, home, engine, wanted, .. } = self;
+        checks::check_settings(engine, &loaded.spec.spec, wanted, home, loaded.source()).await?;
+        checks::check_addresses_are_free(wanted, home).await?;
+        checks::warn_of_ignored_settings(engine, wanted, found);
+        Ok(())
+    }
+
+    /// Creates and locks the home, and puts the spec in force.
+    pub(crate) fn lock_home(&mut self, found: OnFinding<'_>) -> Result<(), RunError> {
+        self.home.create()?;
+        self.home = self.home.lock()?;
+        // `cluster.json` is read again, because another `up` may have changed it before this one got
+        // the lock.
+        let (spec, recorded) = (&self.loaded.spec, self.home.read_record()?);
+        let (wanted, record) =
+            cluster_file::resolve_spec(spec, self.loaded.source(), recorded.as_ref())?;
+        let changed_record = Some(record).filter(|it| recorded.as_ref() != Some(it));
+        save_spec(&self.home, spec, &wanted, changed_record, found)?;
+        checks::note_kubernetes_only_fields(spec, found);
+        self.wanted = wanted;
+        Ok(())
+    }
+
+    /// Runs the cluster until `up` ends. Also returns how it can be started again.
+    pub(crate) async fn run(
+        self,
+        metrics_address: Option<SocketAddr>,
+        signals: StopSignals,
+        emit: Emit<'_>,
+    ) -> Result<(End, UpInvocation), RunError> {
+        let Start { loaded, home, engine, wanted, .. } = self;
+        let file = loaded.source().map(|it| (it.path, it.text.as_bytes().to_vec()));
+        let mut run = Run::new(&wanted.name, &home, &engine, file, metrics_address, emit)?;
+        run.monitor.serve()?;
+        (run.emit)(Event::Started(&wanted));
+        let executor = LocalExecutor::new(home, engine);
+        let mut machine = Machine { spec: loaded.spec, wanted, executor, observed: None };
+        let end = Box::pin(run.run(&mut machine, signals)).await?;
+        Ok((end, run.monitor.invocation))
+    }
+}
+
+/// Writes a spec into the home, where other commands and the next `up` find it.
+fn save_spec(
+    home: &ClusterHome,
+    spec: &EtcdCluster,
+    wanted: &Wanted,
+    changed_record: Option<RecordFile>,
+    found: OnFinding<'_>,
+) -> Result<(), RunError> {
+    if let Some(record) = changed_record {
+        home.write_record(&record)?;
+    }
+    last_spec::write_spec(home, spec)?;
+    write_home_hint(home, spec.needs_ports(), wanted, found);
+    Ok(())
+}
+
+/// A cluster whose nodes are all processes of this machine.
+struct Machine {
+    /// The spec in force.
+    spec: EtcdCluster,
+    /// The same with its defaults filled in, in the present stage of TLS.
+    wanted: Wanted,
+    executor: LocalExecutor,
+    /// The observation of the last turn, which tells who leads and has to be stopped last.
+    observed: Option<Observed>,
+}
+
+impl Platform for Machine {
+    const READS_FILE_AFTER_TURN: bool = false;
+
+    async fn accept_file(
+        &mut self,
+        run: &mut Run<'_>,
+        path: &Path,
+        bytes: Vec<u8>,
+    ) -> Result<Option<End>, RunError> {
+        let (home, found) = (&run.home, &mut |it| (run.emit)(Event::Finding(it)));
+        let (spec, text) = cluster_file::parse_spec(bytes, path)?;
+        let file = SpecSource { path, text: &text };
+        let (source, recorded) = (Some(file), home.read_record()?);
+        let (wanted, record) = cluster_file::resolve_spec(&spec, source, recorded.as_ref())?;
+        cluster_file::refuse_remote_addresses(&spec, &wanted, source)?;
+        null_fields::check_against(&spec, file, &self.spec, found)?;
+        checks::check_restore(&spec.spec, home, source)?;
+        // This is no `BadInput`, so that the same spec is tried again once the files are corrected.
+        checks::check_issuer(&spec.spec, &wanted, home, source)
+            .map_err(|it| RunError::Other(with_causes(&it).into()))?;
+        checks::check_settings(&run.engine, &spec.spec, &wanted, home, source).await?;
+        let changed_record = Some(record).filter(|it| recorded.as_ref() != Some(it));
+        save_spec(home, &spec, &wanted, changed_record, found)?;
+        let stage = self.wanted.options.tls.clone().map(|it| it.stage).unwrap_or_default();
+        let wanted = home.wanted_in_stage(&wanted, &stage);
+        let wanted = Wanted { is_restored: self.wanted.is_restored, ..wanted };
+        let (new, old) = (&spec.spec, &self.spec.spec);
+        // A new comment in the file, for example, is no change.
+        if wanted != self.wanted
+            || new.paused != old.paused
+            || (&new.tls, &new.auth, &new.backup) != (&old.tls, &old.auth, &old.backup)
+        {
+            (run.emit)(Event::Progress("the file has changed; following it"));
+            (run.emit)(Event::Wanted(&wanted));
+        }
+        (self.spec, self.wanted) = (spec, wanted);
+        Ok(None)
+    }
+
+    async fn take_turn(&mut self, run: &mut Run<'_>) -> Result<Turn, RunError> {
+        let former_tls = self.wanted.options.tls.clone();
+        let print = &mut |it: &str| (run.emit)(Event::Progress(it));
+        let mut turn = LocalTurn::new(&mut self.executor, &self.spec.spec, &mut self.wanted, print)
+            .with_spec_problem(run.file_problem.as_deref());
+        let result = take_turn(&mut turn).await;
+        if self.wanted.options.tls != former_tls {
+            (run.emit)(Event::Wanted(&self.wanted));
+        }
+        result.map_err(|error| match error {
+            // It was started after this `up` had checked the addresses.
+            LocalError::ExistingMember(member) => RunError::AddressInUse(member),
+            // Nothing is founded yet, so there is nothing to manage.
+            LocalError::Restore(why) => BadInput(format!("spec.restore: {why}")).into(),
+            error => error.into(),
+        })
+    }
+
+    fn finish_turn(&mut self, run: &mut Run<'_>, turn: Turn) -> Duration {
+        // The state is written first, because a script may run the next command as soon as it reads
+        // "ready", and that command finds the cluster by the state.
+        let written = run.write_state(Some(&turn), &self.executor);
+        run.report_turn(&turn, &self.spec.spec, self.executor.last_statuses(), &self.executor);
+        // An error is only reported, because the members have to be managed on a full disk too.
+        if let Err(error) = written {
+            (run.emit)(Event::Failed(&error));
+        }
+        let pause = pause_after(&turn);
+        self.observed = Some(turn.seen);
+        pause
+    }
+
+    /// Stops the members one after the other. A second signal kills all of them at once.
+    async fn stop(&mut self, run: &mut Run<'_>, mut signals: StopSignals) -> Result<End, RunError> {
+        if let Some(end) = run.find_lost_home() {
+            return Ok(end);
+        }
+        (run.emit)(Event::Ending(
+            "stopping the members; their data stays (once more to stop them at once)",
+        ));
+        let nodes = nodes_in_stop_order(&run.home, self.observed.as_ref())?;
+        let mut report = |what: &str| (run.emit)(Event::Progress(what));
+        let in_order = async {
+            self.executor.stop_backup_job().await;
+            stop_nodes(&self.executor, &nodes, false, &mut report).await
+        };
+        tokio::select! {
+            result = in_order => result?,
+            () = signals.wait_for_signal() => {
+                stop_nodes(&self.executor, &nodes, true, &mut |_| ()).await?;
+            }
+        }
+        Ok(End::Stopped)
+    }
+}

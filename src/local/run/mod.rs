@@ -1,0 +1,321 @@
+//! The loop of `quorate up`: follows the cluster file, takes one turn after the other, and emits an
+//! [`Event`] for all that a person should know. It prints nothing itself.
+//!
+//! A [`Platform`] supplies what differs between one machine (`machine`) and the agent of a host
+//! (`src/hosts/run.rs`).
+
+mod file_watcher;
+pub(crate) mod machine;
+mod monitor;
+mod problems;
+pub(crate) mod stop;
+
+use std::collections::BTreeMap;
+use std::error::Error;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use file_watcher::{ClusterFileChange, ClusterFileWatcher};
+use monitor::Monitor;
+use problems::ProblemWatch;
+use quorate_cluster::spec::ClusterSpec;
+use quorate_cluster::{NodeName, Process, Wanted};
+use quorate_io::StopSignals;
+use quorate_io::clock::Clock;
+use quorate_plan::Step;
+use quorate_plan::report::{self, ClusterHealth, Problem, ProblemView};
+use quorate_reconcile::metrics::Metrics;
+use quorate_reconcile::{Outcome, Turn};
+
+use super::finding::{Finding, OnFinding};
+use super::home::{ClusterHome, ClusterHomeError, UpInvocation};
+use super::home_hints::{self, HomeHint};
+use super::{BadInput, Engine, LastStatus, LocalExecutor, RunError, cluster_file, with_causes};
+
+/// The pause after a turn that carried out a step, because the next step can be taken at once.
+const STEP_PAUSE: Duration = Duration::from_millis(10);
+/// The pause after a turn that waits for something, such as the start of a member.
+const WAIT_PAUSE: Duration = Duration::from_millis(100);
+/// The pause after a turn that had nothing to do or that failed.
+const IDLE_PAUSE: Duration = Duration::from_secs(1);
+
+/// Receives the events of the loop.
+pub(crate) type Emit<'a> = &'a mut dyn FnMut(Event<'_>);
+
+/// What has happened in the loop.
+pub(crate) enum Event<'a> {
+    /// A check of the cluster file has a warning or a note.
+    Finding(Finding),
+    /// The home is missing although this host has had one, and its disk may take this long to be mounted.
+    AwaitingMount(Duration),
+    /// The home is locked, and the first turn follows.
+    Started(&'a Wanted),
+    /// The desired state has changed, with the spec or with the stage of TLS.
+    Wanted(&'a Wanted),
+    /// The cluster file is not used, for a reason that differs from the last one (safety 21).
+    FileRefused(&'a str),
+    /// The port for the metrics cannot be opened. This is repeated before each turn.
+    MetricsNotServed(&'a str),
+    /// Work besides the planner's steps, as a sentence.
+    Progress(&'a str),
+    /// A turn was taken under this spec, and the members have answered with these statuses.
+    Turn { turn: &'a Turn, spec: &'a ClusterSpec, statuses: &'a BTreeMap<NodeName, LastStatus> },
+    /// A problem of the report has appeared, or has another cause now.
+    Problem(ProblemView),
+    /// The last problem has gone.
+    AllClear,
+    /// A turn or a write has failed. It is tried again, so the same error may be repeated.
+    Failed(&'a (dyn Error + 'static)),
+    /// No further turn is taken. The sentence says what happens instead.
+    Ending(&'a str),
+}
+
+/// Why the loop has ended.
+pub(crate) enum End {
+    /// A signal has stopped it.
+    Stopped,
+    /// The home was deleted, moved or replaced. Members that run keep running.
+    HomeLost(ClusterHomeError),
+    /// The file of an agent names another cluster now, and the home of the first one was never used.
+    Renamed,
+}
+
+/// Where the loop runs. A signal may interrupt any method but `stop`, which is safe because the next
+/// `up` observes the cluster again.
+pub(crate) trait Platform {
+    /// Whether the cluster file is read right after a turn, and not right before it.
+    const READS_FILE_AFTER_TURN: bool;
+
+    /// Checks new content of the cluster file, and follows it from now on.
+    async fn accept_file(
+        &mut self,
+        run: &mut Run<'_>,
+        path: &Path,
+        bytes: Vec<u8>,
+    ) -> Result<Option<End>, RunError>;
+
+    /// Learns why the present cluster file cannot be followed.
+    fn refuse_file(&mut self, _why: &str) {}
+
+    /// Takes one turn. Bad input and an address in use end the loop, and other errors do not.
+    async fn take_turn(&mut self, run: &mut Run<'_>) -> Result<Turn, RunError>;
+
+    /// Makes a turn known, and returns the pause before the next one.
+    fn finish_turn(&mut self, run: &mut Run<'_>, turn: Turn) -> Duration;
+
+    /// Ends after a signal.
+    async fn stop(&mut self, run: &mut Run<'_>, signals: StopSignals) -> Result<End, RunError>;
+}
+
+/// A running `quorate up`.
+pub(crate) struct Run<'a> {
+    /// The home, which is locked.
+    pub(crate) home: ClusterHome,
+    pub(crate) engine: Engine,
+    pub(crate) emit: Emit<'a>,
+    /// `None` for the default cluster, which has no file.
+    file_watcher: Option<ClusterFileWatcher>,
+    /// Why the present cluster file is not used, if it is not.
+    file_problem: Option<String>,
+    monitor: Monitor,
+    problems: ProblemWatch,
+}
+
+impl<'a> Run<'a> {
+    /// `file` is the path of the cluster file, and the content that was read of it.
+    pub(crate) fn new(
+        cluster: &str,
+        home: &ClusterHome,
+        engine: &Engine,
+        file: Option<(&Path, Vec<u8>)>,
+        metrics_address: Option<SocketAddr>,
+        emit: Emit<'a>,
+    ) -> Result<Self, RunError> {
+        let invocation = UpInvocation {
+            folder: std::env::current_dir().ok(),
+            file: file.as_ref().map(|it| cluster_file::canonical_file_path(it.0)),
+            engine: match engine {
+                Engine::Embedded => None,
+                Engine::Upstream(path) => Some(path.clone()),
+            },
+        };
+        Ok(Run {
+            monitor: Monitor::new(cluster, home, invocation, metrics_address)?,
+            file_watcher: file.map(|(path, bytes)| ClusterFileWatcher::new(path, bytes)),
+            file_problem: None,
+            problems: ProblemWatch::default(),
+            home: home.clone(),
+            engine: engine.clone(),
+            emit,
+        })
+    }
+
+    /// Takes one turn after the other until a signal arrives or the home is lost.
+    pub(crate) async fn run(
+        &mut self,
+        platform: &mut impl Platform,
+        mut signals: StopSignals,
+    ) -> Result<End, RunError> {
+        // A turn may take some seconds, but Ctrl-C has to take effect at once.
+        tokio::select! {
+            end = self.take_turns(platform) => return end,
+            () = signals.wait_for_signal() => {}
+        }
+        Box::pin(platform.stop(self, signals)).await
+    }
+
+    async fn take_turns<P: Platform>(&mut self, platform: &mut P) -> Result<End, RunError> {
+        loop {
+            if !P::READS_FILE_AFTER_TURN
+                && self.home.check_lock().is_ok()
+                && let Some(end) = self.follow_file(platform).await
+            {
+                return Ok(end);
+            }
+            // The address of a host may come late in a boot, which must not keep its node off.
+            if let Err(BadInput(why)) = self.monitor.serve() {
+                (self.emit)(Event::MetricsNotServed(&why));
+            }
+            let begun = Clock.monotonic();
+            let result = platform.take_turn(self).await;
+            self.monitor.count_turn(begun, result.is_err());
+            if let Some(end) = self.find_lost_home() {
+                return Ok(end);
+            }
+            let pause = match result {
+                Ok(turn) => platform.finish_turn(self, turn),
+                Err(error @ (RunError::BadInput(_) | RunError::AddressInUse(_))) => {
+                    return Err(error);
+                }
+                // A failed turn needs no cleanup, because the next one observes the cluster again.
+                Err(error) => {
+                    (self.emit)(Event::Failed(&error));
+                    IDLE_PAUSE
+                }
+            };
+            if P::READS_FILE_AFTER_TURN
+                && let Some(end) = self.follow_file(platform).await
+            {
+                return Ok(end);
+            }
+            tokio::time::sleep(pause).await;
+        }
+    }
+
+    /// If the home was deleted or replaced, another `up` may manage the directory that is there now,
+    /// so this one must not change anything any more.
+    fn find_lost_home(&self) -> Option<End> {
+        let error = self.home.check_lock().err();
+        error.filter(|it| matches!(it, ClusterHomeError::Lost { .. })).map(End::HomeLost)
+    }
+
+    /// Gives a changed cluster file to the platform. If the new content is refused, the previous
+    /// content stays in force (safety 21).
+    async fn follow_file(&mut self, platform: &mut impl Platform) -> Option<End> {
+        let watcher = self.file_watcher.as_mut()?;
+        let why = match watcher.poll(Clock.steady_now()) {
+            ClusterFileChange::None => return None,
+            ClusterFileChange::Unreadable(why) => why,
+            ClusterFileChange::Content(bytes) => {
+                let path = watcher.path.clone();
+                let error = match platform.accept_file(self, &path, bytes).await {
+                    Ok(end) => {
+                        self.set_file_problem(None);
+                        return end;
+                    }
+                    Err(error) => error,
+                };
+                // An invalid file stays invalid until it changes. Any other error, such as a full
+                // disk, may go away, so the same content is tried again later.
+                if !matches!(error, RunError::BadInput(_)) {
+                    self.file_watcher.as_mut()?.report_again();
+                }
+                with_causes(&error)
+            }
+        };
+        platform.refuse_file(&why);
+        self.set_file_problem(Some(why));
+        None
+    }
+
+    pub(crate) fn set_file_problem(&mut self, problem: Option<String>) {
+        if let Some(why) = problem.as_deref().filter(|_| problem != self.file_problem) {
+            (self.emit)(Event::FileRefused(why));
+        }
+        self.file_problem = problem;
+    }
+
+    pub(crate) fn metrics(&self) -> Arc<Metrics> {
+        Arc::clone(&self.monitor.metrics)
+    }
+
+    /// Writes `up.json`, if its content has changed. There is no `turn` during the start.
+    pub(crate) fn write_state(
+        &mut self,
+        turn: Option<&Turn>,
+        executor: &LocalExecutor,
+    ) -> Result<(), RunError> {
+        self.monitor.write_state(turn, self.file_problem.as_deref(), executor)
+    }
+
+    /// Updates the metrics and the past steps with a turn, and emits its events.
+    pub(crate) fn report_turn(
+        &mut self,
+        turn: &Turn,
+        spec: &ClusterSpec,
+        statuses: &BTreeMap<NodeName, LastStatus>,
+        executor: &LocalExecutor,
+    ) {
+        self.monitor.record(turn, spec, executor);
+        let (report, is_urgent) = (&turn.report, |it: &Problem| keeps_own_node_off(turn, it));
+        for problem in self.problems.take_new(&report.problems, is_urgent, turn.seen.now) {
+            (self.emit)(Event::Problem(problem.render(&report.platform)));
+        }
+        if self.problems.take_all_clear(report.has_quorum == Some(true)) {
+            (self.emit)(Event::AllClear);
+        }
+        (self.emit)(Event::Turn { turn, spec, statuses });
+    }
+}
+
+/// Whether a problem is about a stopped node of this host. It may say why the node does not run, and
+/// would be gone with the repair.
+fn keeps_own_node_off(turn: &Turn, problem: &Problem) -> bool {
+    let (report::Platform::Hosts(home), Some(node)) = (&turn.report.platform, &problem.node) else {
+        return false;
+    };
+    !home.other_hosts.contains_key(node)
+        && turn.seen.nodes.get(node).is_some_and(|it| it.process == Process::Stopped)
+}
+
+/// How long to wait between this turn and the next one.
+pub(crate) fn pause_after(turn: &Turn) -> Duration {
+    match (&turn.step, &turn.outcome) {
+        (Step::Done, _) if turn.report.health == ClusterHealth::Working => WAIT_PAUSE,
+        (Step::Done | Step::Blocked { .. }, Outcome::Done) => IDLE_PAUSE,
+        (Step::Wait { .. }, _) | (_, Outcome::NotNow(_)) => WAIT_PAUSE,
+        _ => STEP_PAUSE,
+    }
+}
+
+/// Writes the path of this home into the user's list of homes, so that later commands find the
+/// cluster from other directories too. They find it by its name and its peer URLs. The URLs are
+/// left out if `up` chose the ports (`needs_ports`), because the cluster file does not contain them
+/// then.
+pub(crate) fn write_home_hint(
+    home: &ClusterHome,
+    needs_ports: bool,
+    wanted: &Wanted,
+    found: OnFinding<'_>,
+) {
+    let urls = wanted.nodes.values().filter(|_| !needs_ports).map(|it| it.peer_url.clone());
+    let (dir, cluster) = (home.dir().to_owned(), wanted.name.clone());
+    let written =
+        home_hints::write_hint(&HomeHint { home: dir, cluster, peer_urls: urls.collect() });
+    if let Err(error) = written {
+        let what = "from other folders this home is found with --home only";
+        found(Finding::Warning(format!("{what}: {}", with_causes(&error))));
+    }
+}

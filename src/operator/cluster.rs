@@ -1,0 +1,234 @@
+//! One cluster as the operator knows it: its resource, the names of its objects, the spec in force, and the
+//! places of its nodes. Pure: nothing is read or written here.
+//!
+//! Each member has its own place, which is its pod name with the host name and peer URL that follow
+//! from it, and its volume. A new member gets a new place, and keeps it when its pod is restarted
+//! (safety 22).
+
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
+
+use quorate_cluster::rollout::Setup;
+use quorate_cluster::spec::{ClusterSpec, Engine, SpecError};
+use quorate_cluster::tls::{TlsMode, TlsStage, TlsStatus, with_scheme};
+use quorate_cluster::{MemberId, NodeName, Wanted, WantedNode, founding_member_id};
+
+use crate::operator::objects::build::ObjectBuilder;
+use crate::operator::objects::naming::{ObjectNames, TLS_DIR};
+use crate::operator::resource::{ClusterObject, null_fields, passed_on};
+use crate::operator::status::{ClusterStatus, NodePlace};
+
+/// The result of the last check of the spec (safety 21).
+#[derive(Default)]
+struct SpecCheck {
+    /// The last valid spec. It applies while the present one is invalid.
+    last_valid: Option<ClusterSpec>,
+    /// Why the present spec is invalid.
+    error: Option<SpecError>,
+    /// Whether the resource, as it is held here, has the last valid spec in place of its own.
+    is_replaced: bool,
+}
+
+/// The resource of one cluster, with all that decides which objects it should have.
+pub(crate) struct Cluster {
+    pub(crate) names: ObjectNames,
+    /// The image of the members if the spec names none.
+    pub(crate) node_image: String,
+    /// The resource as it was last read or written. While its spec is invalid, it has the last
+    /// valid one instead.
+    pub(crate) object: ClusterObject,
+    spec_check: SpecCheck,
+    /// Set while a change is rolled back.
+    pub(crate) fallback: Option<Box<Fallback>>,
+    /// Places that were chosen for new members and are not written into the status yet. They are
+    /// kept from turn to turn, because the addresses of the members follow from them.
+    pub(crate) draft_places: BTreeMap<NodeName, NodePlace>,
+    /// The stage of TLS that the turn works towards; `None` if the cluster has never had TLS, and is
+    /// not to have it.
+    pub(crate) tls_status: Option<TlsStatus>,
+}
+
+impl Cluster {
+    pub(crate) fn new(object: ClusterObject, node_image: &str) -> Cluster {
+        let of = |name: &Option<String>| name.clone().unwrap_or_default();
+        let names = ObjectNames {
+            cluster: of(&object.metadata.name),
+            namespace: of(&object.metadata.namespace),
+        };
+        Cluster {
+            names,
+            node_image: node_image.to_owned(),
+            object,
+            spec_check: SpecCheck::default(),
+            fallback: None,
+            draft_places: BTreeMap::new(),
+            tls_status: None,
+        }
+    }
+
+    /// Sets the resource as it was just read. Its spec has not been checked yet.
+    pub(crate) fn set_read_object(&mut self, object: ClusterObject) {
+        self.object = object;
+        self.object.metadata.managed_fields = None;
+        self.spec_check.is_replaced = false;
+    }
+
+    /// Why the present spec is invalid; `None` if it is valid.
+    pub(crate) fn spec_error(&self) -> Option<&SpecError> {
+        self.spec_check.error.as_ref()
+    }
+
+    /// Chooses the spec to follow: the present one, or the last valid one if the present one is
+    /// invalid (safety 21). `paused` is taken from an invalid spec too, because a pause only stops
+    /// changes.
+    pub(crate) fn choose_spec(&mut self) -> Result<(), SpecError> {
+        if self.spec_check.is_replaced {
+            // The resource was not read again, so its own spec is still invalid.
+            return Ok(());
+        }
+        let checked = self.object.to_cluster_file().check_on_kubernetes();
+        let in_force = self.spec_check.last_valid.as_ref();
+        let checked = checked.and_then(|()| null_fields::check(&self.object, in_force));
+        match (
+            checked.and_then(|()| passed_on::check(&self.object.spec)),
+            &mut self.spec_check.last_valid,
+        ) {
+            (Ok(()), spec_in_force) => {
+                *spec_in_force = Some(self.object.spec.clone());
+                self.spec_check.error = None;
+            }
+            (Err(error), Some(spec_in_force)) => {
+                spec_in_force.paused = self.object.spec.paused;
+                self.object.spec = spec_in_force.clone();
+                self.spec_check.error = Some(error);
+                self.spec_check.is_replaced = true;
+            }
+            (Err(error), None) => return Err(error),
+        }
+        Ok(())
+    }
+
+    /// Sets the resource as the API server returned it after a write. An invalid spec in it is
+    /// again replaced by the last valid one.
+    pub(crate) fn set_object(&mut self, object: ClusterObject) {
+        self.object = object;
+        self.object.metadata.managed_fields = None;
+        if let (Some(spec), true) = (&self.spec_check.last_valid, self.spec_check.error.is_some()) {
+            self.object.spec = spec.clone();
+        }
+    }
+
+    pub(crate) fn status(&self) -> &ClusterStatus {
+        static EMPTY: LazyLock<ClusterStatus> = LazyLock::new(ClusterStatus::default);
+        self.object.status.as_ref().unwrap_or(&EMPTY)
+    }
+
+    pub(crate) fn builder(&self) -> ObjectBuilder<'_> {
+        let fallback = self.fallback.as_ref().map(|it| (&it.spec, &it.node_image));
+        let (spec, node_image) = fallback.unwrap_or((&self.object.spec, &self.node_image));
+        ObjectBuilder { names: &self.names, object: &self.object, spec, node_image }
+    }
+
+    /// Whether a replacement is being prepared. No watch reports on trial pods.
+    pub(crate) fn has_successors(&self) -> bool {
+        self.status().places.values().any(|it| it.successor.is_some())
+    }
+
+    /// Whether the recorded founding has been given up and there is no new one yet.
+    pub(crate) fn is_founding_given_up(&self) -> bool {
+        let status = self.status();
+        let founding = status.founding.as_ref().filter(|it| it.cluster.is_none());
+        founding.is_some_and(|it| status.given_up == Some(it.id))
+    }
+
+    /// Resolves the spec with the addresses that follow from the places.
+    pub(crate) fn resolve_spec(&self) -> Result<Wanted, SpecError> {
+        let file = self.object.to_cluster_file();
+        let places: BTreeMap<NodeName, WantedNode> = file
+            .node_names()
+            .into_iter()
+            .filter_map(|node| {
+                let at = self.names.member_addresses(&self.object.spec, &self.place(&node)?.pod);
+                Some((node, at))
+            })
+            .collect();
+        let mut wanted = file.resolve_on_kubernetes(&places)?.with_tls(&self.tls_stage(), TLS_DIR);
+        let founding = self.status().founding.as_ref().filter(|it| it.cluster.is_none());
+        let corrected = founding.and_then(|_| self.object.spec.token.clone());
+        let recorded = || Some(self.status().founding.as_ref()?.spec_token().to_owned());
+        wanted.token = corrected.or_else(recorded).unwrap_or_else(|| self.cluster_token());
+        wanted.is_restored |= self.status().is_recovering();
+        wanted.standby.tls_goal = self.tls_goal();
+        wanted.follow_standby_record(self.object.standby_record());
+        Ok(wanted.with_fallback(self.fallback.as_ref().map(|it| &it.setup)).into_owned())
+    }
+
+    /// The cluster token: the one that the cluster was founded with, or the one in the spec.
+    /// Otherwise it contains the uid of the resource, so that no other resource of this name has
+    /// the same one (safety 4).
+    pub(crate) fn cluster_token(&self) -> String {
+        if let Some(founding) = &self.status().founding {
+            return founding.token.clone();
+        }
+        self.object.spec.token.clone().unwrap_or_else(|| {
+            let uid = self.object.metadata.uid.as_deref().unwrap_or_default();
+            let short: String = uid.chars().filter(|c| *c != '-').take(8).collect();
+            format!("{}-{short}", self.names.cluster)
+        })
+    }
+
+    /// The URLs of the member in a place, in the present stage of TLS.
+    pub(crate) fn addresses_of(&self, node: &NodeName, place: &NodePlace) -> WantedNode {
+        self.tls_stage()
+            .addresses(node, &self.names.member_addresses(&self.object.spec, &place.pod))
+    }
+
+    /// A node's place: the one that was chosen for its new member, or the present one.
+    pub(crate) fn place(&self, node: &NodeName) -> Option<&NodePlace> {
+        self.draft_places.get(node).or_else(|| self.status().places.get(node))
+    }
+
+    /// The member that a place was made for, as recorded in the status or as derived from the
+    /// founding.
+    pub(crate) fn member_of(&self, place: &NodePlace) -> Option<MemberId> {
+        let url = self.names.member_addresses(&self.object.spec, &place.pod).peer_url;
+        place.member.or_else(|| {
+            let founding = self.status().founding.as_ref()?;
+            let url = founding.nodes.values().find(|it| with_scheme(it, false) == url)?;
+            Some(founding_member_id([url.as_str()], &founding.token))
+        })
+    }
+
+    /// The stage in which pods are created.
+    pub(crate) fn tls_stage(&self) -> TlsStage {
+        self.tls_status.as_ref().map(|it| it.stage.clone()).unwrap_or_default()
+    }
+
+    /// The stage that the spec asks for. Without `spec.tls`, a cluster that was founded in plain text
+    /// stays so. A new one gets as much TLS as its clients do not notice, unless it names an image of
+    /// its own, which may be that of a release without TLS.
+    pub(crate) fn tls_goal(&self) -> TlsStage {
+        let spec = &self.object.spec;
+        let has_default = self.was_founded_with_tls().unwrap_or_else(|| {
+            spec.engine() == Engine::Etcd
+                || spec.image.as_ref().is_none_or(|it| *it == self.node_image)
+        });
+        let default = || TlsStage::new(TlsMode::Required, TlsMode::Preferred, true);
+        spec.tls_goal().or_else(|| has_default.then(default)).unwrap_or_default()
+    }
+
+    /// A cluster that is being recovered has the answer of the former one.
+    pub(crate) fn was_founded_with_tls(&self) -> Option<bool> {
+        let Some(founding) = &self.status().founding else {
+            return self.status().recovery.as_ref()?.founded_with_tls;
+        };
+        Some(founding.nodes.values().any(|it| it.starts_with("https://")))
+    }
+}
+
+/// What pods are made from after a rollback.
+pub(crate) struct Fallback {
+    pub(crate) setup: Setup,
+    pub(crate) spec: ClusterSpec,
+    pub(crate) node_image: String,
+}

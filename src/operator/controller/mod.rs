@@ -1,0 +1,198 @@
+//! The controller: takes a turn for each cluster whose objects or nodes have changed, or whose time
+//! has come. A turn observes a cluster, plans one step and carries it out. The turns of one cluster
+//! follow one another; those of different clusters run at the same time.
+//!
+//! Changes of objects come from watches. Changes of a node come from its state page, the HTTP page
+//! on which it reports its state. `schedule.rs` decides when a turn is due without either.
+
+mod failures;
+mod finalizer;
+mod schedule;
+mod state_page_watcher;
+mod turn;
+
+use std::collections::HashMap;
+use std::future::{Future, ready};
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+use futures_util::stream::{iter, unfold};
+use futures_util::{Stream, StreamExt};
+use kube::ResourceExt;
+use kube::runtime::controller::{self, Action, Controller};
+use kube::runtime::reflector::{ObjectRef, Store};
+use kube::runtime::{WatchStreamExt, reflector};
+use parking_lot::Mutex;
+use quorate_reconcile::metrics::Metrics;
+use tokio::sync::broadcast::error::RecvError;
+use tokio::sync::{Mutex as TurnLock, Semaphore, broadcast};
+
+use self::failures::{Failures, log_failure};
+use self::finalizer::{finish_deletion, update_finalizer};
+use self::schedule::REQUEUE_AFTER_STEP;
+use self::turn::ClusterState;
+use super::error::PodsError;
+use super::events::EventPublisher;
+use super::read::object_watches::{ObjectWatches, Wakeup};
+use super::resource::ClusterObject;
+use super::{KubeClients, Options};
+
+/// What the turns of all clusters share.
+struct Context {
+    kube: kube::Client,
+    node_image: String,
+    upgrade_slots: Arc<Semaphore>,
+    watches: Arc<ObjectWatches>,
+    metrics: Arc<Metrics>,
+    events: EventPublisher,
+    clusters: Mutex<HashMap<String, Arc<TurnLock<ClusterState>>>>,
+}
+
+impl Context {
+    fn state_of(&self, cluster: &str) -> Arc<TurnLock<ClusterState>> {
+        Arc::clone(self.clusters.lock().entry(cluster.to_owned()).or_default())
+    }
+
+    fn forget(&self, cluster: &str) {
+        self.clusters.lock().remove(cluster);
+        self.metrics.remove_cluster(cluster);
+        self.events.remove_cluster(cluster);
+    }
+}
+
+/// Manages the clusters until `until` completes. Turns that have begun are finished first.
+pub(super) async fn run(
+    clients: &KubeClients,
+    options: &Options,
+    metrics: Arc<Metrics>,
+    until: impl Future<Output = ()> + Send + 'static,
+) {
+    let namespaces: Vec<Option<&String>> = if options.namespaces.is_empty() {
+        vec![None]
+    } else {
+        options.namespaces.iter().map(Some).collect()
+    };
+    let (watches, _tasks) = ObjectWatches::start(
+        &clients.watch_client,
+        &namespaces,
+        options.watches_secrets,
+        Arc::clone(&metrics),
+    );
+    let context = Arc::new(Context {
+        watches,
+        kube: clients.kube.clone(),
+        node_image: options.node_image.clone(),
+        upgrade_slots: Arc::new(Semaphore::new(options.max_upgrades.into())),
+        events: EventPublisher::new(clients.kube.clone(), &options.identity),
+        metrics,
+        clusters: Mutex::default(),
+    });
+    let (stop, stopped) = tokio::sync::watch::channel(false);
+    let watched = namespaces.into_iter().map(|namespace| {
+        let mut stopped = stopped.clone();
+        let stopped = async move {
+            // An error means that the sender is gone, which also ends the controller.
+            let _ = stopped.wait_for(|it| *it).await;
+        };
+        run_controller(&clients.watch_client, namespace, Arc::clone(&context), stopped)
+    });
+    let watched = join_all(watched);
+    tokio::pin!(watched);
+    tokio::select! {
+        _ = &mut watched => return,
+        () = until => {}
+    }
+    let _ = stop.send(true);
+    watched.await;
+}
+
+/// Takes the turns of all clusters in one namespace, or in every namespace with `None`, until
+/// `stopped` completes.
+async fn run_controller(
+    kube: &kube::Client,
+    namespace: Option<&String>,
+    context: Arc<Context>,
+    stopped: impl Future<Output = ()> + Send + Sync + 'static,
+) {
+    let (store, writer) = reflector::store();
+    let watched_namespace = namespace.cloned();
+    let woken = woken_clusters(context.watches.wakeups(), store.clone())
+        .filter(move |it| ready(watched_namespace.is_none() || it.namespace == watched_namespace));
+    let clusters = context.watches.watch_clusters(kube, namespace).map(Ok);
+    // These would take most of the store's memory.
+    let clusters = clusters.modify(|it| it.metadata.managed_fields = None);
+    Controller::for_stream(clusters.reflect(writer).applied_objects(), store)
+        .reconcile_on(woken)
+        .graceful_shutdown_on(stopped)
+        .run(reconcile, on_error, Arc::clone(&context))
+        .for_each(|done| {
+            if let Err(controller::Error::ObjectNotFound(gone)) = done {
+                context.forget(&format!("{}/{}", gone.namespace.unwrap_or_default(), gone.name));
+            }
+            ready(())
+        })
+        .await;
+}
+
+/// The clusters whose pods, claims or state pages have changed.
+fn woken_clusters(
+    receiver: broadcast::Receiver<Wakeup>,
+    store: Store<ClusterObject>,
+) -> impl Stream<Item = ObjectRef<ClusterObject>> {
+    let wakeups = unfold(receiver, |mut receiver| async move {
+        match receiver.recv().await {
+            Ok(wakeup) => Some((wakeup, receiver)),
+            Err(RecvError::Lagged(_)) => Some((Wakeup::All, receiver)),
+            Err(RecvError::Closed) => None,
+        }
+    });
+    wakeups.flat_map(move |wakeup| {
+        iter(match wakeup {
+            Wakeup::Cluster(cluster) => vec![*cluster],
+            Wakeup::All => store.state().iter().map(|it| ObjectRef::from(&**it)).collect(),
+        })
+    })
+}
+
+pub(super) fn cluster_key(object: &ClusterObject) -> String {
+    format!("{}/{}", object.namespace().unwrap_or_default(), object.name_any())
+}
+
+/// Takes a turn for one cluster, or finishes its deletion, and says when the next turn is due.
+async fn reconcile(object: Arc<ClusterObject>, context: Arc<Context>) -> Result<Action, PodsError> {
+    let key = cluster_key(&object);
+    let state = context.state_of(&key);
+    let mut state = state.lock().await;
+    let finalized = if object.metadata.deletion_timestamp.is_some() {
+        finish_deletion(&object, &context).await.map(|()| {
+            context.forget(&key);
+            Action::await_change()
+        })
+    } else {
+        match update_finalizer(&object, &context).await {
+            Ok(false) => return state.take_turn(&object, &context).await,
+            updated => updated.map(|_| Action::requeue(REQUEUE_AFTER_STEP)),
+        }
+    };
+    // No turn is taken that would put this into the status.
+    if let Err(error) = &finalized
+        && state.failures.lasting_failure(error).is_some()
+    {
+        let why = format!("{}; it is tried again, in vain so far", error.with_cause());
+        context.events.report_warning(&object, "Failing", &why).await;
+    }
+    finalized
+}
+
+/// Logs a failed turn, and says when the next one is due.
+fn on_error(object: Arc<ClusterObject>, error: &PodsError, context: Arc<Context>) -> Action {
+    let key = cluster_key(&object);
+    log_failure(&key, error);
+    let state = context.state_of(&key);
+    // If the lock is taken, another turn of this cluster has begun, and its result counts instead.
+    let pause = match state.try_lock() {
+        Ok(mut state) => state.failures.count(error),
+        Err(_) => Failures::default().count(error),
+    };
+    Action::requeue(pause)
+}

@@ -1,0 +1,193 @@
+//! Takes the next turn of one cluster: a check if that is enough, and otherwise a fresh turn.
+
+use std::sync::Arc;
+
+use kube::ResourceExt;
+use kube::runtime::controller::Action;
+use quorate_io::clock::Clock;
+use quorate_plan::Step;
+use quorate_reconcile::Turn;
+use quorate_reconcile::stalls::lagging_nodes;
+
+use super::failures::Failures;
+use super::schedule::{
+    LastRead, REQUEUE_AFTER_STEP, Sideline, TurnEnd, allows_checks, requeue_after,
+};
+use super::state_page_watcher::StatePageWatcher;
+use super::{Context, cluster_key};
+use crate::operator::error::PodsError;
+use crate::operator::pods::PodExecutor;
+use crate::operator::read::object_watches::WatchReport;
+use crate::operator::read::state_pages::StatePages;
+use crate::operator::resource::ClusterObject;
+
+/// What is kept of a cluster between its turns. All of it may be lost at any time.
+#[derive(Default)]
+pub(super) struct ClusterState {
+    executor: Option<PodExecutor>,
+    pub(super) failures: Failures,
+    /// `None` if the next turn has to be a fresh one.
+    last_read: Option<LastRead>,
+    /// The version of the resource that its watch had delivered before the last turn.
+    watched_version: Option<String>,
+    state_page_watcher: Option<StatePageWatcher>,
+}
+
+/// How a turn has ended.
+enum Ending {
+    Taken(Box<TakenTurn>),
+    /// The resource is gone or being deleted, or the cluster is hibernated.
+    AtRest,
+    /// The cluster's hibernation has just ended.
+    Awake,
+}
+
+struct TakenTurn {
+    turn: Turn,
+    state_pages: Option<StatePages>,
+    /// `None` if no check may follow.
+    last_read: Option<LastRead>,
+}
+
+impl ClusterState {
+    /// Takes a turn, reports it, and says when the next one is due. `watched` is the resource as its
+    /// watch has delivered it.
+    pub(super) async fn take_turn(
+        &mut self,
+        watched: &ClusterObject,
+        context: &Context,
+    ) -> Result<Action, PodsError> {
+        let (key, begun) = (cluster_key(watched), Clock.monotonic());
+        let (mut last_read, watcher) = (self.last_read.take(), self.state_page_watcher.take());
+        if self.executor.take_if(|it| it.object().metadata.uid != watched.metadata.uid).is_some() {
+            last_read = None;
+        }
+        let executor = self.executor.get_or_insert_with(|| {
+            let (slots, watches) =
+                (Arc::clone(&context.upgrade_slots), Arc::clone(&context.watches));
+            PodExecutor::new(
+                context.kube.clone(),
+                watched.clone(),
+                &context.node_image,
+                slots,
+                watches,
+            )
+        });
+        let version = watched.resource_version();
+        let of_resource = if version == executor.object().resource_version() {
+            WatchReport::Unchanged
+        } else if version == self.watched_version {
+            // The watch has not delivered what a turn has already read or written.
+            WatchReport::Unknown
+        } else {
+            WatchReport::Changed
+        };
+        self.watched_version = version;
+        let last_read = last_read.map(|it| (it, executor.watch_report(it.at).max(of_resource)));
+        let pages = watcher.as_ref().and_then(StatePageWatcher::unchanged_pages);
+        let result = Box::pin(check_or_read(executor, last_read, pages)).await;
+        context.metrics.count_turn(&key, Clock.monotonic().since(begun), result.is_err());
+        if let Err(PodsError::Spec(_)) = &result {
+            context.metrics.refuse_cluster(&key);
+        }
+        let failure = result.as_ref().err().and_then(|it| self.failures.lasting_failure(it));
+        if (result.is_ok() || failure.is_some())
+            && let Err(error) = executor.report_failure(failure).await
+        {
+            tracing::debug!(cluster = key, %error, "the status does not tell what fails");
+        }
+        if !matches!(result, Ok(Ending::AtRest | Ending::Awake)) {
+            context.events.report_problems(executor).await;
+        }
+        let ending = result?;
+        self.failures = Failures::default();
+        let TakenTurn { turn, state_pages, last_read } = match ending {
+            Ending::Taken(taken) => *taken,
+            Ending::AtRest => {
+                // Alerts must not take a cluster that was stopped on purpose for one that has lost
+                // its quorum.
+                context.metrics.remove_cluster(&key);
+                return Ok(Action::await_change());
+            }
+            Ending::Awake => return Ok(Action::requeue(REQUEUE_AFTER_STEP)),
+        };
+        let object = executor.object();
+        let state_pages = state_pages.filter(|_| last_read.is_some());
+        let node_count = object.status.as_ref().map_or(0, |it| it.places.len());
+        let is_watched = state_pages.as_ref().is_some_and(|it| it.cover_all_nodes(node_count));
+        self.state_page_watcher = state_pages
+            .map(|it| StatePageWatcher::continue_or_start(watcher, it, object, &context.watches));
+        self.last_read = last_read;
+        context.metrics.update_cluster(&key, &turn, &executor.facts_for_metrics());
+        context.events.report_turn(object, &turn).await;
+        Ok(Action::requeue(requeue_after(turn_end(&turn, object, is_watched), Clock.steady_now())))
+    }
+}
+
+/// Takes a check on the objects of `last_read` if what the watches report allows that, and a fresh
+/// turn if not, or if the check finds something new.
+async fn check_or_read(
+    executor: &mut PodExecutor,
+    last_read: Option<(LastRead, WatchReport)>,
+    unchanged_pages: Option<&StatePages>,
+) -> Result<Ending, PodsError> {
+    if let Some((last, watches)) = last_read
+        && !last.is_outdated(watches, Clock.steady_now())
+        && let Some(input) = Box::pin(executor.read_members(unchanged_pages)).await?
+    {
+        let turn = executor.take_turn(&input).await?;
+        let findings = executor.findings(&input, &turn);
+        if let Some(last) = last.after_check(&turn.step, &turn.outcome, findings) {
+            let (state_pages, last_read) = (input.into_state_pages(), Some(last));
+            return Ok(Ending::Taken(Box::new(TakenTurn { turn, state_pages, last_read })));
+        }
+    }
+    let previous = last_read.filter(|it| it.1 != WatchReport::Changed).map(|it| it.0);
+    Box::pin(take_fresh_turn(executor, previous)).await
+}
+
+async fn take_fresh_turn(
+    executor: &mut PodExecutor,
+    previous: Option<LastRead>,
+) -> Result<Ending, PodsError> {
+    // A change that is reported from here on is for the next turn.
+    let at = Clock.steady_now();
+    let object = executor.refresh_object().await?;
+    let Some(object) = object.filter(|it| it.metadata.deletion_timestamp.is_none()) else {
+        return Ok(Ending::AtRest);
+    };
+    let (version, was_hibernated) = (object.resource_version(), executor.is_hibernated());
+    let input = match Box::pin(executor.read_cluster()).await {
+        Err(PodsError::Spec(error)) => {
+            executor.report_refused_spec(&error).await?;
+            return Err(PodsError::Spec(error));
+        }
+        other => other?,
+    };
+    let turn = executor.take_turn(&input).await?;
+    if was_hibernated {
+        return Ok(if executor.is_hibernated() { Ending::AtRest } else { Ending::Awake });
+    }
+    if executor.is_hibernated() {
+        // The next turn stops the members.
+        return Ok(Ending::Taken(Box::new(TakenTurn { turn, state_pages: None, last_read: None })));
+    }
+    // What a turn has recorded may be work for the housekeeping of the next one.
+    let is_finished = turn.step == Step::Done || executor.object().resource_version() == version;
+    let last_read = (is_finished && allows_checks(&turn.step, &turn.outcome))
+        .then(|| LastRead::new(previous, &turn.step, executor.findings(&input, &turn), at));
+    let state_pages = input.into_state_pages();
+    Ok(Ending::Taken(Box::new(TakenTurn { turn, state_pages, last_read })))
+}
+
+fn turn_end<'a>(turn: &'a Turn, object: &ClusterObject, is_watched: bool) -> TurnEnd<'a> {
+    let sideline = if turn.report.services.is_moving_tls() {
+        Some(Sideline::MovingTls)
+    } else if object.status.as_ref().is_some_and(|it| it.operation.is_some()) {
+        Some(Sideline::Operation)
+    } else {
+        (!lagging_nodes(&turn.seen).is_empty()).then_some(Sideline::LaggingMember)
+    };
+    let is_paused = object.spec.is_paused();
+    TurnEnd { step: &turn.step, outcome: &turn.outcome, is_paused, sideline, is_watched }
+}

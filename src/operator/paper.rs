@@ -1,0 +1,265 @@
+//! A cluster on paper, for the table of verdicts: all is well, until a row spoils it.
+//!
+//! The resource is `db/c`. The node `c-1` has the member 1, the pod `c-1-pod`, the claim `c-1-data`
+//! and the machine `m1`, and so on.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use quorate_cluster::rollout::{ObservedRollout, RolloutPolicy};
+use quorate_cluster::standby::WantedStandby;
+use quorate_cluster::{
+    ClusterId, DataOwner, Delays, Disk, EngineOptions, EtcdFindings, FoundingId, Health, Member,
+    MemberId, MemberList, NodeName, Observed, ObservedNode, ObservedStore, ObservedUpkeep, Process,
+    ReadResult, RemediationLimits, Role, Timestamp, UpkeepPolicy, Wanted, WantedNode,
+};
+use quorate_plan::next_step;
+use quorate_plan::report::Report;
+use serde_json::{Value, from_value, json};
+use tokio::sync::Semaphore;
+
+use crate::operator::cluster::Cluster;
+use crate::operator::cluster_client::MemberPod;
+use crate::operator::decide::TurnPlan;
+use crate::operator::memory::{Memory, RefusedExpansion};
+use crate::operator::objects::naming::MEMBER_CONTAINER;
+use crate::operator::read::interpret;
+use crate::operator::read::raw_observation::RawObservation;
+use crate::operator::status::events::ProblemEvent;
+use crate::operator::status::facts::facts;
+use crate::operator::status::report::build_status;
+use crate::operator::status::{ClusterStatus, NodePlace, to_kubernetes_time};
+
+pub(crate) const NOW: Timestamp = Timestamp(1_800_000_000_000);
+const CLUSTER: ClusterId = ClusterId(0xc1);
+const DAY_SECONDS: u64 = 86_400;
+
+pub(crate) fn ago(seconds: u64) -> Timestamp {
+    Timestamp(NOW.0 - seconds * 1000)
+}
+
+pub(crate) fn node(id: u64) -> NodeName {
+    NodeName(format!("c-{id}"))
+}
+
+/// What is wanted and observed, and what the operator has read and remembers besides.
+pub(crate) struct Paper {
+    pub(crate) wanted: Wanted,
+    pub(crate) seen: Observed,
+    pub(crate) cluster: Cluster,
+    pub(crate) memory: Memory,
+    raw: RawObservation,
+}
+
+impl Paper {
+    /// Healthy voters, on which the operator has reported.
+    pub(crate) fn new(size: u64) -> Paper {
+        let founding =
+            json!({"id": "f1", "token": "c", "nodes": {}, "started": [], "cluster": "c1"});
+        let object = json!({
+            "apiVersion": "quorate.dev/v1alpha1", "kind": "EtcdCluster",
+            "metadata": {"name": "c", "namespace": "db", "generation": 1},
+            "spec": {"replicas": size}, "status": {"founding": founding},
+        });
+        let cluster = Cluster::new(from_value(object).unwrap(), "image");
+        let list = MemberList { cluster: CLUSTER, members: Vec::new(), leader: Some(MemberId(1)) };
+        let wanted = Wanted {
+            name: "c".to_owned(),
+            token: "c".to_owned(),
+            nodes: BTreeMap::new(),
+            options: EngineOptions::default(),
+            remediation: RemediationLimits::default(),
+            delays: Delays::default(),
+            upkeep: UpkeepPolicy::default(),
+            rollout: RolloutPolicy::default(),
+            standby: WantedStandby::default(),
+            is_restored: false,
+        };
+        let seen = Observed {
+            now: NOW,
+            record: cluster.status().record(),
+            members: ReadResult::Known(list),
+            first_seen: BTreeMap::new(),
+            nodes: BTreeMap::new(),
+            stores: BTreeMap::new(),
+            upkeep: ObservedUpkeep::default(),
+            rollout: ObservedRollout::default(),
+            is_outage_lasting: false,
+        };
+        let raw = RawObservation {
+            now: NOW,
+            steady_now: NOW,
+            pods: BTreeMap::new(),
+            claims: BTreeMap::new(),
+            unreachable_volumes: BTreeSet::new(),
+            reports: BTreeMap::new(),
+            pod_states: BTreeMap::new(),
+            state_pages: None,
+            client_urls: BTreeMap::new(),
+            statuses: BTreeMap::new(),
+            endpoints: Vec::new(),
+            dwell_exempt: BTreeSet::new(),
+            members: seen.members.clone(),
+        };
+        let memory = Memory::new(Arc::new(Semaphore::new(1)), NOW);
+        let mut paper = Paper { wanted, seen, cluster, memory, raw };
+        (1..=size).for_each(|id| paper.add_voter(id));
+        paper.memory.times.availability.record(true, NOW);
+        paper.report();
+        paper
+    }
+
+    fn add_voter(&mut self, id: u64) {
+        let (name, member, role) = (node(id), MemberId(id), Role::Voter);
+        let (pod, claim) = (format!("{name}-pod"), format!("{name}-data"));
+        let peer_url = format!("http://{name}:2380");
+        let client_urls = vec![format!("http://{name}:2379")];
+        let at = WantedNode { peer_url: peer_url.clone(), client_urls: client_urls.clone() };
+        self.wanted.nodes.insert(name.clone(), at);
+        if let ReadResult::Known(list) = &mut self.seen.members {
+            let (name, peer_urls) = (name.to_string(), vec![peer_url.clone()]);
+            list.members.push(Member { id: member, name, peer_urls, client_urls, role });
+        }
+        let owner = DataOwner { cluster: CLUSTER, member, founding: Some(FoundingId(0xf1)) };
+        let observed = ObservedNode {
+            process: Process::Running { supervised: true },
+            process_since: ago(DAY_SECONDS),
+            disk: Disk::Holds(owner.clone()),
+            stamp: Some(owner),
+            promised: None,
+            health: Health::Answers {
+                member,
+                role,
+                has_leader: true,
+                caught_up: true,
+                progress_at: NOW,
+            },
+            unhealthy_since: None,
+            exit: None,
+            data_gone: false,
+            etcd: EtcdFindings::default(),
+            peer_url: Some(peer_url),
+            outdated: false,
+            on_trial: false,
+            engine_refusal: None,
+        };
+        self.seen.nodes.insert(name.clone(), observed);
+        self.seen.first_seen.insert(member, ago(DAY_SECONDS));
+        let store =
+            ObservedStore { bytes_in_use: 3 << 20, file_bytes: 3 << 20, ..Default::default() };
+        self.seen.stores.insert(name.clone(), store);
+        let object = json!({"metadata": {"name": pod}});
+        self.raw.pods.insert(pod.clone(), from_value(object).unwrap());
+        let object = json!({"metadata": {"name": claim}});
+        self.raw.claims.insert(claim.clone(), from_value(object).unwrap());
+        let (volume, member) = (Some(claim), Some(member));
+        let place = NodePlace { pod, volume, member, started: true, ..NodePlace::default() };
+        self.status().places.insert(name, place);
+        self.run_on(id, &format!("m{id}"));
+    }
+
+    pub(crate) fn status(&mut self) -> &mut ClusterStatus {
+        self.cluster.object.status.as_mut().unwrap()
+    }
+
+    pub(crate) fn node(&mut self, id: u64) -> &mut ObservedNode {
+        self.seen.nodes.get_mut(&node(id)).unwrap()
+    }
+
+    pub(crate) fn run_on(&mut self, id: u64, machine: &str) {
+        let pod = self.raw.pods.get_mut(&format!("c-{id}-pod")).unwrap();
+        pod.spec.get_or_insert_default().node_name = Some(machine.to_owned());
+    }
+
+    /// The member's container has this state, from which the operator concludes that of the node.
+    pub(crate) fn set_container(&mut self, id: u64, state: &Value) {
+        let container = json!({
+            "name": MEMBER_CONTAINER, "image": "image", "imageID": "", "ready": false,
+            "restartCount": 0, "state": state,
+        });
+        self.set_pod_status(id, json!({"containerStatuses": [container]}));
+    }
+
+    pub(crate) fn take_machine_away(&mut self, id: u64) {
+        self.raw.pods.get_mut(&format!("c-{id}-pod")).unwrap().spec = None;
+        let condition = json!({
+            "type": "PodScheduled", "status": "False", "reason": "Unschedulable",
+            "message": "1 node(s) were unschedulable",
+        });
+        self.set_pod_status(id, json!({"conditions": [condition]}));
+    }
+
+    fn set_pod_status(&mut self, id: u64, status: Value) {
+        let pod = self.raw.pods.get_mut(&format!("c-{id}-pod")).unwrap();
+        pod.status = Some(from_value(status).unwrap());
+        let state = interpret::pod_state(Some(pod), None, Some(MemberId(id)), NOW);
+        self.stop_answering(id, state.process.clone());
+        self.node(id).exit.clone_from(&state.exit);
+        self.raw.pod_states.insert(node(id), state);
+    }
+
+    fn stop_answering(&mut self, id: u64, process: Process) {
+        self.seen.stores.remove(&node(id));
+        let node = self.node(id);
+        (node.process, node.process_since) = (process, NOW);
+        (node.health, node.unhealthy_since) = (Health::NotAsked, Some(NOW));
+    }
+
+    pub(crate) fn delete_pod(&mut self, id: u64) {
+        self.raw.pods.remove(&format!("c-{id}-pod"));
+        self.stop_answering(id, Process::Stopped);
+    }
+
+    pub(crate) fn delete_pod_and_claim(&mut self, id: u64) {
+        self.delete_pod(id);
+        self.raw.claims.remove(&format!("c-{id}-data"));
+        self.node(id).disk = Disk::Empty;
+    }
+
+    pub(crate) fn refuse_resize(&mut self, id: u64, size: &str, why: &str) {
+        let refused = RefusedExpansion { size: size.to_owned(), why: why.to_owned(), at: NOW };
+        self.memory.problems.refused_expansions.insert(format!("c-{id}-data"), refused);
+    }
+
+    /// The status has called the node unhealthy for this long.
+    pub(crate) fn set_down_for(&mut self, id: u64, seconds: u64) {
+        let member = self.status().members.iter_mut().find(|it| it.name == node(id)).unwrap();
+        member.down_since = Some(to_kubernetes_time(ago(seconds)));
+    }
+
+    /// No quorum has answered for this long, and the members that answer have no leader.
+    pub(crate) fn lose_quorum(&mut self, seconds: u64) {
+        self.seen.members = ReadResult::Unknown("no member answers".to_owned());
+        self.seen.is_outage_lasting = seconds >= quorate_cluster::LASTING_OUTAGE_SECONDS;
+        self.seen.stores.clear();
+        for node in self.seen.nodes.values_mut() {
+            if let Health::Answers { has_leader, .. } = &mut node.health {
+                *has_leader = false;
+            }
+        }
+        self.memory.times.availability.record(false, ago(seconds));
+    }
+
+    /// The pods as a reader of the status would list them.
+    pub(crate) fn member_pods(&self) -> Vec<MemberPod> {
+        let pods = self.raw.pods.iter().map(|(name, pod)| MemberPod {
+            name: Some(name.clone()),
+            machine: pod.spec.as_ref().and_then(|it| it.node_name.clone()),
+            is_ready: pod.status.is_none(),
+        });
+        pods.collect()
+    }
+
+    /// Has the operator plan a step and write the status. Returns its report and its Events.
+    pub(crate) fn report(&mut self) -> (Report, Vec<ProblemEvent>) {
+        let Paper { wanted, seen, cluster, memory, raw } = self;
+        (raw.now, raw.steady_now, raw.members) = (seen.now, seen.now, seen.members.clone());
+        let step = next_step(wanted, seen);
+        let report = Report::new(wanted, seen, step.clone(), &facts(cluster, memory, raw));
+        let status = build_status(cluster, memory, TurnPlan { wanted, seen, step: &step, raw });
+        // The API server returns the status as JSON.
+        cluster.object.status = Some(from_value(json!(status)).unwrap());
+        assert_eq!(*cluster.status(), status, "it would be written again and again");
+        (report, memory.problems.announcer.announce(&status))
+    }
+}

@@ -1,0 +1,70 @@
+//! Checks the parts of a spec that are passed on to Kubernetes, and have no schema in the resource
+//! definition. Pure: nothing is read or written here.
+
+use k8s_openapi::api::core::v1::{Container, Volume, VolumeMount};
+use k8s_openapi::api::networking::v1::NetworkPolicyPeer;
+use quorate_cluster::spec::{ClusterSpec, SpecError};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+
+pub(crate) fn check(spec: &ClusterSpec) -> Result<(), SpecError> {
+    if let Some(pod) = &spec.pod_template {
+        check_list::<Container>("spec.podTemplate.sidecars", &pod.sidecars)?;
+        check_list::<Volume>("spec.podTemplate.volumes", &pod.volumes)?;
+        check_list::<VolumeMount>("spec.podTemplate.volumeMounts", &pod.volume_mounts)?;
+    }
+    let clients = spec.network_policy.as_ref().map_or(&[][..], |it| &it.clients);
+    check_list::<NetworkPolicyPeer>("spec.networkPolicy.clients", clients)
+}
+
+fn check_list<T: DeserializeOwned + Serialize>(at: &str, items: &[Value]) -> Result<(), SpecError> {
+    for (n, item) in items.iter().enumerate() {
+        let fix = "write it as `kubectl explain` describes it";
+        let typed = T::deserialize(item)
+            .map_err(|it| SpecError::at(format!("{at}[{n}]"), it.to_string(), fix))?;
+        // A selector whose only field is misspelled would select everything.
+        if let Some(path) = find_dropped_field(item, &json!(typed)) {
+            return Err(SpecError::at(
+                format!("{at}[{n}]{path}"),
+                "there is no such field",
+                "check its spelling",
+            ));
+        }
+    }
+    Ok(())
+}
+
+fn find_dropped_field(given: &Value, kept: &Value) -> Option<String> {
+    match given {
+        Value::Null => None,
+        _ if kept.is_null() => Some(String::new()),
+        Value::Object(fields) => fields
+            .iter()
+            .find_map(|(key, it)| Some(format!(".{key}{}", find_dropped_field(it, &kept[key])?))),
+        Value::Array(items) => items
+            .iter()
+            .enumerate()
+            .find_map(|(n, it)| Some(format!("[{n}]{}", find_dropped_field(it, &kept[n])?))),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_misspelled_selector_is_refused_and_an_empty_one_is_not() {
+        let check = |it| {
+            check_list::<NetworkPolicyPeer>("clients", &[json!({"podSelector": it})])
+                .map_err(|it| it.path)
+        };
+        assert_eq!(check(json!({})), Ok(()));
+        assert_eq!(
+            check(json!({"matchLabel": {"app": "a"}})),
+            Err("clients[0].podSelector.matchLabel".into())
+        );
+        assert_eq!(check(json!("app=a")), Err("clients[0]".into()));
+    }
+}

@@ -1,0 +1,23 @@
+//! Acts in Kubernetes: carries out steps and decisions, and keeps the objects of a cluster as they should
+//! be. Every change goes through the [`Writer`].
+
+pub(crate) mod act;
+mod api;
+pub(crate) mod backup;
+pub(crate) mod budget;
+pub(crate) mod deletion;
+pub(crate) mod dry_run;
+pub(crate) mod founding;
+pub(crate) mod hibernation;
+pub(crate) mod housekeeping;
+pub(crate) mod inherited;
+pub(crate) mod recovery;
+pub(crate) mod start;
+pub(crate) mod status;
+pub(crate) mod successors;
+pub(crate) mod supporting_objects;
+pub(crate) mod tls;
+pub(crate) mod tls_secrets;
+pub(crate) mod volumes;
+
+pub(crate) use api::Writer;
