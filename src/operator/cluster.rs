@@ -11,12 +11,15 @@ use std::sync::LazyLock;
 use quorate_cluster::rollout::Setup;
 use quorate_cluster::spec::{ClusterSpec, Engine, SpecError};
 use quorate_cluster::tls::{TlsMode, TlsStage, TlsStatus, with_scheme};
-use quorate_cluster::{MemberId, NodeName, Wanted, WantedNode, founding_member_id};
+use quorate_cluster::{MemberId, NodeName, Timestamp, Wanted, WantedNode, founding_member_id};
 
 use crate::operator::objects::build::ObjectBuilder;
 use crate::operator::objects::naming::{ObjectNames, TLS_DIR};
 use crate::operator::resource::{ClusterObject, null_fields, passed_on};
 use crate::operator::status::{ClusterStatus, NodePlace};
+
+/// After this time a status that was pruned is written again, because the CRD may have been upgraded.
+const PRUNED_STATUS_RETRY_MS: u64 = 10 * 60 * 1000;
 
 /// The result of the last check of the spec (safety 21).
 #[derive(Default)]
@@ -38,6 +41,10 @@ pub(crate) struct Cluster {
     /// valid one instead.
     pub(crate) object: ClusterObject,
     spec_check: SpecCheck,
+    /// When the status was last written, if the CRD of an earlier release has dropped its details.
+    /// `object` then keeps them, or every check would find a status to write, and no problem would get
+    /// an Event.
+    pruned_at: Option<Timestamp>,
     /// Set while a change is rolled back.
     pub(crate) fallback: Option<Box<Fallback>>,
     /// Places that were chosen for new members and are not written into the status yet. They are
@@ -60,6 +67,7 @@ impl Cluster {
             node_image: node_image.to_owned(),
             object,
             spec_check: SpecCheck::default(),
+            pruned_at: None,
             fallback: None,
             draft_places: BTreeMap::new(),
             tls_status: None,
@@ -68,9 +76,37 @@ impl Cluster {
 
     /// Sets the resource as it was just read. Its spec has not been checked yet.
     pub(crate) fn set_read_object(&mut self, object: ClusterObject) {
-        self.object = object;
-        self.object.metadata.managed_fields = None;
+        self.replace_object(object);
         self.spec_check.is_replaced = false;
+    }
+
+    fn replace_object(&mut self, mut object: ClusterObject) {
+        if self.pruned_at.is_some() && is_pruned_form(object.status.as_ref(), self.status()) {
+            object.status = self.object.status.take();
+        }
+        object.metadata.managed_fields = None;
+        self.object = object;
+    }
+
+    /// Whether writing this status would change nothing.
+    pub(crate) fn has_status(&self, status: &ClusterStatus, now: Timestamp) -> bool {
+        self.object.status.as_ref() == Some(status)
+            && self.pruned_at.is_none_or(|at| now.since(at) < PRUNED_STATUS_RETRY_MS)
+    }
+
+    /// Sets the resource as the API server returned it after the status `sent` was written. Returns
+    /// whether the API server has begun to drop details of the status.
+    pub(crate) fn set_written_object(
+        &mut self,
+        object: ClusterObject,
+        sent: ClusterStatus,
+        now: Timestamp,
+    ) -> bool {
+        let is_pruned = is_pruned_form(object.status.as_ref(), &sent);
+        let has_begun = is_pruned && self.pruned_at.is_none();
+        (self.pruned_at, self.object.status) = (is_pruned.then_some(now), Some(sent));
+        self.set_object(object);
+        has_begun
     }
 
     /// Why the present spec is invalid; `None` if it is valid.
@@ -111,8 +147,7 @@ impl Cluster {
     /// Sets the resource as the API server returned it after a write. An invalid spec in it is
     /// again replaced by the last valid one.
     pub(crate) fn set_object(&mut self, object: ClusterObject) {
-        self.object = object;
-        self.object.metadata.managed_fields = None;
+        self.replace_object(object);
         if let (Some(spec), true) = (&self.spec_check.last_valid, self.spec_check.error.is_some()) {
             self.object.spec = spec.clone();
         }
@@ -231,4 +266,72 @@ pub(crate) struct Fallback {
     pub(crate) setup: Setup,
     pub(crate) spec: ClusterSpec,
     pub(crate) node_image: String,
+}
+
+/// Whether the stored status differs from the whole one, and only in details.
+fn is_pruned_form(stored: Option<&ClusterStatus>, whole: &ClusterStatus) -> bool {
+    stored.is_some_and(|it| it != whole && without_details(it) == without_details(whole))
+}
+
+/// A status without the fields that the CRD of an earlier release lacks. They only report. A field on
+/// which a step rests must not be added here, because it would count as recorded although it is not.
+fn without_details(status: &ClusterStatus) -> ClusterStatus {
+    let mut status = ClusterStatus { problems: Vec::new(), store: None, ..status.clone() };
+    for member in &mut status.members {
+        (member.machine, member.down_since) = (None, None);
+    }
+    if let Some(tls) = &mut status.tls {
+        (tls.faults, tls.renew_by) = Default::default();
+    }
+    if let Some(auth) = &mut status.auth {
+        auth.fault = None;
+    }
+    if let Some(backup) = &mut status.backup {
+        backup.fault = None;
+    }
+    if let Some(it) = &mut status.standby {
+        (it.faults, it.lacks_source, it.source_requires_certificates) = Default::default();
+    }
+    status
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::operator::paper::{NOW, Paper};
+
+    /// A cluster that has just written a status with a problem, that status, and the resource as an
+    /// earlier CRD has stored it.
+    fn after_pruned_write() -> (Cluster, ClusterStatus, ClusterObject) {
+        let mut paper = Paper::new(3);
+        paper.refuse_resize(1, "2Ti", "exceeded quota");
+        paper.report();
+        let (sent, mut cluster) = (paper.cluster.status().clone(), paper.cluster);
+        assert!(!sent.problems.is_empty());
+        let status = Some(without_details(&sent));
+        let stored = ClusterObject { status, ..cluster.object.clone() };
+        assert!(cluster.set_written_object(stored.clone(), sent.clone(), NOW));
+        (cluster, sent, stored)
+    }
+
+    #[test]
+    fn a_status_that_an_earlier_crd_prunes_stays_whole_and_is_seldom_written_again() {
+        let (mut cluster, sent, stored) = after_pruned_write();
+        cluster.set_read_object(stored.clone());
+        assert!(cluster.has_status(&sent, NOW));
+        let later = Timestamp(NOW.0 + PRUNED_STATUS_RETRY_MS);
+        assert!(!cluster.has_status(&sent, later));
+        let whole = ClusterObject { status: Some(sent.clone()), ..stored.clone() };
+        assert!(!cluster.set_written_object(whole, sent.clone(), later));
+        cluster.set_read_object(stored);
+        assert!(!cluster.has_status(&sent, later), "somebody else has removed the details");
+    }
+
+    #[test]
+    fn a_record_counts_only_as_it_is_stored() {
+        let (mut cluster, sent, stored) = after_pruned_write();
+        let hibernated = ClusterStatus { hibernated: true, ..sent };
+        cluster.set_written_object(stored.clone(), hibernated, NOW);
+        assert_eq!(cluster.object.status, stored.status);
+    }
 }

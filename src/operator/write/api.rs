@@ -8,6 +8,7 @@ use kube::api::{
     DeleteParams, EvictParams, ListParams, Patch, PatchParams, PostParams, Preconditions,
 };
 use kube::{Api, ResourceExt};
+use quorate_io::clock::Clock;
 use quorate_reconcile::Outcome;
 use quorate_reconcile::membership::not_now;
 use serde_json::{Value, json};
@@ -250,17 +251,22 @@ impl Writer {
         cluster: &mut Cluster,
         status: ClusterStatus,
     ) -> Result<Option<Outcome>, PodsError> {
-        if cluster.object.status.as_ref() == Some(&status) {
+        if cluster.has_status(&status, Clock.steady_now()) {
             return Ok(None);
         }
-        let object = ClusterObject { status: Some(status), ..cluster.object.clone() };
+        let object = ClusterObject { status: Some(status.clone()), ..cluster.object.clone() };
         let api = self.api::<ClusterObject>();
         let written =
             api.replace_status(&cluster.names.cluster, &PostParams::default(), &object).await;
         self.count_write();
         match written {
             Ok(object) => {
-                cluster.set_object(object);
+                if cluster.set_written_object(object, status, Clock.steady_now()) {
+                    tracing::warn!(
+                        cluster = format!("{}/{}", self.namespace, cluster.names.cluster),
+                        "the CRD is of an earlier release, and drops parts of the status; upgrade it"
+                    );
+                }
                 Ok(None)
             }
             Err(e) if has_status_code(&e, 409) || has_status_code(&e, 404) => {
