@@ -129,7 +129,7 @@ impl LastRead {
         findings: Findings,
         at: Timestamp,
     ) -> LastRead {
-        let same = previous.filter(|it| it.findings.digest == findings.digest);
+        let same = previous.filter(|it| it.findings == findings);
         let quiet_since = same.map_or(at, |it| it.quiet_since);
         LastRead { at, quiet_since, findings, end_of_delay: end_of_delay(step) }
     }
@@ -142,8 +142,8 @@ impl LastRead {
         findings: Findings,
     ) -> Option<LastRead> {
         // With the same digest, a step that is not passive is the one that was refused.
-        let is_same = findings.digest == self.findings.digest && allows_checks(step, outcome);
-        is_same.then(|| LastRead { findings, end_of_delay: end_of_delay(step), ..self })
+        let is_same = findings == self.findings && allows_checks(step, outcome);
+        is_same.then(|| LastRead { end_of_delay: end_of_delay(step), ..self })
     }
 
     /// Whether the next turn has to read from the API server.
@@ -250,6 +250,17 @@ mod tests {
         assert!(last.after_check(&step, &not_now("the status differs"), same).is_none());
         let next = LastRead::new(Some(last), &step, other, soon);
         assert!(next.is_outdated(WatchReport::Unchanged, Timestamp(soon.0 + 500)));
+    }
+
+    /// A backup job that falls silent is such a case, and changes neither the step nor a member.
+    #[test]
+    fn polling_begins_at_once_however_long_the_cluster_has_been_idle() {
+        let (idle, polling) = (findings(Activity::Idle), findings(Activity::Polling));
+        let first = LastRead::new(None, &Step::Done, idle, Timestamp(0));
+        let last = LastRead::new(Some(first), &Step::Done, idle, Timestamp(30 * MINUTE));
+        assert!(last.after_check(&Step::Done, &Outcome::Done, polling).is_none());
+        let next = LastRead::new(Some(last), &Step::Done, polling, Timestamp(31 * MINUTE));
+        assert!(next.is_outdated(WatchReport::Unchanged, Timestamp(31 * MINUTE + 500)));
     }
 
     #[test]

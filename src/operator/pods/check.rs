@@ -23,7 +23,7 @@ use crate::operator::read::state_pages::StatePages;
 use crate::operator::status::Phase;
 
 /// What a turn has found, in a form that is small enough to keep.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Findings {
     /// A hash of the step, and of all that the housekeeping takes from the members.
     pub(crate) digest: u64,
