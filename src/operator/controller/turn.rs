@@ -96,7 +96,7 @@ impl ClusterState {
         {
             tracing::debug!(cluster = key, %error, "the status does not tell what fails");
         }
-        if !matches!(result, Ok(Ending::AtRest | Ending::Awake)) {
+        if executor.is_hibernated() || !matches!(result, Ok(Ending::AtRest | Ending::Awake)) {
             context.events.report_problems(executor).await;
         }
         let ending = result?;

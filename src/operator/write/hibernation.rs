@@ -14,7 +14,7 @@ use crate::operator::read::checks::data_loss_risk;
 use crate::operator::read::raw_observation::RawObservation;
 use crate::operator::status::ClusterStatus;
 use crate::operator::status::problems::Notice;
-use crate::operator::status::report::hibernated_status;
+use crate::operator::status::report::{hibernated_status, refused_status};
 
 pub(crate) async fn hibernate(
     cluster: &mut Cluster,
@@ -57,7 +57,11 @@ async fn stop_nodes(
     nodes: &[NodeName],
     raw: &RawObservation,
 ) -> Result<Option<Outcome>, PodsError> {
-    let status = hibernated_status(cluster, raw.pods.is_empty(), raw.now);
+    let status = match cluster.spec_error() {
+        // The refused spec may be the one that was meant to wake the cluster up.
+        Some(error) if raw.pods.is_empty() => refused_status(cluster, error, raw.now),
+        _ => hibernated_status(cluster, raw.pods.is_empty(), raw.now),
+    };
     if let Some(refusal) = writer.write_status(cluster, status).await? {
         return Ok(Some(refusal));
     }
