@@ -49,8 +49,11 @@ pub(super) fn to_node_args(args: Vec<OsString>) -> Vec<OsString> {
     with_long_help_flag([program, OsString::from("node")].into_iter().chain(rest).collect())
 }
 
-/// Removes the subcommand `node` from a help text or an error, for a user who called the program as
-/// `etcd` and therefore did not type it.
-pub(super) fn without_subcommand(text: &str) -> String {
-    text.replace("etcd node ", "etcd ")
+/// The help or the error for arguments from [`to_node_args`], as of a program without subcommands.
+/// A user who called the program as `etcd` did not type `node`.
+pub(super) fn find_parse_error(node_args: &[OsString]) -> Option<clap::Error> {
+    let etcd = clap::Command::new("quorate-node").bin_name("etcd").version(super::VERSION);
+    // clap takes `node`, which is now the first argument, for the name of the program.
+    let args = node_args.iter().skip(1);
+    <super::node::Args as clap::Args>::augment_args(etcd).try_get_matches_from(args).err()
 }

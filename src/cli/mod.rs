@@ -61,6 +61,7 @@ use std::io::{IsTerminal, stdin};
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
+use quorate_cluster::render::caller::ERROR_PREFIX;
 
 pub(crate) use crate::local::BadInput;
 use crate::local::RunError;
@@ -169,9 +170,7 @@ fn parse_and_run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         Err(error) => {
             let code = if error.use_stderr() { EXIT_BAD_INPUT } else { 0 };
             if code == 0 || !node::log_parse_error_as_json(&args, is_etcd, &error) {
-                // A user who called the program as `etcd` did not type `node`, so the subcommand is
-                // removed from the text.
-                let text = || etcd::without_subcommand(&error.render().to_string());
+                let text = || etcd::find_parse_error(&args).as_ref().unwrap_or(&error).render();
                 match is_etcd {
                     true if code == 0 => print!("{}", text()),
                     true => eprint!("{}", text()),
@@ -230,7 +229,7 @@ fn parse_and_run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
             }
             _ => (format!("{error:#}"), 1),
         };
-        eprintln!("error: {line}");
+        eprintln!("{ERROR_PREFIX}{line}");
         ExitCode::from(code)
     })
 }

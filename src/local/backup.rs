@@ -14,6 +14,7 @@ use std::time::Duration;
 use quorate_cluster::Timestamp;
 use quorate_cluster::backup::BackupStatus;
 use quorate_cluster::render::backup::CommandLine;
+use quorate_cluster::render::caller::Naming;
 use quorate_cluster::spec::BackupSpec;
 use quorate_cluster::tls::TlsStatus;
 use quorate_io::clock::Clock;
@@ -117,7 +118,11 @@ impl ClusterHome {
 
     /// A command of `quorate` that is stopped when this process ends, and has its temporary files
     /// in the home.
-    pub(super) fn child_command(&self, line: &CommandLine) -> Result<Command, LocalError> {
+    pub(super) fn child_command(
+        &self,
+        line: &CommandLine,
+        naming: Naming,
+    ) -> Result<Command, LocalError> {
         // `/tmp` is often in memory, and too small for copies of the data.
         let scratch = self.dir().join("backup.scratch");
         self.check_lock()?;
@@ -125,6 +130,7 @@ impl ClusterHome {
         let mut command = process::own_command()?;
         command.args(["backup", "child", &std::process::id().to_string(), "--"]).args(&line.args);
         command.envs(&line.env).env("TMPDIR", scratch).current_dir(self.dir());
+        command.envs([line.caller(naming).to_variable()]);
         Ok(command)
     }
 }
@@ -214,9 +220,7 @@ impl LocalExecutor {
                     let unknown =
                         || format!("the job has ended ({status}); see {}", path.display());
                     let error = tail.ok().filter(|_| status.code().is_some());
-                    report.fail(
-                        error.and_then(|it| error_in_output(&it, false)).unwrap_or_else(unknown),
-                    );
+                    report.fail(error.and_then(|it| error_in_output(&it)).unwrap_or_else(unknown));
                     self.backup.is_standby = status.code() == Some(EXIT_OWNED);
                     self.backup.failed = Some((job.command, now));
                 }
@@ -256,7 +260,7 @@ impl LocalExecutor {
         let page = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).and_then(|it| it.local_addr());
         let page = page.map_err(LocalError::NoPort)?;
         let log = self.home.backup_log();
-        let mut process = self.home.child_command(&command)?;
+        let mut process = self.home.child_command(&command, Naming::Hosts)?;
         process.arg(format!("--state-listen={page}"));
         process.stdout(process::open_log(&log)?).stderr(process::open_log(&log)?);
         let child =

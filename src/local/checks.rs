@@ -64,16 +64,14 @@ pub(crate) async fn check_settings(
     home: &ClusterHome,
     source: Option<SpecSource<'_>>,
 ) -> Result<(), RunError> {
-    let refuse = |text: String| {
+    let refuse = |text: String, by_setting: Option<(&str, String)>| {
         let settings = &wanted.options.extra;
-        // If the message begins with the name of a setting, the error points to the line of that
-        // setting in the cluster file.
-        let with_field = settings.keys().find_map(|name| {
-            let what = text.strip_prefix(name.as_str())?.trim_start_matches([':', '=', ' ']);
-            Some((format!("spec.options.settings.{name}"), what.to_owned()))
-        });
+        // The error points to the line of its setting, if the cluster file has that.
+        let with_field = by_setting
+            .filter(|(name, _)| settings.contains_key(*name))
+            .map(|(name, what)| (format!("spec.options.settings.{name}"), what));
         let parent = if settings.is_empty() { "spec.options" } else { "spec.options.settings" };
-        let (path, what) = with_field.unwrap_or_else(|| (parent.to_owned(), text.clone()));
+        let (path, what) = with_field.unwrap_or_else(|| (parent.to_owned(), text));
         let fix = "write another value, or leave it out".to_owned();
         Err(SpecSource::spec_error(
             source,
@@ -85,7 +83,7 @@ pub(crate) async fn check_settings(
         Engine::Embedded => {
             for config in configs {
                 if let Err(error) = embedded::read_options(&config) {
-                    return refuse(error.to_string());
+                    return refuse(error.to_string(), error.by_setting());
                 }
             }
         }
@@ -106,7 +104,7 @@ pub(crate) async fn check_settings(
             let Some(config) = configs.into_iter().next() else { return Ok(()) };
             let refusal = trial_start::find_settings_refusal(path, &config).await;
             if let Some(why) = refusal.map_err(|it| BadInput(it.detail))? {
-                return refuse(format!("{} does not start with them: {why}", path.display()));
+                return refuse(format!("{} does not start with them: {why}", path.display()), None);
             }
         }
     }

@@ -8,7 +8,8 @@ use std::path::PathBuf;
 use std::process::Stdio;
 
 use quorate_cluster::backup::BackupStatus;
-use quorate_cluster::render::backup::{CommandLine, with_recover_flags};
+use quorate_cluster::render::backup::CommandLine;
+use quorate_cluster::render::caller::{Naming, WARNING_PREFIX};
 use quorate_cluster::spec::{ClusterSpec, RestoreSpec};
 use quorate_cluster::{ClusterId, ClusterRecord, Disk, NodeName, Observed, Wanted};
 use quorate_node::check_without_certificates;
@@ -146,7 +147,7 @@ impl LocalExecutor {
             request.filter(|it| Some(it.choice.founding) == founding && it.refusal.is_none());
         let Some(request) = request else { return Ok(false) };
         if let Err(error) = self.recover(spec, wanted, &request, report).await {
-            let why = with_recover_flags(&error.to_string());
+            let why = error.to_string();
             report(&format!("no recovery: {why}"));
             LocalRecoveryRequest { refusal: Some(why), ..request }.write(&self.home)?;
         }
@@ -185,7 +186,7 @@ impl LocalExecutor {
         if self.exported.as_ref() != Some(restore) && self.home.nodes()?.iter().all(is_empty) {
             report("reading the backup of spec.restore");
             let origin = SnapshotOrigin::Backup(Box::new(restore.clone()));
-            self.make_snapshot(spec, &origin, report).await?;
+            self.make_snapshot(spec, &origin, Naming::Hosts, report).await?;
             self.exported = Some(restore.clone());
         }
         Ok(())
@@ -205,6 +206,7 @@ impl LocalExecutor {
         &self,
         spec: &ClusterSpec,
         origin: &SnapshotOrigin,
+        naming: Naming,
         report: &mut dyn FnMut(&str),
     ) -> Result<(), LocalError> {
         let engine = self.engine_in_force();
@@ -222,16 +224,14 @@ impl LocalExecutor {
                 SNAPSHOT_FILE,
             ),
         };
-        let mut command = self.home.child_command(&line)?;
+        let mut command = self.home.child_command(&line, naming)?;
         let output = command.stdout(Stdio::piped()).stderr(Stdio::piped()).output().await;
         let output = output.map_err(io_error("make a snapshot in", self.home.dir()))?;
         let [result, errors] =
             [&output.stdout, &output.stderr].map(|it| String::from_utf8_lossy(it));
         if !output.status.success() {
             let unknown = || format!("no snapshot could be made ({})", output.status);
-            return Err(LocalError::Restore(
-                error_in_output(&errors, false).unwrap_or_else(unknown),
-            ));
+            return Err(LocalError::Restore(error_in_output(&errors).unwrap_or_else(unknown)));
         }
         if spec.root_password_file().is_none()
             && !spec.tls_goal().is_some_and(|it| it.client_certificates)
@@ -244,7 +244,7 @@ impl LocalExecutor {
         if matches!(origin, SnapshotOrigin::Data { salvage: true, .. }) {
             write_text(self.home.dir(), SALVAGE_REPORT_FILE, &result)?;
         }
-        let warnings = errors.lines().filter(|it| it.starts_with("warning: "));
+        let warnings = errors.lines().filter(|it| it.starts_with(WARNING_PREFIX));
         result.lines().take(1).chain(warnings).for_each(report);
         Ok(())
     }
@@ -272,7 +272,7 @@ impl LocalExecutor {
         if let RecoverySource::Node(node) = &choice.source {
             self.stop_node(node).await?;
         }
-        self.make_snapshot(spec, &origin, report).await?;
+        self.make_snapshot(spec, &origin, Naming::Recover, report).await?;
         // That can take minutes, in which the quorum may have come back.
         if self.read_observation(wanted).await?.members.known().is_some() {
             return Err(LocalError::Restore("a quorum answers again".to_owned()));

@@ -1,5 +1,6 @@
 //! The commands, as a user calls them.
 
+mod backup;
 mod bench;
 mod general;
 mod install;

@@ -4,6 +4,7 @@ use quorate_cluster::time::format_time;
 
 use super::{Archive, BackupError, Catalog, Point};
 use crate::RestorableRange;
+use crate::setting::{AT, TIMELINE};
 
 /// The error for a point that cannot be restored from this timeline.
 ///
@@ -28,7 +29,7 @@ pub(super) fn refuse_point(archive: &Archive, catalog: &Catalog, point: Point) -
     let mut advice = vec![if offered.is_empty() {
         "no backup of this timeline is usable".to_owned()
     } else {
-        format!("give --at with {}", offered.join(", or with "))
+        format!("give {AT} with {}", offered.join(", or with "))
     }];
     if before.is_none() {
         advice.extend(describe_former_timeline(archive, catalog, point));
@@ -66,7 +67,7 @@ fn describe_former_timeline(archive: &Archive, catalog: &Catalog, point: Point) 
         let ranges = archive.catalog(timeline).ok()?.ranges();
         let range = ranges.iter().rfind(|it| begins_by(it, point))?;
         Some(format!(
-            "with --timeline {}, the revisions {} to {} can be restored, which end at {}",
+            "with {TIMELINE} {}, the revisions {} to {} can be restored, which end at {}",
             timeline.number,
             range.first_revision,
             range.last_revision,

@@ -6,6 +6,8 @@ use std::io;
 use quorate_client::ClientError;
 use quorate_engine::snapshot_file::FileError;
 
+use crate::setting::{STORE, only_with_flags};
+
 /// Why a backup could not be taken or read. Each text is complete, because the state page shows
 /// it, and has no credentials.
 #[derive(Debug, thiserror::Error)]
@@ -24,15 +26,19 @@ pub enum BackupError {
     Damaged(String),
     /// Another job owns the place of this cluster, which the text names.
     #[error(
-        "another job backs up to {0}; stop it, or use another --store if it serves another \
-         cluster with the same ID"
+        "another job backs up to {0}; stop it, or use another {store} if it serves another \
+         cluster with the same ID",
+        store = STORE
     )]
     Owned(String),
     /// The member of a drill could not be restored or started.
     #[error("{0}")]
     Drill(String),
     /// A temporary or exported file cannot be written or read.
-    #[error("cannot use a local file: {0}; check the free space, also in --scratch-dir")]
+    #[error(
+        "cannot use a local file: {0}; check the free space{scratch}",
+        scratch = only_with_flags(", also in --scratch-dir")
+    )]
     Io(io::Error),
 }
 

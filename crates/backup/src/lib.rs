@@ -23,6 +23,7 @@ mod job;
 mod request;
 mod restore;
 mod scratch;
+pub mod setting;
 mod source;
 mod store;
 mod stored_snapshot;

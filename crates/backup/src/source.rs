@@ -16,6 +16,7 @@ use quorate_io::clock::Clock;
 use super::scratch::WRITE_BUFFER_BYTES;
 use super::store::read_text_file;
 use super::{BackupError, Result, block_on};
+use crate::setting::only_with_flags;
 
 /// Short enough to change to another member before the changes are overdue.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
@@ -128,9 +129,8 @@ impl Source {
             // The order of the answers varies, and a changed text is reported as a new problem.
             failures.sort();
             let failures = failures.join("; ");
-            return Err(BackupError::Cluster(format!(
-                "no member at --endpoints serves: {failures}"
-            )));
+            let place = only_with_flags(" at --endpoints");
+            return Err(BackupError::Cluster(format!("no member{place} serves: {failures}")));
         };
         if let Some((other, _)) = members.iter().find(|(_, it)| it.cluster != status.cluster) {
             return Err(BackupError::Invalid(format!(

@@ -10,6 +10,7 @@ use quorate_engine::snapshot_file::{
 
 use super::restore::raised_revision;
 use super::{Archive, BackupError, Result, block_on};
+use crate::setting::SNAPSHOT;
 
 impl Archive {
     /// Copies the snapshot with this name to the empty `output`, and returns its revision. The copy has no
@@ -22,7 +23,7 @@ impl Archive {
         let refuse = |why: &str| {
             let store = self.store.location();
             BackupError::Invalid(format!(
-                "--snapshot: cannot use {name} in {store}, because {why}; name a file of `etcdctl snapshot save`"
+                "{SNAPSHOT}: cannot use {name} in {store}, because {why}; name a file of `etcdctl snapshot save`"
             ))
         };
         let bytes = self.store.size(name)?.ok_or_else(|| refuse("there is no such file"))?;

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use quorate_cluster::moves::MoveStatus;
 use quorate_cluster::{Alarm, ClusterId, MemberId, MemberList, NodeName, ObservedStore, Role};
-use quorate_io::proto::MOVE_STATUS_KEY;
 use quorate_io::proto::etcdserverpb as pb;
 use quorate_io::proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use quorate_io::proto::{DISK_RECOVERING, DISK_STALLED, MOVE_STATUS_KEY};
 use tonic::metadata::MetadataValue;
 
 use super::{Client, ClientError};
@@ -44,12 +44,12 @@ pub struct Status {
 impl Status {
     /// Whether the embedded engine reports that its own disk has stalled.
     pub fn is_disk_stalled(&self) -> bool {
-        self.errors.iter().any(|it| it.starts_with("the disk has stalled"))
+        self.errors.iter().any(|it| it.starts_with(DISK_STALLED))
     }
 
     /// Whether that disk works again, and the engine only waits to see if it lasts.
     pub fn is_disk_recovering(&self) -> bool {
-        self.errors.iter().any(|it| it == "the disk has stalled, but works again")
+        self.errors.iter().any(|it| it == DISK_RECOVERING)
     }
 }
 

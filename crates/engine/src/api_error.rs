@@ -232,8 +232,8 @@ api_errors! {
     HandedOver = Unavailable, "quorate: this cluster was handed over to etcd; use that etcd's endpoints";
     /// A step of a move was decided in another term, phase or revision.
     OutdatedMove = FailedPrecondition, "quorate: the leader or the phase of the standby has changed meanwhile";
-    /// The member refused the request before it had any effect. The reconciler knows the first four
-    /// words from the member's status.
+    /// The member refused the request before it had any effect. The text has to begin with
+    /// [`quorate_io::proto::DISK_STALLED`], because the member's status has it too.
     DiskStalled = Unavailable, "the disk has stalled, and this member serves no clients until it has caught up; use another member";
     /// A snapshot or a large response has kept too many compacted records on disk.
     ReadTooSlow = Unavailable, "quorate: the response was read so slowly that it kept too much compacted history on disk; read it faster, or while less is written";

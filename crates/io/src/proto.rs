@@ -24,6 +24,12 @@ pub const BATCHED_WATCH_KEY: &str = "quorate-batched-watch";
 /// The key of the gRPC metadata with which a Status call asks for the state of a move, and gets it.
 pub const MOVE_STATUS_KEY: &str = "quorate-move-bin";
 
+/// Begins each error in a member's status that says that its own disk has stalled. Reconcilers of
+/// other releases look for these words.
+pub const DISK_STALLED: &str = "the disk has stalled";
+/// The whole error while that disk works again, and the member waits to see if it lasts.
+pub const DISK_RECOVERING: &str = "the disk has stalled, but works again";
+
 /// The calls that only Quorate's engine has.
 pub mod quoratepb {
     tonic::include_proto!("quoratepb");

@@ -6,7 +6,7 @@ use std::time::Duration;
 use quorate_client::peer;
 use quorate_cluster::backup::{BackupEvent, BackupStatus};
 use quorate_cluster::backup_job::{Comparison, DrillReport, FormerBackups, JobState};
-use quorate_cluster::render::backup::with_field_names;
+use quorate_cluster::render::caller::ERROR_PREFIX;
 use quorate_cluster::spec::BackupSpec;
 use quorate_cluster::time::{Schedule, format_time, parse_time};
 use quorate_cluster::{Fault, FixedBy, Timestamp};
@@ -106,13 +106,11 @@ impl BackupReport {
         let failed_drill = state.last_drill.as_ref().filter(|it| {
             state.timeline.is_some() && it.failure().is_some_and(|it| Some(&it) == problem)
         });
-        let problem = failed_drill
-            .map(describe_drill)
-            .or_else(|| Some(with_credentials_source(with_field_names(problem?, on_pod), spec)));
+        let problem = failed_drill.map(describe_drill).or_else(|| problem.cloned());
         let is_overdue = state.restorable_until.is_some() && !state.ready;
         let overdue = || is_overdue.then(|| see_log("the last changes are not stored yet"));
         status.ready = state.ready;
-        let warnings = state.warnings.values().map(|it| with_field_names(it, on_pod));
+        let warnings = state.warnings.values().cloned();
         status.warning = warnings.reduce(|all, it| format!("{all}; {it}"));
         status.set_fault(problem.map(Fault::without_fix).or_else(overdue));
         // A job that has not reached its store knows nothing of the earlier backups.
@@ -220,19 +218,9 @@ fn describe_size(bytes: u64) -> String {
     format!("{} {unit}", bytes.div_ceil(1 << shift))
 }
 
-/// Names the Secret in a problem with the store's credentials. The job sees only the mounted files.
-pub fn with_credentials_source(problem: String, spec: &BackupSpec) -> String {
-    let bucket = spec.store.bucket().filter(|_| problem.contains("credentials"));
-    match bucket.and_then(|(_, _, it)| it.credentials_secret.as_ref()) {
-        Some(secret) => format!("{problem}; the credentials are read from the Secret {secret}"),
-        None => problem,
-    }
-}
-
 /// The error with which a command of `quorate` has ended, from the end of its output.
-pub fn error_in_output(output: &str, on_pod: bool) -> Option<String> {
-    let line = output.lines().rev().find_map(|it| it.strip_prefix("error: "))?;
-    Some(with_field_names(line, on_pod))
+pub fn error_in_output(output: &str) -> Option<String> {
+    output.lines().rev().find_map(|it| it.strip_prefix(ERROR_PREFIX)).map(str::to_owned)
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 
 use anyhow::bail;
+use quorate_backup::setting::{AT, CLUSTER_ID, SNAPSHOT, STORE, TIMELINE};
 use quorate_backup::{
     Archive, Catalog, Endpoints, Keys, Location, Point, Reader, Scratch, Source, Store,
     StoreOptions, Timeline,
@@ -94,12 +95,12 @@ impl StoreArgs {
             .as_deref()
             .unwrap_or_default()
             .parse()
-            .map_err(|it| BadInput(format!("--store: {it}")))?;
+            .map_err(|it| BadInput(format!("{STORE}: {it}")))?;
         if matches!(location, Location::Path(_))
             && (self.store_endpoint.is_some() || self.store_credentials.is_some())
         {
             bail!(BadInput(format!(
-                "--store {location} is a directory, which has no endpoint or credentials; for a \
+                "{STORE} {location} is a directory, which has no endpoint or credentials; for a \
                  bucket, write s3://BUCKET"
             )));
         }
@@ -221,15 +222,15 @@ impl TimelineArgs {
         bail!(BadInput(match (clusters.len(), self.cluster_id, self.timeline) {
             (1, ..) => return Ok(catalogs),
             (0, None, None) => format!(
-                "{store} has no backups; check --store, or export a file of etcdctl with --snapshot"
+                "{store} has no backups; check {STORE}, or export a file of etcdctl with {SNAPSHOT}"
             ),
             (0, Some(cluster), None) => format!(
                 "{store} has no backups of cluster {cluster}; choose one from `quorate backup \
-                 list` with --cluster-id"
+                 list` with {CLUSTER_ID}"
             ),
-            (0, ..) => format!("{store} has no such --timeline; see `quorate backup list`"),
+            (0, ..) => format!("{store} has no such {TIMELINE}; see `quorate backup list`"),
             _ => format!(
-                "{store} has backups of the clusters {}; choose one with --cluster-id",
+                "{store} has backups of the clusters {}; choose one with {CLUSTER_ID}",
                 clusters.join(", ")
             ),
         }))
@@ -262,7 +263,7 @@ impl TimelineArgs {
                 }
             };
             bail!(BadInput(format!(
-                "the cluster has the timelines {}; choose one with --timeline, or give --at with \
+                "the cluster has the timelines {}; choose one with {TIMELINE}, or give {AT} with \
                  a time",
                 catalogs.iter().map(describe).collect::<Vec<_>>().join(", ")
             )));

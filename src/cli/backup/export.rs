@@ -6,7 +6,9 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::Context;
+use quorate_backup::setting::AT;
 use quorate_backup::{Point, Reader, Timeline};
+use quorate_cluster::render::caller::WARNING_PREFIX;
 use quorate_engine::snapshot_file::{FileError, read_stored_records};
 
 use super::args::{POINT_HELP, StoreArgs, TimelineArgs};
@@ -25,7 +27,7 @@ pub(super) struct Args {
     /// The file to write
     file: PathBuf,
     #[arg(long, value_name = "WHEN", default_value = "latest", help = POINT_HELP)]
-    at: Point,
+    at: String,
     /// Take this file of `etcdctl snapshot save` from the store, instead of Quorate's backups
     #[arg(long, value_name = "NAME", conflicts_with_all = ["at", "cluster_id", "timeline"])]
     snapshot: Option<String>,
@@ -42,6 +44,9 @@ pub(super) struct Args {
 }
 
 pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
+    // clap would name the flag, also for a time in a spec.
+    let invalid = |why: &str| BadInput(format!("invalid value '{}' for {AT}: {why}", args.at));
+    let at: Point = args.at.parse().map_err(invalid)?;
     let (archive, _scratch) = args.store.open(&[])?;
     let partial = create_partial_file(&args.file)?;
     check_replaceable(&args.file)?;
@@ -52,10 +57,10 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
             let revision = archive.copy_snapshot(&name, &file, args.bump_revision)?;
             return Ok((name, revision));
         }
-        let catalog = args.timelines.catalog_at(&archive, args.at)?;
+        let catalog = args.timelines.catalog_at(&archive, at)?;
         let mut reader = Reader { archive: &archive, catalog, progress: &|it| bar.set_message(it) };
-        let mut resolved = reader.resolve(args.at)?;
-        resolved.warnings.extend(args.timelines.outdated_warning(&reader, args.at)?);
+        let mut resolved = reader.resolve(at)?;
+        resolved.warnings.extend(args.timelines.outdated_warning(&reader, at)?);
         match args.quota_backend_bytes.filter(|_| args.bump_revision == 0) {
             None => drop(reader.export(&resolved, &file, args.bump_revision)?),
             Some(quota) if reader.export_for_quota(&resolved, &file, quota)? => {}
@@ -74,8 +79,8 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
     if let Some(quota) = args.quota_backend_bytes.filter(|it| bytes > *it) {
         let [bytes, quota] = [bytes, quota].map(human_bytes);
         eprintln!(
-            "warning: the file has {bytes}, so a cluster with a quota of {quota} may refuse writes; raise \
-                 its quota-backend-bytes"
+            "{WARNING_PREFIX}the file has {bytes}, so a cluster with a quota of {quota} may refuse \
+             writes; raise its quota-backend-bytes"
         );
     }
     let (path, size) = (shell_quote(&args.file), human_bytes(bytes));

@@ -17,7 +17,9 @@ use std::time::Duration;
 
 use anyhow::{bail, ensure};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use quorate_backup::setting::set_caller;
 use quorate_backup::{BackupError, block_on};
+use quorate_cluster::render::caller::{Caller, ERROR_PREFIX, WARNING_PREFIX};
 use quorate_io::StopSignals;
 use rustix::process::{Signal, set_parent_process_death_signal};
 
@@ -98,6 +100,9 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
 pub(super) fn run_blocking(
     command: impl FnOnce() -> anyhow::Result<ExitCode>,
 ) -> anyhow::Result<ExitCode> {
+    if let Some(caller) = find_caller() {
+        set_caller(caller);
+    }
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
     let entered = runtime.enter();
@@ -110,11 +115,17 @@ pub(super) fn run_blocking(
             bail!(BadInput(error.to_string()))
         }
         Some(BackupError::Owned(_)) => {
-            eprintln!("error: {error}");
+            eprintln!("{ERROR_PREFIX}{error}");
             Ok(ExitCode::from(EXIT_HOME_LOCKED))
         }
         _ => Err(error),
     })
+}
+
+/// The reconciler that has run this command, if one has.
+fn find_caller() -> Option<Caller> {
+    let subcommand = std::env::args_os().nth(2)?;
+    Caller::from_variable(&std::env::var(Caller::VARIABLE).ok()?, subcommand.to_str()?)
 }
 
 fn run_as_child(parent: u32, arguments: &[String]) -> anyhow::Result<ExitCode> {
@@ -145,6 +156,6 @@ pub(super) fn run_interruptibly<T: Send + 'static>(
 
 pub(super) fn print_warnings(bar: &ProgressBar, warnings: &[String]) {
     for warning in warnings {
-        bar.suspend(|| eprintln!("warning: {warning}"));
+        bar.suspend(|| eprintln!("{WARNING_PREFIX}{warning}"));
     }
 }

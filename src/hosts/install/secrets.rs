@@ -4,7 +4,8 @@
 use std::time::Duration;
 
 use quorate_backup::Keys;
-use quorate_cluster::render::backup::{CommandLine, with_field_names};
+use quorate_cluster::render::backup::CommandLine;
+use quorate_cluster::render::caller::{Caller, Naming};
 use quorate_cluster::spec::{BackupSpec, ClusterSpec};
 use quorate_reconcile::backup::error_in_output;
 
@@ -19,8 +20,9 @@ pub(super) async fn check(spec: &ClusterSpec) -> Vec<Finding> {
     let mut findings: Vec<_> =
         passwords.map(|it| Finding::Error(format!("spec.auth: {it}"))).collect();
     let Some(backup) = &spec.backup else { return findings };
-    if let Err(error) = Keys::load(&[], backup.identity().file.map(AsRef::as_ref)) {
-        let why = with_field_names(&error.to_string(), false);
+    if let Some(file) = backup.identity().file
+        && let Err(why) = Keys::check_identity_file(file.as_ref(), Naming::Hosts)
+    {
         findings.push(Finding::Error(format!("spec.backup.encryption: {why}")));
     }
     // A store that is down must not keep a host from being repaired.
@@ -37,9 +39,10 @@ async fn find_store_problem(backup: &BackupSpec) -> Option<String> {
     let mut command = own_command().ok()?;
     command
         .args(["backup", "list", "--timeline=0"])
-        .envs(CommandLine::backup_job(backup, "", None).env);
+        .envs(CommandLine::backup_job(backup, "", None).env)
+        .envs([Caller::new("list", Naming::Hosts).to_variable()]);
     match tokio::time::timeout(STORE_TIMEOUT, command.kill_on_drop(true).output()).await {
-        Ok(output) => error_in_output(&String::from_utf8_lossy(&output.ok()?.stderr), false),
+        Ok(output) => error_in_output(&String::from_utf8_lossy(&output.ok()?.stderr)),
         Err(_) => Some("it does not answer; check its endpoint and the firewalls".to_owned()),
     }
 }

@@ -6,6 +6,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use quorate_backup::{RestorableRange, Timeline, format_time};
+use quorate_cluster::render::caller::{Caller, Naming};
 use quorate_cluster::{ClusterId, LogEnd};
 use quorate_plan::recovery::NewerBackups;
 use quorate_reconcile::backup::error_in_output;
@@ -95,12 +96,13 @@ async fn list(home: &ClusterHome, cluster: ClusterId) -> Result<Option<Listing>,
     let mut command = own_command().map_err(|it| it.to_string())?;
     command.args(["backup", "list", "--output=json", &format!("--cluster-id={cluster}")]);
     command.arg("--home").arg(home.dir());
+    command.envs([Caller::new("list", Naming::Hosts).to_variable()]);
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
     let output = tokio::time::timeout(TIMEOUT, command.output()).await;
     let output = output.map_err(|_| format!("the store has not answered in {TIMEOUT:?}"))?;
     let output = output.map_err(|it| it.to_string())?;
     let listings: Vec<Listing> = serde_json::from_slice(&output.stdout).map_err(|_| {
-        let error = error_in_output(&String::from_utf8_lossy(&output.stderr), false);
+        let error = error_in_output(&String::from_utf8_lossy(&output.stderr));
         error.unwrap_or_else(|| format!("`quorate backup list` has ended ({})", output.status))
     })?;
     Ok(last_restorable(listings))

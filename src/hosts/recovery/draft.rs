@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_cluster::render::backup::with_recover_flags;
+use quorate_cluster::render::caller::{Naming, WARNING_PREFIX};
 use quorate_cluster::render::node_config;
 use quorate_cluster::spec::RestorePointSpec;
 use quorate_cluster::{ClusterId, Founding, FoundingId, LogEnd, NodeLog, NodeName};
@@ -96,11 +96,9 @@ impl Agent {
     async fn make_snapshot(&self, origin: &SnapshotOrigin) -> Result<Vec<String>, HostError> {
         let (spec, mut warnings) = (&self.observer.spec().given, Vec::new());
         let mut report =
-            |line: &str| warnings.extend(line.strip_prefix("warning: ").map(Into::into));
-        let made = self.local.make_snapshot(spec, origin, &mut report).await;
-        made.map_err(|it| {
-            HostError::Refused(with_recover_flags(&HostError::from(it).with_cause()))
-        })?;
+            |line: &str| warnings.extend(line.strip_prefix(WARNING_PREFIX).map(Into::into));
+        let made = self.local.make_snapshot(spec, origin, Naming::Recover, &mut report).await;
+        made.map_err(|it| HostError::Refused(HostError::from(it).with_cause()))?;
         Ok(warnings)
     }
 

@@ -5,6 +5,7 @@ use k8s_openapi::api::core::v1::Pod;
 use quorate_cluster::render::backup::{
     CREDENTIALS_DIR, CommandLine, IDENTITY_DIR, STORE_CA_DIR, STORE_VOLUME_DIR,
 };
+use quorate_cluster::render::caller::{Caller, Naming};
 use quorate_cluster::spec::{BackupSpec, Engine, IdentitySource, StoreSpec};
 use quorate_io::tls::managed::BundleName;
 use quorate_plan::recovery::SnapshotOrigin;
@@ -78,6 +79,18 @@ fn service_account_of(store: &StoreSpec) -> Option<&String> {
     store.bucket()?.2.service_account_name.as_ref()
 }
 
+/// Has the init container of a restore, if the pod spec has one, name fields in its messages. The
+/// digest leaves this out, so that a new operator does not restart a member in the midst of a restore.
+pub(super) fn with_restore_caller(mut spec: Value) -> Value {
+    let containers = spec.get_mut("initContainers").and_then(Value::as_array_mut);
+    for container in containers.into_iter().flatten().filter(|it| it["name"] == RESTORE_CONTAINER) {
+        let subcommand = container["args"][1].as_str().unwrap_or_default();
+        let (name, value) = Caller::new(subcommand, Naming::Kubernetes).to_variable();
+        push(&mut container["env"], json!({"name": name, "value": value}));
+    }
+    spec
+}
+
 impl ObjectBuilder<'_> {
     /// A container that runs one command of Quorate's image.
     fn command_container(&self, name: &str, line: &CommandLine, mounts: &Mounts) -> Value {
@@ -123,6 +136,10 @@ impl ObjectBuilder<'_> {
         let mut line = CommandLine::backup_job(backup, &file, uses_tls.then_some(CERTIFICATE_DIR))
             .with_full_after(requested_at);
         line.add_flag("state-listen", Some(format!("0.0.0.0:{STATE_PORT}")));
+        let credentials_secret =
+            backup.store.bucket().and_then(|it| it.2.credentials_secret.clone());
+        let caller = Caller { credentials_secret, ..line.caller(Naming::Kubernetes) };
+        line.env.extend([caller.to_variable()]);
         let mut container = self.command_container(BACKUP_CONTAINER, &line, &mounts);
         container["resources"] =
             json!(backup.resources.as_ref().or(self.spec().resources.as_ref()));

@@ -9,6 +9,7 @@ use quorate_cluster::tls::TlsMode;
 use quorate_io::tls::managed::BundleName;
 use serde_json::{Value, json};
 
+use super::backup_pods::with_restore_caller;
 use super::build::{BuildError, ObjectBuilder, PodStart, hex_digest, to_object};
 use super::naming::{
     CLIENT_TLS_ANNOTATION, CLUSTER_LABEL, DIGEST_ANNOTATION, FIRST_START_ANNOTATION,
@@ -143,7 +144,7 @@ impl ObjectBuilder<'_> {
             annotations.insert(FIRST_START_ANNOTATION.to_owned(), "true".to_owned());
         }
         let volume = place.volume.as_deref();
-        let mut spec = self.pod_spec(&place.pod, config_map, volume, start);
+        let mut spec = with_restore_caller(self.pod_spec(&place.pod, config_map, volume, start));
         // A volume on the network does not tie the new member to the machine of its trial.
         if let Some(machine) = place.machine.as_ref().filter(|_| start.is_learner) {
             // The spec's affinity has no schema, so its form is checked before it is changed.

@@ -5,7 +5,7 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
 use quorate_cluster::Fault;
 use quorate_io::clock::Clock;
-use quorate_reconcile::backup::{error_in_output, with_credentials_source};
+use quorate_reconcile::backup::error_in_output;
 use serde_json::json;
 
 use super::Writer;
@@ -104,14 +104,11 @@ async fn supervise_backup_pod(
 
 fn note_backup_pod(cluster: &Cluster, backup: &mut BackupJob, pod: Option<&Pod>) {
     let is_founded = cluster.status().cluster_id.is_some();
-    let report = backup.report.as_mut().filter(|_| is_founded);
-    let Some((report, spec)) = report.zip(cluster.object.spec.backup.as_ref()) else { return };
+    let has_job = is_founded && cluster.object.spec.backup.is_some();
+    let Some(report) = backup.report.as_mut().filter(|_| has_job) else { return };
     report.status.pod = pod.map(ResourceExt::name_any);
     match (pod.and_then(interpret::job_failure), pod.and_then(pod_address)) {
-        (Some((why, _)), _) => {
-            let why = error_in_output(&why, true).unwrap_or(why);
-            report.fail(with_credentials_source(why, spec));
-        }
+        (Some((why, _)), _) => report.fail(error_in_output(&why).unwrap_or(why)),
         (None, Some(address)) => backup.address = Some(format!("{address}:{STATE_PORT}")),
         (None, None) => {
             report.note_silence(Fault::new("the job does not start", "describe its pod"));

@@ -7,7 +7,9 @@ use std::sync::Arc;
 
 use age::stream::StreamWriter;
 use age::{DecryptError, Decryptor, Encryptor, pq, x25519};
+use quorate_cluster::render::caller::Naming;
 
+use crate::setting::{IDENTITY, RECIPIENT};
 use crate::store::{files_at, read_text_file};
 use crate::{BackupError, Result};
 
@@ -41,11 +43,12 @@ impl Keys {
     pub fn load(recipients: &[String], identity_file: Option<&Path>) -> Result<Keys> {
         let mut keys = Keys::default();
         let mut public_keys = recipients.to_vec();
-        public_keys.extend(identity_file.map(|it| keys.read_identities(it)).transpose()?);
+        let first = identity_file.map(|it| keys.read_identities(IDENTITY.name(), it));
+        public_keys.extend(first.transpose()?);
         public_keys.sort();
         public_keys.dedup();
         keys.fingerprint = crc32c::crc32c(public_keys.concat().as_bytes());
-        let invalid = |what| BackupError::Invalid(format!("--recipient: {what}"));
+        let invalid = |what| BackupError::Invalid(format!("{RECIPIENT}: {what}"));
         for text in &public_keys {
             let hint = "write a public key that begins with age1, as `age-keygen -y` prints it";
             keys.recipients.push(parse_recipient(text.trim()).ok_or_else(|| invalid(hint))?);
@@ -58,6 +61,15 @@ impl Keys {
         Ok(keys)
     }
 
+    /// Checks an identity file for a process that is no backup command, and so has no caller.
+    ///
+    /// # Errors
+    ///
+    /// As [`Keys::load`].
+    pub fn check_identity_file(path: &Path, naming: Naming) -> Result<()> {
+        Keys::default().read_identities(IDENTITY.name_in(naming), path).map(drop)
+    }
+
     /// The keys that the identity file has now.
     pub(crate) fn reload(&self) -> Result<Keys> {
         match &self.origin {
@@ -66,20 +78,18 @@ impl Keys {
         }
     }
 
-    /// Returns the public key of the first identity.
-    fn read_identities(&mut self, path: &Path) -> Result<String> {
+    /// Returns the public key of the first identity. `setting` names the file in errors.
+    fn read_identities(&mut self, setting: &str, path: &Path) -> Result<String> {
         if path.to_string_lossy().starts_with("AGE-SECRET-KEY-") {
-            let text = "--identity-file: name the file that has the key, not the key itself";
-            return Err(BackupError::Invalid(text.to_owned()));
+            let text = format!("{setting}: name the file that has the key, not the key itself");
+            return Err(BackupError::Invalid(text));
         }
         let invalid = |what: &str| {
             let path = path.display();
-            BackupError::Invalid(format!(
-                "--identity-file {path}: {what}; use a file of age-keygen"
-            ))
+            BackupError::Invalid(format!("{setting} {path}: {what}; use a file of age-keygen"))
         };
-        let files = files_at("--identity-file", path)?;
-        let texts = files.iter().map(|it| read_text_file("--identity-file", it));
+        let files = files_at(setting, path)?;
+        let texts = files.iter().map(|it| read_text_file(setting, it));
         let (text, mut first) = (texts.collect::<Result<Vec<_>>>()?.join("\n"), None);
         for (line, number) in text.lines().map(str::trim).zip(1..) {
             if let Ok(identity) = line.parse::<x25519::Identity>() {
@@ -132,13 +142,11 @@ impl Keys {
         let identities = self.identities.iter().map(|it| &**it as &dyn age::Identity);
         match Decryptor::new_buffered(input).and_then(|it| it.decrypt(identities)) {
             Ok(decrypted) => Ok(Box::new(zstd::Decoder::new(decrypted)?)),
-            Err(DecryptError::NoMatchingKeys) if self.identities.is_empty() => {
-                Err(BackupError::Invalid(format!(
-                    "{name} is encrypted; give its key with --identity-file"
-                )))
-            }
+            Err(DecryptError::NoMatchingKeys) if self.identities.is_empty() => Err(
+                BackupError::Invalid(format!("{name} is encrypted; give its key with {IDENTITY}")),
+            ),
             Err(DecryptError::NoMatchingKeys) => Err(BackupError::Invalid(format!(
-                "--identity-file has the wrong key for {name}; add the key that the job had then"
+                "{IDENTITY} has the wrong key for {name}; add the key that the job had then"
             ))),
             Err(error) => Err(BackupError::Damaged(format!("{name} cannot be decrypted: {error}"))),
         }

@@ -15,6 +15,7 @@ use quorate_io::clock::Clock;
 use super::archive::Content;
 use super::temporary_member::{SNAPSHOT_FILE, TemporaryMember};
 use super::{BackupError, Catalog, Point, Reader, Result, Source, block_on, format_time};
+use crate::setting::IDENTITY;
 use crate::{Comparison, DrillReport, RestoreReport};
 
 /// What a drill needs.
@@ -48,7 +49,7 @@ impl Drill<'_> {
         let Reader { archive, catalog, .. } = &self.reader;
         let full = catalog.fulls.iter().rfind(|it| archive.lacks_key_for(catalog.timeline, it))?;
         Some(format!(
-            "--identity-file has no key for the full backup of {}; add the key that the job had \
+            "{IDENTITY} has no key for the full backup of {}; add the key that the job had \
              then",
             format_time(full.time)
         ))

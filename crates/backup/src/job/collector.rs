@@ -9,7 +9,7 @@ use quorate_client::{Status, WatchEvent, WatchUpdate};
 use quorate_cluster::Timestamp;
 use quorate_io::clock::{Clock, Moment};
 
-use super::connection::{COMPARED_REVISIONS, Connection, Interruption, STALL_TIMEOUT};
+use super::connection::{COMPARED_REVISIONS, Connection, Divergence, Interruption, STALL_TIMEOUT};
 use super::session::Session;
 use super::uploader::Batch;
 use super::{Activity, POLL_PERIOD, RETRY_PAUSE, connection};
@@ -55,7 +55,7 @@ pub(super) struct Collector<'a> {
 impl Collector<'_> {
     /// Follows the cluster until the job stops or the session ends. Returns the reason if the
     /// cluster has left the timeline.
-    pub(super) fn run(session: &Session, connection: Connection) -> Result<Option<String>> {
+    pub(super) fn run(session: &Session, connection: Connection) -> Result<Option<Divergence>> {
         let (job, position) = (&session.job, session.head.lock().position.clone());
         let (crc, lease_ttls, queued_at, next_auth_check_at) = Default::default();
         let mut collector = Collector {
@@ -192,7 +192,7 @@ impl Collector<'_> {
             let (revision, expected) = (event.kv.mod_revision, self.position.revision + 1);
             if revision != expected {
                 let text = format!("the watch on {endpoint} has skipped revision {expected}");
-                return Err(Interruption::Diverged(text));
+                return Err(Interruption::diverged(text));
             }
             // The digests of earlier revisions would be dropped before they are stored.
             if revision < last_revision - COMPARED_REVISIONS {

@@ -20,16 +20,21 @@ pub(super) const COMPARED_REVISIONS: i64 = 64;
 /// A watch that is behind is given up if it reports nothing for this long.
 pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How the reason for the end of a timeline begins if the cluster certainly has another history.
-pub(super) const OTHER_HISTORY: &str = "the cluster was founded again or restored";
+/// Why a cluster does not continue a timeline.
+#[derive(Clone, Debug)]
+pub(super) struct Divergence {
+    pub(super) reason: String,
+    /// Whether the cluster certainly has another history.
+    pub(super) has_other_history: bool,
+}
 
 /// Why a member is no longer followed.
 #[derive(Debug)]
 pub(super) enum Interruption {
     /// Another attempt may succeed.
     Failed(BackupError),
-    /// The cluster does not continue the timeline, for this reason.
-    Diverged(String),
+    /// The cluster does not continue the timeline.
+    Diverged(Divergence),
 }
 
 impl<E: Into<BackupError>> From<E> for Interruption {
@@ -40,7 +45,13 @@ impl<E: Into<BackupError>> From<E> for Interruption {
 
 impl Interruption {
     pub(super) fn other_history(evidence: &str) -> Interruption {
-        Interruption::Diverged(format!("{OTHER_HISTORY}: {evidence}"))
+        let reason = format!("the cluster was founded again or restored: {evidence}");
+        Interruption::Diverged(Divergence { reason, has_other_history: true })
+    }
+
+    /// The timeline ends, but the cluster may have the same history.
+    pub(super) fn diverged(reason: String) -> Interruption {
+        Interruption::Diverged(Divergence { reason, has_other_history: false })
     }
 }
 
@@ -83,7 +94,7 @@ impl Connection {
                         continue 'watch;
                     }
                     Some(WatchUpdate::Compacted(to)) => {
-                        return Err(Interruption::Diverged(compaction_reason(to)));
+                        return Err(Interruption::diverged(compaction_reason(to)));
                     }
                 };
                 for event in events.into_iter().filter(|it| it.kv.mod_revision > start) {

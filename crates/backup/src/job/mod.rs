@@ -33,6 +33,7 @@ use quorate_io::clock::{Clock, Moment};
 use self::session::Session;
 pub use self::state::serve_pages;
 use super::{Archive, BackupError, Result, Retention, Schedule, Source};
+use crate::setting::{IDENTITY, RECIPIENT};
 use crate::{DrillReport, JobState, Timeline};
 
 /// How often a waiting thread looks for work.
@@ -131,8 +132,8 @@ impl Job {
     /// [`BackupError::Invalid`] if its drills could not decrypt the backups.
     pub fn new(options: JobOptions, source: Source, archive: Archive) -> Result<Arc<Job>> {
         if options.drill_schedule.is_some() && !archive.keys.can_read_own_objects() {
-            let text = "drills have to decrypt the backups; add --identity-file, or --no-drill";
-            return Err(BackupError::Invalid(text.to_owned()));
+            let text = format!("drills have to decrypt the backups; add {IDENTITY}, or --no-drill");
+            return Err(BackupError::Invalid(text));
         }
         let (state, is_stopping, made_room_at) = Default::default();
         let probe_id = getrandom::u64().map_err(std::io::Error::from)?;
@@ -154,7 +155,7 @@ impl Job {
             opened => opened,
         };
         if !self.archive.keys.encrypts() {
-            tracing::warn!("the backups are not encrypted; add --identity-file or --recipient");
+            tracing::warn!("the backups are not encrypted; add {IDENTITY} or {RECIPIENT}");
         }
         loop {
             let result = opened.and_then(|(session, connection)| {
@@ -189,7 +190,7 @@ impl Job {
             std::thread::sleep(RETRY_PAUSE);
             // A claim is also lost if a volume is mounted again. Only this shows whether another
             // job really runs.
-            opened = match Session::open(self, ended.as_deref()) {
+            opened = match Session::open(self, ended.as_ref()) {
                 Err(error @ BackupError::Owned(_)) => return Err(error),
                 opened => opened,
             };

@@ -11,10 +11,11 @@ use tokio::task::{JoinHandle, spawn_blocking};
 
 use super::claim::Claim;
 use super::collector::Collector;
-use super::connection::{Connection, Interruption, OTHER_HISTORY};
+use super::connection::{Connection, Divergence, Interruption};
 use super::uploader::Batch;
 use super::{Job, former, scheduled, start, uploader};
 use crate::archive::{Head, HistoryStart, Object, Position};
+use crate::setting::STORE;
 use crate::{BackupError, Catalog, Gap, Result, Timeline, block_on};
 
 /// `head` is locked before `unbroken_from`, and `queue` before `awaited_time`.
@@ -44,7 +45,10 @@ pub(super) struct Session {
 impl Session {
     /// Claims the cluster's place, and continues its last timeline or begins a new one. `ended`
     /// is the reason if the last timeline is already known to have ended.
-    pub(super) fn open(job: &Arc<Job>, ended: Option<&str>) -> Result<(Session, Connection)> {
+    pub(super) fn open(
+        job: &Arc<Job>,
+        ended: Option<&Divergence>,
+    ) -> Result<(Session, Connection)> {
         let cluster = job.source.best_member()?.1.cluster;
         let claim = start::claim_place(job, cluster)?;
         let (timeline, head, unbroken_from, connection) = choose_timeline(job, cluster, ended)
@@ -69,7 +73,7 @@ impl Session {
 
     /// Runs until the job stops, the claim is lost, or the cluster leaves the timeline. Returns
     /// the reason in the last case.
-    pub(super) fn run(self: Arc<Self>, connection: Connection) -> Result<Option<String>> {
+    pub(super) fn run(self: Arc<Self>, connection: Connection) -> Result<Option<Divergence>> {
         self.job.reset_state();
         former::watch(&self);
         self.publish_state();
@@ -138,28 +142,29 @@ impl Session {
 /// A timeline, its head, the revision from which its changes are unbroken, and a watch.
 type Choice = (Timeline, Head, i64, Connection);
 
-fn choose_timeline(job: &Job, cluster: ClusterId, ended: Option<&str>) -> Result<Choice> {
+fn choose_timeline(job: &Job, cluster: ClusterId, ended: Option<&Divergence>) -> Result<Choice> {
     let (mut timeline, mut head) = (Timeline { cluster, number: 1 }, Head::default());
     let mut begins_history = true;
     if let Some(catalog) = last_catalog(job, cluster)? {
         let last = catalog.timeline;
-        let ended = ended.map(|it| Err(Interruption::Diverged(it.to_owned())));
-        let reason = match ended.unwrap_or_else(|| resume(job, &catalog)) {
-            Ok(choice) => {
-                let revision = choice.1.position.revision;
-                tracing::info!(%cluster, revision, "continuing timeline {}", last.number);
-                return Ok(choice);
-            }
-            Err(Interruption::Failed(error)) => return Err(error),
-            Err(Interruption::Diverged(reason)) => reason,
-        };
+        let ended = ended.map(|it| Err(Interruption::Diverged(it.clone())));
+        let Divergence { reason, has_other_history } =
+            match ended.unwrap_or_else(|| resume(job, &catalog)) {
+                Ok(choice) => {
+                    let revision = choice.1.position.revision;
+                    tracing::info!(%cluster, revision, "continuing timeline {}", last.number);
+                    return Ok(choice);
+                }
+                Err(Interruption::Failed(error)) => return Err(error),
+                Err(Interruption::Diverged(divergence)) => divergence,
+            };
         tracing::warn!("timeline {} has ended, and its backups are kept: {reason}", last.number);
-        begins_history = reason.starts_with(OTHER_HISTORY)
-            || job.source.best_member()?.1.revision < catalog.last_revision();
+        begins_history =
+            has_other_history || job.source.best_member()?.1.revision < catalog.last_revision();
         head.history_start = catalog.head.as_ref().and_then(|it| it.history_start);
         let time = catalog.ranges().last().map_or_else(|| Clock.now(), |it| it.until);
         head.last_gap = Some(Gap { after_revision: catalog.last_revision(), time, reason });
-        let too_high = || BackupError::Invalid(format!("--store: {last} is no timeline; move it"));
+        let too_high = || BackupError::Invalid(format!("{STORE}: {last} is no timeline; move it"));
         timeline.number = last.number.checked_add(1).ok_or_else(too_high)?;
     } else if job.state().timeline.is_some_and(|it| it.cluster == cluster) {
         let reason = "all earlier backups have disappeared; check that the store is mounted";
@@ -176,7 +181,7 @@ fn choose_timeline(job: &Job, cluster: ClusterId, ended: Option<&str>) -> Result
     let connection = match Connection::open(&job.source, cluster, &mut head.position) {
         Ok(connection) => connection,
         Err(Interruption::Failed(error)) => return Err(error),
-        Err(Interruption::Diverged(reason)) => return Err(BackupError::Cluster(reason)),
+        Err(Interruption::Diverged(it)) => return Err(BackupError::Cluster(it.reason)),
     };
     job.archive.write_head(timeline, &head)?;
     tracing::info!(%cluster, revision, "began timeline {}", timeline.number);
@@ -196,7 +201,7 @@ pub(super) fn last_catalog(job: &Job, cluster: ClusterId) -> Result<Option<Catal
 /// Checks that the cluster continues a timeline. Nothing is written.
 pub(super) fn resume(job: &Job, catalog: &Catalog) -> Result<Choice, Interruption> {
     let cluster = catalog.timeline.cluster;
-    let no_head = || Interruption::Diverged("its head.json is missing or damaged".to_owned());
+    let no_head = || Interruption::diverged("its head.json is missing or damaged".to_owned());
     let mut head = catalog.head.clone().ok_or_else(no_head)?;
     let connection = Connection::open(&job.source, cluster, &mut head.position)?;
     // A job that was killed may have stored a segment after its last head.

@@ -9,7 +9,7 @@ use quorate_cluster::ClusterId;
 use quorate_io::clock::Clock;
 
 use super::claim::Claim;
-use super::connection::Interruption;
+use super::connection::{Divergence, Interruption};
 use super::retention::delete_expired;
 use super::session::{last_catalog, resume};
 use super::{Activity, Job};
@@ -58,7 +58,7 @@ fn make_room(job: &Job, cluster: ClusterId, claim: &Claim) -> Result<bool> {
         }
         Err(Interruption::Failed(error)) => Err(error),
         // These may be the only backups of a cluster that was lost.
-        Err(Interruption::Diverged(reason)) => {
+        Err(Interruption::Diverged(Divergence { reason, .. })) => {
             let warning = BackupError::Store(format!(
                 "nothing expires in {}/{}, because {reason}; if the store has no room, delete the \
                  oldest full backups in that folder",

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
+use std::fmt::Display;
 use std::fs::File;
 use std::io;
 use std::io::Read;
@@ -10,6 +11,7 @@ use std::path::{Path, PathBuf};
 use quorate_cluster::text::{MAX_FILE_BYTES, decode_text};
 
 use super::options::{Location, Service, StoreOptions};
+use crate::setting::{CLOUD_IDENTITY, CREDENTIALS, STORE, credentials_source, only_with_flags};
 use crate::{BackupError, Result};
 
 /// Shorter values are no real secrets, and would be found in ordinary words.
@@ -31,7 +33,8 @@ impl Variables {
         };
         let is_used = |name: &str, value: &str| name.starts_with(prefix) && !value.is_empty();
         let file = options.credentials_file.as_deref();
-        let in_file = file.map(|it| read_credentials(it, prefix)).transpose()?;
+        let in_file = file.map(|it| read_credentials(it, prefix)).transpose();
+        let in_file = in_file.map_err(invalid_credentials)?;
         let mut variables = Variables(in_file.unwrap_or_default());
         variables.0.retain(|name, value| is_used(name, value));
         // A pod's identity is in its environment, also if a file has further settings.
@@ -46,9 +49,10 @@ impl Variables {
         let region = variables.0.get("AWS_REGION").or(variables.0.get("AWS_DEFAULT_REGION"));
         let is_allowed = |it: char| it.is_ascii_alphanumeric() || "-._:".contains(it);
         if options.region.is_none() && region.is_some_and(|it| !it.chars().all(is_allowed)) {
-            let text = "the region in --store-credentials or AWS_REGION is not valid; write a name \
-                        such as eu-central-1";
-            return Err(BackupError::Invalid(text.to_owned()));
+            return Err(invalid_credentials(format!(
+                "the region in {CREDENTIALS} or AWS_REGION is not valid; write a name such as \
+                 eu-central-1"
+            )));
         }
         Ok(variables)
     }
@@ -83,10 +87,11 @@ impl Variables {
         if choices.iter().any(|names| names.iter().all(|it| self.0.contains_key(*it))) {
             return Ok(());
         }
-        Err(BackupError::Invalid(format!(
-            "--store has no credentials; set {} in the environment or in the file of \
-             --store-credentials, or add --cloud-identity to use the role of this machine or pod",
-            choices[0].join(" and ")
+        Err(invalid_credentials(format!(
+            "{STORE} has no credentials; set {} in {}{CREDENTIALS}, or add {CLOUD_IDENTITY} to use \
+             the role of this machine or pod",
+            choices[0].join(" and "),
+            only_with_flags("the environment or in the file of ")
         )))
     }
 
@@ -99,14 +104,17 @@ impl Variables {
     }
 }
 
+fn invalid_credentials(what: impl Display) -> BackupError {
+    BackupError::Invalid(format!("{what}{}", credentials_source()))
+}
+
 /// Reads a file of credentials, or a directory such as a mounted Secret. There, a file whose name
 /// begins with `prefix` has the value of that variable.
 fn read_credentials(path: &Path, prefix: &str) -> Result<BTreeMap<String, String>> {
-    const FLAG: &str = "--store-credentials";
     let mut variables = BTreeMap::new();
-    for file in files_at(FLAG, path)? {
+    for file in files_at(CREDENTIALS.name(), path)? {
         let name = file.file_name().unwrap_or_default().to_string_lossy();
-        let text = read_text_file(FLAG, &file)?;
+        let text = read_text_file(CREDENTIALS.name(), &file)?;
         if file != path && name.starts_with(prefix) && !text.trim_start().starts_with('{') {
             variables.insert(name.into_owned(), text.trim().to_owned());
             continue;
@@ -116,7 +124,10 @@ fn read_credentials(path: &Path, prefix: &str) -> Result<BTreeMap<String, String
             // A Secret may also have keys for other programs.
             Err(_) if file != path => {}
             Err(what) => {
-                return Err(BackupError::Invalid(format!("{FLAG} {}: {what}", path.display())));
+                return Err(BackupError::Invalid(format!(
+                    "{CREDENTIALS} {}: {what}",
+                    path.display()
+                )));
             }
         }
     }
@@ -124,12 +135,12 @@ fn read_credentials(path: &Path, prefix: &str) -> Result<BTreeMap<String, String
 }
 
 /// The file at `path`, or the files in that directory by their names, without hidden ones.
-pub(crate) fn files_at(flag: &str, path: &Path) -> Result<Vec<PathBuf>> {
+pub(crate) fn files_at(setting: &str, path: &Path) -> Result<Vec<PathBuf>> {
     if !path.is_dir() {
         return Ok(vec![path.to_owned()]);
     }
     let list = || -> io::Result<Vec<_>> { path.read_dir()?.map(|it| Ok(it?.path())).collect() };
-    let unlisted = |it| BackupError::Invalid(format!("{flag} {}: {it}", path.display()));
+    let unlisted = |it| BackupError::Invalid(format!("{setting} {}: {it}", path.display()));
     let mut files = list().map_err(unlisted)?;
     let is_hidden = |it: &OsStr| it.as_encoded_bytes().starts_with(b".");
     files.retain(|it| it.is_file() && !it.file_name().is_some_and(is_hidden));
@@ -170,9 +181,10 @@ fn parse(text: &str) -> Result<BTreeMap<String, String>, String> {
     Ok(variables)
 }
 
-/// Reads a file of at most [`MAX_FILE_BYTES`]. `flag` names it in errors.
-pub(crate) fn read_text_file(flag: &str, path: &Path) -> Result<String> {
-    let invalid = |what: String| BackupError::Invalid(format!("{flag} {}: {what}", path.display()));
+/// Reads a file of at most [`MAX_FILE_BYTES`]. `setting` names it in errors.
+pub(crate) fn read_text_file(setting: &str, path: &Path) -> Result<String> {
+    let invalid =
+        |what: String| BackupError::Invalid(format!("{setting} {}: {what}", path.display()));
     let mut bytes = Vec::new();
     File::open(path)
         .and_then(|it| it.take(MAX_FILE_BYTES as u64 + 1).read_to_end(&mut bytes))

@@ -6,6 +6,7 @@ use serde_json::Value;
 use super::{Location, Service, Store};
 use crate::BackupError;
 use crate::error::root_cause;
+use crate::setting::{CA, ENDPOINT, REGION, STORE, credentials_source};
 
 impl Store {
     /// Uses only the status, the code and the message of an answer, because the rest of its body can
@@ -19,12 +20,12 @@ impl Store {
         let redact = |text: &str| self.client.lock().0.redact(text);
         let mut cause = root_cause(error);
         let mut hint = match self.location() {
-            Location::Path(_) => "check the permissions and the free space",
-            Location::Bucket { .. } if cause.contains("certificate") => "check --store-cacert",
+            Location::Path(_) => "check the permissions and the free space".to_owned(),
+            Location::Bucket { .. } if cause.contains("certificate") => format!("check {CA}"),
             Location::Bucket { service: Service::S3, .. } => {
-                "check --store-endpoint, --store-region and the network"
+                format!("check {ENDPOINT}, {REGION} and the network")
             }
-            Location::Bucket { .. } => "check --store-endpoint and the network",
+            Location::Bucket { .. } => format!("check {ENDPOINT} and the network"),
         };
         if let Some((_, answer)) = cause.split_once("status code: ") {
             let (status, body) = answer.split_once(':').unwrap_or((answer, ""));
@@ -39,19 +40,25 @@ impl Store {
     }
 }
 
-fn hint_for(status: &str, code: &str) -> Option<&'static str> {
-    const CREDENTIALS: &str =
-        "check that the credentials are valid and may list, read, write and delete";
+fn hint_for(status: &str, code: &str) -> Option<String> {
+    let credentials = || {
+        let source = credentials_source();
+        format!("check that the credentials are valid and may list, read, write and delete{source}")
+    };
     let has = |words: &[&str]| words.iter().any(|it| code.contains(it));
     match status.get(..3)? {
         status if status == "507" || has(&["Quota", "StorageFull"]) => {
-            Some("make room in the store, or shorten the retention")
+            Some("make room in the store, or shorten the retention".to_owned())
         }
-        _ if has(&["TimeTooSkewed"]) => Some("check the clocks of this machine and of the server"),
-        _ if has(&["Token", "User"]) => Some(CREDENTIALS),
-        "401" | "403" => Some(CREDENTIALS),
-        "404" => Some("create the bucket or container, or correct --store or --store-endpoint"),
-        "501" => Some("use a server that has conditional writes, ranges and multipart uploads"),
+        _ if has(&["TimeTooSkewed"]) => {
+            Some("check the clocks of this machine and of the server".to_owned())
+        }
+        _ if has(&["Token", "User"]) => Some(credentials()),
+        "401" | "403" => Some(credentials()),
+        "404" => Some(format!("create the bucket or container, or correct {STORE} or {ENDPOINT}")),
+        "501" => Some(
+            "use a server that has conditional writes, ranges and multipart uploads".to_owned(),
+        ),
         _ => None,
     }
 }

@@ -32,6 +32,7 @@ use self::fallback::Fallback;
 use self::options::REQUEST_TIMEOUT;
 pub use self::options::{Location, Service, StoreOptions};
 use super::{BackupError, Result, block_on};
+use crate::setting::STORE;
 
 /// How much of an object is transferred with one request. S3 needs at least 5 MiB.
 const PART_BYTES: u64 = 5 << 20;
@@ -242,7 +243,7 @@ fn concurrency_after(first_part: Duration) -> u32 {
 fn check_directory(location: &Location) -> Result<(), String> {
     match location {
         Location::Path(dir) if !dir.is_dir() => {
-            Err(format!("--store: there is no directory {location}; create or mount it"))
+            Err(format!("{STORE}: there is no directory {location}; create or mount it"))
         }
         _ => Ok(()),
     }

@@ -18,13 +18,11 @@ use super::answers::Corrected;
 use super::credentials::Variables;
 use super::tls::Connector;
 use crate::error::root_cause;
+use crate::setting::{ACCOUNT, CREDENTIALS, ENDPOINT, REGION, STORE, credentials_source};
 use crate::{BackupError, Result};
 
 /// The time for one request, which transfers a segment or one part of a full.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
-const UNREADABLE_GCS_CREDENTIALS: &str = "the credentials cannot be read; give the JSON key of a \
-    service account as it was downloaded: in the file of --store-credentials, in \
-    GOOGLE_SERVICE_ACCOUNT_KEY, or in the file that GOOGLE_APPLICATION_CREDENTIALS names";
 
 /// A kind of object storage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,16 +62,20 @@ pub enum Location {
 }
 
 impl FromStr for Location {
-    type Err = &'static str;
+    type Err = String;
 
     fn from_str(text: &str) -> Result<Location, Self::Err> {
-        const HINT: &str = "write s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX or \
-                            a directory; the URL of a server goes into --store-endpoint";
+        let hint = || {
+            format!(
+                "write s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX or a \
+                 directory; the URL of a server goes into {ENDPOINT}"
+            )
+        };
         let Some((scheme, rest)) = text.split_once("://") else {
             // With a mistyped URL, the backups would go to the local disk unnoticed.
             let is_url = text.split('/').next().is_some_and(|it| it.contains(':'));
             return if text.is_empty() || is_url {
-                Err(HINT)
+                Err(hint())
             } else {
                 Ok(Location::Path(text.into()))
             };
@@ -82,13 +84,14 @@ impl FromStr for Location {
             return Ok(Location::Path(rest.into()));
         }
         let mut services = [Service::S3, Service::Gcs, Service::Azure].into_iter();
-        let service = services.find(|it| it.scheme().eq_ignore_ascii_case(scheme)).ok_or(HINT)?;
+        let service =
+            services.find(|it| it.scheme().eq_ignore_ascii_case(scheme)).ok_or_else(hint)?;
         let (name, prefix) = rest.split_once('/').unwrap_or((rest, ""));
         let is_allowed = |it: char| it.is_ascii_alphanumeric() || "-._".contains(it);
         if name.is_empty() || !name.chars().all(is_allowed) || prefix.contains('?') {
-            return Err(HINT);
+            return Err(hint());
         }
-        let prefix = Path::parse(prefix).map_err(|_| HINT)?.to_string();
+        let prefix = Path::parse(prefix).map_err(|_| hint())?.to_string();
         Ok(Location::Bucket { service, name: name.to_owned(), prefix })
     }
 }
@@ -129,7 +132,7 @@ impl StoreOptions {
     pub(super) fn build_client(&self, variables: &Variables) -> Result<Arc<dyn ObjectStore>> {
         let describe = |error: object_store::Error| variables.redact(&root_cause(&error));
         let refuse =
-            |why: String| BackupError::Invalid(format!("--store {}: {why}", self.location));
+            |why: String| BackupError::Invalid(format!("{STORE} {}: {why}", self.location));
         let invalid = |error| refuse(describe(error));
         let (service, name, prefix) = match &self.location {
             Location::Path(dir) => {
@@ -152,9 +155,14 @@ impl StoreOptions {
         let unusable = |error| match service {
             Service::S3 => invalid(error),
             // The error of the JSON parser can quote the whole key.
-            Service::Gcs => refuse(UNREADABLE_GCS_CREDENTIALS.to_owned()),
+            Service::Gcs => refuse(format!(
+                "the credentials cannot be read; give the JSON key of a service account as it was \
+                 downloaded: in the file of {CREDENTIALS}, in GOOGLE_SERVICE_ACCOUNT_KEY, or in \
+                 the file that GOOGLE_APPLICATION_CREDENTIALS names{}",
+                credentials_source()
+            )),
             Service::Azure => refuse(format!(
-                "{}; check AZURE_STORAGE_ACCOUNT_NAME or --store-account, and that its key or \
+                "{}; check AZURE_STORAGE_ACCOUNT_NAME or {ACCOUNT}, and that its key or \
                  token is complete",
                 describe(error).trim_end_matches('.')
             )),
@@ -204,12 +212,12 @@ impl StoreOptions {
                 && !url.contains(['@', '?'])
         };
         if !endpoint.is_none_or(is_valid) {
-            let text = "--store-endpoint: write https://HOST[:PORT], without credentials";
-            return Err(BackupError::Invalid(text.to_owned()));
+            let text = format!("{ENDPOINT}: write https://HOST[:PORT], without credentials");
+            return Err(BackupError::Invalid(text));
         }
         if self.region.iter().flat_map(|it| it.chars()).any(|it| !it.is_ascii_graphic()) {
-            let text = "--store-region: write a name such as eu-central-1";
-            return Err(BackupError::Invalid(text.to_owned()));
+            let text = format!("{REGION}: write a name such as eu-central-1");
+            return Err(BackupError::Invalid(text));
         }
         let is_plain = endpoint.is_some_and(|it| it.starts_with("http://"));
         Ok(ClientOptions::new().with_timeout(REQUEST_TIMEOUT).with_allow_http(is_plain))

@@ -4,6 +4,7 @@
 use object_store::ObjectStoreExt;
 
 use super::Store;
+use crate::setting::ENDPOINT;
 use crate::{BackupError, Result, block_on};
 
 const CONTENT: &[u8] = b"Quorate has checked this store. This object can be deleted.\n";
@@ -39,7 +40,7 @@ impl Store {
         let unusable = |what: &str| {
             Err(BackupError::Store(format!(
                 "{}/{name} was written, but {what}, so nothing could be restored; check \
-                 --store-endpoint, and any proxy or cache in front of the server",
+                 {ENDPOINT}, and any proxy or cache in front of the server",
                 self.location()
             )))
         };

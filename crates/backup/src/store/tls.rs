@@ -9,6 +9,7 @@ use object_store::{Certificate, ClientConfigKey, ClientOptions};
 use quorate_io::tls::{HttpsConfig, TlsFile, https_config, install_default_provider, split_url};
 use reqwest::{ClientBuilder, NoProxy, Proxy};
 
+use crate::setting::CA;
 use crate::{BackupError, Result};
 
 /// Makes the HTTP clients for a store. It has a configuration of its own if there is a CA file.
@@ -21,15 +22,14 @@ impl Connector {
     pub(super) fn new(ca_file: Option<&Path>, endpoint: Option<&str>) -> Result<Connector> {
         install_default_provider();
         let Some(path) = ca_file else { return Ok(Connector(None)) };
-        let file = TlsFile { setting: "--store-cacert", path: path.to_owned() };
+        let file = TlsFile { setting: CA.name(), path: path.to_owned() };
         let endpoint = endpoint.and_then(|it| it.parse().ok());
         let host = endpoint.as_ref().and_then(split_url).map(|it| it.0);
         let system = rustls_native_certs::load_native_certs().certs;
         let public =
             if system.is_empty() { webpki_root_certs::TLS_SERVER_ROOT_CERTS } else { &system };
-        let config = https_config(&file, host, public).map_err(|error| {
-            BackupError::Invalid(format!("--store-cacert {}", error.without_setting()))
-        })?;
+        let config = https_config(&file, host, public)
+            .map_err(|error| BackupError::Invalid(format!("{CA} {}", error.without_setting())))?;
         Ok(Connector(Some(config)))
     }
 }

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use super::caller::{Caller, Naming};
 use crate::Timestamp;
 use crate::spec::{BackupSpec, ClusterSpec, IdentitySource, NEVER, RestoreSpec, StoreSpec};
 use crate::tls::CA_FILE;
@@ -35,6 +36,11 @@ impl CommandLine {
     /// Adds a flag if it has a value.
     pub fn add_flag(&mut self, name: &str, value: Option<impl std::fmt::Display>) {
         self.args.extend(value.map(|it| format!("--{name}={it}")));
+    }
+
+    /// What tells this command to name settings in that way.
+    pub fn caller(&self, naming: Naming) -> Caller {
+        Caller::new(self.args.get(1).map_or("", String::as_str), naming)
     }
 
     /// The job that takes these backups. It reads the members' client URLs from `endpoints_file`,
@@ -134,39 +140,4 @@ impl CommandLine {
         );
         set("QUORATE_BACKUP_CLOUD_IDENTITY", it.cloud_identity.map(|it| it.to_string()));
     }
-}
-
-/// The message of one of these commands, with the fields of the spec in the place of its flags.
-pub fn with_field_names(message: &str, is_kubernetes: bool) -> String {
-    let kind = if is_kubernetes { "Secret" } else { "File" };
-    // A flag comes before those that are a prefix of it.
-    let fields = [
-        (
-            "in the environment or in the file of --store-credentials",
-            format!("in credentials{kind}"),
-        ),
-        ("--store-credentials", format!("credentials{kind}")),
-        ("--store-cacert", format!("ca{kind}")),
-        ("--store-endpoint", "endpoint".to_owned()),
-        ("--store-region", "region".to_owned()),
-        ("--store-account", "account".to_owned()),
-        ("--store", "store".to_owned()),
-        ("--cloud-identity", "cloudIdentity: true".to_owned()),
-        ("--identity-file", format!("identity{kind}")),
-        ("--recipient", "encryption.recipients".to_owned()),
-        ("--cluster-id", "from.cluster".to_owned()),
-        ("--snapshot", "from.snapshot".to_owned()),
-        ("--timeline", "from.timeline".to_owned()),
-        ("'--at <WHEN>'", "`at`".to_owned()),
-        ("--at ", "`at` ".to_owned()),
-        (" at --endpoints", String::new()),
-        (", also in --scratch-dir", String::new()),
-    ];
-    fields.iter().fold(message.to_owned(), |text, (flag, field)| text.replace(flag, field))
-}
-
-/// A message from [`with_field_names`], with the flags of `quorate recover` in the place of the
-/// fields of `spec.restore`.
-pub fn with_recover_flags(message: &str) -> String {
-    message.replace("from.timeline", "--timeline").replace("`at`", "--at")
 }

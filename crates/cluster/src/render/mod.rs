@@ -15,6 +15,7 @@
 //! functions take and return text.
 
 pub mod backup;
+pub mod caller;
 mod config;
 mod env;
 mod error;

@@ -25,7 +25,7 @@ pub enum SettingError {
         similar_name: Option<&'static str>,
     },
     /// The setting does not accept this value. Write one as `want` says.
-    #[error("{name}: {value:?} is not {want}{}", look_alike_hint(value))]
+    #[error("{name}: {}", describe_bad_value(value, want))]
     BadValue {
         /// The name of the setting.
         name: String,
@@ -34,6 +34,18 @@ pub enum SettingError {
         /// The form that the value has to have, such as `true or false`.
         want: &'static str,
     },
+}
+
+impl SettingError {
+    /// The name of the setting whose value is wrong, and what is wrong with that.
+    pub fn by_setting(&self) -> Option<(&str, String)> {
+        let SettingError::BadValue { name, value, want } = self else { return None };
+        Some((name, describe_bad_value(value, want)))
+    }
+}
+
+fn describe_bad_value(value: &str, want: &str) -> String {
+    format!("{value:?} is not {want}{}", look_alike_hint(value))
 }
 
 /// The end of the message about an unknown name: the look-alike character in it, or else a similar

@@ -145,6 +145,9 @@ fn deserialize(
     let read = EtcdCluster::deserialize(serde_ignored::Deserializer::new(tracked, &mut ignored));
     read.map_err(|error| {
         let path = yaml::convert_path(&track.path());
+        if let Some(error) = size_error(&source.value, &path) {
+            return error;
+        }
         let typed = yaml::plain_scalar(text, &source.full_path(&path));
         type_error(&path, &error.to_string(), typed)
     })
@@ -253,6 +256,20 @@ fn accepted_words(path: &[PathPart]) -> Vec<&'static str> {
     schemas_at(path).into_iter().flat_map(word_list).filter_map(Schema::as_str).collect()
 }
 
+fn is_size(path: &[PathPart]) -> bool {
+    schemas_at(path).into_iter().any(size::is_schema)
+}
+
+/// The error for the field at `path`, if it takes a size and has a text that is none.
+fn size_error(cluster: &Value, path: &[PathPart]) -> Option<SpecError> {
+    let value = path.iter().try_fold(cluster, |value, part| match part {
+        PathPart::Key(key) => value.get(key),
+        PathPart::Index(index) => value.get(index),
+    })?;
+    let what = size::find_problem(value.as_str().filter(|_| is_size(path))?)?;
+    Some(SpecError::at(yaml::format_path(path), what, size::HINT))
+}
+
 /// Turns serde's error about a missing field, or about a value of the wrong type, into one that
 /// says what to write. `typed` is the value exactly as it is in the file, if it is there without
 /// quotes.
@@ -263,10 +280,6 @@ fn type_error(path: &[PathPart], error: &str, typed: Option<&str>) -> SpecError 
         let mut path = path.to_vec();
         path.push(PathPart::Key(quoted(&text)));
         return SpecError::at(yaml::format_path(&path), "the field is missing", "add it");
-    }
-    let size_error = text.strip_suffix(size::HINT).and_then(|it| it.strip_suffix("; "));
-    if let Some(what) = size_error.filter(|it| it.starts_with('"')) {
-        return SpecError::at(yaml::format_path(path), what, size::HINT);
     }
     let words = accepted_words(path);
     if text.contains("unknown variant") {
@@ -292,7 +305,7 @@ fn type_error(path: &[PathPart], error: &str, typed: Option<&str>) -> SpecError 
     };
     let (wanted, fix) = match wanted {
         _ if !words.is_empty() => ("one of a few words", format!("write {}", words.join(" or "))),
-        _ if size_error.is_some() => ("a size", size::HINT.to_owned()),
+        _ if is_size(path) => ("a size", size::HINT.to_owned()),
         "a string" if found.starts_with("the number") || found.starts_with("the truth") => {
             ("text", format!("put it in quotes: \"{}\"", found.rsplit(' ').next().unwrap_or("")))
         }

@@ -10,7 +10,7 @@ use serde::de::{Deserializer, Error, Visitor};
 
 use super::quantity_bytes;
 
-/// How a size is written. Each error of [`deserialize`] ends with this.
+/// How a size is written.
 pub(super) const HINT: &str =
     "write a whole number of bytes, or a number with Ki, Mi, Gi, Ti, k, M, G or T, such as 8Gi";
 
@@ -32,7 +32,7 @@ pub(super) fn schema<const MIN: u64, const MAX: u64>(_: &mut SchemaGenerator) ->
         "minimum": MIN,
         "maximum": MAX,
         "maxLength": MAX_LENGTH,
-        "pattern": format!(r"^[0-9]+((\.[0-9]+)?({}))?$", UNITS.join("|")),
+        "pattern": pattern(),
         "x-kubernetes-validations": [{
             "rule": format!(
                 "type(self) == int || isQuantity(self) && {} >= 0 && {} <= 0",
@@ -42,6 +42,20 @@ pub(super) fn schema<const MIN: u64, const MAX: u64>(_: &mut SchemaGenerator) ->
             "message": format!("write a size from {MIN} to {MAX} bytes, with or without a unit")
         }]
     })
+}
+
+fn pattern() -> String {
+    format!(r"^[0-9]+((\.[0-9]+)?({}))?$", UNITS.join("|"))
+}
+
+/// Whether this is a result of [`schema`].
+pub(super) fn is_schema(schema: &serde_json::Value) -> bool {
+    schema["pattern"] == pattern()
+}
+
+/// What is wrong with a size that is written as this text, if anything is.
+pub(super) fn find_problem(text: &str) -> Option<String> {
+    parse(text).err().map(|what| format!("{text:?} {what}"))
 }
 
 /// The bytes of a size that is written as text, or what is wrong with it.

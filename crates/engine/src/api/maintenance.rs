@@ -5,7 +5,6 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_io::proto::MOVE_STATUS_KEY;
 use quorate_io::proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_io::proto::etcdserverpb::maintenance_server::Maintenance;
 use quorate_io::proto::etcdserverpb::{
@@ -13,6 +12,7 @@ use quorate_io::proto::etcdserverpb::{
     DowngradeRequest, DowngradeResponse, HashKvRequest, HashKvResponse, HashRequest, HashResponse,
     MoveLeaderRequest, MoveLeaderResponse, SnapshotRequest, StatusRequest, StatusResponse,
 };
+use quorate_io::proto::{DISK_RECOVERING, DISK_STALLED, MOVE_STATUS_KEY};
 use quorate_types::MemberId;
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Request, Response, Status};
@@ -206,9 +206,9 @@ impl<R: Replica> MaintenanceService<R> {
         let (wait, options) = (self.0.replica().disk_wait(), self.0.options());
         if !sends_clients_away {
             (wait >= options.request_timeout())
-                .then(|| "the disk has stalled, and no other member is known to commit".to_owned())
+                .then(|| format!("{DISK_STALLED}, and no other member is known to commit"))
         } else if wait < options.election_timeout {
-            Some("the disk has stalled, but works again".to_owned())
+            Some(DISK_RECOVERING.to_owned())
         } else {
             Some(ApiError::DiskStalled.to_string())
         }

@@ -21,6 +21,11 @@ impl TlsError {
         TlsError { setting: setting.to_owned(), value: value.to_string(), what: what.to_string() }
     }
 
+    /// The setting that the error is about.
+    pub fn setting(&self) -> &str {
+        &self.setting
+    }
+
     /// The text for a file that no setting names.
     pub fn without_setting(&self) -> String {
         format!("{}: {}", self.value, self.what)

@@ -99,9 +99,7 @@ pub enum OptionError {
     #[error(transparent)]
     Value(#[from] SettingError),
     /// A setting asks for a feature that the embedded engine does not have.
-    #[error(
-        "{name}={value}: the embedded engine has no {what} yet; leave it out, or run an upstream etcd with --exec PATH"
-    )]
+    #[error("{name}={}", describe_unsupported(value, what))]
     Unsupported {
         /// The name of the setting.
         name: String,
@@ -113,6 +111,9 @@ pub enum OptionError {
     /// The engine cannot listen on a URL.
     #[error("{0}")]
     Url(String),
+    /// The engine cannot listen on a URL in the setting with this name, for this reason.
+    #[error("{0}: {1}")]
+    ExtraUrl(&'static str, String),
     /// A TLS setting is invalid, or would have no effect.
     #[error(transparent)]
     Tls(#[from] TlsError),
@@ -122,6 +123,29 @@ pub enum OptionError {
     /// The election timeout is too short for the heartbeat interval.
     #[error(transparent)]
     Timings(#[from] raft::InvalidTimings),
+}
+
+impl OptionError {
+    /// The name of the one setting that is wrong, and the rest of the message.
+    pub fn by_setting(&self) -> Option<(&str, String)> {
+        match self {
+            OptionError::Value(error) => error.by_setting(),
+            OptionError::Unsupported { name, value, what } => {
+                Some((name, describe_unsupported(value, what)))
+            }
+            OptionError::ExtraUrl(name, why) => Some((name, why.clone())),
+            OptionError::Tls(error) => Some((error.setting(), error.without_setting())),
+            OptionError::Gate(why) => Some(("feature-gates", why.clone())),
+            OptionError::Url(_) | OptionError::Timings(_) => None,
+        }
+    }
+}
+
+fn describe_unsupported(value: &str, what: &str) -> String {
+    format!(
+        "{value}: the embedded engine has no {what} yet; leave it out, or run an upstream etcd \
+         with --exec PATH"
+    )
 }
 
 /// Reads the options from a node's configuration.
@@ -139,7 +163,7 @@ pub fn read_options(config: &NodeConfig) -> Result<EmbeddedOptions, OptionError>
     let [http_urls, metrics_urls] =
         [listen_urls::HTTP_URLS_SETTING, listen_urls::METRICS_URLS_SETTING].map(|name| {
             let urls = listen_urls::extra_urls(config, name);
-            let named = |why| OptionError::Url(format!("{name}: {why}"));
+            let named = |why| OptionError::ExtraUrl(name, why);
             urls.iter().try_for_each(|url| listen_urls::check_client_url(url)).map_err(named)?;
             Ok::<_, OptionError>(urls)
         });

@@ -294,7 +294,7 @@ fn init_container_failure(container: &ContainerStatus) -> Option<String> {
     let reason = last.reason.as_deref().unwrap_or("Error");
     let message = last.message.as_deref().unwrap_or_default().trim();
     let code = last.exit_code;
-    if let Some(error) = error_in_output(message, true).filter(|_| name == RESTORE_CONTAINER) {
+    if let Some(error) = error_in_output(message).filter(|_| name == RESTORE_CONTAINER) {
         return Some(format!("there is no snapshot to start from: {error}"));
     }
     Some(format!(
