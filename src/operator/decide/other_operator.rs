@@ -50,13 +50,8 @@ pub(crate) fn detect_other_operator(cluster: &Cluster, memory: &mut Memory, raw:
         its_image: it.to_owned(),
         own_image: cluster.node_image.clone(),
     });
-    let (status, reason) = (cluster.status(), ProblemKind::TwoOperators.reason());
-    let cause = status.problems.iter().find(|it| it.reason == reason).map(|it| it.cause.clone());
-    // An operator of an earlier release writes only the condition.
-    let has_condition = status.condition("Degraded").is_some_and(|it| it.reason == reason);
-    let reported = (cause.is_some() || has_condition).then_some(OtherOperator::Reported(cause));
     let is_recent = |at: Timestamp| raw.now.since(at) < OTHER_OPERATOR_TRUCE_MS;
-    memory.problems.other_operator = match (found, reported) {
+    memory.problems.other_operator = match (found, reported_conflict(cluster)) {
         // Each operator describes the conflict from its own side. The first report stays, or they
         // would write the status in turn.
         (Some(_), Some(reported)) => Some(reported),
@@ -67,12 +62,24 @@ pub(crate) fn detect_other_operator(cluster: &Cluster, memory: &mut Memory, raw:
         (None, Some(reported)) if memory.operator_check.cleared_at.is_some_and(is_recent) => {
             Some(reported)
         }
-        (None, Some(_)) => {
-            memory.operator_check.cleared_at = Some(raw.now);
-            None
-        }
-        (None, None) => None,
+        (None, _) => None,
     };
+}
+
+/// Notes that this turn removes the report from the status, if it does. A check must not call this,
+/// because it writes nothing, and the fresh turn after it would then keep the report.
+pub(crate) fn note_removed_report(cluster: &Cluster, memory: &mut Memory, now: Timestamp) {
+    if memory.problems.other_operator.is_none() && reported_conflict(cluster).is_some() {
+        memory.operator_check.cleared_at = Some(now);
+    }
+}
+
+fn reported_conflict(cluster: &Cluster) -> Option<OtherOperator> {
+    let (status, reason) = (cluster.status(), ProblemKind::TwoOperators.reason());
+    let cause = status.problems.iter().find(|it| it.reason == reason).map(|it| it.cause.clone());
+    // An operator of an earlier release writes only the condition.
+    let has_condition = status.condition("Degraded").is_some_and(|it| it.reason == reason);
+    (cause.is_some() || has_condition).then_some(OtherOperator::Reported(cause))
 }
 
 /// The image in a pod that its operator has chosen, and not the spec. With an upstream etcd,

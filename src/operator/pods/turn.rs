@@ -24,6 +24,7 @@ use quorate_reconcile::{Executor, Members, Outcome, StatusWrite, Turn};
 use super::PodExecutor;
 use crate::operator::decide::TurnPlan;
 use crate::operator::decide::hibernation::hibernation_facts;
+use crate::operator::decide::other_operator::note_removed_report;
 use crate::operator::decide::places::choose_places;
 use crate::operator::decide::rollout::find_fallback;
 use crate::operator::decide::steps::{find_refusal, is_short_wait, refused_pods};
@@ -214,6 +215,7 @@ impl Executor for PodTurn<'_> {
         let is_awake = !cluster.status().hibernated;
         let may_call = is_awake && !self.input.has_reused_objects;
         if may_call {
+            note_removed_report(cluster, memory, raw.now);
             Box::pin(try_next_pods(cluster, memory, writer, wanted, &observed, raw)).await;
         }
         observed.rollout.refused_pods = refused_pods(memory);

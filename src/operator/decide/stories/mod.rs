@@ -3,6 +3,7 @@
 
 mod claims;
 mod hibernation;
+mod other_operator;
 mod successors;
 
 use std::collections::{BTreeMap, BTreeSet};
