@@ -137,7 +137,9 @@ impl Command {
             Command::ForcePromotion => quorate("promote --force"),
             Command::UndoHandOver => quorate("hand-over --undo"),
             Command::Processes => {
-                home.dir.as_ref().map(|_| "pgrep -af 'node --node-home'".to_owned())?
+                // Other clusters of the machine may have nodes of the same names.
+                let pattern = format!("node --node-home {}/", regex_literal(home.dir.as_ref()?));
+                format!("pgrep -af {}", shell_word(&pattern))
             }
             Command::KeptData => quorate("aside list"),
             Command::InspectData(node) => {
@@ -196,6 +198,12 @@ impl Command {
             Command::Exact(command) => command.clone(),
         })
     }
+}
+
+/// The extended regular expression that matches just this text.
+fn regex_literal(text: &str) -> String {
+    let escape = |c| r"\.[{()*+?|^$".contains(c).then_some('\\');
+    text.chars().flat_map(|c| escape(c).into_iter().chain([c])).collect()
 }
 
 /// The text as a single word of a POSIX shell. It gets quotes only if it has special characters.

@@ -208,7 +208,7 @@ pub(super) fn backup_problems(status: &BackupStatus) -> Vec<Problem> {
 
 fn pause(Situation { facts, .. }: Situation<'_>) -> Vec<Problem> {
     let problem = facts.is_paused.then(|| {
-        Problem::new(ProblemKind::Paused, "no member is changed")
+        Problem::new(ProblemKind::Paused, "spec.paused is set, so no member is changed or repaired")
             .remedy(Remedy::edit_spec("take `paused: true` out of the spec"))
     });
     problem.into_iter().collect()
@@ -222,8 +222,11 @@ fn reconciler(Situation { facts, .. }: Situation<'_>) -> Vec<Problem> {
             let cause =
                 format!("`quorate up` (pid {pid}) has not completed a turn for over a minute");
             let look = Remedy::run("look for a full or hanging disk", Command::ReconcilerLog);
-            let restart = Remedy::say("restarting it is safe at any time");
-            vec![Problem::new(ProblemKind::ReconcilerStalled, cause).remedy(look).remedy(restart)]
+            let problem = Problem::new(ProblemKind::ReconcilerStalled, cause).remedy(look);
+            let end = "end it, which is safe at any time and leaves the members running";
+            let end = Remedy::run(end, Command::Exact(format!("kill -9 {pid}")));
+            let start = Remedy::run("see that it starts again", Command::Reconciler);
+            vec![problem.remedy(end).remedy(start)]
         }
     }
 }

@@ -64,7 +64,10 @@ pub(super) fn first_line(
     };
     let worst = problems.iter().find(|it| it.severity > Severity::Warning && !is_told(it.kind));
     match worst.filter(|_| health == ClusterHealth::Degraded) {
-        Some(Problem { kind, cause, .. }) => format!("{line} {}: {cause}.", kind.title()),
+        Some(Problem { kind, cause, .. }) => {
+            let full_stop = if cause.ends_with(['.', '?']) { "" } else { "." };
+            format!("{line} {}: {cause}{full_stop}", kind.title())
+        }
         None => line,
     }
 }

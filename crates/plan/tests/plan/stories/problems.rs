@@ -124,6 +124,23 @@ fn commands_on_hosts_quote_their_paths_and_run_on_the_host_of_the_node() {
 }
 
 #[test]
+fn the_processes_to_end_are_only_those_of_this_home() {
+    let home = Home { dir: Some("/srv/c++/.quorate/a".to_owned()), ..Home::default() };
+    let facts = Facts { platform: Platform::Machine(home), ..Facts::default() };
+    assert_eq!(
+        commands(&report(&hanging(3), &facts))[0],
+        r"pgrep -af 'node --node-home /srv/c\+\+/\.quorate/a/'"
+    );
+}
+
+#[test]
+fn a_question_at_the_end_of_the_first_line_gets_no_full_stop() {
+    let refused_specs = vec![Fault::without_fix("did you mean options?")];
+    let sentence = report(&Paper::well(3), &Facts { refused_specs, ..Facts::default() }).sentence;
+    assert!(sentence.ends_with(": did you mean options?"), "{sentence}");
+}
+
+#[test]
 fn failing_backups_stand_below_a_lost_quorum_and_are_named_in_the_first_line_otherwise() {
     let mut facts = with_failing_backups(Facts::default());
     assert_eq!(
