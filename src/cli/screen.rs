@@ -14,8 +14,8 @@ use crossterm::terminal::{Clear, ClearType};
 use quorate_cluster::tls::{TlsMode, with_scheme};
 use quorate_cluster::{ExitKind, Health, NodeName, Observed, Wanted};
 use quorate_io::clock::Clock;
-use quorate_plan::report::ServiceStatus;
-use quorate_plan::{Step, StoreProblem};
+use quorate_plan::Step;
+use quorate_plan::report::{ProblemView, Report, ServiceStatus};
 use quorate_reconcile::{Outcome, Turn};
 
 use super::view::{self, MemberView};
@@ -80,7 +80,7 @@ impl Screen {
             Event::Started(wanted) => self.show_start(wanted),
             Event::Wanted(wanted) => self.set_wanted(wanted),
             Event::FileRefused(why) => {
-                self.print_event(&format!("{why}; the last good spec stays in force"));
+                self.print_event(&format!("error: {why}; the last good spec stays in force"));
             }
             Event::MetricsNotServed(why) => self.show_state("warning", why.to_owned()),
             Event::Progress(text) => self.print_event(text),
@@ -90,8 +90,9 @@ impl Screen {
             }
             Event::Problem(problem) => {
                 // One line with a prefix, so that nobody takes a remedy for a step that was taken.
-                let (severity, runbook) = (problem.severity.word(), &problem.runbook);
-                self.print_event(&format!("{severity}: {problem} (see {runbook})"));
+                let (label, cause) = view::label_and_cause(&problem);
+                let problem = ProblemView { cause, ..problem };
+                self.print_event(&format!("{label}: {}", with_runbook(&problem)));
             }
             Event::AllClear => self.print_event("all clear: no problem is left"),
             Event::Failed(error) => {
@@ -139,14 +140,17 @@ impl Screen {
         }
     }
 
-    fn show_store(&mut self, problem: Option<&StoreProblem>) {
+    fn show_store(&mut self, report: &Report) {
         const LABEL: &str = "store";
+        let problem = report.store_problem.as_ref();
+        let problem = problem.map(|it| (it, with_runbook(&it.problem().render(&report.platform))));
         match problem {
             // The remedy needs the endpoints, which are otherwise printed once the cluster is ready.
-            Some(it) if it.refuses_writes() => {
-                self.show_state(LABEL, format!("writes are refused: {it}\n{}", self.export_line()));
+            Some((it, text)) if it.refuses_writes() => {
+                let export = self.export_line();
+                self.show_state(LABEL, format!("writes are refused: {text}\n{export}"));
             }
-            Some(it) => self.show_state(LABEL, it.to_string()),
+            Some((_, text)) => self.show_state(LABEL, text),
             None if self.last_states.remove(LABEL).is_some() => {
                 self.print_event("store: the problem is over");
             }
@@ -179,7 +183,7 @@ impl Screen {
         self.table = table;
         self.report_exits(&turn.seen);
         if turn.seen.members.known().is_some() {
-            self.show_store(turn.report.store_problem.as_ref());
+            self.show_store(&turn.report);
             if let Some(moves) = &turn.report.moves {
                 self.show_state("move", moves.without_figures().to_string());
             }
@@ -193,8 +197,9 @@ impl Screen {
                 }
                 "done".clone_into(&mut self.last_event);
             }
-            (step, Outcome::Done) => self.print_unless_repeated(&step.to_string()),
+            (step, Outcome::Done) => self.print_unless_repeated(&describe(step, &turn.report)),
             (step, Outcome::NotNow(why)) => {
+                let step = describe(step, &turn.report);
                 self.print_unless_repeated(&format!("{step}: not now, {why}"));
             }
         }
@@ -281,6 +286,20 @@ impl Screen {
         self.drawn_lines = u16::try_from(self.table.len()).unwrap_or(u16::MAX);
         let _ = out.flush();
     }
+}
+
+/// A problem in one line.
+fn with_runbook(problem: &ProblemView) -> String {
+    format!("{problem} (see {})", problem.runbook)
+}
+
+/// A step in words. Of a blocked one, the report knows more than the planner.
+fn describe(step: &Step, report: &Report) -> String {
+    let Step::Blocked { why } = step else { return step.to_string() };
+    let problem = report.problem(why.kind()).cloned().unwrap_or_else(|| why.problem());
+    let problem = problem.render(&report.platform);
+    let cause = format!("{} ({})", problem.cause, problem.reason);
+    format!("blocked: {}", with_runbook(&ProblemView { cause, ..problem }))
 }
 
 /// The time of day in UTC, as `HH:MM:SS`.

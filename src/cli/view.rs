@@ -180,11 +180,20 @@ pub(crate) fn labelled(label: &str, text: &str) -> String {
     format!("{:11} {text}", format!("{label}:"))
 }
 
+/// The word before a problem, and its text. A consequence begins with its title, because the first
+/// line of the status names only its cause.
+pub(super) fn label_and_cause(problem: &ProblemView) -> (&'static str, String) {
+    match problem.caused_by {
+        Some(_) => ("effect", format!("{}: {}", problem.title, problem.cause)),
+        None => (problem.severity.word(), problem.cause.clone()),
+    }
+}
+
 /// The lines of a problem: its cause, its remedies and its runbook. Each command has a line of its
 /// own, so that it can be copied.
 pub(crate) fn problem_lines(problem: &ProblemView) -> Vec<String> {
-    let label = if problem.caused_by.is_some() { "effect" } else { problem.severity.word() };
-    let mut lines = vec![labelled(label, &problem.cause)];
+    let (label, cause) = label_and_cause(problem);
+    let mut lines = vec![labelled(label, &cause)];
     for remedy in &problem.remedies {
         lines.push(labelled("  remedy", &remedy.text));
         lines.extend(remedy.command.iter().map(|it| format!("{:14}{it}", "")));

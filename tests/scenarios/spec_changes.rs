@@ -210,6 +210,8 @@ fn an_invalid_or_vanished_file_leaves_the_last_good_one_in_force(engine: Engine)
         up.wait_for_line("; the last good spec stays in force", SOON);
         up.wait_for_line(&format!("  error: {file}: cannot be read"), SOON);
     });
+    let printed = cluster.printed();
+    assert_eq!(printed.matches(&format!("{file}: cannot be read")).count(), 1, "{printed}");
     let now: Vec<_> = names.iter().map(|node| cluster.engine(node)).collect();
     assert_eq!(now, engines, "a member was stopped for a file that is not followed");
     // The last good spec is looked after, not just remembered.

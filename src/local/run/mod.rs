@@ -25,7 +25,7 @@ use quorate_cluster::{NodeName, Process, Wanted};
 use quorate_io::StopSignals;
 use quorate_io::clock::Clock;
 use quorate_plan::Step;
-use quorate_plan::report::{self, ClusterHealth, Problem, ProblemView};
+use quorate_plan::report::{self, ClusterHealth, Problem, ProblemKind, ProblemView};
 use quorate_reconcile::metrics::Metrics;
 use quorate_reconcile::{Outcome, Turn};
 
@@ -54,7 +54,7 @@ pub(crate) enum Event<'a> {
     Started(&'a Wanted),
     /// The desired state has changed, with the spec or with the stage of TLS.
     Wanted(&'a Wanted),
-    /// The cluster file is not used, for a reason that differs from the last one (safety 21).
+    /// The cluster file is not used (safety 21), and no report has said so, as when turns fail.
     FileRefused(&'a str),
     /// The port for the metrics cannot be opened. This is repeated before each turn.
     MetricsNotServed(&'a str),
@@ -62,9 +62,10 @@ pub(crate) enum Event<'a> {
     Progress(&'a str),
     /// A turn was taken under this spec, and the members have answered with these statuses.
     Turn { turn: &'a Turn, spec: &'a ClusterSpec, statuses: &'a BTreeMap<NodeName, LastStatus> },
-    /// A problem of the report has appeared, or has another cause now.
+    /// A problem of the report has appeared, or has another cause now. The obstacle of a blocked
+    /// step and the problem of the store are not among these, because `Turn` has them at once.
     Problem(ProblemView),
-    /// The last problem has gone.
+    /// The last problem has gone, and all voters are healthy.
     AllClear,
     /// A turn or a write has failed. It is tried again, so the same error may be repeated.
     Failed(&'a (dyn Error + 'static)),
@@ -119,6 +120,8 @@ pub(crate) struct Run<'a> {
     file_watcher: Option<ClusterFileWatcher>,
     /// Why the present cluster file is not used, if it is not.
     file_problem: Option<String>,
+    /// Whether that reason has yet to be announced.
+    owes_file_problem: bool,
     monitor: Monitor,
     problems: ProblemWatch,
 }
@@ -145,6 +148,7 @@ impl<'a> Run<'a> {
             monitor: Monitor::new(cluster, home, invocation, metrics_address)?,
             file_watcher: file.map(|(path, bytes)| ClusterFileWatcher::new(path, bytes)),
             file_problem: None,
+            owes_file_problem: false,
             problems: ProblemWatch::default(),
             home: home.clone(),
             engine: engine.clone(),
@@ -195,6 +199,11 @@ impl<'a> Run<'a> {
                     IDLE_PAUSE
                 }
             };
+            if std::mem::take(&mut self.owes_file_problem)
+                && let Some(why) = &self.file_problem
+            {
+                (self.emit)(Event::FileRefused(why));
+            }
             if P::READS_FILE_AFTER_TURN
                 && let Some(end) = self.follow_file(platform).await
             {
@@ -241,9 +250,7 @@ impl<'a> Run<'a> {
     }
 
     pub(crate) fn set_file_problem(&mut self, problem: Option<String>) {
-        if let Some(why) = problem.as_deref().filter(|_| problem != self.file_problem) {
-            (self.emit)(Event::FileRefused(why));
-        }
+        self.owes_file_problem |= problem != self.file_problem;
         self.file_problem = problem;
     }
 
@@ -269,24 +276,46 @@ impl<'a> Run<'a> {
         executor: &LocalExecutor,
     ) {
         self.monitor.record(turn, spec, executor);
-        let (report, is_urgent) = (&turn.report, |it: &Problem| keeps_own_node_off(turn, it));
+        (self.emit)(Event::Turn { turn, spec, statuses });
+        let report = &turn.report;
+        // Whoever has just saved a file waits for the answer.
+        let is_urgent =
+            |it: &Problem| it.kind == ProblemKind::SpecRefused || keeps_own_node_off(turn, it);
         for problem in self.problems.take_new(&report.problems, is_urgent, turn.seen.now) {
-            (self.emit)(Event::Problem(problem.render(&report.platform)));
+            self.owes_file_problem &=
+                problem.kind != ProblemKind::SpecRefused || is_of_other_host(turn, problem);
+            if !is_told_with_turn(turn, problem) {
+                (self.emit)(Event::Problem(problem.render(&report.platform)));
+            }
         }
-        if self.problems.take_all_clear(report.has_quorum == Some(true)) {
+        let is_whole =
+            report.has_quorum == Some(true) && report.counts.healthy == report.counts.voters;
+        if self.problems.take_all_clear(is_whole) {
             (self.emit)(Event::AllClear);
         }
-        (self.emit)(Event::Turn { turn, spec, statuses });
     }
+}
+
+/// Whether a problem is that of the store, or the one that blocks the turn's step.
+fn is_told_with_turn(turn: &Turn, problem: &Problem) -> bool {
+    problem.kind.is_of_store()
+        || matches!(&turn.step, Step::Blocked { why } if why.kind() == problem.kind)
+}
+
+fn is_of_other_host(turn: &Turn, problem: &Problem) -> bool {
+    matches!(
+        (&turn.report.platform, &problem.node),
+        (report::Platform::Hosts(home), Some(node)) if home.other_hosts.contains_key(node)
+    )
 }
 
 /// Whether a problem is about a stopped node of this host. It may say why the node does not run, and
 /// would be gone with the repair.
 fn keeps_own_node_off(turn: &Turn, problem: &Problem) -> bool {
-    let (report::Platform::Hosts(home), Some(node)) = (&turn.report.platform, &problem.node) else {
+    let (report::Platform::Hosts(_), Some(node)) = (&turn.report.platform, &problem.node) else {
         return false;
     };
-    !home.other_hosts.contains_key(node)
+    !is_of_other_host(turn, problem)
         && turn.seen.nodes.get(node).is_some_and(|it| it.process == Process::Stopped)
 }
 

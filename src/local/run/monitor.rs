@@ -93,7 +93,8 @@ impl Monitor {
         };
         let mut state = UpState {
             process: last.map_or_else(ProcessRef::current, |it| Ok(it.process))?,
-            step: turn.map_or_else(|| "starting".to_owned(), |it| it.step.to_string()),
+            step: turn
+                .map_or_else(|| "starting".to_owned(), |it| it.step.describe(&it.report.platform)),
             since: last.map(|it| it.since).unwrap_or_default(),
             spec_problem: spec_problem.map(str::to_owned),
             unreported_exits: executor.unreported_exits(),

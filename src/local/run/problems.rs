@@ -61,10 +61,10 @@ impl ProblemWatch {
         new
     }
 
-    /// Whether the last announced problem has gone, which is returned once. Without a quorum, much
-    /// is unknown, so a report without problems proves nothing.
-    pub(super) fn take_all_clear(&mut self, has_quorum: bool) -> bool {
-        has_quorum && self.present.is_empty() && std::mem::take(&mut self.owes_all_clear)
+    /// Whether the last announced problem has gone, which is returned once. That waits until
+    /// the cluster `is_whole`, because a voter that is away has no problem of its own at first.
+    pub(super) fn take_all_clear(&mut self, is_whole: bool) -> bool {
+        is_whole && self.present.is_empty() && std::mem::take(&mut self.owes_all_clear)
     }
 }
 
@@ -102,11 +102,11 @@ mod tests {
             (26_100, &[], true, &["all clear"]),
         ];
         let mut watch = ProblemWatch::default();
-        for (at, problems, has_quorum, expected) in story {
+        for (at, problems, is_whole, expected) in story {
             let problems: Vec<_> = problems.iter().copied().cloned().collect();
             let new = watch.take_new(&problems, |it| *it == crash, Timestamp(*at));
             let mut told: Vec<_> = new.iter().map(|it| it.cause.as_str()).collect();
-            told.extend(watch.take_all_clear(*has_quorum).then_some("all clear"));
+            told.extend(watch.take_all_clear(*is_whole).then_some("all clear"));
             assert_eq!(told, *expected, "at {at} ms");
         }
     }
