@@ -181,9 +181,7 @@ impl Observer {
         Ok(match self {
             Observer::Local(executor, wanted, is_paused, home) => {
                 let mut observed = executor.observe_from_outside(wanted).await?;
-                // A command has not watched the cluster, and would take every outage for a new one.
-                observed.is_outage_lasting |= observed.members.known().is_none()
-                    && home.read_up_state()?.is_some_and(|it| it.is_outage_lasting);
+                home.add_outage_of_up(&mut observed)?;
                 ClusterState {
                     wanted: Wanted::clone(wanted),
                     statuses: executor.last_statuses().clone(),

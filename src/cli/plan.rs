@@ -8,8 +8,9 @@ use quorate_cluster::auth::AuthStatus;
 use quorate_cluster::spec::{AuthSpec, ClusterSpec};
 use quorate_cluster::tls::TlsStatus;
 use quorate_cluster::{Observed, ReadResult, Wanted};
+use quorate_plan::report::Platform;
 use quorate_plan::security::{SecurityProgress, TlsSituation, founding_stage};
-use quorate_plan::{MemberCounts, PlannedStep, simulate};
+use quorate_plan::{MemberCounts, PlannedStep, Step, simulate};
 use serde::Serialize;
 
 use super::cluster_args::HomeArg;
@@ -78,6 +79,12 @@ impl From<MemberCounts> for VoterCounts {
 }
 
 impl PlanRow {
+    fn new(planned: PlannedStep, platform: &Platform) -> PlanRow {
+        let PlannedStep { step, text, before, after, why } = planned;
+        let step = if let Step::Blocked { .. } = step { step.describe(platform) } else { text };
+        PlanRow { step, why, before: before.into(), after: after.into() }
+    }
+
     /// The four numbers of [`VoterCounts`] as text. If the step changes a number, both are shown,
     /// as in `3 → 4`.
     fn counts(&self) -> [String; 4] {
@@ -91,12 +98,6 @@ impl PlanRow {
             number(|it| it.quorum),
             number(|it| it.tolerance),
         ]
-    }
-}
-
-impl From<PlannedStep> for PlanRow {
-    fn from(it: PlannedStep) -> Self {
-        PlanRow { step: it.text, why: it.why, before: it.before.into(), after: it.after.into() }
     }
 }
 
@@ -145,9 +146,10 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     }
     let (plain, mut wanted) = (&wanted, home.wanted_in_stage(&wanted, &tls.stage));
     home.follow_standby_record(&mut wanted);
-    let observed = check_and_observe(&home, &spec.spec, plain, &wanted, &engine, loaded.source())?;
-    let steps: Vec<PlanRow> =
-        simulate(&wanted, &observed, MAX_STEPS).into_iter().map(PlanRow::from).collect();
+    let (observed, platform) =
+        check_and_observe(&home, &spec.spec, plain, &wanted, &engine, loaded.source())?;
+    let steps = simulate(&wanted, &observed, MAX_STEPS).into_iter();
+    let steps: Vec<_> = steps.map(|it| PlanRow::new(it, &platform)).collect();
     if args.output.print_unless_table(&steps)? {
         return Ok(ExitCode::SUCCESS);
     }
@@ -170,8 +172,8 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Reads the present state of the cluster. Before that, it makes the same checks as `up`, so that a
-/// plan is shown only if `up` would accept the cluster file.
+/// Reads the present state of the cluster, and where it runs. Before that, it makes the same checks as
+/// `up`, so that a plan is shown only if `up` would accept the cluster file.
 fn check_and_observe(
     home: &ClusterHome,
     spec: &ClusterSpec,
@@ -179,17 +181,22 @@ fn check_and_observe(
     wanted: &Wanted,
     engine: &Engine,
     source: Option<SpecSource<'_>>,
-) -> anyhow::Result<Observed> {
+) -> anyhow::Result<(Observed, Platform)> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         checks::check_settings(engine, spec, without_tls, home, source).await?;
         checks::warn_of_ignored_settings(engine, without_tls, &mut print_finding);
         if is_host_home(home) {
-            return Ok(HostObserver::open(home.clone())?.preview(wanted).await?);
+            let mut observer = HostObserver::open(home.clone())?;
+            let observation = observer.preview(wanted).await?;
+            let platform = observer.platform(&observation);
+            return Ok((observation.observed, platform));
         }
         checks::check_addresses_are_free(wanted, home).await?;
         let mut executor = LocalExecutor::new(home.clone(), engine.clone());
-        Ok(executor.observe_from_outside(wanted).await?)
+        let mut observed = executor.observe_from_outside(wanted).await?;
+        home.add_outage_of_up(&mut observed)?;
+        Ok((observed, Platform::Machine(home.paths())))
     })
 }
 

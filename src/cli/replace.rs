@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use quorate_cluster::{
-    Health, Member, MemberId, NodeName, Observed, ReadResult, ReplaceRequest, Role, Wanted,
+    Member, MemberId, NodeName, Observed, ReadResult, ReplaceRequest, Role, Wanted,
 };
 use quorate_io::clock::Clock;
 use quorate_plan::{Step, next_step};
@@ -45,8 +45,9 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let (home, record_file) = args.cluster.clone().for_changing_command().find_cluster()?;
     let mut observer = Observer::open(&home, &record_file)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let ClusterState { wanted, observed, hosts, is_paused, .. } =
-        runtime.block_on(observer.observe_and_confirm())?;
+    let state = runtime.block_on(observer.observe_and_confirm())?;
+    let platform = state.platform(&home);
+    let ClusterState { wanted, observed, hosts, is_paused, .. } = state;
     let node = NodeName(args.node.clone());
     if !wanted.nodes.contains_key(&node) {
         let names: Vec<_> = wanted.nodes.keys().map(ToString::to_string).collect();
@@ -68,7 +69,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     // A recorded request would be carried out whenever authentication is disabled.
     if let ReadResult::Refused(why) = &observed.members {
         let why = quorate_plan::Obstacle::ReadRefused(why.clone());
-        anyhow::bail!("nothing was requested; {}", Step::Blocked { why });
+        anyhow::bail!("nothing was requested; {}", Step::Blocked { why }.describe(&platform));
     }
     runtime.block_on(async {
         let member = quorate_plan::member_of(&wanted, &observed, &node);
@@ -87,10 +88,8 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
                 next_command::command_for_home(home.dir(), "status")
             );
         }
-        let is_healthy = observed
-            .nodes
-            .get(&node)
-            .is_some_and(|n| matches!(n.health, Health::Answers { has_leader: true, .. }));
+        let is_healthy =
+            observed.nodes.get(&node).is_some_and(|it| it.health.has_leader() && !it.data_gone);
         if is_healthy && !args.yes {
             let question = format!("The member of {node} is healthy. Replace it all the same?");
             if !super::confirm(&question, stdin().is_terminal())? {
@@ -155,7 +154,8 @@ async fn wait_for_replacement(
         if let step @ Step::Blocked { .. } = next_step(wanted, &observed)
             && is_request_read
         {
-            anyhow::bail!("{}", step.describe(&platform));
+            let step = step.describe(&platform);
+            anyhow::bail!("{step}\nThe replacement of {node} goes on once that is resolved.");
         }
         if home.read_up_state()?.is_none() {
             let up = next_command::up(home, &wanted.name, home.last_invocation().as_ref());

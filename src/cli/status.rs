@@ -130,9 +130,12 @@ struct StatusView {
     store_problem: Option<StoreProblemView>,
     /// The step that the planner would take now.
     step: String,
-    /// Whether that step is to wait for a person.
+    /// Whether the next step waits for a person.
     #[serde(skip)]
     is_blocked: bool,
+    /// Whether `quorate up` completes no turns, so that its step is out of date.
+    #[serde(skip)]
+    is_reconciler_hung: bool,
     /// The step that the running `quorate up` takes now, if it has anything to do.
     operation: Option<String>,
     /// Whether the agents leave the members alone. Only for a cluster on several hosts.
@@ -169,9 +172,14 @@ fn status_view(
     home: &ClusterHome,
     up: Option<UpState>,
 ) -> anyhow::Result<StatusView> {
-    let Assessment { report, problems, .. } = state.assess(home, up.as_ref())?;
-    let Report { health, sentence, counts, step, services, store_problem, moves, quotas, .. } =
-        report;
+    let Assessment { report, problems, is_reconciler_hung } = state.assess(home, up.as_ref())?;
+    let (step, is_blocked) = (report.step.describe(&report.platform), is_blocked(&report));
+    let store_problem = report.store_problem.as_ref().map(|it| StoreProblemView {
+        reason: it.reason(),
+        refuses_writes: it.refuses_writes(),
+        message: it.problem().render(&report.platform).to_string(),
+    });
+    let Report { health, sentence, counts, services, moves, quotas, .. } = report;
     let ClusterState { wanted, observed, statuses, hosts, is_paused, .. } = state;
     let ServiceStatus { tls, auth, backup } = services;
     let has_tls = tls.as_ref().is_some_and(|it| it.stage.client != TlsMode::Disabled);
@@ -203,18 +211,21 @@ fn status_view(
         standby: moves,
         members,
         alarms: active_alarms(&statuses),
-        store_problem: store_problem.map(|it| StoreProblemView {
-            reason: it.reason(),
-            refuses_writes: it.refuses_writes(),
-            message: it.to_string(),
-        }),
-        step: step.to_string(),
-        is_blocked: matches!(step, Step::Blocked { .. }),
+        store_problem,
+        step,
+        is_blocked,
+        is_reconciler_hung,
         operation: up.as_ref().map(|u| u.step.clone()).filter(|step| step != IDLE_STEP),
         up,
         paused: (is_paused || !hosts.is_empty()).then_some(is_paused),
         hosts,
     })
+}
+
+/// Some obstacles show only over time, so a single observation waits where `quorate up` is blocked.
+fn is_blocked(report: &Report) -> bool {
+    matches!(report.step, Step::Blocked { .. })
+        || report.problems.iter().any(|it| it.kind.is_obstacle())
 }
 
 fn print_table(view: &StatusView) {
@@ -244,6 +255,9 @@ fn print_table(view: &StatusView) {
 /// The lines below the tables, with their labels. They do not repeat what the problems say.
 fn details(view: &StatusView) -> Vec<(&'static str, String)> {
     let under_way = match &view.up {
+        Some(up) if view.is_reconciler_hung => {
+            format!("nothing: quorate up, pid {}, has stalled", up.process.pid)
+        }
         Some(up) if up.step == IDLE_STEP || up.is_blocked && view.is_blocked => {
             format!("nothing (quorate up, pid {}, looks after it)", up.process.pid)
         }

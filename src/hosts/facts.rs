@@ -16,18 +16,24 @@ use super::{HostObservation, HostObserver, HostView};
 const UNREACHABLE_MS: u64 = 3_000;
 
 impl HostObserver {
+    /// Where the cluster runs, for the commands in a message.
+    pub fn platform(&self, observation: &HostObservation) -> Platform {
+        let survey = &observation.survey;
+        let elsewhere = survey.places.iter().filter(|(_, place)| !survey.is_own(place));
+        let other_hosts = elsewhere.map(|(node, it)| (node.clone(), it.address.clone())).collect();
+        Platform::Hosts(Home { other_hosts, ..self.home.paths() })
+    }
+
     /// All facts but the services and the state of this host's agent. `file_problem` is the error of
     /// this host's cluster file.
     pub fn facts(&self, observation: &HostObservation, file_problem: Option<&str>) -> Facts {
         let (spec, survey) = (self.spec(), &observation.survey);
         let views = self.host_views(observation);
-        let elsewhere = views.iter().filter(|it| !it.this_host);
-        let other_hosts = elsewhere.map(|it| (it.node.clone(), it.address.clone())).collect();
         // The error of a host with a node is on its page, like that of any other.
         let file_problem = file_problem.filter(|_| !views.iter().any(|it| it.this_host));
         let mut pages = survey.pages.iter().filter(|it| !survey.own_addresses.contains(it.0));
         Facts {
-            platform: Platform::Hosts(Home { other_hosts, ..self.home.paths() }),
+            platform: self.platform(observation),
             is_paused: spec.is_paused,
             awaits_adoption: spec.adopted_cluster.is_some() && !observation.is_founded(),
             refused_specs: Vec::from_iter(file_problem.map(Fault::without_fix)),

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use quorate_client::Client;
 use quorate_cluster::tls::TlsMode;
 use quorate_cluster::{
-    ClusterRecord, Disk, Founding, NodeName, Observed, Process, Timestamp, Wanted, quorum,
+    ClusterRecord, Disk, Founding, NodeName, Process, Timestamp, Wanted, quorum,
 };
 use quorate_io::clock::Clock;
 use quorate_io::tls::managed::BundleName;
@@ -186,11 +186,11 @@ impl HostObserver {
     /// # Errors
     ///
     /// As [`Self::observe`].
-    pub async fn preview(&mut self, wanted: &Wanted) -> Result<Observed, HostError> {
+    pub async fn preview(&mut self, wanted: &Wanted) -> Result<HostObservation, HostError> {
         let mut wanted = wanted.clone();
         wanted.follow_standby_record(self.progress().rollout.standby.as_ref());
-        let mut observed = self.observe_for(Some(&wanted), PATIENT_TIMEOUT).await?.observed;
-        for (name, node) in &mut observed.nodes {
+        let mut observation = self.observe_for(Some(&wanted), PATIENT_TIMEOUT).await?;
+        for (name, node) in &mut observation.observed.nodes {
             // Any file takes a release back, which restarts the members.
             node.outdated |= self.spec.is_releasing;
             let is_new = self.spec.wanted.nodes.get(name) != wanted.nodes.get(name);
@@ -198,7 +198,7 @@ impl HostObserver {
                 (node.process, node.disk) = (Process::Stopped, Disk::Empty);
             }
         }
-        Ok(observed)
+        Ok(observation)
     }
 
     /// Asks all hosts. The nodes are compared with `wanted`, or else with the spec in force.

@@ -3,11 +3,11 @@
 
 use std::path::Path;
 
-use quorate_cluster::Fault;
+use quorate_cluster::{Fault, Observed};
 use quorate_io::clock::Clock;
 use quorate_plan::report::{Facts, Home, Platform, Problem, ProblemKind, ProblemView, Reconciler};
 
-use super::home::{ClusterHome, UpState};
+use super::home::{ClusterHome, ClusterHomeError, UpState};
 
 /// A reconciler that has noted no turn for this long hangs, or fails in each.
 const STALL_MS: u64 = 75_000;
@@ -29,6 +29,16 @@ impl ClusterHome {
             refused_specs: Vec::from_iter(file_problem.map(Fault::without_fix)),
             ..Facts::default()
         }
+    }
+
+    /// A command has not watched the cluster, and would take every outage for a new one. This adds
+    /// what `quorate up` knows of it.
+    pub(crate) fn add_outage_of_up(&self, observed: &mut Observed) -> Result<(), ClusterHomeError> {
+        let lost = Some(ProblemKind::QuorumLost.reason());
+        let lasts = |up: UpState| up.is_outage_lasting || up.blocked_reason.as_deref() == lost;
+        observed.is_outage_lasting |=
+            observed.members.known().is_none() && self.read_up_state()?.is_some_and(lasts);
+        Ok(())
     }
 
     /// Adds what a command learns from the `quorate up` of this home, or from its absence.

@@ -252,13 +252,19 @@ fn with_remediation_off_a_lost_disk_waits_for_a_person_who_says_replace(engine: 
         let (code, report) = cluster.try_status()?;
         let step = report.step.clone().unwrap_or_default();
         let told = step.contains("RemediationDisabled")
-            && step.contains(&format!("quorate replace {node}"));
+            && step.contains(&format!("quorate replace {node} --home "));
         if told && code == Some(3) { Ok(()) } else { Err(format!("{code:?} {report:#?}")) }
     });
     throughout("the member's place", Duration::from_secs(4), || {
         let listed = cluster.answered().members.iter().any(|member| member.id == old);
         if listed { Ok(()) } else { Err("it was removed unasked") }
     });
+    let (manifest, advice) = (cluster.home.manifest(), format!("quorate replace {node} --home "));
+    let plan = cluster.quorate(&["plan", "-f", manifest.to_str().unwrap()]).text();
+    assert!(plan.contains(&advice), "{plan}");
+    let printed = cluster.printed();
+    let mut told = printed.lines().filter(|it| it.contains(&advice)).peekable();
+    assert!(told.peek().is_some() && told.all(|it| it.contains("  blocked: ")), "{printed}");
     cluster.quorate(&["replace", &node, "-y"]).ok();
     let new = cluster.replaced(&node, old);
     history.stop().replaced_in_the_safe_order(old, new);

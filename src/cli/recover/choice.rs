@@ -148,13 +148,15 @@ pub(super) fn print_nodes(nodes: &[NodeRemains]) {
 }
 
 /// The ways to go on, from the one that loses least. `command` is the command without a choice, and
-/// `backup` is `None` if the spec has no backups. They reach at least the log index `backup_index`.
+/// `list` the one that lists the backups. `backup` is `None` if the spec has none. They reach at
+/// least the log index `backup_index`.
 pub(super) fn describe_ways(
     nodes: &[NodeRemains],
     backup: Option<&BackupStatus>,
     backup_index: Option<u64>,
     engine: Engine,
     command: &str,
+    list: &str,
 ) -> String {
     let mut lines = vec![
         "If most nodes get their data back, the quorum returns and nothing is lost.".to_owned(),
@@ -185,7 +187,7 @@ pub(super) fn describe_ways(
                 let lost = lost_option(&[unknown.as_slice(), &[&backups.0]].concat());
                 format!(
                     "\nThe backups may have writes that never reached {node}, which has the newest \
-                     data of all nodes.\nIf `quorate backup list` shows that they are older:\n  \
+                     data of all nodes.\nIf `{list}` shows that they are older:\n  \
                      {command} --from {node}{salvage}{lost}"
                 )
             }
@@ -213,7 +215,7 @@ pub(super) fn describe_ways(
     if let Some(timeline) = backup.timeline_without_full() {
         lines.push(format!(
             "Timeline {timeline} had no full backup yet. If it still has none, add --timeline \
-             with a former one from `quorate backup list`."
+             with a former one from `{list}`."
         ));
     }
     if let Some(drill) = &backup.last_drill {
@@ -235,9 +237,13 @@ mod tests {
         for (timeline, has_former) in [(1, false), (2, true)] {
             let (timeline, problem) = (Some(timeline), Some("no quorum".to_owned()));
             let status = BackupStatus { problem, timeline, ..BackupStatus::default() };
-            let ways =
-                describe_ways(&[], Some(&status), None, ClusterSpec::default().engine(), "run");
-            assert_eq!(ways.contains("add --timeline"), has_former, "{ways}");
+            let engine = ClusterSpec::default().engine();
+            let ways = describe_ways(&[], Some(&status), None, engine, "run", "list");
+            assert_eq!(
+                ways.contains("add --timeline with a former one from `list`"),
+                has_former,
+                "{ways}"
+            );
             assert_eq!(status.describe().contains("the former ones"), has_former);
         }
     }
@@ -257,7 +263,7 @@ mod tests {
             (&nodes[..1], Engine::Etcd, "run --from a\n"),
             (&nodes[..], embedded, "run --from b\n"),
         ] {
-            let ways = describe_ways(nodes, None, None, engine, "run");
+            let ways = describe_ways(nodes, None, None, engine, "run", "list");
             assert!(ways.contains(expected), "{ways}");
         }
     }
@@ -287,6 +293,7 @@ mod tests {
                 backup_index,
                 ClusterSpec::default().engine(),
                 "run",
+                "list",
             );
             let options: Vec<_> = ways.lines().filter_map(|it| it.strip_prefix("  run ")).collect();
             assert_eq!(options, expected);

@@ -121,7 +121,9 @@ pub(super) async fn recover(
     let mut observer = HostObserver::open(home.clone())?;
     let choice = args.to_choice(founding.id);
     let (action, question) = if let Some(node) = join {
-        println!("at present: {}", observer.observe().await?.next_step(&observer.spec().wanted));
+        let observation = observer.observe().await?;
+        let step = observation.next_step(&observer.spec().wanted);
+        println!("at present: {}", step.describe(&observer.platform(&observation)));
         let question = format!(
             "Stop this host's node and set its data aside? Writes that the cluster of {node} lacks \
              will not be served again."
@@ -186,16 +188,15 @@ pub(super) async fn recover(
     if args.salvage {
         print_salvage_report(home)?;
     }
+    let status = next_command::command_for_home(home.dir(), "status");
     match request.action {
-        RecoveryAction::Join(_) => {
-            println!("this host joins it as a new member; see `quorate status`");
-        }
+        RecoveryAction::Join(_) => println!("this host joins it as a new member; see `{status}`"),
         _ if keeps_revision => println!(
-            "the other hosts join it when their agents answer; see `quorate status`\n\
+            "the other hosts join it when their agents answer; see `{status}`\n\
              restart all clients that watch or cache keys: they may have seen revisions that are lost"
         ),
         _ => println!(
-            "the other hosts join it when their agents answer; see `quorate status`\n\
+            "the other hosts join it when their agents answer; see `{status}`\n\
              its revisions are above all former ones, so clients that watch keys read them again"
         ),
     }
@@ -261,7 +262,7 @@ fn describe_loss(options: &RecoveryOptions, from: &NodeName, end: LogEnd) -> Str
     match options.committed_index.saturating_sub(end.index) {
         0 if intact > options.nodes.len() / 2 => {
             "Most nodes have their data, so they may only be starting, or cut off from each other.\n\
-             Look at `quorate status` and at the peer port before you recover."
+             Look at the status and at the peer port before you recover."
                 .to_owned()
         }
         0 if options.committed_index == 0 => "It is unknown how many writes would be lost.".to_owned(),
@@ -284,7 +285,9 @@ async fn wait_for_new_cluster(home: &ClusterHome, request: &RecoveryRequest) -> 
     let (mut agent_seen_at, mut reported_at) = (started_at, started_at);
     // A node that has ended before this time belonged to the old cluster.
     let mut last_old_at = Clock.steady_now();
-    println!("the agent has the request; after Ctrl-C, `quorate status` shows if it was done");
+    let command = |words| next_command::command_for_home(home.dir(), words);
+    let (status, down) = (command("status"), command("down"));
+    println!("the agent has the request; after Ctrl-C, `{status}` shows if it was done");
     loop {
         if let Some(why) = RecoveryRequest::read(home).and_then(|it| it.refusal) {
             return Err(BadInput(format!("the data is unchanged: {why}")).into());
@@ -294,17 +297,18 @@ async fn wait_for_new_cluster(home: &ClusterHome, request: &RecoveryRequest) -> 
         if founding.is_some_and(|it| it.id != request.founding) {
             let mut observer = HostObserver::open(home.clone())?;
             let observation = observer.observe().await?;
+            let platform = observer.platform(&observation);
             if let Some(list) = observation.observed.members.known() {
                 println!("the recovered cluster {} answers", list.cluster);
                 if let Some(problem) =
                     StoreProblem::find(&observer.spec().wanted, &observation.observed)
                 {
-                    eprintln!("warning: {problem}");
+                    eprintln!("warning: {}", problem.problem().render(&platform));
                 }
                 return Ok(());
             }
             let step = observation.next_step(&observer.spec().wanted);
-            waits_for = format!("the new cluster ({step})");
+            waits_for = format!("the new cluster ({})", step.describe(&platform));
             let nodes = home.nodes()?;
             let exits =
                 nodes.iter().filter_map(|it| observation.observed.nodes.get(it)?.exit.as_ref());
@@ -312,7 +316,7 @@ async fn wait_for_new_cluster(home: &ClusterHome, request: &RecoveryRequest) -> 
             if let Some(exit) = exits.filter(is_of_new_node).max_by_key(|it| it.at) {
                 bail!(
                     "the node of the new cluster has ended ({}): {}\nThe agent tries again. If it keeps \
-                     failing, run `quorate down` here, and `quorate recover` on another host",
+                     failing, run `{down}` here, and `quorate recover` on another host",
                     exit.kind,
                     exit.detail
                 );
@@ -324,9 +328,7 @@ async fn wait_for_new_cluster(home: &ClusterHome, request: &RecoveryRequest) -> 
         if home.read_up_state()?.is_some() {
             agent_seen_at = now;
         } else if now.since(agent_seen_at) > AGENT_TIMEOUT {
-            bail!(
-                "the agent has ended; start it, and see `quorate status` for how far it had come"
-            );
+            bail!("the agent has ended; start it, and see `{status}` for how far it had come");
         }
         if now.since(reported_at) >= PROGRESS_INTERVAL {
             println!("{} s: waiting for {waits_for}", now.since(started_at).as_secs());

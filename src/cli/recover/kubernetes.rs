@@ -77,7 +77,8 @@ pub(in crate::cli) async fn run(client: &ClusterClient, args: Args) -> anyhow::R
                     backup,
                     lost.backup_index,
                     object.spec.engine(),
-                    &command
+                    &command,
+                    "quorate backup list"
                 )
             );
         }

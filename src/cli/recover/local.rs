@@ -30,6 +30,7 @@ pub(super) async fn recover(
             other => anyhow::Error::from(other),
         })?;
     let up = home.read_up_state()?;
+    let start_up = next_command::up(home, &record_file.name, home.last_invocation().as_ref());
     // Only `quorate up` knows for how long the nodes have been waiting for each other.
     if up.as_ref().is_some_and(|it| it.is_outage_lasting || it.is_blocked)
         && matches!(seen.members, ReadResult::Unknown(_))
@@ -46,7 +47,8 @@ pub(super) async fn recover(
             let command = next_command::command_for_home(home.dir(), "recover");
             match &remains.refusal {
                 Some(_) if up.is_none() && seen.members.known().is_none() => {
-                    println!("`quorate up` does not run; start it, and the quorum may return");
+                    let what = "`quorate up` does not run; start it, and the quorum may return";
+                    println!("{what}: {start_up}");
                 }
                 Some(refusal) => println!("{refusal}"),
                 None => {
@@ -58,7 +60,8 @@ pub(super) async fn recover(
                             backup.as_ref(),
                             index,
                             spec.engine(),
-                            &command
+                            &command,
+                            &next_command::command_for_home(home.dir(), "backup list")
                         )
                     );
                 }
@@ -67,8 +70,7 @@ pub(super) async fn recover(
         return Ok(ExitCode::from(if seen.members.known().is_some() { 0 } else { EXIT_NO_QUORUM }));
     };
     if up.is_none() {
-        let command = next_command::up(home, &record_file.name, home.last_invocation().as_ref());
-        bail!(BadInput(format!("`quorate up` does the work; start it first: {command}")));
+        bail!(BadInput(format!("`quorate up` does the work; start it first: {start_up}")));
     }
     args.check_single_writer(&spec, seen.rollout.record.standby.as_ref(), home.is_superseded())?;
     remains.check(&spec, &choice).map_err(BadInput)?;
@@ -82,7 +84,7 @@ pub(super) async fn recover(
     let former = choice.founding;
     LocalRecoveryRequest { process: ProcessRef::current()?, choice, refusal: None }.write(home)?;
     println!("`quorate up` has the request; Ctrl-C cancels it until the snapshot is complete");
-    wait_for_new_cluster(home, former).await?;
+    wait_for_new_cluster(home, former, &start_up).await?;
     if args.salvage {
         print_salvage_report(home)?;
     }
@@ -90,7 +92,12 @@ pub(super) async fn recover(
     Ok(ExitCode::SUCCESS)
 }
 
-async fn wait_for_new_cluster(home: &ClusterHome, former: FoundingId) -> anyhow::Result<()> {
+/// `start_up` is the command that starts `quorate up` again.
+async fn wait_for_new_cluster(
+    home: &ClusterHome,
+    former: FoundingId,
+    start_up: &str,
+) -> anyhow::Result<()> {
     let started_at = Clock.monotonic();
     let mut reported_at = started_at;
     loop {
@@ -105,7 +112,7 @@ async fn wait_for_new_cluster(home: &ClusterHome, former: FoundingId) -> anyhow:
         }
         let Some(up) = home.read_up_state()? else {
             let next = if is_ended { "it completes the recovery" } else { "then recover again" };
-            bail!("`quorate up` has ended; start it, and {next}");
+            bail!("`quorate up` has ended; start it with `{start_up}`, and {next}");
         };
         let now = Clock.monotonic();
         if now.since(reported_at) >= PROGRESS_INTERVAL {
