@@ -197,7 +197,8 @@ fn the_page_on_kubernetes_lists_every_label_and_annotation_and_no_other() {
     let is_inside = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
     // A hyphen at the end makes kubectl remove the label.
     let words = words_in("", "quorate.dev/", is_inside);
-    let mut used: BTreeSet<_> = words.iter().map(|it| it.trim_end_matches('-').to_owned()).collect();
+    let mut used: BTreeSet<_> =
+        words.iter().map(|it| it.trim_end_matches('-').to_owned()).collect();
     // These are the domain alone and the version of the API.
     used.retain(|name| name != "quorate.dev/" && name != API_VERSION);
     assert_eq!(first_cells("docs/kubernetes.md", "| Name | On |"), used);
