@@ -59,6 +59,12 @@ impl Memory {
             problems: Problems::default(),
         }
     }
+
+    /// The memory of an operator that has no other cluster.
+    #[cfg(test)]
+    pub(crate) fn for_tests(now: Timestamp) -> Memory {
+        Memory::new(Arc::new(Semaphore::new(1)), now)
+    }
 }
 
 /// Since when the cluster is in its present state, for all that is done or reported only after a

@@ -4,7 +4,6 @@
 //! and the machine `m1`, and so on.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use quorate_cluster::rollout::{ObservedRollout, RolloutPolicy};
 use quorate_cluster::standby::WantedStandby;
@@ -16,7 +15,6 @@ use quorate_cluster::{
 use quorate_plan::next_step;
 use quorate_plan::report::Report;
 use serde_json::{Value, from_value, json};
-use tokio::sync::Semaphore;
 
 use crate::operator::cluster::Cluster;
 use crate::operator::cluster_client::MemberPod;
@@ -101,7 +99,7 @@ impl Paper {
             dwell_exempt: BTreeSet::new(),
             members: seen.members.clone(),
         };
-        let memory = Memory::new(Arc::new(Semaphore::new(1)), NOW);
+        let memory = Memory::for_tests(NOW);
         let mut paper = Paper { wanted, seen, cluster, memory, raw };
         (1..=size).for_each(|id| paper.add_voter(id));
         paper.memory.times.availability.record(true, NOW);

@@ -419,7 +419,9 @@ pub fn as_declared(
         return Err(format!("{list:#?} instead of {declared:?}"));
     }
     for (node, member) in &members {
-        if member.learner || member.peer_urls != [spec.peer_url(node)] {
+        // A member publishes its client URLs a moment after it has started.
+        let is_published = !member.client_urls.is_empty();
+        if member.learner || member.peer_urls != [spec.peer_url(node)] || !is_published {
             return Err(format!("{member:?} is not as declared"));
         }
         let status = wire::status(&spec.client_url(node))?;

@@ -1,10 +1,7 @@
 //! When the report of a second operator leaves the status.
 
-use std::sync::Arc;
-
 use quorate_plan::report::{Platform, Problem, ProblemKind};
 use serde_json::json;
-use tokio::sync::Semaphore;
 
 use super::{NOW, Story};
 use crate::operator::decide::other_operator::{detect_other_operator, note_removed_report};
@@ -19,8 +16,7 @@ impl Story {
 
 #[test]
 fn a_report_is_removed_once_in_ten_minutes_however_many_checks_come_first() {
-    let (mut it, mut memory) =
-        (Story::new(&json!({})), Memory::new(Arc::new(Semaphore::new(1)), NOW));
+    let (mut it, mut memory) = (Story::new(&json!({})), Memory::for_tests(NOW));
     let problem = Problem::new(ProblemKind::TwoOperators, "another image");
     it.status().problems.push(problem.render(&Platform::default()));
     assert!(!it.keeps_report(&mut memory), "in a check");
