@@ -54,6 +54,9 @@ pub struct Options {
 
 /// How long the API server may take to answer a call.
 const API_CALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// The API server ends each watch after 290 s. kube notices a stream that stays silent for longer, but
+/// would wait for ever for a list, or for the beginning of a watch.
+const WATCH_READ_TIMEOUT: Duration = Duration::from_secs(310);
 
 /// The two clients for the API server.
 #[derive(Clone)]
@@ -117,6 +120,7 @@ pub async fn run(
     call_config.default_retry = false;
     // The watches retry by themselves, and have to see each error.
     config.default_retry = false;
+    config.read_timeout = Some(WATCH_READ_TIMEOUT);
     let watch_client = kube::Client::try_from(config).map_err(|e| no_kubernetes(Box::new(e)))?;
     let kube = kube::Client::try_from(call_config).map_err(|e| no_kubernetes(Box::new(e)))?;
     let clients = KubeClients { kube, watch_client };

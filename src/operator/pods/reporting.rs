@@ -33,12 +33,14 @@ impl PodExecutor {
     /// [`PodsError::Api`].
     pub async fn report_failure(&mut self, failure: Option<TurnFailure>) -> Result<(), PodsError> {
         let known = &mut self.memory.problems.lasting_failure;
-        // If this is the same failure as before, the status already reports it.
-        if *known == failure {
-            return Ok(());
-        }
+        let is_repeated = *known == failure;
         *known = failure;
         let Some(failure) = known else { return Ok(()) };
+        // The write of an earlier report may have failed too.
+        let kind = Some(failure.problem().kind);
+        if is_repeated && self.cluster.status().problems.iter().any(|it| it.kind() == kind) {
+            return Ok(());
+        }
         let status = failed_status(&self.cluster, failure, Clock.now());
         self.writer.write_status(&mut self.cluster, status).await.map(drop)
     }
