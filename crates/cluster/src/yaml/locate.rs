@@ -1,8 +1,9 @@
 //! Finds the position of a field in a YAML text, and its value exactly as it was typed.
 //!
 //! The YAML parser reports positions only in its errors. So the deserializers here read up to the
-//! wanted field and then fail on purpose, with the message [`FOUND_MESSAGE`].
+//! wanted field and then fail on purpose, and set a flag that tells this from any other error.
 
+use std::cell::Cell;
 use std::fmt::{self, Write as _};
 
 use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
@@ -52,13 +53,13 @@ pub fn line_of(text: &str, path: &[PathPart]) -> Option<usize> {
 /// The offset, in bytes, of the key of the field at `path`, or of the item if `path` leads to one
 /// in a list. If the same mapping has the key more than once, the first `skip` of them are ignored.
 pub fn offset_of(text: &str, path: &[PathPart], skip: usize) -> Option<usize> {
-    find_offset(text, PathSeeker { path, skip, to_value: false })
+    find_offset(text, path, skip, false)
 }
 
 /// The value at `path` exactly as it was typed, for example `1e3`, which the parser turns into the
 /// number 1000. `None` for a mapping, a list and a text in quotes.
 pub fn plain_scalar<'a>(text: &'a str, path: &[PathPart]) -> Option<&'a str> {
-    let rest = &text[find_offset(text, PathSeeker { path, skip: 0, to_value: true })?..];
+    let rest = &text[find_offset(text, path, 0, true)?..];
     let rest = rest.lines().next().unwrap_or_default();
     if rest.starts_with(['"', '\'', '&', '*', '!', '|', '>']) {
         return None;
@@ -69,33 +70,27 @@ pub fn plain_scalar<'a>(text: &'a str, path: &[PathPart]) -> Option<&'a str> {
     Some(rest[..end].trim_end()).filter(|word| !word.is_empty())
 }
 
-/// The offset, in bytes, at which `seeker` stops in the text.
-fn find_offset(text: &str, seeker: PathSeeker<'_>) -> Option<usize> {
+/// The offset, in bytes, at which a [`PathSeeker`] stops in the text.
+fn find_offset(text: &str, path: &[PathPart], skip: usize, to_value: bool) -> Option<usize> {
+    let stop = Stop(&Cell::new(false));
+    let seeker = PathSeeker { path, skip, to_value, stop };
     // After a syntax error, the parser returns new documents for ever. A text cannot have more
     // documents than lines, so no more are read.
     let max_documents = text.lines().count() + 1;
     // A document with a syntax error is searched too, because the field may be before the error.
     serde_yaml::Deserializer::from_str(text)
         .take(max_documents)
-        .find_map(|document| found_offset(&seeker.deserialize(document).err()?))
+        .find_map(|document| stop.offset(&seeker.deserialize(document).err()?))
 }
 
 /// The line of the first field in the document with this number, counted from 0.
 pub fn line_of_document(text: &str, number: usize) -> Option<usize> {
     let document = serde_yaml::Deserializer::from_str(text).nth(number)?;
-    Some(TextPosition::of(text, found_offset(&StopAtFirstValue.deserialize(document).err()?)?).line)
+    let stop = Stop(&Cell::new(false));
+    Some(TextPosition::of(text, stop.offset(&stop.deserialize(document).err()?)?).line)
 }
 
-/// The offset, in bytes, at which a deserializer failed on purpose; `None` for any other error.
-fn found_offset(error: &serde_yaml::Error) -> Option<usize> {
-    error.to_string().contains(FOUND_MESSAGE).then(|| error.location())?.map(|at| at.index())
-}
-
-/// The message of the errors that are raised on purpose, for their position. The control characters
-/// distinguish it from messages of the parser.
-const FOUND_MESSAGE: &str = "\u{1}found\u{1}";
-
-/// A deserializer that follows `path` and fails with [`FOUND_MESSAGE`] at its end.
+/// A deserializer that follows `path` and stops at its end.
 #[derive(Clone, Copy)]
 struct PathSeeker<'a> {
     path: &'a [PathPart],
@@ -103,6 +98,7 @@ struct PathSeeker<'a> {
     skip: usize,
     /// Whether to stop at the value of the last key and not at the key itself.
     to_value: bool,
+    stop: Stop<'a>,
 }
 
 impl<'de> DeserializeSeed<'de> for PathSeeker<'_> {
@@ -126,13 +122,14 @@ impl<'de> Visitor<'de> for PathSeeker<'_> {
         };
         let mut skip = self.skip;
         let is_last = path.is_empty();
+        let stop_at_key = |skip| (is_last && !self.to_value && skip == 0).then_some(self.stop);
         while let Some(is_wanted) =
-            map.next_key_seed(KeyMatcher { wanted, stop: is_last && !self.to_value && skip == 0 })?
+            map.next_key_seed(KeyMatcher { wanted, stop: stop_at_key(skip) })?
         {
             if is_wanted && !is_last {
                 map.next_value_seed(PathSeeker { path, ..self })?;
             } else if is_wanted && self.to_value {
-                map.next_value_seed(StopAtFirstValue)?;
+                map.next_value_seed(self.stop)?;
             } else {
                 skip -= usize::from(is_wanted);
                 map.next_value::<IgnoredAny>()?;
@@ -149,7 +146,7 @@ impl<'de> Visitor<'de> for PathSeeker<'_> {
             list.next_element::<IgnoredAny>()?;
         }
         if path.is_empty() {
-            list.next_element_seed(StopAtFirstValue)?;
+            list.next_element_seed(self.stop)?;
         } else {
             list.next_element_seed(PathSeeker { path, ..self })?;
         }
@@ -158,11 +155,10 @@ impl<'de> Visitor<'de> for PathSeeker<'_> {
     }
 }
 
-/// Reads a key and returns whether it is the wanted one. If `stop` is set, fails with
-/// [`FOUND_MESSAGE`] at the wanted key.
+/// Reads a key and returns whether it is the wanted one. If `stop` is set, it stops there.
 struct KeyMatcher<'a> {
     wanted: &'a str,
-    stop: bool,
+    stop: Option<Stop<'a>>,
 }
 
 impl<'de> DeserializeSeed<'de> for KeyMatcher<'_> {
@@ -181,18 +177,30 @@ impl Visitor<'_> for KeyMatcher<'_> {
     }
 
     fn visit_str<E: Error>(self, key: &str) -> Result<bool, E> {
-        if key == self.wanted && self.stop {
-            Err(E::custom(FOUND_MESSAGE))
-        } else {
-            Ok(key == self.wanted)
+        match self.stop {
+            Some(stop) if key == self.wanted => Err(stop.error()),
+            _ => Ok(key == self.wanted),
         }
     }
 }
 
-/// Fails with [`FOUND_MESSAGE`] on any value.
-struct StopAtFirstValue;
+/// Stops the parser, and remembers that it has. As a deserializer, it stops at any value.
+#[derive(Clone, Copy)]
+struct Stop<'a>(&'a Cell<bool>);
 
-impl<'de> DeserializeSeed<'de> for StopAtFirstValue {
+impl Stop<'_> {
+    fn error<E: Error>(self) -> E {
+        self.0.set(true);
+        E::custom("stopped")
+    }
+
+    /// The offset, in bytes, at which the parser was stopped; `None` if it has failed by itself.
+    fn offset(self, error: &serde_yaml::Error) -> Option<usize> {
+        error.location().filter(|_| self.0.get()).map(|at| at.index())
+    }
+}
+
+impl<'de> DeserializeSeed<'de> for Stop<'_> {
     type Value = ();
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<(), D::Error> {
@@ -200,18 +208,12 @@ impl<'de> DeserializeSeed<'de> for StopAtFirstValue {
     }
 }
 
-impl<'de> Visitor<'de> for StopAtFirstValue {
+impl<'de> Visitor<'de> for Stop<'_> {
     type Value = ();
 
+    /// Every method that is left out fails with an error that quotes this one.
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(FOUND_MESSAGE)
-    }
-
-    fn visit_map<A: MapAccess<'de>>(self, _map: A) -> Result<(), A::Error> {
-        Err(A::Error::custom(FOUND_MESSAGE))
-    }
-
-    fn visit_seq<A: SeqAccess<'de>>(self, _list: A) -> Result<(), A::Error> {
-        Err(A::Error::custom(FOUND_MESSAGE))
+        self.0.set(true);
+        f.write_str("nothing")
     }
 }

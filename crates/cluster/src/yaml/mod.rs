@@ -68,16 +68,21 @@ pub fn parse_documents(text: &str) -> Result<Vec<(usize, Value)>, YamlError> {
         let fix = "delete them; nothing here has a tag".to_owned();
         return Err(YamlError { at: None, path: Vec::new(), what, fix });
     }
-    let bytes_left = Cell::new(MAX_FILE_BYTES);
+    let (bytes_left, refusal) = (Cell::new(MAX_FILE_BYTES), Cell::new(None));
     let mut documents = Vec::new();
     for (number, document) in serde_yaml::Deserializer::from_str(text).enumerate() {
         let mut track = Track::new();
         let document = serde_path_to_error::Deserializer::new(document, &mut track);
-        match (ValueBuilder { bytes_left: &bytes_left }).deserialize(document) {
+        match (ValueBuilder { bytes_left: &bytes_left, refusal: &refusal }).deserialize(document) {
             Ok(Value::Null) => {}
             Ok(value) => documents.push((number, value)),
             Err(error) => {
-                return Err(explain_error(text, &convert_path(&track.path()), &error));
+                return Err(explain_error(
+                    text,
+                    &convert_path(&track.path()),
+                    &error,
+                    refusal.take(),
+                ));
             }
         }
     }
@@ -128,18 +133,23 @@ fn too_deep_error(at: Option<TextPosition>) -> YamlError {
 
 /// Turns an error of the parser or of [`ValueBuilder`] into one that says what to correct. It does
 /// not quote a value, because in a text that cannot be parsed any value may be a password.
-fn explain_error(text: &str, path: &[PathPart], error: &serde_yaml::Error) -> YamlError {
+fn explain_error(
+    text: &str,
+    path: &[PathPart],
+    error: &serde_yaml::Error,
+    refusal: Option<Refusal>,
+) -> YamlError {
     let at = error.location().map(|it| TextPosition { line: it.line(), column: it.column() });
     let message = error.to_string();
     let message = message.split(" at line ").next().unwrap_or_default();
-    if let Some((_, key)) = message.split_once(DUPLICATE_KEY_MESSAGE) {
+    if let Some(Refusal::DuplicateKey(key)) = refusal {
         let mut path = path.to_vec();
-        path.push(PathPart::Key(key.to_owned()));
+        path.push(PathPart::Key(key));
         let second = offset_of(text, &path, 1).map(|offset| TextPosition::of(text, offset));
         let (what, fix) = ("the key stands twice".to_owned(), "keep one of the two".to_owned());
         return YamlError { at: second.or(at), path, what, fix };
     }
-    if message.contains(TOO_LARGE_MESSAGE) || message.contains("repetition limit") {
+    if refusal == Some(Refusal::TooLarge) || message.contains("repetition limit") {
         let what = format!(
             "with its aliases written out, this is larger than {} MiB",
             MAX_FILE_BYTES >> 20
@@ -153,9 +163,10 @@ fn explain_error(text: &str, path: &[PathPart], error: &serde_yaml::Error) -> Ya
     if let Some(found) = likely_look_alike_error(text, at.map(|at| at.line)) {
         return found;
     }
-    if let Some((_, what)) = message.split_once(BAD_MERGE_MESSAGE) {
+    if refusal == Some(Refusal::BadMerge) {
+        let what = "<< takes the fields of another mapping, and this is none".to_owned();
         let fix = "write <<: *name, or <<: [*one, *two]".to_owned();
-        return YamlError { at, path: path.to_vec(), what: what.to_owned(), fix };
+        return YamlError { at, path: path.to_vec(), what, fix };
     }
     let line = at.and_then(|at| text.lines().nth(at.line.saturating_sub(1)));
     if line.is_some_and(|line| line.trim_start().starts_with("```")) {
@@ -203,11 +214,13 @@ fn missing_space_error(text: &str, line: usize) -> Option<YamlError> {
     })
 }
 
-/// The messages of the errors that [`ValueBuilder`] raises begin with one of these. The control
-/// characters distinguish them from messages of the parser.
-const DUPLICATE_KEY_MESSAGE: &str = "\u{1}twice\u{1}";
-const TOO_LARGE_MESSAGE: &str = "\u{1}large\u{1}";
-const BAD_MERGE_MESSAGE: &str = "\u{1}merge\u{1}";
+/// Why [`ValueBuilder`] has stopped the parser.
+#[derive(PartialEq, Eq)]
+enum Refusal {
+    DuplicateKey(String),
+    TooLarge,
+    BadMerge,
+}
 
 /// Builds a value, resolves merge keys, and limits the size of the value after every alias is
 /// replaced by what it stands for.
@@ -215,9 +228,16 @@ const BAD_MERGE_MESSAGE: &str = "\u{1}merge\u{1}";
 struct ValueBuilder<'a> {
     /// How many more bytes all documents of the file together may have.
     bytes_left: &'a Cell<usize>,
+    /// The parser's errors hold only a text, so the reason is kept beside them.
+    refusal: &'a Cell<Option<Refusal>>,
 }
 
 impl ValueBuilder<'_> {
+    fn refuse<E: Error>(self, why: Refusal) -> E {
+        self.refusal.set(Some(why));
+        E::custom("refused")
+    }
+
     fn reserve_bytes<E: Error>(self, bytes: usize) -> Result<(), E> {
         // Every value counts as at least one byte. Otherwise aliases could repeat an empty value
         // without a limit.
@@ -225,7 +245,7 @@ impl ValueBuilder<'_> {
             .bytes_left
             .get()
             .checked_sub(bytes.max(1))
-            .ok_or_else(|| E::custom(TOO_LARGE_MESSAGE))?;
+            .ok_or_else(|| self.refuse(Refusal::TooLarge))?;
         self.bytes_left.set(left);
         Ok(())
     }
@@ -291,7 +311,7 @@ impl<'de> Visitor<'de> for ValueBuilder<'_> {
         while let Some(key) = map.next_key_seed(self)? {
             if fields.contains_key(&key) {
                 let key = key.as_str().map_or_else(|| format!("{key:?}"), str::to_owned);
-                return Err(A::Error::custom(format!("{DUPLICATE_KEY_MESSAGE}{key}")));
+                return Err(self.refuse(Refusal::DuplicateKey(key)));
             }
             let value = map.next_value_seed(self)?;
             match (key.as_str(), value) {
@@ -304,8 +324,7 @@ impl<'de> Visitor<'de> for ValueBuilder<'_> {
         // `<<`, and an earlier merged mapping over a later one.
         for value in merged {
             let Value::Mapping(more) = value else {
-                let what = "<< takes the fields of another mapping, and this is none";
-                return Err(A::Error::custom(format!("{BAD_MERGE_MESSAGE}{what}")));
+                return Err(self.refuse(Refusal::BadMerge));
             };
             for (key, value) in more {
                 fields.entry(key).or_insert(value);
