@@ -17,6 +17,7 @@
 //! | `QUORATE_E2E_ENGINE` | `etcd`: the clusters run the upstream etcd of the image `QUORATE_E2E_ETCD` |
 //! | `QUORATE_E2E_S3` | an image with versitygw as its entrypoint, for the tests of backups |
 //! | `QUORATE_E2E_AUDIT` | the API server's audit log of the operator's calls, at level Metadata |
+//! | `QUORATE_E2E_WRITES` | how many keys the writer puts in a second: 50. Fewer leave a busy machine more room |
 //! | `QUORATE_E2E_QUIET` | how many seconds ten clusters are watched doing nothing: 60 |
 //! | `QUORATE_E2E_CLUSTERS` | how many clusters there are while the idle operator is measured: 60 |
 //! | `QUORATE_E2E_CLIENTS` | how many clients put while the cost of a backup is measured: 100 |

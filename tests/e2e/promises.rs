@@ -7,7 +7,7 @@ use quorate::operator::pods::bundle_of;
 use serde::Deserialize;
 use serde_json::json;
 
-use super::bed::Bed;
+use super::bed::{Bed, variable};
 use super::wait::{seconds, until};
 
 const NAME: &str = "writer";
@@ -64,6 +64,7 @@ impl Writer {
                     "image": bed.writer,
                     "imagePullPolicy": "IfNotPresent",
                     "args": [format!("{cluster}-peers.{namespace}.svc"), "2379"],
+                    "env": [{"name": "WRITES_PER_SECOND", "value": variable("QUORATE_E2E_WRITES")}],
                     "volumeMounts": [{"name": "tls", "mountPath": "/tls"}],
                     "securityContext": {
                         "allowPrivilegeEscalation": false,

@@ -23,6 +23,7 @@ mod members;
 mod verify;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU32;
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -42,8 +43,8 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 use tonic::Status;
 use tonic::transport::Channel;
 
-/// Between two writes: 50 a second.
-const BEAT: Duration = Duration::from_millis(20);
+/// The default of the variable `WRITES_PER_SECOND`.
+const WRITES_PER_SECOND: NonZeroU32 = NonZeroU32::new(50).expect("it is not zero");
 /// After this long without an acknowledgement a write has failed.
 const GIVE_UP: Duration = Duration::from_secs(5);
 /// How long one endpoint may take: a frozen one never answers.
@@ -151,7 +152,8 @@ impl Writer {
         while self.endpoints.all().is_empty() {
             sleep(PAUSE).await;
         }
-        let mut beats = interval(BEAT);
+        let rate = std::env::var("WRITES_PER_SECOND").ok().and_then(|it| it.parse().ok());
+        let mut beats = interval(Duration::from_secs(1) / rate.unwrap_or(WRITES_PER_SECOND).get());
         // No burst of writes after a pause.
         beats.set_missed_tick_behavior(MissedTickBehavior::Delay);
         for number in 0.. {
@@ -239,7 +241,7 @@ impl Writer {
     async fn rest(&self) {
         self.is_paused.store(true, Ordering::SeqCst);
         // One more beat may have passed the gate.
-        sleep(BEAT * 3).await;
+        sleep(PAUSE * 3).await;
         while self.under_way.load(Ordering::SeqCst) > 0 {
             sleep(PAUSE).await;
         }
