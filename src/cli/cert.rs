@@ -2,23 +2,20 @@
 //! a cluster that has a CA of its own.
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use quorate_cluster::spec::{AuthSpec, ClusterSpec};
-use quorate_cluster::tls::{CA_FILE, TlsStatus};
-use quorate_io::tls::managed::{
-    Authority, BundleName, Bundles, CERTIFICATE_FILE, KEY_FILE, Purpose,
-};
+use quorate_cluster::tls::TlsStatus;
+use quorate_io::tls::managed::{Authority, BundleName, Bundles, Purpose};
 use quorate_reconcile::certificates::unix_time;
 
 use super::BadInput;
 use super::cluster_args::ClusterArg;
-use super::next_command::shell_quote;
 use crate::hosts::is_host_home;
 use crate::local::home::ClusterHome;
 use crate::local::last_spec;
-use crate::local::tls_files::write_bundle;
+use crate::local::tls_files::{etcdctl_variables, write_bundle};
 
 /// The longest common name in a certificate (RFC 5280, appendix A.1).
 const MAX_USER_BYTES: usize = 64;
@@ -126,14 +123,6 @@ impl CertificateArgs {
         println!("export {}", etcdctl_variables(&dir));
         Ok(ExitCode::SUCCESS)
     }
-}
-
-/// etcdctl's variables for the files that are in the directory of a bundle, quoted for a shell.
-pub(super) fn etcdctl_variables(dir: &Path) -> String {
-    let files = [("CACERT", CA_FILE), ("CERT", CERTIFICATE_FILE), ("KEY", KEY_FILE)];
-    let present = files.into_iter().filter(|(_, file)| dir.join(file).exists());
-    let assign = |(name, file)| format!("ETCDCTL_{name}={}", shell_quote(&dir.join(file)));
-    present.map(assign).collect::<Vec<_>>().join(" ")
 }
 
 /// The directory of the certificate that `quorate up` offers for etcdctl.

@@ -11,17 +11,18 @@ use std::path::Path;
 use crossterm::QueueableCommand;
 use crossterm::cursor::MoveToPreviousLine;
 use crossterm::terminal::{Clear, ClearType};
-use quorate_cluster::tls::{TlsMode, with_scheme};
+use quorate_cluster::tls::TlsMode;
 use quorate_cluster::{ExitKind, Health, NodeName, Observed, Wanted};
 use quorate_io::clock::Clock;
 use quorate_plan::Step;
-use quorate_plan::report::{ProblemView, Report, ServiceStatus};
+use quorate_plan::report::{ProblemView, Report, ServiceStatus, client_endpoints};
 use quorate_reconcile::{Outcome, Turn};
 
 use super::view::{self, MemberView};
 use super::{cert, next_command, print_finding};
 use crate::local::home::ClusterHome;
 use crate::local::run::Event;
+use crate::local::tls_files::etcdctl_variables;
 use crate::local::with_causes;
 
 /// Prints events, and draws the table of the members.
@@ -114,11 +115,7 @@ impl Screen {
 
     /// Uses a new desired state from now on. The user is told when the cluster has reached it.
     fn set_wanted(&mut self, wanted: &Wanted) {
-        let urls: Vec<_> = wanted.nodes.values().filter_map(|n| n.client_urls.first()).collect();
-        let has_tls =
-            wanted.options.tls.as_ref().is_some_and(|it| it.stage.client != TlsMode::Disabled);
-        self.endpoints =
-            urls.into_iter().map(|it| with_scheme(it, has_tls)).collect::<Vec<_>>().join(",");
+        self.endpoints = client_endpoints(wanted);
         self.is_ready_announced = false;
     }
 
@@ -131,7 +128,7 @@ impl Screen {
         if let Some(tls) = tls {
             self.tls_variables = match tls.stage.client {
                 TlsMode::Disabled => String::new(),
-                _ => format!(" {}", cert::etcdctl_variables(client_dir)),
+                _ => format!(" {}", etcdctl_variables(client_dir)),
             };
             self.show_state("TLS", cert::describe_tls(tls));
         }

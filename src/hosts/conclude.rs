@@ -230,6 +230,7 @@ impl<'a> Facts<'a> {
             etcd: page.etcd,
             on_trial: page.on_trial,
             engine_refusal: page.engine_refusal.clone(),
+            awaits_machine: false,
             peer_url: started.and_then(|it| it.peer_urls.first().cloned()).or_else(last_known_url),
             outdated: is_outdated && page.service.is_none_or(|it| it == ServiceState::Managed),
             ..bare_node(place, process, page.disk.clone())
@@ -264,5 +265,6 @@ fn bare_node(place: &Place, process: Process, disk: Disk) -> ObservedNode {
         outdated: false,
         on_trial: false,
         engine_refusal: None,
+        awaits_machine: false,
     }
 }

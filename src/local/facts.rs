@@ -5,9 +5,11 @@ use std::path::Path;
 
 use quorate_cluster::{Fault, Observed};
 use quorate_io::clock::Clock;
+use quorate_io::tls::managed::BundleName;
 use quorate_plan::report::{Facts, Home, Platform, Problem, ProblemKind, ProblemView, Reconciler};
 
 use super::home::{ClusterHome, ClusterHomeError, UpState};
+use super::tls_files::etcdctl_variables;
 
 /// A reconciler that has noted no turn for this long hangs, or fails in each.
 const STALL_MS: u64 = 75_000;
@@ -17,7 +19,12 @@ impl ClusterHome {
     pub(crate) fn paths(&self) -> Home {
         let text = |path: &Path| path.to_string_lossy().into_owned();
         let file = self.last_invocation().and_then(|it| it.file);
-        Home { dir: Some(text(self.dir())), file: file.as_deref().map(text), ..Home::default() }
+        Home {
+            dir: Some(text(self.dir())),
+            file: file.as_deref().map(text),
+            certificate_variables: etcdctl_variables(&self.bundle_dir(&BundleName::Root)),
+            ..Home::default()
+        }
     }
 
     /// All facts but the services and the state of the reconciler. `file_problem` says why the
@@ -54,6 +61,7 @@ impl ClusterHome {
         {
             facts.reconciler = Reconciler::Stalled { pid: up.process.pid };
         }
+        facts.hosts.has_quorum_elsewhere |= up.has_quorum && facts.reconciler == Reconciler::Runs;
         for (node, since) in &up.away_since {
             facts.away_since.entry(node.clone()).or_insert(*since);
         }

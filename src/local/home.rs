@@ -144,6 +144,9 @@ pub struct UpState {
     /// Whether it has waited so long for a quorum that it accepts a recovery.
     #[serde(default)]
     pub is_outage_lasting: bool,
+    /// Whether a quorum has answered in its last turn. Former releases did not write it.
+    #[serde(default)]
+    pub has_quorum: bool,
     /// Whether its last step needs a person.
     #[serde(default)]
     pub is_blocked: bool,

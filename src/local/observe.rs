@@ -277,6 +277,7 @@ impl LocalExecutor {
                 || local_node.tls().is_some_and(|it| it.needs_restart(&self.certificates.cas)),
             on_trial: local_node.on_trial,
             engine_refusal: None,
+            awaits_machine: false,
             unhealthy_since: since.unhealthy,
             process: local_node.reading.process,
             disk: local_node.disk,

@@ -17,12 +17,14 @@ use std::path::{Path, PathBuf};
 
 use quorate_cluster::Wanted;
 use quorate_cluster::spec::ClusterSpec;
-use quorate_cluster::tls::TlsStage;
+use quorate_cluster::tls::{CA_FILE, TlsStage};
 use quorate_io::tls::TlsFile;
 use quorate_io::tls::managed::{
-    AUTHORITY_FILE, Authority, Bundle, BundleName, Bundles, CertificateError, Issuer, Purpose,
+    AUTHORITY_FILE, Authority, Bundle, BundleName, Bundles, CERTIFICATE_FILE, CertificateError,
+    Issuer, KEY_FILE, Purpose,
 };
 use quorate_node::home::{create_dirs, replace_file, write_text};
+use quorate_plan::report::shell_word;
 
 use super::LocalError;
 use super::home::ClusterHome;
@@ -30,6 +32,16 @@ use super::home::ClusterHome;
 const ROTATION_FILE: &str = "rotate-ca";
 /// Has a directory for each adopted cluster, with a copy of what its members read.
 const ADOPTED_COPIES_DIR: &str = "/var/lib/quorate-etcd";
+
+/// etcdctl's variables for the files that are in the directory of a bundle, quoted for a shell.
+pub(crate) fn etcdctl_variables(dir: &Path) -> String {
+    let files = [("CACERT", CA_FILE), ("CERT", CERTIFICATE_FILE), ("KEY", KEY_FILE)];
+    let paths = files.into_iter().map(|(name, file)| (name, dir.join(file)));
+    let present = paths.filter(|(_, path)| path.exists());
+    let assignments = present
+        .map(|(name, path)| format!("ETCDCTL_{name}={}", shell_word(&path.to_string_lossy())));
+    assignments.collect::<Vec<_>>().join(" ")
+}
 
 impl ClusterHome {
     /// The directory of a bundle.

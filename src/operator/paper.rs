@@ -140,6 +140,7 @@ impl Paper {
             outdated: false,
             on_trial: false,
             engine_refusal: None,
+            awaits_machine: false,
         };
         self.seen.nodes.insert(name.clone(), observed);
         self.seen.first_seen.insert(member, ago(DAY_SECONDS));
@@ -185,6 +186,7 @@ impl Paper {
             "message": "1 node(s) were unschedulable",
         });
         self.set_pod_status(id, json!({"conditions": [condition]}));
+        self.node(id).awaits_machine = true;
     }
 
     fn set_pod_status(&mut self, id: u64, status: Value) {
@@ -208,9 +210,13 @@ impl Paper {
         self.stop_answering(id, Process::Stopped);
     }
 
+    pub(crate) fn delete_claim(&mut self, id: u64) {
+        self.raw.claims.remove(&format!("c-{id}-data"));
+    }
+
     pub(crate) fn delete_pod_and_claim(&mut self, id: u64) {
         self.delete_pod(id);
-        self.raw.claims.remove(&format!("c-{id}-data"));
+        self.delete_claim(id);
         self.node(id).disk = Disk::Empty;
     }
 

@@ -2,10 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use kube::ResourceExt;
-use kube::api::EvictParams;
+use k8s_openapi::api::core::v1::Namespace;
+use kube::api::{DeleteParams, EvictParams};
+use kube::{Api, ResourceExt};
 use serde_json::json;
 
+use super::operator;
 use super::scenario::{Scenario, scenario};
 use super::wait::{seconds, throughout, until};
 
@@ -75,6 +77,29 @@ async fn a_second_volume_deleted_soon_after_the_first_is_left_to_a_person() {
         is_told(it).await;
         it.is_same(&members[1]).await;
         it.writer().none_failed("two volumes deleted").await;
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn nobody_is_advised_to_recover_a_cluster_whose_namespace_is_deleted() {
+    scenario("namespace-deleted", async |it| {
+        it.apply(json!({"replicas": 3})).await;
+        it.settles(3, seconds(120)).await;
+        it.watch.is_ending(true);
+        let namespaces = Api::<Namespace>::all(it.bed.kube.clone());
+        namespaces.delete(&it.namespace, &DeleteParams::default()).await.expect("the namespace");
+        until("the namespace to go", seconds(180), async || {
+            let blocked = it.object().await.and_then(|it| it.status?.blocked);
+            assert!(blocked.is_none(), "{blocked:?}");
+            let left = namespaces.get_opt(&it.namespace).await.map_err(|it| it.to_string())?;
+            left.map_or(Ok(()), |it| Err(format!("{:?}", it.status)))
+        })
+        .await;
+        let log = operator::log(&it.bed).await;
+        let lines: Vec<_> = log.lines().filter(|line| line.contains(&it.namespace)).collect();
+        assert!(lines.iter().any(|line| line.contains("Founding")), "{log}");
+        assert!(!lines.iter().any(|line| line.contains("recover")), "{lines:#?}");
     })
     .await;
 }

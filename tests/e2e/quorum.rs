@@ -80,6 +80,7 @@ async fn expect_ten_requests_a_minute() {
         if requests.len() > 5 {
             window = (Audit::from_now().expect("an audit log"), Instant::now());
         } else if lasted >= seconds(30) {
+            println!("  {} requests in {lasted:.0?}", requests.len());
             return Ok(());
         }
         Err(format!("in {lasted:?}: {requests:#?}"))
@@ -112,6 +113,31 @@ async fn an_outage_of_cordoned_machines_names_that_cause() {
         it.settles(1, seconds(90)).await;
         it.writer().resume().await;
         it.writer().goes_on(20).await;
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_member_waits_for_its_cordoned_machine_in_one_pod_and_with_few_requests() {
+    sole_scenario("member-cordoned", async |it| {
+        it.make(json!({"replicas": 3, "remediation": {"unhealthySeconds": 10}})).await;
+        it.writer().pause().await;
+        let (member, pod) = (it.member("c-1").await, it.pod("c-1").await);
+        while_cordoned(it, &it.machine_of("c-1").await, async {
+            it.delete_pod(&pod).await;
+            let (waiting, _) = until("another pod of the same name", seconds(60), async || {
+                let mut pods = it.pods().await.into_iter();
+                let next = pods.find(|it| it.name_any() == pod.name_any() && it.uid() != pod.uid());
+                next.map(|it| it.uid()).ok_or_else(|| "none yet".to_owned())
+            })
+            .await;
+            expect_ten_requests_a_minute().await;
+            assert_eq!(it.pod("c-1").await.uid(), waiting);
+        })
+        .await;
+        it.settles(3, seconds(90)).await;
+        it.is_same(&member).await;
+        it.writer().resume().await;
     })
     .await;
 }

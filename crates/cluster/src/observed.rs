@@ -115,6 +115,8 @@ pub struct ObservedNode {
     /// changes, when a node that is still preparing makes progress, and when `quorate up` or the
     /// operator restarts.
     pub process_since: Timestamp,
+    /// Whether the node is preparing only because its pod has no machine, as during a drain.
+    pub awaits_machine: bool,
     /// What the node's data directory holds. For a stopped node this is read from the log, for a
     /// running one it is what the engine was started from.
     pub disk: Disk,

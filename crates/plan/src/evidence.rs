@@ -15,6 +15,9 @@ use super::view::{ClusterView, NodeData, stamped_member};
 const COMMON_CAUSE_WINDOW_MS: u64 = 10 * 60 * 1000;
 /// Ledger entries that are older than this do not count towards the limits on replacements.
 const LEDGER_WINDOW_MS: u64 = 24 * 60 * 60 * 1000;
+/// How long a pod may wait for a machine before it is made anew. The scheduler keeps trying, so a new
+/// pod helps only if an admission webhook would now give it other constraints.
+const MACHINE_WAIT_MS: u64 = 30 * 60 * 1000;
 
 /// All nodes for which there is evidence that their members have to be replaced, each with the
 /// evidence. Only tests call this; the rules use [`evidence`].
@@ -133,6 +136,11 @@ pub(super) fn counts_as_lost_at(
 /// How long a running voter may be silent before it counts as lost.
 pub(super) fn remediation_delay_ms(wanted: &Wanted) -> u64 {
     wanted.remediation.unhealthy_seconds.saturating_mul(1000)
+}
+
+/// How long a node may prepare without progress before it is started anew.
+pub(super) fn stuck_start_delay_ms(wanted: &Wanted, node: &ObservedNode) -> u64 {
+    remediation_delay_ms(wanted).max(if node.awaits_machine { MACHINE_WAIT_MS } else { 0 })
 }
 
 /// Whether this is evidence against a node's last change, and not against its data (safety 43).

@@ -395,7 +395,7 @@ impl Obstacle {
     fn remedies(&self) -> Vec<Remedy> {
         let recover = |text: &str| Remedy::run(text, Command::Recover);
         let etcdctl = |text: &str, arguments: &str| {
-            Remedy::run(text, Command::Exact(format!("etcdctl {arguments}")))
+            Remedy::run(text, Command::Etcdctl(format!("etcdctl {arguments}")))
         };
         match self {
             Obstacle::AddressTaken { .. } => vec![Remedy::edit_spec(

@@ -10,7 +10,7 @@ use quorate_cluster::{
     Role, Timestamp, Wanted, quorum,
 };
 
-use super::evidence::remediation_delay_ms;
+use super::evidence::{remediation_delay_ms, stuck_start_delay_ms};
 use super::obstacle::{Loss, Obstacle};
 use super::retry::{has_ended_with, is_retry_due, step_instead_of_start};
 use super::step::{StartNode, Step, StopReason, WaitReason};
@@ -81,7 +81,7 @@ fn stop_stuck_start(wanted: &Wanted, observed: &Observed) -> Option<Step> {
             && !n.data_gone;
         (n.process == Process::Preparing || hangs_with_change)
             && matches!(NodeData::of(observed, n), NodeData::Holds(_))
-            && observed.now.since(n.process_since) >= remediation_delay_ms(wanted)
+            && observed.now.since(n.process_since) >= stuck_start_delay_ms(wanted, n)
     })?;
     Some(Step::Stop { node: node.clone(), member: None, why: StopReason::Silent })
 }

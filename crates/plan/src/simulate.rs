@@ -335,6 +335,7 @@ impl SimulatedCluster<'_> {
                 outdated: false,
                 on_trial: false,
                 engine_refusal: None,
+                awaits_machine: false,
             },
         );
     }

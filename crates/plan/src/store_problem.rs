@@ -199,7 +199,7 @@ impl StoreProblem {
 
     /// What a person can do, in the order in which to try it.
     fn remedies(&self) -> Vec<Remedy> {
-        let etcdctl = |text: &str, line: &str| Remedy::run(text, Command::Exact(line.to_owned()));
+        let etcdctl = |text: &str, line: &str| Remedy::run(text, Command::Etcdctl(line.to_owned()));
         let disarm = |text| etcdctl(text, "etcdctl alarm disarm");
         let compare = |text| etcdctl(text, "etcdctl endpoint hashkv --cluster");
         match self {
@@ -249,7 +249,7 @@ impl Shortage {
         // The quota of an upstream etcd counts its whole file, which only a defragmentation shrinks.
         let disarm = |text: &str| {
             let line = "etcdctl defrag --cluster && etcdctl alarm disarm";
-            Remedy::run(text, Command::Exact(line.to_owned()))
+            Remedy::run(text, Command::Etcdctl(line.to_owned()))
         };
         // Whether a defragmentation is safe is known only once there is room.
         let end = Remedy::say(if is_manual {

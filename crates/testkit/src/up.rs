@@ -81,7 +81,7 @@ impl Up {
     /// The line that a person copies, once it is there.
     pub fn export_line(&self) -> Option<String> {
         let text = self.text();
-        text.lines().find(|line| line.contains("export ETCDCTL_ENDPOINTS=")).map(str::to_owned)
+        text.lines().find(|line| line.starts_with("export ETCDCTL_ENDPOINTS=")).map(str::to_owned)
     }
 
     /// Waits until it says that the cluster is ready.

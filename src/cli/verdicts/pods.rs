@@ -10,6 +10,7 @@ use serde_json::json;
 
 use super::{Row, of_pods, of_pods_then};
 use crate::operator::paper::{NOW, Paper, ago};
+use crate::operator::status::availability::Availability;
 use crate::operator::status::to_kubernetes_time;
 
 pub(super) const ROWS: &[Row] = &[
@@ -316,6 +317,48 @@ pub(super) const ROWS: &[Row] = &[
             page:       stopped, 0 listed",
         says: &[],
         never_says: &["quorate recover", "look at its pod"],
+    },
+    Row {
+        situation: "a claim was deleted while the cluster went into hibernation",
+        observe: || {
+            let mut paper = Paper::new(3);
+            (paper.cluster.object.spec.hibernated, paper.status().hibernated) = (Some(true), true);
+            (1..=2).for_each(|id| paper.delete_pod(id));
+            paper.delete_claim(3);
+            paper.lose_quorum(90);
+            of_pods(paper)
+        },
+        shows: "
+            first line: c does not serve (Hibernating): 0 of 3 voters are healthy. A member's claim was deleted.
+            exit code:  4
+            problems:   ClaimDeleted
+            conditions: !Ready (Hibernating), !Available (Hibernating), !Degraded (Hibernating)
+            events:     ClaimDeleted
+            metrics:    problem ClaimDeleted
+            page:       stopped, 1 listed",
+        says: &["its pod is not stopped", "set spec.hibernated to false"],
+        never_says: &["quorate recover"],
+    },
+    Row {
+        situation: "the cluster wakes up",
+        observe: || {
+            let mut paper = Paper::new(3);
+            let creating = json!({"waiting": {"reason": "ContainerCreating"}});
+            (1..=3).for_each(|id| paper.set_container(id, &creating));
+            paper.lose_quorum(5);
+            paper.memory.times.availability = Availability::Waking;
+            of_pods(paper)
+        },
+        shows: "
+            first line: c does not serve (Progressing): 0 of 3 voters are healthy
+            exit code:  4
+            problems:   NoQuorum
+            conditions: !Ready (UnderWay), !Available (NoQuorum), Degraded (NotHealthy)
+            events:     NoQuorum
+            metrics:    problem NoQuorum
+            page:       no-quorum, 1 listed",
+        says: &["warning:", "after the hibernation"],
+        never_says: &["critical", "kubectl get nodes"],
     },
     Row {
         situation: "relayed clients cannot verify the source's certificate",

@@ -90,14 +90,7 @@ pub(super) const ROWS: &[Row] = &[
     },
     Row {
         situation: "a certificate has expired",
-        observe: || {
-            let (mut paper, mut tls) = (Paper::new(3), TlsStatus::default());
-            paper.lose_quorum(10);
-            let answer = "certificate expired".to_owned();
-            paper.seen.members = ReadResult::Refused(CallRefusal { kind: RefusalKind::Tls, answer });
-            tls.add_fault(TlsFaultKind::Expired, Fault::new("a certificate has expired", "renew it"));
-            of_processes(&paper, &with_tls(tls))
-        },
+        observe: || with_expired_certificate(false),
         shows: "
             first line: c may serve, but its members refuse to be asked: certificate expired.
             exit code:  4
@@ -107,7 +100,50 @@ pub(super) const ROWS: &[Row] = &[
         says: &["renew it"],
         never_says: &["authentication", "auth disable"],
     },
+    Row {
+        situation: "the same, while `quorate up` still has its connections",
+        observe: || with_expired_certificate(true),
+        shows: "
+            first line: c serves according to `quorate up`, but needs a person. The certificates need you: a certificate has expired.
+            exit code:  3
+            problems:   Certificates, ReadRefused < Certificates
+            metrics:    blocked ReadRefused, problem Certificates, problem ReadRefused
+            page:       degraded, 2 listed",
+        says: &["renew it"],
+        never_says: &[],
+    },
+    Row {
+        situation: "a member runs on none of the nodes",
+        observe: || {
+            let mut paper = Paper::new(3);
+            paper.wanted.nodes.remove(&node(3));
+            paper.seen.nodes.remove(&node(3));
+            let certificate_variables = "ETCDCTL_CACERT=/ca.crt".to_owned();
+            let platform = Platform::Machine(Home { certificate_variables, ..home() });
+            of_processes(&paper, &Facts { platform, ..Facts::default() })
+        },
+        shows: "
+            first line: c serves, but needs a person: 2 of 3 voters healthy, quorum 2. A member runs on none of the nodes: member 3 (c-3) is in the list and runs on none of this cluster's nodes.
+            exit code:  3
+            problems:   ForeignMember
+            metrics:    blocked ForeignMember, problem ForeignMember
+            page:       degraded, 1 listed",
+        says: &["export ETCDCTL_ENDPOINTS=http://c-1:2379,http://c-2:2379 ETCDCTL_CACERT=/ca.crt \
+            && etcdctl member remove 3"],
+        never_says: &[],
+    },
 ];
+
+fn with_expired_certificate(has_quorum_elsewhere: bool) -> Outputs {
+    let (mut paper, mut tls) = (Paper::new(3), TlsStatus::default());
+    paper.lose_quorum(10);
+    let answer = "certificate expired".to_owned();
+    paper.seen.members = ReadResult::Refused(CallRefusal { kind: RefusalKind::Tls, answer });
+    tls.add_fault(TlsFaultKind::Expired, Fault::new("a certificate has expired", "renew it"));
+    let mut facts = with_tls(tls);
+    facts.hosts.has_quorum_elsewhere = has_quorum_elsewhere;
+    of_processes(&paper, &facts)
+}
 
 const SILENT_AGENT: &str = "
     first line: c serves, but needs a person: 3 of 3 voters healthy, quorum 2. An agent does not answer: c-2 at 192.0.2.2: connection refused.

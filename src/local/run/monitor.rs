@@ -99,6 +99,7 @@ impl Monitor {
             spec_problem: spec_problem.map(str::to_owned),
             unreported_exits: executor.unreported_exits(),
             is_outage_lasting: executor.is_outage_lasting(),
+            has_quorum: turn.is_some_and(|it| it.report.has_quorum == Some(true)),
             is_blocked: blocked_reason.is_some(),
             blocked_reason,
             obstacle: turn.and_then(|it| {

@@ -16,25 +16,46 @@ const FAILURES_BEFORE_REPORT: u32 = 5;
 /// The pause after an error that a retry does not solve.
 const REQUEUE_AFTER_PERMANENT_ERROR: Duration = Duration::from_secs(60);
 
+/// An answer may quote something new each time, such as a port or the ID of a request, and each new
+/// text is a write of the status and an Event. So the text follows the answers this often, and then
+/// only once in `TURNS_PER_NEW_TEXT`, which is about five minutes.
+const PROMPT_TEXT_CHANGES: u32 = 2;
+const TURNS_PER_NEW_TEXT: u32 = 30;
+
 /// What the last turn failed at, and how many turns in a row have failed at the same thing.
 #[derive(Default)]
 pub(super) struct Failures {
     last_error: String,
     count: u32,
+    /// The failure as it was last reported, and how often its text has changed.
+    reported: Option<(TurnFailure, u32)>,
 }
 
 impl Failures {
     /// The failure of a turn that is not counted yet, if the next turns are going to fail in the same
     /// way.
-    pub(super) fn lasting_failure(&self, error: &PodsError) -> Option<TurnFailure> {
-        if is_permanent(error) {
-            None
+    pub(super) fn lasting_failure(&mut self, error: &PodsError) -> Option<TurnFailure> {
+        let is_same_call = self.last_error == error.to_string();
+        let reported = self.reported.take().filter(|_| is_same_call);
+        let failure = if is_permanent(error) {
+            return None;
         } else if let Some(why) = error.rejection_message() {
-            Some(TurnFailure::Refused(format!("{error}: {why}")))
+            TurnFailure::Refused(format!("{error}: {why}"))
+        } else if self.count + 1 >= FAILURES_BEFORE_REPORT {
+            TurnFailure::Failing(error.with_cause())
         } else {
-            let is_lasting = self.count + 1 >= FAILURES_BEFORE_REPORT;
-            is_lasting.then(|| TurnFailure::Failing(error.with_cause()))
-        }
+            return None;
+        };
+        let is_text_due = self.count.is_multiple_of(TURNS_PER_NEW_TEXT);
+        let report = match reported {
+            None => (failure, 0),
+            Some((former, changes)) if former == failure => (former, changes),
+            Some((_, changes)) if changes < PROMPT_TEXT_CHANGES || is_text_due => {
+                (failure, changes.saturating_add(1))
+            }
+            Some(kept) => kept,
+        };
+        Some(self.reported.insert(report).0.clone())
     }
 
     /// Counts a failed turn, and returns the pause before the next one. A different error starts the
@@ -79,4 +100,31 @@ fn jitter() -> f64 {
     // Without random numbers there is only no spread.
     let _ = getrandom::fill(&mut byte);
     f64::from(byte[0]) / 255.0
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn answer(action: &'static str, code: u16, message: String) -> PodsError {
+        let status = kube::core::Status { code, message, ..Default::default() };
+        PodsError::api_error(action)(kube::Error::Api(Box::new(status)))
+    }
+
+    #[test]
+    fn an_answer_that_differs_each_time_is_reported_seldom_and_another_call_at_once() {
+        let (mut failures, mut last, mut reported_in) = (Failures::default(), None, Vec::new());
+        for turn in 0..70 {
+            let error = answer("create a pod", 500, format!("request {turn} has timed out"));
+            let failure = failures.lasting_failure(&error);
+            failures.count(&error);
+            if std::mem::replace(&mut last, failure) != last {
+                reported_in.push(turn);
+            }
+        }
+        assert_eq!(reported_in, [4, 5, 6, 30, 60]);
+        let refusal = answer("create a claim", 403, "exceeded quota".to_owned());
+        let expected = TurnFailure::Refused("cannot create a claim: exceeded quota".to_owned());
+        assert_eq!(failures.lasting_failure(&refusal), Some(expected));
+    }
 }

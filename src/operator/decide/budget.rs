@@ -104,6 +104,7 @@ mod tests {
             outdated: false,
             on_trial: false,
             engine_refusal: None,
+            awaits_machine: false,
         };
         Observed {
             now: NOW,

@@ -416,15 +416,16 @@ impl Executor for PodTurn<'_> {
         failure: Option<PodsError>,
     ) -> Result<(), PodsError> {
         let PodExecutor { cluster, memory, writer, .. } = &mut *self.pods;
-        if !is_short_wait(cluster, &mut memory.times, &turn.seen, &turn.step)
-            && self.input.writes_status(status_write)
-        {
+        let writes_status = !is_short_wait(cluster, &mut memory.times, &turn.seen, &turn.step)
+            && self.input.writes_status(status_write);
+        if writes_status {
             let plan = self.input.plan(&seen, &turn.report.step);
             record_intent(cluster, memory, writer, plan, |_| ()).await?;
         }
         match failure {
             // A failed turn is reported and followed by a backoff, which must not delay a repair.
             Some(error) if matches!(turn.step, Step::Done | Step::Blocked { .. }) => {
+                memory.problems.has_only_upkeep_failed = writes_status;
                 return Err(error);
             }
             Some(error) => tracing::warn!(%error, "the upkeep is done again in the next turn"),

@@ -222,6 +222,8 @@ fn build_observed_node(
             && should_restart_outdated_pod(cluster, memory, wanted, name, place, is_running, raw),
         on_trial: is_on_trial(place, raw),
         engine_refusal: None,
+        awaits_machine: process == Process::Preparing
+            && raw.pods.get(&place.pod).is_some_and(interpret::is_unschedulable),
         exit,
         process,
         health,

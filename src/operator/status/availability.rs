@@ -8,10 +8,12 @@ const QUORUM_SILENCE_MS: u64 = 5_000;
 
 /// The silence is counted from the first turn without an answer, because the turns of an idle
 /// cluster are further apart than its limit.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Availability {
     #[default]
     NeverAnswered,
+    /// No quorum has answered since the end of a hibernation.
+    Waking,
     Answering,
     SilentSince(Timestamp),
 }
@@ -27,7 +29,7 @@ impl Availability {
 
     pub(crate) fn is_available(self, now: Timestamp) -> bool {
         match self {
-            Availability::NeverAnswered => false,
+            Availability::NeverAnswered | Availability::Waking => false,
             Availability::Answering => true,
             Availability::SilentSince(since) => now.since(since) < QUORUM_SILENCE_MS,
         }

@@ -11,6 +11,7 @@ use quorate_plan::report::kubernetes::{
 use quorate_plan::report::{Facts, Platform, Resource, ServiceStatus, Shutdown};
 use quorate_reconcile::metrics::PlatformFacts;
 
+use super::availability::Availability;
 use super::problems::Problems;
 use super::{ClusterStatus, from_kubernetes_time};
 use crate::operator::cluster::Cluster;
@@ -41,6 +42,7 @@ pub(crate) fn facts(cluster: &Cluster, memory: &Memory, raw: &RawObservation) ->
         services: services(cluster, memory),
         is_paused: cluster.object.spec.is_paused(),
         shutdown,
+        is_waking: memory.times.availability == Availability::Waking,
         refused_specs: refusals.map(Fault::from).collect(),
         machines: of_pods(cluster, raw, |pod| pod.spec.as_ref()?.node_name.clone()),
         away_since: away_since(status, raw.steady_now),
@@ -57,6 +59,7 @@ pub(super) fn platform(cluster: &Cluster) -> Platform {
         namespace: cluster.names.namespace.clone(),
         name: cluster.names.cluster.clone(),
         pods: places.map(|(node, it)| (node.clone(), it.pod.clone())).collect(),
+        endpoints: None,
     })
 }
 

@@ -55,6 +55,7 @@ fn facts(object: &ClusterObject, checked: &CheckedStatus, sighting: &Sighting<'_
             namespace: metadata.namespace.clone().unwrap_or_default(),
             name: metadata.name.clone().unwrap_or_default(),
             pods: of_members(|it| it.pod.clone()),
+            endpoints: None,
         }),
         reconciler: match sighting.is_operator_ready {
             Some(false) => Reconciler::Absent,
@@ -172,5 +173,6 @@ fn observed_node(member: &MemberStatus, now: Timestamp) -> ObservedNode {
         outdated: false,
         on_trial: false,
         engine_refusal: None,
+        awaits_machine: false,
     }
 }

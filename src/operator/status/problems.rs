@@ -22,6 +22,8 @@ pub(crate) struct Problems {
     pub(crate) other_operator: Option<OtherOperator>,
     /// What the last turns have failed at.
     pub(crate) lasting_failure: Option<TurnFailure>,
+    /// Whether the last turn has failed only in its upkeep, and has written the status all the same.
+    pub(crate) has_only_upkeep_failed: bool,
     /// Set while the API server refuses the Service for clients as the spec describes it.
     pub(crate) refused_client_service: Option<SpecError>,
     /// The same for the network policy.

@@ -3,7 +3,7 @@
 use quorate_cluster::spec::{SpecError, quantity_bytes};
 use quorate_cluster::tls::TlsMode;
 use quorate_cluster::{Fault, Role, Timestamp};
-use quorate_plan::report::kubernetes::TurnFailure;
+use quorate_plan::report::kubernetes::{TurnFailure, hibernation_problems};
 use quorate_plan::report::{
     Facts, NodeHealth, Problem, ProblemKind, ProblemView, Report, ServiceStatus, Shutdown,
 };
@@ -43,7 +43,7 @@ pub(crate) fn build_status(
     match facts.shutdown {
         Some(Shutdown::Deletion) => return shut_down(cluster, status, Phase::Deleting, seen.now),
         Some(Shutdown::Hibernation) => {
-            return hibernated_status(cluster, raw.pods.is_empty(), seen.now);
+            return hibernated_status(cluster, &facts, raw.pods.is_empty(), seen.now);
         }
         None => {}
     }
@@ -220,6 +220,7 @@ fn smallest_volume(cluster: &Cluster, raw: &RawObservation) -> Option<VolumeStat
 /// left.
 pub(crate) fn hibernated_status(
     cluster: &Cluster,
+    facts: &Facts,
     is_complete: bool,
     now: Timestamp,
 ) -> ClusterStatus {
@@ -232,12 +233,12 @@ pub(crate) fn hibernated_status(
         // Its advice would be about a job that is not meant to run.
         backup.set_fault(None);
     }
-    shut_down(
-        cluster,
-        status,
-        if is_complete { Phase::Hibernated } else { Phase::Hibernating },
-        now,
-    )
+    let phase = if is_complete { Phase::Hibernated } else { Phase::Hibernating };
+    let problems = hibernation_problems(facts).into_iter().map(|it| it.render(&facts.platform));
+    ClusterStatus {
+        problems: bounded(problems.collect()),
+        ..shut_down(cluster, status, phase, now)
+    }
 }
 
 /// Members that are meant to be gone are no problem, and nobody is advised to bring them back.

@@ -13,6 +13,8 @@ use crate::operator::read::Reader;
 use crate::operator::read::checks::data_loss_risk;
 use crate::operator::read::raw_observation::RawObservation;
 use crate::operator::status::ClusterStatus;
+use crate::operator::status::availability::Availability;
+use crate::operator::status::facts::facts;
 use crate::operator::status::problems::Notice;
 use crate::operator::status::report::{hibernated_status, refused_status};
 
@@ -40,11 +42,14 @@ pub(crate) async fn hibernate(
         }
         HibernationStep::Record | HibernationStep::Wake => {
             let hibernated = *step == HibernationStep::Record;
+            if !hibernated {
+                memory.times.availability = Availability::Waking;
+            }
             let status = ClusterStatus { hibernated, ..cluster.status().clone() };
             writer.write_status(cluster, status).await?
         }
         HibernationStep::StopNodes(nodes) => {
-            stop_nodes(cluster, reader, writer, nodes, raw).await?
+            stop_nodes(cluster, memory, reader, writer, nodes, raw).await?
         }
     };
     Ok(refusal.unwrap_or(Outcome::Done))
@@ -52,6 +57,7 @@ pub(crate) async fn hibernate(
 
 async fn stop_nodes(
     cluster: &mut Cluster,
+    memory: &Memory,
     reader: &Reader,
     writer: &mut Writer,
     nodes: &[NodeName],
@@ -60,7 +66,7 @@ async fn stop_nodes(
     let status = match cluster.spec_error() {
         // The refused spec may be the one that was meant to wake the cluster up.
         Some(error) if raw.pods.is_empty() => refused_status(cluster, error, raw.now),
-        _ => hibernated_status(cluster, raw.pods.is_empty(), raw.now),
+        _ => hibernated_status(cluster, &facts(cluster, memory, raw), raw.pods.is_empty(), raw.now),
     };
     if let Some(refusal) = writer.write_status(cluster, status).await? {
         return Ok(Some(refusal));

@@ -26,8 +26,10 @@ pub struct Facts {
     pub is_paused: bool,
     /// Whether agents are to take over a running cluster, and have not begun.
     pub awaits_adoption: bool,
-    /// Set once the members are being stopped on purpose. The report then has no problems.
+    /// Set once the members are being stopped on purpose, so that their absence is no problem.
     pub shutdown: Option<Shutdown>,
+    /// Whether a hibernation has ended, and no quorum has answered since.
+    pub is_waking: bool,
     /// Why the present spec, or parts of it, are not followed.
     pub refused_specs: Vec<Fault>,
     /// The machine of each node, where that is known and the nodes are meant to be spread.

@@ -41,7 +41,8 @@ impl ClusterHealth {
             _ if facts.awaits_adoption => Self::Working,
             Some(_) if is_changing => Self::Working,
             Some(_) => Self::Healthy,
-            // A host that is locked out gives the same verdict as the others.
+            // A host that is locked out gives the same verdict as the others. So does a command
+            // whose certificate has expired, while the reconciler's connections live on.
             None if matches!(observed.members, ReadResult::Refused(_))
                 && facts.hosts.has_quorum_elsewhere =>
             {

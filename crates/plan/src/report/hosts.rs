@@ -23,7 +23,7 @@ const CLOCK_DIFFERENCES: [(u64, &str); 4] =
 pub struct HostFacts {
     /// The host of each node; empty on one machine.
     pub hosts: Vec<Host>,
-    /// Whether the agent of another host reaches a quorum.
+    /// Whether a reconciler other than the observer reaches a quorum.
     pub has_quorum_elsewhere: bool,
     /// What blocks the running `quorate up`. It has watched the cluster for longer than a command,
     /// which may see no more than a reason to wait.

@@ -5,7 +5,10 @@ use std::collections::BTreeMap;
 use quorate_cluster::{Fault, NodeName};
 
 use super::facts::Situation;
-use super::{Command, Platform, Problem, ProblemKind, Reconciler, Remedy, Resource, shell_word};
+use super::{
+    Command, Facts, Platform, Problem, ProblemKind, Reconciler, Remedy, Resource, Severity,
+    shell_word,
+};
 use crate::obstacle::comma_separated;
 
 /// What is known only of pods.
@@ -148,6 +151,24 @@ pub(super) fn add_problems(
     problems.extend(known.crashes.iter().map(|(node, why)| crash(node, why, observed)));
     problems.extend(known.only_member.map(only_member));
     problems.extend(known.watch_failure.as_ref().map(watch_failure));
+}
+
+/// The problems of a cluster whose members are meant to be stopped, and to keep their volumes.
+pub fn hibernation_problems(facts: &Facts) -> Vec<Problem> {
+    let problems = facts.kubernetes.deleted_claims.iter().map(|(node, claim)| {
+        let effect = if facts.machines.contains_key(node) {
+            "so its pod is not stopped, because the data would go with it"
+        } else {
+            "so the cluster will wake up without that member's data"
+        };
+        let cause = format!("the claim {claim} of {node} was deleted, {effect}");
+        let fix = "set spec.hibernated to false until the member has a new volume";
+        Problem::new(ProblemKind::ClaimDeleted, cause)
+            .on(node)
+            .with_severity(Severity::Error)
+            .remedy(Remedy::edit_spec(fix))
+    });
+    problems.collect()
 }
 
 /// Only a reader of the status can find this. It is the cause of an outage that the reader infers.

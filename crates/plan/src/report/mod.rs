@@ -22,7 +22,7 @@ use std::collections::BTreeMap;
 pub use facts::{Facts, Reconciler, ServiceStatus, Shutdown};
 pub use health::{ClusterHealth, NodeHealth};
 pub use kind::ProblemKind;
-pub use platform::{Command, Home, Platform, Resource, shell_word};
+pub use platform::{Command, Home, Platform, Resource, client_endpoints, shell_word};
 pub use problem::{Problem, ProblemView, Severity};
 use quorate_cluster::auth::AuthPhase;
 use quorate_cluster::moves::{MovePhase, MoveStatus};
@@ -81,13 +81,18 @@ impl Report {
             Some(_) => StoreProblem::find(wanted, observed),
             None => facts.last_store_problem.clone(),
         };
-        let mut problems = Vec::new();
-        if facts.shutdown.is_none() {
-            problems = rules::common_problems(situation, store_problem.as_ref());
-            hosts::add_problems(situation, &mut problems);
-            kubernetes::add_problems(situation, &mut problems);
-            rules::link_consequences(situation, &mut problems);
-        }
+        let problems = match facts.shutdown {
+            Some(Shutdown::Deletion) => Vec::new(),
+            Some(Shutdown::Hibernation) => kubernetes::hibernation_problems(facts),
+            None => {
+                let mut problems = rules::common_problems(situation, store_problem.as_ref());
+                hosts::add_problems(situation, &mut problems);
+                kubernetes::add_problems(situation, &mut problems);
+                rules::link_consequences(situation, &mut problems);
+                problems
+            }
+        };
+        let platform = facts.platform.clone().with_endpoints(wanted);
         let problems = problem::in_order(problems);
         let health = ClusterHealth::of(situation, &problems);
         let counts = member_counts(wanted, observed);
@@ -102,8 +107,8 @@ impl Report {
             .iter()
             .map(|(node, it)| (node.clone(), (it.bytes_in_use, quota_bytes(wanted, observed, it))));
         Report {
-            sentence: sentence::first_line(situation, health, &counts, &problems),
-            platform: facts.platform.clone(),
+            sentence: sentence::first_line(situation, health, &counts, &problems, &platform),
+            platform,
             away_since: situation.away_since(),
             nodes: nodes.collect(),
             services: facts.services.clone(),

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use quorate_cluster::NodeName;
+use quorate_cluster::tls::{TlsMode, with_scheme};
+use quorate_cluster::{NodeName, Wanted};
 
 /// Where a cluster runs, with all that its commands have to name.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,6 +23,28 @@ impl Default for Platform {
     }
 }
 
+impl Platform {
+    /// The same with the members' client URLs, for the commands of etcdctl.
+    pub(super) fn with_endpoints(mut self, wanted: &Wanted) -> Platform {
+        let endpoints = Some(client_endpoints(wanted));
+        match &mut self {
+            Platform::Machine(home) | Platform::Hosts(home) => {
+                home.endpoints = home.dir.as_ref().and(endpoints);
+            }
+            Platform::Kubernetes(resource) => resource.endpoints = endpoints,
+        }
+        self
+    }
+}
+
+/// A client URL of each node, separated by commas, as etcdctl takes them.
+pub fn client_endpoints(wanted: &Wanted) -> String {
+    let has_tls =
+        wanted.options.tls.as_ref().is_some_and(|it| it.stage.client != TlsMode::Disabled);
+    let urls = wanted.nodes.values().filter_map(|it| it.client_urls.first());
+    urls.map(|it| with_scheme(it, has_tls)).collect::<Vec<_>>().join(",")
+}
+
 /// The files of a cluster of processes. A command that needs a missing path is left out.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Home {
@@ -33,6 +56,10 @@ pub struct Home {
     pub up_command: Option<String>,
     /// The addresses of the nodes that run on other hosts.
     pub other_hosts: BTreeMap<NodeName, String>,
+    /// The members' client URLs, which a report fills in.
+    pub endpoints: Option<String>,
+    /// etcdctl's variables for root's certificate, quoted for a shell; empty without TLS.
+    pub certificate_variables: String,
 }
 
 /// An `EtcdCluster` and its pods.
@@ -44,6 +71,8 @@ pub struct Resource {
     pub name: String,
     /// The pod of each node that has one.
     pub pods: BTreeMap<NodeName, String>,
+    /// The members' client URLs, which a report fills in.
+    pub endpoints: Option<String>,
 }
 
 /// Something to run, whatever the platform.
@@ -85,6 +114,8 @@ pub enum Command {
     Reconciler,
     /// Show the end of the reconciler's log.
     ReconcilerLog,
+    /// A line that calls etcdctl, and lacks the variables that lead it to the members.
+    Etcdctl(String),
     /// A whole command, for the rules of a single platform. See [`shell_word`].
     Exact(String),
 }
@@ -150,11 +181,15 @@ impl Command {
             Command::Reconciler => home.up_command.clone()?,
             Command::ReconcilerLog if has_agents => format!("journalctl -u quorate -n {LOG_LINES}"),
             Command::ReconcilerLog | Command::DeletePods(_) => return None,
+            Command::Etcdctl(line) => {
+                with_variables(home.endpoints.as_deref(), &home.certificate_variables, line)
+            }
             Command::Exact(command) => command.clone(),
         })
     }
 
-    fn for_pods(&self, Resource { namespace, name, pods }: &Resource) -> Option<String> {
+    fn for_pods(&self, resource: &Resource) -> Option<String> {
+        let Resource { namespace, name, pods, endpoints } = resource;
         let cluster = format!("{name} -n {namespace}");
         let of_cluster = format!("-n {namespace} -l quorate.dev/cluster={name}");
         let log = |node: &NodeName, option: &str| {
@@ -195,9 +230,17 @@ impl Command {
                 format!("kubectl get deployments,pods -A -l {OPERATOR_SELECTOR}")
             }
             Command::JoinRecovered(_) | Command::Processes => return None,
+            Command::Etcdctl(line) => with_variables(endpoints.as_deref(), "", line),
             Command::Exact(command) => command.clone(),
         })
     }
+}
+
+/// The variables are exported, because a line may call etcdctl more than once.
+fn with_variables(endpoints: Option<&str>, certificates: &str, line: &str) -> String {
+    let Some(endpoints) = endpoints else { return line.to_owned() };
+    let variables = format!("ETCDCTL_ENDPOINTS={} {certificates}", shell_word(endpoints));
+    format!("export {} && {line}", variables.trim_end())
 }
 
 /// The extended regular expression that matches just this text.

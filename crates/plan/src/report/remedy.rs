@@ -94,6 +94,10 @@ impl Remedy {
         let is_on_pods = matches!(platform, Platform::Kubernetes(_));
         match self {
             Remedy::Say(text) => vec![view(text.clone(), None)],
+            // A forwarded port reaches one member only, and Quorate's image has no etcdctl.
+            Remedy::Run(text, command @ Command::Etcdctl(_)) if is_on_pods => {
+                vec![view(format!("{text}, in a pod that has etcdctl"), Some(command.clone()))]
+            }
             Remedy::Run(text, command) => vec![view(text.clone(), Some(command.clone()))],
             Remedy::EndHungMembers(nodes) if is_on_pods => {
                 let names = comma_separated(nodes);

@@ -64,7 +64,7 @@ pub(super) fn link_consequences(situation: Situation<'_>, problems: &mut [Proble
     for problem in problems {
         problem.caused_by = problem.caused_by.or(match problem.kind {
             Kind::ReadRefused if is_tls_refused => certificates,
-            Kind::QuorumLost => expired,
+            Kind::QuorumLost | Kind::CertificatesUnusable => expired,
             Kind::NoQuorum => obstacle.or(expired),
             Kind::BackupRequired => backups,
             Kind::BackupFailing => no_job.or(outage).or(expired),
@@ -94,7 +94,7 @@ fn obstacle(Situation { wanted, observed, step, facts }: Situation<'_>) -> Vec<P
 
 /// No quorum answers or commits, and the planner has not given up on it.
 fn outage(situation: Situation<'_>) -> Vec<Problem> {
-    let Situation { observed, step, .. } = situation;
+    let Situation { observed, step, facts, .. } = situation;
     if matches!(step, Step::Blocked { why } if why.kind().is_outage()) {
         return Vec::new();
     }
@@ -104,6 +104,11 @@ fn outage(situation: Situation<'_>) -> Vec<Problem> {
             let cause = format!("no write is committed, because {stall}");
             let fix = "repair their storage, and they go on by themselves";
             Problem::new(ProblemKind::MembersStalled, cause).remedy(Remedy::say(fix))
+        }
+        ReadResult::Unknown(_) if facts.is_waking && !observed.is_outage_lasting => {
+            Problem::new(ProblemKind::NoQuorum, "the members are starting after the hibernation")
+                .with_severity(Severity::Warning)
+                .remedy(Remedy::say("the quorum returns once most of them run"))
         }
         ReadResult::Unknown(why) if situation.is_founded() && !situation.is_stopped() => {
             if let Some(node) = slow_starter(observed) {

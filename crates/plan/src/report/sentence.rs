@@ -4,7 +4,7 @@ use quorate_cluster::moves::{MovePhase, MoveStatus};
 use quorate_cluster::{Observed, ReadResult};
 
 use super::facts::Situation;
-use super::{ClusterHealth, Problem, ProblemKind, Severity, Shutdown};
+use super::{ClusterHealth, Platform, Problem, ProblemKind, Severity, Shutdown};
 use crate::MemberCounts;
 use crate::obstacle::comma_separated;
 use crate::outage::slow_starter;
@@ -19,6 +19,7 @@ pub(super) fn first_line(
     health: ClusterHealth,
     counts: &MemberCounts,
     problems: &[Problem],
+    platform: &Platform,
 ) -> String {
     let Situation { wanted, observed, facts, .. } = situation;
     let name = &wanted.name;
@@ -37,7 +38,7 @@ pub(super) fn first_line(
     if let Some(alarm) =
         problems.iter().find(is_alarm).filter(|_| observed.members.known().is_some())
     {
-        return format!("{name} refuses writes: {}", alarm.render(&facts.platform));
+        return format!("{name} refuses writes: {}", alarm.render(platform));
     }
     let mut line = describe_health(situation, health, counts);
     let moves = MoveStatus::of(observed);
@@ -86,7 +87,7 @@ pub(super) fn describe_stall(observed: &Observed) -> Option<String> {
 
 /// The health of the cluster as one sentence, with the number of healthy voters.
 fn describe_health(
-    Situation { wanted, observed, .. }: Situation<'_>,
+    Situation { wanted, observed, facts, .. }: Situation<'_>,
     health: ClusterHealth,
     counts: &MemberCounts,
 ) -> String {
@@ -113,7 +114,9 @@ fn describe_health(
         }
         ClusterHealth::Working => format!("{name} serves and is being changed: {voters}."),
         ClusterHealth::Degraded if observed.members.known().is_none() => {
-            format!("{name} serves according to the other hosts, but needs a person.")
+            let has_agents = matches!(facts.platform, Platform::Hosts(_));
+            let who = if has_agents { "its agents" } else { "`quorate up`" };
+            format!("{name} serves according to {who}, but needs a person.")
         }
         ClusterHealth::Degraded => format!("{name} serves, but needs a person: {voters}."),
         ClusterHealth::NoQuorum

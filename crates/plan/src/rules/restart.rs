@@ -3,7 +3,9 @@
 use quorate_cluster::{Process, Role};
 
 use crate::RuleOutcome;
-use crate::evidence::{blames_change, node_evidence, remediation_delay_ms};
+use crate::evidence::{
+    blames_change, evidence, node_evidence, remediation_delay_ms, stuck_start_delay_ms,
+};
 use crate::peer_url::correct_listed_peer_url;
 use crate::retry::{is_retry_due, step_instead_of_start};
 use crate::step::{StartNode, Step, StopReason};
@@ -55,9 +57,15 @@ pub(crate) fn start_stopped_members(view: &ClusterView<'_>) -> RuleOutcome {
 /// remediation delay without progress. Reading a large amount of data is progress. Its engine does
 /// not run yet, so no vote is lost. [`start_stopped_members`] then starts it again.
 pub(crate) fn stop_stuck_start(view: &ClusterView<'_>) -> RuleOutcome {
-    let stuck = view.members_with_nodes().find(|(m, _, node)| {
+    let stuck = view.members_with_nodes().find(|(m, name, node)| {
+        // A member that is to go does not wait for its machine.
+        let delay_ms = if view.is_wanted(name) && evidence(view, m).is_none() {
+            stuck_start_delay_ms(view.wanted, node)
+        } else {
+            remediation_delay_ms(view.wanted)
+        };
         node.process == Process::Preparing
-            && view.has_elapsed(node.process_since, remediation_delay_ms(view.wanted))
+            && view.has_elapsed(node.process_since, delay_ms)
             && view.can_stop(m)
     });
     stuck.map_or(RuleOutcome::Pass, |(_, name, _)| {

@@ -74,6 +74,18 @@ fn safety_03_a_start_that_hangs_is_ended_and_an_engine_is_not() {
 }
 
 #[test]
+fn a_pod_without_a_machine_is_made_anew_only_after_half_an_hour() {
+    for mut paper in [running(3, ago(600)), Paper::well(3)] {
+        let node = paper.node(2);
+        (node.process, node.health) = (Process::Preparing, Health::NotAsked);
+        (node.awaits_machine, node.process_since) = (true, ago(1799));
+        assert!(paper.step().is_passive(), "{}", paper.says());
+        paper.node(2).process_since = ago(1800);
+        assert_eq!(paper.says(), "stop n2 (silent, by force)");
+    }
+}
+
+#[test]
 fn safety_20_a_majority_that_moved_in_the_spec_is_not_started_there() {
     let mut paper = out(3);
     paper.moves(1, "http://m1:2380");

@@ -72,6 +72,7 @@ pub(crate) fn empty_node() -> ObservedNode {
         outdated: false,
         on_trial: false,
         engine_refusal: None,
+        awaits_machine: false,
     }
 }
 

@@ -14,7 +14,8 @@ type Story = fn(&mut Paper);
 
 fn on_pods() -> Facts {
     let pods = (1..=5).map(|i| (name(i), format!("n{i}-x"))).collect();
-    let resource = Resource { namespace: "db".to_owned(), name: "paper".to_owned(), pods };
+    let resource =
+        Resource { namespace: "db".to_owned(), name: "paper".to_owned(), pods, endpoints: None };
     Facts { platform: Platform::Kubernetes(resource), ..Facts::default() }
 }
 

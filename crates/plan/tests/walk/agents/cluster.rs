@@ -226,6 +226,7 @@ impl Cluster {
             promised: None,
             on_trial: false,
             engine_refusal: None,
+            awaits_machine: false,
             health,
             unhealthy_since: (!answers || !has_leader).then_some(NOW),
             exit: None,
