@@ -98,7 +98,7 @@ async fn nobody_is_advised_to_recover_a_cluster_whose_namespace_is_deleted() {
         .await;
         let log = operator::log(&it.bed).await;
         let lines: Vec<_> = log.lines().filter(|line| line.contains(&it.namespace)).collect();
-        assert!(lines.iter().any(|line| line.contains("Founding")), "{log}");
+        assert!(lines.iter().any(|line| line.contains("the cluster is healthy")), "{log}");
         assert!(!lines.iter().any(|line| line.contains("recover")), "{lines:#?}");
     })
     .await;
