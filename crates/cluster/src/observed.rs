@@ -108,6 +108,7 @@ pub const LASTING_OUTAGE_SECONDS: u64 = 60;
 
 /// The state of one node when it was last observed.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[allow(clippy::struct_excessive_bools, reason = "facts that do not depend on each other")]
 pub struct ObservedNode {
     /// Whether the node's process runs.
     pub process: Process,

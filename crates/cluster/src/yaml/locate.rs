@@ -208,7 +208,7 @@ impl<'de> DeserializeSeed<'de> for Stop<'_> {
     }
 }
 
-impl<'de> Visitor<'de> for Stop<'_> {
+impl Visitor<'_> for Stop<'_> {
     type Value = ();
 
     /// Every method that is left out fails with an error that quotes this one.
