@@ -16,10 +16,10 @@ const FAILURES_BEFORE_REPORT: u32 = 5;
 /// The pause after an error that a retry does not solve.
 const REQUEUE_AFTER_PERMANENT_ERROR: Duration = Duration::from_secs(60);
 
-/// An answer may quote something new each time, such as a port or the ID of a request, and each new
-/// text is a write of the status and an Event. So the text follows the answers this often, and then
-/// only once in `TURNS_PER_NEW_TEXT`, which is about five minutes.
+/// How many changes of an error's text are reported at once. The API server may quote something new
+/// each time, such as the ID of a request, and each new text costs a status write and an Event.
 const PROMPT_TEXT_CHANGES: u32 = 2;
+/// After those, a new text is reported once in this many failed turns, which take about five minutes.
 const TURNS_PER_NEW_TEXT: u32 = 30;
 
 /// What the last turn failed at, and how many turns in a row have failed at the same thing.

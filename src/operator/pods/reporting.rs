@@ -32,12 +32,12 @@ impl PodExecutor {
     ///
     /// [`PodsError::Api`].
     pub async fn report_failure(&mut self, failure: Option<TurnFailure>) -> Result<(), PodsError> {
-        let is_left_to_turns = std::mem::take(&mut self.memory.problems.has_only_upkeep_failed);
+        let is_status_written = std::mem::take(&mut self.memory.problems.has_only_upkeep_failed);
         let known = &mut self.memory.problems.lasting_failure;
         let is_repeated = *known == failure;
         *known = failure;
-        // A turn that observes the cluster reports the failure itself, and knows whether it is ready.
-        let Some(failure) = known.as_ref().filter(|_| !is_left_to_turns) else { return Ok(()) };
+        // If turns still write the status, the next one adds the failure, and `Ready` stays as observed.
+        let Some(failure) = known.as_ref().filter(|_| !is_status_written) else { return Ok(()) };
         // The write of an earlier report may have failed too.
         let kind = Some(failure.problem().kind);
         if is_repeated && self.cluster.status().problems.iter().any(|it| it.kind() == kind) {

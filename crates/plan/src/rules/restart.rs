@@ -58,7 +58,7 @@ pub(crate) fn start_stopped_members(view: &ClusterView<'_>) -> RuleOutcome {
 /// not run yet, so no vote is lost. [`start_stopped_members`] then starts it again.
 pub(crate) fn stop_stuck_start(view: &ClusterView<'_>) -> RuleOutcome {
     let stuck = view.members_with_nodes().find(|(m, name, node)| {
-        // A member that is to go does not wait for its machine.
+        // A member that is to be removed or replaced does not wait for its machine.
         let delay_ms = if view.is_wanted(name) && evidence(view, m).is_none() {
             stuck_start_delay_ms(view.wanted, node)
         } else {
