@@ -164,6 +164,14 @@ impl Scenario {
             files.push(("writer.log", writer.log().await));
         }
         for (file, text) in files {
+            // The folder of a run in CI is gone by the time somebody looks.
+            if matches!(file, "story.txt" | "events.txt" | "operator.log") {
+                let lines: Vec<_> = text.lines().collect();
+                println!("the end of {file}:");
+                for line in &lines[lines.len().saturating_sub(8)..] {
+                    println!("  {line:.300}");
+                }
+            }
             fs::write(folder.join(file), text).expect("what was seen can be written down");
         }
         println!("what was seen is in {}", folder.display());
