@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use kube::ResourceExt;
 use kube::runtime::controller::Action;
+use kube::runtime::reflector::ObjectRef;
 use quorate_io::clock::Clock;
 use quorate_plan::Step;
 use quorate_reconcile::Turn;
@@ -17,7 +18,7 @@ use super::state_page_watcher::StatePageWatcher;
 use super::{Context, cluster_key};
 use crate::operator::error::PodsError;
 use crate::operator::pods::PodExecutor;
-use crate::operator::read::object_watches::WatchReport;
+use crate::operator::read::object_watches::{Wakeup, WatchReport};
 use crate::operator::read::state_pages::StatePages;
 use crate::operator::resource::ClusterObject;
 
@@ -58,7 +59,8 @@ impl ClusterState {
         context: &Context,
     ) -> Result<Action, PodsError> {
         let (key, begun) = (cluster_key(watched), Clock.monotonic());
-        let (mut last_read, watcher) = (self.last_read.take(), self.state_page_watcher.take());
+        let mut last_read = self.last_read.take();
+        let watcher = self.state_page_watcher.take().and_then(StatePageWatcher::if_unchanged);
         if self.executor.take_if(|it| it.object().metadata.uid != watched.metadata.uid).is_some() {
             last_read = None;
         }
@@ -84,7 +86,7 @@ impl ClusterState {
         };
         self.watched_version = version;
         let last_read = last_read.map(|it| (it, executor.watch_report(it.at).max(of_resource)));
-        let pages = watcher.as_ref().and_then(StatePageWatcher::unchanged_pages);
+        let pages = watcher.as_ref().map(StatePageWatcher::pages);
         let result = Box::pin(check_or_read(executor, last_read, pages)).await;
         context.metrics.count_turn(&key, Clock.monotonic().since(begun), result.is_err());
         if let Err(PodsError::Spec(_)) = &result {
@@ -115,8 +117,10 @@ impl ClusterState {
         let state_pages = state_pages.filter(|_| last_read.is_some());
         let node_count = object.status.as_ref().map_or(0, |it| it.places.len());
         let is_watched = state_pages.as_ref().is_some_and(|it| it.cover_all_nodes(node_count));
-        self.state_page_watcher = state_pages
-            .map(|it| StatePageWatcher::continue_or_start(watcher, it, object, &context.watches));
+        let (watches, cluster) = (Arc::clone(&context.watches), ObjectRef::from(object));
+        let wake = move || watches.wake(Wakeup::Cluster(Box::new(cluster)));
+        self.state_page_watcher =
+            state_pages.map(|it| StatePageWatcher::continue_or_start(watcher, it, wake));
         self.last_read = last_read;
         context.metrics.update_cluster(&key, &turn, &executor.facts_for_metrics());
         context.events.report_turn(object, &turn).await;

@@ -61,6 +61,16 @@ impl StatePages {
     }
 }
 
+#[cfg(test)]
+impl StatePages {
+    /// One page without an `ETag`, for which a wait ends without a call.
+    pub(crate) fn that_change_at_once() -> StatePages {
+        let report = serde_json::from_str(r#"{"phase": "running"}"#).unwrap();
+        let page = StatePage { url: String::new(), report, etag: None };
+        StatePages(Box::new([(NodeName("c-0".into()), page)]))
+    }
+}
+
 /// Reads the state page of one node; `None` if it does not answer.
 pub(crate) async fn read_report(address: &str) -> Option<NodeReport> {
     Some(read_page(state_page_url(address)).await?.report)
