@@ -1,7 +1,7 @@
 # The Quorate operator in one file: kubectl apply -f deploy/operator.yaml
 # Generated from charts/quorate by scripts/generate-deploy.sh; do not edit.
-# inputs: sha256 0f72d7d3df190f9cb7da1f7f08cb239f68f1c3ac9302b058bd5a74c40ac7f305
-# content: sha256 7d26400e681f8baeaf68bb29cb10cefb73a29e12a997e4f9fc5c9bd1aa444d36
+# inputs: sha256 f83e1a02f0170731661b21b5b2294d0802dec696d01f08dd01f71283a87f5b7c
+# content: sha256 e11e11e577870b74fdc060001df1b809ab58c95387dd036060c67f2174097a4f
 apiVersion: v1
 kind: Namespace
 metadata:
@@ -688,6 +688,13 @@ spec:
               maintenance:
                 description: Defragmentation, the handling of the alarm NOSPACE, and the search for corrupt members.
                 properties:
+                  compactWhenFull:
+                    description: 'Whether history is compacted when it is about to fill the quota. Auto does so only if kube-apiserver compacts this cluster. Nothing is compacted in this way while `options.settings` has an `auto-compaction-retention`. Default: Auto.'
+                    enum:
+                    - Auto
+                    - Always
+                    - Never
+                    type: string
                   defragmentation:
                     description: When upstream etcds are defragmented. The embedded engine frees space by itself.
                     properties:

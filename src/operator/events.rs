@@ -6,7 +6,7 @@ use std::collections::HashMap;
 use kube::runtime::events::{Event, EventType, Recorder, Reporter};
 use kube::{Resource, ResourceExt};
 use parking_lot::Mutex;
-use quorate_plan::Step;
+use quorate_plan::{Step, Upkeep};
 use quorate_reconcile::{Outcome, Turn, step_kind};
 
 use super::controller::cluster_key;
@@ -167,6 +167,9 @@ fn event_type_and_reason(turn: &Turn) -> Option<(EventType, &'static str)> {
         Step::Promote { .. } => (Normal, "Promoting"),
         Step::UpdatePeerUrls { .. } => (Normal, "MovingMember"),
         Step::ForgetNode { .. } => (Normal, "ForgettingNode"),
+        Step::Upkeep(upkeep @ Upkeep::Compact(it)) if it.passes_backups => {
+            (Warning, upkeep.operation())
+        }
         Step::Upkeep(upkeep) => (Normal, upkeep.operation()),
         Step::Done => (Normal, "Ready"),
         Step::Wait { .. } | Step::Blocked { .. } => return None,

@@ -98,6 +98,30 @@ async fn a_quota_that_is_full_of_history_needs_no_person() {
 }
 
 #[tokio::test]
+async fn history_that_has_filled_the_quota_is_compacted_on_request() {
+    scenario("compaction", async |it| {
+        it.make(json!({"replicas": 3, "options": {"quotaBackendBytes": 16 << 20}})).await;
+        it.writer().pause().await;
+        let put = async || it.writer().try_once("put", 1 << 19).await;
+        let is_refused = async || match put().await {
+            Err(why) if why.contains("space exceeded") => Ok(()),
+            other => Err(format!("{other:?}")),
+        };
+        until("the space to be used up", seconds(60), &is_refused).await;
+        // No kube-apiserver has written its key, so the default keeps the history.
+        throughout("the alarm to stay", seconds(12), &is_refused).await;
+        let begun = it.patch(json!({"maintenance": {"compactWhenFull": "Always"}})).await;
+        until("room for a put", seconds(90), &put).await;
+        it.reached("writes after a full quota", begun, seconds(30));
+        it.expect_event("Compacting", "of the quota is in use").await;
+        it.settles(3, seconds(60)).await;
+        it.writer().resume().await;
+        it.writer().goes_on(50).await;
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn no_client_is_sent_to_a_learner_nor_to_nobody() {
     scenario("learners", async |it| {
         it.make(json!({"replicas": 1})).await;

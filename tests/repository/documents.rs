@@ -250,7 +250,8 @@ fn the_page_of_the_cluster_file_agrees_with_the_reference_of_its_fields() {
     for row in reference.lines().filter(|line| line.starts_with("| `spec.")) {
         let field = row.split('`').nth(1).expect("a field in backticks");
         let limits = row.rsplit_once(" *(").map_or("", |(_, it)| it.trim_end_matches(")* |"));
-        fields.insert(field, limits.split("; matches").next().unwrap_or_default());
+        fields
+            .insert(field, limits.split("; matches").next().unwrap_or_default().trim_matches('`'));
     }
     let section = |field: &str| field.split(['.', '[']).nth(1).unwrap_or_default().to_owned();
     let mut told = BTreeSet::new();

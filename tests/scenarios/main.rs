@@ -11,6 +11,7 @@
 mod alarms;
 mod auth;
 mod backups;
+mod compaction;
 mod crashes;
 mod disks;
 mod folders;
@@ -25,6 +26,7 @@ mod reconciler;
 mod refusals;
 mod spec_changes;
 mod tls;
+mod top;
 mod transcript;
 mod upgrades;
 mod upstream;

@@ -633,6 +633,13 @@ spec:
               maintenance:
                 description: Defragmentation, the handling of the alarm NOSPACE, and the search for corrupt members.
                 properties:
+                  compactWhenFull:
+                    description: 'Whether history is compacted when it is about to fill the quota. Auto does so only if kube-apiserver compacts this cluster. Nothing is compacted in this way while `options.settings` has an `auto-compaction-retention`. Default: Auto.'
+                    enum:
+                    - Auto
+                    - Always
+                    - Never
+                    type: string
                   defragmentation:
                     description: When upstream etcds are defragmented. The embedded engine frees space by itself.
                     properties:

@@ -67,4 +67,28 @@ impl Client {
             answer => answer.map(|_| false),
         }
     }
+
+    /// The first revision from `low` on that is not compacted, but at most `high`. No call returns the
+    /// compacted revision cheaply, so it is searched for, which takes one call if it is `low`.
+    ///
+    /// # Errors
+    ///
+    /// Any [`ClientError`].
+    pub async fn first_readable(
+        &self,
+        endpoint: &str,
+        mut low: i64,
+        mut high: i64,
+    ) -> Result<i64, ClientError> {
+        let mut probe = low;
+        while low < high {
+            if self.is_compacted(endpoint, probe).await? {
+                low = probe + 1;
+            } else {
+                high = probe;
+            }
+            probe = low.midpoint(high);
+        }
+        Ok(low)
+    }
 }

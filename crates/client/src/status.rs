@@ -120,6 +120,7 @@ impl Client {
                 bytes_in_use: answer.db_size_in_use.try_into().unwrap_or_default(),
                 file_bytes: answer.db_size.try_into().unwrap_or_default(),
                 applied_index: answer.raft_applied_index,
+                revision: header.revision,
                 version: answer.version,
                 // A negative number turns the quota off.
                 quota_bytes: Some(answer.db_size_quota.try_into().unwrap_or(u64::MAX))

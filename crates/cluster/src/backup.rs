@@ -34,6 +34,11 @@ pub struct BackupStatus {
     /// The index of the raft log up to which all writes could be restored at that time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub log_index: Option<u64>,
+    /// The last revision that can be restored. The status of a resource does not have it, because it
+    /// is of use only while it is exact.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(skip)]
+    pub restorable_revision: Option<i64>,
     /// The last full backup.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_full: Option<BackupEvent>,

@@ -10,6 +10,7 @@
 pub mod auth;
 pub mod backup;
 pub mod backup_job;
+pub mod compaction;
 mod delays;
 mod etcd_findings;
 mod exit;

@@ -17,6 +17,8 @@ pub struct ObservedStore {
     pub file_bytes: u64,
     /// The last Raft index that was applied to the store.
     pub applied_index: u64,
+    /// The store's latest revision.
+    pub revision: i64,
     /// The engine's version, such as `3.4.23`.
     pub version: String,
     /// The quota that the member runs with; `u64::MAX` if it has none. etcd reports it since 3.6.

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::civil::Time;
 use serde::{Deserialize, Serialize};
 
+use super::compaction::{CompactionPolicy, ObservedCompaction};
 use super::{MemberId, NodeName, ObservedStore, Timestamp};
 
 const MINUTES_PER_DAY: u64 = 24 * 60;
@@ -29,6 +30,8 @@ pub struct UpkeepPolicy {
     pub disarms_no_space: bool,
     /// The time between two comparisons of the members' keys; 0 for none.
     pub hash_check_seconds: u64,
+    /// When history is compacted to keep room in the quota.
+    pub compaction: CompactionPolicy,
 }
 
 impl Default for UpkeepPolicy {
@@ -42,6 +45,7 @@ impl Default for UpkeepPolicy {
             raises_no_space: true,
             disarms_no_space: true,
             hash_check_seconds: 86_400,
+            compaction: CompactionPolicy::default(),
         }
     }
 }
@@ -148,6 +152,8 @@ pub struct ObservedUpkeep {
     pub hashing: Option<NodeName>,
     /// The nodes whose logs have lately been slow to sync. No step depends on them.
     pub slow_disks: BTreeSet<NodeName>,
+    /// The history, and its recent compactions.
+    pub compaction: ObservedCompaction,
 }
 
 impl ObservedUpkeep {

@@ -48,6 +48,11 @@ impl Step {
             Step::Upkeep(Upkeep::RaiseNoSpace) => "raise the alarm NOSPACE".to_owned(),
             Step::Upkeep(Upkeep::DisarmNoSpace) => "disarm the alarm NOSPACE".to_owned(),
             Step::Upkeep(Upkeep::DisarmCorrupt(id)) => format!("disarm the alarm CORRUPT of {id}"),
+            Step::Upkeep(Upkeep::Compact(it)) => {
+                let (revision, used) = (it.revision, it.used_percent);
+                let gap = if it.passes_backups { "; the backups may get a gap" } else { "" };
+                format!("compact to revision {revision} ({used}% of the quota is in use{gap})")
+            }
             Step::Wait { what: WaitReason::CatchUp(member), .. } => {
                 format!("wait for catch-up of {}", name(*member))
             }

@@ -48,11 +48,13 @@ pub use member_counts::MemberCounts;
 pub use obstacle::{Loss, MemberLoss, Obstacle};
 use quorate_cluster::{NodeName, Observed, Wanted};
 pub use rollout::judge_rollout;
+pub use rules::compaction::{may_compact_soon, smallest_quota_bytes};
 pub use rules::upkeep::{MAX_LAG_ENTRIES, may_pause_for_hashes};
-use rules::{join, repair, restart, scale_down, update, upkeep};
+use rules::{compaction, join, repair, restart, scale_down, update, upkeep};
 pub use simulate::{PlannedStep, reason_for_step, simulate};
+pub use space::ROOM_PERCENT;
 pub use standby::record_standby;
-pub use step::{RemoveReason, StartNode, Step, StopReason, Upkeep, WaitReason};
+pub use step::{Compaction, RemoveReason, StartNode, Step, StopReason, Upkeep, WaitReason};
 pub use store_problem::{Shortage, StoreProblem, Suspect};
 use view::ClusterView;
 pub use view::member_of;
@@ -87,7 +89,7 @@ impl RuleOutcome {
 /// The rules, in the order in which they are asked (safety 15). The first one that returns
 /// [`RuleOutcome::Act`] decides on the step. If none does, the first [`RuleOutcome::Hold`] gives
 /// the reason for waiting.
-const RULES: [fn(&ClusterView<'_>) -> RuleOutcome; 19] = [
+const RULES: [fn(&ClusterView<'_>) -> RuleOutcome; 20] = [
     restart::start_stopped_members,
     scale_down::stop_unlisted_members,
     restart::stop_stuck_start,
@@ -107,6 +109,7 @@ const RULES: [fn(&ClusterView<'_>) -> RuleOutcome; 19] = [
     scale_down::forget_unwanted_nodes,
     upkeep::raise_or_disarm_no_space,
     repair::relieve_stalled_leader,
+    compaction::compact_when_full,
 ];
 
 /// Returns the next step from what was `observed` towards what is `wanted`.

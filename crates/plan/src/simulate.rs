@@ -3,6 +3,7 @@
 //! In the simulated cluster nothing fails: every step succeeds at once, every node that is started
 //! catches up, and time passes while a step waits.
 
+use quorate_cluster::compaction::CompactionProgress;
 use quorate_cluster::rollout::{BackupCoverage, Canary};
 use quorate_cluster::{
     Alarm, ClusterId, DataOwner, Disk, Evidence, Founding, FoundingId, Health, LedgerEntry,
@@ -105,6 +106,10 @@ pub fn reason_for_step(wanted: &Wanted, observed: &Observed, step: &Step) -> &'s
         }
         Step::Upkeep(Upkeep::DisarmNoSpace) => "there is room again",
         Step::Upkeep(Upkeep::DisarmCorrupt(_)) => "that member was removed",
+        Step::Upkeep(Upkeep::Compact(it)) if it.ends_alarm => {
+            "writes are refused until there is room"
+        }
+        Step::Upkeep(Upkeep::Compact(_)) => "writes would soon be refused",
         Step::Wait { what: WaitReason::Backup, .. } => {
             "it is the way back from a change that harms the data"
         }
@@ -221,6 +226,10 @@ impl SimulatedCluster<'_> {
                 Upkeep::DisarmNoSpace => store.alarms.retain(Alarm::is_corrupt),
                 Upkeep::DisarmCorrupt(id) => {
                     store.alarms.retain(|it| *it != Alarm::Corrupt(Some(*id)));
+                }
+                // Only the compaction itself shows how much it frees.
+                Upkeep::Compact(_) => {
+                    self.observed.upkeep.compaction.progress = CompactionProgress::Measuring;
                 }
             }
         }

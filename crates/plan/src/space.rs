@@ -9,7 +9,7 @@ use super::view::ClusterView;
 /// The quota of both engines if none is set (`DefaultQuotaBytes` in etcd's `storage/quota.go`).
 pub(super) const DEFAULT_QUOTA_BYTES: u64 = 2 << 30;
 /// `NOSPACE` is disarmed up to this share of the quota. Above it, the alarm would soon be back.
-pub(super) const ROOM_PERCENT: u64 = 90;
+pub const ROOM_PERCENT: u64 = 90;
 /// The size of a segment of etcd's write-ahead log, which is allocated at once.
 const LOG_SEGMENT_BYTES: u64 = 64_000_000;
 /// What the embedded engine wants to have free beside a snapshot that it receives.

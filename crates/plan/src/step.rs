@@ -158,6 +158,21 @@ pub enum Upkeep {
     DisarmNoSpace,
     /// Disarm the alarm `CORRUPT` of this member, which was removed for its damaged data.
     DisarmCorrupt(MemberId),
+    /// Discard history that is about to fill the quota, or has filled it.
+    Compact(Compaction),
+}
+
+/// A compaction, with its reason.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Compaction {
+    /// The oldest revision that stays readable.
+    pub revision: i64,
+    /// The share of the quota that the fullest member uses.
+    pub used_percent: u64,
+    /// Whether it is to end the alarm `NOSPACE`, and not to prevent it.
+    pub ends_alarm: bool,
+    /// Whether it discards changes that the backups are not known to have stored.
+    pub passes_backups: bool,
 }
 
 impl Upkeep {
@@ -165,7 +180,10 @@ impl Upkeep {
     pub fn paused_member(&self) -> Option<MemberId> {
         match self {
             Upkeep::Defragment { member, .. } => Some(*member),
-            Upkeep::RaiseNoSpace | Upkeep::DisarmNoSpace | Upkeep::DisarmCorrupt(_) => None,
+            Upkeep::RaiseNoSpace
+            | Upkeep::DisarmNoSpace
+            | Upkeep::DisarmCorrupt(_)
+            | Upkeep::Compact(_) => None,
         }
     }
 
@@ -175,6 +193,7 @@ impl Upkeep {
             Upkeep::Defragment { .. } => "Defragmenting",
             Upkeep::RaiseNoSpace => "RaisingAlarm",
             Upkeep::DisarmNoSpace | Upkeep::DisarmCorrupt(_) => "DisarmingAlarm",
+            Upkeep::Compact(_) => "Compacting",
         }
     }
 }

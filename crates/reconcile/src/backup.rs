@@ -31,6 +31,8 @@ pub struct BackupReport {
     pub began_with_data: bool,
     /// The last value of `restorableUntil` that the job has reported.
     restorable_until: Option<Timestamp>,
+    /// The same for the revision.
+    restorable_revision: Option<i64>,
     /// The time of the first drill since which none could be compared with a live member.
     uncompared_since: Option<Timestamp>,
     silent_since: Option<Timestamp>,
@@ -59,6 +61,11 @@ impl BackupReport {
     pub fn new(status: BackupStatus) -> BackupReport {
         let restorable_until = status.restorable_until.as_deref().and_then(parse_time);
         BackupReport { status, restorable_until, ..BackupReport::default() }
+    }
+
+    /// The status of a job on a pod, with the revision that a resource's status leaves out.
+    pub fn status_with_revision(&self) -> BackupStatus {
+        BackupStatus { restorable_revision: self.restorable_revision, ..self.status.clone() }
     }
 
     /// Reads the state page at `HOST:PORT`. Returns whether the job has answered.
@@ -133,6 +140,8 @@ impl BackupReport {
             event(it.time, format!("after revision {}: {}", it.after_revision, it.reason))
         });
         self.restorable_until = state.restorable_until;
+        self.restorable_revision = Some(state.restorable_revision).filter(|it| *it > 0);
+        status.restorable_revision = self.restorable_revision.filter(|_| !on_pod);
         self.uncompared_since = state.uncompared_since;
         let shown = status.restorable_until.as_deref().and_then(parse_time);
         let max_age = u64::from(spec.changes_seconds()) * 1000 + STANDSTILL_MS;

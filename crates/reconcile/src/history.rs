@@ -111,6 +111,7 @@ impl ObservationHistory {
         let mut stores = observed_stores(statuses, members.known());
         // A stalled member still reports the alarms and the sizes that it had before.
         stores.retain(|name, _| nodes.get(name).is_none_or(|it| !it.health.is_stalled()));
+        let archived_revision = rollout.backup.as_ref().and_then(|it| it.restorable_revision);
         let rollout = self.canaries.observe(wanted, rollout, &mut nodes, &stores, now);
         for (name, volume) in &mut volumes {
             let (has_copy, answers) = (volume.is_defragmenting, statuses.contains_key(name));
@@ -139,6 +140,7 @@ impl ObservationHistory {
             is_outage_lasting,
         };
         self.excuse_common_stall(&mut observed);
+        self.upkeep.compactions.observe(wanted, &mut observed, archived_revision);
         observed
     }
 

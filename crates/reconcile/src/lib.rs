@@ -4,6 +4,7 @@
 pub mod auth;
 pub mod backup;
 pub mod certificates;
+mod compaction;
 mod disk_check;
 mod executor;
 mod hash_check;
@@ -49,6 +50,7 @@ pub fn step_kind(step: &Step) -> &'static str {
         Step::Upkeep(Upkeep::Defragment { .. }) => "defragment",
         Step::Upkeep(Upkeep::RaiseNoSpace) => "raise-alarm",
         Step::Upkeep(Upkeep::DisarmNoSpace | Upkeep::DisarmCorrupt(_)) => "disarm-alarm",
+        Step::Upkeep(Upkeep::Compact(_)) => "compact",
         Step::Wait { .. } => "wait",
         Step::Blocked { .. } => "blocked",
         Step::Done => "done",

@@ -15,7 +15,7 @@ use quorate_cluster::{
 };
 use quorate_io::clock::Clock;
 use quorate_plan::authority::Delay;
-use quorate_plan::{RemoveReason, Step};
+use quorate_plan::{RemoveReason, Step, Upkeep};
 
 use crate::Outcome;
 
@@ -227,9 +227,13 @@ pub fn authorization_refusal(error: &ClientError) -> Option<CallRefusal> {
 
 /// Whether a step can interrupt the service or cannot be undone. Executors observe the cluster and
 /// plan again just before such a step, and refuse it if the plan has changed.
+#[allow(clippy::match_same_arms, reason = "the exception has to precede the other upkeep")]
 pub fn is_destructive(step: &Step) -> bool {
     match step {
         Step::Found { founding, .. } => founding.is_none(),
+        // Each write changes the revision, so no second plan would be the same. What was archived stays
+        // so, and members that are fenced or corrupt refuse a compaction by themselves.
+        Step::Upkeep(Upkeep::Compact(_)) => false,
         // A promotion can cost the quorum too, because etcd checks how far the learner's log has
         // come, but not whether the learner still runs.
         Step::Stop { .. }

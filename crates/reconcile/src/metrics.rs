@@ -130,7 +130,7 @@ impl Metrics {
     /// Records the step and the report of a turn.
     pub fn update_cluster(&self, cluster: &str, turn: &Turn, facts: &PlatformFacts) {
         // Prometheus misses the first increase of a counter that it has not seen at 0, and alerts subtract these.
-        for step in ["move-leader", "stop", "defragment"] {
+        for step in ["move-leader", "stop", "defragment", "compact"] {
             self.steps.with_label_values(&[cluster, step]);
         }
         if !turn.step.is_passive() {

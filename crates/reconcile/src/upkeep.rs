@@ -1,8 +1,9 @@
-//! Observes and carries out the upkeep of the stores, for all platforms (safety 47, 48, 50).
+//! Observes and carries out the upkeep of the stores, for all platforms (safety 47, 48, 50, 56).
 
 use std::collections::BTreeMap;
 
 use quorate_client::{Client, ClientError};
+use quorate_cluster::compaction::ObservedCompaction;
 use quorate_cluster::{
     DataVolume, FULL_VOLUMES_ID, HashVerdict, Health, MemberId, NodeName, Observed, ObservedStore,
     ObservedUpkeep, Timestamp, Wanted,
@@ -11,6 +12,7 @@ use quorate_io::clock::Clock;
 use quorate_plan::{Shortage, Step, StoreProblem, Upkeep};
 
 use crate::Outcome;
+use crate::compaction::CompactionHistory;
 use crate::disk_check::DiskCheck;
 use crate::hash_check::HashCheck;
 use crate::membership::not_now;
@@ -38,6 +40,7 @@ pub struct UpkeepHistory {
     measured_at: Timestamp,
     hash_check: HashCheck,
     pub(crate) disk_check: DiskCheck,
+    pub(crate) compactions: CompactionHistory,
 }
 
 #[derive(Debug)]
@@ -113,13 +116,14 @@ impl UpkeepHistory {
             wall_time: Clock.now(),
             volumes,
             idle_volumes: BTreeMap::new(),
+            compaction: ObservedCompaction::default(),
             fragmented_since: self.fragmented_since.clone(),
             has_unfinished_defragmentation: self.unfinished.is_some(),
             has_just_disarmed: now.since(self.disarmed_at) < DISARM_INTERVAL_MS,
         }
     }
 
-    /// Reads what only special calls show, if the cluster is at rest. `urls` are the nodes' client URLs.
+    /// Reads what only special calls show. `urls` are the nodes' client URLs.
     pub async fn probe(
         &mut self,
         client: &Client,
@@ -130,10 +134,14 @@ impl UpkeepHistory {
     ) {
         if matches!(step, Step::Done | Step::Blocked { .. }) {
             self.hash_check.start_if_due(client, urls, wanted, seen);
-            let endpoint = seen.stores.keys().find_map(|it| urls.get(it));
-            self.refresh_sizes(client, endpoint, wanted, seen).await;
         } else {
             self.hash_check.pause.lock().is_interrupted = true;
+        }
+        // The quota also fills while the cluster waits for a member, which can take long.
+        let endpoint = node_to_call(seen, None).and_then(|it| urls.get(it));
+        if let Some(endpoint) = endpoint.filter(|_| step.is_passive()) {
+            self.compactions.read_if_due(client, endpoint, wanted, seen).await;
+            self.refresh_sizes(client, endpoint, wanted, seen).await;
         }
     }
 
@@ -145,7 +153,7 @@ impl UpkeepHistory {
         seen: &Observed,
         upkeep: &Upkeep,
     ) -> Outcome {
-        let endpoint = node_to_call(seen, upkeep).and_then(|it| urls.get(it));
+        let endpoint = node_to_call(seen, upkeep.paused_member()).and_then(|it| urls.get(it));
         let Some(endpoint) = endpoint else { return not_now("the member has no endpoint") };
         let result = match upkeep {
             Upkeep::Defragment { node, .. } => {
@@ -169,6 +177,11 @@ impl UpkeepHistory {
                 self.disarmed_at = seen.now;
                 disarm(client, endpoint, seen, upkeep).await
             }
+            Upkeep::Compact(step) => {
+                // What it frees during the alarm is measured at once.
+                self.measured_at = Timestamp::default();
+                self.compactions.compact(client, endpoint, seen, *step).await
+            }
         };
         result.map_or_else(|error| not_now(error.to_string()), |()| Outcome::Done)
     }
@@ -180,7 +193,7 @@ impl UpkeepHistory {
     async fn refresh_sizes(
         &mut self,
         client: &Client,
-        endpoint: Option<&String>,
+        endpoint: &str,
         wanted: &Wanted,
         seen: &Observed,
     ) {
@@ -190,8 +203,11 @@ impl UpkeepHistory {
         );
         let is_due = waits_for_room
             && seen.upkeep.volumes.values().any(|it| it.has_etcd_file)
+            && seen.upkeep.paused().next().is_none()
             && seen.now.since(self.measured_at) >= MEASURE_INTERVAL_MS;
-        let Some(endpoint) = endpoint.filter(|_| is_due) else { return };
+        if !is_due {
+            return;
+        }
         self.measured_at = seen.now;
         // If either call fails, a later turn repeats both, or disarms this alarm with the others.
         if client.raise_no_space(endpoint, MEASURING_ID).await.is_ok() {
@@ -200,12 +216,13 @@ impl UpkeepHistory {
     }
 }
 
-fn node_to_call<'a>(seen: &'a Observed, upkeep: &Upkeep) -> Option<&'a NodeName> {
-    let id = upkeep.paused_member().or(seen.members.known()?.leader)?;
+/// The node of the member that a call is to pause, or else that of the leader.
+fn node_to_call(seen: &Observed, paused: Option<MemberId>) -> Option<&NodeName> {
+    let id = paused.or(seen.members.known()?.leader)?;
     let answers = |health| matches!(health, Health::Answers { member, .. } if member == id);
     let node = seen.nodes.iter().find(|(_, it)| answers(it.health)).map(|(name, _)| name);
     // Any member can change an alarm, so that does not wait for a leader that has stalled.
-    node.or_else(|| seen.stores.keys().next().filter(|_| upkeep.paused_member().is_none()))
+    node.or_else(|| seen.stores.keys().next().filter(|_| paused.is_none()))
 }
 
 async fn disarm(

@@ -38,6 +38,8 @@ use super::{BadInput, Engine, LastStatus, LocalExecutor, RunError, cluster_file,
 const STEP_PAUSE: Duration = Duration::from_millis(10);
 /// The pause after a turn that waits for something, such as the start of a member.
 const WAIT_PAUSE: Duration = Duration::from_millis(100);
+/// The pause while the quota is filling so fast that a compaction may soon be due.
+const FILLING_PAUSE: Duration = Duration::from_millis(250);
 /// The pause after a turn that had nothing to do or that failed.
 const IDLE_PAUSE: Duration = Duration::from_secs(1);
 
@@ -323,7 +325,9 @@ fn keeps_own_node_off(turn: &Turn, problem: &Problem) -> bool {
 pub(crate) fn pause_after(turn: &Turn) -> Duration {
     match (&turn.step, &turn.outcome) {
         (Step::Done, _) if turn.report.health == ClusterHealth::Working => WAIT_PAUSE,
-        (Step::Done | Step::Blocked { .. }, Outcome::Done) => IDLE_PAUSE,
+        (Step::Done | Step::Blocked { .. }, Outcome::Done) => {
+            if turn.seen.upkeep.compaction.is_imminent { FILLING_PAUSE } else { IDLE_PAUSE }
+        }
         (Step::Wait { .. }, _) | (_, Outcome::NotNow(_)) => WAIT_PAUSE,
         _ => STEP_PAUSE,
     }

@@ -62,6 +62,8 @@ pub(super) enum Sideline {
     MovingTls,
     /// Any other operation that the status shows.
     Operation,
+    /// A compaction may soon be due, and no watch reports the size of a store.
+    FillingQuota,
     LaggingMember,
 }
 
@@ -73,7 +75,7 @@ pub(super) fn requeue_after(end: TurnEnd<'_>, now: Timestamp) -> Duration {
         Step::Done => match end.sideline {
             // A new stage starts a turn by its write. Otherwise this may be waiting for a person.
             Some(Sideline::MovingTls) => REQUEUE_WHEN_BLOCKED,
-            Some(Sideline::Operation) => REQUEUE_WHILE_WAITING,
+            Some(Sideline::Operation | Sideline::FillingQuota) => REQUEUE_WHILE_WAITING,
             _ if !end.is_watched => REQUEUE_WHEN_DONE,
             Some(Sideline::LaggingMember) => REQUEUE_WHILE_LAGGING,
             None => REQUEUE_WHEN_DONE_AND_WATCHED,

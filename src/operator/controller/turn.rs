@@ -185,7 +185,9 @@ async fn take_fresh_turn(
 }
 
 fn turn_end<'a>(turn: &'a Turn, object: &ClusterObject, is_watched: bool) -> TurnEnd<'a> {
-    let sideline = if turn.report.services.is_moving_tls() {
+    let sideline = if turn.seen.upkeep.compaction.is_imminent {
+        Some(Sideline::FillingQuota)
+    } else if turn.report.services.is_moving_tls() {
         Some(Sideline::MovingTls)
     } else if object.status.as_ref().is_some_and(|it| it.operation.is_some()) {
         Some(Sideline::Operation)

@@ -8,6 +8,7 @@ use quorate_cluster::rollout::{Program, Setup};
 use quorate_cluster::spec::{Engine, PodTemplateSpec, ResourcesSpec, StandbySpec};
 use quorate_cluster::standby::StandbyRecord;
 use quorate_cluster::{NodeName, ObservedNode, Wanted};
+use quorate_reconcile::backup::BackupReport;
 use quorate_reconcile::rollout::RolloutReadings;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -88,7 +89,7 @@ pub(crate) fn read_rollout(
     let mut readings = RolloutReadings {
         record: cluster.status().rollout.clone().unwrap_or_default(),
         target: target_setup(cluster),
-        backup: memory.backup.report.as_ref().map(|it| it.status.clone()),
+        backup: memory.backup.report.as_ref().map(BackupReport::status_with_revision),
         ..RolloutReadings::default()
     };
     // One operator would wait for its canary, and the other call the cluster ready, in turn.

@@ -362,7 +362,15 @@ fn remediation() -> Vec<Field> {
         field("storage.replaceMembers")
             .by(&["rolling::members_move_to_smaller_volumes_if_the_data_fits"]),
         field("maintenance")
-            .by(&["clients::a_quota_that_is_full_of_history_needs_no_person"])
+            .by(&[
+                "clients::a_quota_that_is_full_of_history_needs_no_person",
+                "clients::history_that_has_filled_the_quota_is_compacted_on_request",
+            ])
+            .refused(
+                json!({"maintenance": {"compactWhenFull": "Sometimes"}}),
+                "maintenance.compactWhenFull",
+                "Unsupported value",
+            )
             .not_followed(
                 json!({"defragmentation": {"window": "03:00-03:00"}}),
                 "maintenance.defragmentation.window",

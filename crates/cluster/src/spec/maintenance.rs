@@ -4,14 +4,20 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::check::{CheckResult, MAX_JSON_INTEGER, YEAR_SECONDS, check_range};
-use super::{SpecError, size};
-use crate::{DailyWindow, UpkeepPolicy};
+use super::{ClusterSpec, SpecError, size};
+use crate::compaction::{CompactWhenFull, CompactionPolicy};
+use crate::{DailyWindow, UpkeepPolicy, parse_duration_nanos};
 
 /// The upkeep of the members' stores.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 #[schemars(inline)]
 pub struct MaintenanceSpec {
+    /// Whether history is compacted when it is about to fill the quota. Auto does so only if
+    /// kube-apiserver compacts this cluster. Nothing is compacted in this way while `options.settings`
+    /// has an `auto-compaction-retention`. Default: Auto.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub compact_when_full: Option<CompactWhenFull>,
     /// When upstream etcds are defragmented. The embedded engine frees space by itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub defragmentation: Option<DefragmentationSpec>,
@@ -74,19 +80,44 @@ impl MaintenanceSpec {
         }
         Ok(())
     }
+}
 
-    /// Fills in the defaults, in a spec whose values were checked.
-    pub(super) fn resolve(self) -> UpkeepPolicy {
-        let (given, default) = (self.defragmentation.unwrap_or_default(), UpkeepPolicy::default());
+impl ClusterSpec {
+    /// `spec.maintenance` with its defaults filled in, in a spec whose values were checked.
+    pub(super) fn upkeep_policy(&self) -> UpkeepPolicy {
+        let (spec, default) =
+            (self.maintenance.clone().unwrap_or_default(), UpkeepPolicy::default());
+        let given = spec.defragmentation.unwrap_or_default();
+        let when_full = if self.names_retention() {
+            Some(CompactWhenFull::Never)
+        } else {
+            spec.compact_when_full
+        };
         UpkeepPolicy {
             defragments: given.enabled.unwrap_or(default.defragments),
             unused_percent: given.unused_percent.unwrap_or(default.unused_percent),
             min_unused_bytes: given.min_unused_bytes.unwrap_or(default.min_unused_bytes),
             unused_seconds: given.unused_seconds.unwrap_or(default.unused_seconds),
             window: given.window.as_deref().and_then(DailyWindow::parse),
-            hash_check_seconds: self.hash_check_seconds.unwrap_or(default.hash_check_seconds),
-            raises_no_space: self.raise_no_space.unwrap_or(default.raises_no_space),
-            disarms_no_space: self.disarm_no_space.unwrap_or(default.disarms_no_space),
+            hash_check_seconds: spec.hash_check_seconds.unwrap_or(default.hash_check_seconds),
+            raises_no_space: spec.raise_no_space.unwrap_or(default.raises_no_space),
+            disarms_no_space: spec.disarm_no_space.unwrap_or(default.disarms_no_space),
+            compaction: CompactionPolicy {
+                when_full: when_full.unwrap_or_default(),
+                has_continuous_backups: self
+                    .backup
+                    .as_ref()
+                    .is_some_and(|it| it.changes_seconds() > 0),
+            },
         }
+    }
+
+    /// Whether the settings say how much history to keep. To etcd, 0 is the same as no retention.
+    fn names_retention(&self) -> bool {
+        let value =
+            self.options.as_ref().and_then(|it| it.settings.get("auto-compaction-retention"));
+        value.is_some_and(|it| {
+            !it.is_empty() && it.parse() != Ok(0_u64) && parse_duration_nanos(it) != Some(0)
+        })
     }
 }

@@ -179,7 +179,7 @@ impl EtcdCluster {
             options: self.options(),
             remediation: self.remediation(default),
             delays: crate::Delays::default(),
-            upkeep: self.spec.maintenance.clone().unwrap_or_default().resolve(),
+            upkeep: self.spec.upkeep_policy(),
             rollout: self.spec.rollout_policy(),
             standby: WantedStandby {
                 given: self.spec.standby.clone(),

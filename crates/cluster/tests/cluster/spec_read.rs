@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use quorate_cluster::compaction::CompactWhenFull;
 use quorate_cluster::spec::{
     AccessMode, DeletionPolicy, EMBEDDED_VERSION, Engine, NodePorts, RemediationSpec, Storage,
     UpdateStrategy, check_same_cluster, default_local_cluster, parse_cluster_file,
@@ -258,4 +259,22 @@ fn on_kubernetes_each_node_is_reached_at_its_place_and_patience_is_longer() {
     let refused =
         sample("howto.yaml").resolve_on_kubernetes(&places).expect_err("hosts").to_string();
     assert!(refused.starts_with("spec.nodes: nodes is for hosts outside"), "{refused}");
+}
+
+#[test]
+fn a_named_retention_wins_over_compact_when_full() {
+    for (retention, expected) in [
+        ("1h", CompactWhenFull::Never),
+        ("1000", CompactWhenFull::Never),
+        ("0", CompactWhenFull::Always),
+        ("0s", CompactWhenFull::Always),
+    ] {
+        let mut cluster = sample("howto.yaml");
+        cluster.spec.maintenance =
+            serde_yaml::from_str("compactWhenFull: Always").expect("a section");
+        let settings = &mut cluster.spec.options.get_or_insert_default().settings;
+        settings.insert("auto-compaction-retention".to_owned(), retention.to_owned());
+        let wanted = cluster.resolve(&BTreeMap::new()).expect("resolved");
+        assert_eq!(wanted.upkeep.compaction.when_full, expected, "{retention}");
+    }
 }

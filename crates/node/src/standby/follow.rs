@@ -53,8 +53,10 @@ impl Job {
             return copied;
         }
         // The events of the first revision are never used. If it is the compacted one, etcd 3.4 leaves out its deletions.
-        let start =
-            first_readable(member, (own - COMPARED_REVISIONS).max(compacted).max(1), own).await?;
+        let start = member
+            .client
+            .first_readable(&member.url, (own - COMPARED_REVISIONS).max(compacted).max(1), own)
+            .await?;
         let known = self.checksums_after(start)?;
         let watch = member.client.watch_all(&member.url, start).await?;
         let _watching = self.watch.try_acquire()?;
@@ -232,23 +234,4 @@ pub(super) async fn read_ttls(
         ttls.extend(answer?);
     }
     Ok(ttls)
-}
-
-/// The first revision from `low` on that the source has not compacted, but at most `high`. No call returns the
-/// compacted revision cheaply, so it is searched for.
-pub(super) async fn first_readable(
-    member: &SourceMember,
-    mut low: i64,
-    mut high: i64,
-) -> Result<i64> {
-    let mut probe = low;
-    while low < high {
-        if member.client.is_compacted(&member.url, probe).await? {
-            low = probe + 1;
-        } else {
-            high = probe;
-        }
-        probe = low.midpoint(high);
-    }
-    Ok(low)
 }

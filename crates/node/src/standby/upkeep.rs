@@ -10,7 +10,6 @@ use quorate_engine::replica::Replica;
 use quorate_engine::snapshot_file::{Summary, has_same_history};
 use quorate_io::clock::{Clock, Moment};
 
-use super::follow::first_readable;
 use super::job::Job;
 use super::source::{Source, SourceMember};
 use super::{Result, fail};
@@ -46,7 +45,7 @@ impl Job {
             (it.revision(), it.kv.compacted(), it.kv.bytes_in_use() > it.quota() / 3 * 2)
         });
         let (known, now) = (pending.back().map_or(1, |it| it.1).max(compacted), Clock.monotonic());
-        let first = first_readable(member, known, own).await?;
+        let first = member.client.first_readable(&member.url, known, own).await?;
         pending.extend((first > known).then_some((now, first)));
         while let Some((_, revision)) =
             pending.pop_front_if(|it| is_tight || now.since(it.0) >= COMPACTION_DELAY)

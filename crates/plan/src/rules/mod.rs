@@ -4,6 +4,7 @@
 //! No file imports another one of this folder, so that each can be read and changed on its own.
 //! What several of them need is in the modules of `crates/plan/src/`.
 
+pub(super) mod compaction;
 pub(super) mod join;
 pub(super) mod repair;
 pub(super) mod restart;

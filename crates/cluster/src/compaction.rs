@@ -1,0 +1,82 @@
+//! What is wanted and observed for the compaction of a history that is about to fill the quota
+//! (safety 56).
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// Whether history is compacted when it is about to fill the quota.
+#[derive(
+    Clone,
+    Copy,
+    Debug,
+    Default,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Serialize,
+    Deserialize,
+    JsonSchema,
+)]
+#[schemars(inline)]
+pub enum CompactWhenFull {
+    /// Only if kube-apiserver compacts this cluster.
+    #[default]
+    Auto,
+    /// Whoever the clients are.
+    Always,
+    /// Writes stop at the quota instead.
+    Never,
+}
+
+/// What follows from the spec for these compactions.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct CompactionPolicy {
+    /// `spec.maintenance.compactWhenFull`, or `Never` if the spec names a retention.
+    pub when_full: CompactWhenFull,
+    /// Whether the backups archive every change, and so need the history that they have not stored yet.
+    pub has_continuous_backups: bool,
+}
+
+/// What is known of the history. Only the reconciler that is in charge reads it, and only while the
+/// quota is filling.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ObservedCompaction {
+    /// How fast the size in use has lately grown, in bytes per second.
+    pub growth_per_second: u64,
+    /// Whether the key exists that kube-apiserver writes before it compacts; `None` if unknown.
+    pub has_kubernetes_key: Option<bool>,
+    /// The oldest revision that can be read; `None` if unknown.
+    pub first_revision: Option<i64>,
+    /// The last revision that the backups can restore; `None` if unknown, or if there is none.
+    pub archived_revision: Option<i64>,
+    /// What the last compactions mean for the next one.
+    pub progress: CompactionProgress,
+    /// Whether a compaction may soon be due, so that turns have to be frequent. No step depends on it.
+    pub is_imminent: bool,
+}
+
+/// What the last compactions have achieved.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum CompactionProgress {
+    /// There was none, or it has made room.
+    #[default]
+    Ready,
+    /// The sizes do not show the effect of the last one yet.
+    Measuring,
+    /// The older half of the history has freed little. The next compaction goes up to this revision,
+    /// which was the latest one then.
+    Deepening(i64),
+    /// That has freed little too, so live keys fill the store. Only `NOSPACE` leads to another one.
+    PausedUntilAlarm,
+    /// Even a compaction up to the present has freed little, during `NOSPACE`.
+    Paused,
+}
+
+impl CompactionProgress {
+    /// Whether the last compactions were not worth the history.
+    pub fn is_paused(self) -> bool {
+        matches!(self, CompactionProgress::PausedUntilAlarm | CompactionProgress::Paused)
+    }
+}

@@ -1,0 +1,110 @@
+//! Compacts a history that is about to fill the quota (safety 56).
+//!
+//! kube-apiserver writes a key before it compacts, and `NOSPACE` refuses that write. Without this
+//! rule, a cluster that its history has filled would refuse writes until a person acts.
+
+use quorate_cluster::compaction::{CompactWhenFull, CompactionProgress};
+use quorate_cluster::{Alarm, Observed, ObservedStore, Wanted};
+
+use crate::RuleOutcome;
+use crate::space::{ROOM_PERCENT, quota_bytes};
+use crate::step::{Compaction, Step, Upkeep};
+use crate::view::ClusterView;
+
+/// Below this share of the quota, no history is given up, however fast the store grows. Most bursts
+/// end by themselves.
+const MIN_USED_PERCENT: u64 = 70;
+/// The share that counts as reaching the quota. The rest is for writes between two turns, and for the
+/// pages that an upstream etcd cannot reuse.
+const FULL_PERCENT: u64 = 95;
+/// A compaction begins this long before the store would be full. That is enough for a second one, and
+/// for an upstream etcd to delete a million revisions.
+const LEAD_SECONDS: u64 = 20;
+/// The history is read, and turns are frequent, from this long before the store would be full. An idle
+/// operator may have let ten seconds of that pass.
+const NOTICE_SECONDS: u64 = 60;
+
+/// Compacts the older half of the history before the alarm, and all of it during the alarm.
+pub(crate) fn compact_when_full(view: &ClusterView<'_>) -> RuleOutcome {
+    let step = find_compaction(view).map(|it| Step::Upkeep(Upkeep::Compact(it)));
+    step.map_or(RuleOutcome::Pass, RuleOutcome::Act)
+}
+
+/// Whether the planner may soon need to know the history, which takes calls of its own to read.
+pub fn may_compact_soon(wanted: &Wanted, observed: &Observed) -> bool {
+    observed.members.known().is_some_and(|list| {
+        let view = ClusterView::new(wanted, observed, list);
+        is_allowed(&view) && (has_quota_alarm(&view) || filling(&view, NOTICE_SECONDS).is_some())
+    })
+}
+
+/// The smallest quota of the members that answer.
+pub fn smallest_quota_bytes(wanted: &Wanted, observed: &Observed) -> Option<u64> {
+    observed.stores.values().map(|it| quota_bytes(wanted, observed, it)).min()
+}
+
+fn find_compaction(view: &ClusterView<'_>) -> Option<Compaction> {
+    let (policy, history) = (view.wanted.upkeep.compaction, view.observed.upkeep.compaction);
+    let is_wanted =
+        policy.when_full == CompactWhenFull::Always || history.has_kubernetes_key == Some(true);
+    if !is_wanted || !is_allowed(view) {
+        return None;
+    }
+    let stores = || view.observed.stores.values();
+    let (first, present) = (history.first_revision?, stores().map(|it| it.revision).max()?);
+    // Backups of which nothing is known may need the whole history.
+    let archived = if policy.has_continuous_backups {
+        history.archived_revision.unwrap_or(0).min(present)
+    } else {
+        present
+    };
+    let is_alarm = has_quota_alarm(view);
+    let revision = match history.progress {
+        CompactionProgress::Measuring | CompactionProgress::Paused => return None,
+        // What is archived goes first, because that may make room without a gap in the backups.
+        _ if is_alarm && archived > first => archived,
+        _ if is_alarm => present,
+        CompactionProgress::PausedUntilAlarm => return None,
+        _ if filling(view, LEAD_SECONDS).is_none_or(|it| it < MIN_USED_PERCENT) => return None,
+        CompactionProgress::Ready => first.midpoint(present).min(archived),
+        CompactionProgress::Deepening(to) => first.midpoint(present).max(to).min(archived),
+    };
+    (revision > first).then_some(Compaction {
+        revision,
+        used_percent: stores().map(|it| used_percent(view, it)).max()?,
+        ends_alarm: is_alarm,
+        passes_backups: revision > archived,
+    })
+}
+
+/// The history of a standby is its source's, and that of a fenced or corrupt cluster is evidence.
+fn is_allowed(view: &ClusterView<'_>) -> bool {
+    let is_moving = |it: &ObservedStore| it.moves.as_ref().is_some_and(|it| it.refuses_writes());
+    view.wanted.upkeep.compaction.when_full != CompactWhenFull::Never
+        && !view.alarms().any(Alarm::is_corrupt)
+        && !view.observed.stores.values().any(is_moving)
+}
+
+/// Whether `NOSPACE` lasts because of the size in use. The alarm itself does not say who has raised it.
+fn has_quota_alarm(view: &ClusterView<'_>) -> bool {
+    // Whoever raises the alarm by hand turns the disarming off, and then only a full store counts.
+    let percent = if view.wanted.upkeep.disarms_no_space { ROOM_PERCENT } else { FULL_PERCENT };
+    view.has_no_space_alarm()
+        && !view.alarms().any(|it| *it == Alarm::FullVolumes)
+        && view.uses_more_than(percent)
+}
+
+/// The share of the quota that is in use, if the store will be full within this time.
+fn filling(view: &ClusterView<'_>, seconds: u64) -> Option<u64> {
+    // No store grows during an alarm, however fast it did before.
+    let rate = view.observed.upkeep.compaction.growth_per_second;
+    let growth = if view.has_no_space_alarm() { 0 } else { rate.saturating_mul(seconds) };
+    let will_be_full = |it: &&ObservedStore| {
+        it.bytes_in_use.saturating_add(growth) > view.quota_share(it, FULL_PERCENT)
+    };
+    view.observed.stores.values().filter(will_be_full).map(|it| used_percent(view, it)).max()
+}
+
+fn used_percent(view: &ClusterView<'_>, store: &ObservedStore) -> u64 {
+    store.bytes_in_use / view.quota_share(store, 1).max(1)
+}

@@ -1,0 +1,281 @@
+//! Measures how fast the stores grow, reads their history while the quota is filling, and judges what a
+//! compaction has freed (safety 56).
+
+use std::time::Duration;
+
+use quorate_client::{Client, ClientError, Refusal};
+use quorate_cluster::compaction::{CompactWhenFull, CompactionProgress, ObservedCompaction};
+use quorate_cluster::{Observed, Timestamp, Wanted};
+use quorate_plan::{Compaction, ROOM_PERCENT, may_compact_soon, smallest_quota_bytes};
+
+/// kube-apiserver writes this key before each compaction, whatever its `--etcd-prefix` is
+/// (`compactRevKey` in `k8s.io/apiserver/pkg/storage/etcd3/compact.go`).
+const KUBERNETES_KEY: &[u8] = b"compact_rev_key";
+/// The shortest time over which the growth is measured.
+const SAMPLE_MS: u64 = 1_000;
+/// The history is watched for this long after the quota was last filling, because bursts come in series.
+const VIGILANCE_MS: u64 = 30_000;
+/// How long a turn waits for the history to be read. The next turn tries again.
+const READ_TIMEOUT: Duration = Duration::from_secs(2);
+/// A compaction is over when it has freed nothing more for this long.
+const SETTLE_MS: u64 = 1_000;
+/// The same during `NOSPACE`, when upstream etcds measure their stores only every five seconds.
+const SETTLE_IN_ALARM_MS: u64 = 7_000;
+/// The pause after a call that has failed, in which other steps get their turn.
+const RETRY_MS: u64 = 3_000;
+/// A compaction that frees less than this share of the quota was not worth the history.
+const MIN_FREED_PERCENT: u64 = 5;
+/// The pause after that, which is kube-apiserver's own time between two compactions.
+const PAUSE_MS: u64 = 5 * 60 * 1000;
+
+/// What a reconciler remembers of the history and its compactions. If this is lost, a pause ends early.
+#[derive(Debug, Default)]
+pub(crate) struct CompactionHistory {
+    /// What was read and concluded last.
+    known: ObservedCompaction,
+    /// The size in use from which the growth is measured, and its time.
+    sample: Option<(u64, Timestamp)>,
+    filling_at: Option<Timestamp>,
+    failed_at: Option<Timestamp>,
+    last: Option<PastCompaction>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct PastCompaction {
+    step: Compaction,
+    at: Timestamp,
+    /// The size in use before it.
+    bytes_before: u64,
+    /// The writes that go on hide this much per second of what it frees.
+    growth_per_second: u64,
+    /// If it frees little, compactions go on until they have reached this revision.
+    goal: i64,
+    /// How much it is known to have freed, and when that last grew noticeably.
+    freed: (u64, Timestamp),
+}
+
+fn bytes_in_use(seen: &Observed) -> Option<u64> {
+    seen.stores.values().map(|it| it.bytes_in_use).max()
+}
+
+fn latest_revision(seen: &Observed) -> i64 {
+    seen.stores.values().map(|it| it.revision).max().unwrap_or(0)
+}
+
+impl CompactionHistory {
+    /// Takes in the sizes of an observation, and adds to it what is known of the history.
+    pub(crate) fn observe(
+        &mut self,
+        wanted: &Wanted,
+        seen: &mut Observed,
+        archived_revision: Option<i64>,
+    ) {
+        let (Some(bytes), Some(quota)) = (bytes_in_use(seen), smallest_quota_bytes(wanted, seen))
+        else {
+            // The quorum that answers next may be a recovered cluster, with another history.
+            *self = CompactionHistory::default();
+            return;
+        };
+        let now = seen.now;
+        self.measure_growth(bytes, now);
+        self.judge_last_compaction(bytes, quota, now);
+        seen.upkeep.compaction = self.known;
+        if may_compact_soon(wanted, seen) {
+            self.filling_at = Some(now);
+        } else if self.filling_at.take_if(|at| now.since(*at) >= VIGILANCE_MS).is_some() {
+            (self.known.has_kubernetes_key, self.known.first_revision) = (None, None);
+        }
+        let mut known = ObservedCompaction { archived_revision, ..self.known };
+        let is_left_alone = wanted.upkeep.compaction.when_full != CompactWhenFull::Always
+            && known.has_kubernetes_key == Some(false);
+        known.is_imminent = self.filling_at.is_some()
+            && !is_left_alone
+            && known.first_revision.is_none_or(|it| it + 1 < latest_revision(seen))
+            && !known.progress.is_paused();
+        if self.failed_at.is_some_and(|at| now.since(at) < RETRY_MS) {
+            known.progress = CompactionProgress::Measuring;
+        }
+        seen.upkeep.compaction = known;
+    }
+
+    fn measure_growth(&mut self, bytes: u64, now: Timestamp) {
+        match self.sample {
+            Some((before, at)) if bytes >= before && now.since(at) < SAMPLE_MS => return,
+            Some((before, at)) if bytes >= before => {
+                self.known.growth_per_second =
+                    (bytes - before).saturating_mul(1000) / now.since(at);
+            }
+            // A compaction hides the growth, so the former rate stands.
+            _ => {}
+        }
+        self.sample = Some((bytes, now));
+    }
+
+    fn judge_last_compaction(&mut self, bytes: u64, quota: u64, now: Timestamp) {
+        let Some(last) = &mut self.last else { return };
+        let min_freed = quota / 100 * MIN_FREED_PERCENT;
+        if self.known.progress != CompactionProgress::Measuring {
+            // The store has room again if somebody has deleted keys and compacted, or if the effect came late.
+            if now.since(last.at) >= PAUSE_MS
+                || last.bytes_before.saturating_sub(bytes) >= min_freed
+            {
+                (self.last, self.known.progress) = (None, CompactionProgress::Ready);
+            } else if self.known.progress == CompactionProgress::Paused
+                && bytes + last.freed.0 >= last.bytes_before + min_freed
+            {
+                // The little that it freed has ended the alarm, and what was written since may be history.
+                self.known.progress = CompactionProgress::PausedUntilAlarm;
+            }
+            return;
+        }
+        let written = last.growth_per_second.saturating_mul(now.since(last.at)) / 1000;
+        // A writer that has stopped would otherwise look like a compaction that never ends.
+        let written = if self.known.growth_per_second == 0 { 0 } else { written };
+        let freed = last.bytes_before.saturating_add(written).saturating_sub(bytes);
+        let has_shrunk = bytes < last.bytes_before.saturating_sub(last.freed.0 + quota / 100);
+        last.freed = (freed.max(last.freed.0), if has_shrunk { now } else { last.freed.1 });
+        let settle_ms = if last.step.ends_alarm { SETTLE_IN_ALARM_MS } else { SETTLE_MS };
+        // Writes resume as soon as there is room, and may need the next compaction soon.
+        let has_room = last.step.ends_alarm && bytes <= quota / 100 * ROOM_PERCENT;
+        if now.since(last.freed.1) < settle_ms && !has_room {
+            return;
+        }
+        self.known.progress = if last.freed.0 >= min_freed {
+            self.last = None;
+            CompactionProgress::Ready
+        } else if last.step.revision < last.goal {
+            CompactionProgress::Deepening(last.goal)
+        } else if last.step.ends_alarm {
+            CompactionProgress::Paused
+        } else {
+            CompactionProgress::PausedUntilAlarm
+        };
+    }
+
+    /// Reads whether kube-apiserver compacts and where the history begins, if the quota is filling. What
+    /// cannot be read stays as it was known, or unknown.
+    pub(crate) async fn read_if_due(
+        &mut self,
+        client: &Client,
+        endpoint: &str,
+        wanted: &Wanted,
+        seen: &Observed,
+    ) {
+        if self.filling_at.is_none() {
+            return;
+        }
+        let known = &mut self.known;
+        let read = async {
+            if wanted.upkeep.compaction.when_full == CompactWhenFull::Auto {
+                let has_key = client.get(endpoint, KUBERNETES_KEY, true).await?.value.is_some();
+                known.has_kubernetes_key = Some(has_key);
+                if !has_key {
+                    return Ok(());
+                }
+            }
+            let latest = latest_revision(seen);
+            let low = known.first_revision.filter(|it| *it <= latest).unwrap_or(1);
+            known.first_revision = Some(client.first_readable(endpoint, low, latest).await?);
+            Ok::<_, ClientError>(())
+        };
+        let _ = tokio::time::timeout(READ_TIMEOUT, read).await;
+    }
+
+    /// Carries out a compaction.
+    pub(crate) async fn compact(
+        &mut self,
+        client: &Client,
+        endpoint: &str,
+        seen: &Observed,
+        step: Compaction,
+    ) -> Result<(), ClientError> {
+        let result = client.compact(endpoint, step.revision).await;
+        match &result {
+            Ok(()) => {
+                self.record(step, bytes_in_use(seen).unwrap_or(0), latest_revision(seen), seen.now);
+            }
+            // kube-apiserver has come first, so the history is read again.
+            Err(error) if error.refusal() == Some(Refusal::Compacted) => {
+                self.known.first_revision = None;
+            }
+            Err(_) => self.failed_at = Some(seen.now),
+        }
+        result
+    }
+
+    fn record(&mut self, step: Compaction, bytes_before: u64, latest: i64, now: Timestamp) {
+        let goal = match self.known.progress {
+            // With a goal that moves, backups that are always a little behind would prevent the pause.
+            CompactionProgress::Deepening(goal) if !step.ends_alarm => goal,
+            _ => latest,
+        };
+        let growth_per_second = if step.ends_alarm { 0 } else { self.known.growth_per_second };
+        let freed = (0, now);
+        self.last =
+            Some(PastCompaction { step, at: now, bytes_before, growth_per_second, goal, freed });
+        self.known.first_revision = Some(step.revision);
+        self.known.progress = CompactionProgress::Measuring;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use CompactionProgress::{Deepening, Measuring, Paused, PausedUntilAlarm, Ready};
+
+    use super::*;
+
+    /// Sizes are given in percent of this.
+    const QUOTA: u64 = 100_000;
+
+    impl CompactionHistory {
+        fn sees(&mut self, second: u64, percent: u64) -> CompactionProgress {
+            self.measure_growth(percent * 1000, Timestamp(second * 1000));
+            self.judge_last_compaction(percent * 1000, QUOTA, Timestamp(second * 1000));
+            self.known.progress
+        }
+
+        /// Compacts at the size that was seen last.
+        fn compacts(&mut self, revision: i64, latest: i64, ends_alarm: bool) {
+            let (bytes, now) = self.sample.unwrap();
+            let step = Compaction { revision, used_percent: 0, ends_alarm, passes_backups: false };
+            self.record(step, bytes, latest, now);
+        }
+    }
+
+    #[test]
+    fn a_compaction_is_judged_once_the_size_has_stopped_falling_and_despite_new_writes() {
+        let mut history = CompactionHistory::default();
+        history.sees(0, 96);
+        history.compacts(50, 100, false);
+        let seen = [(1, 93), (2, 80), (3, 60), (4, 60)].map(|(at, used)| history.sees(at, used));
+        assert_eq!(seen, [Measuring, Measuring, Measuring, Ready]);
+
+        history.sees(5, 70);
+        history.compacts(150, 200, false);
+        assert_eq!(history.sees(6, 72), Ready, "it has freed 8 of the 10 that were written");
+    }
+
+    #[test]
+    fn live_keys_cost_two_compactions_in_five_minutes_and_one_more_at_the_alarm() {
+        let mut history = CompactionHistory::default();
+        history.sees(0, 96);
+        history.compacts(50, 100, false);
+        assert_eq!(history.sees(1, 95), Deepening(100));
+        history.compacts(90, 110, false);
+        assert_eq!(history.sees(2, 95), Deepening(100), "the backups were behind");
+        history.compacts(100, 120, false);
+        assert_eq!(history.sees(3, 95), PausedUntilAlarm);
+        assert_eq!(history.sees(301, 100), PausedUntilAlarm);
+        history.compacts(130, 130, true);
+        let seen = [307, 308, 600, 601].map(|at| history.sees(at, 96));
+        assert_eq!(seen, [Measuring, Paused, Paused, Ready]);
+
+        history.compacts(140, 140, true);
+        assert_eq!(history.sees(610, 96), Paused);
+        assert_eq!(history.sees(611, 60), Ready, "somebody has made room");
+
+        history.sees(700, 92);
+        history.compacts(150, 150, true);
+        assert_eq!([history.sees(701, 89), history.sees(702, 94)], [Paused, PausedUntilAlarm]);
+    }
+}
