@@ -18,6 +18,7 @@ mod parts;
 mod requests;
 mod table;
 mod tls;
+mod usage;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;

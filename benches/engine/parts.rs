@@ -4,7 +4,7 @@ use std::fmt::Write;
 
 use crate::engine::Engine;
 use crate::table::{Goal, Sample};
-use crate::{Options, backup, clients, data, leases, lifecycle, requests, tls};
+use crate::{Options, backup, clients, data, leases, lifecycle, requests, tls, usage};
 
 /// Something that is measured on a cluster of its own, such as puts or the loss of a leader.
 pub(crate) struct Part {
@@ -52,6 +52,7 @@ const GROWTH: &[Part] = &[
     part("watchers", &[1000, 10_000], "watchers, 1,000 on each connection", clients::watchers),
     part("leases", &[1000, 10_000], "leases with a key each, one connection", leases::leases),
     part("connections", &[100, 1000], "clients with a connection each", clients::connections),
+    part("usage", &[1_000_000], "keys, summed for `quorate top`; not for etcd", usage::usage),
 ];
 
 /// How fast `quorate up` starts and repairs clusters, and what it costs.

@@ -16,7 +16,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "v3lockpb/lock.proto",
     ];
     // The gateway and reflection offer only etcd's API.
-    let all_files = [&FILES[..], &["quoratepb/move.proto"]].concat();
+    let all_files = [&FILES[..], &["quoratepb/move.proto", "quoratepb/usage.proto"]].concat();
     // The files are listed one by one, because the directory `proto` also contains a README.
     for file in &all_files {
         println!("cargo::rerun-if-changed=proto/{file}");

@@ -28,6 +28,7 @@ pub mod serve;
 pub mod snapshot_file;
 mod ticks;
 pub mod transport;
+pub mod usage;
 pub mod watch;
 
 pub mod in_memory_replica;

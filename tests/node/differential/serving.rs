@@ -115,14 +115,15 @@ async fn slow_reads_and_writes_are_logged_and_so_is_a_call_that_its_client_gave_
     let has_line =
         |words: &[&str]| member.log().lines().any(|line| words.iter().all(|it| line.contains(it)));
     member.wait_ready().await;
-    assert!(has_line(&["apply request took too long", "Range", "key=k"]), "{}", member.log());
+    let slow_read = ["apply request took too long", "Range", "key=k", "address=\"127."];
+    assert!(has_line(&slow_read), "{}", member.log());
     assert!(has_line(&["apply request took too long", "revision=1"]), "{}", member.log());
 
     other.kill();
     let give_up = async || {
         let limit = Duration::from_millis(200);
         let _ = tokio::time::timeout(limit, member.kv().put(put("stuck", 1))).await;
-        has_line(&["slow request", "key=stuck", "cancelled by the client"])
+        has_line(&["slow request", "key=stuck", "address=\"127.", "cancelled by the client"])
     };
     member.wait_until(give_up).await;
 }

@@ -11,6 +11,7 @@ use prometheus::IntCounter;
 use quorate_io::clock::{Clock, Moment};
 use tonic::{Code, Status};
 
+use super::clients::Client;
 use super::metrics::Metrics;
 
 /// The size of the header of each gRPC message: one byte that says whether it is compressed, and
@@ -89,17 +90,28 @@ impl MessageByteCounter {
     }
 }
 
-/// A body that counts the bytes of its gRPC messages while it is read.
+/// A body that counts the bytes of its gRPC messages while it is read, in the metrics and for the
+/// client that was [current](Client::current) when it was made.
 pub(super) struct MessageCountingBody<B> {
     body: B,
     counter: MessageByteCounter,
     bytes: IntCounter,
+    client: Client,
+    count_for_client: fn(&Client, u64),
 }
 
 impl<B> MessageCountingBody<B> {
-    /// Adds the bytes of the messages to `bytes`.
-    pub(super) fn new(body: B, bytes: &IntCounter) -> MessageCountingBody<B> {
-        MessageCountingBody { body, counter: MessageByteCounter::default(), bytes: bytes.clone() }
+    pub(super) fn of_request(body: B, metrics: &Metrics) -> MessageCountingBody<B> {
+        MessageCountingBody::new(body, &metrics.received_bytes, Client::count_received)
+    }
+
+    pub(super) fn of_response(body: B, metrics: &Metrics) -> MessageCountingBody<B> {
+        MessageCountingBody::new(body, &metrics.sent_bytes, Client::count_sent)
+    }
+
+    fn new(body: B, bytes: &IntCounter, count_for_client: fn(&Client, u64)) -> Self {
+        let (counter, client) = (MessageByteCounter::default(), Client::current());
+        MessageCountingBody { body, counter, bytes: bytes.clone(), client, count_for_client }
     }
 }
 
@@ -117,6 +129,7 @@ impl<B: Body<Data = Bytes> + Unpin> Body for MessageCountingBody<B> {
         {
             let bytes = self.counter.count(data);
             self.bytes.inc_by(bytes);
+            (self.count_for_client)(&self.client, bytes);
         }
         Poll::Ready(frame)
     }
@@ -139,7 +152,7 @@ pub(super) struct CallCountingBody {
 
 impl CallCountingBody {
     pub(super) fn new(body: tonic::body::Body, call: CallTimer) -> CallCountingBody {
-        CallCountingBody { body: MessageCountingBody::new(body, &call.metrics.sent_bytes), call }
+        CallCountingBody { body: MessageCountingBody::of_response(body, &call.metrics), call }
     }
 }
 
@@ -151,7 +164,9 @@ impl Body for CallCountingBody {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
+        // A stream does its work while its body is read.
+        let client = self.body.client.clone();
+        let frame = ready!(client.sync_scope(|| Pin::new(&mut self.body).poll_frame(context)));
         match &frame {
             Some(Ok(frame)) => {
                 if let Some(trailers) = frame.trailers_ref() {

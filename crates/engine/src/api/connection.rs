@@ -9,6 +9,8 @@ use std::sync::{Arc, LazyLock};
 
 use tokio::sync::Notify;
 
+use super::clients::Origin;
+
 tokio::task_local! {
     static CURRENT: Connection;
 }
@@ -22,13 +24,19 @@ struct Inner {
     id: u64,
     unsent_bytes: AtomicUsize,
     eviction: Notify,
+    origin: Origin,
 }
 
 impl Connection {
+    /// A connection without an address.
     pub(super) fn new() -> Connection {
+        Connection::with_origin(Origin::default())
+    }
+
+    pub(super) fn with_origin(origin: Origin) -> Connection {
         static NEXT_ID: AtomicU64 = AtomicU64::new(0);
         let id = NEXT_ID.fetch_add(1, Ordering::Relaxed);
-        Connection(Arc::new(Inner { id, ..Inner::default() }))
+        Connection(Arc::new(Inner { id, origin, ..Inner::default() }))
     }
 
     /// The connection of the running task. All work outside of connections counts as one more.
@@ -44,6 +52,10 @@ impl Connection {
 
     pub(super) fn id(&self) -> u64 {
         self.0.id
+    }
+
+    pub(super) fn origin(&self) -> &Origin {
+        &self.0.origin
     }
 
     /// The size of the frames that the HTTP library has taken and not written yet.

@@ -19,6 +19,7 @@ use quorate_io::proto::etcdserverpb::lease_server::LeaseServer;
 use quorate_io::proto::etcdserverpb::maintenance_server::MaintenanceServer;
 use quorate_io::proto::health::health_server::HealthServer;
 use quorate_io::proto::quoratepb::move_server::MoveServer;
+use quorate_io::proto::quoratepb::usage_server::UsageServer;
 use quorate_io::proto::v3electionpb::election_server::ElectionServer;
 use quorate_io::proto::v3lockpb::lock_server::LockServer;
 use tonic::Status;
@@ -28,8 +29,10 @@ use tonic::codegen::Service as _;
 
 use super::auth::{Access, AuthService, Credentials};
 use super::call_metrics::{CallCountingBody, CallTimer, MessageCountingBody};
+use super::clients::Client;
 use super::cluster::ClusterService;
 use super::concurrency::ConcurrencyService;
+use super::connection::Connection;
 use super::gate::MoveService;
 use super::grpc_status::to_grpc_go_error;
 use super::health::HealthService;
@@ -40,6 +43,7 @@ use super::maintenance::MaintenanceService;
 use super::methods::{self, CallKind, LearnerAccess, Method, Service};
 use super::replica_access::Api;
 use super::unary::{self, UnaryRequest};
+use super::usage::UsageService;
 use super::{gateway, http, reflection};
 use crate::api_error::ApiError;
 use crate::apply::Caller;
@@ -194,19 +198,56 @@ impl<R: Replica> Dispatcher<R> {
         };
         self.api.metrics().count_call_start(position);
         let is_timed = !method.is_slow_by_design || self.api.options().times_all_calls;
-        let mut timer = CallTimer::new(Arc::clone(self.api.metrics()), position, is_timed);
+        let timer = CallTimer::new(Arc::clone(self.api.metrics()), position, is_timed);
         if let Err(error) = self.check_call(method, request.headers()) {
-            let status = Status::from(error);
-            timer.finish(status.code());
-            return Box::pin(ready(Ok(status.into_http())));
+            return Box::pin(ready(Ok(self.refuse(error, timer))));
         }
-        let kind = method.kind;
         let credentials = self.api.credentials(request.headers(), common_name);
-        let response = match self.api.try_admit(method.access, &credentials) {
-            Ok(caller) => respond(self, method, caller, request),
-            Err(_) => Arc::clone(self).admit_and_respond(method, credentials, request, respond),
-        };
+        match self.api.try_admit(method.access, &credentials) {
+            Ok(caller) => self.respond_and_count(method, caller, request, respond, timer),
+            Err(_) => {
+                Arc::clone(self).admit_and_respond(method, credentials, request, respond, timer)
+            }
+        }
+    }
+
+    /// Handles a call that could not be admitted at once.
+    fn admit_and_respond<B: Send + 'static>(
+        self: Arc<Self>,
+        method: &'static Method,
+        credentials: Credentials,
+        mut request: Request<B>,
+        respond: Respond<R, B>,
+        timer: CallTimer,
+    ) -> ResponseFuture {
         Box::pin(async move {
+            let caller = match (self.api.admit(method.access, &credentials).await, method.path) {
+                (Ok(caller), _) => caller,
+                // As in etcd, a transaction without any key needs no credentials.
+                (Err(ApiError::UserEmpty), methods::TXN) => None,
+                // As in etcd, the stream is opened, and each of its watches gets the error.
+                (Err(error), methods::WATCH) => {
+                    request.extensions_mut().insert(error);
+                    None
+                }
+                (Err(error), _) => return Ok(self.refuse(error, timer)),
+            };
+            self.respond_and_count(method, caller, request, respond, timer).await
+        })
+    }
+
+    /// Answers a call that was admitted, as a call of its client.
+    fn respond_and_count<B>(
+        &self,
+        method: &Method,
+        caller: Option<Caller>,
+        request: Request<B>,
+        respond: Respond<R, B>,
+        mut timer: CallTimer,
+    ) -> ResponseFuture {
+        let (kind, client) = (method.kind, self.count_call(caller.as_ref()));
+        let response = client.sync_scope(|| respond(self, method, caller, request));
+        Box::pin(client.scope(async move {
             let Ok(mut response) = response.await;
             if LargeResponse::exchange_body(&mut response) {
                 // The call's duration and its status are known only after the last value.
@@ -222,31 +263,20 @@ impl<R: Replica> Dispatcher<R> {
                 }
             }
             Ok(response)
-        })
+        }))
     }
 
-    /// Handles a call that could not be admitted at once.
-    fn admit_and_respond<B: Send + 'static>(
-        self: Arc<Self>,
-        method: &'static Method,
-        credentials: Credentials,
-        mut request: Request<B>,
-        respond: Respond<R, B>,
-    ) -> ResponseFuture {
-        Box::pin(async move {
-            let caller = match (self.api.admit(method.access, &credentials).await, method.path) {
-                (Ok(caller), _) => caller,
-                // As in etcd, a transaction without any key needs no credentials.
-                (Err(ApiError::UserEmpty), methods::TXN) => None,
-                // As in etcd, the stream is opened, and each of its watches gets the error.
-                (Err(error), methods::WATCH) => {
-                    request.extensions_mut().insert(error);
-                    None
-                }
-                (Err(error), _) => return Ok(Status::from(error).into_http()),
-            };
-            respond(&self, method, caller, request).await
-        })
+    /// Answers a call that is not admitted. It counts too, because its client may repeat it in a loop.
+    fn refuse(&self, error: ApiError, mut timer: CallTimer) -> Response<Body> {
+        self.count_call(None);
+        let status = Status::from(error);
+        timer.finish(status.code());
+        status.into_http()
+    }
+
+    fn count_call(&self, caller: Option<&Caller>) -> Client {
+        let user = caller.and_then(Caller::name).unwrap_or_default();
+        self.api.clients.count_call(Connection::current().origin(), user)
     }
 
     fn handle_by_tonic(
@@ -257,7 +287,7 @@ impl<R: Replica> Dispatcher<R> {
     ) -> ResponseFuture {
         let request = with_caller(request, caller);
         let metrics = self.api.metrics();
-        let request = request.map(|body| MessageCountingBody::new(body, &metrics.received_bytes));
+        let request = request.map(|body| MessageCountingBody::of_request(body, metrics));
         // Cloning a service copies only a few pointers.
         let response: ResponseFuture = match method.service {
             Service::Kv => self.kv.clone().call(request),
@@ -272,6 +302,7 @@ impl<R: Replica> Dispatcher<R> {
             Service::Move => {
                 MoveServer::new(MoveService(self.api.options().mover.clone())).call(request)
             }
+            Service::Usage => UsageServer::new(UsageService(Arc::clone(&self.api))).call(request),
             Service::Watch => match &self.watch {
                 Some(watch) => watch(request.map(Body::new)),
                 None => not_implemented_response(),
@@ -280,10 +311,10 @@ impl<R: Replica> Dispatcher<R> {
         if method.kind != CallKind::Unary {
             return response; // `CallCountingBody` counts the messages of a stream
         }
-        let sent = metrics.sent_bytes.clone();
+        let metrics = Arc::clone(metrics);
         Box::pin(async move {
             let Ok(response) = response.await;
-            Ok(response.map(|body| Body::new(MessageCountingBody::new(body, &sent))))
+            Ok(response.map(|body| Body::new(MessageCountingBody::of_response(body, &metrics))))
         })
     }
 
@@ -314,10 +345,9 @@ impl<R: Replica> Dispatcher<R> {
                 }
                 UnaryRequest::ForTonic(request) => request,
             };
-            let request =
-                request.map(|body| MessageCountingBody::new(body, &metrics.received_bytes));
+            let request = request.map(|body| MessageCountingBody::of_request(body, metrics));
             let Ok(response) = tonic.call(with_caller(request, caller)).await;
-            Ok(response.map(|body| Body::new(MessageCountingBody::new(body, &metrics.sent_bytes))))
+            Ok(response.map(|body| Body::new(MessageCountingBody::of_response(body, metrics))))
         })
     }
 

@@ -11,6 +11,8 @@ use quorate_io::tls::{HttpVersions, Stream, Tls};
 use rustix::net::sockopt;
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 
+use super::clients::Origin;
+
 /// The interval of TCP keepalive probes on a connection without traffic. It is the same as in Go.
 const TCP_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
 
@@ -41,17 +43,19 @@ impl ClientListener {
         Ok(ClientListener::Unix(file, UnixListener::from_std(socket)?))
     }
 
-    /// The next connection, and where it comes from, for the log.
-    pub(super) async fn accept(&self) -> io::Result<(ClientSocket, String)> {
+    /// The next connection, and where it comes from: for the log, and for the counters.
+    pub(super) async fn accept(&self) -> io::Result<(ClientSocket, String, Origin)> {
         match self {
             ClientListener::Tcp(listener) => {
                 let (socket, peer) = listener.socket.accept().await?;
                 let peer = tls::unmapped(peer);
-                Ok((ClientSocket::Tcp(socket.into_std()?, listener.tls.clone()), peer.to_string()))
+                let socket = ClientSocket::Tcp(socket.into_std()?, listener.tls.clone());
+                Ok((socket, peer.to_string(), Origin::new(peer.ip().to_string())))
             }
             ClientListener::Unix(file, listener) => Ok((
                 ClientSocket::Unix(listener.accept().await?.0.into_std()?),
                 file.0.display().to_string(),
+                Origin::new("unix".to_owned()),
             )),
         }
     }

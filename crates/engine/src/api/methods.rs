@@ -17,6 +17,7 @@ pub(super) enum Service {
     Election,
     Reflection,
     Move,
+    Usage,
 }
 
 /// Which side may send more than one message.
@@ -220,6 +221,9 @@ pub(super) const ALL: &[Method] = &[
     )
     .access(Access::Public),
     unary(MOVE, Service::Move).access(Access::Membership).slow_by_design(),
+    method("/quoratepb.Usage/Clients", Service::Usage, CallKind::Unary, LearnerAccess::Allowed),
+    method("/quoratepb.Usage/Keys", Service::Usage, CallKind::Unary, LearnerAccess::Allowed)
+        .slow_by_design(),
     unary("/v3electionpb.Election/Campaign", Service::Election)
         .access(Access::Keys)
         .slow_by_design(),

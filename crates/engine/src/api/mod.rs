@@ -16,6 +16,7 @@ mod auth;
 mod call_metrics;
 mod charged_body;
 mod client_stream;
+pub mod clients;
 mod cluster;
 mod concurrency;
 mod connection;
@@ -53,6 +54,7 @@ mod snapshot_stream;
 mod stalled;
 mod stream_scheduler;
 mod unary;
+mod usage;
 pub mod watch;
 
 pub use auth::{AuthOptions, Jwt, JwtSettings};

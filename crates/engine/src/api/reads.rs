@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use quorate_io::clock::Clock;
 
+use super::clients::Client;
 use super::large_response::{BUFFER_BYTES, SMALL_RESPONSE_BYTES};
 use super::memory_budget::Reservation;
 use super::replica_access::Api;
@@ -116,13 +117,14 @@ impl<R: Replica> Api<R> {
         let Read { call, is_counted, .. } = read;
         let (api, key, caller) = (Arc::clone(self), read.key.clone(), read.caller.cloned());
         let threads = if cost.is_quick() { &self.disk_threads } else { &self.search_threads };
+        let client = Client::current();
         let answer = threads.run(move |cancellation| {
             let read = Read { call, key: &key, caller: caller.as_ref(), is_counted };
             // The permissions may have changed during the wait.
             let view = api.replica().read(|state| {
                 request.authorize(state, read.caller).map(|()| state.kv.detach(cancellation))
             })?;
-            Ok((api.answer(read, &request, &view)?, request))
+            Ok((client.sync_scope(|| api.answer(read, &request, &view))?, request))
         });
         answer.await
     }

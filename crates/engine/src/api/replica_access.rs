@@ -17,6 +17,7 @@ use tonic::metadata::MetadataMap;
 use tonic::{Response, Status};
 
 use super::auth::PasswordHasher;
+use super::clients::Clients;
 use super::grpc_timeout::parse_grpc_timeout;
 use super::hash_cache::HashCache;
 use super::memory_budget::MemoryBudget;
@@ -61,6 +62,7 @@ pub struct Api<R> {
     /// Whether the `NOSPACE` alarm is being proposed already.
     is_activating_alarm: AtomicBool,
     proposals: ProposalQueue,
+    pub(super) clients: Clients,
     pub(super) hash_cache: HashCache,
     pub(super) passwords: PasswordHasher,
     /// One permit for each snapshot that may be sent to a client at a time.
@@ -82,6 +84,8 @@ pub struct Api<R> {
     pub(super) encoding_threads: ReadThreads,
     pub(super) watch_threads: ReadThreads,
     pub(super) hash_threads: ReadThreads,
+    /// There is only one, so that many who look at a troubled member take one core at most.
+    pub(super) usage_thread: ReadThreads,
 }
 
 /// Increments the counter when this is dropped, unless it was set to `None` before.
@@ -120,6 +124,8 @@ impl<R: Replica> Api<R> {
             encoding_threads: threads(),
             watch_threads: threads(),
             hash_threads: threads(),
+            usage_thread: ReadThreads::new(1),
+            clients: Clients::default(),
             passwords: PasswordHasher::new(options.auth.bcrypt_cost),
             stall_signal: StallSignal(replica.raft_status_changes()),
             replica,

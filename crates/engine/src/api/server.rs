@@ -237,7 +237,7 @@ impl<R: Replica> Acceptor<R> {
             };
             let (Ok(permit), accepted) = accepted else { break };
             match accepted {
-                Ok((socket, peer)) => {
+                Ok((socket, peer, origin)) => {
                     let connection = HttpConnection {
                         dispatcher: Arc::clone(&self.dispatcher),
                         options: self.options.clone(),
@@ -246,7 +246,7 @@ impl<R: Replica> Acceptor<R> {
                         permits: Arc::clone(&self.permits),
                     };
                     let run = async move {
-                        Connection::new().scope(connection.run(socket, &peer)).await;
+                        Connection::with_origin(origin).scope(connection.run(socket, &peer)).await;
                         drop(permit);
                     };
                     connections.spawn_on(

@@ -1,10 +1,11 @@
-//! Logs slow calls, with the beginning of their key and never with a value.
+//! Logs slow calls, with their client and the beginning of their key, and never with a value.
 
 use std::slice::EscapeAscii;
 use std::time::Duration;
 
 use quorate_io::clock::{Clock, Moment};
 
+use super::clients::Client;
 use crate::api_error::ApiError;
 
 /// This much of a key is enough to recognize it.
@@ -42,15 +43,24 @@ impl Drop for SlowCallLogger<'_> {
                 None => Some("cancelled by the client".to_owned()),
             };
             let (key, fault) = (shorten(self.key), fault.map(tracing::field::display));
-            tracing::warn!(call = self.call, %key, took_ms = millis(took), fault, "slow request");
+            let (call, took_ms, client) = (self.call, millis(took), Client::current());
+            let (address, user) = (client.address(), user_of(&client));
+            tracing::warn!(call, %key, took_ms, address, user, fault, "slow request");
         }
     }
 }
 
 /// Logs a slow read of the store. The message is etcd's, because runbooks search for it.
 pub(super) fn warn_of_slow_read(call: &str, key: &[u8], took: Duration) {
-    let key = shorten(key);
-    tracing::warn!(call, %key, took_ms = millis(took), "apply request took too long");
+    let (key, took_ms, client) = (shorten(key), millis(took), Client::current());
+    let (address, user) = (client.address(), user_of(&client));
+    tracing::warn!(call, %key, took_ms, address, user, "apply request took too long");
+}
+
+/// The name is escaped, because it can have any characters.
+fn user_of(client: &Client) -> Option<impl tracing::Value> {
+    let user = Some(client.user()).filter(|it| !it.is_empty())?;
+    Some(tracing::field::display(user.escape_debug()))
 }
 
 fn shorten(key: &[u8]) -> EscapeAscii<'_> {

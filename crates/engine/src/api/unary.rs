@@ -17,6 +17,7 @@ use tonic::Status;
 use tonic::body::Body;
 
 use super::call_metrics::MESSAGE_HEADER_BYTES;
+use super::clients::Client;
 use super::metrics::Metrics;
 use crate::api_error::ApiError;
 
@@ -56,6 +57,7 @@ pub(super) async fn decode_request<Q: Message + Default>(
         && let Ok(message) = Q::decode(message)
     {
         metrics.received_bytes.inc_by(length);
+        Client::current().count_received(length);
         return UnaryRequest::Decoded(head.headers, message);
     }
     for_tonic(head, Some(Ok(first_frame)), body)
@@ -114,6 +116,7 @@ pub(super) fn encode_response<A: Message>(
         return Status::from(ApiError::MessageTooLarge).into_http();
     };
     metrics.sent_bytes.inc_by(u64::from(prefix));
+    Client::current().count_sent(u64::from(prefix));
     let mut data = BytesMut::with_capacity(MESSAGE_HEADER_BYTES + length);
     data.put_u8(0);
     data.put_u32(prefix);

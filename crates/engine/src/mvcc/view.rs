@@ -2,7 +2,9 @@
 
 use std::ops::ControlFlow;
 
+use bytes::Bytes;
 use quorate_io::proto::mvccpb::KeyValue;
+use quorate_io::proto::quoratepb::Amounts;
 
 use super::error::{ReadError, StoreError};
 use super::index::{KeyIndex, Summary};
@@ -91,6 +93,30 @@ impl StoreView {
     /// The size of a range, in logarithmic time.
     pub fn summary(&self, range: &KeyRange) -> Summary {
         self.index.summary(range)
+    }
+
+    /// Calls `visit` for each key with this prefix, ascending, with what its records take in the quota.
+    /// Deleted keys that still have history are among them. The changes after the revision
+    /// `writes_after` count as writes. No value is read.
+    ///
+    /// # Errors
+    ///
+    /// [`StoreError`] if the read was cancelled.
+    pub fn visit_amounts(
+        &self,
+        prefix: &Bytes,
+        writes_after: i64,
+        visit: &mut dyn FnMut(&[u8], Amounts),
+    ) -> Result<(), StoreError> {
+        let (range, cancellation) = (KeyRange::From(prefix.clone()), &self.records.cancellation);
+        let _ = self.index.visit_amounts(&range, writes_after, |key, amounts| {
+            if !key.starts_with(prefix) || cancellation.check().is_err() {
+                return ControlFlow::Break(());
+            }
+            visit(key, amounts);
+            ControlFlow::Continue(())
+        });
+        cancellation.check()
     }
 
     /// The current revision, which is that of the last transaction.

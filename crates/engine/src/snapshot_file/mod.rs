@@ -19,6 +19,7 @@ mod compare;
 mod merge;
 mod read;
 mod schema;
+mod usage;
 mod write;
 
 use std::io;
@@ -28,6 +29,7 @@ pub use compare::has_same_history;
 pub use merge::{AppendRecord, StoredRecord, merge, read_stored_records};
 pub use read::{Summary, read_cluster_version, read_records, summarize};
 pub use schema::MAX_REVISION;
+pub use usage::{ReadSeek, read_usage};
 pub use write::{MeasuredSnapshot, Snapshot};
 
 /// Why a snapshot file cannot be read.

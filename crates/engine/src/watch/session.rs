@@ -138,6 +138,11 @@ impl WatchSession {
         }
     }
 
+    /// The number of open watches.
+    pub fn watch_count(&self) -> usize {
+        self.watches.len()
+    }
+
     /// The keys that a request wants to watch.
     pub fn range_of(request: &WatchCreateRequest) -> KeyRange {
         // An empty key means the lowest possible key, as in etcd.

@@ -16,6 +16,7 @@ use tokio::sync::oneshot;
 use tonic::Status;
 
 use super::local_client::LocalClient;
+use crate::api::clients::Client;
 use crate::api::connection::Connection;
 use crate::api_error::ApiError;
 use crate::replica::Replica;
@@ -40,7 +41,7 @@ impl<R: Replica> LocalClient<R> {
         value: Option<Bytes>,
     ) -> Result<Option<Ownership>, Status> {
         let (_waiting, cancelled) = oneshot::channel::<()>();
-        let task = tokio::spawn(Connection::current().scope(async move {
+        let work = Client::current().scope(async move {
             let key = self.enter(name, lease, value).await?;
             let result = self.wait_until_first(&key, cancelled).await;
             if result.is_err() {
@@ -48,7 +49,8 @@ impl<R: Replica> LocalClient<R> {
                 let _ = self.leave(&key).await;
             }
             result
-        }));
+        });
+        let task = tokio::spawn(Connection::current().scope(work));
         task.await.map_err(|_| ApiError::Stopped)?
     }
 

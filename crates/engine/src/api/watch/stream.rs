@@ -13,6 +13,7 @@ use quorate_io::proto::etcdserverpb::watch_request::RequestUnion;
 use tokio::time::{Sleep, sleep};
 use tonic::{Status, Streaming};
 
+use super::super::clients::WatchCount;
 use super::super::grpc_status::to_grpc_go_error;
 use super::super::lease::wait_for_stream_end;
 use super::super::replica_access::Api;
@@ -36,6 +37,7 @@ const BATCH_PAUSE_STEP: Duration = Duration::from_millis(20);
 pub(super) struct WatchStream<R> {
     pub(super) api: Arc<Api<R>>,
     session: WatchSession,
+    watch_count: WatchCount,
     permissions: WatchPermissions,
     /// The requests of the client; `None` after it has closed its half of the stream. Its watches
     /// continue.
@@ -96,6 +98,7 @@ impl<R: Replica> WatchStream<R> {
             api: Arc::clone(api),
             session: WatchSession::new(hub, api.options().max_message_bytes())
                 .with_queue_memory(api.watch_queue_memory.for_watch_queue()),
+            watch_count: WatchCount::of_current_client(),
             permissions,
             requests: Some(requests),
             end: Box::pin(wait_for_stream_end(Arc::clone(api), requires_leader)),
@@ -201,6 +204,7 @@ impl<R: Replica> WatchStream<R> {
                 Err(status) => return Poll::Ready(Err(status)),
             };
             let next = self.session.next_response();
+            self.watch_count.set(self.session.watch_count());
             // This comes after the events were taken, so none from after a revocation is sent.
             if self.permissions.have_changed() {
                 let (permissions, session) = (&mut self.permissions, &mut self.session);

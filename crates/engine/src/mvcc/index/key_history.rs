@@ -6,6 +6,7 @@
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
+use quorate_io::proto::quoratepb::Amounts;
 use smallvec::{SmallVec, smallvec};
 
 use crate::mvcc::revision::{RECORD_OVERHEAD_BYTES, RecordHead, Revision};
@@ -154,6 +155,22 @@ impl KeyHistory {
 
     pub(super) fn is_live(&self) -> bool {
         !self.last().is_delete()
+    }
+
+    /// What its records take, and which of them were written after the revision `writes_after`.
+    pub(super) fn amounts(&self, writes_after: i64) -> Amounts {
+        let size =
+            |entries: &[PackedEntry]| entries.iter().map(|it| u64::from(it.size.get())).sum();
+        let entries = self.entries();
+        let (history, live) = entries.split_at(entries.len() - usize::from(self.is_live()));
+        let writes = &entries[entries.partition_point(|it| it.main <= writes_after)..];
+        Amounts {
+            keys: live.len() as u64,
+            live_bytes: size(live),
+            history_bytes: size(history),
+            writes: writes.len() as u64,
+            written_bytes: size(writes),
+        }
     }
 
     /// A revision after which the key was neither created nor deleted.

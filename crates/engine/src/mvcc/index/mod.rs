@@ -8,6 +8,7 @@ mod tree;
 use std::ops::ControlFlow;
 
 use indexmap::IndexMap;
+use quorate_io::proto::quoratepb::Amounts;
 
 use self::key_history::KeyHistory;
 pub use self::tree::Summary;
@@ -138,6 +139,21 @@ impl KeyIndex {
         self.walk(range, direction, is_all_deleted, |key, history| {
             history.at(key, main).map_or(ControlFlow::Continue(()), &mut visit)
         })
+    }
+
+    /// Calls `visit` for the keys of a range that have any record, ascending.
+    pub(super) fn visit_amounts<B>(
+        &self,
+        range: &KeyRange,
+        writes_after: i64,
+        mut visit: impl FnMut(&[u8], Amounts) -> ControlFlow<B>,
+    ) -> ControlFlow<B> {
+        self.walk(
+            range,
+            Direction::Ascending,
+            |_| false,
+            |key, it| visit(key, it.amounts(writes_after)),
+        )
     }
 
     /// How many keys of a range exist at the revision `main`.

@@ -17,4 +17,5 @@ mod reflection;
 mod snapshot;
 mod stalled;
 mod support;
+mod usage;
 mod whole;

@@ -4,6 +4,7 @@
 
 mod batches;
 mod beside_etcd;
+mod counted;
 mod frozen;
 mod many;
 mod model;

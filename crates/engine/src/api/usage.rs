@@ -1,0 +1,54 @@
+//! The Usage service, behind `quorate top`: what fills this member, and who loads it.
+
+use std::sync::Arc;
+
+use quorate_io::proto::quoratepb::usage_server::Usage;
+use quorate_io::proto::quoratepb::{ClientUsage, ClientUsageRequest, KeyUsage, KeyUsageRequest};
+use tonic::{Request, Response, Status};
+
+use super::auth::split_request;
+use super::replica_access::Api;
+use crate::replica::Replica;
+use crate::usage::PrefixSums;
+
+const DEFAULT_ROWS: usize = 100;
+// Each row repeats the prefix. With these limits, a response stays below gRPC's usual 4 MiB.
+const MAX_ROWS: usize = 1000;
+const MAX_PREFIX_BYTES: usize = 1024;
+
+/// Implements `quoratepb.Usage`.
+pub(super) struct UsageService<R>(pub(super) Arc<Api<R>>);
+
+#[tonic::async_trait]
+impl<R: Replica> Usage for UsageService<R> {
+    async fn keys(&self, request: Request<KeyUsageRequest>) -> Result<Response<KeyUsage>, Status> {
+        let (_, caller, request) = split_request(request);
+        let KeyUsageRequest { prefix, writes_after, max_rows } = request;
+        if prefix.len() > MAX_PREFIX_BYTES {
+            return Err(Status::invalid_argument(format!(
+                "quorate: the prefix is longer than {MAX_PREFIX_BYTES} bytes; choose a shorter one"
+            )));
+        }
+        let writes_after = if writes_after > 0 { writes_after } else { i64::MAX };
+        let max_rows = if max_rows == 0 { DEFAULT_ROWS } else { MAX_ROWS.min(max_rows as usize) };
+        let api = Arc::clone(&self.0);
+        let usage = self.0.usage_thread.run(move |cancellation| {
+            // The permissions may have changed during the wait.
+            let view = api.replica().read(|state| {
+                state.auth().check_root(caller.as_ref()).map(|()| state.kv.detach(cancellation))
+            })?;
+            let (uptime_micros, mut sums) = (api.clients.uptime_micros(), PrefixSums::new(&prefix));
+            view.visit_amounts(&prefix, writes_after, &mut |key, amounts| sums.add(key, amounts))?;
+            let (revision, compacted) = (view.revision(), view.compacted());
+            Ok(KeyUsage { revision, compacted, uptime_micros, ..sums.report(max_rows) })
+        });
+        Ok(Response::new(usage.await?))
+    }
+
+    async fn clients(
+        &self,
+        _: Request<ClientUsageRequest>,
+    ) -> Result<Response<ClientUsage>, Status> {
+        Ok(Response::new(self.0.clients.report()))
+    }
+}
