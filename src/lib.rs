@@ -14,6 +14,7 @@ pub mod hosts;
 pub mod local;
 mod metrics_page;
 pub mod operator;
+mod top;
 
 pub use quorate_backup as backup;
 pub use quorate_client as client;

@@ -7,7 +7,7 @@ use clap::Command;
 /// Each heading with the names of its commands, in the order in which they are shown.
 const GROUPS: [(&str, &[&str]); 10] = [
     ("Run a cluster", &["init", "up", "plan", "down"]),
-    ("See its state", &["status", "ui", "list"]),
+    ("See its state", &["status", "top", "ui", "list"]),
     ("On several hosts", &["install", "apply"]),
     ("On Kubernetes", &["operator", "kubectl", "crd"]),
     ("Repair", &["replace", "recover", "inspect", "aside"]),

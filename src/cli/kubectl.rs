@@ -16,7 +16,7 @@ use super::kubectl_status::{current_activity, print_cluster, print_clusters};
 use super::moves::target::Target;
 use super::moves::{hand_over, promote};
 use super::status::OutputFormat;
-use super::{BadInput, cert, confirm, print, recover, ui};
+use super::{BadInput, cert, confirm, print, recover, top, ui};
 use crate::operator::cluster_client::ClusterClient;
 use crate::operator::pods::ROTATE_CA_ANNOTATION;
 use crate::operator::resource::ClusterObject;
@@ -53,6 +53,15 @@ enum Command {
         /// The output format
         #[arg(short, long, value_enum, default_value = "table")]
         output: OutputFormat,
+    },
+    /// Show what fills a cluster, and who loads it
+    ///
+    /// As `quorate top`. This needs the permission to forward ports to the pods and, with TLS, to read the Secret NAME-root.
+    Top {
+        /// The cluster
+        name: String,
+        #[command(flatten)]
+        choice: top::Choice,
     },
     /// Serve a live page of all clusters that you may read, or of those in --namespace
     ///
@@ -159,6 +168,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
             Command::Status { name: Some(name), output } => {
                 print_cluster(&client, &name, output).await
             }
+            Command::Top { name, choice } => choice.show_in_kubernetes(&client, &name).await,
             Command::Ui(port) => ui::run_for_kubernetes(client, is_one_namespace, port).await,
             Command::Cert { name, certificate } => {
                 let spec = find_cluster(&client, &name).await?.spec;

@@ -23,6 +23,7 @@ mod crd;
 mod create_ca;
 mod down;
 mod etcd;
+mod forwarded_members;
 mod help;
 mod init;
 mod inspect;
@@ -49,6 +50,7 @@ mod screen;
 mod snapshot;
 mod status;
 mod tls_args;
+mod top;
 mod ui;
 mod up;
 mod user_args;
@@ -74,8 +76,8 @@ const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (", env!("BUILT_FROM_
 /// The exit code for invalid input. The command has started and changed nothing.
 pub(crate) const EXIT_BAD_INPUT: u8 = 2;
 
-/// The exit code of `status` if the cluster serves requests but is not in its desired state, and of
-/// `bench` if some operations failed.
+/// The exit code of `status` if the cluster serves requests but is not in its desired state, of
+/// `bench` if some operations failed, and of `top` if something is not counted.
 pub(crate) const EXIT_DEGRADED: u8 = 3;
 /// The exit code of `status` if no quorum answers, and of `bench` if no operation succeeded.
 pub(crate) const EXIT_NO_QUORUM: u8 = 4;
@@ -103,6 +105,7 @@ enum Command {
     Init(init::Args),
     Up(up::Args),
     Status(status::Args),
+    Top(top::Args),
     Ui(ui::Args),
     List(list::Args),
     Plan(plan::Args),
@@ -186,6 +189,7 @@ fn parse_and_run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         Command::Init(args) => init::run(args),
         Command::Up(args) => up::run(args),
         Command::Status(args) => status::run(args),
+        Command::Top(args) => top::run(args),
         Command::Ui(args) => ui::run(args),
         Command::List(args) => list::run(args),
         Command::Plan(args) => plan::run(args),

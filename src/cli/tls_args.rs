@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use quorate_cluster::checked_url;
 use quorate_io::tls::{KeyPairFiles, ServerTrust, Tls, TlsFile, TlsSettings};
 
 use super::BadInput;
@@ -57,6 +58,13 @@ impl TlsArgs {
             || self.insecure_skip_tls_verify == Some(Switch::On)
             || self.insecure_transport == Some(Switch::Off);
         format!("{}://{endpoint}", if uses_tls { "https" } else { "http" })
+    }
+
+    /// The checked URLs of the option `--endpoints`.
+    pub(super) fn endpoint_urls(&self, endpoints: &[String]) -> Result<Vec<String>, BadInput> {
+        let urls = endpoints.iter().map(|it| self.endpoint_url(it.trim().trim_end_matches('/')));
+        let checked: Result<_, _> = urls.map(|it| checked_url(&it, 2379)).collect();
+        checked.map_err(|it| BadInput(format!("--endpoints: {it}")))
     }
 
     /// Reads the files.

@@ -108,6 +108,13 @@ async fn the_plugin_tells_how_a_cluster_is_and_has_a_member_replaced() {
         assert_eq!(object["status"]["readyReplicas"], 3);
         assert_eq!(said(it, &["plan", CLUSTER]), format!("nothing: {CLUSTER} is healthy\n"));
 
+        let top: Value =
+            serde_json::from_str(&said(it, &["top", CLUSTER, "-o", "json"])).expect("JSON");
+        assert!(top["total"]["keys"].as_u64() > Some(0), "the writer's keys: {top:#}");
+        assert_eq!(top["clients"].is_array(), top["source"] == "member", "{top:#}");
+        let deeper = said(it, &["top", CLUSTER, "/no/such/"]);
+        assert!(deeper.contains("No key begins with /no/such/"), "{deeper}");
+
         let node = it.follower().await;
         let log = said(it, &["logs", CLUSTER, &node, "--tail", "3"]);
         assert!((1..=3).contains(&log.lines().count()), "{log}");

@@ -28,6 +28,7 @@ mod public_pages;
 mod snapshot;
 mod status;
 mod upkeep;
+mod usage;
 
 pub use auth::LoginResult;
 pub use backup_calls::{Watch, WatchEvent, WatchUpdate};

@@ -230,7 +230,7 @@ impl StoreProblem {
                 "do not disarm it; once that standby is promoted, stop this cluster",
             )],
             StoreProblem::QuotaNearlyFull => {
-                vec![Remedy::edit_spec(RAISE), Remedy::say(OR_COMPACT)]
+                vec![find_cause(), Remedy::edit_spec(RAISE), Remedy::say(OR_COMPACT)]
             }
             StoreProblem::VolumeNearlyFull(_) | StoreProblem::NoRoomForSnapshot(_) => {
                 vec![Remedy::say(ENLARGE), Remedy::say(OR_COMPACT)]
@@ -243,6 +243,10 @@ const RAISE: &str = "raise spec.options.quotaBackendBytes";
 const ENLARGE: &str = "enlarge the volumes or free other space on them";
 const OR_COMPACT: &str = "or delete keys and discard their history with `etcdctl compact \
     REVISION`, or regularly with the setting auto-compaction-retention";
+
+fn find_cause() -> Remedy {
+    Remedy::run("see what fills it", Command::Top)
+}
 
 impl Shortage {
     fn remedies(&self, is_manual: bool) -> Vec<Remedy> {
@@ -258,7 +262,9 @@ impl Shortage {
             "then Quorate ends the alarm"
         });
         match self {
-            Shortage::Quota => vec![Remedy::edit_spec(RAISE), Remedy::say(OR_COMPACT), end],
+            Shortage::Quota => {
+                vec![find_cause(), Remedy::edit_spec(RAISE), Remedy::say(OR_COMPACT), end]
+            }
             Shortage::Volumes(_) => {
                 vec![Remedy::say(format!("stop clients that retry their puts, and {ENLARGE}")), end]
             }

@@ -6,22 +6,18 @@ use anyhow::{Context, bail};
 use futures_util::future::join_all;
 use indicatif::{ProgressBar, ProgressFinish};
 use quorate_client::{Client, Status};
-use quorate_cluster::checked_url;
 use quorate_cluster::moves::{MoveAnswer, MoveRequest};
-use quorate_cluster::tls::{TlsMode, TlsStatus, with_scheme};
+use quorate_cluster::tls::with_scheme;
 use quorate_io::StopSignals;
-use quorate_io::tls::Tls;
 use tokio::process::Child;
 
 use crate::cli::BadInput;
 use crate::cli::cluster_args::ClusterArg;
-use crate::cli::kubectl::find_cluster;
+use crate::cli::forwarded_members::{ForwardedMembers, serves_tls};
 use crate::cli::observer::Observer;
-use crate::cli::port_forward::forward;
 use crate::cli::tls_args::TlsArgs;
 use crate::cli::user_args::UserArgs;
 use crate::operator::cluster_client::ClusterClient;
-use crate::operator::pods::client_ports;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The checks before a promotion read all data of both clusters.
@@ -54,12 +50,7 @@ pub(in crate::cli) struct Target {
 impl TargetArgs {
     pub(super) async fn find(self) -> anyhow::Result<Target> {
         if !self.endpoints.is_empty() {
-            let urls = self.endpoints.iter().map(|it| {
-                checked_url(&self.tls.endpoint_url(it.trim().trim_end_matches('/')), 2379)
-            });
-            let urls = urls
-                .collect::<Result<_, _>>()
-                .map_err(|it| BadInput(format!("--endpoints: {it}")))?;
+            let urls = self.tls.endpoint_urls(&self.endpoints)?;
             let client = Client::with_tls(CALL_TIMEOUT, self.tls.load()?)
                 .with_credentials(self.user.credentials()?);
             return Target::among(urls, client, None, Vec::new()).await;
@@ -85,31 +76,15 @@ impl TargetArgs {
     }
 }
 
-fn serves_tls(status: Option<&TlsStatus>) -> bool {
-    status.is_some_and(|it| it.stage.client != TlsMode::Disabled)
-}
-
 impl Target {
     /// Reaches the pods through `kubectl port-forward`.
     pub(in crate::cli) async fn in_kubernetes(
         kube: &ClusterClient,
         name: &str,
     ) -> anyhow::Result<Target> {
-        let object = find_cluster(kube, name).await?;
-        let (status, port) = (object.status.unwrap_or_default(), client_ports(&object.spec)[0]);
-        let has_tls = serves_tls(status.tls.as_ref());
-        let tls = if has_tls { kube.root_tls(name).await? } else { Tls::default() };
-        let pods = status.members.iter().filter_map(|it| it.pod.as_deref());
-        let (mut urls, mut forwarders) = (Vec::new(), Vec::new());
-        for forwarded in join_all(pods.map(|pod| forward(kube.namespace(), pod, port))).await {
-            match forwarded {
-                Ok((address, process)) => {
-                    urls.push(with_scheme(&address, has_tls));
-                    forwarders.push(process);
-                }
-                Err(error) => eprintln!("warning: {error:#}"),
-            }
-        }
+        let ForwardedMembers { tls, urls, forwarders } = ForwardedMembers::open(kube, name).await?;
+        let urls = urls.into_iter().map(|it| it.1.inspect_err(|it| eprintln!("warning: {it:#}")));
+        let urls = urls.flatten().collect();
         Target::among(urls, Client::with_tls(CALL_TIMEOUT, tls), Some(name.to_owned()), forwarders)
             .await
     }

@@ -26,24 +26,9 @@ impl InputFile {
         activity: &'static str,
         passes: u64,
     ) -> Result<InputFile, BadInput> {
-        let unreadable = |error| BadInput(format!("cannot read {}: {error}", path.display()));
-        let metadata = path.metadata().map_err(unreadable)?;
-        if !metadata.is_file() {
-            return Err(BadInput(format!(
-                "{} is not a regular file; name a snapshot, or member/snap/db in the data \
-                 directory of a stopped etcd",
-                path.display()
-            )));
-        }
-        let file = File::open(path).map_err(unreadable)?;
-        // A running etcd locks its database, and reuses pages while they would be read here.
-        if matches!(file.try_lock_shared(), Err(std::fs::TryLockError::WouldBlock)) {
-            let path = path.display();
-            return Err(BadInput(format!(
-                "an etcd is using {path}; run `quorate snapshot save` instead"
-            )));
-        }
-        let bar = progress_bar(activity, metadata.len().saturating_mul(passes));
+        let file = open_snapshot(path)?;
+        let file_bytes = file.metadata().map_or(0, |it| it.len());
+        let bar = progress_bar(activity, file_bytes.saturating_mul(passes));
         Ok(InputFile { file, bar, is_interrupted: Arc::default() })
     }
 
@@ -73,8 +58,30 @@ impl Seek for InputFile {
     }
 }
 
+/// Opens a snapshot, or the database of an etcd that does not run.
+pub(in crate::cli) fn open_snapshot(path: &Path) -> Result<File, BadInput> {
+    let unreadable = |error| BadInput(format!("cannot read {}: {error}", path.display()));
+    let metadata = path.metadata().map_err(unreadable)?;
+    if !metadata.is_file() {
+        return Err(BadInput(format!(
+            "{} is not a regular file; name a snapshot, or member/snap/db in the data \
+             directory of a stopped etcd",
+            path.display()
+        )));
+    }
+    let file = File::open(path).map_err(unreadable)?;
+    // A running etcd locks its database, and reuses pages while they would be read here.
+    if matches!(file.try_lock_shared(), Err(std::fs::TryLockError::WouldBlock)) {
+        let path = path.display();
+        return Err(BadInput(format!(
+            "an etcd is using {path}; run `quorate snapshot save` instead"
+        )));
+    }
+    Ok(file)
+}
+
 /// A bar on standard error, which is hidden unless that is a terminal.
-pub(super) fn progress_bar(activity: &'static str, length: u64) -> ProgressBar {
+pub(in crate::cli) fn progress_bar(activity: &'static str, length: u64) -> ProgressBar {
     let style = ProgressStyle::with_template("{prefix} {bar:32} {percent:>3} %");
     let style = style.unwrap_or_else(|_| ProgressStyle::default_bar()).progress_chars("━╸─");
     ProgressBar::new(length)
@@ -84,7 +91,7 @@ pub(super) fn progress_bar(activity: &'static str, length: u64) -> ProgressBar {
 }
 
 /// Counts a file with wrong content as bad input, and an error of the disk as a failure.
-pub(super) fn to_command_error(context: String, error: FileError) -> anyhow::Error {
+pub(in crate::cli) fn to_command_error(context: String, error: FileError) -> anyhow::Error {
     match error {
         FileError::Io(_) => anyhow::Error::new(error).context(context),
         FileError::Damaged(_) => BadInput(format!("{context}: {error}; use another copy")).into(),

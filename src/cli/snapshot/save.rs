@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, bail, ensure};
 use futures_util::future::join_all;
 use quorate_client::{Client, ClientError};
-use quorate_cluster::{checked_url, parse_duration_nanos};
+use quorate_cluster::parse_duration_nanos;
 use quorate_io::StopSignals;
 use tempfile::NamedTempFile;
 
@@ -50,18 +50,13 @@ pub(super) struct Args {
     user: UserArgs,
 }
 
-fn parse_timeout(text: &str) -> Result<Duration, &'static str> {
+pub(in crate::cli) fn parse_timeout(text: &str) -> Result<Duration, &'static str> {
     let nanos = parse_duration_nanos(text).and_then(|it| u64::try_from(it).ok());
     nanos.filter(|it| *it > 0).map(Duration::from_nanos).ok_or("write a time such as 30s or 5m")
 }
 
 pub(super) async fn run(args: Args) -> anyhow::Result<()> {
-    let endpoints = args
-        .endpoints
-        .iter()
-        .map(|it| checked_url(&args.tls.endpoint_url(it.trim().trim_end_matches('/')), 2379));
-    let endpoints: Result<Vec<_>, _> = endpoints.collect();
-    let endpoints = endpoints.map_err(|it| BadInput(format!("--endpoints: {it}")))?;
+    let endpoints = args.tls.endpoint_urls(&args.endpoints)?;
     let tls = args.tls.load()?;
     let credentials = args.user.credentials()?;
     let client =

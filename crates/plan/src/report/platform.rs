@@ -82,6 +82,8 @@ pub enum Command {
     EditSpec,
     /// Show the status.
     Status,
+    /// Show what fills the store.
+    Top,
     /// Show the end of a node's log.
     Log(NodeName),
     /// The same for its run before a crash.
@@ -156,6 +158,7 @@ impl Command {
                 if has_agents { format!("{edit} && quorate apply -f {file}") } else { edit }
             }
             Command::Status | Command::Machines => home.dir.as_ref().map(|_| quorate("status"))?,
+            Command::Top => quorate("top"),
             Command::Log(node) | Command::PreviousLog(node) => {
                 on_host_of(node, tail(&format!("{node}/log"))?)
             }
@@ -201,6 +204,7 @@ impl Command {
         Some(match self {
             Command::EditSpec => format!("kubectl edit etcdcluster {cluster}"),
             Command::Status => format!("kubectl describe etcdcluster {cluster}"),
+            Command::Top => format!("kubectl quorate top {cluster}"),
             Command::Log(node) => log(node, &format!("--tail={LOG_LINES}")),
             Command::PreviousLog(node) => log(node, "--previous"),
             Command::BackupLog => format!(

@@ -1,0 +1,304 @@
+//! The command `quorate top`, which shows what fills a store and who loads it. `src/top/` makes the
+//! reports.
+
+mod progress;
+mod table;
+
+use std::ffi::OsString;
+use std::io::stdout;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::{anyhow, bail};
+use crossterm::cursor::MoveTo;
+use crossterm::execute;
+use crossterm::style::Print;
+use crossterm::terminal::{self, Clear, ClearType, DisableLineWrap, EnableLineWrap};
+use quorate_client::Client;
+use quorate_cluster::tls::with_scheme;
+use quorate_io::StopSignals;
+
+use self::table::Layout;
+use super::cluster_args::ClusterArg;
+use super::forwarded_members::{ForwardedMembers, serves_tls};
+use super::observer::Observer;
+use super::snapshot::{open_snapshot, parse_timeout, to_command_error};
+use super::status::OutputFormat;
+use super::tls_args::TlsArgs;
+use super::user_args::UserArgs;
+use super::view::terminal_width;
+use super::{BadInput, EXIT_DEGRADED, known_clusters};
+use crate::operator::cluster_client::ClusterClient;
+use crate::top::{
+    Access, Endpoint, Options, Report, Session, TopError, parse_prefix, report_on_file,
+};
+
+/// The default interval of the first report, which a person waits for, and that of each refresh.
+const FIRST_INTERVAL: Duration = Duration::from_secs(1);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
+/// etcdctl's default.
+const DEFAULT_ENDPOINT: &str = "127.0.0.1:2379";
+
+/// Show what fills a store, and who loads it
+///
+/// Shows live bytes, history and writes by prefix, and the most written keys. With Quorate's engine,
+/// it also shows calls, bytes and watches by client. From any other etcd, 3.4 to 3.7, it downloads
+/// one snapshot, from a follower if it can.
+///
+/// It refreshes in a terminal until Ctrl-C, and otherwise prints once. It writes nothing to the
+/// cluster, and works during NOSPACE. With authentication, it needs the role root.
+#[derive(Debug, clap::Args)]
+#[command(
+    after_help = "Exit codes: 0 complete · 3 something is not counted, as a warning says · 1 failed \
+    ·\n2 bad input\n\nExamples:\n  quorate top\n  quorate top /registry/events/\n  \
+    quorate top --endpoints 10.0.0.1:2379 --cacert ca.crt --cert root.crt --key root.key\n  \
+    quorate top --snapshot backup.db\n  quorate top -o json | jq '.prefixes[0]'"
+)]
+pub(crate) struct Args {
+    #[command(flatten)]
+    choice: Choice,
+    #[command(flatten)]
+    cluster: ClusterArg,
+    /// Client URLs of any etcd; its other members are found [default: ETCDCTL_ENDPOINTS, else the
+    /// cluster of this machine, else 127.0.0.1:2379]
+    // clap would take the variable for a conflict with the options that are meant to override it.
+    #[arg(long, value_name = "URL,...", value_delimiter = ',', conflicts_with_all = ["home", "file"])]
+    #[expect(clippy::doc_markdown, reason = "the help would show the backticks")]
+    endpoints: Vec<String>,
+    /// Read a snapshot file, or member/snap/db of a stopped etcd, instead of a cluster
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["home", "file", "endpoints", "interval"])]
+    snapshot: Option<PathBuf>,
+    #[command(flatten)]
+    tls: TlsArgs,
+    #[command(flatten)]
+    user: UserArgs,
+}
+
+/// The options that the kubectl plugin has too.
+#[derive(Debug, clap::Args)]
+pub(super) struct Choice {
+    /// Show only keys that begin with this, in more detail. Write a backslash as \\, and any byte as \xNN
+    prefix: Option<OsString>,
+    /// The output format. JSON and YAML are printed once
+    #[arg(short, long, visible_short_alias = 'w', visible_alias = "write-out")]
+    #[arg(value_enum, default_value = "table")]
+    output: OutputFormat,
+    /// Print once, also in a terminal
+    #[arg(long)]
+    once: bool,
+    /// The time over which rates are measured [default: 1s, and 2s for each refresh]
+    #[arg(long, value_name = "TIME", value_parser = parse_interval)]
+    interval: Option<Duration>,
+    /// The most prefixes and clients to show, up to 1000 [default: 20, or what fits the terminal]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1000))]
+    rows: Option<u16>,
+    /// Where a downloaded snapshot is kept while it is read [default: TMPDIR, else /var/tmp]
+    #[arg(long, value_name = "DIR")]
+    scratch_dir: Option<PathBuf>,
+    /// How long to wait for a member before it counts as silent
+    #[arg(long, value_name = "TIME", env = "ETCDCTL_DIAL_TIMEOUT", value_parser = parse_timeout)]
+    #[arg(default_value = "5s")]
+    dial_timeout: Duration,
+    /// How long a download may take, or a member's sum of its keys [default: no limit, and 60s]
+    #[arg(long, value_name = "TIME", env = "ETCDCTL_COMMAND_TIMEOUT", value_parser = parse_timeout)]
+    command_timeout: Option<Duration>,
+}
+
+fn parse_interval(text: &str) -> Result<Duration, &'static str> {
+    let allowed = Duration::from_millis(100)..=Duration::from_hours(1);
+    parse_timeout(text)
+        .ok()
+        .filter(|it| allowed.contains(it))
+        .ok_or("write a time from 100ms to 1h")
+}
+
+pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
+    let options = args.choice.options()?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    runtime.block_on(async {
+        if let Some(path) = &args.snapshot {
+            return args.choice.show_file(path, &options.prefix).await;
+        }
+        // A password is asked for before the signals are caught, so that Ctrl-C ends the question.
+        let access = args.access().await?;
+        args.choice.show_cluster(access, options, StopSignals::new()?).await
+    })
+}
+
+impl Args {
+    async fn access(&self) -> anyhow::Result<Access> {
+        let timeout = self.choice.dial_timeout;
+        if let Some(endpoints) = self.given_endpoints() {
+            let urls = self.tls.endpoint_urls(&endpoints)?.into_iter();
+            let client = Client::with_tls(timeout, self.tls.load()?);
+            return Ok(Access {
+                client: client.with_credentials(self.user.credentials()?),
+                endpoints: urls.map(|url| Endpoint { name: url.clone(), url: Ok(url) }).collect(),
+                finds_others: true,
+            });
+        }
+        let (home, record) = self.cluster.find_cluster()?;
+        let credentials = self.user.credentials()?;
+        let mut observer = Observer::open(&home, &record)?;
+        let nodes = observer.observe().await?.wanted.nodes;
+        let has_tls = serves_tls(home.read_status()?.as_ref());
+        let endpoints = nodes.iter().filter_map(|(name, node)| {
+            let url = with_scheme(node.client_urls.first()?, has_tls);
+            Some(Endpoint { name: name.to_string(), url: Ok(url) })
+        });
+        let mut client = observer.root_client(timeout);
+        if credentials.is_some() {
+            client = client.with_credentials(credentials);
+        }
+        Ok(Access { client, endpoints: endpoints.collect(), finds_others: true })
+    }
+
+    /// `None` if the cluster is to be found by its home.
+    fn given_endpoints(&self) -> Option<Vec<String>> {
+        let variable = std::env::var("ETCDCTL_ENDPOINTS").ok().filter(|it| !it.is_empty());
+        if self.cluster.is_given() {
+            None
+        } else if !self.endpoints.is_empty() {
+            Some(self.endpoints.clone())
+        } else if let Some(urls) = variable {
+            Some(urls.split(',').map(str::to_owned).collect())
+        } else {
+            known_clusters::find_all().is_empty().then(|| vec![DEFAULT_ENDPOINT.to_owned()])
+        }
+    }
+}
+
+impl Choice {
+    pub(super) async fn show_in_kubernetes(
+        &self,
+        kube: &ClusterClient,
+        name: &str,
+    ) -> anyhow::Result<ExitCode> {
+        let (options, mut signals) = (self.options()?, StopSignals::new()?);
+        let ForwardedMembers { tls, urls, forwarders: _forwarders } =
+            until_signal(&mut signals, Box::pin(ForwardedMembers::open(kube, name))).await??;
+        if urls.is_empty() {
+            let status = format!("kubectl quorate status {name} -n {}", kube.namespace());
+            bail!("{name} has no pods; `{status}` says why");
+        }
+        let endpoints = urls
+            .into_iter()
+            .map(|(name, url)| Endpoint { name, url: url.map_err(|it| format!("{it:#}")) });
+        let client = Client::with_tls(self.dial_timeout, tls);
+        let access = Access { client, endpoints: endpoints.collect(), finds_others: false };
+        self.show_cluster(access, options, signals).await
+    }
+
+    fn options(&self) -> Result<Options, BadInput> {
+        let prefix = parse_prefix(self.prefix.as_deref().unwrap_or_default().as_bytes());
+        // The usual directory for temporary files is often in memory, which a troubled host lacks.
+        let default_dir = || match std::env::var_os("TMPDIR").filter(|it| !it.is_empty()) {
+            Some(dir) => dir.into(),
+            None if Path::new("/var/tmp").is_dir() => "/var/tmp".into(),
+            None => std::env::temp_dir(),
+        };
+        Ok(Options {
+            prefix: prefix.map_err(|it| BadInput(format!("PREFIX: {it}")))?,
+            scratch_dir: self.scratch_dir.clone().unwrap_or_else(default_dir),
+            command_timeout: self.command_timeout,
+        })
+    }
+
+    async fn show_file(&self, path: &Path, prefix: &[u8]) -> anyhow::Result<ExitCode> {
+        let layout = Layout::whole(self.rows);
+        let report =
+            report_on_file(open_snapshot(path)?, prefix, layout.prefixes, progress::show());
+        let report = until_signal(&mut StopSignals::new()?, report).await?;
+        let context = format!("cannot use {}", path.display());
+        self.print_once(&report.map_err(|it| to_command_error(context, it))?, layout)
+    }
+
+    async fn show_cluster(
+        &self,
+        access: Access,
+        options: Options,
+        mut signals: StopSignals,
+    ) -> anyhow::Result<ExitCode> {
+        let refreshes = matches!(self.output, OutputFormat::Table)
+            && !self.once
+            && terminal_width().is_some()
+            && std::env::var_os("TERM").is_none_or(|it| it != "dumb");
+        let layout = || match screen_size() {
+            (_, height) if refreshes => Layout::fitting(self.rows, height),
+            _ => Layout::whole(self.rows),
+        };
+        let first = async {
+            let mut session = Session::open(access, options, progress::show()).await?;
+            let interval = self.interval.unwrap_or(FIRST_INTERVAL);
+            let _spinner = progress::spinner("measuring the rates");
+            session.report(interval, layout().prefixes).await.map(|it| (session, it))
+        };
+        let (mut session, mut report) =
+            until_signal(&mut signals, first).await?.map_err(to_failure)?;
+        if !refreshes {
+            return self.print_once(&report, layout());
+        }
+        loop {
+            draw(&report, layout());
+            let next = session.report(self.interval.unwrap_or(REFRESH_INTERVAL), layout().prefixes);
+            match until_signal(&mut signals, next).await {
+                Err(_) => return Ok(ExitCode::SUCCESS),
+                Ok(Ok(next)) => report = next,
+                Ok(Err(error @ TopError::Unauthorized(_))) => return Err(error.into()),
+                Ok(Err(error)) => report.warnings = vec![format!("this is out of date: {error}")],
+            }
+        }
+    }
+
+    fn print_once(&self, report: &Report, layout: Layout) -> anyhow::Result<ExitCode> {
+        if !self.output.print_unless_table(report)? {
+            println!("{}", table::lines(report, layout, None).join("\n"));
+        }
+        for warning in &report.warnings {
+            eprintln!("warning: {warning}");
+        }
+        Ok(if report.warnings.is_empty() { ExitCode::SUCCESS } else { EXIT_DEGRADED.into() })
+    }
+}
+
+/// Fails at SIGINT or SIGTERM. The work is then dropped, which also ends the processes that it has started.
+async fn until_signal<T>(
+    signals: &mut StopSignals,
+    work: impl Future<Output = T>,
+) -> anyhow::Result<T> {
+    tokio::select! {
+        result = work => Ok(result),
+        () = signals.wait_for_signal() => bail!("interrupted"),
+    }
+}
+
+fn to_failure(error: TopError) -> anyhow::Error {
+    match error {
+        TopError::DifferentClusters(..) => BadInput(error.to_string()).into(),
+        TopError::NoMember(_) => {
+            anyhow!("{error}; check that the cluster runs, and its endpoints and certificates")
+        }
+        _ => error.into(),
+    }
+}
+
+/// The width and the height. Some terminals report 0, because they do not know their size.
+fn screen_size() -> (usize, u16) {
+    let known = terminal::size().ok().filter(|it| it.0 > 0 && it.1 > 0);
+    let (width, height) = known.unwrap_or((80, 24));
+    (width.into(), height)
+}
+
+/// Draws over the last report. The terminal's modes stay as they are, so no end has to restore them.
+fn draw(report: &Report, layout: Layout) {
+    let (width, height) = screen_size();
+    let mut lines = table::lines(report, layout, Some(width));
+    lines.truncate(usize::from(height) - 1);
+    let end_of_line = format!("{}\n", Clear(ClearType::UntilNewLine));
+    let text = Print(lines.join(&end_of_line) + &end_of_line);
+    let clear_rest = Clear(ClearType::FromCursorDown);
+    // An error means that the terminal was closed, which ends this process with SIGHUP.
+    let _ = execute!(stdout(), MoveTo(0, 0), DisableLineWrap, text, EnableLineWrap, clear_rest);
+}
