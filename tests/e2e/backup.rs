@@ -447,6 +447,7 @@ async fn a_deleted_key_comes_back_from_a_time_into_the_cluster_and_into_a_new_on
         it.writer().resume().await;
         changes_are_archived(&["put", "delete"]).await;
 
+        assert!(backup(&["undelete", "--prefix", "large"]).contains("Would write 1 key "));
         backup(&["get", "--prefix", "large", "--at", &time, "--put"]);
         changes_are_archived(&["put", "delete", "put"]).await;
         assert_eq!(backup(&["get", "large"]), "large\n\\x00\\x00\\x00\n");

@@ -16,10 +16,12 @@
 
 mod alternatives;
 mod archive;
+mod destination;
 mod drill;
 mod error;
 mod export_limit;
 mod job;
+mod old_keys;
 mod request;
 mod restore;
 mod scratch;
@@ -28,11 +30,14 @@ mod source;
 mod store;
 mod stored_snapshot;
 mod temporary_member;
+pub mod undelete;
 
 pub use archive::{Archive, Catalog, Keys, Retention};
+pub use destination::{Destination, KeyState, PutOutcome};
 pub use drill::Drill;
 pub use error::BackupError;
 pub use job::{Job, JobOptions, serve_pages};
+pub use old_keys::OldKeys;
 pub use quorate_cluster::backup_job::{
     Comparison, DrillReport, FormerBackups, FullState, Gap, JobState, RestorableRange,
     RestoreReport, Timeline,

@@ -258,9 +258,18 @@ impl Reader<'_> {
     /// # Errors
     ///
     /// If an object cannot be read.
-    pub fn read_history(&self, mut visit: impl FnMut(&Record, Option<Timestamp>)) -> Result<()> {
-        let mut end = 0;
-        while let Some(full) = self.catalog.fulls.iter().find(|it| it.revision > end) {
+    pub fn read_history(&self, visit: impl FnMut(&Record, Option<Timestamp>)) -> Result<()> {
+        self.read_history_from(0, visit)
+    }
+
+    /// As [`Self::read_history`], but begins with the first full that has the revision `first`.
+    pub(crate) fn read_history_from(
+        &self,
+        first: i64,
+        mut visit: impl FnMut(&Record, Option<Timestamp>),
+    ) -> Result<()> {
+        let (fulls, mut end) = (&self.catalog.fulls, 0);
+        while let Some(full) = fulls.iter().find(|it| it.revision > end && it.revision >= first) {
             read_records(self.read_full(full)?, |record| {
                 if record.revision.main > end {
                     visit(&record, None);

@@ -12,6 +12,7 @@ use quorate_io::proto::{BATCHED_WATCH_KEY, etcdserverpb as pb};
 use tokio::sync::mpsc;
 use tonic::metadata::MetadataValue;
 
+use super::keys::prefix_range;
 use super::own_watch::WatchMark;
 use super::{Client, ClientError, Refusal, TokenChannel};
 
@@ -132,8 +133,38 @@ impl Client {
         self.call("compaction", endpoint, send).await.map(drop)
     }
 
-    /// Writes a key with its lease. An existing key is only written if `overwrites` is set.
-    /// Returns whether the key was written.
+    /// Reads a key with its revisions and lease.
+    ///
+    /// # Errors
+    ///
+    /// Any [`ClientError`].
+    pub async fn get_key_value(
+        &self,
+        endpoint: &str,
+        key: &[u8],
+    ) -> Result<Option<KeyValue>, ClientError> {
+        let request = pb::RangeRequest { key: key.to_vec().into(), ..Default::default() };
+        Ok(self.range("get", endpoint, request).await?.kvs.pop())
+    }
+
+    /// Reads up to `limit` keys that begin with `prefix`, from the key `from` on.
+    ///
+    /// # Errors
+    ///
+    /// Any [`ClientError`].
+    pub async fn get_page(
+        &self,
+        endpoint: &str,
+        prefix: &[u8],
+        from: &[u8],
+        limit: i64,
+    ) -> Result<Vec<KeyValue>, ClientError> {
+        let request = pb::RangeRequest { key: from.to_vec().into(), limit, ..prefix_range(prefix) };
+        Ok(self.range("list of keys", endpoint, request).await?.kvs)
+    }
+
+    /// Writes a key with its lease, if each key in `expected` was last changed at the revision
+    /// beside it, which is 0 for a key that does not exist. Returns whether the key was written.
     ///
     /// # Errors
     ///
@@ -142,19 +173,20 @@ impl Client {
         &self,
         endpoint: &str,
         kv: &KeyValue,
-        overwrites: bool,
+        expected: &[(&[u8], i64)],
     ) -> Result<bool, ClientError> {
         let send = |channel| async move {
             let KeyValue { key, value, lease, .. } = kv.clone();
-            let is_missing = pb::Compare {
-                key: key.clone(),
-                target_union: Some(pb::compare::TargetUnion::Version(0)),
+            let compare = |&(key, revision): &(&[u8], i64)| pb::Compare {
+                key: key.to_vec().into(),
+                target: pb::compare::CompareTarget::Mod.into(),
+                target_union: Some(pb::compare::TargetUnion::ModRevision(revision)),
                 ..pb::Compare::default()
             };
             let put = pb::PutRequest { key, value, lease, ..pb::PutRequest::default() };
             let request = Some(pb::request_op::Request::RequestPut(put));
             let txn = pb::TxnRequest {
-                compare: if overwrites { Vec::new() } else { vec![is_missing] },
+                compare: expected.iter().map(compare).collect(),
                 success: vec![pb::RequestOp { request }],
                 failure: Vec::new(),
             };

@@ -128,7 +128,7 @@ impl Client {
 /// A request for all keys with this prefix. The end of its range is the prefix without the 0xff
 /// bytes at its end, and with its last remaining byte increased by one. If no byte remains, the end
 /// is a zero byte, which means "no end" to etcd.
-fn prefix_range(prefix: &[u8]) -> pb::RangeRequest {
+pub(super) fn prefix_range(prefix: &[u8]) -> pb::RangeRequest {
     let mut end = prefix.to_vec();
     while end.pop_if(|it| *it == u8::MAX).is_some() {}
     match end.last_mut() {

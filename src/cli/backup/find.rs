@@ -17,7 +17,8 @@ use crate::cli::inspect::human_bytes;
 /// List when a key was written and deleted
 ///
 /// Reads all archived changes of the cluster. Changes that are only in a full backup have no time.
-/// To undo a change, give the revision before it to `quorate backup get --at`.
+/// To undo a change, give the revision before it to `quorate backup get --at`. For a deletion, use
+/// `quorate backup undelete`.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
     #[command(flatten)]
@@ -79,7 +80,7 @@ fn print_change(
     if is_first {
         println!("TIMELINE  REVISION    TIME                      CHANGE          KEY");
     }
-    let (revision, key) = (record.revision.main, printable(&record.kv.key));
+    let (revision, key) = (record.revision.main, printable_line(&record.kv.key));
     let time = time.map_or_else(|| "-".to_owned(), format_time);
     let size = human_bytes(record.kv.value.len() as u64);
     let change = if record.tombstone { "delete".to_owned() } else { format!("put {size}") };
@@ -102,4 +103,9 @@ pub(super) fn printable(bytes: &[u8]) -> String {
     let is_unprintable = |it: char| it.is_control() && !matches!(it, '\n' | '\t');
     let text = str::from_utf8(bytes).ok().filter(|it| !it.contains(is_unprintable));
     text.map_or_else(|| bytes.escape_ascii().to_string(), str::to_owned)
+}
+
+/// As [`printable`], but on one line, so that a key in a list cannot pass for several.
+pub(super) fn printable_line(bytes: &[u8]) -> String {
+    if bytes.contains(&b'\n') { bytes.escape_ascii().to_string() } else { printable(bytes) }
 }

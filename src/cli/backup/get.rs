@@ -1,29 +1,21 @@
 //! The command `quorate backup get`, which prints old values or writes them back.
 
-use std::collections::BTreeMap;
-use std::io::Write;
-use std::os::unix::fs::FileExt;
 use std::process::ExitCode;
 
 use anyhow::{Context, ensure};
-use futures_util::{StreamExt, stream};
 use indicatif::ProgressBar;
-use prost::Message;
-use quorate_backup::{BackupError, Point, Reader, Resolved, Source, block_on};
-use quorate_client::Client;
-use quorate_io::proto::mvccpb::KeyValue;
+use quorate_backup::{Destination, OldKeys, Point, PutOutcome, Reader};
 
 use super::args::{KeyArgs, KeyFormat, POINT_HELP, SourceArgs, StoreArgs, TimelineArgs};
-use super::find::{printable, to_json};
+use super::find::{printable, printable_line, to_json};
 use super::{print_warnings, run_interruptibly};
 use crate::cli::EXIT_DEGRADED;
 
-const CONCURRENT_PUTS: usize = 8;
-
 /// Print keys as they were at a time or revision, or write them back
 ///
-/// With --put, the keys that the cluster lacks are written to it, one by one. Nothing is deleted,
-/// and the command can be repeated.
+/// With --put, the keys that the cluster lacks are written to it, one by one, in the order of their
+/// creation. Nothing is deleted, and the command can be repeated. For a deleted prefix or Kubernetes
+/// namespace, use `quorate backup undelete`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   quorate backup get --store /srv/backups --prefix /app/ --at \"10m ago\"
@@ -60,16 +52,17 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
         let mut resolved = reader.resolve(args.at)?;
         resolved.warnings.extend(args.timelines.outdated_warning(&reader, args.at)?);
         print_warnings(bar, &resolved.warnings);
-        let (keys, revision) = (read_keys(&reader, &resolved, &args.keys)?, resolved.revision);
+        let keys = reader.read_keys(&resolved, |it| args.keys.matches(&it.key))?;
+        let revision = resolved.revision;
         ensure!(
-            keys.len() > 0,
+            !keys.is_empty(),
             "no such key existed at revision {revision}; `quorate backup find` shows when one did"
         );
         if let Some(source) = &source {
-            return put_keys(source, keys, revision, args.overwrite, bar);
+            return put_keys(&Destination::of(source)?, &keys, revision, args.overwrite, bar);
         }
         bar.finish_and_clear();
-        for kv in keys {
+        for kv in keys.with_prefix(b"") {
             let kv = kv?;
             match args.output {
                 KeyFormat::Text => println!("{}\n{}", printable(&kv.key), printable(&kv.value)),
@@ -80,71 +73,40 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
     })
 }
 
-/// The selected keys in order. Their values are kept in a scratch file.
-fn read_keys(
-    reader: &Reader<'_>,
-    resolved: &Resolved,
-    keys: &KeyArgs,
-) -> anyhow::Result<impl ExactSizeIterator<Item = anyhow::Result<KeyValue>> + use<>> {
-    let (mut file, mut end) = (reader.archive.scratch.file()?, 0);
-    let mut places = BTreeMap::<Box<[u8]>, (u64, usize)>::new();
-    reader.read_records(resolved, |record| {
-        if record.tombstone {
-            places.remove(&record.kv.key[..]);
-        } else if keys.matches(&record.kv.key) {
-            let bytes = record.kv.encode_to_vec();
-            file.write_all(&bytes)?;
-            places.insert(record.kv.key[..].into(), (end, bytes.len()));
-            end += bytes.len() as u64;
-        }
-        Ok(())
-    })?;
-    Ok(places.into_values().map(move |(offset, length)| {
-        let mut bytes = vec![0; length];
-        file.read_exact_at(&mut bytes, offset)?;
-        Ok(KeyValue::decode(&bytes[..])?)
-    }))
-}
-
-enum Outcome {
-    Written,
-    Unchanged,
-    HasOtherValue,
-    LeaseEnded,
-}
-
 fn put_keys(
-    source: &Source,
-    keys: impl ExactSizeIterator<Item = anyhow::Result<KeyValue>>,
+    destination: &Destination,
+    keys: &OldKeys,
     revision: i64,
     overwrites: bool,
     bar: &ProgressBar,
 ) -> anyhow::Result<ExitCode> {
-    let (total, (endpoint, status)) = (keys.len(), &source.best_member()?);
-    let put = |kv: anyhow::Result<KeyValue>| async move {
-        let kv = kv?;
-        let outcome = put_key(source.client(), endpoint, &kv, overwrites).await?;
-        let reason = match outcome {
-            Outcome::Written | Outcome::Unchanged => return Ok(outcome),
-            Outcome::HasOtherValue => "it has another value now",
-            Outcome::LeaseEnded => "its lease has ended",
-        };
-        print_warnings(bar, &[format!("left out {}, because {reason}", printable(&kv.key))]);
-        anyhow::Ok(outcome)
-    };
-    let mut outcomes = stream::iter(keys).map(put).buffer_unordered(CONCURRENT_PUTS);
+    let total = keys.len();
     let [mut written, mut unchanged, mut different, mut expired] = [0_usize; 4];
-    while let Some(outcome) = block_on(outcomes.next()) {
+    for state in destination.compare(keys.in_order_of_creation()) {
         let context = || format!("stopped after {written} of {total} keys; run the command again");
-        match outcome.with_context(context)? {
-            Outcome::Written => written += 1,
-            Outcome::Unchanged => unchanged += 1,
-            Outcome::HasOtherValue => different += 1,
-            Outcome::LeaseEnded => expired += 1,
-        }
+        let state = state.with_context(context)?;
+        let key = &state.old.key[..];
+        let outcome = if state.is_unchanged() {
+            unchanged += 1;
+            continue;
+        } else if state.has_lease_ended {
+            PutOutcome::LeaseEnded
+        } else {
+            let is_absent = (!overwrites).then_some((key, 0));
+            destination.put(&state.old, is_absent.as_slice()).with_context(context)?
+        };
+        let (count, reason) = match outcome {
+            PutOutcome::Written => (&mut written, None),
+            PutOutcome::Conflict => (&mut different, Some("it has another value now")),
+            PutOutcome::LeaseEnded => (&mut expired, Some("its lease has ended")),
+        };
+        *count += 1;
+        let warning = reason.map(|it| format!("left out {}, because {it}", printable_line(key)));
+        print_warnings(bar, warning.as_slice());
         bar.set_message(format!("wrote {written} of {total} keys"));
     }
     bar.finish_and_clear();
+    let Destination { endpoint, status, .. } = destination;
     println!(
         "Wrote {written} of {total} keys as of revision {revision} to cluster {} at {endpoint} \
          (unchanged: {unchanged}).",
@@ -157,22 +119,4 @@ fn put_keys(
         println!("Left out because their lease has ended: {expired}.");
     }
     Ok(if different + expired > 0 { ExitCode::from(EXIT_DEGRADED) } else { ExitCode::SUCCESS })
-}
-
-async fn put_key(
-    client: &Client,
-    endpoint: &str,
-    kv: &KeyValue,
-    overwrites: bool,
-) -> Result<Outcome, BackupError> {
-    Ok(if client.get(endpoint, &kv.key, false).await?.value.is_some_and(|it| it == kv.value) {
-        Outcome::Unchanged
-    } else if kv.lease != 0 && client.granted_ttl(endpoint, kv.lease).await?.is_none() {
-        // Such a key is often a lock or a registration, whose owner is gone.
-        Outcome::LeaseEnded
-    } else if client.put_with_lease(endpoint, kv, overwrites).await? {
-        Outcome::Written
-    } else {
-        Outcome::HasOtherValue
-    })
 }

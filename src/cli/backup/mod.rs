@@ -9,6 +9,7 @@ mod given_options;
 mod list;
 mod now;
 mod run;
+mod undelete;
 mod verify;
 
 use std::os::unix::process::{CommandExt, parent_id};
@@ -42,6 +43,7 @@ pub(super) const OWN_PROGRAM: &str = "/proc/self/exe";
 Examples:
   quorate backup run --store /srv/backups --endpoints http://10.0.0.1:2379
   quorate backup list --store /srv/backups
+  quorate backup undelete --store /srv/backups --endpoints http://10.0.0.1:2379 --prefix /app/
   quorate backup export --store /srv/backups --at \"10m ago\" before.db
   quorate snapshot restore before.db --data-dir restored")]
 pub(crate) struct Args {
@@ -57,6 +59,7 @@ enum Command {
     Verify(verify::Args),
     Find(find::Args),
     Get(get::Args),
+    Undelete(undelete::Args),
     Export(export::Args),
     /// Runs another command so that it is stopped when its parent ends.
     #[command(hide = true)]
@@ -74,13 +77,16 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         | Command::Verify(verify::Args { store, .. })
         | Command::Find(find::Args { store, .. })
         | Command::Get(get::Args { store, .. })
+        | Command::Undelete(undelete::Args { store, .. })
         | Command::Export(export::Args { store, .. }) => Some(store),
         Command::Child { .. } => None,
     };
     if let Some(home) = store.and_then(args::StoreArgs::home_with_store) {
         let writes_to_home = matches!(
             &*args.command,
-            Command::Get(get::Args { put: true, source, .. }) if !source.has_endpoint_option()
+            Command::Get(get::Args { put: true, source, .. })
+            | Command::Undelete(undelete::Args { put: true, source, .. })
+                if !source.has_endpoint_option()
         );
         return Err(from_home::run_again_with_spec(home, writes_to_home));
     }
@@ -91,6 +97,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         Command::Verify(args) => verify::run(args),
         Command::Find(args) => find::run(args),
         Command::Get(args) => get::run(args),
+        Command::Undelete(args) => undelete::run(args),
         Command::Export(args) => export::run(args),
         Command::Child { parent, arguments } => run_as_child(parent, &arguments),
     })

@@ -8,6 +8,7 @@ mod s3;
 mod stores;
 mod support;
 mod times;
+mod undelete;
 
 use std::fs;
 

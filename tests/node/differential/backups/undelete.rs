@@ -1,0 +1,109 @@
+//! `quorate backup undelete` with a prefix. `tests/clients/test_undelete.py` tests it with Kubernetes.
+
+use std::fs;
+
+use quorate_testkit::member::{Engine, Member};
+
+use super::support::{Backups, etcdctl, put, read_all};
+
+#[tokio::test]
+async fn a_deleted_prefix_returns_to_quorate() {
+    delete_and_undelete(Engine::Embedded).await;
+}
+
+#[tokio::test]
+async fn a_deleted_prefix_returns_to_etcd() {
+    delete_and_undelete(Engine::Etcd).await;
+}
+
+/// Each key as `KEY=VALUE`, in the order of creation.
+async fn list_by_creation(member: &Member) -> Vec<String> {
+    let mut keys = read_all(member, 0).await.1;
+    keys.sort_by_key(|it| it.create_revision);
+    keys.iter().map(|it| format!("{}={}", it.key.escape_ascii(), it.value.escape_ascii())).collect()
+}
+
+async fn delete_and_undelete(engine: Engine) {
+    let (live, backups) = (Member::tuned(engine, "only"), Backups::new());
+    live.start(&["--bcrypt-cost=4"]).wait_ready().await;
+    let job = backups.start(&live, &["--no-drill"]);
+    job.wait_for(1, 1);
+    let endpoints = format!("--endpoints={}", live.client);
+    let undelete = format!("undelete --prefix=/app/ {endpoints}");
+    for key in ["/app/owner", "/app/c\n\x1b", "/app/b", "/app/a", "/app/unwanted", "/other"] {
+        put(&live, key, "old").await;
+    }
+    backups.expect(&undelete, 2, "show no deletion");
+    let lease = etcdctl(&live, "lease grant 700").split(' ').nth(1).unwrap().to_owned();
+    etcdctl(&live, &format!("put /app/lock held --lease={lease}"));
+    etcdctl(&live, "del /app/unwanted");
+    let before = put(&live, "/app/owner", "changed").await;
+    etcdctl(&live, "del --prefix /");
+    etcdctl(&live, &format!("lease revoke {lease}"));
+    let last = put(&live, "/app/b", "new").await;
+    etcdctl(&live, &format!("compact {last}"));
+
+    let began = format!("The deletion of 4 keys began at revision {}, ", before + 1);
+    let preview = backups.expect(&undelete, 0, &began);
+    for part in [
+        "Would write 3 keys",
+        "  /app/owner\n  /app/c\\n\\x1b\n  /app/a\n",
+        "with another value: 1\n  /app/b\n",
+        "leases have ended: 1\n  /app/lock\n",
+        &format!("--at {before} --put"),
+    ] {
+        assert!(preview.contains(part), "{part}: {preview}");
+    }
+    backups.expect(&format!("{undelete} --put --at={}", before + 1), 2, "no key had this prefix");
+    backups.expect(&format!("{undelete} --put --at=999"), 2, "cannot be restored");
+    backups.expect(&format!("undelete --prefix= --put {endpoints}"), 2, "--prefix is empty");
+    backups.expect(&format!("undelete --namespace=shop --put {endpoints}"), 2, "--etcd-prefix");
+
+    let segment = backups.objects(&job.wait_for(1, last), "log").pop().unwrap();
+    job.stop();
+    let intact = fs::read(&segment).unwrap();
+    let flipped: Vec<_> = intact.iter().map(|it| it ^ 1).collect();
+    for (content, error) in [(&flipped[..], "wrong checksum"), (&intact[1..], "is truncated")] {
+        fs::write(&segment, content).unwrap();
+        backups.expect(&format!("{undelete} --put"), 2, error);
+    }
+    fs::write(&segment, intact).unwrap();
+    assert_eq!(read_all(&live, 0).await.0, last);
+
+    // This is what a killed run leaves behind, and the backups get it too.
+    let job = backups.start(&live, &["--no-drill"]);
+    put(&live, "/app/owner", "changed").await;
+    let expected = ["/app/b=new", "/app/owner=changed", "/app/c\\n\\x1b=old", "/app/a=old"];
+    for written in [2, 0] {
+        let outcome = format!("Wrote {written} keys as of revision {before} ");
+        backups.expect(&format!("{undelete} --put"), 3, &outcome);
+        assert_eq!(list_by_creation(&live).await, expected);
+    }
+
+    etcdctl(&live, "del /app/b");
+    backups.expect(&format!("{undelete} --put"), 2, &format!("such as --at {before}"));
+    job.stop();
+    etcdctl(&live, "del --prefix /app/");
+    backups.expect(&format!("get --prefix /app/ --at={before} --put {endpoints}"), 3, "4 of 5");
+    let expected = ["/app/owner=changed", "/app/c\\n\\x1b=old", "/app/b=old", "/app/a=old"];
+    assert_eq!(list_by_creation(&live).await, expected);
+
+    // This user could write the first key, but not the others.
+    etcdctl(&live, "del --prefix /app/");
+    for command in [
+        "user add root:secret",
+        "user add app:secret",
+        "role add root",
+        "role add app",
+        "user grant-role root root",
+        "user grant-role app app",
+        "role grant-permission app read  --prefix",
+        "role grant-permission app write /app/owner",
+        "auth enable",
+    ] {
+        etcdctl(&live, command);
+    }
+    let pinned = format!("{undelete} --put --at={before}");
+    backups.expect(&format!("{pinned} --user=app:secret"), 1, "all rights; name a --user");
+    backups.expect(&format!("{pinned} --user=root:secret"), 3, "Wrote 4 keys");
+}
