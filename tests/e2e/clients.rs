@@ -1,11 +1,13 @@
 //! Whom the Service for clients sends them to.
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::api::ListParams;
 use serde_json::json;
+use tokio::time::Instant;
 
 use super::bed::upstream_image;
 use super::people::plugin;
@@ -103,13 +105,19 @@ async fn history_that_has_filled_the_quota_is_compacted_on_request() {
         it.make(json!({"replicas": 3, "options": {"quotaBackendBytes": 16 << 20}})).await;
         it.writer().pause().await;
         let put = async || it.writer().try_once("put", 1 << 19).await;
-        let is_refused = async || match put().await {
-            Err(why) if why.contains("space exceeded") => Ok(()),
-            other => Err(format!("{other:?}")),
-        };
-        until("the space to be used up", seconds(60), &is_refused).await;
-        // No kube-apiserver has written its key, so the default keeps the history.
-        throughout("the alarm to stay", seconds(12), &is_refused).await;
+        // No kube-apiserver has written its key, so the default keeps the history. An upstream etcd
+        // raises its first alarm for unused space, and that one ends with a defragmentation.
+        let accepted_at = Cell::new(Instant::now());
+        until("an alarm that stays", seconds(120), async || match put().await {
+            Err(why) if why.contains("space exceeded") => {
+                (accepted_at.get().elapsed() > seconds(12)).then_some(()).ok_or(why)
+            }
+            other => {
+                accepted_at.set(Instant::now());
+                Err(format!("{other:?}"))
+            }
+        })
+        .await;
         let begun = it.patch(json!({"maintenance": {"compactWhenFull": "Always"}})).await;
         until("room for a put", seconds(90), &put).await;
         it.reached("writes after a full quota", begun, seconds(30));
