@@ -139,6 +139,10 @@ def test_a_namespace_returns_only_without_controllers_and_also_after_a_kill(star
     session, url = kubernetes.session(), f"{kubernetes.url}/api/v1/namespaces/shop/configmaps"
     for number in range(CONFIG_MAPS):
         session.post(url, json=make("ConfigMap", f"c{number}", owner)).raise_for_status()
+    kubernetes.create(*volume_and_claim("cleared", owner))
+    kubectl("wait pvc cleared --for=jsonpath={.status.phase}=Bound --timeout=100s")
+    kubectl("create job import --image=import")
+    kubectl("wait job import --for=jsonpath={.status.active}=1 --timeout=100s")
     kubernetes.create(make("ConfigMap", "slow", metadata={"finalizers": ["example.com/hold"]}))
     kubectl("create namespace shop2")
     kubectl("create configmap shop -n shop2")
@@ -150,6 +154,7 @@ def test_a_namespace_returns_only_without_controllers_and_also_after_a_kill(star
     wait_for(lambda: not kubernetes.revisions("/shop/") and not kubectl("get namespace shop --ignore-not-found"), 300)
     kubectl("delete configmap shop -n shop2")
     kubectl("delete pv lost")
+    kubectl("""patch pv cleared -p '{"spec": {"claimRef": {"uid": null}}}'""")
     kubernetes.create(service("squatter", "10.96.0.71", 30072, "shop2"))
     others = kubernetes.revisions("/shop2")
 
@@ -159,7 +164,9 @@ def test_a_namespace_returns_only_without_controllers_and_also_after_a_kill(star
         "without their data: 1\n  /registry/persistentvolumeclaims/shop/lost (the volume lost is gone)",
         "no controller to create them again: 1\n  /registry/pods/shop/debug",
         "/registry/secrets/shop/password (encrypted with aesgcm and the key first)",
-        "left to their controllers: 2",
+        "left to their controllers: 3",
+        "start new pods: 1\n  /registry/jobs/shop/import",
+        "name them again: 1\n  /registry/persistentvolumeclaims/shop/cleared",
     ]
     preview = run(quorate, undelete, 0, "1 widgets.example.com", "1 ipaddresses", *losses)
     began = int(re.search(r"began at revision (\d+)", preview)[1])
@@ -185,6 +192,8 @@ def test_a_namespace_returns_only_without_controllers_and_also_after_a_kill(star
     kubernetes.wait_for_pods("app=web", 2)
     wait_for(lambda: kubectl("get pv kept -o jsonpath={.status.phase}") == "Bound")
     wait_for(lambda: kubectl("get pvc lost -o jsonpath={.status.phase}") == "Lost")
+    kubectl(re.search(r"kubectl (patch pv .*)\)", preview)[1])
+    wait_for(lambda: kubectl("get pvc cleared -o jsonpath={.status.phase}") == "Bound")
     # Once the garbage collector has deleted this, it has looked at the others too.
     kubernetes.create(make("ConfigMap", "orphan", owner | {"name": "none", "uid": "none"}))
     wait_for(lambda: not kubectl("get configmap orphan --ignore-not-found"))
@@ -193,6 +202,9 @@ def test_a_namespace_returns_only_without_controllers_and_also_after_a_kill(star
     assert kubectl("get secret password -o jsonpath={.data.key}") == base64.b64encode(b"value").decode()
     assert kubectl("get ipaddress 10.96.0.70 -o jsonpath={.spec.parentRef.name}") == "web"
     assert kubernetes.revisions("/shop2") == others
+
+    kubectl("delete configmap slow --wait=false")
+    run(quorate, f"{undelete} --at {began - 1}", 0, "and repeat this: 1\n  /registry/configmaps/shop/slow")
 
 
 def test_what_cannot_be_decoded_or_known_is_named(start_cluster):

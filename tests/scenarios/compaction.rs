@@ -9,15 +9,35 @@ use quorate_testkit::{on_both_engines, wire};
 
 on_both_engines![a_quota_full_of_history_frees_itself_only_for_kubernetes_or_on_request];
 
+const QUOTA_BYTES: u64 = 4 << 20;
+
+/// Fills the quota while `quorate up` is away. An upstream etcd also counts the unused space of its file,
+/// and an alarm for that needs no compaction.
+fn fill_with_history(cluster: &mut Cluster) {
+    cluster.kill_up();
+    eventually("an alarm for history", SOON, || {
+        wire::use_up_quota(&cluster.endpoints());
+        cluster.etcdctl_says(3, &["defrag"]);
+        let status = cluster.etcdctl_says(3, &["endpoint", "status", "-w", "json"]);
+        let status: serde_json::Value = serde_json::from_str(&status).expect("JSON");
+        if status[0]["Status"]["dbSizeInUse"].as_u64() > Some(QUOTA_BYTES / 100 * 92) {
+            return Ok(());
+        }
+        cluster.etcdctl_says(3, &["alarm", "disarm"]);
+        Err(status.to_string())
+    });
+}
+
 fn a_quota_full_of_history_frees_itself_only_for_kubernetes_or_on_request(engine: Engine) {
     let mut cluster = Cluster::declared_on(engine, 1);
-    cluster.spec.options.push("quotaBackendBytes: 4194304".to_owned());
+    cluster.spec.options.push(format!("quotaBackendBytes: {QUOTA_BYTES}"));
     cluster.write_spec();
     cluster.up();
     let endpoints = cluster.endpoints();
     let put = |key: &str| eventually("room", SOON, || wire::put(&endpoints, key, b"0"));
     let first = format!("--rev={}", put("kept"));
-    wire::use_up_quota(&endpoints);
+    fill_with_history(&mut cluster);
+    cluster.start_up(&[]);
     cluster.told_in_order(&["writes are refused"]);
     // With the key, the next turn would compact.
     std::thread::sleep(Duration::from_millis(1500));
@@ -25,9 +45,8 @@ fn a_quota_full_of_history_frees_itself_only_for_kubernetes_or_on_request(engine
 
     cluster.declare(&["maintenance: {compactWhenFull: Always}"]);
     cluster.told_in_order(&["% of the quota is in use)", "disarm the alarm NOSPACE"]);
-    cluster.kill_up();
     let revision = put("compact_rev_key");
-    wire::use_up_quota(&endpoints);
+    fill_with_history(&mut cluster);
     cluster.declare(&[]);
     cluster.start_up(&[]);
     put("after");

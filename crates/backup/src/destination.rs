@@ -48,6 +48,8 @@ pub enum PutOutcome {
     Conflict,
     /// The key's lease has ended.
     LeaseEnded,
+    /// The request is over the member's limit. A transaction is larger than the original put was.
+    TooLarge,
 }
 
 impl Destination {
@@ -132,6 +134,7 @@ impl Destination {
         match block_on(self.client.put_with_lease(&self.endpoint, kv, expected)) {
             Ok(true) => Ok(PutOutcome::Written),
             Ok(false) => Ok(PutOutcome::Conflict),
+            Err(error) if error.refusal() == Some(Refusal::TooLarge) => Ok(PutOutcome::TooLarge),
             Err(_) if block_on(self.has_lease_ended(kv)).unwrap_or(false) => {
                 Ok(PutOutcome::LeaseEnded)
             }

@@ -78,7 +78,7 @@ impl CompactionHistory {
         };
         let now = seen.now;
         self.measure_growth(bytes, now);
-        self.judge_last_compaction(bytes, quota, now);
+        self.judge_last_compaction(bytes, quota, latest_revision(seen), now);
         seen.upkeep.compaction = self.known;
         if may_compact_soon(wanted, seen) {
             self.filling_at = Some(now);
@@ -111,7 +111,7 @@ impl CompactionHistory {
         self.sample = Some((bytes, now));
     }
 
-    fn judge_last_compaction(&mut self, bytes: u64, quota: u64, now: Timestamp) {
+    fn judge_last_compaction(&mut self, bytes: u64, quota: u64, latest: i64, now: Timestamp) {
         let Some(last) = &mut self.last else { return };
         let min_freed = quota / 100 * MIN_FREED_PERCENT;
         if self.known.progress != CompactionProgress::Measuring {
@@ -120,10 +120,8 @@ impl CompactionHistory {
                 || last.bytes_before.saturating_sub(bytes) >= min_freed
             {
                 (self.last, self.known.progress) = (None, CompactionProgress::Ready);
-            } else if self.known.progress == CompactionProgress::Paused
-                && bytes + last.freed.0 >= last.bytes_before + min_freed
-            {
-                // The little that it freed has ended the alarm, and what was written since may be history.
+            } else if self.known.progress == CompactionProgress::Paused && latest > last.goal {
+                // Keys were deleted or have expired, or writes have resumed, so there is new history.
                 self.known.progress = CompactionProgress::PausedUntilAlarm;
             }
             return;
@@ -229,8 +227,12 @@ mod tests {
 
     impl CompactionHistory {
         fn sees(&mut self, second: u64, percent: u64) -> CompactionProgress {
+            self.sees_revision(second, percent, 0)
+        }
+
+        fn sees_revision(&mut self, second: u64, percent: u64, latest: i64) -> CompactionProgress {
             self.measure_growth(percent * 1000, Timestamp(second * 1000));
-            self.judge_last_compaction(percent * 1000, QUOTA, Timestamp(second * 1000));
+            self.judge_last_compaction(percent * 1000, QUOTA, latest, Timestamp(second * 1000));
             self.known.progress
         }
 
@@ -267,15 +269,16 @@ mod tests {
         assert_eq!(history.sees(3, 95), PausedUntilAlarm);
         assert_eq!(history.sees(301, 100), PausedUntilAlarm);
         history.compacts(130, 130, true);
-        let seen = [307, 308, 600, 601].map(|at| history.sees(at, 96));
+        let seen = [307, 314, 600, 601].map(|at| history.sees(at, 96));
         assert_eq!(seen, [Measuring, Paused, Paused, Ready]);
 
         history.compacts(140, 140, true);
         assert_eq!(history.sees(610, 96), Paused);
         assert_eq!(history.sees(611, 60), Ready, "somebody has made room");
 
-        history.sees(700, 92);
+        history.sees(700, 100);
         history.compacts(150, 150, true);
-        assert_eq!([history.sees(701, 89), history.sees(702, 94)], [Paused, PausedUntilAlarm]);
+        assert_eq!([708, 709].map(|at| history.sees_revision(at, 100, 150)), [Paused; 2]);
+        assert_eq!(history.sees_revision(710, 100, 151), PausedUntilAlarm, "a lease has expired");
     }
 }

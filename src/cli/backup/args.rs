@@ -271,6 +271,35 @@ impl TimelineArgs {
         Ok(catalogs.swap_remove(0))
     }
 
+    /// The timeline in which a running cluster's deletion is looked for, and a warning if it has former
+    /// ones. Unlike for a restore, the newest one is the default, because it is that cluster's own history.
+    pub(super) fn catalog_for_undelete(
+        self,
+        archive: &Archive,
+        point: Option<Point>,
+    ) -> anyhow::Result<(Catalog, Option<String>)> {
+        let mut catalogs = if self.timeline.is_none() { self.catalogs(archive)? } else { vec![] };
+        let has_point = |catalog: &Catalog| match point {
+            None => true,
+            Some(Point::Revision(revision)) => {
+                let mut ranges = catalog.ranges().into_iter();
+                ranges.any(|it| (it.first_revision..=it.last_revision).contains(&revision))
+            }
+            Some(_) => false,
+        };
+        let Some(newest) = catalogs.pop().filter(has_point) else {
+            return Ok((self.catalog_at(archive, point.unwrap_or(Point::Latest))?, None));
+        };
+        let warning = catalogs.last().map(|former| {
+            format!(
+                "only timeline {} is read; for an earlier deletion, add {TIMELINE} {}, or give {AT} \
+                 with a time",
+                newest.timeline.number, former.timeline.number
+            )
+        });
+        Ok((newest, warning))
+    }
+
     /// A warning if `latest` was taken from a former timeline because the last one is still empty.
     pub(super) fn outdated_warning(
         self,

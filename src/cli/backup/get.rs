@@ -81,7 +81,7 @@ fn put_keys(
     bar: &ProgressBar,
 ) -> anyhow::Result<ExitCode> {
     let total = keys.len();
-    let [mut written, mut unchanged, mut different, mut expired] = [0_usize; 4];
+    let [mut written, mut unchanged, mut different, mut expired, mut large] = [0_usize; 5];
     for state in destination.compare(keys.in_order_of_creation()) {
         let context = || format!("stopped after {written} of {total} keys; run the command again");
         let state = state.with_context(context)?;
@@ -99,6 +99,7 @@ fn put_keys(
             PutOutcome::Written => (&mut written, None),
             PutOutcome::Conflict => (&mut different, Some("it has another value now")),
             PutOutcome::LeaseEnded => (&mut expired, Some("its lease has ended")),
+            PutOutcome::TooLarge => (&mut large, Some("it is over the setting max-request-bytes")),
         };
         *count += 1;
         let warning = reason.map(|it| format!("left out {}, because {it}", printable_line(key)));
@@ -118,5 +119,6 @@ fn put_keys(
     if expired > 0 {
         println!("Left out because their lease has ended: {expired}.");
     }
-    Ok(if different + expired > 0 { ExitCode::from(EXIT_DEGRADED) } else { ExitCode::SUCCESS })
+    let is_partial = different + expired + large > 0;
+    Ok(if is_partial { ExitCode::from(EXIT_DEGRADED) } else { ExitCode::SUCCESS })
 }

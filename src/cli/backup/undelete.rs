@@ -78,7 +78,8 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
         let undelete = Undelete { target, etcd_prefix: args.etcd_prefix.clone(), destination };
         undelete.check()?;
         let timelines = args.timelines.or_cluster_of(Some(&source))?;
-        let catalog = timelines.catalog_at(&archive, args.at.unwrap_or(Point::Latest))?;
+        let (catalog, warning) = timelines.catalog_for_undelete(&archive, args.at)?;
+        print_warnings(bar, warning.as_slice());
         let progress = &|it: String| bar.set_message(it);
         let mut reader = Reader { archive: &archive, catalog, progress };
         let outdated = timelines.outdated_warning(&reader, args.at.unwrap_or(Point::Latest))?;
@@ -92,8 +93,8 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
             let revision = moment.deletion.revision_before();
             if args.put && moment.is_ambiguous {
                 bail!(BadInput(format!(
-                    "nothing was written, because keys were deleted later too; choose a deletion \
-                     with --at, such as --at {revision}"
+                    "nothing was written, because keys were also deleted later or just before; \
+                     choose a deletion with --at, such as --at {revision}"
                 )));
             }
             Point::Revision(revision)

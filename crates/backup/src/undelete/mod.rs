@@ -19,7 +19,7 @@ use quorate_io::proto::mvccpb::KeyValue;
 use self::kubernetes::{ControllerLease, Layout};
 pub use self::kubernetes::{DEFAULT_ETCD_PREFIX, Namespace};
 pub use self::moment::{Deletion, Moment};
-use self::plan::{EXISTS_AGAIN, LEASE_ENDED};
+use self::plan::{EXISTS_AGAIN, LEASE_ENDED, TOO_LARGE};
 pub use self::plan::{Note, Plan, Reason, Severity};
 use crate::{BackupError, Destination, OldKeys, Point, PutOutcome, Reader, Result};
 
@@ -187,6 +187,7 @@ impl Undelete<'_> {
             PutOutcome::Written => plan.write(&kv.key),
             PutOutcome::LeaseEnded if lease.is_some() => plan.note(kubernetes::EXPIRED, &kv.key),
             PutOutcome::LeaseEnded => plan.note(LEASE_ENDED, &kv.key),
+            PutOutcome::TooLarge => plan.note(TOO_LARGE, &kv.key),
             PutOutcome::Conflict => {
                 lease.map(|it| it.check_unchanged(self.destination)).transpose()?;
                 let is_equivalent = |it: KeyValue| {

@@ -36,6 +36,10 @@ impl Deletion {
     pub fn revision_before(&self) -> i64 {
         self.revision - 1
     }
+
+    fn followed_by(self, next: Deletion) -> Deletion {
+        Deletion { keys: self.keys.zip(next.keys).map(|(sum, more)| sum + more), ..self }
+    }
 }
 
 /// The result of a search.
@@ -45,7 +49,7 @@ pub struct Moment {
     pub deletion: Deletion,
     /// Some others in the part of the backups that was searched, ascending.
     pub others: Vec<Deletion>,
-    /// Whether the deletion is not the last one.
+    /// Whether the deletion is not the last one, or may be only the end of a larger one.
     pub is_ambiguous: bool,
     /// Why the result may not be what the user expects.
     pub warnings: Vec<String>,
@@ -144,9 +148,14 @@ struct PrefixDeletions {
     leased_keys: HashSet<Box<[u8]>>,
     /// The deletions of the revision that is being read.
     revision: Option<Deletion>,
-    /// The deletion that may go on, and the time of its last revision.
-    open: Option<(Deletion, Option<Timestamp>)>,
-    chosen: Option<Deletion>,
+    /// The deletion that may go on.
+    open: Option<Deletion>,
+    /// When a key was last deleted.
+    last_time: Option<Timestamp>,
+    /// The deletions that came before the open one without a pause, as one.
+    lead_up: Option<Deletion>,
+    /// With its lead-up.
+    chosen: Option<(Deletion, Option<Deletion>)>,
     last: Option<Deletion>,
     /// The largest first.
     largest: Vec<Deletion>,
@@ -173,42 +182,44 @@ impl PrefixDeletions {
 
     fn end_revision(&mut self) {
         let Some(next) = self.revision.take() else { return };
-        if let Some((open, last_time)) = &mut self.open
-            && next.keys <= open.keys
-            && next
-                .time
-                .zip(*last_time)
-                .is_none_or(|(now, last)| now.since(last) < MAX_PAUSE_MILLIS)
-        {
-            open.keys = open.keys.zip(next.keys).map(|(sum, more)| sum + more);
-            *last_time = next.time;
+        let times = next.time.zip(std::mem::replace(&mut self.last_time, next.time));
+        let has_paused = times.is_some_and(|(now, last)| now.since(last) >= MAX_PAUSE_MILLIS);
+        if let Some(open) = self.open.filter(|it| !has_paused && next.keys <= it.keys) {
+            self.open = Some(open.followed_by(next));
             return;
         }
         self.end_deletion();
-        self.open = Some((next, next.time));
+        self.lead_up.take_if(|_| has_paused);
+        self.open = Some(next);
     }
 
     fn end_deletion(&mut self) {
-        let Some((deletion, _)) = self.open.take() else { return };
+        let Some(deletion) = self.open.take() else { return };
         self.largest.push(deletion);
         self.largest.sort_by_key(|it| Reverse((it.keys, it.revision)));
         self.largest.truncate(MAX_OTHERS);
         if deletion.keys.map(|it| 2 * it) >= self.largest[0].keys {
-            self.chosen = Some(deletion);
+            self.chosen = Some((deletion, self.lead_up));
         }
+        self.lead_up = Some(self.lead_up.map_or(deletion, |it| it.followed_by(deletion)));
         self.last = Some(deletion);
     }
 
     fn finish(mut self) -> Option<Moment> {
         self.end_revision();
         self.end_deletion();
-        let (deletion, mut others) = (self.chosen?, self.largest);
+        let ((deletion, lead_up), mut others) = (self.chosen?, self.largest);
         others.extend(self.last);
         others.retain(|it| *it != deletion);
         others.sort_by_key(|it| it.revision);
         others.dedup();
-        let is_ambiguous = self.last != self.chosen;
-        Some(Moment { deletion, others, is_ambiguous, warnings: Vec::new() })
+        let is_ambiguous = self.last != Some(deletion)
+            || lead_up.is_some_and(|it| it.keys.map(|it| 2 * it) >= deletion.keys);
+        let warning = lead_up.map(|it| {
+            let revision = it.revision_before();
+            format!("keys were deleted just before too; to bring all back, give --at {revision}")
+        });
+        Some(Moment { deletion, others, is_ambiguous, warnings: warning.into_iter().collect() })
     }
 }
 
@@ -245,7 +256,9 @@ mod tests {
             ("-a -bcd", Some((2, 3, false))),
             ("-a . -b -c", Some((3, 2, false))),
             ("-abc +a +b", Some((1, 3, false))),
-            ("-abc +a +b -ab", Some((4, 2, false))),
+            ("-abc +a +b . -ab", Some((5, 2, false))),
+            ("-ab -cde", Some((2, 3, true))),
+            ("-a -b +x -c -d", Some((4, 2, true))),
             ("-abc ~l -l", Some((1, 3, false))),
             ("-abc +x -x", Some((1, 3, true))),
         ] {

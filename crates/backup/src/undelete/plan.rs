@@ -2,12 +2,18 @@
 
 use std::collections::BTreeMap;
 
+use quorate_io::proto::mvccpb::KeyValue;
+
 use crate::{Destination, KeyState, OldKeys, Result};
 
 pub(super) const EXISTS_AGAIN: Reason =
     Reason::new(Severity::Loss, "Left out, because they were created again with another value");
 pub(super) const LEASE_ENDED: Reason =
     Reason::new(Severity::Loss, "Left out, because their leases have ended");
+pub(super) const TOO_LARGE: Reason =
+    Reason::new(Severity::Loss, "Too large; raise the setting max-request-bytes, and repeat this");
+const LOCK: Reason =
+    Reason::new(Severity::Caution, "Locks and elections, left out, because nobody would end them");
 
 /// How much a note matters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -66,6 +72,7 @@ impl Plan {
                 Some(_) if is_present(&state) => plan.present += 1,
                 Some(_) => plan.note(EXISTS_AGAIN, &state.old.key),
                 None if state.has_lease_ended => plan.note(LEASE_ENDED, &state.old.key),
+                None if is_lock(&state.old) => plan.note(LOCK, &state.old.key),
                 None => plan.write(&state.old.key),
             }
         }
@@ -88,6 +95,12 @@ impl Plan {
     pub(super) fn note_with(&mut self, reason: Reason, key: &[u8], detail: String) {
         self.notes.entry(reason).or_default().push(Note { key: key.into(), detail });
     }
+}
+
+/// etcd's locks and elections name their keys after the lease. A holder that has unlocked keeps its
+/// lease, so the key would block everybody else.
+fn is_lock(kv: &KeyValue) -> bool {
+    kv.lease != 0 && kv.key.ends_with(format!("/{:x}", kv.lease).as_bytes())
 }
 
 /// Whether a key has returned already, or was never deleted.

@@ -36,6 +36,9 @@ async fn delete_and_undelete(engine: Engine) {
     backups.expect(&undelete, 2, "show no deletion");
     let lease = etcdctl(&live, "lease grant 700").split(' ').nth(1).unwrap().to_owned();
     etcdctl(&live, &format!("put /app/lock held --lease={lease}"));
+    let session = etcdctl(&live, "lease grant 700").split(' ').nth(1).unwrap().to_owned();
+    let mutex = format!("/app/mutex/{}", session.trim_start_matches('0'));
+    etcdctl(&live, &format!("put {mutex} held --lease={session}"));
     etcdctl(&live, "del /app/unwanted");
     let before = put(&live, "/app/owner", "changed").await;
     etcdctl(&live, "del --prefix /");
@@ -49,6 +52,7 @@ async fn delete_and_undelete(engine: Engine) {
         "Would write 3 keys",
         "  /app/owner\n  /app/c\\n\\x1b\n  /app/a\n",
         "with another value: 1\n  /app/b\n",
+        &format!("nobody would end them: 1\n  {mutex}\n"),
         "leases have ended: 1\n  /app/lock\n",
         &format!("--at {before} --put"),
     ] {
@@ -83,13 +87,23 @@ async fn delete_and_undelete(engine: Engine) {
     etcdctl(&live, "del /app/b");
     backups.expect(&format!("{undelete} --put"), 2, &format!("such as --at {before}"));
     job.stop();
+    etcdctl(&live, &format!("lease revoke {session}"));
     etcdctl(&live, "del --prefix /app/");
-    backups.expect(&format!("get --prefix /app/ --at={before} --put {endpoints}"), 3, "4 of 5");
+    backups.expect(&format!("get --prefix /app/ --at={before} --put {endpoints}"), 3, "4 of 6");
     let expected = ["/app/owner=changed", "/app/c\\n\\x1b=old", "/app/b=old", "/app/a=old"];
     assert_eq!(list_by_creation(&live).await, expected);
 
-    // This user could write the first key, but not the others.
+    // The job has missed these changes, so it begins a new timeline.
+    let last = put(&live, "/other", "new").await;
+    etcdctl(&live, &format!("compact {last}"));
+    let job = backups.start(&live, &["--no-drill"]);
+    job.wait_for(2, last);
     etcdctl(&live, "del --prefix /app/");
+    backups.expect(&undelete, 0, &format!("Would write 4 keys as of revision {last} "));
+    backups.expect(&format!("{undelete} --at={last}"), 0, "Would write 4 keys");
+    job.stop();
+
+    // This user could write the first key, but not the others.
     for command in [
         "user add root:secret",
         "user add app:secret",
@@ -103,7 +117,7 @@ async fn delete_and_undelete(engine: Engine) {
     ] {
         etcdctl(&live, command);
     }
-    let pinned = format!("{undelete} --put --at={before}");
+    let pinned = format!("{undelete} --put --timeline=1 --at={before}");
     backups.expect(&format!("{pinned} --user=app:secret"), 1, "all rights; name a --user");
     backups.expect(&format!("{pinned} --user=root:secret"), 3, "Wrote 4 keys");
 }

@@ -7,9 +7,11 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 
 use quorate_io::proto::mvccpb::KeyValue;
 
-use super::layout::{ADDRESSES, CLAIMS, DEFINITIONS, Layout, ObjectKey, PODS, SERVICES, VOLUMES};
+use super::layout::{
+    ADDRESSES, CLAIMS, DEFINITIONS, JOBS, Layout, ObjectKey, PODS, SERVICES, VOLUMES,
+};
 use super::objects::{
-    Address, Claim, Metadata, Owner, Service, Undecodable, Volume, decode, decode_metadata,
+    Address, Claim, Job, Metadata, Owner, Service, Undecodable, Volume, decode, decode_metadata,
 };
 use crate::undelete::plan::Severity::{Caution, Loss, Routine};
 use crate::undelete::plan::{EXISTS_AGAIN, Plan, Reason, is_present};
@@ -30,6 +32,13 @@ const OWNER_LEFT_OUT: Reason =
 const OWNER_UNKNOWN: Reason =
     Reason::new(Caution, "The garbage collector deletes these, unless their owners exist");
 const VOLUME_UNKNOWN: Reason = Reason::new(Caution, "Claims whose volumes cannot be checked");
+const RUNNING_JOB: Reason = Reason::new(Caution, "Jobs that were running, and start new pods");
+const STILL_TERMINATING: Reason = Reason::new(
+    Loss,
+    "Still being deleted; set their volumes to Retain, wait until they are gone, and repeat this",
+);
+const VOLUME_UNBOUND: Reason =
+    Reason::new(Loss, "Claims that are Lost until their volumes name them again");
 const BARE_POD: Reason =
     Reason::new(Loss, "Pods that are left out, and have no controller to create them again");
 const UNDECODED_POD: Reason =
@@ -153,7 +162,10 @@ impl Planner<'_> {
         };
         match key.resource {
             SERVICES => self.add_addresses(old)?,
-            CLAIMS => self.check_volume(old, &metadata.uid)?,
+            CLAIMS => self.check_volume(old, &key, &metadata.uid)?,
+            JOBS if decode::<Job>(&old.value).is_ok_and(|it| it.status.active > 0) => {
+                self.plan.note(RUNNING_JOB, &old.key);
+            }
             _ => {}
         }
         if !metadata.owner_references.is_empty() {
@@ -174,10 +186,16 @@ impl Planner<'_> {
             decode_metadata(&current.value)
                 .is_ok_and(|now| metadata.is_ok_and(|it| it.uid == now.uid))
         };
+        let is_terminating =
+            |it: &KeyValue| decode_metadata(&it.value).is_ok_and(|it| it.is_terminating());
+        let same = state.current.as_ref().filter(|it| is_present(state) || has_same_uid(it));
         let reason = match (&state.current, key.resource, metadata) {
-            (Some(current), ..) if is_present(state) || has_same_uid(current) => return Ok(None),
+            _ if same.is_some_and(|it| !is_terminating(it)) => return Ok(None),
             // The containers of a pod are gone, and its address may be another pod's by now.
             (_, PODS, Ok(it)) if it.owner_references.iter().any(|it| it.controller) => OWNED_POD,
+            // A finalizer holds it, and no deletion can be taken back.
+            (_, _, Ok(it)) if same.is_some() && !it.is_terminating() => STILL_TERMINATING,
+            _ if same.is_some() => TERMINATING,
             (Some(_), ..) => EXISTS_AGAIN,
             (None, ..) if state.has_lease_ended => EXPIRED,
             (None, _, Ok(it)) if it.is_terminating() => TERMINATING,
@@ -248,7 +266,7 @@ impl Planner<'_> {
 
     /// A claim binds its volume again if that has its UID or no claim at all (`syncBoundClaim`).
     /// Otherwise it becomes `Lost`. It still returns, or its pod could start with an empty volume.
-    fn check_volume(&mut self, claim: &KeyValue, uid: &str) -> Result<()> {
+    fn check_volume(&mut self, claim: &KeyValue, key: &ObjectKey<'_>, uid: &str) -> Result<()> {
         let name = match decode::<Claim>(&claim.value) {
             Ok(it) if it.spec.volume_name.is_empty() => return Ok(()),
             Ok(it) => it.spec.volume_name,
@@ -265,6 +283,11 @@ impl Planner<'_> {
                 let is_reclaimed = matches!(&*status.phase, "Released" | "Failed")
                     && spec.persistent_volume_reclaim_policy != "Retain";
                 match spec.claim_ref.filter(|it| it.uid != uid) {
+                    Some(it) if Some(&*it.namespace) == key.namespace && it.name == key.name => {
+                        let patch = serde_json::json!({"spec": {"claimRef": {"uid": uid}}});
+                        let advice = format!("kubectl patch pv {name} -p '{patch}'");
+                        (VOLUME_UNBOUND, format!("intact, and binds again after: {advice}"))
+                    }
                     Some(it) => (
                         VOLUME_GONE,
                         format!("bound to another claim, {}/{}", it.namespace, it.name),

@@ -18,6 +18,7 @@ pub const DEFAULT_ETCD_PREFIX: &str = "/registry";
 pub(super) const ADDRESSES: &str = "ipaddresses";
 pub(super) const CLAIMS: &str = "persistentvolumeclaims";
 pub(super) const DEFINITIONS: &str = "apiextensions.k8s.io/customresourcedefinitions";
+pub(super) const JOBS: &str = "jobs";
 pub(super) const LEASES: &str = "leases";
 pub(super) const NAMESPACES: &str = "namespaces";
 pub(super) const PODS: &str = "pods";

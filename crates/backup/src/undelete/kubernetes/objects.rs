@@ -183,6 +183,16 @@ objects! {
         pub uid: String,
     }
 
+    struct Job {
+        #[prost(message, required, tag = "3")]
+        pub status: JobStatus,
+    }
+
+    struct JobStatus {
+        #[prost(int32, tag = "4")]
+        pub active: i32,
+    }
+
     struct Lease {
         #[prost(message, required, tag = "2")]
         pub spec: LeaseSpec,
