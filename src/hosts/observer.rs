@@ -232,11 +232,10 @@ impl HostObserver {
             observed.upkeep.hashes.corrupt.extend(&page.hashes.corrupt);
             observed.upkeep.hashes.is_undecided |= page.hashes.is_undecided;
             observed.upkeep.hashing = observed.upkeep.hashing.take().or(page.hashing.clone());
-            // Hosts with stores of their own each run a job, and the slowest one that works counts.
-            if let Some(backup) = page.backup.as_ref().filter(|it| it.ready) {
-                let archived = &mut observed.upkeep.compaction.archived_revision;
-                *archived = backup.restorable_revision.min(*archived);
-            }
+            // A job that hangs still reports its last revision, while another host's has taken over.
+            let stored = page.backup.as_ref().and_then(|it| it.restorable_revision);
+            let archived = &mut observed.upkeep.compaction.archived_revision;
+            *archived = stored.max(*archived);
         }
         self.tracker.update(&mut self.host.members, wanted, &survey, &observed);
         let founding = self.record.founding.as_ref();

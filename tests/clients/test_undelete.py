@@ -28,7 +28,7 @@ QUORATE = os.environ["QUORATE"]
 LEASE = "/registry/leases/kube-system/kube-controller-manager"
 KINDS = "configmaps,secrets,serviceaccounts,services,deployments,replicasets,pvc,widgets"
 # Enough that a run can be stopped half-way.
-CONFIG_MAPS = 300
+CONFIG_MAPS = 900
 
 
 class ControlPlane(Kubernetes):

@@ -106,6 +106,8 @@ fn a_leak_and_a_hot_key_come_first_also_during_nospace_and_in_a_file(engine: Eng
     bytes[value + 32] = b'y';
     fs::write(&file, &bytes).unwrap();
     assert_fails(&top(&["--snapshot", &file]), 2, "checksum is wrong; use another copy");
+    fs::write(&file, &bytes[..bytes.len() - 1]).unwrap();
+    assert_fails(&top(&["--snapshot", &file]), 2, "its checksum cannot be found");
     fs::write(&file, &bytes[..bytes.len() / 4]).unwrap();
     assert_fails(&top(&["--snapshot", &file]), 2, "it is damaged: it ends after");
 

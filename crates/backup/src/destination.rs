@@ -1,13 +1,15 @@
 //! The running cluster to which old keys are written back.
 
-use futures_util::future::try_join_all;
+use futures_util::future::{join_all, try_join_all};
 use quorate_client::{Client, Refusal, Status};
+use quorate_cluster::Alarm;
+use quorate_io::proto::etcdserverpb::compare::CompareResult::{self, Equal, Greater};
 use quorate_io::proto::mvccpb::KeyValue;
 
 use super::{BackupError, Result, Source, block_on};
 
-/// Keys are written one after the other, to keep their order, but this many are read at a time.
-const CONCURRENT_READS: usize = 16;
+/// How many keys are read, or written, at a time.
+const CONCURRENT_CALLS: usize = 16;
 /// With the largest values that etcd accepts by default, a page has 150 MiB.
 const KEYS_PER_PAGE: i64 = 100;
 
@@ -44,7 +46,7 @@ impl KeyState {
 pub enum PutOutcome {
     /// The key was written.
     Written,
-    /// A key did not have the expected revision.
+    /// The key exists, or the guard has changed.
     Conflict,
     /// The key's lease has ended.
     LeaseEnded,
@@ -103,7 +105,7 @@ impl Destination {
         mut keys: impl Iterator<Item = Result<KeyValue>>,
     ) -> impl Iterator<Item = Result<KeyState>> {
         let batches = std::iter::from_fn(move || {
-            let reads = keys.by_ref().take(CONCURRENT_READS).map(|it| self.compare_key(it));
+            let reads = keys.by_ref().take(CONCURRENT_CALLS).map(|it| self.compare_key(it));
             let reads: Vec<_> = reads.collect();
             (!reads.is_empty()).then(|| block_on(try_join_all(reads)))
         });
@@ -124,21 +126,78 @@ impl Destination {
         Ok(kv.lease != 0 && self.client.granted_ttl(&self.endpoint, kv.lease).await?.is_none())
     }
 
-    /// Writes a key with its lease, if each key in `expected` was last changed at the revision
-    /// beside it. Revision 0 stands for a key that does not exist.
+    /// Why the cluster would refuse every write, and what to do; `None` if nothing says so.
+    pub fn find_write_obstacle(&self) -> Option<&'static str> {
+        let store = &self.status.store;
+        if store.moves.as_ref().is_some_and(|it| it.refuses_writes()) {
+            Some(
+                "this cluster is a standby or was handed over; give the --endpoints of the one that serves",
+            )
+        } else if store.alarms.iter().any(Alarm::is_corrupt) {
+            Some("this cluster has the alarm CORRUPT, or is fenced; see `quorate status`")
+        } else {
+            (!store.alarms.is_empty())
+                .then_some("this cluster has the alarm NOSPACE; make room first")
+        }
+    }
+
+    /// Writes keys in their order, each with its lease and at a revision of its own, and tells
+    /// `on_outcome` of each. With a `guard`, none is written unless that key is still at that revision.
+    ///
+    /// Several puts are under way at a time, each on condition that the one before it has been applied.
+    /// One that has overtaken its predecessor fails, and is sent again.
     ///
     /// # Errors
     ///
-    /// If the member fails or refuses. The key may have been written then.
-    pub fn put(&self, kv: &KeyValue, expected: &[(&[u8], i64)]) -> Result<PutOutcome> {
-        match block_on(self.client.put_with_lease(&self.endpoint, kv, expected)) {
+    /// If the member fails or refuses, or `on_outcome` fails. Further keys may have been written then.
+    pub fn put_in_order(
+        &self,
+        mut keys: impl Iterator<Item = Result<KeyValue>>,
+        overwrites: bool,
+        guard: Option<(&[u8], i64)>,
+        mut on_outcome: impl FnMut(&KeyValue, PutOutcome) -> Result<()>,
+    ) -> Result<()> {
+        let mut pending = Vec::new();
+        loop {
+            for kv in keys.by_ref().take(CONCURRENT_CALLS - pending.len()) {
+                pending.push(kv?);
+            }
+            if pending.is_empty() {
+                return Ok(());
+            }
+            let puts = pending.iter().enumerate().map(|(index, kv)| {
+                let before = pending[..index].last();
+                let expected = [
+                    (!overwrites).then_some((&kv.key[..], Equal, 0)),
+                    guard.map(|(key, revision)| (key, Equal, revision)),
+                    before.map(|it| (&it.key[..], Greater, self.status.revision)),
+                ];
+                self.put(kv, expected.into_iter().flatten().collect())
+            });
+            let outcomes = block_on(join_all(puts));
+            let sent = std::mem::take(&mut pending).into_iter().zip(outcomes);
+            for (index, (kv, outcome)) in sent.enumerate() {
+                match outcome? {
+                    PutOutcome::Conflict if index > 0 => pending.push(kv),
+                    outcome => on_outcome(&kv, outcome)?,
+                }
+            }
+        }
+    }
+
+    async fn put(
+        &self,
+        kv: &KeyValue,
+        expected: Vec<(&[u8], CompareResult, i64)>,
+    ) -> Result<PutOutcome> {
+        match self.client.put_with_lease(&self.endpoint, kv, &expected).await {
             Ok(true) => Ok(PutOutcome::Written),
             Ok(false) => Ok(PutOutcome::Conflict),
             Err(error) if error.refusal() == Some(Refusal::TooLarge) => Ok(PutOutcome::TooLarge),
-            Err(_) if block_on(self.has_lease_ended(kv)).unwrap_or(false) => {
-                Ok(PutOutcome::LeaseEnded)
-            }
-            Err(error) => Err(error.into()),
+            Err(error) => match self.has_lease_ended(kv).await {
+                Ok(true) => Ok(PutOutcome::LeaseEnded),
+                _ => Err(error.into()),
+            },
         }
     }
 }

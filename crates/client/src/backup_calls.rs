@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use futures_util::stream::poll_fn;
 use quorate_io::proto::etcdserverpb::auth_client::AuthClient;
+use quorate_io::proto::etcdserverpb::compare::CompareResult;
 use quorate_io::proto::etcdserverpb::kv_client::KvClient;
 use quorate_io::proto::etcdserverpb::lease_client::LeaseClient;
 use quorate_io::proto::etcdserverpb::watch_client::WatchClient;
@@ -163,8 +164,9 @@ impl Client {
         Ok(self.range("list of keys", endpoint, request).await?.kvs)
     }
 
-    /// Writes a key with its lease, if each key in `expected` was last changed at the revision
-    /// beside it, which is 0 for a key that does not exist. Returns whether the key was written.
+    /// Writes a key with its lease, if the revision at which each key in `expected` was last changed
+    /// compares in this way with the one beside it. It is 0 for a key that does not exist. Returns
+    /// whether the key was written.
     ///
     /// # Errors
     ///
@@ -173,11 +175,12 @@ impl Client {
         &self,
         endpoint: &str,
         kv: &KeyValue,
-        expected: &[(&[u8], i64)],
+        expected: &[(&[u8], CompareResult, i64)],
     ) -> Result<bool, ClientError> {
         let send = |channel| async move {
             let KeyValue { key, value, lease, .. } = kv.clone();
-            let compare = |&(key, revision): &(&[u8], i64)| pb::Compare {
+            let compare = |&(key, result, revision): &(&[u8], CompareResult, i64)| pb::Compare {
+                result: result.into(),
                 key: key.to_vec().into(),
                 target: pb::compare::CompareTarget::Mod.into(),
                 target_union: Some(pb::compare::TargetUnion::ModRevision(revision)),

@@ -1,5 +1,6 @@
 //! The command `quorate backup get`, which prints old values or writes them back.
 
+use std::cell::Cell;
 use std::process::ExitCode;
 
 use anyhow::{Context, ensure};
@@ -13,7 +14,7 @@ use crate::cli::EXIT_DEGRADED;
 
 /// Print keys as they were at a time or revision, or write them back
 ///
-/// With --put, the keys that the cluster lacks are written to it, one by one, in the order of their
+/// With --put, the keys that the cluster lacks are written to it, in the order of their
 /// creation. Nothing is deleted, and the command can be repeated. For a deleted prefix or Kubernetes
 /// namespace, use `quorate backup undelete`.
 #[derive(Debug, clap::Args)]
@@ -81,31 +82,40 @@ fn put_keys(
     bar: &ProgressBar,
 ) -> anyhow::Result<ExitCode> {
     let total = keys.len();
-    let [mut written, mut unchanged, mut different, mut expired, mut large] = [0_usize; 5];
-    for state in destination.compare(keys.in_order_of_creation()) {
-        let context = || format!("stopped after {written} of {total} keys; run the command again");
-        let state = state.with_context(context)?;
-        let key = &state.old.key[..];
-        let outcome = if state.is_unchanged() {
-            unchanged += 1;
-            continue;
-        } else if state.has_lease_ended {
-            PutOutcome::LeaseEnded
-        } else {
-            let is_absent = (!overwrites).then_some((key, 0));
-            destination.put(&state.old, is_absent.as_slice()).with_context(context)?
-        };
+    let [written, unchanged, different, expired, large] = &[const { Cell::new(0_usize) }; 5];
+    let count = |key: &[u8], outcome| {
         let (count, reason) = match outcome {
-            PutOutcome::Written => (&mut written, None),
-            PutOutcome::Conflict => (&mut different, Some("it has another value now")),
-            PutOutcome::LeaseEnded => (&mut expired, Some("its lease has ended")),
-            PutOutcome::TooLarge => (&mut large, Some("it is over the setting max-request-bytes")),
+            PutOutcome::Written => (written, None),
+            PutOutcome::Conflict => (different, Some("it has another value now")),
+            PutOutcome::LeaseEnded => (expired, Some("its lease has ended")),
+            PutOutcome::TooLarge => (large, Some("it is over the setting max-request-bytes")),
         };
-        *count += 1;
+        count.update(|it| it + 1);
         let warning = reason.map(|it| format!("left out {}, because {it}", printable_line(key)));
         print_warnings(bar, warning.as_slice());
-        bar.set_message(format!("wrote {written} of {total} keys"));
-    }
+        bar.set_message(format!("wrote {} of {total} keys", written.get()));
+    };
+    let to_write = destination.compare(keys.in_order_of_creation()).filter(|state| {
+        match state {
+            Ok(it) if it.is_unchanged() => unchanged.update(|it| it + 1),
+            Ok(it) if it.has_lease_ended => count(&it.old.key, PutOutcome::LeaseEnded),
+            Ok(it) if it.current.is_some() && !overwrites => {
+                count(&it.old.key, PutOutcome::Conflict);
+            }
+            _ => return true,
+        }
+        false
+    });
+    let to_write = to_write.map(|it| it.map(|it| it.old));
+    let result = destination.put_in_order(to_write, overwrites, None, |kv, outcome| {
+        count(&kv.key, outcome);
+        Ok(())
+    });
+    let [written, unchanged, different, expired, large] =
+        [written, unchanged, different, expired, large].map(Cell::get);
+    result.with_context(|| {
+        format!("stopped after {written} of {total} keys; run the command again")
+    })?;
     bar.finish_and_clear();
     let Destination { endpoint, status, .. } = destination;
     println!(

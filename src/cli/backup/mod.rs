@@ -12,6 +12,7 @@ mod run;
 mod undelete;
 mod verify;
 
+use std::convert::Infallible;
 use std::os::unix::process::{CommandExt, parent_id};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -141,6 +142,8 @@ fn run_as_child(parent: u32, arguments: &[String]) -> anyhow::Result<ExitCode> {
     Err(std::process::Command::new(OWN_PROGRAM).arg0("quorate").args(arguments).exec().into())
 }
 
+const PROGRESS_LOG_INTERVAL: Duration = Duration::from_secs(30);
+
 /// Runs `work` on another thread with a progress line, until it ends or a signal arrives.
 pub(super) fn run_interruptibly<T: Send + 'static>(
     work: impl FnOnce(&ProgressBar) -> anyhow::Result<T> + Send + 'static,
@@ -154,11 +157,22 @@ pub(super) fn run_interruptibly<T: Send + 'static>(
     let result = block_on(async {
         tokio::select! {
             result = tokio::task::spawn_blocking(move || work(&bar)) => result?,
-            () = signals.wait_for_signal() => bail!("interrupted"),
+            () = signals.wait_for_signal() => bail!("interrupted ({})", shown.message()),
+            never = log_progress(&shown) => match never {},
         }
     });
     shown.finish_and_clear();
     result
+}
+
+/// Without a terminal there is no progress line, so long work prints it now and then.
+async fn log_progress(bar: &ProgressBar) -> Infallible {
+    loop {
+        tokio::time::sleep(PROGRESS_LOG_INTERVAL).await;
+        if bar.is_hidden() && !bar.is_finished() {
+            eprintln!("{} ({} s)", bar.message(), bar.elapsed().as_secs());
+        }
+    }
 }
 
 pub(super) fn print_warnings(bar: &ProgressBar, warnings: &[String]) {

@@ -77,6 +77,11 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
         let destination = &Destination::of(&source)?;
         let undelete = Undelete { target, etcd_prefix: args.etcd_prefix.clone(), destination };
         undelete.check()?;
+        match destination.find_write_obstacle() {
+            Some(why) if args.put => bail!("nothing was written, because {why}"),
+            Some(why) => print_warnings(bar, &[format!("nothing can be written yet: {why}")]),
+            None => {}
+        }
         let timelines = args.timelines.or_cluster_of(Some(&source))?;
         let (catalog, warning) = timelines.catalog_for_undelete(&archive, args.at)?;
         print_warnings(bar, warning.as_slice());
@@ -91,6 +96,13 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
             print_warnings(bar, &moment.warnings);
             bar.suspend(|| print_moment(&moment));
             let revision = moment.deletion.revision_before();
+            if args.put && moment.is_outdated {
+                bail!(BadInput(format!(
+                    "nothing was written, because the backups are behind, and an older value would \
+                     stand in the way of the right one; repeat this once the job has caught up, or \
+                     confirm this deletion with --at {revision}"
+                )));
+            }
             if args.put && moment.is_ambiguous {
                 bail!(BadInput(format!(
                     "nothing was written, because keys were also deleted later or just before; \

@@ -87,6 +87,7 @@ impl Undelete<'_> {
             Target::Prefix(prefix) => moment::find_for_prefix(reader, prefix)?,
             Target::Namespace(it) => it.find_moment(&self.layout(), reader, self.destination)?,
         };
+        moment.is_outdated = warning.is_some();
         moment.warnings.extend(warning);
         Ok(moment)
     }
@@ -160,30 +161,31 @@ impl Undelete<'_> {
         self.refuse_if_terminating()?;
         let mut plan = self.plan(former, progress)?;
         let planned = std::mem::take(&mut plan.writes);
-        for key in &planned {
-            let Some(kv) = former.keys.get(key)? else { continue };
-            let (written, total) = (plan.writes.len(), planned.len());
-            progress(format!("wrote {written} of {total} keys"));
-            self.write_key(&kv, lease.as_ref(), &mut plan).map_err(|error| {
-                BackupError::Cluster(format!(
-                    "stopped after {written} of {total} keys: {error}; to continue, run the \
-                     command again with --at {}",
-                    former.revision
-                ))
-            })?;
-        }
+        let keys = planned.iter().filter_map(|key| former.keys.get(key).transpose());
+        let (guard, total) = (lease.as_ref().map(ControllerLease::condition), planned.len());
+        let result = destination.put_in_order(keys, false, guard, |kv, outcome| {
+            progress(format!("wrote {} of {total} keys", plan.writes.len()));
+            self.note_outcome(kv, outcome, lease.as_ref(), &mut plan)
+        });
+        result.map_err(|error| {
+            BackupError::Cluster(format!(
+                "stopped after {} of {total} keys: {error}; to continue, run the command again \
+                 with --at {}",
+                plan.writes.len(),
+                former.revision
+            ))
+        })?;
         Ok(plan)
     }
 
-    fn write_key(
+    fn note_outcome(
         &self,
         kv: &KeyValue,
+        outcome: PutOutcome,
         lease: Option<&ControllerLease>,
         plan: &mut Plan,
     ) -> Result<()> {
-        let mut expected = vec![(&kv.key[..], 0)];
-        expected.extend(lease.map(ControllerLease::condition));
-        match self.destination.put(kv, &expected)? {
+        match outcome {
             PutOutcome::Written => plan.write(&kv.key),
             PutOutcome::LeaseEnded if lease.is_some() => plan.note(kubernetes::EXPIRED, &kv.key),
             PutOutcome::LeaseEnded => plan.note(LEASE_ENDED, &kv.key),

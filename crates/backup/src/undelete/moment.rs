@@ -51,6 +51,8 @@ pub struct Moment {
     pub others: Vec<Deletion>,
     /// Whether the deletion is not the last one, or may be only the end of a larger one.
     pub is_ambiguous: bool,
+    /// Whether the backups lack the cluster's last changes, which may have a later deletion.
+    pub is_outdated: bool,
     /// Why the result may not be what the user expects.
     pub warnings: Vec<String>,
 }
@@ -219,7 +221,8 @@ impl PrefixDeletions {
             let revision = it.revision_before();
             format!("keys were deleted just before too; to bring all back, give --at {revision}")
         });
-        Some(Moment { deletion, others, is_ambiguous, warnings: warning.into_iter().collect() })
+        let warnings = warning.into_iter().collect();
+        Some(Moment { deletion, others, is_ambiguous, is_outdated: false, warnings })
     }
 }
 

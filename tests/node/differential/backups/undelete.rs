@@ -93,6 +93,11 @@ async fn delete_and_undelete(engine: Engine) {
     let expected = ["/app/owner=changed", "/app/c\\n\\x1b=old", "/app/b=old", "/app/a=old"];
     assert_eq!(list_by_creation(&live).await, expected);
 
+    // The job is away, and the last deletion that it has stored is not the last one.
+    if engine == Engine::Embedded {
+        backups.expect(&format!("{undelete} --put"), 2, "because the backups are behind");
+    }
+
     // The job has missed these changes, so it begins a new timeline.
     let last = put(&live, "/other", "new").await;
     etcdctl(&live, &format!("compact {last}"));

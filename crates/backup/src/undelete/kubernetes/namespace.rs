@@ -133,7 +133,13 @@ impl Namespace {
             }
             Ok(deletions.pop().map(|deletion| {
                 let others = deletions.split_off(deletions.len().saturating_sub(MAX_OTHERS));
-                Moment { deletion, others, is_ambiguous: false, warnings: Vec::new() }
+                Moment {
+                    deletion,
+                    others,
+                    is_ambiguous: false,
+                    is_outdated: false,
+                    warnings: Vec::new(),
+                }
             }))
         })?;
         let is_missed = phase == Phase::Active && destination.get(&key)?.is_none();
