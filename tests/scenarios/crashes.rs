@@ -1,6 +1,7 @@
 //! Processes that die.
 
 use std::fs;
+use std::io::Read;
 use std::path::Path;
 use std::thread::sleep;
 use std::time::Duration;
@@ -348,6 +349,14 @@ fn has_log(home: &Path) -> bool {
     ["data/member/wal", "data/log"].iter().any(|it| home.join(it).is_dir())
 }
 
+/// etcd creates its log before it writes the first members into it, and without those it never votes.
+fn wal_has_members(data: &Path) -> bool {
+    let first = std::fs::File::open(data.join("member/wal/0000000000000000-0000000000000000.wal"));
+    let mut start = Vec::new();
+    first.and_then(|it| it.take(4096).read_to_end(&mut start)).is_ok()
+        && String::from_utf8_lossy(&start).contains("peerURLs")
+}
+
 fn a_disk_lost_at_any_moment_of_the_founding_leads_to_one_cluster(engine: Engine) {
     // The hole that was seen: two of three found and acknowledge a write, one of them loses its
     // disk, and the emptied one and the third found a second cluster with the very same IDs.
@@ -357,8 +366,8 @@ fn a_disk_lost_at_any_moment_of_the_founding_leads_to_one_cluster(engine: Engine
         std::thread::sleep(Duration::from_millis(pause));
         kill_all_of(&cluster.home.path());
         let _ = std::fs::remove_dir_all(cluster.data("etcd2"));
-        let begun = |node: &&str| cluster.data(node).join("member/wal").is_dir();
-        let kept = ["etcd1", "etcd3"].iter().filter(|node| begun(node)).count();
+        let kept =
+            ["etcd1", "etcd3"].iter().filter(|it| wal_has_members(&cluster.data(it))).count();
         let record = cluster.home.path().join("cluster.json");
         let before = std::fs::read_to_string(&record).unwrap();
         cluster.start_up(&[]);
