@@ -37,7 +37,7 @@ impl Drop for Up<'_> {
 }
 
 /// Each command and arguments with which it prints something, on a machine that runs a cluster.
-const PRINTS: [(&str, &[&str]); 30] = [
+const PRINTS: [(&str, &[&str]); 31] = [
     ("init", &["hosts", "-f", "-"]),
     ("up", &["--help"]),
     ("list", &[]),
@@ -55,6 +55,7 @@ const PRINTS: [(&str, &[&str]); 30] = [
     ("down", &["--help"]),
     ("cert", &["--help"]),
     ("rotate-ca", &["--help"]),
+    ("top", &["--interval=100ms"]),
     ("render", &["-f", "hosts.yaml"]),
     ("inspect", &[]),
     ("aside", &["list"]),

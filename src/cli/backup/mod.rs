@@ -170,7 +170,7 @@ async fn log_progress(bar: &ProgressBar) -> Infallible {
     loop {
         tokio::time::sleep(PROGRESS_LOG_INTERVAL).await;
         if bar.is_hidden() && !bar.is_finished() {
-            eprintln!("{} ({} s)", bar.message(), bar.elapsed().as_secs());
+            eprintln!("{}", bar.message());
         }
     }
 }
