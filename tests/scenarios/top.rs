@@ -82,9 +82,13 @@ fn a_leak_and_a_hot_key_come_first_also_during_nospace_and_in_a_file(engine: Eng
     let calls = report["clients"][0]["callsPerSecond"].as_f64();
     assert_eq!(calls > Some(0.0), engine == Engine::Embedded, "{report:#}");
 
-    wire::use_up_quota(&endpoints);
-    cluster.told_in_order(&["see what fills it: quorate top --home "]);
+    // An upstream etcd raises this alarm for unused space, and `up` would end it.
     cluster.kill_up();
+    wire::use_up_quota(&endpoints);
+    if engine == Engine::Embedded {
+        let status = cluster.quorate(&["status"]).stdout;
+        assert!(status.contains("quorate top --home "), "{status}");
+    }
     let revision = || eventually("a read", SOON, || wire::linear_revision(&endpoints));
     let before = revision();
     let table = top(&["--endpoints", &endpoints[0], "--interval=100ms"]).ok();

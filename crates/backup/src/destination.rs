@@ -193,7 +193,7 @@ impl Destination {
         match self.client.put_with_lease(&self.endpoint, kv, &expected).await {
             Ok(true) => Ok(PutOutcome::Written),
             Ok(false) => Ok(PutOutcome::Conflict),
-            Err(error) if error.refusal() == Some(Refusal::TooLarge) => Ok(PutOutcome::TooLarge),
+            Err(error) if error.exceeded_limit().is_some() => Ok(PutOutcome::TooLarge),
             Err(error) => match self.has_lease_ended(kv).await {
                 Ok(true) => Ok(PutOutcome::LeaseEnded),
                 _ => Err(error.into()),

@@ -153,9 +153,6 @@ pub enum Refusal {
     /// The member has too many requests under way, and did nothing.
     #[error("the member has too many requests under way")]
     TooManyRequests,
-    /// The request is larger than the member's `max-request-bytes`.
-    #[error("the request is too large")]
-    TooLarge,
     /// Authentication is enabled, and the call had no credentials or outdated ones.
     #[error("authentication is on and the call carried no valid credentials")]
     AuthRequired,
@@ -327,7 +324,6 @@ impl Refusal {
             "mvcc: database space exceeded" => Refusal::NoSpace,
             "mvcc: required revision has been compacted" => Refusal::Compacted,
             "mvcc: required revision is a future revision" => Refusal::FutureRevision,
-            "request is too large" => Refusal::TooLarge,
             "corrupt cluster" => Refusal::Corrupt,
             "not capable" => Refusal::Unsupported,
             // etcd appends a possible cause to some of these texts.
