@@ -41,12 +41,15 @@ pub fn has_same_history(
     // for which the file has not confirmed it so far.
     let (mut disputed, keys) = (HashSet::new(), RandomState::new());
     read_records(file, |record| {
-        let (key, is_hashed) = (&record.kv.key, is_hashed(&record.borrowed()));
+        let key = &record.kv.key;
+        let is_absent = || view.count(&KeyRange::One(key.clone()), compacted) == 0;
+        // The store's last change of the key may be a deletion at the revision of the file's put.
+        let is_hashed =
+            is_hashed(&record.borrowed()) && (record.revision.main > compacted || !is_absent());
         if is_hashed {
             theirs.add(&record.borrowed());
         }
         if record.revision.main <= compacted {
-            let is_absent = || view.count(&KeyRange::One(key.clone()), compacted) == 0;
             if is_hashed || record.tombstone && is_absent() {
                 disputed.remove(&keys.hash_one(key));
             } else {
