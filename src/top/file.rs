@@ -12,8 +12,6 @@ use super::{OnProgress, Progress, Report, Source};
 
 /// The progress is told after this many bytes.
 const PROGRESS_STEP_BYTES: u64 = 1 << 20;
-/// The length of a database without a checksum is a multiple of this.
-const SECTOR_BYTES: u64 = 512;
 
 /// Where a file comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,9 +56,7 @@ pub(super) async fn sum_file(
         let checksum = if is_argument { verify_checksum(&mut file)? } else { Checksum::Valid };
         let damage = match checksum {
             Checksum::Wrong => "its SHA-256 checksum is wrong",
-            Checksum::Missing if !total_bytes.is_multiple_of(SECTOR_BYTES) => {
-                "it was cut short or added to, so its checksum cannot be found"
-            }
+            Checksum::Misplaced => "it was cut short or added to, so its checksum cannot be found",
             Checksum::Missing | Checksum::Valid => return Ok(sums),
         };
         Err(FileError::Damaged(damage.to_owned()))

@@ -38,7 +38,7 @@ impl Archive {
         match verifier.finish() {
             Checksum::Valid => {}
             Checksum::Wrong => return Err(refuse("its checksum is wrong")),
-            Checksum::Missing => {
+            Checksum::Missing | Checksum::Misplaced => {
                 return Err(refuse(
                     "it has no checksum, like a copy from a data directory, which can lack writes",
                 ));

@@ -161,7 +161,7 @@ pub(super) fn check_file(
         match snapshot_file::verify_checksum(file).map_err(FileError::Io)? {
             Checksum::Valid => {}
             Checksum::Wrong => return refuse("its SHA-256 checksum is wrong; use another copy"),
-            Checksum::Missing => {
+            Checksum::Missing | Checksum::Misplaced => {
                 return refuse(
                     "it has no checksum; if it was copied from the data directory of an etcd, \
                      add --skip-hash-check",

@@ -104,6 +104,7 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
                 )));
             }
             if args.put && moment.is_ambiguous {
+                let revision = moment.lead_up.map_or(revision, |it| it.revision_before());
                 bail!(BadInput(format!(
                     "nothing was written, because keys were also deleted later or just before; \
                      choose a deletion with --at, such as --at {revision}"

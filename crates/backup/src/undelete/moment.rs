@@ -51,6 +51,8 @@ pub struct Moment {
     pub others: Vec<Deletion>,
     /// Whether the deletion is not the last one, or may be only the end of a larger one.
     pub is_ambiguous: bool,
+    /// The deletions that came just before it, as one.
+    pub lead_up: Option<Deletion>,
     /// Whether the backups lack the cluster's last changes, which may have a later deletion.
     pub is_outdated: bool,
     /// Why the result may not be what the user expects.
@@ -222,7 +224,7 @@ impl PrefixDeletions {
             format!("keys were deleted just before too; to bring all back, give --at {revision}")
         });
         let warnings = warning.into_iter().collect();
-        Some(Moment { deletion, others, is_ambiguous, is_outdated: false, warnings })
+        Some(Moment { deletion, others, is_ambiguous, lead_up, is_outdated: false, warnings })
     }
 }
 

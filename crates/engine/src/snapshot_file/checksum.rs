@@ -17,8 +17,21 @@ pub enum Checksum {
     Valid,
     /// The file was changed.
     Wrong,
-    /// The file was cut short, or copied from the data directory of an etcd.
+    /// The file ends where a database does, as a copy from the data directory of an etcd.
     Missing,
+    /// The file ends neither there nor after a checksum: it was cut short or added to.
+    Misplaced,
+}
+
+impl Checksum {
+    /// The result if the length of a file shows that it does not end with a checksum.
+    fn from_length(file_bytes: u64) -> Option<Checksum> {
+        match file_bytes % SECTOR_BYTES {
+            CHECKSUM_BYTES => None,
+            0 => Some(Checksum::Missing),
+            _ => Some(Checksum::Misplaced),
+        }
+    }
 }
 
 /// Reads the whole file, and compares it with its checksum.
@@ -27,9 +40,8 @@ pub enum Checksum {
 ///
 /// If the file cannot be read.
 pub fn verify_checksum(file: &mut (impl Read + Seek)) -> io::Result<Checksum> {
-    let file_bytes = file.seek(SeekFrom::End(0))?;
-    if file_bytes % SECTOR_BYTES != CHECKSUM_BYTES {
-        return Ok(Checksum::Missing);
+    if let Some(result) = Checksum::from_length(file.seek(SeekFrom::End(0))?) {
+        return Ok(result);
     }
     file.rewind()?;
     let (mut verifier, mut buffer) = (ChecksumVerifier::default(), vec![0; 256 << 10]);
@@ -66,8 +78,8 @@ impl ChecksumVerifier {
 
     /// The result after the last piece.
     pub fn finish(self) -> Checksum {
-        if self.file_bytes % SECTOR_BYTES != CHECKSUM_BYTES {
-            Checksum::Missing
+        if let Some(result) = Checksum::from_length(self.file_bytes) {
+            result
         } else if self.hasher.finish().as_ref() == self.tail {
             Checksum::Valid
         } else {
@@ -91,8 +103,9 @@ mod tests {
                 file.chunks(size).for_each(|it| verifier.update(it));
                 verifier.finish()
             };
-            let results = [&file[..], &changed, &database, &[]].map(verify);
-            let expected = [Checksum::Valid, Checksum::Wrong, Checksum::Missing, Checksum::Missing];
+            let results = [&file[..], &changed, &database, &file[1..]].map(verify);
+            let expected =
+                [Checksum::Valid, Checksum::Wrong, Checksum::Missing, Checksum::Misplaced];
             assert_eq!(results, expected, "pieces of {size} bytes");
         }
     }

@@ -25,7 +25,7 @@ async fn list_by_creation(member: &Member) -> Vec<String> {
 
 async fn delete_and_undelete(engine: Engine) {
     let (live, backups) = (Member::tuned(engine, "only"), Backups::new());
-    live.start(&["--bcrypt-cost=4"]).wait_ready().await;
+    live.start(&["--bcrypt-cost=4", "--max-request-bytes=4096"]).wait_ready().await;
     let job = backups.start(&live, &["--no-drill"]);
     job.wait_for(1, 1);
     let endpoints = format!("--endpoints={}", live.client);
@@ -106,6 +106,7 @@ async fn delete_and_undelete(engine: Engine) {
     etcdctl(&live, "del --prefix /app/");
     backups.expect(&undelete, 0, &format!("Would write 4 keys as of revision {last} "));
     backups.expect(&format!("{undelete} --at={last}"), 0, "Would write 4 keys");
+    undelete_in_two_halves(&live, &backups).await;
     job.stop();
 
     // This user could write the first key, but not the others.
@@ -125,4 +126,20 @@ async fn delete_and_undelete(engine: Engine) {
     let pinned = format!("{undelete} --put --timeline=1 --at={before}");
     backups.expect(&format!("{pinned} --user=app:secret"), 1, "all rights; name a --user");
     backups.expect(&format!("{pinned} --user=root:secret"), 3, "Wrote 4 keys");
+}
+
+/// A new key interrupts a deletion. Its first key is too large for the transaction that writes it back.
+async fn undelete_in_two_halves(live: &Member, backups: &Backups) {
+    let large = format!("/half/a{}", "k".repeat(1000));
+    let mut before = put(live, &large, &"v".repeat(2500)).await;
+    for key in ["/half/b", "/half/c", "/half/d"] {
+        before = put(live, key, "old").await;
+    }
+    for command in ["del /half/a /half/c", "put /half/new 1", "del /half/c /half/e"] {
+        etcdctl(live, command);
+    }
+    let undelete = format!("undelete --prefix=/half/ --put --endpoints={}", live.client);
+    backups.expect(&undelete, 2, &format!("such as --at {before}"));
+    let output = backups.expect(&format!("{undelete} --at={before}"), 3, "Wrote 3 keys");
+    assert!(output.contains("max-request-bytes") && output.contains("/half/akkk"), "{output}");
 }

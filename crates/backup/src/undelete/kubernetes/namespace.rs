@@ -137,6 +137,7 @@ impl Namespace {
                     deletion,
                     others,
                     is_ambiguous: false,
+                    lead_up: None,
                     is_outdated: false,
                     warnings: Vec::new(),
                 }
