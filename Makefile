@@ -66,8 +66,10 @@ kind-up: ## Run the chart and a sample in kind, until `make kind-down`. Needs ki
 kind-down:
 	@sh scripts/kind-demo.sh down
 
-image: prepare-build ## The container image, as an archive: target/image/quorate.tar
+image: prepare-build ## The container images, as archives in target/image/. That for kubeadm needs Go
 	@sh scripts/make-image.sh $(ARGS)
+	@$(if $(ARGS),,if PATH="$$PATH:/usr/local/go/bin" command -v go >/dev/null; \
+		then sh scripts/make-image.sh --kubeadm; else echo "image: that for kubeadm is left out, because Go is missing"; fi)
 
 package: prepare-build ## A .deb and a static tarball for hosts, in target/package/
 	@sh scripts/make-package.sh

@@ -11,6 +11,9 @@
 # QUORATE_SOURCE_URL is set, the image names that address as its source.
 #
 #     --binary FILE        a static Linux binary to pack, instead of building one
+#     --kubeadm            make the image that takes the place of etcd's in kubeadm's static pod. It needs
+#                          Go for etcdctl and etcdutl. The name is localhost/quorate/etcd, with the tag
+#                          that scripts/kubeadm-tag.sh prints, and the archive is target/image/kubeadm.tar
 #
 # With --file it is an image for tests, which has only the given files and an empty /tmp.
 #
@@ -66,13 +69,25 @@ add_quorate() {
     labels=$labels',"org.opencontainers.image.licenses":"Apache-2.0 AND LGPL-2.1-or-later"'$source_label
 }
 
-tag=quorate:dev
-output=${CARGO_TARGET_DIR:-target}/image/quorate.tar
-binary='' entrypoint='' labels='' has_files=''
+# kubeadm's manifest runs `etcd` on files that only root can read, and its guides run etcdctl in that pod.
+adapt_to_kubeadm() {
+    tools=$(sh scripts/build-etcd.sh) bin=$work/rootfs/usr/local/bin
+    install -d -m 755 "$work/rootfs/usr" "$work/rootfs/usr/local" "$bin"
+    install -d -m 1777 "$work/rootfs/tmp"
+    install -m 755 "$tools/etcdctl" "$tools/etcdutl" "$bin"
+    ln -s /quorate "$bin/etcd"
+    sh scripts/go-notices.sh "$bin/etcdctl" "$bin/etcdutl" >"$work/notices"
+    install -m 644 "$work/notices" "$work/rootfs/THIRD-PARTY-NOTICES-etcd-tools"
+    entrypoint=/usr/local/bin/etcd user=0:0 variables=',"QUORATE_IMPORT_ETCD=true"'
+}
+
+tag='' output='' binary='' entrypoint='' labels='' has_files='' is_for_kubeadm=''
+user=65532:65532 variables=''
 while [ $# -gt 0 ]; do
     case $1 in
+    --kubeadm) is_for_kubeadm=1 && shift && continue ;;
     --tag | --output | --binary | --file | --entrypoint) [ $# -ge 2 ] || die "$1 needs a value" ;;
-    *) die "unknown argument $1; there are --tag, --output, --binary, --file and --entrypoint" ;;
+    *) die "unknown argument $1; there are --tag, --output, --binary, --kubeadm, --file and --entrypoint" ;;
     esac
     case $1 in
     --tag) tag=$2 ;;
@@ -83,6 +98,11 @@ while [ $# -gt 0 ]; do
     esac
     shift 2
 done
+if [ -n "$is_for_kubeadm" ]; then
+    : "${tag:=localhost/quorate/etcd:$(sh scripts/kubeadm-tag.sh)}"
+    : "${output:=${CARGO_TARGET_DIR:-target}/image/kubeadm.tar}"
+fi
+: "${tag:=quorate:dev}" "${output:=${CARGO_TARGET_DIR:-target}/image/quorate.tar}"
 case $tag in *[!A-Za-z0-9._:/-]* | *: | :*) die "$tag is no name of an image" ;; esac
 case ${tag##*/} in *:*) ;; *) tag=$tag:latest ;; esac
 case $entrypoint in *[\"\\[:cntrl:]]*) die "$entrypoint is no path of a program" ;; esac
@@ -93,11 +113,12 @@ aarch64 | arm64) architecture=arm64 ;;
 esac
 
 if [ -n "$has_files" ]; then
-    [ -z "$binary" ] || die "--binary and --file cannot be combined"
+    [ -z "$binary$is_for_kubeadm" ] || die "--file cannot be combined with --binary or --kubeadm"
     install -d -m 1777 "$work/rootfs/tmp"
 else
     [ -z "$entrypoint" ] || die "--entrypoint needs --file"
     add_quorate
+    [ -z "$is_for_kubeadm" ] || adapt_to_kubeadm
 fi
 
 sum() { sha256sum "$1" | cut -d' ' -f1; }
@@ -134,7 +155,7 @@ layer=$(blob "$work/layer")
 
 command=${entrypoint:+\"$entrypoint\"}
 cat >"$work/config" <<JSON
-{"architecture":"$architecture","os":"linux","created":"1970-01-01T00:00:00Z","config":{"Entrypoint":[$command],"User":"65532:65532","WorkingDir":"/","Env":["PATH=/usr/local/bin:/usr/bin:/bin:/"],"Labels":{$labels}},"rootfs":{"type":"layers","diff_ids":["sha256:$unpacked"]},"history":[{"created":"1970-01-01T00:00:00Z","created_by":"scripts/make-image.sh"}]}
+{"architecture":"$architecture","os":"linux","created":"1970-01-01T00:00:00Z","config":{"Entrypoint":[$command],"User":"$user","WorkingDir":"/","Env":["PATH=/usr/local/bin:/usr/bin:/bin:/"$variables],"Labels":{$labels}},"rootfs":{"type":"layers","diff_ids":["sha256:$unpacked"]},"history":[{"created":"1970-01-01T00:00:00Z","created_by":"scripts/make-image.sh"}]}
 JSON
 config_size=$(size "$work/config")
 config=$(blob "$work/config")

@@ -1,4 +1,4 @@
-# Builds the package, the tarball and the image for each architecture, tries them on a machine of that
+# Builds the package, the tarball and the images for each architecture, tries them on a machine of that
 # architecture, and keeps them as the artifacts release-amd64 and release-arm64.
 name: build
 on:
@@ -32,19 +32,27 @@ jobs:
     - uses: actions/checkout@v4
       with:
         persist-credentials: false
-    - name: Pack one binary as package, tarball and image
+    - uses: actions/setup-go@v5
+      with:
+        go-version: "1.26"
+        cache: false
+    - name: Pack one binary as package, tarball and images
       run: |
         sh scripts/prepare.sh image
         binary=$(sh scripts/build-static.sh)
         BINARY=$binary sh scripts/make-package.sh
         sh scripts/make-image.sh --binary "$binary" --output "target/image/$ARCHITECTURE.tar"
+        sh scripts/make-image.sh --binary "$binary" --kubeadm --tag etcd:dev --output "target/image/kubeadm-$ARCHITECTURE.tar"
         dpkg-query --show libc6-dev >"target/glibc-$ARCHITECTURE.txt"
-    - name: Try the package and the image
+    - name: Try the package and the images
       run: |
         sudo dpkg --install target/package/*.deb
         quorate --version
         docker load --input "target/image/$ARCHITECTURE.tar"
         docker run --rm --pull never quorate:dev --version
+        docker load --input "target/image/kubeadm-$ARCHITECTURE.tar"
+        docker run --rm --pull never etcd:dev --version
+        docker run --rm --pull never --entrypoint etcdctl etcd:dev version
     # No other test runs on arm64.
     - name: Write to a cluster of the installed binary, and have it replace a member
       timeout-minutes: 5

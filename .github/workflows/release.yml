@@ -67,6 +67,7 @@ jobs:
       run: |
         echo "IMAGE=ghcr.io/${GITHUB_REPOSITORY,,}" >>"$GITHUB_ENV"
         echo "VERSION=${GITHUB_REF_NAME#v}" >>"$GITHUB_ENV"
+        echo "KUBEADM_TAG=$(sh scripts/kubeadm-tag.sh)" >>"$GITHUB_ENV"
     - name: Pack the chart and write the checksums
       run: |
         sh scripts/make-chart.sh "$IMAGE"
@@ -76,7 +77,7 @@ jobs:
           if [[ $deb == *~* ]]; then mv "$deb" "${deb//\~/-}"; fi
         done
         sha256sum -- *.deb *.tar.gz *.tgz >SHA256SUMS
-    - name: Push the image and the chart
+    - name: Push the images and the chart
       env:
         TOKEN: ${{ github.token }}
       run: |
@@ -84,7 +85,9 @@ jobs:
         helm registry login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$TOKEN"
         for architecture in amd64 arm64; do
           skopeo copy "oci-archive:target/image/$architecture.tar" "docker://$IMAGE:$VERSION-$architecture"
+          skopeo copy "oci-archive:target/image/kubeadm-$architecture.tar" "docker://$IMAGE/etcd:$KUBEADM_TAG-$architecture"
         done
+        docker buildx imagetools create --tag "$IMAGE/etcd:$KUBEADM_TAG" "$IMAGE/etcd:$KUBEADM_TAG"-{amd64,arm64}
         docker buildx imagetools create --tag "$IMAGE:$VERSION" "$IMAGE:$VERSION"-{amd64,arm64}
         helm push "target/package/quorate-$VERSION.tgz" "oci://$IMAGE/charts"
     - name: Create the release
@@ -95,6 +98,8 @@ jobs:
         The image is $IMAGE:$VERSION. To install the operator:
 
             helm install quorate oci://$IMAGE/charts/quorate --version $VERSION --namespace quorate-system --create-namespace
+
+        For kubeadm, set imageRepository: $IMAGE and imageTag: $KUBEADM_TAG under etcd.local.
 
         The binaries contain glibc (LGPL 2.1 or later) from these packages of Ubuntu, whose source is at https://launchpad.net/ubuntu/+source/glibc:
 

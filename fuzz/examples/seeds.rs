@@ -38,12 +38,25 @@ use quorate_fuzz::input::with_length_prefix;
 fn main() {
     write_authority_seeds();
     write_config_seeds();
+    write_etcd_log_seed();
     write_log_seeds();
     write_peer_seeds();
     write_snapshot_seeds();
     // This changes the number of entries in the first leaf with keys.
     write_seed("snapshot_file", "count", [&[7, 10, 0][..], &with_length_prefix(&[1])].concat());
     write_spec_seeds();
+}
+
+/// The IDs, an entry that adds the member 1, a put, and a transaction with a put, in etcd's protobuf.
+fn write_etcd_log_seed() {
+    let records: [(u8, &[u8]); 4] = [
+        (1, b"\x08\x01\x10\x02"),
+        (2, b"\x08\x01\x10\x01\x18\x01\x22\x04\x10\x00\x18\x01"),
+        (2, b"\x10\x01\x18\x02\x22\x05\x22\x03\x0a\x01k"),
+        (2, b"\x10\x01\x18\x03\x22\x09\x32\x07\x12\x05\x12\x03\x0a\x01k"),
+    ];
+    let records = records.map(|(kind, data)| [&[kind][..], &with_length_prefix(data)].concat());
+    write_seed("etcd_log", "writes", [vec![0, 0], records.concat()].concat());
 }
 
 fn write_seed(target: &str, name: &str, bytes: impl AsRef<[u8]>) {

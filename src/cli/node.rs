@@ -74,6 +74,12 @@ pub(crate) struct Args {
     /// node runs on a copy of the same data. If two do, acknowledged writes are lost.
     #[arg(long = "trust-data", value_name = "HEX")]
     trusted_member: Option<MemberId>,
+    /// Convert the data of a stopped etcd in place, if that is the only member of its cluster
+    ///
+    /// The member keeps its IDs, revisions, leases and users. etcd's files are kept in member.etcd,
+    /// and no etcd starts in this directory afterwards. Without data of etcd, this has no effect.
+    #[arg(long = "import-etcd", env = "QUORATE_IMPORT_ETCD")]
+    imports_etcd: bool,
     /// The snapshot with which the cluster begins. For `quorate up` and the operator, which
     /// bootstrap such a cluster with one node.
     #[arg(long = "restore-from", value_name = "FILE", hide = true, requires = "founding_id")]
@@ -115,6 +121,7 @@ Examples:
   quorate node                                     one member on localhost's ports
   quorate node --config-file /etc/etcd/etcd.yaml
   quorate node --name etcd1 --discovery-srv example.com ...   find the other members in DNS
+  quorate node --import-etcd ...                   go on with the data of a single etcd
   quorate node --force-new-cluster ...             after a lost quorum, go on as the only member
   quorate node --cert-file server.pem --key-file server-key.pem --trusted-ca-file ca.pem \\
     --listen-client-urls https://127.0.0.1:2379 --advertise-client-urls https://127.0.0.1:2379
@@ -171,6 +178,7 @@ pub(crate) fn run(mut args: Args, is_etcd: bool) -> anyhow::Result<ExitCode> {
                 config,
                 discovery,
                 forces_new_cluster,
+                imports_etcd: args.imports_etcd,
                 has_auth: std::env::var(quorate_cluster::HAS_AUTH_VARIABLE)
                     .is_ok_and(|it| it == "true"),
                 restore_file: args.restore_file.clone(),
@@ -336,6 +344,10 @@ fn take_own_flags(args: &mut Args) -> Result<Vec<String>, BadInput> {
     let mut flags = Vec::new();
     let mut rest = std::mem::take(&mut args.flags).into_iter();
     while let Some(arg) = rest.next() {
+        if arg == "--import-etcd" {
+            args.imports_etcd = true;
+            continue;
+        }
         let (name, value) = match arg.split_once('=') {
             Some((name, value)) => (name.to_owned(), Some(value.to_owned())),
             None => (arg.clone(), None),

@@ -12,8 +12,8 @@ RELEASES = [*map(Path, os.environ["OLDER_ETCD_DIRS"].split(":")), NEWEST_ETCD]
 
 @pytest.mark.parametrize("release", RELEASES, ids=lambda directory: directory.name)
 def test_quorate_agrees_with(release):
-    tests = "differential::" if release == NEWEST_ETCD else "differential::snapshots"
-    command = [Path(os.environ["CLIENTS_DIR"]) / "differential.test", tests]
+    tests = ["differential::"] if release == NEWEST_ETCD else ["differential::snapshots", "differential::import"]
+    command = [Path(os.environ["CLIENTS_DIR"]) / "differential.test", *tests]
     programs = {"ETCD": release / "etcd", "ETCDUTL": release / "etcdutl"}
     programs["QUORATE_TEST_BINARY"] = os.environ["QUORATE"]
     subprocess.run(command, env=os.environ | programs, check=True)

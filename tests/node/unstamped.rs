@@ -124,8 +124,13 @@ fn data_that_was_moved_starts_on_a_persons_word_and_two_never_run_on_one_volume(
     fs::create_dir(b.home.dir()).unwrap();
     fs::rename(a.home.data_dir(), b.home.data_dir()).unwrap();
     let flag = format!("--trust-data={}", Cluster::founder(a));
-    b.refuses(place.start(b)).is(ExitKind::StaleData).says(&flag).says(&a.peer);
-    b.run(place.start(b).arg("--trust-data", Cluster::founder(a)));
+    if engine == Engine::Embedded {
+        // Its own log says that the member is the only one, so it may have any address.
+        b.run(place.start(b));
+    } else {
+        b.refuses(place.start(b)).is(ExitKind::StaleData).says(&flag).says(&a.peer);
+        b.run(place.start(b).arg("--trust-data", Cluster::founder(a)));
+    }
     b.serves();
     assert_eq!(value(b), "v\n");
 
@@ -160,7 +165,7 @@ fn an_etcd_that_ran_by_itself_is_taken_over_and_left_alone_by_the_embedded_engin
 
     node.run_on(Engine::Embedded, cluster.start(node));
     let member = Cluster::founder(node).to_string();
-    node.ended().is(ExitKind::Foreign).says(member).says("--exec").says("make-mirror");
+    node.ended().is(ExitKind::Foreign).says(member).says("--exec").says("--import-etcd");
     node.run(cluster.start(node));
     node.serves();
     assert_eq!(value(node), "v\n");

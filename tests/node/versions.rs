@@ -3,7 +3,7 @@
 use std::fs;
 
 use quorate_cluster::{EtcdRelease, ExitKind};
-use quorate_engine::snapshot_file::read_cluster_version;
+use quorate_engine::snapshot_file::read_bookkeeping;
 use quorate_node::home::NodePhase;
 use quorate_node::upstream::admission::record_served_version;
 use quorate_testkit::changed_etcd::{SKIPS_VERSIONS, install};
@@ -30,7 +30,7 @@ fn an_etcd_that_skips_a_version_neither_founds_nor_restarts_nor_joins() {
     second.serves();
     eventually("the cluster has decided on its version", || {
         let database = fs::File::open(second.home.data_dir().join("member/snap/db")).ok()?;
-        read_cluster_version(database).ok()?.filter(|it| it != "3.0.0")
+        read_bookkeeping(database).ok()?.cluster_version.filter(|it| it != "3.0.0")
     });
 
     Cluster::add_learner(first, third);

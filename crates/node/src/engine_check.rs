@@ -3,6 +3,7 @@
 use futures_util::future::join_all;
 use quorate_cluster::render::NodeConfig;
 use quorate_cluster::{EtcdVersion, ExitKind, MemberId, MemberList};
+use quorate_engine::raft;
 
 use super::barrier::StartRefusal;
 use super::data::{self, EngineKind};
@@ -12,7 +13,7 @@ use super::prepare::{PEER_TIMEOUT, other_peer_urls, refusal};
 use super::tls::NodeTls;
 use super::upstream::admission;
 use super::upstream::v2_requests::Peers;
-use crate::wal;
+use crate::{import, wal};
 
 /// Refuses a start that was decided on, if the engine is of the wrong kind or version. `etcd` is
 /// its version if it is an upstream one, and `live` a member list that a quorum has confirmed.
@@ -97,12 +98,23 @@ pub(super) fn wrong_engine_refusal(home: &NodeHome, engine: EngineKind) -> Start
 
 /// The refusal to start beside the files of an etcd to which clients may have written. Only a person
 /// can tell whether those writes are needed.
-pub(super) fn used_etcd_refusal(home: &NodeHome) -> StartRefusal {
-    let data = home.data_dir();
+pub(super) async fn used_etcd_refusal(home: &NodeHome) -> StartRefusal {
+    let (data, dir) = (home.data_dir(), home.data_dir());
+    let theirs = tokio::task::spawn_blocking(move || import::read_stored_revision(&dir)).await;
+    let theirs = match theirs {
+        Ok(Ok(revision)) => format!("revision {revision}, or a few more in its log"),
+        _ => "a database that cannot be read".to_owned(),
+    };
+    let ours = match raft::stored_revision(&data).await {
+        Ok(revision) => format!("revision {revision}"),
+        Err(error) => format!("data that cannot be read ({error})"),
+    };
     let data = data.display();
     let what = format!(
-        "the data in {data} is intact, but an etcd has run there, and clients may have written to \
-         it; move {data}/member out of that directory, and the node starts without those writes"
+        "{data} holds the data of both engines: an etcd has run there or was restored there, and \
+         clients may have written to it. Quorate has {ours}, and etcd has {theirs}. To go on with \
+         Quorate's, move {data}/member out of that directory. To go on with etcd's, move {data}/log and \
+         {data}/store out instead, and start with --import-etcd, as the image for kubeadm does"
     );
     refusal(ExitKind::BadConfig, what)
 }

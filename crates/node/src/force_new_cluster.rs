@@ -58,8 +58,8 @@ pub(super) fn finish_switch(home: &NodeHome, lock: &HomeLock) -> Result<(), Star
 
 /// Refuses the flag on a node of a reconciler, and where it would create an empty cluster.
 pub(super) fn check_allowed(run: &NodeRun) -> Result<(), StartRefusal> {
-    let NodeRun { home, config, request, .. } = run;
-    let why = if !request.is_manual() || home.config_env_path().exists() {
+    let NodeRun { home, config, .. } = run;
+    let why = if run.is_managed() {
         "`quorate up` or the operator manages this node, and would refuse the new cluster; on \
          several hosts use `quorate recover`, and elsewhere a copy of the data dir"
             .to_owned()

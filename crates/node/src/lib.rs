@@ -4,7 +4,7 @@
 //! 1. `settings` reads the configuration from flags, environment variables and a file.
 //! 2. `node_process` locks the node's home, and `discovery` finds the peers if the settings do not
 //!    list them. `prepare` finds out whose data is there, and asks the peers for a member list that
-//!    a quorum confirms.
+//!    a quorum confirms. On request, `import` has converted the data of a single etcd before that.
 //! 3. `decide` refuses to start, or chooses how: from the node's data, as a member of a new
 //!    cluster, or as a new member of an existing one.
 //! 4. `prepare` sets old data aside, or waits for the other nodes of the new cluster.
@@ -24,6 +24,7 @@ mod engine_check;
 mod force_new_cluster;
 mod founders;
 pub mod home;
+mod import;
 pub mod listen_urls;
 mod node_process;
 pub mod notify;

@@ -77,18 +77,24 @@ pub(super) async fn find_data_origin(
             }
         }
     }
-    let mut urls_to_probe = peer_urls.clone();
-    urls_to_probe.extend(advertised.iter().filter(|url| !peer_urls.contains(url)).cloned());
-    let asked =
-        urls_to_probe.into_iter().map(|url| async { is_answered(&url).await.then_some(url) });
     DataOrigin {
         is_at_own_address: is_reached_at(config, &peer_urls),
-        answering_url: join_all(asked).await.into_iter().flatten().next(),
+        answering_url: find_answering_url(&peer_urls, advertised).await,
         is_trusted: trusted == Some(owner.member),
         is_only_member,
         owner,
         peer_urls,
     }
+}
+
+/// One of a member's peer URLs, or of those that this node advertises, at which a process answers.
+pub(super) async fn find_answering_url(
+    peer_urls: &[String],
+    advertised: &[String],
+) -> Option<String> {
+    let urls = peer_urls.iter().chain(advertised.iter().filter(|url| !peer_urls.contains(url)));
+    let asked = urls.map(|url| async move { is_answered(url).await.then(|| url.clone()) });
+    join_all(asked).await.into_iter().flatten().next()
 }
 
 /// Whether this node gets this member ID if it creates a cluster with these settings. The ID is a
@@ -184,9 +190,9 @@ pub(super) fn check_data_engine(
         (_, None) => {
             let what = format!(
                 "{} holds the data of an etcd, member {} of cluster {}; it is left as it is. To go on \
-                 with it, run that etcd, with its own settings: --exec /usr/bin/etcd. To have its keys \
-                 in a new cluster, start this node with another --data-dir and copy them from one to \
-                 the other: etcdctl make-mirror",
+                 with it, run that etcd, with its own settings: --exec /usr/bin/etcd. If it is the only \
+                 member, --import-etcd converts its data in place. Move a larger cluster with a standby \
+                 or a snapshot",
                 home.data_dir().display(),
                 data.ids.member,
                 data.ids.cluster

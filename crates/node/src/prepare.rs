@@ -138,7 +138,8 @@ pub async fn prepare_node(
         listen_urls::check_ports_free(&config)?;
         let trusted = request.trusted_member;
         let mut data_origin = find_data_origin(home, data, &config, live.as_ref(), trusted).await;
-        data_origin.is_only_member &= is_moved;
+        // For an upstream etcd, only the settings say so, and those of a founder list no later members.
+        data_origin.is_only_member &= is_moved || engine == EngineKind::Embedded;
         context.data_origin = Some(data_origin);
     }
     if live.is_none() && engine == EngineKind::Upstream && has_never_run(&disk, &context) {
@@ -158,7 +159,7 @@ pub async fn prepare_node(
         Decision::StartFromData { member } => {
             listen_urls::check_ports_free(&config)?;
             if engine == EngineKind::Embedded && !home.move_unused_etcd_aside(lock)? {
-                return Err(used_etcd_refusal(home));
+                return Err(used_etcd_refusal(home).await);
             }
             if let (Some(data), Some(data_origin)) = (&unverified, &context.data_origin) {
                 peer_address::restore_stamp(home, lock, data, data_origin)?;

@@ -181,12 +181,13 @@ pub(super) fn restored_state(summary: &Summary, bump: u64) -> Result<RestoredSta
         ));
     }
     let compacted = if bump == 0 { summary.compacted } else { revision };
-    Ok(RestoredState {
-        revision,
-        compacted,
-        leases: summary.leases.clone(),
-        auth: summary.auth.clone(),
-    })
+    Ok(RestoredState { revision, compacted, ..state_of(summary) })
+}
+
+/// The state of a file as it is.
+pub(super) fn state_of(summary: &Summary) -> RestoredState {
+    let Summary { revision, compacted, leases, auth, .. } = summary.clone();
+    RestoredState { revision, compacted, leases, auth }
 }
 
 /// Locks the home if a member has run in it before.

@@ -18,8 +18,8 @@ use super::restored_founding::restore_founder;
 use super::state_reporter::{self, ReportTargets};
 use super::tls::NodeTls;
 use super::upstream::EtcdBinary;
-use super::waiting::HealthPages;
-use super::{embedded, force_new_cluster, notify};
+use super::waiting::{HealthPages, WAITS_FOR_MEMBERS};
+use super::{embedded, force_new_cluster, import, notify};
 use crate::node_process::wait_for_stop;
 
 /// All that is needed to run a node once.
@@ -33,6 +33,8 @@ pub struct NodeRun {
     pub discovery: Option<Discovery>,
     /// `--force-new-cluster`.
     pub forces_new_cluster: bool,
+    /// `--import-etcd`.
+    pub imports_etcd: bool,
     /// Whether the cluster has `spec.auth`.
     pub has_auth: bool,
     /// The snapshot file with which the node begins if it founds the cluster.
@@ -98,7 +100,13 @@ async fn run_until_exit(run: NodeRun) -> Exit {
 }
 
 impl NodeRun {
-    /// Prepares the home, with discovery before the usual checks and `--force-new-cluster` after.
+    /// Whether `quorate up` or the operator has started this node, now or before.
+    pub(super) fn is_managed(&self) -> bool {
+        !self.request.is_manual() || self.home.config_env_path().exists()
+    }
+
+    /// Prepares the home, with an import and discovery before the usual checks, and
+    /// `--force-new-cluster` after.
     async fn prepare(
         &self,
         lock: &HomeLock,
@@ -108,8 +116,12 @@ impl NodeRun {
     ) -> Result<PreparedNode, StartRefusal> {
         let (home, mut config) = (&self.home, self.config.clone());
         force_new_cluster::finish_switch(home, lock)?;
+        import::finish_interrupted(home, lock)?;
         if self.forces_new_cluster {
             force_new_cluster::check_allowed(self)?;
+        }
+        if self.imports_etcd {
+            import::import_if_due(self, lock, tls).await?;
         }
         if let Some(discovery) = &self.discovery {
             discovery.complete_config(&mut config, home, lock, tls).await?;
@@ -164,7 +176,7 @@ impl NodeProcess {
                 state.phase = phase;
                 reporter.report(state);
                 if phase == NodePhase::Barrier {
-                    pages = HealthPages::open(&run.config, &tls.clients);
+                    pages = HealthPages::open(&run.config, &tls.clients, WAITS_FOR_MEMBERS);
                 }
             };
             let prepared = Box::pin(run.prepare(lock, version, &tls, report_phase)).await;

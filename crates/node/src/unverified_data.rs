@@ -20,8 +20,8 @@
 //!                                                               trusts the data (`--trust-data`)
 //! ```
 //!
-//! There is one exception: if the home was moved or copied together with the data, the only member
-//! of a cluster may start at a new address without `--trust-data`.
+//! There is one exception: the only member of a cluster may start at a new address without
+//! `--trust-data`. With an upstream etcd, its home must have been moved together with the data.
 
 use quorate_cluster::{DataOwner, ExitKind, MemberList};
 
@@ -42,10 +42,9 @@ pub struct DataOrigin {
     pub answering_url: Option<String>,
     /// Whether the user says that this is the member's only data (`--trust-data`).
     pub is_trusted: bool,
-    /// Whether the home was moved together with the data, and the member is the only one of its
-    /// cluster. It may then start at a new address, because people often give a single node another
-    /// address without telling etcd, and there are no other members that could still use the old
-    /// one.
+    /// Whether the member is known to be the only one of its cluster. It may then start at a new
+    /// address, because people often give a single node another address without telling etcd, and
+    /// there are no other members that could still use the old one.
     pub is_only_member: bool,
 }
 

@@ -45,6 +45,10 @@ impl WaitReminder {
     }
 }
 
+/// Why a node of a new cluster does not serve yet.
+pub(super) const WAITS_FOR_MEMBERS: &str =
+    "the node waits for the other initial members; its log says for which";
+
 /// Health pages on the client port and the metrics ports, until the engine takes these ports over.
 /// A node of a new cluster may wait for hours until the other nodes are started, and a liveness
 /// probe of `/livez` has to succeed meanwhile.
@@ -53,15 +57,16 @@ pub(super) struct HealthPages(JoinSet<Infallible>);
 
 impl HealthPages {
     /// Opens the pages on all ports that are free. `tls` is for those with `https://` URLs.
-    pub(super) fn open(config: &NodeConfig, tls: &Tls) -> HealthPages {
+    /// `reason` says why the node does not serve yet.
+    pub(super) fn open(config: &NodeConfig, tls: &Tls, reason: &'static str) -> HealthPages {
         let mut pages = JoinSet::new();
         for url in listen_urls::one_per_port(&listen_urls::client_and_metrics_urls(config)) {
             let Ok(address) = listen_urls::socket_address(&url) else { continue };
             match state_page::listen(address) {
                 Ok(socket) => {
                     let listener = Listener { socket, tls: listen_urls::tls_for(&url, tls) };
-                    pages.spawn(state_page::serve_pages(listener, |request| async move {
-                        answer_health_check(&request)
+                    pages.spawn(state_page::serve_pages(listener, move |request| async move {
+                        answer_health_check(&request, reason)
                     }));
                 }
                 Err(error) => tracing::warn!(%error, "no health page while the node waits"),
@@ -77,16 +82,14 @@ impl HealthPages {
 }
 
 /// Answers as a running etcd does that does not serve clients yet.
-fn answer_health_check(request: &Request<Incoming>) -> Response<Full<Bytes>> {
-    const WAIT_REASON: &str =
-        "the node waits for the other initial members; its log says for which";
+fn answer_health_check(request: &Request<Incoming>, reason: &str) -> Response<Full<Bytes>> {
     let (status, kind, text) = match request.uri().path() {
         "/livez" => (StatusCode::OK, "text/plain", "ok\n".to_owned()),
         "/health" => {
-            let body = serde_json::json!({ "health": "false", "reason": WAIT_REASON });
+            let body = serde_json::json!({ "health": "false", "reason": reason });
             (StatusCode::SERVICE_UNAVAILABLE, "application/json", body.to_string())
         }
-        _ => (StatusCode::SERVICE_UNAVAILABLE, "text/plain", format!("{WAIT_REASON}\n")),
+        _ => (StatusCode::SERVICE_UNAVAILABLE, "text/plain", format!("{reason}\n")),
     };
     build_response(status, kind, text)
 }

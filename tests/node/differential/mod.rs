@@ -22,6 +22,7 @@ mod concurrency;
 mod corners;
 mod differences;
 mod gateway;
+mod import;
 mod membership;
 mod plain;
 mod serving;

@@ -55,17 +55,17 @@ mod salvage;
 mod snapshot;
 mod start;
 mod state_lock;
+mod stopped_member;
 mod store_hash;
-mod stored_members;
 
 pub use config::{FoundingMember, InvalidTimings, RaftConfig, RaftOptions};
 pub use exit::RaftExit;
 pub use node::RaftNode;
 pub use recover::copy_for_new_cluster;
-pub use restore::RestoredData;
+pub use restore::{OpenedRestore, RestoredData};
 pub use salvage::{AffectedKey, KeyLoss, Salvage, salvage};
 pub use start::{StartError, start};
+pub use stopped_member::{stored_peer_urls, stored_revision};
 pub use store_hash::{HashAnswer, HashPage, HashRequest};
-pub use stored_members::stored_peer_urls;
 
 pub use crate::watch::ChangeListener;

@@ -3,20 +3,27 @@
 //! The result looks as if the member had applied a membership entry and then purged its log. No
 //! entry contains the keys, so the purge matters twice: a member that is added later gets a
 //! snapshot instead of the log, and a damaged checkpoint is not built again from the log.
+//!
+//! The database of a stopped etcd lacks the last entries of its log. Their operations are applied to
+//! the restored state, and count as purged too.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use bytes::Bytes;
 
 use super::adapter::codec;
-use super::adapter::types::{StoredMembership, configured_members, log_id};
+use super::adapter::types::{StoredMembership, Vote, configured_members, log_id};
 use super::config::FoundingMember;
 use super::snapshot::checkpointer::{MEMBERSHIP_METADATA_NAME, encode_membership};
 use super::start::{StartError, founding_membership};
-use crate::apply::{EntryId, RestoredState};
-use crate::checkpoint::{CheckpointDirectory, SnapshotImport};
+use crate::api_error::ApiError;
+use crate::apply::{
+    Caller, Command, EntryId, NO_QUOTA, Operation, ProposalId, RestoredState, State,
+};
+use crate::checkpoint::{Batch, Checkpoint, CheckpointDirectory, DiskCheckpoint, SnapshotImport};
 use crate::log::{Log, LogOptions, MemberIds};
-use crate::mvcc::{Record, StoreError};
+use crate::mvcc::{Record, RecordSource, StoreError};
 
 /// The entry that the restored state stands for. No leader has the term 0, and the index 0 would
 /// mean to a checkpoint that it is empty.
@@ -70,17 +77,132 @@ impl RestoredData {
         ids: MemberIds,
         founders: Vec<FoundingMember>,
     ) -> Result<(), StartError> {
+        let dir = self.dir.clone();
+        drop(self.complete(state, ids, founders)?);
+        create_log(&dir, ids, RESTORED_ENTRY.index, None).await
+    }
+
+    /// Completes the checkpoint, and opens its state for further operations.
+    ///
+    /// # Errors
+    ///
+    /// As [`RestoredData::finish`].
+    pub fn open(
+        self,
+        state: &RestoredState,
+        ids: MemberIds,
+        founders: Vec<FoundingMember>,
+    ) -> Result<OpenedRestore, StartError> {
+        let dir = self.dir.clone();
+        let checkpoint = self.complete(state, ids, founders)?;
+        let records = Arc::clone(&checkpoint) as Arc<dyn RecordSource>;
+        let state = State::open(records, checkpoint.all_metadata(b"")?, NO_QUOTA)?;
+        Ok(OpenedRestore {
+            dir,
+            ids,
+            checkpoint,
+            state,
+            index: RESTORED_ENTRY.index,
+            batch_bytes: 0,
+        })
+    }
+
+    fn complete(
+        self,
+        state: &RestoredState,
+        ids: MemberIds,
+        founders: Vec<FoundingMember>,
+    ) -> Result<Arc<DiskCheckpoint>, StartError> {
         let entry = log_id(RESTORED_ENTRY.term, RESTORED_ENTRY.index);
         let membership = founding_membership(ids, founders)?;
         let mut metadata = state.metadata(RESTORED_ENTRY, configured_members(&membership));
         let membership = encode_membership(&StoredMembership::new(Some(entry), membership));
         metadata.push((Bytes::from_static(MEMBERSHIP_METADATA_NAME), membership));
         self.import.append(self.batch)?;
-        self.import.complete_and_make_current(metadata, entry.index)?;
-
-        let log = Log::create(&self.dir.join("log"), ids, LogOptions::default())?;
-        log.purge(codec::log_position(&entry)).await?;
-        log.save_committed(codec::log_position(&entry))?;
-        Ok(log.close().await?)
+        let imported = self.import.complete(metadata, entry.index)?;
+        imported.make_current()?;
+        Ok(imported.checkpoint())
     }
+}
+
+/// Restored data that has no log yet, and to which operations can be applied. All methods block while they
+/// write to disk.
+pub struct OpenedRestore {
+    dir: PathBuf,
+    ids: MemberIds,
+    checkpoint: Arc<DiskCheckpoint>,
+    state: State,
+    /// The index that the last operation has got.
+    index: u64,
+    batch_bytes: u64,
+}
+
+impl OpenedRestore {
+    /// The state as it was read back from the checkpoint, with the operations since.
+    pub fn state(&self) -> &State {
+        &self.state
+    }
+
+    /// Applies an operation, and returns the error that its client would get.
+    ///
+    /// # Errors
+    ///
+    /// [`StartError`], if the checkpoint cannot be read or written.
+    pub fn apply(
+        &mut self,
+        caller: Option<&Caller>,
+        operation: &Operation,
+    ) -> Result<Option<ApiError>, StartError> {
+        let command = Command::with_caller(ProposalId::default(), caller, operation);
+        self.index += 1;
+        let applied = self.state.apply(self.index, RESTORED_ENTRY.term, &command)?;
+        self.batch_bytes += applied.changes.iter().map(|it| it.record.size()).sum::<u64>();
+        if self.batch_bytes >= BATCH_BYTES {
+            self.write_batch()?;
+        }
+        Ok(applied.result.err())
+    }
+
+    /// Compacted records stay, because the member deletes them when it runs.
+    fn write_batch(&mut self) -> Result<(), StoreError> {
+        let delta = self.state.take_checkpoint_delta(0);
+        let (puts, metadata) = (delta.records, delta.metadata);
+        self.checkpoint.write(&Batch {
+            puts,
+            metadata,
+            applied: self.index,
+            removes: Vec::new(),
+        })?;
+        self.state.kv.mark_written(self.state.revision(), 0);
+        self.batch_bytes = 0;
+        Ok(())
+    }
+
+    /// Makes the checkpoint durable, and creates the log. The member starts as a candidate in `term`.
+    ///
+    /// # Errors
+    ///
+    /// [`StartError`], if one of them cannot be written.
+    pub async fn finish(mut self, term: u64) -> Result<(), StartError> {
+        self.write_batch()?;
+        self.checkpoint.flush()?;
+        create_log(&self.dir, self.ids, self.index, Some(Vote::new(term, self.ids.member.0))).await
+    }
+}
+
+/// Creates a log that is purged up to `index`.
+async fn create_log(
+    dir: &Path,
+    ids: MemberIds,
+    index: u64,
+    vote: Option<Vote>,
+) -> Result<(), StartError> {
+    let position = codec::log_position(&log_id(RESTORED_ENTRY.term, index));
+    let log = Log::create(&dir.join("log"), ids, LogOptions::default())?;
+    log.purge(position).await?;
+    if let Some(vote) = vote {
+        log.save_vote(codec::encode_vote(&vote)).await?;
+    }
+    log.save_committed(position)?;
+    Ok(log.close().await?)
 }

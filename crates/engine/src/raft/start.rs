@@ -30,7 +30,7 @@ use super::snapshot::incoming::SnapshotReceiver;
 use super::snapshot::room;
 use super::state_lock::StateLock;
 use super::store_hash::StoreHashes;
-use crate::apply::{MemberAttributes, OpenStateError, OperationCounts, State};
+use crate::apply::{ApplyError, MemberAttributes, OpenStateError, OperationCounts, State};
 use crate::checkpoint::{Checkpoint, CheckpointDirectory, DiskCheckpoint};
 use crate::durations::Stopwatch;
 use crate::log::{Log, LogError, MemberIds};
@@ -95,6 +95,15 @@ pub enum StartError {
     /// The operating system provided no random number.
     #[error("no random number could be had: {0}")]
     Random(String),
+}
+
+impl From<ApplyError> for StartError {
+    fn from(error: ApplyError) -> StartError {
+        match error {
+            ApplyError::Store { source, .. } => StartError::Checkpoint(source),
+            other => StartError::Raft(other.to_string()),
+        }
+    }
 }
 
 impl StartError {

@@ -14,6 +14,7 @@
 
 mod auth;
 mod bolt;
+mod bookkeeping;
 mod checksum;
 mod compare;
 mod merge;
@@ -24,10 +25,11 @@ mod write;
 
 use std::io;
 
+pub use bookkeeping::{Bookkeeping, read_bookkeeping};
 pub use checksum::{CHECKSUM_BYTES, Checksum, ChecksumVerifier, verify_checksum};
 pub use compare::has_same_history;
 pub use merge::{AppendRecord, StoredRecord, merge, read_stored_records};
-pub use read::{Summary, read_cluster_version, read_records, summarize};
+pub use read::{Summary, read_records, summarize};
 pub use schema::MAX_REVISION;
 pub use usage::{ReadSeek, read_usage};
 pub use write::{MeasuredSnapshot, Snapshot};
@@ -47,4 +49,10 @@ pub enum FileError {
     /// The operating system could not read the file.
     #[error(transparent)]
     Io(#[from] io::Error),
+}
+
+impl FileError {
+    fn invalid_entry(bucket: &[u8]) -> FileError {
+        FileError::Damaged(format!("an entry of the bucket `{}` is invalid", bucket.escape_ascii()))
+    }
 }

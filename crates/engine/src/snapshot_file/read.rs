@@ -60,26 +60,6 @@ pub fn summarize(file: impl Read + Seek) -> Result<(Summary, usize), FileError> 
     Ok((summary, keys.len()))
 }
 
-/// The cluster version in the database of an upstream etcd, such as `3.4.0`; `None` if it has none.
-/// No keys are read.
-///
-/// # Errors
-///
-/// [`FileError`].
-pub fn read_cluster_version(file: impl Read + Seek) -> Result<Option<String>, FileError> {
-    let mut reader = bolt::Reader::open(file)?;
-    let buckets = reader.buckets();
-    let mut find = |mut entries, key: &[u8]| loop {
-        match reader.next_entry(&mut entries) {
-            Ok(Some(entry)) if entry.key != key => {}
-            found => return found,
-        }
-    };
-    let Some(bucket) = find(buckets, schema::CLUSTER)? else { return Ok(None) };
-    let entry = find(bucket.open_bucket()?, b"clusterVersion")?;
-    Ok(entry.map(|it| String::from_utf8_lossy(&it.value).into_owned()))
-}
-
 /// Checks a whole file, and calls `visit` for each record, ascending by revision. If a compaction
 /// was under way, some of them are compacted. The file's checksum is not verified.
 ///
@@ -114,10 +94,8 @@ pub fn read_records<E: From<FileError>>(
                 }
             }
             if bucket.key != schema::KEYS {
-                summary.add_entry(&bucket.key, &entry.key, &entry.value).ok_or_else(|| {
-                    let name = bucket.key.escape_ascii();
-                    FileError::Damaged(format!("an entry of the bucket `{name}` is invalid"))
-                })?;
+                let added = summary.add_entry(&bucket.key, &entry.key, &entry.value);
+                added.ok_or_else(|| FileError::invalid_entry(&bucket.key))?;
             } else if let Some(record) = decode_next_record(&mut last, &entry.key, entry.value)? {
                 visit(record)?;
             } else {

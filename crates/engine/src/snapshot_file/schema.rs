@@ -16,13 +16,18 @@ pub(super) const USERS: &[u8] = b"authUsers";
 pub(super) const CLUSTER: &[u8] = b"cluster";
 pub(super) const KEYS: &[u8] = b"key";
 pub(super) const LEASES: &[u8] = b"lease";
+pub(super) const MEMBERS: &[u8] = b"members";
 pub(super) const META: &[u8] = b"meta";
 
 /// All buckets of etcd 3.4 to 3.7, ascending.
 pub(super) const BUCKETS: [&[u8]; 10] =
-    [ALARMS, AUTH, ROLES, USERS, CLUSTER, KEYS, LEASES, b"members", b"members_removed", META];
+    [ALARMS, AUTH, ROLES, USERS, CLUSTER, KEYS, LEASES, MEMBERS, b"members_removed", META];
+
+// A key in the bucket `cluster`.
+pub(super) const CLUSTER_VERSION: &[u8] = b"clusterVersion";
 
 // Keys in the bucket `meta`.
+pub(super) const CONSISTENT_INDEX: &[u8] = b"consistent_index";
 pub(super) const FINISHED_COMPACTION: &[u8] = b"finishedCompactRev";
 pub(super) const SCHEDULED_COMPACTION: &[u8] = b"scheduledCompactRev";
 pub(super) const STORAGE_VERSION: &[u8] = b"storageVersion";

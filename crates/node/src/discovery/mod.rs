@@ -22,7 +22,7 @@ use super::home::{HomeError, HomeLock, NodeHome};
 use super::prepare::{PreparedNode, lock_data, refusal};
 use super::record_file::RecordFile;
 use super::tls::NodeTls;
-use super::waiting::{HealthPages, WaitReminder};
+use super::waiting::{HealthPages, WAITS_FOR_MEMBERS, WaitReminder};
 use super::{listen_urls, notify};
 
 /// The pause between two attempts doubles from the first value to the second.
@@ -91,7 +91,7 @@ impl Discovery {
         }
         // A registration is permanent, so a node that cannot start should not make one.
         listen_urls::check_ports_free(config)?;
-        let pages = HealthPages::open(config, &tls.clients);
+        let pages = HealthPages::open(config, &tls.clients, WAITS_FOR_MEMBERS);
         let found = self.wait_for_members(config, home).await;
         pages.close().await;
         config.initial_cluster = found?;

@@ -284,7 +284,7 @@ fn put_back(from: &Path, data: &Path) -> Result<(), HomeError> {
 }
 
 /// Moves the engine's files and the copy of the stamp one by one into another directory.
-pub(super) fn move_engine_files(from: &Path, dir: &Path) -> Result<(), HomeError> {
+pub(crate) fn move_engine_files(from: &Path, dir: &Path) -> Result<(), HomeError> {
     let mut files = engine_files(from)?;
     files.sort_by_key(|it| move_order(it));
     for file_path in &files {

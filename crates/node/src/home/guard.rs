@@ -20,12 +20,17 @@ const GUARD_TEXT: &str = "This data directory belongs to Quorate's engine, and e
 /// What the `member/` of an etcd that has stored nothing is renamed to.
 const UNUSED_MEMBER_DIR: &str = "member.unused";
 
+/// Whether a data directory has the guard.
+pub(crate) fn has_guard(data: &Path) -> bool {
+    wal::wal_dir(data).join(GUARD_FILE).exists()
+}
+
 /// Puts the guard into a data directory of the embedded engine, unless it is there.
 pub(crate) fn write_guard(data: &Path) -> Result<(), HomeError> {
-    let dir = wal::wal_dir(data);
-    if dir.join(GUARD_FILE).exists() {
+    if has_guard(data) {
         return Ok(());
     }
+    let dir = wal::wal_dir(data);
     create_dir(&dir)?;
     write_text(&dir, GUARD_FILE, GUARD_TEXT)
 }

@@ -16,7 +16,7 @@ use rustix::io::{FdFlags, fcntl_getfd, fcntl_setfd};
 use super::{HomeError, NodeHome, ProcessRef, io_error};
 
 /// The file in a data directory that an upstream etcd locks while it runs.
-pub(super) const ETCD_DATABASE: &str = "member/snap/db";
+pub(crate) const ETCD_DATABASE: &str = "member/snap/db";
 
 /// The lock of a node's home. Functions that change the home take it as a parameter, as a proof
 /// that it is held.

@@ -41,17 +41,20 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 pub use aside::SetAside;
+pub(super) use aside::move_engine_files;
 pub use disk::UnverifiedData;
 pub(super) use disk::has_stamp_of;
 pub(super) use durable_file::sync_dir;
 pub use durable_file::{create_dirs, read_json, replace_file, write_json, write_text};
-pub(super) use guard::write_guard;
+pub(super) use guard::{has_guard, write_guard};
+pub(super) use lock::ETCD_DATABASE;
 pub use lock::{HomeLock, LockHolder};
 pub use log_file::{LogFile, MAX_LOG_BYTES};
 pub use process::ProcessRef;
 pub use prune::Retention;
 use quorate_cluster::{FoundingId, MemberId};
 pub use quorate_cluster::{NodeLog, NodePhase};
+pub(super) use restored::sync_tree;
 pub use service::{Service, ServiceConfigFile, ServiceFormat, ServiceState};
 pub use state::{NodeState, Stamp, StampCopy};
 
@@ -119,7 +122,7 @@ impl HomeError {
     }
 }
 
-fn io_error(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> HomeError {
+pub(super) fn io_error(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> HomeError {
     let path = path.to_owned();
     move |source| HomeError::Io { action, path, source }
 }

@@ -54,7 +54,7 @@ impl NodeHome {
     }
 }
 
-pub(super) fn sync_tree(path: &Path) -> io::Result<()> {
+pub(crate) fn sync_tree(path: &Path) -> io::Result<()> {
     if path.is_dir() {
         fs::read_dir(path)?.try_for_each(|entry| sync_tree(&entry?.path()))?;
     }

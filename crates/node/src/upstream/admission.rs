@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use quorate_client::peer::PeerClient;
 use quorate_cluster::{ClusterId, EtcdRelease, EtcdVersion, ExitKind, MemberId};
-use quorate_engine::snapshot_file::read_cluster_version;
+use quorate_engine::snapshot_file::read_bookkeeping;
 use serde::{Deserialize, Serialize};
 
 use super::v2_requests::{self, Peers};
@@ -160,10 +160,10 @@ async fn ask_versions(
 /// that ran last, and then no member of a stopped cluster could start.
 fn stored_cluster_version(home: &NodeHome) -> Option<EtcdVersion> {
     let database = File::open(home.data_dir().join("member/snap/db"));
-    let read = database.map_err(Into::into).and_then(read_cluster_version).inspect_err(|error| {
+    let read = database.map_err(Into::into).and_then(read_bookkeeping).inspect_err(|error| {
         tracing::warn!(%error, "no peer tells the cluster's version, and the data does not either");
     });
-    decided_version(&read.ok()??)
+    decided_version(&read.ok()?.cluster_version?)
 }
 
 /// etcd sets the cluster version to 3.0 until its leader has reached all members.

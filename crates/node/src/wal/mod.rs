@@ -3,7 +3,8 @@
 //!
 //! A log is never changed here. [`read_ids`] reads only the first records of each segment, which is
 //! fast enough for every start of a node. [`check_records`] reads every record.
-//! [`summarize`] reads what the entries mean. [`copy_for_new_cluster`] writes a copy for a recovery.
+//! [`summarize`] reads what the entries mean, and [`LogTail`] those that etcd's database lacks.
+//! [`copy_for_new_cluster`] writes a copy for a recovery.
 //!
 //! A log that etcd starts from is reported as intact, and one that etcd refuses as damaged. There
 //! is one exception, which protects acknowledged entries. If the length field of a record points
@@ -15,8 +16,11 @@
 
 mod record;
 mod recover;
+mod request;
 mod snapshot_files;
 mod summary;
+mod tail;
+mod walk;
 
 use std::fs::{self, File};
 use std::io::{self, BufReader, Read};
@@ -25,6 +29,8 @@ use std::path::{Path, PathBuf};
 use prost::Message;
 use quorate_cluster::{ClusterId, MemberId};
 pub use quorate_cluster::{LogDefect, LogEnd};
+use rustix::fs::{FlockOperation, fcntl_lock};
+use rustix::io::Errno;
 
 use self::record::{
     Entry, FrameResult, HardState, KIND_CRC, KIND_ENTRY, KIND_HARD_STATE, KIND_METADATA,
@@ -32,7 +38,11 @@ use self::record::{
     read_frame,
 };
 pub use self::recover::copy_for_new_cluster;
+pub use self::request::{Change, Sender};
 pub use self::summary::{LogSummary, RaftRole, newest_snapshot_path, summarize};
+pub use self::tail::LogTail;
+#[cfg(any(test, fuzzing))]
+pub use self::tail::read_records_as_log;
 
 /// The member that writes a log, as recorded at the beginning of each segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -159,6 +169,20 @@ pub fn check_records(data: &Path) -> Result<Option<WalReport>, WalError> {
         }
     }
     Ok(Some(report))
+}
+
+/// Whether a directory like `member` in a data dir has a segment.
+pub(crate) fn has_segments(member_dir: &Path) -> Result<bool, WalError> {
+    Ok(!list_segments(&member_dir.join("wal"))?.is_empty())
+}
+
+/// Whether an etcd has locked the newest segment. It keeps that lock while it defragments, and has no lock on
+/// its database for a moment.
+pub(crate) fn is_in_use(data: &Path) -> Result<bool, WalError> {
+    let Some(path) = list_segments(&wal_dir(data))?.pop() else { return Ok(false) };
+    let file = File::open(&path).map_err(|source| WalError::Io { path, source })?;
+    let locked = fcntl_lock(file, FlockOperation::NonBlockingLockShared);
+    Ok(matches!(locked, Err(Errno::AGAIN | Errno::ACCESS)))
 }
 
 /// The paths of the segments, in order. As in etcd, other files are ignored, such as `0.tmp`, which
@@ -361,7 +385,7 @@ fn add_to_report(record: &Record, report: &mut WalReport) -> Result<(), &'static
         KIND_ENTRY => {
             let entry = Entry::decode(record.data.clone()).map_err(|_| "not a raft entry")?;
             // An entry may replace an earlier one with the same index, written by a former leader.
-            if report.first_index.is_some() && entry.index > report.last_index + 1 {
+            if report.first_index.is_some() && entry.index > report.last_index.saturating_add(1) {
                 return Err("raft entries are missing before this one");
             }
             report.first_index.get_or_insert(entry.index);

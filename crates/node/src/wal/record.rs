@@ -19,6 +19,8 @@ pub(super) const KIND_HARD_STATE: i64 = 3;
 /// The kind of a record that says that a snapshot was taken.
 pub(super) const KIND_SNAPSHOT: i64 = 5;
 
+/// The type of a raft entry with a request.
+pub(super) const ENTRY_NORMAL: i32 = 0;
 /// The type of a raft entry that changes the member list.
 pub(super) const ENTRY_CONF_CHANGE: i32 = 1;
 /// The types of such a change. Adding a voter also promotes a learner.

@@ -11,6 +11,7 @@ use prost::Message;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
+use super::WalError;
 use super::record::ConfState;
 
 /// The largest file that is read. Without keys of the v2 API, one has a few kilobytes.
@@ -79,4 +80,14 @@ pub(super) fn read(path: &Path) -> io::Result<Option<RaftSnapshot>> {
     let mut content = Vec::new();
     file.read_to_end(&mut content)?;
     Ok(SnapshotFile::decode(Bytes::from(content)).ok().and_then(|it| it.snapshot))
+}
+
+/// The newest snapshot of a data dir that can be decoded.
+pub(super) fn read_newest(data: &Path) -> Result<Option<RaftSnapshot>, WalError> {
+    let paths = match list(data) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        paths => paths.map_err(|source| WalError::Io { path: data.to_owned(), source })?,
+    };
+    let read = |path: PathBuf| read(&path).map_err(|source| WalError::Io { path, source });
+    paths.into_iter().rev().find_map(|path| read(path).transpose()).transpose()
 }

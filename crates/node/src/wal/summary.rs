@@ -7,18 +7,15 @@
 //! Source: `applyConfChange` and `applyEntryNormal` in etcd's server, 3.4 to 3.6.
 
 use std::collections::BTreeMap;
-use std::io;
 use std::path::{Path, PathBuf};
 
-use bytes::Bytes;
 use prost::Message;
 
-use super::record::{
-    ADD_LEARNER, ADD_VOTER, ConfChange, ENTRY_CONF_CHANGE, Entry, KIND_ENTRY, KIND_SNAPSHOT,
-    Snapshot, UPDATE,
-};
+use super::record::{ADD_LEARNER, ADD_VOTER, ConfChange, ENTRY_CONF_CHANGE, Entry, UPDATE};
+use super::request::{Request, V2Request};
 use super::snapshot_files::{self, RaftSnapshot};
-use super::{NextRecord, SegmentReader, WalError, damage_error, list_segments, read_ids, wal_dir};
+use super::walk::{Item, for_each_item};
+use super::{WalError, read_ids};
 
 /// What raft's own configuration makes of a member. The member list is kept apart from it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,30 +44,6 @@ pub struct LogSummary {
     pub may_have_client_writes: bool,
 }
 
-/// A request of the v2 API (`etcdserverpb.Request`).
-#[derive(Clone, PartialEq, Message)]
-struct V2Request {
-    #[prost(string, tag = "2")]
-    method: String,
-    #[prost(bytes = "bytes", tag = "3")]
-    path: Bytes,
-}
-
-/// The requests that give an empty store content (`etcdserverpb.InternalRaftRequest`).
-#[derive(Clone, PartialEq, Message)]
-struct InternalRequest {
-    #[prost(message, optional, tag = "2")]
-    v2: Option<V2Request>,
-    #[prost(bytes = "bytes", optional, tag = "4")]
-    put: Option<Bytes>,
-    #[prost(bytes = "bytes", optional, tag = "6")]
-    transaction: Option<Bytes>,
-    #[prost(bytes = "bytes", optional, tag = "1100")]
-    new_user: Option<Bytes>,
-    #[prost(bytes = "bytes", optional, tag = "1200")]
-    new_role: Option<Bytes>,
-}
-
 /// Reads the log and the newest snapshot of a data dir; `None` if there is no log.
 ///
 /// # Errors
@@ -78,53 +51,21 @@ struct InternalRequest {
 /// A file cannot be read, the log is damaged, or a running etcd has purged it meanwhile.
 pub fn summarize(data: &Path) -> Result<Option<LogSummary>, WalError> {
     let Some(ids) = read_ids(data)? else { return Ok(None) };
-    let mut replay = Replay::new(ids.member.0, read_newest_snapshot(data)?);
-    let mut paths = list_segments(&wal_dir(data))?.into_iter().peekable();
-    while let Some(path) = paths.next() {
-        if paths.peek().and_then(|it| first_index(it)).is_some_and(|it| it <= replay.snapshot) {
-            continue;
+    let mut replay = Replay::new(ids.member.0, snapshot_files::read_newest(data)?);
+    for_each_item(data, replay.snapshot, |item| {
+        match item {
+            Item::Entry(entry) => return Ok(replay.add(&entry).is_some()),
+            Item::Snapshot(it) => replay.summary.may_have_client_writes |= it.index > 0,
+            Item::HardState(_) => {}
         }
-        let (mut reader, mut crc) = (SegmentReader::open(path.clone())?, None);
-        loop {
-            let (record, bytes) = match reader.next(&mut crc)? {
-                NextRecord::Record { record, bytes } => (record, bytes),
-                NextRecord::End => break,
-                NextRecord::Unreadable(_, true) if paths.peek().is_none() => break,
-                NextRecord::Unreadable(defect, _) => return Err(WalError::Damaged(defect)),
-            };
-            let added = match record.kind {
-                KIND_ENTRY => Entry::decode(record.data).ok().and_then(|it| replay.add(&it)),
-                KIND_SNAPSHOT => Snapshot::decode(record.data).ok().map(|it| {
-                    replay.summary.may_have_client_writes |= it.index > 0;
-                }),
-                _ => Some(()),
-            };
-            let what = "this entry cannot be decoded, or those before it are missing";
-            added.ok_or_else(|| damage_error(path.clone(), reader.offset, what))?;
-            reader.offset += bytes;
-        }
-    }
+        Ok::<_, WalError>(true)
+    })?;
     Ok(Some(replay.finish()))
 }
 
 /// The newest snapshot file, as a sign of whether etcd has taken another snapshot.
 pub fn newest_snapshot_path(data: &Path) -> Option<PathBuf> {
     snapshot_files::list(data).ok()?.pop()
-}
-
-fn read_newest_snapshot(data: &Path) -> Result<Option<RaftSnapshot>, WalError> {
-    let paths = match snapshot_files::list(data) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        paths => paths.map_err(|source| WalError::Io { path: data.to_owned(), source })?,
-    };
-    let read =
-        |path: PathBuf| snapshot_files::read(&path).map_err(|source| WalError::Io { path, source });
-    paths.into_iter().rev().find_map(|path| read(path).transpose()).transpose()
-}
-
-/// The index of a segment's first entry, from its name.
-fn first_index(segment: &Path) -> Option<u64> {
-    u64::from_str_radix(segment.file_stem()?.to_str()?.split_once('-')?.1, 16).ok()
 }
 
 /// The summary of the entries that were read so far.
@@ -171,17 +112,9 @@ impl Replay {
                 .extend((change.member == self.member).then_some((entry.index, change.kind)));
             return Some(());
         }
-        // As in etcd, what is no internal request is a bare request of the v2 API.
-        let v2 = match InternalRequest::decode(entry.data.clone()) {
-            Ok(InternalRequest { v2, put, transaction, new_user, new_role }) => {
-                let is_write = put.or(transaction).or(new_user).or(new_role).is_some();
-                self.summary.may_have_client_writes |= is_write;
-                v2
-            }
-            Err(_) => Some(V2Request::decode(entry.data.clone()).ok()?),
-        };
-        if let Some(request) = v2 {
-            self.add_v2_request(entry.index, &request);
+        match Request::decode(&entry.data)? {
+            Request::V2(request) => self.add_v2_request(entry.index, &request),
+            request => self.summary.may_have_client_writes |= request.may_store_something(),
         }
         Some(())
     }

@@ -1,0 +1,80 @@
+//! Reads what the database of an upstream etcd says about its member, without reading any keys.
+//!
+//! Source: `cindex.go`, `membership.go` and `alarm.go` in etcd's `storage/schema`.
+
+use std::collections::BTreeMap;
+use std::io::{Read, Seek};
+
+use quorate_types::MemberId;
+use serde::Deserialize;
+
+use super::{FileError, bolt, schema};
+
+/// The small buckets of etcd's database.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Bookkeeping {
+    /// The last log entry whose changes the database contains (`consistent_index`). etcd 3.4 advances it
+    /// only with changes of keys or users.
+    pub applied_index: u64,
+    /// The cluster version, such as `3.4.0`.
+    pub cluster_version: Option<String>,
+    /// The peer URLs of the members. A restore by etcd 3.4 leaves this empty, and former releases have left
+    /// removed members in it.
+    pub members: BTreeMap<MemberId, Vec<String>>,
+    /// Whether an alarm is active.
+    pub has_alarm: bool,
+    /// The length of the database, with its free pages.
+    pub database_bytes: u64,
+}
+
+#[derive(Deserialize)]
+struct StoredMember {
+    id: u64,
+    #[serde(rename = "peerURLs")]
+    peer_urls: Option<Vec<String>>,
+}
+
+/// Reads the buckets for members, alarms and versions.
+///
+/// # Errors
+///
+/// [`FileError`].
+pub fn read_bookkeeping(file: impl Read + Seek) -> Result<Bookkeeping, FileError> {
+    let mut reader = bolt::Reader::open(file)?;
+    let mut found =
+        Bookkeeping { database_bytes: reader.database_bytes(), ..Bookkeeping::default() };
+    let mut buckets = reader.buckets();
+    while let Some(bucket) = reader.next_entry(&mut buckets)? {
+        let name = &bucket.key[..];
+        if ![schema::ALARMS, schema::CLUSTER, schema::MEMBERS, schema::META].contains(&name) {
+            continue;
+        }
+        let mut entries = bucket.open_bucket()?;
+        while let Some(entry) = reader.next_entry(&mut entries)? {
+            let added = found.add_entry(name, &entry.key, &entry.value);
+            added.ok_or_else(|| FileError::invalid_entry(name))?;
+        }
+    }
+    Ok(found)
+}
+
+impl Bookkeeping {
+    /// Returns `None` if the entry is invalid.
+    fn add_entry(&mut self, bucket: &[u8], key: &[u8], value: &[u8]) -> Option<()> {
+        match (bucket, key) {
+            (schema::ALARMS, _) => self.has_alarm = true,
+            (schema::CLUSTER, schema::CLUSTER_VERSION) => {
+                self.cluster_version = Some(String::from_utf8_lossy(value).into_owned());
+            }
+            (schema::MEMBERS, _) => {
+                let StoredMember { id, peer_urls } = serde_json::from_slice(value).ok()?;
+                self.members.insert(MemberId(id), peer_urls.unwrap_or_default());
+            }
+            (schema::META, schema::CONSISTENT_INDEX) => {
+                self.applied_index = u64::from_be_bytes(value.try_into().ok()?);
+            }
+            _ => {}
+        }
+        Some(())
+    }
+}

@@ -1,0 +1,139 @@
+//! Opens the data of a stopped etcd, and refuses it unless the import would be exact.
+
+use std::fs::{File, TryLockError};
+use std::path::Path;
+
+use quorate_cluster::ExitKind;
+use quorate_engine::snapshot_file::{self, Bookkeeping, FileError};
+
+use super::{ImportError, RUN_ETCD_ONCE};
+use crate::data::EngineKind;
+use crate::home::{ETCD_DATABASE, HomeError};
+use crate::wal::{self, Change, LogTail, WalError, WalIds};
+
+/// The newest etcd whose files are known, as its minor version.
+const NEWEST_MINOR_VERSION: u32 = 7;
+
+/// etcd's data, which no etcd can open as long as this exists.
+#[derive(Debug)]
+pub(super) struct Source {
+    pub(super) ids: WalIds,
+    /// The highest raft term in the log.
+    pub(super) term: u64,
+    /// The locked database.
+    pub(super) file: File,
+    pub(super) database: Bookkeeping,
+    pub(super) tail: LogTail,
+}
+
+impl Source {
+    /// Reads the whole log, and of the database all but the keys.
+    pub(super) fn open(data: &Path) -> Result<Source, ImportError> {
+        let file = lock_database(data)?;
+        let report = wal::check_records(data)?.unwrap_or_default();
+        if let Some(defect) = report.damage {
+            return Err(WalError::Damaged(defect).into());
+        }
+        let ids = report.ids.ok_or_else(|| ImportError::damaged("its log names no member"))?;
+        let database = snapshot_file::read_bookkeeping(&file)?;
+        check_version(&database)?;
+        let outdated = "its database is older than its last raft snapshot";
+        let tail = LogTail::read(data, &database)?;
+        let tail = tail.ok_or_else(|| ImportError::unsuitable(outdated, RUN_ETCD_ONCE))?;
+        let source = Source { ids, term: report.term, file, database, tail };
+        source.check_is_only_member()?;
+        source.check_content(data)?;
+        Ok(source)
+    }
+
+    /// The flags do not tell this, because kubeadm's first node lists only itself for ever.
+    fn check_is_only_member(&self) -> Result<(), ImportError> {
+        let (own, members) = (self.ids.member, &self.tail.members);
+        if members.iter().eq([&own]) {
+            return Ok(());
+        }
+        let why = if members.contains(&own) {
+            format!(
+                "member {own} is one of {}, and the engines cannot share a cluster",
+                members.len()
+            )
+        } else {
+            format!("member {own} was removed from its cluster, or has not joined it yet")
+        };
+        let fix = "run etcd here again, and move the whole cluster with a standby (`quorate init kubeadm` \
+                   prepares that for static pods) or a snapshot";
+        Err(ImportError::unsuitable(why, fix))
+    }
+
+    fn check_content(&self, data: &Path) -> Result<(), ImportError> {
+        if self.database.has_alarm {
+            let fix = "start that etcd, remove the cause that `etcdctl alarm list` names, disarm the \
+                       alarm, and write any key";
+            return Err(ImportError::unsuitable("an alarm is active", fix));
+        }
+        if wal::summarize(data)?.is_some_and(|it| it.may_have_v2_keys) {
+            let fix = "move them to the v3 API, or leave them behind: start that etcd, and move with a \
+                       snapshot";
+            return Err(ImportError::unsuitable("it has keys of the v2 API", fix));
+        }
+        self.tail.for_each_change(|change| match change {
+            Change::Store(..) => Ok(()),
+            Change::Other(what) => Err(unapplied_error(what)),
+        })
+    }
+
+    /// The peer URLs in the member list, if the database has them.
+    pub(super) fn peer_urls(&self) -> Option<&Vec<String>> {
+        self.database.members.get(&self.ids.member).filter(|it| !it.is_empty())
+    }
+
+    /// The disk space that the import and the member's log may take.
+    pub(super) fn needed_bytes(&self) -> u64 {
+        self.database.database_bytes + self.tail.bytes + EngineKind::Embedded.log_reserve_bytes()
+    }
+}
+
+/// The refusal of a log entry whose effect only etcd knows.
+pub(super) fn unapplied_error(what: &str) -> ImportError {
+    ImportError::unsuitable(
+        format!("its log ends with {what}, which only etcd can apply"),
+        RUN_ETCD_ONCE,
+    )
+}
+
+/// Takes the lock for which etcd waits before it changes anything.
+fn lock_database(data: &Path) -> Result<File, ImportError> {
+    let path = data.join(ETCD_DATABASE);
+    let file = match File::open(&path) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
+            return Err(ImportError::damaged(format!("{ETCD_DATABASE} is missing")));
+        }
+        opened => {
+            opened.map_err(|source| HomeError::Io { action: "open", path: path.clone(), source })?
+        }
+    };
+    match file.try_lock() {
+        Ok(()) if !wal::is_in_use(data)? => Ok(file),
+        Err(TryLockError::Error(source)) => {
+            Err(HomeError::Io { action: "lock", path, source }.into())
+        }
+        _ => Err(ImportError::new(ExitKind::Locked, "an etcd runs on it", "stop that first")),
+    }
+}
+
+fn check_version(database: &Bookkeeping) -> Result<(), ImportError> {
+    let Some(version) = &database.cluster_version else { return Ok(()) };
+    let minor = version.strip_prefix("3.").and_then(|it| it.split('.').next()?.parse::<u32>().ok());
+    if minor.is_some_and(|it| it <= NEWEST_MINOR_VERSION) {
+        return Ok(());
+    }
+    let why =
+        format!("it is of etcd {:.20}, which this release does not know", version.escape_debug());
+    Err(ImportError::unsuitable(why, "upgrade Quorate, or move with a standby"))
+}
+
+/// The revision in etcd's database. Its log may have a few later ones.
+pub(crate) fn read_stored_revision(data: &Path) -> Result<i64, FileError> {
+    let file = File::open(data.join(ETCD_DATABASE))?;
+    Ok(snapshot_file::read_records(file, |_| Ok::<_, FileError>(()))?.revision)
+}
