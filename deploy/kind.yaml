@@ -1,10 +1,15 @@
-# A kind cluster whose control plane stores its objects in Quorate. docs/kubeadm.md has the commands.
+# A kind cluster whose control plane stores its objects in Quorate. In a checkout:
+#
+#     make image
+#     kind create cluster --config deploy/kind.yaml
 kind: Cluster
 apiVersion: kind.x-k8s.io/v1alpha4
 nodes:
   - role: control-plane
-    # Change this to the node image that has Quorate's image in it, or leave it out and name a registry below.
-    image: kindest/node:quorate
+    # These mounts load the image before kubeadm runs. Leave them out if it is in a registry.
+    extraMounts:
+      - {hostPath: target/image/kubeadm.tar, containerPath: /quorate.tar, readOnly: true}
+      - {hostPath: deploy/kind-image.conf, containerPath: /etc/systemd/system/containerd.service.d/quorate.conf, readOnly: true}
 kubeadmConfigPatches:
   - |
     kind: ClusterConfiguration

@@ -21,6 +21,10 @@ for key in version appVersion; do
         "$(sed -n "s/^$key: //p" charts/quorate/Chart.yaml)" Cargo.toml "$version"
 done
 agree "the version" deploy/Dockerfile "$(argument VERSION)" Cargo.toml "$version"
+for file in deploy/kind.yaml docs/kubeadm.md; do
+    agree "the tag for kubeadm" $file "$(grep -o '[0-9.]*-quorate\.[0-9][0-9a-z.-]*' $file | sort -u)" \
+        Cargo.toml "$(sh scripts/kubeadm-tag.sh)"
+done
 agree "Rust's version" deploy/Dockerfile "$(argument RUST)" \
     rust-toolchain.toml "$(quoted rust-toolchain.toml channel)"
 

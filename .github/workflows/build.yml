@@ -34,7 +34,7 @@ jobs:
         persist-credentials: false
     - uses: actions/setup-go@v5
       with:
-        go-version: "1.26"
+        go-version: stable
         cache: false
     - name: Pack one binary as package, tarball and images
       run: |

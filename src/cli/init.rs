@@ -8,17 +8,21 @@ use std::process::ExitCode;
 
 use anyhow::Context as _;
 
-use super::BadInput;
+use super::{BadInput, init_kubeadm};
 
 /// Write a first cluster file, with comments
 ///
 /// The file can be used as it is. Its comments explain further settings. An existing file is not
 /// overwritten.
+///
+/// With `kubeadm`, run this as root on a control-plane node. It reads etcd's manifest and members, writes
+/// the file of a standby on the same hosts, and prints the steps that move the cluster to it.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   quorate init                    cluster.yaml, for `quorate up -f cluster.yaml`
   quorate init hosts              the same for hosts of your own
-  quorate init kubernetes -f -    print one for `kubectl apply`")]
+  quorate init kubernetes -f -    print one for `kubectl apply`
+  quorate init kubeadm            one that takes the place of kubeadm's etcd")]
 pub(crate) struct Args {
     /// Where the cluster will run
     #[arg(value_name = "PLACE", value_enum, default_value_t = Platform::Local)]
@@ -26,6 +30,9 @@ pub(crate) struct Args {
     /// The file to write; - prints it instead
     #[arg(short, long, value_name = "FILE", default_value = DEFAULT_FILE)]
     file: PathBuf,
+    /// With kubeadm: the manifest of etcd's static pod [default: /etc/kubernetes/manifests/etcd.yaml]
+    #[arg(long, value_name = "FILE")]
+    manifest: Option<PathBuf>,
 }
 
 /// Where a cluster runs.
@@ -37,43 +44,52 @@ enum Platform {
     Hosts,
     /// As pods, where the operator runs
     Kubernetes,
+    /// On the control-plane nodes of kubeadm, in the place of its etcd
+    Kubeadm,
 }
 
 const DEFAULT_FILE: &str = "cluster.yaml";
+const KUBEADM_MANIFEST: &str = "/etc/kubernetes/manifests/etcd.yaml";
 
-impl Platform {
-    /// The text of the example.
-    fn template(self) -> &'static str {
-        match self {
-            Platform::Local => include_str!("../../deploy/samples/init-local.yaml"),
-            Platform::Hosts => include_str!("../../deploy/samples/init-hosts.yaml"),
-            Platform::Kubernetes => include_str!("../../deploy/samples/init-kubernetes.yaml"),
+/// The text of the file, and what to do with it. `file` is its path, quoted for a shell.
+fn describe(args: &Args, file: &str) -> anyhow::Result<(String, String)> {
+    let (example, next) = match (args.platform, &args.manifest) {
+        (Platform::Kubeadm, manifest) => {
+            return init_kubeadm::describe(
+                manifest.as_deref().unwrap_or(KUBEADM_MANIFEST.as_ref()),
+                file,
+            );
         }
-    }
-
-    /// Tells the user in one line which command to run with the new file. `file` is its path,
-    /// quoted for a shell.
-    fn next_command(self, file: &str) -> String {
-        match self {
-            Platform::Local => format!("run it:  quorate up -f {file}"),
-            Platform::Hosts => format!(
-                "write your hosts' addresses into it, then on each host:  quorate install -f {file}"
-            ),
-            Platform::Kubernetes => format!("create it:  kubectl apply -f {file}"),
+        (_, Some(_)) => {
+            return Err(BadInput("--manifest needs `quorate init kubeadm`".into()).into());
         }
-    }
+        (Platform::Local, None) => {
+            (include_str!("../../deploy/samples/init-local.yaml"), "run it:  quorate up")
+        }
+        (Platform::Hosts, None) => (
+            include_str!("../../deploy/samples/init-hosts.yaml"),
+            "write your hosts' addresses into it, then on each host:  quorate install",
+        ),
+        (Platform::Kubernetes, None) => {
+            (include_str!("../../deploy/samples/init-kubernetes.yaml"), "create it:  kubectl apply")
+        }
+    };
+    // The comments of the example contain commands with the default file name.
+    Ok((example.replace(DEFAULT_FILE, file), format!("{next} -f {file}")))
 }
 
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
-    let path = &args.file;
+    let (path, is_kubeadm) = (&args.file, args.platform == Platform::Kubeadm);
     if path == Path::new("-") {
-        print!("{}", args.platform.template());
+        let (text, next) = describe(&args, DEFAULT_FILE)?;
+        print!("{text}");
+        if is_kubeadm {
+            eprintln!("{next}");
+        }
         return Ok(ExitCode::SUCCESS);
     }
-    // The comments of the example contain commands with the default file name. It is replaced by
-    // the name that the user chose.
     let name = path.display().to_string();
-    let text = args.platform.template().replace(DEFAULT_FILE, &quote_for_shell(&name));
+    let (text, next) = describe(&args, &quote_for_shell(&name))?;
     let mut file = match OpenOptions::new().write(true).create_new(true).open(path) {
         Err(error) if error.kind() == ErrorKind::AlreadyExists => {
             let line = format!("{name} exists and is left as it is; name another file with -f");
@@ -87,7 +103,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         let _ = remove_file(path);
         return Err(error).with_context(|| format!("cannot write {name}"));
     }
-    println!("wrote {name}; {}", args.platform.next_command(&quote_for_shell(&name)));
+    println!("wrote {name}{} {next}", if is_kubeadm { "." } else { ";" });
     Ok(ExitCode::SUCCESS)
 }
 

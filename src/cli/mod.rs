@@ -26,6 +26,7 @@ mod etcd;
 mod forwarded_members;
 mod help;
 mod init;
+mod init_kubeadm;
 mod inspect;
 mod install;
 mod known_clusters;

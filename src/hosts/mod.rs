@@ -51,6 +51,7 @@ mod turn;
 use std::error::Error as _;
 use std::path::PathBuf;
 
+pub(crate) use adoption::KubeadmMove;
 pub use adoption::{RunningEtcd, blocking_drop_in, find_etcd_processes};
 pub use agent::{Agent, AgentOptions};
 pub use files::{Mark, is_host_home};

@@ -119,9 +119,20 @@ impl Agent {
     }
 
     fn read_adopted_issuer(&self) -> Result<Issuer, CertificateError> {
+        let (tls, spec) = (self.observer.progress().tls(), &self.observer.spec().given);
+        let goal = spec.tls_goal().filter(|_| spec.has_adopted_certificates());
+        let stages: Vec<_> =
+            [Some(tls.stage), tls.previous_stage, goal].into_iter().flatten().collect();
+        if let Some(kubeadm) = spec.tls_issuer().kubeadm {
+            return read_adopted(&kubeadm.settings(), &stages);
+        }
         let homes = self.observer.source.lock().nodes.homes();
         let service = homes.iter().find_map(|(_, it)| it.read_service().transpose()).transpose();
         let service = service.map_err(|it| CertificateError(it.to_string()))?;
+        // On the way from kubeadm's certificates to others, the spec no longer says where they are.
+        if service.is_none() && self.observer.spec().adopted_cluster.is_none() {
+            return Ok(Issuer::Stored);
+        }
         // An etcd that was refused has certificates, which are only not recorded yet.
         if service.is_none()
             && self.observer.record.founding.is_none()
@@ -130,10 +141,6 @@ impl Agent {
         {
             return Err(CertificateError(why));
         }
-        let (tls, spec) = (self.observer.progress().tls(), &self.observer.spec().given);
-        let goal = spec.tls_goal().filter(|_| spec.has_adopted_certificates());
-        let stages: Vec<_> =
-            [Some(tls.stage), tls.previous_stage, goal].into_iter().flatten().collect();
         read_adopted(&service.map(|it| it.reserved_settings).unwrap_or_default(), &stages)
     }
 

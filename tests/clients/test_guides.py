@@ -91,16 +91,20 @@ def follow_the_example_of_patroni(engine):
         assert (answer.status_code, answer.text.strip()) == (400, refusal), answer.text
 
 
-def test_patroni_leads_with_the_certificate_and_the_password_of_the_guide(engine, tmp_path):
+def run_in_namespaces(script, directory, *arguments):
     if subprocess.run([*NEW_HOST, "true"], capture_output=True).returncode != 0:
         with open(os.environ.get("QUORATE_SKIPS", os.devnull), "a") as skips:
-            print("test_guides.py: it needs root, and namespaces", file=skips)
+            print(f"{script.name}: it needs root, and namespaces", file=skips)
         pytest.skip("it needs root, and namespaces")
-    print(f"The logs are in {tmp_path}")
-    program = NEWEST_ETCD / "etcd" if engine == "etcd" else "embedded"
+    print(f"The logs are in {directory}")
     # The shell's proxies and etcdctl's variables must not reach the host.
-    variables = {name: os.environ[name] for name in ["PATH", "QUORATE", "ETCD_DIR", "OLDER_ETCD_DIRS"]}
-    subprocess.run([*NEW_HOST, sys.executable, "-B", __file__, program], cwd=tmp_path, env=variables, check=True)
+    names = ["PATH", "QUORATE", "ETCD_DIR", "OLDER_ETCD_DIRS", "KUBE_DIR"]
+    variables = {name: os.environ.get(name, "") for name in names}
+    subprocess.run([*NEW_HOST, sys.executable, "-B", script, *arguments], cwd=directory, env=variables, check=True)
+
+
+def test_patroni_leads_with_the_certificate_and_the_password_of_the_guide(engine, tmp_path):
+    run_in_namespaces(Path(__file__), tmp_path, NEWEST_ETCD / "etcd" if engine == "etcd" else "embedded")
 
 
 if __name__ == "__main__":

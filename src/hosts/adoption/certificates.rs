@@ -5,9 +5,12 @@ use std::path::{Path, PathBuf};
 
 use quorate_cluster::render::NodeConfig;
 use quorate_cluster::tls::{CA_FILE, PeerIdentity, PeerRules, TlsMode, TlsStage, with_scheme};
+use quorate_io::tls::Tls;
 use quorate_io::tls::managed::{
-    Bundle, BundleName, Bundles, CERTIFICATE_FILE, CertificateError, Issuer, KEY_FILE, Purpose,
+    Bundle, BundleName, Bundles, CERTIFICATE_FILE, CertificateError, CertificateRequest, Issuer,
+    KEY_FILE, Purpose, reconcile,
 };
+use quorate_reconcile::certificates::unix_time;
 
 use crate::local::tls_files::read_file;
 
@@ -141,6 +144,25 @@ pub(in crate::hosts) fn read_adopted(
         )));
     }
     Ok(Issuer::Adopted(given))
+}
+
+/// Checks the certificates of an etcd with these settings as the agent will, and returns those with which it
+/// is called.
+pub(super) fn root_connector(
+    settings: &Settings,
+    stage: &TlsStage,
+) -> Result<Tls, CertificateError> {
+    if !stage.uses_tls() {
+        return Ok(Tls::default());
+    }
+    let issuer = read_adopted(settings, std::slice::from_ref(stage))?;
+    let request = CertificateRequest {
+        peer_rules: Some(PeerRules::default()),
+        ..CertificateRequest::default()
+    };
+    reconcile(&Bundles::default(), &issuer, &request, unix_time())?
+        .bundles
+        .connector(&Purpose::Root, None)
 }
 
 /// Names the files that the etcd had before its adoption, so that it sees their renewals again. A file that

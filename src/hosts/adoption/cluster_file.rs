@@ -9,7 +9,7 @@ use quorate_cluster::spec::{
     is_reserved_setting, is_tls_setting,
 };
 use quorate_cluster::tls::{TlsMode, TlsStage};
-use quorate_cluster::{Member, NodeName, Role, Wanted};
+use quorate_cluster::{Member, MemberList, NodeName, Role, Wanted};
 use quorate_node::listen_urls::is_https;
 use quorate_node::upstream::EtcdBinary;
 use quorate_node::upstream::findings::ENABLE_V2;
@@ -50,19 +50,8 @@ impl RunningEtcd {
     ///
     /// Why no spec can describe the cluster, with what to do.
     pub fn to_spec(&self, name: Option<String>) -> Result<EtcdCluster, String> {
-        let nodes: Result<Vec<_>, _> = self.members.members.iter().map(to_node).collect();
-        let mut nodes = nodes?;
-        if nodes.len().is_multiple_of(2) {
-            let count = nodes.len();
-            return Err(format!("the cluster has {count} members; add or remove one first"));
-        }
-        if self.config.extra.get("quota-backend-bytes").is_some_and(|it| it.starts_with('-')) {
-            return Err(
-                "this etcd has no quota; restart each member with a positive quota-backend-bytes"
-                    .to_owned(),
-            );
-        }
-        nodes.sort_by(|a, b| a.name.cmp(&b.name));
+        let mut nodes = to_nodes(&self.members)?;
+        check_quota(&self.config)?;
         let client_ports = nodes.first().and_then(|it| it.client_ports.clone());
         let peer_port = nodes.first().and_then(|it| it.peer_port);
         for node in &mut nodes {
@@ -94,34 +83,13 @@ impl RunningEtcd {
         Ok(EtcdCluster { api_version: API_VERSION.into(), kind: KIND.into(), metadata, spec })
     }
 
-    /// The settings that a spec has to have for this etcd.
-    fn kept_settings(&self) -> BTreeMap<String, String> {
-        let mut settings = self.config.extra.clone();
-        settings.retain(|name, value| !is_dropped_setting(name) && !value.is_empty());
-        settings
-    }
-
     fn to_options(&self) -> OptionsSpec {
-        let mut settings = self.kept_settings();
+        let mut settings = kept_settings(&self.config);
         // Quorate would turn the old API on, and etcd has it off by default.
         if self.version.has_v2_api() {
             settings.entry(ENABLE_V2.to_owned()).or_insert_with(|| "false".to_owned());
         }
-        let [
-            heartbeat_interval_ms,
-            election_timeout_ms,
-            snapshot_count,
-            quota_backend_bytes,
-            max_request_bytes,
-        ] = TYPED_SETTINGS.map(|name| settings.remove(name)?.parse().ok());
-        OptionsSpec {
-            heartbeat_interval_ms,
-            election_timeout_ms,
-            snapshot_count,
-            quota_backend_bytes,
-            max_request_bytes,
-            settings,
-        }
+        to_options(settings)
     }
 
     fn ignores_common_names(&self) -> bool {
@@ -194,7 +162,8 @@ impl RunningEtcd {
         if self.config.extra.get(ENABLE_V2).is_some_and(|it| it == "true") {
             settings.entry(ENABLE_V2.to_owned()).or_default();
         }
-        let missing = self.kept_settings().into_iter().filter(|it| !settings.contains_key(&it.0));
+        let missing =
+            kept_settings(&self.config).into_iter().filter(|it| !settings.contains_key(&it.0));
         let missing =
             missing.map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>().join(", ");
         if !missing.is_empty() {
@@ -261,6 +230,51 @@ impl RunningEtcd {
         }
         lines
     }
+}
+
+/// The settings that a spec has to have for an etcd.
+pub(super) fn kept_settings(config: &NodeConfig) -> BTreeMap<String, String> {
+    let mut settings = config.extra.clone();
+    settings.retain(|name, value| !is_dropped_setting(name) && !value.is_empty());
+    settings
+}
+
+pub(super) fn to_options(mut settings: BTreeMap<String, String>) -> OptionsSpec {
+    let [
+        heartbeat_interval_ms,
+        election_timeout_ms,
+        snapshot_count,
+        quota_backend_bytes,
+        max_request_bytes,
+    ] = TYPED_SETTINGS.map(|name| settings.remove(name)?.parse().ok());
+    OptionsSpec {
+        heartbeat_interval_ms,
+        election_timeout_ms,
+        snapshot_count,
+        quota_backend_bytes,
+        max_request_bytes,
+        settings,
+    }
+}
+
+pub(super) fn check_quota(config: &NodeConfig) -> Result<(), String> {
+    if config.extra.get("quota-backend-bytes").is_some_and(|it| it.starts_with('-')) {
+        return Err(
+            "this etcd has no quota; restart each member with a positive quota-backend-bytes"
+                .to_owned(),
+        );
+    }
+    Ok(())
+}
+
+/// A node for each member, in the order of their names.
+pub(super) fn to_nodes(members: &MemberList) -> Result<Vec<NodeSpec>, String> {
+    let mut nodes = members.members.iter().map(to_node).collect::<Result<Vec<_>, _>>()?;
+    if nodes.len().is_multiple_of(2) {
+        return Err(format!("the cluster has {} members; add or remove one first", nodes.len()));
+    }
+    nodes.sort_by(|a, b| a.name.cmp(&b.name));
+    Ok(nodes)
 }
 
 fn to_node(member: &Member) -> Result<NodeSpec, String> {

@@ -5,6 +5,7 @@
 //! certificates   finds its certificates, and how it uses them
 //! listeners      describes where it listens
 //! cluster_file   makes a spec of that, and compares a spec with it
+//! kubeadm        makes the spec of a standby for kubeadm's static pods, which cannot be adopted
 //! adopt          the agent stamps the data where it lies, and keeps the unit from starting
 //! release        the agent writes etcd's config file, and has systemd start the unit
 //! ```
@@ -15,6 +16,7 @@
 pub(super) mod adopt;
 pub(super) mod certificates;
 mod cluster_file;
+mod kubeadm;
 mod listeners;
 mod release;
 mod running_etcd;
@@ -24,6 +26,7 @@ use std::path::{Path, PathBuf};
 
 use quorate_node::home::{HomeError, write_text};
 
+pub(crate) use self::kubeadm::KubeadmMove;
 pub use self::running_etcd::{RunningEtcd, find_etcd_processes};
 use super::HostError;
 

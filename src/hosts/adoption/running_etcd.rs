@@ -13,20 +13,17 @@ use std::time::Duration;
 
 use quorate_client::{Client, ClientError, Credentials, Refusal};
 use quorate_cluster::render::{NodeConfig, flag_settings};
-use quorate_cluster::tls::{PeerRules, TlsMode, TlsStage, with_scheme};
+use quorate_cluster::tls::{TlsMode, TlsStage, with_scheme};
 use quorate_cluster::{MemberId, MemberList, WantedNode};
 use quorate_engine::platform::sockets::find_listening_process;
-use quorate_io::tls::Tls;
-use quorate_io::tls::managed::{Bundles, CertificateError, CertificateRequest, Purpose, reconcile};
 use quorate_node::data::read_ids;
 use quorate_node::home::{NodeHome, Service, ServiceConfigFile, ServiceFormat, ServiceState};
 use quorate_node::listen_urls::{is_https, socket_address};
 use quorate_node::settings::read_settings;
 use quorate_node::upstream::messages::{EtcdVersion, OLDEST_VERSION};
-use quorate_reconcile::certificates::unix_time;
 use quorate_reconcile::membership::authorization_refusal;
 
-use super::certificates::{OVERRIDE_DIR, read_adopted, resolve_paths, stage_of};
+use super::certificates::{OVERRIDE_DIR, resolve_paths, root_connector, stage_of};
 use super::cluster_file::{is_dropped_setting, is_rendered_setting};
 use super::listeners::split_url;
 use crate::hosts::systemd;
@@ -96,7 +93,7 @@ impl RunningEtcd {
         let password = password.map_err(|it| it.to_string())?;
         let credentials = password.map(|it| Credentials::new("root", it.into_text()));
         let connect = |service: &Service, stage: &TlsStage| {
-            let tls = root_connector(service, stage).map_err(|it| it.0)?;
+            let tls = root_connector(&service.reserved_settings, stage).map_err(|it| it.0)?;
             Ok(Client::with_tls(ANSWER_TIMEOUT, tls).with_credentials(credentials))
         };
         let root_password_file = root_password_file.map(str::to_owned);
@@ -186,21 +183,6 @@ fn find_client_url(config: &NodeConfig) -> Result<String, String> {
         ));
     }
     Ok(url)
-}
-
-/// Checks the etcd's certificates as the agent will, and returns those with which it is called.
-fn root_connector(service: &Service, stage: &TlsStage) -> Result<Tls, CertificateError> {
-    if !stage.uses_tls() {
-        return Ok(Tls::default());
-    }
-    let issuer = read_adopted(&service.reserved_settings, std::slice::from_ref(stage))?;
-    let request = CertificateRequest {
-        peer_rules: Some(PeerRules::default()),
-        ..CertificateRequest::default()
-    };
-    reconcile(&Bundles::default(), &issuer, &request, unix_time())?
-        .bundles
-        .connector(&Purpose::Root, None)
 }
 
 fn explain_failure(url: &str, error: &ClientError) -> String {

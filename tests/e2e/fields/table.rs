@@ -126,6 +126,7 @@ fn cluster(bed: &Names) -> Vec<Field> {
         field("tls.issuer.files.directory").refused(json!({"tls": {"issuer": {"files": {"directory": "/a"}}}}), "tls.issuer", "write secrets"),
         field("tls.issuer.own").by(TLS_MOVE),
         field("tls.issuer.adopted").refused(json!({"tls": {"issuer": {"adopted": {}}}}), "tls.issuer", "write secrets"),
+        field("tls.issuer.kubeadm.certificatesDir").refused(json!({"tls": {"issuer": {"kubeadm": {"certificatesDir": "/pki"}}}}), "tls.issuer", "write secrets"),
         field("tls.issuer.certManager.name").refused(json!({"tls": {"issuer": {"own": {}, "certManager": {"name": "a"}}}}), "tls.issuer", "only one"),
         field("tls.issuer.certManager.kind").wrong(json!(""), "at least 1"),
         field("tls.issuer.certManager.keyType").wrong(json!("DSA"), "Unsupported value"),

@@ -108,8 +108,9 @@ async fn write_randomly(member: &Member, mut chance: Chance, count: usize) -> i6
                     target_union: Some(TargetUnion::Version(4)),
                     ..Compare::default()
                 }];
-                let [success, failure] = [Request::RequestPut(put), Request::RequestDeleteRange(delete)]
-                    .map(|it| vec![RequestOp { request: Some(it) }]);
+                let [success, failure] =
+                    [Request::RequestPut(put), Request::RequestDeleteRange(delete)]
+                        .map(|it| vec![RequestOp { request: Some(it) }]);
                 let request = TxnRequest { compare, success, failure };
                 kv.txn(request).await.map(|it| it.into_inner().header)
             }
@@ -184,7 +185,8 @@ async fn after_random_kills_the_import_has_what_etcd_itself_recovers() {
         println!("SEED={seed}");
         let mut chance = Chance(seed);
         // With the longer interval, more writes are only in the log.
-        let interval = format!("--backend-batch-interval={}", ["1m", "100ms"][usize::from(seed % 2 == 0)]);
+        let interval =
+            format!("--backend-batch-interval={}", ["1m", "100ms"][usize::from(seed % 2 == 0)]);
         etcd.start(&[&interval]).wait_ready().await;
         let term = header(&etcd).await.raft_term;
         let writers = (0..4).map(|n| write_randomly(&etcd, Chance(seed << 8 | n), usize::MAX));
@@ -211,7 +213,12 @@ async fn a_power_loss_at_any_point_leaves_all_data_to_one_engine() {
     let ((etcd, expected), power) = (killed_etcd().await, Power::new());
     // etcd's segments are mostly unused, and would be copied and read in every round.
     for entry in fs::read_dir(etcd.data().join("member/wal")).unwrap() {
-        fs::File::options().write(true).open(entry.unwrap().path()).unwrap().set_len(1 << 20).unwrap();
+        fs::File::options()
+            .write(true)
+            .open(entry.unwrap().path())
+            .unwrap()
+            .set_len(1 << 20)
+            .unwrap();
     }
     for when in ["before", "after"] {
         let mut ours = successor(&etcd).with_env("QUORATE_TEST_ABORT", &format!("import:{when}"));
@@ -220,7 +227,10 @@ async fn a_power_loss_at_any_point_leaves_all_data_to_one_engine() {
         assert_eq!(served.as_ref(), (when == "before").then_some(&expected));
         // Once it is committed, the import is completed even without the flag.
         ours.env.clear();
-        assert_eq!(content(ours.start(if served.is_some() { IMPORT } else { &[] })).await, expected);
+        assert_eq!(
+            content(ours.start(if served.is_some() { IMPORT } else { &[] })).await,
+            expected
+        );
     }
     for sync in 1.. {
         let mut ours = successor(&etcd).with_flags(IMPORT);
@@ -242,7 +252,10 @@ async fn a_power_loss_at_any_point_leaves_all_data_to_one_engine() {
         take_away(&disk, &undo, if sync % 2 == 0 { Loss::All } else { Loss::Part(sync) });
         let names = files(&ours.data().join("member"));
         let is_guarded = names.keys().any(|it| it.to_string_lossy().contains("not-etcd"));
-        assert!(is_guarded || names == files(&etcd.data().join("member")), "sync {sync}: {names:?}");
+        assert!(
+            is_guarded || names == files(&etcd.data().join("member")),
+            "sync {sync}: {names:?}"
+        );
         assert_eq!(content(ours.start(&[])).await, expected, "sync {sync}");
         if is_last {
             return assert!(sync > 10, "there were only {sync} syncs");
@@ -264,7 +277,9 @@ async fn what_cannot_be_imported_exactly_is_refused_and_left_to_etcd() {
 
     let member_id = header(&etcd).await.member_id;
     let (action, alarm) = (AlarmAction::Activate.into(), AlarmType::Nospace.into());
-    let raised = MaintenanceClient::new(etcd.channel()).alarm(AlarmRequest { action, member_id, alarm }).await;
+    let raised = MaintenanceClient::new(etcd.channel())
+        .alarm(AlarmRequest { action, member_id, alarm })
+        .await;
     raised.unwrap();
     assert_refused_untouched(&stop(), ExitKind::Foreign, "an alarm is active");
     etcd.start(&[]).wait_ready().await;
@@ -282,7 +297,11 @@ async fn what_cannot_be_imported_exactly_is_refused_and_left_to_etcd() {
         ours.data_dir = "small/data".into();
         copy_dir(&etcd.data(), &ours.data());
         let taken: usize = files(&ours.data()).values().map(|it| it.0).sum();
-        fs::write(ours.dir().join("small/filler"), vec![1; (140_usize << 20).saturating_sub(taken)]).unwrap();
+        fs::write(
+            ours.dir().join("small/filler"),
+            vec![1; (140_usize << 20).saturating_sub(taken)],
+        )
+        .unwrap();
         assert_refused_untouched(&ours, ExitKind::DiskFull, "make room");
     }
 
@@ -315,8 +334,18 @@ async fn users_are_kept_and_a_denied_write_is_never_applied() {
     assert_eq!(ours.run(Etcd, &["--user=app:a", "get", "own1"]), "own1\nv\n");
     let put_foreign_key = || {
         let mut put = Etcd.tool();
-        put.args(["--endpoints", &etcd.client, "--dial-timeout=20s", "--user=app:a", "put", "k", "v"]);
-        assert!(String::from_utf8_lossy(&put.output().unwrap().stderr).contains("permission denied"));
+        put.args([
+            "--endpoints",
+            &etcd.client,
+            "--dial-timeout=20s",
+            "--user=app:a",
+            "put",
+            "k",
+            "v",
+        ]);
+        assert!(
+            String::from_utf8_lossy(&put.output().unwrap().stderr).contains("permission denied")
+        );
     };
     put_foreign_key();
     ours.kill();

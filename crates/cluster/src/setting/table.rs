@@ -238,6 +238,7 @@ const SETTINGS: &[(&str, ValueKind, ConfigFileKey, (u8, u8))] = &[
     ("standby-credentials-dir", Text, TopLevel, NO_VERSION),
     ("standby-endpoints", Text, TopLevel, NO_VERSION),
     ("standby-relay", Bool, TopLevel, NO_VERSION),
+    ("standby-use-own-certificate", Bool, TopLevel, NO_VERSION),
     ("strict-reconfig-check", Bool, TopLevel, (4, 7)),
     ("tls-max-version", Text, TopLevel, (4, 7)),
     ("tls-min-version", Text, TopLevel, (4, 7)),

@@ -61,7 +61,7 @@ pub use standby::{StandbyClients, StandbySpec};
 pub use store::{BucketSpec, IdentitySource, StoreSpec};
 pub use tls::{
     AdoptedIssuerSpec, CertManagerSpec, ClientCertificates, ClientTlsSpec, IssuerSpec, KeyType,
-    OwnIssuerSpec, PeerTlsSpec, TlsFilesSpec, TlsSecretsSpec, TlsSpec,
+    KubeadmIssuerSpec, OwnIssuerSpec, PeerTlsSpec, TlsFilesSpec, TlsSecretsSpec, TlsSpec,
 };
 
 /// The `apiVersion` of every cluster file.

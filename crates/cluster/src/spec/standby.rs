@@ -9,6 +9,7 @@ use super::kubernetes::check_entry_count;
 use super::store::check_optional_name;
 use super::{ClusterSpec, Engine, SpecError};
 use crate::checked_url;
+use crate::tls::TlsMode;
 
 /// The cluster that a standby follows, which is called its source.
 #[derive(
@@ -30,6 +31,10 @@ pub struct StandbySpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 4096))]
     pub credentials_dir: Option<String>,
+    /// Each member calls the source with its own peer certificate, and trusts its own CA, instead of the
+    /// `ca.crt`, `tls.crt` and `tls.key` of those credentials. Default: false.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub use_own_certificate: Option<bool>,
     /// `ReadOnly` serves reads and watches from the copy. `Relay` passes all connections on to the
     /// source until the promotion. Default: `ReadOnly`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -75,6 +80,7 @@ impl StandbySpec {
         [
             ("standby-endpoints", Some(self.endpoints.join(","))),
             ("standby-credentials-dir", mounted.or(self.credentials_dir.clone())),
+            ("standby-use-own-certificate", flag(self.use_own_certificate == Some(true))),
             ("standby-relay", flag(self.relays())),
             ("standby-allow-weaker-protection", flag(self.allow_weaker_protection == Some(true))),
             ("standby-compare-schedule", self.compare_schedule.clone()),
@@ -114,6 +120,14 @@ impl StandbySpec {
                 "spec.standby.endRelay",
                 "this contradicts clients: Relay",
                 "write clients: ReadOnly, or leave out endRelay",
+            ));
+        }
+        let has_peer_tls = spec.tls_goal().is_some_and(|it| it.peer == TlsMode::Required);
+        if self.use_own_certificate == Some(true) && (!has_peer_tls || spec.tls_issuer().is_own()) {
+            return Err(SpecError::at(
+                "spec.standby.useOwnCertificate",
+                "the members need peer certificates of a CA that the source trusts",
+                "name their issuer in spec.tls, or leave this out",
             ));
         }
         let path = "spec.standby.endpoints";

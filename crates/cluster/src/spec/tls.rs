@@ -1,5 +1,7 @@
 //! `spec.tls`: which ports use TLS, and who issues the certificates.
 
+use std::collections::BTreeMap;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -92,6 +94,10 @@ pub enum ClientCertificates {
     {
         "rule": "!has(self.adopted)",
         "message": "adopted is for hosts outside of Kubernetes; write secrets instead"
+    },
+    {
+        "rule": "!has(self.kubeadm)",
+        "message": "kubeadm is for hosts outside of Kubernetes; write secrets instead"
     }
 ]))]
 pub struct IssuerSpec {
@@ -112,6 +118,44 @@ pub struct IssuerSpec {
     /// `quorate adopt` writes this, as `{}`. Not on Kubernetes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub adopted: Option<AdoptedIssuerSpec>,
+    /// The files that kubeadm has issued for the etcd of each host, which it goes on renewing.
+    /// `quorate init kubeadm` writes this. Not on Kubernetes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kubeadm: Option<KubeadmIssuerSpec>,
+}
+
+/// Where kubeadm keeps its certificates.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[schemars(inline)]
+pub struct KubeadmIssuerSpec {
+    /// The absolute path that kubeadm's configuration has under this name. Default:
+    /// `/etc/kubernetes/pki`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 4096))]
+    pub certificates_dir: Option<String>,
+}
+
+impl KubeadmIssuerSpec {
+    /// The directory with `etcd/ca.crt`.
+    pub fn directory(&self) -> &str {
+        self.certificates_dir.as_deref().unwrap_or("/etc/kubernetes/pki")
+    }
+
+    /// The settings with which kubeadm's manifest names etcd's certificates.
+    pub fn settings(&self) -> BTreeMap<String, String> {
+        let dir = self.directory().trim_end_matches('/');
+        [
+            ("cert-file", "server.crt"),
+            ("key-file", "server.key"),
+            ("trusted-ca-file", "ca.crt"),
+            ("peer-cert-file", "peer.crt"),
+            ("peer-key-file", "peer.key"),
+            ("peer-trusted-ca-file", "ca.crt"),
+        ]
+        .map(|(setting, file)| (setting.to_owned(), format!("{dir}/etcd/{file}")))
+        .into()
+    }
 }
 
 /// The certificates of an adopted cluster. Each host knows where its files are.
@@ -254,9 +298,10 @@ impl ClusterSpec {
         self.tls.as_ref().and_then(|it| it.issuer.clone()).unwrap_or_default()
     }
 
-    /// Whether the members keep the certificates that they had before their adoption.
+    /// Whether the members have the certificates of the etcd that ran on their hosts before.
     pub fn has_adopted_certificates(&self) -> bool {
-        self.tls_issuer().adopted.is_some()
+        let issuer = self.tls_issuer();
+        issuer.adopted.is_some() || issuer.kubeadm.is_some()
     }
 
     /// The further names of the client ports.
@@ -318,7 +363,13 @@ impl ClusterSpec {
             ("spec.options.settings.client-cert-allowed-hostname", what, "leave it out")
         } else if !self.has_adopted_certificates() {
             return Ok(());
-        } else if !is_adopted {
+        } else if self.tls_issuer().kubeadm.is_some() && self.hosts.is_none() {
+            (
+                "spec.tls.issuer.kubeadm",
+                "this needs spec.hosts",
+                "write the file with `quorate init kubeadm`",
+            )
+        } else if self.tls_issuer().adopted.is_some() && !is_adopted {
             (
                 "spec.tls.issuer.adopted",
                 "this needs spec.hosts.adopt",
@@ -326,7 +377,7 @@ impl ClusterSpec {
             )
         } else if self.auth.is_some() {
             let fix = "manage the users with etcdctl, or change spec.tls.issuer first";
-            ("spec.auth", "adopted certificates need not make the agents root", fix)
+            ("spec.auth", "the certificates of this issuer need not make the agents root", fix)
         } else {
             return Ok(());
         };
@@ -363,19 +414,21 @@ impl IssuerSpec {
             && self.secrets.is_none()
             && self.files.is_none()
             && self.adopted.is_none()
+            && self.kubeadm.is_none()
     }
 
     fn check(&self) -> CheckResult {
-        let IssuerSpec { own, cert_manager, secrets, files, adopted } = self;
+        let IssuerSpec { own, cert_manager, secrets, files, adopted, kubeadm } = self;
         let given = [
             own.is_some(),
             cert_manager.is_some(),
             secrets.is_some(),
             files.is_some(),
             adopted.is_some(),
+            kubeadm.is_some(),
         ];
         if given.into_iter().filter(|it| *it).count() > 1 {
-            let fix = "keep one of own, certManager, secrets, files and adopted";
+            let fix = "keep one of own, certManager, secrets, files, adopted and kubeadm";
             return Err(SpecError::at("spec.tls.issuer", "several issuers are given", fix));
         }
         if let Some(issuer) = cert_manager {
@@ -386,6 +439,8 @@ impl IssuerSpec {
                 check_object_name(&format!("spec.tls.issuer.secrets.{field}"), name)?;
             }
         }
+        let directory = kubeadm.as_ref().map(KubeadmIssuerSpec::directory);
+        check_absolute_path("spec.tls.issuer.kubeadm.certificatesDir", directory)?;
         let directory = files.as_ref().map(|it| it.directory.as_str());
         check_absolute_path("spec.tls.issuer.files.directory", directory)
     }
@@ -393,7 +448,8 @@ impl IssuerSpec {
     /// Refuses an issuer that this platform does not have. It is not ignored like other such fields,
     /// because the cluster would then trust another CA than its owner has chosen.
     pub(super) fn check_platform(&self, is_kubernetes: bool) -> CheckResult {
-        let (what, fix) = match (is_kubernetes, self.files.is_some() || self.adopted.is_some()) {
+        let is_for_hosts = self.files.is_some() || self.adopted.is_some() || self.kubeadm.is_some();
+        let (what, fix) = match (is_kubernetes, is_for_hosts) {
             _ if self.is_own() => return Ok(()),
             (true, true) => {
                 ("this issuer is for hosts outside of Kubernetes", "write secrets instead")

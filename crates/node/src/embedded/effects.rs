@@ -218,6 +218,7 @@ const SETTINGS: &[SettingSupport] = &[
     works_differently("standby-credentials-dir", "as spec.standby.credentialsDir"),
     works_differently("standby-endpoints", "a new cluster follows the one at these client URLs"),
     works_differently("standby-relay", "clients are passed on to that cluster until the promotion"),
+    works_differently("standby-use-own-certificate", "as spec.standby.useOwnCertificate"),
     ignored("stop-grpc-service-on-defrag", &["false"], "clients are served while the store is defragmented"),
     works("strict-reconfig-check"),
     works("tls-max-version"),

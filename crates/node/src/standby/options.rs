@@ -12,9 +12,12 @@ use quorate_io::tls::{KeyPairFiles, Tls, TlsFile, TlsSettings};
 
 use super::protection::OwnPorts;
 use super::{Failure, Result, fail};
+use crate::listen_urls::socket_address;
 
 const CREDENTIALS_DIR: &str = "standby-credentials-dir";
 const FILES: [&str; 5] = ["ca.crt", "tls.crt", "tls.key", "username", "password"];
+/// The settings whose files take the place of the first [`FILES`] with `standby-use-own-certificate`.
+const PEER_FILES: [&str; 3] = ["peer-trusted-ca-file", "peer-cert-file", "peer-key-file"];
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The settings whose names begin with `standby-`.
@@ -22,6 +25,8 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) struct StandbyOptions {
     pub(super) endpoints: Vec<String>,
     credentials_dir: Option<PathBuf>,
+    /// The files of [`PEER_FILES`]; empty unless the source is called with them.
+    peer_files: Vec<TlsFile>,
     pub(super) relays: bool,
     pub(super) compare_schedule: Schedule,
     /// Whether the reconciler can still log in once the source's users apply.
@@ -32,6 +37,8 @@ pub(crate) struct StandbyOptions {
     pub(super) own_certificate: Option<TlsFile>,
     /// The URLs that this member advertises to clients.
     pub(super) own_urls: Vec<String>,
+    /// Whether this member listens for clients at a loopback address in particular.
+    pub(super) listens_on_loopback: bool,
 }
 
 /// The content of each of [`FILES`] that exists.
@@ -65,7 +72,18 @@ impl StandbyOptions {
                 "a schedule such as \"0 * * * *\"",
             )
         };
+        let peer_file = |setting| {
+            let needed = format!("possible without {setting}");
+            let missing =
+                || SettingError::bad_value("standby-use-own-certificate", "true", &needed);
+            get(setting).map(|path| TlsFile { setting, path: path.into() }).ok_or_else(missing)
+        };
+        let uses_own_certificate = get("standby-use-own-certificate") == Some("true");
+        let peer_files = PEER_FILES.into_iter().filter(|_| uses_own_certificate).map(peer_file);
+        let is_loopback = |url: &String| socket_address(url).is_ok_and(|it| it.ip().is_loopback());
         Ok(Some(StandbyOptions {
+            peer_files: peer_files.collect::<Result<_, _>>()?,
+            listens_on_loopback: config.listen_client_urls.iter().any(is_loopback),
             endpoints: urls.split(',').map(endpoint).collect::<Result<_, _>>()?,
             credentials_dir: get(CREDENTIALS_DIR).map(PathBuf::from),
             relays: get("standby-relay") == Some("true"),
@@ -80,7 +98,11 @@ impl StandbyOptions {
     }
 
     fn files(&self) -> [Option<TlsFile>; 5] {
+        let mut peer_files = self.peer_files.iter().cloned();
         FILES.map(|name| {
+            if let Some(file) = peer_files.next() {
+                return Some(file);
+            }
             let path = self.credentials_dir.as_ref()?.join(name);
             path.try_exists().unwrap_or(true).then_some(TlsFile { setting: CREDENTIALS_DIR, path })
         })

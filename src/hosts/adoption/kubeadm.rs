@@ -1,0 +1,123 @@
+//! Describes a standby that runs beside kubeadm's static pods of etcd, on their hosts and with their
+//! certificates.
+
+use std::path::Path;
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::Pod;
+use quorate_client::Client;
+use quorate_cluster::render::NodeConfig;
+use quorate_cluster::spec::{
+    API_VERSION, ClusterSpec, EtcdCluster, HostsSpec, IssuerSpec, KIND, KubeadmIssuerSpec,
+    Metadata, NodeSpec, OptionsSpec, StandbyClients, StandbySpec, TlsSpec,
+};
+use quorate_cluster::yaml::parse_documents;
+use quorate_node::listen_urls::is_https;
+use quorate_node::settings::read_settings;
+
+use super::certificates::{root_connector, stage_of};
+use super::cluster_file::{check_quota, kept_settings, to_nodes, to_options};
+use crate::local::cluster_file::read_file;
+
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// What is needed to move kubeadm's etcd to Quorate on the same hosts.
+#[derive(Debug)]
+pub(crate) struct KubeadmMove {
+    /// The cluster as it is after the move.
+    pub(crate) cluster: EtcdCluster,
+    /// What its spec has in addition until then.
+    pub(crate) standby: StandbySpec,
+    pub(crate) issuer: KubeadmIssuerSpec,
+}
+
+impl KubeadmMove {
+    /// The ports are beside etcd's, which are in use until the move is over.
+    pub(crate) const CLIENT_PORT: u16 = 2479;
+    const PEER_PORT: u16 = 2480;
+
+    /// Reads etcd's manifest, and asks that member for the others. The error says what to do.
+    pub(crate) async fn read(manifest: &Path) -> Result<KubeadmMove, String> {
+        let hint =
+            "run this as root on a control-plane node with kubeadm's etcd, or use --manifest";
+        let bytes = read_file(manifest).map_err(|it| format!("{}; {hint}", it.0))?;
+        let in_manifest = |why| format!("{}: {why}", manifest.display());
+        let config = read_config(&bytes).map_err(in_manifest)?;
+        let issuer = find_issuer(&config).map_err(in_manifest)?;
+        check_quota(&config).map_err(in_manifest)?;
+        let stage = stage_of(&config).map_err(|why| in_manifest(format!("this etcd {why}")))?;
+        let tls = root_connector(&issuer.settings(), &stage).map_err(|it| it.0)?;
+        let (client, urls) = (Client::with_tls(ANSWER_TIMEOUT, tls), &config.advertise_client_urls);
+        let members = client.linearizable_members(urls).await.map_err(|error| {
+            format!("no quorum answers at {} ({error}); repair the cluster first", urls.join(","))
+        })?;
+        let nodes = to_nodes(&members)?;
+        let without_ports = |it| NodeSpec { peer_port: None, client_ports: None, ..it };
+        let advertised =
+            members.members.iter().map(|it| it.client_urls.iter().filter(|it| is_https(it)));
+        let mut endpoints: Vec<_> = advertised.filter_map(|mut it| it.next().cloned()).collect();
+        // Every host has to write the same file.
+        endpoints.sort();
+        let kubeadm = Some(issuer.clone());
+        let spec = ClusterSpec {
+            nodes: Some(nodes.into_iter().map(without_ports).collect()),
+            client_ports: Some(vec![Self::CLIENT_PORT]),
+            peer_port: Some(Self::PEER_PORT),
+            options: Some(to_options(kept_settings(&config)))
+                .filter(|it| *it != OptionsSpec::default()),
+            // Each etcd has a certificate for its own host and for this address, so the relay works only here.
+            hosts: Some(HostsSpec {
+                client_listen_address: Some("127.0.0.1".into()),
+                ..HostsSpec::default()
+            }),
+            tls: Some(TlsSpec {
+                issuer: Some(IssuerSpec { kubeadm, ..IssuerSpec::default() }),
+                ..TlsSpec::default()
+            }),
+            ..ClusterSpec::default()
+        };
+        let standby = StandbySpec {
+            endpoints,
+            use_own_certificate: Some(true),
+            clients: Some(StandbyClients::Relay),
+            ..StandbySpec::default()
+        };
+        let metadata = Metadata { name: "kubernetes".into(), namespace: None };
+        let cluster =
+            EtcdCluster { api_version: API_VERSION.into(), kind: KIND.into(), metadata, spec };
+        Ok(KubeadmMove { cluster, standby, issuer })
+    }
+}
+
+/// The settings of the container `etcd` in a manifest.
+fn read_config(manifest: &[u8]) -> Result<NodeConfig, String> {
+    let other = |why: &dyn std::fmt::Display| {
+        format!("this is not the manifest of kubeadm's etcd ({why}); name that with --manifest")
+    };
+    let text = std::str::from_utf8(manifest).map_err(|it| other(&it))?;
+    let documents = parse_documents(text).map_err(|it| other(&it.what))?;
+    let Ok([(_, pod)]) = <[_; 1]>::try_from(documents) else {
+        return Err(other(&"it does not have one document"));
+    };
+    let pod: Pod = serde_yaml::from_value(pod).map_err(|it| other(&it))?;
+    let container = pod.spec.into_iter().flat_map(|it| it.containers).find(|it| it.name == "etcd");
+    let container = container.ok_or_else(|| other(&"it has no container called etcd"))?;
+    let words = container.command.into_iter().chain(container.args).flatten();
+    let flags: Vec<_> = words.skip(1).collect();
+    let variables = container.env.into_iter().flatten().filter_map(|it| Some((it.name, it.value?)));
+    let settings = read_settings(&flags, variables).map_err(|it| it.to_string())?;
+    Ok(settings.config)
+}
+
+fn find_issuer(config: &NodeConfig) -> Result<KubeadmIssuerSpec, String> {
+    let ca = config.extra.get("trusted-ca-file");
+    let dir = ca.and_then(|it| it.strip_suffix("/etcd/ca.crt"));
+    let dir = dir.filter(|it| *it != KubeadmIssuerSpec::default().directory());
+    let issuer = KubeadmIssuerSpec { certificates_dir: dir.map(str::to_owned) };
+    match issuer.settings().into_iter().find(|(name, path)| config.extra.get(name) != Some(path)) {
+        None => Ok(issuer),
+        Some((name, path)) => Err(format!(
+            "--{name} is not kubeadm's {path}; write the file of a standby yourself, with the issuer `files`"
+        )),
+    }
+}
