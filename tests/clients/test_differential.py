@@ -10,10 +10,11 @@ from cluster import NEWEST_ETCD
 RELEASES = [*map(Path, os.environ["OLDER_ETCD_DIRS"].split(":")), NEWEST_ETCD]
 
 
+@pytest.mark.timeout(900)
 @pytest.mark.parametrize("release", RELEASES, ids=lambda directory: directory.name)
 def test_quorate_agrees_with(release):
     tests = ["differential::"] if release == NEWEST_ETCD else ["differential::snapshots", "differential::import"]
     command = [Path(os.environ["CLIENTS_DIR"]) / "differential.test", *tests]
     programs = {"ETCD": release / "etcd", "ETCDUTL": release / "etcdutl"}
     programs["QUORATE_TEST_BINARY"] = os.environ["QUORATE"]
-    subprocess.run(command, env=os.environ | programs, check=True)
+    subprocess.run(command, env=os.environ | programs | {"SYNC_STEP": "1"}, check=True)

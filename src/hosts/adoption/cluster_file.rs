@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_cluster::render::node_config;
+use quorate_cluster::render::{NodeConfig, node_config};
 use quorate_cluster::spec::{
     API_VERSION, AdoptedIssuerSpec, ClientCertificates, ClientTlsSpec, ClusterSpec, EtcdCluster,
     HostsSpec, IssuerSpec, KIND, Metadata, NodeSpec, OptionsSpec, PeerTlsSpec, TlsSpec,

@@ -121,3 +121,42 @@ fn find_issuer(config: &NodeConfig) -> Result<KubeadmIssuerSpec, String> {
         )),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn manifest(dir: &str) -> String {
+        let issuer = KubeadmIssuerSpec { certificates_dir: Some(dir.to_owned()) };
+        let flags = issuer.settings().into_iter().map(|(name, path)| format!("--{name}={path}"));
+        let flags = flags.collect::<Vec<_>>().join(", ");
+        format!(
+            "apiVersion: v1\nkind: Pod\nspec: {{containers: [{{name: etcd, command: [etcd, {flags}], \
+             env: [{{name: ETCD_QUOTA_BACKEND_BYTES, value: '8000000000'}}]}}]}}"
+        )
+    }
+
+    #[test]
+    fn the_manifest_gives_the_settings_and_the_directory_of_the_certificates() {
+        for (dir, expected) in [("/etc/kubernetes/pki", None), ("/srv/pki", Some("/srv/pki"))] {
+            let config = read_config(manifest(dir).as_bytes()).unwrap();
+            assert_eq!(find_issuer(&config).unwrap().certificates_dir.as_deref(), expected);
+            assert_eq!(to_options(kept_settings(&config)).quota_backend_bytes, Some(8_000_000_000));
+        }
+    }
+
+    #[test]
+    fn another_manifest_is_refused_with_the_reason() {
+        for (from, to, reason) in [
+            ("name: etcd", "name: kube-apiserver", "no container called etcd"),
+            ("kind: Pod", "kind: Deployment", "not the manifest of kubeadm's etcd"),
+            ("kind: Pod", "---", "one document"),
+            ("[etcd, ", "[etcd, --nonsense=1, ", "nonsense"),
+            ("peer.key", "other.key", "--peer-key-file is not kubeadm's /pki/etcd/peer.key"),
+        ] {
+            let text = manifest("/pki").replace(from, to);
+            let error = read_config(text.as_bytes()).and_then(|it| find_issuer(&it)).unwrap_err();
+            assert!(error.contains(reason), "{error}");
+        }
+    }
+}

@@ -69,7 +69,7 @@ async fn content(member: &Member) -> Content {
     }
     let list = ClusterClient::new(member.channel()).member_list(MemberListRequest::default()).await;
     let members = list.unwrap().into_inner().members.into_iter();
-    let members = members.map(|it| (it.id, it.peer_ur_ls)).collect();
+    let members = members.map(|it| (it.id, it.peer_urls)).collect();
     Content { ids: (cluster_id, member_id), revision, history, leases, members }
 }
 
@@ -232,7 +232,8 @@ async fn a_power_loss_at_any_point_leaves_all_data_to_one_engine() {
             expected
         );
     }
-    for sync in 1.. {
+    // `make clients` tries every sync, which takes minutes.
+    for sync in (1..).step_by(variable("SYNC_STEP", 7).try_into().unwrap()) {
         let mut ours = successor(&etcd).with_flags(IMPORT);
         let (disk, undo) = (ours.dir().join("disk"), ours.dir().join("undo"));
         for dir in [&disk, &undo] {
@@ -315,7 +316,7 @@ async fn what_cannot_be_imported_exactly_is_refused_and_left_to_etcd() {
 #[tokio::test]
 async fn users_are_kept_and_a_denied_write_is_never_applied() {
     let etcd = Member::tuned(Etcd, "only").with_flags(&["--bcrypt-cost=4"]);
-    etcd.start(&["--backend-batch-interval=1m"]).wait_ready().await;
+    etcd.start(&[]).wait_ready().await;
     for command in [
         "user add root:r",
         "user add app:a",
@@ -327,11 +328,16 @@ async fn users_are_kept_and_a_denied_write_is_never_applied() {
     ] {
         etcd.run(Etcd, &command.split(' ').collect::<Vec<_>>());
     }
+    etcd.signal(Signal::TERM);
+    etcd.wait();
+    etcd.start(&["--backend-batch-interval=1m"])
+        .run(Etcd, &["--user=app:a", "put", "own1", "last"]);
     etcd.kill();
     let ours = successor(&etcd);
     ours.start(IMPORT);
     ours.wait_until(async || ours.log().contains("ready to serve") || ours.has_ended()).await;
-    assert_eq!(ours.run(Etcd, &["--user=app:a", "get", "own1"]), "own1\nv\n");
+    ours.assert_alive();
+    assert_eq!(ours.run(Etcd, &["--user=app:a", "get", "own1"]), "own1\nlast\n");
     let put_foreign_key = || {
         let mut put = Etcd.tool();
         put.args([

@@ -57,6 +57,13 @@ fn what_could_not_listen_or_would_lock_out_the_agents_is_refused() {
         ("ignoreCommonNames: true", "tls: {}, auth: {}", "ignoreCommonNames"),
         ("", ADOPTED, "needs spec.hosts.adopt"),
         ("adopt: a1", &format!("{ADOPTED}, auth: {{}}"), "change spec.tls.issuer first"),
+        ("", "tls: {issuer: {kubeadm: {certificatesDir: pki}}}", "not an absolute path"),
+        ("", "tls: {issuer: {kubeadm: {}}}, auth: {}", "change spec.tls.issuer first"),
+        (
+            "",
+            "tls: {}, standby: {endpoints: ['https://a'], useOwnCertificate: true}",
+            "that the source trusts",
+        ),
         ("adopt: a1", restricted, "name no host"),
         ("adopt: a1, certificateCopies: [{directory: /a}]", ADOPTED, "own CA"),
         ("certificateCopies: [{directory: /a, user: root}]", "tls: {}", "gets no certificate"),

@@ -72,17 +72,13 @@ impl StandbyOptions {
                 "a schedule such as \"0 * * * *\"",
             )
         };
-        let peer_file = |setting| {
-            let needed = format!("possible without {setting}");
-            let missing =
-                || SettingError::bad_value("standby-use-own-certificate", "true", &needed);
-            get(setting).map(|path| TlsFile { setting, path: path.into() }).ok_or_else(missing)
-        };
+        let peer_file = |setting| Some(TlsFile { setting, path: get(setting)?.into() });
         let uses_own_certificate = get("standby-use-own-certificate") == Some("true");
         let peer_files = PEER_FILES.into_iter().filter(|_| uses_own_certificate).map(peer_file);
         let is_loopback = |url: &String| socket_address(url).is_ok_and(|it| it.ip().is_loopback());
         Ok(Some(StandbyOptions {
-            peer_files: peer_files.collect::<Result<_, _>>()?,
+            // The settings of a spec are checked before its TLS is added to them, so this is no error.
+            peer_files: peer_files.collect::<Option<_>>().unwrap_or_default(),
             listens_on_loopback: config.listen_client_urls.iter().any(is_loopback),
             endpoints: urls.split(',').map(endpoint).collect::<Result<_, _>>()?,
             credentials_dir: get(CREDENTIALS_DIR).map(PathBuf::from),

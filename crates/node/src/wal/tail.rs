@@ -183,6 +183,7 @@ impl Scan {
 /// Reads any records as a log, with correct checksums, for the fuzz target `etcd_log`.
 #[cfg(any(test, fuzzing))]
 #[doc(hidden)]
+#[allow(clippy::type_complexity, reason = "only tests would use a name for it")]
 pub fn read_records_as_log(
     records: &[(i64, Vec<u8>)],
     database: &Bookkeeping,

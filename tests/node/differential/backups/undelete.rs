@@ -131,7 +131,7 @@ async fn delete_and_undelete(engine: Engine) {
 /// A new key interrupts a deletion. Its first key is too large for the transaction that writes it back.
 async fn undelete_in_two_halves(live: &Member, backups: &Backups) {
     let large = format!("/half/a{}", "k".repeat(1000));
-    let mut before = put(live, &large, &"v".repeat(2500)).await;
+    let mut before = put(live, &large, "v".repeat(2500)).await;
     for key in ["/half/b", "/half/c", "/half/d"] {
         before = put(live, key, "old").await;
     }
