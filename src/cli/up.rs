@@ -15,6 +15,7 @@ use crate::hosts::run::AgentCall;
 use crate::hosts::{self, is_host_home};
 use crate::local::cluster_file;
 use crate::local::home::ClusterHome;
+use crate::local::member_user::{MEMBER_USER_VARIABLE, require_user};
 use crate::local::network::ExistingMember;
 use crate::local::process_discovery::{
     describe_processes, discover_processes, discover_processes_in,
@@ -62,6 +63,10 @@ pub(crate) struct Args {
     /// [default: the engine that ran last, else embedded]
     #[arg(long, value_name = "PATH")]
     engine: Option<PathBuf>,
+    /// On one of several hosts, as root: run the node as this user [default: the user that it has,
+    /// else that of `up`]
+    #[arg(long, value_name = "USER", env = MEMBER_USER_VARIABLE)]
+    member_user: Option<String>,
     /// On one of several hosts: start the node even if its data lacks writes that it has
     /// acknowledged. This is for a backup that was put back on all hosts; the newer writes are lost
     #[arg(long)]
@@ -89,14 +94,25 @@ pub(crate) fn run(mut args: Args) -> anyhow::Result<ExitCode> {
         let what = "--trust-data is for the agent of a host; name its cluster file with -f";
         return Err(BadInput(what.to_owned()).into());
     }
+    if args.member_user.is_some() {
+        let what =
+            "--member-user is for the agent of a host; on one machine, run `up` as that user";
+        return Err(BadInput(what.to_owned()).into());
+    }
     run_on_this_machine(args)
 }
 
 /// `None` if `up` has to begin again, because the file names another cluster now.
 fn run_agent(home: &ClusterHome, file: &Path, args: &Args) -> anyhow::Result<Option<ExitCode>> {
+    if args.member_user.is_some() && !rustix::process::geteuid().is_root() {
+        let what =
+            "only root can run the node as another user; use sudo, or leave --member-user out";
+        return Err(BadInput(what.to_owned()).into());
+    }
     let call = AgentCall {
         file,
         engine: args.engine.as_deref(),
+        member_user: args.member_user.as_deref().map(require_user).transpose()?,
         trusts_data: args.trust_data,
         metrics_address: args.metrics_listen,
     };

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use quorate_cluster::{NodeName, Process, ReadResult, Timestamp};
 use quorate_io::clock::Clock;
 use quorate_io::version;
-use quorate_node::home::{HomeLock, NodeHome};
+use quorate_node::home::{HomeLock, NodeHome, User};
 use quorate_reconcile::metrics::Metrics;
 
 use super::HostError;
@@ -35,6 +35,8 @@ const INDEX_WRITE_INTERVAL_MS: u64 = 3_000;
 pub struct AgentOptions {
     /// The engine of the nodes.
     pub engine: Engine,
+    /// The user that the nodes are to run as; `None` if each keeps the one that it has.
+    pub member_user: Option<User>,
     /// Where the host records, outside of the home, that it has had a home.
     pub mark: Mark,
     /// The file with the cluster's own CA.
@@ -105,7 +107,9 @@ impl Agent {
         if recorded.is_none() {
             home.write_record(&new_record)?;
         }
-        let local = LocalExecutor::new(home, options.engine.clone());
+        let mut local = LocalExecutor::new(home, options.engine.clone());
+        local.member_user = options.member_user;
+        observer.source.lock().nodes.member_user = options.member_user;
         observer.source.lock().nodes.supervise(&options.engine, local.shared_exits());
         let mut agent = Agent {
             stored_host: observer.host.clone(),
@@ -190,6 +194,8 @@ impl Agent {
         self.look_for_etcd_to_adopt().await?;
         self.renew_certificates();
         self.problems = Vec::from_iter(self.server.follow(&self.observer, &self.options.metrics));
+        let shared = self.local.refresh_shared_files(&self.observer.spec().wanted);
+        self.problems.extend(shared.err().map(|it| HostError::from(it).with_cause()));
         self.note_installed_programs();
         let observation = self.observer.observe().await?;
         let clients = &self.observer.surveyor.clients;

@@ -5,12 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_cluster::rollout::Program;
 use quorate_cluster::{Disk, EtcdFindings, MemberId, NodeName, Process, Vote, Wanted};
 use quorate_io::clock::Clock;
-use quorate_node::home::{NodeHome, ServiceState};
+use quorate_node::home::{NodeHome, ServiceState, User};
 use quorate_reconcile::history::ObservationHistory;
 
 use super::page::{AgedExit, NodePage, StartSettings};
 use crate::local::change_trial::{last_programs, last_restart_request, present_programs};
 use crate::local::home::{ClusterHome, ClusterHomeError};
+use crate::local::member_user::choose_user;
 use crate::local::network::{host_of, is_local};
 use crate::local::{Engine, UnreportedExits, read_config, read_node};
 
@@ -56,6 +57,8 @@ pub(super) struct OwnNodes {
     pub(super) unreported_votes: BTreeMap<NodeName, Vote>,
     /// The engine with which nodes are started. `None` outside of an agent.
     pub(super) engine: Option<Engine>,
+    /// The user that the agent was told to run the nodes as.
+    pub(super) member_user: Option<User>,
     /// The binaries that were installed in the agent's last turn.
     pub(super) program: Option<Program>,
     unreported_exits: UnreportedExits,
@@ -76,6 +79,7 @@ impl OwnNodes {
             engine_refusals: BTreeMap::new(),
             unreported_votes: BTreeMap::new(),
             engine: None,
+            member_user: None,
             program: None,
             unreported_exits: UnreportedExits::default(),
             history: ObservationHistory::default(),
@@ -126,6 +130,7 @@ impl OwnNodes {
             }),
             read_mib: node.read_mib(),
             has_newer_program: self.has_newer_program(&home)
+                || self.has_other_user(&home)
                 || node.tls().is_some_and(|it| it.needs_restart(&self.cas)),
             on_trial: node.on_trial,
             engine_refusal: self.engine_refusals.get(name).cloned(),
@@ -170,6 +175,14 @@ impl OwnNodes {
             }
             _ => process.clone(),
         }
+    }
+
+    /// Whether the node was started as another user than it would be now.
+    fn has_other_user(&self, home: &NodeHome) -> bool {
+        let id = |user: Option<User>| user.map(|it| it.id);
+        self.member_user.is_some()
+            && last_programs(home).is_some()
+            && choose_user(home, self.member_user).is_ok_and(|it| id(it) != id(home.member_user()))
     }
 
     /// Whether the node was started with other binaries than it would be now. False if that is

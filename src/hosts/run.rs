@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use quorate_cluster::{Timestamp, Wanted};
 use quorate_io::StopSignals;
+use quorate_node::home::User;
 use quorate_plan::Step;
 use quorate_reconcile::{Turn, take_turn};
 
@@ -17,10 +18,10 @@ use crate::local::home::ClusterHome;
 use crate::local::run::stop::{nodes_in_stop_order, stop_nodes};
 use crate::local::run::{Emit, End, Event, Platform, Run, pause_after, write_home_hint};
 use crate::local::tls_files::shared_ca_path;
-use crate::local::{RunError, checks, home_hints, last_spec, with_causes};
+use crate::local::{
+    HOST_HOMES_DIR, RunError, checks, home_hints, last_spec, shared_files, with_causes,
+};
 
-/// The directory in which the homes of hosts are created.
-const HOST_HOMES_DIR: &str = "/var/lib/quorate";
 /// How long an agent waits for a home that this host has had, before it creates a new one. Its disk
 /// may be mounted late (safety 31).
 const LATE_MOUNT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -40,6 +41,7 @@ pub(crate) fn default_home(name: &str) -> ClusterHome {
 pub(crate) struct AgentCall<'a> {
     pub(crate) file: &'a Path,
     pub(crate) engine: Option<&'a Path>,
+    pub(crate) member_user: Option<User>,
     pub(crate) trusts_data: bool,
     pub(crate) metrics_address: Option<SocketAddr>,
 }
@@ -51,6 +53,9 @@ pub(crate) async fn run(
     emit: Emit<'_>,
 ) -> Result<End, RunError> {
     let mut stop = StopSignals::new()?;
+    if call.member_user.or_else(|| home.member_user()).is_some_and(|it| !it.is_root()) {
+        shared_files::hide_new_files();
+    }
     let opened = tokio::select! {
         opened = open(home, call, emit) => opened?,
         () = stop.wait_for_signal() => return Ok(End::Stopped),
@@ -68,7 +73,7 @@ pub(crate) async fn run(
 /// the file names another cluster.
 async fn open<'a>(
     home: &ClusterHome,
-    AgentCall { file, engine, trusts_data, metrics_address }: AgentCall<'_>,
+    AgentCall { file, engine, member_user, trusts_data, metrics_address }: AgentCall<'_>,
     emit: Emit<'a>,
 ) -> Result<Option<(Run<'a>, Host)>, RunError> {
     let name = match home.read_record()? {
@@ -108,7 +113,8 @@ async fn open<'a>(
     let problem = spec.as_ref().err().cloned();
     let ca_file = shared_ca_path(&canonical_file_path(file), &name);
     let mut run = Run::new(&name, &home, &engine, Some((file, bytes)), metrics_address, emit)?;
-    let options = AgentOptions { engine, mark, ca_file, trusts_data, metrics: run.metrics() };
+    let options =
+        AgentOptions { engine, member_user, mark, ca_file, trusts_data, metrics: run.metrics() };
     let agent = Agent::open(home.clone(), spec, options)?;
     (run.emit)(Event::Started(&agent.observer().spec().wanted));
     run.set_file_problem(problem);

@@ -9,7 +9,7 @@
 //! voter that a person has added to the member list. A change of the member list is refused if it
 //! no longer fits the present list (safety 6).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_cluster::render::{InitialState, NodeConfig};
@@ -17,12 +17,14 @@ use quorate_cluster::{
     Disk, Exit, ExitKind, Founding, FoundingId, Member, MemberId, NodeName, Observed, Process,
     Role, Timestamp, Wanted, render,
 };
+use quorate_node::home::{NodeHome, User};
 use quorate_plan::{StartNode, Step, StopReason};
 use quorate_reconcile::membership::not_now;
 use quorate_reconcile::{Outcome, test_abort};
 
 use super::process::{self, ExpectedIds};
-use super::{LocalError, LocalExecutor, change_trial, network};
+use super::shared_files::CREDENTIALS_SETTING;
+use super::{Engine, LocalError, LocalExecutor, change_trial, member_user, network};
 
 /// The longest pause between two starts of a node that keeps ending. The pause begins at 250 ms and
 /// doubles with each start; it begins at 250 ms again once the last start was more than twice
@@ -302,8 +304,8 @@ impl LocalExecutor {
         self.recent_starts.insert(node.clone(), (count, now));
     }
 
-    /// Writes the configuration of a node and starts its process. If the disk is full, this is
-    /// recorded as the node's exit.
+    /// Writes the configuration of a node and starts its process. If the disk is full or the node's
+    /// user lacks a permission, this is recorded as the node's exit.
     async fn launch(
         &mut self,
         wanted: &Wanted,
@@ -317,6 +319,10 @@ impl LocalExecutor {
                 let dir = self.home.node_home(name);
                 let detail = format!("{} is full: make room there", dir.dir().display());
                 self.record_exit(name, ExitKind::DiskFull, ids.member, detail);
+                Ok(())
+            }
+            Err(LocalError::MemberUser(why)) => {
+                self.record_exit(name, ExitKind::BadConfig, ids.member, why);
                 Ok(())
             }
             other => other,
@@ -347,7 +353,7 @@ impl LocalExecutor {
         home.create()?;
         let text = render::print_env(config)
             .map_err(|source| LocalError::Config { path: home.config_env_path(), source })?;
-        let environment = config
+        let mut environment: BTreeMap<_, _> = config
             .settings()
             .into_iter()
             .map(|(flag, value)| (render::env_name(&flag), value))
@@ -363,7 +369,18 @@ impl LocalExecutor {
         let founding = self.home.read_record()?.and_then(|it| it.record.founding);
         let restores = founding.is_some_and(|it| it.is_restore() && it.cluster.is_none());
         let snapshot = restores.then(|| self.snapshot_path());
-        let child = process::spawn_node(&home, &engine, &environment, ids, snapshot.as_deref())?;
+        // The owner is changed after root has created the last file in the node's home.
+        let log = process::open_log(&home.log_path(), home.open_options())?;
+        let user = self.prepare_user(&home, &engine, config)?;
+        if user.is_some() && config.extra.contains_key(CREDENTIALS_SETTING) {
+            // A standby waits for missing credentials, and each turn reports why they are missing.
+            let _ = self.refresh_shared_files(wanted);
+            // `config.env` keeps the directory of the spec, because it is compared with the spec.
+            let copy = self.home.credentials_copy_dir().to_string_lossy().into_owned();
+            environment.insert(render::env_name(CREDENTIALS_SETTING), copy);
+        }
+        let snapshot = snapshot.as_deref();
+        let child = process::spawn_node(&home, &engine, &environment, ids, snapshot, log, user)?;
         self.unreported_exits.reap(name.clone(), child, ids.member);
         // The planner starts a node only after its lock was found free, so a process that survived
         // SIGKILL has ended by now.
@@ -373,6 +390,21 @@ impl LocalExecutor {
             change_trial::end_trial(&home);
         }
         Ok(())
+    }
+
+    /// Prepares the home of a stopped node for the user that it has to run as, and returns that user;
+    /// `None` for the user of this process.
+    pub(crate) fn prepare_user(
+        &self,
+        home: &NodeHome,
+        engine: &Engine,
+        config: &NodeConfig,
+    ) -> Result<Option<User>, LocalError> {
+        let user = member_user::choose_user(home, self.member_user)?;
+        self.give_home_to(home, user)?;
+        let refusal =
+            user.and_then(|it| member_user::find_refusal(it, engine, config, self.home.dir()));
+        refusal.map_or(Ok(user), |why| Err(LocalError::MemberUser(why)))
     }
 
     async fn stop_expected_member(

@@ -262,7 +262,8 @@ impl LocalExecutor {
         let log = self.home.backup_log();
         let mut process = self.home.child_command(&command, Naming::Hosts)?;
         process.arg(format!("--state-listen={page}"));
-        process.stdout(process::open_log(&log)?).stderr(process::open_log(&log)?);
+        let open = || process::open_log(&log, std::fs::File::options());
+        process.stdout(open()?).stderr(open()?);
         let child =
             process.spawn().map_err(io_error("start the backup job in", self.home.dir()))?;
         Ok(RunningJob { child, command, page, stopping_since: None })

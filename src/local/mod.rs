@@ -17,6 +17,7 @@ pub mod home;
 pub mod home_hints;
 pub(crate) mod last_spec;
 mod lock;
+pub(crate) mod member_user;
 pub mod network;
 pub(crate) mod null_fields;
 mod observe;
@@ -26,6 +27,7 @@ mod restore;
 mod rollout;
 pub(crate) mod run;
 mod run_error;
+pub(crate) mod shared_files;
 pub mod status_files;
 pub(crate) mod step_log;
 mod tls;
@@ -50,7 +52,7 @@ use quorate_cluster::spec::RestoreSpec;
 use quorate_cluster::{Exit, NodeName, Observed, ReplaceRequest, Timestamp, Wanted};
 use quorate_io::clock::Clock;
 use quorate_io::tls::managed::CertificateError;
-use quorate_node::home::HomeError;
+use quorate_node::home::{HomeError, User};
 use quorate_reconcile::auth::AuthReconciler;
 use quorate_reconcile::certificates::Certificates;
 use quorate_reconcile::history::ObservationHistory;
@@ -61,6 +63,8 @@ pub(crate) use run_error::{BadInput, RunError, with_causes};
 pub use turn::LocalTurn;
 pub(super) use unreported_exits::UnreportedExits;
 
+/// The directory in which the homes of hosts are created.
+pub(crate) const HOST_HOMES_DIR: &str = "/var/lib/quorate";
 /// How long a change of the member list may take. If it takes longer, it is unknown whether it was
 /// applied.
 const MEMBERSHIP_CALL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -96,6 +100,9 @@ pub enum LocalError {
         /// The system's own error.
         source: io::Error,
     },
+    /// The user that a node is to run as lacks a permission. The text says what to do.
+    #[error("{0}")]
+    MemberUser(String),
     /// A node's lock is still held after the node was killed: find the process that holds it with
     /// `fuser`.
     #[error("the node in {} does not stop: something still holds {}/lock", node.display(), node.display())]
@@ -142,6 +149,8 @@ impl LocalError {
 pub struct LocalExecutor {
     home: ClusterHome,
     engine: Engine,
+    /// The user that nodes are to run as; `None` if each keeps the one that it has.
+    pub(crate) member_user: Option<User>,
     /// For calls that read or change the member list.
     pub(crate) client: Client,
     /// For Status calls, which have a shorter timeout.
@@ -178,6 +187,7 @@ impl LocalExecutor {
         LocalExecutor {
             home,
             engine,
+            member_user: None,
             client: Client::new(MEMBERSHIP_CALL_TIMEOUT),
             status_client: Client::new(STATUS_TIMEOUT),
             certificates: Certificates::default(),

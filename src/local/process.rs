@@ -13,7 +13,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use quorate_cluster::{FoundingId, MemberId, Process};
-use quorate_node::home::{HomeError, NodeHome, NodePhase, NodeState, ProcessRef};
+use quorate_node::home::{HomeError, NodeHome, NodePhase, NodeState, ProcessRef, User};
 use quorate_node::notify;
 use rustix::process::Signal;
 use tokio::process::{Child, Command};
@@ -21,12 +21,15 @@ use tokio::time::{sleep, timeout};
 
 use super::LocalError;
 use super::home::io_error;
+use super::member_user::is_denied;
 
 /// How long a node may take to stop after SIGTERM, before it gets SIGKILL. An etcd normally ends
 /// within 1.5 s.
 pub(super) const STOP_GRACE_PERIOD: Duration = Duration::from_secs(10);
 /// How long a process may take to end after SIGKILL.
 pub(super) const KILL_TIMEOUT: Duration = Duration::from_secs(5);
+/// The prefixes of the variables that may hold the credentials for the backups.
+const CLOUD_VARIABLE_PREFIXES: [&str; 3] = ["AWS_", "AZURE_", "GOOGLE_"];
 
 /// The IDs that `quorate node` gets as flags, beside its configuration.
 #[derive(Clone, Copy, Debug, Default)]
@@ -106,9 +109,10 @@ fn unknown_process(error: &dyn std::error::Error) -> Process {
     Process::Unknown(text)
 }
 
-/// Starts `quorate node` with exactly the `ETCD_*` variables of `environment`.
+/// Starts `quorate node` with exactly the `ETCD_*` variables of `environment`, as `user` if there
+/// is one.
 ///
-/// Its output goes to the node's own log file, and it leads its own process group, so that neither
+/// Its output goes to `log`, and it leads its own process group, so that neither
 /// a closed pipe nor Ctrl-C in the terminal reaches it.
 pub(super) fn spawn_node(
     home: &NodeHome,
@@ -116,10 +120,11 @@ pub(super) fn spawn_node(
     environment: &BTreeMap<String, String>,
     ids: ExpectedIds,
     restore_file: Option<&Path>,
+    log: File,
+    user: Option<User>,
 ) -> Result<Child, LocalError> {
-    let log = open_log(&home.log_path())?;
     let errors = log.try_clone().map_err(io_error("open", &home.log_path()))?;
-    let mut command = own_command()?;
+    let mut command = own_command_as(user)?;
     command.arg("node").arg("--node-home").arg(home.dir());
     if let Engine::Upstream(path) = engine {
         command.arg("--exec").arg(path);
@@ -148,13 +153,23 @@ pub(super) fn spawn_node(
 
 /// Runs this program in a process group of its own, without the variables that configure it.
 pub(crate) fn own_command() -> Result<Command, LocalError> {
-    // This link leads to the running program even after its file was replaced by another version.
+    own_command_as(None)
+}
+
+fn own_command_as(user: Option<User>) -> Result<Command, LocalError> {
+    // This link leads to the running program even after its file was replaced by another version,
+    // and even for a user who cannot enter its directory.
     let own_program = Path::new("/proc/self/exe");
     let quorate = std::env::current_exe().map_err(io_error("find", own_program))?;
-    let program = if quorate.exists() { &quorate } else { own_program };
-    let mut command = Command::new(program);
+    let is_reachable = quorate.exists() && !user.is_some_and(|it| is_denied(it, "-x", &quorate));
+    let mut command = Command::new(if is_reachable { &quorate } else { own_program });
+    let mut withheld = vec!["ETCD", "QUORATE_BACKUP_"];
+    if let Some(user) = user {
+        command.uid(user.id).gid(user.group_id);
+        withheld.extend(CLOUD_VARIABLE_PREFIXES);
+    }
     for (name, _) in std::env::vars_os() {
-        if ["ETCD", "QUORATE_BACKUP_"].iter().any(|it| name.to_string_lossy().starts_with(it)) {
+        if withheld.iter().any(|it| name.to_string_lossy().starts_with(it)) {
             command.env_remove(name);
         }
     }
@@ -166,8 +181,8 @@ pub(crate) fn own_command() -> Result<Command, LocalError> {
     Ok(command)
 }
 
-pub(super) fn open_log(path: &Path) -> Result<File, LocalError> {
-    let file = OpenOptions::new().create(true).append(true).mode(0o600).open(path);
+pub(super) fn open_log(path: &Path, mut options: OpenOptions) -> Result<File, LocalError> {
+    let file = options.create(true).append(true).mode(0o600).open(path);
     Ok(file.map_err(io_error("open", path))?)
 }
 
@@ -252,7 +267,13 @@ fn processes_of(home: &NodeHome, wrapper: Option<ProcessRef>) -> Vec<ProcessRef>
 }
 
 fn send_signal(home: &NodeHome, signal: Signal, processes: &[ProcessRef]) {
-    for process in processes {
+    // The member's user writes `state.json`, and could name any process there for root to end.
+    let user = home.member_user();
+    let is_of_node = |process: &&ProcessRef| {
+        user.is_none_or(|it| process.user_id() == Some(it.id))
+            || home.holders().iter().any(|it| it.process == **process)
+    };
+    for process in processes.iter().filter(is_of_node) {
         // A process that has ended meanwhile needs no signal.
         if let Err(error) = process.signal(signal) {
             tracing::debug!(node = %home.dir().display(), ?process, %error, "signal not delivered");

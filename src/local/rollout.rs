@@ -5,8 +5,9 @@
 //! HOME/former-etcd    the binary that the nodes ran when another one was installed
 //! ```
 
-use std::fs::File;
+use std::fs::{File, Permissions};
 use std::io;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::PathBuf;
 
 use quorate_cluster::rollout::{Program, RolloutRecord, Setup};
@@ -47,7 +48,7 @@ impl ClusterHome {
 }
 
 impl LocalExecutor {
-    fn former_etcd(&self) -> PathBuf {
+    pub(super) fn former_etcd(&self) -> PathBuf {
         self.home.dir().join(FORMER_ETCD_FILE)
     }
 
@@ -133,6 +134,11 @@ impl LocalExecutor {
         let etcd = home.read_state().ok()??.engine.filter(|_| self.has_other_etcd(node))?;
         let path = PathBuf::from(format!("/proc/{}/exe", etcd.pid));
         let file = File::open(&path).ok()?;
+        // Root runs the copy too, so it must not be a program that the member's user has written.
+        let owner = file.metadata().ok()?.uid();
+        if home.member_user().is_some_and(|it| it.id == owner) {
+            return None;
+        }
         let running = present_programs(&Engine::Upstream(path))?;
         (etcd.is_alive() && last_programs(&home)?.last() == running.last()).then_some(file)
     }
@@ -140,7 +146,7 @@ impl LocalExecutor {
     fn keep_former_etcd(&self, mut running: File) -> io::Result<()> {
         let (mut copy, metadata) =
             (tempfile::NamedTempFile::new_in(self.home.dir())?, running.metadata()?);
-        copy.as_file().set_permissions(metadata.permissions())?;
+        copy.as_file().set_permissions(Permissions::from_mode(metadata.mode() & 0o777))?;
         // This fails on a file system that is mounted with `noexec`.
         access(copy.path(), Access::EXEC_OK)?;
         io::copy(&mut running, &mut copy)?;

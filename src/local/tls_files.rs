@@ -23,11 +23,12 @@ use quorate_io::tls::managed::{
     AUTHORITY_FILE, Authority, Bundle, BundleName, Bundles, CERTIFICATE_FILE, CertificateError,
     Issuer, KEY_FILE, Purpose,
 };
-use quorate_node::home::{create_dirs, replace_file, write_text};
+use quorate_node::home::{User, create_dirs, replace_file, write_text};
 use quorate_plan::report::shell_word;
 
 use super::LocalError;
 use super::home::ClusterHome;
+use super::shared_files::share_new_file;
 
 const ROTATION_FILE: &str = "rotate-ca";
 /// Has a directory for each adopted cluster, with a copy of what its members read.
@@ -105,7 +106,8 @@ impl ClusterHome {
     ) -> Result<(), CertificateError> {
         for (name, bundle) in bundles.0.iter().filter(|(name, it)| stored.0.get(name) != Some(it)) {
             self.check_lock().map_err(|it| CertificateError(it.to_string()))?;
-            write_bundle(&self.bundle_dir(name), bundle)?;
+            let reader = if *name == BundleName::Members { self.member_user() } else { None };
+            write_bundle_for(reader, &self.bundle_dir(name), bundle)?;
         }
         Ok(())
     }
@@ -185,13 +187,24 @@ pub fn read_bundle(dir: &Path) -> Result<Option<Bundle>, CertificateError> {
 ///
 /// Those of the file system.
 pub fn write_bundle(dir: &Path, bundle: &Bundle) -> Result<(), CertificateError> {
+    write_bundle_for(None, dir, bundle)
+}
+
+/// As [`write_bundle`], but the group of a `reader` can read the files too.
+fn write_bundle_for(
+    reader: Option<User>,
+    dir: &Path,
+    bundle: &Bundle,
+) -> Result<(), CertificateError> {
     let write = || -> io::Result<()> {
         create_dirs(dir)?;
         for (name, text) in &bundle.0 {
             let path = dir.join(name);
             if fs::read(&path).ok().as_deref() != Some(text.as_bytes()) {
-                let mode = Permissions::from_mode(0o600);
-                replace_file(&path, text.as_bytes(), |file| file.set_permissions(mode))?;
+                replace_file(&path, text.as_bytes(), |file| match reader {
+                    Some(user) => share_new_file(file, user),
+                    None => file.set_permissions(Permissions::from_mode(0o600)),
+                })?;
             }
         }
         Ok(())

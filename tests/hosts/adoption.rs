@@ -218,12 +218,14 @@ fn an_adopted_cluster_is_repaired_released_and_taken_back_although_its_agents_ar
         reinstalled.wipe();
         reinstalled.write_file(&file);
         power_on_with_systemd(reinstalled);
+        reinstalled.set_member_user("nobody");
         reinstalled.start_agent(&[]);
         let ids = lab.replaced(&ids, &[reinstalled]);
 
         emptied.restart_agent(&[(ABORT, "release:recorded")]);
         lab.healed();
         release(lab);
+        assert_eq!(user_of_etcd(reinstalled), NOBODY);
         let refused = reinstalled.quorate(&["down", "--delete-data", "-y"]);
         assert!(refused.stderr.contains("systemd runs"), "{}", refused.text());
         etcd(emptied).unwrap().kill_9();

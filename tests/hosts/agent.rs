@@ -71,6 +71,11 @@ impl Host {
         self.boot();
     }
 
+    /// Has the agents that start from now on run their node as this user.
+    pub(crate) fn set_member_user(&self, user: &str) {
+        self.variables.borrow_mut().push(("QUORATE_MEMBER_USER", user.into()));
+    }
+
     pub(crate) fn start_agent(&self, variables: &[(&str, &str)]) {
         let log = OpenOptions::new().create(true).append(true).open(self.path("agent.log"));
         let mut log = log.unwrap();

@@ -43,6 +43,7 @@ fn a_standby_on_hosts_is_repaired_promoted_and_handed_over(engine: Engine) {
         let (source, hosts @ [first, second, third]) = (start_source(lab), lab.three());
         let standby = format!("standby: {{endpoints: ['{}'], clients: Relay}}", source.endpoint());
         for host in hosts {
+            host.set_member_user("nobody");
             host.install(&with_fields(lab, &[&standby]));
         }
         first.reports("equal hashes", |it| it.code == Some(0) && it.mentions("hashes equal"));

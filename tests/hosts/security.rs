@@ -1,6 +1,7 @@
 //! `spec.tls`, `spec.auth`, `spec.backup` and `spec.restore` on several hosts.
 
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 
 use age::secrecy::ExposeSecret;
 use quorate::local::tls_files::read_bundle;
@@ -17,9 +18,10 @@ use quorate_testkit::spec::write_whole;
 use quorate_testkit::wire::block_on;
 use quorate_testkit::writer::Writer;
 
+use crate::adoption::NOBODY;
 use crate::agent::Status;
 use crate::apart::in_lab;
-use crate::host::Host;
+use crate::host::{Host, delete_dir_if_exists};
 use crate::lab::{A_WHILE, CLUSTER, Lab, require, wait_for};
 
 on_both_engines![
@@ -102,6 +104,8 @@ fn hosts_with_one_ca_have_users_and_backups_and_are_restored_after_all_were_lost
         let backup = format!("backup: {{{store}, changesSeconds: 1, drillSchedule: never}}");
         let file = with_fields(lab, &["tls: {}", &auth, &backup]);
         let hosts @ [first, second, third] = lab.three();
+        first.set_member_user("nobody");
+        second.set_member_user("nobody");
         for host in hosts {
             host.install(&file);
         }
@@ -172,7 +176,55 @@ fn hosts_with_one_ca_have_users_and_backups_and_are_restored_after_all_were_lost
         }
         assert_ne!(third.is_healthy().json["clusterId"], id);
         third.answers("users/alice", "get /app/b", "second");
+
+        let renewed = restore("").replace("tls: {}", "tls: {client: {names: [db.example.org]}}");
+        members_of_another_user_are_kept_renewed_and_replaced(lab, &renewed);
     });
+}
+
+/// The first two hosts run their members as `nobody`, and the third as root. The cluster file
+/// `renewed` needs new certificates.
+fn members_of_another_user_are_kept_renewed_and_replaced(lab: &Lab, renewed: &str) {
+    let hosts @ [first, second, third] = lab.three();
+    let user_of =
+        |host: &Host| Some(fs::metadata(format!("/proc/{}", host.engine()?.pid)).ok()?.uid());
+    assert_eq!(hosts.map(user_of), [NOBODY, NOBODY, 0].map(Some));
+    first.shell(&format!(
+        "cd /var/lib/quorate/{CLUSTER}
+         member='setpriv --reuid {NOBODY} --regid {NOBODY} --clear-groups'
+         $member test -r tls/members/server.pem -a ! -w tls/members/ca.crt
+         for file in tls/ca/authority.pem tls/root/tls.key tls/users/alice/tls.key host.json .; do
+             test -e $file
+             $member test ! -r $file
+         done"
+    ));
+
+    let loaded = || {
+        let state = fs::read(first.node_home().join("state.json")).unwrap();
+        serde_json::from_slice::<serde_json::Value>(&state).unwrap()["tls"]["certificates"].take()
+    };
+    let (node, before) = (first.node(), loaded());
+    first.restart_agent(&[]);
+    for host in hosts {
+        host.write_file(renewed);
+    }
+    wait_for("the renewal", || require(loaded() != before, &before));
+    first.is_healthy();
+    assert_eq!(first.node(), node, "the member was restarted");
+
+    let node = second.node();
+    delete_dir_if_exists(&second.data());
+    wait_for("a new member", || require(second.node().is_some() && second.node() != node, node));
+    second.is_healthy();
+
+    for (host, name, id) in [(third, "nobody", NOBODY), (first, "root", 0)] {
+        host.set_member_user(name);
+        host.restart_agent(&[]);
+        wait_for("the other user", || require(user_of(host) == Some(id), user_of(host)));
+        host.is_healthy();
+    }
+    assert_eq!(user_of(second), Some(NOBODY));
+    third.answers("users/alice", "get /app/b", "second");
 }
 
 /// Connects the writer anew, with the certificate of root that this host has now.
@@ -247,6 +299,8 @@ fn hosts_with_tls_and_users_recover_from_a_lost_quorum(engine: Engine) {
     in_lab(engine, |lab| {
         let file = with_fields(lab, &["tls: {}", "auth: {}"]);
         let [survivor, returning, reinstalled] = lab.three();
+        survivor.set_member_user("nobody");
+        returning.set_member_user("nobody");
         survivor.install(&file);
         let ca = survivor.create_ca(&[]);
         for host in [returning, reinstalled] {

@@ -8,7 +8,9 @@ use std::path::{Path, PathBuf};
 use quorate_cluster::render::{InitialState, NodeConfig, released};
 use quorate_cluster::spec::is_tls_setting;
 use quorate_cluster::{Disk, NodeName, render};
-use quorate_node::home::{Service, ServiceConfigFile, ServiceFormat, ServiceState, replace_file};
+use quorate_node::home::{
+    Service, ServiceConfigFile, ServiceFormat, ServiceState, User, replace_file,
+};
 use quorate_node::listen_urls::{HTTP_URLS_SETTING, extra_urls, socket_address};
 use quorate_node::upstream::v2_requests::{self, Peers};
 use quorate_node::upstream::{EtcdBinary, admission, findings};
@@ -21,6 +23,7 @@ use super::{UNITS_DIR, blocking_drop_in, file_error, sync_parent, write_system_f
 use crate::hosts::survey::Survey;
 use crate::hosts::systemd::{read_property, systemctl};
 use crate::hosts::{Agent, HostError};
+use crate::local::member_user::choose_user;
 use crate::local::{Engine, LocalError};
 use quorate_reconcile::test_abort::abort_if_requested;
 
@@ -46,9 +49,9 @@ impl Agent {
         // There is no list while the only voter is stopped. The nodes of the spec then take its
         // place.
         let members = survey.members.known().map_or(&[][..], |it| &it.members);
+        let user = choose_user(&home, self.options.member_user)?;
         let recorded = home.read_service()?;
-        let mut service =
-            recorded.unwrap_or_else(|| service_as_this_user(&program, home.data_dir()));
+        let mut service = recorded.unwrap_or_else(|| new_service(&program, home.data_dir(), user));
         let unit = service.unit.clone().unwrap_or_else(|| DEFAULT_UNIT.to_owned());
         if self.local.must_delay_start(node) {
             return Ok(Some(not_now("it was started a moment ago")));
@@ -78,6 +81,7 @@ impl Agent {
         let turns_v2_off = spec.wanted.options.has_auth
             || v2_requests::would_end_a_peer(binary.version(), &peers, client).await;
         findings::prepare_start(&mut config, binary.version(), home.data_dir(), turns_v2_off).await;
+        self.local.prepare_user(&home, &self.options.engine, &config)?;
         // After an upgrade to another binary, the unit's own command would start an older etcd.
         if service.unit.is_none()
             || program.canonicalize().ok() != service.program.canonicalize().ok()
@@ -117,15 +121,16 @@ impl Agent {
     }
 }
 
-/// The service for a node that was never adopted. Only the agent's user can reach data in the home.
-fn service_as_this_user(program: &Path, data_dir: PathBuf) -> Service {
+/// The service for a node that was never adopted. It runs as the node's `user`, or else as the agent's,
+/// because nobody else can reach data in the home.
+fn new_service(program: &Path, data_dir: PathBuf, user: Option<User>) -> Service {
     Service {
         format: ServiceFormat,
         state: ServiceState::Managed,
         unit: None,
         program: program.to_owned(),
-        user_id: rustix::process::geteuid().as_raw(),
-        group_id: rustix::process::getegid().as_raw(),
+        user_id: user.map_or(rustix::process::geteuid().as_raw(), |it| it.id),
+        group_id: user.map_or(rustix::process::getegid().as_raw(), |it| it.group_id),
         data_dir,
         mount_point: None,
         config_file: None,

@@ -4,7 +4,7 @@
 //! file descriptor, so if `quorate node` is killed, the lock is held until its engine ends too
 //! (safety 13).
 
-use std::fs::{self, File, OpenOptions, TryLockError};
+use std::fs::{self, File, TryLockError};
 use std::io;
 use std::os::fd::AsFd;
 use std::os::unix::fs::MetadataExt;
@@ -114,7 +114,8 @@ impl NodeHome {
     /// [`HomeError::Io`].
     pub fn try_lock(&self) -> Result<Option<HomeLock>, HomeError> {
         let path = self.dir().join("lock");
-        let file = OpenOptions::new()
+        let file = self
+            .open_options()
             .create(true)
             .truncate(false)
             .read(true)
@@ -138,7 +139,7 @@ impl NodeHome {
     /// [`HomeError::Io`].
     pub fn is_locked(&self) -> Result<bool, HomeError> {
         let path = self.dir().join("lock");
-        let file = match File::open(&path) {
+        let file = match self.open_options().read(true).open(&path) {
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(false),
             other => other.map_err(io_error("open", &path))?,
         };
@@ -160,7 +161,7 @@ impl NodeHome {
     /// are not in `state.json`: an engine whose `quorate node` died before it could record it, or a
     /// `quorate node` that has not recorded itself yet.
     pub fn holders(&self) -> Vec<LockHolder> {
-        let Ok(lock) = fs::metadata(self.dir().join("lock")) else { return Vec::new() };
+        let Ok(lock) = fs::symlink_metadata(self.dir().join("lock")) else { return Vec::new() };
         let owners = lock_owners(lock.ino());
         let own_program = fs::read_link("/proc/self/exe").ok();
         let processes = fs::read_dir("/proc").into_iter().flatten().flatten();

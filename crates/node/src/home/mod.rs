@@ -28,6 +28,7 @@ mod location;
 mod lock;
 mod log_end;
 mod log_file;
+mod owner;
 mod process;
 mod prune;
 mod recovered;
@@ -48,6 +49,7 @@ pub use durable_file::{create_dirs, read_json, replace_file, write_json, write_t
 pub(super) use guard::write_guard;
 pub use lock::{HomeLock, LockHolder};
 pub use log_file::{LogFile, MAX_LOG_BYTES};
+pub use owner::User;
 pub use process::ProcessRef;
 pub use prune::Retention;
 use quorate_cluster::{FoundingId, MemberId};

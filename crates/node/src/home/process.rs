@@ -46,6 +46,13 @@ impl ProcessRef {
         self.state().is_some_and(|state| matches!(state, 'T' | 't'))
     }
 
+    /// The real user ID of the process that has this pid; `None` if there is none.
+    pub fn user_id(&self) -> Option<u32> {
+        let status = std::fs::read_to_string(format!("/proc/{}/status", self.pid)).ok()?;
+        let ids = status.lines().find_map(|it| it.strip_prefix("Uid:"))?;
+        ids.split_whitespace().next()?.parse().ok()
+    }
+
     /// Sends it a signal, unless it is gone.
     ///
     /// # Errors

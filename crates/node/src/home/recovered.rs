@@ -42,6 +42,7 @@ impl NodeHome {
         founding: FoundingId,
     ) -> Result<(), HomeError> {
         let refuse = |why: String| io_error("recover from", &self.data)(io::Error::other(why));
+        self.check_links()?;
         self.delete_recovery_draft()?;
         let (Disk::Holds(_), Some(old)) = (self.disk(), self.read_stamp_copy()?) else {
             return Err(refuse("it is not the data of this node's member".to_owned()));
@@ -71,6 +72,7 @@ impl NodeHome {
     /// [`HomeError::Io`] if the node's data is in use, or could not be set aside later.
     pub fn empty_recovery_draft(&self, lock: &HomeLock) -> Result<PathBuf, HomeError> {
         let refuse = |why: String| io_error("replace", &self.data)(io::Error::other(why));
+        self.check_links()?;
         if let Disk::Foreign(why) | Disk::Unknown(why) = self.disk() {
             return Err(refuse(format!("{why}; move it away, or recover on another host")));
         }

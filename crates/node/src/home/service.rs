@@ -2,20 +2,22 @@
 //! `quorate adopt`, or after `quorate release` (safety 38, 39).
 
 use std::collections::BTreeMap;
-use std::os::unix::fs::{MetadataExt, lchown, symlink};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, lchown, symlink};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use quorate_cluster::Disk;
+use rustix::fs::OFlags;
 use serde::{Deserialize, Serialize};
 
 use super::durable_file::sync_dir;
 use super::location::canonical_path;
-use super::{HomeError, NodeHome, io_error, read_json, write_json};
+use super::owner::{User, change_owner};
+use super::{HomeError, NodeHome, io_error, replace_file};
 
-const SERVICE_FILE: &str = "service.json";
+pub(super) const SERVICE_FILE: &str = "service.json";
 /// The symbolic link to a data directory that has stayed where it was before the adoption.
-const DATA_LINK: &str = "data-dir";
+pub(super) const DATA_LINK: &str = "data-dir";
 
 /// The content of `service.json`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -95,9 +97,22 @@ impl NodeHome {
     ///
     /// # Errors
     ///
-    /// [`HomeError`] if the file exists and cannot be read.
+    /// [`HomeError`] if the file exists and cannot be read, or if the member's user has made it.
     pub fn read_service(&self) -> Result<Option<Service>, HomeError> {
-        read_json(&self.dir.join(SERVICE_FILE))
+        let path = self.dir.join(SERVICE_FILE);
+        let mut options = fs::OpenOptions::new();
+        options.read(true).custom_flags(OFlags::NOFOLLOW.bits().cast_signed());
+        let file = match options.open(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            other => other.map_err(io_error("read", &path))?,
+        };
+        // The file says which program runs as which user, and where root changes owners.
+        if !self.trusts(file.metadata().map_err(io_error("read", &path))?.uid()) {
+            let why = "root does not own it; delete it, or check it and run `chown root` on it";
+            return Err(io_error("trust", &path)(io::Error::other(why)));
+        }
+        let text = io::read_to_string(file).map_err(io_error("read", &path))?;
+        serde_json::from_str(&text).map(Some).map_err(|source| HomeError::Corrupt { path, source })
     }
 
     /// Writes `service.json`. It is durable when this returns.
@@ -107,7 +122,14 @@ impl NodeHome {
     /// [`HomeError::Io`].
     pub fn write_service(&self, service: &Service) -> Result<(), HomeError> {
         self.create()?;
-        write_json(&self.dir, SERVICE_FILE, service)
+        let path = self.dir.join(SERVICE_FILE);
+        let write = || {
+            let text = serde_json::to_string_pretty(service)? + "\n";
+            // A node that runs as another user has to read the file, and must not own it.
+            let mode = fs::Permissions::from_mode(0o644);
+            replace_file(&path, text.as_bytes(), |file| file.set_permissions(mode))
+        };
+        write().map_err(io_error("write", &path))
     }
 
     /// Whether the node's etcd was given to systemd, so that Quorate must not stop it.
@@ -163,9 +185,9 @@ impl NodeHome {
 
     /// The same home, with its data where [`Self::link_data_dir`] has recorded it, if it has.
     pub(super) fn with_linked_data(self) -> NodeHome {
-        match fs::read_link(self.dir.join(DATA_LINK)) {
-            Ok(data) => self.with_data(data),
-            Err(_) => self,
+        match self.read_trusted_link(DATA_LINK) {
+            Some(data) => self.with_data(data),
+            None => self,
         }
     }
 
@@ -193,36 +215,19 @@ impl NodeHome {
     pub fn prepare_engine_user(&self) -> Result<Option<(u32, u32)>, HomeError> {
         let user = self.read_service()?.map(|it| (it.user_id, it.group_id));
         let user = user.filter(|(id, _)| *id != rustix::process::geteuid().as_raw());
-        if let Some(user) = user {
-            let changed = change_owner(&self.data.join("member"), user)
-                .and_then(|()| lchown(&self.data, Some(user.0), None));
+        if let Some((id, group_id)) = user {
+            let changed = change_owner(&self.data.join("member"), User { id, group_id }, &[])
+                .and_then(|()| lchown(&self.data, Some(id), None));
             changed.map_err(io_error("change the owner of", &self.data))?;
         }
         Ok(user)
     }
 }
 
-/// Gives a file or a tree to this user and group. Directories that the user owns are not entered,
-/// because the user could exchange what is in them for links meanwhile.
-fn change_owner(path: &Path, user: (u32, u32)) -> io::Result<()> {
-    let metadata = match fs::symlink_metadata(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        other => other?,
-    };
-    if metadata.uid() == user.0 {
-        return Ok(());
-    }
-    if metadata.is_dir() {
-        for entry in fs::read_dir(path)? {
-            change_owner(&entry?.path(), user)?;
-        }
-    }
-    lchown(path, Some(user.0), Some(user.1))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::home::write_json;
 
     #[test]
     fn adopted_data_is_unknown_without_its_link_or_with_a_later_format() {

@@ -1,0 +1,198 @@
+//! The user that members run as, if that is not root: who it is, and what it cannot do.
+
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::Command;
+
+use quorate_cluster::render::NodeConfig;
+use quorate_node::home::{HomeError, NodeHome, User};
+use quorate_node::listen_urls::{
+    HTTP_URLS_SETTING, METRICS_URLS_SETTING, extra_urls, socket_address,
+};
+
+use super::process_discovery::real_path;
+use super::{BadInput, Engine};
+
+/// The variable that stands for `quorate up --member-user`.
+pub(crate) const MEMBER_USER_VARIABLE: &str = "QUORATE_MEMBER_USER";
+
+/// The lowest port on which every user may listen, for IPv6 too; see `ip-sysctl.rst` of Linux.
+const FIRST_PORT_FILE: &str = "/proc/sys/net/ipv4/ip_unprivileged_port_start";
+const DEFAULT_FIRST_PORT: u16 = 1024;
+
+/// Looks a user up by its name or ID; `None` if there is none. `getent` does that, because the static
+/// binary cannot load the modules that know the users of a directory service.
+pub(crate) fn find_user(name: &str) -> Result<Option<User>, BadInput> {
+    if name == "root" {
+        return Ok(Some(User::ROOT));
+    }
+    let output = Command::new("getent").args(["passwd", "--", name]).output();
+    let output = output.map_err(|error| {
+        BadInput(format!("cannot look up the user {name} with getent: {error}; install it"))
+    })?;
+    let entry = String::from_utf8_lossy(&output.stdout);
+    let mut ids = entry.split(':').skip(2).map(|it| it.parse().ok());
+    let ids = ids.next().flatten().zip(ids.next().flatten());
+    match ids.map(|(id, group_id)| User { id, group_id }) {
+        Some(user) if user.group_id == 0 && !user.is_root() => Err(BadInput(format!(
+            "the user {name} has root's group, and could read its files; give it a group of its own"
+        ))),
+        user => Ok(user),
+    }
+}
+
+/// As [`find_user`], for a user that has to exist.
+pub(crate) fn require_user(name: &str) -> Result<User, BadInput> {
+    find_user(name)?.ok_or_else(|| {
+        BadInput(format!(
+            "there is no user {name} for the members; create it with `useradd --system \
+             --user-group {name}`"
+        ))
+    })
+}
+
+/// The user as whom root has to start a node; `None` for the user of this process. Unless one is
+/// `requested`, a node keeps the user that it has.
+pub(crate) fn choose_user(
+    home: &NodeHome,
+    requested: Option<User>,
+) -> Result<Option<User>, HomeError> {
+    let user = match home.read_service()? {
+        None => requested.or_else(|| home.member_user()),
+        // An etcd that systemd has run keeps its user. If its data is elsewhere, that user needs no
+        // access to the home, and `quorate node` changes to it only for etcd.
+        Some(service) => {
+            let is_in_home = [home.dir(), &real_path(home.dir())]
+                .iter()
+                .any(|it| service.data_dir.starts_with(it));
+            is_in_home.then_some(User { id: service.user_id, group_id: service.group_id })
+        }
+    };
+    Ok(user.filter(|it| !it.is_root() && rustix::process::geteuid().is_root()))
+}
+
+/// Why this user cannot run a member with this engine and configuration, with the fix. Files in the
+/// cluster's `home` are left out, because the agent shares those itself.
+pub(crate) fn find_refusal(
+    user: User,
+    engine: &Engine,
+    config: &NodeConfig,
+    home: &Path,
+) -> Option<String> {
+    let grant = "give it or its group access, also to the directories above";
+    let problem = if let Some(dir) = find_closed_dir(user, home) {
+        format!("enter {}; run `chmod o+x` on that", dir.display())
+    } else if let Engine::Upstream(path) = engine
+        && is_denied(user, "-x", path)
+    {
+        format!("run {}; {grant}", path.display())
+    } else if let Some((setting, path)) =
+        named_files(config).find(|(_, path)| !path.starts_with(home) && is_denied(user, "-r", path))
+    {
+        format!("read {}, which {setting} names; {grant}", path.display())
+    } else {
+        let port = find_privileged_port(config)?;
+        format!(
+            "listen on port {port}; choose a higher one, or set the sysctl \
+             net.ipv4.ip_unprivileged_port_start={port}"
+        )
+    };
+    Some(format!(
+        "the member's user cannot {problem}. To run the member as root: quorate install \
+         --member-user root"
+    ))
+}
+
+/// The uppermost directory above the home that the user cannot enter, and that is not Quorate's.
+fn find_closed_dir(user: User, home: &Path) -> Option<&Path> {
+    let above = home.ancestors().skip(1).filter(|it| *it != Path::new(super::HOST_HOMES_DIR));
+    above.take_while(|it| is_denied(user, "-x", it)).last()
+}
+
+/// Whether an existing file fails a check of `test(1)` for this user. Only a process of that user
+/// gets the kernel's verdict, which includes access control lists.
+pub(super) fn is_denied(user: User, check: &str, path: &Path) -> bool {
+    let mut command = Command::new("test");
+    command.arg(check).arg(path).uid(user.id).gid(user.group_id);
+    path.exists() && command.status().is_ok_and(|it| it.code() == Some(1))
+}
+
+/// The files that a node reads because its settings name them, each with the setting.
+fn named_files(config: &NodeConfig) -> impl Iterator<Item = (&str, &Path)> {
+    let files = config.extra.iter().filter(|it| it.0.ends_with("-file"));
+    let files = files.map(|(setting, path)| (setting.as_str(), path.as_str()));
+    let token = config.extra.get("auth-token").into_iter().flat_map(|it| it.split(','));
+    let keys = token.filter_map(|it| it.strip_prefix("pub-key=").or(it.strip_prefix("priv-key=")));
+    let all = files.chain(keys.map(|path| ("auth-token", path)));
+    all.map(|(setting, path)| (setting, Path::new(path))).filter(|it| it.1.is_absolute())
+}
+
+fn find_privileged_port(config: &NodeConfig) -> Option<u16> {
+    let first = std::fs::read_to_string(FIRST_PORT_FILE).ok().and_then(|it| it.trim().parse().ok());
+    let extra = [HTTP_URLS_SETTING, METRICS_URLS_SETTING].map(|it| extra_urls(config, it)).concat();
+    let urls = config.listen_peer_urls.iter().chain(&config.listen_client_urls).chain(&extra);
+    let ports = urls.filter_map(|it| Some(socket_address(it).ok()?.port()));
+    ports.filter(|it| (1..first.unwrap_or(DEFAULT_FIRST_PORT)).contains(it)).min()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::os::unix::fs::{MetadataExt, lchown, symlink};
+
+    use super::*;
+
+    const MEMBER: User = User { id: 65534, group_id: 65534 };
+
+    #[test]
+    fn a_member_gets_its_home_and_nothing_that_it_links_to_or_claims_there() {
+        if !rustix::process::geteuid().is_root() {
+            return quorate_testkit::skip_outside_ci("only root can give files away");
+        }
+        let root = tempfile::tempdir().unwrap();
+        let path = |name: &str| root.path().join(name);
+        let owner = |name: &str| path(name).symlink_metadata().unwrap().uid();
+        let plant_link = |target: &str, name: &str| {
+            symlink(path(target), path(name)).unwrap();
+            lchown(path(name), Some(MEMBER.id), None).unwrap();
+        };
+        for dir in ["node/aside/former", "disk/log", "secrets"] {
+            fs::create_dir_all(path(dir)).unwrap();
+        }
+        fs::write(path("secrets/key"), "secret").unwrap();
+        symlink(path("disk"), path("node/data")).unwrap();
+        let home = NodeHome::new(path("node"));
+        assert_eq!(home.member_user(), None);
+        home.give_to(MEMBER).unwrap();
+        assert_eq!(home.member_user(), Some(MEMBER));
+        assert_eq!(["node/aside/former", "disk/log"].map(owner), [MEMBER.id; 2]);
+
+        // Root writes into the home, as in a recovery, and the member lays its traps.
+        fs::write(path("node/aside/former/new"), "").unwrap();
+        fs::hard_link(path("secrets/key"), path("node/hard")).unwrap();
+        fs::remove_file(path("node/data")).unwrap();
+        plant_link("secrets", "node/data");
+        plant_link("secrets", "node/data-dir");
+        plant_link("secrets/created", "node/lock");
+        fs::write(path("node/service.json"), "{}").unwrap();
+        lchown(path("node/service.json"), Some(MEMBER.id), None).unwrap();
+        let home = NodeHome::new(path("node"));
+        home.give_to(MEMBER).unwrap();
+        assert_eq!(
+            ["node/aside/former/new", "secrets", "secrets/key"].map(owner),
+            [MEMBER.id, 0, 0]
+        );
+        assert_eq!(home.data_dir(), path("node/data"));
+        assert!(home.try_lock().is_err() && !path("secrets/created").exists());
+        let is_distrusted = |error: HomeError| error.to_string().starts_with("cannot trust");
+        assert!(home.read_service().is_err_and(is_distrusted));
+        assert!(home.give_to(User::ROOT).is_err_and(is_distrusted));
+
+        for link in ["node/data", "node/data-dir", "node/lock"] {
+            fs::remove_file(path(link)).unwrap();
+        }
+        home.give_to(User::ROOT).unwrap();
+        assert_eq!((home.member_user(), owner("node/aside/former/new")), (None, 0));
+        assert!(home.read_service().is_err_and(is_distrusted));
+    }
+}
