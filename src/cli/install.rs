@@ -16,6 +16,7 @@ use crate::local::finding::Finding;
 /// For a cluster on several hosts: run it as root on each host, with the same file, in any order.
 /// It copies this program to /usr/local/bin (unless it is /usr/bin/quorate) and the file to
 /// /etc/quorate/cluster.yaml, creates /var/lib/quorate, and enables and starts quorate.service.
+/// On a new host it also creates the user quorate, which the member runs as.
 ///
 /// Before it changes anything, it checks the file, the ports, the disk, the other hosts and their
 /// clocks, the CA, the password files, the key and the store of the backups, and looks
@@ -38,6 +39,10 @@ pub(crate) struct Args {
     /// else embedded]
     #[arg(long, value_name = "PATH")]
     engine: Option<PathBuf>,
+    /// The user that the member runs as; a change restarts it [default: the user that it has, or on
+    /// a new host quorate, unless the file adopts a cluster]
+    #[arg(long, value_name = "USER")]
+    member_user: Option<String>,
     /// Make the checks and show what would change, but change nothing
     #[arg(long)]
     check: bool,
@@ -53,8 +58,12 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         return Err(BadInput("only root can check and set up a host; use sudo".to_owned()).into());
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let installation =
-        runtime.block_on(install::check_input(&loaded, args.engine, &mut print_finding))?;
+    let installation = runtime.block_on(install::check_input(
+        &loaded,
+        args.engine,
+        args.member_user,
+        &mut print_finding,
+    ))?;
     install::check_systemd()?;
     let changes = install::plan_changes(&installation)?;
 

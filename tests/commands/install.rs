@@ -28,6 +28,7 @@ const SET_UP_HOST: &str = r#"
     touch /run/quorate
     mount --bind "$QUORATE" /run/quorate
     mount --bind "$QUORATE_TEST_INSTALL_DISK" /var/lib
+    chmod 755 /var/lib
     rm -rf /etc/quorate /etc/systemd/system/quorate.service* /usr/local/bin/quorate
     ip link set lo up
     ip link add eth0 type veth peer name nowhere
@@ -91,6 +92,8 @@ fn a_host_is_installed_upgraded_and_handed_to_the_package_and_keeps_its_engine_w
         assert_eq!(fs::read_to_string("/etc/quorate/cluster.yaml").unwrap(), CLUSTER_FILE);
         assert_eq!(run("stat -c %a /var/lib/quorate /usr/local/bin/quorate", 0), "700\n755\n");
         assert_eq!(run("cat properties/quorate.service.UnitFileState", 0), "enabled\n");
+        assert_eq!(member_user(), "quorate\n");
+        assert_has(&run("getent passwd quorate", 0), &["nologin"]);
         let first_agent = agent();
         assert_has(
             &first_agent,
@@ -100,7 +103,12 @@ fn a_host_is_installed_upgraded_and_handed_to_the_package_and_keeps_its_engine_w
         // The running agent has one of the ports, which is no reason to refuse.
         run_without_change(INSTALL, 0);
 
+        // An upgrade keeps the members of an earlier release root, until somebody opts in.
+        run("rm /etc/systemd/system/quorate.service.d/member-user.conf", 0);
         run("cp quorate newer; echo >>newer; ./newer install", 0);
+        assert_eq!(member_user(), "");
+        run("./newer install --member-user nobody", 0);
+        assert_eq!(member_user(), "nobody\n");
         run("cmp newer /proc/$(cat properties/quorate.service.MainPID)/exe", 0);
         assert_eq!(agent(), first_agent);
 
@@ -110,6 +118,7 @@ fn a_host_is_installed_upgraded_and_handed_to_the_package_and_keeps_its_engine_w
         run("mv /var/lib/quorate /var/lib/lost; /usr/bin/quorate install", 0);
         assert_eq!(agent(), first_agent.replacen("/usr/local/bin", "/usr/bin", 1));
         run("test ! -e /usr/local/bin/quorate", 0);
+        assert_eq!(member_user(), "nobody\n");
 
         let printed = run_without_change(&install_edited("s/demo/other/"), 2);
         assert_has(&printed, &["is the file of another cluster, demo"]);
@@ -144,6 +153,7 @@ fn bad_input_is_refused_in_one_line_even_with_force_with_a_real_etcd() {
             (install_edited("$a\\  clientPorts: [2378]"), "2378"),
             (format!("{INSTALL} --engine /missing/etcd"), "/missing/etcd"),
             (format!("ln -s $(command -v etcd) 'a b'; {INSTALL} --engine './a b'"), "misread"),
+            (format!("{INSTALL} --member-user nobody-here"), "useradd"),
             (format!("setpriv --reuid 65534 {INSTALL}"), "use sudo"),
             (format!("echo masked >properties/quorate.service.LoadState; {INSTALL}"), "unmask"),
             (format!("rmdir systemd/system; {INSTALL}"), "systemd does not run"),
@@ -175,6 +185,10 @@ fn all_that_is_in_the_way_is_reported_at_once_and_can_be_overridden_with_a_real_
             "/var/lib/etcd/default holds the data of an etcd",
             "/var/lib is in memory",
         ];
+        let standby = install_edited("$a\\  standby: {endpoints: [http://127.0.0.1:12379]}");
+        let printed = run_without_change(&standby, 2);
+        assert_has(&printed, &[findings[0]]);
+        assert!(findings[1..4].iter().all(|it| !printed.contains(it)), "{printed}");
         let refused = run_without_change(INSTALL, 2);
         let forced = run(&format!("{INSTALL} --force"), 0);
         for finding in findings {
@@ -198,6 +212,41 @@ fn missing_passwords_and_keys_are_errors_and_a_missing_store_is_a_warning() {
         let printed = run_without_change(&format!("{INSTALL} --check"), 0);
         assert!(!printed.contains("spec."), "{printed}");
     });
+}
+
+#[test]
+fn what_only_root_could_do_for_a_member_is_refused_with_the_fix() {
+    on_new_host(|| {
+        run(
+            "echo 1024 >/proc/sys/net/ipv4/ip_unprivileged_port_start; (umask 077; seq 32 >key)",
+            0,
+        );
+        for (edit, reason) in [
+            ("$a\\  clientPorts: [379]", "cannot listen on port 379"),
+            (
+                "$a\\  options: {settings: {auth-token: \"jwt,sign-method=HS256,priv-key=/run/key\"}}",
+                "cannot read /run/key",
+            ),
+        ] {
+            let check = install_edited(edit) + " --check";
+            assert_has(&run_without_change(&check, 2), &[reason, "--member-user root"]);
+            run_without_change(&format!("{check} --member-user root"), 0);
+        }
+    });
+}
+
+#[test]
+fn systemd_rates_the_exposure_of_the_unit_below_five() {
+    let unit = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/quorate.service");
+    let analyze = |args: &[&str]| Command::new("systemd-analyze").args(args).output();
+    if !analyze(&["--help"])
+        .is_ok_and(|it| String::from_utf8_lossy(&it.stdout).contains("--offline"))
+    {
+        return quorate_testkit::skip("needs systemd-analyze 250 or later");
+    }
+    let output = analyze(&["security", "--offline=true", "--threshold=49", unit]).unwrap();
+    let [printed, errors] = [&output.stdout, &output.stderr].map(|it| String::from_utf8_lossy(it));
+    assert!(output.status.success() && !errors.contains("quorate.service:"), "{printed}{errors}");
 }
 
 #[test]
@@ -311,6 +360,12 @@ fn run_without_change(script: &str, exit_code: i32) -> String {
     let printed = run(script, exit_code);
     assert_eq!(list_files(), before, "{script}\n{printed}");
     printed
+}
+
+/// The line with the user that the running agent was given for its members; empty if none.
+fn member_user() -> String {
+    let environment = "xargs -0 -n 1 </proc/$(cat properties/quorate.service.MainPID)/environ";
+    run(&format!("{environment} | sed -n s/^QUORATE_MEMBER_USER=//p"), 0)
 }
 
 /// The command that installs the cluster file after `sed` has made this edit.

@@ -8,6 +8,8 @@ use std::{env, fmt, io};
 use quorate_node::home::{create_dirs, replace_file};
 
 use super::Installation;
+use super::member_user::{DEFAULT_USER, create_default_user};
+use crate::local::member_user::MEMBER_USER_VARIABLE;
 use crate::local::tls_files::shared_ca_path;
 use crate::local::{BadInput, Engine, RunError};
 
@@ -26,13 +28,17 @@ const UNIT_TEXT: &str = include_str!("../../../deploy/quorate.service");
 const ENGINE_DROP_IN: &str = "/etc/systemd/system/quorate.service.d/engine.conf";
 /// What precedes the engine's name or path in the drop-in.
 const ENGINE_LINE_PREFIX: &str = "Environment=ENGINE_OPTION=--engine=";
+/// The drop-in that names the members' user. It sets a variable, which an earlier release ignores.
+const USER_DROP_IN: &str = "/etc/systemd/system/quorate.service.d/member-user.conf";
+const DROP_IN_HEADER: &str = "# Written by `quorate install`.\n[Service]\n";
 
 const EXECUTABLE_MODE: u32 = 0o755;
 const TEXT_MODE: u32 = 0o644;
 const SECRET_MODE: u32 = 0o600;
 
-/// One change of the file system.
+/// One change of the host.
 pub(crate) enum Change {
+    CreateDefaultUser,
     CreateDir(PathBuf),
     Write { path: PathBuf, content: Vec<u8>, mode: u32 },
     Remove(&'static str),
@@ -48,6 +54,11 @@ pub(crate) fn plan_changes(installation: &Installation) -> Result<Vec<Change>, R
     }
     changes.extend(Change::write(CLUSTER_FILE, installation.text.as_str(), TEXT_MODE));
     changes.extend(Change::write(ENGINE_DROP_IN, engine_drop_in(&installation.engine)?, TEXT_MODE));
+    if let Some(user) = &installation.member_user {
+        changes.extend(user.existing.is_none().then_some(Change::CreateDefaultUser));
+        let text = format!("{DROP_IN_HEADER}Environment={MEMBER_USER_VARIABLE}={}\n", user.name);
+        changes.extend(Change::write(USER_DROP_IN, text, TEXT_MODE));
+    }
 
     if !env::current_exe().is_ok_and(|it| it == Path::new(PACKAGED_BINARY)) {
         let program = fs::read("/proc/self/exe").map_err(|it| RunError::Failed {
@@ -72,6 +83,13 @@ pub(super) fn installed_engine() -> Option<PathBuf> {
     text.lines().find_map(|line| line.strip_prefix(ENGINE_LINE_PREFIX)).map(PathBuf::from)
 }
 
+/// The members' user that an earlier installation has set.
+pub(super) fn installed_member_user() -> Option<String> {
+    let (text, prefix) =
+        (fs::read_to_string(USER_DROP_IN).ok()?, format!("Environment={MEMBER_USER_VARIABLE}="));
+    text.lines().find_map(|line| line.strip_prefix(&prefix)).map(str::to_owned)
+}
+
 /// The text of [`ENGINE_DROP_IN`]. Refuses a path that systemd would split or expand.
 fn engine_drop_in(engine: &Engine) -> Result<String, BadInput> {
     let is_plain = |it: char| it.is_alphanumeric() || "/._-+~@:=,".contains(it);
@@ -88,7 +106,7 @@ fn engine_drop_in(engine: &Engine) -> Result<String, BadInput> {
             })?
         }
     };
-    Ok(format!("# Written by `quorate install`.\n[Service]\n{ENGINE_LINE_PREFIX}{name}\n"))
+    Ok(format!("{DROP_IN_HEADER}{ENGINE_LINE_PREFIX}{name}\n"))
 }
 
 impl Change {
@@ -105,6 +123,7 @@ impl Change {
 
     pub(crate) fn make(&self) -> io::Result<()> {
         match self {
+            Change::CreateDefaultUser => create_default_user(),
             Change::CreateDir(path) => create_dirs(path),
             Change::Write { path, content, mode } => install_file(path, content, *mode),
             Change::Remove(path) => fs::remove_file(path),
@@ -115,6 +134,7 @@ impl Change {
 impl fmt::Display for Change {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Change::CreateDefaultUser => write!(f, "create the user {DEFAULT_USER}"),
             Change::CreateDir(path) => write!(f, "create {}", path.display()),
             Change::Write { path, .. } => write!(f, "write {}", path.display()),
             Change::Remove(path) => write!(f, "remove {path}"),

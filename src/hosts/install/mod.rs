@@ -7,6 +7,7 @@
 mod certificates;
 mod disk;
 mod files;
+mod member_user;
 mod other_hosts;
 mod secrets;
 mod systemd;
@@ -20,6 +21,7 @@ use quorate_cluster::{NodeName, Wanted};
 use quorate_io::tls::managed::{AUTHORITY_FILE, BundleName};
 
 pub(crate) use self::files::{CLUSTER_FILE, plan_changes};
+use self::member_user::MemberUser;
 pub(crate) use self::systemd::{check_systemd, restart_agent};
 use super::checks::{FileUse, check_engine_for_handover, check_host_spec, check_null_fields};
 use super::run::default_home;
@@ -41,6 +43,9 @@ pub(crate) struct Installation {
     pub(crate) own_nodes: BTreeSet<NodeName>,
     pub(crate) home: ClusterHome,
     engine: Engine,
+    member_user: Option<MemberUser>,
+    /// Whether the cluster follows another one, which may run on this host too.
+    is_standby: bool,
     /// The etcds that the agent will take over, each with its node.
     adopted: Vec<(NodeName, RunningEtcd)>,
 }
@@ -52,6 +57,7 @@ pub(crate) async fn check_host(
 ) -> Result<Vec<Finding>, RunError> {
     let mut findings = this_host::check(installation)?;
     findings.extend(this_host::check_engine_upgrade(installation).await);
+    findings.extend(member_user::check(installation));
     findings.extend(disk::check(installation.home.dir()));
     findings.extend(other_hosts::check(installation).await);
     findings.extend(certificates::check(spec, &installation.home));
@@ -60,10 +66,11 @@ pub(crate) async fn check_host(
     Ok(findings)
 }
 
-/// Refuses a cluster file or an engine that the agent would refuse.
+/// Refuses a cluster file, an engine or a user that the agent would refuse.
 pub(crate) async fn check_input(
     loaded: &LoadedSpec<'_>,
     requested_engine: Option<PathBuf>,
+    requested_user: Option<String>,
     found: OnFinding<'_>,
 ) -> Result<Installation, RunError> {
     let (spec, source) = (&loaded.spec, loaded.source());
@@ -91,7 +98,9 @@ pub(crate) async fn check_input(
     checks::warn_of_ignored_settings(&engine, &wanted, found);
     let text = source.map(|it| it.text.to_owned()).unwrap_or_default();
     let ca = source.map(|it| read_ca(&host_spec, it.path, &home)).transpose()?.flatten();
-    Ok(Installation { wanted, text, ca, own_nodes, home, engine, adopted })
+    let member_user = member_user::choose(requested_user, &host_spec, &home)?;
+    let is_standby = spec.spec.standby.is_some();
+    Ok(Installation { wanted, text, ca, own_nodes, home, engine, member_user, is_standby, adopted })
 }
 
 /// Reads the CA beside the cluster file. It may be missing if the cluster needs none, or if this

@@ -78,7 +78,7 @@ fn check_once(installation: &Installation) -> Result<Vec<Finding>, RunError> {
         )));
     }
     let was_adopted = homes.iter().any(|it| matches!(it.read_service(), Ok(Some(_))));
-    if was_adopted || !installation.adopted.is_empty() {
+    if was_adopted || !installation.adopted.is_empty() || installation.is_standby {
         return Ok(findings);
     }
     // Whoever has set this host up beside an etcd should not have to force every upgrade.

@@ -1,0 +1,76 @@
+//! Chooses the user that the members of this host run as, checks it, and creates the default one.
+
+use std::io;
+use std::process::Command;
+
+use quorate_cluster::render;
+use quorate_node::home::User;
+
+use super::{Installation, files};
+use crate::hosts::{HostSpec, is_host_home};
+use crate::local::BadInput;
+use crate::local::finding::Finding;
+use crate::local::home::ClusterHome;
+use crate::local::member_user::{find_refusal, find_user, require_user};
+
+/// The user of the members on a new host. It is the only one that an installation creates.
+pub(super) const DEFAULT_USER: &str = "quorate";
+/// `nobody`, which stands in for a user that is yet to be created, because neither owns any file.
+const STAND_IN: User = User { id: 65534, group_id: 65534 };
+
+/// The user that the unit names for the members.
+pub(super) struct MemberUser {
+    pub(super) name: String,
+    /// `None` if it has to be created.
+    pub(super) existing: Option<User>,
+}
+
+/// `None` if the unit names no user, so that members keep the one that they have: on a host that was
+/// installed without one, and in an adopted cluster.
+pub(super) fn choose(
+    requested: Option<String>,
+    spec: &HostSpec,
+    home: &ClusterHome,
+) -> Result<Option<MemberUser>, BadInput> {
+    let is_new = !is_host_home(home) && spec.adopted_cluster.is_none();
+    let default = is_new.then(|| DEFAULT_USER.to_owned());
+    let Some(name) = requested.or_else(files::installed_member_user).or(default) else {
+        return Ok(None);
+    };
+    if name.is_empty() || !name.chars().all(|it| it.is_ascii_alphanumeric() || "._-@".contains(it))
+    {
+        let fix = "name the user by its numeric ID";
+        return Err(BadInput(format!("systemd would misread the user {name:?}; {fix}")));
+    }
+    let existing =
+        if name == DEFAULT_USER { find_user(&name)? } else { Some(require_user(&name)?) };
+    Ok(Some(MemberUser { name, existing }))
+}
+
+/// Checks that the user can run the engine, read the files of the settings, and listen on the ports.
+pub(super) fn check(installation: &Installation) -> Option<Finding> {
+    let user = installation.member_user.as_ref()?.existing.unwrap_or(STAND_IN);
+    let refusal = installation.own_nodes.iter().filter(|_| !user.is_root()).find_map(|node| {
+        let config = render::node_config(&installation.wanted, &[], node, "");
+        find_refusal(user, &installation.engine, &config, installation.home.dir())
+    });
+    refusal.map(Finding::Error)
+}
+
+/// Creates [`DEFAULT_USER`] as a system user that cannot log in.
+pub(super) fn create_default_user() -> io::Result<()> {
+    // `userdel` can leave the group behind, and `--user-group` refuses one that exists.
+    let has_group = Command::new("getent").args(["group", DEFAULT_USER]).output()?.status.success();
+    let mut command = Command::new("useradd");
+    command
+        .env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin")
+        .args(["--system", "--no-log-init", "--no-create-home", "--home-dir", "/nonexistent"])
+        .args(["--shell", "/usr/sbin/nologin"])
+        .args(if has_group { &["--gid", DEFAULT_USER][..] } else { &["--user-group"] });
+    let why = match command.arg(DEFAULT_USER).output() {
+        Ok(output) if output.status.success() => return Ok(()),
+        Ok(output) => String::from_utf8_lossy(&output.stderr).trim().replace('\n', " "),
+        Err(error) => format!("useradd: {error}"),
+    };
+    Err(io::Error::other(format!("{why}; create it by hand, or name another with --member-user")))
+}
