@@ -12,6 +12,7 @@ use quorate_plan::Step;
 use super::agent::HostHomeArg;
 use super::{BadInput, apply};
 use crate::hosts::HostObserver;
+use crate::hosts::private_keys::find_private_keys;
 use crate::local::home::ClusterHome;
 
 /// How long the release of one member may take before the command stops waiting.
@@ -27,7 +28,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// or as etcd.service. Each gets a config file with the present members and settings, and keeps its
 /// data.
 ///
-/// From then on the agents change nothing, and can be removed. Ctrl-C only stops the waiting.
+/// From then on the agents change nothing, and can be removed. The command names the private keys
+/// that stay on this host. Ctrl-C only stops the waiting.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  quorate release\n  \
     quorate apply -f /etc/quorate/cluster.yaml   take the release back\n\n\
@@ -70,6 +72,16 @@ async fn release(home: &ClusterHome, is_confirmed: bool) -> anyhow::Result<ExitC
     println!("the members restart one at a time");
     wait_for_members(&mut observer).await?;
     println!("`journalctl -u quorate` on each host names the file that has its member's settings");
+    let keys = find_private_keys(home, &spec);
+    if !keys.is_empty() {
+        println!("these private keys stay on this host, and the other hosts have their own:");
+        for path in keys {
+            println!("  {}", path.display());
+        }
+        println!(
+            "after ending the agent, delete those that neither etcd nor a client is set to read"
+        );
+    }
     println!(
         "all members are released; end the agent on each host: systemctl disable --now quorate"
     );

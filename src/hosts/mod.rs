@@ -35,6 +35,7 @@ mod observation;
 mod observer;
 mod own_nodes;
 mod page;
+pub(crate) mod private_keys;
 mod recovery;
 mod report;
 mod rollout;

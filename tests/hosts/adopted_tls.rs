@@ -351,6 +351,11 @@ fn a_cluster_like_pigstys_keeps_its_certificates_user_and_passwords(engine: Engi
         second.is_healthy();
 
         release(lab);
+        first.shell(&format!(
+            "grep /var/lib/quorate/{CLUSTER}/tls/members/server.pem /run/printed
+             grep /var/lib/quorate-etcd/{CLUSTER}/tls/members/server.pem /run/printed
+             ! grep ca.crt /run/printed"
+        ));
         third.shell(
             "grep /etc/pki-etcd/etcd3.key /etc/etcd.yaml; ! grep /var/lib/quorate /etc/etcd.yaml",
         );
