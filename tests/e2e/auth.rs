@@ -118,6 +118,12 @@ async fn a_tenant_gets_its_own_account_and_ids_and_one_secret_to_copy() {
             secrets.iter().filter(|it| it.annotations().contains_key("copy-to")).collect();
         assert_eq!(marked.iter().map(|it| it.name_any()).collect::<Vec<_>>(), ["c-user-app"]);
         assert_eq!(marked[0].data.as_ref().expect("data")["endpoints"].0, url.as_bytes());
+        for name in ["c-client", "c-root", "c-user-app"] {
+            let secret = secrets.iter().find(|it| it.name_any() == name).expect("the Secret");
+            let data = secret.data.as_ref().expect("data");
+            assert_eq!(data["host"].0, format!("c-client.{}.svc", it.namespace).as_bytes());
+            assert_eq!(data["port"].0, b"2379");
+        }
     })
     .await;
 }

@@ -6,10 +6,11 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::Secret;
 use kube::ResourceExt;
 use kube::api::{DeleteParams, ListParams, Patch, PatchParams};
+use quorate::operator::pods::bundle_of;
 use quorate::operator::resource::ClusterObject;
 use quorate_cluster::tls::TlsMode::{Disabled, Preferred, Required};
 use quorate_cluster::tls::{TlsMode, TlsStatus};
-use quorate_io::tls::managed::{Authority, Bundle, BundleName, Bundles, Purpose};
+use quorate_io::tls::managed::{AUTHORITY_FILE, Authority, Bundle, BundleName, Bundles, Purpose};
 use quorate_testkit::skip;
 use serde_json::json;
 
@@ -40,6 +41,15 @@ async fn is_blocked_with(it: &Scenario, words: &str) {
         other => Err(format!("{other:?}")),
     })
     .await;
+}
+
+/// The fingerprint of the CA that other programs find in `tls.crt` and `tls.key` of its Secret.
+async fn offered_ca(it: &Scenario) -> Option<String> {
+    let files = bundle_of(&it.api::<Secret>().get("c-ca").await.expect("the CA's Secret")).0;
+    assert_eq!(files.get("ca.crt"), files.get("tls.crt"));
+    let pair = format!("{}{}", files.get("tls.key")?, files.get("tls.crt")?);
+    let authority = Authority::read(&Bundle([(AUTHORITY_FILE.to_owned(), pair)].into()));
+    Some(authority.expect("a CA with its key").fingerprint())
 }
 
 async fn pod_ids(it: &Scenario) -> BTreeSet<Option<String>> {
@@ -87,16 +97,26 @@ async fn certificates_and_the_ca_change_without_a_restart_or_a_failed_write() {
         it.make(json!({"replicas": 3, "tls": {}})).await;
         let (first, pods) = (reaches(it, [Required; 2], "Settled").await, pod_ids(it).await);
         let secrets = it.api::<Secret>();
+        assert_eq!(offered_ca(it).await, first.ca);
+        // Earlier releases wrote the CA's Secret without these entries.
+        let released = json!({"data": {"tls.crt": null, "tls.key": null, "ca.crt": null}});
+        secrets
+            .patch("c-ca", &PatchParams::default(), &Patch::Merge(released))
+            .await
+            .expect("patched");
         let before = secrets.get("c-tls").await.expect("the members' Secret").data;
         it.patch(json!({"tls": {"client": {"names": ["etcd.example.org"]}}})).await;
         reaches(it, [Required; 2], "Settled").await;
         assert!(secrets.get("c-tls").await.expect("the members' Secret").data != before);
+        assert_eq!(offered_ca(it).await, first.ca);
         assert_eq!(pod_ids(it).await, pods);
 
         let request = json!({"metadata": {"annotations": {"quorate.dev/rotate-ca": first.ca}}});
         let (clusters, how) = (it.api::<ClusterObject>(), PatchParams::default());
         clusters.patch(CLUSTER, &how, &Patch::Merge(request)).await.expect("annotated");
-        assert_ne!(reaches(it, [Required; 2], "KeepingFormerCa").await.ca, first.ca);
+        let second = reaches(it, [Required; 2], "KeepingFormerCa").await;
+        assert_ne!(second.ca, first.ca);
+        assert_eq!(offered_ca(it).await, second.ca);
         it.writer().use_tls(true).await;
         it.patch(json!({"tls": {"formerCaDays": 0}})).await;
         reaches(it, [Required; 2], "Settled").await;

@@ -19,7 +19,7 @@ use crate::operator::memory::ClusterTls;
 use crate::operator::objects::argo_cd::missing_argo_cd_annotations;
 use crate::operator::objects::build::{hex_digest, to_object};
 use crate::operator::objects::certificates::{
-    Certificate, certificate_object, complete_client_secret,
+    Certificate, certificate_object, complete_client_secret, secret_files,
 };
 use crate::operator::objects::naming::secret_name;
 use crate::operator::objects::supporting::is_applied;
@@ -43,9 +43,10 @@ pub(crate) async fn write_bundles(
 ) -> Result<(), PodsError> {
     for (bundle_name, bundle) in &bundles.0 {
         let name = secret_name(&cluster.names.cluster, bundle_name);
+        let files = secret_files(bundle_name, bundle);
         let mut secret: Secret = to_object(
             "Secret",
-            json!({"metadata": cluster.builder().metadata(&name), "stringData": bundle.0}),
+            json!({"metadata": cluster.builder().metadata(&name), "stringData": files.0}),
         )?;
         complete_client_secret(cluster, bundle_name, &mut secret);
         // The CA stays with the volumes, so that clients can go on with their certificates if
@@ -58,7 +59,7 @@ pub(crate) async fn write_bundles(
             secret.annotations_mut().extend(protection);
         }
         if let Some(live) = stored.0.get(bundle_name) {
-            if bundle_of(live) == *bundle
+            if bundle_of(live) == files
                 && secret.data.iter().flatten().all(|(key, value)| {
                     live.data.as_ref().is_some_and(|it| it.get(key) == Some(value))
                 })
