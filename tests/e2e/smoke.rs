@@ -19,6 +19,10 @@ async fn a_cluster_is_made_and_heals_though_the_operator_is_killed() {
         it.make(json!({"replicas": 3})).await;
         // The writer speaks plain text, as the clients of a manifest without `tls` do.
         reaches(it, [Required, Preferred], "Settled").await;
+        let affinity = json!(it.pod("c-0").await)["spec"]["affinity"].to_string();
+        for topology in ["kubernetes.io/hostname", "topology.kubernetes.io/zone"] {
+            assert!(affinity.contains(topology), "{affinity}");
+        }
 
         let member = it.member(&it.leader().await).await;
         let (machine, path) = it.files(member.volume.as_ref().expect("a volume")).await;

@@ -22,6 +22,10 @@ use crate::operator::status::NodePlace;
 pub(crate) const NODE_HOME: &str = "/var/lib/quorate";
 /// The field of an affinity with the rules that the scheduler may break.
 pub(crate) const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
+/// How much each other member makes its zone less attractive. This is less than the 100 for its
+/// machine, and more than a trial pod gives to the machine of the replaced member, so that a
+/// successor rather stays there than joins the zone of another member.
+const ZONE_WEIGHT: u32 = 60;
 /// The ID of the user `nonroot` in distroless images, who has no special rights.
 const DEFAULT_USER_ID: u64 = 65_532;
 /// How long a member may take to end. It moves the leadership to another member first.
@@ -144,7 +148,8 @@ impl ObjectBuilder<'_> {
             annotations.insert(FIRST_START_ANNOTATION.to_owned(), "true".to_owned());
         }
         let volume = place.volume.as_deref();
-        let mut spec = with_restore_caller(self.pod_spec(&place.pod, config_map, volume, start));
+        let spec = with_restore_caller(self.pod_spec(&place.pod, config_map, volume, start));
+        let mut spec = self.with_zone_preference(spec);
         // A volume on the network does not tie the new member to the machine of its trial.
         if let Some(machine) = place.machine.as_ref().filter(|_| start.is_learner) {
             // The spec's affinity has no schema, so its form is checked before it is changed.
@@ -167,6 +172,20 @@ impl ObjectBuilder<'_> {
                 "spec": self.with_tls(self.with_upstream_etcd(spec), config),
             }),
         )
+    }
+
+    /// Adds to a pod spec that members should run in different zones, unless the user places them.
+    /// The digest leaves this out, because a restart would not move a member away from its volume.
+    pub(crate) fn with_zone_preference(&self, mut spec: Value) -> Value {
+        let is_placed_by_user =
+            self.spec().pod_template.as_ref().is_some_and(|it| {
+                it.affinity.is_some() || !it.topology_spread_constraints.is_empty()
+            });
+        if !is_placed_by_user {
+            let term = self.anti_affinity_term("topology.kubernetes.io/zone", ZONE_WEIGHT);
+            push(&mut spec["affinity"]["podAntiAffinity"][PREFERRED], term);
+        }
+        spec
     }
 
     /// Adds to a pod spec what an upstream etcd needs. The digest leaves this out: the probe can wait
@@ -302,13 +321,18 @@ impl ObjectBuilder<'_> {
     /// The default affinity: members should run on different machines, but may share one if there
     /// are too few.
     fn default_affinity(&self) -> Value {
-        json!({"podAntiAffinity": {PREFERRED: [{
-            "weight": 100,
+        let term = self.anti_affinity_term("kubernetes.io/hostname", 100);
+        json!({"podAntiAffinity": {PREFERRED: [term]}})
+    }
+
+    fn anti_affinity_term(&self, topology_key: &str, weight: u32) -> Value {
+        json!({
+            "weight": weight,
             "podAffinityTerm": {
-                "topologyKey": "kubernetes.io/hostname",
+                "topologyKey": topology_key,
                 "labelSelector": {"matchLabels": {CLUSTER_LABEL: self.names.cluster}},
             },
-        }]}})
+        })
     }
 
     fn container(&self, config_map: &str, start: PodStart) -> Value {

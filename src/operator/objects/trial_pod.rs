@@ -44,7 +44,8 @@ impl ObjectBuilder<'_> {
             labels.insert(key.to_owned(), value.to_owned());
         }
 
-        let mut spec = self.pod_spec(&next.pod, "", next.volume.as_deref(), PodStart::default());
+        let spec = self.pod_spec(&next.pod, "", next.volume.as_deref(), PodStart::default());
+        let mut spec = self.with_zone_preference(spec);
         spec["restartPolicy"] = json!("Never");
         let container = &mut spec["containers"][0];
         container["args"] = json!(["--version"]);
@@ -99,4 +100,46 @@ fn ignore_node(rule: &mut Value, node: &NodeName) {
 fn selects(selector: &Value, labels: &BTreeMap<String, String>) -> bool {
     let selector = serde_json::from_value::<LabelSelector>(selector.clone()).ok();
     selector.and_then(|it| Selector::try_from(it).ok()).is_some_and(|it| it.matches(labels))
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_cluster::render::node_config;
+
+    use super::*;
+    use crate::operator::paper::{Paper, node};
+    use crate::operator::status::NodePlace;
+
+    /// The preferred anti-affinity by zone of a member's pod, and that of its successor's trial.
+    fn zone_terms(template: &Value) -> [Option<Value>; 2] {
+        let Paper { mut cluster, wanted, .. } = Paper::new(3);
+        cluster.object.spec.pod_template = serde_json::from_value(template.clone()).unwrap();
+        cluster.object.metadata.uid = Some("uid".to_owned());
+        let (builder, node) = (cluster.builder(), node(1));
+        let config = node_config(&wanted, &[], &node, "");
+        let member = builder.pod(&node, &NodePlace::default(), &config, "", PodStart::default());
+        let next = serde_json::from_value(json!({"pod": "c-1-next"})).unwrap();
+        [member, builder.trial_pod(&node, &next)].map(|pod| {
+            let mut pod = json!(pod.unwrap());
+            let terms = items(&mut pod["spec"]["affinity"]["podAntiAffinity"][PREFERRED]);
+            let mut terms = terms.map(|it| it["podAffinityTerm"].take());
+            terms.find(|it| it["topologyKey"] == "topology.kubernetes.io/zone")
+        })
+    }
+
+    #[test]
+    fn members_and_their_successors_prefer_different_zones_unless_the_user_places_them() {
+        let [member, trial] = zone_terms(&json!({"nodeSelector": {"disk": "fast"}}));
+        let mut selector = json!({"matchLabels": {"quorate.dev/cluster": "c"}});
+        assert_eq!(member.unwrap()["labelSelector"], selector);
+        selector["matchExpressions"] =
+            json!([{"key": NODE_LABEL, "operator": "NotIn", "values": ["c-1"]}]);
+        assert_eq!(trial.unwrap()["labelSelector"], selector);
+
+        let spread =
+            json!({"maxSkew": 1, "topologyKey": "rack", "whenUnsatisfiable": "DoNotSchedule"});
+        for own in [json!({"affinity": {}}), json!({"topologySpreadConstraints": [spread]})] {
+            assert_eq!(zone_terms(&own), [None, None], "{own}");
+        }
+    }
 }
