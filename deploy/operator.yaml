@@ -1,6 +1,6 @@
 # The Quorate operator in one file: kubectl apply -f deploy/operator.yaml
 # Generated from charts/quorate by scripts/generate-deploy.sh; do not edit.
-# inputs: sha256 f83e1a02f0170731661b21b5b2294d0802dec696d01f08dd01f71283a87f5b7c
+# inputs: sha256 3f58f904c3371761a382406af052afc7d66b2475a3579780ec71450712406544
 # content: sha256 e11e11e577870b74fdc060001df1b809ab58c95387dd036060c67f2174097a4f
 apiVersion: v1
 kind: Namespace

@@ -21,6 +21,9 @@ nodeImage: ""
 # How many clusters are restarted for a new image at a time. Empty: 3.
 maxUpgrades:
 
+# The DNS domain of this Kubernetes, for the full names of Services in certificates. Empty: cluster.local.
+clusterDomain: ""
+
 # Watch the clusters' Secrets instead of reading them each minute. The operator may then list all Secrets.
 watchSecrets: false
 

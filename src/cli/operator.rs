@@ -1,7 +1,7 @@
 //! The command `quorate operator`, which reads the options and runs the Kubernetes operator in
 //! `src/operator/` until a signal stops it.
 
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::process::ExitCode;
 
 use anyhow::Context;
@@ -31,6 +31,10 @@ pub(crate) struct Args {
     #[arg(long, value_name = "N", default_value_t = 3)]
     #[arg(value_parser = clap::value_parser!(u16).range(1..))]
     max_upgrades: u16,
+    /// The DNS domain of this Kubernetes, for the full names of Services in certificates
+    #[arg(long, value_name = "DOMAIN", default_value = "cluster.local")]
+    #[arg(value_parser = parse_cluster_domain)]
+    cluster_domain: String,
     /// Watch the clusters' Secrets instead of reading them each minute; needs the right to list Secrets
     #[arg(long)]
     watch_secrets: bool,
@@ -63,6 +67,26 @@ Examples:
   quorate operator --node-image quorate:0.3.0 --no-lease     outside of a pod, for a try
   helm install quorate charts/quorate -n quorate-system --create-namespace";
 
+/// A DNS name has at most 253 characters, of which a Service and its namespace take up to 132.
+const MAX_DOMAIN_LENGTH: usize = 120;
+
+fn parse_cluster_domain(domain: &str) -> Result<String, String> {
+    let is_label = |label: &str| {
+        (1..=63).contains(&label.len())
+            && label.bytes().all(|it| matches!(it, b'a'..=b'z' | b'0'..=b'9' | b'-'))
+            && label.trim_matches('-') == label
+    };
+    // The address of the DNS server stands next to the domain in the kubelet's configuration.
+    let is_address = domain.parse::<Ipv4Addr>().is_ok();
+    if domain.len() <= MAX_DOMAIN_LENGTH && domain.split('.').all(is_label) && !is_address {
+        return Ok(domain.to_owned());
+    }
+    Err(format!(
+        "write a DNS name such as cluster.local: in lower case, without a dot at either end, and \
+         with at most {MAX_DOMAIN_LENGTH} characters"
+    ))
+}
+
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let lease = match (args.no_lease, args.lease_namespace) {
         (true, _) => None,
@@ -80,6 +104,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         namespaces: args.namespace,
         node_image: args.node_image,
         max_upgrades: args.max_upgrades,
+        cluster_domain: args.cluster_domain,
         watches_secrets: args.watch_secrets,
         listen: args.metrics_listen,
         lease,
@@ -101,4 +126,22 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         run_operator(options, stopped).await?;
         Ok(ExitCode::SUCCESS)
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cluster_domain_is_a_dns_name_that_leaves_room_for_a_service() {
+        for domain in ["cluster.local", "k8s", "eu-1.example.org"] {
+            assert_eq!(parse_cluster_domain(domain).as_deref(), Ok(domain));
+        }
+        let (long_label, long) = ("a".repeat(64), "a.".repeat(60) + "a");
+        for domain in
+            ["", ".local", "local.", "Local", "*.local", "a-.b", "10.96.0.10", &long_label, &long]
+        {
+            assert!(parse_cluster_domain(domain).is_err(), "{domain}");
+        }
+    }
 }

@@ -37,6 +37,8 @@ pub(crate) struct Cluster {
     pub(crate) names: ObjectNames,
     /// The image of the members if the spec names none.
     pub(crate) node_image: String,
+    /// The DNS domain of this Kubernetes, such as `cluster.local`.
+    pub(crate) cluster_domain: String,
     /// The resource as it was last read or written. While its spec is invalid, it has the last
     /// valid one instead.
     pub(crate) object: ClusterObject,
@@ -56,7 +58,7 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    pub(crate) fn new(object: ClusterObject, node_image: &str) -> Cluster {
+    pub(crate) fn new(object: ClusterObject, node_image: &str, cluster_domain: &str) -> Cluster {
         let of = |name: &Option<String>| name.clone().unwrap_or_default();
         let names = ObjectNames {
             cluster: of(&object.metadata.name),
@@ -65,6 +67,7 @@ impl Cluster {
         Cluster {
             names,
             node_image: node_image.to_owned(),
+            cluster_domain: cluster_domain.to_owned(),
             object,
             spec_check: SpecCheck::default(),
             pruned_at: None,

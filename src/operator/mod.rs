@@ -42,6 +42,8 @@ pub struct Options {
     pub node_image: String,
     /// How many clusters are restarted for that image at a time.
     pub max_upgrades: u16,
+    /// The DNS domain of this Kubernetes, for the full names of Services in certificates.
+    pub cluster_domain: String,
     /// Whether the Secrets of the clusters are watched instead of polled.
     pub watches_secrets: bool,
     /// The address for `/metrics`, `/healthz` and `/readyz`.

@@ -59,7 +59,7 @@ impl Paper {
             "metadata": {"name": "c", "namespace": "db", "generation": 1},
             "spec": {"replicas": size}, "status": {"founding": founding},
         });
-        let cluster = Cluster::new(from_value(object).unwrap(), "image");
+        let cluster = Cluster::new(from_value(object).unwrap(), "image", "cluster.local");
         let list = MemberList { cluster: CLUSTER, members: Vec::new(), leader: Some(MemberId(1)) };
         let wanted = Wanted {
             name: "c".to_owned(),

@@ -5,10 +5,13 @@ use std::env;
 use std::process::{Command, Stdio};
 
 use k8s_openapi::api::apps::v1::Deployment;
+use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::api::rbac::v1::{ClusterRole, ClusterRoleBinding};
 use kube::api::ListParams;
 use kube::core::Request;
 use kube::{Api, ResourceExt};
+use quorate::operator::pods::bundle_of;
+use quorate_io::tls::managed::{BundleName, Bundles};
 use serde_json::json;
 
 use super::bed::Bed;
@@ -62,6 +65,22 @@ async fn volumes(it: &Scenario) -> BTreeSet<Option<String>> {
     it.volumes().await.iter().map(ResourceExt::uid).collect()
 }
 
+/// Waits until the server certificate has the full names of the cluster in `domain`, and not in `other`.
+async fn is_certified_for(it: &Scenario, domain: &str, other: &str) {
+    until(&format!("a certificate for {domain}"), seconds(60), async || {
+        let secret = it.api::<Secret>().get("c-tls").await.map_err(|it| it.to_string())?;
+        let bundles = Bundles([(BundleName::Members, bundle_of(&secret))].into());
+        let lacks = |domain: &str| {
+            ["c-client", "c-peers", "pod.c-peers"].map(|name| {
+                bundles.does_server_lack_name(&format!("{name}.{}.svc.{domain}", it.namespace))
+            })
+        };
+        let missing = (lacks(domain), lacks(other));
+        if missing == ([false; 3], [true; 3]) { Ok(()) } else { Err(format!("{missing:?}")) }
+    })
+    .await;
+}
+
 /// Something that an operator follows without touching a pod; shows that there is one.
 async fn is_followed(it: &Scenario, learner_timeout: u32) {
     it.patch(json!({"remediation": {"learnerTimeoutSeconds": learner_timeout}})).await;
@@ -79,13 +98,15 @@ async fn a_release_is_installed_upgraded_and_taken_away_under_a_running_cluster(
         put(&it.bed, "install", &it.bed.image, &own);
         it.make(json!({"replicas": 3})).await;
         let (pods, data) = (uids(it).await, volumes(it).await);
+        is_certified_for(it, "cluster.local", "k8s.test").await;
 
-        let more = ["--set=logLevel=debug", "--set=replicas=1"];
+        let more = ["--set=logLevel=debug", "--set=replicas=1", "--set=clusterDomain=k8s.test"];
         put(&it.bed, "upgrade", &it.bed.next, &more);
         let deployments: Api<Deployment> = Api::namespaced(it.bed.kube.clone(), HOME);
         let now = json!(deployments.get(OPERATOR).await.expect("the Deployment"));
         assert_eq!(now["spec"]["replicas"], json!(1));
         assert_eq!(now["spec"]["template"]["spec"]["containers"][0]["image"], json!(it.bed.next));
+        is_certified_for(it, "k8s.test", "cluster.local").await;
         is_followed(it, 301).await;
         it.writer().none_failed("helm upgrade").await;
 

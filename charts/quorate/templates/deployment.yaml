@@ -60,6 +60,9 @@ spec:
         {{- with .Values.maxUpgrades }}
         - --max-upgrades={{ . }}
         {{- end }}
+        {{- with .Values.clusterDomain }}
+        - --cluster-domain={{ . }}
+        {{- end }}
         {{- if .Values.watchSecrets }}
         - --watch-secrets
         {{- end }}

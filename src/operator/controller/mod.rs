@@ -41,6 +41,7 @@ use super::{KubeClients, Options};
 struct Context {
     kube: kube::Client,
     node_image: String,
+    cluster_domain: String,
     upgrade_slots: Arc<Semaphore>,
     watches: Arc<ObjectWatches>,
     metrics: Arc<Metrics>,
@@ -82,6 +83,7 @@ pub(super) async fn run(
         watches,
         kube: clients.kube.clone(),
         node_image: options.node_image.clone(),
+        cluster_domain: options.cluster_domain.clone(),
         upgrade_slots: Arc::new(Semaphore::new(options.max_upgrades.into())),
         events: EventPublisher::new(clients.kube.clone(), &options.identity),
         metrics,

@@ -71,6 +71,7 @@ impl ClusterState {
                 context.kube.clone(),
                 watched.clone(),
                 &context.node_image,
+                &context.cluster_domain,
                 slots,
                 watches,
             )

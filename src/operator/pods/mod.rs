@@ -59,14 +59,16 @@ pub struct PodExecutor {
 impl PodExecutor {
     /// Creates the executor for the cluster that `object` describes. The members run `node_image`
     /// if the spec names no image, and are restarted for it only with one of the `upgrade_slots`.
+    /// Their certificates name the Services under `cluster_domain`.
     pub fn new(
         kube: kube::Client,
         object: ClusterObject,
         node_image: &str,
+        cluster_domain: &str,
         upgrade_slots: Arc<Semaphore>,
         watches: Arc<ObjectWatches>,
     ) -> Self {
-        let cluster = Cluster::new(object, node_image);
+        let cluster = Cluster::new(object, node_image, cluster_domain);
         PodExecutor {
             memory: Memory::new(upgrade_slots, Clock.now()),
             reader: Reader::new(kube.clone(), &cluster.names.namespace, watches),

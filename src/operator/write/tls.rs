@@ -256,10 +256,11 @@ fn report_missing_service_name(cluster: &Cluster, memory: &mut Memory) {
 fn certificate_request(cluster: &Cluster, raw: &RawObservation) -> CertificateRequest {
     let mut request = request_for(&cluster.object.spec);
     let (members, namespace) = (cluster.names.host_name("*"), &cluster.names.namespace);
-    request.optional_names.push(format!("{members}.cluster.local"));
+    let domain = &cluster.cluster_domain;
+    request.optional_names.push(format!("{members}.{domain}"));
     request.member_hosts.insert(members);
     for service in [cluster.names.client_service(), cluster.names.peer_service()] {
-        let suffixes = ["", ".svc", ".svc.cluster.local"];
+        let suffixes = ["", ".svc", &format!(".svc.{domain}")];
         request.optional_names.extend(suffixes.map(|it| format!("{service}.{namespace}{it}")));
         request.optional_names.push(service);
     }

@@ -57,7 +57,10 @@ impl Story {
             dwell_exempt: BTreeSet::new(),
             members: ReadResult::Known(list),
         };
-        let mut story = Story { cluster: Cluster::new(from_value(object).unwrap(), "image"), raw };
+        let mut story = Story {
+            cluster: Cluster::new(from_value(object).unwrap(), "image", "cluster.local"),
+            raw,
+        };
         for id in 1..=3 {
             story.add_voter(id);
         }
