@@ -38,7 +38,7 @@ pub(crate) struct Cluster {
     /// The image of the members if the spec names none.
     pub(crate) node_image: String,
     /// The DNS domain of this Kubernetes, such as `cluster.local`.
-    pub(crate) cluster_domain: String,
+    pub(crate) dns_domain: String,
     /// The resource as it was last read or written. While its spec is invalid, it has the last
     /// valid one instead.
     pub(crate) object: ClusterObject,
@@ -67,7 +67,7 @@ impl Cluster {
         Cluster {
             names,
             node_image: node_image.to_owned(),
-            cluster_domain: cluster_domain.to_owned(),
+            dns_domain: cluster_domain.to_owned(),
             object,
             spec_check: SpecCheck::default(),
             pruned_at: None,

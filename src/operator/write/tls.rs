@@ -256,7 +256,7 @@ fn report_missing_service_name(cluster: &Cluster, memory: &mut Memory) {
 fn certificate_request(cluster: &Cluster, raw: &RawObservation) -> CertificateRequest {
     let mut request = request_for(&cluster.object.spec);
     let (members, namespace) = (cluster.names.host_name("*"), &cluster.names.namespace);
-    let domain = &cluster.cluster_domain;
+    let domain = &cluster.dns_domain;
     request.optional_names.push(format!("{members}.{domain}"));
     request.member_hosts.insert(members);
     for service in [cluster.names.client_service(), cluster.names.peer_service()] {
