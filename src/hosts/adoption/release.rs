@@ -67,7 +67,8 @@ impl Agent {
             !for_http.iter().any(|url| socket_address(url).ok() == socket_address(it).ok())
         });
         if self.uses_adopted_certificates() {
-            restore_paths(&mut config, &service.reserved_settings);
+            let of_kubeadm = spec.given.tls_issuer().kubeadm.map(|it| it.settings());
+            restore_paths(&mut config, of_kubeadm.as_ref().unwrap_or(&service.reserved_settings));
         }
         let binary = EtcdBinary::new(&program).await.map_err(|it| HostError::Refused(it.detail))?;
         let peers: Vec<_> = members.iter().flat_map(|it| it.peer_urls.clone()).collect();
