@@ -1,7 +1,7 @@
 # The Quorate operator in one file: kubectl apply -f deploy/operator.yaml
 # Generated from charts/quorate by scripts/generate-deploy.sh; do not edit.
-# inputs: sha256 3f58f904c3371761a382406af052afc7d66b2475a3579780ec71450712406544
-# content: sha256 e11e11e577870b74fdc060001df1b809ab58c95387dd036060c67f2174097a4f
+# inputs: sha256 8f5a4d303f483ebc27e6b56d107bcd75d354ca9c2cc138f6f1b98ade750e9933
+# content: sha256 40c284daa2af75def41b9d062615b50dba4543af1b574df8a96b6f8c9b9e774c
 apiVersion: v1
 kind: Namespace
 metadata:
@@ -1421,6 +1421,9 @@ spec:
                     maxItems: 16
                     minItems: 1
                     type: array
+                  useOwnCertificate:
+                    description: 'Each member calls the source with its own peer certificate, and trusts its own CA, instead of the `ca.crt`, `tls.crt` and `tls.key` of those credentials. Default: false.'
+                    type: boolean
                 required:
                 - endpoints
                 type: object
@@ -1564,6 +1567,15 @@ spec:
                         required:
                         - directory
                         type: object
+                      kubeadm:
+                        description: The files that kubeadm has issued for the etcd of each host, which it goes on renewing. `quorate init kubeadm` writes this. Not on Kubernetes.
+                        properties:
+                          certificatesDir:
+                            description: 'The absolute path that kubeadm''s configuration has under this name. Default: `/etc/kubernetes/pki`.'
+                            maxLength: 4096
+                            minLength: 1
+                            type: string
+                        type: object
                       own:
                         description: Quorate creates a CA for this cluster, and issues and renews all certificates. Write `{}`.
                         properties: {}
@@ -1599,6 +1611,8 @@ spec:
                       rule: '!has(self.files)'
                     - message: adopted is for hosts outside of Kubernetes; write secrets instead
                       rule: '!has(self.adopted)'
+                    - message: kubeadm is for hosts outside of Kubernetes; write secrets instead
+                      rule: '!has(self.kubeadm)'
                   peer:
                     description: TLS between the members, which always verify each other's certificates.
                     properties:

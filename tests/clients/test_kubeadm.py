@@ -53,8 +53,8 @@ def create_control_plane(hosts):
         for phase in ["certs all", "kubeconfig all", "etcd local", "control-plane all"]:
             host(f"kubeadm init phase {phase} --config kubeadm.yaml")
     wait_for(lambda: first("kubectl --kubeconfig /etc/kubernetes/super-admin.conf get --raw /readyz"), 300)
-    for phase in ["upload-config all", "bootstrap-token"]:
-        first(f"kubeadm init phase {phase} --config kubeadm.yaml || [ '{phase}' = 'upload-config all' ]")
+    for phase in ["upload-config kubeadm", "upload-config kubelet", "bootstrap-token"]:
+        first(f"kubeadm init phase {phase} --config kubeadm.yaml")
     for host in hosts:
         host.wait_for_api_server(OWN_ETCD)
         host.register()
@@ -94,8 +94,8 @@ def replace_etcd_in_configuration(host, command, etcd):
 
 
 def join_and_upgrade(first, endpoints):
-    key, late = first("kubeadm certs certificate-key"), Host(4)
-    first(f"kubeadm init phase upload-certs --upload-certs --certificate-key {key}")
+    (upload,) = read_blocks(GUIDE, "Add a control plane after a move")
+    key, late = first(upload).split()[-1], Host(4)
     shutil.copy(first.file("/etc/kubernetes/admin.conf"), late.directory / "discovery.conf")
     registration, endpoint = describe_node(late)
     discovery = {"discovery": {"file": {"kubeConfigPath": "discovery.conf"}}}
@@ -134,6 +134,7 @@ def follow_the_guide():
         assert textwrap.indent(external, "    ") in printed
     assert len({(it.directory / "cluster.yaml").read_text() for it in hosts}) == 1
     wait_for(lambda: first(check))
+    assert first("stat -c %U /var/lib/quorate/kubernetes/cp1/data/log") == "quorate"
     for host in hosts:
         host(connect)
         host.wait_for_api_server(OWN_STANDBY)

@@ -1366,6 +1366,9 @@ spec:
                     maxItems: 16
                     minItems: 1
                     type: array
+                  useOwnCertificate:
+                    description: 'Each member calls the source with its own peer certificate, and trusts its own CA, instead of the `ca.crt`, `tls.crt` and `tls.key` of those credentials. Default: false.'
+                    type: boolean
                 required:
                 - endpoints
                 type: object
@@ -1509,6 +1512,15 @@ spec:
                         required:
                         - directory
                         type: object
+                      kubeadm:
+                        description: The files that kubeadm has issued for the etcd of each host, which it goes on renewing. `quorate init kubeadm` writes this. Not on Kubernetes.
+                        properties:
+                          certificatesDir:
+                            description: 'The absolute path that kubeadm''s configuration has under this name. Default: `/etc/kubernetes/pki`.'
+                            maxLength: 4096
+                            minLength: 1
+                            type: string
+                        type: object
                       own:
                         description: Quorate creates a CA for this cluster, and issues and renews all certificates. Write `{}`.
                         properties: {}
@@ -1544,6 +1556,8 @@ spec:
                       rule: '!has(self.files)'
                     - message: adopted is for hosts outside of Kubernetes; write secrets instead
                       rule: '!has(self.adopted)'
+                    - message: kubeadm is for hosts outside of Kubernetes; write secrets instead
+                      rule: '!has(self.kubeadm)'
                   peer:
                     description: TLS between the members, which always verify each other's certificates.
                     properties:

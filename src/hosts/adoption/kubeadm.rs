@@ -4,7 +4,6 @@
 use std::path::Path;
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::Pod;
 use quorate_client::Client;
 use quorate_cluster::render::NodeConfig;
 use quorate_cluster::spec::{
@@ -14,6 +13,7 @@ use quorate_cluster::spec::{
 use quorate_cluster::yaml::parse_documents;
 use quorate_node::listen_urls::is_https;
 use quorate_node::settings::read_settings;
+use serde::Deserialize;
 
 use super::certificates::{root_connector, stage_of};
 use super::cluster_file::{check_quota, kept_settings, to_nodes, to_options};
@@ -89,6 +89,31 @@ impl KubeadmMove {
     }
 }
 
+/// The parts of a pod's manifest that say how its programs are started.
+#[derive(Deserialize)]
+struct Pod {
+    spec: PodSpec,
+}
+
+#[derive(Deserialize)]
+struct PodSpec {
+    containers: Vec<Container>,
+}
+
+#[derive(Deserialize)]
+struct Container {
+    name: String,
+    command: Option<Vec<String>>,
+    args: Option<Vec<String>>,
+    env: Option<Vec<Variable>>,
+}
+
+#[derive(Deserialize)]
+struct Variable {
+    name: String,
+    value: Option<String>,
+}
+
 /// The settings of the container `etcd` in a manifest.
 fn read_config(manifest: &[u8]) -> Result<NodeConfig, String> {
     let other = |why: &dyn std::fmt::Display| {
@@ -100,7 +125,7 @@ fn read_config(manifest: &[u8]) -> Result<NodeConfig, String> {
         return Err(other(&"it does not have one document"));
     };
     let pod: Pod = serde_yaml::from_value(pod).map_err(|it| other(&it))?;
-    let container = pod.spec.into_iter().flat_map(|it| it.containers).find(|it| it.name == "etcd");
+    let container = pod.spec.containers.into_iter().find(|it| it.name == "etcd");
     let container = container.ok_or_else(|| other(&"it has no container called etcd"))?;
     let words = container.command.into_iter().chain(container.args).flatten();
     let flags: Vec<_> = words.skip(1).collect();
@@ -149,7 +174,7 @@ mod tests {
     fn another_manifest_is_refused_with_the_reason() {
         for (from, to, reason) in [
             ("name: etcd", "name: kube-apiserver", "no container called etcd"),
-            ("kind: Pod", "kind: Deployment", "not the manifest of kubeadm's etcd"),
+            ("containers", "template", "not the manifest of kubeadm's etcd"),
             ("kind: Pod", "---", "one document"),
             ("[etcd, ", "[etcd, --nonsense=1, ", "nonsense"),
             ("peer.key", "other.key", "--peer-key-file is not kubeadm's /pki/etcd/peer.key"),
