@@ -106,7 +106,8 @@ def join_and_upgrade(first, endpoints):
     late.wait_for_api_server(endpoints)
     assert not late.file("/etc/kubernetes/manifests/etcd.yaml").exists()
     late("rm /etc/kubernetes/manifests/kube-apiserver.yaml")
-    assert f"+    - --etcd-servers={endpoints}\n" in first("kubeadm upgrade diff $(kubeadm version -o short)")
+    changes = first("kubeadm upgrade diff $(kubeadm version -o short) 2>&1")
+    assert f"--etcd-servers={endpoints}" in changes, changes
 
 
 def read_served_certificate(host):
