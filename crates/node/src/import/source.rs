@@ -61,7 +61,8 @@ impl Source {
             format!("member {own} was removed from its cluster, or has not joined it yet")
         };
         let fix = "run etcd here again, and move the whole cluster with a standby (`quorate init kubeadm` \
-                   prepares that for static pods) or a snapshot";
+                   prepares that for static pods) or a snapshot. If this is a restored snapshot, restore it \
+                   for one member, and add the others afterwards";
         Err(ImportError::unsuitable(why, fix))
     }
 
