@@ -28,9 +28,9 @@ pub(super) fn describe(manifest: &Path, file: &str) -> anyhow::Result<(String, S
 fn describe_steps(found: &KubeadmMove, manifest: &Path, file: &str) -> String {
     let (port, pki) = (KubeadmMove::CLIENT_PORT, found.issuer.directory());
     let nodes = found.cluster.spec.nodes.as_deref().unwrap_or_default();
-    let url = |address: &str| match address.contains(':') {
-        true => format!("https://[{address}]:{port}"),
-        false => format!("https://{address}:{port}"),
+    let url = |address: &str| {
+        let host = if address.contains(':') { format!("[{address}]") } else { address.to_owned() };
+        format!("https://{host}:{port}")
     };
     let endpoints: Vec<_> = nodes.iter().map(|it| url(&it.address)).collect();
     let endpoints = serde_json::json!(endpoints);

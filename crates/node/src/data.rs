@@ -97,7 +97,7 @@ pub fn read_ids(data: &Path) -> Result<Option<DataIds>, WalError> {
     }
 }
 
-fn read_embedded_ids(data: &Path) -> Result<Option<DataIds>, WalError> {
+pub(crate) fn read_embedded_ids(data: &Path) -> Result<Option<DataIds>, WalError> {
     let ids = log::read_ids(&log_dir(data)).map_err(|it| to_wal_error(data, it))?;
     Ok(ids.map(|it| DataIds {
         engine: EngineKind::Embedded,

@@ -117,6 +117,7 @@ impl NodeRun {
         let (home, mut config) = (&self.home, self.config.clone());
         force_new_cluster::finish_switch(home, lock)?;
         import::finish_interrupted(home, lock)?;
+        import::check_no_way_back_is_under_way(self)?;
         if self.forces_new_cluster {
             force_new_cluster::check_allowed(self)?;
         }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate_cluster::ExitKind;
+use quorate_cluster::{Disk, ExitKind};
 use quorate_io::proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_io::proto::etcdserverpb::cluster_client::ClusterClient;
 use quorate_io::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -19,6 +19,7 @@ use quorate_io::proto::etcdserverpb::{
     RequestOp, ResponseHeader, TxnRequest,
 };
 use quorate_io::proto::mvccpb::KeyValue;
+use quorate_node::home::NodeHome;
 use quorate_testkit::chance::Chance;
 use quorate_testkit::files::{copy_dir, delete_dir, delete_dir_if_exists};
 use quorate_testkit::member::Engine::{Embedded, Etcd};
@@ -223,6 +224,7 @@ async fn a_power_loss_at_any_point_leaves_all_data_to_one_engine() {
     for when in ["before", "after"] {
         let mut ours = successor(&etcd).with_env("QUORATE_TEST_ABORT", &format!("import:{when}"));
         assert_eq!(ours.start(IMPORT).wait().code(), None, "{}", ours.log());
+        assert!(matches!(NodeHome::of_data_dir(&ours.data()).disk(), Disk::Unknown(_)));
         let served = served_by_etcd(&ours).await;
         assert_eq!(served.as_ref(), (when == "before").then_some(&expected));
         // Once it is committed, the import is completed even without the flag.
@@ -282,13 +284,23 @@ async fn what_cannot_be_imported_exactly_is_refused_and_left_to_etcd() {
         .alarm(AlarmRequest { action, member_id, alarm })
         .await;
     raised.unwrap();
-    assert_refused_untouched(&stop(), ExitKind::Foreign, "an alarm is active");
+    let with_alarm = stop();
+    assert_refused_untouched(&with_alarm, ExitKind::Foreign, "an alarm is active");
     etcd.start(&[]).wait_ready().await;
     etcd.run(Etcd, &["alarm", "disarm"]);
     etcd.run(Etcd, &["put", "k", "v"]);
 
     let mut ours = stop();
     ours.start(&[]).ended().is(ExitKind::Foreign).says("--import-etcd");
+    fs::create_dir(ours.data().join("log")).unwrap();
+    assert_refused_untouched(&ours, ExitKind::Foreign, "log is in the way");
+    delete_dir(ours.data().join("log"));
+    // With --wal-dir, the data directory has no log, or one that is outdated.
+    let log = ours.data().join("member/wal");
+    fs::rename(&log, ours.dir().join("wal")).unwrap();
+    assert_refused_untouched(&ours, ExitKind::Foreign, "it has no log; if etcd ran with --wal-dir");
+    copy_dir(&with_alarm.data().join("member/wal"), &log);
+    assert_refused_untouched(&ours, ExitKind::Foreign, "its log is older than its database");
     let database = ours.data().join("member/snap/db");
     fs::File::options().write(true).open(&database).unwrap().set_len(9000).unwrap();
     assert_refused_untouched(&ours, ExitKind::DataDamaged, "member/snap/db");
@@ -388,5 +400,9 @@ async fn a_restore_by_etcds_tool_opens_and_beside_our_data_a_person_chooses() {
     assert_eq!(content(ours.start(&[])).await, restored);
     assert!(ours.data().join("member.etcd.2").is_dir());
     ours.kill();
+    for dir in ["member", "log", "store"] {
+        delete_dir(ours.data().join(dir));
+    }
+    ours.start(&[]).ended().is(ExitKind::Foreign).says("which an import has kept");
     assert_eq!(content(etcd.start(&[])).await, restored);
 }

@@ -48,6 +48,11 @@ impl NodeHome {
     }
 
     fn read_disk(&self) -> Result<Disk, HomeError> {
+        if crate::import::is_interrupted(self) {
+            let why =
+                "an import of etcd's data is not complete; start the node, which completes it";
+            return Ok(Disk::Unknown(why.to_owned()));
+        }
         let data = self.data_dir();
         if engine_files(&data)?.is_empty() {
             return Ok(find_misplaced_data(&data)?.map_or(Disk::Empty, Disk::Foreign));

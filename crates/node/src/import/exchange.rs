@@ -30,7 +30,7 @@ use crate::record_file::RecordFile;
 use crate::wal::{self, WalError};
 
 const DRAFT_DIR: &str = ".quorate-import";
-const KEPT_DIR: &str = "member.etcd";
+pub(super) const KEPT_DIR: &str = "member.etcd";
 
 /// Says that the draft is complete, and that it may have been committed.
 #[derive(Clone, Copy, Serialize, Deserialize)]
@@ -122,6 +122,11 @@ impl Drop for Draft {
             let _ = remove_dir(&self.dir);
         }
     }
+}
+
+/// Whether the data may be in the draft, where nothing but the next start looks for it.
+pub(crate) fn is_interrupted(home: &NodeHome) -> bool {
+    Record::exists(home)
 }
 
 /// Completes an import that was committed, and deletes the remains of one that was not, because etcd may

@@ -15,9 +15,9 @@ mod progress;
 mod source;
 
 use std::fmt::Display;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use quorate_cluster::render::NodeConfig;
+use quorate_cluster::render::{InitialState, NodeConfig};
 use quorate_cluster::{DataOwner, ExitKind};
 use quorate_engine::mvcc::StoreError;
 use quorate_engine::raft::StartError;
@@ -25,15 +25,15 @@ use quorate_engine::snapshot_file::FileError;
 use quorate_io::clock::Clock;
 
 use self::exchange::Draft;
-pub(crate) use self::exchange::finish_interrupted;
+pub(crate) use self::exchange::{finish_interrupted, is_interrupted};
 use self::progress::Progress;
 use self::source::Source;
 pub(crate) use self::source::read_stored_revision;
 use crate::barrier::StartRefusal;
-use crate::data::log_dir;
+use crate::data::{log_dir, read_embedded_ids};
 use crate::decide::Decision;
 use crate::embedded::text_with_sources;
-use crate::home::{HomeError, HomeLock, NodeHome};
+use crate::home::{ETCD_DATABASE, HomeError, HomeLock, NodeHome, has_guard};
 use crate::prepare::{lock_data, new_stamp, other_peer_urls, refusal};
 use crate::quorum_answer::find_quorum_answer;
 use crate::run::{Engine, NodeRun};
@@ -125,13 +125,17 @@ pub(crate) async fn import_if_due(
     tls: &NodeTls,
 ) -> Result<(), StartRefusal> {
     let (home, config, data) = (&run.home, &run.config, run.home.data_dir());
-    // A directory that cannot be listed is reported by the usual checks of a start.
-    let has_own_data = [log_dir(&data), data.join("store")].iter().any(|it| it.exists());
-    if !matches!(run.engine, Engine::Embedded(_))
-        || has_own_data
-        || !matches!(wal::has_segments(&data.join("member")), Ok(true))
-    {
+    if !matches!(run.engine, Engine::Embedded(_)) || !has_etcd_data(&data) {
         return Ok(());
+    }
+    if let Some(dir) = find_engine_dir(&data) {
+        // With the data of both engines, the usual checks of a start name both revisions.
+        if !matches!(read_embedded_ids(&data), Ok(None)) {
+            return Ok(());
+        }
+        let why = format!("{} is in the way", dir.display());
+        let error = ImportError::unsuitable(why, "move it out of the data directory");
+        return Err(error.into_refusal(&data));
     }
     if run.is_managed() {
         let what = "--import-etcd is refused, because `quorate up` or the operator manages this node; \
@@ -145,6 +149,15 @@ pub(crate) async fn import_if_due(
     let source = run_blocking(move || Source::open(&dir)).await;
     let source = source.map_err(|it| it.into_refusal(&data))?;
     let peer_urls = source.peer_urls().unwrap_or(&config.initial_advertise_peer_urls).clone();
+    if !peer_address::is_reached_at(config, &peer_urls) {
+        tracing::warn!(
+            "the member list has the peer URL {}; before you add a member, run: etcdctl member update {} \
+             --peer-urls={}",
+            peer_urls.join(","),
+            source.ids.member,
+            config.initial_advertise_peer_urls.join(",")
+        );
+    }
     let checked = check_address(&source, &peer_urls, config, tls).await;
     checked.and_then(|()| check_room(home, &source)).map_err(|it| it.into_refusal(&data))?;
 
@@ -171,6 +184,34 @@ pub(crate) async fn import_if_due(
         kept.display()
     );
     Ok(())
+}
+
+/// A directory that cannot be listed is reported by the usual checks of a start.
+fn has_etcd_data(data: &Path) -> bool {
+    // An etcd that the guard has stopped leaves an empty database.
+    matches!(wal::has_segments(&data.join("member")), Ok(true))
+        || data.join(ETCD_DATABASE).exists() && !has_guard(data)
+}
+
+fn find_engine_dir(data: &Path) -> Option<PathBuf> {
+    [log_dir(data), data.join("store")].into_iter().find(|it| it.exists())
+}
+
+/// Refuses to bootstrap an empty cluster while somebody puts the files back that an import has kept. It would
+/// have the IDs of the former one.
+pub(crate) fn check_no_way_back_is_under_way(run: &NodeRun) -> Result<(), StartRefusal> {
+    let data = run.home.data_dir();
+    let kept = data.join(exchange::KEPT_DIR);
+    let is_new = run.config.initial_cluster_state == InitialState::New;
+    if !is_new || !kept.exists() || has_etcd_data(&data) || find_engine_dir(&data).is_some() {
+        return Ok(());
+    }
+    let what = format!(
+        "the only data here is {}, which an import has kept and which may be outdated; rename it to \
+         `member` to go on from it, or move it away",
+        kept.display()
+    );
+    Err(refusal(ExitKind::Foreign, what))
 }
 
 async fn run_blocking<T: Send + 'static>(

@@ -14,6 +14,9 @@ use crate::wal::{self, Change, LogTail, WalError, WalIds};
 /// The newest etcd whose files are known, as its minor version.
 const NEWEST_MINOR_VERSION: u32 = 7;
 
+const FIND_THE_LOG: &str = "if etcd ran with --wal-dir, move that directory to member/wal, and otherwise \
+                            move with a snapshot";
+
 /// etcd's data, which no etcd can open as long as this exists.
 #[derive(Debug)]
 pub(super) struct Source {
@@ -30,7 +33,9 @@ impl Source {
     /// Reads the whole log, and of the database all but the keys.
     pub(super) fn open(data: &Path) -> Result<Source, ImportError> {
         let file = lock_database(data)?;
-        let report = wal::check_records(data)?.unwrap_or_default();
+        let report = wal::check_records(data)?;
+        let report =
+            report.ok_or_else(|| ImportError::unsuitable("it has no log", FIND_THE_LOG))?;
         if let Some(defect) = report.damage {
             return Err(WalError::Damaged(defect).into());
         }
@@ -40,6 +45,12 @@ impl Source {
         let outdated = "its database is older than its last raft snapshot";
         let tail = LogTail::read(data, &database)?;
         let tail = tail.ok_or_else(|| ImportError::unsuitable(outdated, RUN_ETCD_ONCE))?;
+        if tail.is_behind_database {
+            return Err(ImportError::unsuitable(
+                "its log is older than its database",
+                FIND_THE_LOG,
+            ));
+        }
         let source = Source { ids, term: report.term, file, database, tail };
         source.check_is_only_member()?;
         source.check_content(data)?;
@@ -52,14 +63,15 @@ impl Source {
         if members.iter().eq([&own]) {
             return Ok(());
         }
-        let why = if members.contains(&own) {
-            format!(
-                "member {own} is one of {}, and the engines cannot share a cluster",
-                members.len()
-            )
-        } else {
-            format!("member {own} was removed from its cluster, or has not joined it yet")
-        };
+        if !members.contains(&own) {
+            let why =
+                format!("member {own} was removed from its cluster, or has not joined it yet");
+            return Err(ImportError::unsuitable(why, "use the data of a member that is left"));
+        }
+        let why = format!(
+            "member {own} is one of {}, and the engines cannot share a cluster",
+            members.len()
+        );
         let fix = "run etcd here again, and move the whole cluster with a standby (`quorate init kubeadm` \
                    prepares that for static pods) or a snapshot. If this is a restored snapshot, restore it \
                    for one member, and add the others afterwards";
@@ -73,9 +85,9 @@ impl Source {
             return Err(ImportError::unsuitable("an alarm is active", fix));
         }
         if wal::summarize(data)?.is_some_and(|it| it.may_have_v2_keys) {
-            let fix = "move them to the v3 API, or leave them behind: start that etcd, and move with a \
+            let fix = "start that etcd, move them to the v3 API or leave them behind, and move with a \
                        snapshot";
-            return Err(ImportError::unsuitable("it has keys of the v2 API", fix));
+            return Err(ImportError::unsuitable("it has or recently had keys of the v2 API", fix));
         }
         self.tail.for_each_change(|change| match change {
             Change::Store(..) => Ok(()),

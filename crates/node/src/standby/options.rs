@@ -22,6 +22,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The settings whose names begin with `standby-`.
 #[derive(Clone, Debug)]
+#[allow(clippy::struct_excessive_bools, reason = "each is a setting of its own")]
 pub(crate) struct StandbyOptions {
     pub(super) endpoints: Vec<String>,
     credentials_dir: Option<PathBuf>,

@@ -22,7 +22,7 @@ use super::walk::{Item, for_each_item};
 use super::{WalError, damage_error, snapshot_files, wal_dir};
 
 /// The entries that etcd's database lacks.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct LogTail {
     data: PathBuf,
     applied_index: u64,
@@ -32,6 +32,8 @@ pub struct LogTail {
     pub bytes: u64,
     /// All that are members at the end of the log, or may still be.
     pub members: BTreeSet<MemberId>,
+    /// Whether the log ends before what the database has applied, and so is not the one that etcd wrote last.
+    pub is_behind_database: bool,
 }
 
 /// What one pass through the log has found so far.
@@ -56,8 +58,7 @@ impl LogTail {
     /// A file cannot be read, or entries are missing or invalid.
     pub fn read(data: &Path, database: &Bookkeeping) -> Result<Option<LogTail>, WalError> {
         let applied_index = database.applied_index;
-        let (terms, members) = (Vec::new(), BTreeSet::new());
-        let mut tail = LogTail { data: data.to_owned(), applied_index, terms, bytes: 0, members };
+        let mut tail = LogTail { data: data.to_owned(), applied_index, ..LogTail::default() };
         let mut scan = Scan::default();
         // etcd 3.4 has the members of a snapshot only in these files, and not in its log.
         if let Some(it) = snapshot_files::read_newest(data)?.and_then(|it| it.metadata) {
@@ -81,6 +82,8 @@ impl LogTail {
             let what = "the snapshot from which it goes on is missing in member/snap";
             return Err(damage_error(wal_dir(data), 0, what));
         }
+        let last_index = scan.entries.map_or(0, |it| it.1).max(scan.snapshot.0);
+        tail.is_behind_database = last_index < applied_index;
         tail.members = scan.members(database);
         Ok(Some(tail))
     }
