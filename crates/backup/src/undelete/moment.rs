@@ -51,7 +51,7 @@ pub struct Moment {
     pub others: Vec<Deletion>,
     /// Whether the deletion is not the last one, or may be only the end of a larger one.
     pub is_ambiguous: bool,
-    /// The deletions that came just before it, as one.
+    /// The deletions that came just before it, as one, if they are large enough to be its first half.
     pub lead_up: Option<Deletion>,
     /// Whether the backups lack the cluster's last changes, which may have a later deletion.
     pub is_outdated: bool,
@@ -217,13 +217,13 @@ impl PrefixDeletions {
         others.retain(|it| *it != deletion);
         others.sort_by_key(|it| it.revision);
         others.dedup();
-        let is_ambiguous = self.last != Some(deletion)
-            || lead_up.is_some_and(|it| it.keys.map(|it| 2 * it) >= deletion.keys);
         let warning = lead_up.map(|it| {
             let revision = it.revision_before();
             format!("keys were deleted just before too; to bring all back, give --at {revision}")
         });
         let warnings = warning.into_iter().collect();
+        let lead_up = lead_up.filter(|it| it.keys.map(|it| 2 * it) >= deletion.keys);
+        let is_ambiguous = self.last != Some(deletion) || lead_up.is_some();
         Some(Moment { deletion, others, is_ambiguous, lead_up, is_outdated: false, warnings })
     }
 }
