@@ -38,7 +38,7 @@ pub(crate) struct StandbyOptions {
     pub(super) own_certificate: Option<TlsFile>,
     /// The URLs that this member advertises to clients.
     pub(super) own_urls: Vec<String>,
-    /// Whether this member listens for clients at a loopback address in particular.
+    /// Whether this member listens for clients at a loopback address, besides the one that it advertises.
     pub(super) listens_on_loopback: bool,
 }
 
@@ -80,7 +80,8 @@ impl StandbyOptions {
         Ok(Some(StandbyOptions {
             // The settings of a spec are checked before its TLS is added to them, so this is no error.
             peer_files: peer_files.collect::<Option<_>>().unwrap_or_default(),
-            listens_on_loopback: config.listen_client_urls.iter().any(is_loopback),
+            listens_on_loopback: config.listen_client_urls.iter().any(is_loopback)
+                && !config.advertise_client_urls.iter().any(is_loopback),
             endpoints: urls.split(',').map(endpoint).collect::<Result<_, _>>()?,
             credentials_dir: get(CREDENTIALS_DIR).map(PathBuf::from),
             relays: get("standby-relay") == Some("true"),
