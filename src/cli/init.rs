@@ -8,6 +8,7 @@ use std::process::ExitCode;
 
 use anyhow::Context as _;
 
+use super::next_command::shell_quote;
 use super::{BadInput, init_kubeadm};
 
 /// Write a first cluster file, with comments
@@ -89,7 +90,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         return Ok(ExitCode::SUCCESS);
     }
     let name = path.display().to_string();
-    let (text, next) = describe(&args, &quote_for_shell(&name))?;
+    let (text, next) = describe(&args, &shell_quote(path))?;
     let mut file = match OpenOptions::new().write(true).create_new(true).open(path) {
         Err(error) if error.kind() == ErrorKind::AlreadyExists => {
             let line = format!("{name} exists and is left as it is; name another file with -f");
@@ -105,14 +106,4 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     }
     println!("wrote {name}{} {next}", if is_kubeadm { "." } else { ";" });
     Ok(ExitCode::SUCCESS)
-}
-
-/// The path as a single word of a shell. It gets quotes only if it contains special characters.
-fn quote_for_shell(path: &str) -> String {
-    let plain = |c: char| c.is_alphanumeric() || "_./-+,:@%=".contains(c);
-    if path.chars().all(plain) {
-        path.to_owned()
-    } else {
-        format!("'{}'", path.replace('\'', r"'\''"))
-    }
 }

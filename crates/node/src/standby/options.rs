@@ -38,8 +38,9 @@ pub(crate) struct StandbyOptions {
     pub(super) own_certificate: Option<TlsFile>,
     /// The URLs that this member advertises to clients.
     pub(super) own_urls: Vec<String>,
-    /// Whether this member listens for clients at a loopback address, besides the one that it advertises.
-    pub(super) listens_on_loopback: bool,
+    /// Whether this member shares its source's certificates, and has a loopback address for clients besides
+    /// the one that it advertises, as beside kubeadm's etcd.
+    pub(super) serves_local_clients: bool,
 }
 
 /// The content of each of [`FILES`] that exists.
@@ -80,7 +81,8 @@ impl StandbyOptions {
         Ok(Some(StandbyOptions {
             // The settings of a spec are checked before its TLS is added to them, so this is no error.
             peer_files: peer_files.collect::<Option<_>>().unwrap_or_default(),
-            listens_on_loopback: config.listen_client_urls.iter().any(is_loopback)
+            serves_local_clients: uses_own_certificate
+                && config.listen_client_urls.iter().any(is_loopback)
                 && !config.advertise_client_urls.iter().any(is_loopback),
             endpoints: urls.split(',').map(endpoint).collect::<Result<_, _>>()?,
             credentials_dir: get(CREDENTIALS_DIR).map(PathBuf::from),

@@ -42,7 +42,7 @@ impl Source {
         let mut names =
             BTreeSet::from_iter(read_hosts(self.options.own_certificate.as_ref()?).ok()?);
         // Clients on this machine do dial them if the member is meant to serve those.
-        names.retain(|it| self.options.listens_on_loopback || !LOCAL_NAMES.contains(&it.as_str()));
+        names.retain(|it| self.options.serves_local_clients || !LOCAL_NAMES.contains(&it.as_str()));
         // A wildcard cannot be dialed, so one of the names that it covers stands for it.
         let dialed = |name: String| match name.strip_prefix("*.") {
             Some(domain) => format!("any.{domain}"),

@@ -43,7 +43,7 @@ async fn block_applying(member: &Member, proposer: &Member) -> mpsc::Sender<()> 
 
 #[tokio::test]
 async fn a_leader_keeps_committing_while_it_applies_an_entry() {
-    // Real syncs would leave too little time for the commits.
+    // The leader holds writes back once an entry has hung for 10 s, and real syncs can take that long.
     let root = tempfile::tempdir_in("/dev/shm").or_else(|_| tempdir()).unwrap();
     // With this timeout, the leader does not give way before the end of the test.
     let patient = RaftOptions { election_timeout: Duration::from_secs(30), ..options() };
@@ -52,10 +52,8 @@ async fn a_leader_keeps_committing_while_it_applies_an_entry() {
     let (leads, follows) = (&members[position], &members[(position + 1) % 3]);
     let term = leads.raft_status().term;
     let release = block_applying(leads, follows).await;
-    // By default, openraft has room for 1,024 commits that wait to be applied. A busy machine makes fewer
-    // before the leader takes the entry to hang after 10 s, and holds further writes back.
-    let blocked_at = now();
-    for _ in (0..1100).take_while(|_| now().since(blocked_at) < Duration::from_secs(7)) {
+    // By default, openraft has room for 1,024 commits that wait to be applied.
+    for _ in 0..1100 {
         follows.put("after", "v").await.unwrap();
     }
     assert_eq!((leads.local("after"), follows.raft_status().term), (None, term));
