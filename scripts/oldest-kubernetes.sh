@@ -67,7 +67,12 @@ crd=crd/etcdclusters.quorate.dev
 
 # A former release has accepted a name that begins with a digit, and its cluster has to stay usable.
 sed "s/matches('^\[a-z\]')/matches('')/" crds/*.yaml | k apply -f - >/dev/null
-k wait --for=condition=Established $crd >/dev/null
+# `kubectl wait` fails at once if it finds the new CRD still without conditions.
+tries=0
+until k wait --for=condition=Established $crd >"$work/wait.log" 2>&1; do
+    [ $((tries += 1)) -lt 5 ] || die "the CRD is not established: $(cat "$work/wait.log")"
+    sleep 1
+done
 accepts 7f3a ''
 k apply -f deploy/operator.yaml >/dev/null
 tries=0
