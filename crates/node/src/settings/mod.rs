@@ -174,8 +174,11 @@ fn refused_by_etcd_error(
 
 /// Settings that would bypass the checks that make a start safe, each with the reason or with what
 /// to do instead.
-const UNSAFE_SETTINGS: [(&str, &str); 1] =
-    [("wal-dir", "the log says whose data this is, so it stays inside the data dir")];
+const UNSAFE_SETTINGS: [(&str, &str); 1] = [(
+    "wal-dir",
+    "the log says whose data this is, so it stays inside the data dir; move a log that is elsewhere to \
+     member/wal there, and leave the setting out",
+)];
 
 /// Why a setting is refused, whichever engine the node runs; `None` if it is not.
 pub fn refusal_reason(name: &str) -> Option<&'static str> {
