@@ -99,11 +99,9 @@ async fn certificates_and_the_ca_change_without_a_restart_or_a_failed_write() {
         let secrets = it.api::<Secret>();
         assert_eq!(offered_ca(it).await, first.ca);
         // Earlier releases wrote the CA's Secret without these entries.
-        let released = json!({"data": {"tls.crt": null, "tls.key": null, "ca.crt": null}});
-        secrets
-            .patch("c-ca", &PatchParams::default(), &Patch::Merge(released))
-            .await
-            .expect("patched");
+        let mut released = json!({"data": {"tls.crt": null, "tls.key": null, "ca.crt": null}});
+        let how = PatchParams::default();
+        secrets.patch("c-ca", &how, &Patch::Merge(&released)).await.expect("patched");
         let before = secrets.get("c-tls").await.expect("the members' Secret").data;
         it.patch(json!({"tls": {"client": {"names": ["etcd.example.org"]}}})).await;
         reaches(it, [Required; 2], "Settled").await;
@@ -112,7 +110,7 @@ async fn certificates_and_the_ca_change_without_a_restart_or_a_failed_write() {
         assert_eq!(pod_ids(it).await, pods);
 
         let request = json!({"metadata": {"annotations": {"quorate.dev/rotate-ca": first.ca}}});
-        let (clusters, how) = (it.api::<ClusterObject>(), PatchParams::default());
+        let clusters = it.api::<ClusterObject>();
         clusters.patch(CLUSTER, &how, &Patch::Merge(request)).await.expect("annotated");
         let second = reaches(it, [Required; 2], "KeepingFormerCa").await;
         assert_ne!(second.ca, first.ca);
@@ -122,6 +120,9 @@ async fn certificates_and_the_ca_change_without_a_restart_or_a_failed_write() {
         reaches(it, [Required; 2], "Settled").await;
         assert_eq!(pod_ids(it).await == pods, upstream_image().is_none());
 
+        // A Secret that cannot get those entries must not keep the others from being written.
+        released["immutable"] = json!(true);
+        secrets.patch("c-ca", &how, &Patch::Merge(&released)).await.expect("patched");
         secrets.delete("c-tls", &DeleteParams::default()).await.expect("deleted");
         let member = it.member(&it.follower().await).await;
         it.ask_to_replace(&member.name.0).await;

@@ -43,12 +43,17 @@ pub(crate) async fn write_bundles(
 ) -> Result<(), PodsError> {
     for (bundle_name, bundle) in &bundles.0 {
         let name = secret_name(&cluster.names.cluster, bundle_name);
-        let files = secret_files(bundle_name, bundle);
+        let live = stored.0.get(bundle_name);
+        // An immutable Secret goes without the entries for other programs, because the refusal to add them
+        // would stop all renewals.
+        let is_immutable = live.is_some_and(|it| it.immutable == Some(true));
+        let files = if is_immutable { bundle.clone() } else { secret_files(bundle_name, bundle) };
         let mut secret: Secret = to_object(
             "Secret",
             json!({"metadata": cluster.builder().metadata(&name), "stringData": files.0}),
         )?;
         complete_client_secret(cluster, bundle_name, &mut secret);
+        secret.data.take_if(|_| is_immutable);
         // The CA stays with the volumes, so that clients can go on with their certificates if
         // the resource is created again.
         if *bundle_name == BundleName::Ca
@@ -58,7 +63,7 @@ pub(crate) async fn write_bundles(
             let protection = missing_argo_cd_annotations(secret.annotations());
             secret.annotations_mut().extend(protection);
         }
-        if let Some(live) = stored.0.get(bundle_name) {
+        if let Some(live) = live {
             if bundle_of(live) == files
                 && secret.data.iter().flatten().all(|(key, value)| {
                     live.data.as_ref().is_some_and(|it| it.get(key) == Some(value))
