@@ -78,6 +78,7 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(mut args: Args) -> anyhow::Result<ExitCode> {
+    args.member_user.take_if(|it| it.is_empty());
     // The input is checked before anything is written, so that an error changes nothing.
     if args.file.is_none() {
         args.file = args.home.last_cluster_file()?;

@@ -136,6 +136,7 @@ impl Agent {
             last_observation: None,
             instance: getrandom::u32()?,
         };
+        agent.events = agent.describe_ignored_user();
         agent.delete_recovery_drafts();
         agent.set_file(file);
         Ok(agent)
@@ -196,6 +197,7 @@ impl Agent {
         self.problems = Vec::from_iter(self.server.follow(&self.observer, &self.options.metrics));
         let shared = self.local.refresh_shared_files(&self.observer.spec().wanted);
         self.problems.extend(shared.err().map(|it| HostError::from(it).with_cause()));
+        self.problems.extend(self.check_user_change());
         self.note_installed_programs();
         let observation = self.observer.observe().await?;
         let clients = &self.observer.surveyor.clients;

@@ -48,6 +48,7 @@ pub mod systemd;
 mod takeover;
 mod tls;
 mod turn;
+mod user_change;
 
 use std::error::Error as _;
 use std::path::PathBuf;

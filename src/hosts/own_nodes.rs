@@ -11,7 +11,6 @@ use quorate_reconcile::history::ObservationHistory;
 use super::page::{AgedExit, NodePage, StartSettings};
 use crate::local::change_trial::{last_programs, last_restart_request, present_programs};
 use crate::local::home::{ClusterHome, ClusterHomeError};
-use crate::local::member_user::choose_user;
 use crate::local::network::{host_of, is_local};
 use crate::local::{Engine, UnreportedExits, read_config, read_node};
 
@@ -59,6 +58,8 @@ pub(super) struct OwnNodes {
     pub(super) engine: Option<Engine>,
     /// The user that the agent was told to run the nodes as.
     pub(super) member_user: Option<User>,
+    /// Whether the last turn has found that this user could run the nodes that have another one.
+    pub(super) may_change_user: bool,
     /// The binaries that were installed in the agent's last turn.
     pub(super) program: Option<Program>,
     unreported_exits: UnreportedExits,
@@ -80,6 +81,7 @@ impl OwnNodes {
             unreported_votes: BTreeMap::new(),
             engine: None,
             member_user: None,
+            may_change_user: false,
             program: None,
             unreported_exits: UnreportedExits::default(),
             history: ObservationHistory::default(),
@@ -130,7 +132,7 @@ impl OwnNodes {
             }),
             read_mib: node.read_mib(),
             has_newer_program: self.has_newer_program(&home)
-                || self.has_other_user(&home)
+                || self.may_change_user && self.has_other_user(&home)
                 || node.tls().is_some_and(|it| it.needs_restart(&self.cas)),
             on_trial: node.on_trial,
             engine_refusal: self.engine_refusals.get(name).cloned(),
@@ -178,11 +180,11 @@ impl OwnNodes {
     }
 
     /// Whether the node was started as another user than it would be now.
-    fn has_other_user(&self, home: &NodeHome) -> bool {
-        let id = |user: Option<User>| user.map(|it| it.id);
+    pub(super) fn has_other_user(&self, home: &NodeHome) -> bool {
         self.member_user.is_some()
             && last_programs(home).is_some()
-            && choose_user(home, self.member_user).is_ok_and(|it| id(it) != id(home.member_user()))
+            && matches!(home.read_service(), Ok(None))
+            && self.member_user.filter(|it| !it.is_root()) != home.member_user()
     }
 
     /// Whether the node was started with other binaries than it would be now. False if that is

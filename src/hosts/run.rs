@@ -104,6 +104,9 @@ async fn open<'a>(
         Err(error) if !is_host_home(home) => return Err(error),
         spec => spec.map_err(|error| with_causes(&error)),
     };
+    if member_user.is_some_and(|it| !it.is_root()) {
+        home.create_public_parents()?;
+    }
     home.create()?;
     let home = home.lock()?;
     if spec.as_ref().is_ok_and(|it| it.wanted.name != name) && is_unused(&home) {

@@ -24,7 +24,7 @@ use quorate_reconcile::{Outcome, test_abort};
 
 use super::process::{self, ExpectedIds};
 use super::shared_files::CREDENTIALS_SETTING;
-use super::{Engine, LocalError, LocalExecutor, change_trial, member_user, network};
+use super::{Engine, LocalError, LocalExecutor, change_trial, member_user, network, with_causes};
 
 /// The longest pause between two starts of a node that keeps ending. The pause begins at 250 ms and
 /// doubles with each start; it begins at 250 ms again once the last start was more than twice
@@ -238,8 +238,9 @@ impl LocalExecutor {
             if let Err(error) = self.launch(wanted, node, &config, ids).await {
                 // The other nodes are started all the same, and this one is tried again after a
                 // pause.
+                let error = with_causes(&error);
                 tracing::warn!(%node, %error, "a node could not be started");
-                self.record_exit(node, ExitKind::Unknown, Some(*member), error.to_string());
+                self.record_exit(node, ExitKind::Unknown, Some(*member), error);
             }
             outcome = Outcome::Done;
         }
@@ -401,10 +402,12 @@ impl LocalExecutor {
         config: &NodeConfig,
     ) -> Result<Option<User>, LocalError> {
         let user = member_user::choose_user(home, self.member_user)?;
+        let find_refusal = |user| member_user::find_refusal(user, engine, config, self.home.dir());
+        if let Some(why) = user.and_then(find_refusal) {
+            return Err(LocalError::MemberUser(why));
+        }
         self.give_home_to(home, user)?;
-        let refusal =
-            user.and_then(|it| member_user::find_refusal(it, engine, config, self.home.dir()));
-        refusal.map_or(Ok(user), |why| Err(LocalError::MemberUser(why)))
+        Ok(user)
     }
 
     async fn stop_expected_member(

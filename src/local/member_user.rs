@@ -1,5 +1,7 @@
 //! The user that members run as, if that is not root: who it is, and what it cannot do.
 
+use std::iter::once;
+use std::os::unix::fs::MetadataExt;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
@@ -79,34 +81,69 @@ pub(crate) fn find_refusal(
     config: &NodeConfig,
     home: &Path,
 ) -> Option<String> {
-    let grant = "give it or its group access, also to the directories above";
-    let problem = if let Some(dir) = find_closed_dir(user, home) {
-        format!("enter {}; run `chmod o+x` on that", dir.display())
-    } else if let Engine::Upstream(path) = engine
-        && is_denied(user, "-x", path)
-    {
-        format!("run {}; {grant}", path.display())
-    } else if let Some((setting, path)) =
-        named_files(config).find(|(_, path)| !path.starts_with(home) && is_denied(user, "-r", path))
-    {
-        format!("read {}, which {setting} names; {grant}", path.display())
-    } else {
-        let port = find_privileged_port(config)?;
-        format!(
-            "listen on port {port}; choose a higher one, or set the sysctl \
-             net.ipv4.ip_unprivileged_port_start={port}"
-        )
+    let find_denial = |check, path: &Path, what: String| {
+        (!path.starts_with(home) && is_denied(user, check, path)).then(|| {
+            describe_closed_dirs(user, path)
+                .unwrap_or_else(|| format!("{what}; give it or its group access"))
+        })
     };
-    Some(format!(
-        "the member's user cannot {problem}. To run the member as root: quorate install \
-         --member-user root"
-    ))
+    let problem = describe_closed_dirs(user, home)
+        .or_else(|| describe_closed_program(user))
+        .or_else(|| match engine {
+            Engine::Upstream(path) => find_denial("-x", path, format!("run {}", path.display())),
+            Engine::Embedded => None,
+        })
+        .or_else(|| {
+            named_files(config).find_map(|(setting, path)| {
+                find_denial("-r", path, format!("read {}, which {setting} names", path.display()))
+            })
+        })
+        .or_else(|| {
+            let port = find_privileged_port(config)?;
+            Some(format!(
+                "listen on port {port}; choose a higher one, or set the sysctl \
+                 net.ipv4.ip_unprivileged_port_start={port}"
+            ))
+        })?;
+    Some(format!("the member's user cannot {problem}. Otherwise choose --member-user root"))
 }
 
-/// The uppermost directory above the home that the user cannot enter, and that is not Quorate's.
-fn find_closed_dir(user: User, home: &Path) -> Option<&Path> {
-    let above = home.ancestors().skip(1).filter(|it| *it != Path::new(super::HOST_HOMES_DIR));
-    above.take_while(|it| is_denied(user, "-x", it)).last()
+/// Names the directories above a path that the user cannot enter and that are not Quorate's, with the fix.
+fn describe_closed_dirs(user: User, path: &Path) -> Option<String> {
+    let above = path.ancestors().skip(1).filter(|it| *it != Path::new(super::HOST_HOMES_DIR));
+    let mut denied: Vec<_> =
+        above.filter(|it| it.exists()).take_while(|it| is_denied(user, "-x", it)).collect();
+    let uppermost = denied.pop()?;
+    // The kernel denies everything below that one, so only the modes tell which of those are closed too.
+    let below = denied.into_iter().rev().filter(|it| !has_execute_bit(user, it));
+    let closed: Vec<_> = once(uppermost).chain(below).map(Path::to_string_lossy).collect();
+    Some(format!("enter {}; run `chmod o+x {}`", uppermost.display(), closed.join(" ")))
+}
+
+/// The directories above this program do not matter, because it is then started as `/proc/self/exe`.
+fn describe_closed_program(user: User) -> Option<String> {
+    let path = std::env::current_exe().ok()?;
+    let is_closed = !has_execute_bit(user, &path) && is_denied(user, "-x", &path);
+    is_closed.then(|| format!("run {0}; run `chmod 755 {0}`", path.display()))
+}
+
+fn has_execute_bit(user: User, path: &Path) -> bool {
+    path.metadata().is_ok_and(|it| match (it.uid() == user.id, it.gid() == user.group_id) {
+        (true, _) => it.mode() & 0o100 != 0,
+        (false, true) => it.mode() & 0o010 != 0,
+        (false, false) => it.mode() & 0o001 != 0,
+    })
+}
+
+/// Why a request for this user has no effect on a node; `None` if it has.
+pub(crate) fn explain_ignored_user(home: &NodeHome, requested: User) -> Option<String> {
+    let kept = home.read_service().ok()??.user_id;
+    (kept != requested.id).then(|| {
+        format!(
+            "--member-user has no effect here: an etcd that systemd has run keeps its user, which \
+             has the ID {kept}"
+        )
+    })
 }
 
 /// Whether an existing file fails a check of `test(1)` for this user. Only a process of that user
@@ -138,11 +175,30 @@ fn find_privileged_port(config: &NodeConfig) -> Option<u16> {
 #[cfg(test)]
 mod tests {
     use std::fs;
-    use std::os::unix::fs::{MetadataExt, lchown, symlink};
+    use std::os::unix::fs::{PermissionsExt, lchown, symlink};
 
     use super::*;
 
     const MEMBER: User = User { id: 65534, group_id: 65534 };
+
+    #[test]
+    fn all_closed_directories_are_named_at_once() {
+        if !rustix::process::geteuid().is_root() {
+            return quorate_testkit::skip_outside_ci("only root can act as another user");
+        }
+        let root = tempfile::tempdir_in("/tmp").unwrap();
+        let dirs = ["a", "a/open", "a/open/b"].map(|it| root.path().join(it));
+        let set_mode = |dir: &Path, mode| fs::set_permissions(dir, PermissionsExt::from_mode(mode));
+        set_mode(root.path(), 0o755).unwrap();
+        for (dir, mode) in dirs.iter().zip([0o700, 0o711, 0o750]) {
+            fs::create_dir(dir).and_then(|()| set_mode(dir, mode)).unwrap();
+        }
+        let [upper, _, lower] = dirs.each_ref().map(|it| it.display());
+        let describe = || describe_closed_dirs(MEMBER, &dirs[2].join("missing/home"));
+        assert_eq!(describe().unwrap(), format!("enter {upper}; run `chmod o+x {upper} {lower}`"));
+        dirs.iter().try_for_each(|it| set_mode(it, 0o711)).unwrap();
+        assert_eq!(describe(), None);
+    }
 
     #[test]
     fn a_member_gets_its_home_and_nothing_that_it_links_to_or_claims_there() {
@@ -166,6 +222,9 @@ mod tests {
         home.give_to(MEMBER).unwrap();
         assert_eq!(home.member_user(), Some(MEMBER));
         assert_eq!(["node/aside/former", "disk/log"].map(owner), [MEMBER.id; 2]);
+        lchown(path("node"), None, Some(0)).unwrap();
+        home.give_to(MEMBER).unwrap();
+        assert_eq!(home.member_user(), Some(MEMBER));
 
         // Root writes into the home, as in a recovery, and the member lays its traps.
         fs::write(path("node/aside/former/new"), "").unwrap();

@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 
 use quorate_cluster::Wanted;
 use quorate_io::tls::managed::{Bundle, BundleName};
-use quorate_node::home::{NodeHome, User, create_dirs, replace_file};
+use quorate_node::home::{NodeHome, User, change_owner, create_dirs, replace_file};
 
 use super::home::{ClusterHome, ClusterHomeError, io_error};
 use super::tls_files::read_file;
@@ -32,6 +32,7 @@ const READABLE_MODE: u32 = 0o640;
 /// For directories that can be listed, and for programs.
 const EXECUTABLE_MODE: u32 = 0o750;
 const PRIVATE_DIR_MODE: u32 = 0o700;
+const PUBLIC_DIR_MODE: u32 = 0o755;
 /// The permissions of users who are neither a file's owner nor in its group.
 const OTHERS_BITS: u32 = 0o007;
 
@@ -43,7 +44,54 @@ pub(crate) fn hide_new_files() {
     rustix::process::umask(former | Mode::RWXO);
 }
 
+/// Creates a directory and the missing ones above it, so that a member can pass through them whatever
+/// the umask is. They are durable when this returns.
+pub(crate) fn create_public_dirs(dir: &Path) -> io::Result<()> {
+    let is_missing = |it: &&Path| !it.as_os_str().is_empty() && !it.exists();
+    let missing: Vec<_> = dir.ancestors().take_while(is_missing).collect();
+    create_dirs(dir)?;
+    missing.into_iter().try_for_each(|it| {
+        fs::set_permissions(it, Permissions::from_mode(PUBLIC_DIR_MODE))?;
+        File::open(it)?.sync_all()
+    })
+}
+
 impl ClusterHome {
+    /// Creates the directories above the home for a member that does not run as root.
+    pub(crate) fn create_public_parents(&self) -> Result<(), ClusterHomeError> {
+        let Some(dir) = self.dir().parent().filter(|it| *it != Path::new(HOST_HOMES_DIR)) else {
+            return Ok(());
+        };
+        create_public_dirs(dir).map_err(io_error("create", dir))
+    }
+
+    /// Gives the home back to root if it belongs to the member's user, as after a `chown -R`. The owner
+    /// of a home is trusted like root, and can read the CA's key.
+    fn reclaim_from(&self, user: User) -> Result<(), ClusterHomeError> {
+        let is_users = |dir: &Path| dir.metadata().is_ok_and(|it| it.uid() == user.id);
+        if user.is_root() || !is_users(self.dir()) {
+            return Ok(());
+        }
+        let nodes = self.nodes()?;
+        // The records of an adopted etcd would no longer be trusted, and its data could not be found.
+        if !nodes.iter().all(|it| matches!(self.node_home(it).read_service(), Ok(None))) {
+            return Ok(());
+        }
+        let failed = || io_error("change the owner of", self.dir());
+        for entry in fs::read_dir(self.dir()).map_err(failed())? {
+            let entry = entry.map_err(failed())?;
+            if !nodes.iter().any(|it| entry.file_name() == it.0.as_str()) {
+                change_owner(&entry.path(), User::ROOT, &[]).map_err(failed())?;
+            }
+        }
+        // A running member needs its group's rights before it loses the owner's. The home comes last,
+        // so that an agent which is killed here begins again.
+        self.share_dirs_and_certificates(user)?;
+        let homes = self.dir().parent().filter(|it| *it == Path::new(HOST_HOMES_DIR));
+        let mut dirs = homes.filter(|it| is_users(it)).into_iter().chain([self.dir()]);
+        dirs.try_for_each(|it| chown(it, Some(User::ROOT.id), None)).map_err(failed())
+    }
+
     /// The user to whom the homes of the nodes were given; `None` if they were not.
     pub(crate) fn member_user(&self) -> Option<User> {
         self.nodes().ok()?.iter().find_map(|it| self.node_home(it).member_user())
@@ -117,6 +165,7 @@ impl LocalExecutor {
     ) -> Result<(), LocalError> {
         let dir = self.home.dir();
         if let Some(user) = user {
+            self.home.reclaim_from(user)?;
             home.give_to(user)?;
             self.home.hide_files().map_err(io_error("protect the files in", dir))?;
             self.home.share_dirs_and_certificates(user)?;
@@ -133,6 +182,7 @@ impl LocalExecutor {
 
     /// Brings what running members read up to date, and deletes credentials that none of them needs.
     pub(crate) fn refresh_shared_files(&self, wanted: &Wanted) -> Result<(), LocalError> {
+        self.member_user.map_or(Ok(()), |user| self.home.reclaim_from(user))?;
         let copy = self.home.credentials_copy_dir();
         let delete_copy =
             || Ok(ignore_missing(fs::remove_dir_all(&copy)).map_err(io_error("delete", &copy))?);

@@ -189,37 +189,55 @@ fn members_of_another_user_are_kept_renewed_and_replaced(lab: &Lab, renewed: &st
     let user_of =
         |host: &Host| Some(fs::metadata(format!("/proc/{}", host.engine()?.pid)).ok()?.uid());
     assert_eq!(hosts.map(user_of), [NOBODY, NOBODY, 0].map(Some));
-    first.shell(&format!(
-        "cd /var/lib/quorate/{CLUSTER}
+    let loaded = || {
+        let state = fs::read(first.node_home().join("state.json")).unwrap();
+        serde_json::from_slice::<serde_json::Value>(&state).unwrap()["tls"]["certificates"].take()
+    };
+    let (node, before) = (first.node(), loaded());
+    let reads_only_its_own_files = || {
+        first.shell(&format!(
+            "cd /var/lib/quorate/{CLUSTER}
          member='setpriv --reuid {NOBODY} --regid {NOBODY} --clear-groups'
          $member test -r tls/members/server.pem -a ! -w tls/members/ca.crt
          for file in tls/ca/authority.pem tls/root/tls.key tls/users/alice/tls.key host.json .; do
              test -e $file
              $member test ! -r $file
          done"
-    ));
-
-    let loaded = || {
-        let state = fs::read(first.node_home().join("state.json")).unwrap();
-        serde_json::from_slice::<serde_json::Value>(&state).unwrap()["tls"]["certificates"].take()
+        ));
     };
-    let (node, before) = (first.node(), loaded());
-    first.restart_agent(&[]);
+    reads_only_its_own_files();
+    first.stop_agent();
+    first.shell(&format!(
+        "cd /var/lib/quorate; chown {NOBODY} .; chown -R {NOBODY}:{NOBODY} {CLUSTER}"
+    ));
+    first.start_agent(&[]);
     for host in hosts {
         host.write_file(renewed);
     }
     wait_for("the renewal", || require(loaded() != before, &before));
     first.is_healthy();
     assert_eq!(first.node(), node, "the member was restarted");
+    reads_only_its_own_files();
 
     let node = second.node();
     delete_dir_if_exists(&second.data());
     wait_for("a new member", || require(second.node().is_some() && second.node() != node, node));
     second.is_healthy();
 
-    for (host, name, id) in [(third, "nobody", NOBODY), (first, "root", 0)] {
-        host.set_member_user(name);
-        host.restart_agent(&[]);
+    // Each host has this setting in its own network namespace.
+    let open_ports_from =
+        |port| third.shell(&format!("echo {port} >/proc/sys/net/ipv4/ip_unprivileged_port_start"));
+    let node = third.node();
+    open_ports_from(3000);
+    third.set_member_user("nobody");
+    third.restart_agent(&[]);
+    second.reports("the closed port", |it| it.mentions("keeps its user for now"));
+    std::thread::sleep(A_WHILE);
+    assert_eq!(third.node(), node, "the member was stopped for a user that cannot run it");
+    open_ports_from(1024);
+    first.set_member_user("root");
+    first.restart_agent(&[]);
+    for (host, id) in [(third, NOBODY), (first, 0)] {
         wait_for("the other user", || require(user_of(host) == Some(id), user_of(host)));
         host.is_healthy();
     }

@@ -1,6 +1,6 @@
 //! The files of an installation: finds out which of them are missing or differ, and writes those.
 
-use std::fs::{self, File, Permissions};
+use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::{env, fmt, io};
@@ -10,6 +10,7 @@ use quorate_node::home::{create_dirs, replace_file};
 use super::Installation;
 use super::member_user::{DEFAULT_USER, create_default_user};
 use crate::local::member_user::MEMBER_USER_VARIABLE;
+use crate::local::shared_files::create_public_dirs;
 use crate::local::tls_files::shared_ca_path;
 use crate::local::{BadInput, Engine, RunError};
 
@@ -145,9 +146,6 @@ impl fmt::Display for Change {
 /// Writes a file under another name and renames it, so that nobody reads a part of it, and so that
 /// a running program can be replaced. The file is durable when this returns.
 fn install_file(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
-    let dir = path.parent().unwrap_or(path);
-    fs::create_dir_all(dir)?;
-    // The directory may be new, so the one above it is synced.
-    File::open(dir.parent().unwrap_or(dir))?.sync_all()?;
+    create_public_dirs(path.parent().unwrap_or(path))?;
     replace_file(path, content, |file| file.set_permissions(Permissions::from_mode(mode)))
 }

@@ -11,7 +11,7 @@ use crate::hosts::{HostSpec, is_host_home};
 use crate::local::BadInput;
 use crate::local::finding::Finding;
 use crate::local::home::ClusterHome;
-use crate::local::member_user::{find_refusal, find_user, require_user};
+use crate::local::member_user::{explain_ignored_user, find_refusal, find_user, require_user};
 
 /// The user of the members on a new host. It is the only one that an installation creates.
 pub(super) const DEFAULT_USER: &str = "quorate";
@@ -50,6 +50,10 @@ pub(super) fn choose(
 /// Checks that the user can run the engine, read the files of the settings, and listen on the ports.
 pub(super) fn check(installation: &Installation) -> Option<Finding> {
     let user = installation.member_user.as_ref()?.existing.unwrap_or(STAND_IN);
+    let mut homes = installation.own_nodes.iter().map(|it| installation.home.node_home(it));
+    if let Some(why) = homes.find_map(|it| explain_ignored_user(&it, user)) {
+        return Some(Finding::Warning(why));
+    }
     let refusal = installation.own_nodes.iter().filter(|_| !user.is_root()).find_map(|node| {
         let config = render::node_config(&installation.wanted, &[], node, "");
         find_refusal(user, &installation.engine, &config, installation.home.dir())

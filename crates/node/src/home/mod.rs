@@ -51,7 +51,7 @@ pub(super) use guard::{has_guard, write_guard};
 pub(super) use lock::ETCD_DATABASE;
 pub use lock::{HomeLock, LockHolder};
 pub use log_file::{LogFile, MAX_LOG_BYTES};
-pub use owner::User;
+pub use owner::{User, change_owner};
 pub use process::ProcessRef;
 pub use prune::Retention;
 use quorate_cluster::{FoundingId, MemberId};

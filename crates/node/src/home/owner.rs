@@ -9,7 +9,7 @@ use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, chown};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{AtFlags, CWD, Dir, Gid, Mode, OFlags, Uid, chownat, openat, readlinkat};
@@ -98,7 +98,13 @@ impl NodeHome {
         if let Some(data) = self.read_trusted_link("data") {
             give(&self.dir.join(data), &[])?;
         }
-        give(&self.dir, &[SERVICE_FILE, DATA_LINK])
+        give(&self.dir, &[SERVICE_FILE, DATA_LINK])?;
+        // The group of the home is taken for that of the user, even if the owner was right already.
+        if self.member_user().is_some_and(|it| it != user) {
+            let changed = chown(&self.dir, None, Some(user.group_id));
+            changed.map_err(io_error("change the group of", &self.dir))?;
+        }
+        Ok(())
     }
 
     /// Returns an error if the member's user has left a symbolic link in the home. This has to
@@ -118,7 +124,11 @@ impl NodeHome {
 
 /// Gives a file or a tree to this user, except for symbolic links and for the entries at its top
 /// that are `kept`. A missing one is no error.
-pub(super) fn change_owner(path: &Path, user: User, kept: &[&str]) -> io::Result<()> {
+///
+/// # Errors
+///
+/// As of `open(2)` and `chown(2)`, and for directories that are nested too deeply.
+pub fn change_owner(path: &Path, user: User, kept: &[&str]) -> io::Result<()> {
     open_entry(CWD, path)?.map_or(Ok(()), |it| change_owner_of_entry(&it, user, kept, 0))
 }
 
