@@ -130,7 +130,9 @@ async fn ten_thousand_idle_clients_keep_nobody_out_and_stalled_handshakes_time_o
             stream.read_u8().await.expect("the node sends its settings");
             stream
         };
-        let idle: Vec<_> = stream::iter(0..10_000).map(open).buffer_unordered(500).collect().await;
+        // Under tokio's budget for one task, some of these would get no turn until their handshake times out.
+        let opening = stream::iter(0..10_000).map(open).buffer_unordered(500).collect();
+        let idle: Vec<_> = tokio::task::unconstrained(opening).await;
         assert!(node.ctl(&["put", "k", "v"]).status.success());
         let kib_each = (resident(node) - before) / idle.len() as u64;
         println!("{}: {kib_each} KiB for each connection", node.client);
