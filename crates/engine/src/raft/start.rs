@@ -193,6 +193,7 @@ async fn start_node(config: RaftConfig) -> Result<RaftNode, StartError> {
         shared: Arc::clone(&shared),
         checkpointer: Arc::clone(&checkpointer),
         snapshot_cache,
+        prefetch: log_storage.prefetch(),
     };
     let raft =
         Raft::new(ids.member.0, Arc::new(openraft), network.clone(), log_storage, state_machine)

@@ -10,6 +10,7 @@ use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use futures_util::stream::{self, Stream};
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use openraft::{EntryPayload, OptionalSend};
 use tokio::sync::Notify;
@@ -20,6 +21,7 @@ use crate::platform;
 use crate::platform::InjectedBug;
 use crate::raft::adapter::codec;
 use crate::raft::adapter::codec::Malformed;
+use crate::raft::adapter::prefetch::Prefetch;
 use crate::raft::adapter::types::{Entry, LogCommand, LogId, RaftTypes, Vote};
 use crate::raft::member::election::ElectionTimer;
 
@@ -65,6 +67,7 @@ pub(crate) struct LogStorage {
     persisted: Arc<PersistedEntries>,
     election_timer: Arc<ElectionTimer>,
     revocations: Arc<LoggedRevocations>,
+    prefetch: Prefetch,
 }
 
 impl LogStorage {
@@ -73,6 +76,7 @@ impl LogStorage {
         let persisted = PersistedEntries::default();
         persisted.next.store(log.bounds().next, Ordering::Release);
         LogStorage {
+            prefetch: Prefetch::new(log.clone()),
             log,
             persisted: Arc::new(persisted),
             election_timer,
@@ -89,18 +93,17 @@ impl LogStorage {
     pub(crate) fn persisted_entries(&self) -> Arc<PersistedEntries> {
         Arc::clone(&self.persisted)
     }
-}
 
-impl From<Malformed> for io::Error {
-    fn from(error: Malformed) -> io::Error {
-        io::Error::new(io::ErrorKind::InvalidData, error)
+    /// What the state machine has to pass its entries through.
+    pub(crate) fn prefetch(&self) -> Prefetch {
+        self.prefetch.clone()
     }
-}
 
-impl RaftLogReader<RaftTypes> for LogStorage {
-    async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
-        &mut self,
-        range: RB,
+    /// Reads the entries of a range, and keeps what `keep` makes of each.
+    async fn read_range(
+        &self,
+        range: impl RangeBounds<u64>,
+        keep: impl Fn(Entry) -> Entry,
     ) -> Result<Vec<Entry>, io::Error> {
         let mut next = match range.start_bound() {
             Bound::Included(start) => *start,
@@ -118,10 +121,37 @@ impl RaftLogReader<RaftTypes> for LogStorage {
             let Some(last) = batch.last() else { break };
             next = last.index + 1;
             for entry in batch {
-                entries.push(codec::from_log_entry(entry)?);
+                entries.push(keep(codec::from_log_entry(entry)?));
             }
         }
         Ok(entries)
+    }
+}
+
+impl From<Malformed> for io::Error {
+    fn from(error: Malformed) -> io::Error {
+        io::Error::new(io::ErrorKind::InvalidData, error)
+    }
+}
+
+impl RaftLogReader<RaftTypes> for LogStorage {
+    async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
+        &mut self,
+        range: RB,
+    ) -> Result<Vec<Entry>, io::Error> {
+        self.read_range(range, |entry| entry).await
+    }
+
+    /// openraft uses this only for the entries that it is going to apply.
+    async fn entries_stream<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
+        &mut self,
+        range: RB,
+    ) -> impl Stream<Item = Result<Entry, io::Error>> + OptionalSend {
+        let (entries, error) = match self.read_range(range, |it| self.prefetch.admit(it)).await {
+            Ok(entries) => (entries, None),
+            Err(error) => (Vec::new(), Some(error)),
+        };
+        stream::iter(entries.into_iter().map(Ok).chain(error.map(Err)))
     }
 
     async fn limited_get_log_entries(

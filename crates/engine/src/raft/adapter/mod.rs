@@ -5,5 +5,6 @@ mod heartbeats;
 pub(super) mod log_storage;
 pub(super) mod network;
 pub(super) mod peer_logger;
+mod prefetch;
 pub(super) mod state_machine;
 pub(super) mod types;

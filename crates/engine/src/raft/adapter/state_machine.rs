@@ -7,10 +7,11 @@
 
 use std::collections::VecDeque;
 use std::io;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::stream::{Stream, StreamExt};
+use futures_util::stream::{Stream, StreamExt, TryStreamExt};
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend};
 use parking_lot::Mutex;
@@ -20,6 +21,7 @@ use crate::apply::WorkLimit;
 use crate::checkpoint::Checkpoint;
 use crate::mvcc::StoreError;
 use crate::platform::threads;
+use crate::raft::adapter::prefetch::Prefetch;
 use crate::raft::adapter::types::{LogCommand, LogId, RaftTypes, SnapshotMeta, StoredMembership};
 use crate::raft::applied_state::RaftShared;
 use crate::raft::exit::RaftExit;
@@ -57,6 +59,7 @@ pub(crate) struct StateMachineAdapter {
     pub(crate) shared: Arc<RaftShared>,
     pub(crate) checkpointer: Arc<Checkpointer>,
     pub(crate) snapshot_cache: Arc<OutgoingSnapshotCache>,
+    pub(crate) prefetch: Prefetch,
 }
 
 /// The last snapshot that was made for a follower, and when it was last used.
@@ -147,7 +150,11 @@ impl RaftStateMachine<RaftTypes> for StateMachineAdapter {
     where
         S: Stream<Item = Result<EntryResponder<RaftTypes>, io::Error>> + Unpin + OptionalSend,
     {
-        let mut entries = entries.ready_chunks(MAX_ENTRIES_PER_LOCK);
+        let prefetch = &self.prefetch;
+        let entries = entries.and_then(|(entry, responder)| async move {
+            Ok((prefetch.take(entry).await?, responder))
+        });
+        let mut entries = pin!(entries.ready_chunks(MAX_ENTRIES_PER_LOCK));
         let mut limit = WorkLimit::ONE_STEP;
         while let Some(some) = entries.next().await {
             let some: VecDeque<_> = some.into_iter().collect::<Result<_, _>>()?;

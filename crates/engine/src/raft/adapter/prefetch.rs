@@ -1,0 +1,69 @@
+//! Limits the memory of the entries that openraft reads before they can be applied.
+//!
+//! openraft reads up to 1,024 entries ahead, whatever their size (`MAX_PREFETCH_ENTRIES` in its
+//! `core/sm/worker.rs`). That is more than a gigabyte if values are large and the store is slow.
+//! So beyond a limit, it gets blank entries in the place of large ones, and these are read again when
+//! their turn comes. Letting it wait would not help, because it then reads all that is due at once.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use openraft::EntryPayload;
+
+use crate::log::Log;
+use crate::raft::adapter::codec;
+use crate::raft::adapter::types::{Entry, LogCommand};
+
+/// The most bytes of large commands that wait to be applied.
+const MAX_LARGE_BYTES: usize = if cfg!(feature = "simulation") { 4 << 10 } else { 16 << 20 };
+/// Commands up to this size are not counted, because their number is limit enough. The simulation has
+/// few large ones, and would otherwise never read an entry again.
+const MAX_SMALL_COMMAND_BYTES: usize = if cfg!(feature = "simulation") { 32 } else { 16 << 10 };
+
+/// The entries between the log and the state machine. Clones share the count.
+#[derive(Clone, Debug)]
+pub(crate) struct Prefetch {
+    log: Log,
+    large_bytes: Arc<AtomicUsize>,
+}
+
+impl Prefetch {
+    pub(super) fn new(log: Log) -> Prefetch {
+        Prefetch { log, large_bytes: Arc::default() }
+    }
+
+    /// Returns what may wait in memory for this entry. That must pass [`Self::take`] before it is applied.
+    pub(super) fn admit(&self, entry: Entry) -> Entry {
+        let Some(bytes) = large_bytes(&entry) else { return entry };
+        let add = |held: usize| (held < MAX_LARGE_BYTES).then(|| held + bytes);
+        match self.large_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add) {
+            Ok(_) => entry,
+            Err(_) => Entry { log_id: entry.log_id, payload: EntryPayload::Blank },
+        }
+    }
+
+    /// Returns the entry to apply. One that really is blank is read again too, which happens once in a term.
+    pub(super) async fn take(&self, entry: Entry) -> io::Result<Entry> {
+        if let Some(bytes) = large_bytes(&entry) {
+            // At its start, openraft applies entries that it has read in another way.
+            let subtract = |held: usize| Some(held.saturating_sub(bytes));
+            let _ = self.large_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, subtract);
+        }
+        if !matches!(entry.payload, EntryPayload::Blank) {
+            return Ok(entry);
+        }
+        let index = entry.log_id.index;
+        let read = self.log.read(index..index + 1, 1).await?.pop();
+        let read = read.map(codec::from_log_entry).transpose()?;
+        read.filter(|it| it.log_id == entry.log_id).ok_or_else(|| {
+            let what = format!("entry {index} has left the log before it was applied");
+            io::Error::new(io::ErrorKind::NotFound, what)
+        })
+    }
+}
+
+fn large_bytes(entry: &Entry) -> Option<usize> {
+    let EntryPayload::Normal(LogCommand(command)) = &entry.payload else { return None };
+    Some(command.as_bytes().len()).filter(|it| *it > MAX_SMALL_COMMAND_BYTES)
+}
