@@ -11,8 +11,15 @@ impl Agent {
         let mut homes = self.observer.source.lock().nodes.homes();
         homes.retain(|(_, home)| self.observer.source.lock().nodes.has_other_user(home));
         let refusal = homes.iter().filter(|_| !user.is_root()).find_map(|(node, home)| {
-            let config = read_config(home).ok()??;
-            let why = find_refusal(user, &self.options.engine, &config, self.observer.home.dir())?;
+            let why = match read_config(home) {
+                Ok(Some(config)) => {
+                    find_refusal(user, &self.options.engine, &config, self.observer.home.dir())?
+                }
+                Ok(None) => {
+                    "its config.env is missing, so its files and ports are unknown".to_owned()
+                }
+                Err(why) => why,
+            };
             Some(format!("{node} keeps its user for now: {why}"))
         });
         self.observer.source.lock().nodes.may_change_user = !homes.is_empty() && refusal.is_none();

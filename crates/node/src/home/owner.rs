@@ -99,7 +99,7 @@ impl NodeHome {
             give(&self.dir.join(data), &[])?;
         }
         give(&self.dir, &[SERVICE_FILE, DATA_LINK])?;
-        // The group of the home is taken for that of the user, even if the owner was right already.
+        // `member_user` reads the user's group from this directory, and a right owner can have a wrong group.
         if self.member_user().is_some_and(|it| it != user) {
             let changed = chown(&self.dir, None, Some(user.group_id));
             changed.map_err(io_error("change the group of", &self.dir))?;

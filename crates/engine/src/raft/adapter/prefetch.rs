@@ -33,7 +33,8 @@ impl Prefetch {
         Prefetch { log, large_bytes: Arc::default() }
     }
 
-    /// Returns what may wait in memory for this entry. That must pass [`Self::take`] before it is applied.
+    /// Returns the entry, or a blank one with its log ID if too much waits already. Either must go through
+    /// [`Self::take`] before it is applied, or a write would be skipped.
     pub(super) fn admit(&self, entry: Entry) -> Entry {
         let Some(bytes) = large_bytes(&entry) else { return entry };
         let add = |held: usize| (held < MAX_LARGE_BYTES).then(|| held + bytes);
