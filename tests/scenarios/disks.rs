@@ -210,7 +210,7 @@ pub(crate) fn find(dir: &Path, extension: &str, found: &mut Vec<PathBuf>) {
 
 fn a_stale_data_dir_put_back_is_never_run_but_replaced(engine: Engine) {
     let story = is_replaced(engine, Cluster::follower, |cluster, node| {
-        fs::remove_dir_all(cluster.data(node)).unwrap_or_default();
+        delete_dir(cluster.data(node));
     });
     // That was only to have two incarnations; now the story proper, with real stale data.
     let (cluster, node) = (&story.cluster, story.node.as_str());

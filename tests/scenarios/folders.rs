@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use quorate_testkit::cluster::{SOON, etcdctl};
-use quorate_testkit::files::copy_dir;
+use quorate_testkit::files::{copy_dir, delete_dir};
 use quorate_testkit::home::Home;
 use quorate_testkit::member::Engine;
 use quorate_testkit::process::{Process, Ran, Signal, all_of};
@@ -179,7 +179,7 @@ fn a_home_that_is_deleted_or_made_anew_is_left_alone_and_its_members_can_be_ende
     let desk = Desk::new(engine, &["one"]);
     let mut up = desk.up("one");
     let homes = desk.folder("one").join(".quorate");
-    fs::remove_dir_all(&homes).unwrap();
+    delete_dir(&homes);
     assert_eq!(up.wait(SOON).code(), Some(1), "{}", up.text());
     let left = desk.processes();
     assert!(!left.is_empty() && !homes.exists(), "{}", up.text());
@@ -194,7 +194,7 @@ fn a_home_that_is_deleted_or_made_anew_is_left_alone_and_its_members_can_be_ende
     let mut first = desk.up("one");
     first.signal(Signal::STOP);
     desk.processes().into_iter().for_each(Process::kill_9);
-    fs::remove_dir_all(&homes).unwrap();
+    delete_dir(&homes);
     let second = desk.up("one");
     let (members, running) = (desk.etcdctl(&["member", "list"]), desk.processes());
     first.signal(Signal::CONT);
