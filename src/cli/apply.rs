@@ -123,7 +123,7 @@ pub(super) async fn put_in_force(
     }
     let adopted = async {
         loop {
-            let observation = observer.observe().await?;
+            let observation = observer.observe_and_confirm().await?;
             let in_force = &observer.spec().text;
             if *in_force == spec.text && observation.is_spec_committed {
                 return Ok(());

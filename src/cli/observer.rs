@@ -158,10 +158,15 @@ impl Observer {
         Ok(state)
     }
 
-    /// Observes for a command that does so only once. If most members are silent, it asks again and
-    /// waits longer, because a false report of a lost quorum sends a person to `quorate recover`.
+    /// Observes for a command that does so only once.
     pub(super) async fn observe_and_confirm(&mut self) -> anyhow::Result<ClusterState> {
         let state = self.observe_progress().await?;
+        self.confirm(state).await
+    }
+
+    /// If most members were silent, asks again and waits longer, because a false report of a lost
+    /// quorum sends a person to `quorate recover`.
+    pub(super) async fn confirm(&mut self, state: ClusterState) -> anyhow::Result<ClusterState> {
         if state.statuses.len() >= quorum(state.observed.nodes.len()) {
             return Ok(state);
         }

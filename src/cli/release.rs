@@ -92,7 +92,7 @@ async fn wait_for_members(observer: &mut HostObserver) -> anyhow::Result<()> {
     let (mut released, mut progress_at) = (BTreeSet::new(), Clock.monotonic());
     let mut reported_at = progress_at;
     loop {
-        let observation = observer.observe().await?;
+        let observation = observer.observe_patiently().await?;
         let spec = observer.spec();
         if !spec.is_releasing {
             bail!("another spec has come into force, so the agents take the members back");

@@ -135,6 +135,7 @@ async fn wait_for_replacement(
         // ends that, so an error counts only after `up` has read the request.
         let is_request_read = !home.pending_replace_requests()?.contains_key(node);
         let state = observer.observe().await?;
+        let state = observer.confirm(state).await?;
         let platform = state.platform(home);
         let ClusterState { observed, hosts, .. } = state;
         let stages = replacement_stages(wanted, &observed, node, old_member);

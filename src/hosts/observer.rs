@@ -180,6 +180,19 @@ impl HostObserver {
         self.observe_for(None, PATIENT_TIMEOUT).await
     }
 
+    /// Asks all hosts, and once more patiently if most members or agents are silent. A command that
+    /// waits needs this, because on a busy host it may never connect as fast as an agent expects.
+    pub(crate) async fn observe_and_confirm(&mut self) -> Result<HostObservation, HostError> {
+        let observation = self.observe().await?;
+        let survey = &observation.survey;
+        let voters = survey.voters();
+        let answering = voters.iter().filter_map(|it| survey.page_of(*it)).count();
+        if answering >= quorum(voters.len()) {
+            return Ok(observation);
+        }
+        self.observe_patiently().await
+    }
+
     /// The observation on which the agents would plan if `wanted` were in force. Hosts that the
     /// spec in force does not have serve no page yet, and are assumed to be empty.
     ///

@@ -18,6 +18,8 @@ on_both_engines![
     #[ignore = "for `make torture`"]
     an_applied_spec_outlasts_a_reboot_of_all_hosts_with_their_old_files,
     #[ignore = "for `make torture`"]
+    apply_reports_its_success_on_a_host_that_is_slow_to_connect,
+    #[ignore = "for `make torture`"]
     replace_gives_up_the_member_of_a_silent_host,
     bad_input_to_a_running_cluster_is_refused_and_changes_nothing,
 ];
@@ -129,6 +131,19 @@ fn an_applied_spec_outlasts_a_reboot_of_all_hosts_with_their_old_files(engine: E
         lab.stays(&ids, A_WHILE);
         assert!(lab.three().iter().all(|host| host.runs_with(&setting)));
         lab.verify(writer);
+    });
+}
+
+fn apply_reports_its_success_on_a_host_that_is_slow_to_connect(engine: Engine) {
+    in_lab(engine, |lab| {
+        lab.found();
+        let (setting, host) = (lab.set_snapshot_count(5000), &lab.hosts[2]);
+        host.quorate_on("plan", &lab.yaml()).ok();
+        // Two of these delays are longer than an agent waits for an answer.
+        let slowly = "strace -o /dev/null -e trace=connect -e inject=connect:delay_exit=360ms";
+        let quorate = lab.dir.join("quorate");
+        host.shell(&format!("{slowly} {} apply -f other.yaml", quorate.display()));
+        lab.rolled(|host| host.runs_with(&setting));
     });
 }
 

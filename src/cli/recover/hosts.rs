@@ -296,7 +296,7 @@ async fn wait_for_new_cluster(home: &ClusterHome, request: &RecoveryRequest) -> 
         let founding = home.read_record()?.and_then(|it| it.record.founding);
         if founding.is_some_and(|it| it.id != request.founding) {
             let mut observer = HostObserver::open(home.clone())?;
-            let observation = observer.observe().await?;
+            let observation = observer.observe_and_confirm().await?;
             let platform = observer.platform(&observation);
             if let Some(list) = observation.observed.members.known() {
                 println!("the recovered cluster {} answers", list.cluster);
