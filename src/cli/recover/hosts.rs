@@ -180,7 +180,7 @@ pub(super) async fn recover(
     let request =
         RecoveryRequest { process, founding, action, refusal: None, warnings: Vec::new() };
     request.write(home)?;
-    let result = wait_for_new_cluster(home, &request).await;
+    let result = Box::pin(wait_for_new_cluster(home, &request)).await;
     for warning in RecoveryRequest::read(home).into_iter().flat_map(|it| it.warnings) {
         eprintln!("warning: {warning}");
     }
