@@ -171,7 +171,7 @@ bench-kube:
 measure: prepare
 	RUSTFLAGS="$${RUSTFLAGS:-}" $(cargo_test) --release --test engine -- --ignored --nocapture --test-threads=1 speed:: cost::
 	RUSTFLAGS="$${RUSTFLAGS:-}" $(cargo_test) --release --test hosts --test scenarios -- --ignored --nocapture figures::
-	@RUSTFLAGS="$${RUSTFLAGS:-}" QUORATE_E2E_PROFILE=release sh scripts/e2e-testbed.sh --ignored backup_figures:: idle::
+	@QUORATE_E2E_PROFILE=release sh scripts/e2e-testbed.sh --ignored backup_figures:: idle::
 
 torture:
 	@sh scripts/list-skips.sh $(MAKE) QUORATE_WALK=deep walk torture-nodes torture-hosts torture-scenarios

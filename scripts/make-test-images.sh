@@ -20,6 +20,8 @@ cd "$(dirname "$0")/.."
 PATH="${CARGO_HOME:-$HOME/.cargo}/bin:$PATH:/usr/local/go/bin"
 
 profile=${QUORATE_E2E_PROFILE:-dev}
+# An empty value replaces the flags of .cargo/config.toml, which a release is built without.
+[ "$profile" = dev ] || export RUSTFLAGS="${RUSTFLAGS:-}"
 cargo build --locked --bins --examples --profile "$profile" >&2
 [ "$profile" != dev ] || profile=debug
 built=${CARGO_TARGET_DIR:-target}/$profile
