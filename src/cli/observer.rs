@@ -170,6 +170,11 @@ impl Observer {
         if state.statuses.len() >= quorum(state.observed.nodes.len()) {
             return Ok(state);
         }
+        self.observe_patiently().await
+    }
+
+    /// Observes, and gives members and agents more time to answer than a reconciler does.
+    pub(super) async fn observe_patiently(&mut self) -> anyhow::Result<ClusterState> {
         match self {
             Observer::Local(executor, ..) => {
                 executor.extend_status_timeout();

@@ -14,6 +14,7 @@ use quorate_plan::{Step, next_step};
 use super::cluster_args::ClusterArg;
 use super::observer::{ClusterState, Observer};
 use super::{BadInput, next_command};
+use crate::hosts::HostView;
 use crate::local::home::ClusterHome;
 
 /// The time between two observations while waiting for the replacement.
@@ -146,7 +147,11 @@ async fn wait_for_replacement(
         if printed_stages == stages.len() {
             return Ok(ExitCode::SUCCESS);
         }
-        if printed_stages == 1 && hosts.iter().any(|it| it.node == *node && !it.answers) {
+        // An agent that is only slow will start the new member, so it is asked a second time.
+        if printed_stages == 1
+            && is_agent_silent(&hosts, node)
+            && is_agent_silent(&observer.observe_patiently().await?.hosts, node)
+        {
             println!(
                 "the agent of {node} does not answer; the node gets a new member when it does"
             );
@@ -164,6 +169,10 @@ async fn wait_for_replacement(
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+fn is_agent_silent(hosts: &[HostView], node: &NodeName) -> bool {
+    hosts.iter().any(|it| it.node == *node && !it.answers)
 }
 
 /// The stages of a replacement, in order. Each one has the sentence that is printed when it is

@@ -1,10 +1,12 @@
 //! The commands that a person runs on a host: `status`, `plan`, `apply`, `replace` and `down`.
 
 use std::io::Write;
+use std::thread;
+use std::time::Duration;
 
 use quorate_testkit::linearizability::truth::EMPTY;
 use quorate_testkit::member::Engine;
-use quorate_testkit::process::while_stalled;
+use quorate_testkit::process::{Signal, while_stalled};
 use quorate_testkit::{on_both_engines, wire};
 
 use crate::apart::in_lab;
@@ -21,6 +23,8 @@ on_both_engines![
     apply_reports_its_success_on_a_host_that_is_slow_to_connect,
     #[ignore = "for `make torture`"]
     replace_gives_up_the_member_of_a_silent_host,
+    #[ignore = "for `make torture`"]
+    replace_waits_for_an_agent_that_is_only_slow,
     bad_input_to_a_running_cluster_is_refused_and_changes_nothing,
 ];
 
@@ -152,14 +156,35 @@ fn replace_gives_up_the_member_of_a_silent_host(engine: Engine) {
         let (ids, writer) = (lab.found(), lab.writer());
         let [_, second, silent] = lab.leader_first();
         silent.power_off();
-        second.quorate(&["replace", &silent.name, "-y", "--no-wait"]).ok();
-        wait_for("the removal", || {
-            let members = lab.members();
-            require(members.iter().all(|member| member.id != ids[&silent.name]), members)
-        });
+        let said = second.quorate(&["replace", &silent.name, "-y"]).ok();
+        assert!(said.contains("the node gets a new member when it does"), "{said}");
+        assert!(lab.members().iter().all(|member| member.id != ids[&silent.name]));
         silent.boot();
         lab.replaced(&ids, &[silent]);
         lab.verify(writer).none_failed();
+    });
+}
+
+fn replace_waits_for_an_agent_that_is_only_slow(engine: Engine) {
+    in_lab(engine, |lab| {
+        let ids = lab.found();
+        let [leader, second, slow] = lab.leader_first();
+        let (agent, old_member, endpoints) = (slow.agent(), ids[&slow.name], [leader.endpoint()]);
+        agent.signal(Signal::STOP);
+        let said = thread::scope(|scope| {
+            scope.spawn(|| {
+                wait_for("the removal", || {
+                    let list = wire::vouched_list(&endpoints)?;
+                    require(list.members.iter().all(|it| it.id != old_member), list.members)
+                });
+                // The command finds the agent silent at least once after the removal.
+                thread::sleep(Duration::from_secs(2));
+                agent.signal(Signal::CONT);
+            });
+            second.quorate(&["replace", &slow.name, "-y"]).ok()
+        });
+        assert!(said.contains("the cluster is healthy"), "{said}");
+        lab.replaced(&ids, &[slow]);
     });
 }
 
