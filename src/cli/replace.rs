@@ -147,8 +147,9 @@ async fn wait_for_replacement(
         if printed_stages == stages.len() {
             return Ok(ExitCode::SUCCESS);
         }
+        let is_removed_and_not_added = printed_stages == 1;
         // An agent that is only slow will start the new member, so it is asked a second time.
-        if printed_stages == 1
+        if is_removed_and_not_added
             && is_agent_silent(&hosts, node)
             && is_agent_silent(&observer.observe_patiently().await?.hosts, node)
         {

@@ -24,6 +24,8 @@ on_both_engines![
     #[ignore = "for `make torture`"]
     replace_gives_up_the_member_of_a_silent_host,
     #[ignore = "for `make torture`"]
+    replace_stops_waiting_for_a_silent_agent,
+    #[ignore = "for `make torture`"]
     replace_waits_for_an_agent_that_is_only_slow,
     bad_input_to_a_running_cluster_is_refused_and_changes_nothing,
 ];
@@ -156,12 +158,25 @@ fn replace_gives_up_the_member_of_a_silent_host(engine: Engine) {
         let (ids, writer) = (lab.found(), lab.writer());
         let [_, second, silent] = lab.leader_first();
         silent.power_off();
-        let said = second.quorate(&["replace", &silent.name, "-y"]).ok();
-        assert!(said.contains("the node gets a new member when it does"), "{said}");
-        assert!(lab.members().iter().all(|member| member.id != ids[&silent.name]));
+        second.quorate(&["replace", &silent.name, "-y", "--no-wait"]).ok();
+        wait_for("the removal", || {
+            let members = lab.members();
+            require(members.iter().all(|member| member.id != ids[&silent.name]), members)
+        });
         silent.boot();
         lab.replaced(&ids, &[silent]);
         lab.verify(writer).none_failed();
+    });
+}
+
+fn replace_stops_waiting_for_a_silent_agent(engine: Engine) {
+    in_lab(engine, |lab| {
+        let ids = lab.found();
+        let [_, second, silent] = lab.leader_first();
+        silent.power_off();
+        let said = second.quorate(&["replace", &silent.name, "-y"]).ok();
+        assert!(said.contains("the node gets a new member when it does"), "{said}");
+        assert!(lab.members().iter().all(|member| member.id != ids[&silent.name]));
     });
 }
 
