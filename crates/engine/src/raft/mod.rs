@@ -21,7 +21,7 @@
 //!
 //! - When a proposal is acknowledged, a quorum has it on disk, and this member has applied it.
 //! - A read after [`Replica::read_barrier`](crate::replica::Replica::read_barrier) sees
-//!   every write that any member had acknowledged before. This does not depend on clocks: a quorum
+//!   every write that any member had applied before. This does not depend on clocks: a quorum
 //!   confirms that the leader is still the leader.
 //! - Heartbeats, votes and renewals of leases wait neither for an entry that is being applied nor
 //!   for a read of a value. A renewal waits only for entries that may concern its lease: its grant,

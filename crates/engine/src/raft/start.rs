@@ -186,7 +186,7 @@ async fn start_node(config: RaftConfig) -> Result<RaftNode, StartError> {
         checkpointer: Arc::clone(&checkpointer),
         snapshot_cache: Arc::clone(&snapshot_cache),
         acknowledgements: Arc::default(),
-        announced_commit: Arc::default(),
+        commit_index: log_storage.commit_index(),
         election_timer: Arc::clone(&election_timer),
     };
     let state_machine = StateMachineAdapter {

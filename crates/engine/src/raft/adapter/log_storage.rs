@@ -21,6 +21,7 @@ use crate::platform;
 use crate::platform::InjectedBug;
 use crate::raft::adapter::codec;
 use crate::raft::adapter::codec::Malformed;
+use crate::raft::adapter::commit_index::CommitIndex;
 use crate::raft::adapter::prefetch::Prefetch;
 use crate::raft::adapter::types::{Entry, LogCommand, LogId, RaftTypes, Vote};
 use crate::raft::member::election::ElectionTimer;
@@ -65,6 +66,7 @@ impl PersistedEntries {
 pub(crate) struct LogStorage {
     log: Log,
     persisted: Arc<PersistedEntries>,
+    commit_index: Arc<CommitIndex>,
     election_timer: Arc<ElectionTimer>,
     revocations: Arc<LoggedRevocations>,
     prefetch: Prefetch,
@@ -79,6 +81,7 @@ impl LogStorage {
             prefetch: Prefetch::new(log.clone()),
             log,
             persisted: Arc::new(persisted),
+            commit_index: Arc::default(),
             election_timer,
             revocations: Arc::default(),
         }
@@ -92,6 +95,11 @@ impl LogStorage {
     /// The entries that are on disk, updated as the log is written.
     pub(crate) fn persisted_entries(&self) -> Arc<PersistedEntries> {
         Arc::clone(&self.persisted)
+    }
+
+    /// The commit index, which is raised before entries are applied.
+    pub(crate) fn commit_index(&self) -> Arc<CommitIndex> {
+        Arc::clone(&self.commit_index)
     }
 
     /// What the state machine has to pass its entries through.
@@ -208,6 +216,7 @@ impl RaftLogStorage<RaftTypes> for LogStorage {
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
         if let Some(committed) = committed {
+            self.commit_index.raise_to(committed);
             self.log.save_committed(codec::log_position(&committed))?;
         }
         Ok(())

@@ -1,6 +1,7 @@
 //! The interfaces that openraft needs: its types, log storage, a state machine and a network.
 
 pub(super) mod codec;
+pub(super) mod commit_index;
 mod heartbeats;
 pub(super) mod log_storage;
 pub(super) mod network;

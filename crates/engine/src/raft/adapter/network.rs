@@ -10,7 +10,6 @@
 use std::collections::VecDeque;
 use std::future::Future;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -32,6 +31,7 @@ use quorate_types::MemberId;
 use crate::mvcc::StoreError;
 use crate::raft::adapter::codec;
 use crate::raft::adapter::codec::{AppendResponse, Malformed};
+use crate::raft::adapter::commit_index::CommitIndex;
 use crate::raft::adapter::heartbeats::Heartbeats;
 use crate::raft::adapter::state_machine::{OutgoingSnapshotCache, Snapshot, SnapshotContent};
 use crate::raft::adapter::types::{LogId, MemberInfo, RaftTypes, Vote};
@@ -76,9 +76,7 @@ pub(crate) struct PeerNetwork {
     pub(crate) checkpointer: Arc<Checkpointer>,
     pub(crate) snapshot_cache: Arc<OutgoingSnapshotCache>,
     pub(crate) acknowledgements: Arc<Acknowledgements>,
-    /// The highest commit index that this member, as leader, has sent to another member or is about
-    /// to send. A linearizable read has to wait for it (`read_barrier.rs`).
-    pub(crate) announced_commit: Arc<AtomicU64>,
+    pub(crate) commit_index: Arc<CommitIndex>,
     pub(crate) election_timer: Arc<ElectionTimer>,
 }
 
@@ -113,7 +111,7 @@ impl PeerNetwork {
     /// announces.
     fn encode_append_request(&self, request: &AppendEntriesRequest<RaftTypes>) -> Bytes {
         if let Some(committed) = request.leader_commit {
-            self.announced_commit.fetch_max(committed.index, Ordering::SeqCst);
+            self.commit_index.raise_to(committed);
         }
         codec::encode_append_request(request).freeze()
     }

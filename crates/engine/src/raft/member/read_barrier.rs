@@ -8,12 +8,10 @@
 //! once on each follower, and twice on the leader. This took most of the time of a single client's
 //! read. The round here does not use openraft. It is correct for three reasons:
 //!
-//! - **The index is high enough.** An operation is acknowledged by a member that has applied it. If
-//!   it was committed in this leader's term, there are two cases. Either this leader has applied
-//!   it, or it has sent a commit index that includes it to the member that acknowledged it
-//!   (`PeerNetwork::announced_commit`). The read index is the greater of these two indexes.
-//!   Operations of earlier terms come before the first entry of this leader, and the leader
-//!   determines a read index only after it has applied that entry.
+//! - **The index is high enough.** It is the leader's commit index, and no member applies an entry
+//!   that this leader has committed before that index covers it (`adapter/commit_index.rs`). What
+//!   earlier leaders have committed comes before this leader's first entry, and it determines a read
+//!   index only after it has applied that one. So the index covers all that any client has seen.
 //! - **No other leader was elected before the read.** A later leader would have needed the votes of
 //!   a quorum, and each voter writes its vote to its log before it sends it. After the read has
 //!   begun, a quorum confirms that its logs contain no vote of a later term. Any two quorums have a
@@ -25,7 +23,6 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -126,15 +123,14 @@ impl NodeInner {
         codec::Decoder(answer).u64().ok()
     }
 
-    /// As the leader, determines the index up to which operations may have been acknowledged when
+    /// As the leader, determines the index up to which any member may have applied the log when
     /// this was called. `None` if this member is not the leader, or could not confirm that it was.
     async fn determine_read_index(&self) -> Option<u64> {
         let term = self.leader_term()?;
         let mut last_applied_term = self.shared.last_applied_term.subscribe();
         let own_term_applied = last_applied_term.wait_for(|it| *it >= term);
         tokio::time::timeout(self.options.election_timeout, own_term_applied).await.ok()?.ok()?;
-        let applied = self.shared.next_to_apply.borrow().saturating_sub(1);
-        let index = applied.max(self.network.announced_commit.load(Ordering::SeqCst));
+        let index = self.network.commit_index.get();
         (platform::is_injected(platform::InjectedBug::LeadershipNotConfirmed)
             || self.confirm_leadership(term).await)
             .then_some(index)
@@ -246,8 +242,7 @@ impl NodeInner {
         Ok(encoder.0.freeze())
     }
 
-    /// Returns once this member has applied everything that any member had acknowledged before the
-    /// call.
+    /// Returns once this member has applied everything that any member had applied before the call.
     pub(crate) async fn read_barrier(&self) -> Result<(), ApiError> {
         if self.is_stopping() {
             return Err(ApiError::Stopped);
