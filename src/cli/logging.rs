@@ -32,11 +32,10 @@ static QUEUE: OnceLock<Arc<LogQueue>> = OnceLock::new();
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The lowest level at which messages of each library are logged. Less severe messages do not help
-/// the user. For example, openraft logs a warning for each message to a peer that is down. Each
-/// time that sled is opened, it warns twice if there is no program `sync`, as in the container image.
+/// the user. For example, openraft logs a warning for each message to a peer that is down.
 const LIBRARY_LEVELS: &str = "\
     openraft=error,openraft::core::heartbeat=off,openraft::replication=off,\
-    sled=warn,sled::heap=error,sled::metadata_store=error,\
+    sled=warn,\
     rustls=off,h2=warn,hyper=warn,hyper_util=warn,tower=warn,tonic=warn,\
     kube_client=warn,kube_lease_manager=warn,kube_runtime=warn,object_store=warn";
 

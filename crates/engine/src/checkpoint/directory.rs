@@ -54,6 +54,8 @@ impl CheckpointDirectory {
     /// [`StoreError::Damaged`] if the current checkpoint cannot be read.
     pub fn open(&self) -> Result<Option<DiskCheckpoint>, StoreError> {
         let current = self.read_current()?;
+        // A killed process may have replaced `current` without making that durable.
+        sync_dir(&self.dir)?;
         self.remove_other_checkpoints(current, import::can_resume)?;
         let Some(number) = current else { return Ok(None) };
         let dir = self.checkpoint_path(number);

@@ -4,6 +4,9 @@
 //! - sled does not sync its directories and its file `durability_cookie` when it creates a
 //!   database. If that file is empty after a power loss, sled refuses to open the database. So
 //!   [`Catalog::create`] syncs them.
+//! - sled recovers from what the page cache has, and then reuses the space that this frees. It runs the
+//!   program `sync` first, which any hung mount of the host would block. Our copy in `stand-ins/` does
+//!   not, so [`Catalog::open`] syncs sled's files.
 //! - sled does not notice all damage of its files. So its metadata is checked before it is opened
 //!   (`metadata_seal.rs`), and its entries are compared with a checksum (`layout.rs`).
 //! - sled panics or loops for ever on some damaged files. Both become errors (`handle.rs`,
@@ -77,12 +80,7 @@ impl Catalog {
         let sled_dir = sled_dir(dir);
         create_dir_all(&sled_dir)?;
         let sled = SledHandle::open(&sled_dir)?;
-        let cookie = sled_dir.join("durability_cookie");
-        File::open(&cookie).and_then(|it| it.sync_all()).map_err(failed_to("sync", &cookie))?;
-        for part in ["slabs", "metadata"] {
-            sync_dir(&sled_dir.join(part))?;
-        }
-        sync_dir(&sled_dir)?;
+        sync_files(&sled_dir)?;
         let catalog = Catalog::new(
             dir,
             sled,
@@ -96,6 +94,8 @@ impl Catalog {
     pub(super) fn open(dir: &Path) -> Result<Catalog, StoreError> {
         let sled_dir = sled_dir(dir);
         metadata_seal::check_and_repair_metadata(dir, &sled_dir)?;
+        sync_files(&sled_dir)?;
+        sync_dir(dir)?;
         let open = move || {
             let sled = SledHandle::open(&sled_dir)?;
             let header = sled.run("read the header", |db| db.get(HEADER_KEY))?;
@@ -217,6 +217,21 @@ impl Catalog {
     pub(super) fn disk_size(&self) -> u64 {
         self.disk_size.load(Ordering::Relaxed)
     }
+}
+
+/// Makes the files in and below a directory durable, with their names. Most of sled's 80 files are
+/// empty, and each sync would wait for the disk.
+fn sync_files(dir: &Path) -> Result<(), StoreError> {
+    for entry in fs::read_dir(dir).map_err(failed_to("list", dir))? {
+        let path = entry.map_err(failed_to("list", dir))?.path();
+        let metadata = fs::symlink_metadata(&path).map_err(failed_to("measure", &path))?;
+        if metadata.is_dir() {
+            sync_files(&path)?;
+        } else if metadata.is_file() && metadata.len() > 0 {
+            File::open(&path).and_then(|it| it.sync_all()).map_err(failed_to("sync", &path))?;
+        }
+    }
+    sync_dir(dir)
 }
 
 /// The directory of sled's files. The other files of the checkpoint are beside it.

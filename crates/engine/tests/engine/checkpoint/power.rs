@@ -1,5 +1,6 @@
 //! The power fails before each sync in turn, of a migration and of writes that reclaim space.
 
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs};
@@ -7,6 +8,7 @@ use std::{env, fs};
 use quorate_engine::checkpoint::{Batch, Checkpoint, CheckpointDirectory};
 use quorate_testkit::power::Power;
 use quorate_testkit::undo::{Loss, take_away};
+use tempfile::TempDir;
 
 use crate::checkpoint::migration::{RELEASES, assert_opens_whole, unpack};
 use crate::checkpoint::support::{at, batch, copy_dir, revisions};
@@ -18,6 +20,8 @@ fn write_remaining_rounds(store: &CheckpointDirectory, acknowledged: &Path) {
     let checkpoint = store.open().unwrap().unwrap();
     let mut last = checkpoint.applied_index().unwrap().cast_signed();
     assert!(last >= fs::read_to_string(acknowledged).map_or(0, |it| it.parse().unwrap()));
+    // A member takes what it has opened for durable, and may purge its log up to there.
+    fs::write(acknowledged, last.to_string()).unwrap();
     loop {
         let expected: Vec<_> = (1..=last).filter(|it| it % 2 == 0 || *it > last - 100).collect();
         assert_eq!(revisions(&checkpoint).unwrap(), expected);
@@ -48,38 +52,95 @@ fn checks_the_store_and_continues_until_it_is_killed() {
     }
 }
 
+/// A copy of a store, and the journal from which its loss of power is played.
+struct Trial<'a> {
+    dir: TempDir,
+    work: &'a str,
+}
+
+impl Trial<'_> {
+    fn new<'a>(original: &Path, work: &'a str) -> Trial<'a> {
+        // The loss is played from a journal, so real syncs would only take time.
+        let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
+        copy_dir(original, &dir.path().join("disk"));
+        fs::create_dir(dir.path().join("undo")).unwrap();
+        Trial { dir, work }
+    }
+
+    fn child(&self) -> Command {
+        let mut child = Command::new(env::current_exe().unwrap());
+        child.args(["--ignored", "checks_the_store_and_continues_until_it_is_killed"]);
+        child.env("QUORATE_TEST_STORE", self.dir.path()).env("QUORATE_TEST_WORK", self.work);
+        child
+    }
+
+    /// Kills one process after the other, each before its sync of that number. Then the power fails,
+    /// and the store is checked. Returns whether the first process had completed its work.
+    fn run(&self, power: &Power, syncs: &[u64], loss: Loss) -> bool {
+        let (disk, undo) = (self.dir.path().join("disk"), self.dir.path().join("undo"));
+        let mut child = self.child();
+        power.on(&mut child, &disk, &undo);
+        child.env("PL_SYNC_MICROS", "0");
+        let run = |sync: &u64| {
+            let ended = child.env("PL_LAST_SYNC", sync.to_string()).output().unwrap();
+            assert!(matches!(ended.status.code(), Some(0 | 99)), "{ended:?}");
+            ended.status.success()
+        };
+        let completed: Vec<_> = syncs.iter().map(run).collect();
+        take_away(&disk, &undo, loss);
+        let last = self.child().output().unwrap();
+        assert!(last.status.success(), "{loss:?} before the syncs {syncs:?}: {last:?}");
+        completed[0]
+    }
+}
+
 fn lose_power_before_each_sync(original: &Path, work: &str) {
     let power = Power::new();
     for sync in 1.. {
         for loss in [Loss::All, Loss::Part(sync)] {
-            // The loss is played from a journal, so real syncs would only take time.
-            let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
-            let (disk, undo) = (dir.path().join("disk"), dir.path().join("undo"));
-            copy_dir(original, &disk);
-            fs::create_dir(&undo).unwrap();
-            let [mut interrupted, mut restarted] = [(); 2].map(|()| {
-                let mut child = Command::new(env::current_exe().unwrap());
-                child.args(["--ignored", "checks_the_store_and_continues_until_it_is_killed"]);
-                child.env("QUORATE_TEST_STORE", dir.path()).env("QUORATE_TEST_WORK", work);
-                // sled would run the program `sync` otherwise.
-                child.env("PATH", dir.path());
-                child
-            });
-            power.on(&mut interrupted, &disk, &undo);
-            let first = interrupted
-                .env("PL_LAST_SYNC", sync.to_string())
-                .env("PL_SYNC_MICROS", "0")
-                .output()
-                .unwrap();
-            assert!(matches!(first.status.code(), Some(0 | 99)), "{first:?}");
-            take_away(&disk, &undo, loss);
-            let second = restarted.output().unwrap();
-            assert!(second.status.success(), "{loss:?} before sync {sync}: {second:?}");
-            if first.status.success() {
+            if Trial::new(original, work).run(&power, &[sync], loss) {
                 return assert!(sync > 20, "there were only {sync} syncs");
             }
         }
     }
+}
+
+/// The restarted process finds what the killed one has left in the page cache, and builds on it.
+fn kill_restart_and_lose_power(step: u64) {
+    const SYNCS_OF_START_AND_FLUSH: u64 = 36;
+    let (power, dir) = (Power::new(), tempfile::tempdir().unwrap());
+    CheckpointDirectory::new(dir.path().join("store")).create().unwrap();
+    for kill in 1.. {
+        for cut in (1..=SYNCS_OF_START_AND_FLUSH).filter(|it| (it + 7 * kill) % step == 0) {
+            let loss = if cut % 3 == 0 { Loss::Part(kill) } else { Loss::All };
+            if Trial::new(dir.path(), "write").run(&power, &[kill, cut], loss) {
+                return;
+            }
+        }
+    }
+}
+
+#[test]
+fn a_store_survives_a_kill_a_restart_and_then_a_power_loss() {
+    kill_restart_and_lose_power(31);
+}
+
+#[test]
+#[ignore = "takes minutes"]
+fn a_store_survives_a_kill_and_a_power_loss_at_every_pair_of_points() {
+    kill_restart_and_lose_power(1);
+}
+
+#[test]
+fn opening_a_store_does_not_run_the_program_sync() {
+    let dir = tempfile::tempdir().unwrap();
+    CheckpointDirectory::new(dir.path().join("store")).create().unwrap();
+    let program = dir.path().join("sync");
+    fs::write(&program, "#!/bin/sh\n: >\"$0.ran\"\n").unwrap();
+    fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
+    let trial = Trial::new(dir.path(), "write");
+    assert!(trial.child().env("PATH", dir.path()).output().unwrap().status.success());
+    assert!(!program.with_extension("ran").exists());
 }
 
 #[test]
