@@ -75,6 +75,10 @@ func (m *member) start() {
 	// Both engines would read such variables as settings.
 	command.Env = slices.DeleteFunc(os.Environ(), func(entry string) bool { return strings.HasPrefix(entry, "ETCD_") })
 	command.Env = append(command.Env, fmt.Sprint("QUORATE_CLIENT_THREADS=", m.round.clientThreads))
+	if m.round.limitsSeed != 0 {
+		// The members get different limits, which must not change their data.
+		command.Env = append(command.Env, fmt.Sprint("QUORATE_TEST_LIMITS=", 10*m.round.limitsSeed+slices.Index(m.round.members, m)))
+	}
 	command.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: uint32(os.Getuid()), Gid: m.groupID()}}
 	check(command.Start())
 	ended := make(chan struct{})

@@ -27,6 +27,8 @@ type round struct {
 	fault         string
 	traffic       namedTraffic
 	clientThreads int
+	// limitsSeed draws tiny limits for the engine, so that small loads take its paths for large ones. 0 keeps the defaults.
+	limitsSeed int
 	// bulkBytes is the size of the first value of each bulk key.
 	bulkBytes int
 
@@ -46,6 +48,9 @@ func newRound(number int) *round {
 		clientThreads: 2 * ((number + number/len(traffics)) % 2),
 		bulkBytes:     600,
 	}
+	if number%7 < 4 {
+		r.limitsSeed = number + 1
+	}
 	if number%5 == 1 {
 		r.bulkBytes = 80_000
 	}
@@ -53,7 +58,7 @@ func newRound(number int) *round {
 }
 
 func (r *round) String() string {
-	return fmt.Sprintf("%s, %s, %d client threads, %d kB", r.fault, r.traffic.name, r.clientThreads, bulkKeys*r.bulkBytes/1000)
+	return fmt.Sprintf("%s, %s, %d client threads, %d kB, limits %d", r.fault, r.traffic.name, r.clientThreads, bulkKeys*r.bulkBytes/1000, r.limitsSeed)
 }
 
 // homes has a directory for each member that the round has had.

@@ -66,6 +66,8 @@ pub(crate) struct Needs {
     pub(crate) small_disk: bool,
     /// Disks that can hang.
     pub(crate) hanging_disks: bool,
+    /// The seed of tiny limits, with which small loads take the engine's paths for large ones.
+    pub(crate) limits: Option<u64>,
 }
 
 impl Place {
@@ -83,6 +85,7 @@ impl Place {
         }
         let hanging_disks = needs.hanging_disks.then(|| HangingDisks::new(&cluster.home));
         let mut env = env(&cluster, needs, means);
+        env.extend(needs.limits.map(|it| ("QUORATE_TEST_LIMITS".to_owned(), it.to_string())));
         for (name, value) in hanging_disks.iter().flat_map(HangingDisks::env) {
             match env.iter_mut().find(|it| it.0 == name) {
                 Some((_, libraries)) => *libraries = format!("{libraries}:{value}"),

@@ -107,6 +107,7 @@ fn round(kinds: &[Kind], means: &Means, chance: &mut Chance, tally: &mut Tally) 
         power: kinds.iter().any(|it| it.is_of_power()),
         small_disk: has(Kind::DiskFull),
         hanging_disks: has(Kind::DiskHangs) || has(Kind::LeaderDiskHangs),
+        limits: Some(chance.below(u64::MAX)).filter(|it| it % 2 == 0),
     };
     let mut place = Place::new(needs, means);
     let endpoints = place.cluster.endpoints();

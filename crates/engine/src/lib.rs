@@ -17,6 +17,7 @@ pub mod apply;
 pub mod checkpoint;
 pub mod durations;
 pub mod lease;
+pub mod limits;
 pub mod log;
 pub mod logins;
 pub mod mvcc;

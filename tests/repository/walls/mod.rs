@@ -59,7 +59,14 @@ const NOT_CALLED: &[(&str, &[&str])] = &[("quorate/cli", &["take_turn"])];
 /// Modules that may name but a few others of ours, and not some crates.
 const NARROW: &[(&str, &[&str], &[&str])] = &[(
     "engine/watch",
-    &["engine/watch", "engine/mvcc", "engine/api_error", "io/proto"],
+    &[
+        "engine/watch",
+        "engine/mvcc",
+        "engine/api_error",
+        "engine/limits",
+        "engine/platform/locks",
+        "io/proto",
+    ],
     &["futures_util", "hyper", "prometheus", "tokio", "tonic", "tracing"],
 )];
 

@@ -27,10 +27,10 @@ use super::memory_budget::{Reservation, STALL_TIMEOUT};
 use super::read_threads::ReadThreads;
 use crate::api_error::ApiError;
 use crate::apply::ResponseEncoder;
+use crate::limits::Limit;
 
-const CHUNK_BYTES: usize = 256 << 10;
-/// The memory of the chunks between the encoder and the socket.
-pub(super) const BUFFER_BYTES: usize = 8 * CHUNK_BYTES;
+/// The memory of the eight chunks between the encoder and the socket.
+pub(super) const BUFFER_BYTES: usize = 2 << 20;
 /// The part of a response that is read at once, before its size is known.
 pub(super) const SMALL_RESPONSE_BYTES: usize = 128 << 10;
 
@@ -122,7 +122,8 @@ async fn send_message(
     loop {
         // A large value is sent in pieces, so that a slow client is not taken for a stalled one.
         while !chunk.is_empty() {
-            let piece = Frame::data(chunk.split_to(chunk.len().min(2 * CHUNK_BYTES)));
+            let piece =
+                Frame::data(chunk.split_to(chunk.len().min(2 * Limit::ResponseChunkBytes.get())));
             sender.send_timeout(piece, STALL_TIMEOUT).await.map_err(|_| {
                 Status::aborted(format!(
                     "the client read nothing of the response for {STALL_TIMEOUT:?}"
@@ -136,8 +137,13 @@ async fn send_message(
             chunk = ready;
             continue;
         }
-        let encode =
-            move |_| Ok((encoder.next_chunk(CHUNK_BYTES).map_err(ApiError::from)?, encoder));
+        let encode = move |_| {
+            Ok((
+                encoder.next_chunk(Limit::ResponseChunkBytes.get()).map_err(ApiError::from)?,
+                encoder,
+            ))
+        };
         (chunk, encoder) = threads.run(encode).await?;
+        Limit::ResponseChunkBytes.decides(encoder.remaining_bytes() > 0);
     }
 }

@@ -16,12 +16,9 @@ use super::slow_calls::warn_of_slow_read;
 use crate::api_error::ApiError;
 use crate::apply::{Answer, Caller, OperationCounts, ReadRequest};
 use crate::checkpoint::without_waiting;
+use crate::limits::Limit;
 use crate::mvcc::StoreView;
 use crate::replica::Replica;
-
-/// A read that needs less memory runs without a reservation, so that a count or a short list does
-/// not wait behind large responses.
-const MAX_UNRESERVED_BYTES: usize = 64 << 10;
 
 /// Who reads, and what the log says about it.
 #[derive(Clone, Copy)]
@@ -61,7 +58,9 @@ impl<R: Replica> Api<R> {
             (Read { call, key, caller, is_counted: true }, Memory::Small(small));
         let (answer, request) = self.find_pairs(read, request, &mut memory).await?;
         let unread_bytes = answer.1.as_ref().map_or(0, |it| it.bytes());
-        if unread_bytes <= MAX_UNRESERVED_BYTES || matches!(memory, Memory::Large(_)) {
+        if !Limit::UnreservedReadBytes.is_exceeded_by(unread_bytes)
+            || matches!(memory, Memory::Large(_))
+        {
             return Ok((answer, memory.into_reservation()));
         }
         let bytes = BUFFER_BYTES.min(unread_bytes + SMALL_RESPONSE_BYTES);
@@ -109,7 +108,7 @@ impl<R: Replica> Api<R> {
         if let Some(answer) = answer {
             return Ok((answer, request));
         }
-        if cost.memory > MAX_UNRESERVED_BYTES {
+        if Limit::UnreservedReadBytes.is_exceeded_by(cost.memory) {
             *memory = Memory::Large(self.response_memory.charge(0));
             let large = Box::pin(self.response_memory.reserve(cost.memory + BUFFER_BYTES));
             *memory = Memory::Large(large.await?);

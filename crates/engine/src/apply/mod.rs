@@ -59,7 +59,7 @@ pub use quota::NO_QUOTA;
 pub use read::{Answer, RangeChunk, ReadCost, ReadRequest};
 pub use response_encoder::ResponseEncoder;
 pub use state::{EntryId, State};
-pub use work::{MAX_WORK_PER_STEP, WorkLimit};
+pub use work::WorkLimit;
 
 use crate::api_error::ApiError;
 use crate::mvcc::{Change, ReadError, StoreError};

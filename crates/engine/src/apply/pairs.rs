@@ -7,12 +7,11 @@ use bytes::Bytes;
 use prost::encoding::message;
 use quorate_io::proto::mvccpb::KeyValue;
 
+use crate::limits::Limit;
 use crate::mvcc::{KeyReader, RecordHead, Records, Revision, StoreError};
 
-/// How many bytes of a response are read at once, while the state may be locked.
-const IMMEDIATE_BYTES: usize = if cfg!(feature = "simulation") { 8 << 10 } else { 128 << 10 };
 /// A value counts as at least this many bytes, because it takes a system call.
-const MIN_VALUE_BYTES: usize = if cfg!(feature = "simulation") { 4 << 10 } else { 512 };
+const MIN_VALUE_BYTES: usize = 512;
 /// The number of the field `RangeResponse.kvs`.
 pub(super) const KVS_FIELD: u32 = 2;
 
@@ -59,7 +58,7 @@ pub(super) struct PairCollector {
 
 impl Default for PairCollector {
     fn default() -> PairCollector {
-        PairCollector::reading(IMMEDIATE_BYTES)
+        PairCollector::reading(Limit::ImmediateResponseBytes.get())
     }
 }
 
@@ -84,7 +83,7 @@ impl PairCollector {
         let without_value = || head.to_kv(Bytes::copy_from_slice(head.key), Bytes::new());
         let value_bytes = if keys_only { 0 } else { head.value_bytes.max(MIN_VALUE_BYTES) };
         let cost = size_of::<KeyValue>() + head.key.len() + value_bytes;
-        if cost <= self.bytes_left {
+        if !Limit::ImmediateResponseBytes.decides(cost > self.bytes_left) {
             self.bytes_left -= cost;
             return Ok(Some(if keys_only {
                 without_value()

@@ -13,11 +13,11 @@ use super::leases::{Leases, MAX_TTL_SECONDS};
 use super::operation_counts::OperationCounts;
 use super::pairs::PairCollector;
 use super::{
-    AppliedOperation, ApplyError, Caller, Command, EntryId, LeaseChange, MAX_WORK_PER_STEP,
-    Operation, OperationError, OperationResponse, State, WorkLimit, quota, revision_header, txn,
-    write,
+    AppliedOperation, ApplyError, Caller, Command, EntryId, LeaseChange, Operation, OperationError,
+    OperationResponse, State, WorkLimit, quota, revision_header, txn, write,
 };
 use crate::api_error::ApiError;
+use crate::limits::Limit;
 use crate::mvcc::{Change, KeyRange, Txn};
 
 /// The changes of an operation, which are reported to watches and to the lessor, and the pairs of
@@ -210,7 +210,7 @@ impl State {
 
     fn compact(&mut self, revision: i64) -> Result<CompactionResponse, OperationError> {
         self.kv.compact(revision)?;
-        self.kv.compact_index(MAX_WORK_PER_STEP);
+        self.kv.compact_index(Limit::WorkPerStep.get());
         Ok(CompactionResponse { header: revision_header(self.kv.revision()) })
     }
 

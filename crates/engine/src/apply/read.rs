@@ -11,10 +11,9 @@ use super::pairs::{PairCollector, UnreadPairs};
 use super::range::{SortItem, execute_range, key_range};
 use super::{Caller, OperationCounts, OperationError, ReadOnlyTxn, State, txn};
 use crate::api_error::ApiError;
+use crate::limits::Limit;
 use crate::mvcc::{KeyReader, Revision, StoreView, Summary};
 
-/// A read of at most this many keys takes less time than handing it to another thread and back.
-const MAX_QUICK_KEYS: usize = 512;
 /// Reading a value counts as visiting this many keys, because it may have to wait for the disk.
 const KEYS_PER_VALUE: usize = 32;
 /// The usual length of an encoded pair apart from its key and value.
@@ -34,7 +33,7 @@ pub struct ReadCost {
 impl ReadCost {
     /// Whether the read may keep the state locked.
     pub fn is_quick(self) -> bool {
-        self.keys <= MAX_QUICK_KEYS
+        !Limit::QuickReadKeys.is_exceeded_by(self.keys)
     }
 }
 

@@ -12,6 +12,7 @@ use quorate_io::proto::etcdserverpb::response_op::Response;
 use quorate_io::proto::mvccpb::KeyValue;
 
 use super::pairs::{KVS_FIELD, PairList, UnreadPairs};
+use crate::limits::Limit;
 use crate::mvcc::{Records, Revision, StoreError};
 
 // The numbers of fields in etcd's `rpc.proto`.
@@ -19,9 +20,6 @@ const PUT_PREV_KV_FIELD: u32 = 2;
 const DELETE_PREV_KVS_FIELD: u32 = 3;
 const TXN_RESPONSES_FIELD: u32 = 3;
 const VALUE_FIELD: u32 = 5;
-
-/// A value of this length is a chunk of its own, so that it is not copied.
-const MIN_UNCOPIED_BYTES: usize = 64 << 10;
 
 #[derive(Debug)]
 enum Part {
@@ -155,8 +153,7 @@ impl ResponseEncoder {
     ///
     /// As [`ResponseEncoder::next_chunk`].
     pub fn take_ready_chunk(&mut self) -> Result<Option<Bytes>, StoreError> {
-        let is_long =
-            |it: &mut Part| matches!(it, Part::Encoded(it) if it.len() >= MIN_UNCOPIED_BYTES);
+        let is_long = |it: &mut Part| matches!(it, Part::Encoded(it) if it.len() >= Limit::UncopiedValueBytes.get());
         match self.parts.queue.pop_front_if(is_long) {
             Some(Part::Encoded(chunk)) => self.count_chunk(chunk).map(Some),
             _ => Ok(None),
@@ -174,7 +171,7 @@ impl ResponseEncoder {
 
 /// Encodes a pair as a field. A long value, and what follows it, is returned instead.
 fn encode_pair(field: u32, kv: KeyValue, chunk: &mut Vec<u8>) -> Option<[Bytes; 2]> {
-    if kv.value.len() < MIN_UNCOPIED_BYTES {
+    if !Limit::UncopiedValueBytes.is_reached_by(kv.value.len()) {
         message::encode(field, &kv, chunk);
         return None;
     }

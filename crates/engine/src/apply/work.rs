@@ -9,9 +9,8 @@ use quorate_io::proto::etcdserverpb::{DeleteRangeRequest, TxnRequest};
 use super::range::key_range;
 use super::read::cost_of_comparison;
 use super::{ApplyError, Operation, ReadRequest, State};
+use crate::limits::Limit;
 
-/// The most work that is done at a time while the state is locked. It takes a few milliseconds.
-pub const MAX_WORK_PER_STEP: usize = if cfg!(feature = "simulation") { 12 } else { 4096 };
 /// The length of a small record in the entries with which a standby follows its source.
 const MOVED_RECORD_BYTES: usize = 64;
 
@@ -25,7 +24,9 @@ pub struct WorkLimit {
 
 impl WorkLimit {
     /// The limit for the time in which the state is locked.
-    pub const ONE_STEP: WorkLimit = WorkLimit { left: MAX_WORK_PER_STEP, refused: 0 };
+    pub fn one_step() -> WorkLimit {
+        WorkLimit { left: Limit::WorkPerStep.get(), refused: 0 }
+    }
 
     /// A limit that refuses nothing.
     pub fn none() -> WorkLimit {
@@ -49,7 +50,7 @@ impl State {
             Operation::DeleteRange(it) => self.work_of_deletion(it),
             Operation::Txn(it) => self.work_of_txn(it),
             Operation::LeaseRevoke(it) => self.lease(it.id).map_or(0, |it| it.keys().len()),
-            Operation::Compact(_) => return MAX_WORK_PER_STEP,
+            Operation::Compact(_) => return Limit::WorkPerStep.get(),
             Operation::Move(_) => bytes / MOVED_RECORD_BYTES,
             _ => 1,
         };

@@ -12,10 +12,8 @@ use super::pairs::PairCollector;
 use super::range::{key_range, visit_while};
 use super::{OperationError, revision_header};
 use crate::api_error::ApiError;
+use crate::limits::Limit;
 use crate::mvcc::{Direction, KeyReader, Txn};
-
-/// A shorter value is copied, because it would keep its whole log entry in memory.
-const MIN_SHARED_VALUE_BYTES: usize = 512 << 10;
 
 /// Writes one key.
 pub(super) fn put(
@@ -50,7 +48,7 @@ pub(super) fn put(
     let value = kept_value.as_ref().unwrap_or(&it.value);
     counts.puts += 1;
     counts.put_bytes += (it.key.len() + value.len()) as u64;
-    if value.len() >= MIN_SHARED_VALUE_BYTES {
+    if Limit::SharedValueBytes.is_reached_by(value.len()) {
         kv_txn.put_shared(it.key.clone(), value.clone(), lease);
     } else {
         kv_txn.put(&it.key, value, lease)?;

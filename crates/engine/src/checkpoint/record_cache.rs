@@ -5,14 +5,12 @@
 
 use parking_lot::Mutex;
 
+use crate::limits::Limit;
 use crate::mvcc::{Record, Revision};
 
 /// The number of slots, each for one record. Many revisions share a slot, and the record that was
 /// read last replaces the others.
 const SLOT_COUNT: usize = 1 << 14;
-/// Records with more bytes in key and value are not cached. This limits the cache to about 12 MiB.
-/// For a larger value, the read from the page cache costs little beside sending it.
-const MAX_RECORD_BYTES: usize = 512;
 
 /// A cache of decoded records that were read twice recently. Most records of a list are read only
 /// once, and caching them would take a quarter of its time.
@@ -46,7 +44,7 @@ impl RecordCache {
 
     /// Notes that a record was read, in place of the one in the same slot.
     pub(super) fn insert(&self, record: &Record) {
-        if record.kv.key.len() + record.kv.value.len() > MAX_RECORD_BYTES {
+        if Limit::CachedRecordBytes.is_exceeded_by(record.kv.key.len() + record.kv.value.len()) {
             return;
         }
         let mut slots = self.0.lock();
@@ -83,7 +81,8 @@ mod tests {
     #[test]
     fn a_record_that_was_read_twice_is_found_until_another_takes_its_slot() {
         let cache = RecordCache::new();
-        let (first, next, large) = (record(7, 9), record(8, 9), record(9, MAX_RECORD_BYTES));
+        let (first, next, large) =
+            (record(7, 9), record(8, 9), record(9, Limit::CachedRecordBytes.get()));
         let same_slot = record(7 + i64::try_from(SLOT_COUNT).unwrap(), 9);
         assert_eq!(cache.get(first.revision), None);
         cache.insert(&first);

@@ -16,14 +16,9 @@ use tokio::sync::{oneshot, watch};
 use super::upkeep::Upkeep;
 use super::{Batch, Checkpoint};
 use crate::durations::DurationRecorder;
+use crate::limits::Limit;
 use crate::mvcc::StoreError;
 use crate::platform::threads::{Queue, RecvTimeoutError, Sender, Thread, queue};
-
-/// After this many bytes, the writer flushes without waiting for [`WriterLimits::flush_interval`].
-/// The log's syncs would have to wait behind a large flush.
-const MAX_UNFLUSHED_BYTES: usize = 8 << 20;
-/// Waiting batches are combined up to this many bytes. This saves system calls.
-const MAX_COMBINED_BATCH_BYTES: usize = 2 << 20;
 
 /// How long, and how much, the writer may delay writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,9 +30,12 @@ pub struct WriterLimits {
 }
 
 impl Default for WriterLimits {
-    /// One second, and 32 MiB.
+    /// One second, and [`Limit::BacklogBytes`].
     fn default() -> Self {
-        WriterLimits { flush_interval: Duration::from_secs(1), max_backlog_bytes: 32 << 20 }
+        WriterLimits {
+            flush_interval: Duration::from_secs(1),
+            max_backlog_bytes: Limit::BacklogBytes.get(),
+        }
     }
 }
 
@@ -188,7 +186,7 @@ impl CheckpointWriter {
             if let Some(error) = &status.borrow_and_update().failed {
                 return Err(error.clone());
             }
-            if self.backlog_bytes() < self.limits.max_backlog_bytes {
+            if !Limit::BacklogBytes.decides(self.backlog_bytes() >= self.limits.max_backlog_bytes) {
                 return Ok(());
             }
             if status.changed().await.is_err() {
@@ -308,7 +306,7 @@ impl WriterThread {
             };
             match command {
                 Ok(WriterCommand::Write(mut batch, mut size)) => {
-                    while size < MAX_COMBINED_BATCH_BYTES && next_command.is_none() {
+                    while !Limit::CombinedBatchBytes.is_reached_by(size) && next_command.is_none() {
                         match commands.try_recv() {
                             Some(WriterCommand::Write(later, more)) => {
                                 batch.append(later);
@@ -336,7 +334,7 @@ impl WriterThread {
                 }
             }
             let is_due = self.flush_due.is_some_and(|due| Clock.monotonic() >= due);
-            if is_due || self.unflushed_bytes >= MAX_UNFLUSHED_BYTES {
+            if is_due || Limit::UnflushedBytes.is_reached_by(self.unflushed_bytes) {
                 self.flush()?;
             }
             if self.upkeep.run_due(&*self.checkpoint)? {

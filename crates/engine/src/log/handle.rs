@@ -13,6 +13,7 @@ use super::log_state::{LogShared, LogState};
 use super::writer::{LogOperation, LogRequest};
 use super::{Entry, EntryPosition, LogBounds, LogError, LogStats, MemberIds, record};
 use crate::durations::DurationHistogram;
+use crate::limits::Limit;
 use crate::platform::threads;
 use crate::platform::threads::{Sender, Thread};
 
@@ -216,7 +217,9 @@ impl Log {
     /// down.
     pub async fn read(&self, range: Range<u64>, max_bytes: usize) -> Result<Vec<Entry>, LogError> {
         let plan = self.inner.shared.state.lock().plan_read(range, max_bytes);
-        match plan.read_if_cached() {
+        let cached = plan.read_if_cached();
+        Limit::LogCacheBytes.decides(cached.is_err());
+        match cached {
             Ok(entries) => Ok(entries),
             // `None` means that the runtime is shutting down.
             Err(plan) => {
@@ -278,6 +281,7 @@ impl Log {
         let shared = &self.inner.shared;
         let limit = shared.options.queue_bytes.max(1);
         let permits = u32::try_from(size).unwrap_or(limit).clamp(1, limit);
+        Limit::LogQueueBytes.decides(shared.queue_permits.available_permits() < permits as usize);
         let permit = shared.queue_permits.acquire_many(permits).await;
         let mut state = shared.state.lock();
         if let Some(failure) = &state.failure {

@@ -5,9 +5,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::segment::Segment;
-
-/// After this many bytes of records in a segment, the next entry is added to the index.
-const LOCATION_INTERVAL_BYTES: u64 = 64 << 10;
+use crate::limits::Limit;
 
 /// Where an entry is on disk. All entries up to the next one in the index follow in the same
 /// segment. Records of other kinds, such as votes, can be between them.
@@ -46,7 +44,8 @@ impl LocationSampler {
 
     /// Counts an entry of `size` bytes, and returns whether it has to be added to the index.
     pub(super) fn should_add_location(&mut self, size: u64) -> bool {
-        let is_selected = self.is_next_selected || self.bytes_since_last >= LOCATION_INTERVAL_BYTES;
+        let is_due = self.bytes_since_last >= Limit::LogLocationBytes.get() as u64;
+        let is_selected = self.is_next_selected || Limit::LogLocationBytes.decides(is_due);
         if is_selected {
             self.bytes_since_last = 0;
         }

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use quorate_types::{ClusterId, Incarnation, MemberId};
 
 use super::LogDefect;
+use crate::limits::Limit;
 
 /// The member that writes a log, as recorded at the beginning of each segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,24 +76,14 @@ pub struct LogOptions {
 
 impl Default for LogOptions {
     fn default() -> Self {
-        // Small enough for new segments and reads from disk to occur within a simulated run.
-        if cfg!(feature = "simulation") {
-            return LogOptions {
-                segment_bytes: 16 << 10,
-                zeroed_ahead_bytes: 4 << 10,
-                memory_bytes: 4 << 10,
-                memory_entries: 32,
-                queue_bytes: 1 << 20,
-                group_bytes: 8 << 10,
-            };
-        }
+        let segment_bytes = Limit::LogSegmentBytes.get() as u64;
         LogOptions {
-            segment_bytes: 64 << 20,
-            zeroed_ahead_bytes: 1 << 20,
-            memory_bytes: 4 << 20,
+            segment_bytes,
+            zeroed_ahead_bytes: (segment_bytes / 4).min(1 << 20),
+            memory_bytes: Limit::LogCacheBytes.get(),
             memory_entries: 10_000,
-            queue_bytes: 32 << 20,
-            group_bytes: 4 << 20,
+            queue_bytes: u32::try_from(Limit::LogQueueBytes.get()).unwrap_or(u32::MAX),
+            group_bytes: Limit::LogGroupBytes.get(),
         }
     }
 }

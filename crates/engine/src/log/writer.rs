@@ -19,6 +19,7 @@ use super::replay::ReplayedState;
 use super::segment::{FIRST_RECORD_OFFSET, Segment, SegmentHeader, write_zeros};
 use super::sparse_index::{EntryLocation, LocationSampler};
 use super::{Entry, EntryPosition, LogBounds, LogError};
+use crate::limits::Limit;
 use crate::platform::threads::{Queue, RecvTimeoutError, Sender};
 
 /// How long a new commit position waits, so that it can be written together with the next request.
@@ -135,7 +136,7 @@ impl LogWriter {
         while let Some(first) = self.next_request(&mut requests).await {
             let mut bytes = first.permits as usize;
             group.push(first);
-            while bytes < max_group_bytes
+            while !Limit::LogGroupBytes.decides(bytes >= max_group_bytes)
                 && let Some(request) = requests.try_recv()
             {
                 bytes += request.permits as usize;
@@ -306,7 +307,9 @@ impl LogWriter {
     ) -> Result<u64, LogError> {
         let mut offset = self.write_offset + self.buffer.len() as u64;
         let end = offset + record::record_size(payload.len());
-        if end > self.shared.options.segment_bytes && offset > self.first_own_record {
+        if Limit::LogSegmentBytes.decides(end > self.shared.options.segment_bytes)
+            && offset > self.first_own_record
+        {
             self.begin_segment().await?;
             offset = self.write_offset;
         }

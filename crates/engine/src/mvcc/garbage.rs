@@ -1,7 +1,7 @@
 //! The records that compactions have removed from the key index, until they are deleted from storage.
 //!
 //! They are kept for the readers that began before their compaction. Such a reader may keep as much
-//! as the store had at the first compaction after it began, and [`SPARE_BYTES`] more. So no single
+//! as the store had at the first compaction after it began, and [`Limit::PinnedSpareBytes`] more. So no single
 //! compaction ends a reader, however large it is, and neither do writes that are slower than the
 //! reader. Beyond the limit, the reader's pin expires, and its further reads fail.
 
@@ -12,9 +12,7 @@ use std::sync::{Arc, Weak};
 use super::error::StoreError;
 use super::revision::Revision;
 use super::sorted_runs::SortedRuns;
-
-/// Gives the reader of a small store some time, too.
-const SPARE_BYTES: u64 = 128 << 20;
+use crate::limits::Limit;
 
 /// Is shared by all readers that began between the same two compactions.
 #[derive(Clone, Debug, Default)]
@@ -71,7 +69,7 @@ impl Garbage {
         if Arc::strong_count(&pin.has_expired) > 1 {
             self.generations.push_back(Generation {
                 readers: Some(Arc::downgrade(&std::mem::take(pin).has_expired)),
-                max_bytes: store_bytes + SPARE_BYTES,
+                max_bytes: store_bytes + Limit::PinnedSpareBytes.get() as u64,
                 ..Generation::default()
             });
         }
@@ -96,7 +94,7 @@ impl Garbage {
         let kept_bytes: u64 = self.generations.iter().map(|it| it.bytes).sum();
         let oldest = self.generations.front_mut()?;
         if let Some(has_expired) = oldest.readers.as_ref().and_then(Weak::upgrade) {
-            if kept_bytes <= oldest.max_bytes {
+            if !Limit::PinnedSpareBytes.decides(kept_bytes > oldest.max_bytes) {
                 return None;
             }
             has_expired.store(true, Ordering::SeqCst);

@@ -6,10 +6,7 @@ use super::error::ReadError;
 use super::range::KeyRange;
 use super::revision::{Record, Revision};
 use super::view::{Change, StoreView};
-
-/// If at most this many keys of a range have changed, the index finds the changes. Otherwise, all
-/// records of the store are scanned.
-const MAX_KEYS_READ_BY_INDEX: usize = if cfg!(test) { 500 } else { 5000 };
+use crate::limits::Limit;
 
 /// How much one call of [`StoreView::read_history`] reads. It stops at the first limit that it reaches,
 /// but never within a transaction, so the last transaction may exceed the limits.
@@ -62,8 +59,12 @@ impl StoreView {
             next: end,
         };
         if !self.is_history_in_memory(from)
-            && let Some(revisions) =
-                self.index.changed_revisions(range, from, limits.changes, MAX_KEYS_READ_BY_INDEX)
+            && let Some(revisions) = self.index.changed_revisions(
+                range,
+                from,
+                limits.changes,
+                Limit::KeysReadByIndex.get(),
+            )
         {
             for at in revisions {
                 if chunk.finish_if_full(at.main) {

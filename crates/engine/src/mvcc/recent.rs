@@ -4,8 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::revision::{Record, Revision};
-
-const MAX_CHUNK_RECORDS: usize = if cfg!(any(test, feature = "simulation")) { 4 } else { 256 };
+use crate::limits::Limit;
 
 /// Records in ascending order. Clones share them in chunks, none of which is empty, because one
 /// transaction can write millions and each large read needs a clone.
@@ -29,7 +28,7 @@ impl RecentRecords {
     /// Adds a record, which must be later than all others.
     pub(super) fn push(&mut self, record: Record) {
         match self.0.back_mut().and_then(Arc::get_mut) {
-            Some(chunk) if chunk.len() < MAX_CHUNK_RECORDS => chunk.push(record),
+            Some(chunk) if !Limit::RecentChunkRuns.is_reached_by(chunk.len()) => chunk.push(record),
             _ => self.0.push_back(Arc::new(vec![record])),
         }
     }

@@ -9,9 +9,7 @@ use std::collections::BinaryHeap;
 use std::collections::binary_heap::PeekMut;
 
 use super::revision::Revision;
-
-/// Sorting this many revisions takes about a tenth of a millisecond.
-const RUN_LENGTH: usize = 4096;
+use crate::limits::Limit;
 
 /// See [the module](self).
 #[derive(Clone, Debug, Default)]
@@ -41,7 +39,7 @@ impl SortedRuns {
     pub(super) fn push(&mut self, at: Revision) {
         self.unsorted.push(at);
         self.len += 1;
-        if self.unsorted.len() == RUN_LENGTH {
+        if Limit::SortedRunLength.is_reached_by(self.unsorted.len()) {
             self.finish_run();
         }
     }
@@ -77,8 +75,8 @@ mod tests {
     fn revisions_are_taken_in_order_across_runs_and_while_more_are_added() {
         let (mut queue, mut expected) = (SortedRuns::default(), BTreeSet::new());
         let mut shuffled = (0..20_011).map(|it| Revision::first_of(it * 7919 % 20_011));
-        for (added, last) in [(1, 0), (RUN_LENGTH, 50), (2 * RUN_LENGTH + 1, 9000), (9999, 20_011)]
-        {
+        let run = Limit::SortedRunLength.get();
+        for (added, last) in [(1, 0), (run, 50), (2 * run + 1, 9000), (9999, 20_011)] {
             for at in shuffled.by_ref().take(added) {
                 queue.push(at);
                 expected.insert(at);

@@ -12,9 +12,7 @@ use super::revision::{Record, RecordHead, Revision};
 use super::scan::{KeyValueHash, RetainedRecords, StoreScan};
 use super::txn::Txn;
 use super::view::{KeyReader, StoreView};
-
-/// A scan lists the compacted records while the store is locked only if there are at most this many.
-const MAX_LISTED_GARBAGE: usize = 10_000;
+use crate::limits::Limit;
 
 /// The multi-version key-value store. [The module](super) describes its parts. The time of a clone
 /// does not depend on the number of keys.
@@ -249,7 +247,7 @@ impl Store {
     /// Which of the records up to the compacted revision the compaction kept. A list of those that
     /// it did not keep is usually shorter, but complete only once the index is cleaned up.
     fn retained_records(&self) -> RetainedRecords {
-        if self.is_compacting_index() || self.garbage.len() > MAX_LISTED_GARBAGE {
+        if self.is_compacting_index() || Limit::ListedGarbage.is_exceeded_by(self.garbage.len()) {
             let index = self.index.clone();
             return RetainedRecords::Only(LazyLock::new(Box::new(move || {
                 index.retained_revisions()

@@ -24,10 +24,11 @@ use super::exit::RaftExit;
 use super::pending_proposals::ProposalResult;
 use super::state_lock::StateWriter;
 use crate::apply::{
-    AppliedOperation, ApplyError, Command, LeaseChange, MAX_WORK_PER_STEP, Operation,
-    OperationResponse, ProposalId, State, WorkLimit,
+    AppliedOperation, ApplyError, Command, LeaseChange, Operation, OperationResponse, ProposalId,
+    State, WorkLimit,
 };
 use crate::checkpoint::without_waiting;
+use crate::limits::Limit;
 use crate::mvcc::Change;
 use crate::platform::{self, InjectedBug, threads};
 
@@ -36,9 +37,6 @@ use crate::platform::{self, InjectedBug, threads};
 const MAX_TIME_PER_WORK: Duration = Duration::from_micros(100);
 /// No entry is expected to take more election timeouts than this.
 const MAX_EXPECTED_TIMEOUTS: u32 = 30;
-/// Changes are passed to watches on another thread if each watch getting each of them would be more
-/// deliveries than this, which take about 10 ms.
-const MAX_DELIVERIES_IN_PLACE: usize = 200_000;
 
 type CommittedEntry = EntryResponder<RaftTypes>;
 
@@ -64,7 +62,8 @@ impl RaftShared {
             let writer = self.applied_state.writer().await;
             let (started_at, mut report) = (self.clock.monotonic(), Report::default());
             let needs_thread = self.apply_in_place(&writer, &mut entries, limit, &mut report);
-            if report.changes.len() * self.change_listener.watch_count() > MAX_DELIVERIES_IN_PLACE {
+            let deliveries = report.changes.len() * self.change_listener.watch_count();
+            if Limit::DeliveriesInPlace.is_exceeded_by(deliveries) {
                 let shared = Arc::clone(self);
                 let sent = threads::run_blocking(move || shared.send_report(report, started_at));
                 sent.await.ok_or_else(panic_error)?;
@@ -79,7 +78,7 @@ impl RaftShared {
                 drop(writer);
                 tokio::task::yield_now().await;
             }
-            *limit = WorkLimit::ONE_STEP;
+            *limit = WorkLimit::one_step();
         }
         Ok(())
     }
@@ -97,7 +96,9 @@ impl RaftShared {
         without_waiting(|| {
             while let Some((entry, _)) = entries.front() {
                 match applied_state.apply_entry(entry, self.ids.member, limit) {
-                    Err(ApplyError::OverLimit) => return limit.refused > MAX_WORK_PER_STEP,
+                    Err(ApplyError::OverLimit) => {
+                        return Limit::WorkPerStep.is_exceeded_by(limit.refused);
+                    }
                     Err(_) => return true,
                     Ok(applied) => self.record(&applied_state.state, applied, report),
                 }

@@ -11,6 +11,8 @@
 
 use bytes::{Buf, Bytes, BytesMut};
 
+use crate::limits::Limit;
+
 /// The length of a frame's header in bytes. The body follows it.
 pub const HEADER_BYTES: usize = 20;
 /// The first bytes of every frame.
@@ -18,10 +20,6 @@ pub const MAGIC: [u8; 2] = *b"QR";
 
 /// The offset of the checksum in the header.
 const CHECKSUM_OFFSET: usize = 16;
-/// Bodies of at least this length are returned as a part of the receive buffer. Shorter ones are
-/// copied, because a short body that is used for a long time would otherwise keep the whole buffer
-/// in memory.
-const MIN_SHARED_BODY_BYTES: usize = 64 << 10;
 /// How many free bytes are reserved for the next read: the minimum and the maximum.
 const READ_RESERVE_BYTES: (usize, usize) = (16 << 10, 2 << 20);
 
@@ -180,7 +178,7 @@ pub fn decode(buffer: &mut BytesMut, max_bytes: usize) -> Result<Option<Frame>, 
         return Err(FrameError::Checksum { expected, actual });
     }
     buffer.advance(HEADER_BYTES);
-    let body = if length >= MIN_SHARED_BODY_BYTES {
+    let body = if Limit::SharedBodyBytes.is_reached_by(length) {
         buffer.split_to(length).freeze()
     } else {
         let body = Bytes::copy_from_slice(&buffer[..length]);
@@ -220,7 +218,7 @@ pub fn reserve_for_read(buffer: &mut BytesMut) {
         _ => 0,
     };
     // Growing in steps would copy a long frame several times.
-    let is_long = missing > 0 && buffer.len() + missing >= MIN_SHARED_BODY_BYTES;
+    let is_long = missing > 0 && buffer.len() + missing >= Limit::SharedBodyBytes.get();
     let wanted = if is_long { missing } else { buffer.len().max(min_reserve) };
     if buffer.capacity() - buffer.len() < wanted.min(min_reserve / 2) {
         buffer.reserve(wanted.min(max_reserve));
@@ -251,7 +249,7 @@ mod tests {
 
     #[test]
     fn frames_are_decoded_however_their_bytes_are_split() {
-        let long = vec![7; MIN_SHARED_BODY_BYTES];
+        let long = vec![7; Limit::SharedBodyBytes.get()];
         let bodies = [&b""[..], b"a:b\0\xff", &long, &[9; 3]];
         let mut all = BytesMut::new();
         for body in bodies {

@@ -5,19 +5,15 @@ use std::sync::Arc;
 
 use super::event::{EncodedEvent, Event};
 use super::response::EncodedWatchResponse;
+use crate::limits::Limit;
 use crate::mvcc::{StoreError, StoreView};
 
-/// The size up to which several revisions share a response, previous values included. It is well
-/// below the 4 MiB that gRPC clients accept by default. A larger revision is sent alone.
-const MAX_RESPONSE_BYTES: usize = 1 << 20;
 /// If a revision has more previous values than this, they are read only while they are sent.
 const MAX_HELD_BYTES: usize = 4 << 20;
-/// The most previous values that are read while the store is locked.
-const MAX_QUICK_EVENTS: usize = if cfg!(feature = "simulation") { 2 } else { 64 };
 /// What those are expected to take.
 const QUICK_READ_BYTES: usize = 64 << 10;
 /// What a chunk of history is expected to take, with its encoding and the previous values.
-pub(super) const HISTORY_READ_BYTES: usize = 3 * MAX_RESPONSE_BYTES;
+pub(super) const HISTORY_READ_BYTES: usize = 3 << 20;
 
 /// Events for one watch. All events of a revision are in the same batch.
 pub(super) struct EventBatch {
@@ -49,12 +45,12 @@ impl EventBatch {
 
     /// Whether [`EventBatch::encode_next_events`] reads so little that the store may stay locked.
     pub(super) fn is_quick_to_encode(&self) -> bool {
-        self.events.len() <= MAX_QUICK_EVENTS
+        !Limit::QuickEvents.is_exceeded_by(self.events.len())
     }
 
     /// The memory that [`EventBatch::encode_next_events`] is expected to take.
     pub(super) fn estimate_read_bytes(&self) -> usize {
-        if self.is_quick_to_encode() { QUICK_READ_BYTES } else { MAX_RESPONSE_BYTES }
+        if self.is_quick_to_encode() { QUICK_READ_BYTES } else { Limit::WatchResponseBytes.get() }
     }
 
     /// The memory of what was read from the store. The inbox accounts for events from the hub.
@@ -115,7 +111,7 @@ impl EventBatch {
                 (revision, revision_start) = (event.revision(), position);
             }
             bytes += size(event)?;
-            if bytes > MAX_RESPONSE_BYTES && revision_start > 0 {
+            if Limit::WatchResponseBytes.is_exceeded_by(bytes) && revision_start > 0 {
                 return Ok(revision_start);
             }
         }

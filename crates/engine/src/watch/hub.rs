@@ -13,10 +13,8 @@ use super::event::Event;
 use super::inbox::{Inbox, LaggingWatch, PushOutcome};
 use super::range_tree::{RangeTree, Values};
 use super::store_read::RecentHistory;
+use crate::limits::Limit;
 use crate::mvcc::{Change, KeyRange};
-
-/// A call that creates or cancels a watch waits for about this many deliveries at most.
-const MAX_DELIVERIES_PER_LOCK: usize = 8192;
 
 /// The memory that watches may use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,7 +26,7 @@ pub struct WatchLimits {
 
 impl Default for WatchLimits {
     fn default() -> WatchLimits {
-        WatchLimits { buffer_bytes: 4 << 20 }
+        WatchLimits { buffer_bytes: Limit::WatchBufferBytes.get() }
     }
 }
 
@@ -190,10 +188,11 @@ impl ChangeListener for WatchHub {
         let mut deliveries = 0;
         for change in changes {
             deliveries += 1;
-            if deliveries > MAX_DELIVERIES_PER_LOCK {
+            if Limit::DeliveriesPerLock.is_exceeded_by(deliveries) {
                 deliveries = 0;
                 // Sessions take no events beyond `delivered`, so they never see a part of a revision.
-                MutexGuard::bump(&mut index);
+                MutexGuard::unlock_fair(index);
+                index = self.index.lock();
             }
             let WatcherIndex { keys, ranges, to_wake } = &mut *index;
             let key = &change.record.kv.key;

@@ -9,6 +9,7 @@ use std::task::Waker;
 use parking_lot::Mutex;
 
 use super::event::Event;
+use crate::limits::Limit;
 
 /// The memory that the queue takes for an event, in addition to the event itself.
 const QUEUE_ENTRY_BYTES: usize = size_of::<QueuedEvent>();
@@ -100,8 +101,8 @@ impl Inbox {
         let max_bytes =
             if is_continued { max_bytes.saturating_mul(OVERRUN_FACTOR) } else { max_bytes };
         let size = event.size() + QUEUE_ENTRY_BYTES;
-        let fits = content.bytes == 0 || content.bytes.saturating_add(size) <= max_bytes;
-        let pushed = if fits && content.resize_memory(size) {
+        let is_full = content.bytes > 0 && content.bytes.saturating_add(size) > max_bytes;
+        let pushed = if !Limit::WatchBufferBytes.decides(is_full) && content.resize_memory(size) {
             content.bytes += size;
             content.events.push_back(QueuedEvent { watcher_id, event: Arc::clone(event) });
             PushOutcome::Queued

@@ -8,6 +8,7 @@ use std::ops::Range;
 use std::sync::{Arc, Once};
 use std::time::Duration;
 
+use quorate_engine::limits::Limits;
 use quorate_engine::platform::InjectedBug;
 use quorate_engine::platform::simulated::{begin_run, disk, random_below};
 use quorate_engine::raft::RaftOptions;
@@ -96,6 +97,7 @@ fn record_panics() {
 /// Has something happen on a simulated platform of its own.
 pub fn simulate<T>(seed: u64, fault: Option<InjectedBug>, what: impl Future<Output = T>) -> T {
     begin_run(seed, fault);
+    Limits::draw(seed).with_throughput().put_in_force();
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     runtime.enable_time().start_paused(true);
     // Who waits for a tokio::sync::watch is woken in an order that tokio draws.

@@ -4,12 +4,15 @@ use std::path::Path;
 use std::{env, fs};
 
 use quorate_cluster::SettingError;
+use quorate_engine::limits::Limits;
 use tokio::runtime::{Builder, Runtime};
 
 use super::EmbeddedOptions;
 
 const MEMORY_LIMIT: &str = "QUORATE_MEMORY_LIMIT";
 const CLIENT_THREADS: &str = "QUORATE_CLIENT_THREADS";
+/// The seed from which a test has the engine's limits drawn.
+const TEST_LIMITS: &str = "QUORATE_TEST_LIMITS";
 /// With less, not even a few large responses could be sent.
 const MIN_MEMORY_BYTES: usize = 32 << 20;
 /// More threads than this would bring more writes than raft's one thread can handle.
@@ -22,6 +25,9 @@ impl EmbeddedOptions {
     ///
     /// A variable has an invalid value.
     pub fn read_resources(&mut self) -> Result<(), SettingError> {
+        if let Some(seed) = read_variable(TEST_LIMITS, "a number", |it| it.parse().ok())? {
+            Limits::draw(seed).with_throughput().put_in_force();
+        }
         self.api.cores = std::thread::available_parallelism().map_or(1, usize::from);
         let memory = read_variable(
             MEMORY_LIMIT,

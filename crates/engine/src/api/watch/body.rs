@@ -19,14 +19,10 @@ use crate::api::call_metrics::MESSAGE_HEADER_BYTES;
 use crate::api::connection::Connection;
 use crate::api::memory_budget::FLOOR_BYTES;
 use crate::api_error::ApiError;
+use crate::limits::Limit;
 use crate::mvcc::ReadError;
 use crate::replica::Replica;
 use crate::watch::{EncodedEvent, EncodedWatchResponse};
-
-/// A chunk ends with the event that reaches this size.
-const CHUNK_BYTES: usize = 64 << 10;
-/// An event of this size is a chunk by itself.
-const MIN_UNCOPIED_BYTES: usize = 32 << 10;
 
 type Events = VecDeque<EncodedEvent>;
 /// Completes some events on another thread, and returns them as a chunk, with the remaining ones.
@@ -60,7 +56,7 @@ impl<R: Replica> WatchBody<R> {
 
     /// Appends to a chunk until it is full. It may have content even if this is pending or fails.
     fn poll_fill(&mut self, cx: &mut Context<'_>, chunk: &mut Vec<u8>) -> Poll<Result<(), Status>> {
-        while chunk.len() < CHUNK_BYTES {
+        while !Limit::WatchChunkBytes.is_reached_by(chunk.len()) {
             if let Some(completion) = &mut self.completion {
                 let (bytes, events) = ready!(completion.as_mut().poll(cx))?;
                 (self.completion, self.events) = (None, events);
@@ -68,10 +64,10 @@ impl<R: Replica> WatchBody<R> {
                 continue;
             }
             match self.events.front().map(EncodedEvent::complete) {
-                Some(Some(bytes)) if bytes.len() >= MIN_UNCOPIED_BYTES => break,
+                Some(Some(bytes)) if Limit::UncopiedEventBytes.is_reached_by(bytes.len()) => break,
                 Some(Some(bytes)) => {
                     if chunk.is_empty() {
-                        chunk.reserve(CHUNK_BYTES + bytes.len());
+                        chunk.reserve(Limit::WatchChunkBytes.get() + bytes.len());
                     }
                     chunk.put_slice(bytes);
                     self.events.pop_front();
@@ -96,10 +92,12 @@ impl<R: Replica> WatchBody<R> {
         let length =
             head.encoded_len() + response.events.iter().map(EncodedEvent::field_len).sum::<usize>();
         let prefix = u32::try_from(length).map_err(|_| ApiError::MessageTooLarge)?;
-        let begins_long =
-            response.events.first().is_some_and(|it| it.field_len() >= MIN_UNCOPIED_BYTES);
+        let begins_long = response
+            .events
+            .first()
+            .is_some_and(|it| it.field_len() >= Limit::UncopiedEventBytes.get());
         if !begins_long {
-            chunk.reserve(MESSAGE_HEADER_BYTES + length.min(2 * CHUNK_BYTES));
+            chunk.reserve(MESSAGE_HEADER_BYTES + length.min(2 * Limit::WatchChunkBytes.get()));
         }
         chunk.put_u8(0);
         chunk.put_u32(prefix);
@@ -110,8 +108,12 @@ impl<R: Replica> WatchBody<R> {
 
     /// The next event if it is so long that it is not copied into a chunk.
     fn take_long_event(&mut self) -> Option<Bytes> {
-        let long =
-            self.events.front()?.complete().filter(|it| it.len() >= MIN_UNCOPIED_BYTES)?.clone();
+        let long = self
+            .events
+            .front()?
+            .complete()
+            .filter(|it| it.len() >= Limit::UncopiedEventBytes.get())?
+            .clone();
         self.events.pop_front();
         Some(long)
     }
@@ -123,7 +125,7 @@ impl<R: Replica> WatchBody<R> {
             let (view, mut chunk) =
                 (replica.read(|state| state.kv.detach(cancellation)), Vec::new());
             // A larger chunk pays for the view and the change of threads.
-            while chunk.len() < 8 * CHUNK_BYTES
+            while chunk.len() < 8 * Limit::WatchChunkBytes.get()
                 && let Some(event) = events.pop_front()
             {
                 event.write(&view, &mut chunk).map_err(|error| match error {
@@ -149,7 +151,7 @@ impl<R: Replica> Body for WatchBody<R> {
         }
         let this = &mut *self;
         if this.connection.unsent_bytes() > FLOOR_BYTES {
-            this.chunk_memory.request(&this.stream.api.unsent_memory, CHUNK_BYTES);
+            this.chunk_memory.request(&this.stream.api.unsent_memory, Limit::WatchChunkBytes.get());
         }
         ready!(this.chunk_memory.poll(cx));
         // hyper asks for the next chunk only when the client has room for it.

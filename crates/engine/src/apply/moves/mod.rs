@@ -10,10 +10,9 @@ use quorate_io::proto::etcdserverpb::{AlarmRequest, AlarmType};
 use quorate_types::{Fence, MemberId};
 
 use super::leases::MAX_TTL_SECONDS;
-use super::{
-    AuthData, AuthStore, MAX_WORK_PER_STEP, MOVE_FORMAT, Operation, OperationResponse, State,
-};
+use super::{AuthData, AuthStore, MOVE_FORMAT, Operation, OperationResponse, State};
 use crate::api_error::ApiError;
+use crate::limits::Limit;
 use crate::mvcc::Change;
 
 impl State {
@@ -145,7 +144,7 @@ impl State {
 
     fn compact_up_to(&mut self, revision: i64) {
         if self.kv.compact(revision.min(self.revision())).is_ok() {
-            self.kv.compact_index(MAX_WORK_PER_STEP);
+            self.kv.compact_index(Limit::WorkPerStep.get());
         }
     }
 }

@@ -14,10 +14,9 @@
 
 use bytes::{Buf, BufMut};
 
+use crate::limits::Limit;
 use crate::mvcc::{RecordHead, RecordRef, Revision};
 
-/// A shorter value seldom gets smaller.
-const MIN_COMPRESSED_BYTES: usize = 128;
 /// The largest record, and the largest content of a frame. It is twice the limit of a log entry.
 pub(super) const MAX_PLAIN_BYTES: usize = 128 << 20;
 /// LZ4 cannot compress better than this, so a larger plain length is refused before it is allocated.
@@ -79,7 +78,8 @@ impl<'a> StoredRecord<'a> {
         let mut rest = &mut buffer[CHECKSUM_BYTES..];
         rest.put_u32_le(to_u32(value.len()));
         RecordRef { value: &[], ..*record }.encode_parts(|part| rest.put_slice(part));
-        let compressed = (value.len() >= MIN_COMPRESSED_BYTES)
+        let compressed = Limit::CompressedValueBytes
+            .is_reached_by(value.len())
             .then(|| lz4_flex::block::compress_into(value, rest).ok())
             .flatten()
             .filter(|it| *it < value.len() - value.len() / 8);

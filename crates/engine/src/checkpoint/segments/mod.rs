@@ -29,15 +29,16 @@ pub(crate) use self::salvaged::SalvagedRecords;
 pub(super) use self::segment::Lengths;
 use self::segment::Segment;
 pub(super) use self::writer::SegmentWriter;
+use crate::limits::Limit;
 use crate::mvcc::{KeyRange, Record, RecordHead, RecordRef, Revision, StoreError};
-
-/// A segment with this many bytes gets no further records. Writes wait while one is copied, and
-/// each keeps two files open.
-const SEGMENT_BYTES: u64 = if cfg!(any(test, feature = "simulation")) { 4 << 10 } else { 32 << 20 };
 
 /// The segments in the order of their revisions, for readers.
 #[derive(Debug)]
 pub(super) struct Segments(RwLock<Arc<[Arc<Segment>]>>);
+
+fn segment_bytes() -> u64 {
+    Limit::SegmentBytes.get() as u64
+}
 
 /// The position of the only segment that can have a revision.
 fn position_of(segments: &[Arc<Segment>], at: Revision) -> usize {

@@ -2,13 +2,16 @@
 
 use std::ops::Range;
 
-use super::SEGMENT_BYTES;
+use super::segment_bytes;
 
 /// A segment is copied once this share of it is garbage. A lower share would save space, but each
 /// freed byte would cost more than the two copied bytes that it costs at most now.
 const MIN_GARBAGE_PERCENT: u64 = 33;
+
 /// Less garbage than this is not worth the syncs of a copy.
-const MIN_GARBAGE_BYTES: u64 = SEGMENT_BYTES / 32;
+fn min_garbage_bytes() -> u64 {
+    segment_bytes() / 32
+}
 
 /// How a segment's bytes are used.
 #[derive(Clone, Copy, Debug)]
@@ -27,7 +30,8 @@ impl Usage {
     fn is_due(self) -> bool {
         self.live == 0
             || (self.is_marked && self.garbage > 0)
-            || (self.garbage >= MIN_GARBAGE_BYTES && self.garbage_percent() >= MIN_GARBAGE_PERCENT)
+            || (self.garbage >= min_garbage_bytes()
+                && self.garbage_percent() >= MIN_GARBAGE_PERCENT)
     }
 }
 
@@ -38,8 +42,9 @@ pub(super) fn choose(segments: &[Usage], room: u64) -> Option<Range<usize>> {
     let (mut chosen, mut live) = (emptiest..emptiest + 1, usage.live);
     // Otherwise a store whose segments each keep a few records would have ever more files.
     let mut joins = |it: &Usage| {
-        let is_small = it.live <= (2 * live).max(MIN_GARBAGE_BYTES) && it.live <= SEGMENT_BYTES / 4;
-        let fits = live + it.live <= room.min(SEGMENT_BYTES) && (is_small || it.is_due());
+        let is_small =
+            it.live <= (2 * live).max(min_garbage_bytes()) && it.live <= segment_bytes() / 4;
+        let fits = live + it.live <= room.min(segment_bytes()) && (is_small || it.is_due());
         live += if fits { it.live } else { 0 };
         fits
     };
@@ -53,7 +58,7 @@ mod tests {
     use super::*;
 
     fn with_live(live: u64) -> Usage {
-        Usage { live, garbage: SEGMENT_BYTES - live, is_marked: false }
+        Usage { live, garbage: segment_bytes() - live, is_marked: false }
     }
 
     #[test]
@@ -64,7 +69,7 @@ mod tests {
 
     #[test]
     fn a_few_survivors_in_each_segment_cause_neither_many_files_nor_many_copies() {
-        let (mut segments, mut copied, survivors) = (Vec::new(), 0, SEGMENT_BYTES / 100);
+        let (mut segments, mut copied, survivors) = (Vec::new(), 0, segment_bytes() / 100);
         for _ in 0..1000 {
             segments.push(with_live(survivors));
             while let Some(chosen) = choose(&segments, u64::MAX) {
@@ -74,6 +79,6 @@ mod tests {
             }
         }
         assert!(segments.len() < 45, "{} segments", segments.len());
-        assert!(copied < 1000 * SEGMENT_BYTES / 10, "{copied} bytes");
+        assert!(copied < 1000 * segment_bytes() / 10, "{copied} bytes");
     }
 }

@@ -11,11 +11,10 @@ use super::format::{
 };
 use crate::checkpoint::durable_files::failed_to;
 use crate::checkpoint::page_cache::{self, ReadAhead};
+use crate::limits::Limit;
 use crate::mvcc::{Record, RecordHead, Revision, StoreError};
 use crate::platform::disk::{self, File};
 
-/// How many bytes of consecutive records are read, or written, with one system call.
-const TRANSFER_BYTES: u32 = 256 << 10;
 /// No file is larger: a segment ends after the record that fills it.
 const MAX_FILE_BYTES: u64 = 4 * MAX_PLAIN_BYTES as u64;
 /// The bit of [`Slot::sub_and_removed`] that marks a removed record.
@@ -118,7 +117,8 @@ impl Layout {
         let mut spans: Vec<(Revision, Range<u32>)> = Vec::new();
         for position in self.slots.partition_point(|it| it.revision() < from)..self.slots.len() {
             let slot = self.slots[position];
-            if spans.first().is_some_and(|first| slot.end - first.1.start > TRANSFER_BYTES) {
+            let bytes = spans.first().map_or(0, |first| slot.end - first.1.start);
+            if Limit::TransferBytes.is_exceeded_by(bytes as usize) {
                 break;
             }
             if slot.is_live() {
@@ -183,7 +183,7 @@ impl AppendBuffer {
     }
 
     pub(super) fn is_full(&self) -> bool {
-        self.records.len() >= TRANSFER_BYTES as usize
+        Limit::TransferBytes.is_reached_by(self.records.len())
     }
 
     pub(super) fn first_revision(&self) -> Option<Revision> {

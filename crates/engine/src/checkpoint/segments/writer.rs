@@ -10,8 +10,9 @@ use parking_lot::RwLock;
 use super::format::{MAX_PLAIN_BYTES, StoredRecord};
 use super::reclaim::{self, Usage};
 use super::segment::{self, AppendBuffer, Lengths, Segment};
-use super::{SEGMENT_BYTES, Segments, position_of};
+use super::{Segments, position_of, segment_bytes};
 use crate::checkpoint::durable_files::{failed_to, sync_dir};
+use crate::limits::Limit;
 use crate::mvcc::{Record, Revision, StoreError};
 use crate::platform::disk;
 
@@ -95,7 +96,7 @@ impl SegmentWriter {
                     first.main
                 )));
             }
-            if last.lengths().records < SEGMENT_BYTES {
+            if !Limit::SegmentBytes.decides(last.lengths().records >= segment_bytes()) {
                 self.changed.insert(last.number, Arc::clone(last));
                 return last.append(buffer);
             }

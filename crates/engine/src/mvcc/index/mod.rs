@@ -15,9 +15,8 @@ pub use self::tree::Summary;
 use self::tree::{Retain, Tree};
 use super::range::{Direction, KeyRange};
 use super::revision::{RecordHead, Revision};
+use crate::limits::Limit;
 
-/// The most keys that an [`IndexLoader`] collects before it moves them to the index.
-const MAX_COLLECTED_KEYS: usize = if cfg!(test) { 4 } else { 200_000 };
 /// Moving this many of the remaining changes of a key takes as long as removing one.
 const MOVED_CHANGES_PER_WORK: usize = 256;
 
@@ -35,7 +34,7 @@ impl IndexLoader {
         if let Some(history) = self.collected.get_mut(record.key) {
             return history.push(record);
         }
-        if self.collected.len() == MAX_COLLECTED_KEYS {
+        if Limit::CollectedKeys.is_reached_by(self.collected.len()) {
             self.move_collected();
         }
         self.collected.insert(record.key.into(), KeyHistory::new(record));
@@ -211,7 +210,11 @@ impl KeyIndex {
                 }
             }
             keys += usize::from(!entries.is_empty());
-            if keys > max_keys { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+            if Limit::KeysReadByIndex.decides(keys > max_keys) {
+                ControlFlow::Break(())
+            } else {
+                ControlFlow::Continue(())
+            }
         });
         flow.continue_value()?;
         if found.len() > max {

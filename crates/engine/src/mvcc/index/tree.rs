@@ -9,10 +9,8 @@ use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
 
 use super::key_history::KeyHistory;
+use crate::limits::Limit;
 use crate::mvcc::range::{Direction, KeyBounds};
-
-/// The most keys of a leaf, and the most children of a branch.
-const MAX_ITEMS: usize = if cfg!(any(test, feature = "simulation")) { 4 } else { 63 };
 
 /// What is known about some keys without visiting them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -261,7 +259,7 @@ impl Tree {
 
     /// Takes over the items of the right sibling if both are small, and returns whether it has.
     fn absorb(&mut self, (bound, right): &mut (Key, Tree)) -> bool {
-        if self.node.len() + right.node.len() > MAX_ITEMS * 3 / 4 {
+        if self.node.len() + right.node.len() > Limit::IndexNodeItems.get() * 3 / 4 {
             return false;
         }
         match (Arc::make_mut(&mut self.node), Arc::make_mut(&mut right.node)) {
@@ -301,7 +299,7 @@ fn insert_and_split<T>(items: &mut Vec<T>, at: usize, item: T) -> Option<Vec<T>>
         items.reserve_exact(8);
     }
     items.insert(at, item);
-    (items.len() > MAX_ITEMS).then(|| {
+    Limit::IndexNodeItems.is_exceeded_by(items.len()).then(|| {
         let upper = items.split_off(items.len() / 2);
         items.shrink_to_fit();
         upper

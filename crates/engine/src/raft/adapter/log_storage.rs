@@ -16,6 +16,7 @@ use openraft::{EntryPayload, OptionalSend};
 use tokio::sync::Notify;
 
 use crate::lease::LoggedRevocations;
+use crate::limits::Limit;
 use crate::log::{Log, LogError};
 use crate::platform;
 use crate::platform::InjectedBug;
@@ -25,10 +26,6 @@ use crate::raft::adapter::commit_index::CommitIndex;
 use crate::raft::adapter::prefetch::Prefetch;
 use crate::raft::adapter::types::{Entry, LogCommand, LogId, RaftTypes, Vote};
 use crate::raft::member::election::ElectionTimer;
-
-/// The maximum total size of the payloads that one read returns. It also limits the length of a
-/// message to a follower.
-const READ_BATCH_BYTES: usize = 1 << 20;
 
 /// The entries of the log that are on disk, so that a power loss does not lose them.
 #[derive(Debug, Default)]
@@ -125,7 +122,7 @@ impl LogStorage {
         };
         let mut entries = Vec::new();
         while next < end {
-            let batch = self.log.read(next..end, READ_BATCH_BYTES).await?;
+            let batch = self.log.read(next..end, Limit::LogReadBytes.get()).await?;
             let Some(last) = batch.last() else { break };
             next = last.index + 1;
             for entry in batch {
@@ -167,7 +164,8 @@ impl RaftLogReader<RaftTypes> for LogStorage {
         start: u64,
         end: u64,
     ) -> Result<Vec<Entry>, io::Error> {
-        let batch = self.log.read(start..end, READ_BATCH_BYTES).await?;
+        let batch = self.log.read(start..end, Limit::LogReadBytes.get()).await?;
+        Limit::LogReadBytes.decides(start + (batch.len() as u64) < end);
         if batch.first().is_some_and(|it| it.index != start) {
             // This should not happen, because openraft does not purge entries that it still needs.
             // Returning only the later entries would leave a permanent gap in a follower's log.

@@ -11,15 +11,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use openraft::EntryPayload;
 
+use crate::limits::Limit;
 use crate::log::Log;
 use crate::raft::adapter::codec;
 use crate::raft::adapter::types::{Entry, LogCommand};
-
-/// The most bytes of large commands that wait to be applied.
-const MAX_LARGE_BYTES: usize = if cfg!(feature = "simulation") { 4 << 10 } else { 16 << 20 };
-/// Commands up to this size are not counted, because their number is limit enough. The simulation has
-/// few large ones, and would otherwise never read an entry again.
-const MAX_SMALL_COMMAND_BYTES: usize = if cfg!(feature = "simulation") { 32 } else { 16 << 10 };
 
 /// The entries between the log and the state machine. Clones share the count.
 #[derive(Clone, Debug)]
@@ -37,7 +32,7 @@ impl Prefetch {
     /// [`Self::take`] before it is applied, or a write would be skipped.
     pub(super) fn admit(&self, entry: Entry) -> Entry {
         let Some(bytes) = large_bytes(&entry) else { return entry };
-        let add = |held: usize| (held < MAX_LARGE_BYTES).then(|| held + bytes);
+        let add = |held: usize| (!Limit::PrefetchedBytes.is_reached_by(held)).then(|| held + bytes);
         match self.large_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add) {
             Ok(_) => entry,
             Err(_) => Entry { log_id: entry.log_id, payload: EntryPayload::Blank },
@@ -66,5 +61,5 @@ impl Prefetch {
 
 fn large_bytes(entry: &Entry) -> Option<usize> {
     let EntryPayload::Normal(LogCommand(command)) = &entry.payload else { return None };
-    Some(command.as_bytes().len()).filter(|it| *it > MAX_SMALL_COMMAND_BYTES)
+    Some(command.as_bytes().len()).filter(|it| Limit::SmallCommandBytes.is_exceeded_by(*it))
 }

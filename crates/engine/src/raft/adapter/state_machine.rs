@@ -19,6 +19,7 @@ use quorate_io::clock::Moment;
 
 use crate::apply::WorkLimit;
 use crate::checkpoint::Checkpoint;
+use crate::limits::Limit;
 use crate::mvcc::StoreError;
 use crate::platform::threads;
 use crate::raft::adapter::prefetch::Prefetch;
@@ -35,8 +36,6 @@ pub(crate) type Snapshot = openraft::alias::SnapshotOf<RaftTypes, SnapshotConten
 /// A member's openraft, which applies entries through [`StateMachineAdapter`].
 pub(crate) type Raft = openraft::Raft<RaftTypes, StateMachineAdapter>;
 
-/// The most entries that are applied under one lock on the state.
-const MAX_ENTRIES_PER_LOCK: usize = 64;
 /// How long an outgoing snapshot is kept after its last use. If the connection to a follower
 /// breaks, the transfer can then be continued.
 const UNUSED_SNAPSHOT_LIFETIME: Duration = Duration::from_secs(60);
@@ -154,9 +153,10 @@ impl RaftStateMachine<RaftTypes> for StateMachineAdapter {
         let entries = entries.and_then(|(entry, responder)| async move {
             Ok((prefetch.take(entry).await?, responder))
         });
-        let mut entries = pin!(entries.ready_chunks(MAX_ENTRIES_PER_LOCK));
-        let mut limit = WorkLimit::ONE_STEP;
+        let mut entries = pin!(entries.ready_chunks(Limit::EntriesPerLock.get()));
+        let mut limit = WorkLimit::one_step();
         while let Some(some) = entries.next().await {
+            Limit::EntriesPerLock.decides(some.len() == Limit::EntriesPerLock.get());
             let some: VecDeque<_> = some.into_iter().collect::<Result<_, _>>()?;
             self.checkpointer.expect_commands(some.iter().map(command_bytes).sum());
             self.shared.apply_entries(some, &mut limit).await?;

@@ -19,6 +19,7 @@ use tokio::sync::{Mutex, MutexGuard};
 
 use crate::apply::{OpenStateError, State};
 use crate::checkpoint::{Checkpoint, CheckpointDirectory, ImportedSnapshot, SnapshotImport};
+use crate::limits::Limit;
 use crate::mvcc::{RecordSource, StoreError};
 use crate::platform::threads;
 use crate::raft::adapter::codec::Malformed;
@@ -29,9 +30,6 @@ use crate::raft::snapshot::outgoing::{
 };
 use crate::raft::snapshot::{outgoing, room};
 
-/// A batch is written and flushed once it has this many bytes. After a crash, up to two batches have
-/// to be sent again.
-const BATCH_BYTES: usize = if cfg!(feature = "simulation") { 4 << 10 } else { 16 << 20 };
 /// An incomplete snapshot is removed after this time without a message. The leader has changed
 /// then, or has given it up.
 const ABANDONED_AFTER: Duration = Duration::from_secs(300);
@@ -227,7 +225,7 @@ impl SnapshotReceiver {
         }
         batch.chunks.push(chunk);
         batch.bytes += size;
-        if batch.bytes >= BATCH_BYTES {
+        if Limit::SnapshotBatchBytes.is_reached_by(batch.bytes) {
             self.start_writing(&mut batch).await?;
         }
         Ok(Bytes::new())
@@ -425,8 +423,11 @@ mod tests {
         let cut = &valid[4..valid.len() - 1];
         send(chunk(id, 3, 1)).await.unwrap();
         send([&crc32c::crc32c(cut).to_le_bytes(), cut].concat().into()).await.unwrap();
-        send(chunk(id, 5, BATCH_BYTES)).await.unwrap();
-        assert!(matches!(send(chunk(id, 6, BATCH_BYTES)).await, Err(ReceiveError::Malformed(_))));
+        send(chunk(id, 5, Limit::SnapshotBatchBytes.get())).await.unwrap();
+        assert!(matches!(
+            send(chunk(id, 6, Limit::SnapshotBatchBytes.get())).await,
+            Err(ReceiveError::Malformed(_))
+        ));
         assert!(matches!(send(chunk(id, 7, 1)).await, Err(ReceiveError::NotBegun(_))));
         assert_eq!(begin(&receiver, id).await, 3);
 

@@ -9,15 +9,13 @@ use prost::Message as _;
 use tokio::sync::{OnceCell, mpsc};
 
 use crate::api_error::ApiError;
+use crate::limits::Limit;
 use crate::mvcc::{
     KeyValueHash, KeyValueHasher, Record, RecordRef, Revision, StoreError, StoreScan,
 };
 use crate::platform::threads;
 use crate::raft::adapter::codec::{Decoder, Encoder, Malformed};
 use crate::raft::adapter::types::{LogId, SnapshotMeta};
-
-/// A chunk of records is sent once it has at least this many bytes.
-const CHUNK_BYTES: usize = if cfg!(feature = "simulation") { 2 << 10 } else { 512 << 10 };
 
 /// A snapshot that is being sent. While it exists, compaction does not delete the records that it
 /// needs, within the limit of every reader.
@@ -89,7 +87,7 @@ impl OutgoingSnapshot {
                 }
                 hasher.add(&record);
                 chunk.add(&record);
-                if chunk.encoder.0.len() >= CHUNK_BYTES {
+                if Limit::SnapshotChunkBytes.is_reached_by(chunk.encoder.0.len()) {
                     is_receiving =
                         send(Ok(
                             std::mem::replace(&mut chunk, ChunkEncoder::new(snapshot.id)).finish()
@@ -118,7 +116,7 @@ struct ChunkEncoder {
 
 impl ChunkEncoder {
     fn new(of: LogId) -> ChunkEncoder {
-        let mut encoder = Encoder(BytesMut::with_capacity(CHUNK_BYTES + (CHUNK_BYTES >> 3)));
+        let mut encoder = Encoder(BytesMut::with_capacity(Limit::SnapshotChunkBytes.get() / 8 * 9));
         encoder.0.extend_from_slice(&[0; 4]);
         encode_log_id(&mut encoder, &of);
         ChunkEncoder { encoder, has_records: false }
@@ -299,7 +297,7 @@ impl SnapshotFinish {
         }
         .encode_to_vec();
         let sum = crc32c::crc32c(&whole);
-        let pieces = whole.chunks(CHUNK_BYTES);
+        let pieces = whole.chunks(Limit::SnapshotChunkBytes.get());
         let count = pieces.len();
         pieces
             .enumerate()

@@ -28,6 +28,7 @@ use crate::checkpoint::{
     Batch, Checkpoint, CheckpointWriter, SendError, WriterLimits, WriterPosition, WriterStatus,
 };
 use crate::durations::{DurationHistogram, DurationRecorder};
+use crate::limits::Limit;
 use crate::log::Log;
 use crate::mvcc::StoreError;
 use crate::raft::adapter::log_storage::PersistedEntries;
@@ -46,15 +47,10 @@ const ROUND_PAUSE: Duration = Duration::from_millis(20);
 /// The same while there is little to write. A round wakes three threads, which would be a fifth of
 /// all that a member does at a hundred writes a second.
 const LONG_ROUND_PAUSE: Duration = Duration::from_millis(200);
-/// This many bytes of commands end a long pause.
-const ROUND_BYTES: usize = 512 << 10;
 /// How long a defragmentation waits for reads that began before the last compaction.
 const MAX_WAIT_FOR_READERS: Duration = Duration::from_secs(2);
 /// After the checkpoint's files were deleted: how often to check whether they are back.
 const DELETED_FILES_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// How many bytes of applied commands may wait for the checkpoint's writer. If there are more, no
-/// further entries are applied until some are written. This limits the memory that they take.
-const MAX_UNWRITTEN_BYTES: usize = 64 << 20;
 
 /// The last log entry that a checkpoint contains, and the membership at that entry.
 #[derive(Clone, Debug)]
@@ -147,7 +143,8 @@ impl Checkpointer {
     /// Counts the size of commands before they are applied. Afterwards a round may have collected
     /// their changes already, and nothing would release the bytes.
     pub(crate) fn expect_commands(&self, bytes: usize) {
-        if self.unwritten_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes >= ROUND_BYTES {
+        let unwritten = self.unwritten_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
+        if Limit::RoundBytes.is_reached_by(unwritten) {
             self.has_round_bytes.notify_waiters();
         }
     }
@@ -155,11 +152,11 @@ impl Checkpointer {
     /// Called after entries were applied. Waits if too many bytes are not written yet.
     pub(crate) async fn wait_for_room(&self) {
         self.start_round_soon();
-        while self.unwritten_bytes.load(Ordering::Relaxed) > MAX_UNWRITTEN_BYTES
+        while Limit::UnwrittenBytes.is_exceeded_by(self.unwritten_bytes.load(Ordering::Relaxed))
             && self.shared.exit.reason().is_none()
         {
             let notified = self.room_available.notified();
-            if self.unwritten_bytes.load(Ordering::Relaxed) <= MAX_UNWRITTEN_BYTES {
+            if self.unwritten_bytes.load(Ordering::Relaxed) <= Limit::UnwrittenBytes.get() {
                 return;
             }
             // The time limit is needed because the notification may have come just before this wait
@@ -215,7 +212,7 @@ impl Checkpointer {
         tracing::warn!(
             "the checkpoint's files were deleted; the node continues without them in memory"
         );
-        while self.unwritten_bytes.load(Ordering::Relaxed) < MAX_UNWRITTEN_BYTES / 2 {
+        while self.unwritten_bytes.load(Ordering::Relaxed) < Limit::UnwrittenBytes.get() / 2 {
             let _ =
                 tokio::time::timeout(DELETED_FILES_CHECK_INTERVAL, self.work_available.notified())
                     .await;
@@ -260,7 +257,7 @@ impl Checkpointer {
         let shortest = tokio::time::sleep(ROUND_PAUSE);
         if self.progress.lock().is_fully_compacted {
             let enough_bytes = self.has_round_bytes.notified();
-            if self.unwritten_bytes.load(Ordering::Relaxed) < ROUND_BYTES {
+            if self.unwritten_bytes.load(Ordering::Relaxed) < Limit::RoundBytes.get() {
                 let _ = tokio::time::timeout(LONG_ROUND_PAUSE, enough_bytes).await;
             }
         }

@@ -7,18 +7,15 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 
 use super::{CheckpointPosition, Checkpointer, MEMBERSHIP_METADATA_NAME, encode_membership};
-use crate::apply::{CheckpointDelta, MAX_WORK_PER_STEP};
+use crate::apply::CheckpointDelta;
 use crate::checkpoint::Batch;
+use crate::limits::Limit;
 use crate::mvcc::StoreError;
 use crate::platform::{self, InjectedBug};
 use crate::raft::applied_state::AppliedState;
 
-/// How many compacted records one round deletes from the checkpoint at most.
-const MAX_DELETIONS_PER_ROUND: usize = 8000;
 /// After a compaction, the index of keys is cleaned up in steps. One round performs this many.
 const INDEX_COMPACTION_STEPS_PER_ROUND: usize = 8;
-/// Copying or dropping a record is far less than a unit of work.
-const MAX_RECORDS_IN_PLACE: usize = 4 * MAX_WORK_PER_STEP;
 
 impl Checkpointer {
     /// Removes the next compacted changes from the index of the key-value store.
@@ -28,7 +25,7 @@ impl Checkpointer {
             if !state.read().state.kv.is_compacting_index() {
                 return;
             }
-            state.writer().await.lock().state.kv.compact_index(MAX_WORK_PER_STEP);
+            state.writer().await.lock().state.kv.compact_index(Limit::WorkPerStep.get());
             tokio::task::yield_now().await;
         }
     }
@@ -36,8 +33,9 @@ impl Checkpointer {
     /// Takes the changes since the last round from the state, and queues them.
     pub(super) async fn collect_changes(self: &Arc<Self>) -> Result<(), StoreError> {
         let writer = self.shared.applied_state.writer().await;
-        if self.shared.applied_state.read().state.kv.count_new_records() <= MAX_RECORDS_IN_PLACE {
-            self.queue_changes(&mut writer.lock(), MAX_DELETIONS_PER_ROUND);
+        let records = self.shared.applied_state.read().state.kv.count_new_records();
+        if !Limit::RecordsInPlace.is_exceeded_by(records) {
+            self.queue_changes(&mut writer.lock(), Limit::DeletionsPerRound.get());
             return Ok(());
         }
         // To delete any compacted record, the copy of the state would need its own list of them all.
@@ -49,7 +47,8 @@ impl Checkpointer {
     /// Has the state drop its own copies of the records that can be read from the checkpoint.
     pub(super) async fn mark_written(&self, revision: i64, removed: u64) -> Result<(), StoreError> {
         let state = &self.shared.applied_state;
-        if state.read().state.kv.count_records_up_to(revision) > MAX_RECORDS_IN_PLACE {
+        let records = state.read().state.kv.count_records_up_to(revision);
+        if Limit::RecordsInPlace.is_exceeded_by(records) {
             let writer = state.writer().await;
             let dropped =
                 writer.change_copy(move |it| it.state.kv.mark_written(revision, 0), |_, ()| {});
@@ -73,8 +72,9 @@ impl Checkpointer {
         let CheckpointDelta { records, removed, mut metadata, applied: _ } =
             applied_state.state.take_checkpoint_delta(max_deletions);
         let mut progress = self.progress.lock();
-        progress.is_fully_compacted =
-            removed.len() < max_deletions && !applied_state.state.kv.is_compacting_index();
+        progress.is_fully_compacted = !Limit::DeletionsPerRound
+            .decides(removed.len() >= max_deletions)
+            && !applied_state.state.kv.is_compacting_index();
         progress.rounds += 1;
         if !progress.is_fully_compacted || applied_state.state.kv.has_pinned_records() {
             self.start_round_soon();
