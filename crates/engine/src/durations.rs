@@ -8,8 +8,9 @@ use std::iter::successors;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use quorate_io::clock::{Clock, Moment};
+
+use crate::platform::locks::Mutex;
 
 /// Counts durations. Its contents at one moment are a [`DurationHistogram`].
 #[derive(Debug)]

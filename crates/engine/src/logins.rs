@@ -6,12 +6,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use quorate_io::clock::{Clock, Moment};
 use tokio::sync::watch;
 
 use super::api_error::ApiError;
 use super::apply::{IssuedToken, Login, OperationResponse};
+use crate::platform::locks::Mutex;
 
 /// The default lifetime of both kinds of tokens in etcd.
 pub const DEFAULT_TOKEN_TTL: Duration = Duration::from_secs(300);

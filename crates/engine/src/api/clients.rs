@@ -10,9 +10,10 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use quorate_io::clock::{Clock, Moment};
 use quorate_io::proto::quoratepb::{ClientCounters, ClientUsage};
+
+use crate::platform::locks::Mutex;
 
 /// The most clients with counters of their own. Further ones share those of [`OTHER`].
 const MAX_CLIENTS: usize = 10_000;

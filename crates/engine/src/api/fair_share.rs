@@ -18,10 +18,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use quorate_io::clock::{Clock, Moment};
 
 use super::connection::Connection;
+use crate::platform::locks::Mutex;
 
 /// A lone connection leaves one in this many parts free.
 const PARTS: usize = 8;

@@ -12,9 +12,8 @@
 
 use std::collections::VecDeque;
 
-use parking_lot::Mutex;
-
 use crate::mvcc::KeyValueHash;
+use crate::platform::locks::Mutex;
 
 /// The number of hashes that are stored. If there are more, the oldest is dropped (etcd's
 /// `hashStorageMaxSize`).

@@ -14,7 +14,6 @@ use bytes::Bytes;
 use futures_util::stream::poll_fn;
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
-use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::mpsc;
 use tonic::body::Body;
@@ -28,6 +27,7 @@ use super::read_threads::ReadThreads;
 use crate::api_error::ApiError;
 use crate::apply::ResponseEncoder;
 use crate::limits::Limit;
+use crate::platform::locks::Mutex;
 
 /// The memory of the eight chunks between the encoder and the socket.
 pub(super) const BUFFER_BYTES: usize = 2 << 20;

@@ -17,9 +17,10 @@ use futures_util::FutureExt;
 use futures_util::stream::{FuturesUnordered, Stream};
 use futures_util::task::AtomicWaker;
 use hyper::rt::Executor;
-use parking_lot::Mutex;
 use quorate_io::clock::{Clock, Moment};
 use tokio::task::coop::unconstrained;
+
+use crate::platform::locks::Mutex;
 
 /// The minimum number of calls in a round, if there are that many. The system call that writes
 /// their responses then costs little in comparison.

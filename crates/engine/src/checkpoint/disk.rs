@@ -12,7 +12,6 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
 use bytes::{Buf, Bytes};
-use parking_lot::Mutex;
 
 use super::durable_files::{remove_file, replace_file};
 use super::page_cache;
@@ -21,6 +20,7 @@ use super::segments::{Lengths, SegmentWriter, Segments};
 use super::{Batch, Catalog, Checkpoint, MetadataChanges};
 use crate::mvcc::{KeyRange, Record, RecordHead, RecordRef, RecordSource, Revision, StoreError};
 use crate::platform::disk;
+use crate::platform::locks::Mutex;
 
 /// The catalog lists a segment under this prefix and its number, with the lengths of its two files.
 /// All three are big-endian u64.

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow};
 
 use bytes::Bytes;
-use parking_lot::RwLock;
 
 use super::{Batch, Checkpoint};
 use crate::mvcc::{Record, RecordRef, RecordSource, Revision, StoreError};
+use crate::platform::locks::RwLock;
 
 /// A checkpoint in memory. Its operations never fail.
 #[derive(Debug, Default)]

@@ -4,10 +4,10 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use quorate_io::clock::{Clock, Moment};
 
 use crate::platform::disk::File;
+use crate::platform::locks::Mutex;
 
 /// A cloud disk counts a read of up to this size as one operation.
 const BLOCK_BYTES: u64 = 256 << 10;

@@ -3,10 +3,9 @@
 //! A cached record is never out of date: records do not change, and after a record is removed,
 //! nothing refers to its revision any more.
 
-use parking_lot::Mutex;
-
 use crate::limits::Limit;
 use crate::mvcc::{Record, Revision};
+use crate::platform::locks::Mutex;
 
 /// The number of slots, each for one record. Many revisions share a slot, and the record that was
 /// read last replaces the others.

@@ -10,13 +10,13 @@
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 use prost::Message;
 use quorate_io::proto::mvccpb::KeyValue;
 
 use super::MetadataChanges;
 use super::durable_files::{create_dir_all, read_if_exists, replace_file};
 use crate::mvcc::{RecordRef, StoreError};
+use crate::platform::locks::Mutex;
 
 const CONTENT_FILE: &str = "catalog";
 

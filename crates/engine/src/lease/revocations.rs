@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 
-use parking_lot::Mutex;
+use crate::platform::locks::Mutex;
 
 /// The index of each such entry with the ID of its lease, in the order of the log.
 #[derive(Debug, Default)]

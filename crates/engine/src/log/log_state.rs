@@ -5,7 +5,6 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use super::entry_cache::{EntryCache, ReadBudget};
@@ -15,6 +14,7 @@ use super::segment::Segment;
 use super::sparse_index::{EntryLocation, SparseIndex};
 use super::{Entry, EntryPosition, LogBounds, LogError, LogOptions, LogStats, MemberIds};
 use crate::durations::{DurationRecorder, Stopwatch};
+use crate::platform::locks::Mutex;
 
 /// What the users of a log and its writer share.
 #[derive(Debug)]

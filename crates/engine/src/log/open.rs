@@ -6,7 +6,6 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use super::log_state::{LogShared, LogState};
@@ -21,6 +20,7 @@ use super::writer::LogWriter;
 use super::{Log, LogError, LogOptions, MemberIds, RecoveredLog};
 use crate::durations::{DurationRecorder, Stopwatch};
 use crate::platform::disk;
+use crate::platform::locks::Mutex;
 use crate::platform::threads::{Queue, Thread, queue};
 
 impl Log {

@@ -1,5 +1,5 @@
 //! The parts of the operating system that the engine uses: files, connections between members,
-//! threads and random numbers.
+//! threads, locks and random numbers.
 //!
 //! Normally these are thin wrappers around those of the operating system (`system.rs`). With the
 //! feature `simulation` they are simulated (`simulated/`): a run has one thread, a virtual clock
@@ -9,7 +9,7 @@
 //!
 //! Code that runs on a thread of its own, such as the writer of the log, is an `async` function.
 //! Normally its thread runs it to the end, and the functions that it awaits block the thread. In a
-//! simulation, where there is only one thread, it runs as a tokio task.
+//! simulation, where there is only one thread, it runs as a coroutine.
 
 #[cfg(feature = "simulation")]
 pub mod simulated;
@@ -20,11 +20,11 @@ mod system;
 #[cfg(feature = "simulation")]
 pub use simulated::net::BoundPort;
 #[cfg(feature = "simulation")]
-pub(crate) use simulated::{disk, net, random, threads};
+pub(crate) use simulated::{disk, locks, net, random, threads};
 #[cfg(not(feature = "simulation"))]
 pub use system::net::BoundPort;
 #[cfg(not(feature = "simulation"))]
-pub(crate) use system::{disk, net, random, threads};
+pub(crate) use system::{disk, locks, net, random, threads};
 
 /// A bug that a simulation can switch on in the engine, to prove that its checks find such bugs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,6 +45,8 @@ pub enum InjectedBug {
     OutageCountsForLeases,
     /// A member whose disk hangs keeps the leadership and its clients.
     StallIgnored,
+    /// The read index is what the leader has reported as applied, or has announced to a follower.
+    ReadIndexBehindState,
 }
 
 /// Whether this bug is switched on. Without the feature `simulation`, none is.

@@ -179,6 +179,11 @@ pub(crate) mod net {
     }
 }
 
+/// Locks that threads share.
+pub(crate) mod locks {
+    pub(crate) use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
+}
+
 /// Threads, and work that blocks.
 pub(crate) mod threads {
     use std::io;

@@ -4,7 +4,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use quorate_io::clock::Clock;
 use tokio::sync::{Notify, watch};
 
@@ -18,6 +17,7 @@ use crate::durations::Stopwatch;
 use crate::lease::{Lessor, LoggedRevocations};
 use crate::log::MemberIds;
 use crate::logins::Logins;
+use crate::platform::locks::Mutex;
 use crate::watch::ChangeListener;
 
 /// The replicated state with the membership that openraft keeps beside it. Both are always as of

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::async_runtime::WatchReceiver;
-use parking_lot::Mutex;
 use quorate_io::clock::Moment;
 use quorate_types::{Incarnation, MemberId};
 use tokio::sync::watch;
@@ -23,6 +22,7 @@ use super::snapshot::checkpointer::Checkpointer;
 use super::snapshot::incoming::SnapshotReceiver;
 use super::store_hash::StoreHashes;
 use crate::log::Log;
+use crate::platform::locks::Mutex;
 use crate::replica::RaftStatus;
 use crate::transport::RefusalKind;
 

@@ -7,11 +7,11 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use crate::api_error::ApiError;
 use crate::apply::{OperationResponse, ProposalId};
+use crate::platform::locks::Mutex;
 
 /// The result of applying an operation.
 pub(super) type ProposalResult = Result<OperationResponse, ApiError>;

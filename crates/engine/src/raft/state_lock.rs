@@ -7,10 +7,10 @@
 
 use std::sync::Arc;
 
-use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tokio::sync::{Mutex, OwnedMutexGuard};
 
 use super::applied_state::AppliedState;
+use crate::platform::locks::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use crate::platform::threads;
 
 /// The applied state, with any number of readers and one writer at a time.

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hyper::StatusCode;
-use parking_lot::Mutex;
 use quorate_io::clock::Moment;
 use quorate_types::{ClusterId, MemberId};
 use serde::{Deserialize, Serialize};
@@ -18,6 +17,7 @@ use super::exit::RaftExit;
 use super::node::{NodeInner, RaftNode};
 use crate::apply::State;
 use crate::mvcc::{StoreError, StoreScan};
+use crate::platform::locks::Mutex;
 use crate::platform::threads;
 use crate::transport::Page;
 

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
-use parking_lot::Mutex;
 use quorate_io::clock::{Clock, Moment};
 use quorate_types::MemberId;
 
 use super::client_connection::Connection;
 use super::traffic::{Traffic, TrafficCounter};
+use crate::platform::locks::Mutex;
 
 /// The activity of all peers. Incoming and outgoing connections update it.
 #[derive(Debug, Default)]

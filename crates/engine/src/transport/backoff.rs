@@ -3,9 +3,8 @@
 
 use std::time::Duration;
 
-use parking_lot::Mutex;
-
 use crate::platform;
+use crate::platform::locks::Mutex;
 
 /// Makes random waits. Its random numbers (xorshift64*) are not secure enough for any other use.
 #[derive(Debug)]

@@ -12,7 +12,6 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
-use parking_lot::Mutex;
 use quorate_io::clock::Clock;
 use quorate_types::MemberId;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -23,6 +22,7 @@ use super::error::{CallError, CallFailure, ConnectionError};
 use super::frame::{self, Frame, FrameError, FrameKind};
 use super::handshake::{Identity, Refusal};
 use super::{InFlightLimit, Lane, TransportLimits};
+use crate::platform::locks::Mutex;
 use crate::platform::net::Stream;
 use crate::ticks;
 

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use bytes::Bytes;
-use parking_lot::{Mutex, MutexGuard};
 
 use super::ChangeListener;
 use super::event::Event;
@@ -15,6 +14,7 @@ use super::range_tree::{RangeTree, Values};
 use super::store_read::RecentHistory;
 use crate::limits::Limit;
 use crate::mvcc::{Change, KeyRange};
+use crate::platform::locks::{Mutex, MutexGuard};
 
 /// The memory that watches may use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -6,10 +6,9 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::task::Waker;
 
-use parking_lot::Mutex;
-
 use super::event::Event;
 use crate::limits::Limit;
+use crate::platform::locks::Mutex;
 
 /// The memory that the queue takes for an event, in addition to the event itself.
 const QUEUE_ENTRY_BYTES: usize = size_of::<QueuedEvent>();

@@ -3,12 +3,11 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use parking_lot::Mutex;
-
 use super::batch::EventBatch;
 use super::event::Event;
 use super::hub::{EventFilter, WatchHub};
 use crate::mvcc::{HistoryLimits, KeyRange, ReadError, StoreError, StoreView};
+use crate::platform::locks::Mutex;
 
 /// How much history is read at a time.
 const CHUNK_LIMITS: HistoryLimits =

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
-use parking_lot::Mutex;
 use quorate_io::clock::Clock;
 use quorate_io::tls::{SignMethod, TlsError, TlsFile, TokenKey};
 use quorate_types::parse_duration_nanos;
@@ -20,6 +19,7 @@ use super::login::token_digest;
 use crate::api_error::ApiError;
 use crate::apply::Login;
 use crate::logins::DEFAULT_TOKEN_TTL;
+use crate::platform::locks::Mutex;
 
 /// A longer token is invalid. `serde_json` limits the nesting of its parts to 128 levels.
 const MAX_TOKEN_BYTES: usize = 16 << 10;

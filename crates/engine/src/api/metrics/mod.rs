@@ -14,7 +14,6 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use family::MetricFamilies;
-use parking_lot::RwLock;
 use prometheus::core::Collector;
 use prometheus::{
     Error, GaugeVec, Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge,
@@ -24,6 +23,7 @@ pub(super) use scrape::ScrapedState;
 
 use super::methods::{self, CallKind, Method};
 use crate::apply::OperationCounts;
+use crate::platform::locks::RwLock;
 use crate::watch::WatchHub;
 
 /// The number of gRPC's status codes, which are 0 to 16.

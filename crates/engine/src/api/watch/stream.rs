@@ -21,6 +21,7 @@ use super::memory::StreamMemory;
 use super::permissions::WatchPermissions;
 use crate::api_error::ApiError;
 use crate::checkpoint::without_waiting;
+use crate::platform;
 use crate::replica::Replica;
 use crate::watch::{EncodedWatchResponse, FinishedRead, NextResponse, WatchHub, WatchSession};
 
@@ -91,7 +92,8 @@ impl<R: Replica> WatchStream<R> {
     ) -> WatchStream<R> {
         // Up to a tenth is added at random, so that streams which began at the same time do not all
         // send their notifications at the same time.
-        let random = getrandom::u32().unwrap_or_default();
+        let random =
+            u32::try_from(platform::random().unwrap_or_default() >> 32).unwrap_or_default();
         let progress_interval = progress_interval
             + progress_interval.mul_f64(f64::from(random) / f64::from(u32::MAX) / 10.0);
         WatchStream {

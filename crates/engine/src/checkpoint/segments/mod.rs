@@ -20,8 +20,6 @@ mod writer;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use parking_lot::RwLock;
-
 pub(super) use self::format::StoredRecord;
 #[cfg(fuzzing)]
 pub use self::format::fuzz_segment;
@@ -31,6 +29,7 @@ use self::segment::Segment;
 pub(super) use self::writer::SegmentWriter;
 use crate::limits::Limit;
 use crate::mvcc::{KeyRange, Record, RecordHead, RecordRef, Revision, StoreError};
+use crate::platform::locks::RwLock;
 
 /// The segments in the order of their revisions, for readers.
 #[derive(Debug)]

@@ -4,8 +4,6 @@ use std::io::ErrorKind;
 use std::ops::{ControlFlow, Range};
 use std::path::{Path, PathBuf};
 
-use parking_lot::RwLock;
-
 use super::format::{
     self, IndexEntry, MAX_PLAIN_BYTES, RECORDS_FRAME, REMOVALS_FRAME, StoredRecord, to_u32,
 };
@@ -14,6 +12,7 @@ use crate::checkpoint::page_cache::{self, ReadAhead};
 use crate::limits::Limit;
 use crate::mvcc::{Record, RecordHead, Revision, StoreError};
 use crate::platform::disk::{self, File};
+use crate::platform::locks::RwLock;
 
 /// No file is larger: a segment ends after the record that fills it.
 const MAX_FILE_BYTES: u64 = 4 * MAX_PLAIN_BYTES as u64;

@@ -5,8 +5,6 @@ use std::ops::{ControlFlow, Range};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use parking_lot::RwLock;
-
 use super::format::{MAX_PLAIN_BYTES, StoredRecord};
 use super::reclaim::{self, Usage};
 use super::segment::{self, AppendBuffer, Lengths, Segment};
@@ -15,6 +13,7 @@ use crate::checkpoint::durable_files::{failed_to, sync_dir};
 use crate::limits::Limit;
 use crate::mvcc::{Record, Revision, StoreError};
 use crate::platform::disk;
+use crate::platform::locks::RwLock;
 
 /// A copy is synced after this many bytes, because the log's syncs wait behind a large one.
 const COPY_SYNC_BYTES: u64 = 4 << 20;

@@ -16,17 +16,18 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::{SimulationRun, with_run};
+use super::{SimulationRun, coroutine, threads, with_run};
 
 /// The size of a sector in bytes. A disk writes a sector either completely or not at all.
 const SECTOR_BYTES: usize = 512;
-/// How often an fdatasync looks whether its disk still hangs.
+/// How often an fdatasync or a read looks whether its disk still hangs.
 const HANG_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Debug, Default)]
 pub(super) struct SimulatedDisks(BTreeMap<PathBuf, Disk>);
 
 #[derive(Clone, Debug, Default)]
+#[allow(clippy::struct_excessive_bools, reason = "the faults are independent")]
 struct Disk {
     /// The files by inode number.
     inodes: BTreeMap<u64, Inode>,
@@ -42,6 +43,8 @@ struct Disk {
     is_full: bool,
     /// No fdatasync ends meanwhile.
     is_hung: bool,
+    /// No read ends meanwhile, unless the page cache has its bytes.
+    has_hung_reads: bool,
     /// Reports an fdatasync of the log as successful without making anything durable.
     ignores_log_syncs: bool,
 }
@@ -144,6 +147,15 @@ pub fn set_hung(disk: &Path, is_hung: bool) {
     with_run(|run| {
         if let Ok(it) = run.disk(disk) {
             it.is_hung = is_hung;
+        }
+    });
+}
+
+/// Makes the reads of threads wait, or lets those that wait end.
+pub fn set_reads_hung(disk: &Path, is_hung: bool) {
+    with_run(|run| {
+        if let Ok(it) = run.disk(disk) {
+            it.has_hung_reads = is_hung;
         }
     });
 }
@@ -314,6 +326,10 @@ impl File {
     }
 
     pub(crate) fn read_exact_at(&self, buffer: &mut [u8], at: u64) -> io::Result<()> {
+        threads::preempt();
+        while coroutine::may_block() && self.with_disk(|disk, _| Ok(disk.has_hung_reads))? {
+            coroutine::block_on(tokio::time::sleep(HANG_CHECK_INTERVAL));
+        }
         self.with_inode(|it| {
             let at = to_usize(at);
             let end = at.saturating_add(buffer.len());

@@ -6,9 +6,11 @@
 //! named by the first component of its paths. On the simulated network, a member is known by its
 //! ID.
 
+mod coroutine;
 pub mod disk;
+pub(crate) mod locks;
 pub mod net;
-pub(crate) mod threads;
+pub mod threads;
 
 use std::cell::RefCell;
 use std::ops::Range;
@@ -22,6 +24,8 @@ struct SimulationRun {
     /// The state of the random number generator (splitmix64).
     random_state: u64,
     injected_bug: Option<InjectedBug>,
+    /// How many of a thousand chances to preempt a thread are taken, and for how long at most.
+    preemption: (u64, Duration),
     disks: disk::SimulatedDisks,
     network: net::SimulatedNetwork,
 }

@@ -1,4 +1,4 @@
-//! Simulated connections between members, with delays, partitions and interruptions.
+//! Simulated connections between members, with delays, bandwidths, partitions and interruptions.
 //!
 //! They behave like TCP: the bytes of one direction arrive in order or not at all. The bytes of
 //! each write arrive after a random delay. They wait while the direction between the two members is
@@ -26,6 +26,8 @@ use crate::platform::sockets::AddressInUse;
 
 /// The maximum number of bytes in flight in one direction of a connection.
 const MAX_IN_FLIGHT_BYTES: usize = 256 << 10;
+/// On a link with a limited bandwidth, bytes arrive in this many packets a second.
+const PACKETS_PER_SECOND: usize = 20;
 
 #[derive(Debug)]
 pub(super) struct SimulatedNetwork {
@@ -39,6 +41,8 @@ pub(super) struct SimulatedNetwork {
     firewalled: BTreeSet<(MemberId, MemberId)>,
     /// The delay that slow links add to `latency`, by sender and receiver.
     link_delays: BTreeMap<(MemberId, MemberId), Duration>,
+    /// The bytes a second of the links that have a limit, by sender and receiver.
+    bandwidths: BTreeMap<(MemberId, MemberId), usize>,
     /// The shortest and the longest delay of a write.
     latency: Range<Duration>,
     /// How often [`disconnect`] was called for each member. A member can be restarted with the same
@@ -57,6 +61,7 @@ impl Default for SimulatedNetwork {
             blocked,
             firewalled: BTreeSet::new(),
             link_delays: BTreeMap::new(),
+            bandwidths: BTreeMap::new(),
             latency,
             disconnect_counts: BTreeMap::new(),
         }
@@ -171,6 +176,14 @@ pub fn set_round_trip(one: MemberId, other: MemberId, time: Duration) {
     with_run(|run| run.network.link_delays.extend(delays));
 }
 
+/// Limits one direction between two members to this many bytes a second, or ends the limit.
+pub fn set_bandwidth(from: MemberId, to: MemberId, bytes: Option<usize>) {
+    with_run(|run| match bytes {
+        Some(bytes) => run.network.bandwidths.insert((from, to), bytes),
+        None => run.network.bandwidths.remove(&(from, to)),
+    });
+}
+
 /// Breaks every connection between two members. Bytes in flight are lost.
 pub fn break_connections(one: MemberId, other: MemberId) {
     with_run(|run| {
@@ -258,6 +271,16 @@ impl SimulatedNetwork {
 
     fn link_delay(&self, from: MemberId, to: MemberId) -> Duration {
         self.link_delays.get(&(from, to)).copied().unwrap_or_default()
+    }
+
+    /// The bytes a second that a pipe gets. The busy connections of a link have equal shares.
+    fn bandwidth(&self, id: u64) -> Option<usize> {
+        let link = self.pipes.get(&id).map(|it| (it.from, it.to))?;
+        let total = self.bandwidths.get(&link)?;
+        let others =
+            self.pipes.iter().filter(|(other, it)| **other != id && (it.from, it.to) == link);
+        let busy = others.filter(|(_, it)| it.in_flight_bytes > total / PACKETS_PER_SECOND);
+        Some(total.div_ceil(1 + busy.count()))
     }
 
     /// Connects to a port; `None` if there is no answer because a direction is blocked.
@@ -380,11 +403,12 @@ impl SimulationRun {
         Poll::Ready(Ok(None))
     }
 
-    fn write(&mut self, id: u64, waker: &Waker, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn write(&mut self, id: u64, waker: &Waker, mut bytes: &[u8]) -> Poll<io::Result<usize>> {
         let latency = self.network.latency.clone();
         let link_delay =
             self.network.pipes.get(&id).map(|it| self.network.link_delay(it.from, it.to));
         let delay = self.random_duration(&latency) + link_delay.unwrap_or_default();
+        let bandwidth = self.network.bandwidth(id);
         let pipe = match self.pipe(id) {
             Ok(pipe) => pipe,
             Err(error) => return Poll::Ready(Err(error)),
@@ -401,6 +425,11 @@ impl SimulationRun {
             PipeState::Open => {}
         }
         pipe.last_arrival = pipe.last_arrival.max(Clock.monotonic().plus(delay));
+        if let Some(bandwidth) = bandwidth {
+            bytes = &bytes[..bytes.len().min(bandwidth.div_ceil(PACKETS_PER_SECOND))];
+            let micros = bytes.len() * 1_000_000 / bandwidth;
+            pipe.last_arrival = pipe.last_arrival.plus(Duration::from_micros(micros as u64));
+        }
         pipe.in_flight_bytes += bytes.len();
         pipe.in_flight.push_back((pipe.last_arrival, bytes.to_vec()));
         pipe.waiting_reader.take().into_iter().for_each(Waker::wake);

@@ -1,5 +1,5 @@
-//! Simulated threads. A thread is a tokio task here, and blocking work runs in the task that waits
-//! for it, because a simulation has only one thread.
+//! Simulated threads. Each is a coroutine, which takes simulated time to start and to return, and
+//! can be preempted around every lock and at every read from the disk.
 
 use std::future::Future;
 use std::io;
@@ -7,6 +7,11 @@ pub(crate) use std::sync::mpsc::RecvTimeoutError;
 use std::time::Duration;
 
 use tokio::sync::mpsc::{self, UnboundedReceiver};
+use tokio::sync::oneshot;
+
+use super::coroutine::{block_on, may_block, spawn};
+use super::with_run;
+
 pub(crate) type Sender<T> = mpsc::UnboundedSender<T>;
 
 #[derive(Debug)]
@@ -47,7 +52,7 @@ impl Thread {
         _: &str,
         work: impl Future<Output = ()> + Send + 'static,
     ) -> io::Result<Thread> {
-        tokio::spawn(work);
+        spawn(move || block_on(work));
         Ok(Thread)
     }
 
@@ -62,26 +67,40 @@ pub(crate) fn read_ahead<T: Send + 'static>(
     read: impl FnOnce(&mut dyn FnMut(T) -> bool) + Send + 'static,
 ) -> mpsc::Receiver<T> {
     let (send, receive) = mpsc::channel(max_queued);
-    tokio::spawn(async move {
-        let mut pieces = Vec::new();
-        read(&mut |it| {
-            pieces.push(it);
-            true
-        });
-        for it in pieces {
-            if send.send(it).await.is_err() {
-                return;
-            }
-        }
-    });
+    spawn(move || read(&mut |it| block_on(send.send(it)).is_ok()));
     receive
 }
 
 pub(crate) async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Option<T> {
-    let delay =
-        super::with_run(|run| run.random_duration(&(Duration::ZERO..Duration::from_millis(2))));
-    tokio::time::sleep(delay).await;
-    Some(work())
+    let (sender, result) = oneshot::channel();
+    spawn(move || {
+        pause(Duration::from_millis(2));
+        preempt();
+        let output = work();
+        preempt();
+        let _ = sender.send(output); // the caller may have stopped waiting
+    });
+    result.await.ok()
+}
+
+/// Sets how many of a thousand chances to preempt a thread are taken, and for how long at most.
+pub fn set_preemption(per_mille: u64, longest: Duration) {
+    with_run(|run| run.preemption = (per_mille, longest));
+}
+
+/// Now and then, lets the others run for a while if the caller is a thread.
+pub(super) fn preempt() {
+    if may_block() {
+        let (per_mille, longest) = with_run(|run| run.preemption);
+        if super::random_below(1000) < per_mille {
+            pause(longest);
+        }
+    }
+}
+
+fn pause(longest: Duration) {
+    let time = with_run(|run| run.random_duration(&(Duration::ZERO..longest)));
+    block_on(tokio::time::sleep(time));
 }

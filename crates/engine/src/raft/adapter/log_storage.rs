@@ -214,7 +214,9 @@ impl RaftLogStorage<RaftTypes> for LogStorage {
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
         if let Some(committed) = committed {
-            self.commit_index.raise_to(committed);
+            if !platform::is_injected(InjectedBug::ReadIndexBehindState) {
+                self.commit_index.raise_to(committed);
+            }
             self.log.save_committed(codec::log_position(&committed))?;
         }
         Ok(())

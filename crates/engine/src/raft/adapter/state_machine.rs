@@ -14,13 +14,13 @@ use std::time::Duration;
 use futures_util::stream::{Stream, StreamExt, TryStreamExt};
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend};
-use parking_lot::Mutex;
 use quorate_io::clock::Moment;
 
 use crate::apply::WorkLimit;
 use crate::checkpoint::Checkpoint;
 use crate::limits::Limit;
 use crate::mvcc::StoreError;
+use crate::platform::locks::Mutex;
 use crate::platform::threads;
 use crate::raft::adapter::prefetch::Prefetch;
 use crate::raft::adapter::types::{LogCommand, LogId, RaftTypes, SnapshotMeta, StoredMembership};

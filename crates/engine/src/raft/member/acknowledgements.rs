@@ -12,10 +12,10 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 use quorate_io::clock::Moment;
 use quorate_types::MemberId;
 
+use crate::platform::locks::Mutex;
 use crate::raft::adapter::codec::{Decoder, Encoder, Malformed};
 use crate::raft::adapter::types::Vote;
 

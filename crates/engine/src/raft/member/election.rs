@@ -39,11 +39,11 @@ use std::time::Duration;
 
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
-use parking_lot::Mutex;
 use quorate_io::clock::{Clock, Moment};
 use quorate_types::MemberId;
 use tokio::sync::Notify;
 
+use crate::platform::locks::Mutex;
 use crate::raft::node::NodeInner;
 use crate::transport::{Handshake, Jitter, Lane};
 

@@ -30,13 +30,13 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
-use parking_lot::Mutex;
 use quorate_io::clock::Moment;
 use quorate_types::{MemberId, quorum};
 use tokio::sync::{Notify, oneshot};
 
 use crate::api_error::ApiError;
 use crate::platform;
+use crate::platform::locks::Mutex;
 use crate::raft::adapter::codec;
 use crate::raft::adapter::codec::Malformed;
 use crate::raft::member::methods;
@@ -130,7 +130,10 @@ impl NodeInner {
         let mut last_applied_term = self.shared.last_applied_term.subscribe();
         let own_term_applied = last_applied_term.wait_for(|it| *it >= term);
         tokio::time::timeout(self.options.election_timeout, own_term_applied).await.ok()?.ok()?;
-        let index = self.network.commit_index.get();
+        let mut index = self.network.commit_index.get();
+        if platform::is_injected(platform::InjectedBug::ReadIndexBehindState) {
+            index = index.max(self.shared.next_to_apply.borrow().saturating_sub(1));
+        }
         (platform::is_injected(platform::InjectedBug::LeadershipNotConfirmed)
             || self.confirm_leadership(term).await)
             .then_some(index)

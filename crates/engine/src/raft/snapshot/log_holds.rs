@@ -14,9 +14,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use quorate_io::clock::Moment;
 use quorate_types::MemberId;
+
+use crate::platform::locks::Mutex;
 
 /// How long a follower that is catching up keeps its hold without any progress. This is enough for
 /// a message to time out, and for a new connection.

@@ -14,7 +14,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 use quorate_io::clock::{Clock, Moment};
 use quorate_io::tls::Tls;
 use quorate_types::{Incarnation, MemberId};
@@ -31,6 +30,7 @@ use super::dial::{self, EstablishedConnection};
 use super::error::{CallError, ConnectionError, DialError};
 use super::handshake::{Handshake, Identity, Refusal};
 use super::{Lane, TransportLimits};
+use crate::platform::locks::Mutex;
 
 /// The address of a member.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -19,7 +19,6 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
 pub(crate) use self::purge::LogRetention;
@@ -31,6 +30,7 @@ use crate::durations::{DurationHistogram, DurationRecorder};
 use crate::limits::Limit;
 use crate::log::Log;
 use crate::mvcc::StoreError;
+use crate::platform::locks::Mutex;
 use crate::raft::adapter::log_storage::PersistedEntries;
 use crate::raft::adapter::state_machine::Raft;
 use crate::raft::adapter::types::{LogId, StoredMembership};
