@@ -33,6 +33,9 @@ pub struct RaftStatus {
     /// Whether this member's disk has stalled while the others are a working quorum, and it has not
     /// caught up since. Clients are better served by the others then.
     pub is_disk_stalled: bool,
+    /// Whether the leader has entries, and has committed none for as long as a request may take. A
+    /// follower learns this at each [read barrier](Replica::read_barrier).
+    pub is_commit_overdue: bool,
 }
 
 /// What a member has counted and measured since its process started, for its `/metrics` page.

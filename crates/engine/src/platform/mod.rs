@@ -47,6 +47,8 @@ pub enum InjectedBug {
     StallIgnored,
     /// The read index is what the leader has reported as applied, or has announced to a follower.
     ReadIndexBehindState,
+    /// A member does not report that a long message is still arriving, so its sender gives up.
+    ProgressNotReported,
 }
 
 /// Whether this bug is switched on. Without the feature `simulation`, none is.

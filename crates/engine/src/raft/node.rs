@@ -16,6 +16,7 @@ use super::adapter::state_machine::Raft;
 use super::applied_state::RaftShared;
 use super::config::RaftOptions;
 use super::exit::RaftExit;
+use super::member::commit_progress::CommitProgress;
 use super::member::election::ElectionTimer;
 use super::member::read_barrier::ReadBarrier;
 use super::snapshot::checkpointer::Checkpointer;
@@ -47,6 +48,7 @@ pub(super) struct NodeInner {
     pub(super) options: RaftOptions,
     pub(super) raft_status: watch::Sender<RaftStatus>,
     pub(super) read_barrier: ReadBarrier,
+    pub(super) commit_progress: CommitProgress,
     pub(super) election_timer: Arc<ElectionTimer>,
     /// Allows only one membership change at a time.
     pub(super) membership_change_lock: tokio::sync::Mutex<()>,

@@ -19,6 +19,7 @@ use super::adapter::types::{Entry, MemberInfo, Membership, StoredMembership, log
 use super::applied_state::{AppliedState, RaftShared};
 use super::config::{FoundingMember, InvalidTimings, RaftConfig, RaftOptions};
 use super::exit::ExitSignal;
+use super::member::commit_progress::CommitProgress;
 use super::member::election::ElectionTimer;
 use super::member::read_barrier::ReadBarrier;
 use super::metrics::Counters;
@@ -230,6 +231,7 @@ async fn start_node(config: RaftConfig) -> Result<RaftNode, StartError> {
         store_hashes: StoreHashes::default(),
         options,
         read_barrier: ReadBarrier::default(),
+        commit_progress: CommitProgress::default(),
         election_timer,
         membership_change_lock: tokio::sync::Mutex::default(),
         last_leader_message: Mutex::default(),

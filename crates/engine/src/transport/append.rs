@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_types::MemberId;
+use quorate_io::clock::Clock;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 use super::client_connection::{Connection, PendingReply};
@@ -26,7 +26,6 @@ pub struct AppendSender {
 /// Receives the answers of an exchange.
 #[derive(Debug)]
 pub struct AppendAnswers {
-    member: MemberId,
     replies: mpsc::Receiver<(PendingReply, OwnedSemaphorePermit)>,
     /// The reply that [`AppendAnswers::recv`] waits for. It is stored here, so that it is not lost
     /// if the caller cancels the wait.
@@ -40,11 +39,10 @@ pub(super) fn begin_exchange(
 ) -> (AppendSender, AppendAnswers) {
     let depth = depth.max(1);
     let (reply_sender, replies) = mpsc::channel(depth);
-    let member = connection.peer.member;
     let permits = Arc::new(Semaphore::new(depth));
     (
         AppendSender { connection, permits, reply_sender },
-        AppendAnswers { member, replies, current_reply: None },
+        AppendAnswers { replies, current_reply: None },
     )
 }
 
@@ -74,7 +72,7 @@ impl AppendSender {
 
 impl AppendAnswers {
     /// Waits for the next answer, in the order of the calls; `None` if the sender is dropped and
-    /// all calls are answered. `limit` is the time limit of this wait. If the future is dropped
+    /// all calls are answered. `limit` is the longest wait without progress. If the future is dropped
     /// before it returns, the next call returns the answer.
     ///
     /// # Errors
@@ -86,9 +84,7 @@ impl AppendAnswers {
             self.current_reply = self.replies.recv().await;
         }
         let (reply, _) = self.current_reply.as_mut()?;
-        let answer = tokio::time::timeout(limit, reply).await.unwrap_or_else(|_| {
-            Err(CallError::Timeout { member: self.member, limit, was_sent: true })
-        });
+        let answer = reply.within(limit, Clock.monotonic()).await;
         self.current_reply = None;
         Some(answer)
     }

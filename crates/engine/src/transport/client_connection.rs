@@ -12,7 +12,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
-use quorate_io::clock::Clock;
+use quorate_io::clock::{Clock, Moment};
 use quorate_types::MemberId;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{Notify, oneshot};
@@ -66,6 +66,8 @@ struct ConnectionState {
 struct PendingCall {
     answer: oneshot::Sender<Result<Bytes, CallError>>,
     length: usize,
+    /// When the peer last reported that this call, or one before it, was still arriving.
+    progressed_at: Option<Moment>,
 }
 
 /// Why a call was not sent.
@@ -145,7 +147,7 @@ impl Connection {
         let (answer, receiver) = oneshot::channel();
         state.last_id = id;
         state.bytes += length;
-        state.pending_calls.insert(id, PendingCall { answer, length });
+        state.pending_calls.insert(id, PendingCall { answer, length, progressed_at: None });
         drop(state);
         self.wake.notify_one();
         Ok(PendingReply { connection: Arc::clone(self), id, answer: receiver, is_answered: false })
@@ -192,7 +194,14 @@ impl Connection {
                 Err(CallError::Failed { member, failure: decode_failure(&frame.body) })
             }
             FrameKind::Declined => Err(CallError::Declined { member }),
-            FrameKind::Pong => return Ok(()),
+            FrameKind::Pong if frame.id == 0 => return Ok(()),
+            FrameKind::Pong => {
+                let now = Clock.monotonic();
+                for (_, call) in self.state.lock().pending_calls.range_mut(frame.id..) {
+                    call.progressed_at = Some(now);
+                }
+                return Ok(());
+            }
             FrameKind::Ping => {
                 frame::encode(
                     send_buffer,
@@ -242,6 +251,26 @@ impl Connection {
     /// The number of calls without an answer.
     pub(super) fn unanswered_calls(&self) -> usize {
         self.state.lock().pending_calls.len()
+    }
+}
+
+impl PendingReply {
+    /// Waits for the result until `limit` has passed since `start`, and since the call's last progress.
+    pub(super) async fn within(
+        &mut self,
+        limit: Duration,
+        mut start: Moment,
+    ) -> Result<Bytes, CallError> {
+        loop {
+            let left = start.plus(limit).since(Clock.monotonic());
+            if let Ok(result) = tokio::time::timeout(left, &mut *self).await {
+                return result;
+            }
+            let (member, state) = (self.connection.peer.member, self.connection.state.lock());
+            let progress = state.pending_calls.get(&self.id).and_then(|it| it.progressed_at);
+            let timeout = CallError::Timeout { member, limit, was_sent: true };
+            start = progress.filter(|it| *it > start).ok_or(timeout)?;
+        }
     }
 }
 
@@ -308,7 +337,7 @@ async fn exchange_frames(
     loop {
         while let Some(frame) = frame::decode(&mut buffer, connection.max_body_bytes)? {
             connection.has_received.store(true, Ordering::Relaxed);
-            if frame.kind == FrameKind::Pong
+            if (frame.kind, frame.id) == (FrameKind::Pong, 0)
                 && let Some(ping_sent) = ping_sent.take()
             {
                 task.activity.traffic.add_round_trip(task.clock.monotonic().since(ping_sent));
@@ -353,8 +382,8 @@ async fn exchange_frames(
                     return Ok(());
                 }
                 // This compares with half of the interval, because a tick can come a little early,
-                // and would not send a ping otherwise.
-                if silent_for >= ping_interval / 2 || now >= ping_due {
+                // and would not send a ping otherwise. While a long answer arrives, the peer hears only pings.
+                if silent_for >= ping_interval / 2 || now >= ping_due || !buffer.is_empty() {
                     let head = (FrameKind::Ping, 0, 0);
                     frame::encode(&mut send_buffer, connection.max_body_bytes, head, b"")?;
                     ping_sent.get_or_insert(now);

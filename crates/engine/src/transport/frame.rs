@@ -36,7 +36,8 @@ pub enum FrameKind {
     Declined = 4,
     /// Requests a [`FrameKind::Pong`], to check the connection.
     Ping = 5,
-    /// The answer to a [`FrameKind::Ping`].
+    /// The answer to a [`FrameKind::Ping`], with the ID 0. With the ID of a call, it reports that more
+    /// of this call has arrived. Releases before 0.4 send no such reports, and take them as signs of life.
     Pong = 6,
     /// No more calls are accepted on this connection. The body is empty or a
     /// [`Refusal`](super::Refusal).
@@ -186,6 +187,12 @@ pub fn decode(buffer: &mut BytesMut, max_bytes: usize) -> Result<Option<Frame>, 
         body
     };
     Ok(Some(Frame { kind, method, id: u64::from_le_bytes(id), body }))
+}
+
+/// The ID in the header of a frame that is not complete yet.
+pub(super) fn partial_frame_id(buffer: &[u8]) -> Option<u64> {
+    let [_, _, _, _, _, _, _, _, id @ .., _, _, _, _] = *buffer.first_chunk::<HEADER_BYTES>()?;
+    Some(u64::from_le_bytes(id))
 }
 
 /// Checks that a connection did not end within a frame. `buffer` has the bytes that were not

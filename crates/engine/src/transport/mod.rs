@@ -22,6 +22,8 @@
 //! - A slow, frozen or lost peer delays only the calls to itself.
 //! - Invalid frames end only the connection on which they arrived.
 //! - A connection on which nothing arrives for [`TransportLimits::silence_timeout`] is closed.
+//! - A call that is still arriving is never given up, however slow the link is. The peer reports the
+//!   progress, and the time limits of that call and of those behind it begin again with each report.
 //!
 //! This module does not depend on raft or the replicated state. Raft defines the methods that can
 //! be called (`raft/member/methods.rs`).

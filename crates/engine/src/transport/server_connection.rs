@@ -21,6 +21,7 @@ use super::frame::{self, Frame, FrameError, FrameKind};
 use super::handshake::{Handshake, Refusal};
 use super::{Lane, PeerService, TransportLimits, client_connection};
 use crate::platform::net::Stream;
+use crate::platform::{self, InjectedBug};
 use crate::ticks;
 
 /// If more bytes than this wait to be read by the other side, no more frames are read.
@@ -117,6 +118,7 @@ async fn exchange_frames<D: PeerService>(
     let mut is_stopping = false;
     let mut timer = ticks::every(client_connection::ping_interval(limits.silence_timeout));
     let mut last_received = clock.monotonic();
+    let mut last_reported = last_received;
     loop {
         while send_buffer.len() < MAX_UNSENT_BYTES
             && let Some(Frame { kind, method, id, body }) = frame::decode(&mut buffer, max_body)?
@@ -186,11 +188,25 @@ async fn exchange_frames<D: PeerService>(
                 if clock.monotonic().since(last_received) >= silence_timeout {
                     return Err(ConnectionError::Silent(silence_timeout));
                 }
+                if std::mem::replace(&mut last_reported, last_received) < last_received {
+                    report_progress(&buffer, &mut send_buffer)?;
+                }
                 if let Err(refusal) = service.authorize(&handshake) {
                     return Err(send_refusal(&mut writer, refusal, max_body, send_buffer));
                 }
             }
         }
+    }
+}
+
+/// Tells the other side that a call is still arriving. Its pings wait behind that call, so it would
+/// hear nothing otherwise.
+fn report_progress(received: &[u8], send_buffer: &mut BytesMut) -> Result<(), FrameError> {
+    match frame::partial_frame_id(received) {
+        Some(id) if !platform::is_injected(InjectedBug::ProgressNotReported) => {
+            frame::encode(send_buffer, 0, (FrameKind::Pong, 0, id), b"")
+        }
+        _ => Ok(()),
     }
 }
 

@@ -103,6 +103,9 @@ pub(super) async fn handle_health<R: Replica>(
         "RAFT NO LEADER".to_owned()
     } else if let Err(fault) = check_read(&api, serializable).await {
         format!("RANGE ERROR:{fault}")
+    } else if !serializable && api.raft_status().is_commit_overdue {
+        // `/readyz` still succeeds: this concerns all members at once, and they do serve reads.
+        "RAFT CANNOT COMMIT".to_owned()
     } else {
         String::new()
     };

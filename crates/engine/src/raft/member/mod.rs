@@ -2,6 +2,7 @@
 //! confirms reads, changes the membership and answers the other members.
 
 pub(super) mod acknowledgements;
+pub(super) mod commit_progress;
 pub(super) mod election;
 pub(super) mod format;
 pub(super) mod leadership;

@@ -120,7 +120,10 @@ impl NodeInner {
             return self.determine_read_index().await;
         }
         let answer = self.ask_leader(leader, methods::READ_INDEX, b"").await?;
-        codec::Decoder(answer).u64().ok()
+        let mut answer = codec::Decoder(answer);
+        let index = answer.u64().ok()?;
+        self.commit_progress.set_overdue(answer.u8().is_ok_and(|it| it == 1));
+        Some(index)
     }
 
     /// As the leader, determines the index up to which any member may have applied the log when
@@ -242,6 +245,8 @@ impl NodeInner {
         let index = index.unwrap_or(Err(ApiError::Timeout))?;
         let mut encoder = codec::Encoder::default();
         encoder.u64(index);
+        // Releases before 0.4 neither send nor read this byte.
+        encoder.u8(self.commit_progress.is_overdue().into());
         Ok(encoder.0.freeze())
     }
 

@@ -104,6 +104,7 @@ impl NodeInner {
                 *it = raft_status;
                 is_new
             });
+            self.check_commit_progress(is_leader, now);
             self.network.snapshot_cache.evict_unused(now);
             self.disconnect_removed_members(&mut removed_since, now);
         }
@@ -154,6 +155,7 @@ impl NodeInner {
         let mut raft_status = self.raft_status.borrow().clone();
         raft_status.applied = self.shared.next_to_apply.borrow().saturating_sub(1);
         raft_status.committed = self.commit_index().max(raft_status.applied);
+        raft_status.is_commit_overdue = self.commit_progress.is_overdue();
         raft_status
     }
 

@@ -269,7 +269,7 @@ impl Peer {
         limit: Duration,
     ) -> Result<(AppendSender, AppendAnswers), CallError> {
         let connection = tokio::time::timeout(limit, self.0.connect(Lane::Append, 0)).await;
-        let connection = connection.unwrap_or(Err(self.timeout_error(limit, false)))?;
+        let connection = connection.unwrap_or(Err(self.unsent_error(limit)))?;
         Ok(append::begin_exchange(connection, depth))
     }
 
@@ -278,18 +278,14 @@ impl Peer {
         send: impl Future<Output = Result<PendingReply, CallError>>,
         limit: Duration,
     ) -> Result<Bytes, CallError> {
-        let mut was_sent = false;
-        let call = async {
-            let reply = send.await?;
-            was_sent = true;
-            reply.await
-        };
-        let answer = tokio::time::timeout(limit, call).await;
-        answer.unwrap_or_else(|_| Err(self.timeout_error(limit, was_sent)))
+        let start = self.0.shared.clock.monotonic();
+        let reply =
+            tokio::time::timeout(limit, send).await.map_err(|_| self.unsent_error(limit))?;
+        reply?.within(limit, start).await
     }
 
-    fn timeout_error(&self, limit: Duration, was_sent: bool) -> CallError {
-        CallError::Timeout { member: self.0.id, limit, was_sent }
+    fn unsent_error(&self, limit: Duration) -> CallError {
+        CallError::Timeout { member: self.0.id, limit, was_sent: false }
     }
 }
 
