@@ -24,22 +24,37 @@ pub struct DurationRecorder {
 }
 
 /// Tells other threads since when an operation has been going on. A histogram learns of one only at
-/// its end, which may never come. There is one operation at a time.
+/// its end, which may never come.
 #[derive(Debug, Default)]
-pub(crate) struct Stopwatch(Mutex<Option<Moment>>);
+pub(crate) struct Stopwatch(Mutex<Vec<Moment>>);
+
+/// An operation that goes on until this is dropped.
+pub(crate) struct Timing<'a>(&'a Stopwatch, Moment);
 
 impl Stopwatch {
-    /// Runs `operation`, which must not be cancelled unless the stopwatch is no longer read.
-    pub(crate) async fn time<T>(&self, operation: impl Future<Output = T>) -> T {
-        *self.0.lock() = Some(Clock.monotonic());
-        let result = operation.await;
-        *self.0.lock() = None;
-        result
+    pub(crate) fn begin(&self) -> Timing<'_> {
+        let now = Clock.monotonic();
+        self.0.lock().push(now);
+        Timing(self, now)
     }
 
-    /// When the present operation began; `None` if there is none.
+    pub(crate) async fn time<T>(&self, operation: impl Future<Output = T>) -> T {
+        let _timing = self.begin();
+        operation.await
+    }
+
+    /// When the oldest of the present operations began; `None` if there is none.
     pub(crate) fn start(&self) -> Option<Moment> {
-        *self.0.lock()
+        self.0.lock().iter().min().copied()
+    }
+}
+
+impl Drop for Timing<'_> {
+    fn drop(&mut self) {
+        let mut starts = self.0.0.lock();
+        if let Some(position) = starts.iter().position(|it| *it == self.1) {
+            starts.swap_remove(position);
+        }
     }
 }
 

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
 use bytes::{Buf, Bytes};
+use quorate_io::clock::Moment;
 
 use super::durable_files::{remove_file, replace_file};
 use super::page_cache;
@@ -251,6 +252,10 @@ impl Checkpoint for DiskCheckpoint {
 
     fn garbage_size(&self) -> u64 {
         self.segments.garbage_size()
+    }
+
+    fn reading_since(&self) -> Option<Moment> {
+        self.segments.reads.start()
     }
 
     fn was_deleted(&self) -> bool {

@@ -39,6 +39,7 @@ mod upkeep;
 mod writer;
 
 use bytes::Bytes;
+use quorate_io::clock::Moment;
 
 pub use self::directory::CheckpointDirectory;
 pub use self::disk::DiskCheckpoint;
@@ -170,6 +171,11 @@ pub trait Checkpoint: RecordSource {
     /// How much of [`Self::disk_size`] is taken by removed records.
     fn garbage_size(&self) -> u64 {
         0
+    }
+
+    /// When the oldest read began that still waits for the disk.
+    fn reading_since(&self) -> Option<Moment> {
+        None
     }
 
     /// Whether the checkpoint's files were deleted while it was open. `false` if this cannot be

@@ -88,6 +88,11 @@ impl Log {
         self.inner.shared.current_write.start()
     }
 
+    /// When the oldest read began that still waits for the disk.
+    pub fn reading_since(&self) -> Option<Moment> {
+        self.inner.shared.current_reads.start()
+    }
+
     /// The error after which the log accepts no more requests, if there was one. The member has to
     /// end then.
     pub fn failure(&self) -> Option<LogError> {
@@ -223,7 +228,12 @@ impl Log {
             Ok(entries) => Ok(entries),
             // `None` means that the runtime is shutting down.
             Err(plan) => {
-                threads::run_blocking(|| plan.read()).await.unwrap_or(Err(LogError::Closed))
+                let shared = Arc::clone(&self.inner.shared);
+                let read = move || {
+                    let _timing = shared.current_reads.begin();
+                    plan.read()
+                };
+                threads::run_blocking(read).await.unwrap_or(Err(LogError::Closed))
             }
         }
     }

@@ -27,6 +27,7 @@ pub(super) struct LogShared {
     pub(super) sync_durations: DurationRecorder,
     /// Times the group of requests that is being written.
     pub(super) current_write: Stopwatch,
+    pub(super) current_reads: Stopwatch,
     pub(super) state: Mutex<LogState>,
 }
 

@@ -178,9 +178,16 @@ fn start_threads(
     state.stats.segments = segments.len();
     let queue_permits = Semaphore::new(options.queue_bytes.max(1) as usize);
     let (sync_durations, state) = (DurationRecorder::for_disk(), Mutex::new(state));
-    let current_write = Stopwatch::default();
-    let shared =
-        Arc::new(LogShared { ids, options, queue_permits, sync_durations, current_write, state });
+    let (current_write, current_reads) = (Stopwatch::default(), Stopwatch::default());
+    let shared = Arc::new(LogShared {
+        ids,
+        options,
+        queue_permits,
+        sync_durations,
+        current_write,
+        current_reads,
+        state,
+    });
     let (sender, requests) = queue();
     let (removal_sender, removals) = queue();
     let segments = VecDeque::from(segments);

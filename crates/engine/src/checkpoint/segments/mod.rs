@@ -27,13 +27,17 @@ pub(crate) use self::salvaged::SalvagedRecords;
 pub(super) use self::segment::Lengths;
 use self::segment::Segment;
 pub(super) use self::writer::SegmentWriter;
+use crate::durations::Stopwatch;
 use crate::limits::Limit;
 use crate::mvcc::{KeyRange, Record, RecordHead, RecordRef, Revision, StoreError};
 use crate::platform::locks::RwLock;
 
 /// The segments in the order of their revisions, for readers.
 #[derive(Debug)]
-pub(super) struct Segments(RwLock<Arc<[Arc<Segment>]>>);
+pub(super) struct Segments {
+    list: RwLock<Arc<[Arc<Segment>]>>,
+    pub(super) reads: Arc<Stopwatch>,
+}
 
 fn segment_bytes() -> u64 {
     Limit::SegmentBytes.get() as u64
@@ -46,7 +50,7 @@ fn position_of(segments: &[Arc<Segment>], at: Revision) -> usize {
 
 impl Segments {
     fn list(&self) -> Arc<[Arc<Segment>]> {
-        Arc::clone(&self.0.read())
+        Arc::clone(&self.list.read())
     }
 
     fn first_reaching(&self, at: Revision) -> Option<Arc<Segment>> {

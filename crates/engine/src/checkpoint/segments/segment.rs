@@ -3,12 +3,14 @@
 use std::io::ErrorKind;
 use std::ops::{ControlFlow, Range};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use super::format::{
     self, IndexEntry, MAX_PLAIN_BYTES, RECORDS_FRAME, REMOVALS_FRAME, StoredRecord, to_u32,
 };
 use crate::checkpoint::durable_files::failed_to;
 use crate::checkpoint::page_cache::{self, ReadAhead};
+use crate::durations::Stopwatch;
 use crate::limits::Limit;
 use crate::mvcc::{Record, RecordHead, Revision, StoreError};
 use crate::platform::disk::{self, File};
@@ -200,6 +202,8 @@ pub(super) struct Segment {
     index: SegmentFile,
     layout: RwLock<Layout>,
     read_ahead: ReadAhead,
+    /// Times the reads of records that may wait for the disk. All segments share it.
+    reads: Arc<Stopwatch>,
 }
 
 pub(super) fn paths(dir: &Path, number: u64) -> [PathBuf; 2] {
@@ -207,7 +211,12 @@ pub(super) fn paths(dir: &Path, number: u64) -> [PathBuf; 2] {
 }
 
 impl Segment {
-    pub(super) fn create(dir: &Path, number: u64, first: Revision) -> Result<Segment, StoreError> {
+    pub(super) fn create(
+        dir: &Path,
+        number: u64,
+        first: Revision,
+        reads: Arc<Stopwatch>,
+    ) -> Result<Segment, StoreError> {
         let [records, index] = paths(dir, number).map(SegmentFile::create);
         Ok(Segment {
             number,
@@ -216,10 +225,16 @@ impl Segment {
             index: index?,
             layout: RwLock::default(),
             read_ahead: ReadAhead::default(),
+            reads,
         })
     }
 
-    pub(super) fn open(dir: &Path, number: u64, lengths: Lengths) -> Result<Segment, StoreError> {
+    pub(super) fn open(
+        dir: &Path,
+        number: u64,
+        lengths: Lengths,
+        reads: Arc<Stopwatch>,
+    ) -> Result<Segment, StoreError> {
         let [records, index] = paths(dir, number);
         let records = SegmentFile::open(records, lengths.records)?;
         let index = SegmentFile::open(index, lengths.index)?;
@@ -233,6 +248,7 @@ impl Segment {
             index,
             layout: RwLock::new(layout),
             read_ahead: ReadAhead::default(),
+            reads,
         })
     }
 
@@ -262,10 +278,12 @@ impl Segment {
         let Some(span) = layout.find(at).map(|it| layout.span(it)) else { return Ok(None) };
         drop(layout);
         let (offset, length) = (span.start.into(), span.len() as u64);
-        if page_cache::may_wait() {
+        let timing = page_cache::may_wait().then(|| self.reads.begin());
+        if timing.is_some() {
             self.read_ahead.request_blocks(&self.records.file, offset, length);
         }
         let bytes = self.records.read(offset, length)?;
+        drop(timing);
         let stored = self.decode(at, &bytes)?;
         // The key and the value share one allocation.
         let mut both = Vec::with_capacity(stored.head.key.len() + stored.head.value_bytes);
@@ -303,7 +321,9 @@ impl Segment {
                 return Ok(ControlFlow::Continue(()));
             };
             let start = first.1.start;
+            let timing = self.reads.begin();
             let bytes = self.records.read(start.into(), (last.1.end - start).into())?;
+            drop(timing);
             for (at, span) in spans {
                 let stored =
                     self.decode(at, &bytes[(span.start - start) as usize..][..span.len()])?;

@@ -38,7 +38,10 @@ impl SegmentWriter {
         dir: &Path,
         listed: &[(u64, Lengths)],
     ) -> Result<(SegmentWriter, Arc<Segments>), StoreError> {
-        let opened = listed.iter().map(|it| Segment::open(dir, it.0, it.1).map(Arc::new));
+        let reads = Arc::default();
+        let opened = listed
+            .iter()
+            .map(|it| Segment::open(dir, it.0, it.1, Arc::clone(&reads)).map(Arc::new));
         let mut list = opened.collect::<Result<Vec<_>, _>>()?;
         list.sort_by_key(|it| it.first);
         if !list.is_sorted_by(|a, b| a.last_appended() < b.first) {
@@ -55,7 +58,7 @@ impl SegmentWriter {
             }
         }
         let next_number = list.iter().map(|it| it.number + 1).max().unwrap_or(1);
-        let segments = Arc::new(Segments(RwLock::new(list.into())));
+        let segments = Arc::new(Segments { list: RwLock::new(list.into()), reads });
         let writer = SegmentWriter {
             dir: dir.to_owned(),
             segments: Arc::clone(&segments),
@@ -110,7 +113,7 @@ impl SegmentWriter {
     fn create_segment(&mut self, first: Revision) -> Result<Segment, StoreError> {
         self.has_new_files = true;
         self.next_number += 1;
-        Segment::create(&self.dir, self.next_number - 1, first)
+        Segment::create(&self.dir, self.next_number - 1, first, Arc::clone(&self.segments.reads))
     }
 
     fn replace(&mut self, old: Range<usize>, new: Option<Segment>) {
@@ -120,7 +123,7 @@ impl SegmentWriter {
             self.changed.remove(&old.number);
             self.replaced.push(old);
         }
-        *self.segments.0.write() = list.into();
+        *self.segments.list.write() = list.into();
     }
 
     /// Removes records. Unknown revisions are ignored.

@@ -227,6 +227,9 @@ impl PeerService for NodeInner {
                 // An entry that cannot be applied would stop every member, so the operation is
                 // checked before it gets into the log.
                 command.operation().map_err(|it| Malformed(it.to_string()))?;
+                if self.refuses_probe(&command) {
+                    return Ok(ProposalOutcome::NotAppended.encode());
+                }
                 Ok(self.append_as_leader(command).await.encode())
             }
             methods::READ_INDEX => self.answer_read_index().await.map_err(openraft_stopped_failure),

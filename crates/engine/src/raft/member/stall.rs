@@ -11,6 +11,9 @@
 //! stalled only after another one has shown that it can serve. The probes are ordinary proposals,
 //! which every release knows.
 //!
+//! A read that hangs is such a wait, too. The probes read nothing, so a leader refuses them while its
+//! own disk is in doubt. Otherwise all members would send their clients away if all reads hung.
+//!
 //! None of this uses openraft's core on a follower, because the core itself may wait for the disk.
 
 use std::sync::Arc;
@@ -190,8 +193,23 @@ impl NodeInner {
 
     /// Since when the log has been in one write, or applying has been held up. A slow
     /// checkpoint alone does not count, because no client waits for it until its backlog is full.
-    fn disk_wait_start(&self) -> Option<Moment> {
+    fn raft_wait_start(&self) -> Option<Moment> {
         self.log.writing_since().into_iter().chain(self.shared.apply_wait.start()).min()
+    }
+
+    fn read_wait_start(&self) -> Option<Moment> {
+        self.log.reading_since().into_iter().chain(self.checkpointer.reading_since()).min()
+    }
+
+    fn disk_wait_start(&self) -> Option<Moment> {
+        self.raft_wait_start().into_iter().chain(self.read_wait_start()).min()
+    }
+
+    /// Whether a command is another member's probe, whose success would wrongly show that this one serves.
+    pub(super) fn refuses_probe(&self, command: &Command) -> bool {
+        let is_long = |wait| self.age(wait) >= self.options.election_timeout / 2;
+        command.proposal_id() == ProposalId::default()
+            && self.read_wait_start().is_some_and(is_long)
     }
 
     /// How long the present wait for the disk has lasted; zero if there is none.
@@ -201,7 +219,7 @@ impl NodeInner {
 
     /// Whether requests have to be kept from raft, because the disk has hung for too long.
     pub(crate) fn is_disk_overdue(&self) -> bool {
-        self.disk_wait() >= MAX_WAIT_WITH_REQUESTS
+        self.raft_wait_start().is_some_and(|it| self.age(it) >= MAX_WAIT_WITH_REQUESTS)
             && !platform::is_injected(InjectedBug::StallIgnored)
     }
 

@@ -19,6 +19,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_io::clock::Moment;
 use tokio::sync::{Notify, watch};
 
 pub(crate) use self::purge::LogRetention;
@@ -190,6 +191,11 @@ impl Checkpointer {
     pub(crate) fn copy_size(&self) -> u64 {
         let checkpoint = Arc::clone(&self.progress.lock().checkpoint);
         checkpoint.disk_size().saturating_sub(checkpoint.garbage_size())
+    }
+
+    /// When the oldest read of the checkpoint began that still waits for the disk.
+    pub(crate) fn reading_since(&self) -> Option<Moment> {
+        self.progress.lock().checkpoint.reading_since()
     }
 
     /// Runs until the checkpoint fails, and then stops the node.
