@@ -33,12 +33,13 @@ use crate::raft::adapter::codec;
 use crate::raft::adapter::codec::{AppendResponse, Malformed};
 use crate::raft::adapter::commit_index::CommitIndex;
 use crate::raft::adapter::heartbeats::Heartbeats;
-use crate::raft::adapter::state_machine::{OutgoingSnapshotCache, Snapshot, SnapshotContent};
+use crate::raft::adapter::state_machine::{Snapshot, SnapshotContent};
 use crate::raft::adapter::types::{LogId, MemberInfo, RaftTypes, Vote};
 use crate::raft::applied_state::RaftShared;
 use crate::raft::member::acknowledgements::{Acknowledgement, Acknowledgements};
 use crate::raft::member::election::ElectionTimer;
 use crate::raft::member::methods;
+use crate::raft::snapshot::cache::OutgoingSnapshotCache;
 use crate::raft::snapshot::checkpointer::Checkpointer;
 use crate::raft::snapshot::log_holds::LogHold;
 use crate::raft::snapshot::outgoing;
@@ -271,7 +272,14 @@ impl PeerClient {
         snapshot: &Arc<OutgoingSnapshot>,
     ) -> Result<Vote, StreamingError<RaftTypes>> {
         let peer = self.peer()?;
-        let lost = |error: CallError| StreamingError::from(to_rpc_error(&error));
+        let lost = |error: CallError| {
+            if let CallError::Failed { failure, .. } = &error
+                && failure.code == methods::ERROR_SNAPSHOT_REFUSED
+            {
+                self.network.snapshot_cache.remove(snapshot.id);
+            }
+            StreamingError::from(to_rpc_error(&error))
+        };
         let read = |error: StoreError| {
             // A storage error would stop raft, but this one only needs a newer snapshot.
             if error == StoreError::ReadTooSlow {
@@ -297,7 +305,7 @@ impl PeerClient {
         let hold = holds.hold(snapshot.id.index + 1);
         let record_progress = || {
             let now = self.network.shared.clock.monotonic();
-            self.network.snapshot_cache.mark_used(now);
+            self.network.snapshot_cache.record_progress(snapshot.id, now);
             holds.record_snapshot_progress(self.target, hold.first(), now);
         };
         let mut chunks = snapshot.chunks(received);

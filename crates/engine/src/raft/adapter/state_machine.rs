@@ -9,23 +9,21 @@ use std::collections::VecDeque;
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::stream::{Stream, StreamExt, TryStreamExt};
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend};
-use quorate_io::clock::Moment;
 
 use crate::apply::WorkLimit;
 use crate::checkpoint::Checkpoint;
 use crate::limits::Limit;
 use crate::mvcc::StoreError;
-use crate::platform::locks::Mutex;
 use crate::platform::threads;
 use crate::raft::adapter::prefetch::Prefetch;
 use crate::raft::adapter::types::{LogCommand, LogId, RaftTypes, SnapshotMeta, StoredMembership};
 use crate::raft::applied_state::RaftShared;
 use crate::raft::exit::RaftExit;
+use crate::raft::snapshot::cache::OutgoingSnapshotCache;
 use crate::raft::snapshot::checkpointer::{CheckpointPosition, Checkpointer};
 use crate::raft::snapshot::incoming::ReceivedSnapshot;
 use crate::raft::snapshot::outgoing::OutgoingSnapshot;
@@ -35,10 +33,6 @@ use crate::raft::snapshot::{checkpointer, outgoing};
 pub(crate) type Snapshot = openraft::alias::SnapshotOf<RaftTypes, SnapshotContent>;
 /// A member's openraft, which applies entries through [`StateMachineAdapter`].
 pub(crate) type Raft = openraft::Raft<RaftTypes, StateMachineAdapter>;
-
-/// How long an outgoing snapshot is kept after its last use. If the connection to a follower
-/// breaks, the transfer can then be continued.
-const UNUSED_SNAPSHOT_LIFETIME: Duration = Duration::from_secs(60);
 
 /// What a snapshot of openraft contains. This depends on what the snapshot is for.
 #[derive(Debug)]
@@ -59,30 +53,6 @@ pub(crate) struct StateMachineAdapter {
     pub(crate) checkpointer: Arc<Checkpointer>,
     pub(crate) snapshot_cache: Arc<OutgoingSnapshotCache>,
     pub(crate) prefetch: Prefetch,
-}
-
-/// The last snapshot that was made for a follower, and when it was last used.
-#[derive(Debug, Default)]
-pub(crate) struct OutgoingSnapshotCache(Mutex<Option<(Moment, Arc<OutgoingSnapshot>)>>);
-
-impl OutgoingSnapshotCache {
-    /// Drops the snapshot if it was not used for a while, because compaction cannot delete the
-    /// snapshot's records before.
-    pub(crate) fn evict_unused(&self, now: Moment) {
-        self.0.lock().take_if(|(last_used, _)| now.since(*last_used) > UNUSED_SNAPSHOT_LIFETIME);
-    }
-
-    /// Records that the snapshot is in use.
-    pub(crate) fn mark_used(&self, now: Moment) {
-        if let Some((last_used, _)) = &mut *self.0.lock() {
-            *last_used = now;
-        }
-    }
-
-    /// Drops the snapshot with this ID, because a follower has received it completely.
-    pub(crate) fn remove(&self, id: LogId) {
-        self.0.lock().take_if(|(_, it)| it.id == id);
-    }
 }
 
 /// Answers openraft's requests for a new snapshot. It builds none, but returns the position of the
@@ -114,16 +84,13 @@ impl StateMachineAdapter {
     /// can continue with these. Otherwise makes a new snapshot of the current state.
     fn snapshot_to_send(&self) -> Result<Option<Arc<OutgoingSnapshot>>, io::Error> {
         let now = self.shared.clock.monotonic();
-        self.snapshot_cache.evict_unused(now);
-        let mut last = self.snapshot_cache.0.lock();
-        if let Some((last_used, snapshot)) = &mut *last
-            && self.checkpointer.log_holds.is_kept(snapshot.id.index + 1)
-            && !snapshot.has_expired()
-        {
-            *last_used = now;
-            return Ok(Some(Arc::clone(snapshot)));
-        }
         let disk_bytes = self.checkpointer.copy_size();
+        let compacted = self.shared.applied_state.read().state.kv.compacted();
+        if let Some(snapshot) = self.snapshot_cache.get(compacted, disk_bytes)
+            && self.checkpointer.log_holds.is_kept(snapshot.id.index + 1)
+        {
+            return Ok(Some(snapshot));
+        }
         let applied_state = self.shared.applied_state.read();
         let Some(id) = applied_state.last_applied() else { return Ok(None) };
         let scan = applied_state.state.kv.scan(0).map_err(|it| outgoing::scan_error(&it))?;
@@ -131,7 +98,7 @@ impl StateMachineAdapter {
         let meta = SnapshotMeta { last_log_id: Some(id), last_membership };
         let metadata = applied_state.state.encode_snapshot_metadata();
         let snapshot = OutgoingSnapshot::new(id, meta, metadata, disk_bytes, scan);
-        *last = Some((now, Arc::clone(&snapshot)));
+        self.snapshot_cache.insert(Arc::clone(&snapshot), now);
         Ok(Some(snapshot))
     }
 }

@@ -54,6 +54,11 @@ impl OutgoingSnapshot {
         })
     }
 
+    /// The revision to which the store was compacted when the snapshot was made.
+    pub(super) fn compacted(&self) -> i64 {
+        self.scan.compacted()
+    }
+
     /// Whether the snapshot has kept too many compacted records, and cannot be sent any more.
     pub(crate) fn has_expired(&self) -> bool {
         self.scan.has_ended()

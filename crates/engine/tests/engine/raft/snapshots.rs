@@ -260,3 +260,39 @@ async fn a_snapshot_without_room_is_refused_before_it_begins_and_the_store_stays
     poor.ready().await;
     agree(&[&members[0], &members[1], &poor]).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_without_room_gets_a_smaller_snapshot_once_the_store_has_shrunk() {
+    let root = tempdir().unwrap();
+    let seats = seats(root.path(), 3, &short_log());
+    let Some(_mount) = Tmpfs::mount(seats[2].dir.clone(), "38m") else {
+        quorate_testkit::skip_outside_ci("only root can mount a small disk");
+        return;
+    };
+    let members = [seats[0].start(), seats[1].start()];
+    members[0].ready().await;
+    let letter = |it| char::from(b'0' + quorate_testkit::chance::mix(it).to_le_bytes()[0] % 64);
+    let incompressible: String = (0..1 << 20).map(letter).collect();
+    for _ in 0..10 {
+        members[0].put("large", &incompressible).await.unwrap();
+    }
+    for member in &members {
+        write_until_purged(member, 30).await;
+    }
+    let poor = seats[2].start();
+    assert!(matches!(poor.ended().await, RaftExit::DiskFull(_)));
+    poor.kill();
+
+    // These few entries cause no purge, which would end the former snapshot anyway.
+    let revision = members[0].put("large", "small").await.unwrap();
+    let compaction = CompactionRequest { revision, physical: false };
+    members[0].propose(Operation::Compact(compaction)).await.unwrap();
+    let begun = now();
+    while members.iter().any(|it| it.node.disk_size() > 2 << 20) {
+        assert!(now().since(begun) < LONG, "the former snapshot keeps the compacted records");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    let poor = seats[2].start();
+    poor.ready().await;
+    assert_eq!(poor.local("large").unwrap(), "small");
+}

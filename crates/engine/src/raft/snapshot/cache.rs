@@ -1,0 +1,59 @@
+//! Keeps the last snapshot that was made for a follower.
+//!
+//! An interrupted transfer can continue only with the same snapshot, and openraft asks for one every
+//! second while a follower is down. But a snapshot keeps compacted records on disk, and a follower may
+//! lack the room for it. So only progress keeps it alive, and attempts do not.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_io::clock::Moment;
+
+use super::outgoing::OutgoingSnapshot;
+use crate::platform::locks::Mutex;
+use crate::raft::adapter::types::LogId;
+
+/// How long a snapshot is kept after it was made, or after a follower last accepted a part of it.
+const LIFETIME: Duration = Duration::from_secs(60);
+
+/// See [the module](self).
+#[derive(Debug, Default)]
+pub(crate) struct OutgoingSnapshotCache(Mutex<Option<CachedSnapshot>>);
+
+#[derive(Debug)]
+struct CachedSnapshot {
+    snapshot: Arc<OutgoingSnapshot>,
+    used_at: Moment,
+    is_partly_sent: bool,
+}
+
+impl OutgoingSnapshotCache {
+    pub(crate) fn insert(&self, snapshot: Arc<OutgoingSnapshot>, now: Moment) {
+        *self.0.lock() = Some(CachedSnapshot { snapshot, used_at: now, is_partly_sent: false });
+    }
+
+    /// The snapshot, unless nobody has a part of it and a new one may be smaller. The arguments
+    /// describe the store as it is now.
+    pub(crate) fn get(&self, compacted: i64, disk_bytes: u64) -> Option<Arc<OutgoingSnapshot>> {
+        let cached = self.0.lock();
+        let CachedSnapshot { snapshot, is_partly_sent, .. } = cached.as_ref()?;
+        let has_shrunk = compacted > snapshot.compacted() || disk_bytes < snapshot.disk_bytes;
+        (!snapshot.has_expired() && (*is_partly_sent || !has_shrunk)).then(|| Arc::clone(snapshot))
+    }
+
+    /// Records that a follower has accepted a part of the snapshot with this ID.
+    pub(crate) fn record_progress(&self, id: LogId, now: Moment) {
+        if let Some(it) = self.0.lock().as_mut().filter(|it| it.snapshot.id == id) {
+            (it.used_at, it.is_partly_sent) = (now, true);
+        }
+    }
+
+    pub(crate) fn evict_unused(&self, now: Moment) {
+        self.0.lock().take_if(|it| now.since(it.used_at) > LIFETIME);
+    }
+
+    /// Drops the snapshot with this ID, because a follower has installed or refused it.
+    pub(crate) fn remove(&self, id: LogId) {
+        self.0.lock().take_if(|it| it.snapshot.id == id);
+    }
+}
