@@ -83,7 +83,7 @@ fn changed_file(mut input: Input<'_>) -> Vec<u8> {
 
 fn open_state(state: &RestoredState, puts: Vec<Record>) -> State {
     let checkpoint = MemoryCheckpoint::default();
-    checkpoint.write(&Batch { puts, ..Batch::default() }).expect("a write to memory");
+    checkpoint.write(&Batch { puts: puts.into(), ..Batch::default() }).expect("a write to memory");
     let metadata = state.metadata(EntryId { term: 0, index: 1 }, Vec::new());
     State::open(Arc::new(checkpoint), metadata, NO_QUOTA).expect("a valid state")
 }

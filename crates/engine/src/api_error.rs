@@ -120,6 +120,8 @@ api_errors! {
     TooManyLargeResponses = ResourceExhausted, "etcdserver: other large responses use all memory that QUORATE_MEMORY_LIMIT allows; try again, or give the member more memory";
     /// The gateway learns the size of a response only after the request has had its effect.
     JsonTooLarge = ResourceExhausted, "etcdserver: the request was carried out, but its response as JSON needs more memory than QUORATE_MEMORY_LIMIT allows; do not repeat a write, and read fewer keys at a time";
+    /// The reads of a transaction have turned out larger than was estimated before it was committed.
+    WriteResponseTooLarge = ResourceExhausted, "etcdserver: the transaction was carried out, but its response needs more memory than QUORATE_MEMORY_LIMIT allows; do not repeat it, and read fewer keys at a time";
     /// A watch response cannot be completed. Its code makes clients resume the watch.
     CompactedWhileSending = Unavailable, "etcdserver: the previous values of a watch response were compacted while it was sent";
     /// The response does not fit into one message of gRPC.

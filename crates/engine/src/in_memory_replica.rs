@@ -372,7 +372,7 @@ mod tests {
         let changes = Arc::new(Mutex::new(Vec::new()));
         let sink = changes.clone();
         let replica = InMemoryReplica::new(ClusterId(7), MemberId(1))
-            .with_apply_listener(move |it| sink.lock().extend(it.changes.iter().cloned()));
+            .with_apply_listener(move |it| sink.lock().extend(it.changes.to_records()));
         let put = PutRequest { key: "a".into(), value: "1".into(), ..PutRequest::default() };
         let put = Operation::Put(put);
         let Ok(OperationResponse::Put(it)) = replica.propose(put.clone()).await else {

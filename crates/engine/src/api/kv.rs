@@ -24,7 +24,7 @@ use super::range_stream;
 use super::replica_access::{Api, with_timeout};
 use crate::api_error::ApiError;
 use crate::apply;
-use crate::apply::{Answer, Caller, Operation, ReadOnlyTxn, ReadRequest, ResponseEncoder, check};
+use crate::apply::{Answer, Caller, Operation, ReadOnlyTxn, ResponseEncoder, check};
 use crate::replica::Replica;
 
 /// Implements `etcdserverpb.KV`.
@@ -70,7 +70,7 @@ impl<R: Replica> Kv for KvService<R> {
         let (metadata, caller, request) = split_request(request);
         let call = self.0.start_call("DeleteRange", &request.key, &metadata);
         let answer = self.0.run_call(call, self.delete_range(caller.as_ref(), request)).await?;
-        let (answer, memory) = self.0.with_memory(answer.into_inner()).await;
+        let (answer, memory) = self.0.with_memory(answer.into_inner(), None).await;
         self.respond(answer, memory, response_op::Response::ResponseDeleteRange)
     }
 
@@ -138,8 +138,9 @@ impl<R: Replica> KvService<R> {
             let Some(is_serializable) = ReadOnlyTxn::of(&request).map(|it| it.is_serializable())
             else {
                 // A write is committed before its response is known, so that cannot be refused.
-                let answer = with_timeout(timeout, pin!(self.write_txn(caller, request))).await?;
-                return Ok(self.0.with_memory(answer).await);
+                let (answer, reserved) =
+                    with_timeout(timeout, pin!(self.write_txn(caller, request))).await?;
+                return Ok(self.0.with_memory(answer, reserved).await);
             };
             if !is_serializable {
                 with_timeout(timeout, pin!(self.0.read_barrier())).await?;
@@ -208,19 +209,19 @@ impl<R: Replica> KvService<R> {
         &self,
         caller: Option<&Caller>,
         request: TxnRequest,
-    ) -> Result<Answer<TxnResponse>, ApiError> {
+    ) -> Result<(Answer<TxnResponse>, Option<Reservation>), ApiError> {
         // A client without credentials must not be able to fill the log.
         if caller.is_none() {
             self.0.replica().read(|state| state.auth().check_authenticated(None))?;
         }
-        // Once it is committed, every member has to find its pairs, whatever that takes.
-        if may_read_many_keys(&request) {
-            self.0
-                .response_memory
-                .check_fits(self.0.replica().read(|state| request.cost(&state.kv)).memory)?;
-        }
+        // The box keeps this rare case from enlarging the future of every transaction.
+        let reserved = if may_read_many_keys(&request) {
+            Box::pin(self.0.reserve_for_reads(&request)).await?
+        } else {
+            None
+        };
         match self.0.propose(caller, Operation::Txn(request)).await?.into_answer() {
-            (apply::OperationResponse::Txn(response), unread) => Ok((response, unread)),
+            (apply::OperationResponse::Txn(response), unread) => Ok(((response, unread), reserved)),
             _ => Err(ApiError::UnexpectedResponse),
         }
     }

@@ -81,6 +81,11 @@ impl Default for ApiOptions {
 }
 
 impl ApiOptions {
+    /// The memory for large responses.
+    pub fn response_bytes(&self) -> usize {
+        self.memory_limit / 4
+    }
+
     /// The largest message that a client may send, in bytes: the largest request, and 512 KiB for
     /// gRPC's overhead (etcd's `config.MaxRequestBytesWithOverhead`).
     pub(super) fn max_message_bytes(&self) -> usize {

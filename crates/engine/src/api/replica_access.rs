@@ -117,7 +117,7 @@ impl<R: Replica> Api<R> {
             unsent_memory: MemoryBudget::with_floor(options.memory_limit / 16),
             watch_queue_memory: MemoryBudget::with_floor(options.memory_limit / 16),
             watch_read_memory: MemoryBudget::with_floor(options.memory_limit / 8),
-            response_memory: MemoryBudget::new(options.memory_limit / 4),
+            response_memory: MemoryBudget::new(options.response_bytes()),
             json_memory: MemoryBudget::new(options.memory_limit / 2),
             search_threads: threads(),
             disk_threads: ReadThreads::new(MAX_WAITING_DISK_READS),

@@ -1,12 +1,15 @@
 //! Makes writes wait for the memory of their responses. A client that does not
 //! read is thus slowed down before further responses are made for it.
 
+use quorate_io::proto::etcdserverpb::TxnRequest;
+
 use super::connection::Connection;
 use super::large_response::{BUFFER_BYTES, SMALL_RESPONSE_BYTES};
 use super::memory_budget::{FLOOR_BYTES, Reservation};
 use super::replica_access::Api;
 use crate::api_error::ApiError;
-use crate::apply::{Answer, Operation};
+use crate::apply::{Answer, Operation, ReadRequest};
+use crate::limits::Limit;
 use crate::mvcc::KeyRange;
 use crate::replica::Replica;
 
@@ -38,9 +41,30 @@ impl<R: Replica> Api<R> {
         Ok(())
     }
 
+    /// Waits for the memory that the reads of a writing transaction are expected to take, because
+    /// applying it cannot wait. `None` if they take little.
+    pub(super) async fn reserve_for_reads(
+        &self,
+        request: &TxnRequest,
+    ) -> Result<Option<Reservation>, ApiError> {
+        let bytes = self.replica().read(|state| request.cost(&state.kv)).memory;
+        self.response_memory.check_fits(bytes)?;
+        if !Limit::UnreservedReadBytes.is_exceeded_by(bytes) {
+            return Ok(None);
+        }
+        Ok(Some(self.response_memory.clone().wait_for(bytes + BUFFER_BYTES).await))
+    }
+
     /// Adds the memory for sending it to the answer of a write. This cannot be refused, because the
     /// write is committed.
-    pub(super) async fn with_memory<T>(&self, answer: Answer<T>) -> (Answer<T>, Reservation) {
+    pub(super) async fn with_memory<T>(
+        &self,
+        answer: Answer<T>,
+        reserved: Option<Reservation>,
+    ) -> (Answer<T>, Reservation) {
+        if let Some(memory) = reserved {
+            return (answer, memory);
+        }
         let unread_bytes = answer.1.as_ref().map(|it| it.bytes());
         let mut memory =
             self.unsent_memory.charge(unread_bytes.map_or(0, |_| SMALL_RESPONSE_BYTES));

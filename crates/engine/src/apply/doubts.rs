@@ -114,7 +114,7 @@ impl Doubts {
         }
         self.uncounted_revisions += u64::from(self.exact_until.is_some());
 
-        let applied = state.apply(index, term, command)?;
+        let applied = state.replay(index, term, command)?;
         // A standby refuses records that do not follow its revision, which may be the wrong one.
         if let Operation::Move(MoveOperation { step: Some(MoveStep::Append(batch)), .. }) =
             &operation
@@ -127,9 +127,9 @@ impl Doubts {
             }
         }
         for change in applied.changes.iter().filter(|_| !is_doubtful) {
-            let key = &change.record.kv.key;
-            let keeps_value = |it: &&PutRequest| it.ignore_value && it.key == *key;
-            if change.record.tombstone || !footprint.puts.iter().any(keeps_value) {
+            let key = change.key;
+            let keeps_value = |it: &&PutRequest| it.ignore_value && it.key == key;
+            if change.tombstone || !footprint.puts.iter().any(keeps_value) {
                 self.lost.remove(key);
             }
             // An uncertain key may have had another lease than the revoked one.

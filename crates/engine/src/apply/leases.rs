@@ -92,7 +92,7 @@ impl Leases {
             .ttl = ttl;
     }
 
-    /// Removes a lease. The caller has to delete its keys before.
+    /// Removes a lease. The caller has to delete its keys.
     pub(super) fn remove(&mut self, id: i64) {
         if let Some(lease) = Arc::make_mut(&mut self.by_id).remove(&id) {
             lease.keys().for_each(|key| self.forget_key(key));

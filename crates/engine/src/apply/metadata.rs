@@ -30,7 +30,7 @@ use super::members::{ConfiguredMember, MemberEntry, Members};
 use super::moves::MoveState;
 use super::operation_counts::OperationCounts;
 use super::state::{EntryId, State};
-use crate::mvcc::{Record, RecordSource, Revision, Store, StoreError};
+use crate::mvcc::{RecordList, RecordSource, Revision, Store, StoreError};
 
 // The names of the items. The last one is a prefix, to which the ID of the lease is added.
 const STATE_NAME: &[u8] = b"apply/state";
@@ -65,7 +65,7 @@ pub enum OpenStateError {
 #[derive(Clone, Debug, PartialEq)]
 pub struct CheckpointDelta {
     /// New records, in ascending order.
-    pub records: Vec<Record>,
+    pub records: RecordList,
     /// The revisions of compacted records, which have to be deleted. Some may be in `records`.
     pub removed: Vec<Revision>,
     /// Changed items of metadata by name; `None` for a deleted one.

@@ -31,6 +31,7 @@ mod perform;
 mod quota;
 mod range;
 mod read;
+mod response_budget;
 mod response_encoder;
 mod state;
 mod txn;
@@ -51,18 +52,20 @@ pub use metadata::{CheckpointDelta, OpenStateError, RestoredState, decode_snapsh
 pub use operation::{Command, MemberAttributes, NotAnOperation, Operation, ProposalId};
 pub use operation_counts::OperationCounts;
 pub use pairs::UnreadPairs;
+pub use perform::ApplyContext;
 use quorate_io::proto::etcdserverpb::{
     AlarmResponse, CompactionResponse, DeleteRangeResponse, LeaseGrantResponse,
     LeaseRevokeResponse, PutResponse, ResponseHeader, TxnResponse,
 };
 pub use quota::NO_QUOTA;
 pub use read::{Answer, RangeChunk, ReadCost, ReadRequest};
+pub use response_budget::ResponseBudget;
 pub use response_encoder::ResponseEncoder;
 pub use state::{EntryId, State};
 pub use work::WorkLimit;
 
 use crate::api_error::ApiError;
-use crate::mvcc::{Change, ReadError, StoreError};
+use crate::mvcc::{ReadError, RecordList, StoreError};
 
 /// The result of an applied operation. The headers contain only the revision; the API fills in the
 /// rest.
@@ -116,10 +119,11 @@ impl OperationResponse {
 pub struct AppliedOperation {
     /// The ID by which the proposing member finds the call that waits for this result.
     pub proposal_id: ProposalId,
-    /// The answer to the client. After an error, nothing has changed.
+    /// The answer to the client. After an error other than [`ApiError::WriteResponseTooLarge`],
+    /// nothing has changed.
     pub result: Result<OperationResponse, ApiError>,
     /// The changed keys, all at one revision, in the order of the changes. Empty if there are none.
-    pub changes: Vec<Change>,
+    pub changes: RecordList,
     /// The lease that was granted or revoked.
     pub lease_change: Option<LeaseChange>,
 }

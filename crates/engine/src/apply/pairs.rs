@@ -1,12 +1,15 @@
 //! Collects the key-value pairs of a response. Only the first ones are read at once. The others are
-//! noted, and read while the response is sent, by the one member that sends it.
+//! noted, and read while the response is sent, by the one member that sends it. The other
+//! members collect nothing.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::encoding::message;
 use quorate_io::proto::mvccpb::KeyValue;
 
+use super::response_budget::{BudgetShare, ResponseBudget};
 use crate::limits::Limit;
 use crate::mvcc::{KeyReader, RecordHead, Records, Revision, StoreError};
 
@@ -33,6 +36,7 @@ pub struct UnreadPairs {
     /// execution.
     pub(super) lists: BTreeMap<usize, PairList>,
     pub(super) records: Records,
+    pub(super) memory: Option<Arc<BudgetShare>>,
 }
 
 impl UnreadPairs {
@@ -54,6 +58,16 @@ pub(super) struct PairCollector {
     bytes_left: usize,
     operation: usize,
     lists: BTreeMap<usize, PairList>,
+    demand: Demand,
+}
+
+/// Whether pairs are wanted.
+#[derive(Debug)]
+enum Demand {
+    Unlimited,
+    Within(BudgetShare),
+    OverBudget,
+    None,
 }
 
 impl Default for PairCollector {
@@ -65,12 +79,68 @@ impl Default for PairCollector {
 impl PairCollector {
     /// A collector that reads up to this many bytes at once.
     pub(super) fn reading(bytes: usize) -> PairCollector {
-        PairCollector { bytes_left: bytes, operation: 0, lists: BTreeMap::new() }
+        PairCollector {
+            bytes_left: bytes,
+            operation: 0,
+            lists: BTreeMap::new(),
+            demand: Demand::Unlimited,
+        }
+    }
+
+    /// A collector for the response to a write. Without a budget, nobody waits for that.
+    pub(super) fn for_write(budget: Option<&ResponseBudget>) -> PairCollector {
+        let demand = budget.map_or(Demand::None, |it| Demand::Within(it.empty_share()));
+        PairCollector { demand, ..PairCollector::default() }
+    }
+
+    /// Reads all further pairs at once.
+    pub(super) fn read_all(&mut self) {
+        self.bytes_left = usize::MAX;
+    }
+
+    pub(super) fn wants_pairs(&self) -> bool {
+        matches!(self.demand, Demand::Unlimited | Demand::Within(_))
+    }
+
+    pub(super) fn is_over_budget(&self) -> bool {
+        matches!(self.demand, Demand::OverBudget)
+    }
+
+    /// Accounts for memory, and gives up the response if that exceeds the budget.
+    pub(super) fn hold(&mut self, bytes: usize) {
+        if let Demand::Within(share) = &mut self.demand
+            && !share.grow(bytes)
+        {
+            self.demand = Demand::OverBudget;
+            self.lists.clear();
+        }
+    }
+
+    pub(super) fn release(&mut self, bytes: usize) {
+        if let Demand::Within(share) = &mut self.demand {
+            share.shrink(bytes);
+        }
     }
 
     /// Has to be called for each put, deletion and range, even if it returns no pair.
     pub(super) fn begin_operation(&mut self) {
         self.operation += 1;
+    }
+
+    /// Like [`PairCollector::collect`], within the budget. Only ranges need that, because a transaction
+    /// can read a key many times, but replace or delete it only once.
+    pub(super) fn collect_for_range(
+        &mut self,
+        reader: &impl KeyReader,
+        head: &RecordHead<'_>,
+        keys_only: bool,
+    ) -> Result<Option<KeyValue>, StoreError> {
+        let pair = self.collect(reader, head, keys_only)?;
+        if pair.is_none() && matches!(self.demand, Demand::Within(_)) {
+            let without_value = RecordHead { value_bytes: 0, ..*head };
+            self.hold(if keys_only { without_value.field_len() } else { size_of::<Revision>() });
+        }
+        Ok(pair)
     }
 
     /// Returns the pair of a key, or notes it for later. After that, all further pairs are noted.
@@ -80,6 +150,9 @@ impl PairCollector {
         head: &RecordHead<'_>,
         keys_only: bool,
     ) -> Result<Option<KeyValue>, StoreError> {
+        if !self.wants_pairs() {
+            return Ok(None);
+        }
         let without_value = || head.to_kv(Bytes::copy_from_slice(head.key), Bytes::new());
         let value_bytes = if keys_only { 0 } else { head.value_bytes.max(MIN_VALUE_BYTES) };
         let cost = size_of::<KeyValue>() + head.key.len() + value_bytes;
@@ -105,6 +178,8 @@ impl PairCollector {
     /// The noted pairs; `None` if the response is complete.
     pub(super) fn finish(self, records: &Records) -> Option<Box<UnreadPairs>> {
         let lists = Some(self.lists).filter(|it| !it.is_empty())?;
-        Some(Box::new(UnreadPairs { lists, records: records.clone() }))
+        let memory =
+            if let Demand::Within(share) = self.demand { Some(Arc::new(share)) } else { None };
+        Some(Box::new(UnreadPairs { lists, records: records.clone(), memory }))
     }
 }

@@ -14,28 +14,39 @@ use super::operation_counts::OperationCounts;
 use super::pairs::PairCollector;
 use super::{
     AppliedOperation, ApplyError, Caller, Command, EntryId, LeaseChange, Operation, OperationError,
-    OperationResponse, State, WorkLimit, quota, revision_header, txn, write,
+    OperationResponse, ResponseBudget, State, WorkLimit, quota, revision_header, txn, write,
 };
 use crate::api_error::ApiError;
 use crate::limits::Limit;
-use crate::mvcc::{Change, KeyRange, Txn};
+use crate::mvcc::{RecordList, StoreView, Txn};
+
+/// What differs between the members that apply an entry. None of it changes the resulting state.
+pub struct ApplyContext<'a> {
+    /// How much work may be done.
+    pub work: &'a mut WorkLimit,
+    /// The memory for the response. With `None`, nobody waits for one, and it has no pairs.
+    pub response: Option<&'a ResponseBudget>,
+    /// See [`Txn::commit_sharing`].
+    pub share_index: &'a dyn Fn(&StoreView),
+}
 
 /// The changes of an operation, which are reported to watches and to the lessor, and the pairs of
 /// its response.
-#[derive(Default)]
-struct Effects {
-    changes: Vec<Change>,
+struct Effects<'a> {
+    share_index: &'a dyn Fn(&StoreView),
+    changes: RecordList,
     lease_change: Option<LeaseChange>,
     pairs: PairCollector,
 }
 
-impl Effects {
+impl Effects<'_> {
     /// Commits the writes, and attaches the written keys to their leases.
     fn commit(&mut self, kv_txn: Txn<'_>, leases: &mut Leases) {
-        self.changes = kv_txn.commit();
-        for Change { record, .. } in &self.changes {
-            leases.update_lease_of_key(&record.borrowed().head());
+        // This comes first, because it frees memory that the index may need.
+        for record in kv_txn.writes().iter() {
+            leases.update_lease_of_key(&record.head());
         }
+        self.changes = kv_txn.commit_sharing(self.share_index);
     }
 }
 
@@ -52,10 +63,28 @@ impl State {
         term: u64,
         command: &Command,
     ) -> Result<AppliedOperation, ApplyError> {
-        self.apply_within(index, term, command, &mut WorkLimit::none())
+        let (work, budget) = (&mut WorkLimit::none(), ResponseBudget::new(usize::MAX));
+        let context = ApplyContext { work, response: Some(&budget), share_index: &|_| {} };
+        self.apply_within(index, term, command, context)
     }
 
-    /// Like [`State::apply`], unless the operation is more work than is left of `limit`.
+    /// Like [`State::apply`], for an entry whose response nobody needs.
+    ///
+    /// # Errors
+    ///
+    /// As [`State::apply`].
+    pub fn replay(
+        &mut self,
+        index: u64,
+        term: u64,
+        command: &Command,
+    ) -> Result<AppliedOperation, ApplyError> {
+        let context =
+            ApplyContext { work: &mut WorkLimit::none(), response: None, share_index: &|_| {} };
+        self.apply_within(index, term, command, context)
+    }
+
+    /// Like [`State::apply`], unless the operation is more work than the context allows.
     ///
     /// # Errors
     ///
@@ -65,14 +94,21 @@ impl State {
         index: u64,
         term: u64,
         command: &Command,
-        limit: &mut WorkLimit,
+        context: ApplyContext<'_>,
     ) -> Result<AppliedOperation, ApplyError> {
         self.check_next_index(index)?;
         let (caller, operation) =
             command.decode().map_err(|source| ApplyError::Undecodable { index, source })?;
-        limit.spend(self.estimate_work(&operation, command.as_bytes().len()))?;
-        let (mut effects, counts) = (Effects::default(), self.operation_counts);
+        context.work.spend(self.estimate_work(&operation, command.as_bytes().len()))?;
+        let mut effects = Effects {
+            share_index: context.share_index,
+            changes: RecordList::default(),
+            lease_change: None,
+            pairs: PairCollector::for_write(context.response),
+        };
+        let counts = self.operation_counts;
         let result = match self.perform_operation(caller.as_ref(), operation, term, &mut effects) {
+            Ok(_) if effects.pairs.is_over_budget() => Err(ApiError::WriteResponseTooLarge),
             Ok(response) => Ok(match effects.pairs.finish(self.kv.records()) {
                 Some(unread) => OperationResponse::Large(Box::new(response), unread),
                 None => response,
@@ -93,7 +129,7 @@ impl State {
         caller: Option<&Caller>,
         operation: Operation,
         term: u64,
-        effects: &mut Effects,
+        effects: &mut Effects<'_>,
     ) -> Result<OperationResponse, OperationError> {
         self.authorize(caller, &operation)?;
         self.check_moves(&operation)?;
@@ -166,12 +202,12 @@ impl State {
     fn put(
         &mut self,
         request: &PutRequest,
-        effects: &mut Effects,
+        effects: &mut Effects<'_>,
     ) -> Result<PutResponse, OperationError> {
         self.leases.check_exists(request.lease)?;
         let (mut kv_txn, mut counts) = (self.kv.begin_txn(), OperationCounts::default());
-        let response =
-            write::put(&mut kv_txn, request, &mut counts, &mut PairCollector::reading(usize::MAX));
+        effects.pairs.read_all();
+        let response = write::put(&mut kv_txn, request, &mut counts, &mut effects.pairs);
         self.operation_counts.add(counts);
         let response = response?;
         effects.commit(kv_txn, &mut self.leases);
@@ -181,7 +217,7 @@ impl State {
     fn delete_range(
         &mut self,
         request: &DeleteRangeRequest,
-        effects: &mut Effects,
+        effects: &mut Effects<'_>,
     ) -> Result<DeleteRangeResponse, OperationError> {
         let (mut kv_txn, mut counts) = (self.kv.begin_txn(), OperationCounts::default());
         let response = write::delete_range(&mut kv_txn, request, &mut counts, &mut effects.pairs)?;
@@ -193,7 +229,7 @@ impl State {
     fn txn(
         &mut self,
         request: &TxnRequest,
-        effects: &mut Effects,
+        effects: &mut Effects<'_>,
     ) -> Result<TxnResponse, OperationError> {
         let mut counts = OperationCounts::default();
         let txn = txn::evaluate_comparisons(&self.kv, request, &mut counts)?;
@@ -217,7 +253,7 @@ impl State {
     fn lease_grant(
         &mut self,
         request: LeaseGrantRequest,
-        effects: &mut Effects,
+        effects: &mut Effects<'_>,
     ) -> Result<LeaseGrantResponse, OperationError> {
         if request.id == 0 {
             return Err(ApiError::LeaseNotFound.into());
@@ -238,17 +274,15 @@ impl State {
     fn lease_revoke(
         &mut self,
         id: i64,
-        effects: &mut Effects,
+        effects: &mut Effects<'_>,
     ) -> Result<LeaseRevokeResponse, OperationError> {
         let lease = self.leases.get(id).ok_or(ApiError::LeaseNotFound)?;
-        let (mut kv_txn, mut counts) = (self.kv.begin_txn(), OperationCounts::default());
-        for key in lease.keys() {
-            kv_txn.delete(&KeyRange::One(key.clone()));
-            counts.deletes += 1;
-        }
-        self.operation_counts.add(counts);
-        effects.commit(kv_txn, &mut self.leases);
+        let mut kv_txn = self.kv.begin_txn();
+        kv_txn.delete_last(lease.keys());
+        self.operation_counts.deletes += lease.keys().len() as u64;
+        // Detaching the keys one by one would copy the lease's list of them.
         self.leases.remove(id);
+        effects.commit(kv_txn, &mut self.leases);
         self.dirty.leases.insert(id);
         effects.lease_change = Some(LeaseChange::Revoked { id });
         Ok(LeaseRevokeResponse { header: revision_header(self.kv.revision()) })

@@ -46,6 +46,10 @@ pub(super) fn execute_range(
 ) -> Result<RangeResponse, OperationError> {
     pairs.begin_operation();
     let (keys, at) = (key_range(&it.key, &it.range_end), reader.resolve_revision(it.revision)?);
+    // Nothing below can refuse the request, so all members get the same result without it.
+    if !pairs.wants_pairs() {
+        return Ok(RangeResponse::default());
+    }
     // A negative limit means none, as 0 does.
     let limit = usize::try_from(it.limit).ok().filter(|it| *it > 0).unwrap_or(usize::MAX);
     let (mut kvs, mut matches, mut count) = (Vec::new(), 0, None);
@@ -58,23 +62,28 @@ pub(super) fn execute_range(
             if matches_filters(&head, it) {
                 matches += 1;
                 if matches <= limit {
-                    kvs.extend(pairs.collect(reader, &head, it.keys_only)?);
+                    kvs.extend(pairs.collect_for_range(reader, &head, it.keys_only)?);
                 }
             }
-            Ok(matches <= limit)
+            Ok(matches <= limit && pairs.wants_pairs())
         })?;
         count = is_complete.then_some(visited);
     } else if !it.count_only {
         // One key more than the limit shows that there are more.
-        let sorted = first_sorted(reader, it, &keys, at, limit.saturating_add(1))?;
+        let sorted = first_sorted(reader, it, &keys, at, limit.saturating_add(1), pairs)?;
+        pairs.release(sorted.iter().map(item_bytes).sum());
         matches = sorted.len();
         for (head, _) in sorted.into_iter().take(limit) {
-            kvs.extend(pairs.collect(reader, &head, it.keys_only)?);
+            kvs.extend(pairs.collect_for_range(reader, &head, it.keys_only)?);
         }
     }
     let count = i64::try_from(count.unwrap_or_else(|| reader.count(&keys, at))).unwrap_or(i64::MAX);
     let header = revision_header(reader.current_revision());
     Ok(RangeResponse { header, kvs, more: matches > limit, count })
+}
+
+fn item_bytes((_, value): &SortItem<'_>) -> usize {
+    size_of::<SortItem<'_>>() + value.len()
 }
 
 /// The first `count` keys in the order of the request. At most twice as many are held in memory.
@@ -84,22 +93,26 @@ fn first_sorted<'a>(
     keys: &KeyRange,
     at: i64,
     count: usize,
+    pairs: &mut PairCollector,
 ) -> Result<Vec<SortItem<'a>>, StoreError> {
     let (mut items, is_by_value) = (Vec::new(), it.sort_target() == SortTarget::Value);
     visit_while(reader, keys, at, Direction::Ascending, |head| {
         if matches_filters(&head, it) {
-            items.push((
-                head,
-                if is_by_value { reader.read_kv(head.revision)?.value } else { Bytes::new() },
-            ));
+            let value =
+                if is_by_value { reader.read_kv(head.revision)?.value } else { Bytes::new() };
+            let item = (head, value);
+            pairs.hold(item_bytes(&item));
+            items.push(item);
         }
         if items.len() / 2 >= count {
             items.select_nth_unstable_by(count, |a, b| compare(it, a, b));
+            pairs.release(items.iter().skip(count).map(item_bytes).sum());
             items.truncate(count);
         }
-        Ok(items.len() < count || sorts_all_keys(it))
+        Ok(pairs.wants_pairs() && (items.len() < count || sorts_all_keys(it)))
     })?;
     items.sort_unstable_by(|a, b| compare(it, a, b));
+    pairs.release(items.iter().skip(count).map(item_bytes).sum());
     items.truncate(count);
     Ok(items)
 }

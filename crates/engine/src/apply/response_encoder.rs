@@ -4,6 +4,7 @@
 //! every value, so all lengths are known in advance.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::Message;
@@ -12,6 +13,7 @@ use quorate_io::proto::etcdserverpb::response_op::Response;
 use quorate_io::proto::mvccpb::KeyValue;
 
 use super::pairs::{KVS_FIELD, PairList, UnreadPairs};
+use super::response_budget::BudgetShare;
 use crate::limits::Limit;
 use crate::mvcc::{Records, Revision, StoreError};
 
@@ -97,6 +99,7 @@ fn field_in_response_op(response: &Response) -> u32 {
 pub struct ResponseEncoder {
     parts: Parts,
     records: Records,
+    _memory: Option<Arc<BudgetShare>>,
 }
 
 impl ResponseEncoder {
@@ -105,6 +108,7 @@ impl ResponseEncoder {
         ResponseEncoder {
             parts: Parts::of(response, &mut 0, &mut unread.lists),
             records: unread.records,
+            _memory: unread.memory,
         }
     }
 

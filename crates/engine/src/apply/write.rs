@@ -68,7 +68,7 @@ pub(super) fn delete_range(
     counts.deletes += 1;
     pairs.begin_operation();
     let mut prev_kvs = Vec::new();
-    if it.prev_kv {
+    if it.prev_kv && pairs.wants_pairs() {
         visit_while(kv_txn, &keys, kv_txn.revision(), Direction::Ascending, |head| {
             prev_kvs.extend(pairs.collect(kv_txn, &head, false)?);
             Ok(true)

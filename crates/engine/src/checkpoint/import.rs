@@ -82,7 +82,7 @@ impl SnapshotImport {
     pub fn append(&self, mut records: Vec<Record>) -> Result<(), StoreError> {
         let last = self.checkpoint.last_revision()?;
         records.retain(|it| it.revision > last);
-        self.checkpoint.write(&Batch { puts: records, ..Batch::default() })
+        self.checkpoint.write(&Batch { puts: records.into(), ..Batch::default() })
     }
 
     /// Makes the received records durable. After a crash, only records that come later have to be

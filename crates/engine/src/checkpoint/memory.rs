@@ -79,8 +79,8 @@ impl Checkpoint for MemoryCheckpoint {
 
     fn write(&self, batch: &Batch) -> Result<(), StoreError> {
         let mut content = self.content.write();
-        for record in &batch.puts {
-            content.records.insert(record.revision, record.clone());
+        for record in batch.puts.to_records() {
+            content.records.insert(record.revision, record);
         }
         for at in &batch.removes {
             content.records.remove(at);

@@ -53,7 +53,7 @@ use self::simulated::Catalog;
 #[cfg(not(feature = "simulation"))]
 use self::sled::Catalog;
 pub use self::writer::{CheckpointWriter, SendError, WriterLimits, WriterPosition, WriterStatus};
-use super::mvcc::{Record, RecordSource, Revision, StoreError};
+use super::mvcc::{RecordList, RecordSource, Revision, StoreError};
 
 /// Changed metadata by name; `None` removes it.
 type MetadataChanges = std::collections::BTreeMap<Bytes, Option<Bytes>>;
@@ -63,7 +63,7 @@ type MetadataChanges = std::collections::BTreeMap<Bytes, Option<Bytes>>;
 pub struct Batch {
     /// New records, in the order of their revisions. They are newer than all records in earlier
     /// batches.
-    pub puts: Vec<Record>,
+    pub puts: RecordList,
     /// Revisions of records to remove, because compaction made them unreachable.
     pub removes: Vec<Revision>,
     /// Changed metadata by name, such as leases and members; `None` removes the metadata with this
@@ -78,8 +78,7 @@ impl Batch {
     /// The approximate memory that the batch takes, in bytes.
     pub fn size(&self) -> usize {
         const OVERHEAD_BYTES: usize = 64;
-        let records =
-            self.puts.iter().map(|it| it.kv.key.len() + it.kv.value.len() + OVERHEAD_BYTES);
+        let records = self.puts.iter().map(|it| it.key.len() + it.value.len() + OVERHEAD_BYTES);
         let value_length = |it: &Option<Bytes>| it.as_ref().map_or(0, Bytes::len);
         let metadata =
             self.metadata.iter().map(|(name, it)| name.len() + value_length(it) + OVERHEAD_BYTES);
@@ -88,7 +87,7 @@ impl Batch {
 
     /// Appends a later batch, so that both are written as one.
     fn append(&mut self, later: Batch) {
-        self.puts.extend(later.puts);
+        self.puts.append(later.puts);
         self.removes.extend(later.removes);
         self.metadata.extend(later.metadata);
         self.applied = later.applied;

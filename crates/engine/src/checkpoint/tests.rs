@@ -8,6 +8,7 @@ use quorate_io::proto::mvccpb::KeyValue;
 use quorate_testkit::chance::mix;
 
 use super::*;
+use crate::mvcc::Record;
 
 fn record(number: u64) -> Record {
     let revision =
@@ -87,7 +88,7 @@ fn readers_never_miss_a_record_that_is_being_copied() {
     let dir = tempfile::tempdir().unwrap();
     let disk = DiskCheckpoint::create(dir.path()).unwrap();
     for number in 0..600 {
-        disk.write(&Batch { puts: vec![record(number)], ..Batch::default() }).unwrap();
+        disk.write(&Batch { puts: vec![record(number)].into(), ..Batch::default() }).unwrap();
     }
     let kept: Vec<_> = (0..600).step_by(6).map(record).collect();
     let (is_done, before) = (AtomicBool::new(false), disk.disk_size());

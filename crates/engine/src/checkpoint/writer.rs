@@ -352,7 +352,7 @@ impl WriterThread {
         if self.flush_due.is_none() {
             self.flush_due = Some(Clock.monotonic().plus(self.flush_interval));
         }
-        let last = batch.puts.last().map(|it| it.revision.main);
+        let last = batch.puts.last_revision().map(|it| it.main);
         self.status_sender.send_modify(|it| {
             it.written.applied = batch.applied;
             it.written.revision = last.unwrap_or(it.written.revision);

@@ -66,6 +66,8 @@ limits! {
     CollectedKeys = 200_000, tiny 1..=8;
     /// How many of the newest records are in one of the chunks that copies of the store share.
     RecentChunkRuns = 256, tiny 1..=8;
+    /// Deleted keys are packed into buffers of this size.
+    PackedKeyBytes = 60 << 10, tiny 1..=8;
     /// If at most this many keys of a range have changed, the index finds the changes. Otherwise, all
     /// records of the store are scanned.
     KeysReadByIndex = 5000, tiny 0..=10;

@@ -66,7 +66,8 @@ impl StoreView {
                 Limit::KeysReadByIndex.get(),
             )
         {
-            for at in revisions {
+            // The index may be ahead of this view; see `Store::adopt_index`.
+            for at in revisions.into_iter().take_while(|it| it.main < end) {
                 if chunk.finish_if_full(at.main) {
                     return Ok((chunk.changes, chunk.next));
                 }
@@ -182,7 +183,7 @@ mod tests {
             }
             txn.commit();
             if n == 1500 {
-                *storage.0.lock() = store.take_new_records();
+                *storage.0.lock() = store.take_new_records().to_records();
                 store.mark_written(1200, 0);
             }
         }

@@ -8,6 +8,7 @@ use super::error::StoreError;
 use super::garbage::ReaderPin;
 use super::range::KeyRange;
 use super::recent::RecentRecords;
+use super::record_list::ListedRecord;
 use super::revision::{Record, RecordHead, RecordRef, Revision};
 
 /// Reads the records that the store no longer holds in memory.
@@ -110,9 +111,9 @@ impl Records {
         self.cancellation.check()?;
         if self.is_in_memory(at)
             && let Some(found) =
-                self.in_memory.starting_at(at).next().filter(|it| it.revision == at)
+                self.in_memory.starting_at(at).next().filter(|it| it.borrowed().revision == at)
         {
-            return Ok(found.clone());
+            return Ok(found.to_record());
         }
         let missing = || StoreError::Damaged(format!("revision {}.{} is missing", at.main, at.sub));
         let record = self.source.get(at)?;
@@ -150,8 +151,8 @@ impl Records {
         }
         self.check()?;
         if flow.is_continue() {
-            let rest = self.in_memory.starting_at(from).take_while(|it| it.revision.main <= to);
-            let _ = rest.map(Record::borrowed).try_for_each(visit);
+            let rest = self.in_memory.starting_at(from).map(ListedRecord::borrowed);
+            let _ = rest.take_while(|it| it.revision.main <= to).try_for_each(visit);
         }
         Ok(())
     }

@@ -17,6 +17,9 @@ pub struct Revision {
 }
 
 impl Revision {
+    /// The highest `sub` that the key index can hold. It is above 500 million.
+    pub const MAX_SUB: i64 = (1 << 29) - 1;
+
     /// The first change of a transaction.
     pub fn first_of(main: i64) -> Revision {
         Revision { main, sub: 0 }

@@ -7,6 +7,7 @@ use std::sync::{Arc, LazyLock};
 use super::error::{ReadError, StoreError};
 use super::garbage::Garbage;
 use super::index::{IndexLoader, KeyIndex};
+use super::record_list::{RecordList, RecordRun};
 use super::records::{RecordSource, Records};
 use super::revision::{Record, RecordHead, Revision};
 use super::scan::{KeyValueHash, RetainedRecords, StoreScan};
@@ -120,11 +121,18 @@ impl Store {
         Txn::new(self)
     }
 
+    /// Takes over the index of a copy of this store in which a transaction is being committed, so that
+    /// the two do not need an index each. Readers ignore its changes, which are later than this store's
+    /// revision. Nothing may be written here afterwards. Returns the former index, to be dropped.
+    pub fn adopt_index(&mut self, copy: &StoreView) -> impl Sized + use<> {
+        std::mem::replace(&mut self.view.index, copy.index.clone())
+    }
+
     /// Adds a record of another store as it is. It has to be later than all others.
     pub(crate) fn append(&mut self, record: Record) {
         self.view.revision = record.revision.main;
         self.add_to_index(&record.borrowed().head());
-        self.view.records.in_memory.push(record);
+        self.view.records.in_memory.push(RecordRun::One(record));
     }
 
     /// Raises the revision without a change. The skipped ones have to be compacted afterwards.
@@ -188,12 +196,10 @@ impl Store {
 
     /// Returns the records that were committed since the last call, oldest first, for the caller to
     /// write to storage.
-    pub fn take_new_records(&mut self) -> Vec<Record> {
+    pub fn take_new_records(&mut self) -> RecordList {
         let next = Revision::first_of(self.last_taken.main + 1);
-        let new: Vec<_> = self.records.in_memory.starting_at(next).cloned().collect();
-        if let Some(last) = new.last() {
-            self.last_taken = last.revision;
-        }
+        let new = RecordList(self.records.in_memory.runs_reaching(next).cloned().collect());
+        self.last_taken = new.last_revision().unwrap_or(self.last_taken);
         new
     }
 
@@ -207,7 +213,8 @@ impl Store {
         }
     }
 
-    /// About how many records [`Store::take_new_records`] would return.
+    /// About how many records [`Store::take_new_records`] would return. Deletions that are packed
+    /// together count as one.
     pub fn count_new_records(&self) -> usize {
         self.records.in_memory.len() - self.records.in_memory.count_up_to(self.last_taken.main)
     }
@@ -219,7 +226,7 @@ impl Store {
 
     /// The size of the records in memory in bytes, as the quota counts it.
     pub fn bytes_in_memory(&self) -> u64 {
-        self.records.in_memory.starting_at(Revision::default()).map(Record::size).sum()
+        self.records.in_memory.starting_at(Revision::default()).map(|it| it.borrowed().size()).sum()
     }
 
     /// A hash of all records up to a revision (0: the current one) that are not compacted. It is

@@ -8,9 +8,12 @@ use quorate_io::proto::mvccpb::KeyValue;
 
 use super::error::{ReadError, StoreError};
 use super::range::{Direction, KeyRange};
+use super::range_set::RangeSet;
+use super::record_list::RecordList;
 use super::revision::{Record, RecordHead, Revision};
 use super::store::Store;
-use super::view::{Change, KeyReader};
+use super::view::{KeyReader, StoreView};
+use crate::limits::Limit;
 
 /// A transaction. It reads its own writes, and changes nothing if it is dropped without
 /// [`Txn::commit`].
@@ -18,14 +21,21 @@ use super::view::{Change, KeyReader};
 pub struct Txn<'a> {
     store: &'a mut Store,
     /// The changes so far, in order.
-    writes: Vec<Record>,
-    /// The position in `writes` of each key's last change.
-    last_write: BTreeMap<Bytes, usize>,
+    writes: RecordList,
+    /// The revision of each key's last put, unless the key was deleted after it.
+    puts: BTreeMap<Bytes, Revision>,
+    /// The store's keys in these ranges are deleted.
+    deleted: RangeSet,
 }
 
 impl<'a> Txn<'a> {
     pub(super) fn new(store: &'a mut Store) -> Txn<'a> {
-        Txn { store, writes: Vec::new(), last_write: BTreeMap::new() }
+        Txn {
+            store,
+            writes: RecordList::default(),
+            puts: BTreeMap::new(),
+            deleted: RangeSet::default(),
+        }
     }
 
     /// The revision that a read inside the transaction reports: the current one of the store, or
@@ -36,11 +46,9 @@ impl<'a> Txn<'a> {
 
     /// A key as it is now, with the writes of this transaction; `None` if it does not exist.
     pub fn get(&self, key: &[u8]) -> Option<RecordHead<'_>> {
-        match self.last_write.get(key) {
-            Some(position) => {
-                Some(self.writes[*position].borrowed().head()).filter(|it| !it.tombstone)
-            }
-            None => self.store.index.get(key, i64::MAX),
+        match self.puts.get(key) {
+            Some(at) => Some(self.writes.get(*at)?.borrowed().head()),
+            None => self.store.index.get(key, i64::MAX).filter(|_| !self.deleted.contains(key)),
         }
     }
 
@@ -71,55 +79,84 @@ impl<'a> Txn<'a> {
             version: before.map_or(1, |it| it.version + 1),
             lease,
         };
-        self.write_record(kv, false);
+        let revision = self.next_revision();
+        self.puts.insert(kv.key.clone(), revision);
+        self.writes.push(Record { revision, kv, tombstone: false });
     }
 
     /// Deletes the keys of a range, and returns their number.
     pub fn delete(&mut self, range: &KeyRange) -> usize {
-        let mut keys = Vec::new();
+        let (mut deletions, mut at) = (RecordList::default(), self.next_revision());
         let _: ControlFlow<()> =
             self.visit_keys(range, self.revision(), Direction::Ascending, |it| {
-                keys.push(Bytes::copy_from_slice(it.key));
+                deletions.push_deletion(at, it.key);
+                at.sub += 1;
                 ControlFlow::Continue(())
             });
-        let (count, mod_revision) = (keys.len(), self.store.revision + 1);
-        for key in keys {
-            self.write_record(KeyValue { key, mod_revision, ..KeyValue::default() }, true);
+        let count = deletions.len();
+        if count > 0
+            && let Some(bounds) = range.bounds()
+        {
+            while let Some(key) = self.puts.range::<[u8], _>(bounds).next().map(|it| it.0.clone()) {
+                self.puts.remove(&key);
+            }
+            self.deleted.insert(range.clone());
+            self.writes.append(deletions);
         }
         count
     }
 
+    /// Deletes distinct keys, as the transaction's last operation: later reads would still find them.
+    pub(crate) fn delete_last<'k>(&mut self, keys: impl Iterator<Item = &'k Bytes>) {
+        for key in keys {
+            if self.get(key).is_some() {
+                self.writes.push_deletion(self.next_revision(), key);
+            }
+        }
+    }
+
+    /// The changes so far, in order.
+    pub(crate) fn writes(&self) -> &RecordList {
+        &self.writes
+    }
+
     /// Commits the writes at the next revision, and returns the changes. A transaction without
     /// writes does not use up a revision.
-    pub fn commit(self) -> Vec<Change> {
+    pub fn commit(self) -> RecordList {
+        self.commit_sharing(&|_| {})
+    }
+
+    /// Like [`Txn::commit`]. A large transaction calls `share_index` after each step, for
+    /// [`Store::adopt_index`].
+    pub fn commit_sharing(self, share_index: &dyn Fn(&StoreView)) -> RecordList {
         let Txn { store, writes, .. } = self;
-        if writes.is_empty() {
-            return Vec::new();
+        for (count, record) in (1..).zip(writes.iter()) {
+            store.add_to_index(&record.head());
+            if count % Limit::WorkPerStep.get() == 0 {
+                share_index(store);
+            }
         }
-        store.view.revision += 1;
-        for record in &writes {
-            store.add_to_index(&record.borrowed().head());
-            store.view.records.in_memory.push(record.clone());
+        for run in &writes.0 {
+            store.view.records.in_memory.push(run.clone());
         }
-        writes.into_iter().map(|record| Change { record }).collect()
+        store.view.revision += i64::from(!writes.is_empty());
+        writes
     }
 
-    fn write_record(&mut self, kv: KeyValue, tombstone: bool) {
-        let sub = i64::try_from(self.writes.len()).unwrap_or(i64::MAX);
-        let revision = Revision { main: self.store.revision + 1, sub };
-        self.last_write.insert(kv.key.clone(), self.writes.len());
-        self.writes.push(Record { revision, kv, tombstone });
+    fn next_revision(&self) -> Revision {
+        let sub = self.writes.last_revision().map_or(0, |it| it.sub + 1);
+        Revision { main: self.store.revision + 1, sub }
     }
 
-    /// The last write of each key in a range, ascending. A read of an earlier revision sees none.
-    fn writes_in(
+    /// The last put of each key in a range, ascending. A read of an earlier revision sees none.
+    fn puts_in(
         &self,
         range: &KeyRange,
         at: i64,
     ) -> impl DoubleEndedIterator<Item = RecordHead<'_>> {
         let bounds = range.bounds().filter(|_| at > self.store.revision);
-        let written = bounds.map(|it| self.last_write.range::<[u8], _>(it)).unwrap_or_default();
-        written.map(|(_, position)| self.writes[*position].borrowed().head())
+        let written = bounds.map(|it| self.puts.range::<[u8], _>(it)).unwrap_or_default();
+        written.filter_map(|(_, at)| Some(self.writes.get(*at)?.borrowed().head()))
     }
 }
 
@@ -137,10 +174,17 @@ impl KeyReader for Txn<'_> {
     }
 
     fn count(&self, range: &KeyRange, at: i64) -> usize {
-        self.writes_in(range, at).fold(self.store.count(range, at), |count, it| {
-            count + usize::from(!it.tombstone)
-                - usize::from(self.store.index.get(it.key, at).is_some())
-        })
+        if at <= self.store.revision || self.deleted.is_empty() {
+            let created =
+                self.puts_in(range, at).filter(|it| self.store.index.get(it.key, at).is_none());
+            return self.store.count(range, at) + created.count();
+        }
+        let mut count = 0;
+        let _: ControlFlow<()> = self.visit_keys(range, at, Direction::Ascending, |_| {
+            count += 1;
+            ControlFlow::Continue(())
+        });
+        count
     }
 
     fn visit_keys<'a, B>(
@@ -150,22 +194,22 @@ impl KeyReader for Txn<'_> {
         direction: Direction,
         mut visit: impl FnMut(RecordHead<'a>) -> ControlFlow<B>,
     ) -> ControlFlow<B> {
-        let mut visit =
-            |it: RecordHead<'a>| if it.tombstone { ControlFlow::Continue(()) } else { visit(it) };
-        let mut writes = direction.order(self.writes_in(range, at)).peekable();
+        let is_deleted = |key| at > self.store.revision && self.deleted.contains(key);
+        let mut writes = direction.order(self.puts_in(range, at)).peekable();
         self.store.visit_keys(range, at, direction, |stored| {
             while let Some(written) = writes.next_if(|it| direction.is_before(it.key, stored.key)) {
                 visit(written)?;
             }
-            visit(writes.next_if(|it| it.key == stored.key).unwrap_or(stored))
+            match writes.next_if(|it| it.key == stored.key) {
+                Some(written) => visit(written),
+                None if is_deleted(stored.key) => ControlFlow::Continue(()),
+                None => visit(stored),
+            }
         })?;
         writes.try_for_each(visit)
     }
 
     fn read_kv(&self, at: Revision) -> Result<KeyValue, StoreError> {
-        match self.writes.binary_search_by_key(&at, |it| it.revision) {
-            Ok(position) => Ok(self.writes[position].kv.clone()),
-            Err(_) => self.store.read_kv(at),
-        }
+        self.writes.get(at).map_or_else(|| self.store.read_kv(at), |it| Ok(it.to_record().kv))
     }
 }

@@ -24,12 +24,12 @@ use super::exit::RaftExit;
 use super::pending_proposals::ProposalResult;
 use super::state_lock::StateWriter;
 use crate::apply::{
-    AppliedOperation, ApplyError, Command, LeaseChange, Operation, OperationResponse, ProposalId,
-    State, WorkLimit,
+    AppliedOperation, ApplyContext, ApplyError, Command, LeaseChange, Operation, OperationResponse,
+    ProposalId, State, WorkLimit,
 };
 use crate::checkpoint::without_waiting;
 use crate::limits::Limit;
-use crate::mvcc::Change;
+use crate::mvcc::{RecordList, StoreView};
 use crate::platform::{self, InjectedBug, threads};
 
 /// An entry that takes longer than this for each unit of its work is taken to hang. It is about 50
@@ -45,7 +45,7 @@ type CommittedEntry = EntryResponder<RaftTypes>;
 struct Report {
     entries: Vec<CommittedEntry>,
     results: Vec<(ProposalId, ProposalResult)>,
-    changes: Vec<Change>,
+    changes: RecordList,
     revision: i64,
     lease_changed: bool,
     has_gap: bool,
@@ -95,7 +95,7 @@ impl RaftShared {
         let mut applied_state = writer.lock();
         without_waiting(|| {
             while let Some((entry, _)) = entries.front() {
-                match applied_state.apply_entry(entry, self.ids.member, limit) {
+                match applied_state.apply_entry(entry, self, limit, &|_| {}) {
                     Err(ApplyError::OverLimit) => {
                         return Limit::WorkPerStep.is_exceeded_by(limit.refused);
                     }
@@ -114,10 +114,15 @@ impl RaftShared {
         entry: CommittedEntry,
         work: usize,
     ) -> io::Result<()> {
-        let (shared, member, started_at) =
-            (Arc::clone(self), self.ids.member, self.clock.monotonic());
+        let (applier, shared, started_at) =
+            (Arc::clone(self), Arc::clone(self), self.clock.monotonic());
         let mut done = pin!(writer.change_copy(
-            move |copy| (copy.apply_entry(&entry.0, member, &mut WorkLimit::none()), entry),
+            move |copy, writer| {
+                let share_index = |index: &StoreView| {
+                    let _former = writer.lock().state.kv.adopt_index(index);
+                };
+                (copy.apply_entry(&entry.0, &applier, &mut WorkLimit::none(), &share_index), entry)
+            },
             move |applied_state, (applied, entry)| {
                 let mut report = Report { entries: vec![entry], ..Report::default() };
                 shared.record(&applied_state.state, applied?, &mut report);
@@ -158,11 +163,7 @@ impl RaftShared {
             }
         }
         report.results.push((proposal_id, result));
-        if report.changes.is_empty() {
-            report.changes = changes;
-        } else {
-            report.changes.extend(changes);
-        }
+        report.changes.append(changes);
         report.lease_changed |= lease_change.is_some();
         match lease_change {
             Some(LeaseChange::Granted { id, ttl }) => {
@@ -213,17 +214,20 @@ impl AppliedState {
     fn apply_entry(
         &mut self,
         entry: &Entry,
-        member: MemberId,
-        limit: &mut WorkLimit,
+        shared: &RaftShared,
+        work: &mut WorkLimit,
+        share_index: &dyn Fn(&StoreView),
     ) -> Result<Option<AppliedOperation>, ApplyError> {
         let (index, term) = (entry.log_id.index, *entry.log_id.leader_id);
         match &entry.payload {
             EntryPayload::Blank => self.state.apply_blank(index, term)?,
             EntryPayload::Normal(LogCommand(command)) => {
                 let reversed = platform::is_injected(InjectedBug::TxnOrderDiffers)
-                    .then(|| reverse_txn_on_odd_members(command, member));
+                    .then(|| reverse_txn_on_odd_members(command, shared.ids.member));
                 let command = reversed.as_ref().unwrap_or(command);
-                return self.state.apply_within(index, term, command, limit).map(Some);
+                let response = shared.pending_proposals.budget_for(command.proposal_id());
+                let context = ApplyContext { work, response, share_index };
+                return self.state.apply_within(index, term, command, context).map(Some);
             }
             EntryPayload::Membership(membership) => {
                 self.state.apply_membership(index, term, configured_members(membership))?;

@@ -73,6 +73,8 @@ pub struct RaftOptions {
     pub catch_up_entries: u64,
     /// `--max-request-bytes`: the maximum size of a client's request.
     pub max_request_bytes: usize,
+    /// The memory for what transactions have read, until their responses are sent.
+    pub response_bytes: usize,
     /// `--strict-reconfig-check`: whether to refuse membership changes that could cost the quorum.
     pub strict_reconfig_check: bool,
     /// The versions of the server and of the cluster that `/version` on the peer port reports.
@@ -90,6 +92,7 @@ impl Default for RaftOptions {
             snapshot_count: 10_000,
             catch_up_entries: 5000,
             max_request_bytes: 3 << 19,
+            response_bytes: usize::MAX,
             strict_reconfig_check: true,
             versions: ("3.7.3".to_owned(), "3.7.0".to_owned()),
         }

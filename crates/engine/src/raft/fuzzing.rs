@@ -204,7 +204,7 @@ impl SnapshotState {
             }
             let last = checkpoint.last_revision().map_err(|it| it.to_string())?;
             records.retain(|it| it.revision > last);
-            let batch = Batch { puts: records, ..Batch::default() };
+            let batch = Batch { puts: records.into(), ..Batch::default() };
             checkpoint.write(&batch).map_err(|it| it.to_string())?;
         }
         let (mut pieces, checkpoint) = (FinishAssembler::default(), Arc::new(checkpoint));

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::oneshot;
 
 use crate::api_error::ApiError;
-use crate::apply::{OperationResponse, ProposalId};
+use crate::apply::{OperationResponse, ProposalId, ResponseBudget};
 use crate::platform::locks::Mutex;
 
 /// The result of applying an operation.
@@ -25,6 +25,7 @@ const MAX_PENDING_PROPOSALS: usize = 20_000;
 pub(super) struct PendingProposals {
     proposer: u64,
     serial: AtomicU64,
+    response_budget: ResponseBudget,
     senders: Mutex<HashMap<u64, oneshot::Sender<ProposalResult>>>,
 }
 
@@ -39,10 +40,11 @@ pub(super) struct PendingProposal {
 impl PendingProposals {
     /// `proposer` must be a random number. Otherwise the log entries of an earlier process of this
     /// member could be mistaken for proposals of this process.
-    pub(super) fn new(proposer: u64) -> Arc<PendingProposals> {
+    pub(super) fn new(proposer: u64, response_bytes: usize) -> Arc<PendingProposals> {
         Arc::new(PendingProposals {
             proposer,
             serial: AtomicU64::new(0),
+            response_budget: ResponseBudget::new(response_bytes),
             senders: Mutex::default(),
         })
     }
@@ -57,6 +59,13 @@ impl PendingProposals {
         let (sender, result) = oneshot::channel();
         senders.insert(serial, sender);
         Some(PendingProposal { all: Arc::clone(self), serial, result })
+    }
+
+    /// The memory for the response to a proposal; `None` unless a caller in this process waits for it.
+    pub(super) fn budget_for(&self, id: ProposalId) -> Option<&ResponseBudget> {
+        let is_awaited =
+            id.proposer == self.proposer && self.senders.lock().contains_key(&id.serial);
+        is_awaited.then_some(&self.response_budget)
     }
 
     /// Called with the result of each operation that this member has applied. If a caller of this

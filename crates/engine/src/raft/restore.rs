@@ -155,8 +155,8 @@ impl OpenedRestore {
     ) -> Result<Option<ApiError>, StartError> {
         let command = Command::with_caller(ProposalId::default(), caller, operation);
         self.index += 1;
-        let applied = self.state.apply(self.index, RESTORED_ENTRY.term, &command)?;
-        self.batch_bytes += applied.changes.iter().map(|it| it.record.size()).sum::<u64>();
+        let applied = self.state.replay(self.index, RESTORED_ENTRY.term, &command)?;
+        self.batch_bytes += applied.changes.iter().map(|it| it.size()).sum::<u64>();
         if self.batch_bytes >= BATCH_BYTES {
             self.write_batch()?;
         }

@@ -262,7 +262,10 @@ fn share_state(
         next_to_apply: watch::Sender::new(applied.map_or(0, |it| it.index + 1)),
         last_applied_term: watch::Sender::new(applied.map_or(0, |it| *it.leader_id)),
         applied_state: StateLock::new(applied_state),
-        pending_proposals: PendingProposals::new(platform::random().map_err(StartError::Random)?),
+        pending_proposals: PendingProposals::new(
+            platform::random().map_err(StartError::Random)?,
+            options.response_bytes,
+        ),
         lessor: Mutex::default(),
         lessor_changed: Notify::new(),
         logged_revocations: log_storage.logged_revocations(),

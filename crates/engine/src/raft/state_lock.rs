@@ -51,7 +51,7 @@ impl StateWriter {
     /// both run or neither. Returns `None` if one of them panics, or the runtime is shutting down.
     pub(super) async fn change_copy<T, U: Send + 'static>(
         self,
-        change: impl FnOnce(&mut AppliedState) -> T + Send + 'static,
+        change: impl FnOnce(&mut AppliedState, &StateWriter) -> T + Send + 'static,
         then: impl FnOnce(RwLockWriteGuard<'_, AppliedState>, T) -> U + Send + 'static,
     ) -> Option<U> {
         threads::run_blocking(move || {
@@ -59,7 +59,7 @@ impl StateWriter {
             // copy what the two share.
             let writer = self;
             let mut other = writer.lock.read().clone();
-            let changed = change(&mut other);
+            let changed = change(&mut other, &writer);
             let mut state = writer.lock();
             std::mem::swap(&mut *state, &mut other);
             then(state, changed)

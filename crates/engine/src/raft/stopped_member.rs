@@ -69,7 +69,7 @@ pub async fn stored_revision(dir: &Path) -> Result<i64, StartError> {
     for_each_entry(&log, next, |Entry { log_id, payload }| {
         let (index, term) = (log_id.index, *log_id.leader_id);
         match payload {
-            EntryPayload::Normal(LogCommand(it)) => drop(state.apply(index, term, &it)?),
+            EntryPayload::Normal(LogCommand(it)) => drop(state.replay(index, term, &it)?),
             EntryPayload::Blank | EntryPayload::Membership(_) => state.apply_blank(index, term)?,
         }
         Ok(())

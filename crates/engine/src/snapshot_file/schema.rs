@@ -65,7 +65,7 @@ pub(super) fn decode_revision(bytes: &[u8]) -> Option<(Revision, bool)> {
         && matches!(mark, [] | [TOMBSTONE_MARK])
         && (0..=MAX_REVISION).contains(&main)
         // The store's index has 31 bits for the position within a transaction.
-        && (0..1 << 31).contains(&sub);
+        && (0..=Revision::MAX_SUB).contains(&sub);
     is_valid.then_some((Revision { main, sub }, !mark.is_empty()))
 }
 

@@ -13,7 +13,7 @@ use super::inbox::{Inbox, LaggingWatch, PushOutcome};
 use super::range_tree::{RangeTree, Values};
 use super::store_read::RecentHistory;
 use crate::limits::Limit;
-use crate::mvcc::{Change, KeyRange};
+use crate::mvcc::{Change, KeyRange, ListedRecord, RecordList, RecordRef};
 use crate::platform::locks::{Mutex, MutexGuard};
 
 /// The memory that watches may use.
@@ -85,8 +85,8 @@ pub(super) struct EventFilter {
 }
 
 impl EventFilter {
-    pub(super) fn matches(self, change: &Change) -> bool {
-        if change.record.tombstone { self.deletes } else { self.puts }
+    pub(super) fn matches(self, record: &RecordRef<'_>) -> bool {
+        if record.tombstone { self.deletes } else { self.puts }
     }
 }
 
@@ -183,10 +183,10 @@ impl WatchHub {
 }
 
 impl ChangeListener for WatchHub {
-    fn on_applied(&self, changes: &[Change], revision: i64) {
+    fn on_applied(&self, changes: &RecordList, revision: i64) {
         let mut index = self.index.lock();
         let mut deliveries = 0;
-        for change in changes {
+        for change in changes.entries() {
             deliveries += 1;
             if Limit::DeliveriesPerLock.is_exceeded_by(deliveries) {
                 deliveries = 0;
@@ -195,7 +195,7 @@ impl ChangeListener for WatchHub {
                 index = self.index.lock();
             }
             let WatcherIndex { keys, ranges, to_wake } = &mut *index;
-            let key = &change.record.kv.key;
+            let key = change.borrowed().key;
             let mut event = None;
             let mut deliver = |watchers: &mut Values<Watcher>| {
                 deliveries += watchers.len();
@@ -266,16 +266,18 @@ impl Watcher {
     /// lags and has to be removed from the index.
     fn deliver(
         &mut self,
-        change: &Change,
+        change: ListedRecord<'_>,
         event: &mut Option<Arc<Event>>,
         max_bytes: usize,
         to_wake: &mut Vec<Arc<Inbox>>,
     ) -> bool {
-        let revision = change.record.revision.main;
-        if revision < self.min_revision || !self.filter.matches(change) {
+        let record = change.borrowed();
+        let revision = record.revision.main;
+        if revision < self.min_revision || !self.filter.matches(&record) {
             return true;
         }
-        let event = event.get_or_insert_with(|| Arc::new(Event::new(change.clone())));
+        let event = event
+            .get_or_insert_with(|| Arc::new(Event::new(Change { record: change.to_record() })));
         let is_continued = self.last_revision == revision;
         let (pushed, needs_wake) = self.inbox.push(self.id, event, is_continued, max_bytes);
         if needs_wake {

@@ -35,13 +35,13 @@ pub use response::EncodedWatchResponse;
 pub use session::{NextResponse, WatchSession};
 pub use store_read::{FinishedRead, StoreRead};
 
-use crate::mvcc::Change;
+use crate::mvcc::RecordList;
 
 /// Is told of all changes after they are applied. The [`WatchHub`] implements it.
 pub trait ChangeListener: Send + Sync + 'static {
     /// Called with all changes of one or more revisions, in order. `revision` is the last of these.
     /// The call must not block, because applying waits for it.
-    fn on_applied(&self, changes: &[Change], revision: i64);
+    fn on_applied(&self, changes: &RecordList, revision: i64);
 
     /// Called when a snapshot has replaced the state. The changes between the old and the new state
     /// are not reported. They have to be read from the store's history.

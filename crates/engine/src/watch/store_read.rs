@@ -118,7 +118,9 @@ impl StoreRead {
         };
         let history = match hub.recent_history.read(store, &range, from, hub.counts().lagging > 1) {
             Ok(chunk) => {
-                let wanted = |it: &&Arc<Event>| it.revision() >= from && filter.matches(&it.change);
+                let wanted = |it: &&Arc<Event>| {
+                    it.revision() >= from && filter.matches(&it.change.record.borrowed())
+                };
                 batch.events = chunk.events.iter().filter(wanted).cloned().collect();
                 batch.read_revision = chunk.revisions.end - 1;
                 Ok(chunk.revisions.end)

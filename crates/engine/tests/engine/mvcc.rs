@@ -22,7 +22,7 @@ struct Disk(Mutex<BTreeMap<Revision, Bytes>>, Mutex<Vec<Revision>>);
 impl Disk {
     fn take(&self, store: &mut Store, sweep: usize) {
         let mut disk = self.0.lock().unwrap();
-        for record in store.take_new_records() {
+        for record in store.take_new_records().to_records() {
             disk.insert(record.revision, record.encode());
         }
         let mut going = self.1.lock().unwrap();
@@ -198,7 +198,8 @@ fn run(store: &mut Store, writes: &[Write], commit: bool) -> Vec<Change> {
             }
         }
     }
-    if commit { txn.commit() } else { Vec::new() }
+    let records = if commit { txn.commit().to_records() } else { Vec::new() };
+    records.into_iter().map(|record| Change { record }).collect()
 }
 
 fn compare(store: &Store, model: &Model) {

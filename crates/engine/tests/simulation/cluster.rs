@@ -250,10 +250,9 @@ struct Ears {
 }
 
 impl ChangeListener for Ears {
-    fn on_applied(&self, changes: &[quorate_engine::mvcc::Change], revision: i64) {
+    fn on_applied(&self, changes: &quorate_engine::mvcc::RecordList, revision: i64) {
         let mut groups = Changes::new();
-        for it in changes {
-            let record = &it.record;
+        for record in changes.to_records() {
             let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
             let value = (!record.tombstone).then(|| text(&record.kv.value));
             let event = Event { key: text(&record.kv.key), value };

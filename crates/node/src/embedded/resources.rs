@@ -37,6 +37,7 @@ impl EmbeddedOptions {
         if let Some(bytes) = memory.or_else(|| memory_of_process(Path::new("/"))) {
             self.api.memory_limit = bytes.max(MIN_MEMORY_BYTES);
         }
+        self.raft.response_bytes = self.api.response_bytes();
         // On two cores, passing each request between threads costs more than the second core gives.
         let spare_cores = if self.api.cores > 2 { self.api.cores - 1 } else { 0 };
         let threads =

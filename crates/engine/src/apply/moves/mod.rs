@@ -13,7 +13,7 @@ use super::leases::MAX_TTL_SECONDS;
 use super::{AuthData, AuthStore, MOVE_FORMAT, Operation, OperationResponse, State};
 use crate::api_error::ApiError;
 use crate::limits::Limit;
-use crate::mvcc::Change;
+use crate::mvcc::RecordList;
 
 impl State {
     /// Whether the cluster is a standby or was handed over.
@@ -59,7 +59,7 @@ impl State {
         &mut self,
         operation: MoveOperation,
         term: u64,
-        changes: &mut Vec<Change>,
+        changes: &mut RecordList,
     ) -> Result<OperationResponse, ApiError> {
         let is_current = operation.term == term && self.format >= MOVE_FORMAT;
         let step = operation.step.filter(|_| is_current).ok_or(ApiError::OutdatedMove)?;
@@ -114,7 +114,7 @@ impl State {
     }
 
     /// Returns `None`, and changes nothing, unless the batch continues the history.
-    fn append(&mut self, batch: &Batch) -> Option<Vec<Change>> {
+    fn append(&mut self, batch: &Batch) -> Option<RecordList> {
         let records = batch.records().filter(|_| batch.after == self.revision())?;
         let is_copy = self.moves.phase() == Phase::Copying;
         let mut last = (batch.after, i64::MAX);
@@ -126,7 +126,7 @@ impl State {
             self.leases.update_lease_of_key(&record.borrowed().head());
             self.kv.append(record.clone());
         }
-        Some(records.into_iter().filter(|_| !is_copy).map(|record| Change { record }).collect())
+        Some(records.into_iter().filter(|_| !is_copy).collect())
     }
 
     fn update_leases(&mut self, LeaseUpdate { granted, revoked }: LeaseUpdate) {

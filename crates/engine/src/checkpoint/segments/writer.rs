@@ -11,7 +11,7 @@ use super::segment::{self, AppendBuffer, Lengths, Segment};
 use super::{Segments, position_of, segment_bytes};
 use crate::checkpoint::durable_files::{failed_to, sync_dir};
 use crate::limits::Limit;
-use crate::mvcc::{Record, Revision, StoreError};
+use crate::mvcc::{RecordList, Revision, StoreError};
 use crate::platform::disk;
 use crate::platform::locks::RwLock;
 
@@ -72,9 +72,9 @@ impl SegmentWriter {
     }
 
     /// Appends records, which have to be later than all others.
-    pub(in crate::checkpoint) fn append(&mut self, records: &[Record]) -> Result<(), StoreError> {
+    pub(in crate::checkpoint) fn append(&mut self, records: &RecordList) -> Result<(), StoreError> {
         let (mut buffer, mut encoded) = (AppendBuffer::default(), Vec::new());
-        for record in records.iter().map(Record::borrowed) {
+        for record in records.iter() {
             // The rest of the limit is for the index entries that share a frame with this one.
             if record.encoded_len() > MAX_PLAIN_BYTES - (1 << 20) {
                 let main = record.revision.main;

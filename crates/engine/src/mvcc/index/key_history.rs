@@ -3,7 +3,6 @@
 //! A change takes sixteen bytes. Its version, its lease and the revision of the key's creation
 //! usually follow from the change before it, so they are stored once for each run of such changes.
 
-use std::num::NonZeroU32;
 use std::sync::Arc;
 
 use quorate_io::proto::quoratepb::Amounts;
@@ -11,36 +10,41 @@ use smallvec::{SmallVec, smallvec};
 
 use crate::mvcc::revision::{RECORD_OVERHEAD_BYTES, RecordHead, Revision};
 
-/// One change of a key, in sixteen bytes. The smaller integers suffice, because a transaction has
-/// fewer than 2^31 changes, and a record is smaller than 4 GiB.
+/// One change of a key, in sixteen bytes.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PackedEntry {
     pub(super) main: i64,
-    /// The `sub` of the revision, and [`DELETED_BIT`] for a deletion.
-    sub_and_deleted: u32,
-    /// The size of its record in bytes, as the quota counts it. It is never 0, so a [`KeyHistory`]
-    /// needs no room for its tag.
-    pub(super) size: NonZeroU32,
+    /// The `sub` of the revision, above [`SIZE_BITS`] for the size of the record.
+    sub_and_size: [u8; 7],
+    /// [`KeyHistory`] keeps its tag in the unused values of this byte.
+    is_delete: bool,
 }
 
-/// The bit of [`PackedEntry::sub_and_deleted`] that marks a deletion.
-const DELETED_BIT: u32 = 1 << 31;
+/// The checkpoint takes no record of more than 127 MiB.
+const SIZE_BITS: u32 = 27;
+const MAX_SIZE: u64 = (1 << SIZE_BITS) - 1;
+const _: () = assert!(Revision::MAX_SUB < 1 << (56 - SIZE_BITS));
 
 impl PackedEntry {
     fn of(record: &RecordHead<'_>) -> PackedEntry {
-        let sub = u32::try_from(record.revision.sub).unwrap_or(DELETED_BIT - 1) & !DELETED_BIT;
-        let sub_and_deleted = if record.tombstone { sub | DELETED_BIT } else { sub };
-        let size = u32::try_from(record.size()).unwrap_or(u32::MAX);
-        let size = NonZeroU32::new(size).unwrap_or(NonZeroU32::MIN);
-        PackedEntry { main: record.revision.main, sub_and_deleted, size }
+        let sub = record.revision.sub.clamp(0, Revision::MAX_SUB).cast_unsigned();
+        let [sub_and_size @ .., _] = (sub << SIZE_BITS | record.size().min(MAX_SIZE)).to_le_bytes();
+        PackedEntry { main: record.revision.main, sub_and_size, is_delete: record.tombstone }
+    }
+
+    fn unpacked(self) -> u64 {
+        let mut bytes = [0; 8];
+        bytes[..7].copy_from_slice(&self.sub_and_size);
+        u64::from_le_bytes(bytes)
     }
 
     pub(super) fn revision(self) -> Revision {
-        Revision { main: self.main, sub: i64::from(self.sub_and_deleted & !DELETED_BIT) }
+        Revision { main: self.main, sub: (self.unpacked() >> SIZE_BITS).cast_signed() }
     }
 
-    fn is_delete(self) -> bool {
-        self.sub_and_deleted & DELETED_BIT != 0
+    /// The size of its record in bytes, as the quota counts it.
+    pub(super) fn size(self) -> u32 {
+        (self.unpacked() & MAX_SIZE) as u32
     }
 }
 
@@ -75,8 +79,11 @@ impl Run {
 /// The changes of one key; never empty.
 #[derive(Clone, Debug)]
 pub(super) enum KeyHistory {
-    /// The only change has created the key without a lease. This common case needs no allocation.
-    Created(PackedEntry),
+    /// The only change has created the key without a lease, or has deleted it. This common case needs
+    /// no allocation.
+    Single(PackedEntry),
+    /// A deletion has followed such a creation. One request can do this to all keys, so it has to be small.
+    Deleted(Box<[PackedEntry; 2]>),
     /// Copies of the index share the changes, because there can be millions.
     Changed(Arc<Changes>),
 }
@@ -92,7 +99,7 @@ pub(super) struct Changes {
 impl Changes {
     fn push(&mut self, record: &RecordHead<'_>) {
         let run = Run::of(record, self.entries.len());
-        let continues = self.entries.last().is_some_and(|it| !it.is_delete())
+        let continues = self.entries.last().is_some_and(|it| !it.is_delete)
             && self.runs.last().is_some_and(|it| it.starting_at(run.start) == run);
         if !record.tombstone && !continues {
             self.runs.push(run);
@@ -104,8 +111,8 @@ impl Changes {
 impl KeyHistory {
     pub(super) fn new(record: &RecordHead<'_>) -> KeyHistory {
         let entry = PackedEntry::of(record);
-        if !record.tombstone && Run::of(record, 0) == Run::created_by(entry) {
-            return KeyHistory::Created(entry);
+        if record.tombstone || Run::of(record, 0) == Run::created_by(entry) {
+            return KeyHistory::Single(entry);
         }
         let mut changes = Changes::default();
         changes.push(record);
@@ -114,12 +121,20 @@ impl KeyHistory {
 
     /// Adds a change, which must be later than all others.
     pub(super) fn push(&mut self, record: &RecordHead<'_>) {
-        if let KeyHistory::Created(first) = *self {
-            let (entries, runs) = (smallvec![first], smallvec![Run::created_by(first)]);
-            *self = KeyHistory::Changed(Arc::new(Changes { entries, runs }));
-        }
-        if let KeyHistory::Changed(changes) = self {
-            Arc::make_mut(changes).push(record);
+        match self {
+            KeyHistory::Changed(changes) => Arc::make_mut(changes).push(record),
+            KeyHistory::Single(first) if record.tombstone => {
+                *self = KeyHistory::Deleted(Box::new([*first, PackedEntry::of(record)]));
+            }
+            KeyHistory::Single(_) | KeyHistory::Deleted(_) => {
+                let entries = SmallVec::from_slice(self.entries());
+                let first: PackedEntry = entries[0];
+                let runs =
+                    if first.is_delete { smallvec![] } else { smallvec![Run::created_by(first)] };
+                let mut changes = Changes { entries, runs };
+                changes.push(record);
+                *self = KeyHistory::Changed(Arc::new(changes));
+            }
         }
     }
 
@@ -143,7 +158,8 @@ impl KeyHistory {
     /// The changes, oldest first.
     pub(super) fn entries(&self) -> &[PackedEntry] {
         match self {
-            KeyHistory::Created(entry) => std::slice::from_ref(entry),
+            KeyHistory::Single(entry) => std::slice::from_ref(entry),
+            KeyHistory::Deleted(entries) => &**entries,
             KeyHistory::Changed(changes) => &changes.entries,
         }
     }
@@ -154,13 +170,12 @@ impl KeyHistory {
     }
 
     pub(super) fn is_live(&self) -> bool {
-        !self.last().is_delete()
+        !self.last().is_delete
     }
 
     /// What its records take, and which of them were written after the revision `writes_after`.
     pub(super) fn amounts(&self, writes_after: i64) -> Amounts {
-        let size =
-            |entries: &[PackedEntry]| entries.iter().map(|it| u64::from(it.size.get())).sum();
+        let size = |entries: &[PackedEntry]| entries.iter().map(|it| u64::from(it.size())).sum();
         let entries = self.entries();
         let (history, live) = entries.split_at(entries.len() - usize::from(self.is_live()));
         let writes = &entries[entries.partition_point(|it| it.main <= writes_after)..];
@@ -200,16 +215,15 @@ impl KeyHistory {
     fn head<'a>(&self, key: &'a [u8], position: usize) -> RecordHead<'a> {
         let entry = self.entries()[position];
         let Run { create_revision, version, lease, .. } = match self {
-            _ if entry.is_delete() => Run::default(),
-            KeyHistory::Created(_) => Run::created_by(entry),
+            _ if entry.is_delete => Run::default(),
+            KeyHistory::Single(_) | KeyHistory::Deleted(_) => Run::created_by(entry),
             KeyHistory::Changed(changes) => {
                 let later = changes.runs.partition_point(|it| it.start <= position);
                 changes.runs[later - 1].starting_at(position)
             }
         };
-        let value_bytes =
-            (entry.size.get() as usize).saturating_sub(key.len() + RECORD_OVERHEAD_BYTES);
-        let (revision, tombstone) = (entry.revision(), entry.is_delete());
+        let value_bytes = (entry.size() as usize).saturating_sub(key.len() + RECORD_OVERHEAD_BYTES);
+        let (revision, tombstone) = (entry.revision(), entry.is_delete);
         RecordHead { revision, tombstone, key, value_bytes, create_revision, version, lease }
     }
 
@@ -227,7 +241,7 @@ impl KeyHistory {
     pub(super) fn retained(&self, compacted: i64) -> &[PackedEntry] {
         let entries = self.entries();
         let Some(newest) = self.position_at(compacted) else { return entries };
-        let is_retained = !entries[newest].is_delete() || entries[newest].main == compacted;
+        let is_retained = !entries[newest].is_delete || entries[newest].main == compacted;
         &entries[if is_retained { newest } else { newest + 1 }..]
     }
 }

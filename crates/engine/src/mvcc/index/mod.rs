@@ -277,7 +277,7 @@ impl KeyIndex {
             let count = due.min(work);
             work -= count.max(1);
             for it in &history.entries()[..count] {
-                removed(it.revision(), u64::from(it.size.get()));
+                removed(it.revision(), u64::from(it.size()));
             }
             if count == all {
                 return Retain::Remove;

@@ -34,7 +34,7 @@ impl Summary {
         Summary {
             keys: 1,
             key_bytes: key.len(),
-            record_bytes: history.last().size.get() as usize,
+            record_bytes: history.last().size() as usize,
             live_keys: usize::from(history.is_live()),
             last_change: history.last().main,
             stable_since: history.stable_since(),

@@ -84,7 +84,7 @@ fn a_snapshots_head_opens_as_the_same_state() {
 fn write(state: &mut State, checkpoint: &DiskCheckpoint) {
     let CheckpointDelta { records, removed, metadata, applied } = state.take_checkpoint_delta(10);
     let applied = applied.map_or(0, |it| it.index);
-    let last = records.last().map_or(0, |it| it.revision.main);
+    let last = records.iter().last().map_or(0, |it| it.revision.main);
     checkpoint.write(&Batch { puts: records, removes: removed, metadata, applied }).unwrap();
     state.kv.mark_written(last, 0);
 }
@@ -245,9 +245,9 @@ fn an_ended_lease_takes_its_keys_along_in_one_revision() {
     let Ok(OperationResponse::LeaseRevoke(answer)) = ended.result else { panic!("{ended:?}") };
     assert_eq!(answer.header.unwrap().revision, before + 1);
     assert_eq!(ended.lease_change, Some(LeaseChange::Revoked { id: 2 }));
-    let keys: Vec<_> = ended.changes.iter().map(|it| it.record.kv.key.clone()).collect();
+    let keys: Vec<_> = ended.changes.to_records().into_iter().map(|it| it.kv.key).collect();
     assert_eq!(keys, ["m", "z"]);
-    assert!(ended.changes.iter().all(|it| it.record.tombstone));
+    assert!(ended.changes.iter().all(|it| it.tombstone));
     assert_eq!(it.state.lease(1).unwrap().keys().collect::<Vec<_>>(), ["a"]);
     // A lease without keys moves no revision.
     let ended = it.apply(&Operation::LeaseRevoke(LeaseRevokeRequest { id: -3 }));

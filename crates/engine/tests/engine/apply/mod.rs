@@ -9,6 +9,7 @@ mod auth;
 mod batchings;
 mod etcd;
 mod kept;
+mod large_writes;
 mod model;
 mod ops;
 mod requests;

@@ -134,7 +134,7 @@ impl Subject {
                     ))));
                 }
                 let applied = self.apply(&operation);
-                self.changes = applied.changes.into_iter().map(|it| it.record).collect();
+                self.changes = applied.changes.to_records();
                 self.lease = applied.lease_change;
                 Ok(Answer::Done(match applied.result?.into_answer() {
                     (OperationResponse::Txn(it), unread) => {
@@ -153,18 +153,22 @@ impl Subject {
     pub fn apply(&mut self, operation: &Operation) -> AppliedOperation {
         self.index += 1;
         let proposal_id = ProposalId { proposer: 1, serial: self.index };
-        let applied = self.state.apply(self.index, 1, &Command::new(proposal_id, operation));
-        let applied = applied.expect("applies");
+        let command = Command::new(proposal_id, operation);
+        let replayed = self.state.clone().replay(self.index, 1, &command).expect("applies");
+        let applied = self.state.apply(self.index, 1, &command).expect("applies");
         assert_eq!(applied.proposal_id, proposal_id);
+        // A member that makes no response has to come to the same result.
+        assert_eq!(replayed.changes, applied.changes);
+        assert_eq!(replayed.result.as_ref().err(), applied.result.as_ref().err());
         applied
     }
 
     /// Writes what is new.
     pub fn checkpoint(&mut self, sweep: usize) {
         let progress = self.state.take_checkpoint_delta(sweep);
-        let last = progress.records.last().map(|it| it.revision.main);
+        let last = progress.records.iter().last().map(|it| it.revision.main);
         let mut records = self.disk.records.lock();
-        records.extend(progress.records.into_iter().map(|it| (it.revision, it)));
+        records.extend(progress.records.to_records().into_iter().map(|it| (it.revision, it)));
         for it in progress.removed {
             records.remove(&it);
         }

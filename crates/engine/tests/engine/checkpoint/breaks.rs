@@ -154,7 +154,7 @@ fn history_that_comes_and_goes_leaves_nothing_behind() {
     // Removed and put as one, it is not there; removed from all, none is.
     let all = (removed..=next).map(at).collect();
     checkpoint
-        .write(&Batch { puts: vec![record(next)], removes: all, ..Batch::default() })
+        .write(&Batch { puts: vec![record(next)].into(), removes: all, ..Batch::default() })
         .unwrap();
     checkpoint.flush().unwrap();
     drop(checkpoint);

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use quorate_engine::api_error::{ApiError, GrpcCode};
 use quorate_engine::apply::{Operation, OperationResponse, State};
 use quorate_engine::log::MemberIds;
-use quorate_engine::mvcc::Change;
+use quorate_engine::mvcc::{RecordList, RecordRef};
 use quorate_engine::platform::sockets;
 use quorate_engine::raft::{
     ChangeListener, FoundingMember, RaftConfig, RaftExit, RaftNode, RaftOptions, StartError, start,
@@ -47,9 +47,9 @@ pub fn calm() -> RaftOptions {
 pub struct Heard(pub Mutex<Vec<(Bytes, i64)>>);
 
 impl ChangeListener for Heard {
-    fn on_applied(&self, changes: &[Change], revision: i64) {
-        assert!(changes.iter().all(|it| it.record.revision.main <= revision));
-        let key = |it: &Change| (it.record.kv.key.clone(), it.record.revision.main);
+    fn on_applied(&self, changes: &RecordList, revision: i64) {
+        assert!(changes.iter().all(|it| it.revision.main <= revision));
+        let key = |it: RecordRef<'_>| (it.key.to_vec().into(), it.revision.main);
         self.0.lock().extend(changes.iter().map(key));
     }
 

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use quorate_engine::mvcc::{Change, KeyRange, RecordSource, Store};
+use quorate_engine::mvcc::{KeyRange, RecordList, RecordSource, Store};
 use quorate_engine::watch::{ChangeListener, NextResponse, WatchHub, WatchLimits, WatchSession};
 use quorate_io::proto::etcdserverpb::WatchCreateRequest;
 
@@ -36,12 +36,12 @@ fn key(n: usize) -> String {
 }
 
 /// Tells of all changes; what some of them take when nobody else has the machine meanwhile.
-fn tell(hub: &WatchHub, changes: &[Change]) -> Duration {
-    let tell = |some: &[Change]| {
+fn tell(hub: &WatchHub, changes: &[RecordList]) -> Duration {
+    let tell = |some: &[RecordList]| {
         #[allow(clippy::disallowed_methods, reason = "a measurement")]
         let begun = Instant::now();
         for change in some {
-            hub.on_applied(std::slice::from_ref(change), change.record.revision.main);
+            hub.on_applied(change, change.last_revision().unwrap().main);
         }
         begun.elapsed()
     };
@@ -72,7 +72,7 @@ fn ten_thousand_watches_of_their_own_keys_cost_a_put_what_one_does() {
         for n in 0..PUTS {
             let mut txn = store.begin_txn();
             txn.put(key(n * 7919).as_bytes(), b"value", 0).unwrap();
-            changes.extend(txn.commit());
+            changes.push(txn.commit());
         }
         let took = tell(&hub, &changes);
         println!("{what}: {} ns a put", took.as_nanos() / SOME as u128);

@@ -10,7 +10,7 @@ use proptest::prelude::*;
 use prost::Message;
 use prost::bytes::{Bytes, BytesMut};
 use quorate_engine::mvcc::{
-    Change, KeyRange, Record, RecordRef, RecordSource, Revision, Store, StoreError,
+    KeyRange, Record, RecordList, RecordRef, RecordSource, Revision, Store, StoreError,
 };
 use quorate_engine::watch::{
     ChangeListener, EncodedWatchResponse, NextResponse, WatchHub, WatchLimits, WatchSession,
@@ -123,10 +123,10 @@ struct World {
     hub: Arc<WatchHub>,
     session: WatchSession,
     /// Everything that ever happened.
-    all: Vec<Change>,
+    all: Vec<Record>,
     /// Up to here the hub was told, in order.
     told: i64,
-    waiting: Vec<Change>,
+    waiting: RecordList,
     watchers: BTreeMap<i64, Watcher>,
     pending: Vec<Watcher>,
     most: usize,
@@ -150,7 +150,7 @@ impl World {
             session,
             all: Vec::new(),
             told: 1,
-            waiting: Vec::new(),
+            waiting: RecordList::default(),
             watchers: BTreeMap::new(),
             pending: Vec::new(),
             most: 4 * buffer + 500,
@@ -161,8 +161,8 @@ impl World {
                 txn.put(format!("k05-{n}").as_bytes(), b"", 0).unwrap();
             }
             let changes = txn.commit();
-            world.all.extend(changes.iter().cloned());
-            world.waiting.extend(changes);
+            world.all.extend(changes.to_records());
+            world.waiting.append(changes);
             world.tell();
         }
         world
@@ -171,14 +171,14 @@ impl World {
     fn tell(&mut self) {
         let revision = self.store.revision();
         self.hub.on_applied(&self.waiting, revision);
-        self.waiting.clear();
+        self.waiting = RecordList::default();
         self.told = revision;
         assert!(self.session.queued_bytes() <= self.most, "{} wait", self.session.queued_bytes());
     }
 
-    fn wrote(&mut self, changes: Vec<Change>, tell: bool) {
-        self.all.extend(changes.iter().cloned());
-        self.waiting.extend(changes);
+    fn wrote(&mut self, changes: RecordList, tell: bool) {
+        self.all.extend(changes.to_records());
+        self.waiting.append(changes);
         // What was left out is told with it: changes of several revisions at once.
         if tell && !self.waiting.is_empty() {
             self.tell();
@@ -209,7 +209,7 @@ impl World {
                 self.wrote(changes, true);
             }
             Step::Replace => {
-                self.waiting.clear();
+                self.waiting = RecordList::default();
                 self.hub.on_replaced();
             }
             Step::Compact(back) => {
@@ -219,6 +219,7 @@ impl World {
                 self.records.0.lock().extend(
                     self.store
                         .take_new_records()
+                        .to_records()
                         .into_iter()
                         .map(|record| (record.revision, record)),
                 );
@@ -372,14 +373,12 @@ impl World {
             }
             assert!(main > watcher.claimed && revision >= main);
             watcher.heard.push((main, kv.key.clone(), event.r#type == 1));
-            let place = self
-                .all
-                .iter()
-                .rposition(|it| it.record.revision.main == main && it.record.kv.key == kv.key);
+            let place =
+                self.all.iter().rposition(|it| it.revision.main == main && it.kv.key == kv.key);
             let place = place.expect("it has happened");
-            assert_eq!(&self.all[place].record.kv, kv);
-            let earlier = self.all[..place].iter().rev().find(|it| it.record.kv.key == kv.key);
-            let earlier = earlier.filter(|it| !it.record.tombstone).map(|it| &it.record.kv);
+            assert_eq!(&self.all[place].kv, kv);
+            let earlier = self.all[..place].iter().rev().find(|it| it.kv.key == kv.key);
+            let earlier = earlier.filter(|it| !it.tombstone).map(|it| &it.kv);
             match &event.prev_kv {
                 Some(previous) => assert_eq!(Some(previous), earlier),
                 None if watcher.prev_kv && earlier.is_some() => {
@@ -411,7 +410,7 @@ impl World {
 
     fn due(&self, id: i64, until: i64) -> Vec<(i64, Bytes, bool)> {
         let watcher = &self.watchers[&id];
-        let wanted = self.all.iter().map(|it| &it.record).filter(|it| {
+        let wanted = self.all.iter().filter(|it| {
             (watcher.start..=until).contains(&it.revision.main)
                 && watcher.range.contains(&it.kv.key)
                 && watcher.filter & (if it.tombstone { 2 } else { 1 }) == 0

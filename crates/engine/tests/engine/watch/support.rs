@@ -51,8 +51,8 @@ impl Served {
         let hears = Arc::clone(&hub);
         let replica =
             InMemoryReplica::new(ClusterId(7), MemberId(1)).with_apply_listener(move |applied| {
-                if let Some(last) = applied.changes.last() {
-                    hears.on_applied(&applied.changes, last.record.revision.main);
+                if let Some(last) = applied.changes.last_revision() {
+                    hears.on_applied(&applied.changes, last.main);
                 }
             });
         let replica = Arc::new(replica);

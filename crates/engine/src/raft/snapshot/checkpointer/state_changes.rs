@@ -40,7 +40,7 @@ impl Checkpointer {
         }
         // To delete any compacted record, the copy of the state would need its own list of them all.
         let checkpointer = Arc::clone(self);
-        let queued = writer.change_copy(move |it| checkpointer.queue_changes(it, 0), |_, ()| {});
+        let queued = writer.change_copy(move |it, _| checkpointer.queue_changes(it, 0), |_, ()| {});
         queued.await.ok_or_else(thread_stopped_error)
     }
 
@@ -51,7 +51,7 @@ impl Checkpointer {
         if Limit::RecordsInPlace.is_exceeded_by(records) {
             let writer = state.writer().await;
             let dropped =
-                writer.change_copy(move |it| it.state.kv.mark_written(revision, 0), |_, ()| {});
+                writer.change_copy(move |it, _| it.state.kv.mark_written(revision, 0), |_, ()| {});
             dropped.await.ok_or_else(thread_stopped_error)?;
         }
         state.writer().await.lock().state.kv.mark_written(revision, removed);

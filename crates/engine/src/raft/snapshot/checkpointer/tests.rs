@@ -30,7 +30,7 @@ fn checkpointer(dir: &std::path::Path, checkpoint: Arc<MemoryCheckpoint>) -> Arc
         logged_revocations: Arc::default(),
         next_to_apply: watch::Sender::new(0),
         last_applied_term: watch::Sender::new(0),
-        pending_proposals: PendingProposals::new(1),
+        pending_proposals: PendingProposals::new(1, 0),
         lessor: Mutex::default(),
         lessor_changed: Notify::new(),
         change_listener: WatchHub::new(WatchLimits::default()),
