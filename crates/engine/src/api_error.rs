@@ -123,7 +123,7 @@ api_errors! {
     /// The reads of a transaction have turned out larger than was estimated before it was committed.
     WriteResponseTooLarge = ResourceExhausted, "etcdserver: the transaction was carried out, but its response needs more memory than QUORATE_MEMORY_LIMIT allows; do not repeat it, and read fewer keys at a time";
     /// A watch response cannot be completed. Its code makes clients resume the watch.
-    CompactedWhileSending = Unavailable, "etcdserver: the previous values of a watch response were compacted while it was sent";
+    CompactedWhileSending = Unavailable, "etcdserver: the revision of a watch response was compacted while it was sent";
     /// The response does not fit into one message of gRPC.
     MessageTooLarge = ResourceExhausted, "etcdserver: the response exceeds gRPC's limit of 4 GiB; ask for fewer keys at a time";
     /// A client wants to log in while authentication is disabled.

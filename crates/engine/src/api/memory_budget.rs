@@ -81,9 +81,14 @@ impl MemoryBudget {
         loop {
             match tokio::time::timeout(EVICTION_INTERVAL, &mut share).await {
                 Ok(share) => return share,
-                Err(_) => self.shares.evict_stalled(STALL_TIMEOUT),
+                Err(_) => self.evict_stalled(),
             }
         }
+    }
+
+    /// Closes the connections of clients that hold some of this memory and have stopped reading.
+    pub(super) fn evict_stalled(&self) {
+        self.shares.evict_stalled(STALL_TIMEOUT);
     }
 
     /// The memory for the waiting events of one watch stream.

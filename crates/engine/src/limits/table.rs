@@ -90,6 +90,11 @@ limits! {
     /// The size up to which several revisions share a response, previous values included. It is well
     /// below the 4 MiB that gRPC clients accept by default. A larger revision is sent alone.
     WatchResponseBytes = 1 << 20, tiny 1..=1024;
+    /// How many changes a watch reads from history at a time. A revision with over twice as many is
+    /// read while it is sent.
+    HistoryChanges = 1000, tiny 1..=8;
+    /// Such a revision is read in pieces of this size.
+    EventPieceBytes = 128 << 10, tiny 1..=128;
     /// A chunk of a watch stream ends with the event that reaches this size.
     WatchChunkBytes = 64 << 10, tiny 1..=256;
     /// An event of this size is a chunk by itself.
@@ -149,6 +154,7 @@ limits! {
 /// See [`Limits::with_throughput`].
 pub(super) const LEAST_FOR_THROUGHPUT: &[(Limit, usize)] = &[
     (Limit::ResponseChunkBytes, 4 << 10),
+    (Limit::WatchResponseBytes, 4 << 10),
     (Limit::PinnedSpareBytes, 16 << 20),
     (Limit::DeletionsPerRound, 64),
     (Limit::UnwrittenBytes, 1 << 20),

@@ -2,14 +2,15 @@
 
 use std::ops::ControlFlow;
 
-use super::error::ReadError;
+use super::error::{ReadError, StoreError};
 use super::range::KeyRange;
-use super::revision::{Record, Revision};
-use super::view::{Change, StoreView};
+use super::revision::{Record, RecordRef, Revision};
+use super::view::{Change, KeyReader, StoreView};
 use crate::limits::Limit;
 
 /// How much one call of [`StoreView::read_history`] reads. It stops at the first limit that it reaches,
-/// but never within a transaction, so the last transaction may exceed the limits.
+/// but never within a transaction, so the last transaction may exceed the limits. If it would exceed
+/// twice of one, it is left out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HistoryLimits {
     /// The number of changes of the range.
@@ -28,7 +29,7 @@ impl StoreView {
 
     /// The changes of a range from a revision on, oldest first, and the revision from which the
     /// next call has to continue. If no changes are left, that is the one after the current
-    /// revision.
+    /// revision. If it is `from`, that transaction is too large, and needs [`StoreView::visit_changes`].
     ///
     /// The number of records that are read depends on `limits` alone, not on the size of the range
     /// or the store, because many watches may read history at the same time.
@@ -72,6 +73,9 @@ impl StoreView {
                     return Ok((chunk.changes, chunk.next));
                 }
                 chunk.add(self.records.read(at)?);
+                if chunk.finish_if_overfull() {
+                    return Ok((chunk.changes, chunk.next));
+                }
             }
             // The index may have left out changes beyond the limit. They are later than the last
             // transaction that it returned.
@@ -85,17 +89,46 @@ impl StoreView {
             }
             chunk.scanned_records += 1;
             chunk.last = record.revision.main;
-            // Of the compacted revision itself, only the last change of each key is kept. Later
-            // revisions are complete.
-            if range.contains(record.key)
-                && (chunk.last > self.compacted()
-                    || self.index.contains(record.key, record.revision))
-            {
+            if self.is_change_of(range, &record) {
                 chunk.add(record.to_record());
             }
-            ControlFlow::Continue(())
+            if chunk.finish_if_overfull() {
+                ControlFlow::Break(())
+            } else {
+                ControlFlow::Continue(())
+            }
         })?;
         Ok((chunk.changes, chunk.next))
+    }
+
+    /// Calls `visit` for the changes of a range in one transaction, beginning with the change `from`,
+    /// while it returns true.
+    ///
+    /// # Errors
+    ///
+    /// As [`StoreView::read_history`], and that of `visit`.
+    pub fn visit_changes(
+        &self,
+        from: Revision,
+        range: &KeyRange,
+        mut visit: impl FnMut(RecordRef<'_>) -> Result<bool, StoreError>,
+    ) -> Result<(), ReadError> {
+        let mut goes_on = Ok(true);
+        self.records.scan(from, self.resolve_revision(from.main)?, range, &mut |record| {
+            if self.is_change_of(range, &record) {
+                goes_on = visit(record);
+            }
+            if goes_on == Ok(true) { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        })?;
+        Ok(goes_on.map(drop)?)
+    }
+
+    /// Of the compacted revision itself, only the last change of each key is kept. Later revisions
+    /// are complete.
+    fn is_change_of(&self, range: &KeyRange, record: &RecordRef<'_>) -> bool {
+        range.contains(record.key)
+            && (record.revision.main > self.compacted()
+                || self.index.contains(record.key, record.revision))
     }
 }
 
@@ -118,8 +151,20 @@ impl HistoryChunk {
         self.changes.push(Change { record });
     }
 
+    /// Ends the chunk before its last transaction if that is too large, and returns whether it is.
+    fn finish_if_overfull(&mut self) -> bool {
+        let is_overfull = self.changes.len().div_ceil(2) > self.limits.changes
+            || self.bytes.div_ceil(2) > self.limits.bytes
+            || self.scanned_records.div_ceil(2) > self.limits.scanned_records;
+        if is_overfull {
+            self.changes.retain(|it| it.record.revision.main < self.last);
+            self.next = self.last;
+        }
+        is_overfull
+    }
+
     /// Ends the chunk before the transaction `main` if a limit is reached, and returns whether it
-    /// is. The transaction that was read last is always completed.
+    /// is. The transaction that was read last is completed first.
     fn finish_if_full(&mut self, main: i64) -> bool {
         let is_full = main > self.last
             && (self.changes.len() >= self.limits.changes
@@ -139,7 +184,7 @@ mod tests {
     use parking_lot::Mutex;
 
     use super::*;
-    use crate::mvcc::{RecordRef, RecordSource, Store, StoreError};
+    use crate::mvcc::{RecordSource, Store};
 
     /// The records that are no longer in the store's memory.
     #[derive(Default)]
@@ -207,7 +252,15 @@ mod tests {
                 let limits = HistoryLimits { changes, bytes, scanned_records };
                 let (mut from, mut read_changes) = (700, Vec::new());
                 while from <= store.revision() {
-                    let (chunk, next) = store.read_history(from, &range, limits).unwrap();
+                    let (mut chunk, mut next) = store.read_history(from, &range, limits).unwrap();
+                    if next == from {
+                        let add = |it: RecordRef<'_>| {
+                            chunk.push(Change { record: it.to_record() });
+                            Ok(true)
+                        };
+                        store.visit_changes(Revision::first_of(from), &range, add).unwrap();
+                        next += 1;
+                    }
                     assert!(next > from && chunk.len() <= changes.saturating_add(3));
                     let is_within = |it: &Change| (from..next).contains(&it.record.revision.main);
                     assert!(chunk.iter().all(is_within));

@@ -10,7 +10,7 @@ use super::error::{ReadError, StoreError};
 use super::index::{KeyIndex, Summary};
 use super::range::{Direction, KeyRange};
 use super::records::{Cancellation, Records};
-use super::revision::{Record, RecordHead, Revision};
+use super::revision::{Record, RecordHead, RecordRef, Revision};
 
 /// The answer to a range read.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -196,13 +196,15 @@ impl StoreView {
     ///
     /// [`StoreError`].
     pub fn previous_kv(&self, change: &Change) -> Result<Option<KeyValue>, StoreError> {
-        self.previous_head(change).map(|it| self.read_kv(it.revision)).transpose()
+        self.previous_head(&change.record.borrowed())
+            .map(|it| self.read_kv(it.revision))
+            .transpose()
     }
 
     /// Like [`StoreView::previous_kv`], without the value.
-    pub fn previous_head(&self, change: &Change) -> Option<RecordHead<'_>> {
-        let before = change.record.revision.main - 1;
-        self.index.get(&change.record.kv.key, before).filter(|_| before >= self.compacted())
+    pub fn previous_head(&self, record: &RecordRef<'_>) -> Option<RecordHead<'_>> {
+        let before = record.revision.main - 1;
+        self.index.get(record.key, before).filter(|_| before >= self.compacted())
     }
 }
 

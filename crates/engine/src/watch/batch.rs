@@ -3,118 +3,154 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use super::event::{EncodedEvent, Event};
-use super::response::EncodedWatchResponse;
+use super::event::{self, Event};
+use super::large_revision::{self, Selection, UnreadEvents};
+use super::response::{EncodedEvents, EncodedWatchResponse};
+use super::store_read::ReadSize;
 use crate::limits::Limit;
-use crate::mvcc::{StoreError, StoreView};
-
-/// If a revision has more previous values than this, they are read only while they are sent.
-const MAX_HELD_BYTES: usize = 4 << 20;
-/// What those are expected to take.
-const QUICK_READ_BYTES: usize = 64 << 10;
-/// What a chunk of history is expected to take, with its encoding and the previous values.
-pub(super) const HISTORY_READ_BYTES: usize = 3 << 20;
+use crate::mvcc::{ReadError, StoreError, StoreView};
 
 /// Events for one watch. All events of a revision are in the same batch.
 pub(super) struct EventBatch {
     pub(super) watcher_id: u64,
-    /// Whether the watch wants the previous values.
-    pub(super) prev_kv: bool,
+    pub(super) selection: Arc<Selection>,
     /// The revision up to which history was read for this batch; 0 for events from the hub.
     pub(super) read_revision: i64,
+    /// A revision before `events` that is too large to be held, and its pieces.
+    large: Option<(i64, Vec<UnreadEvents>)>,
     pub(super) events: VecDeque<Arc<Event>>,
-    /// The events of the first revision, if their previous values are too large to be held.
-    deferred: Vec<EncodedEvent>,
+    /// How many events [`EventBatch::read_prev_kvs`] has prepared for the next response.
+    prepared: Option<usize>,
 }
 
 impl EventBatch {
-    pub(super) fn new(watcher_id: u64, prev_kv: bool) -> EventBatch {
+    pub(super) fn new(watcher_id: u64, selection: &Arc<Selection>) -> EventBatch {
         EventBatch {
             watcher_id,
-            prev_kv,
+            selection: Arc::clone(selection),
             read_revision: 0,
+            large: None,
             events: VecDeque::new(),
-            deferred: Vec::new(),
+            prepared: None,
         }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.events.is_empty() && self.large.is_none()
     }
 
     /// The revision of the last event in the batch.
     pub(super) fn last_revision(&self) -> i64 {
-        self.events.back().map_or(0, |it| it.revision())
+        self.events
+            .back()
+            .map(|it| it.revision())
+            .or(self.large.as_ref().map(|it| it.0))
+            .unwrap_or(0)
     }
 
-    /// Whether [`EventBatch::encode_next_events`] reads so little that the store may stay locked.
+    /// Whether [`EventBatch::read_prev_kvs`] reads so little that the store may stay locked.
     pub(super) fn is_quick_to_encode(&self) -> bool {
         !Limit::QuickEvents.is_exceeded_by(self.events.len())
-    }
-
-    /// The memory that [`EventBatch::encode_next_events`] is expected to take.
-    pub(super) fn estimate_read_bytes(&self) -> usize {
-        if self.is_quick_to_encode() { QUICK_READ_BYTES } else { Limit::WatchResponseBytes.get() }
     }
 
     /// The memory of what was read from the store. The inbox accounts for events from the hub.
     pub(super) fn read_bytes(&self) -> usize {
         let copies = if self.read_revision > 0 { 2 } else { 0 };
-        let prev_kv_bytes = |it: &Event| if self.prev_kv { it.len_with_prev_kv() } else { 0 };
-        self.events.iter().map(|it| copies * it.size() + prev_kv_bytes(it)).sum()
+        let prev_kv_bytes =
+            |it: &Event| if self.selection.prev_kv { it.len_with_prev_kv() } else { 0 };
+        let events: usize =
+            self.events.iter().map(|it| copies * it.size() + prev_kv_bytes(it)).sum();
+        events + self.large.as_ref().map_or(0, |_| 2 * Limit::EventPieceBytes.get())
     }
 
-    /// Encodes the events of the next response only. The previous values of the whole batch may be
-    /// far larger than its events.
-    pub(super) fn encode_next_events(&mut self, store: &StoreView) -> Result<(), StoreError> {
-        let first = self.events.iter().take_while(|it| it.revision() == self.events[0].revision());
-        if self.prev_kv
-            && first.clone().skip(1).map(|it| it.prev_kv_size(store)).sum::<usize>()
-                > MAX_HELD_BYTES
-        {
-            self.deferred = first.map(|it| it.defer_prev_kv(store)).collect();
-            return Ok(());
+    /// Reads the previous values for the next response only, because those of the whole batch may be
+    /// far larger than its events. Returns the first revision instead if even its own are too large.
+    pub(super) fn read_prev_kvs(
+        &mut self,
+        store: &StoreView,
+        size: ReadSize,
+    ) -> Result<Option<i64>, StoreError> {
+        let mut unread = Vec::new();
+        let count = self.count_next_events(size.bytes(), |position, it| {
+            if let Some(encoded) = it.encoded(self.selection.prev_kv) {
+                return Some(encoded.len());
+            }
+            let previous = it.previous(store);
+            unread.push((position, previous));
+            Some(event::encoded_len(&it.change.record.borrowed().head(), previous))
+        });
+        unread.retain(|it| Some(it.0) < count);
+        let bytes: usize = unread.iter().filter_map(|it| it.1).map(|it| it.field_len()).sum();
+        if bytes > 2 * size.bytes() {
+            return Ok(Some(self.events[0].revision()));
         }
-        let size = |it: &Event| match it.encoded(self.prev_kv) {
-            Some(encoded) => Ok(encoded.len()),
-            None => Ok(it.read_prev_kv(store)?.len()),
-        };
-        self.count_next_events(size).map(drop)
+        for (position, previous) in unread {
+            self.events[position].read_prev_kv(store, previous)?;
+        }
+        self.prepared = count.filter(|it| *it > 0);
+        Ok(None)
     }
 
-    /// Takes the events of the next response. `None` if [`EventBatch::encode_next_events`] has to be
+    /// Has the first revision read from the store while it is sent.
+    pub(super) fn read_while_sending(
+        &mut self,
+        store: &StoreView,
+        revision: i64,
+    ) -> Result<(), ReadError> {
+        let pieces = large_revision::divide(store, &self.selection, revision)?;
+        self.large = (!pieces.is_empty()).then_some((revision, pieces));
+        self.events.retain(|it| it.revision() > revision);
+        Ok(())
+    }
+
+    /// Takes the events of the next response. `None` if [`EventBatch::read_prev_kvs`] has to be
     /// called first.
     pub(super) fn take_response(&mut self, watch_id: i64) -> Option<EncodedWatchResponse> {
-        let prev_kv = self.prev_kv;
-        let size = |it: &Event| it.encoded(prev_kv).map(bytes::Bytes::len).ok_or(());
-        let mut events = std::mem::take(&mut self.deferred);
-        if events.is_empty() {
-            let count = self.count_next_events(size).ok()?;
-            events.reserve_exact(count);
-            events.extend(
-                self.events
-                    .range(..count)
-                    .filter_map(|it| it.encoded(prev_kv).map(EncodedEvent::new)),
-            );
-        }
-        let revision = self.events.drain(..events.len()).next_back().map_or(0, |it| it.revision());
-        let mut response =
-            EncodedWatchResponse { revision, watch_id, events, ..EncodedWatchResponse::default() };
+        let (mut revision, events) = match self.large.take() {
+            Some((revision, pieces)) => {
+                (revision, pieces.into_iter().map(|it| EncodedEvents::Unread(it.into())).collect())
+            }
+            None => self.take_encoded_events()?,
+        };
         // Clients resume after the header's revision, so it must not pass an event that still waits.
         if self.events.is_empty() {
-            response.revision = response.revision.max(self.read_revision);
+            revision = revision.max(self.read_revision);
         }
-        Some(response)
+        Some(EncodedWatchResponse { revision, watch_id, events, ..EncodedWatchResponse::default() })
     }
 
-    /// The number of events in the next response: whole revisions, and at least one.
-    fn count_next_events<E>(&self, size: impl Fn(&Event) -> Result<usize, E>) -> Result<usize, E> {
+    fn take_encoded_events(&mut self) -> Option<(i64, Vec<EncodedEvents>)> {
+        let prev_kv = self.selection.prev_kv;
+        let size = |_, it: &Event| it.encoded(prev_kv).map(bytes::Bytes::len);
+        let count = self
+            .prepared
+            .take()
+            .or_else(|| self.count_next_events(ReadSize::Full.bytes(), size))?;
+        let (mut revision, mut events) = (0, Vec::with_capacity(count));
+        for event in self.events.drain(..count) {
+            revision = event.revision();
+            events.extend(event.encoded(prev_kv).cloned().map(EncodedEvents::One));
+        }
+        Some((revision, events))
+    }
+
+    /// The number of events in the next response: whole revisions, and at least one. `None` if the
+    /// size of an event is not known.
+    fn count_next_events(
+        &self,
+        max_bytes: usize,
+        mut size: impl FnMut(usize, &Event) -> Option<usize>,
+    ) -> Option<usize> {
         let (mut bytes, mut revision, mut revision_start) = (0, 0, 0);
         for (position, event) in self.events.iter().enumerate() {
             if event.revision() != revision {
                 (revision, revision_start) = (event.revision(), position);
             }
-            bytes += size(event)?;
-            if Limit::WatchResponseBytes.is_exceeded_by(bytes) && revision_start > 0 {
-                return Ok(revision_start);
+            bytes += size(position, event)?;
+            if Limit::WatchResponseBytes.decides(bytes > max_bytes && revision_start > 0) {
+                return Some(revision_start);
             }
         }
-        Ok(self.events.len())
+        Some(self.events.len())
     }
 }

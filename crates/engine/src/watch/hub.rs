@@ -22,11 +22,24 @@ pub struct WatchLimits {
     /// The size of the events that may wait for the client of one stream, in bytes. A watch that
     /// exceeds it lags: it reads its events from the store's history later.
     pub buffer_bytes: usize,
+    /// The memory for history that is kept, so that watches which resume together read it only once.
+    pub shared_history_bytes: usize,
+}
+
+impl WatchLimits {
+    /// The limits for a member with this much memory.
+    pub fn within(memory_bytes: usize) -> WatchLimits {
+        let most = WatchLimits::default();
+        WatchLimits {
+            shared_history_bytes: most.shared_history_bytes.min(memory_bytes / 16),
+            ..most
+        }
+    }
 }
 
 impl Default for WatchLimits {
     fn default() -> WatchLimits {
-        WatchLimits { buffer_bytes: Limit::WatchBufferBytes.get() }
+        WatchLimits { buffer_bytes: Limit::WatchBufferBytes.get(), shared_history_bytes: 32 << 20 }
     }
 }
 

@@ -23,17 +23,18 @@ mod batch;
 mod event;
 mod hub;
 mod inbox;
+mod large_revision;
 mod range_tree;
 mod response;
 mod session;
 mod store_read;
 
-pub use event::EncodedEvent;
 pub use hub::{WatchCounts, WatchHub, WatchLimits};
 pub use inbox::QueueMemory;
-pub use response::EncodedWatchResponse;
+pub use large_revision::UnreadEvents;
+pub use response::{EncodedEvents, EncodedWatchResponse};
 pub use session::{NextResponse, WatchSession};
-pub use store_read::{FinishedRead, StoreRead};
+pub use store_read::{FinishedRead, ReadSize, StoreRead};
 
 use crate::mvcc::RecordList;
 

@@ -1,11 +1,67 @@
 //! A `WatchResponse` whose events are encoded already.
 
+use bytes::{BufMut, Bytes};
 use quorate_io::proto::etcdserverpb::{ResponseHeader, WatchResponse};
 
-use super::event::EncodedEvent;
+use super::large_revision::UnreadEvents;
+use crate::mvcc::{ReadError, StoreView};
 
 /// The largest size of a response without its events.
 const MAX_OVERHEAD_BYTES: usize = 64;
+
+/// Events as fields of `WatchResponse`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum EncodedEvents {
+    /// One event, which all streams share.
+    One(Bytes),
+    /// A piece of a large revision.
+    Unread(Box<UnreadEvents>),
+}
+
+impl EncodedEvents {
+    /// The number of events.
+    pub fn count(&self) -> usize {
+        match self {
+            EncodedEvents::One(_) => 1,
+            EncodedEvents::Unread(it) => it.count,
+        }
+    }
+
+    /// The length of the fields.
+    pub fn field_len(&self) -> usize {
+        match self {
+            EncodedEvents::One(it) => it.len(),
+            EncodedEvents::Unread(it) => it.encoded_bytes,
+        }
+    }
+
+    /// The whole field; `None` if [`EncodedEvents::write_next`] has to read the store for it.
+    pub fn complete(&self) -> Option<&Bytes> {
+        match self {
+            EncodedEvents::One(it) => Some(it),
+            EncodedEvents::Unread(_) => None,
+        }
+    }
+
+    /// Writes the fields, or their next part. Returns whether nothing is left.
+    ///
+    /// # Errors
+    ///
+    /// [`ReadError`] if the events were compacted meanwhile, or cannot be read.
+    pub fn write_next(
+        &mut self,
+        store: &StoreView,
+        to: &mut impl BufMut,
+    ) -> Result<bool, ReadError> {
+        match self {
+            EncodedEvents::One(it) => {
+                to.put_slice(it);
+                Ok(true)
+            }
+            EncodedEvents::Unread(it) => it.write_next(store, to),
+        }
+    }
+}
 
 /// A response on a watch stream, without its header.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -28,7 +84,7 @@ pub struct EncodedWatchResponse {
     /// Whether the response was split, and its next part follows.
     pub fragment: bool,
     /// The events.
-    pub events: Vec<EncodedEvent>,
+    pub events: Vec<EncodedEvents>,
 }
 
 impl EncodedWatchResponse {

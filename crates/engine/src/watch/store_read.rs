@@ -5,19 +5,42 @@ use std::sync::Arc;
 
 use super::batch::EventBatch;
 use super::event::Event;
-use super::hub::{EventFilter, WatchHub};
+use super::hub::WatchHub;
+use super::large_revision::Selection;
+use crate::limits::Limit;
 use crate::mvcc::{HistoryLimits, KeyRange, ReadError, StoreError, StoreView};
 use crate::platform::locks::Mutex;
 
-/// How much history is read at a time.
-const CHUNK_LIMITS: HistoryLimits =
-    HistoryLimits { changes: 1000, bytes: 1 << 20, scanned_records: 5000 };
-/// The limits of [`RecentHistory`].
-const MAX_SHARED_BYTES: usize = 32 << 20;
+/// The most chunks in [`RecentHistory`].
 const MAX_SHARED_CHUNKS: usize = 64;
+
+/// How much a session reads from the store at a time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ReadSize {
+    /// So little that each connection always has the memory for it, whatever others hold.
+    Small,
+    /// A whole response.
+    Full,
+}
+
+impl ReadSize {
+    pub(super) fn bytes(self) -> usize {
+        Limit::WatchResponseBytes.get().div_ceil(if self == ReadSize::Small { 16 } else { 1 })
+    }
+
+    fn history_limits(self) -> HistoryLimits {
+        let changes = Limit::HistoryChanges.get();
+        HistoryLimits {
+            changes: changes.div_ceil(if self == ReadSize::Small { 4 } else { 1 }),
+            bytes: self.bytes() as u64,
+            scanned_records: 5 * changes,
+        }
+    }
+}
 
 /// All events of a range in some revisions.
 struct HistoryChunk {
+    size: ReadSize,
     range: KeyRange,
     revisions: std::ops::Range<i64>,
     /// The events and their previous values depend on this.
@@ -37,7 +60,8 @@ impl RecentHistory {
         store: &StoreView,
         range: &KeyRange,
         from: i64,
-        is_shared: bool,
+        size: ReadSize,
+        shared_bytes: usize,
     ) -> Result<Arc<HistoryChunk>, ReadError> {
         let compacted = store.compacted();
         // A chunk from a later view may have events whose previous values this one lacks.
@@ -45,28 +69,32 @@ impl RecentHistory {
             it.revisions.contains(&from)
                 && it.revisions.end <= store.revision() + 1
                 && it.compacted == compacted
+                && it.size <= size
                 && it.range == *range
         };
         if let Some(chunk) = self.0.lock().iter().find(fits) {
             return Ok(Arc::clone(chunk));
         }
-        let (changes, next) = store.read_history(from, range, CHUNK_LIMITS)?;
+        let (changes, next) = store.read_history(from, range, size.history_limits())?;
         let events: Vec<_> = changes.into_iter().map(|it| Arc::new(Event::new(it))).collect();
         let mut chunk = HistoryChunk {
+            size,
             range: range.clone(),
             revisions: from..next,
             compacted,
             events,
             bytes: 0,
         };
-        if !is_shared {
+        if shared_bytes == 0 || next == from {
             return Ok(Arc::new(chunk));
         }
-        chunk.bytes = chunk.events.iter().map(|it| 3 * it.size() + it.prev_kv_size(store)).sum();
+        let prev_kv_bytes = |it: &Event| it.previous(store).map_or(0, |it| it.field_len());
+        let bytes = |it: &Arc<Event>| size_of::<Event>() + 3 * it.size() + prev_kv_bytes(it);
+        chunk.bytes = chunk.events.iter().map(bytes).sum();
         let (chunk, mut chunks) = (Arc::new(chunk), self.0.lock());
         chunks.push_front(Arc::clone(&chunk));
         chunks.truncate(MAX_SHARED_CHUNKS);
-        while chunks.iter().map(|it| it.bytes).sum::<usize>() > MAX_SHARED_BYTES {
+        while chunks.iter().map(|it| it.bytes).sum::<usize>() > shared_bytes {
             chunks.pop_back();
         }
         Ok(chunk)
@@ -80,8 +108,7 @@ impl RecentHistory {
 /// The history that a lagging watch needs next.
 pub(super) struct HistoryRequest {
     pub(super) hub: Arc<WatchHub>,
-    pub(super) range: KeyRange,
-    pub(super) filter: EventFilter,
+
     pub(super) from: i64,
 }
 
@@ -89,6 +116,7 @@ pub(super) struct HistoryRequest {
 pub struct StoreRead {
     pub(super) batch: EventBatch,
     pub(super) history: Option<HistoryRequest>,
+    pub(super) size: ReadSize,
 }
 
 /// The result of a [`StoreRead`], for [`WatchSession::finish_read`](super::WatchSession::finish_read).
@@ -105,29 +133,55 @@ impl StoreRead {
     /// # Errors
     ///
     /// [`StoreError`]; the stream then has to end.
-    pub fn run(self, store: &StoreView) -> Result<FinishedRead, StoreError> {
-        let mut read = self.read_history(store)?;
-        read.batch.encode_next_events(store)?;
-        Ok(read)
+    pub fn run(mut self, store: &StoreView) -> Result<FinishedRead, StoreError> {
+        let mut history = self.read_history(store)?;
+        let large = match self.large_revision(store, history) {
+            Some(revision) => {
+                history = Some(Ok(revision + 1));
+                Some(revision)
+            }
+            None => self.batch.read_prev_kvs(store, self.size)?,
+        };
+        match large.map_or(Ok(()), |it| self.batch.read_while_sending(store, it)) {
+            Ok(()) => Ok(FinishedRead { batch: self.batch, history }),
+            Err(ReadError::Store(error)) => Err(error),
+            // This view has just shown the revision, so it is neither compacted nor yet to come.
+            Err(error) => Err(StoreError::Io(error.to_string())),
+        }
     }
 
-    pub(super) fn read_history(self, store: &StoreView) -> Result<FinishedRead, StoreError> {
-        let mut batch = self.batch;
-        let Some(HistoryRequest { hub, range, filter, from }) = self.history else {
-            return Ok(FinishedRead { batch, history: None });
-        };
-        let history = match hub.recent_history.read(store, &range, from, hub.counts().lagging > 1) {
+    /// The revision at which [`StoreRead::read_history`] has made no progress, because it is too large.
+    pub(super) fn large_revision(
+        &self,
+        store: &StoreView,
+        history: Option<Result<i64, i64>>,
+    ) -> Option<i64> {
+        let from = self.history.as_ref()?.from;
+        Limit::HistoryChanges
+            .decides(history == Some(Ok(from)) && from <= store.revision())
+            .then_some(from)
+    }
+
+    /// Reads a chunk of history into the batch, and returns [`FinishedRead::history`].
+    pub(super) fn read_history(
+        &mut self,
+        store: &StoreView,
+    ) -> Result<Option<Result<i64, i64>>, StoreError> {
+        let Some(HistoryRequest { hub, from }) = &self.history else { return Ok(None) };
+        let Selection { range, filter, .. } = &*self.batch.selection;
+        let shared_bytes =
+            if hub.counts().lagging > 1 { hub.limits.shared_history_bytes } else { 0 };
+        Ok(Some(match hub.recent_history.read(store, range, *from, self.size, shared_bytes) {
             Ok(chunk) => {
                 let wanted = |it: &&Arc<Event>| {
-                    it.revision() >= from && filter.matches(&it.change.record.borrowed())
+                    it.revision() >= *from && filter.matches(&it.change.record.borrowed())
                 };
-                batch.events = chunk.events.iter().filter(wanted).cloned().collect();
-                batch.read_revision = chunk.revisions.end - 1;
+                self.batch.events = chunk.events.iter().filter(wanted).cloned().collect();
+                self.batch.read_revision = chunk.revisions.end - 1;
                 Ok(chunk.revisions.end)
             }
             Err(ReadError::Store(error)) => return Err(error),
             Err(ReadError::Compacted | ReadError::Future) => Err(store.compacted()),
-        };
-        Ok(FinishedRead { batch, history: Some(history) })
+        }))
     }
 }

@@ -162,7 +162,7 @@ impl NodeProcess {
             clients: listen(&clients, &tls.clients)?,
             metrics: listen(&options.metrics_urls, &tls.clients)?,
         };
-        let hub = WatchHub::new(WatchLimits::default());
+        let hub = WatchHub::new(WatchLimits::within(options.api.memory_limit));
         let started =
             start_raft(self.home.data_dir(), options, prepared, &stamp, peers, Arc::clone(&hub));
         let node = tokio::select! {

@@ -22,9 +22,9 @@ use crate::api_error::ApiError;
 use crate::limits::Limit;
 use crate::mvcc::ReadError;
 use crate::replica::Replica;
-use crate::watch::{EncodedEvent, EncodedWatchResponse};
+use crate::watch::{EncodedEvents, EncodedWatchResponse};
 
-type Events = VecDeque<EncodedEvent>;
+type Events = VecDeque<EncodedEvents>;
 /// Completes some events on another thread, and returns them as a chunk, with the remaining ones.
 type Completion = BoxFuture<'static, Result<(Vec<u8>, Events), ApiError>>;
 
@@ -63,7 +63,7 @@ impl<R: Replica> WatchBody<R> {
                 chunk.put_slice(&bytes);
                 continue;
             }
-            match self.events.front().map(EncodedEvent::complete) {
+            match self.events.front().map(EncodedEvents::complete) {
                 Some(Some(bytes)) if Limit::UncopiedEventBytes.is_reached_by(bytes.len()) => break,
                 Some(Some(bytes)) => {
                     if chunk.is_empty() {
@@ -89,8 +89,8 @@ impl<R: Replica> WatchBody<R> {
         chunk: &mut Vec<u8>,
     ) -> Result<(), ApiError> {
         let head = response.without_events(self.stream.api.header(response.revision));
-        let length =
-            head.encoded_len() + response.events.iter().map(EncodedEvent::field_len).sum::<usize>();
+        let length = head.encoded_len()
+            + response.events.iter().map(EncodedEvents::field_len).sum::<usize>();
         let prefix = u32::try_from(length).map_err(|_| ApiError::MessageTooLarge)?;
         let begins_long = response
             .events
@@ -125,13 +125,15 @@ impl<R: Replica> WatchBody<R> {
             let (view, mut chunk) =
                 (replica.read(|state| state.kv.detach(cancellation)), Vec::new());
             // A larger chunk pays for the view and the change of threads.
-            while chunk.len() < 8 * Limit::WatchChunkBytes.get()
-                && let Some(event) = events.pop_front()
+            while chunk.len() < Limit::EventPieceBytes.get()
+                && let Some(next) = events.front_mut()
             {
-                event.write(&view, &mut chunk).map_err(|error| match error {
-                    ReadError::Store(_) => ApiError::StorageFailed,
-                    ReadError::Compacted | ReadError::Future => ApiError::CompactedWhileSending,
-                })?;
+                let is_written =
+                    next.write_next(&view, &mut chunk).map_err(|error| match error {
+                        ReadError::Store(error) => error.into(),
+                        ReadError::Compacted | ReadError::Future => ApiError::CompactedWhileSending,
+                    })?;
+                events.pop_front_if(|_| is_written);
             }
             Ok((chunk, events))
         }));

@@ -23,7 +23,10 @@ use crate::api_error::ApiError;
 use crate::checkpoint::without_waiting;
 use crate::platform;
 use crate::replica::Replica;
-use crate::watch::{EncodedWatchResponse, FinishedRead, NextResponse, WatchHub, WatchSession};
+use crate::watch::{
+    EncodedEvents, EncodedWatchResponse, FinishedRead, NextResponse, ReadSize, WatchHub,
+    WatchSession,
+};
 
 /// How often the stream may read the store before other tasks on its thread may run.
 const MAX_STORE_READS_PER_POLL: u32 = 8;
@@ -145,6 +148,24 @@ impl<R: Replica> WatchStream<R> {
         Ok(true)
     }
 
+    /// Asks for the memory of the next read, unless the stream has some. Frozen clients may hold all
+    /// of the budget, so it never waits for a full read. A small one fits into what each connection may
+    /// always hold, and waits only for the other streams of its own.
+    fn request_read_memory(&mut self) {
+        if !matches!(self.read_memory, StreamMemory::None) {
+            return;
+        }
+        let budget = &self.api.watch_read_memory;
+        if let Some(memory) = budget.try_reserve(self.session.estimate_read_bytes(ReadSize::Full)) {
+            self.read_memory = StreamMemory::Reserved(memory);
+            self.session.set_read_size(ReadSize::Full);
+        } else {
+            budget.evict_stalled();
+            self.read_memory.request(budget, self.session.estimate_read_bytes(ReadSize::Small));
+            self.session.set_read_size(ReadSize::Small);
+        }
+    }
+
     fn start_read(&mut self) -> Result<(), ApiError> {
         let read =
             self.api.replica().read(|state| without_waiting(|| self.session.read_store(&state.kv)));
@@ -220,7 +241,8 @@ impl<R: Replica> WatchStream<R> {
             }
             match next {
                 NextResponse::Response(response) => {
-                    self.api.metrics().sent_events.inc_by(response.events.len() as u64);
+                    let count: usize = response.events.iter().map(EncodedEvents::count).sum();
+                    self.api.metrics().sent_events.inc_by(count as u64);
                     if !response.events.is_empty() && matches!(self.batching, Batching::Idle) {
                         self.batching = Batching::Sending;
                     }
@@ -231,8 +253,7 @@ impl<R: Replica> WatchStream<R> {
                     return Poll::Pending;
                 }
                 NextResponse::NeedsStore => {
-                    let estimate = self.session.estimate_read_bytes();
-                    self.read_memory.request(&self.api.watch_read_memory, estimate);
+                    self.request_read_memory();
                     ready!(self.read_memory.poll(cx));
                     store_reads += 1;
                     self.start_read()?;

@@ -207,3 +207,30 @@ async fn a_frozen_clients_history_is_bounded() {
     serve_bystander(&served).await;
     frozen.thaw().await;
 }
+
+#[tokio::test]
+async fn many_frozen_watchers_do_not_hold_up_the_watch_of_another_client() {
+    let served = start().await;
+    fill(&served);
+    let large = "v".repeat(1 << 20);
+    served.put("k00", &large);
+    let mut frozen = Vec::new();
+    for _ in 0..40 {
+        let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(history())) };
+        frozen.push(Frozen::call(&served, ("Watch/Watch", request), 1, LIST_BYTES).await);
+    }
+    settled(&served, "etcd_debugging_mvcc_events_total").await;
+    let (mut stream, mut events) = (served.watch().await, Vec::new());
+    let resume = async {
+        stream.created(WatchCreateRequest { prev_kv: true, ..history() }).await;
+        while events.len() <= KEYS {
+            events.extend(stream.next().await.events);
+        }
+    };
+    timeout(Duration::from_secs(5), resume).await.expect("the watch waits for nobody");
+    assert_eq!(events[KEYS].kv.as_ref().unwrap().value, large);
+    assert_eq!(events[KEYS].prev_kv, events[0].kv);
+    for it in frozen {
+        it.thaw().await;
+    }
+}

@@ -140,7 +140,7 @@ fn key(n: u8) -> Bytes {
 impl World {
     fn new(buffer: usize, many: bool) -> World {
         let records = Arc::new(Written::default());
-        let hub = WatchHub::new(WatchLimits { buffer_bytes: buffer });
+        let hub = WatchHub::new(WatchLimits { buffer_bytes: buffer, ..WatchLimits::default() });
         let session = WatchSession::new(&hub, 400);
         let store = Store::new(Arc::clone(&records) as Arc<dyn RecordSource>);
         let mut world = World {
@@ -325,8 +325,8 @@ impl World {
         let mut bytes = BytesMut::new();
         let header = ResponseHeader { revision: answer.revision, ..ResponseHeader::default() };
         answer.without_events(header).encode_raw(&mut bytes);
-        for event in &answer.events {
-            event.write(&self.store, &mut bytes).unwrap();
+        for mut event in answer.events.clone() {
+            while !event.write_next(&self.store, &mut bytes).unwrap() {}
         }
         let answer = WatchResponse::decode(bytes.freeze()).unwrap();
         let revision = answer.header.as_ref().unwrap().revision;

@@ -15,7 +15,7 @@ const PUTS: i64 = 50_000;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_who_does_not_read_hinders_nobody_and_misses_nothing() {
-    let limits = WatchLimits { buffer_bytes: 256 << 10 };
+    let limits = WatchLimits { buffer_bytes: 256 << 10, ..WatchLimits::default() };
     let served = Served::start_with(ApiOptions::default(), limits, Duration::from_secs(600)).await;
     let mut slow = served.watch().await;
     slow.created(watch_range("k", "l")).await;
@@ -80,7 +80,7 @@ async fn one_who_does_not_read_hinders_nobody_and_misses_nothing() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_whose_lag_is_compacted_away_is_told_so_and_the_others_go_on() {
-    let limits = WatchLimits { buffer_bytes: 64 << 10 };
+    let limits = WatchLimits { buffer_bytes: 64 << 10, ..WatchLimits::default() };
     let served = Served::start_with(ApiOptions::default(), limits, Duration::from_secs(600)).await;
     let mut slow = served.watch().await;
     slow.created(watch_range("k", "l")).await;

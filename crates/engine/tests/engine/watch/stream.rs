@@ -70,7 +70,7 @@ async fn a_batched_stream_gets_all_events_in_at_most_ten_responses_a_second() {
 
 #[tokio::test]
 async fn a_batched_stream_ends_its_pause_before_its_buffer_overflows() {
-    let limits = WatchLimits { buffer_bytes: 32 << 10 };
+    let limits = WatchLimits { buffer_bytes: 32 << 10, ..WatchLimits::default() };
     let served = Served::start_with(ApiOptions::default(), limits, Duration::from_secs(600)).await;
     let stream = Watching::open_with_flag(served.channel().await, Some(BATCHED_WATCH_KEY), None);
     let mut stream = stream.await.unwrap();

@@ -1,5 +1,8 @@
 //! The watches of one client stream: takes the requests of the client, and makes the responses.
 
+mod reads;
+
+use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -9,13 +12,14 @@ use bytes::Bytes;
 use quorate_io::proto::etcdserverpb::WatchCreateRequest;
 use quorate_io::proto::etcdserverpb::watch_create_request::FilterType;
 
-use super::batch::{EventBatch, HISTORY_READ_BYTES};
+use super::batch::EventBatch;
 use super::hub::{EventFilter, WatchHub, Watcher};
 use super::inbox::{Inbox, QueueMemory, QueuedEvent};
+use super::large_revision::Selection;
 use super::response::EncodedWatchResponse;
-use super::store_read::{FinishedRead, HistoryRequest, StoreRead};
+use super::store_read::ReadSize;
 use crate::api_error::ApiError;
-use crate::mvcc::{KeyRange, Store, StoreError};
+use crate::mvcc::{KeyRange, Store};
 
 /// The watch ID of a response that belongs to no watch.
 const NO_WATCH_ID: i64 = -1;
@@ -29,6 +33,7 @@ pub struct WatchSession {
     inbox: Arc<Inbox>,
     /// A response of this size or more is split, if its watch allows fragments.
     max_response_bytes: usize,
+    read_size: ReadSize,
     /// The watches by watcher ID, which is unique in this process.
     watches: HashMap<u64, Watch>,
     /// The watcher IDs by the watch IDs that the client uses, which are unique only on this stream.
@@ -60,9 +65,7 @@ pub struct WatchSession {
 struct Watch {
     /// The watch ID that the client uses.
     id: i64,
-    range: KeyRange,
-    filter: EventFilter,
-    prev_kv: bool,
+    selection: Arc<Selection>,
     fragment: bool,
     /// Whether the next tick makes a progress notification due; `None` if the client wants none.
     notify_progress: Option<bool>,
@@ -97,6 +100,7 @@ impl WatchSession {
             hub: Arc::clone(hub),
             inbox: Arc::default(),
             max_response_bytes,
+            read_size: ReadSize::Full,
             watches: HashMap::new(),
             watcher_ids: HashMap::new(),
             next_watch_id: 0,
@@ -169,7 +173,7 @@ impl WatchSession {
         store: &Store,
         check: impl Fn(&KeyRange) -> Result<(), String>,
     ) -> Vec<i64> {
-        let refusal = |it: &Watch| Some((it.id, check(&it.range).err()?));
+        let refusal = |it: &Watch| Some((it.id, check(&it.selection.range).err()?));
         let refused: BTreeMap<_, _> = self.watches.values().filter_map(refusal).collect();
         self.responses.retain(|it| it.events.is_empty() || !refused.contains_key(&it.watch_id));
         for (watch_id, reason) in &refused {
@@ -191,14 +195,13 @@ impl WatchSession {
         let id = self.choose_watch_id(request.watch_id)?;
         let (watcher_id, revision) = (self.hub.new_watcher_id(), store.revision());
         let excludes = |it: FilterType| request.filters.contains(&it.into());
+        let filter = EventFilter {
+            puts: !excludes(FilterType::Noput),
+            deletes: !excludes(FilterType::Nodelete),
+        };
         let watch = Watch {
             id,
-            range,
-            filter: EventFilter {
-                puts: !excludes(FilterType::Noput),
-                deletes: !excludes(FilterType::Nodelete),
-            },
-            prev_kv: request.prev_kv,
+            selection: Arc::new(Selection { range, filter, prev_kv: request.prev_kv }),
             fragment: request.fragment,
             notify_progress: request.progress_notify.then_some(true),
             lags_from: (1..=revision).contains(&start_revision).then_some(start_revision),
@@ -300,43 +303,6 @@ impl WatchSession {
         }
     }
 
-    /// Reads what [`WatchSession::next_response`] needs from the store: the previous values of some
-    /// keys, or a chunk of history. The caller keeps `store` locked meanwhile.
-    ///
-    /// A read that may take long is returned instead. The caller has to run it, and to call
-    /// [`WatchSession::finish_read`] before any other method.
-    ///
-    /// # Errors
-    ///
-    /// [`StoreError`]; the stream then has to end.
-    pub fn read_store(&mut self, store: &Store) -> Result<Option<StoreRead>, StoreError> {
-        if self.batches.is_empty()
-            && let Some(read) = self.next_history_read()
-        {
-            if read.history.as_ref().is_some_and(|it| !store.is_history_in_memory(it.from)) {
-                return Ok(Some(read));
-            }
-            self.take_history(store, read.read_history(store)?);
-        }
-        if let Some(batch) = self.batches.pop_front_if(|it| !it.is_quick_to_encode()) {
-            return Ok(Some(StoreRead { batch, history: None }));
-        }
-        // The caller may let reads fail that would wait for the disk, so an error is not final here.
-        let failed = self.batches.pop_front_if(|it| it.encode_next_events(store).is_err());
-        Ok(failed.map(|batch| StoreRead { batch, history: None }))
-    }
-
-    /// The memory that the next [`WatchSession::read_store`] is expected to take, in bytes.
-    pub fn estimate_read_bytes(&self) -> usize {
-        self.batches.front().map_or(HISTORY_READ_BYTES, EventBatch::estimate_read_bytes)
-    }
-
-    /// The memory of what was read from the store for the next responses, in bytes.
-    pub fn read_bytes(&self) -> usize {
-        // A read of history makes up to two batches.
-        self.batches.iter().take(2).map(EventBatch::read_bytes).sum()
-    }
-
     /// Whether the session holds events or responses that its owner has yet to fetch.
     pub fn has_unsent(&self) -> bool {
         !self.responses.is_empty() || !self.batches.is_empty()
@@ -391,11 +357,14 @@ impl WatchSession {
         // The position in `batches` of each watcher's batch.
         let mut positions: HashMap<u64, usize> = HashMap::new();
         for QueuedEvent { watcher_id, event } in events {
-            let position = *positions.entry(watcher_id).or_insert_with(|| {
-                let prev_kv = self.watches.get(&watcher_id).is_some_and(|it| it.prev_kv);
-                self.batches.push_back(EventBatch::new(watcher_id, prev_kv));
-                self.batches.len() - 1
-            });
+            let position = match positions.entry(watcher_id) {
+                Entry::Occupied(it) => *it.get(),
+                Entry::Vacant(it) => {
+                    let Some(watch) = self.watches.get(&watcher_id) else { continue };
+                    self.batches.push_back(EventBatch::new(watcher_id, &watch.selection));
+                    *it.insert(self.batches.len() - 1)
+                }
+            };
             self.batches[position].events.push_back(event);
         }
         self.history_first = has_new;
@@ -449,7 +418,7 @@ impl WatchSession {
         // If the watch was cancelled meanwhile, its events are dropped.
         let Some(watch) = self.watches.get_mut(&batch.watcher_id) else { return true };
         let response = batch.take_response(watch.id);
-        if !batch.events.is_empty() {
+        if !batch.is_empty() {
             self.batches.push_front(batch);
         }
         let Some(response) = response else { return false };
@@ -483,84 +452,12 @@ impl WatchSession {
         }
     }
 
-    fn next_history_read(&mut self) -> Option<StoreRead> {
-        self.history_first = false;
-        let watcher_id = self.lagging.pop_front()?;
-        let Watch { range, filter, prev_kv, lags_from, .. } = self.watches.get(&watcher_id)?;
-        let history = HistoryRequest {
-            hub: Arc::clone(&self.hub),
-            range: range.clone(),
-            filter: *filter,
-            from: (*lags_from)?,
-        };
-        let batch = EventBatch::new(watcher_id, *prev_kv);
-        Some(StoreRead { batch, history: Some(history) })
-    }
-
-    /// Takes the result of a read. The caller keeps `store` locked meanwhile.
-    ///
-    /// # Errors
-    ///
-    /// [`StoreError`]; the stream then has to end.
-    pub fn finish_read(&mut self, store: &Store, read: FinishedRead) -> Result<(), StoreError> {
-        let Some(history) = read.history else {
-            self.batches.push_front(read.batch);
-            return Ok(());
-        };
-        let watcher_id = read.batch.watcher_id;
-        self.take_history(store, read);
-        // Under steady writes, each read would end a little behind, and the watch would lag for ever.
-        if history.is_ok_and(|next| store.is_history_in_memory(next))
-            && self.lagging.back() == Some(&watcher_id)
-        {
-            self.lagging.rotate_right(1);
-            if let Some(rest) = self.next_history_read() {
-                self.take_history(store, rest.read_history(store)?);
-            }
-        }
-        Ok(())
-    }
-
-    /// Queues a chunk of history. After the last one, the watch is registered at the hub again.
-    fn take_history(&mut self, store: &Store, read: FinishedRead) {
-        let (watcher_id, revision) = (read.batch.watcher_id, store.revision());
-        if !read.batch.events.is_empty() {
-            self.batches.push_back(read.batch);
-        }
-        let Some((watch, history)) = self.watches.get_mut(&watcher_id).zip(read.history) else {
-            return;
-        };
-        let next = match history {
-            Ok(next) => next,
-            Err(compact_revision) => {
-                self.responses.push_back(EncodedWatchResponse {
-                    watch_id: watch.id,
-                    canceled: true,
-                    compact_revision,
-                    ..EncodedWatchResponse::default()
-                });
-                return self.remove_watch(watcher_id);
-            }
-        };
-        if next > revision {
-            watch.lags_from = None;
-            watch.synced_revision = revision;
-            self.hub.end_lag();
-            if let Some(watch) = self.watches.get(&watcher_id) {
-                self.register(watch, watcher_id, next);
-            }
-        } else {
-            watch.lags_from = Some(next);
-            self.lagging.push_back(watcher_id);
-        }
-    }
-
     /// Registers a watch at the hub, for changes from `min_revision` on.
     fn register(&self, watch: &Watch, watcher_id: u64, min_revision: i64) {
         let inbox = Arc::clone(&self.inbox);
-        let filter = watch.filter;
+        let filter = watch.selection.filter;
         let watcher = Watcher { id: watcher_id, inbox, min_revision, filter, last_revision: 0 };
-        self.hub.register(&watch.range, watcher);
+        self.hub.register(&watch.selection.range, watcher);
     }
 
     fn remove_watch(&mut self, watcher_id: u64) {
@@ -570,7 +467,7 @@ impl WatchSession {
         if watch.lags_from.is_some() {
             self.lagging.retain(|it| *it != watcher_id);
         }
-        self.hub.remove(std::iter::once((&watch.range, watcher_id)));
+        self.hub.remove(std::iter::once((&watch.selection.range, watcher_id)));
         self.progress_requested &= !self.watches.is_empty();
     }
 }
@@ -578,7 +475,8 @@ impl WatchSession {
 impl Drop for WatchSession {
     fn drop(&mut self) {
         self.hub.streams.fetch_sub(1, Ordering::Relaxed);
-        self.hub.remove(self.watches.iter().map(|(watcher_id, it)| (&it.range, *watcher_id)));
+        self.hub
+            .remove(self.watches.iter().map(|(watcher_id, it)| (&it.selection.range, *watcher_id)));
     }
 }
 
