@@ -99,8 +99,12 @@ impl LargeResponse {
             return Ok(response.into_inner());
         };
         let expected = MESSAGE_HEADER_BYTES + large.length as usize;
-        let bytes =
-            Some(large.into_body().collect().await?.to_bytes()).filter(|it| it.len() == expected);
+        let body = large.into_body().collect().await?;
+        let status = body.trailers().and_then(Status::from_header_map);
+        if let Some(failure) = status.filter(|it| it.code() != tonic::Code::Ok) {
+            return Err(failure);
+        }
+        let bytes = Some(body.to_bytes()).filter(|it| it.len() == expected);
         let message = bytes.and_then(|it| T::decode(it.slice(MESSAGE_HEADER_BYTES..)).ok());
         Ok(message.ok_or(ApiError::StorageFailed)?)
     }

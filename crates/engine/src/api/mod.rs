@@ -49,6 +49,8 @@ mod reflection;
 mod replica_access;
 mod response_memory;
 mod server;
+#[cfg(feature = "simulation")]
+pub mod simulated;
 mod slow_calls;
 mod snapshot_stream;
 mod stalled;

@@ -3,24 +3,21 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use prost::Message;
+use quorate_engine::api::simulated::call_kv;
 use quorate_engine::api_error::ApiError;
-use quorate_engine::apply::{
-    Operation, OperationCounts, OperationResponse, ReadRequest, ResponseEncoder,
-};
-use quorate_engine::mvcc::{Cancellation, StoreError, StoreView};
+use quorate_engine::apply::{Operation, OperationResponse};
 use quorate_engine::platform::simulated::{random_below, random_bool};
-use quorate_engine::raft::RaftNode;
 use quorate_engine::replica::Replica;
 use quorate_io::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use quorate_io::proto::etcdserverpb::request_op::Request;
 use quorate_io::proto::etcdserverpb::response_op::Response as Answered;
 use quorate_io::proto::etcdserverpb::{
     CompactionRequest, Compare, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest,
-    PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest,
+    PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
+use quorate_io::proto::mvccpb::KeyValue;
 
-use super::cluster::Shared;
+use super::cluster::{Life, Shared};
 use super::history::{Asked, Told, Value};
 
 /// Keys that there are; few, so that clients meet.
@@ -66,7 +63,7 @@ pub async fn client(world: Shared, number: usize, reads_locally: bool) {
         let mut gone = life.gone.clone();
         let told = tokio::select! {
             biased;
-            told = ask(&life.node, &asked, reads_locally) => told,
+            told = ask(&life, &asked, reads_locally) => told,
             _ = gone.wait_for(|it| *it) => None,
             () = tokio::time::sleep(PATIENCE) => None,
         };
@@ -96,10 +93,12 @@ impl Mind {
 
     fn next(&mut self) -> Asked {
         self.serial += 1;
-        let value = |n: u64| format!("c{}-{}.{n}", self.number, self.serial);
+        let padding = "_".repeat(if random_bool(10) { 200 } else { 0 });
+        let value = |n: u64| format!("c{}-{}.{n}{padding}", self.number, self.serial);
         match random_below(100) {
             0..28 => Asked::Put { key: key(), value: value(0), lease: 0 },
-            28..37 => Asked::Delete { key: key() },
+            28..35 => Asked::Delete { key: key() },
+            35..37 => Asked::DeleteAll,
             37..58 => {
                 let (key, expect) = match &self.last {
                     Some((key, value)) if random_bool(80) => (key.clone(), Some(value.clone())),
@@ -152,12 +151,24 @@ fn range(key: &str) -> RangeRequest {
     RangeRequest { key: bytes(key), ..RangeRequest::default() }
 }
 
-fn operation(asked: &Asked) -> Option<Operation> {
+fn all_keys() -> RangeRequest {
+    RangeRequest { range_end: bytes("l"), ..range("k") }
+}
+
+/// The request for the KV service, if that is the one to ask.
+fn kv_request(asked: &Asked) -> Option<Request> {
+    // The caller passes the read barrier itself, so that a learner is read too.
+    let read = |it| Request::RequestRange(RangeRequest { serializable: true, ..it });
+    let delete = |RangeRequest { key, range_end, .. }| {
+        Request::RequestDeleteRange(DeleteRangeRequest { key, range_end, prev_kv: true })
+    };
     Some(match asked {
-        Asked::Put { key, value, lease } => Operation::Put(put(key, value, *lease)),
-        Asked::Delete { key } => {
-            Operation::DeleteRange(DeleteRangeRequest { key: bytes(key), ..Default::default() })
-        }
+        Asked::Get { key } => read(range(key)),
+        Asked::Past { key, revision } => read(RangeRequest { revision: *revision, ..range(key) }),
+        Asked::All => read(all_keys()),
+        Asked::Put { key, value, lease } => Request::RequestPut(put(key, value, *lease)),
+        Asked::Delete { key } => delete(range(key)),
+        Asked::DeleteAll => delete(all_keys()),
         Asked::Swap { key, expect, puts } => {
             let (target, union) = match expect {
                 Some(value) => (CompareTarget::Value, TargetUnion::Value(bytes(value))),
@@ -173,91 +184,71 @@ fn operation(asked: &Asked) -> Option<Operation> {
             let op = |request| RequestOp { request: Some(request) };
             let success =
                 puts.iter().map(|it| op(Request::RequestPut(put(&it.0, &it.1, 0)))).collect();
-            let failure = vec![op(Request::RequestRange(range(key)))];
-            Operation::Txn(TxnRequest { compare: vec![compare], success, failure })
+            let failure = vec![op(Request::RequestRange(all_keys()))];
+            Request::RequestTxn(TxnRequest { compare: vec![compare], success, failure })
         }
-        Asked::Compact { revision, physical } => {
-            Operation::Compact(CompactionRequest { revision: *revision, physical: *physical })
-        }
-        Asked::Grant { lease, ttl } => {
-            Operation::LeaseGrant(LeaseGrantRequest { id: *lease, ttl: *ttl })
-        }
-        Asked::Revoke { lease } => Operation::LeaseRevoke(LeaseRevokeRequest { id: *lease }),
-        Asked::Get { .. } | Asked::All | Asked::Past { .. } | Asked::KeepAlive { .. } => {
-            return None;
-        }
+        _ => return None,
     })
 }
 
-fn found(it: &RangeResponse) -> Vec<(String, Value, i64)> {
+fn found(pairs: &[KeyValue]) -> Vec<(String, Value, i64)> {
     let text = |it: &Bytes| String::from_utf8_lossy(it).into_owned();
-    it.kvs.iter().map(|kv| (text(&kv.key), text(&kv.value), kv.mod_revision)).collect()
+    pairs.iter().map(|kv| (text(&kv.key), text(&kv.value), kv.mod_revision)).collect()
 }
 
+const REFUSED: Told = Told { revision: 0, done: false, found: Vec::new() };
+
 /// Asks; `None` if it is not known what came of it.
-async fn ask(node: &RaftNode, asked: &Asked, reads_locally: bool) -> Option<Told> {
-    let no = Told { revision: 0, done: false, found: Vec::new() };
-    if let Asked::KeepAlive { lease } = asked {
-        let ttl = node.renew_lease(*lease).await.ok()?;
-        return Some(Told { done: ttl > 0, ..no });
-    }
-    let Some(operation) = operation(asked) else { return read(node, asked, reads_locally).await };
-    let answer = match node.propose(operation).await {
-        Err(ApiError::Compacted | ApiError::LeaseNotFound) => return Some(no),
+async fn ask(life: &Life, asked: &Asked, reads_locally: bool) -> Option<Told> {
+    let operation = match *asked {
+        Asked::KeepAlive { lease } => {
+            return Some(Told { done: life.node.renew_lease(lease).await.ok()? > 0, ..REFUSED });
+        }
+        Asked::Compact { revision, physical } => {
+            Operation::Compact(CompactionRequest { revision, physical })
+        }
+        Asked::Grant { lease, ttl } => Operation::LeaseGrant(LeaseGrantRequest { id: lease, ttl }),
+        Asked::Revoke { lease } => Operation::LeaseRevoke(LeaseRevokeRequest { id: lease }),
+        _ => return ask_kv(life, kv_request(asked)?, reads_locally).await,
+    };
+    let answer = match life.node.propose(operation).await {
+        Err(ApiError::Compacted | ApiError::LeaseNotFound) => return Some(REFUSED),
         answer => answer.ok()?,
     };
     if matches!(asked, Asked::Compact { physical: true, .. }) {
-        node.wait_physical_compaction().await.ok()?;
+        life.node.wait_physical_compaction().await.ok()?;
     }
-    let (header, done, found) = match answer {
-        OperationResponse::Put(it) => (it.header, true, Vec::new()),
-        OperationResponse::DeleteRange(it) => (it.header, it.deleted > 0, Vec::new()),
-        OperationResponse::Txn(it) => {
-            let read = it.responses.iter().find_map(|it| match &it.response {
-                Some(Answered::ResponseRange(it)) => Some(found(it)),
-                _ => None,
-            });
-            (it.header, it.succeeded, read.unwrap_or_default())
-        }
-        OperationResponse::Compact(it) => (it.header, true, Vec::new()),
-        OperationResponse::LeaseGrant(it) => (it.header, true, Vec::new()),
+    let revision = match answer {
+        OperationResponse::Compact(it) => it.header?.revision,
+        OperationResponse::LeaseGrant(it) => it.header?.revision,
         // It may stand as a change or behind one.
-        OperationResponse::LeaseRevoke(_) => return Some(Told { done: true, ..no }),
+        OperationResponse::LeaseRevoke(_) => 0,
         other => panic!("{other:?}"),
     };
-    Some(Told { revision: header?.revision, done, found })
+    Some(Told { revision, done: true, ..REFUSED })
 }
 
-async fn read(node: &RaftNode, asked: &Asked, reads_locally: bool) -> Option<Told> {
-    if !reads_locally {
-        node.read_barrier().await.ok()?;
+async fn ask_kv(life: &Life, request: Request, reads_locally: bool) -> Option<Told> {
+    if matches!(request, Request::RequestRange(_)) && !reads_locally {
+        life.node.read_barrier().await.ok()?;
     }
-    let range = match asked {
-        Asked::Get { key } => range(key),
-        Asked::Past { key, revision } => RangeRequest { revision: *revision, ..range(key) },
-        _ => RangeRequest { key: bytes("k"), range_end: bytes("l"), ..RangeRequest::default() },
-    };
-    let answer = |store: &StoreView| range.answer(store, &mut OperationCounts::default());
-    let answer = if range.range_end.is_empty() {
-        node.read(|it| answer(&it.kv))
-    } else {
-        answer(&outdated_view(node).await)
-    };
-    let (mut it, unread) = match answer {
-        Err(ApiError::Compacted) => {
-            return Some(Told { revision: 0, done: false, found: Vec::new() });
+    // Now and then the client is so slow that compacted records are reclaimed meanwhile.
+    let pause = Duration::from_millis(if random_below(400) == 0 { 2200 } else { 0 });
+    let (header, done, pairs) = match call_kv(&life.api, request, pause).await {
+        Ok(Answered::ResponseRange(it)) => (it.header, true, it.kvs),
+        Ok(Answered::ResponsePut(it)) => (it.header, true, Vec::new()),
+        Ok(Answered::ResponseDeleteRange(it)) => (it.header, it.deleted > 0, it.prev_kvs),
+        Ok(Answered::ResponseTxn(mut it)) => match it.responses.pop()?.response? {
+            Answered::ResponseRange(read) => (it.header, it.succeeded, read.kvs),
+            _ => (it.header, it.succeeded, Vec::new()),
+        },
+        Err(status) => {
+            let is = |error: ApiError| status.message() == error.to_string();
+            assert!(!is(ApiError::StorageFailed) || *life.gone.borrow(), "{status}");
+            return (is(ApiError::Compacted) || is(ApiError::LeaseNotFound)).then_some(REFUSED);
         }
-        it => it.ok()?,
     };
-    if let Some(unread) = unread {
-        // Now and then the client is so slow that compacted records are reclaimed meanwhile.
-        tokio::time::sleep(Duration::from_millis(if random_bool(5) { 2200 } else { 0 })).await;
-        let encoded =
-            ResponseEncoder::new(Answered::ResponseRange(it), *unread).next_chunk(usize::MAX);
-        assert!(!matches!(encoded, Err(StoreError::Damaged(_))), "{encoded:?}");
-        it = RangeResponse::decode(encoded.ok()?).expect("a valid message");
-    }
-    Some(Told { revision: it.header.as_ref()?.revision, done: true, found: found(&it) })
+    Some(Told { revision: header?.revision, done, found: found(&pairs) })
 }
 
 /// Writes once more, and has to succeed: the cluster is whole.
@@ -266,16 +257,9 @@ pub async fn last_word(world: &Shared) -> bool {
         let value = format!("last-{}", random_below(u64::MAX));
         let asked = Asked::Put { key: "last".to_owned(), value, lease: 0 };
         let begun = world.history.lock().begin(asked.clone());
-        let told = tokio::time::timeout(PATIENCE, ask(&life.node, &asked, false)).await;
+        let told = tokio::time::timeout(PATIENCE, ask(&life, &asked, false)).await;
         let Ok(Some(told)) = told else { return false };
         world.history.lock().end(begun, told);
     }
     true
-}
-
-/// A view of the store as a read thread has it, while writes and compactions have gone on.
-pub async fn outdated_view(node: &RaftNode) -> StoreView {
-    let view = node.read(|state| state.kv.detach(Cancellation::default()));
-    tokio::time::sleep(Duration::from_millis(random_below(30))).await;
-    view
 }

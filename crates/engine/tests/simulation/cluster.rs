@@ -6,6 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use quorate_engine::api::{Api, ApiOptions, Metrics};
+use quorate_engine::apply::Operation;
 use quorate_engine::log::{MemberIds, read_ids};
 use quorate_engine::platform::BoundPort;
 use quorate_engine::platform::simulated::disk::Crash;
@@ -14,6 +16,7 @@ use quorate_engine::raft::{FoundingMember, RaftConfig, RaftExit, RaftNode, RaftO
 use quorate_engine::replica::Replica;
 use quorate_engine::watch::{ChangeListener, WatchHub, WatchLimits};
 use quorate_io::clock::Clock;
+use quorate_io::proto::etcdserverpb::PutRequest;
 use quorate_types::{ClusterId, Incarnation, MemberId, founding_member_id};
 use tokio::sync::watch;
 
@@ -62,6 +65,7 @@ pub struct Seat {
 #[derive(Clone)]
 pub struct Life {
     pub node: RaftNode,
+    pub api: Arc<Api<RaftNode>>,
     pub hub: Arc<WatchHub>,
     /// True once it is none any more.
     pub gone: watch::Receiver<bool>,
@@ -217,7 +221,10 @@ pub fn power_on(world: &Shared, seat: usize) {
         };
         world.note(format!("seat {seat} runs"));
         let (end, gone) = watch::channel(false);
-        let life = Life { node: node.clone(), hub, gone, end: Arc::new(end) };
+        let options = ApiOptions { memory_limit: 32 << 20, cores: 2, ..ApiOptions::default() };
+        let metrics = Arc::new(Metrics::new().expect("valid names"));
+        let api = Api::new(Arc::new(node.clone()), options, metrics);
+        let life = Life { node: node.clone(), api, hub, gone, end: Arc::new(end) };
         {
             let mut seats = world.seats.lock();
             seats[seat].has_run = true;
@@ -275,6 +282,10 @@ impl ChangeListener for Ears {
         self.hub.on_applied(changes, revision);
     }
 
+    fn watch_count(&self) -> usize {
+        self.hub.watch_count()
+    }
+
     fn on_replaced(&self) {
         self.hub.on_replaced();
     }
@@ -286,4 +297,22 @@ pub fn leader(world: &World) -> Option<(usize, Life)> {
     let terms = running.iter().map(|(_, it)| it.node.raft_status());
     let latest = terms.filter(|it| it.leader.is_some()).max_by_key(|it| it.term)?;
     running.into_iter().find(|(_, it)| Some(it.node.member_id()) == latest.leader)
+}
+
+/// Founds a cluster of three, and returns its members with the leader first.
+pub async fn start_three(world: &Shared) -> [(usize, Life); 3] {
+    world.found(3);
+    for seat in 0..3 {
+        power_on(world, seat);
+    }
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    let (running, first) =
+        (world.running(), leader(world).expect("a healthy cluster has a leader").0);
+    [0, 1, 2].map(|it| running[(first + it) % 3].clone())
+}
+
+/// Puts a value of this size, and returns whether that was acknowledged.
+pub async fn put(node: &RaftNode, key: &'static str, bytes: usize) -> bool {
+    let put = PutRequest { key: key.into(), value: vec![0; bytes].into(), ..PutRequest::default() };
+    node.propose(Operation::Put(put)).await.is_ok()
 }

@@ -23,7 +23,8 @@ pub enum Asked {
     Delete {
         key: String,
     },
-    /// If the key holds that (`None`: if it is not there), write these, else read it.
+    DeleteAll,
+    /// If the key holds that (`None`: if it is not there), write these, else read all keys.
     Swap {
         key: String,
         expect: Option<Value>,
@@ -132,7 +133,10 @@ impl History {
 
     pub fn acknowledged(&self) -> u64 {
         let writes = |it: &Asked| {
-            matches!(it, Asked::Put { .. } | Asked::Delete { .. } | Asked::Swap { .. })
+            matches!(
+                it,
+                Asked::Put { .. } | Asked::Delete { .. } | Asked::DeleteAll | Asked::Swap { .. }
+            )
         };
         let is_write = |it: &&Asking| it.told.is_some() && writes(&it.asked);
         self.all.iter().filter(is_write).count() as u64
@@ -260,6 +264,11 @@ impl<'a> States<'a> {
         found.map(|(value, at)| (key.to_owned(), value.clone(), at)).into_iter().collect()
     }
 
+    fn all(&self, revision: i64) -> Vec<(String, Value, i64)> {
+        let keys = self.keys.keys().filter(|it| it.starts_with('k'));
+        keys.flat_map(|key| self.found(key, revision)).collect()
+    }
+
     /// Whether the answer is right where it stands, and whether it is of a write.
     fn explains(&self, asked: &Asked, told: &Told) -> Result<bool, String> {
         let nothing = Vec::new();
@@ -281,7 +290,12 @@ impl<'a> States<'a> {
                 if self.at(key, before).is_none() {
                     return Err("there was nothing to delete".to_owned());
                 }
+                read(self.found(key, before))?;
                 wrote(&[(key.clone(), None)])
+            }
+            Asked::DeleteAll if told.done => {
+                read(self.all(before))?;
+                wrote(&told.found.iter().map(|it| (it.0.clone(), None)).collect::<Vec<_>>())
             }
             Asked::Delete { key } => match self.at(key, told.revision) {
                 None => Ok(false),
@@ -301,7 +315,7 @@ impl<'a> States<'a> {
                 if found == expect.as_ref() {
                     return Err(format!("the key held {found:?}"));
                 }
-                read(self.found(key, told.revision))
+                read(self.all(told.revision))
             }
             Asked::Past { key, revision } => read(self.found(key, *revision)),
             Asked::Compact { revision, .. } if *revision > told.revision => {
@@ -312,10 +326,7 @@ impl<'a> States<'a> {
             | Asked::KeepAlive { .. }
             | Asked::Revoke { .. } => Ok(false),
             Asked::Get { key } => read(self.found(key, told.revision)),
-            Asked::All => {
-                let keys = self.keys.keys().filter(|it| it.starts_with('k'));
-                read(keys.flat_map(|key| self.found(key, told.revision)).collect())
-            }
+            Asked::All | Asked::DeleteAll => read(self.all(told.revision)),
         }
     }
 }

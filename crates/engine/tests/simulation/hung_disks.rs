@@ -6,16 +6,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use quorate_engine::api::simulated::call_kv;
 use quorate_engine::apply::Operation;
+use quorate_engine::limits::{Limit, Limits};
 use quorate_engine::platform::InjectedBug;
 use quorate_engine::platform::simulated::{disk, net, random_bool, random_u64};
 use quorate_engine::raft::RaftNode;
 use quorate_engine::replica::Replica;
-use quorate_io::proto::etcdserverpb::PutRequest;
+use quorate_io::proto::etcdserverpb::request_op::Request;
+use quorate_io::proto::etcdserverpb::{PutRequest, RangeRequest};
 use quorate_types::quorum;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::cluster::{Shared, leader, power_on};
+use super::cluster::{Life, Shared, leader, power_on};
 use super::lease_holder::hold_lease;
 use super::run::{simulate, world};
 use super::trouble::{millis, pairs};
@@ -52,10 +55,14 @@ enum Fault {
     /// Each fdatasync on each disk takes one to four seconds.
     AllSlow,
     OnlyMember,
+    /// Only reads hang, and only clients make any.
+    ReadsOfFollower,
+    ReadsOfLeader,
+    ReadsOfAll,
 }
 
 impl Fault {
-    const ALL: [Fault; 11] = [
+    const ALL: [Fault; 14] = [
         Fault::Follower,
         Fault::Leader,
         Fault::BusyLeader,
@@ -67,22 +74,35 @@ impl Fault {
         Fault::All,
         Fault::AllSlow,
         Fault::OnlyMember,
+        Fault::ReadsOfFollower,
+        Fault::ReadsOfLeader,
+        Fault::ReadsOfAll,
     ];
 
     /// Which disks are affected, in a list of the members that begins with the leader.
     fn positions(self, count: usize) -> Range<usize> {
         match self {
-            Fault::Follower | Fault::DistantFollower | Fault::Intermittent => 1..2,
-            Fault::Leader | Fault::BusyLeader | Fault::IdleLeader | Fault::OnlyMember => 0..1,
+            Fault::Follower
+            | Fault::DistantFollower
+            | Fault::Intermittent
+            | Fault::ReadsOfFollower => 1..2,
+            Fault::Leader
+            | Fault::BusyLeader
+            | Fault::IdleLeader
+            | Fault::OnlyMember
+            | Fault::ReadsOfLeader => 0..1,
             Fault::Minority => 0..2,
             Fault::Majority if random_bool(50) => 0..quorum(count),
             Fault::Majority => 1..1 + quorum(count),
-            Fault::All | Fault::AllSlow => 0..count,
+            Fault::All | Fault::AllSlow | Fault::ReadsOfAll => 0..count,
         }
     }
 
     fn leaves_a_quorum(self) -> bool {
-        !matches!(self, Fault::Majority | Fault::All | Fault::AllSlow | Fault::OnlyMember)
+        !matches!(
+            self,
+            Fault::Majority | Fault::All | Fault::AllSlow | Fault::OnlyMember | Fault::ReadsOfAll
+        )
     }
 
     /// Returns when the disks work again.
@@ -91,10 +111,21 @@ impl Fault {
         let set_hung = |is_hung| drives.iter().for_each(|it| disk::set_hung(it, is_hung));
         match self {
             Fault::AllSlow => {
-                for (from, to, lasts) in [(1000, 4000, HANG), (0, 3, Duration::ZERO)] {
+                // If they all became fast at once, one in its last long sync would rightly be stalled.
+                for (from, to, lasts) in
+                    [(1000, 4000, HANG), (1000, 1500, PATIENCE), (0, 3, Duration::ZERO)]
+                {
                     let range = Duration::from_millis(from)..Duration::from_millis(to);
                     for drive in &drives {
                         disk::set_sync_duration(drive, range.clone());
+                    }
+                    sleep(lasts).await;
+                }
+            }
+            Fault::ReadsOfFollower | Fault::ReadsOfLeader | Fault::ReadsOfAll => {
+                for (is_hung, lasts) in [(true, HANG / 5), (false, Duration::ZERO)] {
+                    for drive in &drives {
+                        disk::set_reads_hung(drive, is_hung);
                     }
                     sleep(lasts).await;
                 }
@@ -131,24 +162,35 @@ async fn use_all_members(world: Shared, value_bytes: usize, observed: Arc<Mutex<
     while !*world.is_over.borrow() {
         for (_, life) in world.running() {
             if !life.node.raft_status().is_disk_stalled {
-                tokio::spawn(write_and_read(life.node, value_bytes, Arc::clone(&observed)));
+                tokio::spawn(write_and_read(life, value_bytes, Arc::clone(&observed)));
             }
         }
         sleep(millis(200, 400)).await;
     }
 }
 
-async fn write_and_read(node: RaftNode, value_bytes: usize, observed: Arc<Mutex<Observed>>) {
+async fn write_and_read(
+    Life { node, api, .. }: Life,
+    value_bytes: usize,
+    observed: Arc<Mutex<Observed>>,
+) {
     let value = vec![0; value_bytes].into();
     let put = PutRequest { key: "k".into(), value, ..PutRequest::default() };
     let calls = async {
-        node.propose(Operation::Put(put)).await?;
-        node.read_barrier().await
+        node.propose(Operation::Put(put)).await.ok()?;
+        node.read_barrier().await.ok()?;
+        let cold = RangeRequest {
+            key: "cold".into(),
+            range_end: "cole".into(),
+            serializable: true,
+            ..RangeRequest::default()
+        };
+        call_kv(&api, Request::RequestRange(cold), Duration::ZERO).await.ok()
     };
     let mut status = node.raft_status_changes();
     let is_served = tokio::select! {
         biased;
-        result = timeout(PATIENCE, calls) => result == Ok(Ok(())),
+        result = timeout(PATIENCE, calls) => matches!(result, Ok(Some(_))),
         _ = status.wait_for(|it| it.is_disk_stalled) => false,
     };
     if !is_served {
@@ -165,7 +207,10 @@ async fn count_stalls(seat: usize, node: RaftNode, observed: Arc<Mutex<Observed>
 }
 
 /// Returns for how long clients failed, and the violations.
-async fn story(fault: Fault) -> (Duration, Vec<String>) {
+async fn story(seed: u64, fault: Fault) -> (Duration, Vec<String>) {
+    // A few large values fill the log's queue, and raft reads no entry from the disk.
+    let limits = Limits::draw(seed).with_throughput();
+    limits.with(Limit::LogQueueBytes, 1 << 20).with(Limit::LogCacheBytes, 4 << 20).put_in_force();
     let world = world(None);
     world.found(match fault {
         Fault::OnlyMember => 1,
@@ -181,6 +226,12 @@ async fn story(fault: Fault) -> (Duration, Vec<String>) {
         power_on(&world, *seat);
     }
     sleep(millis(8000, 9000)).await;
+    // A list of these nearly always misses the page cache.
+    for number in 0..8 {
+        let (key, value) = (format!("cold{number}").into(), vec![0; 600].into());
+        let put = Operation::Put(PutRequest { key, value, ..PutRequest::default() });
+        world.running()[0].1.node.propose(put).await.expect("a healthy cluster writes");
+    }
     let observed = Arc::<Mutex<Observed>>::default();
     for (seat, life) in world.running() {
         tokio::spawn(count_stalls(seat, life.node, Arc::clone(&observed)));
@@ -199,7 +250,7 @@ async fn story(fault: Fault) -> (Duration, Vec<String>) {
         sleep(idle).await;
         if fault == Fault::BusyLeader {
             for (_, life) in clients_world.running() {
-                tokio::spawn(write_and_read(life.node, 500 << 10, Arc::clone(&clients_observed)));
+                tokio::spawn(write_and_read(life, 500 << 10, Arc::clone(&clients_observed)));
             }
         }
         use_all_members(clients_world, 10, clients_observed).await;
@@ -247,14 +298,13 @@ fn check_end(
 }
 
 fn run(seed: u64, fault: Fault, bug: Option<InjectedBug>) -> (Duration, Vec<String>) {
-    let run = move || simulate(seed, bug, story(fault));
+    let run = move || simulate(seed, bug, story(seed, fault));
     std::thread::spawn(run).join().expect("the run does not panic")
 }
 
 #[test]
 fn clients_are_sent_away_from_a_hung_disk_if_and_only_if_the_others_can_serve() {
-    let count = super::number("SEEDS").unwrap_or(super::SEEDS).div_ceil(SEEDS_PER_RUN);
-    let seeds = super::number("SEED").map_or(0..count, |it| it..it + 1);
+    let seeds = super::seeds(SEEDS_PER_RUN);
     let mut failures = Vec::new();
     for fault in Fault::ALL {
         let mut longest = Duration::ZERO;

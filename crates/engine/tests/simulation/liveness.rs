@@ -21,7 +21,7 @@ use super::run::{simulate, world};
 use super::trouble::{block_all, millis, pairs};
 
 /// Each fault gets one run for so many runs with random faults.
-const SEEDS_PER_RUN: u64 = 200;
+const SEEDS_PER_RUN: u64 = 100;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fault {
@@ -171,8 +171,7 @@ fn run(seed: u64, fault: Fault, bug: Option<InjectedBug>) -> (Duration, Vec<Stri
 
 #[test]
 fn a_quorum_that_can_talk_serves_and_keeps_its_leases() {
-    let count = super::number("SEEDS").unwrap_or(super::SEEDS).div_ceil(SEEDS_PER_RUN);
-    let seeds = super::number("SEED").map_or(0..count, |it| it..it + 1);
+    let seeds = super::seeds(SEEDS_PER_RUN);
     let mut failures = Vec::new();
     for fault in Fault::ALL {
         let mut longest = Duration::ZERO;

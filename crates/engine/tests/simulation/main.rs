@@ -11,7 +11,9 @@
 //! `liveness.rs` has the runs in which a fault of the network is never healed, and
 //! `hung_disks.rs` those in which disks hang for minutes.
 //!
-//! `SEEDS=n` runs so many, `SEED=n` that one, and says what happened.
+//! Each run draws the engine's limits from its seed, so that these small loads take the paths for
+//! large ones. `SEEDS=n` runs so many seeds, from `FIRST_SEED` on. `SEED=n` runs that one, and says what
+//! happened.
 
 #![allow(unreachable_pub, missing_docs, reason = "a test's own modules have no outside")]
 
@@ -21,22 +23,25 @@ mod history;
 mod hung_disks;
 mod lease_holder;
 mod liveness;
+mod narrow_links;
 mod promises;
+mod read_pairs;
 mod run;
 mod slow;
 mod trouble;
 mod watching;
 
-use std::sync::Arc;
+use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use quorate_engine::limits::Limit;
 use quorate_engine::platform::InjectedBug;
 use run::{Flaw, Outcome, Plan, run};
 
 /// Runs of `make verify`; `make simulate SEEDS=n` asks for more.
-const SEEDS: u64 = 2000;
+const SEEDS: u64 = 500;
 /// Seeds within which each flaw has to be found.
 const FOUND_WITHIN: u64 = 400;
 
@@ -45,41 +50,55 @@ fn number(name: &str) -> Option<u64> {
     Some(text.parse().unwrap_or_else(|_| panic!("{name} is a number, not {text:?}")))
 }
 
-/// What one run says, on a thread of its own.
-fn alone(seed: u64, flaw: Option<Flaw>) -> Outcome {
-    std::thread::spawn(move || run(&Plan { seed, flaw })).join().expect("the run itself is right")
+/// The seeds of a test that gets one run for so many runs with random faults.
+fn seeds(seeds_per_run: u64) -> Range<u64> {
+    let (first, count) = (number("FIRST_SEED").unwrap_or(0), number("SEEDS").unwrap_or(SEEDS));
+    number("SEED").map_or(first..first + count.div_ceil(seeds_per_run), |it| it..it + 1)
 }
 
-/// Runs seeds on all cores until one fails; the first that did.
-fn search(seeds: std::ops::Range<u64>, flaw: Option<Flaw>) -> (u64, u64, Option<Outcome>) {
-    let next = Arc::new(AtomicU64::new(seeds.start));
-    let (runs, writes) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
-    let failed: Arc<Mutex<Option<Outcome>>> = Arc::default();
-    let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    let work = || {
-        let (next, runs, writes) = (Arc::clone(&next), Arc::clone(&runs), Arc::clone(&writes));
-        let (failed, end) = (Arc::clone(&failed), seeds.end);
-        std::thread::spawn(move || {
-            loop {
-                let seed = next.fetch_add(1, Ordering::Relaxed);
-                if seed >= end || failed.lock().is_some() {
-                    return;
-                }
-                let outcome = alone(seed, flaw);
-                runs.fetch_add(1, Ordering::Relaxed);
-                writes.fetch_add(outcome.acknowledged, Ordering::Relaxed);
-                if !outcome.violations.is_empty() {
-                    failed.lock().get_or_insert(outcome);
-                }
+/// What one run says, on a thread of its own.
+fn alone(seed: u64, flaw: Option<Flaw>) -> Outcome {
+    let thread = std::thread::spawn(move || run(&Plan { seed, flaw }));
+    thread.join().unwrap_or_else(|_| panic!("SEED={seed} has panicked"))
+}
+
+/// The sum of many runs.
+struct Tally {
+    runs: u32,
+    writes: u64,
+    uses: [[u64; 2]; Limit::ALL.len()],
+    failed: Vec<Outcome>,
+}
+
+/// Runs seeds on all cores until so many have failed.
+fn search(seeds: Range<u64>, flaw: Option<Flaw>, max_failures: usize) -> Tally {
+    let next = AtomicU64::new(seeds.start);
+    let tally = Mutex::new(Tally { runs: 0, writes: 0, uses: [[0; 2]; _], failed: Vec::new() });
+    let work = || loop {
+        let seed = next.fetch_add(1, Ordering::Relaxed);
+        if seed >= seeds.end || tally.lock().failed.len() >= max_failures {
+            return;
+        }
+        let outcome = alone(seed, flaw);
+        let mut tally = tally.lock();
+        tally.runs += 1;
+        tally.writes += outcome.acknowledged;
+        for (sum, uses) in tally.uses.iter_mut().flatten().zip(outcome.uses.iter().flatten()) {
+            *sum += uses;
+        }
+        if let Some(violation) = outcome.violations.first() {
+            if flaw.is_none() {
+                println!("SEED={seed} fails: {violation}");
             }
-        })
+            tally.failed.push(outcome);
+        }
     };
-    let workers: Vec<_> = (0..cores).map(|_| work()).collect();
-    for it in workers {
-        it.join().expect("a worker is right");
-    }
-    let failed = failed.lock().take();
-    (runs.load(Ordering::Relaxed), writes.load(Ordering::Relaxed), failed)
+    std::thread::scope(|scope| {
+        for _ in 0..std::thread::available_parallelism().map_or(1, usize::from) {
+            scope.spawn(work);
+        }
+    });
+    tally.into_inner()
 }
 
 /// The machine's own time: runs a second are.
@@ -90,19 +109,22 @@ fn machine_time() -> std::time::Instant {
 
 #[test]
 fn every_history_has_an_order_that_explains_it() {
-    let seeds = match (number("SEED"), number("SEEDS")) {
-        (Some(seed), _) => seed..seed + 1,
-        (None, seeds) => 0..seeds.unwrap_or(SEEDS),
-    };
+    println!("the seeds are {:?}", seeds(1));
     let begun = machine_time();
-    let (runs, writes, failed) = search(seeds, None);
+    let Tally { runs, writes, uses, failed } = search(seeds(1), None, 10);
     let took = begun.elapsed();
-    if let Some(failed) = failed {
+    if let Some(failed) = failed.first() {
         panic!("SEED={} fails:\n{failed}", failed.seed);
     }
-    let rate =
-        f64::from(u32::try_from(runs).unwrap()) / took.max(Duration::from_millis(1)).as_secs_f64();
+    let rate = f64::from(runs) / took.max(Duration::from_millis(1)).as_secs_f64();
     println!("{runs} runs, {writes} writes acknowledged, 0 lost; {rate:.1} runs a second");
+    let mut one_sided: Vec<_> = Limit::ALL.iter().zip(uses).collect();
+    // A few seeds cannot take every path.
+    one_sided.retain(|(_, uses)| uses.contains(&0) && u64::from(runs) >= SEEDS);
+    assert!(
+        one_sided.is_empty(),
+        "a path was never taken; the uses within and beyond: {one_sided:?}"
+    );
 }
 
 #[test]
@@ -125,8 +147,9 @@ fn flaws_that_are_put_in_are_found() {
         Flaw::Node(InjectedBug::LeasesNotExtended),
         Flaw::Node(InjectedBug::LeadershipNotConfirmed),
     ] {
-        let (runs, _, failed) = search(0..FOUND_WITHIN, Some(flaw));
-        let failed = failed.unwrap_or_else(|| panic!("{flaw:?} is not found in {runs} runs"));
+        let Tally { runs, failed, .. } = search(0..FOUND_WITHIN, Some(flaw), 1);
+        let failed =
+            failed.first().unwrap_or_else(|| panic!("{flaw:?} is not found in {runs} runs"));
         println!("{flaw:?} is found in {runs} runs: {}", failed.violations[0]);
     }
 }

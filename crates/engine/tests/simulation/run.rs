@@ -8,9 +8,9 @@ use std::ops::Range;
 use std::sync::{Arc, Once};
 use std::time::Duration;
 
-use quorate_engine::limits::Limits;
+use quorate_engine::limits::{Limits, take_uses};
 use quorate_engine::platform::InjectedBug;
-use quorate_engine::platform::simulated::{begin_run, disk, random_below};
+use quorate_engine::platform::simulated::{begin_run, disk, random_below, threads};
 use quorate_engine::raft::RaftOptions;
 use quorate_engine::replica::Replica;
 use quorate_io::proto::etcdserverpb::RangeRequest;
@@ -52,6 +52,8 @@ pub struct Outcome {
     pub acknowledged: u64,
     /// The same for the same run.
     pub trace: u64,
+    /// How often the run was on each side of each limit.
+    pub uses: Vec<[u64; 2]>,
     journal: Vec<String>,
 }
 
@@ -128,6 +130,15 @@ pub fn world(slow: Option<Range<Duration>>) -> Shared {
 async fn go(plan: &Plan) -> Outcome {
     let is_slow = plan.flaw.is_none() && plan.seed % SLOW_EVERY == SLOW_EVERY - 1;
     let world = world(is_slow.then_some(SLOW));
+    // Slow disks need the limits that `simulate` has chosen for its throughput.
+    if !is_slow {
+        let limits = Limits::draw(plan.seed);
+        limits.put_in_force();
+        world.note(format!("{limits:?}"));
+    }
+    // Threads lose the processor often and briefly, or seldom and for long.
+    let longest = 1 << random_below(8);
+    threads::set_preemption(random_below(4 + 64 / longest), Duration::from_millis(longest));
     let count = if random_below(3) == 0 { 5 } else { 3 };
     world.found(count);
     for seat in 0..usize::from(count) {
@@ -179,7 +190,7 @@ async fn go(plan: &Plan) -> Outcome {
     let violations = std::mem::take(&mut *world.violations.lock());
     let acknowledged = world.history.lock().acknowledged();
     let journal = std::mem::take(&mut *world.journal.lock());
-    Outcome { seed: plan.seed, violations, acknowledged, trace, journal }
+    Outcome { seed: plan.seed, violations, acknowledged, trace, uses: take_uses(), journal }
 }
 
 /// Waits until all hold the same, and no lease is left: nobody keeps one alive any more.

@@ -1,5 +1,6 @@
 //! What happens to a cluster: which, to whom and when is up to the seed.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -117,9 +118,10 @@ fn one_way(world: &Shared) {
 /// Blocks, firewalls or slows down single links, so that members disagree on who is reachable.
 fn bad_links(world: &Shared) {
     type SetFault = fn(MemberId, MemberId, bool);
-    let (name, set): (_, SetFault) = match random_below(3) {
+    let (name, set): (_, SetFault) = match random_below(4) {
         0 => ("blocked", net::set_blocked),
         1 => ("firewalled", net::set_firewalled),
+        2 => ("narrow", set_narrow),
         _ => ("slow", set_slow),
     };
     let all = members(world);
@@ -134,6 +136,10 @@ fn bad_links(world: &Shared) {
 
 fn set_slow(one: MemberId, other: MemberId, is_slow: bool) {
     net::set_round_trip(one, other, if is_slow { millis(100, 1200) } else { Duration::ZERO });
+}
+
+fn set_narrow(from: MemberId, to: MemberId, is_narrow: bool) {
+    net::set_bandwidth(from, to, is_narrow.then(|| 500 << random_below(6)));
 }
 
 /// All links from a member of one group to a different member of the other.
@@ -165,10 +171,12 @@ fn slow_disk(world: &Shared) {
 fn hung_disk(world: &Shared) {
     let chosen = leader(world).filter(|_| random_bool(50)).map(|it| it.0).or_else(|| seat(world));
     let Some(chosen) = chosen else { return };
-    world.note(format!("the disk of seat {chosen} hangs"));
-    disk::set_hung(&world.seats.lock()[chosen].drive(), true);
+    let (what, set_hung): (_, fn(&Path, bool)) =
+        if random_bool(60) { ("syncs", disk::set_hung) } else { ("reads", disk::set_reads_hung) };
+    world.note(format!("the {what} of seat {chosen} hang"));
+    set_hung(&world.seats.lock()[chosen].drive(), true);
     let world = Arc::clone(world);
-    later(millis(1000, 6000), move || disk::set_hung(&world.seats.lock()[chosen].drive(), false));
+    later(millis(1000, 6000), move || set_hung(&world.seats.lock()[chosen].drive(), false));
 }
 
 fn full_disk(world: &Shared) {
@@ -234,12 +242,14 @@ fn heal(world: &Shared) {
         net::set_blocked(from, to, false);
         net::set_firewalled(from, to, false);
         set_slow(from, to, false);
+        set_narrow(from, to, false);
     }
     let count = world.seats.lock().len();
     for chosen in 0..count {
         let drive = world.seats.lock()[chosen].drive();
         disk::set_full(&drive, false);
         disk::set_hung(&drive, false);
+        disk::set_reads_hung(&drive, false);
         disk::set_sync_duration(&drive, sync(world));
         power_on(world, chosen);
     }

@@ -1,17 +1,20 @@
 //! Watchers that go from member to member, and must hear of every change once and in order.
 
-use std::future::poll_fn;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use prost::Message;
-use quorate_engine::platform::simulated::random_below;
-use quorate_engine::replica::Replica;
-use quorate_engine::watch::{NextResponse, WatchSession};
-use quorate_io::proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
+use quorate_engine::api::watch::watch_service;
+use quorate_engine::api_error::ApiError;
+use quorate_engine::platform::simulated::{random_below, random_bool};
+use quorate_io::proto::etcdserverpb::watch_client::WatchClient;
+use quorate_io::proto::etcdserverpb::watch_request::RequestUnion;
+use quorate_io::proto::etcdserverpb::{WatchCreateRequest, WatchRequest};
+use quorate_io::proto::mvccpb::KeyValue;
+use tonic::Status;
 
 use super::cluster::{Life, Shared};
-use super::history::{Changes, Event, History};
+use super::history::{Asked, Asking, Changes, Event, History};
 
 /// What a watcher was told.
 #[derive(Default)]
@@ -44,7 +47,10 @@ pub async fn watcher(world: Shared) -> Heard {
             let stay = Duration::from_millis(100 + random_below(3000));
             tokio::select! {
                 biased;
-                () = hear(&world, &life, &mut heard) => {}
+                ended = hear(&world, &life, &mut heard) => {
+                    let has_failed = ended.is_err_and(|it| it.message() == ApiError::StorageFailed.to_string());
+                    assert!(!has_failed || *life.gone.borrow(), "a watch cannot read the store");
+                }
                 _ = gone.wait_for(|it| *it) => {}
                 _ = over.wait_for(|it| *it) => return heard,
                 () = tokio::time::sleep(stay) => {}
@@ -57,59 +63,62 @@ pub async fn watcher(world: Shared) -> Heard {
     }
 }
 
-async fn hear(world: &Shared, life: &Life, heard: &mut Heard) {
-    let mut session = WatchSession::new(&life.hub, 1 << 20);
-    let request = WatchCreateRequest {
+fn text(bytes: &Bytes) -> String {
+    String::from_utf8_lossy(bytes).into_owned()
+}
+
+async fn hear(world: &Shared, life: &Life, heard: &mut Heard) -> Result<(), Status> {
+    let prev_kv = random_bool(60);
+    let create = WatchCreateRequest {
         key: Bytes::from_static(b"k"),
         range_end: Bytes::from_static(b"m"),
         start_revision: heard.next(),
+        prev_kv,
         ..WatchCreateRequest::default()
     };
-    life.node.read(|state| session.create_watch(&state.kv, &request));
-    loop {
-        match session.next_response() {
-            NextResponse::Response(answer) => {
-                if answer.canceled && answer.compact_revision > heard.next() {
-                    return heard.gaps.push((heard.next(), answer.compact_revision));
-                }
-                if answer.canceled {
-                    return world.violated(format!("a watch was cancelled: {answer:?}"));
-                }
-                for event in answer.events {
-                    let it =
-                        WatchResponse::decode(event.complete().expect("a small event").clone())
-                            .expect("a field of it");
-                    for event in it.events {
-                        let is_put = event.r#type == 0;
-                        let Some(kv) = event.kv else { continue };
-                        let text = |it: &Bytes| String::from_utf8_lossy(it).into_owned();
-                        let value = is_put.then(|| text(&kv.value));
-                        let last = heard.changes.last_key_value().map_or(0, |it| *it.0);
-                        if kv.mod_revision < last {
-                            world.violated(format!(
-                                "an event of {} after one of {last}",
-                                kv.mod_revision
-                            ));
-                        }
-                        let event = Event { key: text(&kv.key), value };
-                        heard.changes.entry(kv.mod_revision).or_default().push(event);
-                    }
-                }
-            }
-            NextResponse::NeedsStore => {
-                let Ok(read) = life.node.read(|state| session.read_store(&state.kv)) else {
-                    return;
-                };
-                let Some(read) = read else { continue };
-                let Ok(read) = read.run(&crate::clients::outdated_view(&life.node).await) else {
-                    return;
-                };
-                let Ok(()) = life.node.read(|state| session.finish_read(&state.kv, read)) else {
-                    return;
-                };
-            }
-            NextResponse::Pending => poll_fn(|context| session.poll_ready(context)).await,
+    let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+    let service =
+        watch_service(Arc::clone(&life.api), Arc::clone(&life.hub), Duration::from_secs(600));
+    let opened = WatchClient::new(service).watch(futures_util::stream::iter([request])).await;
+    let mut responses = opened?.into_inner();
+    while let Some(response) = responses.message().await? {
+        let next = heard.next();
+        if response.canceled {
+            assert!(response.compact_revision > next, "a watch was cancelled: {response:?}");
+            heard.gaps.push((next, response.compact_revision));
+            break;
         }
+        for event in response.events {
+            let kv = event.kv.expect("an event has a pair");
+            if kv.mod_revision < next.max(heard.next() - 1) {
+                world.violated(format!("an event of {} comes late", kv.mod_revision));
+            }
+            if prev_kv {
+                check_previous(world, &kv, event.prev_kv);
+            }
+            let event =
+                Event { key: text(&kv.key), value: (event.r#type == 0).then(|| text(&kv.value)) };
+            heard.changes.entry(kv.mod_revision).or_default().push(event);
+        }
+        if random_bool(3) {
+            tokio::time::sleep(Duration::from_millis(random_below(400))).await;
+        }
+    }
+    Ok(())
+}
+
+/// The previous value may be missing only if somebody has asked to compact it.
+fn check_previous(world: &Shared, kv: &KeyValue, previous: Option<KeyValue>) {
+    let (changes, got) = (world.changes.lock(), previous.map(|it| text(&it.value)));
+    // The history can be read a moment before its last changes are reported.
+    if !changes.contains_key(&kv.mod_revision) {
+        return;
+    }
+    let mut earlier = changes.range(..kv.mod_revision).rev().flat_map(|it| it.1);
+    let expected = earlier.find(|it| it.key == kv.key).and_then(|it| it.value.clone());
+    let compacts = |it: &Asking| matches!(it.asked, Asked::Compact { revision, .. } if revision >= kv.mod_revision);
+    if got != expected && (got.is_some() || !world.history.lock().all.iter().any(compacts)) {
+        world.violated(format!("{kv:?} has replaced {expected:?}, not {got:?}"));
     }
 }
 
