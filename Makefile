@@ -4,7 +4,7 @@
 MAKEFLAGS += --no-print-directory
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
-.PHONY: help try up test check verify release-check e2e kind-up kind-down image package bench generate prepare prepare-build lint fix quick-test short-tests long-tests verify-rest tests walk simulate scenarios hosts smoke clients robustness monitoring stores oldest-kubernetes e2e-testbed bench-kube measure torture torture-nodes torture-hosts torture-scenarios upgrade deny fuzz mutants
+.PHONY: help try up test check verify release-check e2e kind-up kind-down image package bench generate prepare prepare-build lint fix quick-test build-tests short-tests new-seeds long-tests verify-rest tests walk simulate scenarios hosts smoke clients robustness monitoring stores oldest-kubernetes e2e-testbed bench-kube measure torture torture-nodes torture-hosts torture-scenarios upgrade deny fuzz mutants
 
 # Where cargo puts the binary.
 OUT = $(or $(CARGO_TARGET_DIR),target)
@@ -24,6 +24,7 @@ clippy = cargo clippy --locked $(1) --all-targets -- -D warnings && \
 	cargo clippy --locked $(1) $(addprefix --test=,$(filter-out simulation,$(names))) -- -D warnings
 # The simulation and the walk only compute, so their own crates are optimised.
 optimised = $(cargo_test) --config .config/optimised.toml --features quorate-engine/simulation
+stages = sh scripts/stages.sh
 ROUNDS ?= 25
 REPEATS ?= 5
 SECONDS ?= 600
@@ -46,7 +47,7 @@ up: prepare-build ## The same with the optimised build
 	@exec $(OUT)/release/quorate up $(ARGS)
 
 test: prepare ## Unit and integration tests, and one real story of each feature
-	@sh scripts/list-skips.sh $(MAKE) short-tests
+	@sh scripts/list-skips.sh $(stages) build-tests short-tests
 
 check: prepare ## For every commit: the lints, and the tests that start no cluster
 	@sh scripts/list-skips.sh $(MAKE) lint quick-test
@@ -108,20 +109,25 @@ fix: prepare ## Format the code, and apply what the lints suggest
 quick-test: prepare
 	$(nextest) --lib --test cluster --test plan --test repository
 
+build-tests: prepare
+	$(cargo_test) --no-run $(programs)
+
 short-tests: prepare
 	$(nextest) $(programs) --profile short
 	$(nextest) $(programs) --run-ignored only -E 'test(real_etcd)'
 	$(cargo_test) --doc
 
-# On several hosts, etcd gets only the tests that are about etcd itself. `torture-hosts` has the others.
-repeated_on_etcd = binary(hosts) & test(/::etcd$$/) - test(/^adoption::|::an_etcd_/)
+# etcd gets only the stories in which the engine matters: its process, its data, its alarms and its
+# versions. `torture-scenarios` and `torture-hosts` repeat the others on it.
+about_etcd = ^(adoption|alarms|compaction|upstream)::|::an_etcd_|_wrapper|_by_its_lock|::optional_certificates|_data_dir_is_deleted
+repeated_on_etcd = (binary(hosts) + binary(scenarios)) & test(/::etcd$$/) - test(/$(about_etcd)/)
 
 long-tests: prepare
 	$(nextest) $(programs) --profile short --ignore-default-filter -E 'not default() - ($(repeated_on_etcd))'
 
 # What only computes runs at the lowest priority, beside the tests that wait for real clusters.
 verify-rest: prepare
-	@sh scripts/list-skips.sh sh scripts/beside.sh "$(MAKE) lint simulate walk" $(MAKE) long-tests smoke
+	@sh scripts/list-skips.sh sh scripts/beside.sh "$(stages) lint simulate walk" $(stages) long-tests smoke
 
 tests: test
 	@sh scripts/beside.sh "$(MAKE) simulate walk" $(MAKE) long-tests
@@ -142,6 +148,11 @@ smoke: prepare
 	@sh scripts/e2e-testbed.sh --if-possible smoke
 
 # The parts of `release-check`.
+
+# `simulate` has fixed seeds, so that only a change can make it fail. These differ in each run.
+new-seeds:
+	@first=$$(date +%s)00000 && echo "to repeat: make simulate FIRST_SEED=$$first SEEDS=$(or $(SEEDS),5000)" && \
+		$(MAKE) simulate FIRST_SEED=$$first SEEDS=$(or $(SEEDS),5000)
 
 clients: prepare
 	@sh scripts/prepare.sh clients
@@ -169,7 +180,7 @@ bench-kube:
 	@exec sh scripts/bench-kube.sh $(ARGS)
 
 measure: prepare
-	RUSTFLAGS="$${RUSTFLAGS:-}" $(cargo_test) --release --test engine -- --ignored --nocapture --test-threads=1 speed:: cost::
+	RUSTFLAGS="$${RUSTFLAGS:-}" $(cargo_test) --release --test engine -- --ignored --nocapture --test-threads=1 cost::
 	RUSTFLAGS="$${RUSTFLAGS:-}" $(cargo_test) --release --test hosts --test scenarios -- --ignored --nocapture figures::
 	@QUORATE_E2E_PROFILE=release sh scripts/e2e-testbed.sh --ignored backup_figures:: idle::
 

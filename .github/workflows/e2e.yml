@@ -33,6 +33,7 @@ jobs:
       QUORATE_E2E_ENGINE: ${{ inputs.engine }}
       # The tests run the kind of image that a release publishes.
       QUORATE_E2E_STATIC: "1"
+      QUORATE_ALLOWED_SKIPS: .github/allowed-skips.txt
       KIND_VERSION: v0.33.0
       HELM_VERSION: v4.2.0
       CARGO_INCREMENTAL: "0"

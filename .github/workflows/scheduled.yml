@@ -81,7 +81,7 @@ jobs:
         init-shell: none
     # Only root can run the tests that need namespaces, mounts or packet filters.
     - name: Run the part
-      run: sudo --set-home env "PATH=$PATH" CI=true CARGO_INCREMENTAL=0 make release-check PARTS="$PART"
+      run: sudo --set-home env "PATH=$PATH" CI=true CARGO_INCREMENTAL=0 QUORATE_ALLOWED_SKIPS=.github/allowed-skips.txt make release-check PARTS="$PART"
     # A runner of your own has to be able to clean its checkout for the next job.
     - name: Give the files back, and report skipped tests
       if: always()

@@ -24,4 +24,4 @@ jobs:
       with:
         persist-credentials: false
     # Only root can run the tests that need namespaces, mounts or packet filters.
-    - run: sudo --set-home env CI=true CARGO_INCREMENTAL=0 make verify
+    - run: sudo --set-home env CI=true CARGO_INCREMENTAL=0 QUORATE_ALLOWED_SKIPS=.github/allowed-skips.txt make verify

@@ -36,6 +36,8 @@ pub struct World {
     /// What happened, in order.
     pub journal: Mutex<Vec<String>>,
     pub options: RaftOptions,
+    /// Nobody reads these, and making them for each start would take a sixth of the run.
+    pub metrics: Arc<Metrics>,
     /// How long an fsync takes while nothing is done to the disk; `None` if that is no time to
     /// speak of.
     pub slow: Option<Range<Duration>>,
@@ -222,8 +224,7 @@ pub fn power_on(world: &Shared, seat: usize) {
         world.note(format!("seat {seat} runs"));
         let (end, gone) = watch::channel(false);
         let options = ApiOptions { memory_limit: 32 << 20, cores: 2, ..ApiOptions::default() };
-        let metrics = Arc::new(Metrics::new().expect("valid names"));
-        let api = Api::new(Arc::new(node.clone()), options, metrics);
+        let api = Api::new(Arc::new(node.clone()), options, Arc::clone(&world.metrics));
         let life = Life { node: node.clone(), api, hub, gone, end: Arc::new(end) };
         {
             let mut seats = world.seats.lock();

@@ -8,6 +8,7 @@ use std::ops::Range;
 use std::sync::{Arc, Once};
 use std::time::Duration;
 
+use quorate_engine::api::Metrics;
 use quorate_engine::limits::{Limits, take_uses};
 use quorate_engine::platform::InjectedBug;
 use quorate_engine::platform::simulated::{begin_run, disk, random_below, threads};
@@ -122,6 +123,7 @@ pub fn world(slow: Option<Range<Duration>>) -> Shared {
         violations: parking_lot::Mutex::default(),
         journal: parking_lot::Mutex::default(),
         options,
+        metrics: Arc::new(Metrics::new().expect("valid names")),
         slow,
         is_over: watch::Sender::new(false),
     })

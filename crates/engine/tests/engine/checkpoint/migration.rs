@@ -16,8 +16,7 @@ pub const RELEASES: [(&str, u32); 2] = [("6491164", 907_845_245), ("fe5edd1", 1_
 
 /// Creates the directory `store`.
 pub fn unpack(release: &str, into: &Path) -> CheckpointDirectory {
-    let archive =
-        format!("{}/tests/engine/checkpoint/{release}.tar.gz", env!("CARGO_MANIFEST_DIR"));
+    let archive = format!("{}/checkpoint/{release}.tar.gz", env!("CARGO_MANIFEST_DIR"));
     assert!(
         Command::new("tar").args(["-xzf", &archive, "-C"]).arg(into).status().unwrap().success()
     );

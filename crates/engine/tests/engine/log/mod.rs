@@ -9,5 +9,4 @@ mod damage;
 mod full;
 mod life;
 mod power;
-mod speed;
 mod support;

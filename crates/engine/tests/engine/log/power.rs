@@ -174,7 +174,7 @@ impl Bench {
     fn new() -> Bench {
         let root = TempDir::new().unwrap();
         let shim = root.path().join("shim.so");
-        let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/engine/log/shim.c");
+        let source = concat!(env!("CARGO_MANIFEST_DIR"), "/log/shim.c");
         let built = Command::new("cc")
             .args(["-shared", "-fPIC", "-O2", "-o"])
             .arg(&shim)

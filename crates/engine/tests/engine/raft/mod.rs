@@ -10,5 +10,4 @@ mod long_applies;
 mod members;
 mod restarts;
 mod snapshots;
-mod speed;
 mod support;

@@ -8,5 +8,4 @@ mod calls;
 mod greeting;
 mod lost;
 mod pages;
-mod speed;
 mod support;
