@@ -9,9 +9,11 @@ use super::memory_budget::{FLOOR_BYTES, Reservation};
 use super::replica_access::Api;
 use crate::api_error::ApiError;
 use crate::apply::{Answer, Operation, ReadRequest};
-use crate::limits::Limit;
 use crate::mvcc::KeyRange;
 use crate::replica::Replica;
+
+/// A transaction needs no reservation if the reads of so many like it fit into the budget.
+const UNRESERVED_TXNS: usize = 128;
 
 impl<R: Replica> Api<R> {
     /// The size of the previous value that a put returns. Unlike those of other writes, it is read
@@ -42,17 +44,19 @@ impl<R: Replica> Api<R> {
     }
 
     /// Waits for the memory that the reads of a writing transaction are expected to take, because
-    /// applying it cannot wait. `None` if they take little.
+    /// applying it cannot wait. `None` if they take little, or if it does not come in time: frozen
+    /// readers must not stop writes, and the replica has a budget of its own.
     pub(super) async fn reserve_for_reads(
         &self,
         request: &TxnRequest,
     ) -> Result<Option<Reservation>, ApiError> {
         let bytes = self.replica().read(|state| request.cost(&state.kv)).memory;
         self.response_memory.check_fits(bytes)?;
-        if !Limit::UnreservedReadBytes.is_exceeded_by(bytes) {
+        if bytes <= self.options().response_bytes() / UNRESERVED_TXNS {
             return Ok(None);
         }
-        Ok(Some(self.response_memory.clone().wait_for(bytes + BUFFER_BYTES).await))
+        let memory = self.response_memory.clone().wait_for(bytes + BUFFER_BYTES);
+        Ok(tokio::time::timeout(self.options().request_timeout() / 2, memory).await.ok())
     }
 
     /// Adds the memory for sending it to the answer of a write. This cannot be refused, because the

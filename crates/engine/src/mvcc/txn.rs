@@ -174,17 +174,14 @@ impl KeyReader for Txn<'_> {
     }
 
     fn count(&self, range: &KeyRange, at: i64) -> usize {
-        if at <= self.store.revision || self.deleted.is_empty() {
-            let created =
-                self.puts_in(range, at).filter(|it| self.store.index.get(it.key, at).is_none());
-            return self.store.count(range, at) + created.count();
+        let stored = self.store.count(range, at);
+        if at <= self.store.revision {
+            return stored;
         }
-        let mut count = 0;
-        let _: ControlFlow<()> = self.visit_keys(range, at, Direction::Ascending, |_| {
-            count += 1;
-            ControlFlow::Continue(())
-        });
-        count
+        let deleted: usize =
+            self.deleted.parts_of(range).iter().map(|it| self.store.count(it, at)).sum();
+        let is_new = |key| self.deleted.contains(key) || self.store.index.get(key, at).is_none();
+        stored - deleted + self.puts_in(range, at).filter(|it| is_new(it.key)).count()
     }
 
     fn visit_keys<'a, B>(

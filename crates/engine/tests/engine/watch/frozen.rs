@@ -12,8 +12,11 @@ use prost::bytes::Bytes;
 use quorate_engine::api::ApiOptions;
 use quorate_engine::watch::WatchLimits;
 use quorate_io::proto::etcdserverpb::kv_client::KvClient;
+use quorate_io::proto::etcdserverpb::range_request::SortTarget;
 use quorate_io::proto::etcdserverpb::watch_request::RequestUnion;
-use quorate_io::proto::etcdserverpb::{RangeRequest, WatchCreateRequest, WatchRequest};
+use quorate_io::proto::etcdserverpb::{
+    PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest, WatchRequest, request_op,
+};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -233,4 +236,25 @@ async fn many_frozen_watchers_do_not_hold_up_the_watch_of_another_client() {
     for it in frozen {
         it.thaw().await;
     }
+}
+
+#[tokio::test]
+async fn frozen_readers_do_not_stop_a_write_that_may_read_many_keys() {
+    let served = start().await;
+    fill(&served);
+    let mut frozen = Vec::new();
+    for _ in 0..40 {
+        frozen.push(Frozen::call(&served, ("KV/Range", list()), 1, LIST_BYTES).await);
+    }
+    settled(&served, "etcd_mvcc_range_total").await;
+    let [put, sorted] = [
+        request_op::Request::RequestPut(PutRequest { key: bytes("a"), ..PutRequest::default() }),
+        request_op::Request::RequestRange(RangeRequest {
+            sort_target: SortTarget::Value.into(),
+            ..list()
+        }),
+    ]
+    .map(|it| vec![RequestOp { request: Some(it) }]);
+    let txn = TxnRequest { compare: Vec::new(), success: put, failure: sorted };
+    assert!(KvClient::new(served.channel().await).txn(txn).await.unwrap().into_inner().succeeded);
 }
