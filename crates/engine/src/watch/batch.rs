@@ -17,7 +17,7 @@ pub(super) struct EventBatch {
     /// The revision up to which history was read for this batch; 0 for events from the hub.
     pub(super) read_revision: i64,
     /// A revision before `events` that is too large to be held, and its pieces.
-    large: Option<(i64, Vec<UnreadEvents>)>,
+    pub(super) large: Option<(i64, Vec<UnreadEvents>)>,
     pub(super) events: VecDeque<Arc<Event>>,
     /// How many events [`EventBatch::read_prev_kvs`] has prepared for the next response.
     prepared: Option<usize>,

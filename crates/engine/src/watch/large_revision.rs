@@ -2,7 +2,7 @@
 //!
 //! All events of a revision belong in one message, and gRPC needs its length first. So the revision is
 //! read twice: once to divide it into pieces and measure them, and then piece by piece, as fast as the
-//! client takes them. Nothing is kept from compaction meanwhile, because the client may stall for ever.
+//! client takes them. The pieces keep nothing from compaction, because the client may stall for ever.
 
 use std::sync::Arc;
 

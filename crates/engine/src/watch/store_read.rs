@@ -126,6 +126,13 @@ pub struct FinishedRead {
     pub(super) history: Option<Result<i64, i64>>,
 }
 
+impl FinishedRead {
+    /// Whether the next response has to be read from the store while it is sent.
+    pub fn has_unread_events(&self) -> bool {
+        self.batch.large.is_some()
+    }
+}
+
 impl StoreRead {
     /// Reads the store, which must not be older than the one that the session has seen, and encodes
     /// the events of the next response.

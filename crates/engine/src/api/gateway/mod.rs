@@ -12,6 +12,7 @@
 mod requests;
 mod responses;
 mod routes;
+mod watch_lines;
 
 use axum::http::{HeaderMap, HeaderName, Method, Request, Response, header};
 use hyper::body::Incoming;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use axum::http::{HeaderValue, Response, StatusCode, header};
 use bytes::{Buf, Bytes};
-use futures_util::{StreamExt, stream};
+use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use http_body_util::{Full, StreamBody};
 use hyper::body::Frame;
 use prost_reflect::{DynamicMessage, MessageDescriptor, MethodDescriptor, SerializeOptions};
@@ -19,6 +19,7 @@ use tonic::body::Body;
 use tonic::codec::{DecodeBuf, Decoder};
 use tonic::{Code, Status, Streaming};
 
+use super::watch_lines::watch_lines;
 use crate::api::charged_body::Prepaid;
 use crate::api::large_response::MessageLength;
 use crate::api::memory_budget::MemoryBudget;
@@ -28,18 +29,18 @@ use crate::platform::threads;
 /// A message, its decoded form and its JSON text together take about this many times its length.
 const MEMORY_PER_MESSAGE_BYTE: usize = 4;
 /// A longer message is translated on another thread.
-const MAX_QUICK_MESSAGE_BYTES: usize = 256 << 10;
+pub(super) const MAX_QUICK_MESSAGE_BYTES: usize = 256 << 10;
 
 /// Translates the response of a method. A stream is translated while it is sent.
 pub(super) async fn to_json_response(
     response: Response<Body>,
     method: &MethodDescriptor,
-    memory: &MemoryBudget,
+    budget: &MemoryBudget,
 ) -> Result<Response<Body>, Status> {
     let refusal = Status::from_header_map(response.headers()).filter(|it| it.code() != Code::Ok);
     let memory = match response.extensions().get::<MessageLength>().copied() {
         Some(MessageLength(it)) => Some(
-            memory
+            budget
                 .reserve(it * MEMORY_PER_MESSAGE_BYTE)
                 .await
                 .map_err(|_| ApiError::JsonTooLarge)?,
@@ -47,16 +48,13 @@ pub(super) async fn to_json_response(
         None => None,
     };
     let (kind, body) = (method.output(), response.into_body());
-    let messages =
-        Streaming::new_response(BytesDecoder, body, StatusCode::OK, None, Some(usize::MAX));
-    let mut messages = messages.then(move |it| translate(kind.clone(), it)).boxed();
     match (refusal, method.is_server_streaming()) {
         (Some(status), false) => Err(status),
         (Some(status), true) => {
-            Ok(json_response(status.code(), Body::new(Full::new(stream_line(Err(status))))))
+            Ok(json_response(status.code(), Body::new(Full::new(error_line(&status)))))
         }
         (None, false) => {
-            let json = messages.next().await.transpose()?;
+            let json = translate_all(body, kind).next().await.transpose()?;
             let json = json.ok_or_else(|| Status::internal("the call ended without a response"))?;
             let mut response = json_response(Code::Ok, Body::new(Full::new(Bytes::from(json))));
             if let Some(memory) = memory {
@@ -65,6 +63,11 @@ pub(super) async fn to_json_response(
             Ok(response)
         }
         (None, true) => {
+            let mut messages = if kind.name() == "WatchResponse" {
+                watch_lines(body, kind, budget.clone())
+            } else {
+                translate_all(body, kind).map_ok(|it| result_line(&it)).boxed()
+            };
             // The HTTP status waits for the first message, because clients decide by it whether to
             // try another member. Patroni takes 200 without a TTL for an expired lease.
             let Some(first) = messages.next().await else {
@@ -72,7 +75,9 @@ pub(super) async fn to_json_response(
             };
             let code = first.as_ref().err().map_or(Code::Ok, Status::code);
             // Each line is one chunk of HTTP/1, because some clients parse chunk by chunk.
-            let lines = stream::iter([first]).chain(messages).map(stream_line);
+            let lines = stream::iter([first])
+                .chain(messages)
+                .map(|it| it.unwrap_or_else(|it| error_line(&it)));
             let frames = lines.map(|it| Ok::<_, Infallible>(Frame::data(it)));
             Ok(json_response(code, Body::new(StreamBody::new(frames))))
         }
@@ -83,11 +88,21 @@ pub(super) fn error_response(status: &Status) -> Response<Body> {
     json_response(status.code(), Body::new(error_json(status).to_string()))
 }
 
-fn stream_line(message: Result<Vec<u8>, Status>) -> Bytes {
-    match message {
-        Ok(json) => [b"{\"result\":", &json[..], b"}\n"].concat().into(),
-        Err(status) => format!("{}\n", json!({ "error": error_json(&status) })).into(),
-    }
+pub(super) fn result_line(json: &[u8]) -> Bytes {
+    [b"{\"result\":", json, b"}\n"].concat().into()
+}
+
+pub(super) fn error_line(status: &Status) -> Bytes {
+    format!("{}\n", json!({ "error": error_json(status) })).into()
+}
+
+fn translate_all(
+    body: Body,
+    kind: MessageDescriptor,
+) -> BoxStream<'static, Result<Vec<u8>, Status>> {
+    let messages =
+        Streaming::new_response(BytesDecoder, body, StatusCode::OK, None, Some(usize::MAX));
+    messages.then(move |it| translate(kind.clone(), it)).boxed()
 }
 
 fn error_json(status: &Status) -> serde_json::Value {
@@ -123,7 +138,7 @@ fn http_status(code: Code) -> StatusCode {
     }
 }
 
-async fn translate(
+pub(super) async fn translate(
     kind: MessageDescriptor,
     message: Result<Bytes, Status>,
 ) -> Result<Vec<u8>, Status> {

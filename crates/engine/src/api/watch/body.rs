@@ -121,9 +121,11 @@ impl<R: Replica> WatchBody<R> {
     fn start_completion(&mut self) {
         let (replica, mut events) =
             (Arc::clone(self.stream.api.replica()), std::mem::take(&mut self.events));
+        let kept_view = self.stream.kept_view.clone();
         self.completion = Some(self.stream.api.watch_threads.run(move |cancellation| {
-            let (view, mut chunk) =
-                (replica.read(|state| state.kv.detach(cancellation)), Vec::new());
+            let view = kept_view.and_then(|it| it.get(&cancellation));
+            let view = view.unwrap_or_else(|| replica.read(|state| state.kv.detach(cancellation)));
+            let mut chunk = Vec::new();
             // A larger chunk pays for the view and the change of threads.
             while chunk.len() < Limit::EventPieceBytes.get()
                 && let Some(next) = events.front_mut()

@@ -5,6 +5,7 @@
 
 mod body;
 mod codec;
+mod kept_view;
 mod memory;
 mod permissions;
 mod stream;

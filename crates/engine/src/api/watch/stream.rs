@@ -17,6 +17,7 @@ use super::super::clients::WatchCount;
 use super::super::grpc_status::to_grpc_go_error;
 use super::super::lease::wait_for_stream_end;
 use super::super::replica_access::Api;
+use super::kept_view::KeptView;
 use super::memory::StreamMemory;
 use super::permissions::WatchPermissions;
 use crate::api_error::ApiError;
@@ -37,6 +38,8 @@ const BATCH_PAUSE_STEPS: u32 = 5;
 /// After each step, the pause ends if the events would soon overflow the stream's buffer.
 const BATCH_PAUSE_STEP: Duration = Duration::from_millis(20);
 
+type RunningRead = BoxFuture<'static, Result<(FinishedRead, Option<KeptView>), ApiError>>;
+
 /// The watch stream of one client.
 pub(super) struct WatchStream<R> {
     pub(super) api: Arc<Api<R>>,
@@ -53,9 +56,10 @@ pub(super) struct WatchStream<R> {
     progress_interval: Duration,
     batching: Batching,
     /// The session's read on another thread. Nothing else happens until it has ended.
-    read: Option<BoxFuture<'static, Result<FinishedRead, ApiError>>>,
+    read: Option<RunningRead>,
     /// The memory for what the session reads. Nothing else happens while it is awaited.
     read_memory: StreamMemory,
+    pub(super) kept_view: Option<KeptView>,
 }
 
 /// The state of a stream between its pauses.
@@ -111,6 +115,7 @@ impl<R: Replica> WatchStream<R> {
             progress_interval,
             batching: if is_batched { Batching::Idle } else { Batching::Off },
             read: None,
+            kept_view: None,
             read_memory: StreamMemory::None,
         }
     }
@@ -173,7 +178,9 @@ impl<R: Replica> WatchStream<R> {
             let replica = Arc::clone(self.api.replica());
             self.read = Some(self.api.watch_threads.run(move |cancellation| {
                 let view = replica.read(|state| state.kv.detach(cancellation));
-                read.run(&view).map_err(|_| ApiError::StorageFailed)
+                let read = read.run(&view)?;
+                let kept_view = read.has_unread_events().then(|| KeptView::new(view));
+                Ok((read, kept_view))
             }));
         } else {
             self.read_memory.fill(self.session.read_bytes());
@@ -183,8 +190,8 @@ impl<R: Replica> WatchStream<R> {
 
     fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), ApiError>> {
         if let Some(read) = &mut self.read {
-            let read = ready!(read.as_mut().poll(cx))?;
-            self.read = None;
+            let (read, kept_view) = ready!(read.as_mut().poll(cx))?;
+            (self.read, self.kept_view) = (None, kept_view);
             self.api
                 .replica()
                 .read(|state| self.session.finish_read(&state.kv, read))
@@ -213,7 +220,7 @@ impl<R: Replica> WatchStream<R> {
         let mut store_reads = 0;
         loop {
             if matches!(self.read_memory, StreamMemory::Filled(_)) && !self.session.has_unsent() {
-                self.read_memory = StreamMemory::None;
+                (self.read_memory, self.kept_view) = (StreamMemory::None, None);
             }
             while let Batching::Paused { step, steps_left } = &mut self.batching {
                 ready!(step.as_mut().poll(cx));

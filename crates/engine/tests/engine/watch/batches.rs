@@ -63,11 +63,12 @@ async fn previous_values_count_for_the_size_and_a_large_revision_is_sent_alone()
 async fn the_previous_values_of_a_large_revision_are_read_only_while_it_is_sent() {
     let served = Served::start().await;
     let values: Vec<_> = (100..200).map(|n| n.to_string().repeat(70_000)).collect();
-    for value in &values {
-        served.put(&format!("a{}", &value[..3]), value);
-    }
-    let start_revision = served.delete("a", "b");
-    for (fragment, compacts) in [(false, false), (true, false), (true, true)] {
+    // A compaction ends only the stream of a client that takes more than ten seconds.
+    for (fragment, is_slow) in [(false, false), (true, false), (true, true)] {
+        for value in &values {
+            served.put(&format!("a{}", &value[..3]), value);
+        }
+        let start_revision = served.delete("a", "b");
         let mut stream = served.watch().await;
         stream
             .created(WatchCreateRequest {
@@ -78,15 +79,16 @@ async fn the_previous_values_of_a_large_revision_are_read_only_while_it_is_sent(
             })
             .await;
         let mut events = stream.next().await.events;
-        if compacts {
-            served.compact(start_revision);
+        served.compact(start_revision);
+        if is_slow {
+            tokio::time::sleep(std::time::Duration::from_secs(11)).await;
         }
         while events.len() < values.len()
             && let Ok(response) = stream.result().await
         {
             events.extend(response.unwrap().events);
         }
-        assert_eq!(events.len() < values.len(), compacts);
+        assert_eq!(events.len() < values.len(), is_slow);
         assert!(
             events
                 .iter()

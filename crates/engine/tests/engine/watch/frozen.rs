@@ -258,3 +258,28 @@ async fn frozen_readers_do_not_stop_a_write_that_may_read_many_keys() {
     let txn = TxnRequest { compare: Vec::new(), success: put, failure: sorted };
     assert!(KvClient::new(served.channel().await).txn(txn).await.unwrap().into_inner().succeeded);
 }
+
+#[tokio::test]
+async fn a_json_response_is_the_same_line_whether_or_not_it_fits_into_memory() {
+    let read_deletion = async |memory_limit| {
+        let options = ApiOptions { memory_limit, ..ApiOptions::default() };
+        let served =
+            Served::start_with(options, WatchLimits::default(), Duration::from_secs(600)).await;
+        fill(&served);
+        let create = serde_json::json!({"key": "aw==", "range_end": "bA==", "prev_kv": true, "start_revision": served.delete("k", "l")});
+        let body = Full::<Bytes>::from(serde_json::json!({"create_request": create}).to_string());
+        let socket = TokioIo::new(TcpStream::connect(&served.address).await.unwrap());
+        let (mut sender, connection) = hyper::client::conn::http1::handshake(socket).await.unwrap();
+        tokio::spawn(connection);
+        let request = Request::post("/v3/watch").header("host", "x").body(body).unwrap();
+        let (mut body, mut text) =
+            (sender.send_request(request).await.unwrap().into_body(), Vec::new());
+        while text.len() < LIST_BYTES || !text.ends_with(b"\n") {
+            text.extend_from_slice(body.frame().await.unwrap().unwrap().data_ref().unwrap());
+        }
+        String::from_utf8(text).unwrap()
+    };
+    let (whole, in_parts) = (read_deletion(MEMORY_LIMIT).await, read_deletion(32 << 20).await);
+    assert_eq!((whole.lines().count(), whole.matches("DELETE").count()), (2, KEYS));
+    assert!(whole == in_parts);
+}
