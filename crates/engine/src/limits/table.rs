@@ -147,6 +147,8 @@ limits! {
     /// A follower writes and flushes this much of a snapshot at a time. After a crash, up to twice as
     /// much has to be sent again.
     SnapshotBatchBytes = 16 << 20, tiny 1..=8192;
+    /// A longer proposal is forwarded on the bulk lane, so that reads and renewals do not wait behind it.
+    ForwardedBytes = 128 << 10, tiny 16..=256;
     /// A shorter body of a frame is copied, because it would keep the whole receive buffer in memory.
     SharedBodyBytes = 64 << 10, tiny 0..=256;
 }
@@ -166,6 +168,7 @@ pub(super) const LEAST_FOR_THROUGHPUT: &[(Limit, usize)] = &[
     (Limit::LogQueueBytes, 1 << 20),
     (Limit::LogGroupBytes, 8 << 10),
     (Limit::LogReadBytes, 16 << 10),
+    (Limit::ForwardedBytes, 4 << 10),
     (Limit::SnapshotChunkBytes, 32 << 10),
     (Limit::SnapshotBatchBytes, 256 << 10),
 ];

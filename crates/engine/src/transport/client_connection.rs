@@ -342,6 +342,10 @@ async fn exchange_frames(
             {
                 task.activity.traffic.add_round_trip(task.clock.monotonic().since(ping_sent));
             }
+            // A call that is still arriving uses the connection, even if its caller has given up.
+            if frame.id != 0 {
+                last_used = last_received;
+            }
             connection.handle_frame(frame, &mut send_buffer)?;
         }
         if connection.refill_or_end(&mut send_buffer) {

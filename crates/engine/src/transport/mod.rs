@@ -64,8 +64,7 @@ pub enum Lane {
     /// Messages with log entries: calls that are started and answered in the order in which they
     /// were sent.
     Append,
-    /// Chunks of a snapshot, which are so large that they would delay other calls on the same
-    /// connection.
+    /// Chunks of a snapshot and long proposals, which would delay other calls on the same connection.
     Bulk,
     /// Independent calls in the other direction, for a peer that cannot connect by itself.
     Reverse,

@@ -7,6 +7,7 @@
 
 use std::convert::Infallible;
 use std::future::Future;
+use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
 use futures_util::future::FutureExt;
@@ -116,7 +117,7 @@ async fn exchange_frames<D: PeerService>(
     };
     let mut bytes = 0;
     let mut is_stopping = false;
-    let mut timer = ticks::every(client_connection::ping_interval(limits.silence_timeout));
+    let mut timer = ticks::every(tick_interval(limits));
     let mut last_received = clock.monotonic();
     let mut last_reported = last_received;
     loop {
@@ -197,6 +198,11 @@ async fn exchange_frames<D: PeerService>(
             }
         }
     }
+}
+
+/// Progress has to be reported well within the time limits of calls, however long the election timeout is.
+fn tick_interval(limits: &TransportLimits) -> Duration {
+    client_connection::ping_interval(limits.silence_timeout).min(Duration::from_secs(2))
 }
 
 /// Tells the other side that a call is still arriving. Its pings wait behind that call, so it would

@@ -58,6 +58,7 @@ async fn story(route: Route) -> Result<(), &'static str> {
         Route::ForwardedEntry => {
             narrow_all(&world);
             put(follower, "large", VALUE_BYTES).await;
+            follower.read_barrier().await.map_err(|_| "reads wait behind a forwarded value")?;
             sleep(TRANSFER).await;
         }
         Route::Snapshot => {

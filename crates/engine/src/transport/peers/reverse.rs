@@ -13,6 +13,7 @@ use bytes::Bytes;
 use tokio::sync::watch;
 
 use super::{ConnectResult, Peer, PeerTarget};
+use crate::limits::Limit;
 use crate::transport::client_connection::{Connection, NotSent};
 use crate::transport::{
     CallError, ConnectionError, DialError, Handshake, Lane, PeerService, client_connection,
@@ -24,7 +25,8 @@ use crate::transport::{
 const DIRECT_HEAD_START: Duration = Duration::from_millis(200);
 
 impl Peer {
-    /// As [`Peer::call`], but uses the peer's reverse connection if there is no direct one.
+    /// As [`Peer::call`], but uses the peer's reverse connection if there is no direct one. A long
+    /// call takes the bulk lane if that has room.
     ///
     /// # Errors
     ///
@@ -36,6 +38,13 @@ impl Peer {
         limit: Duration,
     ) -> Result<Bytes, CallError> {
         let send = async {
+            // The box keeps this rare case from enlarging the future of every call.
+            if Limit::ForwardedBytes.is_exceeded_by(body.len())
+                && self.0.is_directly_connected()
+                && let Ok(reply) = Box::pin(self.0.send(Lane::Bulk, method, body)).await
+            {
+                return Ok(reply);
+            }
             loop {
                 match self.0.connect_either_way(body.len()).await?.send(method, body) {
                     Ok(reply) => return Ok(reply),
@@ -73,6 +82,13 @@ impl Peer {
 }
 
 impl PeerTarget {
+    fn is_directly_connected(&self) -> bool {
+        self.state.lock().lanes[Lane::Calls as usize]
+            .connection
+            .as_ref()
+            .is_some_and(|it| it.is_open())
+    }
+
     async fn connect_either_way(self: &Arc<Self>, length: usize) -> ConnectResult {
         let reverse = || self.activity.reverse.lock().upgrade().filter(|it| it.is_open());
         let reverse_after_head_start = async {
