@@ -279,7 +279,8 @@ impl State {
         let lease = self.leases.get(id).ok_or(ApiError::LeaseNotFound)?;
         let mut kv_txn = self.kv.begin_txn();
         kv_txn.delete_last(lease.keys());
-        self.operation_counts.deletes += lease.keys().len() as u64;
+        let deletes = lease.keys().len() as u64;
+        self.operation_counts.add(OperationCounts { deletes, ..OperationCounts::default() });
         // Detaching the keys one by one would copy the lease's list of them.
         self.leases.remove(id);
         effects.commit(kv_txn, &mut self.leases);
