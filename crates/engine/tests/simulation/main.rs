@@ -28,6 +28,7 @@ mod promises;
 mod read_pairs;
 mod run;
 mod slow;
+mod slow_reader;
 mod trouble;
 mod watching;
 

@@ -20,6 +20,7 @@ use tokio::sync::watch;
 use super::clients::{client, last_word};
 use super::cluster::{Shared, World, leader, power_on};
 use super::lease_holder::hold_lease;
+use super::slow_reader::read_slowly;
 use super::trouble::trouble;
 use super::watching::{self, watcher};
 
@@ -155,6 +156,7 @@ async fn go(plan: &Plan) -> Outcome {
     let watchers: Vec<_> =
         (0..WATCHERS).map(|_| tokio::spawn(watcher(Arc::clone(&world)))).collect();
     tokio::spawn(hold_lease(Arc::clone(&world)));
+    tokio::spawn(read_slowly(Arc::clone(&world)));
     let time = if is_slow { 30 } else { 4 };
     trouble(&world, Duration::from_secs(time + random_below(6))).await;
     if is_slow && world.history.lock().acknowledged() == 0 {
