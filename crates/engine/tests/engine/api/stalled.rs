@@ -1,4 +1,4 @@
-//! What each kind of client gets from a member whose disk is stalled.
+//! What each kind of client gets from a member whose disk is stalled, or that cannot commit.
 
 use quorate_engine::api_error::ApiError;
 use quorate_io::direct::HEADER_LIST_MARK;
@@ -81,4 +81,20 @@ async fn a_stalled_member_is_alive_and_not_ready_and_can_be_observed() {
         set_stalled(&served, false);
     }
     kv.put(put("a", "b")).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_member_that_cannot_commit_is_unhealthy_but_live_and_ready() {
+    let served = Served::start().await;
+    for (is_overdue, status) in [(true, 503), (false, 200)] {
+        served.replica.change_raft_status(|it| it.is_commit_overdue = is_overdue);
+        let health = served.http("GET", "/health", None).await;
+        assert_eq!(
+            (health.status, health.body.contains("RAFT CANNOT COMMIT")),
+            (status, is_overdue)
+        );
+        for path in ["/livez", "/readyz", "/health?serializable=true"] {
+            assert_eq!(served.http("GET", path, None).await.status, 200, "{path}");
+        }
+    }
 }
