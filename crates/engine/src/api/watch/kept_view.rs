@@ -4,8 +4,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::sync::watch;
+
 use crate::mvcc::{Cancellation, StoreView};
 use crate::platform::locks::Mutex;
+use crate::platform::threads;
 
 /// A view keeps its part of the key index in memory, and compacted records on disk, so a slow client
 /// must not keep it for long.
@@ -13,22 +16,28 @@ const LIFETIME: Duration = Duration::from_secs(10);
 
 /// The view in which a large revision was measured. Clones share it.
 #[derive(Clone)]
-pub(super) struct KeptView(Arc<Mutex<Option<StoreView>>>);
+pub(super) struct KeptView {
+    view: Arc<Mutex<Option<StoreView>>>,
+    /// Its channel closes with the last clone.
+    _in_use: watch::Receiver<()>,
+}
 
 impl KeptView {
     pub(super) fn new(view: StoreView) -> KeptView {
-        let kept = Arc::new(Mutex::new(Some(view)));
-        let weak = Arc::downgrade(&kept);
+        let (view, (users, in_use)) = (Arc::new(Mutex::new(Some(view))), watch::channel(()));
+        let kept = KeptView { view: Arc::clone(&view), _in_use: in_use };
         // The stream cannot do this, because it is not polled while its client reads nothing.
         tokio::spawn(async move {
-            tokio::time::sleep(LIFETIME).await;
-            drop(weak.upgrade().and_then(|it| it.lock().take()));
+            let _ = tokio::time::timeout(LIFETIME, users.closed()).await;
+            // After a compaction this frees a whole key index, which raft's thread must not wait for.
+            let expired = view.lock().take();
+            threads::run_blocking(move || drop(expired)).await;
         });
-        KeptView(kept)
+        kept
     }
 
     /// `None` after [`LIFETIME`].
     pub(super) fn get(&self, cancellation: &Cancellation) -> Option<StoreView> {
-        self.0.lock().as_ref().map(|it| it.detach(cancellation.clone()))
+        self.view.lock().as_ref().map(|it| it.detach(cancellation.clone()))
     }
 }
