@@ -148,6 +148,6 @@ async fn send_message(
             ))
         };
         (chunk, encoder) = threads.run(encode).await?;
-        Limit::ResponseChunkBytes.decides(encoder.remaining_bytes() > 0);
+        Limit::ResponseChunkBytes.count_path(encoder.remaining_bytes() > 0);
     }
 }

@@ -5,8 +5,8 @@
 //! responses, then large responses, then JSON. Sending a frame never waits for a budget, so a
 //! client that reads always returns its memory. One that does not is evicted once memory is short.
 //!
-//! Only a writing transaction with large reads begins with its large response, so that it does not
-//! keep a place from other writes meanwhile. All of its waits end with its timeout.
+//! Only a writing transaction with large reads reserves its large response first, so that it holds no
+//! place in raft's queues while it waits. All of its waits end with its timeout.
 
 use std::time::Duration;
 

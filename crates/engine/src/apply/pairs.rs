@@ -156,7 +156,7 @@ impl PairCollector {
         let without_value = || head.to_kv(Bytes::copy_from_slice(head.key), Bytes::new());
         let value_bytes = if keys_only { 0 } else { head.value_bytes.max(MIN_VALUE_BYTES) };
         let cost = size_of::<KeyValue>() + head.key.len() + value_bytes;
-        if !Limit::ImmediateResponseBytes.decides(cost > self.bytes_left) {
+        if !Limit::ImmediateResponseBytes.count_path(cost > self.bytes_left) {
             self.bytes_left -= cost;
             return Ok(Some(if keys_only {
                 without_value()

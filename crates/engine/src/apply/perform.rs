@@ -278,7 +278,7 @@ impl State {
     ) -> Result<LeaseRevokeResponse, OperationError> {
         let lease = self.leases.get(id).ok_or(ApiError::LeaseNotFound)?;
         let mut kv_txn = self.kv.begin_txn();
-        kv_txn.delete_last(lease.keys());
+        kv_txn.delete_before_commit(lease.keys());
         let deletes = lease.keys().len() as u64;
         self.operation_counts.add(OperationCounts { deletes, ..OperationCounts::default() });
         // Detaching the keys one by one would copy the lease's list of them.

@@ -78,11 +78,10 @@ impl Batch {
     /// The approximate memory that the batch takes, in bytes.
     pub fn size(&self) -> usize {
         const OVERHEAD_BYTES: usize = 64;
-        let records = self.puts.iter().map(|it| it.key.len() + it.value.len() + OVERHEAD_BYTES);
         let value_length = |it: &Option<Bytes>| it.as_ref().map_or(0, Bytes::len);
         let metadata =
             self.metadata.iter().map(|(name, it)| name.len() + value_length(it) + OVERHEAD_BYTES);
-        OVERHEAD_BYTES + records.sum::<usize>() + self.removes.len() * 16 + metadata.sum::<usize>()
+        OVERHEAD_BYTES + self.puts.size() + self.removes.len() * 16 + metadata.sum::<usize>()
     }
 
     /// Appends a later batch, so that both are written as one.

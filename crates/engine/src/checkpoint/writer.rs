@@ -186,7 +186,9 @@ impl CheckpointWriter {
             if let Some(error) = &status.borrow_and_update().failed {
                 return Err(error.clone());
             }
-            if !Limit::BacklogBytes.decides(self.backlog_bytes() >= self.limits.max_backlog_bytes) {
+            if !Limit::BacklogBytes
+                .count_path(self.backlog_bytes() >= self.limits.max_backlog_bytes)
+            {
                 return Ok(());
             }
             if status.changed().await.is_err() {

@@ -88,17 +88,17 @@ impl Limit {
 
     #[inline]
     pub(crate) fn is_exceeded_by(self, amount: usize) -> bool {
-        self.decides(amount > self.get())
+        self.count_path(amount > self.get())
     }
 
     #[inline]
     pub(crate) fn is_reached_by(self, amount: usize) -> bool {
-        self.decides(amount >= self.get())
+        self.count_path(amount >= self.get())
     }
 
     /// Counts the side of this limit that a comparison has chosen, and passes its result on.
     #[inline]
-    pub(crate) fn decides(self, is_beyond: bool) -> bool {
+    pub(crate) fn count_path(self, is_beyond: bool) -> bool {
         in_force::count_use(self, is_beyond);
         is_beyond
     }

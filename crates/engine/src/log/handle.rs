@@ -223,7 +223,7 @@ impl Log {
     pub async fn read(&self, range: Range<u64>, max_bytes: usize) -> Result<Vec<Entry>, LogError> {
         let plan = self.inner.shared.state.lock().plan_read(range, max_bytes);
         let cached = plan.read_if_cached();
-        Limit::LogCacheBytes.decides(cached.is_err());
+        Limit::LogCacheBytes.count_path(cached.is_err());
         match cached {
             Ok(entries) => Ok(entries),
             // `None` means that the runtime is shutting down.
@@ -291,7 +291,8 @@ impl Log {
         let shared = &self.inner.shared;
         let limit = shared.options.queue_bytes.max(1);
         let permits = u32::try_from(size).unwrap_or(limit).clamp(1, limit);
-        Limit::LogQueueBytes.decides(shared.queue_permits.available_permits() < permits as usize);
+        Limit::LogQueueBytes
+            .count_path(shared.queue_permits.available_permits() < permits as usize);
         let permit = shared.queue_permits.acquire_many(permits).await;
         let mut state = shared.state.lock();
         if let Some(failure) = &state.failure {

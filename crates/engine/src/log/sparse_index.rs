@@ -45,7 +45,7 @@ impl LocationSampler {
     /// Counts an entry of `size` bytes, and returns whether it has to be added to the index.
     pub(super) fn should_add_location(&mut self, size: u64) -> bool {
         let is_due = self.bytes_since_last >= Limit::LogLocationBytes.get() as u64;
-        let is_selected = self.is_next_selected || Limit::LogLocationBytes.decides(is_due);
+        let is_selected = self.is_next_selected || Limit::LogLocationBytes.count_path(is_due);
         if is_selected {
             self.bytes_since_last = 0;
         }

@@ -136,7 +136,7 @@ impl LogWriter {
         while let Some(first) = self.next_request(&mut requests).await {
             let mut bytes = first.permits as usize;
             group.push(first);
-            while !Limit::LogGroupBytes.decides(bytes >= max_group_bytes)
+            while !Limit::LogGroupBytes.count_path(bytes >= max_group_bytes)
                 && let Some(request) = requests.try_recv()
             {
                 bytes += request.permits as usize;
@@ -307,7 +307,7 @@ impl LogWriter {
     ) -> Result<u64, LogError> {
         let mut offset = self.write_offset + self.buffer.len() as u64;
         let end = offset + record::record_size(payload.len());
-        if Limit::LogSegmentBytes.decides(end > self.shared.options.segment_bytes)
+        if Limit::LogSegmentBytes.count_path(end > self.shared.options.segment_bytes)
             && offset > self.first_own_record
         {
             self.begin_segment().await?;

@@ -94,7 +94,7 @@ impl Garbage {
         let kept_bytes: u64 = self.generations.iter().map(|it| it.bytes).sum();
         let oldest = self.generations.front_mut()?;
         if let Some(has_expired) = oldest.readers.as_ref().and_then(Weak::upgrade) {
-            if !Limit::PinnedSpareBytes.decides(kept_bytes > oldest.max_bytes) {
+            if !Limit::PinnedSpareBytes.count_path(kept_bytes > oldest.max_bytes) {
                 return None;
             }
             has_expired.store(true, Ordering::SeqCst);

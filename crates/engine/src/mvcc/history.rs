@@ -9,8 +9,8 @@ use super::view::{Change, KeyReader, StoreView};
 use crate::limits::Limit;
 
 /// How much one call of [`StoreView::read_history`] reads. It stops at the first limit that it reaches,
-/// but never within a transaction, so the last transaction may exceed the limits. If it would exceed
-/// twice of one, it is left out.
+/// but never within a transaction, so the last transaction may exceed the limits. It is left out if the
+/// chunk would then be more than twice as large as a limit allows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HistoryLimits {
     /// The number of changes of the range.

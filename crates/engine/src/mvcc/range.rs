@@ -45,6 +45,15 @@ impl KeyRange {
         }
     }
 
+    /// The first key of the range, and the first one after it, if it has an end.
+    pub(crate) fn into_interval(self) -> (Bytes, Option<Bytes>) {
+        match self {
+            KeyRange::One(key) => (key.clone(), Some([&key[..], &[0]].concat().into())),
+            KeyRange::Span { from, to } => (from, Some(to)),
+            KeyRange::From(from) => (from, None),
+        }
+    }
+
     /// The range as bounds for `BTreeMap::range`. `None` for an empty range, because
     /// `BTreeMap::range` panics if the end is below the beginning.
     pub(super) fn bounds(&self) -> Option<KeyBounds<'_>> {

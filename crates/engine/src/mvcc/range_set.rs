@@ -19,7 +19,7 @@ impl RangeSet {
     /// The parts of a range that are in the set.
     pub(super) fn parts_of(&self, range: &KeyRange) -> Vec<KeyRange> {
         let Some(bounds) = range.bounds().filter(|_| !self.0.is_empty()) else { return Vec::new() };
-        let (from, to) = ends_of(range.clone());
+        let (from, to) = range.clone().into_interval();
         let (mut parts, mut start) = (Vec::new(), Some(from).filter(|it| self.contains(it)));
         for (key, begins) in self.0.range::<[u8], _>(bounds) {
             parts.extend(start.map(|from| KeyRange::Span { from, to: key.clone() }));
@@ -34,21 +34,12 @@ impl RangeSet {
 
     /// Adds a range, which must not be empty.
     pub(super) fn insert(&mut self, range: KeyRange) {
-        let (from, to) = ends_of(range);
+        let (from, to) = range.into_interval();
         let end = to.clone().filter(|it| !self.contains(it));
         let covered = (Included(from.clone()), to.map_or(Unbounded, Included));
         self.0.extract_if(covered, |_, _| true).for_each(drop);
         self.0.insert(from, true);
         self.0.extend(end.map(|it| (it, false)));
-    }
-}
-
-/// The first key of a range, and the first one after it.
-fn ends_of(range: KeyRange) -> (Bytes, Option<Bytes>) {
-    match range {
-        KeyRange::One(key) => (key.clone(), Some([&key[..], &[0]].concat().into())),
-        KeyRange::Span { from, to } => (from, Some(to)),
-        KeyRange::From(from) => (from, None),
     }
 }
 

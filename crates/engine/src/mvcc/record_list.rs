@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use super::revision::{Record, RecordHead, RecordRef, Revision};
+use super::revision::{RECORD_OVERHEAD_BYTES, Record, RecordHead, RecordRef, Revision};
 use crate::limits::Limit;
 
 /// Records in ascending order; see [the module](self).
@@ -89,6 +89,15 @@ impl RecordList {
     /// The number of records.
     pub fn len(&self) -> usize {
         self.0.iter().map(RecordRun::len).sum()
+    }
+
+    /// The sum of [`Record::size`]. It does not visit each deleted key, because raft's thread needs it.
+    pub fn size(&self) -> usize {
+        let bytes = |run: &RecordRun| match run {
+            RecordRun::One(it) => it.kv.key.len() + it.kv.value.len(),
+            RecordRun::Deletions(it) => it.keys.len(),
+        };
+        self.0.iter().map(bytes).sum::<usize>() + self.len() * RECORD_OVERHEAD_BYTES
     }
 
     /// Whether there is no record.

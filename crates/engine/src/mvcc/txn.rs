@@ -107,7 +107,7 @@ impl<'a> Txn<'a> {
     }
 
     /// Deletes distinct keys, as the transaction's last operation: later reads would still find them.
-    pub(crate) fn delete_last<'k>(&mut self, keys: impl Iterator<Item = &'k Bytes>) {
+    pub(crate) fn delete_before_commit<'k>(&mut self, keys: impl Iterator<Item = &'k Bytes>) {
         for key in keys {
             if self.get(key).is_some() {
                 self.writes.push_deletion(self.next_revision(), key);

@@ -190,18 +190,7 @@ impl StoreView {
     /// The key-value pair before the transaction that changed it (`prev_kv` of a watch). `None` if
     /// the key did not exist then, or if that revision is compacted. Earlier changes of the same
     /// transaction are disregarded, as in etcd: for a key that it both creates and deletes, this is
-    /// `None`.
-    ///
-    /// # Errors
-    ///
-    /// [`StoreError`].
-    pub fn previous_kv(&self, change: &Change) -> Result<Option<KeyValue>, StoreError> {
-        self.previous_head(&change.record.borrowed())
-            .map(|it| self.read_kv(it.revision))
-            .transpose()
-    }
-
-    /// Like [`StoreView::previous_kv`], without the value.
+    /// `None`. The value is not read.
     pub fn previous_head(&self, record: &RecordRef<'_>) -> Option<RecordHead<'_>> {
         let before = record.revision.main - 1;
         self.index.get(record.key, before).filter(|_| before >= self.compacted())

@@ -156,7 +156,7 @@ impl OpenedRestore {
         let command = Command::with_caller(ProposalId::default(), caller, operation);
         self.index += 1;
         let applied = self.state.replay(self.index, RESTORED_ENTRY.term, &command)?;
-        self.batch_bytes += applied.changes.iter().map(|it| it.size()).sum::<u64>();
+        self.batch_bytes += applied.changes.size() as u64;
         if self.batch_bytes >= BATCH_BYTES {
             self.write_batch()?;
         }

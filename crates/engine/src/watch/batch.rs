@@ -147,7 +147,7 @@ impl EventBatch {
                 (revision, revision_start) = (event.revision(), position);
             }
             bytes += size(position, event)?;
-            if Limit::WatchResponseBytes.decides(bytes > max_bytes && revision_start > 0) {
+            if Limit::WatchResponseBytes.count_path(bytes > max_bytes && revision_start > 0) {
                 return Some(revision_start);
             }
         }

@@ -101,7 +101,8 @@ impl Inbox {
             if is_continued { max_bytes.saturating_mul(OVERRUN_FACTOR) } else { max_bytes };
         let size = event.size() + QUEUE_ENTRY_BYTES;
         let is_full = content.bytes > 0 && content.bytes.saturating_add(size) > max_bytes;
-        let pushed = if !Limit::WatchBufferBytes.decides(is_full) && content.resize_memory(size) {
+        let pushed = if !Limit::WatchBufferBytes.count_path(is_full) && content.resize_memory(size)
+        {
             content.bytes += size;
             content.events.push_back(QueuedEvent { watcher_id, event: Arc::clone(event) });
             PushOutcome::Queued

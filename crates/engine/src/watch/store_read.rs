@@ -165,7 +165,7 @@ impl StoreRead {
     ) -> Option<i64> {
         let from = self.history.as_ref()?.from;
         Limit::HistoryChanges
-            .decides(history == Some(Ok(from)) && from <= store.revision())
+            .count_path(history == Some(Ok(from)) && from <= store.revision())
             .then_some(from)
     }
 

@@ -280,7 +280,7 @@ proptest! {
                     run(&mut lazy, &writes, commit);
                     model.txn(&writes, commit);
                     for change in &changes {
-                        let before = store.previous_kv(change).unwrap();
+                        let before = store.previous_head(&change.record.borrowed()).map(|it| store.read_kv(it.revision).unwrap());
                         let at = change.record.revision;
                         let earlier = model.changes.iter().rfind(|it| {
                             it.1.key == change.record.kv.key && it.0.main < at.main

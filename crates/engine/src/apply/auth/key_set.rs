@@ -44,10 +44,9 @@ pub(super) struct KeySet(Vec<(Bytes, End)>);
 
 impl KeySet {
     fn new(ranges: impl Iterator<Item = KeyRange>) -> KeySet {
-        let interval = |range| match range {
-            KeyRange::One(key) => (key.clone(), End::Before([&key[..], &[0]].concat().into())),
-            KeyRange::Span { from, to } => (from, End::Before(to)),
-            KeyRange::From(from) => (from, End::Unbounded),
+        let interval = |range: KeyRange| {
+            let (from, to) = range.into_interval();
+            (from, to.map_or(End::Unbounded, End::Before))
         };
         let mut intervals: Vec<_> = ranges.map(interval).collect();
         intervals.sort();

@@ -98,7 +98,7 @@ impl SegmentWriter {
                     first.main
                 )));
             }
-            if !Limit::SegmentBytes.decides(last.lengths().records >= segment_bytes()) {
+            if !Limit::SegmentBytes.count_path(last.lengths().records >= segment_bytes()) {
                 self.changed.insert(last.number, Arc::clone(last));
                 return last.append(buffer);
             }

@@ -210,7 +210,7 @@ impl KeyIndex {
                 }
             }
             keys += usize::from(!entries.is_empty());
-            if Limit::KeysReadByIndex.decides(keys > max_keys) {
+            if Limit::KeysReadByIndex.count_path(keys > max_keys) {
                 ControlFlow::Break(())
             } else {
                 ControlFlow::Continue(())

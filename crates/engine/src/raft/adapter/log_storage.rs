@@ -165,7 +165,7 @@ impl RaftLogReader<RaftTypes> for LogStorage {
         end: u64,
     ) -> Result<Vec<Entry>, io::Error> {
         let batch = self.log.read(start..end, Limit::LogReadBytes.get()).await?;
-        Limit::LogReadBytes.decides(start + (batch.len() as u64) < end);
+        Limit::LogReadBytes.count_path(start + (batch.len() as u64) < end);
         if batch.first().is_some_and(|it| it.index != start) {
             // This should not happen, because openraft does not purge entries that it still needs.
             // Returning only the later entries would leave a permanent gap in a follower's log.

@@ -123,7 +123,7 @@ impl RaftStateMachine<RaftTypes> for StateMachineAdapter {
         let mut entries = pin!(entries.ready_chunks(Limit::EntriesPerLock.get()));
         let mut limit = WorkLimit::one_step();
         while let Some(some) = entries.next().await {
-            Limit::EntriesPerLock.decides(some.len() == Limit::EntriesPerLock.get());
+            Limit::EntriesPerLock.count_path(some.len() == Limit::EntriesPerLock.get());
             let some: VecDeque<_> = some.into_iter().collect::<Result<_, _>>()?;
             self.checkpointer.expect_commands(some.iter().map(command_bytes).sum());
             self.shared.apply_entries(some, &mut limit).await?;

@@ -159,6 +159,10 @@ impl Subject {
         assert_eq!(applied.proposal_id, proposal_id);
         // A member that makes no response has to come to the same result.
         assert_eq!(replayed.changes, applied.changes);
+        assert_eq!(
+            applied.changes.size() as u64,
+            applied.changes.iter().map(|it| it.size()).sum::<u64>()
+        );
         assert_eq!(replayed.result.as_ref().err(), applied.result.as_ref().err());
         applied
     }

@@ -73,7 +73,7 @@ impl Checkpointer {
             applied_state.state.take_checkpoint_delta(max_deletions);
         let mut progress = self.progress.lock();
         progress.is_fully_compacted = !Limit::DeletionsPerRound
-            .decides(removed.len() >= max_deletions)
+            .count_path(removed.len() >= max_deletions)
             && !applied_state.state.kv.is_compacting_index();
         progress.rounds += 1;
         if !progress.is_fully_compacted || applied_state.state.kv.has_pinned_records() {
