@@ -18,14 +18,13 @@ go build -C benches/kube -buildvcs=false -o "$program" .
 # Building an engine takes minutes, so only those that will run are built.
 case " $* " in
 *" -h "* | *"-help "*) engines= ;;
-*-engines[\ =]"quorate "*) engines=quorate ;;
-*-engines[\ =]"etcd "*) engines=etcd ;;
+*-engines[\ =]*) engines=$(echo "$*" | sed 's/.*-engines[ =]\([^ ]*\).*/\1/') ;;
 *) engines=etcd,quorate ;;
 esac
-if [ -z "${QUORATE:-}" ] && [ "${engines%quorate}" != "$engines" ]; then
+if [ -z "${QUORATE:-}" ] && [ "${engines#*quorate}" != "$engines" ]; then
     QUORATE=$(sh scripts/build-static.sh)
     case " $* " in *-perf[\ =]*) QUORATE=${QUORATE%/*}/with-symbols/quorate ;; esac
 fi
-case $engines in etcd*) ETCD_DIR=${ETCD_DIR:-$(sh scripts/build-etcd.sh)} ;; esac
+case $engines in *etcd*) ETCD_DIR=${ETCD_DIR:-$(sh scripts/build-etcd.sh)} ;; esac
 export QUORATE ETCD_DIR
 exec "$program" "$@"

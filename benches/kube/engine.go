@@ -20,27 +20,32 @@ type engine struct {
 	restorer string
 }
 
-// findEngines returns the named engines, etcd first, and Quorate once for each number of -client-threads.
+// isBaseline says whether Quorate's figures are divided by this engine's.
+func (e engine) isBaseline() bool { return e.name == "etcd" || e.name == "former" }
+
+// findEngines returns the named engines, the baselines first, and Quorate once for each number of -client-threads.
 func findEngines(names []string) ([]engine, error) {
 	var engines []engine
-	etcdDir, quorate := os.Getenv("ETCD_DIR"), os.Getenv("QUORATE")
+	etcdDir, former, quorate := os.Getenv("ETCD_DIR"), os.Getenv("QUORATE_FORMER"), os.Getenv("QUORATE")
 	for _, name := range slices.Compact(slices.Sorted(slices.Values(names))) {
 		var found engine
 		switch name {
 		case "etcd":
 			found = engine{name, []string{filepath.Join(etcdDir, "etcd")}, filepath.Join(etcdDir, "etcdutl")}
+		case "former":
+			found = engine{name, []string{former, "node"}, former}
 		case "quorate":
 			found = engine{name, []string{quorate, "node"}, quorate}
 		default:
-			return nil, fmt.Errorf("there is no engine %q, only etcd and quorate", name)
+			return nil, fmt.Errorf("there is no engine %q, only etcd, former and quorate", name)
 		}
 		if name == "etcd" && etcdDir == "" {
 			return nil, fmt.Errorf("cannot find %s; set ETCD_DIR", name)
 		}
 		if _, err := exec.LookPath(found.server[0]); err != nil {
-			return nil, fmt.Errorf("cannot find %s; check ETCD_DIR and QUORATE: %w", name, err)
+			return nil, fmt.Errorf("cannot find %s; check ETCD_DIR, QUORATE_FORMER and QUORATE: %w", name, err)
 		}
-		if name == "etcd" || *clientThreads == "" {
+		if found.isBaseline() || *clientThreads == "" {
 			engines = append(engines, found)
 			continue
 		}

@@ -2,10 +2,11 @@
 //
 // Run it with `make bench-kube`; ARGS=-help lists the flags. It reads these variables:
 //
-//	QUORATE   Quorate's binary
-//	ETCD_DIR  the directory with etcd and etcdutl
-//	KUBE_DIR  the directory with kube-apiserver, by default the testbed's cache
-//	TMPDIR    where the members keep their data, which should be on a disk
+//	QUORATE         Quorate's binary
+//	QUORATE_FORMER  the binary of a former release, for the engine `former`
+//	ETCD_DIR        the directory with etcd and etcdutl
+//	KUBE_DIR        the directory with kube-apiserver, by default the testbed's cache
+//	TMPDIR          where the members keep their data, which should be on a disk
 //
 // Figures go to stderr as they are measured, and Markdown tables to stdout at the end, also after an
 // interrupt. The load shares the cores with the members, so their processor time is the figure to compare.
@@ -26,7 +27,7 @@ import (
 
 var (
 	partNames      = flag.String("parts", "load,calls", "any of load, calls, large, join, lists and apiserver, and of the shapes "+allShapes+"; \"shapes\" is all of those")
-	engineNames    = flag.String("engines", "etcd,quorate", "the engines to run")
+	engineNames    = flag.String("engines", "etcd,quorate", "any of etcd, quorate, and former, which is the release in QUORATE_FORMER")
 	rounds         = flag.Int("rounds", 5, "how often each engine runs each part")
 	objects        = flag.Int("objects", 50000, "load, lists, apiserver: the number of objects, a multiple of 50")
 	valueBytes     = flag.Int("size", 4096, "the bytes of each object")

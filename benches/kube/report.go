@@ -81,32 +81,33 @@ func (r *report) samples(table, name string, engine int) samples {
 	return nil
 }
 
-// print has a set of tables for each way in which Quorate has run, or one for etcd alone.
+// print compares each way in which Quorate has run with each baseline. Without either, each engine stands alone.
 func (r *report) print() {
-	for engine := range r.engines {
-		if r.engines[engine].name != "etcd" {
-			r.printTables(engine)
-			r.printTargets(engine)
-		} else if len(r.engines) == 1 {
-			r.printTables(engine)
+	baselines := slices.IndexFunc(r.engines, func(it engine) bool { return !it.isBaseline() })
+	for engine, it := range r.engines {
+		if baselines <= 0 {
+			r.printTables([]string{it.name + " (min–max)", "rounds"}, func(row row) []string { return row.singleCells(engine) })
 		}
+		if it.isBaseline() {
+			continue
+		}
+		for baseline, base := range r.engines[:baselines] {
+			header := []string{base.name, it.name, "Quorate / " + base.name + " (min–max)", "rounds"}
+			r.printTables(header, func(row row) []string { return row.comparisonCells(engine, baseline) })
+		}
+		r.printTargets(engine)
 	}
 	for _, note := range r.notes {
 		fmt.Println("-", note)
 	}
 }
 
-func (r *report) printTables(engine int) {
-	name := r.engines[engine].name
-	header, cells := []string{name + " (min–max)", "rounds"}, row.singleCells
-	if r.hasEtcd() && engine > 0 {
-		header, cells = []string{"etcd", name, "Quorate / etcd (min–max)", "rounds"}, row.comparisonCells
-	}
+func (r *report) printTables(header []string, cells func(row) []string) {
 	for _, table := range r.tables {
 		fmt.Printf("| %s | %s |\n|---|%s\n", table, strings.Join(header, " | "), strings.Repeat("--:|", len(header)))
 		for _, row := range r.rows {
 			if row.table == table {
-				fmt.Printf("| %s | %s |\n", row.name, strings.Join(cells(row, engine), " | "))
+				fmt.Printf("| %s | %s |\n", row.name, strings.Join(cells(row), " | "))
 			}
 		}
 		fmt.Println()
@@ -118,18 +119,18 @@ func (r row) singleCells(engine int) []string {
 }
 
 // comparisonCells has the medians of the engines, and the median and spread of the ratios within each round.
-func (r row) comparisonCells(engine int) []string {
-	etcd, quorate := r.byEngine[0], r.byEngine[engine]
-	ratios := quorate.ratios(etcd)
-	counts := strconv.Itoa(len(etcd))
-	if len(etcd) != len(quorate) {
-		counts = fmt.Sprintf("%d and %d", len(etcd), len(quorate))
+func (r row) comparisonCells(engine, baseline int) []string {
+	base, quorate := r.byEngine[baseline], r.byEngine[engine]
+	ratios := quorate.ratios(base)
+	counts := strconv.Itoa(len(base))
+	if len(base) != len(quorate) {
+		counts = fmt.Sprintf("%d and %d", len(base), len(quorate))
 	}
 	if len(ratios) < len(quorate) {
 		// Without a ratio for each round, the medians alone would hide a single election or crash.
-		return []string{etcd.medianAndSpread(), quorate.medianAndSpread(), ratios.medianAndSpread(), counts}
+		return []string{base.medianAndSpread(), quorate.medianAndSpread(), ratios.medianAndSpread(), counts}
 	}
-	return []string{etcd.median(), quorate.median(), ratios.medianAndSpread(), counts}
+	return []string{base.median(), quorate.median(), ratios.medianAndSpread(), counts}
 }
 
 // ratios leaves out the rounds in which the divisor is missing or zero.
