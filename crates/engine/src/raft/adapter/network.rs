@@ -276,7 +276,7 @@ impl PeerClient {
             if let CallError::Failed { failure, .. } = &error
                 && failure.code == methods::ERROR_SNAPSHOT_REFUSED
             {
-                self.network.snapshot_cache.remove(snapshot.id);
+                self.network.snapshot_cache.record_refusal(snapshot.id, self.target);
             }
             StreamingError::from(to_rpc_error(&error))
         };
@@ -305,7 +305,7 @@ impl PeerClient {
         let hold = holds.hold(snapshot.id.index + 1);
         let record_progress = || {
             let now = self.network.shared.clock.monotonic();
-            self.network.snapshot_cache.record_progress(snapshot.id, now);
+            self.network.snapshot_cache.record_progress(snapshot.id, self.target, now);
             holds.record_snapshot_progress(self.target, hold.first(), now);
         };
         let mut chunks = snapshot.chunks(received);

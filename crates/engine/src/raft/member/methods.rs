@@ -53,3 +53,6 @@ pub(crate) const ERROR_STOPPED: u16 = 2;
 pub(crate) const ERROR_SNAPSHOT_REFUSED: u16 = 3;
 /// The error of a member whose disk hangs. A caller of any release retries after a pause.
 pub(crate) const ERROR_DISK_HANGS: u16 = 4;
+/// The error of a member that can continue with the same snapshot later, as after its restart. A caller
+/// of any release retries after a pause.
+pub(crate) const ERROR_SNAPSHOT_INTERRUPTED: u16 = 5;

@@ -62,7 +62,13 @@ impl NodeInner {
             self.snapshot_receiver.discard().await;
             self.shared.exit.report(RaftExit::from(failure));
         }
-        Err(CallFailure { code: methods::ERROR_SNAPSHOT_REFUSED, detail })
+        let code = match error {
+            ReceiveError::NotBegun(_) | ReceiveError::Installing | ReceiveError::Stopping => {
+                methods::ERROR_SNAPSHOT_INTERRUPTED
+            }
+            _ => methods::ERROR_SNAPSHOT_REFUSED,
+        };
+        Err(CallFailure { code, detail })
     }
 
     /// Refuses a message that would only wait in openraft's queue.

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_io::clock::Moment;
+use quorate_types::MemberId;
 
 use super::outgoing::OutgoingSnapshot;
 use crate::platform::locks::Mutex;
@@ -24,35 +25,44 @@ pub(crate) struct OutgoingSnapshotCache(Mutex<Option<CachedSnapshot>>);
 struct CachedSnapshot {
     snapshot: Arc<OutgoingSnapshot>,
     used_at: Moment,
-    is_partly_sent: bool,
+    /// The follower that has last accepted a part of it.
+    receiver: Option<MemberId>,
 }
 
 impl OutgoingSnapshotCache {
     pub(crate) fn insert(&self, snapshot: Arc<OutgoingSnapshot>, now: Moment) {
-        *self.0.lock() = Some(CachedSnapshot { snapshot, used_at: now, is_partly_sent: false });
+        *self.0.lock() = Some(CachedSnapshot { snapshot, used_at: now, receiver: None });
     }
 
     /// The snapshot, unless nobody has a part of it and a new one may be smaller. The arguments
     /// describe the store as it is now.
     pub(crate) fn get(&self, compacted: i64, disk_bytes: u64) -> Option<Arc<OutgoingSnapshot>> {
         let cached = self.0.lock();
-        let CachedSnapshot { snapshot, is_partly_sent, .. } = cached.as_ref()?;
+        let CachedSnapshot { snapshot, receiver, .. } = cached.as_ref()?;
         let has_shrunk = compacted > snapshot.compacted() || disk_bytes < snapshot.disk_bytes;
-        (!snapshot.has_expired() && (*is_partly_sent || !has_shrunk)).then(|| Arc::clone(snapshot))
+        (!snapshot.has_expired() && (receiver.is_some() || !has_shrunk))
+            .then(|| Arc::clone(snapshot))
     }
 
     /// Records that a follower has accepted a part of the snapshot with this ID.
-    pub(crate) fn record_progress(&self, id: LogId, now: Moment) {
+    pub(crate) fn record_progress(&self, id: LogId, receiver: MemberId, now: Moment) {
         if let Some(it) = self.0.lock().as_mut().filter(|it| it.snapshot.id == id) {
-            (it.used_at, it.is_partly_sent) = (now, true);
+            (it.used_at, it.receiver) = (now, Some(receiver));
         }
+    }
+
+    /// Drops a snapshot that a follower cannot use, unless another follower is receiving it.
+    pub(crate) fn record_refusal(&self, id: LogId, follower: MemberId) {
+        self.0
+            .lock()
+            .take_if(|it| it.snapshot.id == id && it.receiver.is_none_or(|it| it == follower));
     }
 
     pub(crate) fn evict_unused(&self, now: Moment) {
         self.0.lock().take_if(|it| now.since(it.used_at) > LIFETIME);
     }
 
-    /// Drops the snapshot with this ID, because a follower has installed or refused it.
+    /// Drops the snapshot with this ID, because a follower has installed it.
     pub(crate) fn remove(&self, id: LogId) {
         self.0.lock().take_if(|it| it.snapshot.id == id);
     }
