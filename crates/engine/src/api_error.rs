@@ -122,6 +122,8 @@ api_errors! {
     JsonTooLarge = ResourceExhausted, "etcdserver: the request was carried out, but its response as JSON needs more memory than QUORATE_MEMORY_LIMIT allows; do not repeat a write, and read fewer keys at a time";
     /// The reads of a transaction have turned out larger than was estimated before it was committed.
     WriteResponseTooLarge = ResourceExhausted, "etcdserver: the transaction was carried out, but its response needs more memory than QUORATE_MEMORY_LIMIT allows; do not repeat it, and read fewer keys at a time";
+    /// The puts of a transaction would copy more stored values than a member may hold at a time.
+    KeptValuesTooLarge = ResourceExhausted, "etcdserver: the values that this transaction keeps with ignore_value need more memory than QUORATE_MEMORY_LIMIT allows; put fewer keys at a time, or give the members more memory";
     /// A watch response cannot be completed. Its code makes clients resume the watch.
     CompactedWhileSending = Unavailable, "etcdserver: the revision of a watch response was compacted while it was sent";
     /// The response does not fit into one message of gRPC.

@@ -41,15 +41,15 @@ impl ProposalQueue {
         }
     }
 
-    /// Waits until the current connection may propose an operation of this size, with the
-    /// size of its response. Refuses it if the connection has no memory left for waiting.
+    /// Waits until the current connection may propose an operation of this size, which reads
+    /// so much from the store. Refuses it if the connection has no memory left for waiting.
     pub(super) async fn enter(
         &self,
         bytes: usize,
-        response_bytes: usize,
+        stored_bytes: usize,
         timeout: Duration,
     ) -> Result<Share, ApiError> {
-        let amount = (bytes + response_bytes).max(self.min_bytes);
+        let amount = (bytes + stored_bytes).max(self.min_bytes);
         if let Some(share) = self.pending.try_take(Connection::current(), amount) {
             return Ok(share);
         }

@@ -294,7 +294,7 @@ impl<R: Replica> Api<R> {
         }
         let place = self
             .proposals
-            .enter(size, self.previous_value_bytes(&operation), self.options.request_timeout())
+            .enter(size, self.stored_value_bytes(&operation)?, self.options.request_timeout())
             .await?;
         self.wait_for_unsent(&operation).await?;
         // What `NOSPACE` refuses must not reach the log, because the alarm may be about the disk.

@@ -16,16 +16,23 @@ use crate::replica::Replica;
 const UNRESERVED_TXNS: usize = 128;
 
 impl<R: Replica> Api<R> {
-    /// The size of the previous value that a put returns. Unlike those of other writes, it is read
-    /// when the put is applied.
-    pub(super) fn previous_value_bytes(&self, operation: &Operation) -> usize {
-        match operation {
-            Operation::Put(it) if it.prev_kv => {
-                let key = KeyRange::One(it.key.clone());
-                self.replica().read(|state| state.kv.summary(&key).record_bytes)
-            }
-            _ => 0,
+    /// The size of the values that are read from the store when an operation is applied: those that its
+    /// puts keep, and the previous one that a single put returns. Refuses an operation whose kept values
+    /// could never fit, because once it is committed, every member has to hold them.
+    pub(super) fn stored_value_bytes(&self, operation: &Operation) -> Result<usize, ApiError> {
+        let (kept, previous) = self.replica().read(|state| {
+            let previous = match operation {
+                Operation::Put(it) if it.prev_kv => {
+                    state.kv.summary(&KeyRange::One(it.key.clone())).record_bytes
+                }
+                _ => 0,
+            };
+            (state.kept_value_bytes(operation), previous)
+        });
+        if matches!(operation, Operation::Txn(_)) && kept > self.options().response_bytes() {
+            return Err(ApiError::KeptValuesTooLarge);
         }
+        Ok(kept + previous)
     }
 
     /// Holds back a write that may return pairs while its connection has more than its share of

@@ -4,12 +4,13 @@
 //! counts as much. The estimate only decides where and when an entry is applied, never its result.
 
 use quorate_io::proto::etcdserverpb::request_op::Request;
-use quorate_io::proto::etcdserverpb::{DeleteRangeRequest, TxnRequest};
+use quorate_io::proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
 
 use super::range::key_range;
 use super::read::cost_of_comparison;
 use super::{ApplyError, Operation, ReadRequest, State};
 use crate::limits::Limit;
+use crate::mvcc::KeyRange;
 
 /// The length of a small record in the entries with which a standby follows its source.
 const MOVED_RECORD_BYTES: usize = 64;
@@ -54,7 +55,33 @@ impl State {
             Operation::Move(_) => bytes / MOVED_RECORD_BYTES,
             _ => 1,
         };
-        keys.max(1) + (bytes >> 10)
+        keys.max(1) + ((bytes + self.kept_value_bytes(operation)) >> 10)
+    }
+
+    /// The size of the values that an operation's puts with `ignore_value` copy to a new revision. The
+    /// length of the request says nothing about it.
+    pub fn kept_value_bytes(&self, operation: &Operation) -> usize {
+        match operation {
+            Operation::Put(it) => self.bytes_kept_by_put(it),
+            Operation::Txn(it) => self.bytes_kept_by_txn(it),
+            _ => 0,
+        }
+    }
+
+    fn bytes_kept_by_put(&self, it: &PutRequest) -> usize {
+        if !it.ignore_value {
+            return 0;
+        }
+        self.kv.summary(&KeyRange::One(it.key.clone())).record_bytes
+    }
+
+    fn bytes_kept_by_txn(&self, txn: &TxnRequest) -> usize {
+        let bytes = |op: &RequestOp| match &op.request {
+            Some(Request::RequestPut(it)) => self.bytes_kept_by_put(it),
+            Some(Request::RequestTxn(it)) => self.bytes_kept_by_txn(it),
+            _ => 0,
+        };
+        usize::max(txn.success.iter().map(bytes).sum(), txn.failure.iter().map(bytes).sum())
     }
 
     fn work_of_deletion(&self, it: &DeleteRangeRequest) -> usize {

@@ -100,6 +100,15 @@ impl RecordList {
         self.0.iter().map(bytes).sum::<usize>() + self.len() * RECORD_OVERHEAD_BYTES
     }
 
+    /// The length of the values that the records have.
+    pub fn value_bytes(&self) -> usize {
+        let bytes = |run: &RecordRun| match run {
+            RecordRun::One(it) => it.kv.value.len(),
+            RecordRun::Deletions(_) => 0,
+        };
+        self.0.iter().map(bytes).sum()
+    }
+
     /// Whether there is no record.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()

@@ -2,6 +2,7 @@
 //! it changes.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use quorate_io::clock::Clock;
@@ -69,6 +70,9 @@ pub(super) struct RaftShared {
     /// Times the waits of applying: for room in the backlog of the checkpoint, and for an entry that
     /// takes longer than its work explains.
     pub(super) apply_wait: Stopwatch,
+    /// The size of the applied entries whose changes were not passed to the checkpoint's writer yet. It
+    /// grows only under the state's writer, so that a round finds it together with the changes.
+    pub(super) unwritten_bytes: AtomicUsize,
 }
 
 impl RaftShared {

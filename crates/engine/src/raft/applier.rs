@@ -9,6 +9,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use openraft::EntryPayload;
@@ -52,34 +53,33 @@ struct Report {
 }
 
 impl RaftShared {
-    /// Applies entries in order, and reports them.
-    pub(super) async fn apply_entries(
+    /// Applies and reports the first entries: as many as the limit allows, and one more if that needs
+    /// another thread.
+    pub(super) async fn apply_next_entries(
         self: &Arc<Self>,
-        mut entries: VecDeque<CommittedEntry>,
+        entries: &mut VecDeque<CommittedEntry>,
         limit: &mut WorkLimit,
     ) -> io::Result<()> {
-        while !entries.is_empty() {
-            let writer = self.applied_state.writer().await;
-            let (started_at, mut report) = (self.clock.monotonic(), Report::default());
-            let needs_thread = self.apply_in_place(&writer, &mut entries, limit, &mut report);
-            let deliveries = report.changes.len() * self.change_listener.watch_count();
-            if Limit::DeliveriesInPlace.is_exceeded_by(deliveries) {
-                let shared = Arc::clone(self);
-                let sent = threads::run_blocking(move || shared.send_report(report, started_at));
-                sent.await.ok_or_else(panic_error)?;
-            } else {
-                self.send_report(report, started_at);
-            }
-            if let Some(entry) = entries.pop_front_if(|_| needs_thread) {
-                self.apply_to_copy(writer, entry, limit.refused).await?;
-            } else if entries.is_empty() {
-                break;
-            } else {
-                drop(writer);
-                tokio::task::yield_now().await;
-            }
-            *limit = WorkLimit::one_step();
+        let writer = self.applied_state.writer().await;
+        let (started_at, mut report) = (self.clock.monotonic(), Report::default());
+        let needs_thread = self.apply_in_place(&writer, entries, limit, &mut report);
+        let deliveries = report.changes.len() * self.change_listener.watch_count();
+        if Limit::DeliveriesInPlace.is_exceeded_by(deliveries) {
+            let shared = Arc::clone(self);
+            let sent = threads::run_blocking(move || shared.send_report(report, started_at));
+            sent.await.ok_or_else(panic_error)?;
+        } else {
+            self.send_report(report, started_at);
         }
+        if let Some(entry) = entries.pop_front_if(|_| needs_thread) {
+            self.apply_to_copy(writer, entry, limit.refused).await?;
+        } else if entries.is_empty() {
+            return Ok(());
+        } else {
+            drop(writer);
+            tokio::task::yield_now().await;
+        }
+        *limit = WorkLimit::one_step();
         Ok(())
     }
 
@@ -227,7 +227,11 @@ impl AppliedState {
                 let command = reversed.as_ref().unwrap_or(command);
                 let response = shared.pending_proposals.budget_for(command.proposal_id());
                 let context = ApplyContext { work, response, share_index };
-                return self.state.apply_within(index, term, command, context).map(Some);
+                let applied = self.state.apply_within(index, term, command, context)?;
+                // A put with `ignore_value` writes more than its command has.
+                let bytes = command.as_bytes().len().max(applied.changes.value_bytes());
+                shared.unwritten_bytes.fetch_add(bytes, Ordering::Relaxed);
+                return Ok(Some(applied));
             }
             EntryPayload::Membership(membership) => {
                 self.state.apply_membership(index, term, configured_members(membership))?;

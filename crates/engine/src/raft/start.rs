@@ -280,6 +280,7 @@ fn share_state(
         counters: Counters::default(),
         slow_apply_threshold: options.slow_apply_threshold,
         apply_wait: Stopwatch::default(),
+        unwritten_bytes: 0.into(),
     }))
 }
 

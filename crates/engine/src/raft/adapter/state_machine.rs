@@ -11,8 +11,8 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use futures_util::stream::{Stream, StreamExt, TryStreamExt};
+use openraft::OptionalSend;
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
-use openraft::{EntryPayload, OptionalSend};
 
 use crate::apply::WorkLimit;
 use crate::checkpoint::Checkpoint;
@@ -20,7 +20,7 @@ use crate::limits::Limit;
 use crate::mvcc::StoreError;
 use crate::platform::threads;
 use crate::raft::adapter::prefetch::Prefetch;
-use crate::raft::adapter::types::{LogCommand, LogId, RaftTypes, SnapshotMeta, StoredMembership};
+use crate::raft::adapter::types::{LogId, RaftTypes, SnapshotMeta, StoredMembership};
 use crate::raft::applied_state::RaftShared;
 use crate::raft::exit::RaftExit;
 use crate::raft::snapshot::cache::OutgoingSnapshotCache;
@@ -65,13 +65,6 @@ impl RaftSnapshotBuilder<RaftTypes> for CheckpointSnapshotBuilder {
 
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
         Ok(Snapshot { meta: snapshot_meta(&self.0), snapshot: SnapshotContent::MetadataOnly })
-    }
-}
-
-fn command_bytes((entry, _): &EntryResponder<RaftTypes>) -> usize {
-    match &entry.payload {
-        EntryPayload::Normal(LogCommand(command)) => command.as_bytes().len(),
-        _ => 0,
     }
 }
 
@@ -124,10 +117,11 @@ impl RaftStateMachine<RaftTypes> for StateMachineAdapter {
         let mut limit = WorkLimit::one_step();
         while let Some(some) = entries.next().await {
             Limit::EntriesPerLock.count_path(some.len() == Limit::EntriesPerLock.get());
-            let some: VecDeque<_> = some.into_iter().collect::<Result<_, _>>()?;
-            self.checkpointer.expect_commands(some.iter().map(command_bytes).sum());
-            self.shared.apply_entries(some, &mut limit).await?;
-            self.shared.apply_wait.time(self.checkpointer.wait_for_room()).await;
+            let mut some: VecDeque<_> = some.into_iter().collect::<Result<_, _>>()?;
+            while !some.is_empty() {
+                self.shared.apply_next_entries(&mut some, &mut limit).await?;
+                self.shared.apply_wait.time(self.checkpointer.wait_for_room()).await;
+            }
         }
         Ok(())
     }

@@ -14,7 +14,7 @@ mod purge;
 mod state_changes;
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -74,8 +74,6 @@ pub(crate) struct Checkpointer {
     /// Held while a round uses the checkpoint, so that the checkpoint is not replaced meanwhile.
     checkpoint_lock: tokio::sync::Mutex<()>,
     work_available: Notify,
-    /// The total size of the applied commands whose changes were not passed to the writer yet.
-    unwritten_bytes: AtomicUsize,
     has_round_bytes: Notify,
     room_available: Notify,
     /// Set once the node has started, so that the log may be purged.
@@ -124,7 +122,6 @@ impl Checkpointer {
             flush_durations,
             checkpoint_lock: tokio::sync::Mutex::new(()),
             work_available: Notify::new(),
-            unwritten_bytes: AtomicUsize::new(0),
             has_round_bytes: Notify::new(),
             room_available: Notify::new(),
             raft: OnceLock::new(),
@@ -141,23 +138,21 @@ impl Checkpointer {
         self.raft.get().is_some()
     }
 
-    /// Counts the size of commands before they are applied. Afterwards a round may have collected
-    /// their changes already, and nothing would release the bytes.
-    pub(crate) fn expect_commands(&self, bytes: usize) {
-        let unwritten = self.unwritten_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
-        if Limit::RoundBytes.is_reached_by(unwritten) {
-            self.has_round_bytes.notify_waiters();
-        }
+    fn unwritten_bytes(&self) -> usize {
+        self.shared.unwritten_bytes.load(Ordering::Relaxed)
     }
 
     /// Called after entries were applied. Waits if too many bytes are not written yet.
     pub(crate) async fn wait_for_room(&self) {
+        if Limit::RoundBytes.is_reached_by(self.unwritten_bytes()) {
+            self.has_round_bytes.notify_waiters();
+        }
         self.start_round_soon();
-        while Limit::UnwrittenBytes.is_exceeded_by(self.unwritten_bytes.load(Ordering::Relaxed))
+        while Limit::UnwrittenBytes.is_exceeded_by(self.unwritten_bytes())
             && self.shared.exit.reason().is_none()
         {
             let notified = self.room_available.notified();
-            if self.unwritten_bytes.load(Ordering::Relaxed) <= Limit::UnwrittenBytes.get() {
+            if self.unwritten_bytes() <= Limit::UnwrittenBytes.get() {
                 return;
             }
             // The time limit is needed because the notification may have come just before this wait
@@ -218,7 +213,7 @@ impl Checkpointer {
         tracing::warn!(
             "the checkpoint's files were deleted; the node continues without them in memory"
         );
-        while self.unwritten_bytes.load(Ordering::Relaxed) < Limit::UnwrittenBytes.get() / 2 {
+        while self.unwritten_bytes() < Limit::UnwrittenBytes.get() / 2 {
             let _ =
                 tokio::time::timeout(DELETED_FILES_CHECK_INTERVAL, self.work_available.notified())
                     .await;
@@ -263,7 +258,7 @@ impl Checkpointer {
         let shortest = tokio::time::sleep(ROUND_PAUSE);
         if self.progress.lock().is_fully_compacted {
             let enough_bytes = self.has_round_bytes.notified();
-            if self.unwritten_bytes.load(Ordering::Relaxed) < Limit::RoundBytes.get() {
+            if self.unwritten_bytes() < Limit::RoundBytes.get() {
                 let _ = tokio::time::timeout(LONG_ROUND_PAUSE, enough_bytes).await;
             }
         }
@@ -296,7 +291,7 @@ impl Checkpointer {
                 }
                 Err(SendError::Failed(_, error)) => return Err(error),
             }
-            self.unwritten_bytes.fetch_sub(bytes, Ordering::Relaxed);
+            self.shared.unwritten_bytes.fetch_sub(bytes, Ordering::Relaxed);
             self.room_available.notify_waiters();
         }
     }
@@ -382,7 +377,7 @@ impl Checkpointer {
             CheckpointProgress::new(switch.await?, Some(position.clone()), &self.flush_durations)?;
         self.purge_planner.lock().restart_at(position);
         *self.progress.lock() = progress;
-        self.unwritten_bytes.store(0, Ordering::Relaxed);
+        self.shared.unwritten_bytes.store(0, Ordering::Relaxed);
         self.room_available.notify_waiters();
         self.start_round_soon();
         Ok(())

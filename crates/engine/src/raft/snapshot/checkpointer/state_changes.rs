@@ -2,7 +2,6 @@
 //! another thread, so raft never waits for one.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 
@@ -92,8 +91,7 @@ impl Checkpointer {
         }
         let membership = applied_state.membership.clone();
         let batch = Batch { puts: records, removes: removed, metadata, applied: id.index };
-        let bytes =
-            self.unwritten_bytes.load(Ordering::Relaxed).saturating_sub(progress.queued_bytes());
+        let bytes = self.unwritten_bytes().saturating_sub(progress.queued_bytes());
         progress.queue.push_back((CheckpointPosition { id, membership }, batch, bytes));
     }
 }

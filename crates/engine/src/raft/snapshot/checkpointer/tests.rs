@@ -42,6 +42,7 @@ fn checkpointer(dir: &std::path::Path, checkpoint: Arc<MemoryCheckpoint>) -> Arc
         election_timeout: Duration::MAX,
         counters: Counters::default(),
         apply_wait: crate::durations::Stopwatch::default(),
+        unwritten_bytes: 0.into(),
         slow_apply_threshold: Duration::MAX,
     };
     let retention = LogRetention { purge_interval_entries: 1, catch_up_entries: 0 };
