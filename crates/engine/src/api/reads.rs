@@ -136,7 +136,7 @@ impl<R: Replica> Api<R> {
         store: &StoreView,
     ) -> Result<Answer<Q::Response>, ApiError> {
         let (begun, mut counts) = (Clock.monotonic(), OperationCounts::default());
-        let answer = request.answer(store, &mut counts);
+        let answer = request.answer(store, self.options().response_bytes(), &mut counts);
         if read.is_counted && !is_storage_failure(&answer) {
             self.metrics().count_reads(counts);
         }

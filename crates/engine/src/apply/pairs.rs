@@ -93,6 +93,11 @@ impl PairCollector {
         PairCollector { demand, ..PairCollector::default() }
     }
 
+    /// Gives the collector a budget of its own.
+    pub(super) fn within(self, bytes: usize) -> PairCollector {
+        PairCollector { demand: Demand::Within(ResponseBudget::new(bytes).empty_share()), ..self }
+    }
+
     /// Reads all further pairs at once.
     pub(super) fn read_all(&mut self) {
         self.bytes_left = usize::MAX;

@@ -37,6 +37,17 @@ impl ReadCost {
     }
 }
 
+fn into_answer<T>(
+    response: T,
+    pairs: PairCollector,
+    store: &StoreView,
+) -> Result<Answer<T>, ApiError> {
+    if pairs.is_over_budget() {
+        return Err(ApiError::ResponseTooLarge);
+    }
+    Ok((response, pairs.finish(store.records())))
+}
+
 /// What reading all values of a range counts as. Each KiB counts as one more key.
 fn cost_of_values(range: Summary) -> usize {
     range.keys * KEYS_PER_VALUE + (range.record_bytes >> 10)
@@ -67,14 +78,17 @@ pub trait ReadRequest: Send + 'static {
     /// Estimates the cost in logarithmic time.
     fn cost(&self, store: &StoreView) -> ReadCost;
 
-    /// Answers the request, and adds its reads to `counts`.
+    /// Answers the request, and adds its reads to `counts`. It holds `max_bytes` at most, because the
+    /// estimate knows only the last value of each key, and an earlier revision may have larger ones.
     ///
     /// # Errors
     ///
-    /// [`ApiError::Compacted`], [`ApiError::FutureRevision`], [`ApiError::StorageFailed`].
+    /// [`ApiError::Compacted`], [`ApiError::FutureRevision`], [`ApiError::StorageFailed`],
+    /// [`ApiError::ResponseTooLarge`].
     fn answer(
         &self,
         store: &StoreView,
+        max_bytes: usize,
         counts: &mut OperationCounts,
     ) -> Result<Answer<Self::Response>, ApiError>;
 }
@@ -115,13 +129,14 @@ impl ReadRequest for RangeRequest {
     fn answer(
         &self,
         store: &StoreView,
+        max_bytes: usize,
         counts: &mut OperationCounts,
     ) -> Result<Answer<RangeResponse>, ApiError> {
         counts.ranges += 1;
-        let mut pairs = PairCollector::default();
+        let mut pairs = PairCollector::default().within(max_bytes);
         let response =
             execute_range(store, self, &mut pairs).map_err(OperationError::into_api_error)?;
-        Ok((response, pairs.finish(store.records())))
+        into_answer(response, pairs, store)
     }
 }
 
@@ -152,13 +167,15 @@ impl ReadRequest for TxnRequest {
     fn answer(
         &self,
         store: &StoreView,
+        max_bytes: usize,
         counts: &mut OperationCounts,
     ) -> Result<Answer<TxnResponse>, ApiError> {
         let request = ReadOnlyTxn::of(self).ok_or(ApiError::UnexpectedResponse)?;
-        let (mut pairs, mut own_counts) = (PairCollector::default(), OperationCounts::default());
+        let mut pairs = PairCollector::default().within(max_bytes);
+        let mut own_counts = OperationCounts::default();
         let response = txn::execute_read_only(store, &request, &mut own_counts, &mut pairs);
         counts.add(own_counts);
-        Ok((response.map_err(OperationError::into_api_error)?, pairs.finish(store.records())))
+        into_answer(response.map_err(OperationError::into_api_error)?, pairs, store)
     }
 }
 
@@ -185,13 +202,16 @@ impl ReadRequest for RangeChunk {
     fn answer(
         &self,
         store: &StoreView,
+        max_bytes: usize,
         counts: &mut OperationCounts,
     ) -> Result<Answer<RangeResponse>, ApiError> {
         counts.ranges += 1;
-        let mut pairs = PairCollector::reading(if self.request.keys_only { usize::MAX } else { 0 });
-        let mut response = execute_range(store, &self.request, &mut pairs)
+        let read_bytes = if self.request.keys_only { usize::MAX } else { 0 };
+        let mut pairs = PairCollector::reading(read_bytes).within(max_bytes);
+        let response = execute_range(store, &self.request, &mut pairs)
             .map_err(OperationError::into_api_error)?;
-        let lists = pairs.finish(store.records()).into_iter().flat_map(|it| it.lists.into_values());
+        let (mut response, unread) = into_answer(response, pairs, store)?;
+        let lists = unread.into_iter().flat_map(|it| it.lists.into_values());
         let mut bytes = 0;
         for at in lists.flat_map(|it| it.revisions) {
             let kv = store.read_kv(at).map_err(|_| ApiError::StorageFailed)?;
