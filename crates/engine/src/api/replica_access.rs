@@ -83,6 +83,8 @@ pub struct Api<R> {
     pub(super) disk_threads: ReadThreads,
     pub(super) encoding_threads: ReadThreads,
     pub(super) watch_threads: ReadThreads,
+    /// For measuring a large revision, which each of its watches does before it is sent.
+    pub(super) large_revision_threads: ReadThreads,
     pub(super) hash_threads: ReadThreads,
     /// There is only one, so that many who look at a troubled member take one core at most.
     pub(super) usage_thread: ReadThreads,
@@ -123,6 +125,7 @@ impl<R: Replica> Api<R> {
             disk_threads: ReadThreads::new(MAX_WAITING_DISK_READS),
             encoding_threads: threads(),
             watch_threads: threads(),
+            large_revision_threads: threads(),
             hash_threads: threads(),
             usage_thread: ReadThreads::new(1),
             clients: Clients::default(),

@@ -34,7 +34,7 @@ pub use inbox::QueueMemory;
 pub use large_revision::UnreadEvents;
 pub use response::{EncodedEvents, EncodedWatchResponse};
 pub use session::{NextResponse, WatchSession};
-pub use store_read::{FinishedRead, ReadSize, StoreRead};
+pub use store_read::{FinishedRead, ReadSize, ShortRead, StoreRead};
 
 use crate::mvcc::RecordList;
 

@@ -108,7 +108,6 @@ impl RecentHistory {
 /// The history that a lagging watch needs next.
 pub(super) struct HistoryRequest {
     pub(super) hub: Arc<WatchHub>,
-
     pub(super) from: i64,
 }
 
@@ -122,8 +121,18 @@ pub struct StoreRead {
 /// The result of a [`StoreRead`], for [`WatchSession::finish_read`](super::WatchSession::finish_read).
 pub struct FinishedRead {
     pub(super) batch: EventBatch,
-    /// The revision with which the watch continues, or the compacted one if its history is gone.
-    pub(super) history: Option<Result<i64, i64>>,
+    pub(super) history: Option<HistoryEnd>,
+}
+
+/// The revision with which a watch continues, or the compacted one if its history is gone.
+type HistoryEnd = Result<i64, i64>;
+
+/// The result of [`StoreRead::run_unless_large`].
+pub enum ShortRead {
+    /// No revision was too large.
+    Finished(FinishedRead),
+    /// The read needs [`StoreRead::run`].
+    Large(StoreRead),
 }
 
 impl FinishedRead {
@@ -141,14 +150,7 @@ impl StoreRead {
     ///
     /// [`StoreError`]; the stream then has to end.
     pub fn run(mut self, store: &StoreView) -> Result<FinishedRead, StoreError> {
-        let mut history = self.read_history(store)?;
-        let large = match self.large_revision(store, history) {
-            Some(revision) => {
-                history = Some(Ok(revision + 1));
-                Some(revision)
-            }
-            None => self.batch.read_prev_kvs(store, self.size)?,
-        };
+        let (history, large) = self.read_up_to_large_revision(store)?;
         match large.map_or(Ok(()), |it| self.batch.read_while_sending(store, it)) {
             Ok(()) => Ok(FinishedRead { batch: self.batch, history }),
             Err(ReadError::Store(error)) => Err(error),
@@ -157,11 +159,41 @@ impl StoreRead {
         }
     }
 
+    /// Like [`StoreRead::run`], but gives the read back if it has to measure a large revision. That
+    /// takes as long as the revision is large, and the reads of other watches must not wait for it.
+    ///
+    /// # Errors
+    ///
+    /// [`StoreError`]; the stream then has to end.
+    pub fn run_unless_large(mut self, store: &StoreView) -> Result<ShortRead, StoreError> {
+        let (history, large) = self.read_up_to_large_revision(store)?;
+        if large.is_none() {
+            return Ok(ShortRead::Finished(FinishedRead { batch: self.batch, history }));
+        }
+        // The history is read again, and may be compacted by then.
+        if self.history.is_some() {
+            self.batch.events.clear();
+        }
+        Ok(ShortRead::Large(self))
+    }
+
+    /// Returns [`FinishedRead::history`], and the next revision if it is too large to be held.
+    fn read_up_to_large_revision(
+        &mut self,
+        store: &StoreView,
+    ) -> Result<(Option<HistoryEnd>, Option<i64>), StoreError> {
+        let history = self.read_history(store)?;
+        Ok(match self.large_revision(store, history) {
+            Some(revision) => (Some(Ok(revision + 1)), Some(revision)),
+            None => (history, self.batch.read_prev_kvs(store, self.size)?),
+        })
+    }
+
     /// The revision at which [`StoreRead::read_history`] has made no progress, because it is too large.
     pub(super) fn large_revision(
         &self,
         store: &StoreView,
-        history: Option<Result<i64, i64>>,
+        history: Option<HistoryEnd>,
     ) -> Option<i64> {
         let from = self.history.as_ref()?.from;
         Limit::HistoryChanges
@@ -173,7 +205,7 @@ impl StoreRead {
     pub(super) fn read_history(
         &mut self,
         store: &StoreView,
-    ) -> Result<Option<Result<i64, i64>>, StoreError> {
+    ) -> Result<Option<HistoryEnd>, StoreError> {
         let Some(HistoryRequest { hub, from }) = &self.history else { return Ok(None) };
         let Selection { range, filter, .. } = &*self.batch.selection;
         let shared_bytes =

@@ -25,8 +25,8 @@ use crate::checkpoint::without_waiting;
 use crate::platform;
 use crate::replica::Replica;
 use crate::watch::{
-    EncodedEvents, EncodedWatchResponse, FinishedRead, NextResponse, ReadSize, WatchHub,
-    WatchSession,
+    EncodedEvents, EncodedWatchResponse, FinishedRead, NextResponse, ReadSize, ShortRead,
+    StoreRead, WatchHub, WatchSession,
 };
 
 /// How often the stream may read the store before other tasks on its thread may run.
@@ -60,6 +60,29 @@ pub(super) struct WatchStream<R> {
     /// The memory for what the session reads. Nothing else happens while it is awaited.
     read_memory: StreamMemory,
     pub(super) kept_view: Option<KeptView>,
+}
+
+/// Runs a read that may take long. A large revision comes with the view in which it was measured.
+async fn read_on_threads<R: Replica>(
+    api: Arc<Api<R>>,
+    read: StoreRead,
+) -> Result<(FinishedRead, Option<KeptView>), ApiError> {
+    let replica = Arc::clone(api.replica());
+    let short = api.watch_threads.run(move |cancellation| {
+        Ok(read.run_unless_large(&replica.read(|state| state.kv.detach(cancellation)))?)
+    });
+    let read = match short.await? {
+        ShortRead::Finished(read) => return Ok((read, None)),
+        ShortRead::Large(read) => read,
+    };
+    let replica = Arc::clone(api.replica());
+    let large = api.large_revision_threads.run(move |cancellation| {
+        let view = replica.read(|state| state.kv.detach(cancellation));
+        let read = read.run(&view)?;
+        let kept_view = read.has_unread_events().then(|| KeptView::new(view));
+        Ok((read, kept_view))
+    });
+    large.await
 }
 
 /// The state of a stream between its pauses.
@@ -175,13 +198,7 @@ impl<R: Replica> WatchStream<R> {
         let read =
             self.api.replica().read(|state| without_waiting(|| self.session.read_store(&state.kv)));
         if let Some(read) = read.map_err(|_| ApiError::StorageFailed)? {
-            let replica = Arc::clone(self.api.replica());
-            self.read = Some(self.api.watch_threads.run(move |cancellation| {
-                let view = replica.read(|state| state.kv.detach(cancellation));
-                let read = read.run(&view)?;
-                let kept_view = read.has_unread_events().then(|| KeptView::new(view));
-                Ok((read, kept_view))
-            }));
+            self.read = Some(Box::pin(read_on_threads(Arc::clone(&self.api), read)));
         } else {
             self.read_memory.fill(self.session.read_bytes());
         }
