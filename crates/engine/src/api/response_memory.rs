@@ -9,10 +9,11 @@ use super::memory_budget::{FLOOR_BYTES, Reservation};
 use super::replica_access::Api;
 use crate::api_error::ApiError;
 use crate::apply::{Answer, Operation, ReadRequest};
+use crate::limits::Limit;
 use crate::mvcc::KeyRange;
 use crate::replica::Replica;
 
-/// A transaction needs no reservation if the reads of so many like it fit into the budget.
+/// A transaction needs a reservation unless the reads of so many like it fit into the budget.
 const UNRESERVED_TXNS: usize = 128;
 
 impl<R: Replica> Api<R> {
@@ -59,7 +60,9 @@ impl<R: Replica> Api<R> {
     ) -> Result<Option<Reservation>, ApiError> {
         let bytes = self.replica().read(|state| request.cost(&state.kv)).memory;
         self.response_memory.check_fits(bytes)?;
-        if bytes <= self.options().response_bytes() / UNRESERVED_TXNS {
+        if !Limit::UnreservedTxnBytes.is_exceeded_by(bytes)
+            && bytes <= self.options().response_bytes() / UNRESERVED_TXNS
+        {
             return Ok(None);
         }
         let memory = self.response_memory.clone().wait_for(bytes + BUFFER_BYTES);
@@ -79,7 +82,9 @@ impl<R: Replica> Api<R> {
         let unread_bytes = answer.1.as_ref().map(|it| it.bytes());
         let mut memory =
             self.unsent_memory.charge(unread_bytes.map_or(0, |_| SMALL_RESPONSE_BYTES));
-        if let Some(bytes) = unread_bytes.filter(|it| *it > SMALL_RESPONSE_BYTES) {
+        if let Some(bytes) =
+            unread_bytes.filter(|it| Limit::UnreservedResponseBytes.is_exceeded_by(*it))
+        {
             let bytes = BUFFER_BYTES.min(bytes + SMALL_RESPONSE_BYTES);
             // The box keeps this rare case from enlarging the future of every transaction.
             memory = Box::pin(self.response_memory.clone().wait_for(bytes)).await;

@@ -7,8 +7,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// Each response may take this much, so that large ones of others never make a small one fail.
-const GUARANTEED_BYTES: usize = 16 << 10;
+use crate::limits::Limit;
 
 /// See [the module](self). Clones share it.
 #[derive(Clone, Debug)]
@@ -40,7 +39,8 @@ impl BudgetShare {
     pub(super) fn grow(&mut self, bytes: usize) -> bool {
         self.bytes += bytes;
         let used = self.budget.used_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
-        used <= self.budget.total_bytes || self.bytes <= GUARANTEED_BYTES
+        used <= self.budget.total_bytes
+            || !Limit::GuaranteedResponseBytes.is_exceeded_by(self.bytes)
     }
 
     pub(super) fn shrink(&mut self, bytes: usize) {

@@ -53,6 +53,12 @@ limits! {
     /// A read that needs no more memory runs without a reservation, so that a count or a short list
     /// does not wait behind large responses.
     UnreservedReadBytes = 64 << 10, tiny 0..=128;
+    /// A writing transaction whose reads need more memory always reserves it before it is proposed.
+    UnreservedTxnBytes = 2 << 20, tiny 0..=128;
+    /// The response to a write waits for the memory of large responses only if it lacks more than this.
+    UnreservedResponseBytes = 128 << 10, tiny 0..=128;
+    /// A response may take this much beyond its budget, so that large ones never make a small one fail.
+    GuaranteedResponseBytes = 16 << 10, tiny 0..=64;
     /// How much of a large response is encoded at a time.
     ResponseChunkBytes = 256 << 10, tiny 1..=256;
     /// A value of this length is a chunk of its own, so that it is not copied.

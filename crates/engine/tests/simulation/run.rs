@@ -114,6 +114,8 @@ pub fn world(slow: Option<Range<Duration>>) -> Shared {
     let options = RaftOptions {
         snapshot_count: 10 + random_below(100),
         catch_up_entries: random_below(60),
+        // The member that answers gives up some responses, and its state must not differ for that.
+        response_bytes: if random_below(4) == 0 { 32 } else { usize::MAX },
         ..RaftOptions::default()
     };
     Arc::new(World {
