@@ -67,3 +67,32 @@ impl OutgoingSnapshotCache {
         self.0.lock().take_if(|it| it.snapshot.id == id);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::checkpoint::MemoryCheckpoint;
+    use crate::mvcc::Store;
+    use crate::raft::adapter::types::{SnapshotMeta, log_id};
+
+    #[test]
+    fn a_refusal_drops_the_snapshot_unless_another_follower_is_receiving_it() {
+        let (id, follower) = (log_id(1, 9), MemberId(1));
+        for (receiver, is_kept) in
+            [(None, false), (Some(follower), false), (Some(MemberId(2)), true)]
+        {
+            let scan = Store::new(Arc::new(MemoryCheckpoint::default())).scan(0).unwrap();
+            let snapshot =
+                OutgoingSnapshot::new(id, SnapshotMeta::default(), Bytes::new(), 0, scan);
+            let cache = OutgoingSnapshotCache::default();
+            cache.insert(snapshot, Moment(0));
+            if let Some(receiver) = receiver {
+                cache.record_progress(id, receiver, Moment(0));
+            }
+            cache.record_refusal(id, follower);
+            assert_eq!(cache.get(0, 0).is_some(), is_kept, "{receiver:?}");
+        }
+    }
+}

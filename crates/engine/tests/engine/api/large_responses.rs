@@ -6,7 +6,7 @@ use quorate_engine::apply::{NO_QUOTA, Operation};
 use quorate_io::proto::etcdserverpb::kv_client::KvClient;
 use quorate_io::proto::etcdserverpb::range_request::SortTarget;
 use quorate_io::proto::etcdserverpb::request_op::Request;
-use quorate_io::proto::etcdserverpb::{DeleteRangeRequest, RangeRequest, RequestOp, TxnRequest};
+use quorate_io::proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
 use tonic::Code;
 use tonic::codec::CompressionEncoding::Gzip;
 
@@ -53,7 +53,7 @@ async fn lists_take_turns_and_what_never_fits_is_refused_with_the_name_of_the_li
         .unwrap_err();
     assert_eq!(refusal.code(), Code::ResourceExhausted);
     assert_eq!(client.range(get("x")).await.unwrap().into_inner().count, 0);
-    let refusal = client.range(sorted).await.unwrap_err();
+    let refusal = client.range(sorted.clone()).await.unwrap_err();
     assert_eq!(refusal.code(), Code::ResourceExhausted);
     assert!(refusal.message().contains("QUORATE_MEMORY_LIMIT"), "{refusal}");
     for (limit, status, values) in [(100, 200, 100), (0, 429, 0)] {
@@ -63,5 +63,37 @@ async fn lists_take_turns_and_what_never_fits_is_refused_with_the_name_of_the_li
     }
 
     let deletion = DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: true };
-    assert!(client.delete_range(deletion).await.unwrap().into_inner().prev_kvs == lists[0]);
+    let deleted = client.delete_range(deletion).await.unwrap().into_inner();
+    assert!(deleted.prev_kvs == lists[0]);
+
+    // The tombstones make the estimate small, but the values before them are as large as ever.
+    let former = RangeRequest { revision: deleted.header.unwrap().revision - 1, ..sorted };
+    let refusal = client.range(former.clone()).await.unwrap_err();
+    assert!(refusal.message().contains("QUORATE_MEMORY_LIMIT"), "{refusal}");
+    let fewer = client.range(RangeRequest { range_end: "k2".into(), ..former }).await.unwrap();
+    assert_eq!(fewer.into_inner().kvs.len(), 1000);
+}
+
+#[tokio::test]
+async fn a_transaction_may_keep_values_up_to_a_quarter_of_the_memory() {
+    let options = ApiOptions { memory_limit: 20 << 20, ..ApiOptions::default() };
+    let served = Served::start_with(options, NO_QUOTA).await;
+    let (mut client, value) = (KvClient::new(served.channel().await), "v".repeat(1_000_000));
+    let mut success = Vec::new();
+    for key in ["a", "b", "c", "d", "e", "f"] {
+        client.put(put(key, &value)).await.unwrap();
+        let keep = PutRequest { ignore_value: true, ..put(key, "") };
+        success.push(RequestOp { request: Some(Request::RequestPut(keep)) });
+    }
+    let six = TxnRequest { success, ..TxnRequest::default() };
+    let five = TxnRequest { success: six.success[..5].to_vec(), ..TxnRequest::default() };
+    let nested = vec![RequestOp { request: Some(Request::RequestTxn(six.clone())) }];
+    for txn in [six, TxnRequest { failure: nested, ..TxnRequest::default() }] {
+        let refusal = client.txn(txn).await.unwrap_err();
+        assert_eq!(refusal.code(), Code::ResourceExhausted);
+        assert!(refusal.message().contains("ignore_value"), "{refusal}");
+    }
+    client.txn(five).await.unwrap();
+    let kept = client.range(get("a")).await.unwrap().into_inner().kvs.remove(0);
+    assert_eq!((kept.version, kept.value.len()), (2, value.len()));
 }

@@ -2,6 +2,7 @@
 
 use std::cell::{Cell, RefCell};
 
+use bytes::Bytes;
 use quorate_engine::api_error::ApiError;
 use quorate_engine::apply::{
     ApplyContext, Command, Operation, OperationResponse, ProposalId, ResponseBudget, State,
@@ -105,4 +106,25 @@ fn readers_that_share_the_index_of_a_deletion_see_nothing_of_it() {
     };
     apply(&mut copy, &deletion(), None, &share_index).unwrap();
     assert_eq!((steps.get(), read(&copy).0.count), (2, 0));
+}
+
+#[test]
+fn kept_values_count_as_work() {
+    let mut subject = Subject::new();
+    let (keys, value) = (["a", "b", "c", "d", "e"], Bytes::from(vec![0; 1_000_000]));
+    let request = |key: &'static str| PutRequest { key: key.into(), ..PutRequest::default() };
+    for key in keys {
+        subject.apply(&Operation::Put(PutRequest { value: value.clone(), ..request(key) }));
+    }
+    let index = subject.state.last_applied().unwrap().index + 1;
+    for (count, fits_one_step) in [(5, false), (4, true)] {
+        let keep = |key| Request::RequestPut(PutRequest { ignore_value: true, ..request(key) });
+        let puts = txn(keys.into_iter().take(count).map(keep));
+        let context =
+            ApplyContext { work: &mut WorkLimit::one_step(), response: None, share_index: &|_| {} };
+        let command = Command::new(ProposalId::default(), &puts);
+        let applied = subject.state.apply_within(index, 1, &command, context).ok();
+        let copied = applied.map(|it| it.changes.value_bytes());
+        assert_eq!(copied, fits_one_step.then_some(count * value.len()));
+    }
 }

@@ -13,7 +13,7 @@ use quorate_engine::mvcc::{
     KeyRange, Record, RecordList, RecordRef, RecordSource, Revision, Store, StoreError,
 };
 use quorate_engine::watch::{
-    ChangeListener, EncodedWatchResponse, NextResponse, WatchHub, WatchLimits, WatchSession,
+    ChangeListener, EncodedWatchResponse, NextResponse, ShortRead, WatchHub, WatchLimits, WatchSession,
 };
 use quorate_io::proto::etcdserverpb::watch_create_request::FilterType;
 use quorate_io::proto::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchResponse};
@@ -311,9 +311,14 @@ impl World {
                 }
                 NextResponse::NeedsStore => {
                     if let Some(read) = self.session.read_store(&self.store).unwrap() {
-                        self.session
-                            .finish_read(&self.store, read.run(&self.store).unwrap())
-                            .unwrap();
+                        let read = match read.run_unless_large(&self.store).unwrap() {
+                            ShortRead::Finished(read) => {
+                                assert!(!read.has_unread_events());
+                                read
+                            }
+                            ShortRead::Large(read) => read.run(&self.store).unwrap(),
+                        };
+                        self.session.finish_read(&self.store, read).unwrap();
                     }
                 }
                 NextResponse::Pending => return false,
