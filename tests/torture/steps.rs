@@ -237,8 +237,10 @@ impl Judge<'_> {
                 if self.healthy_beside(node, line.at) < quorum(self.voters.len()) {
                     self.not_safe(line, "the others are no quorum");
                 }
+                let is_removed = !self.voters.contains(node) && !self.learners.contains(node);
                 let is_fine = match why {
-                    "silent, by force" => self.is_evidence(node, "Silent", line.at),
+                    // A removed member is silent from the closing of its ports until its process ends.
+                    "silent, by force" => is_removed || self.is_evidence(node, "Silent", line.at),
                     "its member is gone" => !self.voters.contains(node),
                     _ => false,
                 };
