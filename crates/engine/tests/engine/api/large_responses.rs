@@ -6,7 +6,9 @@ use quorate_engine::apply::{NO_QUOTA, Operation};
 use quorate_io::proto::etcdserverpb::kv_client::KvClient;
 use quorate_io::proto::etcdserverpb::range_request::SortTarget;
 use quorate_io::proto::etcdserverpb::request_op::Request;
-use quorate_io::proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
+use quorate_io::proto::etcdserverpb::{
+    DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
+};
 use tonic::Code;
 use tonic::codec::CompressionEncoding::Gzip;
 

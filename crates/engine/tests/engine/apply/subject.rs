@@ -112,7 +112,8 @@ impl Subject {
         match op {
             Op::Range(it) => {
                 check::check_range(it)?;
-                let answer = it.answer(&self.state.kv, usize::MAX, &mut OperationCounts::default())?;
+                let answer =
+                    it.answer(&self.state.kv, usize::MAX, &mut OperationCounts::default())?;
                 Ok(Answer::Range(complete(answer, Response::ResponseRange)))
             }
             Op::Do(operation) => {
@@ -127,7 +128,8 @@ impl Subject {
                 if let Operation::Txn(it) = &operation
                     && ReadOnlyTxn::of(it).is_some()
                 {
-                    let answer = it.answer(&self.state.kv, usize::MAX, &mut OperationCounts::default())?;
+                    let answer =
+                        it.answer(&self.state.kv, usize::MAX, &mut OperationCounts::default())?;
                     return Ok(Answer::Done(OperationResponse::Txn(complete(
                         answer,
                         Response::ResponseTxn,

@@ -13,7 +13,8 @@ use quorate_engine::mvcc::{
     KeyRange, Record, RecordList, RecordRef, RecordSource, Revision, Store, StoreError,
 };
 use quorate_engine::watch::{
-    ChangeListener, EncodedWatchResponse, NextResponse, ShortRead, WatchHub, WatchLimits, WatchSession,
+    ChangeListener, EncodedWatchResponse, NextResponse, ShortRead, WatchHub, WatchLimits,
+    WatchSession,
 };
 use quorate_io::proto::etcdserverpb::watch_create_request::FilterType;
 use quorate_io::proto::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchResponse};
