@@ -192,8 +192,8 @@ fn a_start_that_reads_longer_than_the_delay_is_waited_for(engine: Engine) {
     let mut cluster = Cluster::ready_on(engine, 3);
     let before = cluster.members();
     let endpoints = cluster.endpoints().join(",");
-    let fill = ["bench", "put", "--sequential", "--clients", "100", "--endpoints", &endpoints];
-    let size = ["--total", "30000", "--key-space", "30000", "--value-size", "4096"];
+    let fill = ["bench", "put", "--sequential", "--clients", "10", "--endpoints", &endpoints];
+    let size = ["--total", "2000", "--key-space", "2000", "--value-size", "61440"];
     let filled = Ran::of(quorate_binary(), &[&fill[..], &size].concat());
     assert_eq!(filled.code, Some(0), "{filled:#?}");
     assert_eq!(cluster.interrupt_up(Signal::INT), Some(0));
