@@ -30,7 +30,7 @@ impl<R: Replica> Api<R> {
             };
             (state.kept_value_bytes(operation), previous)
         });
-        if matches!(operation, Operation::Txn(_)) && kept > self.options().response_bytes() {
+        if kept > self.options().memory_limit / 4 * 3 {
             return Err(ApiError::KeptValuesTooLarge);
         }
         Ok(kept + previous)

@@ -77,25 +77,25 @@ async fn lists_take_turns_and_what_never_fits_is_refused_with_the_name_of_the_li
 }
 
 #[tokio::test]
-async fn a_transaction_may_keep_values_up_to_a_quarter_of_the_memory() {
+async fn a_transaction_may_keep_values_up_to_three_quarters_of_the_memory() {
     let options = ApiOptions { memory_limit: 20 << 20, ..ApiOptions::default() };
     let served = Served::start_with(options, NO_QUOTA).await;
     let (mut client, value) = (KvClient::new(served.channel().await), "v".repeat(1_000_000));
     let mut success = Vec::new();
-    for key in ["a", "b", "c", "d", "e", "f"] {
-        client.put(put(key, &value)).await.unwrap();
-        let keep = PutRequest { ignore_value: true, ..put(key, "") };
+    for key in ('a'..='p').map(String::from) {
+        client.put(put(&key, &value)).await.unwrap();
+        let keep = PutRequest { ignore_value: true, ..put(&key, "") };
         success.push(RequestOp { request: Some(Request::RequestPut(keep)) });
     }
-    let six = TxnRequest { success, ..TxnRequest::default() };
-    let five = TxnRequest { success: six.success[..5].to_vec(), ..TxnRequest::default() };
-    let nested = vec![RequestOp { request: Some(Request::RequestTxn(six.clone())) }];
-    for txn in [six, TxnRequest { failure: nested, ..TxnRequest::default() }] {
+    let sixteen = TxnRequest { success, ..TxnRequest::default() };
+    let fifteen = TxnRequest { success: sixteen.success[..15].to_vec(), ..TxnRequest::default() };
+    let nested = vec![RequestOp { request: Some(Request::RequestTxn(sixteen.clone())) }];
+    for txn in [sixteen, TxnRequest { failure: nested, ..TxnRequest::default() }] {
         let refusal = client.txn(txn).await.unwrap_err();
         assert_eq!(refusal.code(), Code::ResourceExhausted);
         assert!(refusal.message().contains("ignore_value"), "{refusal}");
     }
-    client.txn(five).await.unwrap();
+    client.txn(fifteen).await.unwrap();
     let kept = client.range(get("a")).await.unwrap().into_inner().kvs.remove(0);
     assert_eq!((kept.version, kept.value.len()), (2, value.len()));
 }
