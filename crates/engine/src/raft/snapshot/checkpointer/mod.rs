@@ -14,6 +14,7 @@ mod purge;
 mod state_changes;
 
 use std::collections::VecDeque;
+use std::pin::pin;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -48,6 +49,8 @@ const ROUND_PAUSE: Duration = Duration::from_millis(20);
 /// The same while there is little to write. A round wakes three threads, which would be a fifth of
 /// all that a member does at a hundred writes a second.
 const LONG_ROUND_PAUSE: Duration = Duration::from_millis(200);
+/// A defragmentation waits this long for compacted records to be removed, even if compactions go on.
+const MIN_WAIT_FOR_COMPACTION: Duration = Duration::from_secs(5);
 /// How long a defragmentation waits for reads that began before the last compaction.
 const MAX_WAIT_FOR_READERS: Duration = Duration::from_secs(2);
 /// After the checkpoint's files were deleted: how often to check whether they are back.
@@ -336,10 +339,25 @@ impl Checkpointer {
         if tokio::time::timeout(MAX_WAIT_FOR_READERS, readers_end).await.is_err() {
             tracing::info!("a read still needs compacted records; their space is freed later");
         }
-        self.wait_physical_compaction().await?;
+        self.wait_for_compactions_to_pause().await?;
         let writer = Arc::clone(&self.progress.lock().writer);
         // If the writer has ended because a snapshot replaced the checkpoint, there is no garbage.
         if writer.defragment().await.is_ok() { Ok(()) } else { self.flush().await }
+    }
+
+    /// Like [`Self::wait_physical_compaction`], but gives up if further compactions keep that from ending.
+    async fn wait_for_compactions_to_pause(self: &Arc<Self>) -> Result<(), StoreError> {
+        let compacted = || self.shared.applied_state.read().state.kv.compacted();
+        let (compacted_before, mut removal) = (compacted(), pin!(self.wait_physical_compaction()));
+        loop {
+            if let Ok(result) = tokio::time::timeout(MIN_WAIT_FOR_COMPACTION, &mut removal).await {
+                return result;
+            }
+            if compacted() > compacted_before {
+                tracing::info!("another compaction has begun; its space is freed later");
+                return Ok(());
+            }
+        }
     }
 
     /// Returns once all records that were compacted before the call are durably removed.
