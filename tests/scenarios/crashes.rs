@@ -226,10 +226,13 @@ fn slowed_until_they_run(cluster: &Cluster) -> Duration {
 /// start took, or `None` if it does not end.
 ///
 /// The node is paused only after it has made progress. With pauses by the clock, a busy machine may
-/// give it no processor in between, and the start then really hangs.
+/// give it no processor in between, and the start then really hangs. Nor is it paused while its report of
+/// that progress is overdue, because each of the report's fsyncs needs the processor anew.
 fn slow_down_start(home: &Path) -> Option<Duration> {
     const PAUSE_PER_MIB: Duration = Duration::from_millis(50);
     const MAX_PAUSE: Duration = Duration::from_millis(300);
+    const REPORT_DUE: Duration = Duration::from_secs(1);
+    let (mut reported, mut reported_at) = (None, now());
     let (begun, mut read_before) = (now(), 0);
     while begun.elapsed() < SOON {
         let state = fs::read(home.join("state.json")).unwrap_or_default();
@@ -237,8 +240,12 @@ fn slow_down_start(home: &Path) -> Option<Duration> {
         if state["phase"] == "running" {
             return Some(begun.elapsed());
         }
+        if state["readMib"].as_u64() != reported {
+            (reported, reported_at) = (state["readMib"].as_u64(), now());
+        }
         let pid = state["wrapper"]["pid"].as_i64().filter(|_| state["phase"] == "preparing");
         if let Some(node) = pid.and_then(|it| Process::of(it.try_into().ok()?))
+            && reported_at.elapsed() < REPORT_DUE
             && let Some(read) = node.read_mib().filter(|it| *it > read_before)
         {
             node.signal(Signal::STOP);
