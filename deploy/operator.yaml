@@ -1,7 +1,7 @@
 # The Quorate operator in one file: kubectl apply -f deploy/operator.yaml
 # Generated from charts/quorate by scripts/generate-deploy.sh; do not edit.
-# inputs: sha256 d99c56e88323db263d4ea429e2e2fdaa3a97f15e3cea265513ae345e343ebcef
-# content: sha256 944f212b186fbde67868b644ecd700df060d314eb79ee0d6f221c6be5c33314e
+# inputs: sha256 9e126b2ec632834f1fa34066cc2688ec4ffd26757303e3b4ca1f4958567ca4f1
+# content: sha256 f8f4bbaafa536432e85c7a1fb28feddeb9a5b8d99459a1ab2d4d89d936b25525
 apiVersion: v1
 kind: Namespace
 metadata:
@@ -89,6 +89,9 @@ spec:
       type: string
     - jsonPath: .status.operation.type
       name: Operation
+      type: string
+    - jsonPath: .status.problems[0].reason
+      name: Problem
       type: string
     - jsonPath: .metadata.creationTimestamp
       name: Age

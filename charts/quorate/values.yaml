@@ -18,7 +18,7 @@ image:
 # which is the same program.
 nodeImage: ""
 
-# How many clusters are restarted for a new image at a time. Empty: 3.
+# How many clusters are restarted for a new image at a time, once the first has passed. Empty: 3.
 maxUpgrades:
 
 # The DNS domain of this Kubernetes, for the full names of Services in certificates. Empty: cluster.local.

@@ -1,5 +1,6 @@
 //! The command `quorate apply`, which puts a spec in force on all hosts of a cluster.
 
+use std::io::{IsTerminal, stdin};
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -8,7 +9,7 @@ use anyhow::bail;
 use quorate_node::home::ProcessRef;
 
 use super::agent::HostHomeArg;
-use super::{EXIT_NO_QUORUM, next_command, print_finding};
+use super::{EXIT_NO_QUORUM, confirm, next_command, print_finding};
 use crate::hosts::checks::{FileUse, check_file};
 use crate::hosts::{HostObservation, HostObserver, HostSpec};
 use crate::local::home::ClusterHome;
@@ -28,15 +29,25 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// file on most of the hosts, and returns when most of their agents have stored the spec. The
 /// members then change one at a time, which `quorate status` shows.
 ///
+/// It first prints how the file differs from the spec in force. On a terminal, it asks before a
+/// protection, a user or a member is removed.
+///
 /// The cluster files of the hosts are not written. Until one is changed again, it has no effect.
 #[derive(Debug, clap::Args)]
-#[command(after_help = "Examples:\n  quorate plan -f five.yaml     what would happen\n  \
+#[command(after_help = "Examples:\n  quorate apply -f five.yaml --dry-run   what would change\n  \
+    quorate plan -f five.yaml              the steps that would follow\n  \
     quorate apply -f five.yaml\n\n\
     Exit codes: 0 in force · 1 failed · 2 bad input · 4 no quorum answers")]
 pub(crate) struct Args {
     /// The new cluster file; - reads standard input
     #[arg(short, long, value_name = "FILE")]
     file: PathBuf,
+    /// Print the differences and their consequences, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Do not ask before a protection, a user or a member is removed
+    #[arg(short, long)]
+    yes: bool,
     #[command(flatten)]
     home: HostHomeArg,
 }
@@ -53,8 +64,36 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         let file = (&*args.file, FileUse::Applied);
         let spec =
             check_file(bytes, file, &home, &engine, Some(&observer), &mut print_finding).await?;
+        let has_losses = print_changes(observer.spec(), &spec);
+        if args.dry_run {
+            if observation.is_none() {
+                eprintln!("warning: no quorum answers, so a newer spec may be in force");
+            }
+            println!("nothing was changed (--dry-run)");
+            return Ok(ExitCode::SUCCESS);
+        }
+        let asks = has_losses && !args.yes && observation.is_some() && stdin().is_terminal();
+        if asks && !confirm("Apply it?", true)? {
+            println!("nothing was changed");
+            return Ok(ExitCode::FAILURE);
+        }
         Box::pin(apply_spec(&home, &spec, observer, observation)).await
     })
+}
+
+/// Prints how a spec differs from the one in force, and returns whether the cluster loses anything by it.
+fn print_changes(in_force: &HostSpec, new: &HostSpec) -> bool {
+    let differences = in_force.given.differences(&new.given);
+    if differences.is_empty() {
+        println!("the file does not differ from the spec in force");
+    } else {
+        println!("the file differs from the spec in force:\n  {}", differences.join("\n  "));
+    }
+    let losses = in_force.given.losses(&new.given);
+    for loss in &losses {
+        println!("warning: {loss}");
+    }
+    !losses.is_empty()
 }
 
 async fn apply_spec(

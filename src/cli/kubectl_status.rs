@@ -30,7 +30,8 @@ pub(super) async fn print_clusters(
         return Ok(ExitCode::SUCCESS);
     }
     // A missing operator is told once above, and would hide each cluster's own problem.
-    let sighting = Sighting { is_operator_ready: None, pods: None, now: Clock.now() };
+    let sighting =
+        Sighting { is_operator_ready: None, pods: None, status_failure: None, now: Clock.now() };
     let mut rows = vec![["CLUSTER", "PHASE", "READY", "LEADER", "NOW"].map(str::to_owned)];
     for cluster in clusters {
         let verdict = Verdict::of(&cluster, &sighting);
@@ -57,9 +58,17 @@ pub(super) async fn print_cluster(
 ) -> anyhow::Result<ExitCode> {
     let object = find_cluster(client, name).await?;
     let status = object.status.clone().unwrap_or_default();
-    let (pods, is_operator_ready) =
-        tokio::join!(client.member_pods(&status), client.is_operator_ready());
-    let sighting = Sighting { is_operator_ready, pods: pods.as_deref(), now: Clock.now() };
+    let (pods, is_operator_ready, failure) = tokio::join!(
+        client.member_pods(&status),
+        client.is_operator_ready(),
+        client.status_failure(&object)
+    );
+    let sighting = Sighting {
+        is_operator_ready,
+        pods: pods.as_deref(),
+        status_failure: failure.as_deref(),
+        now: Clock.now(),
+    };
     let verdict = Verdict::of(&object, &sighting);
     if let Some(why) = verdict.stale {
         eprintln!("warning: {why}");
@@ -74,7 +83,7 @@ pub(super) async fn print_cluster(
 
 /// A cluster that is being bootstrapped is at work, but does not serve yet.
 pub(super) fn exit_code(verdict: &Verdict) -> u8 {
-    if verdict.serves {
+    if verdict.serves || verdict.health == Some(ClusterHealth::Degraded) {
         status::exit_code(verdict.health.unwrap_or(ClusterHealth::Working))
     } else {
         EXIT_NO_QUORUM

@@ -7,9 +7,12 @@ use std::time::Duration;
 use quorate_client::Client;
 use quorate_cluster::backup::BackupStatus;
 use quorate_cluster::{Fault, NodeName, Observed, Wanted, quorum};
-use quorate_plan::report::{Facts, Platform, ProblemView, Reconciler, Report, ServiceStatus};
+use quorate_plan::report::{
+    Facts, Platform, ProblemView, Reconciler, Report, ServiceStatus, TurnFailure,
+};
 use quorate_plan::{Step, next_step};
 use quorate_reconcile::stalls::{STALL_MS, lagging_nodes};
+use quorate_reconcile::{Failures, Work};
 
 use super::next_command;
 use crate::hosts::{HostObservation, HostObserver, HostView, is_host_home};
@@ -89,10 +92,21 @@ impl ClusterState {
         if let Platform::Machine(paths) = &mut facts.platform {
             paths.up_command = Some(next_command::up_from_anywhere(home, &self.wanted.name));
         }
+        // A file that cannot be read is a problem, and must not hide the state of the members.
+        let mut failures = Failures::default();
+        let (auth, backup) = (
+            failures.note(Work::SECURITY, home.read_status()),
+            failures.note(Work::BACKUP_JOB, home.read_status()),
+        );
+        let unread = failures
+            .take_recent()
+            .into_iter()
+            .map(|(_, error)| TurnFailure::Failing(error).problem());
+        facts.of_reconciler.extend(unread);
         facts.services = ServiceStatus {
             tls: home.read_status()?,
-            auth: home.read_status()?,
-            backup: home.read_status()?,
+            auth: auth.flatten(),
+            backup: backup.flatten(),
         };
         if let Some(backup) = facts.services.backup.as_mut().filter(|_| up.is_none()) {
             if let Some(elsewhere) = self.pages.as_ref().and_then(|it| it.backup.clone()) {
@@ -104,6 +118,8 @@ impl ClusterState {
             }
         }
         self.observed.upkeep.slow_disks.extend(up.iter().flat_map(|it| it.slow_disks.clone()));
+        self.observed.upkeep.compaction.is_retention_beside_kubernetes |=
+            up.is_some_and(|it| it.is_retention_beside_kubernetes);
         let report = Report::new(&self.wanted, &self.observed, self.step.clone(), &facts);
         Ok(Assessment {
             problems: report.problem_views(),

@@ -27,7 +27,7 @@ pub(crate) struct Args {
     /// The image for members whose spec names none
     #[arg(long, value_name = "IMAGE", env = "QUORATE_NODE_IMAGE")]
     node_image: String,
-    /// How many clusters are restarted for a new --node-image at a time
+    /// How many clusters are restarted for a new --node-image at a time, once the first has passed
     #[arg(long, value_name = "N", default_value_t = 3)]
     #[arg(value_parser = clap::value_parser!(u16).range(1..))]
     max_upgrades: u16,

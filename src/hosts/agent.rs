@@ -4,10 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use quorate_client::round_trip;
 use quorate_cluster::{NodeName, Process, ReadResult, Timestamp};
 use quorate_io::clock::Clock;
 use quorate_io::version;
 use quorate_node::home::{HomeLock, NodeHome, User};
+use quorate_plan::report::Platform;
 use quorate_reconcile::metrics::Metrics;
 
 use super::HostError;
@@ -25,6 +27,7 @@ use super::spec::{HostSpec, Proposal};
 use super::survey::{ANSWER_TIMEOUT, NoPage, Survey};
 use super::takeover::LeaderWatch;
 use crate::local::home::{ClusterHome, RecordFile};
+use crate::local::network::host_of;
 use crate::local::{Engine, LocalExecutor, change_trial};
 
 /// How often `host.json` is written at most while only log indexes change and a quorum answers.
@@ -423,7 +426,11 @@ impl Agent {
             .map(|why| format!("the members refuse its agent: {why}; see `quorate status` there"));
         let certificates = self.observer.certificates.error().map(ToString::to_string);
         let typed = [lockout, self.services.hidden_backup_problem.clone(), certificates];
-        (others.iter().cloned().chain(typed.into_iter().flatten()).collect(), others)
+        let typed = typed
+            .into_iter()
+            .flatten()
+            .chain(self.local.failures.problems().into_iter().map(|it| it.cause));
+        (others.iter().cloned().chain(typed).collect(), others)
     }
 
     /// Puts what the agent knows now on its page.
@@ -445,11 +452,27 @@ impl Agent {
             (node.clone(), AgedRequest { member: it.member, age_ms: now.since(it.at) })
         });
         let unanswered = self.unanswered.iter().map(|(node, &(port, since))| {
-            (node.clone(), UnansweredPort { port, age_ms: now.since(since) })
+            let address = wanted.nodes.get(node).and_then(|it| host_of(&it.peer_url));
+            let is_slow =
+                address.is_some_and(|it| round_trip(&format!("{it}:{port}")) > ANSWER_TIMEOUT);
+            (node.clone(), UnansweredPort { port, age_ms: now.since(since), is_slow })
         });
         let (problems, other_problems) = self.describe_problems();
         let page = HostPage {
             format: PAGE_FORMAT,
+            is_retention_beside_kubernetes: self
+                .observer
+                .interpreter
+                .history
+                .upkeep
+                .is_retention_beside_kubernetes(now),
+            own_problems: self
+                .local
+                .failures
+                .problems()
+                .iter()
+                .map(|it| it.render(&Platform::default()))
+                .collect(),
             version: version::NUMBER.to_owned(),
             commit: Some(version::commit().to_owned()),
             cluster: wanted.name.clone(),

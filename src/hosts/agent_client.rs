@@ -1,7 +1,6 @@
 //! Asks the agents of other hosts, with or without TLS (safety 36).
 
-use std::time::Duration;
-
+use quorate_client::TimeLimit;
 use quorate_client::peer::{HttpAnswer, PeerClient};
 use quorate_io::tls::{PLAIN_TEXT_REFUSAL, find_rejection};
 
@@ -9,26 +8,37 @@ use super::page::AGENT_PORT;
 use super::survey::NoPage;
 
 /// How this host calls other agents.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(super) struct AgentClient {
+    /// Both clients keep their connections, because a lease has no time for a handshake with a distant host.
+    plain: PeerClient,
     /// Has this host's peer certificate; `None` if there is none.
-    pub(super) with_certificate: Option<PeerClient>,
+    with_certificate: Option<PeerClient>,
     /// Whether answers in plain text are not trusted. A page can change the spec, so it needs the
     /// same protection as the peer port.
     pub(super) requires_tls: bool,
 }
 
 impl AgentClient {
+    pub(super) fn new() -> AgentClient {
+        let plain = PeerClient::default().keeping_connections();
+        AgentClient { plain, with_certificate: None, requires_tls: false }
+    }
+
+    /// Calls with the certificate of this client from now on, on new connections.
+    pub(super) fn set_certificate(&mut self, client: &PeerClient) {
+        self.with_certificate = Some(client.keeping_connections());
+    }
     /// Reads a path of the agent at this address.
     pub(super) async fn get(
         &self,
         address: &str,
         path: &str,
-        timeout: Duration,
+        limit: TimeLimit,
     ) -> Result<HttpAnswer, NoPage> {
         let url = |scheme| format!("{scheme}://{address}:{AGENT_PORT}{path}");
         if !self.requires_tls {
-            let answer = PeerClient::default().http_get(&url("http"), timeout).await;
+            let answer = self.plain.http_get(&url("http"), limit).await;
             let answer = answer.map_err(|_| NoPage::Silent)?;
             // The other host may be one stage ahead of this one, or behind it.
             if !answer.body.starts_with(PLAIN_TEXT_REFUSAL.as_bytes()) {
@@ -36,7 +46,7 @@ impl AgentClient {
             }
         }
         let client = self.with_certificate.as_ref().ok_or(NoPage::NeedsTls)?;
-        let answer = client.http_get(&url("https"), timeout).await;
+        let answer = client.http_get(&url("https"), limit).await;
         answer.map_err(|it| find_rejection(&it).map_or(NoPage::Silent, NoPage::Untrusted))
     }
 }

@@ -231,6 +231,7 @@ impl<'a> Facts<'a> {
             on_trial: page.on_trial,
             engine_refusal: page.engine_refusal.clone(),
             awaits_machine: false,
+            unreachable_since: None,
             peer_url: started.and_then(|it| it.peer_urls.first().cloned()).or_else(last_known_url),
             outdated: is_outdated && page.service.is_none_or(|it| it == ServiceState::Managed),
             ..bare_node(place, process, page.disk.clone())
@@ -266,5 +267,6 @@ fn bare_node(place: &Place, process: Process, disk: Disk) -> ObservedNode {
         on_trial: false,
         engine_refusal: None,
         awaits_machine: false,
+        unreachable_since: None,
     }
 }

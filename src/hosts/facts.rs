@@ -71,8 +71,13 @@ fn describe_host(survey: &Survey, view: HostView) -> Option<Host> {
 fn closed_port(survey: &Survey, node: &NodeName) -> Option<HostFault> {
     survey.pages.iter().find_map(|(from, page)| {
         let page = page.as_ref().ok().filter(|it| it.is_current())?;
-        let port = page.unanswered.get(node).filter(|it| it.age_ms >= UNREACHABLE_MS)?.port;
-        Some(HostFault::Unreachable { from: from.clone(), port })
+        let (port, from) =
+            (page.unanswered.get(node).filter(|it| it.age_ms >= UNREACHABLE_MS)?, from.clone());
+        Some(if port.is_slow {
+            HostFault::TooFar(from)
+        } else {
+            HostFault::Unreachable { from, port: port.port }
+        })
     })
 }
 

@@ -4,7 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate_client::{Client, ClientError, Credentials, Refusal, Status};
+use quorate_client::{Client, ClientError, Credentials, Refusal, Status, TimeLimit};
 use quorate_cluster::{CallRefusal, Timestamp};
 use quorate_io::clock::Clock;
 use quorate_io::tls::Tls;
@@ -17,6 +17,7 @@ use crate::local::auth::read_password;
 const LOGIN_PAUSE_MS: u64 = 3_000;
 
 pub(super) struct MemberClients {
+    /// Both share their connections, so that neither needs a handshake within a lease.
     pub(super) for_status: Client,
     pub(super) for_list: Client,
     password: Option<String>,
@@ -39,9 +40,10 @@ impl fmt::Debug for MemberClients {
 
 impl MemberClients {
     pub(super) fn new() -> MemberClients {
+        let for_list = Client::new(ANSWER_TIMEOUT * 3);
         MemberClients {
-            for_status: Client::new(ANSWER_TIMEOUT),
-            for_list: Client::new(ANSWER_TIMEOUT * 3),
+            for_status: for_list.sharing_connections(TimeLimit::Fixed(ANSWER_TIMEOUT)),
+            for_list,
             password: None,
             credentials: None,
             password_problem: None,
@@ -60,8 +62,16 @@ impl MemberClients {
 
     /// Calls the members with this certificate from now on.
     pub(super) fn set_tls(&mut self, root: &Tls) {
-        self.for_status.set_tls(root.clone());
         self.for_list.set_tls(root.clone());
+        self.derive_status_client();
+    }
+
+    fn derive_status_client(&mut self) {
+        let passive = self.credentials.clone().map(Credentials::without_logins);
+        self.for_status = self
+            .for_list
+            .sharing_connections(TimeLimit::Fixed(ANSWER_TIMEOUT))
+            .with_credentials(passive);
     }
 
     /// Logs in with the password in this file from now on.
@@ -74,19 +84,16 @@ impl MemberClients {
         self.credentials = password.as_ref().map(|it| Credentials::new("root", it));
         self.password = password;
         self.for_list = self.for_list.clone().with_credentials(self.credentials.clone());
-        let passive = self.credentials.clone().map(Credentials::without_logins);
-        self.for_status = self.for_status.clone().with_credentials(passive);
+        self.derive_status_client();
     }
 
     /// Asks each member for its status. Newer etcds want a token for that, and forget it in a restart.
     pub(super) async fn read_statuses(
         &mut self,
         urls: &[String],
-        timeout: Duration,
+        limit: TimeLimit,
     ) -> Vec<Result<Status, ClientError>> {
-        // A connection keeps the timeout with which it was made, so another timeout needs new ones.
-        let other = (timeout != ANSWER_TIMEOUT).then(|| self.for_status.with_timeout(timeout));
-        let client = other.as_ref().unwrap_or(&self.for_status);
+        let client = self.for_status.sharing_connections(limit);
         let read = || join_all(urls.iter().map(|it| client.status(it)));
         let answers = read().await;
         let mut refusals = answers.iter().filter_map(|it| it.as_ref().err()?.refusal());

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quorate_client::Client;
+use quorate_client::{Client, TimeLimit};
 use quorate_cluster::tls::TlsMode;
 use quorate_cluster::{
     ClusterRecord, Disk, Founding, NodeName, Process, Timestamp, Wanted, quorum,
@@ -84,7 +84,7 @@ impl HostObserver {
         let mut observer = HostObserver {
             spec,
             certificates: Certificates::default(),
-            agents: AgentClient::default(),
+            agents: AgentClient::new(),
             newer_log: None,
             record: home.read_record()?.map(|it| it.record).unwrap_or_default(),
             home,
@@ -135,7 +135,7 @@ impl HostObserver {
         let Ok(bundles) = self.home.read_bundles(names.into()) else { return };
         if self.certificates.replace(bundles.completed_from(&self.certificates.bundles), None) {
             self.surveyor.clients.set_tls(&self.certificates.root);
-            self.agents.with_certificate = Some(self.certificates.peer_client.clone());
+            self.agents.set_certificate(&self.certificates.peer_client);
             self.source.lock().nodes.cas.clone_from(&self.certificates.cas);
         }
     }
@@ -171,13 +171,15 @@ impl HostObserver {
     /// This host's home cannot be read. What cannot be read of other hosts is unknown, and no
     /// error.
     pub async fn observe(&mut self) -> Result<HostObservation, HostError> {
-        self.observe_for(None, ANSWER_TIMEOUT).await
+        let is_agent = self.source.lock().published.is_some();
+        let limit = if is_agent { TimeLimit::Fixed } else { TimeLimit::AtLeast };
+        self.observe_for(None, limit(ANSWER_TIMEOUT)).await
     }
 
     /// Asks all hosts, and waits longer for them. An agent must not act on the result, which may be
     /// too old for that (safety 30).
     pub(crate) async fn observe_patiently(&mut self) -> Result<HostObservation, HostError> {
-        self.observe_for(None, PATIENT_TIMEOUT).await
+        self.observe_for(None, PATIENT_TIMEOUT.into()).await
     }
 
     /// Asks all hosts, and once more patiently if most members or agents are silent. A command that
@@ -202,7 +204,7 @@ impl HostObserver {
     pub async fn preview(&mut self, wanted: &Wanted) -> Result<HostObservation, HostError> {
         let mut wanted = wanted.clone();
         wanted.follow_standby_record(self.progress().rollout.standby.as_ref());
-        let mut observation = self.observe_for(Some(&wanted), PATIENT_TIMEOUT).await?;
+        let mut observation = self.observe_for(Some(&wanted), PATIENT_TIMEOUT.into()).await?;
         for (name, node) in &mut observation.observed.nodes {
             // Any file takes a release back, which restarts the members.
             node.outdated |= self.spec.is_releasing;
@@ -218,7 +220,7 @@ impl HostObserver {
     async fn observe_for(
         &mut self,
         wanted: Option<&Wanted>,
-        timeout: Duration,
+        limit: TimeLimit,
     ) -> Result<HostObservation, HostError> {
         self.load_certificates();
         self.load_password();
@@ -226,7 +228,7 @@ impl HostObserver {
         let survey = loop {
             self.update_own_addresses().await?;
             let before = (self.spec.text.clone(), self.record.founding.as_ref().map(|it| it.id));
-            let survey = self.survey(wanted, timeout).await;
+            let survey = self.survey(wanted, limit).await;
             self.learn_from(&survey)?;
             self.complete_progress(&survey);
             surveys += 1;
@@ -244,6 +246,8 @@ impl HostObserver {
         for page in survey.pages() {
             observed.upkeep.hashes.corrupt.extend(&page.hashes.corrupt);
             observed.upkeep.hashes.is_undecided |= page.hashes.is_undecided;
+            observed.upkeep.compaction.is_retention_beside_kubernetes |=
+                page.is_retention_beside_kubernetes;
             observed.upkeep.hashing = observed.upkeep.hashing.take().or(page.hashing.clone());
             // A job that hangs still reports its last revision, while another host's has taken over.
             let stored = page.backup.as_ref().and_then(|it| it.restorable_revision);
@@ -261,7 +265,7 @@ impl HostObserver {
 
     /// The past steps of the agent at this address; `None` if it does not tell them.
     pub(crate) async fn read_steps(&self, address: &str) -> Option<StepLog> {
-        let answer = self.agents.get(address, STEPS_PATH, ANSWER_TIMEOUT).await.ok()?;
+        let answer = self.agents.get(address, STEPS_PATH, TimeLimit::Answer).await.ok()?;
         serde_json::from_slice(&answer.body).ok()
     }
 
@@ -338,7 +342,7 @@ impl HostObserver {
         places
     }
 
-    async fn survey(&mut self, wanted: Option<&Wanted>, timeout: Duration) -> Survey {
+    async fn survey(&mut self, wanted: Option<&Wanted>, limit: TimeLimit) -> Survey {
         let begun_at = Clock.steady_now();
         let (own_page, own_nodes, own_addresses) = {
             let mut source = self.source.lock();
@@ -359,7 +363,7 @@ impl HostObserver {
             own_addresses,
             own_page,
             agents: &self.agents,
-            timeout,
+            limit,
         };
         self.surveyor.survey(scope, begun_at).await
     }

@@ -15,6 +15,7 @@ use quorate_cluster::{
     LedgerReason, MemberId, NodeName, Process,
 };
 use quorate_node::home::ServiceState;
+use quorate_plan::report::ProblemView;
 use serde::{Deserialize, Serialize};
 
 use super::recovery::Recovery;
@@ -94,6 +95,12 @@ pub(super) struct HostPage {
     pub(super) problems: Vec<String>,
     /// Those of these problems that no other field has. Agents of earlier releases do not tell them apart.
     pub(super) other_problems: Option<Vec<String>>,
+    /// What this agent has found of its own work: lasting failures, and a standstill.
+    #[serde(default)]
+    pub(super) own_problems: Vec<ProblemView>,
+    /// Whether this agent has found that kube-apiserver uses a cluster with a retention.
+    #[serde(default)]
+    pub(super) is_retention_beside_kubernetes: bool,
     /// What is wrong with the certificates of this host.
     pub(super) tls_faults: Vec<TlsFault>,
     /// The answer with which the members refuse this agent.
@@ -125,6 +132,9 @@ pub(super) struct UnansweredPort {
     pub(super) port: u16,
     /// How long ago the first call failed.
     pub(super) age_ms: u64,
+    /// Whether it has answered, but later than an agent can wait.
+    #[serde(default)]
+    pub(super) is_slow: bool,
 }
 
 /// The certificates of one host. CAs are named by their fingerprints.

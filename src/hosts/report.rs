@@ -119,7 +119,15 @@ fn page_faults(page: Result<&HostPage, &NoPage>) -> Vec<HostFault> {
         Ok(page) => {
             let lockout = page.is_locked_out.then(|| HostFault::LockedOut(page.lockout.clone()));
             let others = page.other_problems.as_ref().unwrap_or(&page.problems);
-            lockout.into_iter().chain(others.iter().cloned().map(HostFault::Other)).collect()
+            let own = page
+                .own_problems
+                .iter()
+                .filter_map(|it| Some(HostFault::OfAgent(it.to_problem()?)));
+            lockout
+                .into_iter()
+                .chain(own)
+                .chain(others.iter().cloned().map(HostFault::Other))
+                .collect()
         }
     }
 }

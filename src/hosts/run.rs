@@ -19,7 +19,8 @@ use crate::local::run::stop::{nodes_in_stop_order, stop_nodes};
 use crate::local::run::{Emit, End, Event, Platform, Run, pause_after, write_home_hint};
 use crate::local::tls_files::shared_ca_path;
 use crate::local::{
-    HOST_HOMES_DIR, RunError, checks, home_hints, last_spec, shared_files, with_causes,
+    HOST_HOMES_DIR, LocalExecutor, RunError, checks, home_hints, last_spec, shared_files,
+    with_causes,
 };
 
 /// How long an agent waits for a home that this host has had, before it creates a new one. Its disk
@@ -198,6 +199,14 @@ impl Platform for Host {
         Ok(result?)
     }
 
+    fn executor(&mut self) -> &mut LocalExecutor {
+        &mut self.agent.local
+    }
+
+    fn publish_failure(&mut self) {
+        self.agent.publish_page();
+    }
+
     fn finish_turn(&mut self, run: &mut Run<'_>, turn: Turn) -> Duration {
         self.update_home(run, Some(&turn));
         if let Some(observation) = self.agent.take_observation() {
@@ -233,12 +242,10 @@ impl Platform for Host {
 }
 
 impl Host {
-    /// Writes the spec and the step into the home, where other commands read them. An error is only
-    /// reported, because the node has to be managed on a full disk too.
+    /// Writes the spec and the step into the home, where other commands read them.
     fn update_home(&mut self, run: &mut Run<'_>, turn: Option<&Turn>) {
-        if let Err(error) = self.try_update_home(run, turn) {
-            (run.emit)(Event::Failed(&error));
-        }
+        let written = self.try_update_home(run, turn);
+        run.note_write(written, &mut self.agent.local);
     }
 
     fn try_update_home(&mut self, run: &mut Run<'_>, turn: Option<&Turn>) -> Result<(), RunError> {

@@ -12,7 +12,7 @@ use quorate_cluster::Timestamp;
 use quorate_io::clock::Clock;
 use quorate_io::tls::Listener;
 use quorate_io::tls::managed::Bundles;
-use quorate_node::state_page::{build_response, listen, serve_pages};
+use quorate_node::state_page::{build_response, listen, serve_pages_with_keep_alive};
 use quorate_plan::authority::Authority;
 use quorate_reconcile::metrics::Metrics;
 use tokio::task::JoinHandle;
@@ -154,7 +154,7 @@ async fn serve_page(
     home: ClusterHome,
     metrics: Arc<Metrics>,
 ) -> Infallible {
-    serve_pages(listener, move |request| {
+    serve_pages_with_keep_alive(listener, move |request| {
         let (source, uri) = (Arc::clone(&source), request.uri().clone());
         let (home, metrics) = (home.clone(), Arc::clone(&metrics));
         let is_get = request.method() == Method::GET;

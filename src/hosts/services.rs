@@ -50,8 +50,7 @@ pub(super) struct Services {
     pub(super) tls_faults: Vec<TlsFault>,
     /// Why this host's backup job fails, if that of another host works.
     pub(super) hidden_backup_problem: Option<String>,
-    /// What has failed after the last step.
-    pub(super) failure: Option<String>,
+
     /// What would fail if this host had to do the work of another, such as a missing file.
     standby_problems: Vec<String>,
     /// Why the backup of `spec.restore` could not be exported, and when.
@@ -89,11 +88,7 @@ impl Services {
     /// What a person should look at on this host.
     pub(super) fn problems(&self) -> impl Iterator<Item = &String> {
         let export_failure = self.export_failure.as_ref().map(|it| &it.0);
-        self.failure
-            .iter()
-            .chain(export_failure)
-            .chain(&self.standby_problems)
-            .chain(&self.copy_problems)
+        export_failure.into_iter().chain(&self.standby_problems).chain(&self.copy_problems)
     }
 }
 

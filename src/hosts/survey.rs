@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate_client::Status;
+use quorate_client::{Status, TimeLimit};
 use quorate_cluster::{
     CallRefusal, Founding, MemberId, MemberList, NodeName, ReadResult, Role, Timestamp, Wanted,
 };
@@ -23,7 +23,7 @@ use crate::local::network::host_of;
 
 /// How long an agent or a member may take to answer. All are asked at the same time. While a host
 /// is silent, every survey takes this long, and has to leave time to read the member list and to
-/// act before it counts as too old (safety 30).
+/// act before it counts as too old (safety 30). So no measurement gives an agent more time.
 pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_millis(700);
 /// How long an agent process is remembered after another one has answered at its address.
 const INSTANCE_MEMORY_MS: u64 = 60_000;
@@ -214,7 +214,7 @@ pub(super) struct SurveyScope<'a> {
     pub(super) own_page: Option<HostPage>,
     pub(super) agents: &'a AgentClient,
     /// How long an agent or a member may take to answer.
-    pub(super) timeout: Duration,
+    pub(super) limit: TimeLimit,
 }
 
 /// Makes surveys, and keeps the connections to the members between them.
@@ -233,7 +233,7 @@ impl Surveyor {
         let (names, urls): (Vec<_>, Vec<_>) =
             scope.places.iter().map(|(name, it)| (name.clone(), it.client_url.clone())).unzip();
         let (mut pages, answers) =
-            tokio::join!(read_pages(&scope), self.clients.read_statuses(&urls, scope.timeout));
+            tokio::join!(read_pages(&scope), self.clients.read_statuses(&urls, scope.limit));
         self.instances.retain(|address, _| pages.contains_key(address));
         for (address, page) in &mut pages {
             let history = self.instances.entry(address.clone()).or_default();
@@ -329,7 +329,7 @@ async fn read_page(address: &str, scope: &SurveyScope<'_>) -> Result<HostPage, N
     if scope.founding.is_some_and(|it| it.cluster.is_some()) {
         path.extend(["?", FOUNDED_QUERY, &scope.wanted.name]);
     }
-    let answer = scope.agents.get(address, &path, scope.timeout).await?;
+    let answer = scope.agents.get(address, &path, scope.limit).await?;
     let page = serde_json::from_slice::<HostPage>(&answer.body).ok();
     let page = page.filter(|it| it.format == PAGE_FORMAT).ok_or(NoPage::Unreadable)?;
     if page.cluster != scope.wanted.name {

@@ -11,11 +11,13 @@ use quorate_plan::security::SecurityProgress;
 use quorate_plan::{Step, WaitReason};
 use quorate_reconcile::auth::Passwords;
 use quorate_reconcile::membership::record_removal;
-use quorate_reconcile::{Executor, Members, Outcome, StatusWrite, Turn};
+use quorate_reconcile::{Executor, Failures, Members, Outcome, StatusWrite, Turn, TurnError};
 
 use super::takeover::takeover_step;
 use super::{Agent, HostError, HostObservation};
 use crate::local::auth::read_passwords;
+
+impl TurnError for HostError {}
 
 impl Executor for Agent {
     type Error = HostError;
@@ -42,7 +44,14 @@ impl Executor for Agent {
         }
     }
 
+    fn failures(&mut self) -> &mut Failures {
+        &mut self.local.failures
+    }
+
     async fn begin(&mut self) -> Result<HostObservation, HostError> {
+        self.local
+            .client
+            .set_election_timeout(self.observer.spec().wanted.options.election_timeout_ms);
         self.complete_switch()?;
         self.short_logs.recheck().await?;
         let seen = self.observe_hosts().await?;
@@ -173,18 +182,16 @@ impl Executor for Agent {
         seen: HostObservation,
         turn: &Turn,
         _: StatusWrite,
-        failure: Option<HostError>,
     ) -> Result<(), HostError> {
         self.last_step = match &turn.outcome {
             Outcome::Done => turn.step.to_string(),
             Outcome::NotNow(why) => format!("{}: not now, {why}", turn.step),
         };
         let recorded = self.observer.home.record_superseded(&turn.report);
-        self.services.failure =
-            failure.or(recorded.err().map(HostError::from)).map(|it| it.with_cause());
+
         self.events.extend(self.local.take_warnings());
         self.last_observation = Some(seen);
         self.publish_page();
-        Ok(())
+        Ok(recorded?)
     }
 }

@@ -13,6 +13,8 @@ use super::tls_files::etcdctl_variables;
 
 /// A reconciler that has noted no turn for this long hangs, or fails in each.
 const STALL_MS: u64 = 75_000;
+/// What it has seen of the quorum counts for this long after its last turn.
+const FRESH_MS: u64 = 10_000;
 
 impl ClusterHome {
     /// The paths that the commands for this cluster name.
@@ -56,12 +58,18 @@ impl ClusterHome {
         };
         let now = Clock.now();
         let times = self.last_marked_turn().map(|it| [it, up.since]);
-        if times
-            .is_some_and(|it| it.iter().all(|at| at.is_in_future(now) || now.since(*at) > STALL_MS))
-        {
+        let is_older_than = |ms| {
+            times.is_some_and(|it| it.iter().all(|at| at.is_in_future(now) || now.since(*at) > ms))
+        };
+        if is_older_than(STALL_MS) {
             facts.reconciler = Reconciler::Stalled { pid: up.process.pid };
         }
-        facts.hosts.has_quorum_elsewhere |= up.has_quorum && facts.reconciler == Reconciler::Runs;
+        facts.hosts.has_quorum_elsewhere |= up.has_quorum && !is_older_than(FRESH_MS);
+        // The problems of agents are on their pages.
+        if facts.hosts.hosts.is_empty() {
+            facts.of_reconciler =
+                up.own_problems.iter().filter_map(ProblemView::to_problem).collect();
+        }
         for (node, since) in &up.away_since {
             facts.away_since.entry(node.clone()).or_insert(*since);
         }

@@ -128,6 +128,7 @@ impl RecordFile {
 /// The content of `up.json`: what a `quorate up` is doing, for other commands to show.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
+#[allow(clippy::struct_excessive_bools, reason = "each is independent of the others")]
 pub struct UpState {
     /// The process of this `quorate up`.
     pub process: ProcessRef,
@@ -156,9 +157,15 @@ pub struct UpState {
     /// That step as a problem. Former releases did not write it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub obstacle: Option<ProblemView>,
+    /// What it has found of its own work: lasting failures, and a standstill.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub own_problems: Vec<ProblemView>,
     /// Since when it has seen each unhealthy node as unhealthy.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub away_since: BTreeMap<NodeName, Timestamp>,
+    /// Whether it has found that kube-apiserver uses a cluster with a retention.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_retention_beside_kubernetes: bool,
     /// The nodes whose disks it has found to be slow.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub slow_disks: BTreeSet<NodeName>,

@@ -47,12 +47,14 @@ pub(super) use observe::{read_config, read_node};
 pub use process::Engine;
 pub(super) use process::own_command;
 use quorate_client::Client;
+use quorate_client::TimeLimit;
 use quorate_cluster::render::RenderError;
 use quorate_cluster::spec::RestoreSpec;
 use quorate_cluster::{Exit, NodeName, Observed, ReplaceRequest, Timestamp, Wanted};
 use quorate_io::clock::Clock;
 use quorate_io::tls::managed::CertificateError;
 use quorate_node::home::{HomeError, User};
+use quorate_reconcile::Failures;
 use quorate_reconcile::auth::AuthReconciler;
 use quorate_reconcile::certificates::Certificates;
 use quorate_reconcile::history::ObservationHistory;
@@ -65,12 +67,6 @@ pub(super) use unreported_exits::UnreportedExits;
 
 /// The directory in which the homes of hosts are created.
 pub(crate) const HOST_HOMES_DIR: &str = "/var/lib/quorate";
-/// How long a change of the member list may take. If it takes longer, it is unknown whether it was
-/// applied.
-const MEMBERSHIP_CALL_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a member may take to answer a question about itself, such as a Status call. While a
-/// member is frozen, each observation of the cluster takes this long.
-const STATUS_TIMEOUT: Duration = Duration::from_millis(800);
 /// How long a command waits for answers before it tells a person that they are missing. It has to
 /// connect first, which on a busy machine takes longer than a reconciler can wait in each turn.
 pub(crate) const PATIENT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -155,6 +151,7 @@ pub struct LocalExecutor {
     pub(crate) client: Client,
     /// For Status calls, which have a shorter timeout.
     status_client: Client,
+    pub(crate) failures: Failures,
     certificates: Certificates,
     pub(crate) auth: AuthReconciler,
     /// Whether the members keep their client certificates only because authentication is enabled.
@@ -188,8 +185,9 @@ impl LocalExecutor {
             home,
             engine,
             member_user: None,
-            client: Client::new(MEMBERSHIP_CALL_TIMEOUT),
-            status_client: Client::new(STATUS_TIMEOUT),
+            client: Client::new(TimeLimit::Change),
+            status_client: Client::new(TimeLimit::Answer),
+            failures: Failures::default(),
             certificates: Certificates::default(),
             auth: AuthReconciler::default(),
             backup: backup::BackupJob::default(),

@@ -6,7 +6,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, ToSocketAddrs};
 
 use futures_util::future::join_all;
-use quorate_client::{ClientError, peer};
+use quorate_client::{ClientError, TimeLimit, peer};
 use quorate_cluster::spec::NodePorts;
 use quorate_cluster::tls::with_scheme;
 use quorate_cluster::{ClusterId, NodeName, Wanted, founding_cluster_id, founding_member_id};
@@ -144,14 +144,14 @@ pub async fn find_existing_member(wanted: &Wanted) -> Option<ExistingMember> {
 /// The URL under which a member answers at this address, and its cluster unless it requires TLS.
 async fn ask_for_member(peer_url: &str) -> Option<(String, Option<ClusterId>)> {
     let [plain, encrypted] = [false, true].map(|uses_tls| with_scheme(peer_url, uses_tls));
-    match peer::cluster_id(&plain, super::STATUS_TIMEOUT).await {
+    match peer::cluster_id(&plain, TimeLimit::Answer).await {
         Ok(cluster) => Some((plain, Some(cluster))),
         Err(ClientError::Unreachable { .. } | ClientError::Timeout { .. }) => None,
         Err(_) => {
             let settings =
                 TlsSettings { server_trust: ServerTrust::Unverified, ..TlsSettings::default() };
             let (tls, url) = (Tls::load(settings).ok()?, encrypted.parse().ok()?);
-            let handshake = timeout(super::STATUS_TIMEOUT, tls.connect(&url, HttpVersions::Http1));
+            let handshake = timeout(super::PATIENT_TIMEOUT, tls.connect(&url, HttpVersions::Http1));
             // With TLS 1.2, the missing client certificate already fails the handshake.
             let speaks_tls =
                 handshake.await.ok()?.err().is_none_or(|error| {

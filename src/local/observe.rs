@@ -10,8 +10,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::join_all;
-use quorate_client::Status;
 use quorate_client::peer::PeerClient;
+use quorate_client::{Status, TimeLimit};
 use quorate_cluster::render::NodeConfig;
 use quorate_cluster::tls::TlsReport;
 use quorate_cluster::{
@@ -278,6 +278,7 @@ impl LocalExecutor {
             on_trial: local_node.on_trial,
             engine_refusal: None,
             awaits_machine: false,
+            unreachable_since: None,
             unhealthy_since: since.unhealthy,
             process: local_node.reading.process,
             disk: local_node.disk,
@@ -303,7 +304,7 @@ async fn nodes_answering_peers(
     let calls = without_status.filter_map(|(name, local_node)| {
         let url = local_node.config.as_ref()?.initial_advertise_peer_urls.first()?;
         Some(async move {
-            let answers = client.version(url, super::STATUS_TIMEOUT).await.is_ok();
+            let answers = client.version(url, TimeLimit::Answer).await.is_ok();
             answers.then(|| name.clone())
         })
     });

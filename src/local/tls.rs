@@ -145,7 +145,8 @@ impl LocalExecutor {
         let Ok(bundles) = self.home.read_bundles(names.into()) else { return };
         if self.certificates.replace(bundles.completed_from(&self.certificates.bundles), None) {
             self.client.set_tls(self.certificates.root.clone());
-            self.status_client.set_tls(self.certificates.root.clone());
+            let limit = self.status_client.timeout();
+            self.status_client = self.client.sharing_connections(limit);
         }
     }
 }

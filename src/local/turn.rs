@@ -1,7 +1,5 @@
 //! What one machine supplies for a turn.
 
-use std::error::Error as _;
-
 use quorate_cluster::rollout::RolloutRecord;
 use quorate_cluster::spec::{AuthSpec, ClusterSpec};
 use quorate_cluster::{Observed, Wanted};
@@ -10,7 +8,7 @@ use quorate_plan::report::{Facts, ServiceStatus};
 use quorate_plan::security::SecurityProgress;
 use quorate_reconcile::auth::Passwords;
 use quorate_reconcile::membership::{not_now, record_removal};
-use quorate_reconcile::{Executor, Members, Outcome, StatusWrite, Turn};
+use quorate_reconcile::{Executor, Failures, Members, Outcome, StatusWrite, Turn, TurnError, Work};
 
 use super::{LocalError, LocalExecutor, auth, change_trial};
 
@@ -58,6 +56,13 @@ impl<'a> LocalTurn<'a> {
     }
 }
 
+impl TurnError for LocalError {
+    /// Nothing is founded yet in these cases, so there is nothing to manage.
+    fn is_fatal(&self) -> bool {
+        matches!(self, LocalError::ExistingMember(_) | LocalError::Restore(_))
+    }
+}
+
 impl Executor for LocalTurn<'_> {
     type Error = LocalError;
     type Observation = Observed;
@@ -76,8 +81,15 @@ impl Executor for LocalTurn<'_> {
         Members { client, endpoints, client_urls, deadline: None, history, auth }
     }
 
+    fn failures(&mut self) -> &mut Failures {
+        &mut self.local.failures
+    }
+
     async fn begin(&mut self) -> Result<Observed, LocalError> {
-        self.local.update_record(None)?;
+        self.local.home.check_lock()?;
+        let taken_up = self.local.update_record(None);
+        self.local.failures.note(Work::REQUESTS, taken_up);
+        self.local.client.set_election_timeout(self.wanted.options.election_timeout_ms);
         self.local.home.follow_standby_record(self.wanted);
         if !self.spec.is_paused() {
             self.wanted.is_restored =
@@ -167,9 +179,9 @@ impl Executor for LocalTurn<'_> {
 
     async fn run_backup_job(&mut self, seen: &Observed) -> Result<(), LocalError> {
         // The job runs only once the cluster's ID is recorded.
-        self.local.update_record(Some(seen))?;
+        let recorded = self.local.update_record(Some(seen));
         self.services.backup = self.local.reconcile_backup(self.spec.backup.as_ref()).await?;
-        Ok(())
+        recorded
     }
 
     async fn prune(&mut self, seen: &Observed, _: StatusWrite) -> Result<(), LocalError> {
@@ -178,7 +190,7 @@ impl Executor for LocalTurn<'_> {
 
     fn facts(&self, _: &Observed) -> Facts {
         let facts = self.local.home.facts(self.spec.is_paused(), self.spec_problem);
-        Facts { services: self.services(), ..facts }
+        Facts { services: self.services(), of_reconciler: self.local.failures.problems(), ..facts }
     }
 
     async fn publish(
@@ -186,20 +198,14 @@ impl Executor for LocalTurn<'_> {
         seen: Observed,
         turn: &Turn,
         _: StatusWrite,
-        failure: Option<LocalError>,
     ) -> Result<(), LocalError> {
-        let LocalExecutor { home, warnings, .. } = self.local;
+        let home = &self.local.home;
         let tls = home.update_status(turn.report.services.tls.as_ref());
         let hashes = home.update_status(Some(&seen.upkeep.hashes).filter(|it| !it.is_clean()));
-        if let Some(error) =
-            failure.or(tls.and(hashes).and(home.record_superseded(&turn.report)).err())
-        {
-            let cause = error.source().map(|it| format!(": {it}")).unwrap_or_default();
-            warnings.entry(format!("{error}{cause}; members are still repaired")).or_default();
-        }
+        let written = tls.and(hashes).and(home.record_superseded(&turn.report));
         for warning in self.local.take_warnings() {
             (self.print)(&warning);
         }
-        Ok(())
+        written
     }
 }

@@ -112,6 +112,12 @@ impl Cluster {
         has_begun
     }
 
+    /// Whether the status calls the cluster ready under the present spec.
+    pub(crate) fn is_ready(&self) -> bool {
+        let status = self.status();
+        status.is_true("Ready") && status.observed_generation == self.object.metadata.generation
+    }
+
     /// Why the present spec is invalid; `None` if it is valid.
     pub(crate) fn spec_error(&self) -> Option<&SpecError> {
         self.spec_check.error.as_ref()

@@ -11,6 +11,7 @@ use quorate_cluster::time::format_time;
 use quorate_io::clock::Clock;
 use quorate_io::tls::Tls;
 use quorate_io::tls::managed::{BundleName, Bundles, CertificateError, Purpose};
+use quorate_plan::report::ProblemKind;
 use serde_json::{Value, json};
 
 use crate::operator::pods::{
@@ -19,6 +20,7 @@ use crate::operator::pods::{
 };
 use crate::operator::resource::ClusterObject;
 use crate::operator::status::ClusterStatus;
+use crate::operator::status::events::STATUS_WRITTEN;
 
 /// Selects the Deployments and the pods of operators.
 pub const OPERATOR_SELECTOR: &str = "app.kubernetes.io/name=quorate-operator";
@@ -164,6 +166,24 @@ impl ClusterClient {
             Some((Timestamp(time.0.as_millisecond().try_into().ok()?), it.message?, is_warning))
         };
         Ok(listed.map_err(api_error("list the Events"))?.into_iter().filter_map(describe).collect())
+    }
+
+    /// Why the operator cannot write the status of this version of a resource; `None` unless an Event says so.
+    pub async fn status_failure(&self, cluster: &ClusterObject) -> Option<String> {
+        let (uid, version) =
+            (cluster.metadata.uid.as_ref()?, cluster.metadata.resource_version.as_ref()?);
+        let params = ListParams::default()
+            .fields(&format!("involvedObject.uid={uid},involvedObject.resourceVersion={version}"));
+        let listed = Api::<Event>::namespaced(self.kube.clone(), &self.namespace)
+            .list(&params)
+            .await
+            .ok()?;
+        let failed = Some(ProblemKind::StatusNotWritten.reason());
+        let about_status = listed
+            .into_iter()
+            .filter(|it| [failed, Some(STATUS_WRITTEN)].contains(&it.reason.as_deref()));
+        let last = about_status.max_by_key(|it| it.event_time.as_ref().map(|it| it.0))?;
+        last.message.filter(|_| last.reason.as_deref() == failed)
     }
 
     /// The pods of a cluster's members; `None` if they cannot be read.

@@ -103,6 +103,8 @@ fn printer_columns() -> Vec<CustomResourceColumnDefinition> {
         ("Leader", "string", ".status.leader"),
         ("Phase", "string", ".status.phase"),
         ("Operation", "string", ".status.operation.type"),
+        // The problems are in order, with the cause of the worst one first.
+        ("Problem", "string", ".status.problems[0].reason"),
         ("Age", "date", ".metadata.creationTimestamp"),
     ]
     .into_iter()

@@ -2,9 +2,14 @@
 
 use quorate_cluster::spec::SpecError;
 use quorate_io::tls::managed::CertificateError;
+use quorate_plan::report::TurnFailure;
+use quorate_reconcile::TurnError;
 
 use crate::operator::objects::build::BuildError;
 use crate::operator::resource::ownership::NameTaken;
+
+/// The action of the one call whose failure the status cannot show.
+pub(crate) const WRITE_STATUS: &str = "write the status";
 
 /// Why an operation in Kubernetes failed. Nothing has to be undone, because the next turn reads the
 /// state again.
@@ -33,6 +38,26 @@ pub enum PodsError {
     /// The system's random numbers cannot be read.
     #[error("no random numbers from the system")]
     NoRandomness(#[source] getrandom::Error),
+}
+
+impl TurnError for PodsError {
+    fn to_failure(&self) -> TurnFailure {
+        match self {
+            PodsError::Api { action: WRITE_STATUS, .. } => {
+                TurnFailure::StatusNotWritten(self.with_cause())
+            }
+            _ if self.rejection_message().is_some() => TurnFailure::Refused(self.with_cause()),
+            _ => TurnFailure::Failing(self.with_cause()),
+        }
+    }
+
+    /// Nothing can be made or repaired in a namespace that is being deleted.
+    fn is_fatal(&self) -> bool {
+        let details = self.api_status().and_then(|it| it.details.as_ref());
+        matches!(self, PodsError::Spec(_))
+            || details
+                .is_some_and(|it| it.causes.iter().any(|it| it.reason == "NamespaceTerminating"))
+    }
 }
 
 impl PodsError {
@@ -77,7 +102,8 @@ impl PodsError {
 
     /// The error and its cause, for people.
     pub(crate) fn with_cause(&self) -> String {
-        let message = self.api_status().map(|it| it.message.clone());
+        // kube's own text of an answer has a dump of all its fields.
+        let message = self.api_status().map(|it| it.message.clone()).filter(|it| !it.is_empty());
         let cause = message.or_else(|| std::error::Error::source(self).map(ToString::to_string));
         cause.map_or_else(|| self.to_string(), |it| format!("{self}: {it}"))
     }

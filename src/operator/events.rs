@@ -2,12 +2,16 @@
 //! those of its problems. They are also written into the operator's log.
 
 use std::collections::HashMap;
+use std::time::Duration;
 
+use k8s_openapi::api::core::v1::ObjectReference;
 use kube::runtime::events::{Event, EventType, Recorder, Reporter};
 use kube::{Resource, ResourceExt};
 use parking_lot::Mutex;
+use quorate_plan::report::ProblemKind;
 use quorate_plan::{Step, Upkeep};
 use quorate_reconcile::{Outcome, Turn, step_kind};
+use tokio::sync::mpsc;
 
 use super::controller::cluster_key;
 use crate::operator::pods::PodExecutor;
@@ -18,13 +22,14 @@ use crate::operator::status::report::shorten;
 /// Kubernetes accepts no longer note and no longer action.
 const MAX_NOTE_BYTES: usize = 1024;
 const MAX_ACTION_BYTES: usize = 128;
+/// Enough for a few Events of each of several hundred clusters at once.
+const MAX_QUEUED_EVENTS: usize = 2048;
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Publishes events.
 pub(super) struct EventPublisher {
-    kube: kube::Client,
-    reporter: Reporter,
-    /// For warnings, which may be repeated.
-    recorder: Recorder,
+    /// A task sends the Events, so that no turn waits for an API server that is slow with them.
+    queue: mpsc::Sender<QueuedEvent>,
     /// The last event of each kind, by `NAMESPACE/NAME` of the cluster; then by the uid of the
     /// resource and, for warnings, the reason.
     last_notes: Mutex<HashMap<String, HashMap<String, String>>>,
@@ -34,12 +39,19 @@ impl EventPublisher {
     pub(super) fn new(kube: kube::Client, identity: &str) -> Self {
         let reporter =
             Reporter { controller: "quorate".to_owned(), instance: Some(identity.to_owned()) };
-        let recorder = Recorder::new(kube.clone(), reporter.clone());
-        EventPublisher { kube, reporter, recorder, last_notes: Mutex::default() }
+        let (queue, events) = mpsc::channel(MAX_QUEUED_EVENTS);
+        tokio::spawn(send_events(kube, reporter, events));
+        EventPublisher { queue, last_notes: Mutex::default() }
+    }
+
+    /// Waits a moment for the Events that are still queued.
+    pub(super) async fn flush(&self) {
+        let _ =
+            tokio::time::timeout(FLUSH_TIMEOUT, self.queue.reserve_many(MAX_QUEUED_EVENTS)).await;
     }
 
     /// Reports a step that was carried out, or that the cluster is healthy.
-    pub(super) async fn report_turn(&self, object: &ClusterObject, turn: &Turn) {
+    pub(super) fn report_turn(&self, object: &ClusterObject, turn: &Turn) {
         let uid = object.uid().unwrap_or_default();
         let is_unconfirmed = turn.outcome != Outcome::Done
             && object.status.as_ref().is_some_and(|it| it.operation.is_some());
@@ -56,30 +68,30 @@ impl EventPublisher {
             _ => format!("{}: {}", turn.step, turn.why),
         };
         if self.record_if_new(object, uid, note.clone()) {
-            self.publish(object, type_, reason, note, Some(&turn.step)).await;
+            self.publish(object, type_, reason, note, Some(&turn.step));
         }
     }
 
     /// Reports the problems that have begun, changed or ended, and the notice of the last turn.
-    pub(super) async fn report_problems(&self, executor: &mut PodExecutor) {
+    pub(super) fn report_problems(&self, executor: &mut PodExecutor) {
         let (notice, events) = (executor.take_notice(), executor.take_problem_events());
         let object = executor.object();
         if let Some(notice) = notice {
-            self.report_warning(object, notice.reason, &notice.message).await;
+            self.report_warning(object, notice.reason, &notice.message);
         }
         for ProblemEvent { is_warning, reason, note } in events {
             let type_ = if is_warning { EventType::Warning } else { EventType::Normal };
-            self.publish(object, type_, &reason, note, None).await;
+            self.publish(object, type_, &reason, note, None);
         }
     }
 
     /// Reports why something that the spec asks for cannot be done. The same reason is reported
     /// once for each generation of the spec, however often it is tried.
-    pub(super) async fn report_warning(&self, object: &ClusterObject, reason: &str, why: &str) {
+    pub(super) fn report_warning(&self, object: &ClusterObject, reason: &str, why: &str) {
         let key = format!("{} {reason}", object.uid().unwrap_or_default());
         let generation = object.metadata.generation.unwrap_or_default();
         if self.record_if_new(object, key, format!("{generation} {why}")) {
-            self.publish(object, EventType::Warning, reason, why.to_owned(), None).await;
+            self.publish(object, EventType::Warning, reason, why.to_owned(), None);
         }
     }
 
@@ -95,7 +107,7 @@ impl EventPublisher {
         self.last_notes.lock().remove(cluster);
     }
 
-    async fn publish(
+    fn publish(
         &self,
         object: &ClusterObject,
         type_: EventType,
@@ -117,16 +129,37 @@ impl EventPublisher {
         shorten(&mut note, MAX_NOTE_BYTES);
         let event =
             Event { type_, reason: reason.to_owned(), note: Some(note), action, secondary: None };
-        // A recorder publishes a repeated event as another occurrence of the first one, which keeps
-        // its place in the list of `kubectl describe`. Steps have to be listed in the order in
-        // which they were taken, and an all-clear after its problem, so these get a new recorder.
-        let recorder = if step.is_some() || type_ == EventType::Normal {
-            &Recorder::new(self.kube.clone(), self.reporter.clone())
-        } else {
-            &self.recorder
-        };
-        if let Err(error) = recorder.publish(&event, &object.object_ref(&())).await {
-            tracing::debug!(%error, "an event could not be published");
+        let is_series = step.is_none()
+            && type_ == EventType::Warning
+            && reason != ProblemKind::StatusNotWritten.reason();
+        // By the version, a reader tells whether a status has been written since.
+        let resource_version = object.resource_version().filter(|_| !is_series);
+        let object = ObjectReference { resource_version, ..object.object_ref(&()) };
+        if self.queue.try_send(QueuedEvent { event, object, is_series }).is_err() {
+            tracing::debug!("an Event is dropped, because too many are waiting");
+        }
+    }
+}
+
+struct QueuedEvent {
+    event: Event,
+    object: ObjectReference,
+    /// Whether a repetition counts as another occurrence of the first Event, which keeps its place in the
+    /// list of `kubectl describe`. Steps have to be listed in their order, and an all-clear after its problem.
+    is_series: bool,
+}
+
+async fn send_events(
+    kube: kube::Client,
+    reporter: Reporter,
+    mut queue: mpsc::Receiver<QueuedEvent>,
+) {
+    let of_series = Recorder::new(kube.clone(), reporter.clone());
+    while let Some(QueuedEvent { event, object, is_series }) = queue.recv().await {
+        let recorder =
+            if is_series { &of_series } else { &Recorder::new(kube.clone(), reporter.clone()) };
+        if let Err(error) = recorder.publish(&event, &object).await {
+            tracing::debug!(%error, "an Event could not be published");
         }
     }
 }

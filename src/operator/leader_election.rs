@@ -8,13 +8,14 @@ use std::time::Duration;
 use k8s_openapi::api::coordination::v1::Lease;
 use kube::Api;
 use kube::api::{Patch, PatchParams};
-use kube_lease_manager::{LeaseCreateMode, LeaseManager, LeaseManagerBuilder};
+use kube_lease_manager::{LeaseCreateMode, LeaseManager, LeaseManagerBuilder, LeaseManagerError};
 use quorate_cluster::Timestamp;
 use quorate_io::clock::Clock;
 use quorate_reconcile::metrics::Metrics;
 use serde_json::json;
 use tokio::sync::watch;
 
+use super::lease_health::LeaseHealth;
 use super::{KubeClients, LeaseRef, OperatorError, Options, controller};
 
 /// How long a Lease lasts without being renewed, in seconds. If an operator dies, its clusters are
@@ -24,6 +25,7 @@ const LEASE_SECONDS: u64 = 15;
 const RENEW_BEFORE_END_SECONDS: u64 = 5;
 /// The pause after a failed call, as in client-go. It leaves two more attempts before the Lease ends.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
+const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Waits for the Lease, manages all clusters while this operator holds it, and releases it at the
 /// end.
@@ -31,6 +33,7 @@ pub(super) async fn run_while_leader(
     clients: &KubeClients,
     options: &Options,
     metrics: Arc<Metrics>,
+    health: LeaseHealth,
     mut shutdown: watch::Receiver<bool>,
 ) -> Result<(), OperatorError> {
     let leads = metrics.add_leader_gauge()?;
@@ -40,7 +43,7 @@ pub(super) async fn run_while_leader(
         return Ok(());
     };
     let candidate = Candidate {
-        kube: clients.kube.clone(),
+        kube: health.follow(&clients.kube),
         namespace: namespace.clone(),
         name: name.clone(),
         identity: options.identity.clone(),
@@ -48,7 +51,7 @@ pub(super) async fn run_while_leader(
     };
     let manager = candidate.new_manager().await?;
     let (sender, mut is_leader) = watch::channel(false);
-    let task = tokio::spawn(hold_lease(candidate, manager, sender));
+    let task = tokio::spawn(hold_lease(candidate, manager, health, sender));
     loop {
         tokio::select! {
             changed = is_leader.changed() => if changed.is_err() { break },
@@ -134,22 +137,33 @@ impl Candidate {
 async fn hold_lease(
     mut candidate: Candidate,
     mut manager: LeaseManager,
+    health: LeaseHealth,
     is_leader: watch::Sender<bool>,
 ) -> Result<(), OperatorError> {
+    let (is_holder, mut holder_changes) = watch::channel(false);
     let follow = async {
         loop {
-            let is_waiting = !*is_leader.borrow();
+            let is_waiting = !*is_holder.borrow();
             let changed = tokio::select! {
                 changed = manager.changed() => Some(changed),
                 () = tokio::time::sleep(Duration::from_secs(LEASE_SECONDS)), if is_waiting => None,
             };
             match changed {
-                Some(Ok(is_held)) => drop(is_leader.send_replace(is_held)),
+                Some(Ok(is_held)) => drop(is_holder.send_replace(is_held)),
                 Some(Err(error)) => {
                     tracing::warn!(%error, "a call for the Lease has failed and is tried again");
                     tokio::time::sleep(RETRY_PAUSE).await;
+                    // Only a new manager creates a Lease that somebody has deleted.
+                    if matches!(error, LeaseManagerError::NonexistentLease(_))
+                        && let Ok(new) = candidate.new_manager().await
+                    {
+                        is_holder.send_replace(false);
+                        manager = new;
+                    }
                 }
                 None => {
+                    // A call that fails would have ended the wait sooner.
+                    health.note_other_holder();
                     if let Err(error) = candidate.free_misdated_lease().await {
                         tracing::warn!(%error, "the time of the Lease cannot be checked");
                     }
@@ -161,8 +175,18 @@ async fn hold_lease(
             }
         }
     };
+    // Another operator may take a Lease that was not renewed in time, whatever this one has last read.
+    let expire = async {
+        loop {
+            let acts = *holder_changes.borrow_and_update()
+                && health.was_written_within(LEASE_SECONDS, Clock.steady_now());
+            is_leader.send_if_modified(|it| std::mem::replace(it, acts) != acts);
+            let _ = tokio::time::timeout(EXPIRY_CHECK_INTERVAL, holder_changes.changed()).await;
+        }
+    };
     tokio::select! {
         () = follow => {}
+        () = expire => {}
         () = is_leader.closed() => {}
     }
     manager.release().await.map_err(OperatorError::Lease)

@@ -8,17 +8,17 @@ use k8s_openapi::api::core::v1::Pod;
 use quorate_cluster::time::FutureTimes;
 use quorate_cluster::{Incarnation, NodeName, Timestamp};
 use quorate_plan::recovery::NodeRemains;
+use quorate_reconcile::Failures;
 use quorate_reconcile::auth::AuthReconciler;
 use quorate_reconcile::backup::BackupReport;
 use quorate_reconcile::certificates::Certificates;
 use quorate_reconcile::history::ObservationHistory;
-use tokio::sync::Semaphore;
 
 use crate::operator::decide::founding::FoundingStage;
 use crate::operator::decide::other_operator::OtherOperatorCheck;
 use crate::operator::status::availability::Availability;
 use crate::operator::status::problems::Problems;
-use crate::operator::upgrade_slot::UpgradeSlot;
+use crate::operator::upgrade_gate::UpgradeGate;
 
 /// What is kept of one cluster between turns.
 pub(crate) struct Memory {
@@ -30,16 +30,17 @@ pub(crate) struct Memory {
     pub(crate) auth: AuthReconciler,
     pub(crate) backup: BackupJob,
     pub(crate) outage: Outage,
-    pub(crate) upgrade_slot: UpgradeSlot,
+    pub(crate) upgrades: Arc<UpgradeGate>,
     pub(crate) times: StateTimes,
     pub(crate) cache: ApiCache,
     pub(crate) operator_check: OtherOperatorCheck,
     pub(crate) problems: Problems,
+    pub(crate) failures: Failures,
 }
 
 impl Memory {
     /// The memory of an operator that takes the cluster over `now`, by the wall clock.
-    pub(crate) fn new(upgrade_slots: Arc<Semaphore>, now: Timestamp) -> Memory {
+    pub(crate) fn new(upgrades: Arc<UpgradeGate>, now: Timestamp) -> Memory {
         Memory {
             incarnations: BTreeMap::new(),
             dry_runs: BTreeMap::new(),
@@ -47,7 +48,7 @@ impl Memory {
             auth: AuthReconciler::default(),
             backup: BackupJob::default(),
             outage: Outage::default(),
-            upgrade_slot: UpgradeSlot::new(upgrade_slots),
+            upgrades,
             times: StateTimes::default(),
             cache: ApiCache {
                 supporting_objects_applied: None,
@@ -57,13 +58,14 @@ impl Memory {
             },
             operator_check: OtherOperatorCheck::new(now),
             problems: Problems::default(),
+            failures: Failures::default(),
         }
     }
 
     /// The memory of an operator that has no other cluster.
     #[cfg(test)]
     pub(crate) fn for_tests(now: Timestamp) -> Memory {
-        Memory::new(Arc::new(Semaphore::new(1)), now)
+        Memory::new(UpgradeGate::new("", 1), now)
     }
 }
 
@@ -80,6 +82,10 @@ pub(crate) struct StateTimes {
     pub(crate) availability: Availability,
     /// Since when the cluster has been waiting for something that is not in the status yet.
     pub(crate) unreported_wait_since: Option<Timestamp>,
+    /// Since when no connection could be made to the members of these nodes, whose pods are ready.
+    pub(crate) unreachable: BTreeMap<NodeName, Timestamp>,
+    /// Since when the pods of these names have had a machine and no container.
+    pub(crate) without_container: BTreeMap<String, Timestamp>,
     /// The times of pods and claims that lie in the future.
     pub(crate) future: FutureTimes,
 }

@@ -14,6 +14,7 @@ mod decide;
 mod error;
 mod events;
 mod leader_election;
+mod lease_health;
 mod memory;
 pub(crate) mod objects;
 #[cfg(test)]
@@ -23,7 +24,7 @@ pub(crate) mod read;
 pub mod resource;
 mod serve;
 pub mod status;
-mod upgrade_slot;
+mod upgrade_gate;
 mod write;
 
 use std::net::SocketAddr;
@@ -130,11 +131,13 @@ pub async fn run(
     let listener = quorate_engine::platform::sockets::open(options.listen)
         .map_err(|source| OperatorError::Listen { address: options.listen, source })?;
     tracing::info!(listen = %options.listen, identity = options.identity, "the operator runs");
-    let pages = tokio::spawn(serve::serve_pages(listener, Arc::clone(&metrics)));
+    let lease = lease_health::LeaseHealth::default();
+    let pages = tokio::spawn(serve::serve_pages(listener, Arc::clone(&metrics), lease.clone()));
     let leading = leader_election::run_while_leader(
         &clients,
         &options,
         Arc::clone(&metrics),
+        lease,
         shutdown.clone(),
     );
     let result = tokio::select! {

@@ -46,7 +46,7 @@ pub(crate) struct Paper {
     pub(crate) seen: Observed,
     pub(crate) cluster: Cluster,
     pub(crate) memory: Memory,
-    raw: RawObservation,
+    pub(crate) raw: RawObservation,
 }
 
 impl Paper {
@@ -97,6 +97,7 @@ impl Paper {
             statuses: BTreeMap::new(),
             endpoints: Vec::new(),
             dwell_exempt: BTreeSet::new(),
+            unreachable: BTreeSet::new(),
             members: seen.members.clone(),
         };
         let memory = Memory::for_tests(NOW);
@@ -141,6 +142,7 @@ impl Paper {
             on_trial: false,
             engine_refusal: None,
             awaits_machine: false,
+            unreachable_since: None,
         };
         self.seen.nodes.insert(name.clone(), observed);
         self.seen.first_seen.insert(member, ago(DAY_SECONDS));

@@ -164,7 +164,7 @@ async fn nothing_was_refused_and_nothing_is_granted_that_is_never_used() {
     assert!(unused.is_empty(), "granted and never used: {unused:#?}");
 }
 
-fn rights(rule: PolicyRule) -> Vec<Right> {
+pub(crate) fn rights(rule: PolicyRule) -> Vec<Right> {
     let mut all = Vec::new();
     for group in rule.api_groups.iter().flatten() {
         for resource in rule.resources.iter().flatten() {

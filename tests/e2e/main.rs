@@ -24,6 +24,7 @@
 //! | `QUORATE_E2E_PROFILE` | `release`: the image is optimised, and the operator's cost is asserted |
 //! | `QUORATE_E2E_FORMER` | the image of the last release, for the upgrade from it |
 //! | `QUORATE_E2E_ETCD_3_5`, `QUORATE_E2E_ETCD_3_6` | images of these versions of etcd, for the upgrade |
+//! | `QUORATE_E2E_RIGHTS` | only these calls meet obstacles, such as `list.pods,secrets` |
 //! | `QUORATE_E2E_OUT` | where a scenario that fails leaves what was seen of it |
 //! | `QUORATE_E2E_KEEP` | leave the namespaces of failed scenarios |
 //!
@@ -67,6 +68,7 @@ mod many;
 mod membership;
 mod moves;
 mod neighbours;
+mod obstacles;
 mod people;
 mod quorum;
 mod refused_pods;

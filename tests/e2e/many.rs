@@ -177,7 +177,7 @@ async fn two_operators_with_different_images_do_not_restart_each_others_members_
 async fn an_api_server_that_fails_in_many_ways_delays_the_operator_and_harms_nothing() {
     sole_scenario("faults", async |it| {
         it.take_away_operator().await;
-        operator::run_behind_faults(&it.bed, operator::NEXT, &it.namespace).await;
+        operator::run_behind_proxy(&it.bed, operator::NEXT, &it.namespace, "faults").await;
         let begun = it.apply(json!({"replicas": 3})).await;
         it.settles(3, seconds(180)).await;
         it.reached("apply to ready voters, through faults", begun, seconds(60));

@@ -17,7 +17,7 @@ pub(crate) const DOOMED: &str = "doomed";
 /// The one that takes over from it.
 pub(crate) const NEXT: &str = "next";
 /// Where it serves its metrics.
-const METRICS: u16 = 8080;
+pub(crate) const METRICS: u16 = 8080;
 
 /// What is shipped to be applied, object by object.
 fn shipped() -> Vec<Value> {
@@ -162,7 +162,7 @@ pub(crate) async fn run_image(bed: &Bed, name: &str, namespace: &str, image: &st
 }
 
 /// The same, with an API server that fails in many ways between it and the real one.
-pub(crate) async fn run_behind_faults(bed: &Bed, name: &str, namespace: &str) {
+pub(crate) async fn run_behind_proxy(bed: &Bed, name: &str, namespace: &str, proxy: &str) {
     let way = "127.0.0.1:9000";
     let config = json!({
         "apiVersion": "v1",
@@ -181,8 +181,8 @@ pub(crate) async fn run_behind_faults(bed: &Bed, name: &str, namespace: &str) {
         "data": {"config": config.to_string()},
     });
     bed.apply(map, "v1", "ConfigMap").await;
-    let namespace = format!("--namespace={namespace}");
-    let mut spec = pod_spec(bed, &["--no-lease", &namespace], &[("KUBECONFIG", "/faults/config")]);
+    let watched = format!("--namespace={namespace}");
+    let mut spec = pod_spec(bed, &["--no-lease", &watched], &[("KUBECONFIG", "/faults/config")]);
     spec["volumes"] = json!([{"name": "faults", "configMap": {"name": "faults"}}]);
     let operator = &mut spec["containers"][0];
     operator["volumeMounts"] = json!([{"name": "faults", "mountPath": "/faults"}]);
@@ -190,7 +190,7 @@ pub(crate) async fn run_behind_faults(bed: &Bed, name: &str, namespace: &str) {
         "name": "faults",
         "image": bed.writer,
         "imagePullPolicy": "IfNotPresent",
-        "args": ["faults", way],
+        "args": [proxy, way, namespace],
         "securityContext": operator["securityContext"],
     });
     spec["containers"].as_array_mut().expect("containers").push(way);
@@ -199,9 +199,9 @@ pub(crate) async fn run_behind_faults(bed: &Bed, name: &str, namespace: &str) {
 }
 
 /// Runs an operator that gives another image to one cluster of a namespace at a time.
-pub(crate) async fn run_upgrading_one_at_a_time(bed: &Bed, namespace: &str) {
+pub(crate) async fn run_upgrading_one_at_a_time(bed: &Bed, namespace: &str, image: &str) {
     let (namespace, members) =
-        (format!("--namespace={namespace}"), format!("--node-image={}", bed.next));
+        (format!("--namespace={namespace}"), format!("--node-image={image}"));
     let spec = pod_spec(bed, &["--no-lease", "--max-upgrades=1", &namespace, &members], &[]);
     bed.apply(json!({"metadata": {"name": NEXT, "namespace": SYSTEM}, "spec": spec}), "v1", "Pod")
         .await;

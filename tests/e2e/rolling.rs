@@ -196,7 +196,7 @@ async fn a_new_operator_upgrades_one_cluster_after_the_other_if_it_is_told_to() 
             until(name, seconds(120), async || it.settled_of(name, 3).await).await;
         }
         it.take_away_operator().await;
-        operator::run_upgrading_one_at_a_time(&it.bed, &it.namespace).await;
+        operator::run_upgrading_one_at_a_time(&it.bed, &it.namespace, &it.bed.next).await;
         let upgraded = async |name| {
             it.pods_of(name)
                 .await
@@ -210,6 +210,43 @@ async fn a_new_operator_upgrades_one_cluster_after_the_other_if_it_is_told_to() 
             if counts == [3, 3] { Ok(()) } else { Err(format!("{counts:?}")) }
         })
         .await;
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn an_image_that_fails_in_one_cluster_reaches_no_other_until_a_person_says_so() {
+    sole_scenario("held", async |it| {
+        for (name, size) in [("single", 1), ("spare", 3)] {
+            it.apply_as(name, json!({"replicas": size})).await;
+            until(name, seconds(120), async || it.settled_of(name, size).await).await;
+        }
+        let uids = async || {
+            it.pods_of("single").await.into_iter().map(|it| it.metadata.uid).collect::<Vec<_>>()
+        };
+        let before = uids().await;
+        let problem = async |reason: &str| {
+            let find = async || {
+                let status =
+                    it.object_of("single").await.and_then(|it| it.status).expect("a status");
+                status.problems.into_iter().find(|it| it.reason == reason).ok_or(status.about)
+            };
+            until(reason, seconds(180), find).await.0
+        };
+        it.take_away_operator().await;
+        operator::run_upgrading_one_at_a_time(&it.bed, &it.namespace, "quorate:absent").await;
+        let held = problem("UpgradeHeld").await;
+        assert!(held.cause.contains("/spare") && uids().await == before, "{held}");
+
+        let command = held.remedies.last().and_then(|it| it.command.as_ref()).expect("a command");
+        assert!(
+            std::process::Command::new("sh")
+                .args(["-ec", command])
+                .status()
+                .expect("a shell")
+                .success()
+        );
+        problem("CanaryFailed").await;
     })
     .await;
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use quorate_testkit::linearizability::truth::EMPTY;
 use quorate_testkit::member::Engine;
 use quorate_testkit::process::{Signal, while_stalled};
+use quorate_testkit::spec::write_whole;
 use quorate_testkit::{on_both_engines, wire};
 
 use crate::apart::in_lab;
@@ -110,6 +111,18 @@ fn apply_and_replace_work_from_any_host_and_no_agent_writes_to_the_store(engine:
         let ids = lab.replaced(&ids, &[third]);
 
         let setting = lab.set_snapshot_count(5000);
+        write_whole(
+            &second.disk().join("etc/paused.yaml"),
+            &format!("{}  paused: true\n", lab.yaml()),
+        );
+        let shown = second.quorate(&["apply", "-f", "paused.yaml", "--dry-run"]).ok();
+        for line in [
+            "+ spec.options.snapshotCount: 5000",
+            "warning: nothing is repaired",
+            "nothing was changed",
+        ] {
+            assert!(shown.contains(line), "{shown}");
+        }
         // A slow agent must not be taken for one that is not running.
         while_stalled(&[second.agent()], || second.quorate_on("apply", &lab.yaml())).ok();
         lab.rolled(|host| host.runs_with(&setting));

@@ -44,6 +44,8 @@ pub(crate) struct Host {
     /// What [`address_of`] makes its address from. A change takes effect at the next boot.
     pub(crate) number: Cell<u8>,
     pub(crate) lab_dir: PathBuf,
+    /// The bridge that it is plugged into.
+    pub(crate) bridge: RefCell<String>,
     /// What its agent is given besides the cluster file.
     pub(crate) up_arguments: RefCell<Vec<String>>,
     /// The environment of its agent.
@@ -59,6 +61,7 @@ impl Host {
             name: format!("etcd{number}"),
             number: Cell::new(number),
             lab_dir: lab_dir.to_owned(),
+            bridge: RefCell::new("switch".to_owned()),
             up_arguments: RefCell::new(engine.up_arguments()),
             variables: RefCell::default(),
             first_pid: Arc::default(),
@@ -153,7 +156,10 @@ impl Host {
         // The hardware address follows from the IP address, so that no ARP cache is ever stale.
         let (port, number, pid) = (&self.name, self.number.get(), init.pid);
         let peer = format!("name eth0 address 02:00:00:00:01:{number:02x} netns {pid}");
-        shell(&format!("ip link add {port} up master switch type veth peer {peer}"));
+        shell(&format!(
+            "ip link add {port} up master {} type veth peer {peer}",
+            self.bridge.borrow()
+        ));
     }
 
     pub(crate) fn add_address(&self) {
@@ -211,7 +217,7 @@ impl Host {
     }
 
     pub(crate) fn plug_in(&self) {
-        shell(&format!("ip link set {} master switch", self.name));
+        shell(&format!("ip link set {} master {}", self.name, self.bridge.borrow()));
     }
 
     /// Drops all packets between this host and the others. Clients still reach it.

@@ -1,6 +1,6 @@
 //! A lab: five hosts, the spec that a test wants on them, and a client's view of their cluster.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::fmt::{Debug, Display};
 use std::fs;
@@ -12,6 +12,7 @@ use std::time::Duration;
 use quorate_io::proto::etcdserverpb::PutRequest;
 use quorate_io::proto::etcdserverpb::kv_client::KvClient;
 use quorate_testkit::cluster::{SOON, as_declared, verify_at};
+use quorate_testkit::distance::Distance;
 use quorate_testkit::member::Engine;
 use quorate_testkit::process::Process;
 use quorate_testkit::spec::Spec;
@@ -40,6 +41,7 @@ pub(crate) struct Lab {
     spec: RefCell<Spec>,
     /// As first seen. Another one later would be a second founding.
     pub(crate) cluster_id: Cell<Option<u64>>,
+    distance: OnceCell<Distance>,
 }
 
 /// The nodes on the first `count` hosts.
@@ -78,7 +80,25 @@ impl Lab {
             rollout: vec!["canarySeconds: 1".to_owned()],
         };
         let hosts = [1, 2, 3, 4, 5].map(|number| Host::new(&dir, number, engine));
-        Lab { dir, hosts, spec: RefCell::new(spec), cluster_id: Cell::new(None) }
+        let (spec, distance) = (RefCell::new(spec), OnceCell::new());
+        let lab = Lab { dir, hosts, spec, cluster_id: Cell::new(None), distance };
+        if std::env::var_os("QUORATE_LAB_DISTANT").is_some() {
+            lab.make_distant();
+        }
+        lab
+    }
+
+    /// Gives the hosts, which have to be off, round trips of 300 ms and fsyncs of 100 ms.
+    pub(crate) fn make_distant(&self) {
+        self.distance.get_or_init(|| {
+            let mut distance = Distance::new();
+            for host in &self.hosts {
+                let bridge = format!("far-{}", host.name);
+                distance.add_bridge(&bridge, &host.bridge.replace(bridge.clone()));
+                host.variables.borrow_mut().push(("LD_PRELOAD", distance.slow_disk().into()));
+            }
+            distance
+        });
     }
 
     pub(crate) fn spec(&self) -> Spec {

@@ -10,6 +10,7 @@
 //! | `QUORATE_TEST_KEEP` | Keeps the hosts' disks and logs; with `failed`, only after a failure |
 //! | `QUORATE_ROUNDS`, `QUORATE_SEED` | How many rounds of faults, and the number of the first |
 //! | `QUORATE_LABS` | How many rounds are played at the same time |
+//! | `QUORATE_LAB_DISTANT` | If set, every lab has round trips of 300 ms and fsyncs of 100 ms |
 
 #![allow(clippy::expect_used, clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
@@ -22,7 +23,9 @@ mod lab;
 mod adopted_tls;
 mod adoption;
 mod agents;
+mod broken_files;
 mod commands;
+mod distance;
 mod figures;
 mod file;
 mod founding;

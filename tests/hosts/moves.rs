@@ -22,7 +22,7 @@ on_embedded![
 ];
 
 /// Starts an upstream etcd on the fourth host.
-fn start_source(lab: &Lab) -> &Host {
+pub(crate) fn start_source(lab: &Lab) -> &Host {
     let (source, url) = (&lab.hosts[3], lab.hosts[3].endpoint());
     source.power_on();
     source.shell(&format!(

@@ -46,7 +46,7 @@ impl Host {
 
     /// Repeats a command of etcdctl with the certificate in `tls/PAIR` until it prints these words.
     #[track_caller]
-    fn answers(&self, pair: &str, command: &str, words: &str) {
+    pub(crate) fn answers(&self, pair: &str, command: &str, words: &str) {
         let dir = self.home().join("tls").join(pair);
         let flags = [("cacert", "ca.crt"), ("cert", "tls.crt"), ("key", "tls.key")]
             .map(|(flag, file)| format!("--{flag}={}", dir.join(file).display()));
@@ -89,7 +89,7 @@ pub(crate) fn with_fields(lab: &Lab, fields: &[&str]) -> String {
     format!("{}  {}\n", lab.yaml(), fields.join("\n  "))
 }
 
-fn install(host: &Host, file: &str, ca: &str) {
+pub(crate) fn install(host: &Host, file: &str, ca: &str) {
     host.install(file);
     write_whole(&host.ca_file(), ca);
 }

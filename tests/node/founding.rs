@@ -14,7 +14,9 @@ use quorate_node::{barrier, data};
 use quorate_testkit::files::delete_dir;
 use rustix::process::Signal;
 
-use super::support::{Cluster, Engine, HOST, Node, eventually, free_port, on_both_engines};
+use super::support::{
+    Cluster, Engine, HOST, Node, eventually, free_port, on_both_engines, segments,
+};
 
 on_both_engines![
     founders_that_come_late_are_waited_for_and_each_gets_the_id_etcd_would_give_it,
@@ -240,4 +242,25 @@ fn a_founder_killed_after_it_agreed_still_takes_its_part(engine: Engine) {
     delete_dir(a.home.data_dir());
     a.refuses(start(a)).is(ExitKind::DataLost);
     b.stop();
+}
+
+#[test]
+fn founders_whose_etcd_was_killed_before_its_first_entry_still_found_the_cluster() {
+    let cluster = Cluster::running(Engine::Etcd, 3);
+    for node in &cluster.nodes {
+        node.stop();
+        let member = node.home.data_dir().join("member");
+        let segment = segments(&member.join("wal"), "wal").remove(0);
+        let log = fs::read(&segment).unwrap();
+        // etcd creates a log with three records: a checksum, the IDs, and an empty snapshot.
+        let end = (0..3).fold(0, |at, _| at + 8 + usize::from(log[at]).next_multiple_of(8));
+        fs::write(segment, &log[..end]).unwrap();
+        delete_dir(member.join("snap"));
+        fs::write(member.join("first-start"), "").unwrap();
+    }
+    for node in &cluster.nodes {
+        node.run(cluster.start(node));
+    }
+    cluster.nodes[0].serves();
+    cluster.nodes[0].ask(&["put", "k", "v"]);
 }

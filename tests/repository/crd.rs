@@ -153,7 +153,10 @@ fn rules_columns_and_subresources_are_there() {
     }
     let columns = version["additionalPrinterColumns"].as_array().expect("columns");
     let columns: Vec<_> = columns.iter().filter_map(|column| column["name"].as_str()).collect();
-    assert_eq!(columns, ["Version", "Desired", "Ready", "Leader", "Phase", "Operation", "Age"]);
+    assert_eq!(
+        columns,
+        ["Version", "Desired", "Ready", "Leader", "Phase", "Operation", "Problem", "Age"]
+    );
     assert_eq!(version["subresources"]["scale"]["specReplicasPath"], ".spec.replicas");
     assert_eq!(version["subresources"]["scale"]["labelSelectorPath"], ".status.selector");
     assert!(version["subresources"]["status"].is_object());

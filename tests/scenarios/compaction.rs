@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use quorate_testkit::cluster::{Cluster, SOON};
 use quorate_testkit::member::Engine;
+use quorate_testkit::process::Ran;
 use quorate_testkit::wait::eventually;
 use quorate_testkit::{on_both_engines, wire};
 
@@ -13,7 +14,7 @@ const QUOTA_BYTES: u64 = 4 << 20;
 
 /// Fills the quota while `quorate up` is away. An upstream etcd also counts the unused space of its file,
 /// and an alarm for that needs no compaction.
-fn fill_with_history(cluster: &mut Cluster) {
+fn fill_with_history(cluster: &Cluster) {
     cluster.kill_up();
     eventually("an alarm for history", SOON, || {
         wire::use_up_quota(&cluster.endpoints());
@@ -36,7 +37,7 @@ fn a_quota_full_of_history_frees_itself_only_for_kubernetes_or_on_request(engine
     let endpoints = cluster.endpoints();
     let put = |key: &str| eventually("room", SOON, || wire::put(&endpoints, key, b"0"));
     let first = format!("--rev={}", put("kept"));
-    fill_with_history(&mut cluster);
+    fill_with_history(&cluster);
     cluster.start_up(&[]);
     cluster.told_in_order(&["writes are refused"]);
     // With the key, the next turn would compact.
@@ -46,11 +47,34 @@ fn a_quota_full_of_history_frees_itself_only_for_kubernetes_or_on_request(engine
     cluster.declare(&["maintenance: {compactWhenFull: Always}"]);
     cluster.told_in_order(&["% of the quota is in use)", "disarm the alarm NOSPACE"]);
     let revision = put("compact_rev_key");
-    fill_with_history(&mut cluster);
+    fill_with_history(&cluster);
     cluster.declare(&[]);
     cluster.start_up(&[]);
     put("after");
     let refusal = cluster.etcdctl(3, &["get", "kept", &format!("--rev={revision}")]).text();
     assert!(refusal.contains("has been compacted"), "{refusal}");
     assert!(cluster.etcdctl_says(3, &["get", "kept"]).contains("kept"));
+
+    // A retention wins, so the status names it, and has a command that ends the alarm as it is printed.
+    cluster.spec.options.push("settings: {auto-compaction-retention: 1h}".to_owned());
+    cluster.write_spec();
+    let find = |reason: &str| {
+        eventually(reason, SOON, || {
+            let (_, report) = cluster.try_status()?;
+            report.problems.into_iter().find(|it| it.reason == reason).ok_or(report.sentence)
+        })
+    };
+    assert!(find("RetentionWins").cause.contains("(1h)"));
+    cluster.healed();
+    fill_with_history(&cluster);
+    cluster.start_up(&[]);
+    let remedies = find("NoSpace").remedies;
+    assert!(
+        remedies.iter().any(|it| it.text.contains("keeps 1h of history; shorten it")),
+        "{remedies:?}"
+    );
+    let mut commands = remedies.into_iter().filter_map(|it| it.command);
+    let command = commands.find(|it| it.contains("etcdctl compaction")).expect("a command");
+    Ran::of("sh", &["-ec", &command]).ok();
+    put("after the remedy");
 }

@@ -11,6 +11,7 @@
 mod alarms;
 mod auth;
 mod backups;
+mod broken_files;
 mod compaction;
 mod crashes;
 mod disks;

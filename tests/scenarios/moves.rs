@@ -58,6 +58,10 @@ fn a_standby_serves_nobody_whom_its_source_refuses_unless_that_is_allowed(engine
     declare(preferred, false);
     standby.start_up(&[]);
     says(&standby, 3, "nothing is copied, because the source requires client certificates");
+    // Without its source, the empty cluster would let everybody in.
+    standby.declare(&[preferred]);
+    says(&standby, 3, "spec.standby was removed before the first copy");
+    assert!(wire::put(&standby.endpoints(), "key", b"value").is_err());
     declare(preferred, true);
     says(&standby, 0, "hashes equal");
     standby.etcdctl_says(3, &["get", "key"]);

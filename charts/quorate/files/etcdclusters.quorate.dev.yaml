@@ -35,6 +35,9 @@ spec:
     - jsonPath: .status.operation.type
       name: Operation
       type: string
+    - jsonPath: .status.problems[0].reason
+      name: Problem
+      type: string
     - jsonPath: .metadata.creationTimestamp
       name: Age
       type: date

@@ -24,7 +24,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 pub(super) const SCAN_TIMEOUT: Duration = Duration::from_secs(600);
 /// For the second attempt to log in. A password with a high bcrypt cost takes seconds to check.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long the other members may take once one has answered.
+/// How long the other members may take once one has answered, unless they are far away.
 const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The client URLs of a cluster's members.
@@ -113,14 +113,17 @@ impl Source {
     pub(super) fn healthy_members(&self) -> Result<Vec<(String, Status)>> {
         let ask =
             |it: String| async move { self.current_status(&it).await.map(|status| (it, status)) };
-        let mut answers: FuturesUnordered<_> =
-            self.endpoints.read()?.into_iter().map(ask).collect();
+        let endpoints = self.endpoints.read()?;
+        let mut answers: FuturesUnordered<_> = endpoints.iter().cloned().map(ask).collect();
         let (mut members, mut failures, mut limit) = (Vec::new(), Vec::new(), SCAN_TIMEOUT);
         while let Ok(Some(answer)) = block_on(tokio::time::timeout(limit, answers.next())) {
             match answer {
                 Ok(member) => {
                     members.push(member);
-                    limit = STRAGGLER_TIMEOUT;
+                    limit = self
+                        .client
+                        .sharing_connections(STRAGGLER_TIMEOUT)
+                        .timeout_for(endpoints.iter().map(String::as_str));
                 }
                 Err(error) => failures.push(error.to_string()),
             }

@@ -1,17 +1,20 @@
 //! A client of etcd members, with one connection per endpoint. A connection is opened by the first
-//! call, and dropped when it breaks or nothing comes back on it.
+//! call, and dropped when it breaks or nothing comes back on it. Another one is then opened in the
+//! background, with more time, so that an endpoint which is only slow is measured and stays connected.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error as StdError;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use quorate_io::clock::Clock;
 use quorate_io::direct::HEADER_LIST_MARK;
 use quorate_io::tls::Tls;
 use tonic::transport::{Channel, Endpoint};
 
 use super::connector::TlsConnector;
+use super::deadlines::{self, Deadline, PATIENCE, TimeLimit};
 use super::{ClientError, Credentials, Token, TokenChannel};
 
 /// How long a connection with an open call may be silent before it is pinged. By default, etcd
@@ -32,7 +35,7 @@ const HEDGE_DELAY: Duration = Duration::from_millis(100);
 /// Calls members of etcd clusters. Clones share their connections.
 #[derive(Clone, Debug)]
 pub struct Client {
-    timeout: Duration,
+    pub(super) deadline: Deadline,
     pub(super) tls: Tls,
     pub(super) credentials: Option<Credentials>,
     connections: Arc<Mutex<Connections>>,
@@ -45,6 +48,17 @@ struct Connections {
     by_endpoint: BTreeMap<String, Connection>,
     /// The ID of the connection that was opened last.
     last_id: u64,
+    /// The endpoints that are being called in the background.
+    probed: BTreeSet<String>,
+}
+
+impl Connections {
+    fn insert(&mut self, endpoint: &str, channel: Channel) {
+        self.last_id += 1;
+        let connection =
+            Connection { channel, id: self.last_id, answer_count: 0, is_responsive: false };
+        self.by_endpoint.insert(endpoint.to_owned(), connection);
+    }
 }
 
 /// One endpoint's connection.
@@ -61,19 +75,25 @@ struct Connection {
 }
 
 impl Client {
-    /// A client whose calls each end within `timeout`, which includes the time to connect.
+    /// A client whose calls each end within `limit`, which includes the time to connect.
     /// Endpoints are client URLs such as `http://127.0.0.1:2379`.
     ///
-    /// A call that is given several endpoints and only reads ends within `timeout` plus 100 ms. A
+    /// A call that is given several endpoints and only reads ends within that time plus 100 ms. A
     /// call that changes the member list can take twice as long or more, because it first looks for
     /// an endpoint that has a quorum.
-    pub fn new(timeout: Duration) -> Client {
-        Client::with_tls(timeout, Tls::default())
+    pub fn new(limit: impl Into<TimeLimit>) -> Client {
+        Client::with_tls(limit, Tls::default())
     }
 
     /// As [`Client::new`], with these certificates for `https://` endpoints.
-    pub fn with_tls(timeout: Duration, tls: Tls) -> Client {
-        Client { timeout, tls, credentials: None, connections: Arc::default() }
+    pub fn with_tls(limit: impl Into<TimeLimit>, tls: Tls) -> Client {
+        let deadline = Deadline::new(limit);
+        Client { deadline, tls, credentials: None, connections: Arc::default() }
+    }
+
+    /// Makes the limits of calls that wait for raft follow the cluster's election timeout.
+    pub fn set_election_timeout(&mut self, millis: Option<u64>) {
+        self.deadline.election_timeout = Duration::from_millis(millis.unwrap_or(0));
     }
 
     /// Uses other certificates from now on, on new connections.
@@ -88,21 +108,26 @@ impl Client {
         Client { credentials, ..self }
     }
 
-    /// A client with the same identity, another timeout and connections of its own.
+    /// A client with the same identity, another time limit and connections of its own.
     #[must_use]
-    pub fn with_timeout(&self, timeout: Duration) -> Client {
-        Client { timeout, connections: Arc::default(), ..self.clone() }
+    pub fn with_timeout(&self, limit: impl Into<TimeLimit>) -> Client {
+        Client { connections: Arc::default(), ..self.sharing_connections(limit) }
     }
 
-    /// A client with another timeout that shares this one's connections.
+    /// A client with another time limit that shares this one's connections.
     #[must_use]
-    pub fn sharing_connections(&self, timeout: Duration) -> Client {
-        Client { timeout, ..self.clone() }
+    pub fn sharing_connections(&self, limit: impl Into<TimeLimit>) -> Client {
+        Client { deadline: Deadline { limit: limit.into(), ..self.deadline }, ..self.clone() }
     }
 
-    /// The longest time that a call on one endpoint may take.
+    /// The time that a call on one endpoint may take on a fast network.
     pub fn timeout(&self) -> Duration {
-        self.timeout
+        self.deadline.shortest()
+    }
+
+    /// The time that a call on the slowest of these endpoints may take.
+    pub fn timeout_for<'a>(&self, endpoints: impl IntoIterator<Item = &'a str>) -> Duration {
+        endpoints.into_iter().map(|it| self.deadline.for_url(it)).fold(self.timeout(), Ord::max)
     }
 
     /// Makes one call on one endpoint, and gives up after the client's timeout. `call` is its name
@@ -124,17 +149,43 @@ impl Client {
                 source,
             })?;
         let channel = TokenChannel::new(channel, token);
-        let result = match tokio::time::timeout(self.timeout, send(channel)).await {
+        let (begun, allowed) = (Clock.monotonic(), || self.deadline.for_url(endpoint));
+        let result = match deadlines::within(allowed, send(channel)).await {
             Ok(Ok(response)) => Ok(response.into_inner()),
             Ok(Err(status)) => Err(ClientError::from_status(call, endpoint, status)),
-            Err(_) => Err(ClientError::Timeout {
-                call,
-                endpoint: endpoint.to_owned(),
-                after: self.timeout,
-            }),
+            Err(after) => Err(ClientError::Timeout { call, endpoint: endpoint.to_owned(), after }),
         };
-        self.record_result(endpoint, id, answer_count, result.as_ref().err());
+        let is_dropped = self.record_result(endpoint, id, answer_count, result.as_ref().err());
+        // A refused connection fails at once, and more time would not help it.
+        if is_dropped && Clock.monotonic().since(begun) >= self.timeout() / 2 {
+            deadlines::forget(endpoint);
+            self.probe_in_background(endpoint);
+        }
         result
+    }
+
+    /// Finds out whether an endpoint that has missed its deadline is only slow. If so, later calls get
+    /// its connection, and the time that it needs.
+    fn probe_in_background(&self, endpoint: &str) {
+        if self.timeout() >= PATIENCE || !self.lock().probed.insert(endpoint.to_owned()) {
+            return;
+        }
+        let (client, endpoint) = (self.clone(), endpoint.to_owned());
+        tokio::spawn(async move {
+            let patient = client.sharing_connections(TimeLimit::Fixed(PATIENCE));
+            let channel = patient.open_channel(&endpoint).ok();
+            let answers = match &channel {
+                Some(channel) => super::status::measure_round_trip(&endpoint, channel).await,
+                None => false,
+            };
+            let mut connections = client.lock();
+            connections.probed.remove(&endpoint);
+            let is_needed =
+                connections.by_endpoint.get(&endpoint).is_none_or(|it| it.answer_count == 0);
+            if let Some(channel) = channel.filter(|_| answers && is_needed) {
+                connections.insert(&endpoint, channel);
+            }
+        });
     }
 
     /// Runs `attempt` on the endpoints until one attempt succeeds, and returns its endpoint and its
@@ -154,7 +205,7 @@ impl Client {
         Fut: Future<Output = Result<T, ClientError>>,
     {
         let mut untried: Vec<&str> = endpoints.into_iter().map(String::as_str).collect();
-        let endpoint_count = untried.len();
+        let (endpoint_count, all) = (untried.len(), untried.clone());
         self.sort_responsive_first(&mut untried);
         let mut untried = untried.into_iter();
         let mut running = FuturesUnordered::new();
@@ -166,7 +217,8 @@ impl Client {
 
         let mut failure: Option<ClientError> = None;
         // Later than the timeout of the first attempt, so that its error can still be reported.
-        let deadline = tokio::time::sleep(self.timeout + HEDGE_DELAY);
+        let allowed = || self.timeout_for(all.iter().copied());
+        let deadline = deadlines::within(|| allowed() + HEDGE_DELAY, std::future::pending::<()>());
         tokio::pin!(deadline);
         while !running.is_empty() {
             tokio::select! {
@@ -183,13 +235,13 @@ impl Client {
                 () = tokio::time::sleep(HEDGE_DELAY), if untried.len() > 0 => {
                     running.extend(untried.next().map(start));
                 }
-                () = &mut deadline => break,
+                _ = &mut deadline => break,
             }
         }
         Err(ClientError::NoEndpoint {
             call,
             endpoint_count,
-            after: self.timeout,
+            after: allowed(),
             source: failure.map(Box::new),
         })
     }
@@ -212,15 +264,7 @@ impl Client {
     ) -> Result<(Channel, u64, u64), Box<dyn StdError + Send + Sync>> {
         let mut connections = self.lock();
         if !connections.by_endpoint.contains_key(endpoint) {
-            let channel = self.open_channel(endpoint)?;
-            connections.last_id += 1;
-            let connection = Connection {
-                channel,
-                id: connections.last_id,
-                answer_count: 0,
-                is_responsive: false,
-            };
-            connections.by_endpoint.insert(endpoint.to_owned(), connection);
+            connections.insert(endpoint, self.open_channel(endpoint)?);
         }
         let connection =
             connections.by_endpoint.get_mut(endpoint).ok_or("the connection is gone")?;
@@ -237,19 +281,19 @@ impl Client {
     pub fn open_channel(&self, endpoint: &str) -> Result<Channel, Box<dyn StdError + Send + Sync>> {
         // Connecting gets half of the time, so that a host that is gone is reported as unreachable
         // (nothing was sent) and not as a timeout (the request may have been carried out).
-        let timeout = self.timeout / 2;
+        let timeout = self.deadline.for_url(endpoint) / 2;
         let mut endpoint = Endpoint::from_shared(endpoint.to_owned())?
             .http2_max_header_list_size(HEADER_LIST_MARK)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
         // Without pings, a long call to a host that has vanished would wait for its whole timeout.
-        if self.timeout > PING_INTERVAL + PING_TIMEOUT {
+        if self.timeout() > PING_INTERVAL + PING_TIMEOUT {
             endpoint =
                 endpoint.http2_keep_alive_interval(PING_INTERVAL).keep_alive_timeout(PING_TIMEOUT);
         }
         match endpoint.uri().scheme_str() {
             Some("http") => Ok(endpoint.connect_timeout(timeout).connect_lazy()),
             Some("https") => {
-                let connector = TlsConnector { tls: self.tls.clone(), timeout };
+                let connector = TlsConnector { tls: self.tls.clone(), deadline: self.deadline };
                 Ok(endpoint.connect_with_connector_lazy(connector))
             }
             _ => Err("not an http:// or https:// URL".into()),
@@ -258,18 +302,19 @@ impl Client {
 
     /// Records how a call on a connection ended. Drops the connection if it broke or could not be
     /// made, or if no call on it was answered while this one waited. After a host has vanished, its
-    /// connection stays half open, and only a new connection shows whether the host is back.
+    /// connection stays half open, and only a new connection shows whether the host is back. Returns
+    /// whether it was dropped.
     fn record_result(
         &self,
         endpoint: &str,
         id: u64,
         answer_count: u64,
         error: Option<&ClientError>,
-    ) {
+    ) -> bool {
         let mut connections = self.lock();
         let Some(connection) = connections.by_endpoint.get_mut(endpoint).filter(|it| it.id == id)
         else {
-            return;
+            return false;
         };
         let is_dead = match error {
             Some(ClientError::Unreachable { .. } | ClientError::Interrupted { .. }) => true,
@@ -283,6 +328,7 @@ impl Client {
         if is_dead {
             connections.by_endpoint.remove(endpoint);
         }
+        is_dead
     }
 
     fn lock(&self) -> MutexGuard<'_, Connections> {

@@ -1,7 +1,7 @@
 //! Calls members over etcd's v3 API, for their status, the member list and its changes, and a few
 //! keys.
 //!
-//! [`Client`] keeps one HTTP/2 connection per endpoint, and limits the time of every call. It never
+//! [`Client`] keeps one HTTP/2 connection per endpoint, and gives every call a [`TimeLimit`]. It never
 //! repeats a change that may have been sent. After an [ambiguous](ClientError::is_ambiguous) error,
 //! the caller reads the member list again to learn whether the change was carried out (safety 17).
 //!
@@ -15,6 +15,7 @@ mod auth;
 mod backup_calls;
 mod channel;
 mod connector;
+mod deadlines;
 mod error;
 mod keys;
 mod login;
@@ -22,6 +23,7 @@ mod member_metrics;
 mod members;
 mod moves;
 mod own_watch;
+mod page_connections;
 pub mod peer;
 mod proof;
 mod public_pages;
@@ -33,6 +35,7 @@ mod usage;
 pub use auth::LoginResult;
 pub use backup_calls::{Watch, WatchEvent, WatchUpdate};
 pub use channel::Client;
+pub use deadlines::{TimeLimit, round_trip};
 pub use error::{ClientError, Refusal};
 pub use keys::GetResult;
 pub use login::{Credentials, Token, TokenChannel};

@@ -38,7 +38,7 @@ impl Client {
     }
 
     /// Reads the member list from one endpoint's local state. It needs no quorum and may be
-    /// outdated, so no change may be based on it.
+    /// outdated, so a change may be based on it only within a lease (safety 30).
     ///
     /// # Errors
     ///

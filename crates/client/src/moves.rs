@@ -1,5 +1,6 @@
 //! The calls that a standby makes to its source, and those by which a person moves a cluster.
 
+use futures_util::future::try_join_all;
 use quorate_cluster::moves::{MoveAnswer, MoveRequest};
 use quorate_io::proto::etcdserverpb as pb;
 use quorate_io::proto::etcdserverpb::lease_client::LeaseClient;
@@ -10,6 +11,9 @@ use super::{Client, ClientError, Refusal};
 
 /// Room for the IDs of five million leases.
 const MAX_LEASE_LIST_BYTES: usize = 64 << 20;
+
+/// With this many, a history of a billion revisions is searched in eight round trips.
+const PROBES_PER_ROUND: i64 = 16;
 
 impl Client {
     /// Asks the leader for a promotion or a hand-over.
@@ -70,6 +74,7 @@ impl Client {
 
     /// The first revision from `low` on that is not compacted, but at most `high`. No call returns the
     /// compacted revision cheaply, so it is searched for, which takes one call if it is `low`.
+    /// Otherwise several revisions are tried at once, so that a distant member needs few round trips.
     ///
     /// # Errors
     ///
@@ -80,14 +85,19 @@ impl Client {
         mut low: i64,
         mut high: i64,
     ) -> Result<i64, ClientError> {
-        let mut probe = low;
+        let mut probes = vec![low];
         while low < high {
-            if self.is_compacted(endpoint, probe).await? {
-                low = probe + 1;
-            } else {
-                high = probe;
+            let answers = try_join_all(probes.iter().map(|it| self.is_compacted(endpoint, *it)));
+            for (is_compacted, probe) in answers.await?.into_iter().zip(&probes) {
+                if is_compacted {
+                    low = low.max(probe + 1);
+                } else {
+                    high = high.min(*probe);
+                }
             }
-            probe = low.midpoint(high);
+            let step = ((high - low) / PROBES_PER_ROUND).max(1);
+            let spread = (0..PROBES_PER_ROUND).map(|it| low + step / 2 + it * step);
+            probes = spread.filter(|it| *it < high).collect();
         }
         Ok(low)
     }

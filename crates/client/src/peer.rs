@@ -10,16 +10,19 @@ use std::time::Duration;
 
 use http_body_util::{BodyExt, Empty, LengthLimitError, Limited};
 use hyper::body::Bytes;
+use hyper::client::conn::http1::{self, Connection, SendRequest};
 use hyper::header::{CONNECTION, HOST, IF_NONE_MATCH};
 use hyper::http::HeaderName;
 use hyper::{HeaderMap, Request, Uri};
 use hyper_util::rt::TokioIo;
 use quorate_cluster::{ClusterId, Member, MemberId, Role};
-use quorate_io::tls::{HttpVersions, Tls};
+use quorate_io::tls::{HttpVersions, Stream, Tls};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-use super::ClientError;
+use super::deadlines::{self, Deadline};
+use super::page_connections::PageConnections;
+use super::{ClientError, TimeLimit};
 
 /// The largest body that is read, in bytes. A longer one is a [`ClientError::BadAnswer`].
 pub const MAX_BODY_BYTES: usize = 1 << 20;
@@ -82,12 +85,20 @@ struct WireVersion {
 #[derive(Clone, Debug, Default)]
 pub struct PeerClient {
     tls: Tls,
+    /// `None` if each request has a connection of its own.
+    kept: Option<PageConnections>,
 }
 
 impl PeerClient {
     /// A client with these certificates for `https://` URLs.
     pub fn new(tls: Tls) -> PeerClient {
-        PeerClient { tls }
+        PeerClient { tls, kept: None }
+    }
+
+    /// A client with the same certificates that keeps its connections open between requests.
+    #[must_use]
+    pub fn keeping_connections(&self) -> PeerClient {
+        PeerClient { tls: self.tls.clone(), kept: Some(PageConnections::default()) }
     }
 
     /// Reads `/members` of a member's peer URL.
@@ -99,7 +110,7 @@ impl PeerClient {
     pub async fn members(
         &self,
         peer_url: &str,
-        timeout: Duration,
+        timeout: impl Into<TimeLimit>,
     ) -> Result<PeerMembers, ClientError> {
         self.read_members(url_under(peer_url, "members"), timeout).await
     }
@@ -112,7 +123,7 @@ impl PeerClient {
     pub async fn confirmed_members(
         &self,
         peer_url: &str,
-        timeout: Duration,
+        timeout: impl Into<TimeLimit>,
     ) -> Result<PeerMembers, ClientError> {
         self.read_members(url_under(peer_url, "members/confirmed"), timeout).await
     }
@@ -122,19 +133,23 @@ impl PeerClient {
     /// # Errors
     ///
     /// As [`PeerClient::confirmed_members`].
-    pub async fn db_size(&self, peer_url: &str, timeout: Duration) -> Result<u64, ClientError> {
+    pub async fn db_size(
+        &self,
+        peer_url: &str,
+        timeout: impl Into<TimeLimit>,
+    ) -> Result<u64, ClientError> {
         let request =
             GetRequest::new("size by the peer port", url_under(peer_url, "members/dbsize"));
-        request.parse_json(&request.run(&self.tls, timeout).await?)
+        request.parse_json(&request.run(self, timeout).await?)
     }
 
     async fn read_members(
         &self,
         url: String,
-        timeout: Duration,
+        timeout: impl Into<TimeLimit>,
     ) -> Result<PeerMembers, ClientError> {
         let request = GetRequest::new("members by the peer port", url);
-        let answer = request.run(&self.tls, timeout).await?;
+        let answer = request.run(self, timeout).await?;
         let members: Vec<WireMember> = request.parse_json(&answer)?;
         let cluster = request.cluster_id(&answer)?;
         let mut members: Vec<_> = members.into_iter().map(Member::from).collect();
@@ -152,10 +167,10 @@ impl PeerClient {
     pub async fn cluster_id(
         &self,
         peer_url: &str,
-        timeout: Duration,
+        timeout: impl Into<TimeLimit>,
     ) -> Result<ClusterId, ClientError> {
         let request = GetRequest::new("members by the peer port", url_under(peer_url, "members"));
-        request.cluster_id(&request.run(&self.tls, timeout).await?)
+        request.cluster_id(&request.run(self, timeout).await?)
     }
 
     /// Whether the member at this peer URL runs an upstream etcd. Only etcd answers `/raft/probing`
@@ -167,11 +182,11 @@ impl PeerClient {
     pub async fn runs_upstream_etcd(
         &self,
         peer_url: &str,
-        timeout: Duration,
+        timeout: impl Into<TimeLimit>,
     ) -> Result<bool, ClientError> {
         let request =
             GetRequest::new("raft's probe by the peer port", url_under(peer_url, "raft/probing"));
-        match request.run(&self.tls, timeout).await?.status {
+        match request.run(self, timeout).await?.status {
             200 => Ok(true),
             404 => Ok(false),
             status => Err(request.bad_answer_error(&format!("the answer has status {status}"))),
@@ -186,10 +201,10 @@ impl PeerClient {
     pub async fn version(
         &self,
         peer_url: &str,
-        timeout: Duration,
+        timeout: impl Into<TimeLimit>,
     ) -> Result<MemberVersion, ClientError> {
         let request = GetRequest::new("version by the peer port", url_under(peer_url, "version"));
-        let version: WireVersion = request.parse_json(&request.run(&self.tls, timeout).await?)?;
+        let version: WireVersion = request.parse_json(&request.run(self, timeout).await?)?;
         let agreed = !matches!(version.etcdcluster.as_str(), "" | "not_decided");
         Ok(MemberVersion {
             server: version.etcdserver,
@@ -197,15 +212,19 @@ impl PeerClient {
         })
     }
 
-    /// Sends a GET for any URL on a connection of its own. Redirects are not followed.
+    /// Sends a GET for any URL. Redirects are not followed.
     ///
     /// # Errors
     ///
     /// [`ClientError::Unreachable`] if nothing was sent, [`ClientError::Timeout`],
     /// [`ClientError::Interrupted`], or [`ClientError::BadAnswer`] if the answer is not HTTP/1 or
     /// its body has more than [`MAX_BODY_BYTES`] bytes.
-    pub async fn http_get(&self, url: &str, timeout: Duration) -> Result<HttpAnswer, ClientError> {
-        GetRequest::new("GET", url.to_owned()).run(&self.tls, timeout).await
+    pub async fn http_get(
+        &self,
+        url: &str,
+        timeout: impl Into<TimeLimit>,
+    ) -> Result<HttpAnswer, ClientError> {
+        GetRequest::new("GET", url.to_owned()).run(self, timeout).await
     }
 }
 
@@ -214,7 +233,10 @@ impl PeerClient {
 /// # Errors
 ///
 /// Those of that method.
-pub async fn members(peer_url: &str, timeout: Duration) -> Result<PeerMembers, ClientError> {
+pub async fn members(
+    peer_url: &str,
+    timeout: impl Into<TimeLimit>,
+) -> Result<PeerMembers, ClientError> {
     PeerClient::default().members(peer_url, timeout).await
 }
 
@@ -223,7 +245,10 @@ pub async fn members(peer_url: &str, timeout: Duration) -> Result<PeerMembers, C
 /// # Errors
 ///
 /// Those of that method.
-pub async fn cluster_id(peer_url: &str, timeout: Duration) -> Result<ClusterId, ClientError> {
+pub async fn cluster_id(
+    peer_url: &str,
+    timeout: impl Into<TimeLimit>,
+) -> Result<ClusterId, ClientError> {
     PeerClient::default().cluster_id(peer_url, timeout).await
 }
 
@@ -232,7 +257,10 @@ pub async fn cluster_id(peer_url: &str, timeout: Duration) -> Result<ClusterId, 
 /// # Errors
 ///
 /// As [`members`].
-pub async fn version(peer_url: &str, timeout: Duration) -> Result<MemberVersion, ClientError> {
+pub async fn version(
+    peer_url: &str,
+    timeout: impl Into<TimeLimit>,
+) -> Result<MemberVersion, ClientError> {
     PeerClient::default().version(peer_url, timeout).await
 }
 
@@ -241,7 +269,7 @@ pub async fn version(peer_url: &str, timeout: Duration) -> Result<MemberVersion,
 /// # Errors
 ///
 /// Those of that method.
-pub async fn http_get(url: &str, timeout: Duration) -> Result<HttpAnswer, ClientError> {
+pub async fn http_get(url: &str, timeout: impl Into<TimeLimit>) -> Result<HttpAnswer, ClientError> {
     PeerClient::default().http_get(url, timeout).await
 }
 
@@ -256,7 +284,7 @@ pub async fn http_get_if_changed(
     url: &str,
     known_etag: &str,
     wait: Duration,
-    timeout: Duration,
+    timeout: impl Into<TimeLimit>,
 ) -> Result<Option<HttpAnswer>, ClientError> {
     let headers = [
         (IF_NONE_MATCH, known_etag.to_owned()),
@@ -266,7 +294,8 @@ pub async fn http_get_if_changed(
         headers: headers.to_vec(),
         ..GetRequest::new("GET what is new", url.to_owned())
     };
-    let answer = request.run(&Tls::default(), wait + timeout).await?;
+    let timeout = wait + Deadline::new(timeout).for_url(url);
+    let answer = request.run(&PeerClient::default(), timeout).await?;
     Ok((answer.status != 304).then_some(answer))
 }
 
@@ -275,9 +304,10 @@ pub(super) fn url_under(peer_url: &str, path: &str) -> String {
 }
 
 /// One GET request. `what` is its name in errors.
-struct GetRequest {
+#[derive(Clone)]
+pub(super) struct GetRequest {
     what: &'static str,
-    url: String,
+    pub(super) url: String,
     headers: Vec<(HeaderName, String)>,
 }
 
@@ -286,53 +316,25 @@ impl GetRequest {
         GetRequest { what, url, headers: Vec::new() }
     }
 
-    async fn run(&self, tls: &Tls, timeout: Duration) -> Result<HttpAnswer, ClientError> {
-        tokio::time::timeout(timeout, self.run_without_timeout(tls)).await.unwrap_or_else(|_| {
-            Err(ClientError::Timeout {
-                call: self.what,
-                endpoint: self.url.clone(),
-                after: timeout,
-            })
-        })
+    async fn run(
+        &self,
+        client: &PeerClient,
+        limit: impl Into<TimeLimit>,
+    ) -> Result<HttpAnswer, ClientError> {
+        let deadline = Deadline::new(limit);
+        let answer = async {
+            match &client.kept {
+                Some(connections) => connections.get(self, &client.tls).await,
+                None => self.run_on_own_connection(&client.tls).await,
+            }
+        };
+        let answer = deadlines::within(|| deadline.for_url(&self.url), answer).await;
+        answer.unwrap_or_else(|after| Err(self.timeout_error(after)))
     }
 
-    async fn run_without_timeout(&self, tls: &Tls) -> Result<HttpAnswer, ClientError> {
-        let uri: Uri = self.url.parse().map_err(|error| self.unreachable_error(error))?;
-        let authority =
-            uri.authority().ok_or_else(|| self.unreachable_error("not a URL with a host"))?;
-        let stream = tls
-            .connect(&uri, HttpVersions::DirectHttp1)
-            .await
-            .map_err(|error| self.unreachable_error(error))?;
-        let path = uri.path_and_query().map_or("/", |it| it.as_str());
-        let request =
-            Request::get(path).header(HOST, authority.as_str()).header(CONNECTION, "close");
-        let request = self
-            .headers
-            .iter()
-            .fold(request, |request, (name, value)| request.header(name, value))
-            .body(Empty::<Bytes>::new())
-            .map_err(|error| self.unreachable_error(error))?;
-
-        let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
-            .await
-            .map_err(|error| self.http_error(error))?;
-        let answer = async {
-            let response =
-                sender.send_request(request).await.map_err(|error| self.http_error(error))?;
-            let (head, body) = response.into_parts();
-            let body = Limited::new(body, MAX_BODY_BYTES).collect().await.map_err(|error| {
-                if error.is::<LengthLimitError>() {
-                    self.bad_answer_error(&format!(
-                        "the answer is larger than {MAX_BODY_BYTES} bytes"
-                    ))
-                } else {
-                    self.interrupted_error(error)
-                }
-            })?;
-            let (status, headers) = (head.status.as_u16(), head.headers);
-            Ok(HttpAnswer { status, headers, body: body.to_bytes() })
-        };
+    async fn run_on_own_connection(&self, tls: &Tls) -> Result<HttpAnswer, ClientError> {
+        let (mut sender, connection) = self.connect(tls).await?;
+        let answer = self.send(&mut sender, false);
         // The connection is polled here and not in a task of its own, so that it cannot outlive the
         // request. It may end before the answer has been read from it.
         tokio::pin!(answer);
@@ -340,6 +342,63 @@ impl GetRequest {
             answer = &mut answer => answer,
             _ = connection => answer.await,
         }
+    }
+
+    pub(super) async fn connect(
+        &self,
+        tls: &Tls,
+    ) -> Result<(SendRequest<Empty<Bytes>>, Connection<TokioIo<Stream>, Empty<Bytes>>), ClientError>
+    {
+        let uri = self.uri()?;
+        let stream = deadlines::connect(tls, &uri, HttpVersions::DirectHttp1).await;
+        let stream = stream.map_err(|error| self.unreachable_error(error))?;
+        http1::handshake(TokioIo::new(stream)).await.map_err(|error| self.http_error(error))
+    }
+
+    pub(super) async fn send(
+        &self,
+        sender: &mut SendRequest<Empty<Bytes>>,
+        keeps_connection: bool,
+    ) -> Result<HttpAnswer, ClientError> {
+        let uri = self.uri()?;
+        let mut request = Request::get(uri.path_and_query().map_or("/", |it| it.as_str()))
+            .header(HOST, deadlines::authority(&self.url));
+        if keeps_connection {
+            sender.ready().await.map_err(|error| self.http_error(error))?;
+        } else {
+            request = request.header(CONNECTION, "close");
+        }
+        let request = self
+            .headers
+            .iter()
+            .fold(request, |request, (name, value)| request.header(name, value))
+            .body(Empty::<Bytes>::new())
+            .map_err(|error| self.unreachable_error(error))?;
+        let response =
+            sender.send_request(request).await.map_err(|error| self.http_error(error))?;
+        let (head, body) = response.into_parts();
+        let body = Limited::new(body, MAX_BODY_BYTES).collect().await.map_err(|error| {
+            if error.is::<LengthLimitError>() {
+                self.bad_answer_error(&format!("the answer is larger than {MAX_BODY_BYTES} bytes"))
+            } else {
+                self.interrupted_error(error)
+            }
+        })?;
+        Ok(HttpAnswer {
+            status: head.status.as_u16(),
+            headers: head.headers,
+            body: body.to_bytes(),
+        })
+    }
+
+    fn uri(&self) -> Result<Uri, ClientError> {
+        let uri: Uri = self.url.parse().map_err(|error| self.unreachable_error(error))?;
+        uri.authority().ok_or_else(|| self.unreachable_error("not a URL with a host"))?;
+        Ok(uri)
+    }
+
+    pub(super) fn timeout_error(&self, after: Duration) -> ClientError {
+        ClientError::Timeout { call: self.what, endpoint: self.url.clone(), after }
     }
 
     /// The ID of the cluster that the answering member belongs to.
@@ -372,7 +431,7 @@ impl GetRequest {
         }
     }
 
-    fn interrupted_error(&self, source: Box<dyn StdError + Send + Sync>) -> ClientError {
+    pub(super) fn interrupted_error(&self, source: Box<dyn StdError + Send + Sync>) -> ClientError {
         ClientError::Interrupted { call: self.what, endpoint: self.url.clone(), source }
     }
 

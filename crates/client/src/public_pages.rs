@@ -2,7 +2,7 @@
 //! cluster with authentication by means of these pages.
 
 use super::peer::{HttpAnswer, PeerClient, url_under};
-use super::{Client, ClientError, OpenStreams};
+use super::{Client, ClientError, OpenStreams, TimeLimit};
 
 const DB_SIZE_METRIC: &str = "etcd_mvcc_db_total_size_in_bytes ";
 /// The embedded engine compresses its files, and its status shows the uncompressed size.
@@ -95,7 +95,11 @@ impl Client {
         endpoint: &str,
         path: &str,
     ) -> Result<HttpAnswer, ClientError> {
-        PeerClient::new(self.tls.clone()).http_get(&url_under(endpoint, path), self.timeout()).await
+        let limit = match self.deadline.limit {
+            fixed @ TimeLimit::Fixed(_) => fixed,
+            _ => self.timeout().into(),
+        };
+        PeerClient::new(self.tls.clone()).http_get(&url_under(endpoint, path), limit).await
     }
 }
 

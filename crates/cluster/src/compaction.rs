@@ -35,8 +35,18 @@ pub enum CompactWhenFull {
 pub struct CompactionPolicy {
     /// `spec.maintenance.compactWhenFull`, or `Never` if the spec names a retention.
     pub when_full: CompactWhenFull,
+    /// `spec.maintenance.compactWhenFull`, if a retention takes its place.
+    pub overridden: Option<CompactWhenFull>,
     /// Whether the backups archive every change, and so need the history that they have not stored yet.
     pub has_continuous_backups: bool,
+}
+
+impl crate::Wanted {
+    /// The value of `auto-compaction-retention`, if it keeps any history.
+    pub fn retention(&self) -> Option<&str> {
+        let value = self.options.extra.get("auto-compaction-retention");
+        value.filter(|_| self.upkeep.compaction.overridden.is_some()).map(String::as_str)
+    }
 }
 
 /// What is known of the history. Only the reconciler that is in charge reads it, and only while the
@@ -47,6 +57,8 @@ pub struct ObservedCompaction {
     pub growth_per_second: u64,
     /// Whether the key exists that kube-apiserver writes before it compacts; `None` if unknown.
     pub has_kubernetes_key: Option<bool>,
+    /// Whether that key exists although a retention is set. It is read once a minute, for a warning.
+    pub is_retention_beside_kubernetes: bool,
     /// The oldest revision that can be read; `None` if unknown.
     pub first_revision: Option<i64>,
     /// The last revision that the backups can restore; `None` if unknown, or if there is none.

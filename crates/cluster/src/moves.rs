@@ -103,6 +103,15 @@ pub struct HashComparison {
 }
 
 impl MoveStatus {
+    /// The cause of the fault of a standby whose members were started without their source.
+    pub const NO_SOURCE: &str =
+        "spec.standby was removed before a promotion, so all clients are refused";
+
+    /// Whether the members could neither fence their source nor see that it still runs.
+    pub fn has_no_source(&self) -> bool {
+        self.faults().iter().any(|it| it.cause.starts_with(Self::NO_SOURCE))
+    }
+
     /// What needs a person. A member of an earlier release reports only a sentence.
     pub fn faults(&self) -> Vec<Fault> {
         match &self.problem {

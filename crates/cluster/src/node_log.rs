@@ -40,11 +40,13 @@ pub enum NodeLog {
 }
 
 impl NodeLog {
+    /// What is said of a node with an intact log. Its store is read only by the recovery itself.
+    pub const INTACT: &str = "log intact, store not checked";
     /// The log in words, and its end if the cluster `own` could be recovered from it.
     pub fn describe(&self, own: Option<ClusterId>) -> (String, Option<LogEnd>) {
         let text = match self {
             NodeLog::Intact { cluster, end } if Some(*cluster) == own => {
-                return ("intact".to_owned(), Some(*end));
+                return (Self::INTACT.to_owned(), Some(*end));
             }
             NodeLog::Intact { cluster, .. } => format!("of another cluster ({cluster})"),
             NodeLog::Damaged(end) => format!("damaged after {end}"),

@@ -43,6 +43,8 @@ pub enum RefusalKind {
     WrongPassword,
     /// The caller is not logged in as root.
     NotRoot,
+    /// The network lets no call through, although the platform sees a quorum of the members work.
+    Unreachable,
 }
 
 impl std::fmt::Display for CallRefusal {
@@ -52,6 +54,10 @@ impl std::fmt::Display for CallRefusal {
 }
 
 impl<T> ReadResult<T> {
+    /// Whether the source is out of reach, and works all the same.
+    pub fn is_unreachable(&self) -> bool {
+        matches!(self, ReadResult::Refused(CallRefusal { kind: RefusalKind::Unreachable, .. }))
+    }
     /// The value, if the source answered with one.
     pub fn known(&self) -> Option<&T> {
         match self {
@@ -118,6 +124,8 @@ pub struct ObservedNode {
     pub process_since: Timestamp,
     /// Whether the node is preparing only because its pod has no machine, as during a drain.
     pub awaits_machine: bool,
+    /// Since when the reconciler has been unable to connect to a member that its platform sees working.
+    pub unreachable_since: Option<Timestamp>,
     /// What the node's data directory holds. For a stopped node this is read from the log, for a
     /// running one it is what the engine was started from.
     pub disk: Disk,

@@ -103,6 +103,9 @@ pub struct RolloutRecord {
     /// The change that has asked for it, until that has passed or failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub full_requested_for: Option<Setup>,
+    /// The operator's image for which the cluster was healthy when its turn came, until that has passed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub admitted: Option<String>,
     /// Set while the cluster is a standby. Version 0.2 has recorded none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub standby: Option<StandbyRecord>,

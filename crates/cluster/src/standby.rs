@@ -10,7 +10,7 @@ use crate::Wanted;
 use crate::spec::{StandbyClients, StandbySpec};
 use crate::tls::{TlsMode, TlsStage};
 
-/// What a reconciler persists of a cluster from its first contact with its source until its promotion.
+/// What a reconciler persists of a cluster while it is a standby.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct StandbyRecord {
@@ -20,12 +20,17 @@ pub struct StandbyRecord {
     pub is_switching: bool,
     /// As the members have last reported it while they knew the source.
     pub source_requires_certificates: bool,
+    /// Whether the members have yet to reach the source. Nothing in their data says then that they are a standby.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub awaits_source: bool,
 }
 
 impl StandbyRecord {
     /// Whether this value of `spec.standby` would end the relay without saying so.
     pub fn holds_relay(&self, given: Option<&StandbySpec>) -> bool {
-        self.spec.relays() && given.is_none_or(|it| !it.relays() && it.end_relay != Some(true))
+        !self.awaits_source
+            && self.spec.relays()
+            && given.is_none_or(|it| !it.relays() && it.end_relay != Some(true))
     }
 
     /// What members are started with in the place of `given`; `None` if that can be followed.
@@ -34,8 +39,10 @@ impl StandbyRecord {
         match given {
             Some(given) => holds_relay
                 .then(|| StandbySpec { clients: Some(StandbyClients::Relay), ..given.clone() }),
-            // Only a member that knows the source can lift the fence.
-            None => (holds_relay || self.is_switching).then(|| self.spec.clone()),
+            // Only a member that knows the source can lift the fence, and an empty one would let everybody in.
+            None => {
+                (holds_relay || self.is_switching || self.awaits_source).then(|| self.spec.clone())
+            }
         }
     }
 }

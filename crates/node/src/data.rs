@@ -20,7 +20,7 @@ use quorate_cluster::{ClusterId, EtcdVersion, Incarnation, LogDefect, MemberId};
 use quorate_engine::log;
 use quorate_engine::log::LogError;
 
-use crate::home::has_stamp_of;
+use crate::home::{has_stamp_of, has_unused_log};
 use crate::wal;
 pub use crate::wal::LogEnd;
 use crate::wal::{WalError, WalIds, WalReport};
@@ -74,7 +74,7 @@ pub fn log_dir(data: &Path) -> PathBuf {
 /// log.
 ///
 /// If the directory is stamped as the embedded engine's, a log of etcd in it does not count. An
-/// etcd that was started there by mistake has left it.
+/// etcd that was started there by mistake has left it. Neither does one that a first start has left blank.
 ///
 /// # Errors
 ///
@@ -85,7 +85,7 @@ pub fn read_ids(data: &Path) -> Result<Option<DataIds>, WalError> {
     if own.is_some_and(|it| has_stamp_of(data, &it)) {
         return Ok(own);
     }
-    let upstream = wal::read_ids(data)?.map(|it| DataIds {
+    let upstream = wal::read_ids(data)?.filter(|_| !has_unused_log(data)).map(|it| DataIds {
         engine: EngineKind::Upstream,
         cluster: it.cluster,
         member: it.member,

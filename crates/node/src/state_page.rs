@@ -47,8 +47,10 @@ const MAX_CONNECTIONS: usize = 32;
 const HEADER_TIMEOUT: Duration = Duration::from_secs(3);
 /// The longest time that a client may wait for a change.
 const MAX_WAIT: Duration = Duration::from_secs(30);
-/// How long a connection may be open. Each one serves a single request.
+/// How long a connection that serves a single request may be open.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(36);
+/// How long a connection that serves many requests may be idle.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The longest request header that is read, in bytes. hyper allows no smaller limit.
 const MAX_HEADER_BYTES: usize = 8 << 10;
 /// The pause after a connection could not be accepted, which mostly happens when all file
@@ -129,7 +131,33 @@ pub async fn serve_pages<A>(
 where
     A: Future<Output = Response<Full<Bytes>>> + Send + 'static,
 {
-    let listener: Listener = listener.into();
+    serve(listener.into(), false, answer).await
+}
+
+/// As [`serve_pages`], and keeps connections open, for clients that have no time for a handshake.
+pub async fn serve_pages_with_keep_alive<A>(
+    listener: Listener,
+    answer: impl Fn(Request<Incoming>) -> A + Clone + Send + 'static,
+) -> Infallible
+where
+    A: Future<Output = Response<Full<Bytes>>> + Send + 'static,
+{
+    serve(listener, true, answer).await
+}
+
+async fn serve<A>(
+    listener: Listener,
+    keeps_alive: bool,
+    answer: impl Fn(Request<Incoming>) -> A + Clone + Send + 'static,
+) -> Infallible
+where
+    A: Future<Output = Response<Full<Bytes>>> + Send + 'static,
+{
+    let (header_timeout, lifetime) = if keeps_alive {
+        (IDLE_TIMEOUT, Duration::MAX)
+    } else {
+        (HEADER_TIMEOUT, CONNECTION_TIMEOUT)
+    };
     let mut connections = JoinSet::new();
     let mut running: VecDeque<AbortHandle> = VecDeque::new();
     let mut accept_errors = AcceptErrorLogger::default();
@@ -158,9 +186,9 @@ where
             let stream = tokio::time::timeout(HEADER_TIMEOUT, accepted).await.ok()?.ok()?;
             http1::Builder::new()
                 .timer(TokioTimer::new())
-                .header_read_timeout(HEADER_TIMEOUT)
+                .header_read_timeout(header_timeout)
                 .max_buf_size(MAX_HEADER_BYTES)
-                .keep_alive(false)
+                .keep_alive(keeps_alive)
                 // A client such as `nc` shuts down its side right after the request.
                 .half_close(true)
                 .serve_connection(TokioIo::new(stream), service)
@@ -169,7 +197,7 @@ where
         };
         running.push_back(connections.spawn(async move {
             // A client whose connection breaks or times out asks again.
-            let _ = tokio::time::timeout(CONNECTION_TIMEOUT, connection).await;
+            let _ = tokio::time::timeout(lifetime, connection).await;
         }));
     }
 }

@@ -112,14 +112,15 @@ pub(super) fn rejection_by_peers(node: &ObservedNode) -> Option<&Exit> {
 }
 
 /// The time at which a running voter that is not healthy counts as lost; `None` if it is healthy,
-/// does not run or is paused on purpose. The time before the start of its present process does not
-/// count.
+/// does not run, is paused on purpose, or is only out of our reach. The time before the start of its
+/// present process does not count.
 pub(super) fn counts_as_lost_at(
     view: &ClusterView<'_>,
     member: &Member,
     node: &ObservedNode,
 ) -> Option<Timestamp> {
-    if view.observed.upkeep.paused().any(|it| Some(it) == view.node_of(member)) {
+    let is_paused = view.observed.upkeep.paused().any(|it| Some(it) == view.node_of(member));
+    if is_paused || node.unreachable_since.is_some() {
         return None;
     }
     let runs = matches!(node.process, Process::Running { .. });

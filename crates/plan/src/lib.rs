@@ -50,7 +50,7 @@ use quorate_cluster::{NodeName, Observed, Wanted};
 pub use rollout::judge_rollout;
 pub use rules::compaction::{may_compact_soon, smallest_quota_bytes};
 pub use rules::upkeep::{MAX_LAG_ENTRIES, may_pause_for_hashes};
-use rules::{compaction, join, repair, restart, scale_down, update, upkeep};
+use rules::{compaction, join, repair, restart, scale_down, unreachable, update, upkeep};
 pub use simulate::{PlannedStep, reason_for_step, simulate};
 pub use space::ROOM_PERCENT;
 pub use standby::record_standby;
@@ -89,7 +89,7 @@ impl RuleOutcome {
 /// The rules, in the order in which they are asked (safety 15). The first one that returns
 /// [`RuleOutcome::Act`] decides on the step. If none does, the first [`RuleOutcome::Hold`] gives
 /// the reason for waiting.
-const RULES: [fn(&ClusterView<'_>) -> RuleOutcome; 20] = [
+const RULES: [fn(&ClusterView<'_>) -> RuleOutcome; 21] = [
     restart::start_stopped_members,
     scale_down::stop_unlisted_members,
     restart::stop_stuck_start,
@@ -97,6 +97,7 @@ const RULES: [fn(&ClusterView<'_>) -> RuleOutcome; 20] = [
     repair::remove_failed_learners,
     repair::remove_false_voters,
     repair::remove_foreign_members,
+    unreachable::wait_for_unreachable_members,
     repair::remove_lost_voters,
     update::update_learner,
     join::start_added_members,

@@ -111,6 +111,8 @@ pub enum Obstacle {
         /// Whether the only member has its data and has not failed, so that it may just be slow.
         is_slow_start: bool,
     },
+    /// The reconciler cannot connect to the members of these nodes, which their platform sees working.
+    MembersUnreachable(Vec<NodeName>),
     /// The members refuse to be read from (safety 5).
     ReadRefused(CallRefusal),
     /// Another host has recovered the cluster, and this host cannot join that without losing data
@@ -173,7 +175,11 @@ pub enum Obstacle {
     },
     /// The spec would make a standby more open than its source, so its TLS stays as it is (safety 52).
     WeakerThanSource,
+    /// `spec.standby` was removed before anything was copied.
+    StandbyRemoved,
 }
+
+const ALLOW_OPERATOR: &str = "nothing is stopped or replaced for that; let the operator's pods reach the members in all network policies and firewalls";
 
 /// What was lost, see [`Obstacle::RecoveryRequired`].
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -230,6 +236,7 @@ reasons!(
     KeysDiffer,
     LearnerStuck,
     MajorityMoved,
+    MembersUnreachable,
     MixedHomes,
     OnlyVoter,
     PodRefused,
@@ -239,6 +246,7 @@ reasons!(
     RecoveryRequired,
     RelayInUse,
     RemediationDisabled,
+    StandbyRemoved,
     StartRefused,
     TooFewHealthy,
     TooFewVoters,
@@ -343,7 +351,9 @@ impl Obstacle {
             Obstacle::QuorumLost { cause, nodes, .. } => {
                 format!("no quorum answers ({cause}); {nodes}")
             }
-            Obstacle::ReadRefused(answer) => {
+            Obstacle::MembersUnreachable(nodes) => format!("the operator cannot connect to {}, although Kubernetes calls the pods ready", comma_separated(nodes)),
+Obstacle::StandbyRemoved => "spec.standby was removed before the first copy, so the cluster stays closed: it has neither the keys nor the users of the source".into(),
+Obstacle::ReadRefused(answer) => {
                 format!("the members answer, and refuse to be asked: {answer}")
             }
             Obstacle::RecoveredElsewhere { node, cause } => {
@@ -463,11 +473,19 @@ impl Obstacle {
                 Remedy::EndHungMembers(silent.clone()),
                 recover("if most data is gone for good, see what is left with"),
             ],
+            Obstacle::MembersUnreachable(_) => {
+                vec![Remedy::run(ALLOW_OPERATOR, Command::NetworkPolicies)]
+            }
+            Obstacle::StandbyRemoved => vec![
+                Remedy::edit_spec("put spec.standby back"),
+                Remedy::say("if you want an empty cluster, delete this one and create it again"),
+            ],
             Obstacle::ReadRefused(refusal) => vec![match refusal.kind {
                 RefusalKind::Tls => Remedy::say(
                     "renew or correct the certificates at the issuer in spec.tls, and check the \
                      clocks",
                 ),
+                RefusalKind::Unreachable => Remedy::run(ALLOW_OPERATOR, Command::NetworkPolicies),
                 RefusalKind::WrongPassword => Remedy::say(
                     "write root's password into the file of spec.hosts.rootPasswordFile, on every \
                      host",

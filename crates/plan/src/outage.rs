@@ -13,6 +13,7 @@ use quorate_cluster::{
 use super::evidence::{remediation_delay_ms, stuck_start_delay_ms};
 use super::obstacle::{Loss, Obstacle};
 use super::retry::{has_ended_with, is_retry_due, step_instead_of_start};
+use super::rules::unreachable::wait_for_unreachable_quorum;
 use super::step::{StartNode, Step, StopReason, WaitReason};
 use super::view::{NodeData, stamped_member};
 
@@ -27,6 +28,11 @@ pub(super) fn next_step(wanted: &Wanted, observed: &Observed) -> Step {
     }
     if let Some(stop) = stop_stuck_start(wanted, observed) {
         return stop;
+    }
+    if observed.members.is_unreachable()
+        && let Some(step) = wait_for_unreachable_quorum(observed)
+    {
+        return step;
     }
     if let ReadResult::Refused(why) = &observed.members {
         return Step::Blocked { why: Obstacle::ReadRefused(why.clone()) };
@@ -78,6 +84,7 @@ fn stop_stuck_start(wanted: &Wanted, observed: &Observed) -> Option<Step> {
             && n.on_trial
             && n.outdated
             && n.health == Health::Silent
+            && n.unreachable_since.is_none()
             && !n.data_gone;
         (n.process == Process::Preparing || hangs_with_change)
             && matches!(NodeData::of(observed, n), NodeData::Holds(_))
@@ -150,11 +157,13 @@ fn wait_for_quorum(wanted: &Wanted, observed: &Observed) -> Step {
         let what = WaitReason::Unknown(format!("the member list: {why_unknown}"));
         return Step::Wait { what, since: None };
     }
-    let silent = known.iter().filter(|(_, n)| n.health == Health::Silent);
+    let silent =
+        known.iter().filter(|(_, n)| n.health == Health::Silent && n.unreachable_since.is_none());
     let silent: Vec<_> = silent.map(|(name, _)| (*name).clone()).collect();
     // If a node is silent or stalled, the quorum does not count as lost: the number of voters is not
     // known for certain, and that node may be the one that is missing.
-    let has_stalled = known.iter().any(|(_, n)| n.health.is_stalled());
+    let has_stalled =
+        known.iter().any(|(_, n)| n.health.is_stalled() || n.unreachable_since.is_some());
     let is_lost = silent.is_empty() && !has_stalled && left < quorum(voters);
     // A process that was started a short time ago may still answer. If the quorum is lost whatever
     // these processes do, a person is told sooner.
@@ -251,6 +260,7 @@ fn describe_node(observed: &Observed, name: &NodeName, node: &ObservedNode) -> S
     let what = match (&node.process, NodeData::of(observed, node)) {
         (Process::Running { .. }, _) if node.data_gone => "runs, its data dir deleted",
         (Process::Running { .. }, _) => match node.health {
+            Health::Silent if node.unreachable_since.is_some() => "is ready and out of reach",
             Health::Silent => "runs and does not answer",
             Health::Stalled { .. } => "answers and has stalled",
             Health::Answers { has_leader: true, .. } => "answers and has a leader",

@@ -415,6 +415,9 @@ pub fn find_refusal(seen: &Observed, step: &Step, nodes: &[NodeRemains]) -> Opti
 pub fn refusal_by_answer(members: &ReadResult<MemberList>) -> Option<String> {
     match members {
         ReadResult::Known(_) => Some("a quorum answers, so there is nothing to recover".to_owned()),
+        ReadResult::Refused(why) if members.is_unreachable() => {
+            Some(format!("the members may have a quorum: {why}"))
+        }
         ReadResult::Refused(why) => Some(format!(
             "the members do not say whether they have a quorum: {why}; stop them, and restore into \
              a new cluster with spec.restore, or rescue one's data with `quorate snapshot extract`"

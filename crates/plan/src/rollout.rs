@@ -11,6 +11,7 @@ use quorate_cluster::{
 use crate::obstacle::Obstacle;
 use crate::proof::TEST_WRITE_BYTES;
 use crate::space::DEFAULT_QUOTA_BYTES;
+use crate::standby::blocked_by_removed_standby;
 use crate::step::{Step, WaitReason};
 use crate::view::ClusterView;
 
@@ -160,16 +161,18 @@ fn describe_failure(
         (wanted.remediation.unhealthy_seconds, wanted.remediation.learner_timeout_seconds);
     let (what, since, seconds) = match node.process {
         Process::Preparing => ("its start has made no progress", node.process_since, delay),
-        Process::Running { .. } if votes => match node.unhealthy_since {
-            Some(since) if observed.now.since(since) >= delay * 1000 => {
-                ("it has been silent, stalled or without a leader", since, delay)
+        Process::Running { .. } if votes && node.unreachable_since.is_none() => {
+            match node.unhealthy_since {
+                Some(since) if observed.now.since(since) >= delay * 1000 => {
+                    ("it has been silent, stalled or without a leader", since, delay)
+                }
+                _ => (
+                    "it has been behind or not ready",
+                    canary.served_at.unwrap_or(canary.since),
+                    catch_up.max(delay),
+                ),
             }
-            _ => (
-                "it has been behind or not ready",
-                canary.served_at.unwrap_or(canary.since),
-                catch_up.max(delay),
-            ),
-        },
+        }
         // A process that is killed right after each start is never seen to run, nor to end.
         Process::Stopped if node.exit.as_ref().is_some_and(|it| it.kind == ExitKind::Killed) => {
             ("it has been killed at each start", canary.since, delay)
@@ -239,7 +242,9 @@ pub(crate) fn is_spared(view: &ClusterView<'_>, node: &NodeName) -> bool {
 
 /// Why a healthy voter does not get a change yet.
 pub(crate) fn hold_back(view: &ClusterView<'_>, node: &NodeName) -> Option<Step> {
-    if let Some(blocked) = blocked_by_refused_pod(view, node) {
+    if let Some(blocked) = blocked_by_refused_pod(view, node)
+        .or_else(|| blocked_by_removed_standby(view.wanted, view.observed))
+    {
         return Some(blocked);
     }
     let rollout = &view.observed.rollout;

@@ -345,6 +345,7 @@ impl SimulatedCluster<'_> {
                 on_trial: false,
                 engine_refusal: None,
                 awaits_machine: false,
+                unreachable_since: None,
             },
         );
     }

@@ -14,16 +14,17 @@ pub fn record_standby(wanted: &Wanted, observed: &Observed) -> Option<RolloutRec
     // Another member may be behind, and know neither of the source nor of a promotion.
     let (node, _) = observed.nodes.iter().find(|(_, it)| it.health.member() == Some(leader))?;
     let status = observed.stores.get(node)?.moves.as_deref();
-    let standby = status.filter(|it| it.is_standby() && it.source.is_some()).and_then(|status| {
+    let standby = status.filter(|it| it.is_standby()).and_then(|status| {
         let (given, recorded) = (wanted.standby.given.as_ref(), record.standby.as_ref());
         let in_force = recorded.and_then(|it| it.substitute(given)).or_else(|| given.cloned());
         // The spec is remembered after its removal, because a switch can begin until the last member has restarted.
-        let is_switching = status.phase == MovePhase::Switching;
+        let (is_switching, awaits_source) =
+            (status.phase == MovePhase::Switching, status.source.is_none());
         let Some(spec) = in_force else {
-            return Some(StandbyRecord { is_switching, ..recorded?.clone() });
+            return Some(StandbyRecord { is_switching, awaits_source, ..recorded?.clone() });
         };
         let source_requires_certificates = status.source_requires_certificates;
-        Some(StandbyRecord { spec, is_switching, source_requires_certificates })
+        Some(StandbyRecord { spec, is_switching, source_requires_certificates, awaits_source })
     });
     (standby != record.standby && observed.rollout.unreadable.is_none())
         .then(|| RolloutRecord { standby, ..record.clone() })
@@ -31,6 +32,9 @@ pub fn record_standby(wanted: &Wanted, observed: &Observed) -> Option<RolloutRec
 
 /// Blocked if the spec asks for such a change. The members move to another stage of TLS only while nothing is.
 pub(crate) fn report_held_change(wanted: &Wanted, observed: &Observed) -> Option<Step> {
+    if let Some(blocked) = blocked_by_removed_standby(wanted, observed) {
+        return Some(blocked);
+    }
     let status = MoveStatus::of(observed).filter(|it| it.is_standby())?;
     let (standby, record) = (&wanted.standby, observed.rollout.record.standby.as_ref());
     if record.is_some_and(|it| it.holds_relay(standby.given.as_ref())) {
@@ -44,4 +48,12 @@ pub(crate) fn report_held_change(wanted: &Wanted, observed: &Observed) -> Option
     let is_weaker = standby.tls_goal.checks_less_than(&wanted.options.tls.as_ref()?.stage);
     (is_source_closed && is_weaker && !is_allowed)
         .then_some(Step::Blocked { why: Obstacle::WeakerThanSource })
+}
+
+/// Blocked if a restart would open a standby that has copied nothing, neither keys nor users.
+pub(crate) fn blocked_by_removed_standby(wanted: &Wanted, observed: &Observed) -> Option<Step> {
+    let is_empty =
+        MoveStatus::of(observed).is_some_and(|it| it.is_standby() && it.source.is_none());
+    (is_empty && wanted.standby.given.is_none())
+        .then_some(Step::Blocked { why: Obstacle::StandbyRemoved })
 }

@@ -143,7 +143,12 @@ impl StoreProblem {
 
     /// The same as a problem of the report.
     pub fn problem(&self) -> Problem {
-        Problem { remedies: self.remedies(), ..Problem::new(self.kind(), self.cause()) }
+        self.problem_with(None)
+    }
+
+    /// The same for a cluster whose settings have this `auto-compaction-retention`.
+    pub(crate) fn problem_with(&self, retention: Option<&str>) -> Problem {
+        Problem { remedies: self.remedies(retention), ..Problem::new(self.kind(), self.cause()) }
     }
 
     /// What was observed.
@@ -198,7 +203,7 @@ impl StoreProblem {
     }
 
     /// What a person can do, in the order in which to try it.
-    fn remedies(&self) -> Vec<Remedy> {
+    fn remedies(&self, retention: Option<&str>) -> Vec<Remedy> {
         let etcdctl = |text: &str, line: &str| Remedy::run(text, Command::Etcdctl(line.to_owned()));
         let disarm = |text| etcdctl(text, "etcdctl alarm disarm");
         let compare = |text| etcdctl(text, "etcdctl endpoint hashkv --cluster");
@@ -214,7 +219,9 @@ impl StoreProblem {
             StoreProblem::Corrupt(Suspect::Unknown) => {
                 vec![compare("compare them"), disarm("replace the wrong ones, and then run")]
             }
-            StoreProblem::NoSpace { shortage, is_manual } => shortage.remedies(*is_manual),
+            StoreProblem::NoSpace { shortage, is_manual } => {
+                shortage.remedies(*is_manual, retention)
+            }
             StoreProblem::SlowDisk(_) => vec![Remedy::say(
                 "look with `iostat -x 1` for what else uses the disk, or move the data to a faster \
                  one",
@@ -230,10 +237,10 @@ impl StoreProblem {
                 "do not disarm it; once that standby is promoted, stop this cluster",
             )],
             StoreProblem::QuotaNearlyFull => {
-                vec![find_cause(), Remedy::edit_spec(RAISE), Remedy::say(OR_COMPACT)]
+                vec![find_cause(), Remedy::edit_spec(RAISE), compact(), keep_less(retention)]
             }
             StoreProblem::VolumeNearlyFull(_) | StoreProblem::NoRoomForSnapshot(_) => {
-                vec![Remedy::say(ENLARGE), Remedy::say(OR_COMPACT)]
+                vec![Remedy::say(ENLARGE), compact(), keep_less(retention)]
             }
         }
     }
@@ -241,15 +248,30 @@ impl StoreProblem {
 
 const RAISE: &str = "raise spec.options.quotaBackendBytes";
 const ENLARGE: &str = "enlarge the volumes or free other space on them";
-const OR_COMPACT: &str = "or delete keys and discard their history with `etcdctl compact \
-    REVISION`, or regularly with the setting auto-compaction-retention";
+
+/// The answer to any read has the present revision, and a read is allowed during an alarm.
+fn compact() -> Remedy {
+    let line = r#"etcdctl compaction --physical "$(etcdctl get health -w fields | awk '/"Revision"/ {print $3}')""#;
+    Remedy::run("or delete keys, and discard the history", Command::Etcdctl(line.to_owned()))
+}
+
+fn keep_less(retention: Option<&str>) -> Remedy {
+    match retention {
+        Some(value) => Remedy::edit_spec(format!(
+            "auto-compaction-retention keeps {value} of history; shorten it, so that the quota does not fill again"
+        )),
+        None => Remedy::say(
+            "unless kube-apiserver is the client, the setting auto-compaction-retention compacts regularly",
+        ),
+    }
+}
 
 fn find_cause() -> Remedy {
     Remedy::run("see what fills it", Command::Top)
 }
 
 impl Shortage {
-    fn remedies(&self, is_manual: bool) -> Vec<Remedy> {
+    fn remedies(&self, is_manual: bool, retention: Option<&str>) -> Vec<Remedy> {
         // The quota of an upstream etcd counts its whole file, which only a defragmentation shrinks.
         let disarm = |text: &str| {
             let line = "etcdctl defrag --cluster && etcdctl alarm disarm";
@@ -263,7 +285,7 @@ impl Shortage {
         });
         match self {
             Shortage::Quota => {
-                vec![find_cause(), Remedy::edit_spec(RAISE), Remedy::say(OR_COMPACT), end]
+                vec![find_cause(), Remedy::edit_spec(RAISE), compact(), end, keep_less(retention)]
             }
             Shortage::Volumes(_) => {
                 vec![Remedy::say(format!("stop clients that retry their puts, and {ENLARGE}")), end]

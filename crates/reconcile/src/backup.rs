@@ -1,9 +1,7 @@
 //! What both executors report of a backup job: they read its state page, and turn that into a
 //! status that changes only when something has happened.
 
-use std::time::Duration;
-
-use quorate_client::peer;
+use quorate_client::{TimeLimit, peer};
 use quorate_cluster::backup::{BackupEvent, BackupStatus};
 use quorate_cluster::backup_job::{Comparison, DrillReport, FormerBackups, JobState};
 use quorate_cluster::render::caller::ERROR_PREFIX;
@@ -12,7 +10,6 @@ use quorate_cluster::time::{Schedule, format_time, parse_time};
 use quorate_cluster::{Fault, FixedBy, Timestamp};
 use quorate_io::clock::Clock;
 
-const PAGE_TIMEOUT: Duration = Duration::from_millis(800);
 /// How much older than the job's value `restorableUntil` may be while that value advances.
 const STATUS_PRECISION_MS: u64 = 300_000;
 /// A value of the job that is this much older than `changesSeconds` has stopped advancing.
@@ -70,7 +67,7 @@ impl BackupReport {
 
     /// Reads the state page at `HOST:PORT`. Returns whether the job has answered.
     pub async fn poll(&mut self, address: &str, spec: &BackupSpec, on_pod: bool) -> bool {
-        let answer = peer::http_get(&format!("http://{address}/state"), PAGE_TIMEOUT).await;
+        let answer = peer::http_get(&format!("http://{address}/state"), TimeLimit::Answer).await;
         let Some(state) = answer.ok().and_then(|it| serde_json::from_slice(&it.body).ok()) else {
             self.note_silence(see_log("the job does not answer"));
             return false;

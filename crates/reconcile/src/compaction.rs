@@ -1,9 +1,7 @@
 //! Measures how fast the stores grow, reads their history while the quota is filling, and judges what a
 //! compaction has freed (safety 56).
 
-use std::time::Duration;
-
-use quorate_client::{Client, ClientError, Refusal};
+use quorate_client::{Client, ClientError, Refusal, TimeLimit};
 use quorate_cluster::compaction::{CompactWhenFull, CompactionProgress, ObservedCompaction};
 use quorate_cluster::{Observed, Timestamp, Wanted};
 use quorate_plan::{Compaction, ROOM_PERCENT, may_compact_soon, smallest_quota_bytes};
@@ -11,12 +9,12 @@ use quorate_plan::{Compaction, ROOM_PERCENT, may_compact_soon, smallest_quota_by
 /// kube-apiserver writes this key before each compaction, whatever its `--etcd-prefix` is
 /// (`compactRevKey` in `k8s.io/apiserver/pkg/storage/etcd3/compact.go`).
 const KUBERNETES_KEY: &[u8] = b"compact_rev_key";
+/// How often that key is looked for while a retention is set.
+const KEY_CHECK_MS: u64 = 60_000;
 /// The shortest time over which the growth is measured.
 const SAMPLE_MS: u64 = 1_000;
 /// The history is watched for this long after the quota was last filling, because bursts come in series.
 const VIGILANCE_MS: u64 = 30_000;
-/// How long a turn waits for the history to be read. The next turn tries again.
-const READ_TIMEOUT: Duration = Duration::from_secs(2);
 /// A compaction is over when it has freed nothing more for this long.
 const SETTLE_MS: u64 = 1_000;
 /// The same during `NOSPACE`, when upstream etcds measure their stores only every five seconds.
@@ -38,6 +36,8 @@ pub(crate) struct CompactionHistory {
     filling_at: Option<Timestamp>,
     failed_at: Option<Timestamp>,
     last: Option<PastCompaction>,
+    /// Whether kube-apiserver's key was found beside a retention, and when it was last looked for.
+    key_check: Option<(bool, Timestamp)>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -85,7 +85,9 @@ impl CompactionHistory {
         } else if self.filling_at.take_if(|at| now.since(*at) >= VIGILANCE_MS).is_some() {
             (self.known.has_kubernetes_key, self.known.first_revision) = (None, None);
         }
-        let mut known = ObservedCompaction { archived_revision, ..self.known };
+        let is_retention_beside_kubernetes = self.is_retention_beside_kubernetes(now);
+        let mut known =
+            ObservedCompaction { archived_revision, is_retention_beside_kubernetes, ..self.known };
         let is_left_alone = wanted.upkeep.compaction.when_full != CompactWhenFull::Always
             && known.has_kubernetes_key == Some(false);
         known.is_imminent = self.filling_at.is_some()
@@ -96,6 +98,11 @@ impl CompactionHistory {
             known.progress = CompactionProgress::Measuring;
         }
         seen.upkeep.compaction = known;
+    }
+
+    /// A finding expires, because a reconciler that is no longer in charge does not look again.
+    pub(crate) fn is_retention_beside_kubernetes(&self, now: Timestamp) -> bool {
+        self.key_check.is_some_and(|(is_found, at)| is_found && now.since(at) < 10 * KEY_CHECK_MS)
     }
 
     fn measure_growth(&mut self, bytes: u64, now: Timestamp) {
@@ -159,10 +166,21 @@ impl CompactionHistory {
         wanted: &Wanted,
         seen: &Observed,
     ) {
+        if wanted.upkeep.compaction.overridden == Some(CompactWhenFull::Auto)
+            && self.key_check.is_none_or(|(_, at)| seen.now.since(at) >= KEY_CHECK_MS)
+        {
+            let read = client
+                .sharing_connections(TimeLimit::Answer)
+                .get(endpoint, KUBERNETES_KEY, true)
+                .await;
+            let is_found =
+                read.map_or(self.is_retention_beside_kubernetes(seen.now), |it| it.value.is_some());
+            self.key_check = Some((is_found, seen.now));
+        }
         if self.filling_at.is_none() {
             return;
         }
-        let known = &mut self.known;
+        let (known, client) = (&mut self.known, client.sharing_connections(TimeLimit::QuorumRead));
         let read = async {
             if wanted.upkeep.compaction.when_full == CompactWhenFull::Auto {
                 let has_key = client.get(endpoint, KUBERNETES_KEY, true).await?.value.is_some();
@@ -176,7 +194,8 @@ impl CompactionHistory {
             known.first_revision = Some(client.first_readable(endpoint, low, latest).await?);
             Ok::<_, ClientError>(())
         };
-        let _ = tokio::time::timeout(READ_TIMEOUT, read).await;
+        // Each call has a limit, and the whole has none, so that a slow member is read to the end.
+        let _ = read.await;
     }
 
     /// Carries out a compaction.

@@ -15,7 +15,7 @@ use quorate_plan::{Step, next_step};
 
 use crate::auth::{AuthReconciler, Passwords};
 use crate::history::ObservationHistory;
-use crate::{Outcome, StatusWrite, Turn};
+use crate::{Failures, Outcome, StatusWrite, Turn, TurnError};
 
 /// How the members of a cluster are called, and what is remembered of earlier calls.
 pub struct Members<'a> {
@@ -40,7 +40,7 @@ pub struct Members<'a> {
 #[allow(clippy::missing_errors_doc, reason = "each error is the platform's own")]
 pub trait Executor {
     /// Why the platform has failed. Nothing has to be undone, because the next turn observes again.
-    type Error;
+    type Error: TurnError;
     /// The planner's observation, with all else that was read for it.
     type Observation: BorrowMut<Observed>;
 
@@ -52,6 +52,9 @@ pub trait Executor {
 
     /// The members, as of an observation.
     fn members(&mut self, seen: &Self::Observation) -> Members<'_>;
+
+    /// What has failed in this turn and in earlier ones.
+    fn failures(&mut self) -> &mut Failures;
 
     /// Renews the certificates with which members are called, and makes the first observation.
     async fn begin(&mut self) -> Result<Self::Observation, Self::Error>;
@@ -158,12 +161,11 @@ pub trait Executor {
     /// What the platform knows for the report, besides the observation.
     fn facts(&self, seen: &Self::Observation) -> Facts;
 
-    /// Makes the turn known, with the first `failure` of its upkeep.
+    /// Makes the turn known.
     async fn publish(
         &mut self,
         seen: Self::Observation,
         turn: &Turn,
         status_write: StatusWrite,
-        failure: Option<Self::Error>,
     ) -> Result<(), Self::Error>;
 }

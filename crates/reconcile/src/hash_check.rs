@@ -14,8 +14,10 @@ use tokio::task::JoinSet;
 
 use crate::hash_pause::{PauseState, Pauses, Voter};
 
-/// How long a member may take to read all its keys.
+/// How long a member may take to read all its keys, besides the time that their size takes on a slow disk. It
+/// shows no progress meanwhile.
 const HASH_TIMEOUT: Duration = Duration::from_secs(300);
+const SLOW_DISK_BYTES_PER_SECOND: u64 = 4 << 20;
 /// The pause before a difference is checked for the second time.
 const CONFIRMATION_PAUSE_SECONDS: u64 = 10;
 /// The pause during the alarm `CORRUPT`, and while a corrupt member cannot be replaced.
@@ -131,7 +133,9 @@ impl HashCheck {
         });
         let urls = urls.iter().filter(|it| seen.stores.contains_key(it.0));
         let urls = urls.map(|(node, url)| (node.clone(), url.clone())).collect();
-        let client = client.with_timeout(HASH_TIMEOUT);
+        let bytes = seen.stores.values().map(|it| it.bytes_in_use).max().unwrap_or(0);
+        let client = client
+            .with_timeout(HASH_TIMEOUT + Duration::from_secs(bytes / SLOW_DISK_BYTES_PER_SECOND));
         let electorate = Electorate { voters, newcomers: self.newcomers(seen) };
         self.running
             .spawn(async move { compare(&client, urls, pauses.as_ref(), &electorate).await });

@@ -126,7 +126,11 @@ impl ObservationHistory {
             self.restart_unhealthy_time(name, now);
         }
         let is_planned = nodes.len() == 1 && upkeep.defragmenting().next().is_some();
-        self.record_quorum(record.founding.as_ref(), members.known().is_some() || is_planned, now);
+        self.record_quorum(
+            record.founding.as_ref(),
+            members.known().is_some() || is_planned || members.is_unreachable(),
+            now,
+        );
         let is_outage_lasting = self.is_outage_lasting(now);
         let mut observed = Observed {
             now,

@@ -7,6 +7,7 @@ pub mod certificates;
 mod compaction;
 mod disk_check;
 mod executor;
+mod failures;
 mod hash_check;
 mod hash_pause;
 pub mod history;
@@ -17,11 +18,13 @@ pub mod record_times;
 pub mod rollout;
 mod security;
 pub mod stalls;
+mod standstill;
 pub mod test_abort;
 mod turn;
 pub mod upkeep;
 
 pub use executor::{Executor, Members};
+pub use failures::{Attempt, Failures, TurnError, Work};
 use quorate_plan::{Step, Upkeep};
 pub use turn::{StatusWrite, Turn, carry_out, take_turn};
 

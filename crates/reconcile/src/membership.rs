@@ -6,9 +6,7 @@
 //! 6). If the cluster refuses a change, or a call fails, the step is not repeated: the next
 //! observation shows whether the change was applied all the same (safety 17).
 
-use std::time::Duration;
-
-use quorate_client::{Client, ClientError, Refusal};
+use quorate_client::{Client, ClientError, Refusal, TimeLimit};
 use quorate_cluster::{
     CallRefusal, ClusterRecord, Founding, LedgerEntry, LedgerReason, MemberId, MemberList,
     NodeName, Observed, ReadResult, RefusalKind, Role, Timestamp,
@@ -19,9 +17,6 @@ use quorate_plan::{RemoveReason, Step, Upkeep};
 
 use crate::Outcome;
 
-/// How long it may take to read the member list. This includes a linearizable read, which waits for
-/// a quorum.
-const MEMBER_LIST_TIMEOUT: Duration = Duration::from_secs(3);
 /// One day. Entries of the ledger, the list of past replacements, are deleted when they are older,
 /// because the limits on replacements are per day.
 pub const LEDGER_WINDOW_MS: u64 = 24 * 60 * 60 * 1000;
@@ -46,14 +41,19 @@ impl MembershipClient<'_> {
     /// The present member list, confirmed by a quorum. If it cannot be read, the outcome with which
     /// the step is refused.
     async fn live_members(&self) -> Result<MemberList, Outcome> {
-        let read = self.client.linearizable_members(self.endpoints);
-        match tokio::time::timeout(MEMBER_LIST_TIMEOUT, read).await {
-            Ok(Ok(_)) if self.deadline.is_some_and(|it| Clock.steady_now() > it) => {
+        let client = self.client.sharing_connections(TimeLimit::QuorumRead);
+        let read = match (self.deadline, self.endpoints) {
+            // A lease has no time for a round trip to a distant quorum. The lead agent's own member has been
+            // confirmed as the leader within the lease, and every change of the list passes through the leader.
+            (Some(_), [own_leader]) => client.local_members(own_leader).await,
+            _ => client.linearizable_members(self.endpoints).await,
+        };
+        match read {
+            Ok(_) if self.deadline.is_some_and(|it| Clock.steady_now() > it) => {
                 Err(not_now(Delay::OldObservation.to_string()))
             }
-            Ok(Ok(list)) => Ok(list),
-            Ok(Err(e)) => Err(not_now(format!("the member list cannot be read: {e}"))),
-            Err(_) => Err(not_now("the member list cannot be read in time")),
+            Ok(list) => Ok(list),
+            Err(error) => Err(not_now(format!("the member list cannot be read: {error}"))),
         }
     }
 
@@ -184,17 +184,17 @@ pub async fn read_member_list(
             n => format!("{n} members answer and none has a leader"),
         });
     }
-    let read = client.linearizable_members(endpoints);
-    let list = match tokio::time::timeout(MEMBER_LIST_TIMEOUT, read).await {
-        Ok(Ok(list)) => list,
-        Ok(Err(e)) => {
-            return match authorization_refusal(&e) {
-                Some(why) => ReadResult::Refused(why),
-                None => ReadResult::Unknown(format!("no quorum confirms the member list: {e}")),
-            };
-        }
-        Err(_) => {
+    let client = client.sharing_connections(TimeLimit::QuorumRead);
+    let list = match client.linearizable_members(endpoints).await {
+        Ok(list) => list,
+        Err(ClientError::Timeout { .. }) => {
             return ReadResult::Unknown("no quorum confirmed the member list in time".to_owned());
+        }
+        Err(error) => {
+            return match authorization_refusal(&error) {
+                Some(why) => ReadResult::Refused(why),
+                None => ReadResult::Unknown(format!("no quorum confirms the member list: {error}")),
+            };
         }
     };
     // Members of another cluster may answer at these addresses. Their list says nothing about this

@@ -52,6 +52,8 @@ pub struct PlatformFacts {
 struct ClusterGauges {
     samples: Vec<Sample>,
     last_leader: Option<MemberId>,
+    /// The last turn without a lasting failure, or else the first turn.
+    last_good_turn: Option<Timestamp>,
 }
 
 #[derive(Debug)]
@@ -149,8 +151,18 @@ impl Metrics {
         gauges.add_members(&turn.report);
         gauges.add_progress(&turn.report, facts);
         gauges.add_problems(&turn.report.problems);
+        gauges.add_last_turn(turn.report.problems.iter().any(|it| it.kind.is_failure()));
         gauges.add_store(&turn.report);
         gauges.add_services(&turn.report, facts);
+    }
+
+    /// Records that a cluster cannot be observed. What was last seen of it is unknown now.
+    pub fn fail_observation(&self, cluster: &str, problems: &[Problem]) {
+        let mut clusters = self.clusters.lock();
+        let gauges = clusters.entry(cluster.to_owned()).or_default();
+        gauges.samples.clear();
+        gauges.add_problems(problems);
+        gauges.add_last_turn(true);
     }
 
     /// Records that no valid spec of a cluster is known, so that no turn can be taken.
@@ -251,6 +263,16 @@ impl ClusterGauges {
         );
     }
 
+    fn add_last_turn(&mut self, has_failed: bool) {
+        let at = self.last_good_turn.filter(|_| has_failed).unwrap_or_else(|| Clock.now());
+        self.last_good_turn = Some(at);
+        self.add(
+            "quorate_last_turn_timestamp_seconds",
+            "When the last turn without a lasting failure ended, in Unix time",
+            Some(seconds(at)),
+        );
+    }
+
     fn add_progress(&mut self, report: &Report, facts: &PlatformFacts) {
         self.add(
             "quorate_cluster_rollout_failed",
@@ -263,11 +285,7 @@ impl ClusterGauges {
             "Since when the present operation is under way, in Unix time; 0 for none",
             Some(facts.operation_since.map_or(0.0, seconds)),
         );
-        self.add(
-            "quorate_last_turn_timestamp_seconds",
-            "When the last turn succeeded, in Unix time",
-            Some(seconds(Clock.now())),
-        );
+
         self.add(
             "quorate_api_writes",
             "Writes to the API server for this cluster since the operator took it up",

@@ -64,6 +64,8 @@ impl Proof {
             }
         });
         let mut candidates: Vec<_> = join_all(candidates).await.into_iter().flatten().collect();
+        let patience = client.sharing_connections(Duration::from_millis(STALL_MS));
+        let patience = patience.timeout_for(candidates.iter().map(|it| it.url));
         for _ in 0..ENTRIES {
             let index = match client.commit_no_op(&voters).await {
                 Ok(index) => index,
@@ -76,13 +78,14 @@ impl Proof {
                 }
             };
             let applied = candidates.into_iter().map(|it| async move {
-                eventually(|| it.has_applied(client, index)).await.then_some(it)
+                eventually(patience, || it.has_applied(client, index)).await.then_some(it)
             });
             candidates = join_all(applied).await.into_iter().flatten().collect();
         }
         // The embedded engine applies what the others have committed, whatever its own disk does.
         let synced =
-            join_all(candidates.iter().map(|it| eventually(|| it.has_synced(client)))).await;
+            join_all(candidates.iter().map(|it| eventually(patience, || it.has_synced(client))))
+                .await;
         let mut proven = Vec::new();
         for (it, has_synced) in candidates.iter().zip(synced) {
             match it.syncs {
@@ -136,8 +139,11 @@ async fn is_refused_by_all(client: &Client, voters: &[String], error: &ClientErr
             .all(is_refused)
 }
 
-/// Whether `check` succeeds in the time after which a member counts as stalled.
-async fn eventually<Check: Future<Output = bool>>(check: impl Fn() -> Check) -> bool {
+/// Whether `check` succeeds within this time.
+async fn eventually<Check: Future<Output = bool>>(
+    patience: Duration,
+    check: impl Fn() -> Check,
+) -> bool {
     let repeat = async move {
         let mut pause = FIRST_PAUSE;
         while !check().await {
@@ -145,5 +151,5 @@ async fn eventually<Check: Future<Output = bool>>(check: impl Fn() -> Check) -> 
             pause = MAX_PAUSE.min(pause * 2);
         }
     };
-    timeout(Duration::from_millis(STALL_MS), repeat).await.is_ok()
+    timeout(patience, repeat).await.is_ok()
 }

@@ -1,9 +1,8 @@
 //! Finds the canaries of a change, and remembers how they fare (safety 49).
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
-use quorate_client::{Client, ClientError, Refusal};
+use quorate_client::{Client, ClientError, Refusal, TimeLimit};
 use quorate_cluster::backup::BackupStatus;
 use quorate_cluster::rollout::{
     BackupCoverage, BackupMode, Canary, ObservedRollout, Program, RolloutRecord, Setup, TestWrite,
@@ -18,8 +17,6 @@ use quorate_plan::proof::{TEST_WRITE_BYTES, needs_test_write};
 const MAX_LAPSE_MS: u64 = 3_000;
 /// A canary that applies entries this much later than the fastest member still keeps up.
 const MAX_LAG_MS: u64 = 2_000;
-/// How long a turn waits for a canary to take a write. The next turn tries again.
-const TEST_WRITE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// What a platform has read of a change.
 #[derive(Debug, Default)]
@@ -154,7 +151,7 @@ impl CanaryHistory {
         wanted: &Wanted,
         seen: &mut Observed,
     ) {
-        let client = client.sharing_connections(TEST_WRITE_TIMEOUT);
+        let client = client.sharing_connections(TimeLimit::QuorumRead);
         for (name, (canary, _)) in
             self.nodes.iter_mut().filter_map(|(n, it)| Some((n, it.as_mut()?)))
         {

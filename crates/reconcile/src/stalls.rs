@@ -10,10 +10,9 @@
 //! are no stall.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate_client::{Client, Status};
+use quorate_client::{Client, Status, TimeLimit};
 use quorate_cluster::{Health, MemberId, NodeName, Observed, Role, Timestamp};
 
 /// How long a member may apply nothing although another one is ahead.
@@ -21,8 +20,6 @@ pub const STALL_MS: u64 = 4_000;
 /// A member that is further behind may be waiting for a snapshot. etcd keeps 5,000 entries for its
 /// followers, and the embedded engine fewer if they are large.
 const MAX_LAG_ENTRIES: u64 = 1_000;
-/// How long a turn waits for the metrics of a member that has failed a proof.
-const METRICS_TIMEOUT: Duration = Duration::from_millis(800);
 
 /// What is remembered of the members that run. If it is lost, a stall is found again.
 #[derive(Debug, Default)]
@@ -100,7 +97,7 @@ impl StallHistory {
         client: &Client,
         urls: &BTreeMap<NodeName, String>,
     ) {
-        let client = &client.sharing_connections(METRICS_TIMEOUT);
+        let client = &client.sharing_connections(TimeLimit::Answer);
         let checks = self.0.iter_mut().filter_map(|(node, progress)| {
             let (url, before) = (urls.get(node)?, progress.stuck_at_syncs?);
             Some(async move {

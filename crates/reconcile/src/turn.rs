@@ -1,5 +1,8 @@
 //! The sequence of a turn: observe, plan, prove, confirm, record, act, upkeep, report.
 //!
+//! Only a failed observation ends a turn early. Any other failure is noted, and is a problem in the report
+//! once it has lasted.
+//!
 //! The upkeep comes after the step, so that its failures stop no repair. It also follows a step that has
 //! failed, because a rollback may be what that step needs. During a pause, only the certificates and the
 //! backups are kept up. A hibernation that is recorded takes the place of the step and of the upkeep.
@@ -16,7 +19,7 @@ use quorate_plan::{Step, judge_rollout, reason_for_step, record_standby};
 
 use crate::membership::{MembershipClient, is_destructive, not_now};
 use crate::proof::Proof;
-use crate::{Executor, Members, Outcome, security, test_abort};
+use crate::{Executor, Members, Outcome, TurnError, Work, security, test_abort};
 
 /// A turn that was taken.
 #[derive(Clone, Debug)]
@@ -33,6 +36,15 @@ pub struct Turn {
     pub auth_changes: Vec<AuthChange>,
     /// The state of the cluster.
     pub report: Report,
+    /// What has failed in this turn, with the error.
+    pub failures: Vec<(Work, String)>,
+}
+
+impl Turn {
+    /// Whether this work has failed in this turn.
+    pub fn has_failed(&self, work: Work) -> bool {
+        self.failures.iter().any(|it| it.0 == work)
+    }
 }
 
 /// Whether a status that shows the planned step has to be written at the end of a turn.
@@ -48,10 +60,11 @@ pub enum StatusWrite {
 ///
 /// # Errors
 ///
-/// The platform has failed to observe, to take the step, or to report.
+/// The platform has failed to observe, which it then has to report itself, or has met a fatal error.
 pub async fn take_turn<E: Executor>(executor: &mut E) -> Result<Turn, E::Error> {
     // The stages are on the heap, so that a turn needs only the memory of those that it has.
     let mut seen = Box::pin(executor.begin()).await?;
+    executor.failures().forget(Work::OBSERVATION);
     let (planned, is_paused) = (executor.plan(&seen), executor.spec().is_paused());
     let is_held = is_paused && !executor.overrides_pause(&seen, &planned);
     let mut step = if is_held { Step::PAUSED } else { planned.clone() };
@@ -59,31 +72,61 @@ pub async fn take_turn<E: Executor>(executor: &mut E) -> Result<Turn, E::Error> 
     let mut auth_changes = Vec::new();
     let hibernation = executor.hibernation(&seen).filter(Hibernation::is_recorded);
     let hibernation_step = hibernation.and_then(|it| it.next_step(&planned));
-    let (outcome, status_write, failure) = if let Some(it) = hibernation_step {
+    let attempted = if let Some(it) = hibernation_step {
         step = wait_for("the end of the hibernation");
-        (Box::pin(executor.hibernate(&seen, &it)).await?, StatusWrite::NotDue, None)
-    } else if Box::pin(executor.recover(&seen, &planned)).await? {
-        step = wait_for("a new observation after the recovery");
-        (Outcome::Done, StatusWrite::NotDue, None)
+        Box::pin(executor.hibernate(&seen, &it)).await.map(|it| (it, StatusWrite::NotDue))
     } else {
-        let attempt = Box::pin(attempt(executor, &mut seen, &step)).await;
-        let (upkeep, after_upkeep) =
-            Box::pin(keep_up(executor, &mut seen, &step, &mut auth_changes)).await;
-        let (outcome, after_step) = attempt?;
-        let status_write = if after_step == StatusWrite::Due { after_upkeep } else { after_step };
-        let pruned = if step == Step::Done {
-            Box::pin(executor.prune(&seen, status_write)).await
-        } else {
-            Ok(())
-        };
-        (outcome, status_write, upkeep.and(pruned).err())
+        match Box::pin(executor.recover(&seen, &planned)).await {
+            Ok(true) => {
+                step = wait_for("a new observation after the recovery");
+                Ok((Outcome::Done, StatusWrite::NotDue))
+            }
+            Ok(false) => {
+                Box::pin(step_and_keep_up(executor, &mut seen, &step, &mut auth_changes)).await
+            }
+            // A recovery that is half recorded must not be followed by a start of the former members.
+            Err(error) => Err(error),
+        }
     };
+    let attempted = match attempted {
+        Err(error) if error.is_fatal() => return Err(error),
+        attempted => attempted,
+    };
+    let failures = executor.failures();
+    let (outcome, status_write) = failures.note(Work::STEP, attempted).unwrap_or_else(|| {
+        (not_now(failures.last(Work::STEP).map_or("", |it| it.cause())), StatusWrite::Due)
+    });
+    failures.standstill.observe(&observed, &step, &outcome);
+
     let wanted = executor.wanted();
     let report = Report::new(wanted, &observed, planned, &executor.facts(&seen));
     let why = reason_for_step(wanted, &observed, &step);
-    let turn = Turn { seen: observed, step, why, outcome, auth_changes, report };
-    Box::pin(executor.publish(seen, &turn, status_write, failure)).await?;
+    let mut turn =
+        Turn { seen: observed, step, why, outcome, auth_changes, report, failures: Vec::new() };
+    let published = Box::pin(executor.publish(seen, &turn, status_write)).await;
+    executor.failures().note(Work::REPORT, published);
+    turn.failures = executor.failures().take_recent();
     Ok(turn)
+}
+
+/// Tries the step, and does the upkeep whatever has come of it.
+async fn step_and_keep_up<E: Executor>(
+    executor: &mut E,
+    seen: &mut E::Observation,
+    step: &Step,
+    auth_changes: &mut Vec<AuthChange>,
+) -> Result<(Outcome, StatusWrite), E::Error> {
+    let attempt = Box::pin(attempt(executor, seen, step)).await;
+    let after_upkeep = Box::pin(keep_up(executor, seen, step, auth_changes)).await;
+    let (outcome, after_step) = attempt?;
+    let status_write = if after_step == StatusWrite::Due { after_upkeep } else { after_step };
+    if *step == Step::Done
+        && let Some(attempt) = executor.failures().begin(Work::PRUNING)
+    {
+        let pruned = Box::pin(executor.prune(seen, status_write)).await;
+        executor.failures().finish(attempt, pruned);
+    }
+    Ok((outcome, status_write))
 }
 
 /// Confirms, records and takes a step. The members on which it counts first prove that they work
@@ -121,12 +164,12 @@ async fn attempt<E: Executor>(
         return Ok((refusal, StatusWrite::Due));
     }
     if let Some(refusal) = Box::pin(confirm(executor, seen, step)).await? {
-        // A destructive step was planned on an observation that has been replaced since.
-        let status_write =
-            if is_destructive(step) { StatusWrite::NotDue } else { StatusWrite::Due };
-        return Ok((refusal, status_write));
+        return Ok(refusal);
     }
-    Ok((Box::pin(record_and_act(executor, seen, step)).await?, StatusWrite::NotDue))
+    let outcome = Box::pin(record_and_act(executor, seen, step)).await?;
+    let status_write =
+        if outcome == Outcome::Done { StatusWrite::NotDue } else { StatusWrite::Due };
+    Ok((outcome, status_write))
 }
 
 /// Refuses a step whose members do not prove that they work, or that is not planned again.
@@ -134,7 +177,7 @@ async fn confirm<E: Executor>(
     executor: &mut E,
     seen: &mut E::Observation,
     step: &Step,
-) -> Result<Option<Outcome>, E::Error> {
+) -> Result<Option<(Outcome, StatusWrite)>, E::Error> {
     let asked = members_to_prove(executor.wanted(), (*seen).borrow(), step);
     let proof = Box::pin(Proof::obtain(executor.members(seen), (*seen).borrow(), &asked)).await;
     if is_destructive(step) {
@@ -142,10 +185,11 @@ async fn confirm<E: Executor>(
         if executor.plan(seen) != *step
             || executor.spec().is_paused() && !executor.overrides_pause(seen, step)
         {
-            return Ok(Some(not_now("the cluster has changed since this was planned")));
+            let refusal = not_now("the cluster has changed since this was planned");
+            return Ok(Some((refusal, StatusWrite::NotDue)));
         }
     }
-    Ok(check_proof(executor, seen, step, &proof))
+    Ok(check_proof(executor, seen, step, &proof).map(|it| (it, StatusWrite::Due)))
 }
 
 async fn record_and_act<E: Executor>(
@@ -218,13 +262,13 @@ async fn call_members(members: Members<'_>, seen: &Observed, step: &Step) -> Opt
     })
 }
 
-/// Does each part of the upkeep, whether or not another one has failed, and returns the first failure.
+/// Does each part of the upkeep, whether or not another one has failed.
 async fn keep_up<E: Executor>(
     executor: &mut E,
     seen: &mut E::Observation,
     step: &Step,
     auth_changes: &mut Vec<AuthChange>,
-) -> (Result<(), E::Error>, StatusWrite) {
+) -> StatusWrite {
     let (wanted, is_paused) = (executor.wanted().clone(), executor.spec().is_paused());
     let is_in_charge = !is_paused && executor.is_in_charge(seen, step);
     let Members { client, client_urls, history, .. } = executor.members(seen);
@@ -238,18 +282,18 @@ async fn keep_up<E: Executor>(
     if is_in_charge || !is_paused && !upkeep.hash_verdict().is_clean() {
         upkeep.probe(client, &client_urls, &wanted, seen.borrow(), step).await;
     }
-    let (mut result, mut status_write) = (Ok(()), StatusWrite::Due);
+    let (mut recorded, mut advanced) = (Ok(()), Ok(None));
     if is_in_charge {
         let standby = record_standby(&wanted, seen.borrow());
         if let Some(verdict) = standby.or_else(|| judge_rollout(&wanted, seen.borrow())) {
-            result = Box::pin(executor.record_verdict(seen, verdict)).await;
+            recorded = Box::pin(executor.record_verdict(seen, verdict)).await;
         }
-        let advanced = Box::pin(security::advance(executor, seen, step, auth_changes)).await;
-        // Without this progress, the status would call the cluster ready too early.
-        if !matches!(advanced, Ok(None)) {
-            status_write = StatusWrite::NotDue;
-        }
-        result = result.and(advanced.map(drop));
+        advanced = Box::pin(security::advance(executor, seen, step, auth_changes)).await;
     }
-    (result.and(Box::pin(executor.run_backup_job(seen)).await), status_write)
+    executor.failures().note(Work::VERDICT, recorded);
+    // Without this progress, the status would call the cluster ready too early.
+    let is_refused = executor.failures().note(Work::SECURITY, advanced).flatten().is_some();
+    let job = Box::pin(executor.run_backup_job(seen)).await;
+    executor.failures().note(Work::BACKUP_JOB, job);
+    if is_refused { StatusWrite::NotDue } else { StatusWrite::Due }
 }

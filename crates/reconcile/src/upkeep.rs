@@ -145,6 +145,11 @@ impl UpkeepHistory {
         }
     }
 
+    /// Whether this reconciler has found kube-apiserver's key in a cluster with a retention.
+    pub fn is_retention_beside_kubernetes(&self, now: Timestamp) -> bool {
+        self.compactions.is_retention_beside_kubernetes(now)
+    }
+
     /// Carries out a step. `urls` are the nodes' client URLs.
     pub async fn carry_out(
         &mut self,

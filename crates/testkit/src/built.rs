@@ -30,10 +30,19 @@ pub(crate) fn temporary_dir() -> &'static Path {
 
 /// Compiles `NAME.c` of this crate for `LD_PRELOAD`. The library is removed with the last clone.
 pub(crate) fn preload_library(name: &str) -> Arc<TempPath> {
-    let library = tempfile::NamedTempFile::with_suffix(".so").expect("a file").into_temp_path();
+    compile(name, &["-shared", "-fPIC"])
+}
+
+/// Compiles `NAME.c` of this crate as a program.
+pub(crate) fn c_program(name: &str) -> Arc<TempPath> {
+    compile(name, &[])
+}
+
+fn compile(name: &str, flags: &[&str]) -> Arc<TempPath> {
+    let output = tempfile::NamedTempFile::new().expect("a file").into_temp_path();
     let source = format!("{}/src/{name}.c", env!("CARGO_MANIFEST_DIR"));
     let mut cc = Command::new("cc");
-    cc.args(["-shared", "-fPIC", "-O2", "-o"]).arg(&library).args([&source, "-lpthread"]);
+    cc.args(flags).args(["-O2", "-o"]).arg(&output).args([&source, "-lpthread", "-ldl"]);
     assert!(cc.status().is_ok_and(|it| it.success()), "cc does not build {source}");
-    Arc::new(library)
+    Arc::new(output)
 }

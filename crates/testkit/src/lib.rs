@@ -11,11 +11,13 @@
     reason = "only tests use this crate, and they fail by panicking"
 )]
 
+pub mod broken_files;
 mod built;
 pub mod chance;
 pub mod changed_etcd;
 pub mod client_threads;
 pub mod cluster;
+pub mod distance;
 mod engines;
 pub mod failing_disk;
 pub mod files;

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use quorate_bench::Endpoint;
-use quorate_client::{Client, Token};
+use quorate_client::{Client, TimeLimit, Token};
 use quorate_cluster::parse_duration_nanos;
 use quorate_io::tls::Tls;
 
@@ -66,7 +66,7 @@ impl TargetOptions {
             Tls::default()
         };
         let log_in = || async {
-            let client = Client::with_tls(self.timeout, tls.clone());
+            let client = Client::with_tls(TimeLimit::Fixed(self.timeout), tls.clone());
             let url = self.used_urls().next().unwrap_or_default();
             anyhow::Ok(client.with_credentials(self.user.credentials()?).log_in(&url).await?)
         };

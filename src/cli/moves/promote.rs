@@ -104,7 +104,12 @@ impl Choice {
                     millis.map(|it| format!(" The switch took {it} ms.")).unwrap_or_default();
                 println!("{name} is promoted, and at revision {}.{took}", answer.revision);
                 println!(
-                    "Stop the source for good, and then remove spec.standby. Until it has stopped, the status is degraded."
+                    "{}",
+                    if status.has_no_source() {
+                        "Stop the source for good. The status does not show whether it still runs."
+                    } else {
+                        "Stop the source for good, and then remove spec.standby. Until it has stopped, the status is degraded."
+                    }
                 );
             }
         }
@@ -117,9 +122,15 @@ impl Choice {
                 "Writes to the source after {} may be LOST, and all watchers have to list again.",
                 status.complete_until.as_deref().unwrap_or("the copy")
             );
-            println!(
-                "If the source still runs, there are TWO WRITERS until {name} can reach it and raise the alarm CORRUPT there."
-            );
+            if status.has_no_source() {
+                println!(
+                    "Without spec.standby, {name} can neither stop the source nor see it. If that still runs, there are TWO WRITERS for good."
+                );
+            } else {
+                println!(
+                    "If the source still runs, there are TWO WRITERS until {name} can reach it and raise the alarm CORRUPT there."
+                );
+            }
             return Ok(self.yes || confirm_by_name(name)?);
         }
         println!(

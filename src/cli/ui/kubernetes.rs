@@ -129,7 +129,8 @@ impl Source for KubernetesSource {
             objects.extend(self.client.in_namespace(namespace).list().await?);
         }
         let is_operator_ready = self.client.is_operator_ready().await;
-        let sighting = Sighting { is_operator_ready, pods: None, now: Clock.now() };
+        let sighting =
+            Sighting { is_operator_ready, pods: None, status_failure: None, now: Clock.now() };
         Ok(objects.iter().map(|it| describe(it, &sighting)).collect())
     }
 
@@ -148,7 +149,13 @@ impl Source for KubernetesSource {
             Some(status) => client.member_pods(status).await,
             None => None,
         };
-        let sighting = Sighting { is_operator_ready, pods: pods.as_deref(), now: Clock.now() };
+        let failure = client.status_failure(&object).await;
+        let sighting = Sighting {
+            is_operator_ready,
+            pods: pods.as_deref(),
+            status_failure: failure.as_deref(),
+            now: Clock.now(),
+        };
         let mut page = describe(&object, &sighting);
         match self.read_events(&client, &object).await {
             Ok(steps) => page.past_steps.merge(steps),

@@ -90,8 +90,12 @@ fn of_pods_then(mut paper: Paper, is_operator_ready: bool, then: fn(&mut Paper))
     then(&mut paper);
     let (pods, object, status) =
         (paper.member_pods(), &paper.cluster.object, paper.cluster.status());
-    let sighting =
-        Sighting { is_operator_ready: Some(is_operator_ready), pods: Some(&pods), now: NOW };
+    let sighting = Sighting {
+        is_operator_ready: Some(is_operator_ready),
+        pods: Some(&pods),
+        status_failure: None,
+        now: NOW,
+    };
     let (verdict, page) = (Verdict::of(object, &sighting), ui::page_json(object, &sighting));
     assert_eq!(page["sentence"], verdict.sentence);
     let mut outputs = Outputs {
@@ -142,7 +146,15 @@ fn describe_conditions(status: &ClusterStatus) -> String {
 /// The reasons of `quorate_cluster_problem` and `quorate_cluster_blocked`.
 fn describe_metrics(paper: &Paper, report: Report) -> String {
     let (seen, step, outcome) = (paper.seen.clone(), report.step.clone(), Outcome::Done);
-    let turn = Turn { seen, step, why: "", outcome, auth_changes: Vec::new(), report };
+    let turn = Turn {
+        seen,
+        step,
+        why: "",
+        outcome,
+        auth_changes: Vec::new(),
+        failures: Vec::new(),
+        report,
+    };
     let (metrics, facts) = (
         Metrics::new().unwrap(),
         PlatformFacts { operation_since: None, deadlines: None, api_writes: None },

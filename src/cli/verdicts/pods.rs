@@ -3,13 +3,18 @@
 use quorate_cluster::backup::BackupStatus;
 use quorate_cluster::moves::{MovePhase, MoveStatus};
 use quorate_cluster::spec::SpecError;
-use quorate_cluster::{Exit, ExitKind, Fault, Health, MemberId, NodePhase};
-use quorate_plan::report::kubernetes::{BudgetConflict, TurnFailure};
+use quorate_cluster::{
+    CallRefusal, Exit, ExitKind, Fault, Health, MemberId, NodePhase, Process, ReadResult,
+    RefusalKind,
+};
+use quorate_plan::report::kubernetes::{BudgetConflict, UnstartedPod};
+use quorate_reconcile::Work;
 use quorate_reconcile::backup::BackupReport;
 use serde_json::json;
 
 use super::{Row, of_pods, of_pods_then};
-use crate::operator::paper::{NOW, Paper, ago};
+use crate::operator::paper::{NOW, Paper, ago, node};
+use crate::operator::pods::PodsError;
 use crate::operator::status::availability::Availability;
 use crate::operator::status::to_kubernetes_time;
 
@@ -23,6 +28,50 @@ pub(super) const ROWS: &[Row] = &[
             conditions: Ready (AsWanted), Available (Quorum), !Degraded (AllHealthy)
             page:       healthy, 0 listed",
         says: &["endpoints: http://c-client", "sizes: keys and history take about 3 MiB"],
+        never_says: &[],
+    },
+    Row {
+        situation: "the operator is cut off from pods that are ready",
+        observe: || {
+            let (mut paper, answer) = (Paper::new(3), "no connection".to_owned());
+            paper.seen.members = ReadResult::Refused(CallRefusal { kind: RefusalKind::Unreachable, answer });
+            paper.memory.times.availability = Availability::SilentSince(ago(600));
+            for id in 1..=3 {
+                (paper.node(id).health, paper.node(id).unreachable_since) = (Health::Silent, Some(ago(600)));
+            }
+            of_pods(paper)
+        },
+        shows: "
+            first line: c may serve (Blocked): its state is unknown. The operator cannot reach members.
+            exit code:  3
+            problems:   MembersUnreachable
+            blocked:    MembersUnreachable
+            conditions: !Ready (Blocked), !Available (NotObserved), Degraded (Blocked)
+            events:     MembersUnreachable
+            metrics:    blocked MembersUnreachable, problem MembersUnreachable
+            page:       degraded, 1 listed",
+        says: &["kubectl describe networkpolicies -n db"],
+        never_says: &["kubectl delete", "recover", "replace="],
+    },
+    Row {
+        situation: "a volume cannot be mounted",
+        observe: || {
+            let mut paper = Paper::new(3);
+            (paper.node(1).process, paper.node(1).health) = (Process::Preparing, Health::NotAsked);
+paper.node(1).process_since = NOW;
+            let pod = UnstartedPod { pod: "c-1-pod".to_owned(), claim: Some("data-c-1".to_owned()) };
+            paper.memory.problems.unstarted_pods.insert(node(1), pod);
+            of_pods(paper)
+        },
+        shows: "
+            first line: c serves (Progressing): 2 of 3 voters are healthy. A pod does not start.
+            exit code:  3
+            problems:   PodNotStarting
+            conditions: !Ready (UnderWay), Available (Quorum), Degraded (NotHealthy)
+            events:     PodNotStarting
+            metrics:    problem PodNotStarting
+            page:       degraded, 1 listed",
+        says: &["data-c-1 cannot be attached or mounted", "quorate.dev/replace=c-1"],
         never_says: &[],
     },
     Row {
@@ -170,11 +219,13 @@ pub(super) const ROWS: &[Row] = &[
             let (mut paper, budgets) = (Paper::new(3), vec!["c".to_owned(), "team".to_owned()]);
             let problems = &mut paper.memory.problems;
             problems.budget_conflict = Some(BudgetConflict { pod: "c-1-pod".to_owned(), budgets });
-            problems.lasting_failure = Some(TurnFailure::Failing("cannot evict a pod".to_owned()));
+            for _ in 0..5 {
+paper.memory.failures.note(Work::PRUNING, Err::<(), _>(PodsError::NoRandomness(getrandom::Error::UNSUPPORTED)));
+}
             of_pods(paper)
         },
         shows: "
-            first line: c serves (Ready): 3 of 3 voters are healthy. The operator's calls keep failing.
+            first line: c serves (Ready): 3 of 3 voters are healthy. Some of Quorate's work keeps failing.
             exit code:  3
             problems:   Failing, TwoBudgets
             conditions: Ready (AsWanted), Available (Quorum), Degraded (TwoBudgets)

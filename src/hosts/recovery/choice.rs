@@ -190,7 +190,8 @@ mod tests {
             location: None,
             unknown: end.is_none(),
             log_end: end.map(|(term, index)| LogEnd { term, index }),
-            data: if end.is_some() { "intact" } else { "silent" }.to_owned(),
+            data: if end.is_some() { quorate_cluster::NodeLog::INTACT } else { "silent" }
+                .to_owned(),
             store_damaged: false,
         };
         let nodes = vec![node("a", Some((2, 90))), node("b", Some((3, 50))), node("c", None)];

@@ -26,7 +26,7 @@ pub(in crate::hosts) async fn read_own_logs(homes: Vec<(NodeName, NodeHome)>) ->
 
 /// Asks the agent at this address for the log of one of its nodes.
 pub(super) async fn request_log(agents: &AgentClient, address: &str, node: &NodeName) -> NodeLog {
-    let answer = agents.get(address, LOGS_PATH, READ_TIMEOUT);
+    let answer = agents.get(address, LOGS_PATH, READ_TIMEOUT.into());
     let logs = answer.await.ok().and_then(|it| serde_json::from_slice::<NodeLogs>(&it.body).ok());
     let log = logs.and_then(|mut it| it.remove(node));
     log.unwrap_or_else(|| NodeLog::Unknown("its agent has not said where it ends".to_owned()))

@@ -185,15 +185,16 @@ impl Platform for Machine {
         })
     }
 
+    fn executor(&mut self) -> &mut LocalExecutor {
+        &mut self.executor
+    }
+
     fn finish_turn(&mut self, run: &mut Run<'_>, turn: Turn) -> Duration {
         // The state is written first, because a script may run the next command as soon as it reads
         // "ready", and that command finds the cluster by the state.
         let written = run.write_state(Some(&turn), &self.executor);
         run.report_turn(&turn, &self.spec.spec, self.executor.last_statuses(), &self.executor);
-        // An error is only reported, because the members have to be managed on a full disk too.
-        if let Err(error) = written {
-            (run.emit)(Event::Failed(&error));
-        }
+        run.note_write(written, &mut self.executor);
         let pause = pause_after(&turn);
         self.observed = Some(turn.seen);
         pause

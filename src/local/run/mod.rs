@@ -27,7 +27,7 @@ use quorate_io::clock::Clock;
 use quorate_plan::Step;
 use quorate_plan::report::{self, ClusterHealth, Problem, ProblemKind, ProblemView};
 use quorate_reconcile::metrics::Metrics;
-use quorate_reconcile::{Outcome, Turn};
+use quorate_reconcile::{Outcome, Turn, TurnError, Work};
 
 use super::finding::{Finding, OnFinding};
 use super::home::{ClusterHome, ClusterHomeError, UpInvocation};
@@ -42,6 +42,11 @@ const WAIT_PAUSE: Duration = Duration::from_millis(100);
 const FILLING_PAUSE: Duration = Duration::from_millis(250);
 /// The pause after a turn that had nothing to do or that failed.
 const IDLE_PAUSE: Duration = Duration::from_secs(1);
+
+/// Writing what other commands read of this `up`.
+const STATE_FILES: Work = Work("state files");
+
+impl TurnError for RunError {}
 
 /// Receives the events of the loop.
 pub(crate) type Emit<'a> = &'a mut dyn FnMut(Event<'_>);
@@ -105,6 +110,12 @@ pub(crate) trait Platform {
     /// Takes one turn. Bad input and an address in use end the loop, and other errors do not.
     async fn take_turn(&mut self, run: &mut Run<'_>) -> Result<Turn, RunError>;
 
+    /// Runs the nodes of this machine, and remembers what fails.
+    fn executor(&mut self) -> &mut LocalExecutor;
+
+    /// Makes known, beyond this machine, that a turn could not observe the cluster.
+    fn publish_failure(&mut self) {}
+
     /// Makes a turn known, and returns the pause before the next one.
     fn finish_turn(&mut self, run: &mut Run<'_>, turn: Turn) -> Duration;
 
@@ -126,6 +137,8 @@ pub(crate) struct Run<'a> {
     owes_file_problem: bool,
     monitor: Monitor,
     problems: ProblemWatch,
+    /// What has failed in the last turn.
+    last_failures: Vec<(Work, String)>,
 }
 
 impl<'a> Run<'a> {
@@ -152,6 +165,7 @@ impl<'a> Run<'a> {
             file_problem: None,
             owes_file_problem: false,
             problems: ProblemWatch::default(),
+            last_failures: Vec::new(),
             home: home.clone(),
             engine: engine.clone(),
             emit,
@@ -186,18 +200,23 @@ impl<'a> Run<'a> {
             }
             let begun = Clock.monotonic();
             let result = platform.take_turn(self).await;
-            self.monitor.count_turn(begun, result.is_err());
+            self.monitor.count_turn(begun, !result.as_ref().is_ok_and(|it| it.failures.is_empty()));
             if let Some(end) = self.find_lost_home() {
                 return Ok(end);
             }
             let pause = match result {
-                Ok(turn) => platform.finish_turn(self, turn),
+                Ok(turn) => {
+                    self.announce_failures(&turn.failures);
+                    let least =
+                        if turn.has_failed(Work::STEP) { IDLE_PAUSE } else { Duration::ZERO };
+                    platform.finish_turn(self, turn).max(least)
+                }
                 Err(error @ (RunError::BadInput(_) | RunError::AddressInUse(_))) => {
                     return Err(error);
                 }
                 // A failed turn needs no cleanup, because the next one observes the cluster again.
                 Err(error) => {
-                    (self.emit)(Event::Failed(&error));
+                    self.report_failed_observation(platform, error);
                     IDLE_PAUSE
                 }
             };
@@ -213,6 +232,44 @@ impl<'a> Run<'a> {
             }
             tokio::time::sleep(pause).await;
         }
+    }
+
+    /// Tells of each failure at once, although the report has it only when it has lasted.
+    fn announce_failures(&mut self, failures: &[(Work, String)]) {
+        for failure @ (work, error) in failures {
+            if *work == Work::STEP {
+                (self.emit)(Event::Failed(&*Box::<dyn Error>::from(error.as_str())));
+            } else if !self.last_failures.contains(failure) && *work != STATE_FILES {
+                (self.emit)(Event::Progress(&format!("{error}; members are still repaired")));
+            }
+        }
+        self.last_failures = failures.to_vec();
+    }
+
+    fn report_failed_observation(&mut self, platform: &mut impl Platform, error: RunError) {
+        (self.emit)(Event::Failed(&error));
+        let executor = platform.executor();
+        executor.failures.note(Work::OBSERVATION, Err::<(), _>(error));
+        executor.failures.take_recent();
+        if executor.failures.lasting(Work::OBSERVATION).is_some() {
+            self.monitor.fail_observation(executor);
+            // The disk that cannot be read may not be writable either. The metrics and the log remain.
+            let _ = self.write_state(None, executor);
+            platform.publish_failure();
+        }
+    }
+
+    /// Tells of a failure to write the files that other commands read. The members have to be managed on a
+    /// full disk too.
+    pub(crate) fn note_write(
+        &mut self,
+        result: Result<(), RunError>,
+        executor: &mut LocalExecutor,
+    ) {
+        if let Err(error) = &result {
+            (self.emit)(Event::Failed(error));
+        }
+        executor.failures.note(STATE_FILES, result);
     }
 
     /// If the home was deleted or replaced, another `up` may manage the directory that is there now,

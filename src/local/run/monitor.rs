@@ -12,16 +12,17 @@ use quorate_io::clock::{Clock, Moment};
 use quorate_node::home::ProcessRef;
 use quorate_node::state_page::{build_response, listen, serve_pages};
 use quorate_plan::Step;
-use quorate_reconcile::Turn;
 use quorate_reconcile::metrics::{Metrics, PlatformFacts};
+use quorate_reconcile::{Turn, Work};
 
+use super::STATE_FILES;
 use crate::local::home::{ClusterHome, UpInvocation, UpState};
 use crate::local::step_log::StepLog;
 use crate::local::{BadInput, LocalExecutor, RunError};
 use crate::metrics_page::{METRICS_PATH, metrics_response};
 
 /// How often a turn is noted in the home.
-const MARK_INTERVAL_MS: u64 = 15_000;
+const MARK_INTERVAL_MS: u64 = 3_000;
 
 pub(super) struct Monitor {
     pub(super) metrics: Arc<Metrics>,
@@ -79,6 +80,10 @@ impl Monitor {
         self.metrics.count_turn(&self.cluster, Clock.monotonic().since(begun), has_failed);
     }
 
+    pub(super) fn fail_observation(&self, executor: &LocalExecutor) {
+        self.metrics.fail_observation(&self.cluster, &executor.failures.problems());
+    }
+
     /// Writes `up.json` unless its content is the same as the last time.
     pub(super) fn write_state(
         &mut self,
@@ -91,10 +96,16 @@ impl Monitor {
             Some(Step::Blocked { why }) => Some(why.reason().to_owned()),
             _ => None,
         };
+        let platform = turn.map(|it| it.report.platform.clone()).unwrap_or_default();
+        let own_problems: Vec<_> =
+            executor.failures.problems().iter().map(|it| it.render(&platform)).collect();
+        let without_turn = if own_problems.is_empty() { "starting" } else { "observe the cluster" };
         let mut state = UpState {
             process: last.map_or_else(ProcessRef::current, |it| Ok(it.process))?,
-            step: turn
-                .map_or_else(|| "starting".to_owned(), |it| it.step.describe(&it.report.platform)),
+            step: turn.map_or_else(
+                || without_turn.to_owned(),
+                |it| it.step.describe(&it.report.platform),
+            ),
             since: last.map(|it| it.since).unwrap_or_default(),
             spec_problem: spec_problem.map(str::to_owned),
             unreported_exits: executor.unreported_exits(),
@@ -109,6 +120,9 @@ impl Monitor {
             away_since: turn.map(|it| away_since(it, last)).unwrap_or_default(),
             slow_disks: turn.map(|it| it.seen.upkeep.slow_disks.clone()).unwrap_or_default(),
             invocation: self.invocation.clone(),
+            own_problems,
+            is_retention_beside_kubernetes: turn
+                .is_some_and(|it| it.seen.upkeep.compaction.is_retention_beside_kubernetes),
         };
         if last != Some(&state) {
             state.since = Clock.now();
@@ -132,7 +146,12 @@ impl Monitor {
             let _ = self.home.write_status(Some(&self.steps));
         }
         let now = Clock.now();
-        if now.0.abs_diff(self.marked_at.0) >= MARK_INTERVAL_MS && self.home.mark_turn(now).is_ok()
+        // While `up.json` cannot be written, the missing mark is all that tells a command of a problem.
+        let is_hidden = executor.failures.lasting(STATE_FILES).is_some()
+            && executor.failures.lasting(Work::STEP).is_some();
+        if !is_hidden
+            && now.0.abs_diff(self.marked_at.0) >= MARK_INTERVAL_MS
+            && self.home.mark_turn(now).is_ok()
         {
             self.marked_at = now;
         }

@@ -41,7 +41,7 @@ pub(super) async fn finish_deletion(
     if object.spec.deletion_policy() == DeletionPolicy::Delete {
         for claim in delete_volumes(&context.kube, object).await? {
             let why = format!("{claim} is kept: its data is not this cluster's");
-            context.events.report_warning(object, "ForeignVolumes", &why).await;
+            context.events.report_warning(object, "ForeignVolumes", &why);
         }
     }
     let action = "remove the finalizer of the cluster";

@@ -5,15 +5,16 @@
 //! Changes of objects come from watches. Changes of a node come from its state page, the HTTP page
 //! on which it reports its state. `schedule.rs` decides when a turn is due without either.
 
-mod failures;
 mod finalizer;
 mod schedule;
 mod state_page_watcher;
 mod turn;
 
 use std::collections::HashMap;
+use std::convert::Infallible;
 use std::future::{Future, ready};
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use futures_util::stream::{iter, unfold};
@@ -23,18 +24,19 @@ use kube::runtime::controller::{self, Action, Controller};
 use kube::runtime::reflector::{ObjectRef, Store};
 use kube::runtime::{WatchStreamExt, reflector};
 use parking_lot::Mutex;
+use quorate_io::clock::Clock;
+use quorate_reconcile::Work;
 use quorate_reconcile::metrics::Metrics;
 use tokio::sync::broadcast::error::RecvError;
-use tokio::sync::{Mutex as TurnLock, Semaphore, broadcast};
+use tokio::sync::{Mutex as TurnLock, broadcast};
 
-use self::failures::{Failures, log_failure};
-use self::finalizer::{finish_deletion, update_finalizer};
-use self::schedule::REQUEUE_AFTER_STEP;
+use self::finalizer::finish_deletion;
 use self::turn::ClusterState;
-use super::error::PodsError;
+use super::decide::chores::FINALIZER;
 use super::events::EventPublisher;
 use super::read::object_watches::{ObjectWatches, Wakeup};
 use super::resource::ClusterObject;
+use super::upgrade_gate::UpgradeGate;
 use super::{KubeClients, Options};
 
 /// What the turns of all clusters share.
@@ -42,7 +44,7 @@ struct Context {
     kube: kube::Client,
     node_image: String,
     cluster_domain: String,
-    upgrade_slots: Arc<Semaphore>,
+    upgrades: Arc<UpgradeGate>,
     watches: Arc<ObjectWatches>,
     metrics: Arc<Metrics>,
     events: EventPublisher,
@@ -58,6 +60,7 @@ impl Context {
         self.clusters.lock().remove(cluster);
         self.metrics.remove_cluster(cluster);
         self.events.remove_cluster(cluster);
+        self.upgrades.remove(cluster);
     }
 }
 
@@ -84,7 +87,7 @@ pub(super) async fn run(
         kube: clients.kube.clone(),
         node_image: options.node_image.clone(),
         cluster_domain: options.cluster_domain.clone(),
-        upgrade_slots: Arc::new(Semaphore::new(options.max_upgrades.into())),
+        upgrades: UpgradeGate::new(&options.node_image, options.max_upgrades.into()),
         events: EventPublisher::new(clients.kube.clone(), &options.identity),
         metrics,
         clusters: Mutex::default(),
@@ -106,6 +109,7 @@ pub(super) async fn run(
     }
     let _ = stop.send(true);
     watched.await;
+    context.events.flush().await;
 }
 
 /// Takes the turns of all clusters in one namespace, or in every namespace with `None`, until
@@ -123,10 +127,17 @@ async fn run_controller(
     let clusters = context.watches.watch_clusters(kube, namespace).map(Ok);
     // These would take most of the store's memory.
     let clusters = clusters.modify(|it| it.metadata.managed_fields = None);
+    // No turn begins before all clusters are listed, so the first one to ask finds the others.
+    let upgrades = Arc::clone(&context.upgrades);
+    let clusters = clusters.modify(move |it| {
+        if it.metadata.deletion_timestamp.is_none() {
+            upgrades.add(it, Clock.steady_now());
+        }
+    });
     Controller::for_stream(clusters.reflect(writer).applied_objects(), store)
         .reconcile_on(woken)
         .graceful_shutdown_on(stopped)
-        .run(reconcile, on_error, Arc::clone(&context))
+        .run(reconcile, |_, never, _| match *never {}, Arc::clone(&context))
         .for_each(|done| {
             if let Err(controller::Error::ObjectNotFound(gone)) = done {
                 context.forget(&format!("{}/{}", gone.namespace.unwrap_or_default(), gone.name));
@@ -161,40 +172,40 @@ pub(super) fn cluster_key(object: &ClusterObject) -> String {
 }
 
 /// Takes a turn for one cluster, or finishes its deletion, and says when the next turn is due.
-async fn reconcile(object: Arc<ClusterObject>, context: Arc<Context>) -> Result<Action, PodsError> {
+async fn reconcile(
+    object: Arc<ClusterObject>,
+    context: Arc<Context>,
+) -> Result<Action, Infallible> {
     let key = cluster_key(&object);
     let state = context.state_of(&key);
     let mut state = state.lock().await;
-    let finalized = if object.metadata.deletion_timestamp.is_some() {
-        finish_deletion(&object, &context).await.map(|()| {
-            context.forget(&key);
-            Action::await_change()
-        })
-    } else {
-        match update_finalizer(&object, &context).await {
-            Ok(false) => return state.take_turn(&object, &context).await,
-            updated => updated.map(|_| Action::requeue(REQUEUE_AFTER_STEP)),
-        }
-    };
-    // No turn is taken that would put this into the status.
-    if let Err(error) = &finalized
-        && state.failures.lasting_failure(error).is_some()
-    {
-        let why = format!("{}; it is tried again, in vain so far", error.with_cause());
-        context.events.report_warning(&object, "Failing", &why).await;
+    if object.metadata.deletion_timestamp.is_none() {
+        return Ok(state.take_turn(&object, &context).await);
     }
-    finalized
+    let failures = &mut state.deletion_failures;
+    if failures.note(FINALIZER, finish_deletion(&object, &context).await).is_some() {
+        context.forget(&key);
+        return Ok(Action::await_change());
+    }
+    log_failures(&key, &failures.take_recent());
+    // No turn is taken that would put this into the status.
+    if let Some(failure) = failures.lasting(FINALIZER) {
+        let why = format!("{}; it is tried again, in vain so far", failure.cause());
+        context.events.report_warning(&object, "Failing", &why);
+    }
+    Ok(Action::requeue(requeue_after_error(failures.pause(FINALIZER))))
 }
 
-/// Logs a failed turn, and says when the next one is due.
-fn on_error(object: Arc<ClusterObject>, error: &PodsError, context: Arc<Context>) -> Action {
-    let key = cluster_key(&object);
-    log_failure(&key, error);
-    let state = context.state_of(&key);
-    // If the lock is taken, another turn of this cluster has begun, and its result counts instead.
-    let pause = match state.try_lock() {
-        Ok(mut state) => state.failures.count(error),
-        Err(_) => Failures::default().count(error),
-    };
-    Action::requeue(pause)
+fn log_failures(cluster: &str, failures: &[(Work, String)]) {
+    for (Work(work), error) in failures {
+        tracing::warn!(cluster, work, error, "a part of the turn has failed; it is tried again");
+    }
+}
+
+/// A backoff with some jitter, which spreads the retries of clusters that have failed at the same time.
+fn requeue_after_error(backoff: Duration) -> Duration {
+    let mut byte = [0; 1];
+    // Without random numbers there is only no spread.
+    let _ = getrandom::fill(&mut byte);
+    backoff.mul_f64(0.75 + 0.5 * f64::from(byte[0]) / 255.0)
 }

@@ -31,6 +31,9 @@ const REQUEUE_WHEN_BLOCKED: Duration = Duration::from_secs(3);
 /// The pause while other clusters are upgraded first. All clusters can be waiting at once.
 const REQUEUE_WHILE_QUEUED: Duration = Duration::from_secs(10);
 
+/// The pause after an error that a retry does not solve.
+pub(super) const REQUEUE_AFTER_FATAL_ERROR: Duration = Duration::from_secs(60);
+
 /// The longest time between two reads of a cluster that is not idle, and so the longest delay that a
 /// watch can cause which hangs without an error. A read takes up to about 20 requests.
 const MAX_READ_INTERVAL_MS: u64 = 120_000;

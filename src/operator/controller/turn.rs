@@ -7,15 +7,17 @@ use kube::runtime::controller::Action;
 use kube::runtime::reflector::ObjectRef;
 use quorate_io::clock::Clock;
 use quorate_plan::Step;
-use quorate_reconcile::Turn;
 use quorate_reconcile::stalls::lagging_nodes;
+use quorate_reconcile::{Failures, Turn, TurnError, Work};
 
-use super::failures::Failures;
+use super::finalizer::update_finalizer;
 use super::schedule::{
-    LastRead, REQUEUE_AFTER_STEP, Sideline, TurnEnd, allows_checks, requeue_after,
+    LastRead, REQUEUE_AFTER_FATAL_ERROR, REQUEUE_AFTER_STEP, Sideline, TurnEnd, allows_checks,
+    requeue_after,
 };
 use super::state_page_watcher::StatePageWatcher;
-use super::{Context, cluster_key};
+use super::{Context, cluster_key, log_failures, requeue_after_error};
+use crate::operator::decide::chores;
 use crate::operator::error::PodsError;
 use crate::operator::pods::PodExecutor;
 use crate::operator::read::object_watches::{Wakeup, WatchReport};
@@ -26,7 +28,8 @@ use crate::operator::resource::ClusterObject;
 #[derive(Default)]
 pub(super) struct ClusterState {
     executor: Option<PodExecutor>,
-    pub(super) failures: Failures,
+    /// What fails while the resource is being deleted, when it has no executor.
+    pub(super) deletion_failures: Failures,
     /// `None` if the next turn has to be a fresh one.
     last_read: Option<LastRead>,
     /// The version of the resource that its watch had delivered before the last turn.
@@ -53,11 +56,7 @@ struct TakenTurn {
 impl ClusterState {
     /// Takes a turn, reports it, and says when the next one is due. `watched` is the resource as its
     /// watch has delivered it.
-    pub(super) async fn take_turn(
-        &mut self,
-        watched: &ClusterObject,
-        context: &Context,
-    ) -> Result<Action, PodsError> {
+    pub(super) async fn take_turn(&mut self, watched: &ClusterObject, context: &Context) -> Action {
         let (key, begun) = (cluster_key(watched), Clock.monotonic());
         let mut last_read = self.last_read.take();
         let watcher = self.state_page_watcher.take().and_then(StatePageWatcher::if_unchanged);
@@ -65,17 +64,22 @@ impl ClusterState {
             last_read = None;
         }
         let executor = self.executor.get_or_insert_with(|| {
-            let (slots, watches) =
-                (Arc::clone(&context.upgrade_slots), Arc::clone(&context.watches));
+            let (upgrades, watches) = (Arc::clone(&context.upgrades), Arc::clone(&context.watches));
             PodExecutor::new(
                 context.kube.clone(),
                 watched.clone(),
                 &context.node_image,
                 &context.cluster_domain,
-                slots,
+                upgrades,
                 watches,
             )
         });
+        if let Some(attempt) = executor.failures().begin(chores::FINALIZER) {
+            let updated = update_finalizer(watched, context).await;
+            if executor.failures().finish(attempt, updated) == Some(true) {
+                return Action::requeue(REQUEUE_AFTER_STEP);
+            }
+        }
         let version = watched.resource_version();
         let of_resource = if version == executor.object().resource_version() {
             WatchReport::Unchanged
@@ -89,30 +93,30 @@ impl ClusterState {
         let last_read = last_read.map(|it| (it, executor.watch_report(it.at).max(of_resource)));
         let pages = watcher.as_ref().map(StatePageWatcher::pages);
         let result = Box::pin(check_or_read(executor, last_read, pages)).await;
-        context.metrics.count_turn(&key, Clock.monotonic().since(begun), result.is_err());
-        if let Err(PodsError::Spec(_)) = &result {
-            context.metrics.refuse_cluster(&key);
+        context.upgrades.refresh(executor.object(), Clock.steady_now());
+        let has_failed = match &result {
+            Ok(Ending::Taken(taken)) => !taken.turn.failures.is_empty(),
+            other => other.is_err(),
+        };
+        context.metrics.count_turn(&key, Clock.monotonic().since(begun), has_failed);
+        let ending = match result {
+            Ok(ending) => ending,
+            Err(error) => return report_failed_observation(executor, error, context).await,
+        };
+        if executor.is_hibernated() || matches!(ending, Ending::Taken(_)) {
+            context.events.report_problems(executor);
         }
-        let failure = result.as_ref().err().and_then(|it| self.failures.lasting_failure(it));
-        if (result.is_ok() || failure.is_some())
-            && let Err(error) = executor.report_failure(failure).await
-        {
-            tracing::debug!(cluster = key, %error, "the status does not tell what fails");
-        }
-        if executor.is_hibernated() || !matches!(result, Ok(Ending::AtRest | Ending::Awake)) {
-            context.events.report_problems(executor).await;
-        }
-        let ending = result?;
-        self.failures = Failures::default();
+        let pause =
+            executor.failures().pause(Work::STEP).max(executor.failures().pause(Work::REPORT));
         let TakenTurn { turn, state_pages, last_read } = match ending {
             Ending::Taken(taken) => *taken,
             Ending::AtRest => {
                 // Alerts must not take a cluster that was stopped on purpose for one that has lost
                 // its quorum.
                 context.metrics.remove_cluster(&key);
-                return Ok(Action::await_change());
+                return Action::await_change();
             }
-            Ending::Awake => return Ok(Action::requeue(REQUEUE_AFTER_STEP)),
+            Ending::Awake => return Action::requeue(REQUEUE_AFTER_STEP),
         };
         let object = executor.object();
         let state_pages = state_pages.filter(|_| last_read.is_some());
@@ -124,9 +128,36 @@ impl ClusterState {
             state_pages.map(|it| StatePageWatcher::continue_or_start(watcher, it, wake));
         self.last_read = last_read;
         context.metrics.update_cluster(&key, &turn, &executor.facts_for_metrics());
-        context.events.report_turn(object, &turn).await;
-        Ok(Action::requeue(requeue_after(turn_end(&turn, object, is_watched), Clock.steady_now())))
+        context.events.report_turn(object, &turn);
+        log_failures(&key, &turn.failures);
+        let usual = requeue_after(turn_end(&turn, object, is_watched), Clock.steady_now());
+        Action::requeue(if pause.is_zero() { usual } else { requeue_after_error(pause) })
     }
+}
+
+/// Reports a turn that has ended before it could plan, and says when the next one is due.
+async fn report_failed_observation(
+    executor: &mut PodExecutor,
+    error: PodsError,
+    context: &Context,
+) -> Action {
+    let key = cluster_key(executor.object());
+    if error.is_fatal() {
+        if let PodsError::Spec(_) = error {
+            context.metrics.refuse_cluster(&key);
+        }
+        tracing::warn!(cluster = key, error = error.with_cause(), "no turn can be taken");
+        context.events.report_problems(executor);
+        return Action::requeue(REQUEUE_AFTER_FATAL_ERROR);
+    }
+    executor.failures().note(Work::OBSERVATION, Err::<(), _>(error));
+    if executor.failures().lasting(Work::OBSERVATION).is_some() {
+        executor.report_failed_observation().await;
+        context.metrics.fail_observation(&key, &executor.failures().problems());
+        context.events.report_problems(executor);
+    }
+    log_failures(&key, &executor.failures().take_recent());
+    Action::requeue(requeue_after_error(executor.failures().pause(Work::OBSERVATION)))
 }
 
 /// Takes a check on the objects of `last_read` if what the watches report allows that, and a fresh
@@ -170,7 +201,8 @@ async fn take_fresh_turn(
         other => other?,
     };
     let turn = executor.take_turn(&input).await?;
-    if was_hibernated {
+    let has_failed = turn.has_failed(Work::STEP) || turn.has_failed(Work::REPORT);
+    if was_hibernated && !has_failed {
         return Ok(if executor.is_hibernated() { Ending::AtRest } else { Ending::Awake });
     }
     if executor.is_hibernated() {
@@ -179,7 +211,7 @@ async fn take_fresh_turn(
     }
     // What a turn has recorded may be work for the housekeeping of the next one.
     let is_finished = turn.step == Step::Done || executor.object().resource_version() == version;
-    let last_read = (is_finished && allows_checks(&turn.step, &turn.outcome))
+    let last_read = (is_finished && !has_failed && allows_checks(&turn.step, &turn.outcome))
         .then(|| LastRead::new(previous, &turn.step, executor.findings(&input, &turn), at));
     let state_pages = input.into_state_pages();
     Ok(Ending::Taken(Box::new(TakenTurn { turn, state_pages, last_read })))

@@ -105,6 +105,7 @@ mod tests {
             on_trial: false,
             engine_refusal: None,
             awaits_machine: false,
+            unreachable_since: None,
         };
         Observed {
             now: NOW,

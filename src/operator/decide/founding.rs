@@ -300,6 +300,7 @@ mod tests {
             statuses: BTreeMap::new(),
             endpoints: Vec::new(),
             dwell_exempt: BTreeSet::new(),
+            unreachable: BTreeSet::new(),
             members: ReadResult::Unknown("nobody answers".to_owned()),
         }
     }

@@ -2,6 +2,7 @@
 
 pub(crate) mod backup;
 pub(crate) mod budget;
+pub(crate) mod chores;
 pub(crate) mod claims;
 pub(crate) mod founding;
 pub(crate) mod hibernation;

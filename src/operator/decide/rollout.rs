@@ -8,14 +8,14 @@ use quorate_cluster::rollout::{Program, Setup};
 use quorate_cluster::spec::{Engine, PodTemplateSpec, ResourcesSpec, StandbySpec};
 use quorate_cluster::standby::StandbyRecord;
 use quorate_cluster::{NodeName, ObservedNode, Wanted};
+use quorate_plan::report::TurnFailure;
+use quorate_reconcile::Work;
 use quorate_reconcile::backup::BackupReport;
 use quorate_reconcile::rollout::RolloutReadings;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::other_operator::operators_image;
-use quorate_plan::report::kubernetes::TurnFailure;
-
 use crate::operator::cluster::{Cluster, Fallback};
 use crate::operator::memory::Memory;
 use crate::operator::read::interpret;
@@ -99,9 +99,9 @@ pub(crate) fn read_rollout(
     // Nodes of 0.1, which report no volume, cannot read a store that a later release has opened.
     let has_first_store_format = cluster.object.spec.engine() == Engine::Embedded
         && raw.statuses.keys().filter_map(|it| raw.reports.get(it)).any(|it| it.volume.is_none());
-    let refusal = match &memory.problems.lasting_failure {
+    let refusal = match memory.failures.lasting(Work::STEP) {
         Some(TurnFailure::Refused(why)) => Some(why),
-        Some(TurnFailure::Failing(_)) | None => None,
+        _ => None,
     };
     for (name, node) in nodes {
         let Some(place) = cluster.place(name) else { continue };
@@ -127,8 +127,9 @@ pub(crate) fn read_rollout(
         let has_former_image = pod
             .and_then(|it| operators_image(cluster, it))
             .is_some_and(|it| it != cluster.node_image);
-        readings.is_queued |=
-            has_former_image && !memory.upgrade_slot.is_held() && cluster.fallback.is_none();
+        readings.is_queued |= has_former_image
+            && !memory.upgrades.has_slot(&cluster.object, raw.steady_now)
+            && cluster.fallback.is_none();
     }
     readings
 }

@@ -8,6 +8,7 @@ use quorate_reconcile::Outcome;
 use quorate_reconcile::membership::not_now;
 
 use super::TurnPlan;
+use super::chores::failure_before_step;
 use crate::operator::cluster::Cluster;
 use crate::operator::memory::{DryRun, Memory, StateTimes};
 use crate::operator::status::Phase;
@@ -20,8 +21,12 @@ const MIN_REPORTED_WAIT_MS: u64 = 2_000;
 pub(crate) fn find_refusal(
     cluster: &Cluster,
     memory: &Memory,
-    TurnPlan { wanted, step, raw, .. }: TurnPlan<'_>,
+    plan: TurnPlan<'_>,
 ) -> Option<Outcome> {
+    if let Some(failure) = failure_before_step(&memory.failures, plan) {
+        return Some(not_now(failure.cause()));
+    }
+    let TurnPlan { wanted, step, raw, .. } = plan;
     let mut pods = cluster.status().places.values().filter_map(|it| raw.pods.get(&it.pod));
     let is_any_deleted = pods.any(|it| it.metadata.deletion_timestamp.is_some());
     match step {
@@ -49,7 +54,7 @@ pub(crate) fn is_short_wait(
 ) -> bool {
     if !matches!(step, Step::Wait { .. })
         || *step == Step::PAUSED
-        || cluster.status().operation.is_some()
+        || cluster.status().operation.is_some() && !cluster.is_ready()
     {
         times.unreported_wait_since = None;
         return false;

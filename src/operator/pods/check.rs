@@ -73,7 +73,14 @@ impl PodExecutor {
     pub(crate) fn findings(&self, input: &TurnInput, turn: &Turn) -> Findings {
         let seen = &turn.seen;
         let nodes = seen.nodes.iter().map(|(name, it)| {
-            (name, &it.process, it.health.member(), it.health.has_leader(), it.outdated)
+            (
+                name,
+                &it.process,
+                it.health.member(),
+                it.health.has_leader(),
+                it.outdated,
+                it.unreachable_since,
+            )
         });
         // These figures change all the time, and matter only through the step and the status.
         let reports = input.raw.reports.iter().map(|(name, it)| {
@@ -116,5 +123,6 @@ impl PodExecutor {
             || is_backup_job_missing(cluster, &memory.backup)
             || has_supporting_problem(memory)
             || memory.problems.needs_polling()
+            || !memory.failures.is_empty()
     }
 }

@@ -21,12 +21,13 @@ use std::sync::Arc;
 
 use quorate_cluster::spec::SpecError;
 use quorate_io::clock::Clock;
-use tokio::sync::Semaphore;
+use quorate_reconcile::Failures;
 
 use crate::operator::cluster::Cluster;
 use crate::operator::memory::Memory;
 use crate::operator::read::Reader;
 use crate::operator::resource::ClusterObject;
+use crate::operator::upgrade_gate::UpgradeGate;
 use crate::operator::write::Writer;
 
 pub use crate::operator::decide::recovery::{RECOVER_ANNOTATION, RecoveryAnnotation};
@@ -58,19 +59,19 @@ pub struct PodExecutor {
 
 impl PodExecutor {
     /// Creates the executor for the cluster that `object` describes. The members run `node_image`
-    /// if the spec names no image, and are restarted for it only with one of the `upgrade_slots`.
+    /// if the spec names no image, and are restarted for it only when `upgrades` lets them.
     /// Their certificates name the Services under `cluster_domain`.
     pub fn new(
         kube: kube::Client,
         object: ClusterObject,
         node_image: &str,
         cluster_domain: &str,
-        upgrade_slots: Arc<Semaphore>,
+        upgrades: Arc<UpgradeGate>,
         watches: Arc<ObjectWatches>,
     ) -> Self {
         let cluster = Cluster::new(object, node_image, cluster_domain);
         PodExecutor {
-            memory: Memory::new(upgrade_slots, Clock.now()),
+            memory: Memory::new(upgrades, Clock.now()),
             reader: Reader::new(kube.clone(), &cluster.names.namespace, watches),
             writer: Writer::new(kube, &cluster.names.namespace),
             cluster,
@@ -102,7 +103,7 @@ impl PodExecutor {
             // Which objects are still needed depends on the spec.
             self.memory.cache.needs_pruning = true;
             // The new spec may be the correction, and must not be reported with the old failure.
-            self.memory.problems.lasting_failure = None;
+            self.memory.failures = Failures::default();
         }
         self.cluster.set_read_object(object);
         Ok(Some(&self.cluster.object))

@@ -1,16 +1,19 @@
 //! What the executor tells the controller of a cluster, for its status, Events and metrics.
 
+use kube::ResourceExt;
 use quorate_cluster::spec::SpecError;
 use quorate_io::clock::Clock;
-use quorate_plan::report::kubernetes::TurnFailure;
+use quorate_plan::report::ProblemKind;
 use quorate_reconcile::metrics::PlatformFacts;
+use quorate_reconcile::{Failures, Work};
 
 use super::PodExecutor;
 use crate::operator::error::PodsError;
+use crate::operator::memory::Memory;
 use crate::operator::status::events::ProblemEvent;
-use crate::operator::status::facts::facts_for_metrics;
+use crate::operator::status::facts::{facts_for_metrics, platform};
 use crate::operator::status::problems::Notice;
-use crate::operator::status::report::{failed_status, refused_status};
+use crate::operator::status::report::{refused_status, unobserved_status};
 
 impl PodExecutor {
     /// Reports an invalid spec in the status, if no valid one was known before. Nothing is changed
@@ -25,26 +28,17 @@ impl PodExecutor {
         self.writer.write_status(&mut self.cluster, status).await.map(drop)
     }
 
-    /// Reports in the status what the last turns failed at. `None` means that the last turn did not
-    /// fail.
-    ///
-    /// # Errors
-    ///
-    /// [`PodsError::Api`].
-    pub async fn report_failure(&mut self, failure: Option<TurnFailure>) -> Result<(), PodsError> {
-        let is_status_written = std::mem::take(&mut self.memory.problems.has_only_upkeep_failed);
-        let known = &mut self.memory.problems.lasting_failure;
-        let is_repeated = *known == failure;
-        *known = failure;
-        // If turns still write the status, the next one adds the failure, and `Ready` stays as observed.
-        let Some(failure) = known.as_ref().filter(|_| !is_status_written) else { return Ok(()) };
-        // The write of an earlier report may have failed too.
-        let kind = Some(failure.problem().kind);
-        if is_repeated && self.cluster.status().problems.iter().any(|it| it.kind() == kind) {
-            return Ok(());
-        }
-        let status = failed_status(&self.cluster, failure, Clock.now());
-        self.writer.write_status(&mut self.cluster, status).await.map(drop)
+    /// What has failed in the last turns.
+    pub fn failures(&mut self) -> &mut Failures {
+        &mut self.memory.failures
+    }
+
+    /// Reports in the status that nothing is known of the cluster, and why.
+    pub async fn report_failed_observation(&mut self) {
+        let status =
+            unobserved_status(&self.cluster, &self.memory.failures.problems(), Clock.now());
+        let written = self.writer.write_status(&mut self.cluster, status).await;
+        self.memory.failures.note(Work::REPORT, written);
     }
 
     /// What the metrics show besides the report.
@@ -59,10 +53,17 @@ impl PodExecutor {
 
     /// The Events for the problems that have begun, changed or ended since the last call.
     pub fn take_problem_events(&mut self) -> Vec<ProblemEvent> {
-        let (cluster, problems) = (&self.cluster, &mut self.memory.problems);
-        // The call that fails may be the write of the status itself.
-        let failed = problems.lasting_failure.as_ref();
-        let failed = failed.map(|it| failed_status(cluster, it, Clock.now()));
-        problems.announcer.announce(failed.as_ref().unwrap_or(cluster.status()))
+        let Memory { problems, failures, .. } = &mut self.memory;
+        let mut events = problems.announcer.announce(self.cluster.status());
+        let unwritten =
+            failures.problems().into_iter().find(|it| it.kind == ProblemKind::StatusNotWritten);
+        let unwritten = unwritten.map(|it| it.render(&platform(&self.cluster)));
+        let version = self.cluster.object.resource_version();
+        events.extend(problems.announcer.announce_unwritten_status(
+            unwritten.as_ref(),
+            version,
+            Clock.steady_now(),
+        ));
+        events
     }
 }

@@ -19,10 +19,11 @@ use quorate_plan::report::Facts;
 use quorate_plan::security::SecurityProgress;
 use quorate_reconcile::auth::Passwords;
 use quorate_reconcile::membership::not_now;
-use quorate_reconcile::{Executor, Members, Outcome, StatusWrite, Turn};
+use quorate_reconcile::{Executor, Failures, Members, Outcome, StatusWrite, Turn};
 
 use super::PodExecutor;
 use crate::operator::decide::TurnPlan;
+use crate::operator::decide::chores::BEFORE_PRUNING;
 use crate::operator::decide::hibernation::hibernation_facts;
 use crate::operator::decide::other_operator::note_removed_report;
 use crate::operator::decide::places::choose_places;
@@ -112,6 +113,7 @@ impl PodExecutor {
             poll_backup_job(cluster, &mut memory.backup).await;
         }
         let wanted = cluster.resolve_spec()?;
+        reader.members.set_election_timeout(wanted.options.election_timeout_ms);
         Ok(TurnInput { wanted, raw: Arc::new(raw), has_reused_objects })
     }
 
@@ -122,7 +124,7 @@ impl PodExecutor {
     /// [`PodsError`]. Nothing has to be undone, because the next turn reads the state again.
     pub async fn take_turn(&mut self, input: &TurnInput) -> Result<Turn, PodsError> {
         self.memory.cache.has_unrecorded_verdict = false;
-        let mut executor = PodTurn { pods: self, input };
+        let mut executor = PodTurn { pods: self, input, failures_of_check: Failures::default() };
         let mut turn = Box::pin(quorate_reconcile::take_turn(&mut executor)).await?;
         let PodExecutor { cluster, memory, .. } = self;
         if input.has_reused_objects {
@@ -135,6 +137,7 @@ impl PodExecutor {
             if build_status(cluster, memory, plan) != *cluster.status()
                 || memory.problems.notice.is_some()
                 || memory.cache.has_unrecorded_verdict
+                || !turn.failures.is_empty()
             {
                 turn.outcome = not_now(READ_AGAIN);
             }
@@ -152,6 +155,8 @@ impl PodExecutor {
 struct PodTurn<'a> {
     pods: &'a mut PodExecutor,
     input: &'a TurnInput,
+    /// A check skips most work, which must not look as if that had succeeded.
+    failures_of_check: Failures,
 }
 
 struct PodObservation {
@@ -208,6 +213,14 @@ impl Executor for PodTurn<'_> {
         }
     }
 
+    fn failures(&mut self) -> &mut Failures {
+        if self.input.has_reused_objects {
+            &mut self.failures_of_check
+        } else {
+            &mut self.pods.memory.failures
+        }
+    }
+
     async fn begin(&mut self) -> Result<PodObservation, PodsError> {
         let PodExecutor { cluster, memory, reader, writer } = &mut *self.pods;
         let TurnInput { wanted, raw, .. } = self.input;
@@ -257,13 +270,13 @@ impl Executor for PodTurn<'_> {
     ) -> Result<Option<Outcome>, PodsError> {
         let PodExecutor { cluster, memory, reader, writer } = &mut *self.pods;
         let plan = self.input.plan(seen, step);
-        let has_new_slot = memory.upgrade_slot.update(cluster, plan);
+        let has_new_slot = memory.upgrades.follow(&cluster.object, plan);
         if has_new_slot || self.input.has_reused_objects {
             let has_work = has_new_slot || !step.is_passive();
             return Ok(Some(if has_work { not_now(READ_AGAIN) } else { Outcome::Done }));
         }
         let was_restoring = cluster.builder().snapshot_origin().is_some();
-        Box::pin(do_housekeeping(cluster, memory, reader, writer, plan)).await?;
+        Box::pin(do_housekeeping(cluster, memory, reader, writer, plan)).await;
         // Recording the cluster's ID ends a restore and outdates the pod that ran it. A cluster of
         // one member would otherwise be called ready just before that member is restarted.
         let has_restore_ended = was_restoring && cluster.builder().snapshot_origin().is_none();
@@ -397,6 +410,7 @@ impl Executor for PodTurn<'_> {
         let plan = self.input.plan(seen, &Step::Done);
         if !self.input.writes_status(status_write)
             || record_intent(cluster, memory, writer, plan, |_| ()).await?.is_some()
+            || BEFORE_PRUNING.iter().any(|it| memory.failures.last(*it).is_some())
         {
             return Ok(());
         }
@@ -413,7 +427,6 @@ impl Executor for PodTurn<'_> {
         seen: PodObservation,
         turn: &Turn,
         status_write: StatusWrite,
-        failure: Option<PodsError>,
     ) -> Result<(), PodsError> {
         let PodExecutor { cluster, memory, writer, .. } = &mut *self.pods;
         let writes_status = !is_short_wait(cluster, &mut memory.times, &turn.seen, &turn.step)
@@ -421,15 +434,6 @@ impl Executor for PodTurn<'_> {
         if writes_status {
             let plan = self.input.plan(&seen, &turn.report.step);
             record_intent(cluster, memory, writer, plan, |_| ()).await?;
-        }
-        match failure {
-            // A failed turn is reported and followed by a backoff, which must not delay a repair.
-            Some(error) if matches!(turn.step, Step::Done | Step::Blocked { .. }) => {
-                memory.problems.has_only_upkeep_failed = writes_status;
-                return Err(error);
-            }
-            Some(error) => tracing::warn!(%error, "the upkeep is done again in the next turn"),
-            None => {}
         }
         Ok(())
     }

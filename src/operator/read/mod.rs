@@ -15,6 +15,7 @@ pub(crate) mod raw_observation;
 pub(crate) mod remains;
 pub(crate) mod secrets;
 pub(crate) mod state_pages;
+mod unstarted_pods;
 mod watch_health;
 
 use std::sync::Arc;
@@ -22,7 +23,7 @@ use std::time::Duration;
 
 use kube::Api;
 use kube::api::ListParams;
-use quorate_client::Client;
+use quorate_client::{Client, TimeLimit};
 use quorate_cluster::Timestamp;
 use serde::de::DeserializeOwned;
 
@@ -32,12 +33,6 @@ use crate::operator::read::machines::MachineFindings;
 use crate::operator::read::object_watches::{ObjectWatches, WatchReport};
 use crate::operator::resource::ClusterObject;
 use crate::operator::resource::ownership::Object;
-
-/// How long a change of the member list may take. If it takes longer, it is unknown whether it was
-/// applied.
-const MEMBERSHIP_CALL_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a member may take to answer a Status call before it counts as silent.
-pub(crate) const STATUS_TIMEOUT: Duration = Duration::from_millis(800);
 
 /// The pauses before a read from the API server is repeated.
 const READ_RETRY_PAUSES: [Duration; 2] = [Duration::from_millis(100), Duration::from_millis(400)];
@@ -57,7 +52,7 @@ pub(crate) struct Reader {
 
 impl Reader {
     pub(crate) fn new(kube: kube::Client, namespace: &str, watches: Arc<ObjectWatches>) -> Reader {
-        let members = Client::new(MEMBERSHIP_CALL_TIMEOUT);
+        let members = Client::new(TimeLimit::Change);
         let (namespace, machines) = (namespace.to_owned(), MachineFindings::default());
         Reader { kube, namespace, members, watches, objects: None, machines }
     }

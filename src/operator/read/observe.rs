@@ -20,6 +20,7 @@ use super::interpret::{self, PodState, is_termination_overdue};
 use super::raw_observation::{
     RawObservation, is_member_removed, is_volume_being_deleted, is_volume_unreachable,
 };
+use super::unstarted_pods::note_unstarted_pods;
 use crate::operator::cluster::Cluster;
 use crate::operator::decide::founding::{
     describe_awaited_storage_class, is_claim_outdated, record_founding_stage,
@@ -31,6 +32,9 @@ use crate::operator::memory::Memory;
 use crate::operator::objects::naming::{DIGEST_ANNOTATION, RESTARTED_AT_ANNOTATION};
 use crate::operator::status::NodePlace;
 
+/// Kubernetes calls the pods of a dead machine ready for up to 50 s, which count towards the remediation
+/// delay. A pod that stays ready for longer does work, so its delay begins only when it no longer is.
+const MACHINE_LOSS_MS: u64 = 60_000;
 /// If a pod has not got its container by this age, it may be waiting for something that never comes.
 const CONTAINER_OVERDUE_MS: u64 = 15_000;
 
@@ -42,6 +46,13 @@ pub(crate) fn build_observation(
     raw: &RawObservation,
 ) -> Observed {
     let now = raw.steady_now;
+    let earlier = &memory.times.unreachable;
+    memory.times.unreachable = raw
+        .unreachable
+        .iter()
+        .map(|it| (it.clone(), earlier.get(it).copied().unwrap_or(now)))
+        .collect();
+    note_unstarted_pods(cluster, memory, wanted, raw);
     let names: BTreeSet<NodeName> =
         wanted.nodes.keys().chain(cluster.status().places.keys()).cloned().collect();
     let mut nodes = BTreeMap::new();
@@ -60,7 +71,10 @@ pub(crate) fn build_observation(
         let status = raw.statuses.get(&name).filter(|_| !is_draft);
         let health =
             memory.times.history.assess_health(&name, &process, status, &raw.statuses, now);
-        if raw.dwell_exempt.contains(&name) {
+        let unreachable_since = memory.times.unreachable.get(&name);
+        if raw.dwell_exempt.contains(&name)
+            || unreachable_since.is_some_and(|it| now.since(*it) >= MACHINE_LOSS_MS)
+        {
             memory.times.history.restart_unhealthy_time(&name, now);
         }
         let quorum_answers = raw.members.known().is_some();
@@ -222,6 +236,12 @@ fn build_observed_node(
             && should_restart_outdated_pod(cluster, memory, wanted, name, place, is_running, raw),
         on_trial: is_on_trial(place, raw),
         engine_refusal: None,
+        unreachable_since: memory
+            .times
+            .unreachable
+            .get(name)
+            .copied()
+            .filter(|_| is_running && !is_draft),
         awaits_machine: process == Process::Preparing
             && raw.pods.get(&place.pod).is_some_and(interpret::is_unschedulable),
         exit,

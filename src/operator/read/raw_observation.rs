@@ -10,19 +10,23 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures_util::future::join_all;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::ResourceExt;
-use quorate_client::Status;
+use quorate_client::{ClientError, Status, TimeLimit};
 use quorate_cluster::tls::with_scheme;
-use quorate_cluster::{MemberList, NodeName, NodeReport, Process, ReadResult, Timestamp};
+use quorate_cluster::{
+    CallRefusal, MemberList, NodeName, NodeReport, Process, ReadResult, RefusalKind, Timestamp,
+    quorum,
+};
 use quorate_io::clock::Clock;
 use quorate_reconcile::membership::{authorization_refusal, read_member_list};
 use serde::{Deserialize, Serialize};
 
+use super::Reader;
 use super::future_times::{date_metadata, date_pod};
 use super::interpret::{self, PodState};
-use super::machines::find_unreachable_volumes;
+use super::machines::{MachineFindings, find_unreachable_volumes};
 use super::state_pages::StatePages;
-use super::{Reader, STATUS_TIMEOUT};
 use crate::operator::cluster::Cluster;
+use crate::operator::decide::chores;
 use crate::operator::error::PodsError;
 use crate::operator::memory::{ClusterTls, Memory};
 use crate::operator::objects::naming::{CLIENT_TLS_ANNOTATION, NODE_LABEL, peer_port};
@@ -65,6 +69,8 @@ pub(crate) struct RawObservation {
     /// Nodes that do not answer their clients for a known reason other than a fault. Their
     /// unhealthy time starts over.
     pub(crate) dwell_exempt: BTreeSet<NodeName>,
+    /// The nodes whose pods are ready, and to whose members no connection can be made from here.
+    pub(crate) unreachable: BTreeSet<NodeName>,
     /// The member list, if a quorum confirmed it.
     pub(crate) members: ReadResult<MemberList>,
 }
@@ -117,7 +123,12 @@ pub(crate) async fn read_raw_observation(
     let objects = read_api_objects(cluster, memory, reader).await?;
     let json = serde_json::to_vec(&objects).ok();
     let mut raw = ask_members(cluster, memory, reader, objects, None).await;
-    reader.machines = find_unreachable_volumes(cluster, reader, &raw.reports, &raw.claims).await?;
+    // Without the machines, no volume counts as lost, and its member is replaced only after the delay.
+    reader.machines = MachineFindings::default();
+    if let Some(attempt) = memory.failures.begin(chores::MACHINES) {
+        let found = find_unreachable_volumes(cluster, reader, &raw.reports, &raw.claims).await;
+        reader.machines = memory.failures.finish(attempt, found).unwrap_or_default();
+    }
     reader.objects = json.map(Into::into);
     raw.unreachable_volumes.clone_from(&reader.machines.unreachable_volumes);
     Ok(raw)
@@ -181,10 +192,23 @@ async fn ask_members(
         })
         .collect();
 
-    let client = reader.members.sharing_connections(STATUS_TIMEOUT);
+    let client = reader.members.sharing_connections(TimeLimit::Answer);
     let calls = client_urls.iter().map(|(n, url)| async { (n.clone(), client.status(url).await) });
     let (mut statuses, mut refused) = (BTreeMap::new(), BTreeMap::new());
+    let mut unreachable = BTreeSet::new();
     for (node, answer) in join_all(calls).await {
+        // A frozen member accepts connections, so a call that only times out does not count at first.
+        let is_cut_off = answer.as_ref().is_err_and(|error| match error {
+            ClientError::Timeout { .. } => memory.times.unreachable.contains_key(&node),
+            ClientError::Unreachable { .. } | ClientError::Interrupted { .. } => {
+                authorization_refusal(error).is_none()
+            }
+            _ => false,
+        });
+        let pod = cluster.status().places.get(&node).and_then(|it| pods.get(&it.pod));
+        if is_cut_off && pod.is_some_and(interpret::is_ready) {
+            unreachable.insert(node.clone());
+        }
         match answer {
             Ok(status) => drop(statuses.insert(node, status)),
             Err(e) => drop(authorization_refusal(&e).map(|why| refused.insert(node, why))),
@@ -198,7 +222,12 @@ async fn ask_members(
         .filter(|(n, _)| statuses.get(*n).is_some_and(|s| is_of_cluster(s) && s.leader.is_some()))
         .map(|(_, url)| url.clone())
         .collect();
-    let why = refused.values().next();
+    let out_of_reach = (unreachable.len() >= quorum(cluster.status().voting_members as usize))
+        .then(|| CallRefusal {
+            kind: RefusalKind::Unreachable,
+            answer: "the operator cannot connect to them, although their pods are ready".to_owned(),
+        });
+    let why = refused.values().next().or(out_of_reach.as_ref());
     let client = &reader.members;
     let members =
         read_member_list(client, &endpoints, statuses.len(), why, founding.as_ref()).await;
@@ -225,6 +254,7 @@ async fn ask_members(
         statuses,
         endpoints,
         dwell_exempt,
+        unreachable,
         members,
     }
 }
@@ -242,7 +272,7 @@ async fn nodes_answering_peers(
         let url = with_scheme(&format!("{}:{port}", addresses.get(node)?), has_tls);
         let client = &tls.certificates.peer_client;
         Some(async move {
-            let answers = client.version(&url, STATUS_TIMEOUT).await.is_ok();
+            let answers = client.version(&url, TimeLimit::Answer).await.is_ok();
             answers.then(|| node.clone())
         })
     });

@@ -6,14 +6,12 @@ use std::time::Duration;
 
 use futures_util::future::{join_all, select_all};
 use hyper::header::ETAG;
-use quorate_client::peer;
+use quorate_client::{TimeLimit, peer};
 use quorate_cluster::{NodeName, NodeReport};
 use quorate_io::clock::Clock;
 
 use crate::operator::objects::naming::STATE_PORT;
 
-/// How long a node may take to return its state page.
-const STATE_PAGE_TIMEOUT: Duration = Duration::from_millis(800);
 /// How long a node may delay its answer while its state page does not change.
 const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -81,7 +79,7 @@ fn state_page_url(address: &str) -> String {
 }
 
 async fn read_page(url: String) -> Option<StatePage> {
-    let answer = peer::http_get(&url, STATE_PAGE_TIMEOUT).await.ok()?;
+    let answer = peer::http_get(&url, TimeLimit::Answer).await.ok()?;
     let etag = answer.headers.get(ETAG).and_then(|it| it.to_str().ok().map(ToOwned::to_owned));
     Some(StatePage { url, report: serde_json::from_slice(&answer.body).ok()?, etag })
 }
@@ -91,7 +89,7 @@ async fn wait_for_new_etag(page: StatePage) {
     loop {
         let begun = Clock.monotonic();
         let Ok(None) =
-            peer::http_get_if_changed(&url, &etag, LONG_POLL_TIMEOUT, STATE_PAGE_TIMEOUT).await
+            peer::http_get_if_changed(&url, &etag, LONG_POLL_TIMEOUT, TimeLimit::Answer).await
         else {
             return;
         };

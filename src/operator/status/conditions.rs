@@ -31,6 +31,8 @@ pub(super) struct ConditionInput<'a> {
     pub(super) report: &'a Report,
     pub(super) problems: &'a [ProblemView],
     pub(super) is_available: bool,
+    /// Whether the cluster is as wanted, apart from routine upkeep.
+    pub(super) is_as_wanted: bool,
 }
 
 /// A condition without its times: `None` stands for Unknown, and then come reason and message.
@@ -80,7 +82,7 @@ pub(super) fn blocked(problems: &[ProblemView], is_done: bool) -> Option<Blocked
 
 /// Sets all conditions and `about`. The other fields of the status have to be set before.
 pub(super) fn set_conditions(status: &mut ClusterStatus, input: ConditionInput<'_>) {
-    let ConditionInput { seen, report, problems, is_available } = input;
+    let ConditionInput { seen, report, problems, is_available, .. } = input;
     let voters = match &seen.members {
         ReadResult::Known(_) => {
             format!("{} of {} voters are healthy", status.healthy_voters(), status.voting_members)
@@ -99,12 +101,14 @@ pub(super) fn set_conditions(status: &mut ClusterStatus, input: ConditionInput<'
         Some((blocked, _)) => (Some(true), "QuorumLost", describe(blocked)),
         None => (Some(false), "NotRequired", String::new()),
     };
+    let available = match is_available {
+        true => (Some(true), "Quorum"),
+        false if seen.members.is_unreachable() => (None, "NotObserved"),
+        false => (Some(false), "NoQuorum"),
+    };
     let mut states = vec![
         ("Ready", ready(status, input, &voters)),
-        (
-            "Available",
-            (Some(is_available), if is_available { "Quorum" } else { "NoQuorum" }, voters),
-        ),
+        ("Available", (available.0, available.1, voters)),
         ("Progressing", progressing(status, report)),
         ("Degraded", degraded(status, input)),
         ("Paused", paused),
@@ -132,6 +136,18 @@ pub(super) fn set_failed(
         set(status, kind, (Some(is), &problem.reason, problem.to_string()), at);
     }
     status.set_about();
+}
+
+/// The same, if what was last observed may no longer be true.
+pub(super) fn set_unobserved(
+    status: &mut ClusterStatus,
+    problem: &ProblemView,
+    at: (Option<i64>, Timestamp),
+) {
+    for kind in ["Available", "Progressing", "RecoveryRequired", "StoreHealthy"] {
+        set(status, kind, (None, "NotObserved", problem.cause.clone()), at);
+    }
+    set_failed(status, problem, at);
 }
 
 /// Sets the conditions of a cluster whose members are meant to be gone.
@@ -198,13 +214,13 @@ fn present_step(status: &ClusterStatus) -> String {
 
 fn ready<'a>(
     status: &ClusterStatus,
-    ConditionInput { report, problems, .. }: ConditionInput<'a>,
+    ConditionInput { report, problems, is_as_wanted, .. }: ConditionInput<'a>,
     voters: &str,
 ) -> State<'a> {
     if let Some(blocked) = &status.blocked {
         return (Some(false), reason_of(blocked), describe(blocked));
     }
-    if report.step == Step::Done && status.operation.is_none() {
+    if is_as_wanted {
         return (
             Some(true),
             "AsWanted",

@@ -1,9 +1,15 @@
 //! Formats the problems of a status as Events: one when a problem begins or changes, and an
 //! all-clear after the last one.
 
+use quorate_cluster::Timestamp;
 use quorate_plan::report::{ProblemKind, ProblemView, Severity};
 
 use super::{ClusterStatus, Phase};
+
+/// The reason of the Event that ends a `StatusNotWritten`.
+pub(crate) const STATUS_WRITTEN: &str = "StatusWritten";
+/// An Event that stands in for the status is repeated, because Kubernetes keeps it for an hour.
+const REPEAT_MS: u64 = 30 * 60 * 1000;
 
 /// An Event about the problems of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,6 +29,8 @@ pub(crate) struct Announcer {
     told: Vec<ProblemEvent>,
     /// The worst severity for which there has been no all-clear yet.
     open: Option<Severity>,
+    /// For which version of the resource an Event has said that its status cannot be written, and when.
+    unwritten: Option<(Option<String>, Timestamp)>,
 }
 
 impl Announcer {
@@ -41,6 +49,26 @@ impl Announcer {
         }
         self.open = self.open.max(worst);
         events
+    }
+
+    /// The Event by which readers learn that this version of the resource has an outdated status, or no
+    /// longer has.
+    pub(crate) fn announce_unwritten_status(
+        &mut self,
+        problem: Option<&ProblemView>,
+        version: Option<String>,
+        now: Timestamp,
+    ) -> Option<ProblemEvent> {
+        let Some(problem) = problem else {
+            let (reason, note) =
+                (STATUS_WRITTEN.to_owned(), "the status is up to date again".to_owned());
+            return self.unwritten.take().map(|_| ProblemEvent { is_warning: false, reason, note });
+        };
+        self.unwritten.take_if(|(told, at)| *told != version || now.since(*at) >= REPEAT_MS);
+        let is_due = self.unwritten.is_none();
+        self.unwritten.get_or_insert((version, now));
+        // A reader makes a problem of its own from the cause.
+        is_due.then(|| ProblemEvent { note: problem.cause.clone(), ..event_of(problem) })
     }
 }
 

@@ -12,7 +12,6 @@ use quorate_plan::report::{Facts, Platform, Resource, ServiceStatus, Shutdown};
 use quorate_reconcile::metrics::PlatformFacts;
 
 use super::availability::Availability;
-use super::problems::Problems;
 use super::{ClusterStatus, from_kubernetes_time};
 use crate::operator::cluster::Cluster;
 use crate::operator::decide::backup::backups;
@@ -47,13 +46,14 @@ pub(crate) fn facts(cluster: &Cluster, memory: &Memory, raw: &RawObservation) ->
         machines: of_pods(cluster, raw, |pod| pod.spec.as_ref()?.node_name.clone()),
         away_since: away_since(status, raw.steady_now),
         last_store_problem: problems.store.clone(),
-        kubernetes: kubernetes_facts(cluster, problems, raw),
+        of_reconciler: memory.failures.problems(),
+        kubernetes: kubernetes_facts(cluster, memory, raw),
         ..Facts::default()
     }
 }
 
 /// The names that commands need.
-pub(super) fn platform(cluster: &Cluster) -> Platform {
+pub(crate) fn platform(cluster: &Cluster) -> Platform {
     let places = cluster.status().places.iter().filter(|(_, it)| it.started);
     Platform::Kubernetes(Resource {
         namespace: cluster.names.namespace.clone(),
@@ -104,18 +104,14 @@ fn services(cluster: &Cluster, memory: &Memory) -> ServiceStatus {
     ServiceStatus { tls: cluster.tls_status.clone(), auth: cluster.status().auth.clone(), backup }
 }
 
-fn kubernetes_facts(
-    cluster: &Cluster,
-    problems: &Problems,
-    raw: &RawObservation,
-) -> KubernetesFacts {
+fn kubernetes_facts(cluster: &Cluster, memory: &Memory, raw: &RawObservation) -> KubernetesFacts {
+    let problems = &memory.problems;
     let is_awaited =
         |it: &(NodeName, String)| nodes_awaiting_trial(cluster, raw).any(|node| *node == it.0);
     let without_machine = of_pods(cluster, raw, interpret::scheduling_failure);
     let mut unschedulable = pod_wait_reasons(cluster, raw);
     unschedulable.retain(|node, _| without_machine.contains_key(node));
     KubernetesFacts {
-        failure: problems.lasting_failure.clone(),
         unplaced_successor: problems.unplaced_successor.clone().filter(is_awaited),
         taken_names: problems.taken_names.values().cloned().collect(),
         budget_conflict: problems.budget_conflict.clone(),
@@ -137,6 +133,8 @@ fn kubernetes_facts(
         only_member: only_member(cluster, raw),
         watch_failure: problems.watch_failure.clone(),
         outdated_nodes: Vec::new(),
+        unstarted_pods: problems.unstarted_pods.clone(),
+        failed_upgrade: memory.upgrades.failure_elsewhere(&cluster.object),
     }
 }
 

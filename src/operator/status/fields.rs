@@ -365,7 +365,7 @@ pub enum Phase {
     Hibernated,
     /// Its namespace is being deleted.
     Deleting,
-    /// A later release has written another word.
+    /// The operator cannot observe it, or a later release has written another word.
     #[serde(other)]
     Unknown,
 }
@@ -377,6 +377,11 @@ impl std::fmt::Display for Phase {
 }
 
 impl ClusterStatus {
+    /// Whether the operator says that it cannot tell if a quorum answers.
+    pub fn is_unobserved(&self) -> bool {
+        self.condition("Available").is_some_and(|it| it.status == "Unknown")
+    }
+
     /// The number of healthy voters. Unlike `readyReplicas`, it leaves out those whose data is gone.
     pub fn healthy_voters(&self) -> usize {
         let voters = self.members.iter().filter(|it| it.role == Some(Role::Voter));

@@ -13,7 +13,7 @@ use quorate_cluster::{
 use quorate_plan::Step;
 use quorate_plan::report::{
     Command, Facts, Platform, Problem, ProblemKind, ProblemView, Reconciler, Remedy, Report,
-    Resource, ServiceStatus, Shutdown,
+    Resource, ServiceStatus, Shutdown, TurnFailure,
 };
 
 use super::facts::away_since;
@@ -36,7 +36,7 @@ pub(super) fn problems(
         reported.retain(|it| found.iter().all(|found| found.reason != it.reason));
     }
     let is_outage = |it: &ProblemView| it.kind().is_some_and(ProblemKind::is_outage);
-    if reported.iter().any(is_outage) {
+    if reported.iter().any(is_outage) || status.is_unobserved() {
         found.retain(|it| !is_outage(it));
     }
     let worst = |problems: &[ProblemView]| problems.iter().map(|it| it.severity).max();
@@ -67,6 +67,8 @@ fn facts(object: &ClusterObject, checked: &CheckedStatus, sighting: &Sighting<'_
         ..Facts::default()
     };
     facts.kubernetes.outdated_nodes.clone_from(&checked.outdated);
+    let failure = sighting.status_failure.map(|it| TurnFailure::StatusNotWritten(it.to_owned()));
+    facts.of_reconciler.extend(failure.as_ref().map(TurnFailure::problem));
     if status.problems.is_empty() {
         let ClusterStatus { tls, auth, backup, .. } = status.clone();
         facts.services = ServiceStatus { tls, auth, backup };
@@ -174,5 +176,6 @@ fn observed_node(member: &MemberStatus, now: Timestamp) -> ObservedNode {
         on_trial: false,
         engine_refusal: None,
         awaits_machine: false,
+        unreachable_since: None,
     }
 }

@@ -1,25 +1,31 @@
 //! Says what the operator is doing, for `status.operation`.
 
-use quorate_cluster::MemberId;
 use quorate_cluster::auth::AuthPhase;
-use quorate_plan::report::{ProblemKind, Report};
-use quorate_plan::{RemoveReason, Step, StopReason, WaitReason, reason_for_step};
+use quorate_cluster::{MemberId, NodeName, ObservedNode};
+use quorate_plan::report::{NodeHealth, ProblemKind, Report};
+use quorate_plan::{RemoveReason, Step, StopReason, StoreProblem, WaitReason, reason_for_step};
+use quorate_reconcile::Failures;
 
 use super::facts::nodes_awaiting_trial;
 use super::{Operation, from_kubernetes_time, to_kubernetes_time};
 use crate::operator::cluster::Cluster;
 use crate::operator::decide::TurnPlan;
+use crate::operator::decide::chores::failure_before_ready;
 use crate::operator::read::observe::pod_wait_reasons;
 
 /// The operation while this step is carried out; `None` if the operator does nothing.
 pub(super) fn operation(
     cluster: &Cluster,
+    failures: &Failures,
     plan: TurnPlan<'_>,
     report: &Report,
     is_blocked: bool,
 ) -> Option<Operation> {
     let TurnPlan { wanted, seen, step, .. } = plan;
-    let between_steps = work_between_steps(cluster, plan, report, is_blocked);
+    let failure = failure_before_ready(failures, cluster.is_ready())
+        .filter(|_| *step == Step::Done && !report.is_paused);
+    let retry = failure.map(|it| ("Retrying", format!("try again: {}", it.cause())));
+    let between_steps = work_between_steps(cluster, plan, report, is_blocked).or(retry);
     let ((kind, member), text) = between_steps
         .map(|(kind, text)| ((kind, None), text))
         .or_else(|| Some((operation_of_step(step)?, describe_step(cluster, plan))))?;
@@ -35,6 +41,31 @@ pub(super) fn operation(
         member,
         since: same.map_or_else(|| to_kubernetes_time(seen.now), |it| it.since.clone()),
     })
+}
+
+/// Whether the step compacts or defragments a cluster that is otherwise as wanted, which clients hardly
+/// notice.
+pub(super) fn is_routine_upkeep(
+    TurnPlan { wanted, seen, step, .. }: TurnPlan<'_>,
+    report: &Report,
+) -> bool {
+    let is_upkeep = match step {
+        Step::Upkeep(_) | Step::MoveLeader { .. } => true,
+        Step::Wait { .. } => seen.upkeep.paused().next().is_some(),
+        _ => false,
+    };
+    let is_well = |(name, node): (&NodeName, &ObservedNode)| {
+        let is_requested =
+            seen.record.requests.get(name).is_some_and(|it| it.member == node.health.member());
+        let serves = NodeHealth::of(node) == NodeHealth::Healthy
+            || seen.upkeep.paused().any(|it| it == name);
+        serves && wanted.nodes.contains_key(name) && !node.outdated && !is_requested
+    };
+    is_upkeep
+        && report.has_quorum == Some(true)
+        && report.counts.voters == wanted.nodes.len()
+        && seen.nodes.iter().all(is_well)
+        && !report.store_problem.as_ref().is_some_and(StoreProblem::refuses_writes)
 }
 
 /// What the operator does or waits for although the planner has no step.

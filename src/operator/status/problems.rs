@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use quorate_cluster::spec::SpecError;
 use quorate_cluster::{Fault, NodeName, Timestamp};
 use quorate_plan::StoreProblem;
-use quorate_plan::report::kubernetes::{BudgetConflict, OtherOperator, TurnFailure};
+use quorate_plan::report::kubernetes::{BudgetConflict, OtherOperator, UnstartedPod};
 
 use super::events::Announcer;
 use crate::operator::memory::RefusedExpansion;
@@ -20,10 +20,6 @@ pub(crate) struct Problems {
     pub(crate) taken_names: BTreeMap<SupportingObject, Fault>,
     /// Set if another operator runs the members with another image.
     pub(crate) other_operator: Option<OtherOperator>,
-    /// What the last turns have failed at.
-    pub(crate) lasting_failure: Option<TurnFailure>,
-    /// Whether the last turn has failed only in its upkeep, and has written the status all the same.
-    pub(crate) has_only_upkeep_failed: bool,
     /// Set while the API server refuses the Service for clients as the spec describes it.
     pub(crate) refused_client_service: Option<SpecError>,
     /// The same for the network policy.
@@ -36,6 +32,8 @@ pub(crate) struct Problems {
     pub(crate) refused_expansions: BTreeMap<String, RefusedExpansion>,
     /// A node whose member is not replaced, and why its successor cannot be placed.
     pub(crate) unplaced_successor: Option<(NodeName, String)>,
+    /// The pods that have had a machine and no container for too long.
+    pub(crate) unstarted_pods: BTreeMap<NodeName, UnstartedPod>,
     /// Why writes were refused, or soon would be, when a quorum last answered.
     pub(crate) store: Option<StoreProblem>,
     /// A kind of objects that cannot be watched, and the error.
@@ -64,7 +62,6 @@ impl Problems {
     pub(crate) fn needs_polling(&self) -> bool {
         self.budget_conflict.is_some()
             || self.other_operator.is_some()
-            || self.lasting_failure.is_some()
             || !self.taken_names.is_empty()
             || !self.refused_expansions.is_empty()
     }

@@ -3,15 +3,17 @@
 use quorate_cluster::spec::{SpecError, quantity_bytes};
 use quorate_cluster::tls::TlsMode;
 use quorate_cluster::{Fault, Role, Timestamp};
-use quorate_plan::report::kubernetes::{TurnFailure, hibernation_problems};
+use quorate_plan::report::kubernetes::hibernation_problems;
 use quorate_plan::report::{
     Facts, NodeHealth, Problem, ProblemKind, ProblemView, Report, ServiceStatus, Shutdown,
 };
 use quorate_plan::{Step, member_of, simulate};
 
-use super::conditions::{ConditionInput, blocked, set_conditions, set_failed, set_shut_down};
+use super::conditions::{
+    ConditionInput, blocked, set_conditions, set_failed, set_shut_down, set_unobserved,
+};
 use super::facts::{facts, platform};
-use super::operation::operation;
+use super::operation::{is_routine_upkeep, operation};
 use super::problems::Problems;
 use super::{ClusterStatus, MemberStatus, Phase, StoreSize, VolumeStatus, to_kubernetes_time};
 use crate::operator::cluster::Cluster;
@@ -53,9 +55,12 @@ pub(crate) fn build_status(
         && report.has_quorum == Some(false)
         && !matches!(step, Step::Blocked { .. })
         && previous.observed_generation == status.observed_generation;
-    let problems = if is_election { previous.problems.clone() } else { report.problem_views() };
+    let mut problems = if is_election { previous.problems.clone() } else { report.problem_views() };
+    // If this status arrives, that problem is over.
+    problems.retain(|it| it.kind() != Some(ProblemKind::StatusNotWritten));
     status.blocked = blocked(&problems, *step == Step::Done);
-    status.operation = operation(cluster, plan, &report, status.blocked.is_some());
+    status.operation =
+        operation(cluster, &memory.failures, plan, &report, status.blocked.is_some());
     // The plan is made again only when an operation begins or ends, and not each time the text
     // of its step changes.
     let [before, now] = [previous, &status].map(|it| it.operation.as_ref().map(|it| &it.kind));
@@ -67,8 +72,11 @@ pub(crate) fn build_status(
         });
         status.plan = steps.collect();
     }
-    status.phase = Some(phase(&status, &report));
-    let input = ConditionInput { seen, report: &report, problems: &problems, is_available };
+    let is_as_wanted = *step == Step::Done && status.operation.is_none()
+        || cluster.is_ready() && is_routine_upkeep(plan, &report);
+    status.phase = Some(phase(&status, &report, is_as_wanted));
+    let input =
+        ConditionInput { seen, report: &report, problems: &problems, is_available, is_as_wanted };
     set_conditions(&mut status, input);
     status.problems = bounded(problems);
     status
@@ -151,14 +159,14 @@ fn store_size((used, quota): (u64, u64), former: Option<StoreSize>) -> StoreSize
     StoreSize { used_mib, quota_mib: quota.div_ceil(MIB) }
 }
 
-fn phase(status: &ClusterStatus, report: &Report) -> Phase {
+fn phase(status: &ClusterStatus, report: &Report, is_as_wanted: bool) -> Phase {
     let is_founded = status.founding.as_ref().is_some_and(|f| f.cluster.is_some());
     match report.step {
         _ if report.is_paused => Phase::Paused,
         _ if report.problem(ProblemKind::RecoveryRequired).is_some() => Phase::RecoveryRequired,
         _ if report.problems.iter().any(|it| it.kind.is_obstacle()) => Phase::Blocked,
         Step::Done if status.blocked.is_some() => Phase::Blocked,
-        Step::Done if status.operation.is_none() => Phase::Ready,
+        _ if is_as_wanted && status.blocked.is_none() => Phase::Ready,
         _ if is_founded => Phase::Progressing,
         _ => Phase::Founding,
     }
@@ -234,7 +242,14 @@ pub(crate) fn hibernated_status(
         backup.set_fault(None);
     }
     let phase = if is_complete { Phase::Hibernated } else { Phase::Hibernating };
-    let problems = hibernation_problems(facts).into_iter().map(|it| it.render(&facts.platform));
+    let failures = facts
+        .of_reconciler
+        .iter()
+        .filter(|it| matches!(it.kind, ProblemKind::Refused | ProblemKind::Failing));
+    let problems = hibernation_problems(facts)
+        .into_iter()
+        .chain(failures.cloned())
+        .map(|it| it.render(&facts.platform));
     ClusterStatus {
         problems: bounded(problems.collect()),
         ..shut_down(cluster, status, phase, now)
@@ -281,18 +296,34 @@ pub(crate) fn refused_status(
     status
 }
 
-/// The last status, with what the turns since then have failed at.
-pub(crate) fn failed_status(
+/// The status while the cluster cannot be observed. The record stays, and all that was last seen is unknown.
+pub(crate) fn unobserved_status(
     cluster: &Cluster,
-    failure: &TurnFailure,
+    failures: &[Problem],
     now: Timestamp,
 ) -> ClusterStatus {
-    let (mut status, problem) = (cluster.status().clone(), failure.problem());
-    let problem = problem.render(&platform(cluster));
-    set_failed(&mut status, &problem, (cluster.object.metadata.generation, now));
-    let replaced = [ProblemKind::Refused, ProblemKind::Failing];
-    status.problems = with_problem(status.problems, problem, &replaced);
-    status
+    let shown =
+        failures.iter().filter(|it| matches!(it.kind, ProblemKind::Refused | ProblemKind::Failing));
+    let problems = bounded(shown.map(|it| it.render(&platform(cluster))).collect());
+    let mut status = cluster.status().clone();
+    let Some(first) = problems.first() else { return status };
+    set_unobserved(&mut status, first, (cluster.object.metadata.generation, now));
+    for member in &mut status.members {
+        member.health = NodeHealth::Unknown;
+    }
+    let phase = if status.hibernated { status.phase } else { Some(Phase::Unknown) };
+    let observed_generation = cluster.object.metadata.generation;
+    ClusterStatus {
+        observed_generation,
+        phase,
+        ready_replicas: 0,
+        leader: None,
+        operation: None,
+        plan: Vec::new(),
+        blocked: None,
+        problems,
+        ..status
+    }
 }
 
 /// Adds a problem that needs a person above the warnings, in place of those of some kinds.

@@ -14,6 +14,7 @@ use crate::operator::resource::ClusterObject;
 pub const NO_OPERATOR: &str = "no operator is ready, and this is its last report";
 const CONTRADICTED: &str =
     "the operator calls members healthy whose pods are gone or not ready; check that it runs";
+const NOT_WRITTEN: &str = "the operator cannot write the status, and this is its last report";
 const NEW_SPEC: &str = "the operator has not reported on the present spec yet";
 
 /// What a reader has seen besides the resource.
@@ -23,6 +24,8 @@ pub struct Sighting<'a> {
     pub is_operator_ready: Option<bool>,
     /// The members' pods; `None` if they were not read.
     pub pods: Option<&'a [MemberPod]>,
+    /// Why the operator cannot write the status of this version of the resource, according to its Events.
+    pub status_failure: Option<&'a str>,
     /// The present time.
     pub now: Timestamp,
 }
@@ -64,6 +67,7 @@ impl Verdict {
         let CheckedStatus { status, outdated, serves } = checked;
         let health = status.phase.map(|phase| match phase {
             _ if status.hibernated || phase == Phase::Deleting => ClusterHealth::Stopped,
+            _ if status.is_unobserved() => ClusterHealth::Degraded,
             Phase::Founding if !serves => ClusterHealth::Working,
             _ if !serves => ClusterHealth::NoQuorum,
             _ if problems.iter().any(ProblemView::needs_person) => ClusterHealth::Degraded,
@@ -72,6 +76,8 @@ impl Verdict {
         });
         let stale = if sighting.is_operator_ready == Some(false) {
             Some(NO_OPERATOR)
+        } else if sighting.status_failure.is_some() {
+            Some(NOT_WRITTEN)
         } else if status.observed_generation != object.metadata.generation {
             Some(NEW_SPEC)
         } else {
@@ -88,8 +94,9 @@ impl Verdict {
 /// Unlike the operator's Deployment, most users may see the pods.
 fn check_against_pods(mut status: ClusterStatus, sighting: &Sighting<'_>) -> CheckedStatus {
     // During a change, the readiness of a healthy member lags or is withdrawn on purpose.
-    let must_be_ready =
-        status.phase == Some(Phase::Ready) || sighting.is_operator_ready == Some(false);
+    let must_be_ready = status.phase == Some(Phase::Ready) && status.operation.is_none()
+        || sighting.status_failure.is_some()
+        || sighting.is_operator_ready == Some(false);
     let mut outdated = Vec::new();
     for member in &mut status.members {
         let Some(pods) = sighting.pods else { break };
@@ -123,12 +130,16 @@ fn first_line(object: &ClusterObject, checked: &CheckedStatus, problems: &[Probl
     if let Some(it) = status.standby.as_ref().filter(|it| it.refuses_writes() && *serves) {
         return format!("{name} ({phase}) is {}", it.without_figures());
     }
-    let line = format!(
-        "{name} {} ({phase}): {} of {} voters are healthy",
-        if *serves { "serves" } else { "does not serve" },
-        status.healthy_voters(),
-        status.voting_members
-    );
+    let line = if status.is_unobserved() {
+        format!("{name} may serve ({phase}): its state is unknown")
+    } else {
+        format!(
+            "{name} {} ({phase}): {} of {} voters are healthy",
+            if *serves { "serves" } else { "does not serve" },
+            status.healthy_voters(),
+            status.voting_members
+        )
+    };
     match problems.first().filter(|_| problems.iter().any(ProblemView::needs_person)) {
         Some(first) => format!("{line}. {}.", first.title),
         None => line,

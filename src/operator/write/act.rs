@@ -24,9 +24,9 @@ use crate::operator::decide::TurnPlan;
 use crate::operator::error::PodsError;
 use crate::operator::memory::Memory;
 use crate::operator::objects::naming::{MEMBER_ID_ANNOTATION, ROLE_LABEL};
-use crate::operator::read::Reader;
 use crate::operator::read::checks::{data_loss_risk, refusal_to_stop_founding_node};
 use crate::operator::read::raw_observation::RawObservation;
+use crate::operator::read::{Reader, interpret};
 use crate::operator::status::ClusterStatus;
 use crate::operator::status::report::build_status;
 
@@ -180,5 +180,8 @@ async fn label_as_learner(
 ) -> Result<(), PodsError> {
     let pod = cluster.status().places.get(node).and_then(|it| raw.pods.get(&it.pod));
     let Some(pod) = pod else { return Ok(()) };
-    writer.patch_pod_metadata(cluster, pod, json!({"labels": {ROLE_LABEL: "learner"}})).await
+    let labelled =
+        writer.patch_pod_metadata(cluster, pod, json!({"labels": {ROLE_LABEL: "learner"}})).await;
+    // The budget counts only pods that are ready, so the repair of any other does not need the label.
+    if interpret::is_ready(pod) { labelled } else { Ok(()) }
 }

@@ -14,7 +14,7 @@ use quorate_reconcile::membership::not_now;
 use serde_json::{Value, json};
 
 use crate::operator::cluster::Cluster;
-use crate::operator::error::{PodsError, has_status_code};
+use crate::operator::error::{PodsError, WRITE_STATUS, has_status_code};
 use crate::operator::objects::naming::MANAGER;
 use crate::operator::read::with_retries;
 use crate::operator::resource::ClusterObject;
@@ -272,7 +272,7 @@ impl Writer {
             Err(e) if has_status_code(&e, 409) || has_status_code(&e, 404) => {
                 Ok(Some(not_now("somebody else has changed the cluster's resource meanwhile")))
             }
-            Err(e) => Err(PodsError::api_error("write the status")(e)),
+            Err(e) => Err(PodsError::api_error(WRITE_STATUS)(e)),
         }
     }
 

@@ -11,10 +11,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use k8s_openapi::api::core::v1::{ConfigMap, Pod};
 use kube::ResourceExt;
 use quorate_cluster::{Observed, Process};
-use quorate_reconcile::membership;
+use quorate_reconcile::{Work, membership};
 use serde_json::json;
 
 use super::Writer;
+use super::chore::chore;
 use super::inherited::apply_inherited_metadata;
 use super::successors::{place_successors, take_up_requests};
 use super::supporting_objects::apply_supporting_objects;
@@ -26,52 +27,63 @@ use super::volumes::{
 use crate::operator::cluster::Cluster;
 use crate::operator::decide::TurnPlan;
 use crate::operator::decide::budget::should_label_voter;
+use crate::operator::decide::chores;
 use crate::operator::decide::claims::deleted_volumes;
 use crate::operator::error::PodsError;
-use crate::operator::memory::{ApiCache, Memory, StateTimes};
+use crate::operator::memory::{ApiCache, Memory};
 use crate::operator::objects::naming::{MEMBER_ID_ANNOTATION, ROLE_LABEL};
 use crate::operator::read::raw_observation::{RawObservation, is_member_removed};
 use crate::operator::read::{Reader, interpret};
 use crate::operator::status::ClusterStatus;
 
-/// Does the housekeeping for one turn, before its step is carried out.
+/// Does the housekeeping for one turn, before its step is carried out. A chore that fails stops no other.
 pub(crate) async fn do_housekeeping(
     cluster: &mut Cluster,
     memory: &mut Memory,
     reader: &Reader,
     writer: &mut Writer,
     plan: TurnPlan<'_>,
-) -> Result<(), PodsError> {
+) {
     let TurnPlan { seen, raw, .. } = plan;
     record_incarnations(cluster, memory, raw);
-    // A policy that requires a label refuses every other change of an object that lacks it. An
-    // error is returned later, because the changes that follow are more important.
-    let inherited = apply_inherited_metadata(cluster, writer, raw).await;
+    // A policy that requires a label refuses every other change of an object that lacks it.
+    chore!(memory, chores::INHERITED_METADATA, apply_inherited_metadata(cluster, writer, raw));
     // This is done even while the cluster is paused, because a pause is not meant to let its
     // data be deleted.
-    protect_volumes_from_argo_cd(cluster, writer, raw).await?;
+    chore!(memory, chores::ARGO_CD_PROTECTION, protect_volumes_from_argo_cd(cluster, writer, raw));
     if cluster.object.spec.is_paused() {
-        return Ok(());
+        return;
     }
-    update_record(cluster, &mut memory.times, writer, plan).await?;
-    Box::pin(take_up_requests(cluster, memory, reader, writer, plan)).await?;
+    chore!(memory, chores::RECORD, update_record(cluster, memory, writer, plan));
+    chore!(memory, Work::REQUESTS, take_up_requests(cluster, memory, reader, writer, plan));
     // The Service for clients selects pods by these labels, so they come first.
-    mark_pods_with_role_and_member(cluster, writer, seen, raw).await?;
-    inherited?;
-    apply_supporting_objects(cluster, memory, reader, writer, plan).await?;
-    annotate_and_expand_volumes(cluster, &mut memory.problems, writer, raw).await?;
-    annotate_with_tls(cluster, &memory.tls, writer, raw).await?;
-    record_serving_pods(cluster, writer, seen, raw).await?;
-    Box::pin(renew_outdated_claims(cluster, writer, raw)).await?;
-    Box::pin(request_other_volume(cluster, &mut memory.problems, writer, plan)).await?;
-    Box::pin(place_successors(cluster, memory, reader, writer, raw)).await?;
-    delete_unused_pods(cluster, reader, writer, seen, raw).await
+    chore!(memory, chores::POD_LABELS, mark_pods_with_role_and_member(cluster, writer, seen, raw));
+    Box::pin(apply_supporting_objects(cluster, memory, reader, writer, plan)).await;
+    chore!(
+        memory,
+        chores::VOLUME_NOTES,
+        annotate_and_expand_volumes(cluster, &mut memory.problems, writer, raw)
+    );
+    chore!(memory, chores::TLS_NOTES, annotate_with_tls(cluster, &memory.tls, writer, raw));
+    chore!(memory, chores::SERVING_NOTES, record_serving_pods(cluster, writer, seen, raw));
+    // The rest deletes or replaces by what the status says, and so needs that to be current.
+    if memory.failures.last(chores::RECORD).is_some() {
+        return;
+    }
+    chore!(memory, chores::OUTDATED_CLAIMS, renew_outdated_claims(cluster, writer, raw));
+    chore!(
+        memory,
+        chores::OTHER_VOLUME,
+        request_other_volume(cluster, &mut memory.problems, writer, plan)
+    );
+    chore!(memory, chores::SUCCESSORS, place_successors(cluster, memory, reader, writer, raw));
+    chore!(memory, chores::UNUSED_PODS, delete_unused_pods(cluster, reader, writer, seen, raw));
 }
 
 /// Records the cluster's ID, and the volumes that somebody has deleted.
 async fn update_record(
     cluster: &mut Cluster,
-    times: &mut StateTimes,
+    memory: &mut Memory,
     writer: &mut Writer,
     plan: TurnPlan<'_>,
 ) -> Result<(), PodsError> {
@@ -79,10 +91,11 @@ async fn update_record(
     let mut status = cluster.status().clone();
     let mut record = status.record();
     membership::record_cluster_id(&mut record, seen.members.known());
-    times.history.record_times.drop_expired(&mut record, seen.now);
+    memory.times.history.record_times.drop_expired(&mut record, seen.now);
     status.set_record(record);
     record_founding_member_ids(cluster, &mut status);
     status.deleted_volumes = deleted_volumes(cluster, seen, raw);
+    memory.upgrades.record_admission(&cluster.object, &mut status.rollout, seen.now);
     writer.write_status(cluster, status).await.map(drop)
 }
 

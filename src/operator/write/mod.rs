@@ -5,6 +5,7 @@ pub(crate) mod act;
 mod api;
 pub(crate) mod backup;
 pub(crate) mod budget;
+mod chore;
 pub(crate) mod deletion;
 pub(crate) mod dry_run;
 pub(crate) mod founding;

@@ -9,11 +9,13 @@ use quorate_plan::Step;
 
 use super::Writer;
 use super::budget::{apply_or_delete_budget, detect_budget_conflict};
+use super::chore::chore;
 use crate::operator::cluster::Cluster;
 use crate::operator::decide::TurnPlan;
 use crate::operator::decide::budget::budgeted_members;
+use crate::operator::decide::chores::{self, SUPPORTING_OBJECTS};
 use crate::operator::error::PodsError;
-use crate::operator::memory::{ApiCache, Memory, SupportingObjectInputs};
+use crate::operator::memory::{Memory, SupportingObjectInputs};
 use crate::operator::objects::network_policy::network_policy;
 use crate::operator::objects::supporting::{
     SUPPORTING_OBJECTS_RECHECK_MS, SupportingObject, is_applied,
@@ -35,7 +37,7 @@ pub(crate) async fn apply_supporting_objects(
     reader: &Reader,
     writer: &mut Writer,
     TurnPlan { wanted, seen, step, raw }: TurnPlan<'_>,
-) -> Result<(), PodsError> {
+) {
     // While the member list cannot be read, the last known number applies.
     let budgeted_members = budgeted_members(wanted, seen)
         .or_else(|| memory.cache.supporting_objects_applied.and_then(|it| it.0.budgeted_members));
@@ -54,34 +56,73 @@ pub(crate) async fn apply_supporting_objects(
         TAKEN_NAME_RECHECK_MS
     };
     let applied = memory.cache.supporting_objects_applied;
-    if applied.is_some_and(|(then, at)| {
-        then == now && !is_recheck_due(cluster, memory, reader, at, interval)
-    }) {
-        return Ok(());
+    let failures = &memory.failures;
+    let is_retry_due = SUPPORTING_OBJECTS
+        .iter()
+        .any(|it| failures.last(*it).is_some() && failures.pause(*it).is_zero());
+    if !is_retry_due
+        && applied.is_some_and(|(then, at)| {
+            then == now && !is_recheck_due(cluster, memory, reader, at, interval)
+        })
+    {
+        return;
     }
-    let (peers, clients, account) = (
-        cluster.builder().peer_service()?,
-        cluster.builder().client_service()?,
-        cluster.builder().service_account()?,
+    for (object, work) in [
+        (SupportingObject::ServiceAccount, chores::SERVICE_ACCOUNT),
+        (SupportingObject::PeerService, chores::PEER_SERVICE),
+        (SupportingObject::ClientService, chores::CLIENT_SERVICE),
+        (SupportingObject::NetworkPolicy, chores::NETWORK_POLICY),
+        (SupportingObject::DisruptionBudget, chores::BUDGET),
+    ] {
+        chore!(memory, work, apply_object(cluster, memory, reader, writer, object, now));
+    }
+    chore!(
+        memory,
+        chores::OTHER_BUDGETS,
+        detect_budget_conflict(cluster, &mut memory.problems, reader, raw)
     );
-    let template = cluster.object.spec.pod_template.as_ref();
-    let has_own_account = template.is_some_and(|it| it.service_account_name.is_some());
-    let result = match apply_if_changed(cluster, memory, reader, writer, &account).await {
-        Err(PodsError::NameTaken(_)) if has_own_account => Ok(()),
-        result => result,
-    };
-    note_taken_name(&mut memory.problems, SupportingObject::ServiceAccount, result)?;
-    let result = apply_if_changed(cluster, memory, reader, writer, &peers).await;
-    note_taken_name(&mut memory.problems, SupportingObject::PeerService, result)?;
-    let result = apply_client_service(cluster, memory, reader, writer, &clients).await;
-    note_taken_name(&mut memory.problems, SupportingObject::ClientService, result)?;
-    let result = Box::pin(reconcile_network_policy(cluster, memory, reader, writer)).await;
-    note_taken_name(&mut memory.problems, SupportingObject::NetworkPolicy, result)?;
-    let result = apply_or_delete_budget(cluster, memory, reader, writer, now).await;
-    note_taken_name(&mut memory.problems, SupportingObject::DisruptionBudget, result)?;
-    detect_budget_conflict(cluster, &mut memory.problems, reader, raw).await?;
     memory.cache.supporting_objects_applied = Some((now, seen.now));
-    Ok(())
+}
+
+async fn apply_object(
+    cluster: &Cluster,
+    memory: &mut Memory,
+    reader: &Reader,
+    writer: &mut Writer,
+    object: SupportingObject,
+    inputs: SupportingObjectInputs,
+) -> Result<(), PodsError> {
+    let result = match object {
+        SupportingObject::ServiceAccount => {
+            let template = cluster.object.spec.pod_template.as_ref();
+            let has_own_account = template.is_some_and(|it| it.service_account_name.is_some());
+            let account = cluster.builder().service_account()?;
+            match apply_if_changed(cluster, memory, reader, writer, &account).await {
+                Err(PodsError::NameTaken(_)) if has_own_account => Ok(()),
+                result => result,
+            }
+        }
+        SupportingObject::PeerService => {
+            let service = cluster.builder().peer_service()?;
+            apply_if_changed(cluster, memory, reader, writer, &service).await
+        }
+        SupportingObject::ClientService => {
+            let service = cluster.builder().client_service()?;
+            apply_client_service(cluster, memory, reader, writer, &service).await
+        }
+        SupportingObject::NetworkPolicy => {
+            Box::pin(reconcile_network_policy(cluster, memory, reader, writer)).await
+        }
+        SupportingObject::DisruptionBudget => {
+            apply_or_delete_budget(cluster, memory, reader, writer, inputs).await
+        }
+    };
+    note_taken_name(&mut memory.problems, object, result)
+}
+
+/// Whether an object may still be as an earlier generation of the spec has made it.
+fn is_retrying(memory: &Memory) -> bool {
+    SUPPORTING_OBJECTS.iter().any(|it| memory.failures.last(*it).is_some())
 }
 
 /// Remembers whether the name of an object is taken, and returns any other error.
@@ -113,7 +154,9 @@ async fn apply_client_service(
         memory.problems.refused_client_service = None;
         return Ok(());
     };
-    let Some(why) = error.rejection_message() else { return Err(error) };
+    // What refuses both Services is no matter of `spec.clientService`.
+    let is_only_one = memory.failures.last(chores::PEER_SERVICE).is_none();
+    let Some(why) = error.rejection_message().filter(|_| is_only_one) else { return Err(error) };
     let fix = "change this field, or the quota or policy that refuses it";
     let refusal = SpecError::at("spec.clientService", why, fix);
     memory.problems.refused_client_service = Some(refusal);
@@ -142,14 +185,14 @@ pub(crate) async fn apply_if_changed_from<K: Object>(
 ) -> Result<(), PodsError> {
     let (name, generation) = (object.name_any(), cluster.object.metadata.generation);
     let last_applied = memory.cache.supporting_objects_applied;
-    let is_changed = last_applied.is_some_and(|(then, _)| then.generation != generation);
+    let is_changed =
+        last_applied.is_some_and(|(then, _)| then.generation != generation) || is_retrying(memory);
     let is_applied = is_applied(
         &serde_json::to_value(object).unwrap_or_default(),
         &serde_json::to_value(live).unwrap_or_default(),
     );
     // After a change of the spec the object is applied in any case, which also removes fields
-    // that the spec no longer sets. Once is enough: no step is taken until all objects are
-    // applied, and a failing API server seldom accepts so many writes in a row.
+    // that the spec no longer sets. Once is enough, however often another object is tried.
     let is_current = memory.cache.applied_generations.get(&name) == Some(&generation);
     if is_applied && (!is_changed || is_current) {
         return Ok(());
@@ -185,7 +228,7 @@ pub(crate) async fn reconcile_network_policy(
             let policy = network_policy(cluster, &name, spec, reader.operator_namespace())?;
             apply_if_changed(cluster, memory, reader, writer, &policy).await
         }
-        None => delete_network_policy(cluster, &memory.cache, reader, writer, &name).await,
+        None => delete_network_policy(cluster, memory, reader, writer, &name).await,
     };
     let refusal = result.as_ref().err().and_then(PodsError::rejection_message);
     let fix = "correct this field, or give the operator the permissions of its chart";
@@ -197,13 +240,16 @@ pub(crate) async fn reconcile_network_policy(
 /// Looks once for each generation of the spec, and leaves a person's policy of this name alone.
 async fn delete_network_policy(
     cluster: &Cluster,
-    cache: &ApiCache,
+    memory: &Memory,
     reader: &Reader,
     writer: &mut Writer,
     name: &str,
 ) -> Result<(), PodsError> {
     let generation = cluster.object.metadata.generation;
-    if cache.supporting_objects_applied.is_some_and(|it| it.0.generation == generation) {
+    let applied = memory.cache.supporting_objects_applied;
+    if applied.is_some_and(|it| it.0.generation == generation)
+        && memory.failures.last(chores::NETWORK_POLICY).is_none()
+    {
         return Ok(());
     }
     let policy = match reader.get::<NetworkPolicy>(name, "read the network policy").await {

@@ -14,6 +14,7 @@ use serde_json::json;
 use super::Writer;
 use super::tls_secrets::{read_issuer, write_bundles};
 use crate::operator::cluster::Cluster;
+use crate::operator::decide::chores;
 use crate::operator::error::PodsError;
 use crate::operator::memory::{ClusterTls, Memory};
 use crate::operator::objects::build::hex_digest;
@@ -46,7 +47,7 @@ pub(crate) async fn load_certificates(
 ) -> Result<(), PodsError> {
     let is_needed = cluster.tls_goal().uses_tls()
         || cluster.status().tls.as_ref().is_some_and(TlsStatus::uses_tls);
-    if is_needed && tls.checked.is_none() {
+    if is_needed && tls.checked.is_none() && tls.certificates.bundles.0.is_empty() {
         let names = [BundleName::Ca, BundleName::Members, BundleName::Root];
         match read_bundles(cluster, reader, names.into()).await {
             Ok(stored) => use_bundles(cluster, tls, reader, stored.bundles()),
@@ -85,7 +86,7 @@ pub(crate) async fn prepare_tls(
     let mut status = recorded.clone();
     // On the way back to plain text, the spec may no longer name the issuer.
     if goal.uses_tls() || status.uses_tls() && memory.tls.certificates.bundles.trusts_own_ca() {
-        renew_certificates_if_due(cluster, memory, reader, writer, raw, is_check).await?;
+        renew_certificates_if_due(cluster, memory, reader, writer, raw, is_check).await;
     } else {
         memory.tls.certificates.outcome = None;
     }
@@ -164,7 +165,7 @@ async fn renew_certificates_if_due(
     writer: &mut Writer,
     raw: &RawObservation,
     is_check: bool,
-) -> Result<(), PodsError> {
+) {
     let (now, generation) = (Clock.steady_now(), cluster.object.metadata.generation);
     let replaces = cluster.object.annotations().get(ROTATE_CA_ANNOTATION).cloned();
     let is_quiet =
@@ -181,24 +182,15 @@ async fn renew_certificates_if_due(
     // The Secrets of a cluster that is not ready are polled by its fresh turns, which back off.
     let is_idle = is_quiet && cluster.status().phase == Some(Phase::Ready);
     if is_recent || is_check && !is_idle {
-        return Ok(());
+        return;
     }
-    let outcome =
-        match renew_certificates(cluster, memory, reader, writer, raw, replaces.clone()).await {
-            Ok(outcome) => Ok(outcome),
-            Err(error) => match error.lasting_reason() {
-                Some(why) => Err(why),
-                None if memory.tls.checked.is_none() => return Err(error),
-                // The members have certificates, so their repair does not wait for this.
-                None => {
-                    tracing::warn!(%error, "the certificates are checked again in the next turn");
-                    return Ok(());
-                }
-            },
-        };
+    let Some(attempt) = memory.failures.begin(chores::CERTIFICATES) else { return };
+    let renewed = renew_certificates(cluster, memory, reader, writer, raw, replaces.clone()).await;
+    // What needs a person is a problem of the certificates. No repair waits for any other error.
+    let renewed = renewed.map(Ok).or_else(|error| error.lasting_reason().map(Err).ok_or(error));
+    let Some(outcome) = memory.failures.finish(attempt, renewed) else { return };
     memory.tls.certificates.outcome = Some(outcome);
     memory.tls.checked = Some((now, generation, replaces));
-    Ok(())
 }
 
 async fn renew_certificates(

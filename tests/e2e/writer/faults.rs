@@ -25,8 +25,11 @@ struct Faults {
     count: AtomicU64,
 }
 
-/// Serves on this address until it cannot, with the pod's own account.
-pub(crate) async fn serve(address: &str) -> ExitCode {
+/// Serves the proxy on this address until it cannot, with the pod's own account.
+pub(crate) async fn serve(
+    address: &str,
+    router: impl FnOnce(kube::Client) -> axum::Router,
+) -> ExitCode {
     let kube = match kube::Client::try_default().await {
         Ok(kube) => kube,
         Err(error) => {
@@ -34,14 +37,18 @@ pub(crate) async fn serve(address: &str) -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    let faults = Arc::new(Faults { kube, count: AtomicU64::new(0) });
-    let router = axum::Router::new().fallback(pass).with_state(faults);
+    let router = router(kube);
     let served = match tokio::net::TcpListener::bind(address).await {
         Ok(listener) => axum::serve(listener, router).await,
         Err(error) => Err(error),
     };
     eprintln!("cannot serve: {served:?}");
     ExitCode::FAILURE
+}
+
+pub(crate) fn router(kube: kube::Client) -> axum::Router {
+    let faults = Arc::new(Faults { kube, count: AtomicU64::new(0) });
+    axum::Router::new().fallback(pass).with_state(faults)
 }
 
 async fn pass(State(faults): State<Arc<Faults>>, request: Request) -> Response {
@@ -77,7 +84,7 @@ fn scattered(count: u64) -> u64 {
     z ^ (z >> 31)
 }
 
-async fn forward(kube: &kube::Client, request: Request) -> Response {
+pub(crate) async fn forward(kube: &kube::Client, request: Request) -> Response {
     let what = format!("{} {}", request.method(), request.uri());
     let (parts, body) = request.into_parts();
     let Ok(body) = to_bytes(body, LARGEST).await else {
@@ -96,7 +103,7 @@ async fn forward(kube: &kube::Client, request: Request) -> Response {
     }
 }
 
-fn refuse(what: &str, code: StatusCode, reason: &str) -> Response {
+pub(crate) fn refuse(what: &str, code: StatusCode, reason: &str) -> Response {
     println!("{what}: {code}");
     let status = json!({
         "kind": "Status",

@@ -15,11 +15,12 @@
 //! `/recovered` follows a new cluster, and counts the last acknowledged keys that it lacks.
 //! `/tls/true` connects anew with the certificate in `/tls`, and `/tls/false` in plain text.
 //!
-//! `quorate-e2e-writer faults ADDRESS` is something else: a bad way to the API server.
+//! `quorate-e2e-writer faults|obstacles ADDRESS NAMESPACE` is something else: a bad way to the API server.
 
 mod endpoints;
 mod faults;
 mod members;
+mod obstacles;
 mod verify;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -92,12 +93,17 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 async fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     match arguments.as_slice() {
-        [mode, address] if mode == "faults" => faults::serve(address).await,
+        [mode, address, _] if mode == "faults" => faults::serve(address, faults::router).await,
+        [mode, address, namespace] if mode == "obstacles" => {
+            faults::serve(address, |kube| obstacles::router(kube, namespace)).await
+        }
         [service, port] if port.parse::<u16>().is_ok() => {
             write_to(service, port.parse().unwrap_or_default()).await
         }
         _ => {
-            eprintln!("usage: quorate-e2e-writer SERVICE PORT | quorate-e2e-writer faults ADDRESS");
+            eprintln!(
+                "usage: quorate-e2e-writer SERVICE PORT | quorate-e2e-writer faults|obstacles ADDRESS NAMESPACE"
+            );
             ExitCode::from(2)
         }
     }

@@ -104,6 +104,9 @@ impl ClusterSpec {
             disarms_no_space: spec.disarm_no_space.unwrap_or(default.disarms_no_space),
             compaction: CompactionPolicy {
                 when_full: when_full.unwrap_or_default(),
+                overridden: self
+                    .names_retention()
+                    .then(|| spec.compact_when_full.unwrap_or_default()),
                 has_continuous_backups: self
                     .backup
                     .as_ref()

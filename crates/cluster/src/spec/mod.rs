@@ -19,6 +19,7 @@
 
 mod auth;
 mod backup;
+mod changes;
 mod check;
 mod error;
 mod hosts;

@@ -23,6 +23,9 @@ const MAX_WARNINGS: usize = 1024;
 pub const NO_TLS_REASON: &str =
     "the other side does not speak TLS; if it serves plain text, use an http:// URL";
 
+const NO_COMMON_HTTP: &str =
+    "the port does not speak this version of HTTP, as while its member waits to start";
+
 /// Why one side has ended a connection in the handshake.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
@@ -62,6 +65,11 @@ impl Ends {
     /// probe and every restart of a client causes them.
     pub(super) fn report_if_tls(self, error: io::Error) -> io::Error {
         match error.get_ref().and_then(|it| it.downcast_ref()) {
+            // A node that waits to start answers only health checks, over HTTP/1. Its certificates are fine.
+            Some(
+                Error::NoApplicationProtocol
+                | Error::AlertReceived(AlertDescription::NoApplicationProtocol),
+            ) => io::Error::new(io::ErrorKind::ConnectionRefused, NO_COMMON_HTTP),
             Some(cause) => self.report(&describe(cause)),
             None => error,
         }

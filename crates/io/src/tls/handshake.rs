@@ -193,9 +193,24 @@ impl Tls {
     /// The URL has another scheme, or the connection or the handshake fails. With TLS 1.3, a server
     /// that refuses the client's certificate causes an error only at the first read.
     pub async fn connect(&self, url: &Uri, versions: HttpVersions) -> io::Result<Stream> {
+        self.connect_and_tell(url, versions, || ()).await
+    }
+
+    /// As [`Tls::connect`], and calls `on_socket` when TCP has connected, which is one round trip.
+    ///
+    /// # Errors
+    ///
+    /// As [`Tls::connect`].
+    pub async fn connect_and_tell(
+        &self,
+        url: &Uri,
+        versions: HttpVersions,
+        on_socket: impl FnOnce(),
+    ) -> io::Result<Stream> {
         let (host, port, uses_tls) =
             split_url(url).ok_or_else(|| io::Error::other("not an http:// or https:// URL"))?;
         let socket = TcpStream::connect((host, port)).await?;
+        on_socket();
         // Messages are written as a whole, and delaying them to fill a packet would only cost time.
         socket.set_nodelay(true)?;
         if uses_tls {

@@ -6,16 +6,27 @@
 //! two, a marker file is created in `member/`, where etcd will write its log, before the first
 //! start. Whoever deletes the data deletes the marker too. The marker is removed as soon as there
 //! is a log.
+//!
+//! etcd creates its log before it writes the founding members into it. If it is killed in between, it
+//! would restart from that log as a member of no cluster, and never vote. Beside the marker, such a log
+//! counts as none.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use quorate_cluster::FoundingId;
 
 use super::{HomeError, HomeLock, NodeHome, create_dir, durable_file, io_error, write_text};
-use crate::data;
+use crate::{data, wal};
 
 const MARKER_FILE: &str = "first-start";
+
+/// Whether etcd's first start has left a log with neither an entry nor a vote.
+pub(crate) fn has_unused_log(data: &Path) -> bool {
+    let is_blank = |it: wal::WalReport| it.damage.is_none() && it.last_index == 0 && it.term == 0;
+    data.join("member").join(MARKER_FILE).exists()
+        && wal::check_records(data).ok().flatten().is_some_and(is_blank)
+}
 
 impl NodeHome {
     /// Creates the marker file for a first start if there is no log yet. Called before etcd is
@@ -45,12 +56,17 @@ impl NodeHome {
         Ok(())
     }
 
-    /// Removes the marker file of the first start, if there is one.
+    /// Removes the marker file of the first start, if there is one, and a log that counts as none beside it.
     ///
     /// # Errors
     ///
     /// [`HomeError::Io`].
     pub fn unmark_first_start(&self, _lock: &HomeLock) -> Result<(), HomeError> {
+        if has_unused_log(&self.data_dir()) {
+            let log = wal::wal_dir(&self.data_dir());
+            fs::remove_dir_all(&log).map_err(io_error("remove", &log))?;
+            durable_file::sync_dir(&self.member_dir())?;
+        }
         let mark = self.member_dir().join(MARKER_FILE);
         match fs::remove_file(&mark) {
             Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),

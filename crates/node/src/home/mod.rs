@@ -41,6 +41,7 @@ mod volume;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+pub(crate) use self::first_start::has_unused_log;
 pub use aside::SetAside;
 pub(super) use aside::move_engine_files;
 pub use disk::UnverifiedData;

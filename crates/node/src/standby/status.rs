@@ -22,8 +22,8 @@ pub(super) fn hashes_differ() -> Fault {
 }
 
 pub(super) fn no_source() -> Fault {
-    let cause = "spec.standby was removed before a promotion, so all clients are refused";
-    Fault::new(cause, "put it back, or force the promotion").fixed_by(FixedBy::ForcingPromotion)
+    let fix = "put it back, or stop the source for good and force the promotion";
+    Fault::new(MoveStatus::NO_SOURCE, fix).fixed_by(FixedBy::ForcingPromotion)
 }
 
 impl Standby {

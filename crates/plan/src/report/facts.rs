@@ -9,7 +9,7 @@ use quorate_cluster::{Fault, NodeName, Observed, Timestamp, Wanted};
 
 use super::hosts::HostFacts;
 use super::kubernetes::KubernetesFacts;
-use super::{NodeHealth, Platform};
+use super::{NodeHealth, Platform, Problem};
 use crate::{Step, StoreProblem};
 
 /// What a platform knows of a cluster besides the observation. The default is a cluster on one
@@ -39,6 +39,8 @@ pub struct Facts {
     pub away_since: BTreeMap<NodeName, Timestamp>,
     /// The problem of the store when a quorum last answered, so that an election does not end it.
     pub last_store_problem: Option<StoreProblem>,
+    /// What the reconciler has found of its own work: lasting failures, and a standstill.
+    pub of_reconciler: Vec<Problem>,
     /// The facts of processes on one machine or several hosts.
     pub hosts: HostFacts,
     /// The facts of pods.

@@ -48,6 +48,7 @@ impl ClusterHealth {
             {
                 Self::Degraded
             }
+            None if observed.members.is_unreachable() => Self::Degraded,
             None if situation.is_stopped() => Self::Stopped,
             None => Self::NoQuorum,
         }
@@ -106,6 +107,7 @@ impl NodeHealth {
             (Process::Unknown(_), _) => Self::Unknown,
             (Process::Stopped, _) => Self::Stopped,
             (Process::Preparing, _) => Self::Starting,
+            _ if node.unreachable_since.is_some() => Self::Unknown,
             (_, Health::Silent | Health::NotAsked) => Self::Silent,
             (_, Health::Stalled { .. }) => Self::Stalled,
             (_, Health::Answers { has_leader: false, .. }) => Self::NoLeader,

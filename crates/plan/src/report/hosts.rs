@@ -59,6 +59,10 @@ pub enum HostFault {
         /// The port that does not answer.
         port: u16,
     },
+    /// The agent at this address gets its answers, but too late to act on them (safety 30).
+    TooFar(String),
+    /// Its agent has found this of its own work.
+    OfAgent(Problem),
     /// systemd runs its member, after `quorate release`.
     Released,
     /// The members refuse its agent. Agents of earlier releases do not tell their answer.
@@ -161,7 +165,13 @@ impl Host {
                     Problem::new(ProblemKind::HostUnreachable, cause)
                         .remedy(Remedy::say("open that port in the firewalls of both hosts"))
                 }
-                HostFault::LockedOut(answer) => {
+                HostFault::TooFar(from) => {
+let cause = format!("its answers reach the agent at {from} too late to count");
+let fix = "it keeps its vote, and is neither changed nor repaired; look for a congested link, or give the node a closer host";
+Problem::new(ProblemKind::HostTooFar, cause).remedy(Remedy::edit_spec(fix))
+}
+HostFault::OfAgent(problem) => Problem { remedies: vec![read_journal()], ..problem.clone() },
+HostFault::LockedOut(answer) => {
                     let answer = answer.as_ref().map(|it| format!(": {it}")).unwrap_or_default();
                     let cause = format!("the members refuse its agent{answer}");
                     Problem::new(ProblemKind::AgentLockedOut, cause)

@@ -67,6 +67,7 @@ kinds! {
     KeysDiffer: Error, "The members have different keys", "runbooks.md#quoratecorrupt";
     LearnerStuck: Error, "A learner does not catch up", "exit-codes.md#why-a-cluster-is-blocked";
     MajorityMoved: Error, "Most members would change their addresses", "exit-codes.md#why-a-cluster-is-blocked";
+    MembersUnreachable: Error, "The operator cannot reach members", "runbooks.md#the-operator-cannot-reach-members";
     MixedHomes: Error, "The nodes hold data of different clusters", "exit-codes.md#why-a-cluster-is-blocked";
     OnlyVoter: Error, "The only voter cannot be replaced", "exit-codes.md#why-a-cluster-is-blocked";
     PodRefused: Error, "The next pod would be refused", "kubernetes.md#quotas-and-policies";
@@ -74,6 +75,7 @@ kinds! {
     RecoveredElsewhere: Error, "Another host has recovered the cluster", "exit-codes.md#why-a-cluster-is-blocked";
     RelayInUse: Error, "The relay may still be in use", "exit-codes.md#why-a-cluster-is-blocked";
     RemediationDisabled: Error, "A lost member is not replaced", "exit-codes.md#why-a-cluster-is-blocked";
+    StandbyRemoved: Error, "The standby has lost its source", "exit-codes.md#why-a-cluster-is-blocked";
     StartRefused: Error, "A node does not start", "exit-codes.md#why-a-node-ended";
     TooFewHealthy: Error, "Too few voters are healthy for the next step", "exit-codes.md#why-a-cluster-is-blocked";
     TooFewVoters: Error, "Two voters cannot be restarted", "exit-codes.md#why-a-cluster-is-blocked";
@@ -86,6 +88,7 @@ kinds! {
     Fenced: Critical, "Another cluster takes this one's place", "runbooks.md#quoratestandbyproblem";
     NoSpace: Critical, "Writes are refused for lack of space", "runbooks.md#quoratewritesrefused";
     QuotaNearlyFull: Warning, "The quota is nearly full", "runbooks.md#quoratequotanearlyfull";
+    RetentionWins: Warning, "A full quota would not be rescued", "runbooks.md#quoratequotanearlyfull";
     VolumeNearlyFull: Warning, "A disk is nearly full", "runbooks.md#quoratevolumenearlyfull";
     SlowDisk: Warning, "A disk is slow", "runbooks.md#quorateslowdisk";
     DoubtfulVoter: Warning, "A voter may have no vote", "safety.md#observation";
@@ -112,12 +115,15 @@ kinds! {
     Paused: Error, "Repairs are paused", "cluster-file.md#pause";
     NoReconciler: Warning, "Nothing looks after this cluster", "runbooks.md#no-reconciler-runs";
     ReconcilerStalled: Warning, "The reconciler has stalled", "runbooks.md#quoratereconcilerstalled";
+    Failing: Error, "Some of Quorate's work keeps failing", "runbooks.md#quoratereconcilerstalled";
+    NoProgress: Warning, "The cluster gets no closer to its spec", "runbooks.md#quoratereconcilerstalled";
 
     // Several hosts.
     AgentDown: Error, "An agent does not answer", "runbooks.md#quorateagentdown";
     AgentForeign: Error, "A host does not work with this one", "hosts.md#problems-of-hosts";
     AgentLockedOut: Error, "An agent is locked out", "hosts.md#problems-of-hosts";
     HostUnreachable: Error, "A host cannot reach another", "hosts.md#problems-of-hosts";
+    HostTooFar: Error, "A host answers too slowly", "hosts.md#problems-of-hosts";
     Released: Error, "The members are released", "adopt.md#release";
     FileDiffers: Warning, "A host's file is not in force", "hosts.md#change-the-cluster";
     ClocksDiffer: Warning, "The hosts' clocks differ", "hosts.md#problems-of-hosts";
@@ -127,7 +133,9 @@ kinds! {
     NoPlaceForSuccessor: Error, "The next member has no place", "kubernetes.md#replace-a-member";
     NameTaken: Error, "A name that the cluster needs is taken", "kubernetes.md#objects-of-others";
     Refused: Error, "Kubernetes refuses an object", "kubernetes.md#quotas-and-policies";
-    Failing: Error, "The operator's calls keep failing", "runbooks.md#quoratereconcilerstalled";
+    StatusNotWritten: Error, "The status cannot be written", "runbooks.md#quoratereconcilerstalled";
+    PodNotStarting: Error, "A pod does not start", "runbooks.md#a-pod-does-not-start";
+    UpgradeHeld: Warning, "The upgrade has failed in another cluster", "runbooks.md#quorateupgradefailed";
     Unschedulable: Warning, "A pod has no machine", "runbooks.md#quoratequorumatrisk";
     ClaimDeleted: Warning, "A member's claim was deleted", "operations.md#the-quorum-is-lost";
     TwoBudgets: Warning, "Two disruption budgets select the members", "operations.md#what-the-spec-asks-for-and-does-not-get";
@@ -151,6 +159,11 @@ impl ProblemKind {
     pub fn is_outage(self) -> bool {
         use ProblemKind::{MembersStalled, NoQuorum, QuorumLost, RecoveryRequired, SlowStart};
         matches!(self, NoQuorum | QuorumLost | RecoveryRequired | MembersStalled | SlowStart)
+    }
+
+    /// Whether it is a [`TurnFailure`](super::TurnFailure).
+    pub fn is_failure(self) -> bool {
+        matches!(self, ProblemKind::Refused | ProblemKind::StatusNotWritten | ProblemKind::Failing)
     }
 
     /// Whether it is about which machines the voters run on.

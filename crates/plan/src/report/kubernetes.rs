@@ -10,12 +10,14 @@ use super::{
     shell_word,
 };
 use crate::obstacle::comma_separated;
+use crate::{Step, WaitReason};
+
+/// On a cluster in which the operator's image has failed: the image that the other clusters get all the same.
+pub const UPGRADE_OTHERS_ANNOTATION: &str = "quorate.dev/upgrade-others";
 
 /// What is known only of pods.
 #[derive(Clone, Debug, Default)]
 pub struct KubernetesFacts {
-    /// What the last turns have failed at.
-    pub failure: Option<TurnFailure>,
     /// A node that keeps its member, and why the next one has no place.
     pub unplaced_successor: Option<(NodeName, String)>,
     /// Which object has the name that each of these needs, and what to do.
@@ -36,6 +38,10 @@ pub struct KubernetesFacts {
     pub crashes: BTreeMap<NodeName, String>,
     /// The nodes whose pods have no machine, with the scheduler's reason.
     pub unschedulable: BTreeMap<NodeName, String>,
+    /// The pods that have had a machine and no container for too long.
+    pub unstarted_pods: BTreeMap<NodeName, UnstartedPod>,
+    /// Set if the operator's image has failed in another cluster.
+    pub failed_upgrade: Option<FailedUpgrade>,
     /// The claims of members that are gone, or go with their pods.
     pub deleted_claims: BTreeMap<NodeName, String>,
     /// Set if the disruption budget protects a member that is meant to stay the only one.
@@ -47,13 +53,24 @@ pub struct KubernetesFacts {
     pub outdated_nodes: Vec<NodeName>,
 }
 
-/// A failure that the next turns are going to repeat. The text has the call and its answer.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum TurnFailure {
-    /// The API server rejects an object for good, as a quota or a policy does.
-    Refused(String),
-    /// Any other error that has occurred several times in a row.
-    Failing(String),
+/// A pod whose volumes or network the kubelet does not get ready.
+#[derive(Clone, Debug)]
+pub struct UnstartedPod {
+    /// Its name.
+    pub pod: String,
+    /// The claim with its data.
+    pub claim: Option<String>,
+}
+
+/// A cluster that was healthy, and has failed with the operator's image.
+#[derive(Clone, Debug)]
+pub struct FailedUpgrade {
+    /// Its namespace.
+    pub namespace: String,
+    /// Its name.
+    pub name: String,
+    /// The image.
+    pub image: String,
 }
 
 /// A pod that Kubernetes refuses to evict, because several budgets select it.
@@ -110,21 +127,9 @@ pub enum OnlyMember {
     InPod,
 }
 
-impl TurnFailure {
-    /// The problem, which a turn that fails has to report without an observation.
-    pub fn problem(&self) -> Problem {
-        match self {
-            TurnFailure::Refused(why) => Problem::new(ProblemKind::Refused, why)
-                .remedy(Remedy::edit_spec("change the quota or policy, or correct the spec")),
-            TurnFailure::Failing(why) => Problem::new(ProblemKind::Failing, why)
-                .remedy(Remedy::run("it is tried again, in vain so far", Command::ReconcilerLog)),
-        }
-    }
-}
-
 /// Adds the problems of this platform to the common ones, which it may also amend.
 pub(super) fn add_problems(
-    Situation { facts, observed, .. }: Situation<'_>,
+    Situation { facts, observed, step, .. }: Situation<'_>,
     problems: &mut Vec<Problem>,
 ) {
     let Platform::Kubernetes(resource) = &facts.platform else { return };
@@ -138,7 +143,7 @@ pub(super) fn add_problems(
     }
     add_causes(known, resource, problems);
     add_outdated_report(&known.outdated_nodes, facts.reconciler, problems);
-    problems.extend(known.failure.as_ref().map(TurnFailure::problem));
+
     problems.extend(known.unplaced_successor.as_ref().map(|it| no_place(it, resource)));
     problems
         .extend(known.taken_names.iter().map(|it| Problem::of_fault(ProblemKind::NameTaken, it)));
@@ -150,6 +155,11 @@ pub(super) fn add_problems(
     problems.extend(foreign_claims(&known.foreign_claims, resource));
     problems.extend(known.crashes.iter().map(|(node, why)| crash(node, why, observed)));
     problems.extend(known.only_member.map(only_member));
+    let can_replace = observed.members.known().is_some_and(|it| it.members.len() > 1);
+    problems.extend(known.unstarted_pods.iter().map(|it| unstarted_pod(it, can_replace, resource)));
+    if let Step::Wait { what: WaitReason::OtherClusters, .. } = step {
+        problems.extend(known.failed_upgrade.as_ref().map(held_upgrade));
+    }
     problems.extend(known.watch_failure.as_ref().map(watch_failure));
 }
 
@@ -370,6 +380,47 @@ fn crash(node: &NodeName, why: &str, observed: &quorate_cluster::Observed) -> Pr
     Problem::new(ProblemKind::MemberCrashed, format!("{node} has ended ({why})"))
         .on(node)
         .remedy(Remedy::run(look, Command::PreviousLog(node.clone())))
+}
+
+/// Nothing is replaced for it, because a dead disk looks like a passing outage of the storage.
+fn unstarted_pod(
+    (node, UnstartedPod { pod, claim }): (&NodeName, &UnstartedPod),
+    can_replace: bool,
+    resource: &Resource,
+) -> Problem {
+    let suspect =
+        claim.as_ref().map_or("a volume".to_owned(), |it| format!("the volume of the claim {it}"));
+    let cause = format!(
+        "the pod {pod} has a machine and gets no container; most often, {suspect} cannot be attached or mounted"
+    );
+    let describe = format!("kubectl describe pod {} -n {}", shell_word(pod), resource.namespace);
+    let mut problem = Problem::new(ProblemKind::PodNotStarting, cause)
+        .on(node)
+        .remedy(Remedy::run("its Events say why", Command::Exact(describe)));
+    problem.remedies.extend(
+        can_replace.then(|| Remedy::replace("if the volume is lost, replace the member", node)),
+    );
+    problem
+}
+
+fn held_upgrade(FailedUpgrade { namespace, name, image }: &FailedUpgrade) -> Problem {
+    let cause = format!(
+        "the operator's image {image} has failed in the cluster {namespace}/{name}, so this one keeps its pods"
+    );
+    let cluster = format!("etcdcluster {name} -n {namespace}");
+    let annotate = format!(
+        "kubectl annotate --overwrite {cluster} {UPGRADE_OTHERS_ANNOTATION}={}",
+        shell_word(image)
+    );
+    Problem::new(ProblemKind::UpgradeHeld, cause)
+        .remedy(Remedy::run(
+            "see why, and correct or roll back the operator",
+            Command::Exact(format!("kubectl describe {cluster}")),
+        ))
+        .remedy(Remedy::run(
+            "or, if the image is not to blame, let the others go on",
+            Command::Exact(annotate),
+        ))
 }
 
 /// The operator is not told of refused evictions, so it says this in advance.

@@ -7,6 +7,7 @@
 //! A problem has no words for a platform. [`Problem::render`] gives its [`Remedy`]s their commands.
 
 mod facts;
+mod failure;
 mod health;
 pub mod hosts;
 mod kind;
@@ -20,6 +21,7 @@ mod sentence;
 use std::collections::BTreeMap;
 
 pub use facts::{Facts, Reconciler, ServiceStatus, Shutdown};
+pub use failure::TurnFailure;
 pub use health::{ClusterHealth, NodeHealth};
 pub use kind::ProblemKind;
 pub use platform::{Command, Home, Platform, Resource, client_endpoints, shell_word};
@@ -88,6 +90,7 @@ impl Report {
                 let mut problems = rules::common_problems(situation, store_problem.as_ref());
                 hosts::add_problems(situation, &mut problems);
                 kubernetes::add_problems(situation, &mut problems);
+                failure::add_problems(facts, &mut problems);
                 rules::link_consequences(situation, &mut problems);
                 problems
             }

@@ -104,6 +104,8 @@ pub enum Command {
     Scale(usize),
     /// Show whether the members' machines run.
     Machines,
+    /// List what may keep the operator from reaching the members.
+    NetworkPolicies,
     /// List the members' processes on this machine.
     Processes,
     /// Delete the pods of these nodes.
@@ -183,7 +185,9 @@ impl Command {
             Command::Reconciler if has_agents => "systemctl status quorate".to_owned(),
             Command::Reconciler => home.up_command.clone()?,
             Command::ReconcilerLog if has_agents => format!("journalctl -u quorate -n {LOG_LINES}"),
-            Command::ReconcilerLog | Command::DeletePods(_) => return None,
+            Command::ReconcilerLog | Command::DeletePods(_) | Command::NetworkPolicies => {
+                return None;
+            }
             Command::Etcdctl(line) => {
                 with_variables(home.endpoints.as_deref(), &home.certificate_variables, line)
             }
@@ -228,6 +232,7 @@ impl Command {
                 let names = names.reduce(|all, it| format!("{all} {it}"))?;
                 format!("kubectl delete pod {names} -n {namespace}")
             }
+            Command::NetworkPolicies => format!("kubectl describe networkpolicies -n {namespace}"),
             Command::KeptData => "kubectl get pv".to_owned(),
             Command::InspectData(_) => format!("kubectl describe pvc {of_cluster}"),
             Command::Reconciler | Command::ReconcilerLog => {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use quorate_cluster::auth::{AuthPhase, AuthStatus};
 use quorate_cluster::backup::BackupStatus;
+use quorate_cluster::compaction::CompactWhenFull;
 use quorate_cluster::moves::{MovePhase, MoveStatus};
 use quorate_cluster::tls::{TlsFault, TlsFaultKind, TlsStatus};
 use quorate_cluster::{CallRefusal, NodeName, ReadResult, RefusalKind, quorum};
@@ -21,7 +22,7 @@ use crate::{Obstacle, Step, StoreProblem};
 const MISSING_VOTER_MINUTES: u64 = 10;
 
 /// Among problems of the same severity, those of an earlier rule come first.
-const RULES: [fn(Situation<'_>) -> Vec<Problem>; 11] = [
+const RULES: [fn(Situation<'_>) -> Vec<Problem>; 12] = [
     obstacle,
     outage,
     refused_specs,
@@ -33,6 +34,7 @@ const RULES: [fn(Situation<'_>) -> Vec<Problem>; 11] = [
     reconciler,
     missing_voters,
     shared_machines,
+    retention,
 ];
 
 pub(super) fn common_problems(
@@ -40,7 +42,7 @@ pub(super) fn common_problems(
     store: Option<&StoreProblem>,
 ) -> Vec<Problem> {
     let by_rules = RULES.iter().flat_map(|rule| rule(situation));
-    by_rules.chain(store.map(StoreProblem::problem)).collect()
+    by_rules.chain(store.map(|it| it.problem_with(situation.wanted.retention()))).collect()
 }
 
 /// Names the cause of each problem that follows from another, unless a rule has done so.
@@ -266,6 +268,7 @@ fn missing_voters(situation: Situation<'_>) -> Vec<Problem> {
         let is_long = |since| observed.now.since(since) >= MISSING_VOTER_MINUTES * 60_000;
         away_since.get(*node).copied().is_some_and(is_long)
             && health != Some(NodeHealth::DataGone)
+            && observed.nodes.get(*node).is_none_or(|it| it.unreachable_since.is_none())
             && !facts.is_paused
             && explained.as_ref() != Some(*node)
     };
@@ -310,4 +313,23 @@ fn shared_machines(situation: Situation<'_>) -> Vec<Problem> {
         })
     });
     problems.collect()
+}
+
+/// A retention turns off the compaction that would end a `NOSPACE`, which kube-apiserver cannot do itself.
+fn retention(Situation { wanted, observed, .. }: Situation<'_>) -> Vec<Problem> {
+    let why = match wanted.upkeep.compaction.overridden {
+        Some(CompactWhenFull::Always) => "compactWhenFull: Always has no effect",
+        Some(CompactWhenFull::Auto)
+            if observed.upkeep.compaction.is_retention_beside_kubernetes =>
+        {
+            "kube-apiserver cannot end a NOSPACE by itself"
+        }
+        _ => return Vec::new(),
+    };
+    let problems = wanted.retention().map(|value| {
+let cause = format!("auto-compaction-retention ({value}) keeps Quorate from compacting a full quota, and {why}");
+let fix = "remove the retention, or accept this with spec.maintenance.compactWhenFull: Never";
+Problem::new(ProblemKind::RetentionWins, cause).remedy(Remedy::edit_spec(fix))
+});
+    problems.into_iter().collect()
 }

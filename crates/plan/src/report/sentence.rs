@@ -118,6 +118,9 @@ fn describe_health(
             let who = if has_agents { "its agents" } else { "`quorate up`" };
             format!("{name} serves according to {who}, but needs a person.")
         }
+        ClusterHealth::Degraded if observed.members.is_unreachable() => {
+            format!("{name} may serve, but the operator cannot reach its members.")
+        }
         ClusterHealth::Degraded => format!("{name} serves, but needs a person: {voters}."),
         ClusterHealth::NoQuorum
             if counts.voters == 1 && observed.upkeep.defragmenting().next().is_some() =>

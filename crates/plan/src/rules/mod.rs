@@ -9,5 +9,6 @@ pub(super) mod join;
 pub(super) mod repair;
 pub(super) mod restart;
 pub(super) mod scale_down;
+pub(super) mod unreachable;
 pub(super) mod update;
 pub(super) mod upkeep;

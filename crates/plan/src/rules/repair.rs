@@ -52,6 +52,7 @@ fn remove_learner_if_failed(
             return RuleOutcome::Pass;
         }
         Health::Answers { progress_at, member: id, .. } if id == member.id => progress_at,
+        _ if node.unreachable_since.is_some() => return RuleOutcome::Pass,
         Health::Answers { .. } | Health::Stalled { .. } | Health::NotAsked | Health::Silent => {
             node.unhealthy_since.unwrap_or(view.observed.now)
         }

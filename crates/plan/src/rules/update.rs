@@ -94,6 +94,8 @@ fn update_first_voter<'a>(
     step: impl Fn(&Member, &NodeName) -> Step,
 ) -> RuleOutcome {
     let due = due.filter(|(m, name, _)| !(view.is_healthy(m) && rollout::is_spared(view, name)));
+    // A voter that is only out of reach still serves. One whose own change may be the cause can be rolled back.
+    let due = due.filter(|(.., node)| node.unreachable_since.is_none() || node.on_trial);
     // A stalled leader may be unable to hand over, and its stop must not wait for that.
     let hands_over = |member: &Member| view.is_leader(member) && !view.is_stalled(member);
     let first = due.min_by_key(|(m, name, _)| (hands_over(m), view.is_healthy(m), *name));

@@ -503,6 +503,7 @@ impl World {
             on_trial: false,
             engine_refusal: None,
             awaits_machine: false,
+            unreachable_since: None,
             health,
             // While no quorum answers nobody is to blame alone: every dwell begins when one is back.
             unhealthy_since: (!is_well).then_some(time(node.late && has_list)),

@@ -55,6 +55,7 @@ impl Story {
             statuses: BTreeMap::new(),
             endpoints: Vec::new(),
             dwell_exempt: BTreeSet::new(),
+            unreachable: BTreeSet::new(),
             members: ReadResult::Known(list),
         };
         let mut story = Story {

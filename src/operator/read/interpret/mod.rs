@@ -331,6 +331,12 @@ pub(crate) fn scheduling_failure(pod: &Pod) -> Option<String> {
     ))
 }
 
+/// Whether the kubelet's probes succeed, and the pod is not being deleted.
+pub(crate) fn is_ready(pod: &Pod) -> bool {
+    condition(pod, "Ready").is_some_and(|it| it.status == "True")
+        && pod.metadata.deletion_timestamp.is_none()
+}
+
 /// Since when the kubelet has reported a pod as not ready; `None` if it is ready, or was never
 /// probed.
 pub(crate) fn unready_since(pod: &Pod) -> Option<Timestamp> {

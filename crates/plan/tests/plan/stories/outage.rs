@@ -388,3 +388,25 @@ fn members_that_crash_in_a_loop_stop_counting_as_starting() {
     assert!(text.contains("n2 holds data (Unknown: so it said)"), "{text}");
     assert!(text.ends_with("quorate recover"), "{text}");
 }
+
+#[test]
+fn safety_5_nothing_is_done_to_a_member_that_only_the_reconciler_cannot_reach() {
+    let mut paper = Paper::well(3);
+    paper.silent(2, ago(3600));
+    assert!(!paper.step().is_passive(), "a member that is silent is replaced");
+    paper.node(2).unreachable_since = Some(ago(59));
+    assert!(matches!(paper.step(), Step::Wait { .. }), "{}", paper.says());
+    paper.node(2).unreachable_since = Some(ago(60));
+    assert_eq!(paper.blocked(), "MembersUnreachable");
+    paper.node(2).outdated = true;
+    assert_eq!(paper.blocked(), "MembersUnreachable");
+
+    paper.seen.members = refused(RefusalKind::Unreachable, "");
+    for i in 1..=3 {
+        paper.silent(i, ago(3600));
+        paper.node(i).unreachable_since = Some(ago(9));
+    }
+    assert!(matches!(paper.step(), Step::Wait { .. }), "{}", paper.says());
+    paper.node(1).unreachable_since = Some(ago(10));
+    assert_eq!(paper.blocked(), "MembersUnreachable");
+}

@@ -73,6 +73,7 @@ pub(crate) fn empty_node() -> ObservedNode {
         on_trial: false,
         engine_refusal: None,
         awaits_machine: false,
+        unreachable_since: None,
     }
 }
 

@@ -227,6 +227,7 @@ impl Cluster {
             on_trial: false,
             engine_refusal: None,
             awaits_machine: false,
+            unreachable_since: None,
             health,
             unhealthy_since: (!answers || !has_leader).then_some(NOW),
             exit: None,
