@@ -38,8 +38,8 @@ pub struct MembershipClient<'a> {
 }
 
 impl MembershipClient<'_> {
-    /// The present member list, confirmed by a quorum. If it cannot be read, the outcome with which
-    /// the step is refused.
+    /// The present member list, confirmed by a quorum, or within a lease as the leader has it. If it
+    /// cannot be read, the outcome with which the step is refused.
     async fn live_members(&self) -> Result<MemberList, Outcome> {
         let client = self.client.sharing_connections(TimeLimit::QuorumRead);
         let read = match (self.deadline, self.endpoints) {
