@@ -187,9 +187,6 @@ pub async fn read_member_list(
     let client = client.sharing_connections(TimeLimit::QuorumRead);
     let list = match client.linearizable_members(endpoints).await {
         Ok(list) => list,
-        Err(ClientError::Timeout { .. }) => {
-            return ReadResult::Unknown("no quorum confirmed the member list in time".to_owned());
-        }
         Err(error) => {
             return match authorization_refusal(&error) {
                 Some(why) => ReadResult::Refused(why),
