@@ -4,6 +4,7 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::os::unix::net::UnixDatagram;
 use std::path::PathBuf;
+use std::sync::mpsc::{self, Receiver};
 use std::time::Duration;
 
 use quorate_cluster::ExitKind;
@@ -18,9 +19,10 @@ on_both_engines![
     a_founder_that_waits_says_for_whom_and_its_health_pages_answer_meanwhile,
 ];
 
-/// A service manager that listens.
+/// A service manager that listens. It reads all the time, as systemd does, because the kernel may
+/// queue only ten messages.
 struct Manager {
-    socket: UnixDatagram,
+    messages: Receiver<String>,
     path: PathBuf,
 }
 
@@ -28,8 +30,15 @@ impl Manager {
     fn new(cluster: &Cluster) -> Manager {
         let path = cluster.dir().join("manager");
         let socket = UnixDatagram::bind(&path).expect("a socket");
-        socket.set_read_timeout(Some(Duration::from_mins(2))).expect("a limit");
-        Manager { socket, path }
+        let (sender, messages) = mpsc::channel();
+        std::thread::spawn(move || {
+            let mut message = [0; 4096];
+            while let Ok(length) = socket.recv(&mut message)
+                && sender.send(String::from_utf8_lossy(&message[..length]).into_owned()).is_ok()
+            {
+            }
+        });
+        Manager { messages, path }
     }
 
     /// The start of a unit with `Type=notify`.
@@ -38,9 +47,7 @@ impl Manager {
     }
 
     fn next(&self) -> String {
-        let mut message = [0; 4096];
-        let length = self.socket.recv(&mut message).expect("a message in time");
-        String::from_utf8(message[..length].to_vec()).expect("text")
+        self.messages.recv_timeout(Duration::from_mins(2)).expect("a message in time")
     }
 
     /// The next message with this line.
@@ -66,6 +73,7 @@ fn a_service_manager_hears_of_a_node_that_serves_lives_and_stops(engine: Engine)
     manager.hears("WATCHDOG=1");
     node.stop();
     manager.hears("STOPPING=1");
+    manager.hears("STATUS=stopped");
 
     // Why it has ended stays to be read.
     delete_dir(node.home.data_dir());

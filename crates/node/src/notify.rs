@@ -117,14 +117,18 @@ pub(super) fn report_stopping() {
     send(&[NotifyState::Stopping, NotifyState::Status("stopping")], None);
 }
 
-/// Reports why the node ended, which `systemctl status` then shows. Does nothing after an orderly
-/// end.
+/// Reports why the node ended, which `systemctl status` then shows. Also after an orderly end, the
+/// messages that are still queued get time to be sent.
 pub(super) fn report_exit(exit: &Exit) {
-    if exit.kind == ExitKind::Clean || !is_enabled() {
+    if !is_enabled() {
         return;
     }
+    let status = match exit.kind {
+        ExitKind::Clean => "stopped".to_owned(),
+        kind => format!("{kind}: {}", exit.detail),
+    };
     let (sent, is_sent) = mpsc::sync_channel(1);
-    send(&[NotifyState::Status(&format!("{}: {}", exit.kind, exit.detail))], Some(sent));
+    send(&[NotifyState::Status(&status)], Some(sent));
     // The process ends next, and the sending thread with it, so wait until the message is sent.
     let _ = is_sent.recv_timeout(EXIT_MESSAGE_TIMEOUT);
 }
