@@ -5,11 +5,13 @@
 //! a takeover is attempted, so a wrong clock does not lead to two owners.
 
 use std::io;
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
 use quorate_cluster::{ClusterId, Timestamp};
 use quorate_io::clock::Clock;
 use serde::{Deserialize, Serialize};
+use tokio::runtime::Handle;
 
 use super::Job;
 use crate::archive::encode_json;
@@ -128,6 +130,23 @@ impl Claim {
     pub(super) fn renew(&self, archive: &Archive) -> Result<()> {
         self.check(archive)?;
         archive.store.write(&self.name(self.number), self.encode(self.valid_seconds)?)
+    }
+
+    /// Does work that may take longer than the claim is valid, as with a distant cluster or store, and
+    /// renews the claim meanwhile. Jobs that share a store would otherwise take it from each other for ever.
+    pub(super) fn renew_during<T>(&self, job: &Job, work: impl FnOnce() -> T) -> T {
+        let (runtime, (done, is_done)) = (Handle::current(), mpsc::channel::<()>());
+        std::thread::scope(|scope| {
+            scope.spawn(move || {
+                let _runtime = runtime.enter();
+                while is_done.recv_timeout(job.upload_period()) == Err(RecvTimeoutError::Timeout) {
+                    // The work, or the next check of the claim, meets the same error and reports it.
+                    let _ = self.renew(&job.archive);
+                }
+            });
+            let _done = done;
+            work()
+        })
     }
 
     /// Lets the next job start without waiting.

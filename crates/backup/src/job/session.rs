@@ -51,7 +51,8 @@ impl Session {
     ) -> Result<(Session, Connection)> {
         let cluster = job.source.best_member()?.1.cluster;
         let claim = start::claim_place(job, cluster)?;
-        let (timeline, head, unbroken_from, connection) = choose_timeline(job, cluster, ended)
+        let (timeline, head, unbroken_from, connection) = claim
+            .renew_during(job, || choose_timeline(job, cluster, ended))
             .inspect_err(|_| drop(claim.release(&job.archive)))?;
         let session = Session {
             has_source: connection.has_source,

@@ -53,7 +53,8 @@ fn store(session: &Session, batch: Option<&Batch>) -> Result<()> {
     let (archive, timeline) = (&session.job.archive, session.timeline);
     session.claim.renew(archive)?;
     if let Some((object, file)) = batch.and_then(|it| it.segment.as_ref()) {
-        archive.store.upload(&object.name(timeline), file)?;
+        let upload = || archive.store.upload(&object.name(timeline), file);
+        session.claim.renew_during(&session.job, upload)?;
     }
     if let Some(batch) = batch {
         record_batch(session, batch);
