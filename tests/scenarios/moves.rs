@@ -58,6 +58,21 @@ fn a_standby_serves_nobody_whom_its_source_refuses_unless_that_is_allowed(engine
     declare(preferred, false);
     standby.start_up(&[]);
     says(&standby, 3, "nothing is copied, because the source requires client certificates");
+    // Its snapshot would look good, and restore an empty cluster.
+    let file = standby.home.dir().join("empty.db");
+    let root = |name: &str| standby.home.path().join("tls/root").join(name).display().to_string();
+    let (url, ca, certificate, key) =
+        (&tls_endpoints(&standby)[0], root("ca.crt"), root("tls.crt"), root("tls.key"));
+    let as_root = ["--endpoints", url, "--cacert", &ca, "--cert", &certificate, "--key", &key];
+    let ran = Ran::of(
+        quorate_binary(),
+        &[&["snapshot", "save", file.to_str().unwrap()], &as_root[..]].concat(),
+    );
+    assert!(
+        ran.code != Some(0) && ran.text().contains("no whole copy") && !file.exists(),
+        "{}",
+        ran.text()
+    );
     // Without its source, the empty cluster would let everybody in.
     standby.declare(&[preferred]);
     says(&standby, 3, "spec.standby was removed before the first copy");

@@ -47,7 +47,6 @@ use super::usage::UsageService;
 use super::{gateway, http, reflection};
 use crate::api_error::ApiError;
 use crate::apply::Caller;
-use crate::apply::moves::Phase;
 use crate::replica::Replica;
 
 /// The largest request to the Auth service. It limits the memory of logins that wait for bcrypt.
@@ -365,9 +364,9 @@ impl<R: Replica> Dispatcher<R> {
         if raft_status.is_disk_stalled && !method.is_served_when_stalled {
             return Err(ApiError::DiskStalled);
         }
-        // A backup must never hold half a copy.
+        // A backup must never hold half a copy, or the emptiness before the first one.
         if matches!(method.path, methods::WATCH | methods::SNAPSHOT)
-            && self.api.replica().read(|it| it.moves().phase()) == Phase::Copying
+            && self.api.options().mover.as_ref().is_some_and(|it| it.lacks_copy())
         {
             return Err(ApiError::StandbyCopying);
         }

@@ -46,6 +46,8 @@ pub trait Mover: Debug + Send + Sync {
     fn treatment(&self) -> watch::Receiver<Treatment>;
     /// Whether only clients with a verified certificate are served, although the port admits others.
     fn requires_certificates(&self) -> bool;
+    /// Whether this is a standby without a whole copy, which includes one that has not met its source yet.
+    fn lacks_copy(&self) -> bool;
     /// Relays a connection until it ends or the treatment changes.
     fn relay(&self, socket: TcpStream) -> BoxFuture<'_, ()>;
     /// What Status answers say about the move, if there is one.

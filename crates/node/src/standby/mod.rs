@@ -225,6 +225,10 @@ impl Mover for Standby {
         self.treatment.subscribe()
     }
 
+    fn lacks_copy(&self) -> bool {
+        self.state().phase() == Phase::Copying
+    }
+
     fn requires_certificates(&self) -> bool {
         self.requires_certificates.load(Ordering::Relaxed)
     }

@@ -22,8 +22,12 @@ use super::source::SourceMember;
 use super::status::{hashes_differ, no_source};
 use super::{Failure, Result, TICK, fail};
 
-/// Clients are held for this long at most before an attempt is aborted.
+/// Clients are held for this long at most before an attempt is aborted, unless the members are far apart.
 const SWITCH_TIMEOUT: Duration = Duration::from_secs(5);
+/// A switch takes about 30 round trips, to the source and among the standby's members.
+const ROUND_TRIPS_PER_SWITCH: u32 = 50;
+/// No distance holds the clients for longer than this.
+const MAX_SWITCH_TIMEOUT: Duration = Duration::from_secs(30);
 /// How far a forced promotion raises the revision, so that none is used twice. It is the same as in a recovery.
 const FORCED_BUMP: u32 = 1_000_000_000;
 
@@ -201,13 +205,32 @@ impl Job {
         Ok((all.saturating_sub(own.max(self.is_watching().into())), urls))
     }
 
+    /// The longer of the round trips to the source and to this cluster's quorum. The faster of two attempts
+    /// counts, so that a short delay is not taken for distance.
+    async fn measure_round_trip(&self, source: &SourceMember) -> Result<Duration> {
+        let mut shortest = Duration::MAX;
+        for _ in 0..2 {
+            let begun = Clock.monotonic();
+            let (status, barrier) =
+                tokio::join!(source.client.status(&source.url), self.node.read_barrier());
+            status?;
+            barrier?;
+            shortest = shortest.min(Clock.monotonic().since(begun));
+        }
+        Ok(shortest)
+    }
+
     async fn switch(&self, checked: &Checked) -> Result<MoveAnswer> {
         let (_users, _switch) = (self.users.lock().await, self.switch.lock().await);
+        let limit = switch_timeout(self.measure_round_trip(&checked.members[0]).await?);
         let (begun, mut stage) = (Clock.steady_now(), "");
-        let result = timeout(SWITCH_TIMEOUT, self.try_to_switch(checked, &mut stage)).await;
+        let result = timeout(limit, self.try_to_switch(checked, &mut stage)).await;
         let mut answer = MoveAnswer::default();
         if let Err(Failure(why)) = result.unwrap_or_else(|_| {
-            fail(format!("5 s have passed while it waited for {stage}; try again under less load"))
+            let seconds = limit.as_secs();
+            fail(format!(
+                "{seconds} s have passed while it waited for {stage}; try again under less load"
+            ))
         }) {
             // The promotion may be in the log already, and then the abort is refused.
             let aborted = self.abort().await;
@@ -305,6 +328,10 @@ impl Job {
     }
 }
 
+fn switch_timeout(round_trip: Duration) -> Duration {
+    (round_trip * ROUND_TRIPS_PER_SWITCH).clamp(SWITCH_TIMEOUT, MAX_SWITCH_TIMEOUT)
+}
+
 async fn wait_until(holds: impl Fn() -> bool) {
     while !holds() {
         sleep(POLL_INTERVAL).await;
@@ -352,4 +379,19 @@ async fn check_source(members: &[SourceMember]) -> Result {
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_distant_members_hold_the_clients_for_more_than_five_seconds() {
+        for (round_trip_ms, expected_ms) in
+            [(0, 5000), (100, 5000), (101, 5050), (300, 15_000), (600, 30_000), (601, 30_000)]
+        {
+            let limit = switch_timeout(Duration::from_millis(round_trip_ms));
+            assert_eq!(limit.as_millis(), expected_ms, "{round_trip_ms} ms");
+        }
+    }
 }
