@@ -16,6 +16,7 @@ use quorate_reconcile::history::ObservationHistory;
 
 use crate::operator::decide::founding::FoundingStage;
 use crate::operator::decide::other_operator::OtherOperatorCheck;
+use crate::operator::read::peer_view::PeerView;
 use crate::operator::status::availability::Availability;
 use crate::operator::status::problems::Problems;
 use crate::operator::upgrade_gate::UpgradeGate;
@@ -82,8 +83,11 @@ pub(crate) struct StateTimes {
     pub(crate) availability: Availability,
     /// Since when the cluster has been waiting for something that is not in the status yet.
     pub(crate) unreported_wait_since: Option<Timestamp>,
-    /// Since when no connection could be made to the members of these nodes, whose pods are ready.
+    /// Since when no connection could be made to the members of these nodes, which their kubelets or the
+    /// leader see at work.
     pub(crate) unreachable: BTreeMap<NodeName, Timestamp>,
+    /// Which members the leader still hears.
+    pub(crate) peer_view: PeerView,
     /// Since when the pods of these names have had a machine and no container.
     pub(crate) without_container: BTreeMap<String, Timestamp>,
     /// The times of pods and claims that lie in the future.

@@ -98,6 +98,7 @@ impl Paper {
             endpoints: Vec::new(),
             dwell_exempt: BTreeSet::new(),
             unreachable: BTreeSet::new(),
+            traffic: BTreeMap::new(),
             members: seen.members.clone(),
         };
         let memory = Memory::for_tests(NOW);

@@ -208,6 +208,61 @@ async fn a_machine_that_is_silent_for_longer_than_the_delay_loses_its_member() {
     .await;
 }
 
+/// Rules of a machine's packet filter, which hold until this is dropped.
+struct DroppedPackets<'a> {
+    platform: &'a dyn Platform,
+    machine: &'a str,
+    rule: String,
+}
+
+impl<'a> DroppedPackets<'a> {
+    fn new(platform: &'a dyn Platform, machine: &'a str, rule: String) -> Self {
+        platform.run(machine, &format!("iptables -t raw -I {rule} -j DROP"));
+        DroppedPackets { platform, machine, rule }
+    }
+}
+
+impl Drop for DroppedPackets<'_> {
+    fn drop(&mut self) {
+        self.platform.run(self.machine, &format!("iptables -t raw -D {} -j DROP", self.rule));
+    }
+}
+
+#[tokio::test]
+async fn a_member_that_only_its_kubelet_and_then_only_its_peers_see_at_work_is_kept() {
+    sole_scenario("unseen", async |it| {
+        all_machines(it).await;
+        let stays = it.stays().await;
+        it.make(json!({"replicas": 3, "remediation": {"unhealthySeconds": 10}})).await;
+        let leader = it.leader().await;
+        let followers = it.status().await.members.into_iter().filter(|it| it.name.0 != leader);
+        let (member, machine) = first_elsewhere(it, followers, &stays).await;
+        let address = |pod: Pod| pod.status.and_then(|it| it.pod_ip).expect("an address");
+        let operator = address(super::operator::pods(&it.bed).await.swap_remove(0));
+        let drop_packets = |rule| DroppedPackets::new(&*it.bed.platform, &machine, rule);
+
+        let from_operator = drop_packets(format!("PREROUTING -s {operator}"));
+        keeps_its_member(it, &member, seconds(15)).await;
+        let to_api_server = drop_packets("OUTPUT -p tcp --dport 6443".to_owned());
+        until("the pod to be unready, and the problem", seconds(120), async || {
+            let conditions = it.pod(&member.name.0).await.status.and_then(|it| it.conditions);
+            let is_unready =
+                conditions.iter().flatten().any(|it| it.type_ == "Ready" && it.status != "True");
+            let problems = it.status().await.problems;
+            let is_reported = problems.iter().any(|it| it.reason == "MembersUnreachable");
+            if is_unready && is_reported { Ok(()) } else { Err(format!("{problems:?}")) }
+        })
+        .await;
+        keeps_its_member(it, &member, seconds(15)).await;
+
+        drop((from_operator, to_api_server));
+        is_heard_again(it, &machine).await;
+        it.is_same(&member).await;
+        it.writer().none_failed("a member out of the operator's sight").await;
+    })
+    .await;
+}
+
 #[tokio::test]
 async fn a_member_that_ended_just_before_its_machine_fell_silent_is_replaced() {
     sole_scenario("ended-silent", async |it| {

@@ -1,6 +1,8 @@
 //! Reads the HTTP pages of a client port, which need no credentials. A node has none, and joins a
 //! cluster with authentication by means of these pages.
 
+use quorate_cluster::MemberId;
+
 use super::peer::{HttpAnswer, PeerClient, url_under};
 use super::{Client, ClientError, OpenStreams, TimeLimit};
 
@@ -74,6 +76,20 @@ impl Client {
             &self.read_page(endpoint, "metrics").await?,
             "etcd_debugging_auth_revision ",
         ))
+    }
+
+    /// How many bytes a member has received from a peer since its start; `None` if its metrics do not tell.
+    ///
+    /// # Errors
+    ///
+    /// Any [`ClientError`].
+    pub async fn bytes_received_from(
+        &self,
+        endpoint: &str,
+        peer: MemberId,
+    ) -> Result<Option<u64>, ClientError> {
+        let name = format!("etcd_network_peer_received_bytes_total{{From=\"{peer}\"}} ");
+        Ok(find_metric(&self.read_page(endpoint, "metrics").await?, &name))
     }
 
     /// The open watch and keep-alive streams of a member; `None` if its metrics do not tell.

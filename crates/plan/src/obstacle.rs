@@ -351,7 +351,7 @@ impl Obstacle {
             Obstacle::QuorumLost { cause, nodes, .. } => {
                 format!("no quorum answers ({cause}); {nodes}")
             }
-            Obstacle::MembersUnreachable(nodes) => format!("the operator cannot connect to {}, although Kubernetes calls the pods ready", comma_separated(nodes)),
+            Obstacle::MembersUnreachable(nodes) => format!("the operator cannot connect to {}, although Kubernetes calls the pods ready or the leader hears them", comma_separated(nodes)),
 Obstacle::StandbyRemoved => "spec.standby was removed before the first copy, so the cluster stays closed: it has neither the keys nor the users of the source".into(),
 Obstacle::ReadRefused(answer) => {
                 format!("the members answer, and refuse to be asked: {answer}")

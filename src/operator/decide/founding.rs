@@ -301,6 +301,7 @@ mod tests {
             endpoints: Vec::new(),
             dwell_exempt: BTreeSet::new(),
             unreachable: BTreeSet::new(),
+            traffic: BTreeMap::new(),
             members: ReadResult::Unknown("nobody answers".to_owned()),
         }
     }

@@ -11,6 +11,7 @@ pub(crate) mod machines;
 pub(crate) mod namespace;
 pub(crate) mod object_watches;
 pub(crate) mod observe;
+pub(crate) mod peer_view;
 pub(crate) mod raw_observation;
 pub(crate) mod remains;
 pub(crate) mod secrets;

@@ -33,7 +33,7 @@ use crate::operator::objects::naming::{DIGEST_ANNOTATION, RESTARTED_AT_ANNOTATIO
 use crate::operator::status::NodePlace;
 
 /// Kubernetes calls the pods of a dead machine ready for up to 50 s, which count towards the remediation
-/// delay. A pod that stays ready for longer does work, so its delay begins only when it no longer is.
+/// delay. A member that is seen at work for longer does work, so its delay begins only when it no longer is.
 const MACHINE_LOSS_MS: u64 = 60_000;
 /// If a pod has not got its container by this age, it may be waiting for something that never comes.
 const CONTAINER_OVERDUE_MS: u64 = 15_000;
@@ -46,10 +46,12 @@ pub(crate) fn build_observation(
     raw: &RawObservation,
 ) -> Observed {
     let now = raw.steady_now;
+    let heard = memory.times.peer_view.update(&raw.traffic, now);
     let earlier = &memory.times.unreachable;
     memory.times.unreachable = raw
         .unreachable
         .iter()
+        .chain(&heard)
         .map(|it| (it.clone(), earlier.get(it).copied().unwrap_or(now)))
         .collect();
     note_unstarted_pods(cluster, memory, wanted, raw);

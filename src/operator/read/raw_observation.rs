@@ -24,6 +24,7 @@ use super::Reader;
 use super::future_times::{date_metadata, date_pod};
 use super::interpret::{self, PodState};
 use super::machines::{MachineFindings, find_unreachable_volumes};
+use super::peer_view::{Traffic, read_traffic};
 use super::state_pages::StatePages;
 use crate::operator::cluster::Cluster;
 use crate::operator::decide::chores;
@@ -71,6 +72,8 @@ pub(crate) struct RawObservation {
     pub(crate) dwell_exempt: BTreeSet<NodeName>,
     /// The nodes whose pods are ready, and to whose members no connection can be made from here.
     pub(crate) unreachable: BTreeSet<NodeName>,
+    /// What the leader has received from such members, also if their kubelets have fallen silent since.
+    pub(crate) traffic: BTreeMap<NodeName, Traffic>,
     /// The member list, if a quorum confirmed it.
     pub(crate) members: ReadResult<MemberList>,
 }
@@ -195,7 +198,7 @@ async fn ask_members(
     let client = reader.members.sharing_connections(TimeLimit::Answer);
     let calls = client_urls.iter().map(|(n, url)| async { (n.clone(), client.status(url).await) });
     let (mut statuses, mut refused) = (BTreeMap::new(), BTreeMap::new());
-    let mut unreachable = BTreeSet::new();
+    let (mut unreachable, mut out_of_sight) = (BTreeSet::new(), Vec::new());
     for (node, answer) in join_all(calls).await {
         // A frozen member accepts connections, so a call that only times out does not count at first.
         let is_cut_off = answer.as_ref().is_err_and(|error| match error {
@@ -205,15 +208,18 @@ async fn ask_members(
             }
             _ => false,
         });
-        let pod = cluster.status().places.get(&node).and_then(|it| pods.get(&it.pod));
-        if is_cut_off && pod.is_some_and(interpret::is_ready) {
-            unreachable.insert(node.clone());
+        let place = cluster.status().places.get(&node).filter(|_| is_cut_off);
+        if let Some((place, pod)) = place.and_then(|it| Some((it, pods.get(&it.pod)?))) {
+            unreachable.extend(interpret::is_ready(pod).then(|| node.clone()));
+            let member = cluster.member_of(place).filter(|_| interpret::was_ready_for_kubelet(pod));
+            out_of_sight.extend(member.map(|it| (node.clone(), it)));
         }
         match answer {
             Ok(status) => drop(statuses.insert(node, status)),
             Err(e) => drop(authorization_refusal(&e).map(|why| refused.insert(node, why))),
         }
     }
+    let traffic = read_traffic(&client, &statuses, &client_urls, out_of_sight).await;
     let founding = cluster.status().founding.clone();
     let expected = founding.as_ref().map(|f| f.cluster.unwrap_or_else(|| f.cluster_id()));
     let is_of_cluster = |s: &Status| expected.is_none_or(|cluster| s.cluster == cluster);
@@ -255,6 +261,7 @@ async fn ask_members(
         endpoints,
         dwell_exempt,
         unreachable,
+        traffic,
         members,
     }
 }

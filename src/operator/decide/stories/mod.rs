@@ -56,6 +56,7 @@ impl Story {
             endpoints: Vec::new(),
             dwell_exempt: BTreeSet::new(),
             unreachable: BTreeSet::new(),
+            traffic: BTreeMap::new(),
             members: ReadResult::Known(list),
         };
         let mut story = Story {

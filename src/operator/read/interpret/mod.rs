@@ -337,6 +337,12 @@ pub(crate) fn is_ready(pod: &Pod) -> bool {
         && pod.metadata.deletion_timestamp.is_none()
 }
 
+/// Whether the probes succeeded when the kubelet last reported. When a machine falls silent, Kubernetes takes
+/// `Ready` from its pods, and leaves this condition as it is.
+pub(crate) fn was_ready_for_kubelet(pod: &Pod) -> bool {
+    condition(pod, "ContainersReady").is_some_and(|it| it.status == "True")
+}
+
 /// Since when the kubelet has reported a pod as not ready; `None` if it is ready, or was never
 /// probed.
 pub(crate) fn unready_since(pod: &Pod) -> Option<Timestamp> {
