@@ -3,8 +3,9 @@
 //!
 //! The rows are the rights of the operator's roles, so a new kind of call needs one.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::rbac::v1::Role;
 use quorate::operator::cluster_client::ClusterClient;
 use quorate::operator::status::{MemberStatus, Phase};
@@ -107,12 +108,20 @@ async fn each_call_is_refused_and_then_hangs_while_a_member_is_lost() {
         begin(it).await;
         let chosen = super::bed::variable("QUORATE_E2E_RIGHTS").unwrap_or_default();
         let is_chosen = |right: &str| chosen.split(',').any(|it| right.contains(it));
+        // The calls that no repair needs share a lost member with those of the same verb. The other verbs work
+        // meanwhile, so that a call which follows another one on the same resource is reached.
+        let mut rounds = BTreeMap::<_, (Vec<_>, _)>::new();
         for (right, expected) in
             rights().filter(|it| it.1 != Expected::Resignation && is_chosen(&it.0))
         {
+            let verb = right.split('.').next().filter(|_| expected == Expected::Repair);
+            let round = verb.unwrap_or(&right).to_owned();
+            rounds.entry(round).or_insert((Vec::new(), expected)).0.push(right);
+        }
+        for (rights, expected) in rounds.into_values() {
             for fault in ["Refused", "Hanging"] {
-                println!("  {right}: {fault}");
-                obstruct(it, std::slice::from_ref(&right), fault, expected).await;
+                println!("  {rights:?}: {fault}");
+                obstruct(it, &rights, fault, expected).await;
             }
         }
     })
@@ -146,6 +155,22 @@ async fn an_operator_that_cannot_renew_its_lease_stops_acting_and_is_not_ready()
             })
             .await;
         }
+        // A Lease that somebody has deleted is created again.
+        let leases = kube::Api::<Lease>::namespaced(it.bed.kube.clone(), SYSTEM);
+        leases.delete(NAME, &kube::api::DeleteParams::default()).await.expect("deleted");
+        until("a new Lease", seconds(60), async || {
+            let holder = leases
+                .get(NAME)
+                .await
+                .map_err(|it| it.to_string())?
+                .spec
+                .and_then(|it| it.holder_identity);
+            match states().await? {
+                states if holder.is_some() && states.last() == Some(&(true, true)) => Ok(()),
+                states => Err(format!("{holder:?}, (leads, is ready): {states:?}")),
+            }
+        })
+        .await;
     })
     .await;
 }

@@ -11,6 +11,8 @@ use quorate_testkit::process::Signal;
 use quorate_testkit::wait::eventually;
 use quorate_testkit::{on_both_engines, on_etcd, wire};
 
+use crate::remedies::{printed_command, run_in_shell};
+
 on_both_engines![
     the_status_leads_out_of_a_full_quota_and_of_a_corrupt_member,
     a_nearly_full_disk_refuses_puts_and_still_serves_reads_and_deletions,
@@ -55,10 +57,13 @@ fn the_status_leads_out_of_a_full_quota_and_of_a_corrupt_member(engine: Engine) 
     let mut client = MaintenanceClient::new(wire::channel(&endpoints[0]));
     wire::block_on(client.alarm(AlarmRequest { action, member_id, alarm })).expect("an alarm");
     status_refuses_writes_with(&cluster, &format!("quorate replace {node}"));
-    cluster.quorate(&["replace", &node, "--yes"]);
+    run_in_shell(&printed_command(&cluster, "hashkv")).ok();
+    // Without a terminal, nobody can confirm it.
+    run_in_shell(&format!("{} --yes", printed_command(&cluster, "quorate replace")));
     status_refuses_writes_with(&cluster, "if that member was replaced");
+    let disarm = printed_command(&cluster, "alarm disarm");
     eventually("the alarm to end", SOON, || {
-        cluster.etcdctl(3, &["alarm", "disarm"]);
+        run_in_shell(&disarm);
         wire::put(&endpoints, "ballast", b"")
     });
     cluster.replaced(&node, member_id);

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use quorate_testkit::cluster::{Cluster, SOON};
 use quorate_testkit::member::Engine;
-use quorate_testkit::process::Ran;
 use quorate_testkit::wait::eventually;
 use quorate_testkit::{on_both_engines, wire};
+
+use crate::remedies::{printed_command, run_in_shell};
 
 on_both_engines![a_quota_full_of_history_frees_itself_only_for_kubernetes_or_on_request];
 
@@ -73,8 +74,16 @@ fn a_quota_full_of_history_frees_itself_only_for_kubernetes_or_on_request(engine
         remedies.iter().any(|it| it.text.contains("keeps 1h of history; shorten it")),
         "{remedies:?}"
     );
-    let mut commands = remedies.into_iter().filter_map(|it| it.command);
-    let command = commands.find(|it| it.contains("etcdctl compaction")).expect("a command");
-    Ran::of("sh", &["-ec", &command]).ok();
+    run_in_shell(&printed_command(&cluster, "etcdctl compaction")).ok();
     put("after the remedy");
+
+    // If the spec leaves the alarm to a person, the status has a second command once there is room.
+    fill_with_history(&cluster);
+    cluster.declare(&["maintenance: {disarmNoSpace: false}"]);
+    cluster.start_up(&[]);
+    for words in ["etcdctl compaction", "etcdctl alarm disarm"] {
+        run_in_shell(&printed_command(&cluster, words)).ok();
+    }
+    put("after both remedies");
+    cluster.healed();
 }

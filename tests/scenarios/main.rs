@@ -25,6 +25,7 @@ mod observation;
 mod quorum_loss;
 mod reconciler;
 mod refusals;
+mod remedies;
 mod spec_changes;
 mod tls;
 mod top;

@@ -341,8 +341,26 @@ fn with_problem(
 #[cfg(test)]
 mod tests {
     use quorate_plan::report::{Command, Platform, Remedy};
+    use quorate_plan::{Compaction, Upkeep};
 
     use super::*;
+    use crate::operator::paper::Paper;
+
+    #[test]
+    fn a_compaction_keeps_a_cluster_ready_unless_more_is_to_be_done() {
+        let compaction =
+            Compaction { revision: 9, used_percent: 80, ends_alarm: false, passes_backups: false };
+        let step = &Step::Upkeep(Upkeep::Compact(compaction));
+        for (is_outdated, phase) in [(false, Phase::Ready), (true, Phase::Progressing)] {
+            let mut paper = Paper::new(3);
+            paper.node(2).outdated = is_outdated;
+            let Paper { wanted, seen, cluster, memory, raw } = &mut paper;
+            let status = build_status(cluster, memory, TurnPlan { wanted, seen, step, raw });
+            let ready = status.conditions.iter().find(|it| it.type_ == "Ready").unwrap();
+            assert_eq!((status.phase, ready.status == "True"), (Some(phase), !is_outdated));
+            assert!(status.operation.is_some());
+        }
+    }
 
     #[test]
     fn the_size_changes_only_when_it_is_off_by_more_than_a_step_or_a_tenth() {
