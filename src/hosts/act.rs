@@ -92,8 +92,8 @@ impl Agent {
                 if permit_of_lead_agent(survey) != Some(member) {
                     return Err(not_now("the lead agent has not permitted it yet"));
                 }
-                let is_in_time = TIMING.is_permit_valid(survey.begun_at, now)
-                    && TIMING.is_observation_fresh(survey.begun_at, now);
+                // The permit was read in this survey, so its limit is also that of the observation.
+                let is_in_time = TIMING.is_permit_valid(survey.begun_at, now);
                 is_in_time.then_some(()).ok_or_else(|| not_now(Delay::OldObservation.to_string()))
             }
         }
@@ -255,7 +255,7 @@ fn draw_founding(wanted: &Wanted) -> Result<Founding, HostError> {
 }
 
 /// The member whose restart the agent beside the present leader permits.
-fn permit_of_lead_agent(survey: &Survey) -> Option<MemberId> {
+pub(super) fn permit_of_lead_agent(survey: &Survey) -> Option<MemberId> {
     survey.page_of(survey.leader()?)?.permit
 }
 

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use quorate_client::round_trip;
-use quorate_cluster::{NodeName, Process, ReadResult, Timestamp};
+use quorate_cluster::{MemberId, NodeName, Process, ReadResult, Timestamp};
 use quorate_io::clock::Clock;
 use quorate_io::version;
 use quorate_node::home::{HomeLock, NodeHome, User};
@@ -84,6 +84,8 @@ pub struct Agent {
     /// The answer with which the members refuse this agent.
     lockout: Option<String>,
     pub(super) last_step: String,
+    /// The member that this agent is about to stop with the permit of another one.
+    pub(super) permitted_member: Option<MemberId>,
     pub(super) last_observation: Option<HostObservation>,
     instance: u32,
 }
@@ -136,6 +138,7 @@ impl Agent {
             unanswered: BTreeMap::new(),
             lockout: None,
             last_step: String::new(),
+            permitted_member: None,
             last_observation: None,
             instance: getrandom::u32()?,
         };

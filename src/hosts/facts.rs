@@ -130,6 +130,7 @@ mod tests {
             refusals: BTreeMap::new(),
             unmanaged_member: None,
             members: ReadResult::Unknown(String::new()),
+            quorum_read_ms: 0,
         }
     }
 

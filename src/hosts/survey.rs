@@ -95,6 +95,8 @@ pub(super) struct Survey {
     /// The description of a member that has answered although this host knows of no founding.
     pub(super) unmanaged_member: Option<String>,
     pub(super) members: ReadResult<MemberList>,
+    /// How long the reading of `members` has taken.
+    pub(super) quorum_read_ms: u64,
 }
 
 /// Why there is no usable page at an address.
@@ -254,6 +256,7 @@ impl Surveyor {
             refusals: BTreeMap::new(),
             unmanaged_member: None,
             members: ReadResult::Unknown("the cluster is not bootstrapped yet".to_owned()),
+            quorum_read_ms: 0,
         };
         for (name, answer) in names.into_iter().zip(answers) {
             // Another founding of the same nodes has the same cluster ID. Only the page shows that.
@@ -280,7 +283,9 @@ impl Surveyor {
             }
         }
         if cluster.is_some() {
+            let asked_at = Clock.steady_now();
             survey.members = self.read_members(&survey, scope.founding).await;
+            survey.quorum_read_ms = Clock.steady_now().since(asked_at);
         }
         survey
     }

@@ -4,18 +4,21 @@ use quorate_cluster::rollout::RolloutRecord;
 use quorate_cluster::spec::{AuthSpec, ClusterSpec};
 use quorate_cluster::{Timestamp, Wanted};
 use quorate_io::clock::Clock;
-use quorate_plan::authority::Timing;
+use quorate_plan::authority::{Actor, Timing};
 use quorate_plan::hosts::FoundingStep;
 use quorate_plan::report::Facts;
 use quorate_plan::security::SecurityProgress;
 use quorate_plan::{Step, WaitReason};
 use quorate_reconcile::auth::Passwords;
-use quorate_reconcile::membership::record_removal;
+use quorate_reconcile::membership::{Lease, record_removal};
 use quorate_reconcile::{Executor, Failures, Members, Outcome, StatusWrite, Turn, TurnError};
 
+use super::act::permit_of_lead_agent;
 use super::takeover::takeover_step;
 use super::{Agent, HostError, HostObservation};
 use crate::local::auth::read_passwords;
+
+const MAX_LOOKS_FOR_PERMIT: u32 = 4;
 
 impl TurnError for HostError {}
 
@@ -38,7 +41,10 @@ impl Executor for Agent {
             client: &self.local.client,
             endpoints: Vec::from_iter(leader.map(|it| it.client_url.clone())),
             client_urls: urls.collect(),
-            deadline: Some(Timestamp(survey.begun_at.0 + Timing::AGENTS.max_observation_age_ms)),
+            lease: Some(Lease {
+                until: Timestamp(survey.begun_at.0 + Timing::AGENTS.max_observation_age_ms),
+                quorum_read_ms: survey.quorum_read_ms,
+            }),
             history: &mut self.observer.interpreter.history,
             auth: &mut self.local.auth,
         }
@@ -80,6 +86,10 @@ impl Executor for Agent {
         seen: &HostObservation,
         step: &Step,
     ) -> Result<Option<Outcome>, HostError> {
+        self.permitted_member = match Actor::of(step) {
+            Actor::PermittedAgent(member) if seen.survey.leading_term().is_none() => Some(member),
+            _ => None,
+        };
         match (step, &seen.founding_step) {
             (Step::Found { .. }, Some(step)) | (_, Some(step @ FoundingStep::Adopt(_))) => {
                 self.take_part_in_founding(step).await.map(Some)
@@ -93,8 +103,18 @@ impl Executor for Agent {
             .or_else(|| self.authorize(seen, step).err())
     }
 
+    /// A distant lead agent shows its permit for only a part of each of its turns. Another look for it costs
+    /// less than another turn, with its proofs.
     async fn observe(&mut self) -> Result<HostObservation, HostError> {
-        self.observe_hosts().await
+        let mut seen = self.observe_hosts().await?;
+        for _ in 1..MAX_LOOKS_FOR_PERMIT {
+            if self.permitted_member.is_none_or(|it| permit_of_lead_agent(&seen.survey) == Some(it))
+            {
+                break;
+            }
+            seen = self.observe_hosts().await?;
+        }
+        Ok(seen)
     }
 
     async fn record(

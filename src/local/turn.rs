@@ -78,7 +78,7 @@ impl Executor for LocalTurn<'_> {
     fn members(&mut self, _: &Observed) -> Members<'_> {
         let LocalExecutor { client, endpoints, client_urls, history, auth, .. } = self.local;
         let (endpoints, client_urls) = (endpoints.clone(), client_urls.clone());
-        Members { client, endpoints, client_urls, deadline: None, history, auth }
+        Members { client, endpoints, client_urls, lease: None, history, auth }
     }
 
     fn failures(&mut self) -> &mut Failures {

@@ -7,7 +7,7 @@ use quorate_client::Client;
 use quorate_cluster::rollout::RolloutRecord;
 use quorate_cluster::spec::{AuthSpec, ClusterSpec};
 use quorate_cluster::tls::TlsStage;
-use quorate_cluster::{NodeName, Observed, Timestamp, Wanted};
+use quorate_cluster::{NodeName, Observed, Wanted};
 use quorate_plan::hibernation::{Hibernation, HibernationStep};
 use quorate_plan::report::Facts;
 use quorate_plan::security::SecurityProgress;
@@ -15,6 +15,7 @@ use quorate_plan::{Step, next_step};
 
 use crate::auth::{AuthReconciler, Passwords};
 use crate::history::ObservationHistory;
+use crate::membership::Lease;
 use crate::{Failures, Outcome, StatusWrite, Turn, TurnError};
 
 /// How the members of a cluster are called, and what is remembered of earlier calls.
@@ -25,9 +26,8 @@ pub struct Members<'a> {
     pub endpoints: Vec<String>,
     /// The client URL of each node that may run.
     pub client_urls: BTreeMap<NodeName, String>,
-    /// When the observation gets too old for a destructive step (safety 30); `None` if no other
-    /// reconciler could act meanwhile.
-    pub deadline: Option<Timestamp>,
+    /// The time for a destructive step; `None` if no other reconciler could act meanwhile.
+    pub lease: Option<Lease>,
     /// What earlier turns have seen of them.
     pub history: &'a mut ObservationHistory,
     /// The last comparison of their users with the spec.

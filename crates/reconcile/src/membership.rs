@@ -32,24 +32,41 @@ pub struct MembershipClient<'a> {
     pub client: &'a Client,
     /// Client URLs of the members that knew a leader when they were last observed.
     pub endpoints: &'a [String],
-    /// The time on the steady clock after which the observation is too old for the change (safety
-    /// 30); `None` if there is no other reconciler that could act meanwhile.
-    pub deadline: Option<Timestamp>,
+    /// `None` if there is no other reconciler that could act meanwhile.
+    pub lease: Option<Lease>,
+}
+
+/// The time that an agent has for a destructive step (safety 26).
+#[derive(Clone, Copy, Debug)]
+pub struct Lease {
+    /// The time on the steady clock after which the observation is too old for the step.
+    pub until: Timestamp,
+    /// How long the observation has waited for a quorum to confirm the member list.
+    pub quorum_read_ms: u64,
+}
+
+impl Lease {
+    /// Whether a quorum can confirm the member list once more in time, even if that takes twice as long.
+    fn has_time_for_quorum(self, now: Timestamp) -> bool {
+        self.until.since(now) >= 2 * self.quorum_read_ms
+    }
 }
 
 impl MembershipClient<'_> {
-    /// The present member list, confirmed by a quorum, or within a lease as the leader has it. If it
+    /// The present member list, confirmed by a quorum unless that is too far away for the lease. If it
     /// cannot be read, the outcome with which the step is refused.
     async fn live_members(&self) -> Result<MemberList, Outcome> {
         let client = self.client.sharing_connections(TimeLimit::QuorumRead);
-        let read = match (self.deadline, self.endpoints) {
-            // A lease has no time for a round trip to a distant quorum. The lead agent's own member has been
-            // confirmed as the leader within the lease, and every change of the list passes through the leader.
-            (Some(_), [own_leader]) => client.local_members(own_leader).await,
+        let read = match (self.lease, self.endpoints) {
+            // The lead agent's own member has been confirmed as the leader within the lease, and every
+            // change of the list passes through the leader.
+            (Some(lease), [own_leader]) if !lease.has_time_for_quorum(Clock.steady_now()) => {
+                client.local_members(own_leader).await
+            }
             _ => client.linearizable_members(self.endpoints).await,
         };
         match read {
-            Ok(_) if self.deadline.is_some_and(|it| Clock.steady_now() > it) => {
+            Ok(_) if self.lease.is_some_and(|it| Clock.steady_now() > it.until) => {
                 Err(not_now(Delay::OldObservation.to_string()))
             }
             Ok(list) => Ok(list),
@@ -294,5 +311,20 @@ fn to_outcome<T>(answer: Result<T, ClientError>, already_done: &[Refusal]) -> Ou
             Outcome::Done
         }
         Err(error) => not_now(error.to_string()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_quorum_is_asked_again_unless_it_is_too_far_away_for_the_lease() {
+        for (now, quorum_read_ms, is_asked) in
+            [(5, 2, true), (710, 2, true), (900, 300, true), (901, 300, false), (1600, 2, false)]
+        {
+            let lease = Lease { until: Timestamp(1500), quorum_read_ms };
+            assert_eq!(lease.has_time_for_quorum(Timestamp(now)), is_asked, "{now}, {lease:?}");
+        }
     }
 }

@@ -235,9 +235,9 @@ fn check_proof<E: Executor>(
 
 /// Takes a step that only calls members; `None` for one that changes nodes.
 async fn call_members(members: Members<'_>, seen: &Observed, step: &Step) -> Option<Outcome> {
-    let Members { client, endpoints, client_urls, deadline, history, .. } = members;
-    let deadline = deadline.filter(|_| is_destructive(step));
-    let list = MembershipClient { client, endpoints: &endpoints, deadline };
+    let Members { client, endpoints, client_urls, lease, history, .. } = members;
+    let lease = lease.filter(|_| is_destructive(step));
+    let list = MembershipClient { client, endpoints: &endpoints, lease };
     let url_of = |id: MemberId| {
         client_urls.get(seen.nodes.iter().find(|(_, it)| it.health.member() == Some(id))?.0)
     };

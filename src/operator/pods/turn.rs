@@ -207,7 +207,7 @@ impl Executor for PodTurn<'_> {
             client: &reader.members,
             endpoints: seen.raw.endpoints.clone(),
             client_urls: seen.raw.client_urls.clone(),
-            deadline: None,
+            lease: None,
             history: &mut memory.times.history,
             auth: &mut memory.auth,
         }

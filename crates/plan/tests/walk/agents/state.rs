@@ -301,8 +301,7 @@ impl Agent {
         }
         intent.take_if(|it| {
             if !authority.is_lead {
-                return !timing.is_observation_fresh(it.begun_at, NOW)
-                    || !timing.is_permit_valid(it.begun_at, NOW);
+                return !timing.is_permit_valid(it.begun_at, NOW);
             }
             let last_tick = NOW.0 + timing.max_observation_age_ms;
             (NOW.0..=last_tick).all(|now| {
