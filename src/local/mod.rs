@@ -80,6 +80,9 @@ pub enum LocalError {
     /// A node's home directory cannot be used.
     #[error(transparent)]
     NodeHome(#[from] HomeError),
+    /// The files that say whether a node runs cannot be read. The text names the file.
+    #[error("{0}")]
+    UnreadableNode(String),
     /// A node's configuration cannot be written or read.
     #[error("cannot use the configuration in {}", path.display())]
     Config {

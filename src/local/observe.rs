@@ -131,9 +131,15 @@ impl LocalExecutor {
             self.load_certificates();
         }
 
+        // A node whose files cannot be read may run, and without its answer the quorum would seem lost.
+        let may_run = |name, process: &Process| match process {
+            Process::Running { .. } => true,
+            Process::Unknown(_) => !self.is_unstoppable(name),
+            Process::Stopped | Process::Preparing => false,
+        };
         let endpoints: BTreeMap<_, _> = local_nodes
             .iter()
-            .filter(|(_, local_node)| matches!(local_node.reading.process, Process::Running { .. }))
+            .filter(|(name, local_node)| may_run(name, local_node.process()))
             .filter_map(|(n, local_node)| Some((n.clone(), client_url(wanted, n, local_node)?)))
             .collect();
         let StatusAnswers { statuses, refused } = self.read_statuses(&endpoints).await;
@@ -217,6 +223,16 @@ impl LocalExecutor {
         Ok(self
             .history
             .conclude(wanted, Readings { now, record, members, nodes, statuses, volumes, rollout }))
+    }
+
+    /// Fails if the files of a node could not be read. A command may be able to read them, and would then
+    /// not know why nothing is repaired.
+    pub(super) fn check_nodes_readable(&self, seen: &Observed) -> Result<(), LocalError> {
+        let mut nodes = seen.nodes.iter().filter(|(name, _)| !self.is_unstoppable(name));
+        nodes.try_for_each(|(_, node)| match &node.process {
+            Process::Unknown(why) => Err(LocalError::UnreadableNode(why.clone())),
+            _ => Ok(()),
+        })
     }
 
     /// Whether a process of this node did not end after SIGKILL a short while ago. To wait for it

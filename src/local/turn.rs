@@ -99,7 +99,10 @@ impl Executor for LocalTurn<'_> {
         if let Some(tls) = &self.services.tls {
             *self.wanted = self.local.home.wanted_in_stage(self.wanted, &tls.stage);
         }
-        self.observe().await
+        let seen = self.observe().await?;
+        let readable = self.local.check_nodes_readable(&seen);
+        self.local.failures.note(Work("reading the nodes"), readable);
+        Ok(seen)
     }
 
     async fn recover(&mut self, _: &Observed, _: &Step) -> Result<bool, LocalError> {

@@ -71,6 +71,7 @@ fn break_files(fault: Fault, files: &[(&str, bool)]) {
             delete_dir(cluster.data(&node));
             eventually(&format!("a repair or a problem with {name}"), PATIENCE, || {
                 let problems = cluster.try_status()?.1.problems;
+                assert!(problems.iter().all(|it| it.reason != "QuorumLost"), "{problems:#?}");
                 let is_reported = problems.iter().any(|it| match fault {
                     Fault::Refused => is_needed && it.cause.contains(name),
                     Fault::Hanging => it.reason == "ReconcilerStalled",
