@@ -85,6 +85,11 @@ pub fn flag_settings<S: AsRef<str>>(
             }
         };
         name.clone_into(&mut previous);
+        // In etcd, a repeated flag replaces the earlier one, except for this one, which adds to it.
+        let value = match settings.get(name) {
+            Some(earlier) if name == "feature-gates" => format!("{earlier},{value}"),
+            _ => value,
+        };
         settings.insert(name.to_owned(), value);
     }
     Ok(settings)

@@ -210,6 +210,20 @@ proptest! {
 }
 
 #[test]
+fn of_a_repeated_flag_the_last_one_counts_but_feature_gates_add_up() {
+    let flags = [
+        "--name=a",
+        "--feature-gates=InitialCorruptCheck=true",
+        "--name=b",
+        "--feature-gates",
+        "CompactHashCheck=true",
+    ];
+    let config = parse_flags(flags).expect("flags");
+    assert_eq!(config.name, "b");
+    assert_eq!(config.extra["feature-gates"], "InitialCorruptCheck=true,CompactHashCheck=true");
+}
+
+#[test]
 fn what_would_change_a_list_or_is_no_setting_is_refused_in_every_form() {
     let broken = |change: fn(&mut NodeConfig)| {
         let mut config = config("etcd1");
