@@ -19,6 +19,7 @@ mod guard;
 mod hostile;
 mod inspect;
 mod joining;
+mod lone_founder;
 mod memory;
 mod metrics;
 mod names;

@@ -26,6 +26,7 @@ mod founders;
 pub mod home;
 mod import;
 pub mod listen_urls;
+mod lone_founder;
 mod node_process;
 pub mod notify;
 mod peer_address;

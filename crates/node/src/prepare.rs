@@ -20,6 +20,7 @@ use super::engine_check::{check_engine, used_etcd_refusal};
 use super::founders::{Founders, derive_founding_id};
 use super::home::{HomeError, HomeLock, NodeHome, NodePhase, SetAside, Stamp, UnverifiedData};
 use super::listen_urls;
+use super::lone_founder::may_be_of_emptied_founder;
 use super::peer_address::{self, find_data_origin};
 use super::quorum_answer::{find_quorum_answer, list_of_only_started_voter, read_db_size};
 use super::tls::NodeTls;
@@ -129,6 +130,12 @@ pub async fn prepare_node(
     };
     let mut live = find_quorum_answer(&other_peer_urls(&config), tls).await;
     let disk = home.disk();
+    if engine == EngineKind::Embedded
+        && request.is_manual()
+        && let Some(own) = stamp.filter(|_| disk != Disk::Empty)
+    {
+        live = live.filter(|it| !may_be_of_emptied_founder(it, own.member));
+    }
     let (unverified, is_moved) =
         if request.is_manual() { find_unverified_data(home, &config)? } else { (None, false) };
     if let Some(data) = &unverified {

@@ -203,7 +203,9 @@ impl NodeProcess {
         // This is reported now, because it may take long until the engine runs.
         self.publish_state();
         match engine {
-            CheckedEngine::Embedded(options) => self.run_embedded(options, &prepared, &tls).await,
+            CheckedEngine::Embedded(options) => {
+                self.run_embedded(run, options, &prepared, &tls).await
+            }
             CheckedEngine::Upstream(engine) => {
                 self.run_upstream(&engine, prepared.config, run.has_auth, &tls).await
             }

@@ -61,6 +61,8 @@ pub(super) struct NodeInner {
     /// The incarnation (the random ID of its data) with which each member first connected. It
     /// counts until the member has published its incarnation.
     pub(super) unpublished_incarnations: Mutex<BTreeMap<MemberId, Incarnation>>,
+    /// The last member of this cluster that has connected although it is not in the membership.
+    pub(super) unknown_caller: watch::Sender<Option<MemberId>>,
     /// Whether [`RaftNode::shutdown`] was called. No further requests or peer connections are
     /// accepted then.
     pub(super) stopping: watch::Sender<bool>,
@@ -234,6 +236,12 @@ impl RaftNode {
     pub fn cluster_mismatch(&self) -> Option<String> {
         let (_, refusal) = self.inner.network.peers.last_refusal().borrow().clone()?;
         (refusal.kind == RefusalKind::ClusterIdMismatch).then_some(refusal.detail)
+    }
+
+    /// The last member of this cluster that has connected although it is not in the membership. That is
+    /// usual while this member lags, and cannot happen to one that has always been the only voter.
+    pub fn unknown_callers(&self) -> watch::Receiver<Option<MemberId>> {
+        self.inner.unknown_caller.subscribe()
     }
 
     /// The index of the first entry that the log still contains.

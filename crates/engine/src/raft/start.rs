@@ -239,6 +239,7 @@ async fn start_node(config: RaftConfig) -> Result<RaftNode, StartError> {
         leader_returned: Notify::new(),
         leader_since: Mutex::default(),
         unpublished_incarnations: Mutex::default(),
+        unknown_caller: watch::Sender::new(None),
         stopping: watch::Sender::new(false),
     });
     let (member, incarnation) = (ids.member.0, ids.incarnation.0);

@@ -23,6 +23,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::lone_founder::LoneFounder;
+use crate::run::NodeRun;
+
 pub use compaction::Retention;
 use corruption::CorruptionChecker;
 pub use corruption::CorruptionChecks;
@@ -141,6 +144,7 @@ impl NodeProcess {
     /// Runs the embedded engine until it ends, and returns why it ended.
     pub(super) async fn run_embedded(
         &mut self,
+        run: &NodeRun,
         options: &EmbeddedOptions,
         prepared: &PreparedNode,
         tls: &NodeTls,
@@ -154,6 +158,7 @@ impl NodeProcess {
             kind: ExitKind::Unknown,
             detail: format!("{} has no stamp", self.home.dir().display()),
         })?;
+        let founder = LoneFounder::at_start(run, prepared, &stamp)?;
         let clients = [&config.listen_client_urls[..], &options.http_urls].concat();
         // The peer ports refuse connections until the engine serves them, so that peers that ask
         // early get an error at once instead of waiting.
@@ -185,37 +190,45 @@ impl NodeProcess {
         self.publish_state();
         let standby =
             Standby::new(node.clone(), options.standby.clone(), self.home.dir().to_owned());
-        let mut serving = serve_clients(&node, options, listeners, hub, metrics, tls, standby);
+        let (may_serve, admitted) = oneshot::channel();
+        let mut founder = Box::pin(LoneFounder::guard(founder, &node, may_serve));
+        let services = (standby, admitted);
+        let mut serving = serve_clients(&node, options, listeners, hub, metrics, tls, services);
         let mut data = DataWatch::new(self.home.data_dir());
         let mut data_check = tokio::time::interval(DATA_CHECK_INTERVAL);
         let (mut is_ready, mut reminder) = (false, WaitReminder::new());
         let end = loop {
             tokio::select! {
-                biased;
-                end = node.wait_exit() => break Some(end),
-                () = wait_for_stop(&mut self.signals) => break None,
-                // If the client ports fail, the node ends, so that clients do not wait for it.
-                _ = &mut serving.task => {
-                    break Some(RaftExit::Fatal("the client port has ended".to_owned()));
-                }
-                Ok(_) = serving.is_ready.wait_for(|is| *is), if !is_ready => {
-                    is_ready = true;
-                    let clients = config.listen_client_urls.join(", ");
-                    notify::report_ready(&format!("member {} serves {clients}", stamp.member));
-                }
-                _ = data_check.tick() => {
-                    self.check_data_dir(&mut data).await;
-                    self.publish_tls(tls).await;
-                    self.rotate_log().await;
-                    if !is_ready {
-                        notify::report_start_progress("waits for a quorum of the members");
-                        if node.raft_status().leader.is_none() && reminder.is_due() {
-                            let why = node.cluster_mismatch().unwrap_or("none answers yet".into());
-                            tracing::info!("waits for a quorum of the members; {why}");
-                        }
-                    }
-                }
+                            biased;
+                            end = node.wait_exit() => break Some(end),
+                            () = wait_for_stop(&mut self.signals) => break None,
+                            refusal = &mut founder => {
+            // The refusal says more than any failure of the shutdown.
+            let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, node.shutdown()).await;
+            return Err(refusal);
             }
+            // If the client ports fail, the node ends, so that clients do not wait for it.
+                            _ = &mut serving.task => {
+                                break Some(RaftExit::Fatal("the client port has ended".to_owned()));
+                            }
+                            Ok(_) = serving.is_ready.wait_for(|is| *is), if !is_ready => {
+                                is_ready = true;
+                                let clients = config.listen_client_urls.join(", ");
+                                notify::report_ready(&format!("member {} serves {clients}", stamp.member));
+                            }
+                            _ = data_check.tick() => {
+                                self.check_data_dir(&mut data).await;
+                                self.publish_tls(tls).await;
+                                self.rotate_log().await;
+                                if !is_ready {
+                                    notify::report_start_progress("waits for a quorum of the members");
+                                    if node.raft_status().leader.is_none() && reminder.is_due() {
+                                        let why = node.cluster_mismatch().unwrap_or("none answers yet".into());
+                                        tracing::info!("waits for a quorum of the members; {why}");
+                                    }
+                                }
+                            }
+                        }
         };
         let Some(end) = end else {
             tracing::info!("asked to stop: handing over, then closing the ports");
@@ -302,7 +315,7 @@ fn serve_clients(
     hub: Arc<WatchHub>,
     metrics: Metrics,
     tls: &NodeTls,
-    standby: Arc<Standby>,
+    (standby, admitted): (Arc<Standby>, oneshot::Receiver<()>),
 ) -> ClientServer {
     let (stop, stopped) = oneshot::channel::<()>();
     let (ready, is_ready) = watch::channel(false);
@@ -319,7 +332,10 @@ fn serve_clients(
     let checks = options.corruption_checks;
     let checker = CorruptionChecker { node: node.clone(), peers: tls.peer_client(), checks };
     let serve_when_ready = async move {
-        if node.wait_ready().await.is_err() || !checker.check_at_start().await {
+        if node.wait_ready().await.is_err()
+            || admitted.await.is_err()
+            || !checker.check_at_start().await
+        {
             return; // `wait_exit` reports why.
         }
         tracing::info!(memory_limit_mib, client_threads, "ready to serve client requests");

@@ -176,6 +176,7 @@ impl PeerService for NodeInner {
         // incarnation is not recorded yet.
         let expected = expected.unwrap_or_else(|| {
             if self.member_info(id).is_none() {
+                self.unknown_caller.send_replace(Some(id));
                 return incarnation;
             }
             *self.unpublished_incarnations.lock().entry(id).or_insert(incarnation)

@@ -1,0 +1,191 @@
+//! Keeps a member whose data was emptied from serving as a second cluster (safety 12).
+//!
+//! The settings of a cluster's first member may list only itself for ever, as kubeadm's do. With empty data
+//! and without its home, it founds a cluster again, with the same IDs. Only its former peers know better, and
+//! they keep calling it. A member that has always been the only voter has added every other member itself, so a
+//! caller with its cluster ID that it does not know proves that there is another cluster with that ID.
+
+use std::time::Duration;
+
+use quorate_cluster::render::{InitialState, NodeConfig};
+use quorate_cluster::{
+    ClusterId, ExitKind, Incarnation, MemberId, MemberList, Role, founding_cluster_id,
+};
+use quorate_engine::raft::RaftNode;
+use quorate_engine::replica::Replica;
+use serde::{Deserialize, Serialize};
+use tokio::sync::oneshot;
+use tokio::time::{sleep, timeout};
+
+use crate::barrier::StartRefusal;
+use crate::founders::Founders;
+use crate::home::{NodeHome, Stamp};
+use crate::prepare::{PreparedNode, refusal};
+use crate::record_file::RecordFile;
+use crate::run::NodeRun;
+
+/// A leader calls a silent member at least once a second.
+const LISTEN_TIME: Duration = Duration::from_millis(1500);
+/// How often the member list is checked for a second voter.
+const VOTER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Exists from an empty founding until there is a second voter. Its IDs no longer fit data that was restored,
+/// or forced into a new cluster.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Record {
+    cluster: ClusterId,
+    incarnation: Incarnation,
+    stage: Stage,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+enum Stage {
+    Listening,
+    Serving,
+    /// This member has called.
+    YieldedTo(MemberId),
+}
+
+impl RecordFile for Record {
+    const FILE_NAME: &'static str = ".quorate-lone-founder.json";
+}
+
+/// A member that was founded empty and alone, and has never had another voter.
+pub(crate) struct LoneFounder<'a> {
+    home: &'a NodeHome,
+    config: &'a NodeConfig,
+    member: MemberId,
+    record: Record,
+}
+
+impl<'a> LoneFounder<'a> {
+    /// `None` for any other member. The start of one that has yielded is refused.
+    pub(crate) fn at_start(
+        run: &'a NodeRun,
+        prepared: &'a PreparedNode,
+        &Stamp { cluster, member, incarnation, .. }: &Stamp,
+    ) -> Result<Option<LoneFounder<'a>>, StartRefusal> {
+        let (home, config) = (&run.home, &prepared.config);
+        let is_alone = config.initial_cluster_state == InitialState::New
+            && Founders::of(config).is_some_and(|it| it.members.len() == 1);
+        // A reconciler knows whether its cluster exists already.
+        if prepared.is_first_start && is_alone && !run.is_managed() {
+            let stage = if is_only_local(config) { Stage::Serving } else { Stage::Listening };
+            Record { cluster, incarnation, stage }.write(home)?;
+        }
+        let Some(record) = Record::read(home)? else { return Ok(None) };
+        if (record.cluster, record.incarnation) != (cluster, incarnation)
+            || run.request.trusted_member == Some(member)
+        {
+            Record::remove(home)?;
+            return Ok(None);
+        }
+        let founder = LoneFounder { home, config, member, record };
+        match record.stage {
+            Stage::YieldedTo(caller) => Err(founder.refusal(caller)),
+            Stage::Listening | Stage::Serving => Ok(Some(founder)),
+        }
+    }
+
+    /// Says through `may_serve` when clients may be served. Returns only if the member has to end.
+    pub(crate) async fn guard(
+        founder: Option<LoneFounder<'_>>,
+        node: &RaftNode,
+        may_serve: oneshot::Sender<()>,
+    ) -> StartRefusal {
+        let mut may_serve = Some(may_serve);
+        // Before it is ready, its member list may be that of an old checkpoint.
+        if let Some(founder) = founder
+            && node.wait_ready().await.is_ok()
+            && let Err(refusal) = founder.watch_callers(node, &mut may_serve).await
+        {
+            return refusal;
+        }
+        admit_clients(&mut may_serve);
+        std::future::pending().await
+    }
+
+    /// Succeeds once there is a second voter.
+    async fn watch_callers(
+        &self,
+        node: &RaftNode,
+        may_serve: &mut Option<oneshot::Sender<()>>,
+    ) -> Result<(), StartRefusal> {
+        let mut callers = node.unknown_callers();
+        let is_unknown =
+            |id: &MemberId| node.read(|it| it.member(*id).is_none() && !it.is_removed(*id));
+        let mut is_listening = self.record.stage == Stage::Listening;
+        if is_listening {
+            // Whether or not somebody has called, the check below decides.
+            let _ = timeout(LISTEN_TIME, callers.wait_for(Option::is_some)).await;
+        }
+        loop {
+            if node.read(|it| it.members().any(|it| it.voter && it.id != self.member)) {
+                return Ok(Record::remove(self.home)?);
+            }
+            let caller = *callers.borrow_and_update();
+            if let Some(caller) = caller.filter(is_unknown) {
+                if let Err(error) = self.record(Stage::YieldedTo(caller)) {
+                    tracing::warn!(
+                        "the next start cannot know why this one ends: {}",
+                        error.detail
+                    );
+                }
+                return Err(self.refusal(caller));
+            }
+            if std::mem::take(&mut is_listening) {
+                self.record(Stage::Serving)?;
+            }
+            admit_clients(may_serve);
+            tokio::select! {
+                Ok(()) = callers.changed() => {}
+                () = sleep(VOTER_CHECK_INTERVAL) => {}
+            }
+        }
+    }
+
+    fn record(&self, stage: Stage) -> Result<(), StartRefusal> {
+        Ok(Record { stage, ..self.record }.write(self.home)?)
+    }
+
+    fn refusal(&self, caller: MemberId) -> StartRefusal {
+        let LoneFounder { member, config, .. } = self;
+        let (name, urls) = (&config.name, config.initial_advertise_peer_urls.join(","));
+        let data = self.home.data_dir();
+        let detail = format!(
+            "member {caller} knows this member {member} from a cluster that has other data, so {data} was \
+             probably emptied; it is kept, and nothing is served from it. To join again, run \
+             `etcdctl member remove {member}` and `etcdctl member add {name} --peer-urls={urls}` against \
+             another member, move {data} aside, and start with the --initial-cluster that the second command \
+             prints and --initial-cluster-state=existing. If the cluster was reset on purpose, stop its former \
+             members, and start once with --trust-data={member}",
+            data = data.display()
+        );
+        refusal(ExitKind::StaleData, detail)
+    }
+}
+
+/// Whether a list that lacks this member may be that of a founder which has not yielded yet. Such a list is no
+/// proof of a removal. The member's engine then calls the founder, which either yields or knows of the removal.
+pub(crate) fn may_be_of_emptied_founder(list: &MemberList, own: MemberId) -> bool {
+    let voters: Vec<_> =
+        list.members.iter().filter(|it| it.role == Role::Voter).map(|it| it.id).collect();
+    voters.len() == 1
+        && founding_cluster_id(voters) == list.cluster
+        && list.members.iter().all(|it| it.id != own)
+}
+
+fn admit_clients(may_serve: &mut Option<oneshot::Sender<()>>) {
+    // Nobody waits if the client port has ended.
+    let _ = may_serve.take().map(|it| it.send(()));
+}
+
+/// Whether the member has the peer address of a trial on one machine, which is not worth a slower start.
+fn is_only_local(config: &NodeConfig) -> bool {
+    let is_local = |url: &String| {
+        ["//localhost:", "//127.0.0.1:", "//[::1]:"].iter().any(|it| url.contains(it))
+    };
+    config.initial_advertise_peer_urls.iter().all(is_local)
+}
