@@ -131,15 +131,9 @@ impl LocalExecutor {
             self.load_certificates();
         }
 
-        // A node whose files cannot be read may run, and without its answer the quorum would seem lost.
-        let may_run = |name, process: &Process| match process {
-            Process::Running { .. } => true,
-            Process::Unknown(_) => !self.is_unstoppable(name),
-            Process::Stopped | Process::Preparing => false,
-        };
         let endpoints: BTreeMap<_, _> = local_nodes
             .iter()
-            .filter(|(name, local_node)| may_run(name, local_node.process()))
+            .filter(|(name, local_node)| self.may_run(name, local_node.process()))
             .filter_map(|(n, local_node)| Some((n.clone(), client_url(wanted, n, local_node)?)))
             .collect();
         let StatusAnswers { statuses, refused } = self.read_statuses(&endpoints).await;
@@ -223,6 +217,15 @@ impl LocalExecutor {
         Ok(self
             .history
             .conclude(wanted, Readings { now, record, members, nodes, statuses, volumes, rollout }))
+    }
+
+    /// A node whose files cannot be read may run, and without its answer the quorum would seem lost.
+    fn may_run(&self, name: &NodeName, process: &Process) -> bool {
+        match process {
+            Process::Running { .. } => true,
+            Process::Unknown(_) => !self.is_unstoppable(name),
+            Process::Stopped | Process::Preparing => false,
+        }
     }
 
     /// Fails if the files of a node could not be read. A command may be able to read them, and would then

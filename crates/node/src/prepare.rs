@@ -130,12 +130,10 @@ pub async fn prepare_node(
     };
     let mut live = find_quorum_answer(&other_peer_urls(&config), tls).await;
     let disk = home.disk();
-    if engine == EngineKind::Embedded
-        && request.is_manual()
-        && let Some(own) = stamp.filter(|_| disk != Disk::Empty)
-    {
-        live = live.filter(|it| !may_be_of_emptied_founder(it, own.member));
-    }
+    let can_call = engine == EngineKind::Embedded && request.is_manual() && disk != Disk::Empty;
+    live.take_if(|it| {
+        can_call && stamp.is_some_and(|own| may_be_of_emptied_founder(it, own.member))
+    });
     let (unverified, is_moved) =
         if request.is_manual() { find_unverified_data(home, &config)? } else { (None, false) };
     if let Some(data) = &unverified {
@@ -156,12 +154,7 @@ pub async fn prepare_node(
     check_engine(etcd, &decision, &context, home, &config, live.as_ref(), tls).await?;
     match decision {
         Decision::Refuse { kind, detail } => {
-            // The decision could be another one if more peers had answered, so the error lists the
-            // peers.
-            let needs_more_peers = kind == ExitKind::NoPeers
-                || kind == ExitKind::StaleData && live.is_none() && context.data_origin.is_some();
-            let peers = needs_more_peers.then(|| describe_asked_peers(&config));
-            Err(StartRefusal { kind, detail: detail + &peers.unwrap_or_default() })
+            Err(with_asked_peers(refusal(kind, detail), &context, live.as_ref(), &config))
         }
         Decision::StartFromData { member } => {
             listen_urls::check_ports_free(&config)?;
@@ -219,6 +212,19 @@ pub async fn prepare_node(
             Ok(PreparedNode { config, member, is_first_start: true })
         }
     }
+}
+
+/// Adds the peers to a refusal that could be another decision if more of them had answered.
+fn with_asked_peers(
+    StartRefusal { kind, detail }: StartRefusal,
+    context: &StartContext,
+    live: Option<&MemberList>,
+    config: &NodeConfig,
+) -> StartRefusal {
+    let needs_more_peers = kind == ExitKind::NoPeers
+        || kind == ExitKind::StaleData && live.is_none() && context.data_origin.is_some();
+    let peers = needs_more_peers.then(|| describe_asked_peers(config));
+    StartRefusal { kind, detail: detail + &peers.unwrap_or_default() }
 }
 
 /// The stamp in the home. If the home of a node that a person starts was lost, the copy in the data

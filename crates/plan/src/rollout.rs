@@ -48,6 +48,8 @@ pub fn judge_rollout(wanted: &Wanted, observed: &Observed) -> Option<RolloutReco
 fn accept(record: &RolloutRecord, setup: Setup) -> RolloutRecord {
     let replaced = record.proven.as_ref().filter(|_| !record.new_programs(&setup).is_empty());
     RolloutRecord {
+        // Another operator may have noted this, and would note it again and again.
+        admitted: record.admitted.clone().filter(|_| record.proven.as_ref() == Some(&setup)),
         proven: Some(setup),
         former_programs: replaced.map_or(&record.former_programs, |it| &it.programs).clone(),
         full_requested_at: record.full_requested_at,
