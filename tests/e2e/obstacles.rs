@@ -10,6 +10,7 @@ use k8s_openapi::api::rbac::v1::Role;
 use quorate::operator::cluster_client::ClusterClient;
 use quorate::operator::status::{MemberStatus, Phase};
 use quorate_cluster::Role::Voter;
+use quorate_plan::report::ProblemKind;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
@@ -208,10 +209,15 @@ async fn obstruct(it: &Scenario, rights: &[String], fault: &str, expected: Expec
             |it: &MemberStatus| it.name == lost.name && it.id != lost.id && it.role == Some(Voter);
         let is_repaired = status.members.iter().any(is_successor);
         let has_problem =
-            status.problems.iter().any(|it| it.kind().is_some_and(|it| it.is_failure()));
+            status.problems.iter().any(|it| it.kind().is_some_and(ProblemKind::is_failure));
         let is_met = match expected {
             Expected::Repair => is_repaired,
-            Expected::RepairOrProblem => is_repaired || has_problem,
+            // A dry run that fails is a problem of its own kind, which quotes the error.
+            Expected::RepairOrProblem => {
+                is_repaired
+                    || has_problem
+                    || status.problems.iter().any(|it| it.kind() == Some(ProblemKind::PodRefused))
+            }
             Expected::Unknown => {
                 has_problem && status.phase == Some(Phase::Unknown) && status.ready_replicas == 0
             }
