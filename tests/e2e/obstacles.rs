@@ -212,11 +212,15 @@ async fn obstruct(it: &Scenario, rights: &[String], fault: &str, expected: Expec
             status.problems.iter().any(|it| it.kind().is_some_and(ProblemKind::is_failure));
         let is_met = match expected {
             Expected::Repair => is_repaired,
-            // A dry run that fails is a problem of its own kind, which quotes the error.
+            // A dry run that is refused is a problem of its own kind, which quotes the error.
             Expected::RepairOrProblem => {
                 is_repaired
                     || has_problem
-                    || status.problems.iter().any(|it| it.kind() == Some(ProblemKind::PodRefused))
+                    || fault == "Refused"
+                        && status
+                            .problems
+                            .iter()
+                            .any(|it| it.kind() == Some(ProblemKind::PodRefused))
             }
             Expected::Unknown => {
                 has_problem && status.phase == Some(Phase::Unknown) && status.ready_replicas == 0
