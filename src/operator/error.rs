@@ -68,6 +68,12 @@ impl PodsError {
         matches!(status.code, 400 | 403 | 413 | 422).then_some(status.message.as_str())
     }
 
+    /// Whether the API server has not judged the call, because it was overloaded, too slow or out of reach.
+    pub(crate) fn is_unanswered(&self) -> bool {
+        matches!(self, PodsError::Api { .. })
+            && self.status_code().is_none_or(|it| matches!(it, 429 | 502..=504))
+    }
+
     pub(crate) fn api_status(&self) -> Option<&kube::core::Status> {
         let PodsError::Api { source, .. } = self else { return None };
         let kube::Error::Api(status) = source.as_ref() else { return None };

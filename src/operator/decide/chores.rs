@@ -11,6 +11,7 @@ use super::TurnPlan;
 pub(crate) const FINALIZER: Work = Work("finalizer");
 pub(crate) const CERTIFICATES: Work = Work("certificates");
 pub(crate) const MACHINES: Work = Work("machines of volumes");
+pub(crate) const NEXT_PODS: Work = Work("dry runs of the next pods");
 pub(crate) const INHERITED_METADATA: Work = Work("inherited labels and annotations");
 pub(crate) const ARGO_CD_PROTECTION: Work = Work("protection of volumes from Argo CD");
 pub(crate) const RECORD: Work = Work("record of the cluster");
@@ -74,7 +75,13 @@ pub(crate) fn failure_before_step<'a>(
     let outgrows_budget =
         matches!(step, Step::Promote { .. }) && voters >= 3 && quorum(voters + 1) > quorum(voters);
     let budget = (interrupts && !has_alarm || outgrows_budget).then_some(&BUDGET);
-    needed.iter().chain(budget).find_map(|it| failures.last(*it))
+    let ends_serving_pod = match step {
+        Step::Stop { .. } => interrupts,
+        Step::Remove { node, .. } => node.as_ref().is_some_and(is_serving_voter),
+        _ => false,
+    };
+    let dry_run = ends_serving_pod.then_some(&NEXT_PODS);
+    needed.iter().chain(budget).chain(dry_run).find_map(|it| failures.last(*it))
 }
 
 /// The failure that keeps a cluster from being ready although the planner is done. One that is ready
@@ -93,18 +100,27 @@ mod tests {
     use crate::operator::error::PodsError;
     use crate::operator::paper::{Paper, node};
 
+    fn waits_for(work: Work, mut paper: Paper, step: &Step) -> bool {
+        let error = PodsError::Spec(SpecError::at("spec", "", ""));
+        paper.memory.failures.note(work, Err::<(), _>(error));
+        let plan = TurnPlan { wanted: &paper.wanted, seen: &paper.seen, step, raw: &paper.raw };
+        failure_before_step(&paper.memory.failures, plan).is_some()
+    }
+
+    #[test]
+    fn a_dry_run_without_an_answer_holds_back_only_the_restart_of_a_member_that_serves() {
+        let restart = Step::Stop { node: node(1), member: None, why: StopReason::Restart };
+        let mut silent = Paper::new(3);
+        silent.node(1).health = Health::Silent;
+        assert!(waits_for(NEXT_PODS, Paper::new(3), &restart));
+        assert!(!waits_for(NEXT_PODS, silent, &restart));
+    }
+
     #[test]
     fn a_failing_budget_holds_back_only_what_a_drain_could_turn_into_an_outage() {
         let restart = Step::Stop { node: node(1), member: None, why: StopReason::Restart };
         let promotion = Step::Promote { member: MemberId(9), node: node(9) };
-        let waits = |mut paper: Paper, step: &Step| {
-            paper
-                .memory
-                .failures
-                .note(BUDGET, Err::<(), _>(PodsError::Spec(SpecError::at("spec", "", ""))));
-            let plan = TurnPlan { wanted: &paper.wanted, seen: &paper.seen, step, raw: &paper.raw };
-            failure_before_step(&paper.memory.failures, plan).is_some()
-        };
+        let waits = |paper, step| waits_for(BUDGET, paper, step);
         assert_eq!(
             [2, 3, 4, 5].map(|voters| waits(Paper::new(voters), &promotion)),
             [false, true, false, true]

@@ -2,7 +2,7 @@
 //! for it (safety 14). That finds a missing priority class or service account, a limit range, a
 //! quota, a policy and a webhook that is down. Only the scheduler knows whether a machine has room.
 
-use futures_util::future::join_all;
+use futures_util::future::try_join_all;
 use k8s_openapi::api::core::v1::{ConfigMap, Pod};
 use kube::ResourceExt;
 use quorate_cluster::{NodeName, Observed, Process, Wanted};
@@ -11,6 +11,7 @@ use quorate_io::clock::Clock;
 use super::Writer;
 use super::start::member_config;
 use crate::operator::cluster::Cluster;
+use crate::operator::decide::chores::NEXT_PODS;
 use crate::operator::decide::quota::{fits_quota, pod_usage};
 use crate::operator::error::PodsError;
 use crate::operator::memory::{DryRun, Memory};
@@ -21,8 +22,8 @@ use crate::operator::status::NodePlace;
 /// How long the answer to a dry run counts.
 const DRY_RUN_VALIDITY_MS: u64 = 5_000;
 
-/// Tries the next pod of each running node that is to be restarted or replaced. A failure is a
-/// refusal of that pod and no error of the turn, because repairs have to go on.
+/// Tries the next pod of each running node that is to be restarted or replaced. Neither a refusal nor a
+/// call without an answer ends the turn, because repairs have to go on.
 pub(crate) async fn try_next_pods(
     cluster: &Cluster,
     memory: &mut Memory,
@@ -46,15 +47,25 @@ pub(crate) async fn try_next_pods(
         let present = raw.pods.get(&place.pod).filter(|_| is_due)?;
         Some(async move {
             if let Some(last) = last.filter(|it| seen.now.since(it.at) < DRY_RUN_VALIDITY_MS) {
-                return (name.clone(), last.clone());
+                return Ok((name.clone(), last.clone()));
             }
             let result = try_next_pod(cluster, writer, wanted, seen, name, place, present).await;
-            let refusal = result.err().map(|it| it.with_cause());
-            (name.clone(), DryRun { generation, at: Clock.steady_now(), refusal })
+            let refusal = match result {
+                Err(error) if error.is_unanswered() => return Err(error),
+                result => result.err().map(|it| it.with_cause()),
+            };
+            Ok((name.clone(), DryRun { generation, at: Clock.steady_now(), refusal }))
         })
     });
-    let answers = join_all(tries.collect::<Vec<_>>()).await;
-    memory.dry_runs = answers.into_iter().collect();
+    let tries: Vec<_> = tries.collect();
+    if tries.is_empty() {
+        drop(tries);
+        memory.failures.forget(NEXT_PODS);
+        memory.dry_runs.clear();
+    } else if let Some(attempt) = memory.failures.begin(NEXT_PODS) {
+        let answers = try_join_all(tries).await;
+        memory.dry_runs = memory.failures.finish(attempt, answers).into_iter().flatten().collect();
+    }
 }
 
 async fn try_next_pod(
