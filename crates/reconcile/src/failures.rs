@@ -13,10 +13,12 @@ use crate::standstill::Standstill;
 
 /// The longest pause after an error. It keeps load off an API server that is overloaded, but no cluster is
 /// left alone for longer.
-const MAX_BACKOFF: Duration = Duration::from_secs(10);
+const MAX_BACKOFF_MS: u64 = 10_000;
 /// Work that fails slowly, as by a timeout, pauses this many times as long, so that repairs keep most of
-/// the time.
-const PAUSE_PER_ATTEMPT: u32 = 3;
+/// the time. Several kinds of such work take turns, because their timeouts would add up.
+const PAUSE_PER_ATTEMPT: u64 = 3;
+/// An attempt that has taken this long has failed slowly.
+const SLOW_MS: u64 = 1_000;
 /// A failure is reported after this many in a row, or after this time. A refusal is reported at once.
 const FAILURES_BEFORE_REPORT: u32 = 5;
 const MS_BEFORE_REPORT: u64 = 10_000;
@@ -86,6 +88,8 @@ struct Series {
     count: u32,
     since: Timestamp,
     retry_at: Timestamp,
+    /// How long the last attempt has taken, if it has failed slowly.
+    slow_ms: Option<u64>,
     /// The failure as it is reported, and how often its text has changed.
     reported: Option<(TurnFailure, u32)>,
 }
@@ -100,7 +104,10 @@ impl Failures {
     pub fn finish<T>(&mut self, attempt: Attempt, result: Result<T, impl TurnError>) -> Option<T> {
         match result {
             Ok(value) => {
-                self.series.remove(&attempt.work);
+                // Calls that hang together often have one cause, so the others need not wait for their turns.
+                if self.series.remove(&attempt.work).is_some_and(|it| it.slow_ms.is_some()) {
+                    self.series.values_mut().for_each(|it| it.retry_at = attempt.begun);
+                }
                 Some(value)
             }
             Err(error) => {
@@ -142,11 +149,14 @@ impl Failures {
             }
             kept => kept,
         };
-        let backoff = MAX_BACKOFF.min(Duration::from_millis(250 << count.min(8)));
-        let pause = backoff.max(Duration::from_millis(now.since(begun)) * PAUSE_PER_ATTEMPT);
-        let retry_at =
-            Timestamp(now.0.saturating_add(pause.as_millis().try_into().unwrap_or(u64::MAX)));
-        self.series.insert(work, Series { call, last, count, since, retry_at, reported });
+        let backoff = Timestamp(now.0.saturating_add(MAX_BACKOFF_MS.min(250 << count.min(8))));
+        let slow_ms = Some(now.since(begun)).filter(|it| *it >= SLOW_MS);
+        let retry_at = slow_ms.map_or(backoff, |took| {
+            let others = self.series.values().filter_map(|it| Some(it.retry_at.0 + it.slow_ms?));
+            let last_end = others.fold(now.0, u64::max);
+            backoff.max(Timestamp(last_end.saturating_add(took * PAUSE_PER_ATTEMPT)))
+        });
+        self.series.insert(work, Series { call, last, count, since, retry_at, slow_ms, reported });
     }
 
     /// How long work that has failed should pause from now on; zero for any other.
@@ -191,6 +201,8 @@ impl Failures {
 mod tests {
     use super::*;
 
+    impl TurnError for std::fmt::Error {}
+
     fn fail(failures: &mut Failures, call: &str, failure: TurnFailure, (begun, now): (u64, u64)) {
         let attempt = Attempt { work: Work::STEP, begun: Timestamp(begun) };
         failures.add(attempt, call.to_owned(), failure, Timestamp(now));
@@ -222,5 +234,20 @@ mod tests {
             assert_eq!(failures.lasting(Work::STEP).is_some(), is_reported, "{took}");
             assert_eq!(failures.series[&Work::STEP].retry_at, Timestamp(took + pause));
         }
+    }
+
+    #[test]
+    fn calls_that_hang_take_turns_until_one_of_them_is_answered() {
+        let (mut failures, works) = (Failures::default(), [Work("a"), Work("b"), Work("c")]);
+        for (work, begun) in works.into_iter().zip([0, 10_000, 20_000]) {
+            let (attempt, now) = (Attempt { work, begun: Timestamp(begun) }, begun + 10_000);
+            let failure = TurnFailure::Failing(String::new());
+            failures.add(attempt, String::new(), failure, Timestamp(now));
+        }
+        assert_eq!(works.map(|it| failures.series[&it].retry_at.0), [40_000, 80_000, 120_000]);
+
+        let attempt = Attempt { work: works[0], begun: Timestamp(40_000) };
+        failures.finish(attempt, Ok::<_, std::fmt::Error>(()));
+        assert_eq!(failures.series[&works[2]].retry_at.0, 40_000);
     }
 }
