@@ -16,7 +16,7 @@ use quorate_io::proto::etcdserverpb::request_op::Request;
 use quorate_io::proto::etcdserverpb::{
     AlarmRequest, AlarmType, CompactionRequest, Compare, DeleteRangeRequest, LeaseGrantRequest,
     LeaseRevokeRequest, LeaseTimeToLiveRequest, MemberListRequest, PutRequest, RangeRequest,
-    RequestOp, ResponseHeader, TxnRequest,
+    RequestOp, ResponseHeader, StatusRequest, TxnRequest,
 };
 use quorate_io::proto::mvccpb::KeyValue;
 use quorate_node::home::NodeHome;
@@ -206,6 +206,50 @@ async fn after_random_kills_the_import_has_what_etcd_itself_recovers() {
         ours.kill();
         assert_eq!(content(etcd.start(&[])).await, imported);
         etcd.kill();
+    }
+}
+
+#[tokio::test]
+async fn after_a_former_member_has_left_or_was_forced_out_the_import_has_what_etcd_itself_recovers()
+{
+    const LATE_COMMITS: &str = "--backend-batch-interval=1m";
+    let first = variable("SEED", 1);
+    for seed in first..first + variable("ROUNDS", 3) {
+        println!("SEED={seed}");
+        let (mut chance, is_forced) = (Chance(seed), seed % 3 != 0);
+        let flags = ["--strict-reconfig-check=false", LATE_COMMITS];
+        let etcd = Member::tuned(Etcd, "only").with_flags(&flags);
+        etcd.start(&[]).wait_ready().await;
+        let former = Member::tuned(Etcd, "former").joining(&etcd);
+        etcd.run(Etcd, &["member", "add", "former", "--peer-urls", &former.peer]);
+        let id = header(former.start(&["--initial-cluster-state=existing"])).await.member_id;
+        // Only a leader has entries that the other member lacks.
+        let (own, status) = (header(&etcd).await.member_id, StatusRequest::default());
+        let status = MaintenanceClient::new(etcd.channel()).status(status).await.unwrap();
+        if status.get_ref().leader != own {
+            former.run(Etcd, &["move-leader", &format!("{own:x}")]);
+        }
+        write_randomly(&etcd, Chance(seed), 30).await;
+        if !is_forced {
+            etcd.run(Etcd, &["member", "remove", &format!("{id:x}")]);
+        }
+        let writers = (0..4).map(|n| write_randomly(&etcd, Chance(seed << 8 | n), usize::MAX));
+        let kills = async {
+            for member in [&former, &etcd] {
+                tokio::time::sleep(Duration::from_millis(chance.between(50, 150))).await;
+                member.kill();
+            }
+        };
+        tokio::join!(join_all(writers), kills);
+        if is_forced {
+            etcd.start(&["--force-new-cluster"]).wait_ready().await;
+            write_randomly(&etcd, Chance(seed + 1), chance.below(5).try_into().unwrap()).await;
+            etcd.kill();
+        }
+        let ours = successor(&etcd);
+        let imported = content(ours.start(IMPORT)).await;
+        ours.kill();
+        assert_eq!(content(etcd.start(&[])).await, imported);
     }
 }
 

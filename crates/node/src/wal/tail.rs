@@ -7,6 +7,7 @@
 //! Source: `recoverSnapshot`, `applyConfChange` and `ValidateConfigurationChange` in etcd's server.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::path::{Path, PathBuf};
 
 use prost::Message;
@@ -26,8 +27,9 @@ use super::{WalError, damage_error, snapshot_files, wal_dir};
 pub struct LogTail {
     data: PathBuf,
     applied_index: u64,
-    /// The term of each entry. Records with another term were replaced by a later leader.
-    terms: Vec<u64>,
+    /// The hash of each entry, which tells it from those that it has replaced. Its term does not, because
+    /// `--force-new-cluster` discards entries and writes others in the same term.
+    hashes: Vec<u64>,
     /// The size of the entries.
     pub bytes: u64,
     /// All that are members at the end of the log, or may still be.
@@ -91,11 +93,11 @@ impl LogTail {
     /// `None` if entries are missing before this one.
     fn add(&mut self, entry: &Entry) -> Option<()> {
         let Some(before) = (entry.index - 1).checked_sub(self.applied_index) else {
-            self.terms.clear();
+            self.hashes.clear();
             return Some(());
         };
-        self.terms.truncate(usize::try_from(before).ok().filter(|it| *it <= self.terms.len())?);
-        self.terms.push(entry.term);
+        self.hashes.truncate(usize::try_from(before).ok().filter(|it| *it <= self.hashes.len())?);
+        self.hashes.push(hash_of(entry));
         self.bytes += entry.data.len() as u64;
         Some(())
     }
@@ -111,11 +113,12 @@ impl LogTail {
     ) -> Result<(), E> {
         let mut count = 0;
         for_each_item(&self.data, self.applied_index, |item| {
-            let Item::Entry(Entry { kind, term, index, data }) = item else { return Ok(true) };
-            let is_next = index.checked_sub(self.applied_index) == Some(count as u64 + 1);
-            if !is_next || self.terms.get(count) != Some(&term) {
+            let Item::Entry(entry) = item else { return Ok(true) };
+            let is_next = entry.index.checked_sub(self.applied_index) == Some(count as u64 + 1);
+            if !is_next || self.hashes.get(count) != Some(&hash_of(&entry)) {
                 return Ok(true);
             }
+            let Entry { kind, data, .. } = entry;
             count += 1;
             let change = if kind == ENTRY_CONF_CHANGE {
                 let is_update = ConfChange::decode(data).is_ok_and(|it| it.kind == UPDATE);
@@ -126,11 +129,15 @@ impl LogTail {
             };
             change.map_or(Ok(()), &mut visit).map(|()| true)
         })?;
-        if count < self.terms.len() {
+        if count < self.hashes.len() {
             return Err(damage_error(wal_dir(&self.data), 0, "it has changed meanwhile").into());
         }
         Ok(())
     }
+}
+
+fn hash_of(Entry { kind, term, data, .. }: &Entry) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::default().hash_one((kind, term, data))
 }
 
 impl Scan {
@@ -271,6 +278,8 @@ mod tests {
             ("1+a 2=x c2 3=y 4=z", 2, "a", "a yz"),
             ("1+a 2=x 3=y 4=y 3=z'", 1, "a", "a xz"),
             ("1+a 2=x 3=y 2=z'", 2, "a", "a "),
+            // --force-new-cluster has discarded entries, without a new term.
+            ("1+a 2+b 3=x c3 4=y 5=z 4-b c4 5=w'", 2, "ab", "a xw"),
             ("1+a 2+b", 1, "a", "ab "),
             ("1+a 2+b 2=x'", 1, "a", "a x"),
             // etcd has refused the addition.
