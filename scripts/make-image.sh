@@ -78,7 +78,7 @@ adapt_to_kubeadm() {
     ln -s /quorate "$bin/etcd"
     sh scripts/go-notices.sh "$bin/etcdctl" "$bin/etcdutl" >"$work/notices"
     install -m 644 "$work/notices" "$work/rootfs/THIRD-PARTY-NOTICES-etcd-tools"
-    entrypoint=/usr/local/bin/etcd user=0:0 variables=',"QUORATE_IMPORT_ETCD=true"'
+    entrypoint=/usr/local/bin/etcd user=0:0 variables=',"QUORATE_IMPORT_ETCD=true","QUORATE_DATA_LAYOUT=member"'
 }
 
 tag='' output='' binary='' entrypoint='' labels='' has_files='' is_for_kubeadm=''

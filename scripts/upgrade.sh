@@ -18,6 +18,10 @@ for commit; do
     export QUORATE_FORMER
     sh scripts/compare-release.sh "$commit" "$QUORATE_FORMER" "${CARGO_TARGET_DIR:-target}/debug/quorate"
     cargo test --locked --test torture -- --ignored --nocapture durability::rolling::
+    # The layout below member/ came after this release.
+    if git merge-base --is-ancestor "$commit" d93a304; then
+        cargo test --locked --test node -- --ignored runbooks::a_former_release
+    fi
     # Data format 2 came with this commit, and the test is about members that do not know it.
     if ! git merge-base --is-ancestor 0a5c702 "$commit"; then
         cargo test --locked --test torture -- --ignored --nocapture prevents_authentication

@@ -14,7 +14,7 @@ const GROUPS: [(&str, &[&str]); 10] = [
     ("Back up and restore", &["backup", "snapshot"]),
     ("Certificates", &["cert", "create-ca", "rotate-ca", "check-certs"]),
     ("Move from etcd and back", &["adopt", "release", "promote", "hand-over"]),
-    ("Run members yourself", &["node", "render"]),
+    ("Run members yourself", &["node", "render", "convert"]),
     ("Other", &["bench", "completions", "help"]),
 ];
 

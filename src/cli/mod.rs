@@ -18,6 +18,7 @@ mod cert;
 mod check_certs;
 mod cluster_args;
 mod completions;
+mod convert;
 mod copy_self;
 mod crd;
 mod create_ca;
@@ -129,6 +130,7 @@ enum Command {
     Snapshot(snapshot::Args),
     Backup(backup::Args),
     Node(node::Args),
+    Convert(convert::Args),
     Operator(operator::Args),
     Kubectl(kubectl::Args),
     Bench(bench::Args),
@@ -213,6 +215,7 @@ fn parse_and_run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         Command::Snapshot(args) => snapshot::run(args),
         Command::Backup(args) => backup::run(args),
         Command::Node(args) => node::run(args, is_etcd),
+        Command::Convert(args) => convert::run(args),
         Command::Operator(args) => operator::run(args),
         Command::Kubectl(args) => kubectl::run(args),
         Command::Bench(args) => bench::run(args),

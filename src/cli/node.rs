@@ -15,7 +15,7 @@ use quorate_engine::log::Entry;
 use quorate_engine::platform::sockets;
 use quorate_io::clock::Clock;
 use quorate_node::embedded::LogSettings;
-use quorate_node::home::NodeHome;
+use quorate_node::home::{Layout, NodeHome};
 use quorate_node::prepare::StartRequest;
 use quorate_node::run::{Engine, NodeRun, run_node};
 use quorate_node::settings::Settings;
@@ -77,9 +77,16 @@ pub(crate) struct Args {
     /// Convert the data of a stopped etcd in place, if that is the only member of its cluster
     ///
     /// The member keeps its IDs, revisions, leases and users. etcd's files are kept in member.etcd,
-    /// and no etcd starts in this directory afterwards. Without data of etcd, this has no effect.
+    /// and no etcd starts in this directory afterwards. What etcdutl has restored for several members is
+    /// converted too, and served once all of them have the same. Without data of etcd, this has no effect.
     #[arg(long = "import-etcd", env = "QUORATE_IMPORT_ETCD")]
     imports_etcd: bool,
+    /// Where new data goes: `member` has all of it below member/, as etcd has, and `top` beside it
+    /// [default: member under the name etcd, and otherwise top]
+    ///
+    /// Existing data keeps its layout; `quorate convert` changes it. Releases before 0.4 know only `top`.
+    #[arg(long = "data-layout", value_name = "LAYOUT", env = "QUORATE_DATA_LAYOUT")]
+    layout: Option<Layout>,
     /// The snapshot with which the cluster begins. For `quorate up` and the operator, which
     /// bootstrap such a cluster with one node.
     #[arg(long = "restore-from", value_name = "FILE", hide = true, requires = "founding_id")]
@@ -171,6 +178,7 @@ pub(crate) fn run(mut args: Args, is_etcd: bool) -> anyhow::Result<ExitCode> {
                 replaced_member: args.replaced_member,
                 previous_member,
                 trusted_member: args.trusted_member,
+                layout: choose_layout(&args, &engine, is_etcd),
             };
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
             let exit = runtime.block_on(run_node(NodeRun {
@@ -323,6 +331,15 @@ fn read_setup(
     Ok(NodeSetup { settings, engine, state_page, previous_member })
 }
 
+/// An upstream etcd has a layout of its own, and a reconciler's restore knows only one.
+fn choose_layout(args: &Args, engine: &Engine, is_etcd: bool) -> Layout {
+    match args.layout {
+        _ if matches!(engine, Engine::Upstream(_)) || args.founding_id.is_some() => Layout::Top,
+        None if is_etcd => Layout::Member,
+        chosen => chosen.unwrap_or_default(),
+    }
+}
+
 /// Reads the format and the level of the log. With an upstream etcd, both apply also to the lines
 /// that `quorate node` itself logs.
 fn read_log_settings(config: &NodeConfig) -> LogSettings {
@@ -361,6 +378,7 @@ fn take_own_flags(args: &mut Args) -> Result<Vec<String>, BadInput> {
                 | "--replaces"
                 | "--has-run"
                 | "--trust-data"
+                | "--data-layout"
                 | "--state-listen"
                 | "--termination-log"
         ) {
@@ -379,6 +397,10 @@ fn take_own_flags(args: &mut Args) -> Result<Vec<String>, BadInput> {
             "--replaces" => args.replaced_member = Some(value.parse().map_err(invalid)?),
             "--has-run" => args.previous_member = Some(value.clone()),
             "--trust-data" => args.trusted_member = Some(value.parse().map_err(invalid)?),
+            "--data-layout" => {
+                let layout = value.parse().map_err(|it| BadInput(format!("{name}: {it}")));
+                args.layout = Some(layout?);
+            }
             "--state-listen" => args.state_listen = Some(value.clone()),
             _ => args.termination_log = Some(value.clone().into()),
         }

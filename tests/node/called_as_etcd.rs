@@ -87,7 +87,7 @@ fn it_serves_on_etcds_command_line_alone_and_logs_as_etcd_does() {
     let ready = lines.iter().find(|it| it["msg"] == "ready to serve client requests");
     assert_eq!(ready.expect("a line that says so")["level"], "info");
     // The lock and the stamp lie beside the data, not in it.
-    assert!(node.home.data_dir().join("log").is_dir());
+    assert!(node.home.data_dir().join("member/quorate/log").is_dir());
     assert!(node.home.dir().join("member.json").is_file());
 
     // Text where it is asked for.
@@ -161,7 +161,7 @@ fn a_second_signal_ends_it_at_once() {
             lines.iter().position(|it| it["msg"].as_str().unwrap().starts_with("asked to stop"));
         let after = lines[asked.expect("a line that says so") + 1..].to_vec();
         // It died as by a power loss: what it had acknowledged is there.
-        assert!(fs::read_dir(node.home.data_dir().join("log")).unwrap().count() > 0);
+        assert!(fs::read_dir(node.home.data_dir().join("member/quorate/log")).unwrap().count() > 0);
         node.spawn(bare(etcd(&cluster)), start(&cluster, node));
         node.serves();
         if after.is_empty() {

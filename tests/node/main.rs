@@ -25,6 +25,7 @@ mod metrics;
 mod names;
 mod outcomes;
 mod page;
+mod runbooks;
 mod salvage;
 mod service;
 mod settings;

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! DATA/member/wal/*.wal   an upstream etcd's            read by `wal`
-//! DATA/log/*.log          the embedded engine's         read by `log`
+//! DATA/log/*.log          the embedded engine's         read by `log`; the layout says where `log` is
 //! ```
 //!
 //! Nothing here writes. An engine must never be started on the data of the other engine. It would
@@ -20,7 +20,7 @@ use quorate_cluster::{ClusterId, EtcdVersion, Incarnation, LogDefect, MemberId};
 use quorate_engine::log;
 use quorate_engine::log::LogError;
 
-use crate::home::{has_stamp_of, has_unused_log};
+use crate::home::{check_layout, engine_dir, has_stamp_of, has_unused_log};
 use crate::wal;
 pub use crate::wal::LogEnd;
 use crate::wal::{WalError, WalIds, WalReport};
@@ -67,7 +67,7 @@ pub struct DataIds {
 
 /// The directory of the embedded engine's log.
 pub fn log_dir(data: &Path) -> PathBuf {
-    data.join("log")
+    engine_dir(data).join("log")
 }
 
 /// Reads which cluster and member the log in a data directory belongs to; `None` if there is no
@@ -98,6 +98,7 @@ pub fn read_ids(data: &Path) -> Result<Option<DataIds>, WalError> {
 }
 
 pub(crate) fn read_embedded_ids(data: &Path) -> Result<Option<DataIds>, WalError> {
+    check_known_layout(data)?;
     let ids = log::read_ids(&log_dir(data)).map_err(|it| to_wal_error(data, it))?;
     Ok(ids.map(|it| DataIds {
         engine: EngineKind::Embedded,
@@ -107,6 +108,10 @@ pub(crate) fn read_embedded_ids(data: &Path) -> Result<Option<DataIds>, WalError
     }))
 }
 
+fn check_known_layout(data: &Path) -> Result<(), WalError> {
+    check_layout(data).map_err(|source| WalError::Io { path: data.to_owned(), source })
+}
+
 /// Reads the whole log in a data directory and checks every record; `None` if there is no log.
 /// Damage is part of the report and no error.
 ///
@@ -114,6 +119,7 @@ pub(crate) fn read_embedded_ids(data: &Path) -> Result<Option<DataIds>, WalError
 ///
 /// [`WalError::Io`] if anything cannot be read.
 pub fn check_log(data: &Path) -> Result<Option<WalReport>, WalError> {
+    check_known_layout(data)?;
     let is_embedded = matches!(read_embedded_ids(data), Ok(Some(it)) if has_stamp_of(data, &it));
     let upstream = if is_embedded { None } else { wal::check_records(data)? };
     let own = match log::check_records(&log_dir(data)) {
@@ -144,6 +150,7 @@ fn find_log_files(data: &Path) -> io::Result<BTreeMap<OsString, FileId>> {
         for entry in entries {
             let path = entry?.path();
             if path.extension().is_some_and(|e| e == extension)
+                && !path.ends_with(wal::GUARD_SEGMENT)
                 && let (Some(name), Some(id)) = (path.file_name(), file_id(&path)?)
             {
                 found.insert(name.to_owned(), id);

@@ -8,7 +8,7 @@ use quorate_engine::raft;
 use super::barrier::StartRefusal;
 use super::data::{self, EngineKind};
 use super::decide::{Decision, StartContext};
-use super::home::NodeHome;
+use super::home::{Layout, NodeHome};
 use super::prepare::{PEER_TIMEOUT, other_peer_urls, refusal};
 use super::tls::NodeTls;
 use super::upstream::admission;
@@ -69,9 +69,24 @@ async fn check_data_usable(
         None => Err(refusal(ExitKind::DataLost, format!("the data of member {member} is gone"))),
         Some(other) if other != engine => Err(wrong_engine_refusal(home, other)),
         // The embedded engine checks its whole log when it opens it.
-        Some(EngineKind::Embedded) => Ok(()),
+        Some(EngineKind::Embedded) => check_not_reset(home),
         Some(EngineKind::Upstream) => check_log_intact(home, member).await,
     }
+}
+
+/// Refuses data below `member/` if etcd's log directory is gone there, because whoever has removed that
+/// expects the data to be gone too.
+fn check_not_reset(home: &NodeHome) -> Result<(), StartRefusal> {
+    let data = home.data_dir();
+    if Layout::of(&data) == Layout::Top || wal::wal_dir(&data).exists() {
+        return Ok(());
+    }
+    let what = format!(
+        "{0}/member/wal is gone, but the data is still in {0}/member/quorate. To start without it, move \
+         all of {0}/member away. To go on with it, run: mkdir {0}/member/wal",
+        data.display()
+    );
+    Err(refusal(ExitKind::BadConfig, what))
 }
 
 /// The engine that wrote the data; `None` if there is no log.
@@ -105,16 +120,25 @@ pub(super) async fn used_etcd_refusal(home: &NodeHome) -> StartRefusal {
         Ok(Ok(revision)) => format!("revision {revision}, or a few more in its log"),
         _ => "a database that cannot be read".to_owned(),
     };
-    let ours = match raft::stored_revision(&data).await {
+    let ours = match raft::stored_revision(&home.engine_dir()).await {
         Ok(revision) => format!("revision {revision}"),
         Err(error) => format!("data that cannot be read ({error})"),
     };
-    let data = data.display();
+    let (layout, data) = (Layout::of(&data), data.display());
+    let choice = match layout {
+        Layout::Top => format!(
+            "move {data}/member out of that directory. To go on with etcd's, move {data}/log and \
+             {data}/store out instead, and start with --import-etcd, as the image for kubeadm does"
+        ),
+        Layout::Member => format!(
+            "move the content of {data}/member/wal and {data}/member/snap out of that directory. To go \
+             on with etcd's, move all of {data}/member out instead, and put etcd's in its place"
+        ),
+    };
     let what = format!(
         "{data} holds the data of both engines: an etcd has run there or was restored there, and \
          clients may have written to it. Quorate has {ours}, and etcd has {theirs}. To go on with \
-         Quorate's, move {data}/member out of that directory. To go on with etcd's, move {data}/log and \
-         {data}/store out instead, and start with --import-etcd, as the image for kubeadm does"
+         Quorate's, {choice}"
     );
     refusal(ExitKind::BadConfig, what)
 }

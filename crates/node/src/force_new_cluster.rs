@@ -112,7 +112,7 @@ pub(super) async fn apply(
     let mut peers = other_peer_urls(&prepared.config);
     if engine == EngineKind::Embedded {
         // If the data cannot be read, copying it fails with a more precise error.
-        let mut stored = raft::stored_peer_urls(&home.data_dir()).await.unwrap_or_default();
+        let mut stored = raft::stored_peer_urls(&home.engine_dir()).await.unwrap_or_default();
         stored.remove(&prepared.member);
         peers.extend(stored.into_values().flatten());
     }

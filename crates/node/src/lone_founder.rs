@@ -5,6 +5,7 @@
 //! they keep calling it. A member that has always been the only voter has added every other member itself, so a
 //! caller with its cluster ID that it does not know proves that there is another cluster with that ID.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use quorate_cluster::render::{InitialState, NodeConfig};
@@ -24,6 +25,7 @@ use crate::prepare::{PreparedNode, refusal};
 use crate::record_file::RecordFile;
 use crate::run::NodeRun;
 
+pub(crate) const RECORD_FILE: &str = ".quorate-lone-founder.json";
 /// A leader calls a silent member at least once a second.
 const LISTEN_TIME: Duration = Duration::from_millis(1500);
 /// How often the member list is checked for a second voter.
@@ -49,7 +51,11 @@ enum Stage {
 }
 
 impl RecordFile for Record {
-    const FILE_NAME: &'static str = ".quorate-lone-founder.json";
+    const FILE_NAME: &'static str = RECORD_FILE;
+
+    fn dir(home: &NodeHome) -> PathBuf {
+        home.engine_dir()
+    }
 }
 
 /// A member that was founded empty and alone, and has never had another voter.

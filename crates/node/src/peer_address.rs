@@ -63,7 +63,7 @@ pub(super) async fn find_data_origin(
         && ids.engine == EngineKind::Embedded
         && !is_reached_at(config, &peer_urls)
     {
-        match raft::stored_peer_urls(&home.data_dir()).await {
+        match raft::stored_peer_urls(&home.engine_dir()).await {
             Ok(list) => {
                 is_only_member = list.len() == 1 && list.contains_key(&owner.member);
                 if let Some(urls) = list.get(&owner.member).filter(|urls| !urls.is_empty()) {

@@ -18,7 +18,9 @@ use super::data::EngineKind;
 use super::decide::{Decision, StartContext, decide_start};
 use super::engine_check::{check_engine, used_etcd_refusal};
 use super::founders::{Founders, derive_founding_id};
-use super::home::{HomeError, HomeLock, NodeHome, NodePhase, SetAside, Stamp, UnverifiedData};
+use super::home::{
+    HomeError, HomeLock, Layout, NodeHome, NodePhase, SetAside, Stamp, UnverifiedData,
+};
 use super::listen_urls;
 use super::lone_founder::may_be_of_emptied_founder;
 use super::peer_address::{self, find_data_origin};
@@ -43,6 +45,8 @@ pub struct StartRequest {
     pub previous_member: Option<MemberId>,
     /// The member whose data the user trusts to be its only data (`--trust-data`).
     pub trusted_member: Option<MemberId>,
+    /// The layout that new data gets. Existing data keeps its own.
+    pub layout: Layout,
 }
 
 impl StartRequest {
@@ -55,6 +59,7 @@ impl StartRequest {
             replaced_member,
             previous_member,
             trusted_member: _,
+            layout: _,
         } = self;
         founding.is_none()
             && expected_member.is_none()
@@ -182,7 +187,7 @@ pub async fn prepare_node(
             report_phase(NodePhase::Preparing);
             home.unmark_first_start(lock)?;
             let stamp = new_stamp(cluster, member, Some(founding))?;
-            stamp_home(home, lock, &stamp, &config.initial_advertise_peer_urls)?;
+            stamp_home(home, lock, &stamp, &config, request.layout)?;
             Ok(PreparedNode { config, member, is_first_start: true })
         }
         Decision::JoinCluster { member, set_aside } => {
@@ -207,7 +212,7 @@ pub async fn prepare_node(
             home.unmark_first_start(lock)?;
             let config = joining_config(config, &live, member);
             let stamp = new_stamp(live.cluster, member, request.founding)?;
-            stamp_home(home, lock, &stamp, &config.initial_advertise_peer_urls)?;
+            stamp_home(home, lock, &stamp, &config, request.layout)?;
             home.clear_promise(lock)?;
             Ok(PreparedNode { config, member, is_first_start: true })
         }
@@ -387,12 +392,14 @@ fn stamp_home(
     home: &NodeHome,
     lock: &HomeLock,
     stamp: &Stamp,
-    peer_urls: &[String],
+    config: &NodeConfig,
+    layout: Layout,
 ) -> Result<(), StartRefusal> {
     home.set_leftovers_aside(lock, stamp.member)?;
     home.write_stamp(lock, stamp)?;
     home.create_data_dir()?;
-    home.write_stamp_copy(lock, stamp, peer_urls)?;
+    home.begin_layout(lock, layout)?;
+    home.write_stamp_copy(lock, stamp, &config.initial_advertise_peer_urls)?;
     lock_data(home, lock)
 }
 

@@ -18,7 +18,7 @@ use quorate_engine::snapshot_file;
 use quorate_engine::snapshot_file::{Checksum, FileError, MAX_REVISION, Summary};
 
 use super::founders::{Founders, find_repeated_url};
-use super::home::{HomeError, HomeLock, NodeHome, Stamp};
+use super::home::{HomeError, HomeLock, Layout, NodeHome, Stamp, engine_dir};
 use super::peer_address::check_listed_address;
 use super::prepare::new_stamp;
 
@@ -35,6 +35,8 @@ pub struct RestoreOptions {
     pub drops_auth: bool,
     /// How much to add to the revision. Unless this is 0, all earlier revisions are compacted.
     pub revision_bump: u64,
+    /// The layout of the restored data.
+    pub layout: Layout,
 }
 
 /// The result of a restore.
@@ -97,6 +99,7 @@ pub async fn restore(
     let stamp = new_stamp(cluster, member, None).map_err(|it| RestoreError::Refused(it.detail))?;
 
     let mut target = Target::create(&data_dir)?;
+    options.layout.create(&data_dir)?;
     import_file(&mut file, &data_dir, &summary, &state, &stamp, founders).await?;
     target.home.write_stamp_copy(&target.lock, &stamp, &config.initial_advertise_peer_urls)?;
     if let Some(lock) = &former_home_lock {
@@ -117,7 +120,7 @@ pub(super) async fn import_file(
     &Stamp { cluster, member, incarnation, .. }: &Stamp,
     founders: Vec<FoundingMember>,
 ) -> Result<(), RestoreError> {
-    let mut data = RestoredData::create(data_dir)?;
+    let mut data = RestoredData::create(&engine_dir(data_dir))?;
     let append = |record| data.append(record).map_err(RestoreError::Store);
     if snapshot_file::read_records(file, append)? != *summary {
         return refuse("it has changed while it was read; restore a copy of it");
@@ -147,7 +150,11 @@ fn checked_founders(config: &NodeConfig) -> Result<Founders, RestoreError> {
 /// Unlike in etcd, the ID also depends on the restored data. Raft assumes that members with the
 /// same log have the same state, so it would not notice a member that was restored from another
 /// file, or one that still has the old cluster's data. With another ID, their peers refuse them.
-fn restored_cluster_id(founders: &[FoundingMember], file_hash: u32, revision: i64) -> ClusterId {
+pub(super) fn restored_cluster_id(
+    founders: &[FoundingMember],
+    file_hash: u32,
+    revision: i64,
+) -> ClusterId {
     let content = founding_member_id(iter::empty::<&str>(), &format!("{file_hash} {revision}"));
     founding_cluster_id(founders.iter().map(|it| it.id).chain([content]))
 }

@@ -11,9 +11,9 @@ use super::barrier::StartRefusal;
 use super::data::EngineKind;
 use super::discovery::{self, Discovery};
 use super::disk_failure::with_disk_failure;
-use super::home::{HomeLock, NodeHome, NodePhase};
+use super::home::{HomeLock, Layout, NodeHome, NodePhase};
 use super::node_process::{NodeProcess, clean_exit};
-use super::prepare::{PreparedNode, StartRequest, prepare_node};
+use super::prepare::{PreparedNode, StartRequest, lock_data, prepare_node};
 use super::restored_founding::restore_founder;
 use super::state_reporter::{self, ReportTargets};
 use super::tls::NodeTls;
@@ -112,9 +112,13 @@ impl NodeRun {
         lock: &HomeLock,
         etcd: Option<EtcdVersion>,
         tls: &NodeTls,
-        report_phase: impl FnMut(NodePhase),
+        mut report_phase: impl FnMut(NodePhase),
     ) -> Result<PreparedNode, StartRefusal> {
         let (home, mut config) = (&self.home, self.config.clone());
+        if home.has_interrupted_conversion() {
+            lock_data(home, lock)?;
+            home.finish_conversion()?;
+        }
         force_new_cluster::finish_switch(home, lock)?;
         import::finish_interrupted(home, lock)?;
         import::check_no_way_back_is_under_way(self)?;
@@ -128,7 +132,7 @@ impl NodeRun {
             discovery.complete_config(&mut config, home, lock, tls).await?;
         }
         let prepared =
-            prepare_node(home, lock, config, self.request, etcd, tls, report_phase).await?;
+            prepare_node(home, lock, config, self.request, etcd, tls, &mut report_phase).await?;
         if self.discovery.is_some() && prepared.is_first_start {
             discovery::save_result(home, &prepared)?;
         }
@@ -136,6 +140,15 @@ impl NodeRun {
             force_new_cluster::apply(home, lock, &prepared, EngineKind::of(etcd), tls).await?;
         } else {
             force_new_cluster::clear_record(home)?;
+        }
+        import::wait_for_other_restores(home, &prepared.config, tls, report_phase).await?;
+        let data = home.data_dir();
+        if self.request.layout == Layout::Member && Layout::of(&data) == Layout::Top {
+            tracing::warn!(
+                "the data is not below {0}/member, so copying or moving that directory, as runbooks for \
+                 etcd do, has no effect on it; stop the member, and run: quorate convert {0} --layout member",
+                data.display()
+            );
         }
         Ok(prepared)
     }

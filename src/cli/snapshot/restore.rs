@@ -6,7 +6,7 @@ use clap::ArgAction;
 use quorate_cluster::render::NodeConfig;
 use quorate_engine::mvcc::StoreError;
 use quorate_engine::snapshot_file::Summary;
-use quorate_node::home::NodeHome;
+use quorate_node::home::{Layout, NodeHome};
 use quorate_node::restore::{RestoreError, RestoreOptions, Restored, restore};
 use quorate_node::settings::read_settings;
 
@@ -62,6 +62,10 @@ pub(super) struct Args {
     /// The node's home, if `quorate node` is given one
     #[arg(long, value_name = "DIR")]
     node_home: Option<PathBuf>,
+    /// Where the data goes: `member` has all of it below member/, as etcd has, and `top` beside it
+    #[arg(long = "data-layout", value_name = "LAYOUT", env = "QUORATE_DATA_LAYOUT")]
+    #[arg(default_value_t)]
+    layout: Layout,
     /// A flag of etcdutl, which is refused with the same reason as in `quorate node`.
     #[arg(long, hide = true)]
     wal_dir: Option<String>,
@@ -84,6 +88,7 @@ pub(super) async fn run(args: Args) -> anyhow::Result<()> {
         skips_checksum: args.skip_hash_check,
         drops_auth: args.drop_auth,
         revision_bump: args.bump_revision,
+        layout: args.layout,
     };
     let file = InputFile::open(&args.file, "restoring", if args.skip_hash_check { 2 } else { 3 })?;
     file.fail_after_stop_signal()?;

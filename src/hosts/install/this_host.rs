@@ -10,7 +10,7 @@ use quorate_cluster::render;
 use quorate_engine::platform::sockets::{
     check_free, describe_listen_error, find_listening_process,
 };
-use quorate_node::home::NodeHome;
+use quorate_node::home::{NodeHome, engine_dir};
 use quorate_node::listen_urls;
 use quorate_node::listen_urls::{HTTP_URLS_SETTING, METRICS_URLS_SETTING};
 use quorate_node::upstream::EtcdBinary;
@@ -177,6 +177,7 @@ fn describe_other_etcd(own_pids: &BTreeSet<u32>) -> Vec<String> {
 
 fn find_etcd_data() -> Option<PathBuf> {
     let below = fs::read_dir(ETCD_DIR).ok()?.flatten().map(|it| it.path());
-    let is_of_etcd = |it: &PathBuf| it.join("member/wal").is_dir() && !it.join("store").is_dir();
+    let is_of_etcd =
+        |it: &PathBuf| it.join("member/wal").is_dir() && !engine_dir(it).join("store").is_dir();
     below.chain([PathBuf::from(ETCD_DIR)]).find(is_of_etcd)
 }

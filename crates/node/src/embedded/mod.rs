@@ -169,7 +169,7 @@ impl NodeProcess {
         };
         let hub = WatchHub::new(WatchLimits::within(options.api.memory_limit));
         let started =
-            start_raft(self.home.data_dir(), options, prepared, &stamp, peers, Arc::clone(&hub));
+            start_raft(self.home.engine_dir(), options, prepared, &stamp, peers, Arc::clone(&hub));
         let node = tokio::select! {
             node = started => node?,
             never = self.reporter.report_progress() => match never {},
@@ -199,36 +199,36 @@ impl NodeProcess {
         let (mut is_ready, mut reminder) = (false, WaitReminder::new());
         let end = loop {
             tokio::select! {
-                            biased;
-                            end = node.wait_exit() => break Some(end),
-                            () = wait_for_stop(&mut self.signals) => break None,
-                            refusal = &mut founder => {
-            // The refusal says more than any failure of the shutdown.
-            let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, node.shutdown()).await;
-            return Err(refusal);
-            }
-            // If the client ports fail, the node ends, so that clients do not wait for it.
-                            _ = &mut serving.task => {
-                                break Some(RaftExit::Fatal("the client port has ended".to_owned()));
-                            }
-                            Ok(_) = serving.is_ready.wait_for(|is| *is), if !is_ready => {
-                                is_ready = true;
-                                let clients = config.listen_client_urls.join(", ");
-                                notify::report_ready(&format!("member {} serves {clients}", stamp.member));
-                            }
-                            _ = data_check.tick() => {
-                                self.check_data_dir(&mut data).await;
-                                self.publish_tls(tls).await;
-                                self.rotate_log().await;
-                                if !is_ready {
-                                    notify::report_start_progress("waits for a quorum of the members");
-                                    if node.raft_status().leader.is_none() && reminder.is_due() {
-                                        let why = node.cluster_mismatch().unwrap_or("none answers yet".into());
-                                        tracing::info!("waits for a quorum of the members; {why}");
-                                    }
-                                }
-                            }
+                biased;
+                end = node.wait_exit() => break Some(end),
+                () = wait_for_stop(&mut self.signals) => break None,
+                refusal = &mut founder => {
+                    // The refusal says more than any failure of the shutdown.
+                    let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, node.shutdown()).await;
+                    return Err(refusal);
+                }
+                // If the client ports fail, the node ends, so that clients do not wait for it.
+                _ = &mut serving.task => {
+                    break Some(RaftExit::Fatal("the client port has ended".to_owned()));
+                }
+                Ok(_) = serving.is_ready.wait_for(|is| *is), if !is_ready => {
+                    is_ready = true;
+                    let clients = config.listen_client_urls.join(", ");
+                    notify::report_ready(&format!("member {} serves {clients}", stamp.member));
+                }
+                _ = data_check.tick() => {
+                    self.check_data_dir(&mut data).await;
+                    self.publish_tls(tls).await;
+                    self.rotate_log().await;
+                    if !is_ready {
+                        notify::report_start_progress("waits for a quorum of the members");
+                        if node.raft_status().leader.is_none() && reminder.is_due() {
+                            let why = node.cluster_mismatch().unwrap_or("none answers yet".into());
+                            tracing::info!("waits for a quorum of the members; {why}");
                         }
+                    }
+                }
+            }
         };
         let Some(end) = end else {
             tracing::info!("asked to stop: handing over, then closing the ports");

@@ -9,7 +9,10 @@ use std::{fs, io};
 use quorate_cluster::{DataOwner, Disk};
 
 use super::location::{is_hidden_or_system_file, is_unrelated_file};
-use super::{HomeError, HomeLock, NodeHome, Stamp, StampCopy, io_error, read_json, write_json};
+use super::{
+    ETCD_DATABASE, HomeError, HomeLock, Layout, NodeHome, Stamp, StampCopy, engine_dir, io_error,
+    read_json, write_json,
+};
 use crate::data;
 use crate::data::{DataIds, EngineKind};
 use crate::wal::WalError;
@@ -158,6 +161,27 @@ impl NodeHome {
         Ok(is_moved.then_some(UnverifiedData { ids, stamp_copy: Some(stamp_copy) }))
     }
 
+    /// Gives a layout to a data directory without files of an engine, in the place of any that a failed first
+    /// start has left.
+    pub(crate) fn begin_layout(&self, _lock: &HomeLock, layout: Layout) -> Result<(), HomeError> {
+        let member = self.data.join("member");
+        if Layout::of(&self.data) != layout && !has_engine_files(&self.data)? {
+            match layout {
+                Layout::Top => fs::remove_dir_all(&member).map_err(io_error("delete", &member))?,
+                Layout::Member => self.remove_top_stamp_copy()?,
+            }
+        }
+        layout.create(&self.data).map(drop)
+    }
+
+    pub(crate) fn remove_top_stamp_copy(&self) -> Result<(), HomeError> {
+        let path = self.data.join(STAMP_COPY_FILE);
+        match fs::remove_file(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed.map_err(io_error("remove", &path)),
+        }
+    }
+
     /// Writes a copy of the stamp, which says whose data this is, into the data directory, with the
     /// member's peer URLs. By this copy, data that was moved here from elsewhere is recognised.
     ///
@@ -171,7 +195,7 @@ impl NodeHome {
         peer_urls: &[String],
     ) -> Result<(), HomeError> {
         let stamp_copy = StampCopy { stamp: *stamp, peer_urls: peer_urls.to_owned() };
-        write_json(&self.data_dir(), STAMP_COPY_FILE, &stamp_copy)
+        write_json(&self.engine_dir(), STAMP_COPY_FILE, &stamp_copy)
     }
 
     /// Whether the data directory has only the copy of the stamp (`quorate-stamp.json`), apart from
@@ -206,7 +230,7 @@ impl NodeHome {
     ///
     /// [`HomeError`] if the file exists and cannot be read.
     pub fn read_stamp_copy(&self) -> Result<Option<StampCopy>, HomeError> {
-        read_json(&self.data_dir().join(STAMP_COPY_FILE))
+        read_json(&self.engine_dir().join(STAMP_COPY_FILE))
     }
 }
 
@@ -220,7 +244,7 @@ fn is_stamp_of(stamp: &Stamp, ids: &DataIds) -> bool {
 
 /// Whether the copy of the stamp in a data directory can be read, and matches these IDs.
 pub(crate) fn has_stamp_of(data: &Path, ids: &DataIds) -> bool {
-    let copy = read_json::<StampCopy>(&data.join(STAMP_COPY_FILE));
+    let copy = read_json::<StampCopy>(&engine_dir(data).join(STAMP_COPY_FILE));
     copy.ok().flatten().is_some_and(|it| is_stamp_of(&it.stamp, ids))
 }
 
@@ -288,9 +312,19 @@ pub(super) fn ignore_corrupt_stamp<T>(
 }
 
 /// Whether a data directory has files of an engine. `quorate-stamp.json` does not count, and
-/// neither do directories without files, because etcd creates those before anything else.
+/// neither do directories without files, because etcd creates those before anything else. The same
+/// holds for the guards of [`Layout::Member`].
 pub(super) fn has_engine_files(data: &Path) -> Result<bool, HomeError> {
-    for part in engine_files(data)? {
+    let mut parts = engine_files(data)?;
+    if Layout::of(data) == Layout::Member {
+        let member = data.join("member");
+        if data.join(ETCD_DATABASE).is_file() || crate::wal::has_segments(&member).unwrap_or(true) {
+            return Ok(true);
+        }
+        parts.retain(|it| *it != member);
+        parts.extend(engine_files(&engine_dir(data))?);
+    }
+    for part in parts {
         if part.file_name().is_some_and(|it| it == STAMP_COPY_FILE) {
             continue;
         }
@@ -311,6 +345,6 @@ fn contains_any_file(dir: &Path) -> Result<bool, HomeError> {
     Ok(false)
 }
 
-fn text_with_source(error: &dyn std::error::Error) -> String {
+pub(super) fn text_with_source(error: &dyn std::error::Error) -> String {
     error.source().map_or_else(|| error.to_string(), |source| format!("{error}: {source}"))
 }

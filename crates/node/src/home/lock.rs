@@ -65,14 +65,23 @@ impl HomeLock {
         if held.as_ref().is_some_and(|it| is_same_file(it, &dir)) {
             return Ok(true);
         }
-        if is_held_by_other_process(&dir)
-            || engine_lock_files(&path).iter().any(|it| is_path_held_by_other_process(it))
-        {
+        if is_in_use(&dir, &path) {
             return Ok(false);
         }
         *held = Some(dir);
         Ok(true)
     }
+}
+
+/// Locks a data directory without a home; `None` if a member runs on it.
+pub(super) fn lock_unused_data(data: &Path) -> io::Result<Option<File>> {
+    Ok(Some(File::open(data)?).filter(|dir| !is_in_use(dir, data)))
+}
+
+/// Locks the open data directory unless it is in use.
+fn is_in_use(dir: &File, data: &Path) -> bool {
+    is_held_by_other_process(dir)
+        || engine_lock_files(data).iter().any(|it| is_path_held_by_other_process(it))
 }
 
 /// Tries to lock this file. Returns whether another process holds the lock already. The answer is
@@ -101,7 +110,8 @@ fn is_same_file(one: &File, other: &File) -> bool {
 /// store. If one of them is locked, an engine runs without `quorate node`, or under an earlier
 /// release that did not lock the data directory.
 fn engine_lock_files(data: &Path) -> Vec<PathBuf> {
-    let stores = fs::read_dir(data.join("store")).into_iter().flatten().flatten();
+    let stores =
+        fs::read_dir(super::engine_dir(data).join("store")).into_iter().flatten().flatten();
     let stores = stores.map(|it| it.path().join("sled"));
     stores.chain([data.join(ETCD_DATABASE)]).collect()
 }

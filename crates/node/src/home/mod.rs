@@ -20,10 +20,12 @@
 //! never as empty.
 
 mod aside;
+mod conversion;
 mod disk;
 mod durable_file;
 mod first_start;
 mod guard;
+mod layout;
 mod location;
 mod lock;
 mod log_end;
@@ -44,11 +46,14 @@ use std::{fs, io};
 pub(crate) use self::first_start::has_unused_log;
 pub use aside::SetAside;
 pub(super) use aside::move_engine_files;
+pub use conversion::ConversionError;
 pub use disk::UnverifiedData;
 pub(super) use disk::has_stamp_of;
 pub(super) use durable_file::sync_dir;
 pub use durable_file::{create_dirs, read_json, replace_file, write_json, write_text};
 pub(super) use guard::{has_guard, write_guard};
+pub(super) use layout::check_layout;
+pub use layout::{Layout, engine_dir};
 pub(super) use lock::ETCD_DATABASE;
 pub use lock::{HomeLock, LockHolder};
 pub use log_file::{LogFile, MAX_LOG_BYTES};
@@ -159,6 +164,11 @@ impl NodeHome {
     /// The engine's data directory.
     pub fn data_dir(&self) -> PathBuf {
         self.data.clone()
+    }
+
+    /// The directory with the embedded engine's files, which depends on the [`Layout`].
+    pub fn engine_dir(&self) -> PathBuf {
+        engine_dir(&self.data)
     }
 
     /// The disk space that the engine's data takes, in bytes.

@@ -17,8 +17,8 @@ use super::disk::{STAMP_COPY_FILE, engine_files};
 use super::restored::sync_tree;
 use super::salvage::suggest_salvage;
 use super::{
-    HomeError, HomeLock, NodeHome, STAMP_FILE, Stamp, StampCopy, create_dirs, durable_file,
-    io_error, read_json, write_json,
+    HomeError, HomeLock, Layout, NodeHome, STAMP_FILE, Stamp, StampCopy, create_dirs, durable_file,
+    engine_dir, io_error, read_json, write_json,
 };
 use crate::data::{DataIds, EngineKind};
 use crate::{data, wal};
@@ -26,6 +26,10 @@ use crate::{data, wal};
 impl NodeHome {
     fn draft_dir(&self) -> PathBuf {
         self.inner_aside_dir().with_file_name("recovered")
+    }
+
+    pub(super) fn has_recovery_draft(&self) -> bool {
+        self.draft_dir().join(STAMP_FILE).exists()
     }
 
     /// Writes the draft for this new cluster. It is durable when this returns. This blocks the
@@ -60,7 +64,7 @@ impl NodeHome {
             return Err(io_error("recover from", &self.data)(error));
         }
         let stamp = Stamp::new(cluster, old.stamp.member, old.stamp.incarnation, Some(founding));
-        write_json(&draft, STAMP_COPY_FILE, &StampCopy { stamp, ..old })?;
+        write_json(&engine_dir(&draft), STAMP_COPY_FILE, &StampCopy { stamp, ..old })?;
         write_json(&draft, STAMP_FILE, &stamp)
     }
 
@@ -166,7 +170,8 @@ impl NodeHome {
         let stamp: Option<Stamp> = read_json(&draft.join(STAMP_FILE))?;
         if let Some(stamp) = stamp.filter(|it| it.cluster == cluster) {
             // The copy of the stamp is the first file that leaves the draft.
-            let is_draft_whole = engine_files(&draft)?.contains(&draft.join(STAMP_COPY_FILE));
+            let dir = engine_dir(&draft);
+            let is_draft_whole = engine_files(&dir)?.contains(&dir.join(STAMP_COPY_FILE));
             if is_draft_whole {
                 self.move_any_data_files(stamp.member)?;
             }
@@ -202,6 +207,8 @@ async fn copy_data(from: &Path, to: &Path, cluster: ClusterId) -> io::Result<Dat
     let ids = data::read_ids(from).map_err(io::Error::other)?.ok_or(io::ErrorKind::NotFound)?;
     match ids.engine {
         EngineKind::Embedded => {
+            let to = &Layout::of(from).create(to).map_err(home_error_to_io)?;
+            let from = &engine_dir(from);
             copy_dir(&from.join("store"), &to.join("store"), |_| true).map_err(suggest_salvage)?;
             raft::copy_for_new_cluster(from, to, cluster).await.map_err(suggest_salvage)?;
         }
@@ -213,6 +220,14 @@ async fn copy_data(from: &Path, to: &Path, cluster: ClusterId) -> io::Result<Dat
         }
     }
     Ok(ids)
+}
+
+/// Keeps the kind of the error, which shows a full disk.
+fn home_error_to_io(error: HomeError) -> io::Error {
+    match error {
+        HomeError::Io { source, .. } => source,
+        other => io::Error::other(other),
+    }
 }
 
 /// Copies a directory with the files that are wanted. The copy is durable when this returns.

@@ -20,6 +20,7 @@ impl NodeHome {
     /// [`HomeError::Io`] if the data is in use or cannot be salvaged, or if the disk has no room.
     pub fn salvage(&self, source: &Path, bump: u64) -> Result<(Salvage, HomeLock), HomeError> {
         let lock = self.lock_stopped_member(source)?;
+        let source = &super::engine_dir(source);
         let is_no_segment =
             |it: &Path| it.extension().is_none_or(|it| it != "records" && it != "index");
         let parts = ["log", "store"].into_iter().filter(|it| source.join(it).exists());

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use quorate_cluster::ExitKind;
+use quorate_cluster::{ClusterId, ExitKind};
 use quorate_engine::api_error::ApiError;
 use quorate_engine::apply::{Caller, Operation};
 use quorate_engine::log::MemberIds;
@@ -13,20 +13,21 @@ use super::ImportError;
 use super::progress::Progress;
 use super::source::{Source, unapplied_error};
 use crate::home::Stamp;
-use crate::restore::state_of;
+use crate::restore::{restored_cluster_id, state_of};
 use crate::wal::Change;
 
 /// With its default timings, etcd raises a lower TTL to this when it applies the grant of a lease.
 const MIN_TTL_SECONDS: i64 = 2;
 
-/// Writes the store and the log into `dir`, and returns the revision. This blocks the thread.
+/// Writes the store and the log into `dir`, and returns the revision and the cluster's ID. That is etcd's
+/// unless the data has to be the same as that of other members. This blocks the thread.
 pub(super) async fn convert(
     source: &Source,
     dir: &Path,
     &Stamp { cluster, member, incarnation, .. }: &Stamp,
     peer_urls: Vec<String>,
     progress: &Progress,
-) -> Result<i64, ImportError> {
+) -> Result<(i64, ClusterId), ImportError> {
     let mut data = RestoredData::create(dir)?;
     let append = |record| data.append(record).map_err(ImportError::from);
     let summary = snapshot_file::read_records(progress.track(&source.file, "copying"), append)?;
@@ -34,9 +35,16 @@ pub(super) async fn convert(
         let why = "its database has buckets that etcd 3.4 to 3.7 do not have";
         return Err(ImportError::unsuitable(why, "to leave them behind, move with a snapshot"));
     }
-    let (ids, own) =
-        (MemberIds { cluster, member, incarnation }, FoundingMember { id: member, peer_urls });
-    let mut data = data.open(&state_of(&summary), ids, vec![own])?;
+    let (cluster, founders) = if source.has_peers() {
+        let listed = source.restored.iter().cloned();
+        let founders: Vec<_> =
+            listed.map(|it| FoundingMember { id: it.id, peer_urls: it.peer_urls }).collect();
+        (restored_cluster_id(&founders, summary.hash, summary.revision), founders)
+    } else {
+        (cluster, vec![FoundingMember { id: member, peer_urls }])
+    };
+    let ids = MemberIds { cluster, member, incarnation };
+    let mut data = data.open(&state_of(&summary), ids, founders)?;
 
     let (store, file) = (&data.state().kv, progress.track(&source.file, "comparing"));
     let is_equal = match store.scan(summary.revision) {
@@ -55,7 +63,7 @@ pub(super) async fn convert(
     let revision = data.state().revision();
     // Clients such as Patroni refuse a lower term than the last one of the same cluster.
     data.finish(source.term.saturating_add(1)).await?;
-    Ok(revision)
+    Ok((revision, cluster))
 }
 
 /// An operation that fails, as a put with an expired lease does, has failed in etcd too. That does not hold

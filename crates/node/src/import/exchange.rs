@@ -9,7 +9,8 @@
 //! ```
 //!
 //! The two directories are exchanged by one call, because etcd would bootstrap an empty store if it were
-//! started while there is no `member`.
+//! started while there is no `member`. In the layout that has all data below `member`, the log and the store go
+//! with the guard.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -22,8 +23,8 @@ use serde::{Deserialize, Serialize};
 use super::ImportError;
 use crate::barrier::StartRefusal;
 use crate::home::{
-    HomeError, HomeLock, NodeHome, Stamp, create_dirs, has_guard, io_error, move_engine_files,
-    sync_dir, sync_tree, write_guard,
+    HomeError, HomeLock, Layout, NodeHome, Stamp, create_dirs, has_guard, io_error,
+    move_engine_files, sync_dir, sync_tree, write_guard,
 };
 use crate::prepare::lock_data;
 use crate::record_file::RecordFile;
@@ -67,8 +68,9 @@ pub(super) struct Draft {
 
 impl Draft {
     /// Creates a draft that has only the guard.
-    pub(super) fn create(data: &Path) -> Result<Draft, ImportError> {
+    pub(super) fn create(data: &Path, layout: Layout) -> Result<Draft, ImportError> {
         let draft = Draft { dir: data.join(DRAFT_DIR), is_recorded: false };
+        layout.create(&draft.dir)?;
         write_guard(&draft.dir)?;
         // It is better to learn this now than after the conversion.
         let [one, other] = ["one", "other"].map(|it| draft.dir.join(it));
@@ -151,6 +153,17 @@ pub(crate) fn finish_interrupted(home: &NodeHome, lock: &HomeLock) -> Result<(),
 fn finish(home: &NodeHome, lock: &HomeLock) -> Result<(), HomeError> {
     let (data, draft) = (home.data_dir(), home.data_dir().join(DRAFT_DIR));
     sync_dir(&data)?;
+    // Without its record, a restored member would vote at once, so that is moved first.
+    let record = draft.join(super::RESTORED_RECORD_FILE);
+    if record.exists() {
+        let target = data.join(super::RESTORED_RECORD_FILE);
+        fs::rename(&record, target).map_err(io_error("move", &record))?;
+        sync_dir(&data)?;
+    }
+    // Data of the other layout may have left the copy of its stamp.
+    if Layout::of(&data) == Layout::Member {
+        home.remove_top_stamp_copy()?;
+    }
     move_engine_files(&draft, &data)?;
     // The home may have the stamp of the data that etcd's has replaced.
     if let Some(stamp) = home.read_stamp_in_data_dir()? {

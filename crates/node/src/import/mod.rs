@@ -1,9 +1,11 @@
-//! Imports the data directory of an etcd that was the only member of its cluster, in place (safety 57).
+//! Imports the data directory of an etcd that was the only member of its cluster, or one that etcd's tool has
+//! restored, in place (safety 57).
 //!
 //! ```text
 //! source     locks etcd's files, and refuses whatever could not be imported exactly
 //! convert    writes the embedded engine's data as a draft: etcd's database, then the rest of its log
 //! exchange   swaps etcd's directory `member` with the guard, which commits the import, and moves the draft in
+//! restored   waits for the other members for which the same snapshot was restored
 //! ```
 //!
 //! etcd's files are only read, and later renamed. Until the commit, etcd can start from them as before, and
@@ -12,6 +14,7 @@
 mod convert;
 mod exchange;
 mod progress;
+mod restored;
 mod source;
 
 use std::fmt::Display;
@@ -27,13 +30,14 @@ use quorate_io::clock::Clock;
 use self::exchange::Draft;
 pub(crate) use self::exchange::{finish_interrupted, is_interrupted};
 use self::progress::Progress;
+pub(crate) use self::restored::{RESTORED_RECORD_FILE, wait_for_other_restores};
 use self::source::Source;
 pub(crate) use self::source::read_stored_revision;
 use crate::barrier::StartRefusal;
 use crate::data::{log_dir, read_embedded_ids};
 use crate::decide::Decision;
 use crate::embedded::text_with_sources;
-use crate::home::{ETCD_DATABASE, HomeError, HomeLock, NodeHome, has_guard};
+use crate::home::{ETCD_DATABASE, HomeError, HomeLock, NodeHome, Stamp, engine_dir, has_guard};
 use crate::prepare::{lock_data, new_stamp, other_peer_urls, refusal};
 use crate::quorum_answer::find_quorum_answer;
 use crate::run::{Engine, NodeRun};
@@ -149,7 +153,7 @@ pub(crate) async fn import_if_due(
     let source = run_blocking(move || Source::open(&dir)).await;
     let source = source.map_err(|it| it.into_refusal(&data))?;
     let peer_urls = source.peer_urls().unwrap_or(&config.initial_advertise_peer_urls).clone();
-    if !peer_address::is_reached_at(config, &peer_urls) {
+    if !source.has_peers() && !peer_address::is_reached_at(config, &peer_urls) {
         tracing::warn!(
             "the member list has the peer URL {}; before you add a member, run: etcdctl member update {} \
              --peer-urls={}",
@@ -162,21 +166,28 @@ pub(crate) async fn import_if_due(
     checked.and_then(|()| check_room(home, &source)).map_err(|it| it.into_refusal(&data))?;
 
     let stamp = new_stamp(source.ids.cluster, source.ids.member, None)?;
-    tracing::info!(member = %stamp.member, cluster = %stamp.cluster, "importing etcd's data");
+    tracing::info!(member = %stamp.member, "importing etcd's data");
     let pages = HealthPages::open(config, &tls.clients, "the node imports etcd's data");
     let (progress, _cancel_on_drop) = Progress::new(source.database.database_bytes);
     let (dir, urls, runtime) = (data.clone(), peer_urls.clone(), tokio::runtime::Handle::current());
+    let layout = run.request.layout;
     // The commit is not on that thread, so that a node which is asked to stop never commits.
     let converted = run_blocking(move || {
-        let draft = Draft::create(&dir)?;
-        let converted = convert::convert(&source, draft.dir(), &stamp, urls, &progress);
+        let draft = Draft::create(&dir, layout)?;
+        let dir = engine_dir(draft.dir());
+        let converted = convert::convert(&source, &dir, &stamp, urls, &progress);
         Ok((runtime.block_on(converted)?, draft, source))
     })
     .await;
     pages.close().await;
-    let (revision, draft, _locked_source) = converted.map_err(|it| it.into_refusal(&data))?;
+    let ((revision, cluster), draft, source) = converted.map_err(|it| it.into_refusal(&data))?;
+    if source.has_peers() {
+        restored::record_members(&home.clone().with_data(draft.dir()), cluster, &source.restored)?;
+    }
+    let stamp = Stamp::new(cluster, stamp.member, stamp.incarnation, None);
     let kept = draft.commit(home, lock, &stamp, &peer_urls)?;
     tracing::info!(
+        %cluster,
         revision,
         took_ms = Clock.monotonic().since(began).as_millis(),
         "etcd's data is imported; its files are kept in {}, are outdated after the next write, and can \
@@ -194,7 +205,7 @@ fn has_etcd_data(data: &Path) -> bool {
 }
 
 fn find_engine_dir(data: &Path) -> Option<PathBuf> {
-    [log_dir(data), data.join("store")].into_iter().find(|it| it.exists())
+    [log_dir(data), engine_dir(data).join("store")].into_iter().find(|it| it.exists())
 }
 
 /// Refuses to bootstrap an empty cluster while somebody puts the files back that an import has kept. It would
@@ -228,13 +239,25 @@ async fn check_address(
     config: &NodeConfig,
     tls: &NodeTls,
 ) -> Result<(), ImportError> {
-    if let Some(live) = find_quorum_answer(&other_peer_urls(config), tls).await {
-        let why =
-            format!("the other members in --initial-cluster serve as cluster {}", live.cluster);
-        let fix = "to begin anew from this data, stop them first";
+    let advertised = &config.initial_advertise_peer_urls;
+    if source.has_peers() && !peer_address::is_reached_at(config, peer_urls) {
+        let (theirs, own) = (peer_urls.join(","), advertised.join(","));
+        let why = format!("it was restored for the member at {theirs}, and this one is at {own}");
+        let fix = "restore the snapshot on each host, with its own --name and peer URL";
         return Err(ImportError::unsuitable(why, fix));
     }
-    let advertised = &config.initial_advertise_peer_urls;
+    let listed = source.restored.iter().filter(|it| it.id != source.ids.member);
+    let peers: Vec<_> =
+        listed.flat_map(|it| it.peer_urls.clone()).chain(other_peer_urls(config)).collect();
+    if let Some(live) = find_quorum_answer(&peers, tls).await {
+        let why = format!("the other members serve as cluster {}", live.cluster);
+        let fix = if source.has_peers() {
+            restored::WAYS_OUT
+        } else {
+            "to begin anew from this data, stop them first"
+        };
+        return Err(ImportError::unsuitable(why, fix));
+    }
     let origin = DataOrigin {
         owner: DataOwner { cluster: source.ids.cluster, member: source.ids.member, founding: None },
         peer_urls: peer_urls.to_owned(),

@@ -9,7 +9,7 @@ use quorate_engine::snapshot_file::{self, Bookkeeping, FileError};
 use super::{ImportError, RUN_ETCD_ONCE};
 use crate::data::EngineKind;
 use crate::home::{ETCD_DATABASE, HomeError};
-use crate::wal::{self, Change, LogTail, WalError, WalIds};
+use crate::wal::{self, Change, LogTail, RestoredMember, WalError, WalIds};
 
 /// The newest etcd whose files are known, as its minor version.
 const NEWEST_MINOR_VERSION: u32 = 7;
@@ -27,6 +27,8 @@ pub(super) struct Source {
     pub(super) file: File,
     pub(super) database: Bookkeeping,
     pub(super) tail: LogTail,
+    /// The members for which etcd's tool has restored this data; empty if it has not, or if one has run here.
+    pub(super) restored: Vec<RestoredMember>,
 }
 
 impl Source {
@@ -36,7 +38,7 @@ impl Source {
         let report = wal::check_records(data)?;
         let report =
             report.ok_or_else(|| ImportError::unsuitable("it has no log", FIND_THE_LOG))?;
-        if let Some(defect) = report.damage {
+        if let Some(defect) = report.damage.clone() {
             return Err(WalError::Damaged(defect).into());
         }
         let ids = report.ids.ok_or_else(|| ImportError::damaged("its log names no member"))?;
@@ -51,8 +53,14 @@ impl Source {
                 FIND_THE_LOG,
             ));
         }
-        let source = Source { ids, term: report.term, file, database, tail };
-        source.check_is_only_member()?;
+        let mut restored = wal::read_restored_members(data, &report)?.unwrap_or_default();
+        if restored.iter().all(|it| it.id != ids.member) {
+            restored.clear();
+        }
+        let source = Source { ids, term: report.term, file, database, tail, restored };
+        if source.restored.is_empty() {
+            source.check_is_only_member()?;
+        }
         source.check_content(data)?;
         Ok(source)
     }
@@ -73,13 +81,15 @@ impl Source {
             members.len()
         );
         let fix = "run etcd here again, and move the whole cluster with a standby (`quorate init kubeadm` \
-                   prepares that for static pods) or a snapshot. If this is a restored snapshot, restore it \
-                   for one member, and add the others afterwards";
+                   prepares that for static pods) or a snapshot. If this is a restored snapshot on which \
+                   etcd has run, restore it again";
         Err(ImportError::unsuitable(why, fix))
     }
 
     fn check_content(&self, data: &Path) -> Result<(), ImportError> {
-        if self.database.has_alarm {
+        if self.database.has_alarm && !self.restored.is_empty() {
+            tracing::warn!("the snapshot has alarms of its former members, which are left out");
+        } else if self.database.has_alarm {
             let fix = "start that etcd, remove the cause that `etcdctl alarm list` names, disarm the \
                        alarm, and write any key";
             return Err(ImportError::unsuitable("an alarm is active", fix));
@@ -95,9 +105,16 @@ impl Source {
         })
     }
 
-    /// The peer URLs in the member list, if the database has them.
+    /// The peer URLs in the member list, if the data has them.
     pub(super) fn peer_urls(&self) -> Option<&Vec<String>> {
-        self.database.members.get(&self.ids.member).filter(|it| !it.is_empty())
+        let restored = self.restored.iter().find(|it| it.id == self.ids.member);
+        let listed = self.database.members.get(&self.ids.member);
+        restored.map(|it| &it.peer_urls).or(listed).filter(|it| !it.is_empty())
+    }
+
+    /// Whether the data was restored for a cluster of several members.
+    pub(super) fn has_peers(&self) -> bool {
+        self.restored.len() > 1
     }
 
     /// The disk space that the import and the member's log may take.

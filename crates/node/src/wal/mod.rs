@@ -17,6 +17,7 @@
 mod record;
 mod recover;
 mod request;
+mod restored;
 mod snapshot_files;
 mod summary;
 mod tail;
@@ -39,6 +40,7 @@ use self::record::{
 };
 pub use self::recover::copy_for_new_cluster;
 pub use self::request::{Change, Sender};
+pub use self::restored::{RestoredMember, read_restored_members};
 pub use self::summary::{LogSummary, RaftRole, newest_snapshot_path, summarize};
 pub use self::tail::LogTail;
 #[cfg(any(test, fuzzing))]
@@ -102,6 +104,9 @@ pub struct WalReport {
     /// Where the log is damaged, if it is. Acknowledged entries from this record on may be lost.
     pub damage: Option<LogDefect>,
 }
+
+/// The name of a guard, which no segment of etcd can reach.
+pub(crate) const GUARD_SEGMENT: &str = "ffffffffffffffff-ffffffffffffffff.wal";
 
 /// The directory of the write-ahead log inside etcd's data dir.
 pub fn wal_dir(data: &Path) -> PathBuf {
@@ -197,7 +202,7 @@ fn list_segments(dir: &Path) -> Result<Vec<PathBuf>, WalError> {
     let mut paths = Vec::new();
     for entry in entries {
         let path = entry.map_err(io)?.path();
-        if sequence_number(&path).is_some() {
+        if sequence_number(&path).is_some() && !path.ends_with(GUARD_SEGMENT) {
             paths.push(path);
         }
     }

@@ -1,0 +1,123 @@
+//! Where in a data directory the embedded engine's files are.
+//!
+//! ```text
+//! layout 1, top      DATA/{log, store, quorate-stamp.json}
+//! layout 2, member   DATA/member/quorate/{log, store, quorate-stamp.json, layout.json}
+//! ```
+//!
+//! Runbooks for etcd copy, move and replace `member/`, and only in layout 2 is that the data. Existing data
+//! keeps its layout until somebody converts it, because people may delete `member/` in layout 1.
+
+use std::path::{Path, PathBuf};
+use std::str::FromStr;
+use std::{fmt, fs, io};
+
+use serde::{Deserialize, Serialize};
+
+use super::{HomeError, create_dir, write_guard, write_json};
+
+/// The directory of the engine's files in layout 2.
+const ENGINE_DIR: &str = "member/quorate";
+/// The file in that directory which has the number of the layout.
+pub(super) const NUMBER_FILE: &str = ".layout.json";
+const MEMBER_LAYOUT_NUMBER: u32 = 2;
+/// How much of that file is read.
+const MAX_NUMBER_FILE_BYTES: u64 = 4096;
+
+/// The layout of a data directory.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Layout {
+    /// The files are at the top of the data directory, and `member/` has only the guard against etcd.
+    #[default]
+    Top,
+    /// All files are below `member/`, as etcd's are.
+    Member,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Number {
+    format: u32,
+}
+
+impl Layout {
+    /// The layout of existing data. A `member/` that cannot be read may be an etcd's beside layout 1, and is
+    /// reported when it is searched for a log.
+    pub fn of(data: &Path) -> Layout {
+        if data.join(ENGINE_DIR).symlink_metadata().is_ok() { Layout::Member } else { Layout::Top }
+    }
+
+    /// The directory with `log`, `store` and the copy of the stamp.
+    pub fn engine_dir(self, data: &Path) -> PathBuf {
+        match self {
+            Layout::Top => data.to_owned(),
+            Layout::Member => data.join(ENGINE_DIR),
+        }
+    }
+
+    /// Gives this layout to a directory that has no data yet, and returns where the engine's files belong.
+    pub(crate) fn create(self, data: &Path) -> Result<PathBuf, HomeError> {
+        let dir = self.engine_dir(data);
+        if self == Layout::Member {
+            create_dir(&dir)?;
+            write_json(&dir, NUMBER_FILE, &Number { format: MEMBER_LAYOUT_NUMBER })?;
+            write_guard(data)?;
+        }
+        Ok(dir)
+    }
+}
+
+impl fmt::Display for Layout {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Layout::Top => "top",
+            Layout::Member => "member",
+        })
+    }
+}
+
+impl FromStr for Layout {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Layout, Self::Err> {
+        let mut all = [Layout::Top, Layout::Member].into_iter();
+        all.find(|it| it.to_string() == text).ok_or("write `member` or `top`")
+    }
+}
+
+/// The directory with the engine's files, in the layout that a data directory has.
+pub fn engine_dir(data: &Path) -> PathBuf {
+    Layout::of(data).engine_dir(data)
+}
+
+/// Refuses a data directory of which it is not known where the data is.
+pub(crate) fn check_layout(data: &Path) -> io::Result<()> {
+    if super::conversion::is_interrupted(data) {
+        return Err(io::Error::other(
+            "a conversion of its layout is not complete; repeat `quorate convert`, or start the member",
+        ));
+    }
+    if Layout::of(data) == Layout::Top {
+        return Ok(());
+    }
+    if !matches!(quorate_engine::log::read_ids(&data.join("log")), Ok(None)) {
+        return Err(io::Error::other(
+            "it has one member's data below `member`, and another's beside it; to go on with the first, \
+             move `log`, `store` and `quorate-stamp.json` out of it, and otherwise `member`",
+        ));
+    }
+    // The file is missing if the first start has ended early.
+    let file = match fs::File::open(data.join(ENGINE_DIR).join(NUMBER_FILE)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        file => io::BufReader::new(io::Read::take(file?, MAX_NUMBER_FILE_BYTES)),
+    };
+    let why = match serde_json::from_reader(file) {
+        Ok(Number { format: MEMBER_LAYOUT_NUMBER }) => return Ok(()),
+        Ok(Number { format }) => format!("it has layout {format}; run the release that wrote it"),
+        Err(error) => format!(
+            "{ENGINE_DIR}/{NUMBER_FILE} cannot be understood ({error}); restore it, or delete it if no \
+             later release has run here"
+        ),
+    };
+    Err(io::Error::other(why))
+}
