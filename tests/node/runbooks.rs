@@ -224,6 +224,12 @@ fn three_restored_members_vote_only_once_all_have_the_same_data_and_none_has_run
     start_restored(second);
     assert_eq!([first, second].map(value), ["new"; 2]);
 
+    // kubeadm's first member lists only itself, and gets its former ID again when it is emptied.
+    first.kill();
+    delete_dir(first.data());
+    let alone = format!("--initial-cluster={}", first.named_peer());
+    start(first, &[&alone]).ended().is(ExitKind::StaleData).says("was probably emptied");
+
     // With only one host left, a person forces its restored data into a cluster of its own.
     [first, second].into_iter().for_each(Member::kill);
     assert_eq!(served_value(third, &["--force-new-cluster"]), "saved");

@@ -4,6 +4,10 @@
 //! and without its home, it founds a cluster again, with the same IDs. Only its former peers know better, and
 //! they keep calling it. A member that has always been the only voter has added every other member itself, so a
 //! caller with its cluster ID that it does not know proves that there is another cluster with that ID.
+//!
+//! After a restore, the former peers have another cluster ID. After an upgrade by kubeadm, the settings of every
+//! member list only itself, and a member that had joined gets another ID too. So a caller of another cluster counts
+//! if it asks for this member's ID, or if its certificate was verified.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -12,12 +16,14 @@ use quorate_cluster::render::{InitialState, NodeConfig};
 use quorate_cluster::{
     ClusterId, ExitKind, Incarnation, MemberId, MemberList, Role, founding_cluster_id,
 };
-use quorate_engine::raft::RaftNode;
+use quorate_engine::raft::{RaftNode, UnknownCaller};
+use quorate_io::tls::Tls;
 use quorate_engine::replica::Replica;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
+use crate::listen_urls::is_https;
 use crate::barrier::StartRefusal;
 use crate::founders::Founders;
 use crate::home::{NodeHome, Stamp};
@@ -46,8 +52,10 @@ struct Record {
 enum Stage {
     Listening,
     Serving,
-    /// This member has called.
+    /// This member has called, and knows this one by its own ID.
     YieldedTo(MemberId),
+    /// The first member has called, and knows the second at this address.
+    YieldedAs(MemberId, MemberId),
 }
 
 impl RecordFile for Record {
@@ -64,6 +72,8 @@ pub(crate) struct LoneFounder<'a> {
     config: &'a NodeConfig,
     member: MemberId,
     record: Record,
+    /// Whether only callers with a trusted certificate get through.
+    verifies_peers: bool,
 }
 
 impl<'a> LoneFounder<'a> {
@@ -71,6 +81,7 @@ impl<'a> LoneFounder<'a> {
     pub(crate) fn at_start(
         run: &'a NodeRun,
         prepared: &'a PreparedNode,
+        peers: &Tls,
         &Stamp { cluster, member, incarnation, .. }: &Stamp,
     ) -> Result<Option<LoneFounder<'a>>, StartRefusal> {
         let (home, config) = (&run.home, &prepared.config);
@@ -88,9 +99,14 @@ impl<'a> LoneFounder<'a> {
             Record::remove(home)?;
             return Ok(None);
         }
-        let founder = LoneFounder { home, config, member, record };
+        let settings = peers.settings();
+        let verifies_peers = config.listen_peer_urls.iter().all(|it| is_https(it))
+            && !settings.ca_files.is_empty()
+            && !settings.admits_anonymous;
+        let founder = LoneFounder { home, config, member, record, verifies_peers };
         match record.stage {
-            Stage::YieldedTo(caller) => Err(founder.refusal(caller)),
+            Stage::YieldedTo(caller) => Err(founder.refusal(caller, member)),
+            Stage::YieldedAs(caller, known) => Err(founder.refusal(caller, known)),
             Stage::Listening | Stage::Serving => Ok(Some(founder)),
         }
     }
@@ -120,26 +136,31 @@ impl<'a> LoneFounder<'a> {
         may_serve: &mut Option<oneshot::Sender<()>>,
     ) -> Result<(), StartRefusal> {
         let mut callers = node.unknown_callers();
-        let is_unknown =
-            |id: &MemberId| node.read(|it| it.member(*id).is_none() && !it.is_removed(*id));
+        let is_former_peer = |&UnknownCaller { id, to, is_of_other_cluster }: &UnknownCaller| {
+            if is_of_other_cluster {
+                to == self.member || self.verifies_peers
+            } else {
+                node.read(|it| it.member(id).is_none() && !it.is_removed(id))
+            }
+        };
         let mut is_listening = self.record.stage == Stage::Listening;
         if is_listening {
             // Whether or not somebody has called, the check below decides.
-            let _ = timeout(LISTEN_TIME, callers.wait_for(Option::is_some)).await;
+            let _ = timeout(LISTEN_TIME, callers.wait_for(|it| it.as_ref().is_some_and(is_former_peer))).await;
         }
         loop {
             if node.read(|it| it.members().any(|it| it.voter && it.id != self.member)) {
                 return Ok(Record::remove(self.home)?);
             }
             let caller = *callers.borrow_and_update();
-            if let Some(caller) = caller.filter(is_unknown) {
-                if let Err(error) = self.record(Stage::YieldedTo(caller)) {
+            if let Some(UnknownCaller { id, to, .. }) = caller.filter(is_former_peer) {
+                if let Err(error) = self.record(Stage::YieldedAs(id, to)) {
                     tracing::warn!(
                         "the next start cannot know why this one ends: {}",
                         error.detail
                     );
                 }
-                return Err(self.refusal(caller));
+                return Err(self.refusal(id, to));
             }
             if std::mem::take(&mut is_listening) {
                 self.record(Stage::Serving)?;
@@ -156,14 +177,14 @@ impl<'a> LoneFounder<'a> {
         Ok(Record { stage, ..self.record }.write(self.home)?)
     }
 
-    fn refusal(&self, caller: MemberId) -> StartRefusal {
+    fn refusal(&self, caller: MemberId, known: MemberId) -> StartRefusal {
         let LoneFounder { member, config, .. } = self;
         let (name, urls) = (&config.name, config.initial_advertise_peer_urls.join(","));
         let data = self.home.data_dir();
         let detail = format!(
-            "member {caller} knows this member {member} from a cluster that has other data, so {data} was \
+            "member {caller} knows this one as {known} from a cluster that has other data, so {data} was \
              probably emptied; it is kept, and nothing is served from it. To join again, run \
-             `etcdctl member remove {member}` and `etcdctl member add {name} --peer-urls={urls}` against \
+             `etcdctl member remove {known}` and `etcdctl member add {name} --peer-urls={urls}` against \
              another member, move {data} aside, and start with the --initial-cluster that the second command \
              prints and --initial-cluster-state=existing. If the cluster was reset on purpose, stop its former \
              members, and start once with --trust-data={member}",

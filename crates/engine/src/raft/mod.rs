@@ -60,7 +60,7 @@ mod store_hash;
 
 pub use config::{FoundingMember, InvalidTimings, RaftConfig, RaftOptions};
 pub use exit::RaftExit;
-pub use node::RaftNode;
+pub use node::{RaftNode, UnknownCaller};
 pub use recover::copy_for_new_cluster;
 pub use restore::{OpenedRestore, RestoredData};
 pub use salvage::{AffectedKey, KeyLoss, Salvage, salvage};

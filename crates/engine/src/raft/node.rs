@@ -27,6 +27,17 @@ use crate::platform::locks::Mutex;
 use crate::replica::RaftStatus;
 use crate::transport::RefusalKind;
 
+/// A member that has called this one, which does not know it.
+#[derive(Clone, Copy, Debug)]
+pub struct UnknownCaller {
+    /// Its ID.
+    pub id: MemberId,
+    /// The member that it expects at this address.
+    pub to: MemberId,
+    /// Whether its cluster has another ID.
+    pub is_of_other_cluster: bool,
+}
+
 /// A running raft node. Clones refer to the same node. When the last clone is dropped, the node
 /// stops at once, as if its process had been killed; use [`RaftNode::shutdown`] for an orderly
 /// stop.
@@ -61,8 +72,8 @@ pub(super) struct NodeInner {
     /// The incarnation (the random ID of its data) with which each member first connected. It
     /// counts until the member has published its incarnation.
     pub(super) unpublished_incarnations: Mutex<BTreeMap<MemberId, Incarnation>>,
-    /// The last member of this cluster that has connected although it is not in the membership.
-    pub(super) unknown_caller: watch::Sender<Option<MemberId>>,
+    /// The last member that has connected although it is not in the membership.
+    pub(super) unknown_caller: watch::Sender<Option<UnknownCaller>>,
     /// Whether [`RaftNode::shutdown`] was called. No further requests or peer connections are
     /// accepted then.
     pub(super) stopping: watch::Sender<bool>,
@@ -238,9 +249,9 @@ impl RaftNode {
         (refusal.kind == RefusalKind::ClusterIdMismatch).then_some(refusal.detail)
     }
 
-    /// The last member of this cluster that has connected although it is not in the membership. That is
+    /// The last member that has connected although it is not in the membership. That is
     /// usual while this member lags, and cannot happen to one that has always been the only voter.
-    pub fn unknown_callers(&self) -> watch::Receiver<Option<MemberId>> {
+    pub fn unknown_callers(&self) -> watch::Receiver<Option<UnknownCaller>> {
         self.inner.unknown_caller.subscribe()
     }
 

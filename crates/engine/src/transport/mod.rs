@@ -196,6 +196,9 @@ pub trait PeerService: Send + Sync + 'static {
         body: Bytes,
     ) -> impl Future<Output = Result<Bytes, CallFailure>> + Send;
 
+    /// Called before a member of another cluster is refused.
+    fn on_other_cluster(&self, _from: &Handshake) {}
+
     /// Called when the other member has closed or reset a connection that it had opened.
     fn on_disconnected(&self, _from: &Handshake) {}
 

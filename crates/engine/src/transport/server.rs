@@ -191,6 +191,9 @@ impl<D: PeerService> ServerState<D> {
         let own = service.identity();
         let established =
             Handshake::from_headers(request.method(), request.headers()).and_then(|handshake| {
+                if handshake.from.cluster != own.cluster {
+                    service.on_other_cluster(&handshake);
+                }
                 handshake.check_ids(&own)?;
                 service.authorize(&handshake)?;
                 let is_registered = self.connections.lock().register_handshake(

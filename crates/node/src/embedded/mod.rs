@@ -158,7 +158,7 @@ impl NodeProcess {
             kind: ExitKind::Unknown,
             detail: format!("{} has no stamp", self.home.dir().display()),
         })?;
-        let founder = LoneFounder::at_start(run, prepared, &stamp)?;
+        let founder = LoneFounder::at_start(run, prepared, &tls.peers, &stamp)?;
         let clients = [&config.listen_client_urls[..], &options.http_urls].concat();
         // The peer ports refuse connections until the engine serves them, so that peers that ask
         // early get an error at once instead of waiting.

@@ -6,6 +6,7 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::raft::{TransferLeaderError, VoteRequest};
 use quorate_types::{Member, MemberId, Role};
 
+use crate::raft::UnknownCaller;
 use crate::api_error::ApiError;
 use crate::apply::{Command, LATEST_FORMAT};
 use crate::mvcc::StoreError;
@@ -156,6 +157,11 @@ impl PeerService for NodeInner {
         Identity { cluster: ids.cluster, member: ids.member, incarnation: ids.incarnation }
     }
 
+    fn on_other_cluster(&self, who: &Handshake) {
+        let caller = UnknownCaller { id: who.from.member, to: who.to, is_of_other_cluster: true };
+        self.unknown_caller.send_replace(Some(caller));
+    }
+
     fn authorize(&self, who: &Handshake) -> Result<(), Refusal> {
         let (id, incarnation) = (who.from.member, who.from.incarnation);
         if *self.stopping.borrow() {
@@ -176,7 +182,8 @@ impl PeerService for NodeInner {
         // incarnation is not recorded yet.
         let expected = expected.unwrap_or_else(|| {
             if self.member_info(id).is_none() {
-                self.unknown_caller.send_replace(Some(id));
+                let caller = UnknownCaller { id, to: who.to, is_of_other_cluster: false };
+                self.unknown_caller.send_replace(Some(caller));
                 return incarnation;
             }
             *self.unpublished_incarnations.lock().entry(id).or_insert(incarnation)
