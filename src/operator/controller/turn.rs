@@ -101,7 +101,9 @@ impl ClusterState {
         context.metrics.count_turn(&key, Clock.monotonic().since(begun), has_failed);
         let ending = match result {
             Ok(ending) => ending,
-            Err(error) => return report_failed_observation(executor, error, context).await,
+            Err(error) => {
+                return report_failed_observation(executor, watched, error, context).await;
+            }
         };
         if executor.is_hibernated() || matches!(ending, Ending::Taken(_)) {
             context.events.report_problems(executor);
@@ -138,6 +140,7 @@ impl ClusterState {
 /// Reports a turn that has ended before it could plan, and says when the next one is due.
 async fn report_failed_observation(
     executor: &mut PodExecutor,
+    watched: &ClusterObject,
     error: PodsError,
     context: &Context,
 ) -> Action {
@@ -152,7 +155,7 @@ async fn report_failed_observation(
     }
     executor.failures().note(Work::OBSERVATION, Err::<(), _>(error));
     if executor.failures().lasting(Work::OBSERVATION).is_some() {
-        executor.report_failed_observation().await;
+        executor.report_failed_observation(watched).await;
         context.metrics.fail_observation(&key, &executor.failures().problems());
         context.events.report_problems(executor);
     }

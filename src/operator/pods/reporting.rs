@@ -4,12 +4,14 @@ use kube::ResourceExt;
 use quorate_cluster::spec::SpecError;
 use quorate_io::clock::Clock;
 use quorate_plan::report::ProblemKind;
+use quorate_reconcile::Outcome;
 use quorate_reconcile::metrics::PlatformFacts;
 use quorate_reconcile::{Failures, Work};
 
 use super::PodExecutor;
 use crate::operator::error::PodsError;
 use crate::operator::memory::Memory;
+use crate::operator::resource::ClusterObject;
 use crate::operator::status::events::ProblemEvent;
 use crate::operator::status::facts::{facts_for_metrics, platform};
 use crate::operator::status::problems::Notice;
@@ -33,12 +35,23 @@ impl PodExecutor {
         &mut self.memory.failures
     }
 
-    /// Reports in the status that nothing is known of the cluster, and why.
-    pub async fn report_failed_observation(&mut self) {
+    /// Reports in the status that nothing is known of the cluster, and why. `watched` is the resource as its
+    /// watch has delivered it.
+    pub async fn report_failed_observation(&mut self, watched: &ClusterObject) {
+        let mut written = self.write_unobserved_status().await;
+        // If the resource itself cannot be read, every write would conflict with its last change.
+        if let Ok(Some(_)) = written {
+            self.cluster.set_read_object(watched.clone());
+            self.memory.cache.needs_pruning = true;
+            written = self.write_unobserved_status().await;
+        }
+        self.memory.failures.note(Work::REPORT, written);
+    }
+
+    async fn write_unobserved_status(&mut self) -> Result<Option<Outcome>, PodsError> {
         let status =
             unobserved_status(&self.cluster, &self.memory.failures.problems(), Clock.now());
-        let written = self.writer.write_status(&mut self.cluster, status).await;
-        self.memory.failures.note(Work::REPORT, written);
+        self.writer.write_status(&mut self.cluster, status).await
     }
 
     /// What the metrics show besides the report.
