@@ -66,10 +66,12 @@ impl Interpreter {
         let volume =
             |(name, it): (&NodeName, _)| Some((name.clone(), survey.node_at(it).ok()?.volume?));
         let volumes = survey.places.iter().filter_map(volume).collect();
+        let tls = survey.places.values().filter_map(|it| survey.node_at(it).ok()?.tls.as_ref());
+        let tls = tls.collect();
         let (members, statuses) = (survey.members.clone(), &survey.statuses);
         self.history.conclude(
             facts.wanted,
-            Readings { now, record, members, nodes, statuses, volumes, rollout },
+            Readings { now, record, members, nodes, statuses, volumes, tls, rollout },
         )
     }
 

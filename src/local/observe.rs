@@ -175,6 +175,7 @@ impl LocalExecutor {
             .iter()
             .map(|(n, s)| (n.clone(), LastStatus { status: s.clone(), at: now }))
             .collect();
+        let tls: Vec<_> = local_nodes.iter().filter_map(|it| it.1.tls().cloned()).collect();
         let mut nodes: BTreeMap<_, _> = local_nodes
             .into_iter()
             .map(|(name, local_node)| {
@@ -213,10 +214,11 @@ impl LocalExecutor {
         }
         let volume = |it: &NodeName| Some((it.clone(), self.home.node_home(it).data_volume()?));
         let volumes = nodes.keys().filter_map(volume).collect();
-        let (record, statuses) = (file.record, &statuses);
-        Ok(self
-            .history
-            .conclude(wanted, Readings { now, record, members, nodes, statuses, volumes, rollout }))
+        let (record, statuses, tls) = (file.record, &statuses, tls.iter().collect());
+        Ok(self.history.conclude(
+            wanted,
+            Readings { now, record, members, nodes, statuses, volumes, tls, rollout },
+        ))
     }
 
     /// A node whose files cannot be read may run, and without its answer the quorum would seem lost.

@@ -13,7 +13,7 @@
 use std::collections::BTreeSet;
 
 pub use quorate_types::tls::{
-    CA_FILE, PEER_COMMON_NAME, PEER_FILE, PeerRules, SERVER_FILE, TlsReport,
+    CA_FILE, EndingCertificate, PEER_COMMON_NAME, PEER_FILE, PeerRules, SERVER_FILE, TlsReport,
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

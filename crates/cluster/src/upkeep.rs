@@ -7,6 +7,7 @@ use jiff::civil::Time;
 use serde::{Deserialize, Serialize};
 
 use super::compaction::{CompactionPolicy, ObservedCompaction};
+use super::tls::EndingCertificate;
 use super::{MemberId, NodeName, ObservedStore, Timestamp};
 
 const MINUTES_PER_DAY: u64 = 24 * 60;
@@ -138,6 +139,8 @@ pub struct ObservedUpkeep {
     pub volumes: BTreeMap<NodeName, DataVolume>,
     /// The volumes of nodes whose engines do not run. They only lead to warnings.
     pub idle_volumes: BTreeMap<NodeName, DataVolume>,
+    /// The certificates of clients that end soon. They only lead to warnings too.
+    pub ending_certificates: BTreeSet<EndingCertificate>,
     /// Since when each fragmented store has been seen so.
     pub fragmented_since: BTreeMap<NodeName, Timestamp>,
     /// Whether a recent defragmentation has not shrunk its file, because it has failed or still runs.

@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_client::{Status, observed_stores};
+use quorate_cluster::tls::TlsReport;
 use quorate_cluster::{
     ClusterRecord, DataVolume, Exit, Founding, FoundingId, Health, LASTING_OUTAGE_SECONDS,
     MemberId, MemberList, NodeName, Observed, ObservedNode, Process, ReadResult, Role, Timestamp,
@@ -65,6 +66,8 @@ pub struct Readings<'a> {
     pub statuses: &'a BTreeMap<NodeName, Status>,
     /// The volumes that could be measured.
     pub volumes: BTreeMap<NodeName, DataVolume>,
+    /// What the running nodes report of their TLS.
+    pub tls: Vec<&'a TlsReport>,
     /// What the nodes are to be started with.
     pub rollout: RolloutReadings,
 }
@@ -105,7 +108,8 @@ pub struct StateSince {
 impl ObservationHistory {
     /// Records what was read, and makes the planner's observation of it.
     pub fn conclude(&mut self, wanted: &Wanted, readings: Readings<'_>) -> Observed {
-        let Readings { now, record, members, mut nodes, statuses, mut volumes, rollout } = readings;
+        let Readings { now, record, members, mut nodes, statuses, mut volumes, tls, rollout } =
+            readings;
         let record = self.record_times.date(record, now);
         let first_seen = self.record_members(members.known(), now);
         let mut stores = observed_stores(statuses, members.known());
@@ -122,6 +126,8 @@ impl ObservationHistory {
         });
         let mut upkeep = self.upkeep.observe(wanted, &stores, volumes, now);
         upkeep.idle_volumes = idle_volumes;
+        upkeep.ending_certificates =
+            tls.iter().flat_map(|it| it.ending_client_certificates.iter().cloned()).collect();
         for name in upkeep.paused() {
             self.restart_unhealthy_time(name, now);
         }

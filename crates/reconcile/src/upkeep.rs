@@ -1,6 +1,6 @@
 //! Observes and carries out the upkeep of the stores, for all platforms (safety 47, 48, 50, 56).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_client::{Client, ClientError};
 use quorate_cluster::compaction::ObservedCompaction;
@@ -116,6 +116,7 @@ impl UpkeepHistory {
             wall_time: Clock.now(),
             volumes,
             idle_volumes: BTreeMap::new(),
+            ending_certificates: BTreeSet::new(),
             compaction: ObservedCompaction::default(),
             fragmented_since: self.fragmented_since.clone(),
             has_unfinished_defragmentation: self.unfinished.is_some(),

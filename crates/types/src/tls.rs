@@ -45,6 +45,21 @@ pub struct TlsReport {
     pub certificates: BTreeSet<String>,
     /// Who has recently called in plain text on a client port that also serves TLS.
     pub plain_text_clients: BTreeSet<IpAddr>,
+    /// The certificates of recent clients that end soon. Only the embedded engine knows them.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub ending_client_certificates: BTreeSet<EndingCertificate>,
+}
+
+/// The certificate of a client, which has ended or ends soon.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct EndingCertificate {
+    /// Its last moment, as in RFC 3339.
+    pub ends_at: String,
+    /// Its common name and serial number, for people.
+    pub label: String,
+    /// Where the client calls from.
+    pub address: IpAddr,
 }
 
 impl TlsReport {

@@ -112,9 +112,10 @@ pub(crate) fn build_observation(
     let record = record_for_planner(cluster, raw);
     let volumes =
         raw.reports.iter().filter_map(|(node, it)| Some((node.clone(), it.volume?))).collect();
+    let tls = raw.reports.values().filter_map(|it| it.tls.as_ref()).collect();
     let (members, statuses) = (raw.members.clone(), &raw.statuses);
     let rollout = read_rollout(cluster, memory, wanted, &nodes, raw);
-    let readings = Readings { now, record, members, nodes, statuses, volumes, rollout };
+    let readings = Readings { now, record, members, nodes, statuses, volumes, tls, rollout };
     let seen = memory.times.history.conclude(wanted, readings);
     let can_commit = seen.members.known().is_some() && !seen.is_stalled_below_quorum();
     memory.times.availability.record(can_commit, now);

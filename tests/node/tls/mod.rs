@@ -75,3 +75,25 @@ fn wait_for_log(node: &Node, text: &str) {
         node.said().contains(text).then_some(())
     });
 }
+
+#[test]
+fn a_node_reports_the_certificate_of_a_client_until_that_has_renewed_it() {
+    let ca = Ca::new("ca");
+    let cluster = lone_node(&ca, |it| it);
+    let node = &cluster.nodes[0];
+    let is_listed_with_days_left = |days: u32, is_listed: bool| {
+        let now = std::time::UNIX_EPOCH + Duration::from_millis(quorate_io::clock::Clock.now().0);
+        let Pair { cert, key } = ca.issue_with("ending", &[], |it| {
+            it.not_before = (now - Duration::from_hours(24 * 300)).into();
+            it.not_after = (now + Duration::from_hours(24) * days).into();
+        });
+        let flags = ["--cacert", &ca.own.cert, "--cert", &cert, "--key", &key, "get", "k"];
+        assert!(Node::ctl_on(&node.client, &flags).status.success());
+        eventually("the report to follow", || {
+            let ending = node.state()?.tls?.ending_client_certificates;
+            (ending.iter().any(|it| it.label.contains("ending")) == is_listed).then_some(())
+        });
+    };
+    is_listed_with_days_left(20, true);
+    is_listed_with_days_left(22, false);
+}

@@ -13,6 +13,7 @@ use rustls::server::danger::ClientCertVerifier;
 use tokio::sync::Semaphore;
 
 use super::certificate::{CertificateFields, fingerprint, format_time};
+use super::client_certificates::ClientCertificates;
 use super::files::{FileVersion, KeyPair, read_key_pair};
 use super::plain_text::{CallerGuard, PlainTextCallers};
 use super::review::log_ca_warnings;
@@ -43,6 +44,7 @@ struct Shared {
     connections: Mutex<Vec<Weak<RemoteCertificate>>>,
     handshake_turns: Semaphore,
     plain_text_callers: PlainTextCallers,
+    client_certificates: ClientCertificates,
 }
 
 /// The contents of all files at one time.
@@ -92,6 +94,7 @@ impl Tls {
             connections: Mutex::default(),
             handshake_turns: Semaphore::new(HANDSHAKES_PER_ROUND),
             plain_text_callers: PlainTextCallers::default(),
+            client_certificates: ClientCertificates::default(),
         }))
     }
 
@@ -115,6 +118,7 @@ impl Tls {
             refuses_plain_text: false,
             certificates: leaf.map(|it| fingerprint(it)).collect(),
             plain_text_clients: self.0.plain_text_callers.list(),
+            ending_client_certificates: self.0.client_certificates.list_ending(unix_time()),
         }
     }
 
@@ -127,6 +131,14 @@ impl Tls {
 
     pub(super) fn register_plain_text_caller(&self, address: IpAddr) -> CallerGuard {
         self.0.plain_text_callers.register(address)
+    }
+
+    pub(super) fn register_client_certificate(
+        &self,
+        address: IpAddr,
+        certificate: &CertificateFields,
+    ) -> Option<CallerGuard> {
+        self.0.client_certificates.register(address, certificate, unix_time())
     }
 
     pub(super) fn credentials(&self) -> Arc<Credentials> {

@@ -172,7 +172,7 @@ impl Tls {
                 return Err(error);
             }
         };
-        let chain = stream.get_ref().1.peer_certificates();
+        let (chain, mut caller) = (stream.get_ref().1.peer_certificates(), None);
         if let Some([leaf, ..]) = chain {
             let leaf = CertificateFields::parse(leaf).map_err(|it| ends.report(&it.to_string()))?;
             if let Some(warning) = common_name_warning(&leaf).filter(|it| is_new_warning(it)) {
@@ -181,9 +181,10 @@ impl Tls {
             if self.settings().checks_source_address {
                 source_address::check(&leaf, remote.ip()).await.map_err(|why| ends.report(&why))?;
             }
+            caller = self.register_client_certificate(remote.ip(), &leaf);
         }
         let certificate = self.register(&credentials, chain, None);
-        Ok(Stream::encrypted(stream.into(), certificate, ends))
+        Ok(Stream::encrypted(stream.into(), certificate, ends, caller))
     }
 
     /// Connects to an `http://` URL in plain text, or to an `https://` URL with TLS.
@@ -236,7 +237,7 @@ impl Tls {
         let stream = stream.map_err(|error| ends.report_if_tls(error))?;
         let chain = stream.get_ref().1.peer_certificates();
         let certificate = self.register(&credentials, chain, Some(name));
-        Ok(Stream::encrypted(stream.into(), certificate, ends))
+        Ok(Stream::encrypted(stream.into(), certificate, ends, None))
     }
 
     fn server_config(

@@ -15,6 +15,7 @@
 //! differences.
 
 mod certificate;
+mod client_certificates;
 mod context;
 mod ecdsa;
 mod failure;

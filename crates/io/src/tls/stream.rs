@@ -31,6 +31,7 @@ struct Encrypted {
     stream: TlsStream<TcpStream>,
     remote: Arc<RemoteCertificate>,
     ends: Ends,
+    _caller: Option<CallerGuard>,
 }
 
 impl From<TcpStream> for Stream {
@@ -54,8 +55,9 @@ impl Stream {
         stream: TlsStream<TcpStream>,
         remote: Arc<RemoteCertificate>,
         ends: Ends,
+        caller: Option<CallerGuard>,
     ) -> Stream {
-        Stream(Transport::Encrypted(Box::new(Encrypted { stream, remote, ends })))
+        Stream(Transport::Encrypted(Box::new(Encrypted { stream, remote, ends, _caller: caller })))
     }
 
     /// The common name in the certificate of the other side, which may be empty; `None` without a

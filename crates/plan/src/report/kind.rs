@@ -103,6 +103,7 @@ kinds! {
     CertificatesUnusable: Error, "The certificates cannot be used", "runbooks.md#quoratecertificateproblem";
     Certificates: Error, "The certificates need you", "runbooks.md#quoratecertificateexpires";
     FormerCaExpires: Warning, "A former CA is about to expire", "runbooks.md#a-former-ca-expires";
+    ClientCertificateExpires: Warning, "A client's certificate is about to expire", "runbooks.md#a-clients-certificate-expires";
     AuthNotApplied: Error, "Users and roles are not applied", "auth.md#in-the-spec";
     BackupFailing: Error, "The backups fail", "runbooks.md#quoratebackupfailing";
     BackupWarning: Warning, "The backups need a look", "runbooks.md#quoratebackupfailing";

@@ -20,13 +20,16 @@ use crate::{Obstacle, Step, StoreProblem};
 /// How long a voter may be away before it is reported. Restarts and repairs take less, and the
 /// alert `QuorateQuorumAtRisk` waits as long.
 const MISSING_VOTER_MINUTES: u64 = 10;
+/// How many certificates of clients a problem names.
+const MAX_NAMED_CERTIFICATES: usize = 5;
 
 /// Among problems of the same severity, those of an earlier rule come first.
-const RULES: [fn(Situation<'_>) -> Vec<Problem>; 12] = [
+const RULES: [fn(Situation<'_>) -> Vec<Problem>; 13] = [
     obstacle,
     outage,
     refused_specs,
     certificates,
+    client_certificates,
     users,
     moves,
     backups,
@@ -168,6 +171,20 @@ pub(super) fn certificate_problems(status: &TlsStatus) -> Vec<Problem> {
         }
     });
     problems.collect()
+}
+
+fn client_certificates(Situation { observed, .. }: Situation<'_>) -> Vec<Problem> {
+    let ending = &observed.upkeep.ending_certificates;
+    let named = ending.iter().take(MAX_NAMED_CERTIFICATES);
+    let named =
+        named.map(|it| format!("{} from {}, valid until {}", it.label, it.address, it.ends_at));
+    let named = named.collect::<Vec<_>>().join("; ");
+    let more = if ending.len() > MAX_NAMED_CERTIFICATES { "; and more" } else { "" };
+    let cause = format!("clients use certificates that end soon: {named}{more}");
+    let fix = "renew them, and restart each client that still uses the former one";
+    let problem =
+        Problem::new(ProblemKind::ClientCertificateExpires, cause).remedy(Remedy::say(fix));
+    Vec::from_iter((!ending.is_empty()).then_some(problem))
 }
 
 fn users(Situation { facts, .. }: Situation<'_>) -> Vec<Problem> {

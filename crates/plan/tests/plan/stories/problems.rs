@@ -231,6 +231,21 @@ fn members_that_are_stopped_on_purpose_are_no_problem() {
 }
 
 #[test]
+fn a_client_certificate_that_ends_soon_is_a_warning_that_names_its_client() {
+    let mut paper = Paper::well(3);
+    paper.seen.upkeep.ending_certificates.insert(quorate_cluster::tls::EndingCertificate {
+        ends_at: "2030-01-02T03:04:05Z".to_owned(),
+        label: "\"kube-apiserver-etcd-client\" (serial 07)".to_owned(),
+        address: [192, 0, 2, 14].into(),
+    });
+    let warned = report(&paper, &on_pods());
+    assert_eq!(kinds(&warned), [(Kind::ClientCertificateExpires, None)]);
+    assert_eq!(warned.health, ClusterHealth::Healthy);
+    let text = warned.problem_views()[0].to_string();
+    assert!(text.contains("(serial 07) from 192.0.2.14, valid until 2030-01-02"), "{text}");
+}
+
+#[test]
 fn a_former_ca_is_a_warning_and_the_sentence_of_an_earlier_release_is_a_problem() {
     let mut facts = with_tls_fault(TlsFaultKind::FormerCaExpiring);
     let warned = report(&Paper::well(3), &facts);
