@@ -1,5 +1,6 @@
 //! The texts of `quorate init kubeadm`: the cluster file, and the steps that move kubeadm's etcd with it.
 
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use quorate_cluster::spec::{ClusterSpec, EtcdCluster};
@@ -9,6 +10,7 @@ use super::BadInput;
 use super::next_command::shell_quote;
 use crate::hosts::checks::check_host_spec;
 use crate::hosts::{HostSpec, KubeadmMove};
+use crate::local::HOST_HOMES_DIR;
 
 /// Returns the cluster file and the steps. `file` is the name of the former, quoted for a shell.
 pub(super) fn describe(manifest: &Path, file: &str) -> anyhow::Result<(String, String)> {
@@ -19,9 +21,9 @@ pub(super) fn describe(manifest: &Path, file: &str) -> anyhow::Result<(String, S
     let checked = HostSpec::new(&whole)
         .map_err(|error| BadInput(format!("no valid file describes this cluster: {error}")))?;
     check_host_spec(&whole, &checked.wanted, None)?;
-    // The standby comes last, so that the last step can cut it off.
-    let standby = to_yaml_text(&found.standby)?.trim_end().replace('\n', "\n    ");
-    let text = format!("{}  standby:\n    {standby}\n", to_yaml_text(&found.cluster)?);
+    // The standby has one line, so that the last step can delete it and nothing else. JSON is YAML too.
+    let standby = serde_json::to_string(&found.standby)?;
+    let text = format!("{}  standby: {standby}\n", to_yaml_text(&found.cluster)?);
     Ok((text, describe_steps(&found, &std::path::absolute(manifest)?, file)))
 }
 
@@ -40,13 +42,15 @@ fn describe_steps(found: &KubeadmMove, manifest: &Path, file: &str) -> String {
     let api_server = shell_quote(&manifest.with_file_name("kube-apiserver.yaml"));
     let outside = shell_quote(manifest.ancestors().nth(2).unwrap_or(manifest));
     let manifest = shell_quote(manifest);
+    let (data, homes) = (shell_quote(&found.data_dir), Path::new(HOST_HOMES_DIR));
+    let disk = describe_other_disk(&found.data_dir, homes, device_of).unwrap_or_default();
     let simpler = match nodes.len() {
         1 => "A single member needs no standby: the image for kubeadm imports its data in place.\n",
         _ => "",
     };
     format!(
         "Nothing else was changed. {simpler}Save a snapshot, and go on as root. Run no `kubeadm upgrade` or `join` meanwhile.
-
+{disk}
 1. On each control-plane node, write the file as you did here, and start the standby:
      quorate install -f {file}
 
@@ -71,9 +75,58 @@ fn describe_steps(found: &KubeadmMove, manifest: &Path, file: &str) -> String {
 
 6. On each node, stop etcd for good, and take the standby out of the file:
      mv {manifest} {outside}
-     sed -i '/^  standby:/,$d' /etc/quorate/cluster.yaml
+     sed -i '/^  standby: {{.*}}$/d' /etc/quorate/cluster.yaml
 
-From step 5 on, `kubeadm upgrade` and `kubeadm certs renew all` leave out etcd's certificates. Renew them
-as docs/kubeadm.md says, before `quorate status` warns of their end."
+etcd's data stays in {data} until you delete it. From step 5 on, kubeadm leaves out etcd's certificates, so
+step 1 installs quorate-renew.timer, which renews them each month."
     )
+}
+
+/// The device of a path, or of the nearest directory above it that exists.
+fn device_of(path: &Path) -> Option<u64> {
+    path.ancestors().find_map(|it| it.metadata().ok()).map(|it| it.dev())
+}
+
+/// What to do first if etcd has another disk than the standby would have, which is often a faster one.
+fn describe_other_disk(
+    data: &Path,
+    homes: &Path,
+    device_of: impl Fn(&Path) -> Option<u64>,
+) -> Option<String> {
+    let disk = device_of(data).filter(|it| Some(*it) != device_of(homes))?;
+    let beside = data.with_file_name("quorate");
+    let (shown, homes) = (data.display(), homes.display());
+    let is_plain = shell_quote(&beside) == beside.to_string_lossy();
+    // A directory inside of etcd's would be emptied with it, as by `kubeadm reset`.
+    let how = if is_plain && device_of(&beside) == Some(disk) {
+        format!(
+            "To use etcd's, run on each node:\n     mkdir -p {0} {homes}\n     echo '{0} {homes} none bind 0 0' \
+             >>/etc/fstab && mount {homes}",
+            beside.display()
+        )
+    } else {
+        format!("If etcd's is faster, mount one like it at {homes} on each node.")
+    };
+    Some(format!(
+        "\n0. etcd has its data in {shown}, on another disk than {homes}, where the standby will have its own.\n   \
+         {how}\n"
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_disk_of_etcds_own_is_named_with_the_way_to_use_it() {
+        let device_of = |it: &Path| Some(u64::from(it.starts_with("/mnt/fast")));
+        let describe =
+            |data: &str| describe_other_disk(data.as_ref(), "/homes".as_ref(), device_of);
+        assert_eq!(describe("/var/lib/etcd"), None);
+        let bind = "echo '/mnt/fast/quorate /homes none bind 0 0' >>/etc/fstab";
+        assert!(describe("/mnt/fast/etcd").unwrap().contains(bind));
+        for data in ["/mnt/fast", "/mnt/fast/a b/etcd"] {
+            assert!(describe(data).unwrap().contains("mount one like it at /homes"), "{data}");
+        }
+    }
 }

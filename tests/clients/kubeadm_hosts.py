@@ -20,6 +20,7 @@ case "$*" in
     eval "$(echo "$unit" | sed -n 's/^Environment=/export /p')"
     setsid sh -c "exec $(echo "$unit" | sed -n 's/^ExecStart=//p')" >>agent.log 2>&1 &
     echo $! >/run/agent.pid ;;
+'start quorate-renew') sed -n 's/^ExecStart=//p' /etc/systemd/system/quorate-renew.service | sh -e ;;
 esac
 """
 

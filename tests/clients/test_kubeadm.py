@@ -143,7 +143,10 @@ def follow_the_guide():
     print(first(f"{promote} --yes"))
     replace_etcd_in_configuration(first, edit, yaml.safe_load(external))
     for host in hosts:
+        # What a person has added after the standby has to stay.
+        host("echo '  remediation: {keepAside: 2}' >>/etc/quorate/cluster.yaml")
         host(finish)
+        assert "keepAside" in host("cat /etc/quorate/cluster.yaml")
     wait_for(lambda: first("quorate status"), 300)
     writer.check(first)
     assert api_servers == [it.api_server.pid for it in hosts]

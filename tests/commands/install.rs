@@ -131,6 +131,28 @@ fn a_host_is_installed_upgraded_and_handed_to_the_package_and_keeps_its_engine_w
 }
 
 #[test]
+fn kubeadms_certificates_get_a_timer_for_as_long_as_the_file_names_them() {
+    on_new_host(|| {
+        run("printf '#!/bin/sh\\n' >bin/kubeadm; chmod +x bin/kubeadm", 0);
+        let issuer = "$a\\  tls: {issuer: {kubeadm: {certificatesDir: /run/pki}}}";
+        run(&(install_edited(issuer) + " --force"), 0);
+        assert_has(&run("cat calls", 0), &["enable --now quorate-renew.timer"]);
+        let renewals = ["etcd-server", "etcd-peer", "apiserver-etcd-client"].map(|it| {
+            format!("ExecStart=/run/bin/kubeadm certs renew {it} --config /etc/quorate/")
+        });
+        let service = run("cat /etc/systemd/system/quorate-renew.service", 0);
+        assert_has(&service, &renewals.each_ref().map(String::as_str));
+        assert_has(
+            &run("cat /etc/quorate/kubeadm-renew.yaml", 0),
+            &["certificatesDir: \"/run/pki\""],
+        );
+
+        run(&format!("{INSTALL} --force"), 0);
+        assert!(!run("ls /etc/quorate /etc/systemd/system", 0).contains("renew"));
+    });
+}
+
+#[test]
 fn the_quick_start_leaves_an_agent_that_waits_for_the_other_hosts() {
     on_new_host(|| {
         let [init, install, status] =

@@ -1,7 +1,7 @@
 //! Describes a standby that runs beside kubeadm's static pods of etcd, on their hosts and with their
 //! certificates.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use quorate_client::Client;
@@ -29,6 +29,8 @@ pub(crate) struct KubeadmMove {
     /// What its spec has in addition until then.
     pub(crate) standby: StandbySpec,
     pub(crate) issuer: KubeadmIssuerSpec,
+    /// Where etcd has its data. kubeadm mounts that directory of the host at the same path.
+    pub(crate) data_dir: PathBuf,
 }
 
 impl KubeadmMove {
@@ -85,7 +87,7 @@ impl KubeadmMove {
         let metadata = Metadata { name: "kubernetes".into(), namespace: None };
         let cluster =
             EtcdCluster { api_version: API_VERSION.into(), kind: KIND.into(), metadata, spec };
-        Ok(KubeadmMove { cluster, standby, issuer })
+        Ok(KubeadmMove { cluster, standby, issuer, data_dir: config.data_dir.into() })
     }
 }
 

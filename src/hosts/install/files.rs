@@ -7,8 +7,8 @@ use std::{env, fmt, io};
 
 use quorate_node::home::{create_dirs, replace_file};
 
-use super::Installation;
 use super::member_user::{DEFAULT_USER, create_default_user};
+use super::{Installation, renewal};
 use crate::local::member_user::MEMBER_USER_VARIABLE;
 use crate::local::shared_files::create_public_dirs;
 use crate::local::tls_files::shared_ca_path;
@@ -59,6 +59,13 @@ pub(crate) fn plan_changes(installation: &Installation) -> Result<Vec<Change>, R
         changes.extend(user.existing.is_none().then_some(Change::CreateDefaultUser));
         let text = format!("{DROP_IN_HEADER}Environment={MEMBER_USER_VARIABLE}={}\n", user.name);
         changes.extend(Change::write(USER_DROP_IN, text, TEXT_MODE));
+    }
+    if let Some(issuer) = &installation.kubeadm {
+        let files = renewal::files(issuer).into_iter();
+        changes.extend(files.filter_map(|(path, text)| Change::write(path, text, TEXT_MODE)));
+    } else {
+        let left = renewal::FILES.into_iter().filter(|it| Path::new(it).symlink_metadata().is_ok());
+        changes.extend(left.map(Change::Remove));
     }
 
     if !env::current_exe().is_ok_and(|it| it == Path::new(PACKAGED_BINARY)) {

@@ -9,6 +9,7 @@ mod disk;
 mod files;
 mod member_user;
 mod other_hosts;
+mod renewal;
 mod secrets;
 mod systemd;
 mod this_host;
@@ -16,7 +17,7 @@ mod this_host;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use quorate_cluster::spec::{ClusterSpec, SpecError};
+use quorate_cluster::spec::{ClusterSpec, KubeadmIssuerSpec, SpecError};
 use quorate_cluster::{NodeName, Wanted};
 use quorate_io::tls::managed::{AUTHORITY_FILE, BundleName};
 
@@ -46,6 +47,8 @@ pub(crate) struct Installation {
     member_user: Option<MemberUser>,
     /// Whether the cluster follows another one, which may run on this host too.
     is_standby: bool,
+    /// The certificates that kubeadm has to renew on this host.
+    kubeadm: Option<KubeadmIssuerSpec>,
     /// The etcds that the agent will take over, each with its node.
     adopted: Vec<(NodeName, RunningEtcd)>,
 }
@@ -100,7 +103,26 @@ pub(crate) async fn check_input(
     let ca = source.map(|it| read_ca(&host_spec, it.path, &home)).transpose()?.flatten();
     let member_user = member_user::choose(requested_user, &host_spec, &home)?;
     let is_standby = spec.spec.standby.is_some();
-    Ok(Installation { wanted, text, ca, own_nodes, home, engine, member_user, is_standby, adopted })
+    let kubeadm = spec.spec.tls_issuer().kubeadm;
+    if kubeadm.is_some() && renewal::find_kubeadm().is_none() {
+        found(Finding::Warning(
+            "kubeadm is not on the PATH, so the monthly renewal of the certificates may fail; add its \
+             directory, and install again"
+                .to_owned(),
+        ));
+    }
+    Ok(Installation {
+        wanted,
+        text,
+        ca,
+        own_nodes,
+        home,
+        engine,
+        member_user,
+        is_standby,
+        kubeadm,
+        adopted,
+    })
 }
 
 /// Reads the CA beside the cluster file. It may be missing if the cluster needs none, or if this

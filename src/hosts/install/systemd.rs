@@ -1,9 +1,11 @@
 //! Asks systemd about units, and has it start the agent.
 
+use std::path::Path;
 use std::time::Duration;
 
 use quorate_io::clock::Clock;
 
+use super::renewal;
 use crate::hosts::systemd::{is_booted, read_property, systemctl};
 use crate::local::home::ClusterHome;
 use crate::local::{BadInput, RunError};
@@ -41,6 +43,9 @@ pub(crate) fn restart_agent(home: &ClusterHome) -> Result<(), RunError> {
     systemctl(&["daemon-reload"])?;
     // `enable` would keep a link to the unit in /etc after the package's has taken its place.
     systemctl(&["reenable", AGENT_UNIT])?;
+    if Path::new(renewal::TIMER_FILE).exists() {
+        systemctl(&["enable", "--now", renewal::TIMER])?;
+    }
     systemctl(&["restart", AGENT_UNIT])?;
     let deadline = Clock.monotonic().plus(START_TIMEOUT);
     while let Some(pid) = agent_pid().filter(|_| Clock.monotonic() < deadline) {
