@@ -7,7 +7,6 @@ use std::process::ExitCode;
 use quorate_cluster::{
     ClusterId, Disk, Exit, FoundingId, Incarnation, LogDefect, MemberId, NodeName,
 };
-use quorate_node::data;
 use quorate_node::home::{NodeHome, Stamp};
 use quorate_node::wal::WalReport;
 use serde::Serialize;
@@ -121,7 +120,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
 }
 
 fn inspect_node(node: &NodeName, home: &NodeHome) -> anyhow::Result<NodeView> {
-    let report = data::check_log(&home.data_dir())?;
+    let report = home.check_log()?;
     // The stamp is in the home, and a copy of it is in the data directory. If a user has moved only
     // the data directory here, only the copy is left. A node that a user starts by hand accepts the
     // copy, so its data is shown as usable. A node that `quorate up` starts does not accept it. The

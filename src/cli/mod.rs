@@ -11,6 +11,7 @@ mod print;
 mod adopt;
 mod agent;
 mod apply;
+mod as_member;
 mod aside;
 mod backup;
 mod bench;
@@ -137,6 +138,8 @@ enum Command {
     Crd(crd::Args),
     Completions(completions::Args),
     #[command(hide = true)]
+    AsMember(as_member::Args),
+    #[command(hide = true)]
     CopySelf(copy_self::Args),
     #[command(hide = true)]
     ManPages(man_pages::Args),
@@ -146,6 +149,7 @@ enum Command {
 /// which the program was called.
 pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     quorate_io::version::set_commit(env!("BUILT_FROM_COMMIT"));
+    quorate_node::home::set_member_command(as_member::command);
     let code = parse_and_run(args);
     match print::flush_stdout() {
         Ok(()) => code,
@@ -221,6 +225,7 @@ fn parse_and_run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         Command::Bench(args) => bench::run(args),
         Command::Crd(args) => crd::run(args),
         Command::Completions(args) => completions::run(args),
+        Command::AsMember(args) => as_member::run(&args),
         Command::CopySelf(args) => copy_self::run(args),
         Command::ManPages(args) => man_pages::run(args),
     };

@@ -3,7 +3,6 @@
 
 use std::path::{Path, PathBuf};
 
-use quorate_node::data;
 use quorate_node::data::EngineKind;
 use quorate_plan::report::shell_word;
 
@@ -77,8 +76,7 @@ fn home_option(home: &ClusterHome, cluster: &str) -> Option<PathBuf> {
 /// Whether the data in this home was written by an upstream etcd, not by the embedded engine. Only
 /// the first node that has data is examined, because all nodes of a cluster run the same engine.
 fn has_upstream_data(home: &ClusterHome) -> bool {
-    let engine =
-        |node| data::read_ids(&home.node_home(node).data_dir()).ok().flatten().map(|it| it.engine);
+    let engine = |node| home.node_home(node).log_ids().ok().flatten().map(|it| it.engine);
     let nodes = home.nodes().unwrap_or_default();
     nodes.iter().find_map(engine) == Some(EngineKind::Upstream)
 }

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 
 use quorate_cluster::{MemberId, Timestamp};
 use quorate_io::clock::Clock;
-use quorate_node::data::check_log;
 use quorate_node::home::NodeHome;
 
 use super::HostError;
@@ -35,8 +34,8 @@ impl ShortLogs {
         member: MemberId,
         acknowledged_index: u64,
     ) -> Result<bool, HostError> {
-        let data = home.data_dir();
-        let report = tokio::task::spawn_blocking(move || check_log(&data)).await?.ok().flatten();
+        let read = home.clone();
+        let report = tokio::task::spawn_blocking(move || read.check_log()).await?.ok().flatten();
         let report = report.filter(|it| it.ids.is_some_and(|ids| ids.member == member));
         let last = report.filter(|it| it.damage.is_none()).map(|it| it.last_index.max(it.snapshot));
         let Some(last_index) = last.filter(|it| *it < acknowledged_index) else {

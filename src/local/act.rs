@@ -456,8 +456,14 @@ impl LocalExecutor {
         let keep = usize::try_from(wanted.remediation.keep_aside.max(1)).unwrap_or(usize::MAX);
         for node in wanted.nodes.keys() {
             let home = self.home.node_home(node);
+            // Reading the data may take a child process, which is too much for every turn.
+            let basis = (home.set_asides()?, list.members.iter().map(|it| it.id).collect(), keep);
+            if self.pruned.get(node) == Some(&basis) {
+                continue;
+            }
             let retention = home.retention(list, founding)?;
             home.delete_set_asides(retention.surplus(keep))?;
+            self.pruned.insert(node.clone(), basis);
             for warning in retention.warnings {
                 self.warnings.entry(warning).or_default();
             }

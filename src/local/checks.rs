@@ -6,8 +6,8 @@ use std::path::Path;
 use quorate_cluster::spec::{ClusterSpec, EtcdCluster, SpecError};
 use quorate_cluster::{Disk, Wanted, render};
 use quorate_node::data::EngineKind;
+use quorate_node::embedded;
 use quorate_node::upstream::EtcdBinary;
-use quorate_node::{data, embedded};
 
 use super::cluster_file::SpecSource;
 use super::finding::{Finding, OnFinding};
@@ -38,8 +38,7 @@ pub(crate) fn check_engine_of_data(engine: &Engine, home: &ClusterHome) -> Resul
     for node in home.nodes()? {
         // Damaged data is not reported here, because the other nodes can start without this one.
         // The node itself reports the damage when it starts.
-        let actual =
-            data::read_ids(&home.node_home(&node).data_dir()).ok().flatten().map(|it| it.engine);
+        let actual = home.node_home(&node).log_ids().ok().flatten().map(|it| it.engine);
         if actual.is_some_and(|it| it != expected) {
             let (writer, fix) = match expected {
                 EngineKind::Embedded => ("an upstream etcd", "name it with --engine PATH"),

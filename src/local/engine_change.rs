@@ -46,7 +46,7 @@ impl LocalExecutor {
         }
         if let Entry::Vacant(entry) = self.etcd_logs.votes.entry(status.member) {
             let version = EtcdVersion::from_number(&status.version)?;
-            let vote = match findings::read_summary(home.data_dir()).await {
+            let vote = match findings::read_summary(home.clone()).await {
                 // A promotion that was just applied may not be in the log yet.
                 Ok(Some(log)) if log.last_index < status.raft_index => return None,
                 Ok(Some(log)) => findings::judge_vote(version, &log),

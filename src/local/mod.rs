@@ -21,7 +21,7 @@ pub(crate) mod member_user;
 pub mod network;
 pub(crate) mod null_fields;
 mod observe;
-mod process;
+pub(crate) mod process;
 pub mod process_discovery;
 mod restore;
 mod rollout;
@@ -50,10 +50,10 @@ use quorate_client::Client;
 use quorate_client::TimeLimit;
 use quorate_cluster::render::RenderError;
 use quorate_cluster::spec::RestoreSpec;
-use quorate_cluster::{Exit, NodeName, Observed, ReplaceRequest, Timestamp, Wanted};
+use quorate_cluster::{Exit, MemberId, NodeName, Observed, ReplaceRequest, Timestamp, Wanted};
 use quorate_io::clock::Clock;
 use quorate_io::tls::managed::CertificateError;
-use quorate_node::home::{HomeError, User};
+use quorate_node::home::{HomeError, SetAside, User};
 use quorate_reconcile::Failures;
 use quorate_reconcile::auth::AuthReconciler;
 use quorate_reconcile::certificates::Certificates;
@@ -137,7 +137,7 @@ impl LocalError {
         | LocalError::NodeHome(HomeError::Io { source, .. })
         | LocalError::Spawn { source, .. }) = self
         else {
-            return false;
+            return matches!(self, LocalError::NodeHome(it) if it.is_disk_full());
         };
         matches!(source.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
     }
@@ -177,6 +177,8 @@ pub struct LocalExecutor {
     recent_starts: BTreeMap<NodeName, (u32, Timestamp)>,
     /// Warnings, such as about kept set-asides, and whether each has been shown.
     warnings: BTreeMap<String, bool>,
+    /// The set-asides, the members and the number to keep, as of each node's last pruning.
+    pruned: BTreeMap<NodeName, (Vec<SetAside>, Vec<MemberId>, usize)>,
     /// Nodes whose processes did not end after SIGKILL, and when it was last sent.
     unstoppable: BTreeMap<NodeName, Timestamp>,
 }
@@ -204,6 +206,7 @@ impl LocalExecutor {
             last_statuses: BTreeMap::new(),
             unreported_exits: UnreportedExits::default(),
             warnings: BTreeMap::new(),
+            pruned: BTreeMap::new(),
             installed_etcd: None,
             etcd_logs: engine_change::EtcdLogs::default(),
             recent_starts: BTreeMap::new(),

@@ -156,6 +156,11 @@ pub(crate) fn own_command() -> Result<Command, LocalError> {
     own_command_as(None)
 }
 
+/// Runs this program as a member's user.
+pub(crate) fn own_command_as_member(user: User) -> std::io::Result<std::process::Command> {
+    Ok(own_command_as(Some(user)).map_err(std::io::Error::other)?.into_std())
+}
+
 fn own_command_as(user: Option<User>) -> Result<Command, LocalError> {
     // This link leads to the running program even after its file was replaced by another version,
     // and even for a user who cannot enter its directory.

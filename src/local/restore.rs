@@ -233,11 +233,17 @@ impl LocalExecutor {
             let unknown = || format!("no snapshot could be made ({})", output.status);
             return Err(LocalError::Restore(error_in_output(&errors).unwrap_or_else(unknown)));
         }
+        self.share_snapshot()?;
         if spec.root_password_file().is_none()
             && !spec.tls_goal().is_some_and(|it| it.client_certificates)
         {
             let path = self.snapshot_path();
-            let checked = tokio::task::spawn_blocking(move || check_without_certificates(&path));
+            let mut homes = self.home.nodes()?.into_iter().map(|it| self.home.node_home(&it));
+            let home = homes.find(|it| it.member_user().is_some());
+            let checked = tokio::task::spawn_blocking(move || match home {
+                Some(home) => home.check_snapshot(&path).map_err(|it| it.to_string()),
+                None => check_without_certificates(&path).map_err(|it| it.to_string()),
+            });
             let checked = checked.await.map_err(|it| LocalError::Restore(it.to_string()))?;
             checked.map_err(|it| LocalError::Restore(format!("the snapshot is unusable: {it}")))?;
         }

@@ -180,6 +180,12 @@ impl LocalExecutor {
         Ok(())
     }
 
+    /// Lets the members' user read the snapshot that was just made.
+    pub(super) fn share_snapshot(&self) -> Result<(), LocalError> {
+        let user = self.home.member_user();
+        Ok(user.map_or(Ok(()), |it| share(&self.snapshot_path(), it, READABLE_MODE))?)
+    }
+
     /// Brings what running members read up to date, and deletes credentials that none of them needs.
     pub(crate) fn refresh_shared_files(&self, wanted: &Wanted) -> Result<(), LocalError> {
         self.member_user.map_or(Ok(()), |user| self.home.reclaim_from(user))?;

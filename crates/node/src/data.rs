@@ -19,6 +19,7 @@ use std::{fs, io};
 use quorate_cluster::{ClusterId, EtcdVersion, Incarnation, LogDefect, MemberId};
 use quorate_engine::log;
 use quorate_engine::log::LogError;
+use serde::{Deserialize, Serialize};
 
 use crate::home::{check_layout, engine_dir, has_stamp_of, has_unused_log};
 use crate::wal;
@@ -26,7 +27,7 @@ pub use crate::wal::LogEnd;
 use crate::wal::{WalError, WalIds, WalReport};
 
 /// The two engines that a node can run.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum EngineKind {
     /// An upstream etcd.
     Upstream,
@@ -52,7 +53,7 @@ impl EngineKind {
 }
 
 /// The IDs in a write-ahead log, which say whose data it is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DataIds {
     /// The engine that wrote the log.
     pub engine: EngineKind,

@@ -46,4 +46,4 @@ pub mod upstream;
 mod waiting;
 pub mod wal;
 
-pub use restored_founding::{check_without_certificates, restore_recovery_draft};
+pub use restored_founding::{DraftRequest, check_without_certificates, requires_certificates};

@@ -17,16 +17,16 @@ use quorate_cluster::{
     ClusterId, ExitKind, Incarnation, MemberId, MemberList, Role, founding_cluster_id,
 };
 use quorate_engine::raft::{RaftNode, UnknownCaller};
-use quorate_io::tls::Tls;
 use quorate_engine::replica::Replica;
+use quorate_io::tls::Tls;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
-use crate::listen_urls::is_https;
 use crate::barrier::StartRefusal;
 use crate::founders::Founders;
 use crate::home::{NodeHome, Stamp};
+use crate::listen_urls::is_https;
 use crate::prepare::{PreparedNode, refusal};
 use crate::record_file::RecordFile;
 use crate::run::NodeRun;
@@ -146,7 +146,11 @@ impl<'a> LoneFounder<'a> {
         let mut is_listening = self.record.stage == Stage::Listening;
         if is_listening {
             // Whether or not somebody has called, the check below decides.
-            let _ = timeout(LISTEN_TIME, callers.wait_for(|it| it.as_ref().is_some_and(is_former_peer))).await;
+            let _ = timeout(
+                LISTEN_TIME,
+                callers.wait_for(|it| it.as_ref().is_some_and(is_former_peer)),
+            )
+            .await;
         }
         loop {
             if node.read(|it| it.members().any(|it| it.voter && it.id != self.member)) {

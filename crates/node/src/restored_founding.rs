@@ -5,7 +5,7 @@
 
 use std::fs::File;
 use std::io::Seek;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use futures_util::future::OptionFuture;
@@ -13,10 +13,11 @@ use quorate_cluster::render::NodeConfig;
 use quorate_cluster::{ClusterId, ExitKind, FoundingId};
 use quorate_engine::mvcc::StoreError;
 use quorate_engine::snapshot_file::Summary;
+use serde::{Deserialize, Serialize};
 
 use super::barrier::StartRefusal;
 use super::founders::Founders;
-use super::home::{HomeLock, NodeHome, Stamp};
+use super::home::{HomeError, HomeLock, NodeHome, Stamp, Task};
 use super::prepare::{lock_data, new_stamp, refusal};
 use super::restore::{RestoreError, RestoreOptions, check_file, import_file, restored_state};
 use super::upstream::EtcdBinary;
@@ -32,46 +33,86 @@ pub(super) async fn restore_founder(
 ) -> Result<(), StartRefusal> {
     let no_stamp = || refusal(ExitKind::Unknown, format!("{} has no stamp", home.dir().display()));
     let stamp = home.read_stamp()?.ok_or_else(no_stamp)?;
-    write_data(&home.empty_restore_draft()?, stamp, config, file, etcd, false).await?;
+    let can_log_in = requires_certificates(config);
+    write_data(&home.empty_restore_draft()?, stamp, config, file, etcd, can_log_in).await?;
     home.commit_restore_draft(lock, &stamp, &config.initial_advertise_peer_urls)?;
     lock_data(home, lock)?;
     Ok(home.clear_promise(lock)?)
 }
 
-/// Restores `file` as the draft of a recovery on several hosts (safety 35), for the only member in
-/// `config`. `etcd` is the engine if it is an upstream one. Returns the new cluster's ID.
-///
-/// # Errors
-///
-/// [`StartRefusal`] if the file cannot be restored. The node's data is unchanged in any case.
-pub async fn restore_recovery_draft(
-    home: &NodeHome,
-    lock: &HomeLock,
-    config: &NodeConfig,
-    founding: FoundingId,
-    file: &Path,
-    etcd: Option<&Path>,
-    has_root_password: bool,
-) -> Result<ClusterId, StartRefusal> {
-    let unlisted = || refusal(ExitKind::NameNotInCluster, "the own name is not listed");
-    let (cluster, member) = Founders::of(config).ok_or_else(unlisted)?.ids();
-    let stamp = new_stamp(cluster, member, Some(founding))?;
-    let etcd = OptionFuture::from(etcd.map(EtcdBinary::new)).await.transpose()?;
-    write_data(
-        &home.empty_recovery_draft(lock)?,
-        stamp,
-        config,
-        file,
-        etcd.as_ref(),
-        has_root_password,
-    )
-    .await?;
-    // The agent's page has to be served while the files are synced.
-    let (home, urls) = (home.clone(), config.initial_advertise_peer_urls.clone());
-    let completed =
-        tokio::task::spawn_blocking(move || home.complete_recovery_draft(&stamp, &urls));
-    completed.await.map_err(|it| refusal(ExitKind::Unknown, it.to_string()))??;
-    Ok(cluster)
+/// Whether the clients of a node have certificates, by which a reconciler is root.
+pub fn requires_certificates(config: &NodeConfig) -> bool {
+    config.extra.get("client-cert-auth").is_some_and(|it| it == "true")
+}
+
+/// What the draft of a recovery on several hosts is restored from (safety 35).
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct DraftRequest {
+    /// The name of the only member.
+    pub name: String,
+    /// Its peer URL.
+    pub peer_url: String,
+    /// The token from which the IDs follow.
+    pub token: String,
+    /// The founding that the recovery begins.
+    pub founding: FoundingId,
+    /// The snapshot.
+    pub file: PathBuf,
+    /// The engine, if it is an upstream one.
+    pub etcd: Option<PathBuf>,
+    /// Whether the agent has root's password or a client certificate.
+    pub can_log_in: bool,
+}
+
+impl NodeHome {
+    /// Restores a snapshot as the draft of a recovery, and returns the new cluster's ID. This blocks the
+    /// thread.
+    ///
+    /// # Errors
+    ///
+    /// The file cannot be restored. The node's data is unchanged in any case.
+    pub async fn restore_recovery_draft(
+        &self,
+        lock: &HomeLock,
+        request: &DraftRequest,
+    ) -> Result<ClusterId, HomeError> {
+        if let Some(result) =
+            self.delegate(|| Task::RestoreRecoveryDraft(request.clone()), Some(lock))
+        {
+            return result;
+        }
+        let DraftRequest { name, peer_url, token, founding, file, etcd, can_log_in } = request;
+        let config = NodeConfig {
+            name: name.clone(),
+            initial_cluster: vec![(name.clone(), peer_url.clone())],
+            initial_advertise_peer_urls: vec![peer_url.clone()],
+            initial_cluster_token: token.clone(),
+            ..NodeConfig::default()
+        };
+        let restore = async {
+            let unlisted = || refusal(ExitKind::NameNotInCluster, "the own name is not listed");
+            let (cluster, member) = Founders::of(&config).ok_or_else(unlisted)?.ids();
+            let stamp = new_stamp(cluster, member, Some(*founding))?;
+            let etcd =
+                OptionFuture::from(etcd.as_deref().map(EtcdBinary::new)).await.transpose()?;
+            let draft = self.empty_recovery_draft(lock)?;
+            write_data(&draft, stamp, &config, file, etcd.as_ref(), *can_log_in).await?;
+            self.complete_recovery_draft(&stamp, &config.initial_advertise_peer_urls)?;
+            Ok(cluster)
+        };
+        restore.await.map_err(|it: StartRefusal| HomeError::described(&it))
+    }
+
+    /// Checks that a cluster without client certificates can be founded from a snapshot, which this node's
+    /// data may have been the source of.
+    ///
+    /// # Errors
+    ///
+    /// The file is damaged, or has authentication enabled.
+    pub fn check_snapshot(&self, file: &Path) -> Result<(), HomeError> {
+        let own = || check_without_certificates(file).map_err(|it| HomeError::described(&it));
+        self.delegate(|| Task::CheckSnapshot(file.to_owned()), None).unwrap_or_else(own)
+    }
 }
 
 /// Writes the data directory `draft`, which does not exist yet, for the member in `stamp`.
@@ -81,10 +122,8 @@ async fn write_data(
     config: &NodeConfig,
     file: &Path,
     etcd: Option<&EtcdBinary>,
-    has_root_password: bool,
+    can_log_in: bool,
 ) -> Result<(), StartRefusal> {
-    let can_log_in =
-        has_root_password || config.extra.get("client-cert-auth").is_some_and(|it| it == "true");
     tracing::info!(file = %file.display(), "restoring a snapshot");
     // The state page has to be served meanwhile.
     let (runtime, imports) = (tokio::runtime::Handle::current(), etcd.is_none());

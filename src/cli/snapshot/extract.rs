@@ -36,13 +36,13 @@ pub(super) struct Args {
     pub(super) file: PathBuf,
     /// The etcd binary that has written the data, if it is not of Quorate's engine [default: etcd]
     #[arg(long, value_name = "PATH")]
-    exec: Option<PathBuf>,
+    pub(super) exec: Option<PathBuf>,
     /// Add this to the revision, and mark all earlier revisions as compacted
     #[arg(long, value_name = "N", default_value_t = 0)]
     pub(super) bump_revision: u64,
     /// Save what is intact in a damaged store of Quorate's engine, and list the affected keys
     #[arg(long)]
-    salvage: bool,
+    pub(super) salvage: bool,
     /// Write a second snapshot that also has the uncertain keys, whose values may be OUTDATED
     #[arg(long, value_name = "FILE", requires = "salvage")]
     pub(super) with_uncertain: Option<PathBuf>,
@@ -52,6 +52,13 @@ pub(super) struct Args {
 }
 
 pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
+    // A link of the member's user in the place of `data` must not hide whose home this is.
+    let named = std::path::absolute(&args.data_dir)?;
+    let home = named.parent().filter(|_| named.ends_with("data")).map(NodeHome::new);
+    let home = home.filter(|it| it.dir().with_file_name("cluster.json").exists());
+    if let Some((user, home)) = home.and_then(|it| Some((it.member_user()?, it))) {
+        return super::extract_as_member::run(&args, &home, user);
+    }
     let (source, path) = (args.data_dir.display().to_string(), args.file.display().to_string());
     let ids = data::read_ids(&args.data_dir).map_err(|it| BadInput(it.to_string()))?;
     let no_data = || BadInput(format!("{source} has no member's log; name a data directory"));

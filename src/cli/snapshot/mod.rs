@@ -2,6 +2,7 @@
 //! format.
 
 mod extract;
+mod extract_as_member;
 mod input;
 mod restore;
 mod salvage;

@@ -81,7 +81,7 @@ impl Agent {
         // The released etcd keeps its v2 API as it would be under a node.
         let turns_v2_off = spec.wanted.options.has_auth
             || v2_requests::would_end_a_peer(binary.version(), &peers, client).await;
-        findings::prepare_start(&mut config, binary.version(), home.data_dir(), turns_v2_off).await;
+        findings::prepare_start(&mut config, binary.version(), home.clone(), turns_v2_off).await;
         self.local.prepare_user(&home, &self.options.engine, &config)?;
         // After an upgrade to another binary, the unit's own command would start an older etcd.
         if service.unit.is_none()

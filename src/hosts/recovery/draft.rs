@@ -10,7 +10,7 @@ use quorate_cluster::render::caller::{Naming, WARNING_PREFIX};
 use quorate_cluster::render::node_config;
 use quorate_cluster::spec::RestorePointSpec;
 use quorate_cluster::{ClusterId, Founding, FoundingId, LogEnd, NodeLog, NodeName};
-use quorate_node::restore_recovery_draft;
+use quorate_node::{DraftRequest, requires_certificates};
 use quorate_plan::recovery::{SnapshotOrigin, revision_bump};
 
 use super::logs::read_own_logs;
@@ -107,21 +107,26 @@ impl Agent {
         self.observer.home.node_home(&place.node).create()?;
         let (home, lock) = self.lock_node(&place.node)?;
         let (id, wanted) = (FoundingId(getrandom::u64()?), &self.observer.spec().wanted);
-        let mut config = node_config(wanted, &[], &place.node, &home.data_dir().to_string_lossy());
-        config.initial_cluster = vec![(config.name.clone(), place.peer_url.clone())];
-        config.initial_advertise_peer_urls = vec![place.peer_url.clone()];
-        // The cluster's ID follows from the token, so two recoveries never share one.
-        config.initial_cluster_token = format!("{}-{id}", wanted.token);
-        let etcd = match &self.options.engine {
-            Engine::Embedded => None,
-            Engine::Upstream(path) => Some(path.as_path()),
-        };
-        let file = self.local.snapshot_path();
+        let config = node_config(wanted, &[], &place.node, &home.data_dir().to_string_lossy());
         let has_password = self.observer.spec().given.root_password_file().is_some();
-        let restored =
-            Box::pin(restore_recovery_draft(&home, &lock, &config, id, &file, etcd, has_password))
-                .await;
-        Ok(Draft { id, cluster: restored.map_err(|it| HostError::Refused(it.detail))? })
+        let request = DraftRequest {
+            can_log_in: has_password || requires_certificates(&config),
+            name: config.name,
+            peer_url: place.peer_url.clone(),
+            // The cluster's ID follows from the token, so two recoveries never share one.
+            token: format!("{}-{id}", wanted.token),
+            founding: id,
+            file: self.local.snapshot_path(),
+            etcd: match &self.options.engine {
+                Engine::Embedded => None,
+                Engine::Upstream(path) => Some(path.clone()),
+            },
+        };
+        // The page has to be served meanwhile.
+        let runtime = tokio::runtime::Handle::current();
+        let restore = move || runtime.block_on(home.restore_recovery_draft(&lock, &request));
+        let restored = tokio::task::spawn_blocking(restore).await?;
+        Ok(Draft { id, cluster: restored.map_err(|it| HostError::Refused(it.to_string()))? })
     }
 
     /// The cluster that the draft of the node at this place becomes by this recovery.

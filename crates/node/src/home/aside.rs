@@ -16,6 +16,7 @@ use quorate_cluster::{DataOwner, Disk, MemberId, Timestamp};
 use quorate_io::clock::Clock;
 use serde::{Deserialize, Serialize};
 
+use super::Task;
 use super::disk::{
     STAMP_COPY_FILE, engine_files, has_engine_files, ignore_corrupt_stamp, unrelated_files,
 };
@@ -39,7 +40,7 @@ struct RestoreRecord {
 }
 
 /// The data of a former member, which was renamed and kept.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetAside {
     /// Its name: the member's ID and the time, `ID-MILLISECONDS`.
     pub name: String,
@@ -66,6 +67,9 @@ impl NodeHome {
         lock: &HomeLock,
         expected: MemberId,
     ) -> Result<Option<PathBuf>, HomeError> {
+        if let Some(result) = self.delegate(|| Task::SetAside(expected), Some(lock)) {
+            return result;
+        }
         let other =
             |found: String| HomeError::OtherMember { path: self.data_dir(), expected, found };
         match self.disk() {
@@ -224,6 +228,9 @@ impl NodeHome {
         lock: &HomeLock,
         name: &str,
     ) -> Result<Option<PathBuf>, HomeError> {
+        if let Some(result) = self.delegate(|| Task::RestoreSetAside(name.to_owned()), Some(lock)) {
+            return result;
+        }
         let asides = self.set_asides()?;
         let Some(aside) = asides.into_iter().find(|a| a.name == name) else {
             return Err(HomeError::NoSuchAside { path: self.aside_dir(), name: name.to_owned() });

@@ -8,6 +8,7 @@ use std::{fs, io};
 
 use quorate_cluster::{DataOwner, Disk};
 
+use super::Task;
 use super::location::{is_hidden_or_system_file, is_unrelated_file};
 use super::{
     ETCD_DATABASE, HomeError, HomeLock, Layout, NodeHome, Stamp, StampCopy, engine_dir, io_error,
@@ -43,6 +44,9 @@ impl NodeHome {
     /// has left other files in it, because no engine has voted or acknowledged anything there.
     /// [`NodeHome::set_leftovers_aside`] moves such files away.
     pub fn disk(&self) -> Disk {
+        if let Some(result) = self.delegate(|| Task::Disk, None) {
+            return result.unwrap_or_else(|error| Disk::Unknown(text_with_source(&error)));
+        }
         let found = self.read_disk().and_then(|it| self.unless_unlinked(it));
         match found.and_then(|it| self.unless_unmounted(it)) {
             Ok(disk) => disk,
@@ -124,7 +128,7 @@ impl NodeHome {
             Err(HomeError::Corrupt { .. }) => return Ok(None),
             other => other?,
         };
-        let Ok(Some(ids)) = data::read_ids(&self.data_dir()) else { return Ok(None) };
+        let Ok(Some(ids)) = self.log_ids() else { return Ok(None) };
         let is_unverified = match (&home_stamp, &stamp_copy) {
             (None, None) => ids.engine == EngineKind::Upstream,
             (None, Some(stamp_copy)) => is_stamp_of(&stamp_copy.stamp, &ids),
@@ -155,7 +159,7 @@ impl NodeHome {
         let Some(stamp_copy) = stamp_copy.filter(|it| Some(it.stamp) == home_stamp) else {
             return Ok(None);
         };
-        let Ok(Some(ids)) = data::read_ids(&self.data_dir()) else { return Ok(None) };
+        let Ok(Some(ids)) = self.log_ids() else { return Ok(None) };
         let is_elsewhere = !stamp_copy.peer_urls.is_empty() && !is_here(&stamp_copy.peer_urls);
         let is_moved = is_elsewhere && is_stamp_of(&stamp_copy.stamp, &ids);
         Ok(is_moved.then_some(UnverifiedData { ids, stamp_copy: Some(stamp_copy) }))

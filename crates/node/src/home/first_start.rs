@@ -17,7 +17,7 @@ use std::{fs, io};
 use quorate_cluster::FoundingId;
 
 use super::{HomeError, HomeLock, NodeHome, create_dir, durable_file, io_error, write_text};
-use crate::{data, wal};
+use crate::wal;
 
 const MARKER_FILE: &str = "first-start";
 
@@ -101,6 +101,6 @@ impl NodeHome {
 
     /// Whether there is a log. A log that cannot be read counts too.
     fn has_log(&self) -> bool {
-        !matches!(data::read_ids(&self.data_dir()), Ok(None))
+        !matches!(self.log_ids(), Ok(None))
     }
 }

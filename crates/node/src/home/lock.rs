@@ -28,6 +28,17 @@ pub struct HomeLock {
 }
 
 impl HomeLock {
+    /// The locked file, for a child that works under this lock. The child locks the data itself.
+    pub(super) fn lend(&self) -> io::Result<File> {
+        *self.data.lock() = None;
+        self.file.try_clone()
+    }
+
+    /// The lock that the parent has lent.
+    pub(super) fn borrowed(file: File) -> HomeLock {
+        HomeLock { file, data: Mutex::default() }
+    }
+
     /// Lets every process that is started from now on inherit the lock.
     ///
     /// # Errors

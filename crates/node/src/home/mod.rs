@@ -19,6 +19,7 @@
 //! `aside/` are deleted when the caller asks for it. Data that cannot be read counts as unknown,
 //! never as empty.
 
+mod as_member;
 mod aside;
 mod conversion;
 mod disk;
@@ -44,6 +45,8 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 pub(crate) use self::first_start::has_unused_log;
+pub(crate) use as_member::Task;
+pub use as_member::{MemberCommand, do_task_as_member, set_member_command};
 pub use aside::SetAside;
 pub(super) use aside::move_engine_files;
 pub use conversion::ConversionError;
@@ -113,6 +116,14 @@ pub enum HomeError {
         /// The name that was asked for.
         name: String,
     },
+    /// An error that a child process or a reader of the data has described.
+    #[error("{text}")]
+    Described {
+        /// What has failed, with its cause.
+        text: String,
+        /// Whether that is a full disk.
+        is_disk_full: bool,
+    },
 }
 
 impl HomeError {
@@ -121,6 +132,11 @@ impl HomeError {
         use io::ErrorKind::{QuotaExceeded, StorageFull};
         matches!(self, HomeError::Io { source, .. }
             if matches!(source.kind(), StorageFull | QuotaExceeded))
+            || matches!(self, HomeError::Described { is_disk_full: true, .. })
+    }
+
+    pub(crate) fn described(error: &dyn std::error::Error) -> HomeError {
+        HomeError::Described { text: disk::text_with_source(error), is_disk_full: false }
     }
 
     /// Whether the user lacks the permission for what was tried.

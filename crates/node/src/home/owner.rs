@@ -107,9 +107,9 @@ impl NodeHome {
         Ok(())
     }
 
-    /// Returns an error if the member's user has left a symbolic link in the home. This has to
-    /// precede work in which root follows links there.
-    pub(super) fn check_links(&self) -> Result<(), HomeError> {
+    /// Returns an error if the member's user has left a symbolic link in the home. A member that runs as
+    /// root would follow it.
+    fn check_links(&self) -> Result<(), HomeError> {
         let Some(user) = self.member_user() else { return Ok(()) };
         let linked_data = self.read_trusted_link("data").map(|it| self.dir.join(it));
         for dir in linked_data.iter().chain([&self.dir]).filter(|it| it.exists()) {

@@ -4,7 +4,9 @@
 use std::{fs, io};
 
 use quorate_cluster::{DataOwner, Disk, FoundingId, MemberList};
+use serde::{Deserialize, Serialize};
 
+use super::Task;
 use super::aside::list_dir;
 use super::{HomeError, NodeHome, SetAside, io_error, read_json, write_json};
 
@@ -15,7 +17,7 @@ const DELETING_PREFIX: &str = ".pruned-";
 const KEPT_FILE: &str = "kept.json";
 
 /// The set-asides of a home, by whether they may be deleted.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Retention {
     /// Those that may be deleted, oldest first.
     pub prunable: Vec<SetAside>,
@@ -81,6 +83,9 @@ impl NodeHome {
         list: &MemberList,
         founding: Option<FoundingId>,
     ) -> Result<Retention, HomeError> {
+        if let Some(result) = self.delegate(|| Task::Retention(list.clone(), founding), None) {
+            return result;
+        }
         let (kept, mut retention) = (self.kept_by_recovery()?, Retention::default());
         for aside in self.set_asides()?.into_iter().filter(|it| !kept.contains(&it.name)) {
             let reason = match aside.owner() {
@@ -99,6 +104,9 @@ impl NodeHome {
     ///
     /// [`HomeError`] if the set-asides cannot be listed, or the stamp cannot be read.
     pub fn retention_on_request(&self) -> Result<Retention, HomeError> {
+        if let Some(result) = self.delegate(|| Task::RetentionOnRequest, None) {
+            return result;
+        }
         let (kept, stamp) = (self.kept_by_recovery()?, self.read_stamp()?);
         let mut retention = Retention::default();
         for aside in self.set_asides()? {
@@ -118,6 +126,9 @@ impl NodeHome {
     ///
     /// [`HomeError::Io`].
     pub fn delete_set_asides(&self, asides: &[SetAside]) -> Result<(), HomeError> {
+        if let Some(result) = self.delegate(|| Task::DeleteSetAsides(asides.to_owned()), None) {
+            return result;
+        }
         for aside in asides {
             // The directory is renamed first, so that half-deleted data is never restored.
             let deleting = aside.path.with_file_name(format!("{DELETING_PREFIX}{}", aside.name));

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use quorate_cluster::{ClusterId, Disk, FoundingId, Incarnation, MemberId};
 use quorate_engine::raft;
 
+use super::Task;
 use super::aside::move_engine_files;
 use super::disk::{STAMP_COPY_FILE, engine_files};
 use super::restored::sync_tree;
@@ -45,8 +46,12 @@ impl NodeHome {
         cluster: ClusterId,
         founding: FoundingId,
     ) -> Result<(), HomeError> {
+        if let Some(result) =
+            self.delegate(|| Task::WriteRecoveryDraft(cluster, founding), Some(lock))
+        {
+            return result;
+        }
         let refuse = |why: String| io_error("recover from", &self.data)(io::Error::other(why));
-        self.check_links()?;
         self.delete_recovery_draft()?;
         let (Disk::Holds(_), Some(old)) = (self.disk(), self.read_stamp_copy()?) else {
             return Err(refuse("it is not the data of this node's member".to_owned()));
@@ -74,9 +79,8 @@ impl NodeHome {
     /// # Errors
     ///
     /// [`HomeError::Io`] if the node's data is in use, or could not be set aside later.
-    pub fn empty_recovery_draft(&self, lock: &HomeLock) -> Result<PathBuf, HomeError> {
+    pub(crate) fn empty_recovery_draft(&self, lock: &HomeLock) -> Result<PathBuf, HomeError> {
         let refuse = |why: String| io_error("replace", &self.data)(io::Error::other(why));
-        self.check_links()?;
         if let Disk::Foreign(why) | Disk::Unknown(why) = self.disk() {
             return Err(refuse(format!("{why}; move it away, or recover on another host")));
         }
@@ -98,7 +102,7 @@ impl NodeHome {
     /// # Errors
     ///
     /// [`HomeError::Io`].
-    pub fn complete_recovery_draft(
+    pub(crate) fn complete_recovery_draft(
         &self,
         stamp: &Stamp,
         peer_urls: &[String],
@@ -144,6 +148,9 @@ impl NodeHome {
     ///
     /// [`HomeError::Io`].
     pub fn delete_recovery_draft(&self) -> Result<(), HomeError> {
+        if let Some(result) = self.delegate(|| Task::DeleteRecoveryDraft, None) {
+            return result;
+        }
         let draft = self.draft_dir();
         match fs::remove_dir_all(&draft) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -159,6 +166,9 @@ impl NodeHome {
     ///
     /// [`HomeError`] if the data is in use, or cannot be read or moved.
     pub fn switch_to_cluster(&self, lock: &HomeLock, cluster: ClusterId) -> Result<(), HomeError> {
+        if let Some(result) = self.delegate(|| Task::SwitchToCluster(cluster), Some(lock)) {
+            return result;
+        }
         if !lock.lock_data(self)? {
             let in_use = io::Error::other("another process uses it; stop that process");
             return Err(io_error("set aside", &self.data)(in_use));
@@ -191,6 +201,9 @@ impl NodeHome {
     ///
     /// [`HomeError`] if the data cannot be read or moved.
     pub fn set_any_data_aside(&self, lock: &HomeLock) -> Result<(), HomeError> {
+        if let Some(result) = self.delegate(|| Task::SetAnyDataAside, Some(lock)) {
+            return result;
+        }
         match self.disk() {
             Disk::Holds(owner) | Disk::Stale { log: owner } | Disk::Damaged { stamp: owner } => {
                 self.set_aside(lock, owner.member).map(drop)

@@ -1,18 +1,15 @@
 //! Keeps an upstream etcd from starting at a version that its cluster does not admit (safety 42).
 
-use std::fs::File;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate_client::peer::PeerClient;
 use quorate_cluster::{ClusterId, EtcdRelease, EtcdVersion, ExitKind, MemberId};
-use quorate_engine::snapshot_file::read_bookkeeping;
 use serde::{Deserialize, Serialize};
 
 use super::v2_requests::{self, Peers};
 use crate::barrier::StartRefusal;
-use crate::data;
 use crate::home::NodeHome;
 use crate::prepare::{PEER_TIMEOUT, refusal};
 use crate::record_file::RecordFile;
@@ -83,7 +80,7 @@ pub async fn check_restart(
     client: &PeerClient,
 ) -> Result<(), StartRefusal> {
     // The other checks of a start report data that cannot be read.
-    let Ok(Some(ids)) = data::read_ids(&home.data_dir()) else { return Ok(()) };
+    let Ok(Some(ids)) = home.log_ids() else { return Ok(()) };
     let served = served_release(home, ids.member);
     if served.is_some_and(|it| it.version == engine) {
         return Ok(());
@@ -159,11 +156,10 @@ async fn ask_versions(
 /// A database that cannot be read does not prevent the start, because the engine may be the one
 /// that ran last, and then no member of a stopped cluster could start.
 fn stored_cluster_version(home: &NodeHome) -> Option<EtcdVersion> {
-    let database = File::open(home.data_dir().join("member/snap/db"));
-    let read = database.map_err(Into::into).and_then(read_bookkeeping).inspect_err(|error| {
+    let read = home.stored_cluster_version().inspect_err(|error| {
         tracing::warn!(%error, "no peer tells the cluster's version, and the data does not either");
     });
-    decided_version(&read.ok()?.cluster_version?)
+    decided_version(&read.ok()??)
 }
 
 /// etcd sets the cluster version to 3.0 until its leader has reached all members.

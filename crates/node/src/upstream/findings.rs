@@ -1,16 +1,16 @@
 //! Finds out from the data of an upstream etcd whether raft counts its vote (safety 7), and decides
 //! whether it serves the v2 API (safety 41).
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use quorate_cluster::render::NodeConfig;
 use quorate_cluster::{EtcdFindings, EtcdVersion, MemberId, Role, V2Api, Vote};
 use tokio::sync::watch;
 
+use crate::home::NodeHome;
 use crate::prepare::PEER_TIMEOUT;
 use crate::tls::NodeTls;
-use crate::wal::{self, LogSummary, RaftRole};
+use crate::wal::{LogSummary, RaftRole};
 
 /// The setting that turns etcd's v2 API on.
 pub const ENABLE_V2: &str = "enable-v2";
@@ -26,13 +26,13 @@ const CONFIRMATION_PAUSE: Duration = Duration::from_secs(3);
 /// How often the log is read while only a later snapshot can settle the matter.
 const DOUBT_INTERVAL: Duration = Duration::from_secs(600);
 
-/// [`wal::summarize`] on another thread.
+/// Summarizes the log of an upstream etcd on another thread.
 ///
 /// # Errors
 ///
 /// Why the log cannot be read.
-pub async fn read_summary(data: PathBuf) -> Result<Option<LogSummary>, String> {
-    let read = tokio::task::spawn_blocking(move || wal::summarize(&data)).await;
+pub async fn read_summary(home: NodeHome) -> Result<Option<LogSummary>, String> {
+    let read = tokio::task::spawn_blocking(move || home.summarize_log()).await;
     read.map_err(|it| it.to_string())?.map_err(|it| it.to_string())
 }
 
@@ -60,13 +60,13 @@ pub(super) fn has_v2_default(config: &NodeConfig, version: EtcdVersion) -> bool 
 pub async fn prepare_start(
     config: &mut NodeConfig,
     version: EtcdVersion,
-    data: PathBuf,
+    home: NodeHome,
     shuns_v2: bool,
 ) -> EtcdFindings {
     if version >= VOTES_AS_LISTED_SINCE {
         return EtcdFindings::default();
     }
-    let log = read_summary(data).await.unwrap_or_else(|error| {
+    let log = read_summary(home).await.unwrap_or_else(|error| {
         tracing::warn!(%error, "it is not known whether the v2 API has keys");
         Some(LogSummary { may_have_v2_keys: true, ..LogSummary::default() })
     });
@@ -90,7 +90,7 @@ pub async fn prepare_start(
 
 /// Follows a member that serves until its log confirms it as a voter, which it then stays.
 pub(super) struct LogFollower {
-    pub(super) data: PathBuf,
+    pub(super) home: NodeHome,
     pub(super) member: MemberId,
     pub(super) version: EtcdVersion,
     pub(super) peer_urls: Vec<String>,
@@ -108,7 +108,7 @@ impl LogFollower {
         self.wait_until_listed_as_voter().await;
         let mut was_missing = false;
         loop {
-            let Ok(Some(log)) = read_summary(self.data.clone()).await else {
+            let Ok(Some(log)) = read_summary(self.home.clone()).await else {
                 tokio::time::sleep(CONFIRMATION_PAUSE).await;
                 continue;
             };

@@ -73,15 +73,15 @@ impl NodeProcess {
         has_auth: bool,
         tls: &NodeTls,
     ) -> Result<Exit, StartRefusal> {
-        let (data, version) = (self.home.data_dir(), engine.version());
+        let (home, version) = (self.home.clone(), engine.version());
         let has_v2_default = findings::has_v2_default(&config, version);
         let (peers, client) = (other_peer_urls(&config), tls.peer_client());
         let shuns_v2 = has_auth
             || has_v2_default && v2_requests::would_end_a_peer(version, &peers, &client).await;
-        let found = findings::prepare_start(&mut config, version, data.clone(), shuns_v2).await;
+        let found = findings::prepare_start(&mut config, version, home.clone(), shuns_v2).await;
         self.state.etcd = Some(found);
         let follower = self.state.member.map(|member| LogFollower {
-            data,
+            home,
             member,
             version,
             peer_urls: config.initial_advertise_peer_urls.clone(),

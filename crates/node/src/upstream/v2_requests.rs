@@ -14,7 +14,6 @@ use quorate_cluster::{ClusterId, EtcdVersion, ExitKind, Member, MemberId};
 use super::admission::served_release;
 use super::findings::read_summary;
 use crate::barrier::StartRefusal;
-use crate::data;
 use crate::home::NodeHome;
 use crate::prepare::{PEER_TIMEOUT, refusal};
 
@@ -41,7 +40,7 @@ pub async fn check_log(engine: EtcdVersion, home: &NodeHome) -> Result<(), Start
         return Ok(());
     }
     // The other checks of a start report a log that cannot be read.
-    let Ok(Some(log)) = read_summary(home.data_dir()).await else { return Ok(()) };
+    let Ok(Some(log)) = read_summary(home.clone()).await else { return Ok(()) };
     let Some(index) = log.last_v2_request else { return Ok(()) };
     let what = format!(
         "etcd {engine} would panic at entry {index} of the log, a request of the v2 API such as a \
@@ -81,7 +80,7 @@ fn ids_at_first_start(engine: EtcdVersion, home: &NodeHome) -> Option<(ClusterId
     if engine.has_v2_api() {
         return None;
     }
-    let ids = data::read_ids(&home.data_dir()).ok()??;
+    let ids = home.log_ids().ok()??;
     let is_first = served_release(home, ids.member).is_none_or(|it| it.version.has_v2_api());
     is_first.then_some((ids.cluster, ids.member))
 }

@@ -32,6 +32,7 @@ use quorate_cluster::{ClusterId, MemberId};
 pub use quorate_cluster::{LogDefect, LogEnd};
 use rustix::fs::{FlockOperation, fcntl_lock};
 use rustix::io::Errno;
+use serde::{Deserialize, Serialize};
 
 use self::record::{
     Entry, FrameResult, HardState, KIND_CRC, KIND_ENTRY, KIND_HARD_STATE, KIND_METADATA,
@@ -47,7 +48,7 @@ pub use self::tail::LogTail;
 pub use self::tail::read_records_as_log;
 
 /// The member that writes a log, as recorded at the beginning of each segment.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WalIds {
     /// The member.
     pub member: MemberId,
@@ -73,7 +74,7 @@ pub enum WalError {
 }
 
 /// The result of reading a whole log.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WalReport {
     /// The member that writes the log; `None` if no readable record says so.
     pub ids: Option<WalIds>,

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use prost::Message;
+use serde::{Deserialize, Serialize};
 
 use super::record::{ADD_LEARNER, ADD_VOTER, ConfChange, ENTRY_CONF_CHANGE, Entry, UPDATE};
 use super::request::{Request, V2Request};
@@ -18,7 +19,7 @@ use super::walk::{Item, for_each_item};
 use super::{WalError, read_ids};
 
 /// What raft's own configuration makes of a member. The member list is kept apart from it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RaftRole {
     /// It was added as a voter, or promoted.
     Voter,
@@ -30,7 +31,7 @@ pub enum RaftRole {
 }
 
 /// What the data of an upstream etcd says beyond its keys.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogSummary {
     /// The role of the log's own member; `None` if the log does not reach its addition yet.
     pub role: Option<RaftRole>,

@@ -6,10 +6,10 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::raft::{TransferLeaderError, VoteRequest};
 use quorate_types::{Member, MemberId, Role};
 
-use crate::raft::UnknownCaller;
 use crate::api_error::ApiError;
 use crate::apply::{Command, LATEST_FORMAT};
 use crate::mvcc::StoreError;
+use crate::raft::UnknownCaller;
 use crate::raft::adapter::codec;
 use crate::raft::adapter::codec::{Decoder, Encoder, Malformed};
 use crate::raft::adapter::network::VOTE_TIMEOUT;
