@@ -4,7 +4,7 @@
 MAKEFLAGS += --no-print-directory
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
-.PHONY: help try up test check verify release-check e2e kind-up kind-down image package bench generate prepare prepare-build lint fix quick-test build-tests short-tests new-seeds long-tests verify-rest tests walk simulate scenarios hosts smoke clients robustness monitoring stores oldest-kubernetes e2e-testbed bench-kube measure torture torture-nodes torture-hosts torture-scenarios upgrade deny fuzz mutants
+.PHONY: help try up test check verify release-check e2e kind-up kind-down image package bench generate prepare prepare-build lint fix quick-test build-tests short-tests new-seeds long-tests verify-rest tests walk simulate scenarios hosts smoke clients robustness monitoring stores oldest-kubernetes kubeadm e2e-testbed bench-kube measure torture torture-nodes torture-hosts torture-scenarios upgrade deny fuzz mutants
 
 # Where cargo puts the binary.
 OUT = $(or $(CARGO_TARGET_DIR),target)
@@ -172,6 +172,9 @@ stores: prepare
 
 oldest-kubernetes: prepare
 	@sh scripts/oldest-kubernetes.sh
+
+kubeadm: prepare-build
+	@sh scripts/list-skips.sh sh scripts/kubeadm-story.sh
 
 e2e-testbed: prepare-build
 	@sh scripts/list-skips.sh sh scripts/e2e-testbed.sh $(ARGS)

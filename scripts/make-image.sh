@@ -15,7 +15,8 @@
 #                          Go for etcdctl and etcdutl. The name is localhost/quorate/etcd, with the tag
 #                          that scripts/kubeadm-tag.sh prints, and the archive is target/image/kubeadm.tar
 #
-# With --file it is an image for tests, which has only the given files and an empty /tmp.
+# With --file it is an image for tests, which has only the given files and an empty /tmp. With
+# --kubeadm too, one of them has to be /quorate.
 #
 #     --file SOURCE:PATH   a file, which keeps its permissions; can be repeated
 #     --entrypoint PATH    the program that a container runs
@@ -113,13 +114,13 @@ aarch64 | arm64) architecture=arm64 ;;
 esac
 
 if [ -n "$has_files" ]; then
-    [ -z "$binary$is_for_kubeadm" ] || die "--file cannot be combined with --binary or --kubeadm"
+    [ -z "$binary" ] || die "--file cannot be combined with --binary"
     install -d -m 1777 "$work/rootfs/tmp"
 else
     [ -z "$entrypoint" ] || die "--entrypoint needs --file"
     add_quorate
-    [ -z "$is_for_kubeadm" ] || adapt_to_kubeadm
 fi
+[ -z "$is_for_kubeadm" ] || adapt_to_kubeadm
 
 sum() { sha256sum "$1" | cut -d' ' -f1; }
 size() { wc -c <"$1" | tr -d ' '; }

@@ -4,6 +4,7 @@
 #
 #     quorate:former            the program that QUORATE_FORMER names
 #     quorate:TAG               Quorate, built from this source
+#     localhost/quorate/etcd:TAG    the same for kubeadm
 #     quorate-e2e-writer:TAG    the client that writes during the tests
 #     versitygw:TAG             an S3 server
 #     etcd:VERSION              an upstream etcd with etcdctl and etcdutl
@@ -49,6 +50,13 @@ for image; do
             sh scripts/make-image.sh --tag "$image" --output "$archive" >&2
         else
             pack "$built/quorate" /quorate "$built/quorate"
+        fi
+        ;;
+    localhost/quorate/etcd:*)
+        if [ -n "${QUORATE_E2E_STATIC:-}" ]; then
+            sh scripts/make-image.sh --kubeadm --tag "$image" --output "$archive" >&2
+        else
+            pack "$built/quorate" /quorate "$built/quorate" --kubeadm
         fi
         ;;
     quorate-e2e-writer:*)
