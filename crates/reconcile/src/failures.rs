@@ -185,6 +185,11 @@ impl Failures {
         self.series.remove(&work);
     }
 
+    /// Forgets the failures whose cause is known to be gone.
+    pub fn forget_if(&mut self, is_over: impl Fn(&TurnFailure) -> bool) {
+        self.series.retain(|_, it| !is_over(&it.last));
+    }
+
     /// The failures since the last call, for the log.
     pub fn take_recent(&mut self) -> Vec<(Work, String)> {
         std::mem::take(&mut self.recent)

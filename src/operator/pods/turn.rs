@@ -15,7 +15,7 @@ use quorate_cluster::tls::TlsStage;
 use quorate_cluster::{Observed, Wanted};
 use quorate_plan::Step;
 use quorate_plan::hibernation::{Hibernation, HibernationStep};
-use quorate_plan::report::Facts;
+use quorate_plan::report::{Facts, TurnFailure};
 use quorate_plan::security::SecurityProgress;
 use quorate_reconcile::auth::Passwords;
 use quorate_reconcile::membership::not_now;
@@ -126,7 +126,11 @@ impl PodExecutor {
         self.memory.cache.has_unrecorded_verdict = false;
         let mut executor = PodTurn { pods: self, input, failures_of_check: Failures::default() };
         let mut turn = Box::pin(quorate_reconcile::take_turn(&mut executor)).await?;
-        let PodExecutor { cluster, memory, .. } = self;
+        let PodExecutor { cluster, memory, writer, .. } = self;
+        // Work that has failed at such a write may not be due again for a long time.
+        if writer.take_status_success() {
+            memory.failures.forget_if(|it| matches!(it, TurnFailure::StatusNotWritten(_)));
+        }
         if input.has_reused_objects {
             let plan = TurnPlan {
                 wanted: &input.wanted,

@@ -59,15 +59,22 @@ pub(crate) struct Writer {
     namespace: String,
     /// The number of writes so far.
     count: u64,
+    /// Whether the last attempt to write the status has succeeded, and nobody has asked since.
+    has_written_status: bool,
 }
 
 impl Writer {
     pub(crate) fn new(kube: kube::Client, namespace: &str) -> Writer {
-        Writer { kube, namespace: namespace.to_owned(), count: 0 }
+        Writer { kube, namespace: namespace.to_owned(), count: 0, has_written_status: false }
     }
 
     pub(crate) fn count(&self) -> u64 {
         self.count
+    }
+
+    /// Whether the status was written since the last call, without a failure after that.
+    pub(crate) fn take_status_success(&mut self) -> bool {
+        std::mem::take(&mut self.has_written_status)
     }
 
     /// Counts one write. Aborts the process right after it if a test asks for that.
@@ -259,6 +266,7 @@ impl Writer {
         let written =
             api.replace_status(&cluster.names.cluster, &PostParams::default(), &object).await;
         self.count_write();
+        self.has_written_status = written.is_ok();
         match written {
             Ok(object) => {
                 if cluster.set_written_object(object, status, Clock.steady_now()) {
