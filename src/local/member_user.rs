@@ -148,7 +148,7 @@ pub(crate) fn explain_ignored_user(home: &NodeHome, requested: User) -> Option<S
 
 /// Whether an existing file fails a check of `test(1)` for this user. Only a process of that user
 /// gets the kernel's verdict, which includes access control lists.
-pub(super) fn is_denied(user: User, check: &str, path: &Path) -> bool {
+pub(crate) fn is_denied(user: User, check: &str, path: &Path) -> bool {
     let mut command = Command::new("test");
     command.arg(check).arg(path).uid(user.id).gid(user.group_id);
     path.exists() && command.status().is_ok_and(|it| it.code() == Some(1))

@@ -157,3 +157,38 @@ fn damage_is_told_by_its_place_refused_by_its_kind_and_left_as_it_is() {
     node.serves();
     assert_eq!(node.ask(&["get", "k", "--prefix", "--keys-only"]).matches('k').count(), 20);
 }
+
+#[test]
+fn root_reads_the_data_of_a_members_user_only_with_the_rights_of_that_user() {
+    use std::os::unix::fs::{PermissionsExt, lchown, symlink};
+    const NOBODY: u32 = 65534;
+    if !rustix::process::geteuid().is_root() {
+        return quorate_testkit::skip_outside_ci("only root can act as another user");
+    }
+    let cluster = Cluster::running(Engine::Embedded, 1);
+    let (node, file) = (&cluster.nodes[0], cluster.dir().join("extracted.db"));
+    node.stop();
+    let (home, log) = (node.home.dir(), node.home.data_dir().join("log"));
+    std::fs::set_permissions(cluster.dir(), PermissionsExt::from_mode(0o711)).unwrap();
+    std::fs::write(cluster.dir().join("cluster.json"), "").unwrap();
+    // All else still belongs to root, as after a person has put data back.
+    lchown(home, Some(NOBODY), Some(NOBODY)).unwrap();
+    let [home, data, file] =
+        [home, &node.home.data_dir(), &file].map(|it| it.display().to_string());
+    let commands = [vec!["inspect", &home], vec!["snapshot", "extract", &data, &file]];
+    for command in &commands {
+        let (code, said) = quorate(command);
+        assert_eq!(code, 0, "{said}");
+    }
+    assert_eq!(quorate(&["snapshot", "status", &file]).0, 0);
+
+    let closed =
+        tempfile::Builder::new().permissions(PermissionsExt::from_mode(0o700)).tempdir().unwrap();
+    std::fs::rename(&log, closed.path().join("log")).unwrap();
+    symlink(closed.path().join("log"), &log).unwrap();
+    lchown(&log, Some(NOBODY), None).unwrap();
+    for command in &commands {
+        let (code, said) = quorate(command);
+        assert!(code != 0 && said.contains("Permission denied"), "{said}");
+    }
+}

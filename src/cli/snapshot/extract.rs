@@ -16,6 +16,7 @@ use crate::cli::backup::{
     OWN_PROGRAM, ScratchGuard, check_replaceable, print_warnings, run_interruptibly,
 };
 use crate::cli::status::OutputFormat;
+use crate::local::with_causes;
 
 /// Make a snapshot of the data directory of a stopped member
 ///
@@ -60,7 +61,7 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
         return super::extract_as_member::run(&args, &home, user);
     }
     let (source, path) = (args.data_dir.display().to_string(), args.file.display().to_string());
-    let ids = data::read_ids(&args.data_dir).map_err(|it| BadInput(it.to_string()))?;
+    let ids = data::read_ids(&args.data_dir).map_err(|it| BadInput(with_causes(&it)))?;
     let no_data = || BadInput(format!("{source} has no member's log; name a data directory"));
     let (engine, mut flags) = (ids.ok_or_else(no_data)?.engine, Vec::new());
     if args.salvage {

@@ -1,66 +1,98 @@
 //! Has a member's user extract that member's data for root, because an engine runs on a copy of it.
 
-use std::fs::{self, File};
+use std::fs::{self, File, Permissions};
 use std::io;
-use std::os::unix::fs::MetadataExt;
-use std::os::unix::process::CommandExt;
-use std::path::{Path, absolute};
-use std::process::{ExitCode, Stdio};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
+use std::path::{Path, PathBuf, absolute};
+use std::process::{Command, ExitCode, Stdio};
 
 use anyhow::{Context, ensure};
 use clap::ValueEnum;
+use quorate_backup::Scratch;
 use quorate_node::home::{NodeHome, User};
 use rustix::fs::{Mode, OFlags};
+use tempfile::TempDir;
 
 use super::extract::Args;
-use super::save::{create_partial_file, persist};
-use crate::cli::backup::check_replaceable;
+use super::save::{create_partial_file, parent_dir, persist};
+use crate::cli::backup::{ScratchGuard, check_replaceable, run_interruptibly};
+use crate::local::member_user::is_denied;
 use crate::local::process::own_command_as_member;
 
-/// The child writes the snapshots into the node's home, because it may not enter the caller's directory.
 const FILE_NAMES: [&str; 2] = ["extracted.db", "extracted-uncertain.db"];
 
 pub(super) fn run(args: &Args, home: &NodeHome, user: User) -> anyhow::Result<ExitCode> {
-    let mut files = Vec::new();
-    for (target, name) in [&args.file].into_iter().chain(&args.with_uncertain).zip(FILE_NAMES) {
-        let partial = create_partial_file(target)?;
+    let (mut partials, targets) =
+        (Vec::new(), [&args.file].into_iter().chain(&args.with_uncertain));
+    for target in targets {
+        partials.push((create_partial_file(target)?, target));
         check_replaceable(target)?;
-        files.push((home.dir().join(name), partial, target));
     }
-    // An interrupted run may have left them.
-    let remove = || FILE_NAMES.iter().for_each(|it| drop(fs::remove_file(home.dir().join(it))));
-    remove();
+    let (_guard, dir) = create_work_dir(&args.file, home, user)?;
+    let sources = FILE_NAMES.map(|it| dir.path().join(it));
     home.give_to(user)?;
+    let mut command = extract_command(args, &sources, user)?;
+    command.current_dir(dir.path()).env("TMPDIR", dir.path()).stderr(Stdio::inherit());
+    let output = run_interruptibly(move |bar| {
+        // The child shows the progress.
+        bar.finish_and_clear();
+        command.output().context("cannot start a child")
+    })?;
+    let mut printed = String::from_utf8_lossy(&output.stdout).into_owned();
+    if output.status.success() {
+        for ((mut partial, target), source) in partials.into_iter().zip(&sources).rev() {
+            io::copy(&mut open_file_of(user, source)?, partial.as_file_mut())?;
+            printed = printed.replace(&*source.to_string_lossy(), &target.to_string_lossy());
+            persist(partial, target)
+                .with_context(|| format!("cannot write {}", target.display()))?;
+        }
+    } else {
+        eprintln!("note: the data was read as the member's user, which has the ID {}", user.id);
+    }
+    print!("{printed}");
+    Ok(ExitCode::from(output.status.code().and_then(|it| it.try_into().ok()).unwrap_or(1)))
+}
+
+/// A directory of the user beside the file, or in the cluster's home if the user cannot get there.
+fn create_work_dir(
+    file: &Path,
+    home: &NodeHome,
+    user: User,
+) -> anyhow::Result<(ScratchGuard, TempDir)> {
+    let mut parent = absolute(parent_dir(file))?;
+    if is_denied(user, "-x", &parent) {
+        let (closed, other) = (parent.display(), home.dir().with_file_name(""));
+        eprintln!(
+            "note: the member's user cannot enter {closed}, so the copies need room in {}",
+            other.display()
+        );
+        parent = other;
+    }
+    let guard = ScratchGuard(Scratch::create(&parent)?);
+    let dir = guard.0.dir()?;
+    fs::set_permissions(&dir, Permissions::from_mode(0o700))?;
+    chown(&dir, Some(user.id), Some(user.group_id))?;
+    fs::set_permissions(parent_dir(dir.path()), Permissions::from_mode(0o711))?;
+    Ok((guard, dir))
+}
+
+/// The same command as a child that ends with this process, and that writes these files.
+fn extract_command(args: &Args, files: &[PathBuf; 2], user: User) -> anyhow::Result<Command> {
     let mut command = own_command_as_member(user)?;
     command.args(["backup", "child", &std::process::id().to_string(), "--", "snapshot", "extract"]);
-    command.arg(absolute(&args.data_dir)?).arg(&files[0].0);
+    command.arg(absolute(&args.data_dir)?).arg(&files[0]);
     command.arg(format!("--bump-revision={}", args.bump_revision));
     if let Some(exec) = &args.exec {
         let is_path = exec.components().count() > 1;
         command.arg("--exec").arg(if is_path { absolute(exec)? } else { exec.clone() });
     }
-    if let Some((second, ..)) = files.get(1) {
-        command.arg("--with-uncertain").arg(second);
+    if args.with_uncertain.is_some() {
+        command.arg("--with-uncertain").arg(&files[1]);
     }
     let format = args.output.and_then(|it| it.to_possible_value());
     command.args(args.salvage.then_some("--salvage"));
     command.args(format.map(|it| format!("--output={}", it.get_name())));
-    // In this process's group, Ctrl-C reaches the child, which then deletes its copies.
-    command.process_group(rustix::process::getpgrp().as_raw_nonzero().get());
-    command.current_dir(home.dir()).env("TMPDIR", home.dir());
-    let output = command.stderr(Stdio::inherit()).output().context("cannot start a child")?;
-    let mut printed = String::from_utf8_lossy(&output.stdout).into_owned();
-    if output.status.success() {
-        let taken = files.into_iter().rev().try_for_each(|(source, mut partial, target)| {
-            io::copy(&mut open_file_of(user, &source)?, partial.as_file_mut())?;
-            printed = printed.replace(&*source.to_string_lossy(), &target.to_string_lossy());
-            persist(partial, target).with_context(|| format!("cannot write {}", target.display()))
-        });
-        remove();
-        taken?;
-    }
-    print!("{printed}");
-    Ok(ExitCode::from(output.status.code().and_then(|it| it.try_into().ok()).unwrap_or(1)))
+    Ok(command)
 }
 
 /// Refuses anything but a plain file of this user, who could have put a link or a pipe in its place.
