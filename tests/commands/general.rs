@@ -37,7 +37,7 @@ impl Drop for Up<'_> {
 }
 
 /// Each command and arguments with which it prints something, on a machine that runs a cluster.
-const PRINTS: [(&str, &[&str]); 31] = [
+const PRINTS: [(&str, &[&str]); 32] = [
     ("init", &["hosts", "-f", "-"]),
     ("up", &["--help"]),
     ("list", &[]),
@@ -61,6 +61,7 @@ const PRINTS: [(&str, &[&str]); 31] = [
     ("aside", &["list"]),
     ("snapshot", &["--help"]),
     ("backup", &["list", "--store", "."]),
+    ("convert", &["--help"]),
     ("node", &["--version"]),
     ("operator", &["--help"]),
     ("kubectl", &["--help"]),

@@ -134,7 +134,7 @@ fn a_host_is_installed_upgraded_and_handed_to_the_package_and_keeps_its_engine_w
 fn kubeadms_certificates_get_a_timer_for_as_long_as_the_file_names_them() {
     on_new_host(|| {
         run("printf '#!/bin/sh\\n' >bin/kubeadm; chmod +x bin/kubeadm", 0);
-        let issuer = "$a\\  tls: {issuer: {kubeadm: {certificatesDir: /run/pki}}}";
+        let issuer = "$a\\  hosts: {}\\n  tls: {issuer: {kubeadm: {certificatesDir: /run/pki}}}";
         run(&(install_edited(issuer) + " --force"), 0);
         assert_has(&run("cat calls", 0), &["enable --now quorate-renew.timer"]);
         let renewals = ["etcd-server", "etcd-peer", "apiserver-etcd-client"].map(|it| {

@@ -191,7 +191,7 @@ def renew_the_api_servers_certificate(node):
     pid, own = on(node, "pgrep -x kube-apiserver"), f"{PKI}/apiserver-etcd-client"
     on(node, f"for it in crt key; do mv {own}.$it /var/$it; cp {PKI}/apiserver-kubelet-client.$it {own}.$it; done")
     on(node, "pkill -x etcd")
-    wait_for("the refusal of another CA's certificate", lambda: "kube-apiserver-kubelet-client" in member_log(node))
+    wait_for("the refusal of another CA's certificate", lambda: "not signed by a trusted CA" in member_log(node))
     on(node, f"for it in crt key; do mv /var/$it {own}.$it; done; kubeadm certs renew apiserver-etcd-client")
     wait_for("the API server", lambda: kubectl(node, "get --raw /readyz"))
     assert on(node, "pgrep -x kube-apiserver") == pid
