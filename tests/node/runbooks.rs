@@ -9,7 +9,7 @@ use quorate_testkit::files::{copy_dir, delete_dir, delete_dir_if_exists};
 use quorate_testkit::member::Engine::{Embedded, Etcd};
 use quorate_testkit::member::{Member, bare, found_together, succeeded};
 
-use super::support::{QUORATE, eventually, quorate};
+use super::support::{HOST, QUORATE, eventually, free_port, quorate};
 
 fn pod(name: &str) -> Member {
     let mut member = Member::new(Embedded, name);
@@ -83,9 +83,15 @@ fn the_member_directory_is_all_of_the_data() {
     copy_dir(&copy, &member);
     assert_eq!(served_value(&pod, &[]), "latest");
 
-    delete_dir(member.join("wal"));
-    start(&pod, &[]).ended().is(ExitKind::BadConfig).says("mkdir");
-    fs::create_dir(member.join("wal")).unwrap();
+    for purged in ["wal", "snap/db"] {
+        delete_dir(member.join(purged));
+        let ended = start(&pod, &[]).ended();
+        let said = &ended.is(ExitKind::BadConfig).printed;
+        let dir = said.split("mkdir -p ").nth(1).and_then(|it| it.split(['"', '\n']).next());
+        fs::create_dir_all(dir.expect("a remedy")).unwrap();
+    }
+    let inner = member.join("quorate").display().to_string();
+    assert_eq!(quorate(&["convert", &inner, "--layout", "member"]).0, 2);
     assert_eq!(served_value(&pod, &["--force-new-cluster"]), "latest");
     assert!(member.join("quorate/log").is_dir() && !pod.data().join("log").exists());
 
@@ -145,12 +151,16 @@ fn existing_data_keeps_its_layout_until_it_is_converted_which_survives_a_kill() 
         }
     }
 
-    // Somebody puts the `member` of other data beside this.
+    // Somebody puts the `member` of other data beside this, also during a conversion.
     let other = with_snapshot(self::pod("other"));
     delete_dir(pod.data().join("member"));
     copy_dir(&other.data().join("member"), &pod.data().join("member"));
     start(&pod, &[]).ended().is(ExitKind::Unknown).says("another's beside it");
     assert_eq!(convert(&pod, "top").0, 2);
+    let record = r#"{"format": 1, "record": {"to": "top"}}"#;
+    fs::write(pod.data().join(".quorate-conversion.json"), record).unwrap();
+    start(&pod, &[]).ended().says("another's beside it");
+    assert!(pod.data().join("member/quorate/quorate-stamp.json").exists());
 }
 
 #[test]
@@ -192,7 +202,6 @@ fn three_restored_members_vote_only_once_all_have_the_same_data_and_none_has_run
     found_together(&mut pods);
     let [first, second, third] = &pods;
     for pod in &pods {
-        pod.kill();
         restore_with_etcds_tool(pod, &saved);
     }
 
@@ -233,4 +242,46 @@ fn three_restored_members_vote_only_once_all_have_the_same_data_and_none_has_run
     // With only one host left, a person forces its restored data into a cluster of its own.
     [first, second].into_iter().for_each(Member::kill);
     assert_eq!(served_value(third, &["--force-new-cluster"]), "saved");
+}
+
+/// A member at an address for which the node listens before it first serves.
+fn pod_on_host(name: &str) -> Member {
+    let mut pod = pod(name);
+    pod.peer = format!("http://{HOST}:{}", free_port());
+    pod
+}
+
+#[test]
+fn a_member_that_lists_only_itself_finds_its_peers_after_a_move_and_is_not_restored_beside_them() {
+    let mut pods = ["a", "b", "c"].map(pod_on_host);
+    found_together(&mut pods);
+    pods.each_ref().map(|it| it.start(&[])).into_iter().for_each(Member::serves);
+    let [mut moved, second, third] = pods;
+    moved.run(Etcd, &["put", "k", "saved"]);
+    moved.run(Etcd, &["snapshot", "save", "saved.db"]);
+    let members = moved.run(Etcd, &["member", "list"]);
+    let id =
+        members.lines().find(|it| it.contains(&moved.peer)).unwrap().split(',').next().unwrap();
+    moved.stop();
+    (moved.initial_cluster, moved.peer) = (None, pod_on_host("a").peer.clone());
+    second.serves();
+    second.run(Etcd, &["member", "update", id, &format!("--peer-urls={}", moved.peer)]);
+    assert_eq!(served_value(&moved, &[]), "saved");
+
+    // Peers without certificates count only if they ask for the member's ID, which follows from its first URL.
+    let mut restored = third;
+    restored.initial_cluster = None;
+    start(&moved, &[]).serves();
+    restored.stop();
+    restore_with_etcds_tool(&restored, &moved.dir().join("saved.db"));
+    second.serves();
+    second.run(Etcd, &["put", "k", "later"]);
+    start(&restored, &[]).ended().is(ExitKind::StaleData).says("still leads the former cluster");
+    // A survivor without a quorum is no obstacle.
+    moved.kill();
+    eventually("the quorum to be lost", || {
+        let status = second.run(Etcd, &["endpoint", "status", "-w", "json"]);
+        status.contains("no leader").then_some(())
+    });
+    assert_eq!(served_value(&restored, &[]), "saved");
 }

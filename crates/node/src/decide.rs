@@ -136,7 +136,11 @@ fn decide_with_data(
 pub(super) fn refuse_other_cluster(own: &DataOwner, list: &MemberList) -> Decision {
     refuse(
         ExitKind::ClusterIdMismatch,
-        format!("the data is of cluster {}, the peers are cluster {}", own.cluster, list.cluster),
+        format!(
+            "the data is of cluster {}, the peers are cluster {}. If theirs was restored or forced since, \
+             move this data aside, and join them as a new member",
+            own.cluster, list.cluster
+        ),
     )
 }
 

@@ -8,7 +8,7 @@ use quorate_engine::raft;
 use super::barrier::StartRefusal;
 use super::data::{self, EngineKind};
 use super::decide::{Decision, StartContext};
-use super::home::{Layout, NodeHome};
+use super::home::{Layout, NodeHome, find_missing_guards};
 use super::prepare::{PEER_TIMEOUT, other_peer_urls, refusal};
 use super::tls::NodeTls;
 use super::upstream::admission;
@@ -74,17 +74,22 @@ async fn check_data_usable(
     }
 }
 
-/// Refuses data below `member/` if etcd's log directory is gone there, because whoever has removed that
+/// Refuses data below `member/` if etcd's directories were emptied there, because whoever has done that
 /// expects the data to be gone too.
 fn check_not_reset(home: &NodeHome) -> Result<(), StartRefusal> {
     let data = home.data_dir();
-    if Layout::of(&data) == Layout::Top || wal::wal_dir(&data).exists() {
+    let missing: Vec<_> =
+        find_missing_guards(&data).iter().map(|it| it.display().to_string()).collect();
+    // The data of both engines gets a message of its own.
+    if missing.is_empty() || wal::has_segments(&data.join("member")).unwrap_or(true) {
         return Ok(());
     }
     let what = format!(
-        "{0}/member/wal is gone, but the data is still in {0}/member/quorate. To start without it, move \
-         all of {0}/member away. To go on with it, run: mkdir {0}/member/wal",
-        data.display()
+        "member/wal or member/snap was emptied, but the data is still in {0}/member/quorate. To start \
+         without it, move all of {0}/member away, and replace the member if it has peers. To go on with it, \
+         run: mkdir -p {1}",
+        data.display(),
+        missing.join(" ")
     );
     Err(refusal(ExitKind::BadConfig, what))
 }

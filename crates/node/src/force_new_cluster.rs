@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::barrier::StartRefusal;
 use super::data::{self, EngineKind};
 use super::founders::derive_founding_id;
-use super::home::{HomeError, HomeLock, NodeHome};
+use super::home::{HomeError, HomeLock, NodeHome, check_member_dir_movable};
 use super::notify;
 use super::prepare::{PreparedNode, lock_data, other_peer_urls, random_id, refusal};
 use super::quorum_answer::find_quorum_answer;
@@ -68,6 +68,8 @@ pub(super) fn check_allowed(run: &NodeRun) -> Result<(), StartRefusal> {
             "{} has no data to make a cluster of; correct data-dir, or leave the setting out",
             home.data_dir().display()
         )
+    } else if let Err(why) = check_member_dir_movable(&home.data_dir()) {
+        why
     } else {
         return Ok(());
     };

@@ -8,6 +8,9 @@
 //! After a restore, the former peers have another cluster ID. After an upgrade by kubeadm, the settings of every
 //! member list only itself, and a member that had joined gets another ID too. So a caller of another cluster counts
 //! if it asks for this member's ID, or if its certificate was verified.
+//!
+//! A member that etcd's tool has restored alone never yields once it has served. Before that, it does not start while
+//! a leader of its former cluster calls, because that cluster still has a quorum.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -25,7 +28,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::barrier::StartRefusal;
 use crate::founders::Founders;
-use crate::home::{NodeHome, Stamp};
+use crate::home::{HomeError, NodeHome, Stamp};
 use crate::listen_urls::is_https;
 use crate::prepare::{PreparedNode, refusal};
 use crate::record_file::RecordFile;
@@ -34,6 +37,8 @@ use crate::run::NodeRun;
 pub(crate) const RECORD_FILE: &str = ".quorate-lone-founder.json";
 /// A leader calls a silent member at least once a second.
 const LISTEN_TIME: Duration = Duration::from_millis(1500);
+/// It tries to send entries less often.
+const RESTORED_LISTEN_TIME: Duration = Duration::from_secs(3);
 /// How often the member list is checked for a second voter.
 const VOTER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -50,6 +55,8 @@ struct Record {
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 enum Stage {
+    /// It was restored, and has not served yet.
+    Restored,
     Listening,
     Serving,
     /// This member has called, and knows this one by its own ID.
@@ -107,7 +114,7 @@ impl<'a> LoneFounder<'a> {
         match record.stage {
             Stage::YieldedTo(caller) => Err(founder.refusal(caller, member)),
             Stage::YieldedAs(caller, known) => Err(founder.refusal(caller, known)),
-            Stage::Listening | Stage::Serving => Ok(Some(founder)),
+            Stage::Restored | Stage::Listening | Stage::Serving => Ok(Some(founder)),
         }
     }
 
@@ -136,13 +143,24 @@ impl<'a> LoneFounder<'a> {
         may_serve: &mut Option<oneshot::Sender<()>>,
     ) -> Result<(), StartRefusal> {
         let mut callers = node.unknown_callers();
-        let is_former_peer = |&UnknownCaller { id, to, is_of_other_cluster }: &UnknownCaller| {
-            if is_of_other_cluster {
-                to == self.member || self.verifies_peers
-            } else {
-                node.read(|it| it.member(id).is_none() && !it.is_removed(id))
-            }
-        };
+        let is_former_peer =
+            |&UnknownCaller { id, to, is_of_other_cluster, .. }: &UnknownCaller| {
+                if is_of_other_cluster {
+                    to == self.member || self.verifies_peers
+                } else {
+                    node.read(|it| it.member(id).is_none() && !it.is_removed(id))
+                }
+            };
+        if self.record.stage == Stage::Restored {
+            let leads = |it: &Option<UnknownCaller>| {
+                it.is_some_and(|it| it.is_leader && is_former_peer(&it))
+            };
+            let called = timeout(RESTORED_LISTEN_TIME, callers.wait_for(leads)).await;
+            return match called.ok().and_then(|it| *it.ok()?) {
+                Some(leader) => Err(self.running_cluster_refusal(leader.id)),
+                None => Ok(Record::remove(self.home)?),
+            };
+        }
         let mut is_listening = self.record.stage == Stage::Listening;
         if is_listening {
             // Whether or not somebody has called, the check below decides.
@@ -181,6 +199,17 @@ impl<'a> LoneFounder<'a> {
         Ok(Record { stage, ..self.record }.write(self.home)?)
     }
 
+    fn running_cluster_refusal(&self, leader: MemberId) -> StartRefusal {
+        let detail = format!(
+            "the restored data is not served, because member {leader} still leads the former cluster, so there \
+             would be two. To go back to the snapshot, stop the other members first. To keep what they have, \
+             move this data aside, and join them as a new member. To serve beside them, start once with \
+             --trust-data={}",
+            self.member
+        );
+        refusal(ExitKind::StaleData, detail)
+    }
+
     fn refusal(&self, caller: MemberId, known: MemberId) -> StartRefusal {
         let LoneFounder { member, config, .. } = self;
         let (name, urls) = (&config.name, config.initial_advertise_peer_urls.join(","));
@@ -196,6 +225,19 @@ impl<'a> LoneFounder<'a> {
         );
         refusal(ExitKind::StaleData, detail)
     }
+}
+
+/// Notes in the draft of an import that its only member was restored.
+pub(crate) fn record_restore(
+    draft: &NodeHome,
+    config: &NodeConfig,
+    stamp: &Stamp,
+) -> Result<(), HomeError> {
+    if is_only_local(config) {
+        return Ok(());
+    }
+    Record { cluster: stamp.cluster, incarnation: stamp.incarnation, stage: Stage::Restored }
+        .write(draft)
 }
 
 /// Whether a list that lacks this member may be that of a founder which has not yielded yet. Such a list is no

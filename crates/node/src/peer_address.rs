@@ -26,6 +26,7 @@ use super::engine_check::wrong_engine_refusal;
 use super::home::{HomeLock, NodeHome, StampCopy, UnverifiedData};
 use super::listen_urls;
 use super::prepare::{PEER_TIMEOUT, new_stamp, refusal};
+use super::quorum_answer::find_quorum_answer;
 use super::tls::NodeTls;
 use super::unverified_data::{DataOrigin, have_common_url};
 
@@ -85,6 +86,22 @@ pub(super) async fn find_data_origin(
         owner,
         peer_urls,
     }
+}
+
+/// The member list of a quorum of the peers that moved data names. The settings may name none, as kubeadm's.
+pub(super) async fn ask_stored_peers(
+    home: &NodeHome,
+    UnverifiedData { ids, stamp_copy }: &UnverifiedData,
+    config: &NodeConfig,
+    tls: &NodeTls,
+) -> Option<MemberList> {
+    if ids.engine != EngineKind::Embedded || is_reached_at(config, &stamp_copy.as_ref()?.peer_urls)
+    {
+        return None;
+    }
+    let mut stored = raft::stored_peer_urls(&home.engine_dir()).await.ok()?;
+    stored.remove(&ids.member);
+    find_quorum_answer(&stored.into_values().flatten().collect::<Vec<_>>(), tls).await
 }
 
 /// One of a member's peer URLs, or of those that this node advertises, at which a process answers.
@@ -240,7 +257,10 @@ pub(super) fn save_peer_urls(
     let data_origin = context.data_origin.as_ref();
     let known = match (listed, data_origin) {
         (Some(listed), _) => &listed.peer_urls,
-        (None, Some(data_origin)) if data_origin.is_trusted => &context.peer_urls,
+        // The only member may get a learner before anybody has told its own list of the new address.
+        (None, Some(it)) if it.is_trusted || it.is_only_member && !it.is_at_own_address => {
+            &context.peer_urls
+        }
         // Without an answer from a quorum, nothing is more reliable than what was saved before.
         (None, _) if !stamp_copy.peer_urls.is_empty() => return,
         (None, Some(data_origin)) => &data_origin.peer_urls,

@@ -146,6 +146,9 @@ pub async fn prepare_node(
         // If a process of this machine uses the port, the error names that process. Otherwise it
         // would be taken for the same member on another machine.
         listen_urls::check_ports_free(&config)?;
+        if live.is_none() {
+            live = peer_address::ask_stored_peers(home, data, &config, tls).await;
+        }
         let trusted = request.trusted_member;
         let mut data_origin = find_data_origin(home, data, &config, live.as_ref(), trusted).await;
         // For an upstream etcd, only the settings say so, and those of a founder list no later members.

@@ -36,6 +36,8 @@ pub struct UnknownCaller {
     pub to: MemberId,
     /// Whether its cluster has another ID.
     pub is_of_other_cluster: bool,
+    /// Whether it wants to send entries, as only a leader does.
+    pub is_leader: bool,
 }
 
 /// A running raft node. Clones refer to the same node. When the last clone is dropped, the node

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::disk::STAMP_COPY_FILE;
 use super::guard::{remove_member_guards, write_member_guards};
-use super::layout::NUMBER_FILE;
+use super::layout::{BOTH_LAYOUTS, NUMBER_FILE, check_member_dir_movable};
 use super::lock::lock_unused_data;
 use super::{HomeError, Layout, NodeHome, io_error, sync_dir, write_guard};
 use crate::data::{self, EngineKind};
@@ -78,6 +78,9 @@ impl NodeHome {
     }
 
     fn check_convertible(&self, to: Layout) -> Result<(), String> {
+        if self.data.join(NUMBER_FILE).exists() {
+            return Err("it lies within a data directory; name the one that has `member`".into());
+        }
         if import::is_interrupted(self) || self.has_recovery_draft() {
             return Err("an import or a recovery is not complete; start the member once".into());
         }
@@ -95,15 +98,17 @@ impl NodeHome {
         if wal::has_segments(&self.data.join("member")).unwrap_or(true) {
             return Err("an etcd has run there too; start the member, which says what to do".into());
         }
-        for name in ["log", "store"] {
-            if from_dir.join(name).is_symlink() {
-                return Err(format!("`{name}` is a symbolic link; put the directory in its place"));
-            }
-            if to_dir.join(name).symlink_metadata().is_ok() {
-                return Err(format!("{} is in the way; move it", to_dir.join(name).display()));
-            }
+        check_member_dir_movable(&self.data)?;
+        let linked = [self.data.join("member"), from_dir.join("log"), from_dir.join("store")];
+        if let Some(link) = linked.iter().find(|it| it.is_symlink()) {
+            return Err(format!(
+                "{} is a symbolic link; put the directory in its place",
+                link.display()
+            ));
         }
-        Ok(())
+        let taken =
+            MOVED_FILES.iter().map(|it| to_dir.join(it)).find(|it| it.symlink_metadata().is_ok());
+        taken.map_or(Ok(()), |it| Err(format!("{} is in the way; move it", it.display())))
     }
 
     /// Completes a conversion that was interrupted. The caller has locked the data.
@@ -120,6 +125,10 @@ impl NodeHome {
     fn move_files(&self, to: Layout) -> Result<(), HomeError> {
         let (top, below) = (&self.data, &Layout::Member.engine_dir(&self.data));
         let (from_dir, to_dir) = if to == Layout::Member { (top, below) } else { (below, top) };
+        // Somebody may have replaced `member` since an interruption.
+        if MOVED_FILES.iter().any(|it| top.join(it).exists() && below.join(it).exists()) {
+            return Err(io_error("convert", top)(io::Error::other(BOTH_LAYOUTS)));
+        }
         if to == Layout::Member {
             write_member_guards(top)?;
             to.create(top)?;

@@ -9,6 +9,7 @@ use std::{fs, io};
 use quorate_cluster::{DataOwner, Disk};
 
 use super::Task;
+use super::has_guard;
 use super::location::{is_hidden_or_system_file, is_unrelated_file};
 use super::{
     ETCD_DATABASE, HomeError, HomeLock, Layout, NodeHome, Stamp, StampCopy, engine_dir, io_error,
@@ -74,6 +75,13 @@ impl NodeHome {
             Ok(Some(ids)) => ids,
             Ok(None) if stamp.or(copy).is_some() || !has_engine_files(&data)? => {
                 return Ok(Disk::Empty);
+            }
+            Ok(None) if has_guard(&data) => {
+                return Ok(Disk::Foreign(format!(
+                    "{} has only the guard against etcd, and lacks the data, which is in member/quorate or \
+                     in `log` and `store`",
+                    data.display()
+                )));
             }
             Ok(None) => {
                 let what = format!("{} holds files, and no member's data", data.display());

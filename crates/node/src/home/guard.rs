@@ -51,6 +51,12 @@ fn member_guards(data: &Path) -> [PathBuf; 2] {
     [wal::wal_dir(data).join(wal::GUARD_SEGMENT), data.join(ETCD_DATABASE)]
 }
 
+/// The further guards of data below `member/` that somebody has removed.
+pub(crate) fn find_missing_guards(data: &Path) -> Vec<PathBuf> {
+    let is_missing = |it: &PathBuf| Layout::of(data) == Layout::Member && !it.exists();
+    member_guards(data).into_iter().filter(is_missing).collect()
+}
+
 /// Writes the further guards of data below `member/`. A database that an etcd has left stays in its place.
 pub(super) fn write_member_guards(data: &Path) -> Result<(), HomeError> {
     for dir in member_guards(data) {

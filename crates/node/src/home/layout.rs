@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::{fmt, fs, io};
 
+use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
 use serde::{Deserialize, Serialize};
 
 use super::{HomeError, create_dir, write_guard, write_json};
@@ -21,6 +22,8 @@ const ENGINE_DIR: &str = "member/quorate";
 /// The file in that directory which has the number of the layout.
 pub(super) const NUMBER_FILE: &str = ".layout.json";
 const MEMBER_LAYOUT_NUMBER: u32 = 2;
+pub(super) const BOTH_LAYOUTS: &str = "it has one member's data below `member`, and another's beside it; to go on \
+    with the first, move `log`, `store` and `quorate-stamp.json` out of it, and otherwise `member`";
 /// How much of that file is read.
 const MAX_NUMBER_FILE_BYTES: u64 = 4096;
 
@@ -90,6 +93,24 @@ pub fn engine_dir(data: &Path) -> PathBuf {
     Layout::of(data).engine_dir(data)
 }
 
+/// Refuses work that renames `member` if that is a mount point, and says so if it is a link.
+pub(crate) fn check_member_dir_movable(data: &Path) -> Result<(), String> {
+    let member = data.join("member");
+    let Ok(found) = statx(CWD, &member, AtFlags::SYMLINK_NOFOLLOW, StatxFlags::TYPE) else {
+        return Ok(());
+    };
+    let shown = member.display();
+    if found.stx_attributes.contains(StatxAttributes::MOUNT_ROOT) {
+        return Err(format!(
+            "{shown} is a mount point, and cannot be replaced; mount its disk one level up"
+        ));
+    }
+    if member.is_symlink() {
+        tracing::warn!("{shown} is a symbolic link, and is replaced by a directory on this disk");
+    }
+    Ok(())
+}
+
 /// Refuses a data directory of which it is not known where the data is.
 pub(crate) fn check_layout(data: &Path) -> io::Result<()> {
     if super::conversion::is_interrupted(data) {
@@ -101,10 +122,7 @@ pub(crate) fn check_layout(data: &Path) -> io::Result<()> {
         return Ok(());
     }
     if !matches!(quorate_engine::log::read_ids(&data.join("log")), Ok(None)) {
-        return Err(io::Error::other(
-            "it has one member's data below `member`, and another's beside it; to go on with the first, \
-             move `log`, `store` and `quorate-stamp.json` out of it, and otherwise `member`",
-        ));
+        return Err(io::Error::other(BOTH_LAYOUTS));
     }
     // The file is missing if the first start has ended early.
     let file = match fs::File::open(data.join(ENGINE_DIR).join(NUMBER_FILE)) {

@@ -26,6 +26,7 @@ use crate::home::{
     HomeError, HomeLock, Layout, NodeHome, Stamp, create_dirs, has_guard, io_error,
     move_engine_files, sync_dir, sync_tree, write_guard,
 };
+use crate::lone_founder;
 use crate::prepare::lock_data;
 use crate::record_file::RecordFile;
 use crate::wal::{self, WalError};
@@ -153,12 +154,13 @@ pub(crate) fn finish_interrupted(home: &NodeHome, lock: &HomeLock) -> Result<(),
 fn finish(home: &NodeHome, lock: &HomeLock) -> Result<(), HomeError> {
     let (data, draft) = (home.data_dir(), home.data_dir().join(DRAFT_DIR));
     sync_dir(&data)?;
-    // Without its record, a restored member would vote at once, so that is moved first.
-    let record = draft.join(super::RESTORED_RECORD_FILE);
-    if record.exists() {
-        let target = data.join(super::RESTORED_RECORD_FILE);
-        fs::rename(&record, target).map_err(io_error("move", &record))?;
-        sync_dir(&data)?;
+    // Without its record, a restored member would serve at once, so that is moved first.
+    for name in [super::RESTORED_RECORD_FILE, lone_founder::RECORD_FILE] {
+        let record = draft.join(name);
+        if record.exists() {
+            fs::rename(&record, data.join(name)).map_err(io_error("move", &record))?;
+            sync_dir(&data)?;
+        }
     }
     // Data of the other layout may have left the copy of its stamp.
     if Layout::of(&data) == Layout::Member {

@@ -37,7 +37,10 @@ use crate::barrier::StartRefusal;
 use crate::data::{log_dir, read_embedded_ids};
 use crate::decide::Decision;
 use crate::embedded::text_with_sources;
-use crate::home::{ETCD_DATABASE, HomeError, HomeLock, NodeHome, Stamp, engine_dir, has_guard};
+use crate::home::{
+    ETCD_DATABASE, HomeError, HomeLock, NodeHome, Stamp, check_member_dir_movable, engine_dir,
+    has_guard,
+};
 use crate::prepare::{lock_data, new_stamp, other_peer_urls, refusal};
 use crate::quorum_answer::find_quorum_answer;
 use crate::run::{Engine, NodeRun};
@@ -45,7 +48,7 @@ use crate::tls::NodeTls;
 use crate::unverified_data::{DataOrigin, decide_with_unverified_data};
 use crate::waiting::HealthPages;
 use crate::wal::{self, WalError};
-use crate::{listen_urls, peer_address};
+use crate::{listen_urls, lone_founder, peer_address};
 
 /// Why nothing was imported, and what to do.
 #[derive(Debug)]
@@ -147,6 +150,8 @@ pub(crate) async fn import_if_due(
         return Err(refusal(ExitKind::BadConfig, what));
     }
     lock_data(home, lock)?;
+    check_member_dir_movable(&data)
+        .map_err(|it| ImportError(refusal(ExitKind::BadConfig, it)).into_refusal(&data))?;
     // The start must not fail for a reason that could have been known before the commit.
     listen_urls::check_ports_free(config)?;
     let (began, dir) = (Clock.monotonic(), data.clone());
@@ -181,10 +186,13 @@ pub(crate) async fn import_if_due(
     .await;
     pages.close().await;
     let ((revision, cluster), draft, source) = converted.map_err(|it| it.into_refusal(&data))?;
-    if source.has_peers() {
-        restored::record_members(&home.clone().with_data(draft.dir()), cluster, &source.restored)?;
-    }
     let stamp = Stamp::new(cluster, stamp.member, stamp.incarnation, None);
+    let drafted = home.clone().with_data(draft.dir());
+    if source.has_peers() {
+        restored::record_members(&drafted, cluster, &source.restored)?;
+    } else if !source.restored.is_empty() {
+        lone_founder::record_restore(&drafted, config, &stamp)?;
+    }
     let kept = draft.commit(home, lock, &stamp, &peer_urls)?;
     tracing::info!(
         %cluster,

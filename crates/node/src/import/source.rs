@@ -15,7 +15,8 @@ use crate::wal::{self, Change, LogTail, RestoredMember, WalError, WalIds};
 const NEWEST_MINOR_VERSION: u32 = 7;
 
 const FIND_THE_LOG: &str = "if etcd ran with --wal-dir, move that directory to member/wal, and otherwise \
-                            move with a snapshot";
+                            take member/snap/db as a snapshot, and restore it with `etcdutl snapshot restore \
+                            --skip-hash-check`";
 
 /// etcd's data, which no etcd can open as long as this exists.
 #[derive(Debug)]

@@ -22,6 +22,7 @@ use crate::raft::member::{membership, methods};
 use crate::raft::node::NodeInner;
 use crate::raft::snapshot::incoming::{ReceiveError, ReceivedSnapshot};
 use crate::raft::snapshot::outgoing::SnapshotFinish;
+use crate::transport::Lane;
 use crate::transport::{
     CallFailure, Handshake, Identity, Page, PeerService, Refusal, RefusalKind, frame,
 };
@@ -151,6 +152,21 @@ impl NodeInner {
     }
 }
 
+impl NodeInner {
+    /// A leader stays the last caller, because it calls on the other lanes too.
+    fn note_unknown_caller(&self, who: &Handshake) {
+        let caller = UnknownCaller {
+            id: who.from.member,
+            to: who.to,
+            is_of_other_cluster: who.from.cluster != self.shared.ids.cluster,
+            is_leader: who.lane == Lane::Append,
+        };
+        self.unknown_caller.send_modify(|last| {
+            *last = last.filter(|it| it.is_leader && !caller.is_leader).or(Some(caller));
+        });
+    }
+}
+
 impl PeerService for NodeInner {
     fn identity(&self) -> Identity {
         let ids = self.shared.ids;
@@ -158,8 +174,7 @@ impl PeerService for NodeInner {
     }
 
     fn on_other_cluster(&self, who: &Handshake) {
-        let caller = UnknownCaller { id: who.from.member, to: who.to, is_of_other_cluster: true };
-        self.unknown_caller.send_replace(Some(caller));
+        self.note_unknown_caller(who);
     }
 
     fn authorize(&self, who: &Handshake) -> Result<(), Refusal> {
@@ -182,8 +197,7 @@ impl PeerService for NodeInner {
         // incarnation is not recorded yet.
         let expected = expected.unwrap_or_else(|| {
             if self.member_info(id).is_none() {
-                let caller = UnknownCaller { id, to: who.to, is_of_other_cluster: false };
-                self.unknown_caller.send_replace(Some(caller));
+                self.note_unknown_caller(who);
                 return incarnation;
             }
             *self.unpublished_incarnations.lock().entry(id).or_insert(incarnation)
@@ -305,7 +319,7 @@ impl NodeInner {
         }
         self.shared.exit.report(RaftExit::StorageDamaged(format!(
             "its log ends before entry {next} and had acknowledged entry {}: an older copy of the \
-             data was put back, or the disk lost what it had confirmed",
+             data was put back, or the disk lost what it had confirmed; replace the member",
             acknowledgement.index
         )));
         true
