@@ -277,11 +277,8 @@ fn a_member_that_lists_only_itself_finds_its_peers_after_a_move_and_is_not_resto
     second.serves();
     second.run(Etcd, &["put", "k", "later"]);
     start(&restored, &[]).ended().is(ExitKind::StaleData).says("still leads the former cluster");
-    // A survivor without a quorum is no obstacle.
-    moved.kill();
-    eventually("the quorum to be lost", || {
-        let status = second.run(Etcd, &["endpoint", "status", "-w", "json"]);
-        status.contains("no leader").then_some(())
-    });
+    // A survivor that does not lead is no obstacle.
+    [&moved, &second].into_iter().for_each(Member::kill);
+    start(&second, &[]);
     assert_eq!(served_value(&restored, &[]), "saved");
 }

@@ -17,6 +17,7 @@ use super::{
 };
 use crate::data;
 use crate::data::{DataIds, EngineKind};
+use crate::embedded::text_with_sources;
 use crate::wal::WalError;
 
 /// The name of the copy of the stamp in the data directory. The copy shows whose data this is, also
@@ -46,12 +47,12 @@ impl NodeHome {
     /// [`NodeHome::set_leftovers_aside`] moves such files away.
     pub fn disk(&self) -> Disk {
         if let Some(result) = self.delegate(|| Task::Disk, None) {
-            return result.unwrap_or_else(|error| Disk::Unknown(text_with_source(&error)));
+            return result.unwrap_or_else(|error| Disk::Unknown(text_with_sources(&error)));
         }
         let found = self.read_disk().and_then(|it| self.unless_unlinked(it));
         match found.and_then(|it| self.unless_unmounted(it)) {
             Ok(disk) => disk,
-            Err(error) => Disk::Unknown(text_with_source(&error)),
+            Err(error) => Disk::Unknown(text_with_sources(&error)),
         }
     }
 
@@ -355,8 +356,4 @@ fn contains_any_file(dir: &Path) -> Result<bool, HomeError> {
         }
     }
     Ok(false)
-}
-
-pub(super) fn text_with_source(error: &dyn std::error::Error) -> String {
-    error.source().map_or_else(|| error.to_string(), |source| format!("{error}: {source}"))
 }

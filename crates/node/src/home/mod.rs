@@ -69,6 +69,8 @@ pub(super) use restored::sync_tree;
 pub use service::{Service, ServiceConfigFile, ServiceFormat, ServiceState};
 pub use state::{NodeState, Stamp, StampCopy};
 
+use crate::embedded::text_with_sources;
+
 const STAMP_FILE: &str = "member.json";
 const PROMISE_FILE: &str = "promise.json";
 /// The name of a file that reserves disk space. It is deleted if `state.json` has to be written
@@ -136,7 +138,7 @@ impl HomeError {
     }
 
     pub(crate) fn described(error: &dyn std::error::Error) -> HomeError {
-        HomeError::Described { text: disk::text_with_source(error), is_disk_full: false }
+        HomeError::Described { text: text_with_sources(error), is_disk_full: false }
     }
 
     /// Whether the user lacks the permission for what was tried.
