@@ -50,11 +50,13 @@ impl HostSpec {
         if let Some(nodes) = &mut given.nodes {
             nodes.sort_by(|a, b| a.name.cmp(&b.name));
         }
+        // This issuer is valid only with the section, even if that is empty.
+        let needs_section = given.tls_issuer().kubeadm.is_some();
         let mut hosts = given.hosts.unwrap_or_default();
         hosts.release.take_if(|it| !*it);
         let (adopted_cluster, is_releasing) = (hosts.adopted_cluster(), hosts.release.is_some());
         let spec = ClusterSpec {
-            hosts: Some(hosts).filter(|it| *it != HostsSpec::default()),
+            hosts: Some(hosts).filter(|it| needs_section || *it != HostsSpec::default()),
             nodes: given.nodes,
             client_ports: given.client_ports,
             peer_port: given.peer_port,

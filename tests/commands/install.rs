@@ -135,8 +135,7 @@ fn kubeadms_certificates_get_a_timer_for_as_long_as_the_file_names_them() {
     on_new_host(|| {
         run("printf '#!/bin/sh\\n' >bin/kubeadm; chmod +x bin/kubeadm", 0);
         let issuer = "$a\\  hosts: {}\\n  tls: {issuer: {kubeadm: {certificatesDir: /run/pki}}}";
-        // This host lacks the certificates, so its agent ends after all files were written.
-        run(&(install_edited(issuer) + " --force"), 1);
+        run(&(install_edited(issuer) + " --force"), 0);
         assert_has(&run("cat calls", 0), &["enable --now quorate-renew.timer"]);
         let renewals = ["etcd-server", "etcd-peer", "apiserver-etcd-client"].map(|it| {
             format!("ExecStart=/run/bin/kubeadm certs renew {it} --config /etc/quorate/")
