@@ -88,20 +88,21 @@ pub(super) async fn find_data_origin(
     }
 }
 
-/// The member list of a quorum of the peers that moved data names. The settings may name none, as kubeadm's.
+/// Unless a quorum has answered, asks the peers that moved data names. The settings may name none, as kubeadm's.
 pub(super) async fn ask_stored_peers(
+    live: &mut Option<MemberList>,
     home: &NodeHome,
     UnverifiedData { ids, stamp_copy }: &UnverifiedData,
     config: &NodeConfig,
     tls: &NodeTls,
-) -> Option<MemberList> {
-    if ids.engine != EngineKind::Embedded || is_reached_at(config, &stamp_copy.as_ref()?.peer_urls)
-    {
-        return None;
+) {
+    let is_moved = stamp_copy.as_ref().is_some_and(|it| !is_reached_at(config, &it.peer_urls));
+    if live.is_none() && is_moved && ids.engine == EngineKind::Embedded {
+        // If the data cannot be read, a start from it fails with a more precise error.
+        let mut stored = raft::stored_peer_urls(&home.engine_dir()).await.unwrap_or_default();
+        stored.remove(&ids.member);
+        *live = find_quorum_answer(&stored.into_values().flatten().collect::<Vec<_>>(), tls).await;
     }
-    let mut stored = raft::stored_peer_urls(&home.engine_dir()).await.ok()?;
-    stored.remove(&ids.member);
-    find_quorum_answer(&stored.into_values().flatten().collect::<Vec<_>>(), tls).await
 }
 
 /// One of a member's peer URLs, or of those that this node advertises, at which a process answers.

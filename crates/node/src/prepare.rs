@@ -139,16 +139,13 @@ pub async fn prepare_node(
     live.take_if(|it| {
         can_call && stamp.is_some_and(|own| may_be_of_emptied_founder(it, own.member))
     });
-    let (unverified, is_moved) =
-        if request.is_manual() { find_unverified_data(home, &config)? } else { (None, false) };
+    let (unverified, is_moved) = find_unverified_data(home, &config, request)?;
     if let Some(data) = &unverified {
         peer_address::check_data_engine(engine, home, data)?;
         // If a process of this machine uses the port, the error names that process. Otherwise it
         // would be taken for the same member on another machine.
         listen_urls::check_ports_free(&config)?;
-        if live.is_none() {
-            live = peer_address::ask_stored_peers(home, data, &config, tls).await;
-        }
+        peer_address::ask_stored_peers(&mut live, home, data, &config, tls).await;
         let trusted = request.trusted_member;
         let mut data_origin = find_data_origin(home, data, &config, live.as_ref(), trusted).await;
         // For an upstream etcd, only the settings say so, and those of a founder list no later members.
@@ -249,7 +246,11 @@ fn find_stamp(home: &NodeHome, request: StartRequest) -> Result<Option<Stamp>, H
 fn find_unverified_data(
     home: &NodeHome,
     config: &NodeConfig,
+    request: StartRequest,
 ) -> Result<(Option<UnverifiedData>, bool), StartRefusal> {
+    if !request.is_manual() {
+        return Ok((None, false));
+    }
     let unverified = home.unverified_data()?;
     if unverified.is_some() {
         return Ok((unverified, false));
