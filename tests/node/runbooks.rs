@@ -78,6 +78,13 @@ fn the_member_directory_is_all_of_the_data() {
 
     fs::rename(&member, &copy).unwrap();
     assert_eq!(served_value(&pod, &[]), "");
+    // What a person has moved aside in there stays, whichever layout new data is to get.
+    for name in ["log", "store", "quorate-stamp.json"] {
+        let path = member.join("quorate").join(name);
+        fs::rename(&path, path.with_extension("old")).unwrap();
+    }
+    assert_eq!(served_value(&pod, &["--data-layout=top"]), "");
+    assert!(member.join("quorate/log.old").is_dir());
     delete_dir(pod.data());
     fs::create_dir(pod.data()).unwrap();
     copy_dir(&copy, &member);

@@ -59,8 +59,6 @@ enum Stage {
     Restored,
     Listening,
     Serving,
-    /// This member has called, and knows this one by its own ID.
-    YieldedTo(MemberId),
     /// The first member has called, and knows the second at this address.
     YieldedAs(MemberId, MemberId),
 }
@@ -112,7 +110,6 @@ impl<'a> LoneFounder<'a> {
             && !settings.admits_anonymous;
         let founder = LoneFounder { home, config, member, record, verifies_peers };
         match record.stage {
-            Stage::YieldedTo(caller) => Err(founder.refusal(caller, member)),
             Stage::YieldedAs(caller, known) => Err(founder.refusal(caller, known)),
             Stage::Restored | Stage::Listening | Stage::Serving => Ok(Some(founder)),
         }

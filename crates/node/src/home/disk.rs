@@ -174,17 +174,14 @@ impl NodeHome {
         Ok(is_moved.then_some(UnverifiedData { ids, stamp_copy: Some(stamp_copy) }))
     }
 
-    /// Gives a layout to a data directory without files of an engine, in the place of any that a failed first
-    /// start has left.
+    /// Gives a layout to a data directory without files of an engine. An existing `member/quorate` stays, because a
+    /// person may have moved data aside in it.
     pub(crate) fn begin_layout(&self, _lock: &HomeLock, layout: Layout) -> Result<(), HomeError> {
-        let member = self.data.join("member");
-        if Layout::of(&self.data) != layout && !has_engine_files(&self.data)? {
-            match layout {
-                Layout::Top => fs::remove_dir_all(&member).map_err(io_error("delete", &member))?,
-                Layout::Member => self.remove_top_stamp_copy()?,
-            }
+        if layout == Layout::Top && Layout::of(&self.data) == Layout::Top {
+            return Ok(());
         }
-        layout.create(&self.data).map(drop)
+        self.remove_top_stamp_copy()?;
+        Layout::Member.create(&self.data).map(drop)
     }
 
     pub(crate) fn remove_top_stamp_copy(&self) -> Result<(), HomeError> {
