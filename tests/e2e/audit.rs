@@ -1,7 +1,7 @@
 //! What the API server's audit log says of the operator's calls.
 
 use std::collections::BTreeSet;
-use std::fs::File;
+use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Seek, SeekFrom};
 use std::path::PathBuf;
 
@@ -32,6 +32,9 @@ const UNSEEN: [(&str, &str, &str); 10] = [
     ("policy", "poddisruptionbudgets", "create"),
 ];
 
+/// A file among the results with the audit IDs of the calls that a test has had refused.
+const REFUSED_ON_PURPOSE: &str = "refused-on-purpose";
+
 /// The log, from some moment on.
 pub(crate) struct Audit {
     path: PathBuf,
@@ -41,6 +44,8 @@ pub(crate) struct Audit {
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Event {
+    #[serde(rename = "auditID")]
+    id: String,
     verb: String,
     #[serde(rename = "requestURI")]
     uri: String,
@@ -103,6 +108,15 @@ impl Audit {
         events.filter(|it| it.user.username == account).collect()
     }
 
+    /// Excuses the refusals so far on a resource, for which a test has taken the operator's rights away.
+    pub(crate) fn excuse_refusals(&self, resource: &str) {
+        let is_excused =
+            |it: &Event| it.is_refused() && it.right().is_some_and(|it| it.1 == resource);
+        let ids: Vec<_> = self.calls().into_iter().filter(is_excused).map(|it| it.id).collect();
+        fs::create_dir_all(Bed::out()).expect("a directory");
+        fs::write(Bed::out().join(REFUSED_ON_PURPOSE), ids.join("\n")).expect("a file");
+    }
+
     /// The requests that the operator has made in a namespace, by their URLs.
     pub(crate) fn requests(&self, namespace: &str) -> Vec<String> {
         let is_here =
@@ -139,9 +153,10 @@ async fn nothing_was_refused_and_nothing_is_granted_that_is_never_used() {
     let calls = audit.calls();
     println!("  {} calls", calls.len());
     assert!(!calls.is_empty(), "the operator has called");
+    let excused = fs::read_to_string(Bed::out().join(REFUSED_ON_PURPOSE)).unwrap_or_default();
     let refused: BTreeSet<_> = calls
         .iter()
-        .filter(|it| it.is_refused())
+        .filter(|it| it.is_refused() && excused.lines().all(|id| id != it.id))
         .map(|it| (it.verb.clone(), it.uri.clone()))
         .collect();
     assert!(refused.is_empty(), "refused: {refused:#?}");

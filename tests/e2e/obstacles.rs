@@ -14,6 +14,7 @@ use quorate_plan::report::ProblemKind;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
+use super::audit::Audit;
 use super::bed::SYSTEM;
 use super::operator::{self, NAME};
 use super::scenario::{Scenario, sole_scenario};
@@ -147,6 +148,7 @@ async fn an_operator_that_cannot_renew_its_lease_stops_acting_and_is_not_ready()
             }
             Ok::<_, String>(states)
         };
+        let audit = Audit::from_now();
         for (rules, state) in [(json!(null), (false, false)), (json!(rules), (true, true))] {
             let patch = kube::api::Patch::Merge(json!({"rules": rules}));
             roles.patch(&name, &kube::api::PatchParams::default(), &patch).await.expect("patched");
@@ -155,6 +157,9 @@ async fn an_operator_that_cannot_renew_its_lease_stops_acting_and_is_not_ready()
                 states => Err(format!("(leads, is ready): {states:?}")),
             })
             .await;
+        }
+        if let Some(audit) = audit {
+            audit.excuse_refusals("leases");
         }
         // A Lease that somebody has deleted is created again.
         let leases = kube::Api::<Lease>::namespaced(it.bed.kube.clone(), SYSTEM);
