@@ -38,12 +38,20 @@ type Metadata = Vec<(Bytes, Bytes)>;
 #[derive(Clone, Debug)]
 pub struct CheckpointDirectory {
     dir: PathBuf,
+    /// The directory that has the current checkpoint's segments, if this is a copy without them.
+    original: Option<PathBuf>,
 }
 
 impl CheckpointDirectory {
     /// Uses the checkpoints in `dir`, which is created when it is first needed.
     pub fn new(dir: impl Into<PathBuf>) -> CheckpointDirectory {
-        CheckpointDirectory { dir: dir.into() }
+        CheckpointDirectory { dir: dir.into(), original: None }
+    }
+
+    /// Uses `dir`, which is a copy of `original` without the segments. These are only read, and new
+    /// records go to `dir`. No record can be removed from such a checkpoint.
+    pub(crate) fn copy_of(original: PathBuf, dir: PathBuf) -> CheckpointDirectory {
+        CheckpointDirectory { dir, original: Some(original) }
     }
 
     /// Opens the current checkpoint; `None` if there is none. Removes all other checkpoints except
@@ -62,7 +70,8 @@ impl CheckpointDirectory {
         import::remove_snapshot_id(&dir)?;
         let catalog = Catalog::open(&dir)?;
         if !catalog.has_former_format() {
-            return DiskCheckpoint::with_catalog(&dir, catalog).map(Some);
+            let original = self.original_path(number);
+            return DiskCheckpoint::with_catalog(&dir, catalog, original.as_deref()).map(Some);
         }
         self.remove_import()?;
         let number = self.unused_number(current)?;
@@ -87,17 +96,15 @@ impl CheckpointDirectory {
         Ok(found.into_iter().find(|it| it.0 == name).map(|it| it.1))
     }
 
-    /// What is left of the current checkpoint; `None` if there is none. This directory is a copy of
-    /// `original` without the segments, which are read there. `history_of` finds the compacted and
-    /// the current revision in the metadata.
+    /// What is left of the current checkpoint; `None` if there is none. `history_of` finds the
+    /// compacted and the current revision in the metadata.
     pub(crate) fn salvage(
         &self,
-        original: &Path,
         history_of: impl FnOnce(&[(Bytes, Bytes)]) -> RangeInclusive<i64>,
     ) -> Result<Option<(SalvagedRecords, Metadata)>, StoreError> {
         let Some(number) = self.read_current()? else { return Ok(None) };
         let catalog = Catalog::open(&self.checkpoint_path(number))?;
-        let dir = CheckpointDirectory::new(original).checkpoint_path(number);
+        let dir = self.original_path(number).unwrap_or_else(|| self.checkpoint_path(number));
         let (listed, metadata) = (listed_segments(&dir, &catalog)?, catalog.all_metadata(b"")?);
         Ok(Some((SalvagedRecords::read(&dir, &listed, &history_of(&metadata))?, metadata)))
     }
@@ -231,6 +238,10 @@ impl CheckpointDirectory {
 
     fn checkpoint_path(&self, number: u64) -> PathBuf {
         self.dir.join(number.to_string())
+    }
+
+    fn original_path(&self, number: u64) -> Option<PathBuf> {
+        Some(self.original.as_ref()?.join(number.to_string()))
     }
 
     /// The numbers of all checkpoints, ascending.

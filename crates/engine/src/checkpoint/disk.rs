@@ -17,9 +17,11 @@ use quorate_io::clock::Moment;
 use super::durable_files::{remove_file, replace_file};
 use super::page_cache;
 use super::record_cache::RecordCache;
-use super::segments::{Lengths, SegmentWriter, Segments};
+use super::segments::{Block, Lengths, SegmentWriter, Segments};
 use super::{Batch, Catalog, Checkpoint, MetadataChanges};
-use crate::mvcc::{KeyRange, Record, RecordHead, RecordRef, RecordSource, Revision, StoreError};
+use crate::mvcc::{
+    KeyRange, Record, RecordForm, RecordHead, RecordRef, RecordSource, Revision, StoreError,
+};
 use crate::platform::disk;
 use crate::platform::locks::Mutex;
 
@@ -58,7 +60,7 @@ impl DiskCheckpoint {
     ///
     /// [`StoreError`].
     pub fn create(dir: &Path) -> Result<DiskCheckpoint, StoreError> {
-        DiskCheckpoint::with_catalog(dir, Catalog::create(dir)?)
+        DiskCheckpoint::with_catalog(dir, Catalog::create(dir)?, None)
     }
 
     /// Opens a checkpoint of the current format.
@@ -68,11 +70,17 @@ impl DiskCheckpoint {
     /// [`StoreError::Damaged`] if it was not created completely or is damaged. Damaged values are
     /// found only when they are read or verified.
     pub fn open(dir: &Path) -> Result<DiskCheckpoint, StoreError> {
-        DiskCheckpoint::with_catalog(dir, Catalog::open(dir)?)
+        DiskCheckpoint::with_catalog(dir, Catalog::open(dir)?, None)
     }
 
-    pub(super) fn with_catalog(dir: &Path, catalog: Catalog) -> Result<DiskCheckpoint, StoreError> {
-        let (writer, segments) = SegmentWriter::open(dir, &listed_segments(dir, &catalog)?)?;
+    /// With `original`, the segments that the catalog lists are only read, in that directory.
+    pub(super) fn with_catalog(
+        dir: &Path,
+        catalog: Catalog,
+        original: Option<&Path>,
+    ) -> Result<DiskCheckpoint, StoreError> {
+        let listed = listed_segments(dir, &catalog)?;
+        let (writer, segments) = SegmentWriter::open(dir, &listed, original)?;
         if disk::exists(&dir.join(SUSPECT_FILE)) {
             segments.verify(Revision::default(), usize::MAX)?;
             remove_file(dir, SUSPECT_FILE)?;
@@ -90,6 +98,14 @@ impl DiskCheckpoint {
             record_cache: RecordCache::new(),
             write_state: Mutex::new(write_state),
             failure: OnceLock::new(),
+        })
+    }
+
+    /// Appends those records of a block that are later than all others, as they are.
+    pub(super) fn write_block(&self, block: &Block<'_>) -> Result<(), StoreError> {
+        self.with_write_state(|state| {
+            state.is_flushed = false;
+            state.segments.append_block(block, self.segments.last_revision())
         })
     }
 
@@ -182,6 +198,15 @@ impl RecordSource for DiskCheckpoint {
         visit: &mut dyn FnMut(RecordRef<'_>) -> ControlFlow<()>,
     ) -> Result<(), StoreError> {
         self.note_failed_read(self.segments.scan(from, to_main_inclusive, range, visit))
+    }
+
+    fn scan_as_stored(
+        &self,
+        from: Revision,
+        to_main_inclusive: i64,
+        visit: &mut dyn FnMut(RecordForm<'_>) -> ControlFlow<()>,
+    ) -> Result<(), StoreError> {
+        self.note_failed_read(self.segments.scan_as_stored(from, to_main_inclusive, visit))
     }
 
     fn scan_heads(&self, visit: &mut dyn FnMut(RecordHead<'_>)) -> Result<(), StoreError> {

@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use super::directory::CheckpointDirectory;
 use super::durable_files::{read_if_exists, remove_file, replace_file};
-use super::{Batch, Catalog, Checkpoint, DiskCheckpoint};
+use super::{Batch, Block, Catalog, Checkpoint, DiskCheckpoint};
 use crate::mvcc::{Record, Revision, StoreError};
 
 /// The name of the file with the ID of the snapshot. Only a checkpoint that is still being imported
@@ -83,6 +83,15 @@ impl SnapshotImport {
         let last = self.checkpoint.last_revision()?;
         records.retain(|it| it.revision > last);
         self.checkpoint.write(&Batch { puts: records.into(), ..Batch::default() })
+    }
+
+    /// As [`SnapshotImport::append`], for records in the form in which they are stored.
+    ///
+    /// # Errors
+    ///
+    /// [`StoreError`].
+    pub fn append_block(&self, block: &Block<'_>) -> Result<(), StoreError> {
+        self.checkpoint.write_block(block)
     }
 
     /// Makes the received records durable. After a crash, only records that come later have to be

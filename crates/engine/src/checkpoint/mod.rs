@@ -46,6 +46,8 @@ pub use self::disk::DiskCheckpoint;
 pub use self::import::{ImportedSnapshot, SnapshotImport};
 pub use self::memory::MemoryCheckpoint;
 pub(crate) use self::page_cache::without_waiting;
+pub use self::segments::Block;
+pub(crate) use self::segments::BlockEncoder;
 #[cfg(fuzzing)]
 pub use self::segments::fuzz_segment;
 #[cfg(feature = "simulation")]

@@ -148,6 +148,8 @@ limits! {
     LogLocationBytes = 64 << 10, tiny 0..=2048;
     /// The most bytes of commands in one read of the log, and so in one message to a follower.
     LogReadBytes = 1 << 20, tiny 1..=4096;
+    /// While this many bytes to a follower are unanswered, no more are sent, however fast and far it is.
+    UnansweredBytes = 8 << 20, tiny 1..=4096;
     /// A chunk of a snapshot is sent once it has this many bytes.
     SnapshotChunkBytes = 512 << 10, tiny 1..=4096;
     /// A follower writes and flushes this much of a snapshot at a time. After a crash, up to twice as
@@ -174,6 +176,7 @@ pub(super) const LEAST_FOR_THROUGHPUT: &[(Limit, usize)] = &[
     (Limit::LogQueueBytes, 1 << 20),
     (Limit::LogGroupBytes, 8 << 10),
     (Limit::LogReadBytes, 16 << 10),
+    (Limit::UnansweredBytes, 64 << 10),
     (Limit::ForwardedBytes, 4 << 10),
     (Limit::SnapshotChunkBytes, 32 << 10),
     (Limit::SnapshotBatchBytes, 256 << 10),

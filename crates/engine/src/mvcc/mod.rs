@@ -41,7 +41,7 @@ pub use index::Summary;
 pub use range::{Direction, KeyRange};
 pub use record_list::{ListedRecord, RecordList};
 pub use records::{Cancellation, RecordSource, Records};
-pub use revision::{Record, RecordHead, RecordRef, Revision};
+pub use revision::{Record, RecordForm, RecordHead, RecordRef, Revision};
 pub use scan::{KeyValueHash, KeyValueHasher, StoreScan};
 pub use store::Store;
 pub use txn::Txn;

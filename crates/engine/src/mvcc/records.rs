@@ -9,7 +9,7 @@ use super::garbage::ReaderPin;
 use super::range::KeyRange;
 use super::recent::RecentRecords;
 use super::record_list::ListedRecord;
-use super::revision::{Record, RecordHead, RecordRef, Revision};
+use super::revision::{Record, RecordForm, RecordHead, RecordRef, Revision};
 
 /// Reads the records that the store no longer holds in memory.
 pub trait RecordSource: Send + Sync {
@@ -47,6 +47,20 @@ pub trait RecordSource: Send + Sync {
         visit: &mut dyn FnMut(RecordRef<'_>) -> ControlFlow<()>,
     ) -> Result<(), StoreError> {
         self.scan(from, to_main_inclusive, visit)
+    }
+
+    /// Like [`RecordSource::scan`], but a record that is in a segment is not decompressed.
+    ///
+    /// # Errors
+    ///
+    /// [`StoreError`].
+    fn scan_as_stored(
+        &self,
+        from: Revision,
+        to_main_inclusive: i64,
+        visit: &mut dyn FnMut(RecordForm<'_>) -> ControlFlow<()>,
+    ) -> Result<(), StoreError> {
+        self.scan(from, to_main_inclusive, &mut |record| visit(RecordForm::Plain(record)))
     }
 
     /// Calls `visit` for all records, ascending. This need not read any value.
@@ -142,13 +156,47 @@ impl Records {
         let mut flow = ControlFlow::Continue(());
         if !self.is_in_memory(from) {
             self.source.scan_for_range(from, to, range, &mut |record| {
-                if self.is_in_memory(record.revision) || self.check().is_err() {
-                    return ControlFlow::Break(());
-                }
+                self.check_source_is_needed(record.revision)?;
                 flow = visit(record);
                 flow
             })?;
         }
+        self.finish_scan(flow, from, to, visit)
+    }
+
+    /// Like [`RecordSource::scan_as_stored`]. It may also visit compacted records.
+    pub(super) fn scan_as_stored(
+        &self,
+        from: Revision,
+        to: i64,
+        visit: &mut dyn FnMut(RecordForm<'_>) -> ControlFlow<()>,
+    ) -> Result<(), StoreError> {
+        let mut flow = ControlFlow::Continue(());
+        if !self.is_in_memory(from) {
+            self.source.scan_as_stored(from, to, &mut |record| {
+                self.check_source_is_needed(record.head().revision)?;
+                flow = visit(record);
+                flow
+            })?;
+        }
+        self.finish_scan(flow, from, to, &mut |record| visit(RecordForm::Plain(record)))
+    }
+
+    fn check_source_is_needed(&self, at: Revision) -> ControlFlow<()> {
+        if self.is_in_memory(at) || self.check().is_err() {
+            return ControlFlow::Break(());
+        }
+        ControlFlow::Continue(())
+    }
+
+    /// Visits the records in memory, unless `flow` says that the visitor has ended the scan.
+    fn finish_scan(
+        &self,
+        flow: ControlFlow<()>,
+        from: Revision,
+        to: i64,
+        visit: &mut dyn FnMut(RecordRef<'_>) -> ControlFlow<()>,
+    ) -> Result<(), StoreError> {
         self.check()?;
         if flow.is_continue() {
             let rest = self.in_memory.starting_at(from).map(ListedRecord::borrowed);

@@ -96,6 +96,25 @@ pub struct RecordHead<'a> {
     pub lease: i64,
 }
 
+/// A record in the form that its source has at hand.
+#[derive(Clone, Copy, Debug)]
+pub enum RecordForm<'a> {
+    /// With its plain value.
+    Plain(RecordRef<'a>),
+    /// As the bytes that a segment has of it, whose checksum is verified.
+    Stored(RecordHead<'a>, &'a [u8]),
+}
+
+impl<'a> RecordForm<'a> {
+    /// The record without its value.
+    pub fn head(&self) -> RecordHead<'a> {
+        match self {
+            RecordForm::Plain(record) => record.head(),
+            RecordForm::Stored(head, _) => *head,
+        }
+    }
+}
+
 impl<'a> RecordHead<'a> {
     /// The record with this value.
     pub fn with_value(&self, value: &'a [u8]) -> RecordRef<'a> {
@@ -110,8 +129,13 @@ impl<'a> RecordHead<'a> {
 
     /// The length of the pair, with its value, as a field of a protobuf message.
     pub fn field_len(&self) -> usize {
+        field_len(self.message_len())
+    }
+
+    /// The length of the pair, with its value, as a protobuf message.
+    pub fn message_len(&self) -> usize {
         let numbers = self.to_kv(Bytes::new(), Bytes::new()).encoded_len();
-        field_len(numbers + field_len(self.key.len()) + field_len(self.value_bytes))
+        numbers + field_len(self.key.len()) + field_len(self.value_bytes)
     }
 
     /// The key-value pair with this key, which is a copy of the record's, and this value.

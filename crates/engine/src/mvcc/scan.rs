@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 use super::error::StoreError;
 use super::range::KeyRange;
 use super::records::{Cancellation, Records};
-use super::revision::{RecordRef, Revision};
+use super::revision::{RecordForm, RecordRef, Revision};
 
 /// All records up to a revision that are not compacted. While the scan exists, the store lets none
 /// of them be deleted, unless it ends the scan with [`StoreError::ReadTooSlow`].
@@ -68,15 +68,30 @@ impl StoreScan {
         from: Revision,
         visit: &mut dyn FnMut(RecordRef<'_>) -> ControlFlow<()>,
     ) -> Result<(), StoreError> {
-        let is_retained = |at: Revision| at.main > self.compacted || self.retained.contains(at);
-        self.records.scan(
-            from,
-            self.revision,
-            &KeyRange::From(bytes::Bytes::new()),
-            &mut |record| {
-                if is_retained(record.revision) { visit(record) } else { ControlFlow::Continue(()) }
-            },
-        )
+        let all_keys = KeyRange::From(bytes::Bytes::new());
+        self.records.scan(from, self.revision, &all_keys, &mut |record| {
+            if self.contains(record.revision) { visit(record) } else { ControlFlow::Continue(()) }
+        })
+    }
+
+    /// Like [`StoreScan::for_each_from`], but a record that is in a segment is not decompressed.
+    ///
+    /// # Errors
+    ///
+    /// [`StoreError`].
+    pub fn for_each_as_stored(
+        &self,
+        from: Revision,
+        visit: &mut dyn FnMut(RecordForm<'_>) -> ControlFlow<()>,
+    ) -> Result<(), StoreError> {
+        self.records.scan_as_stored(from, self.revision, &mut |record| {
+            let at = record.head().revision;
+            if self.contains(at) { visit(record) } else { ControlFlow::Continue(()) }
+        })
+    }
+
+    fn contains(&self, at: Revision) -> bool {
+        at.main > self.compacted || self.retained.contains(at)
     }
 
     /// Whether the scan was cancelled or too slow, so that it cannot be read any more.

@@ -9,7 +9,7 @@ use super::adapter::codec;
 use super::adapter::types::{LogId, Membership, SnapshotMeta, StoredMembership, Vote, log_id};
 use super::snapshot::incoming::{self, ReceiveError};
 use super::snapshot::outgoing::{
-    self, FinishAssembler, SnapshotBegin, SnapshotChunk, SnapshotFinish, SnapshotSize,
+    self, ChunkForm, FinishAssembler, SnapshotBegin, SnapshotChunk, SnapshotFinish, SnapshotSize,
 };
 use crate::apply::State;
 use crate::checkpoint::{Batch, Checkpoint, MemoryCheckpoint};
@@ -174,6 +174,7 @@ impl SnapshotState {
                 last_membership: self.membership.clone(),
             },
             state_metadata: self.state_metadata(),
+            form: ChunkForm::Plain,
             hash: hashed.hash,
             revision: hashed.revision,
         };
@@ -220,7 +221,7 @@ impl SnapshotState {
                 && let Ok(state) = State::open(Arc::clone(&records), metadata.clone(), QUOTA_BYTES)
                 && let Ok(KeyValueHash { hash, revision, .. }) = state.kv.hash(0)
             {
-                (finish.hash, finish.revision) = (hash, revision);
+                (finish.form, finish.hash, finish.revision) = (ChunkForm::Plain, hash, revision);
             }
             let state = incoming::open_and_check(records, metadata, &finish, id, QUOTA_BYTES)
                 .map_err(to_text)?;

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use quorate_io::clock::{Clock, Moment};
 use quorate_types::MemberId;
@@ -25,6 +26,8 @@ pub(super) struct PeerActivity {
     /// When the last bytes arrived, as a [`Moment`]; 0 if none did.
     last_received_at: AtomicU64,
     connections: Mutex<ConnectionStatus>,
+    /// The times of the last two pings, the later one first.
+    round_trips: Mutex<[Option<Duration>; 2]>,
     pub(super) traffic: TrafficCounter,
     /// The last connection that the peer has opened in order to be called.
     pub(super) reverse: Mutex<Weak<Connection>>,
@@ -78,6 +81,17 @@ impl PeerActivities {
 impl PeerActivity {
     pub(super) fn record_received(&self, now: Moment) {
         self.last_received_at.fetch_max(now.0, Ordering::Relaxed);
+    }
+
+    pub(super) fn record_round_trip(&self, duration: Duration) {
+        self.traffic.add_round_trip(duration);
+        let mut last = self.round_trips.lock();
+        *last = [Some(duration), last[0]];
+    }
+
+    /// The shorter of the last two, because one ping may have waited for a busy thread or link.
+    pub(super) fn round_trip(&self) -> Duration {
+        self.round_trips.lock().iter().flatten().min().copied().unwrap_or_default()
     }
 
     pub(super) fn add_connection(self: &Arc<Self>, now: Moment) -> ActiveConnection {

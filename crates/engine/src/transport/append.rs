@@ -1,4 +1,4 @@
-//! Ordered calls, which carry log entries to a follower. Several calls can be unanswered at a time.
+//! Ordered calls, which carry log entries or a snapshot to a follower. Several can be unanswered.
 //! The peer starts them in the order in which they were sent, and answers them in the same order.
 //! Such a series of calls is an *exchange*.
 //!

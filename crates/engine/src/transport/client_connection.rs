@@ -340,7 +340,7 @@ async fn exchange_frames(
             if (frame.kind, frame.id) == (FrameKind::Pong, 0)
                 && let Some(ping_sent) = ping_sent.take()
             {
-                task.activity.traffic.add_round_trip(task.clock.monotonic().since(ping_sent));
+                task.activity.record_round_trip(task.clock.monotonic().since(ping_sent));
             }
             // A call that is still arriving uses the connection, even if its caller has given up.
             if frame.id != 0 {

@@ -3,7 +3,7 @@
 //! ```text
 //!   Peers ── Peer ──┬─ calls   many at once, answered in any order      ┐
 //!   (one per member)├─ append  pipelined, started and answered in order ├──> serve ──> PeerService
-//!                   └─ bulk    chunks of a snapshot                     ┘
+//!                   └─ bulk    long calls                               ┘
 //! ```
 //!
 //! The peer port of a member speaks HTTP/1. A connection begins with a GET of `/quorate/raft` that
@@ -61,10 +61,10 @@ pub use traffic::Traffic;
 pub enum Lane {
     /// Independent calls: votes, heartbeats and forwarded requests.
     Calls,
-    /// Messages with log entries: calls that are started and answered in the order in which they
-    /// were sent.
+    /// Log entries and chunks of a snapshot: calls that are started and answered in the order in
+    /// which they were sent.
     Append,
-    /// Chunks of a snapshot and long proposals, which would delay other calls on the same connection.
+    /// Other messages of a snapshot and long proposals, which would delay other calls on the same connection.
     Bulk,
     /// Independent calls in the other direction, for a peer that cannot connect by itself.
     Reverse,

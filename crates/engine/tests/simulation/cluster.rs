@@ -17,6 +17,7 @@ use quorate_engine::replica::Replica;
 use quorate_engine::watch::{ChangeListener, WatchHub, WatchLimits};
 use quorate_io::clock::Clock;
 use quorate_io::proto::etcdserverpb::PutRequest;
+use quorate_testkit::chance::mix;
 use quorate_types::{ClusterId, Incarnation, MemberId, founding_member_id};
 use tokio::sync::watch;
 
@@ -314,6 +315,8 @@ pub async fn start_three(world: &Shared) -> [(usize, Life); 3] {
 
 /// Puts a value of this size, and returns whether that was acknowledged.
 pub async fn put(node: &RaftNode, key: &'static str, bytes: usize) -> bool {
-    let put = PutRequest { key: key.into(), value: vec![0; bytes].into(), ..PutRequest::default() };
+    // A snapshot would carry a value that compresses as a few bytes.
+    let value = (0..bytes as u64).map(|it| mix(it).to_le_bytes()[0]).collect();
+    let put = PutRequest { key: key.into(), value, ..PutRequest::default() };
     node.propose(Operation::Put(put)).await.is_ok()
 }

@@ -19,6 +19,7 @@
 
 mod clients;
 mod cluster;
+mod distance;
 mod history;
 mod hung_disks;
 mod lease_holder;

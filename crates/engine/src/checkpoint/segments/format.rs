@@ -199,7 +199,7 @@ pub(super) fn decode_frames(
     Some(())
 }
 
-/// Uses any bytes as a value, as a record and as an index, the latter two with correct checksums.
+/// Uses any bytes as a value, as a block, and with correct checksums as a record and as an index.
 ///
 /// # Panics
 ///
@@ -222,6 +222,10 @@ pub fn fuzz_segment(bytes: &[u8]) {
     {
         assert_eq!(value.len(), record.head.value_bytes);
     }
+    let record = sealed(at.to_bytes());
+    let block = [&at.to_bytes()[..], &to_u32(record.len()).to_le_bytes(), &record].concat();
+    assert_eq!(super::Block::decode(&block).is_some(), StoredRecord::decode(at, &record).is_some());
+    super::Block::decode(bytes);
     let frames = [RECORDS_FRAME, REMOVALS_FRAME].map(|kind| encode_frame(1, 0, kind, bytes));
     for index in [frames[0].clone(), frames[1].clone(), sealed(frame_place(1, 0))] {
         super::segment::Layout::of_index(1, &index);

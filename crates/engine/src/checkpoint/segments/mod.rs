@@ -9,6 +9,7 @@
 //! files are durable, and files are deleted after that. So a crash leaves nothing to repair, and any
 //! missing or changed byte within those lengths is damage.
 
+mod block;
 mod damaged;
 mod format;
 mod reclaim;
@@ -20,6 +21,8 @@ mod writer;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
+pub use self::block::Block;
+pub(crate) use self::block::BlockEncoder;
 pub(super) use self::format::StoredRecord;
 #[cfg(fuzzing)]
 pub use self::format::fuzz_segment;
@@ -29,7 +32,7 @@ use self::segment::Segment;
 pub(super) use self::writer::SegmentWriter;
 use crate::durations::Stopwatch;
 use crate::limits::Limit;
-use crate::mvcc::{KeyRange, Record, RecordHead, RecordRef, Revision, StoreError};
+use crate::mvcc::{KeyRange, Record, RecordForm, RecordHead, RecordRef, Revision, StoreError};
 use crate::platform::locks::RwLock;
 
 /// The segments in the order of their revisions, for readers.
@@ -67,12 +70,36 @@ impl Segments {
     /// keys of `range` have their values.
     pub(super) fn scan(
         &self,
-        mut from: Revision,
+        from: Revision,
         to: i64,
         range: &KeyRange,
         visit: &mut dyn FnMut(RecordRef<'_>) -> ControlFlow<()>,
     ) -> Result<(), StoreError> {
         let mut value = Vec::new();
+        self.for_each(from, to, |segment, stored| {
+            value.clear();
+            if range.contains(stored.head.key) {
+                segment.read_value(&stored, &mut value)?;
+            }
+            Ok(visit(stored.head.with_value(&value)))
+        })
+    }
+
+    pub(super) fn scan_as_stored(
+        &self,
+        from: Revision,
+        to: i64,
+        visit: &mut dyn FnMut(RecordForm<'_>) -> ControlFlow<()>,
+    ) -> Result<(), StoreError> {
+        self.for_each(from, to, |_, it| Ok(visit(RecordForm::Stored(it.head, it.bytes))))
+    }
+
+    fn for_each(
+        &self,
+        mut from: Revision,
+        to: i64,
+        mut visit: impl FnMut(&Segment, StoredRecord<'_>) -> Result<ControlFlow<()>, StoreError>,
+    ) -> Result<(), StoreError> {
         // A slow scan holds only one segment, so that the space of the others can be freed.
         while let Some(segment) = self.first_reaching(from) {
             let last = segment.last_appended();
@@ -80,11 +107,7 @@ impl Segments {
                 if stored.head.revision.main > to {
                     return Ok(ControlFlow::Break(()));
                 }
-                value.clear();
-                if range.contains(stored.head.key) {
-                    segment.read_value(&stored, &mut value)?;
-                }
-                Ok(visit(stored.head.with_value(&value)))
+                visit(&segment, stored)
             })?;
             if flow.is_break() {
                 break;

@@ -141,9 +141,9 @@ impl SegmentFile {
         Ok(SegmentFile { file: File::create(&path).map_err(failed_to("create", &path))?, path })
     }
 
-    fn open(path: PathBuf, length: u64) -> Result<SegmentFile, StoreError> {
+    fn open(path: PathBuf, length: u64, for_writing: bool) -> Result<SegmentFile, StoreError> {
         let damaged = |what| StoreError::Damaged(format!("{} {what}", path.display()));
-        let file = match File::open(&path, true) {
+        let file = match File::open(&path, for_writing) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Err(damaged("is missing")),
             opened => opened.map_err(failed_to("open", &path))?,
         };
@@ -233,11 +233,12 @@ impl Segment {
         dir: &Path,
         number: u64,
         lengths: Lengths,
+        for_writing: bool,
         reads: Arc<Stopwatch>,
     ) -> Result<Segment, StoreError> {
         let [records, index] = paths(dir, number);
-        let records = SegmentFile::open(records, lengths.records)?;
-        let index = SegmentFile::open(index, lengths.index)?;
+        let records = SegmentFile::open(records, lengths.records, for_writing)?;
+        let index = SegmentFile::open(index, lengths.index, for_writing)?;
         let layout = Layout::of_index(number, &index.read(0, lengths.index)?);
         let layout = layout.filter(|it| it.lengths == lengths && !it.slots.is_empty());
         let layout = layout.ok_or_else(|| index.damage_error())?;

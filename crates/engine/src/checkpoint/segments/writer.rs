@@ -8,7 +8,7 @@ use std::sync::Arc;
 use super::format::{MAX_PLAIN_BYTES, StoredRecord};
 use super::reclaim::{self, Usage};
 use super::segment::{self, AppendBuffer, Lengths, Segment};
-use super::{Segments, position_of, segment_bytes};
+use super::{Block, Segments, position_of, segment_bytes};
 use crate::checkpoint::durable_files::{failed_to, sync_dir};
 use crate::limits::Limit;
 use crate::mvcc::{RecordList, Revision, StoreError};
@@ -25,6 +25,8 @@ pub(in crate::checkpoint) struct SegmentWriter {
     next_number: u64,
     /// The segments with lower numbers existed when the last defragmentation was requested.
     marked_below: u64,
+    /// The segments with lower numbers belong to another checkpoint, and get no further records.
+    borrowed_below: u64,
     /// The segments that were changed since the last commit, by number.
     changed: BTreeMap<u64, Arc<Segment>>,
     /// The segments that were replaced since the last commit.
@@ -33,15 +35,17 @@ pub(in crate::checkpoint) struct SegmentWriter {
 }
 
 impl SegmentWriter {
-    /// Opens the segments that the catalog lists, and removes the files of all others.
+    /// Opens the segments that the catalog lists, and removes the files of all others. With
+    /// `original`, the listed ones are only read, in that directory.
     pub(in crate::checkpoint) fn open(
         dir: &Path,
         listed: &[(u64, Lengths)],
+        original: Option<&Path>,
     ) -> Result<(SegmentWriter, Arc<Segments>), StoreError> {
-        let reads = Arc::default();
-        let opened = listed
-            .iter()
-            .map(|it| Segment::open(dir, it.0, it.1, Arc::clone(&reads)).map(Arc::new));
+        let (reads, place) = (Arc::default(), original.unwrap_or(dir));
+        let opened = listed.iter().map(|it| {
+            Segment::open(place, it.0, it.1, original.is_none(), Arc::clone(&reads)).map(Arc::new)
+        });
         let mut list = opened.collect::<Result<Vec<_>, _>>()?;
         list.sort_by_key(|it| it.first);
         if !list.is_sorted_by(|a, b| a.last_appended() < b.first) {
@@ -64,6 +68,7 @@ impl SegmentWriter {
             segments: Arc::clone(&segments),
             next_number,
             marked_below: 0,
+            borrowed_below: if original.is_some() { next_number } else { 0 },
             changed: BTreeMap::new(),
             replaced: Vec::new(),
             has_new_files: false,
@@ -75,17 +80,33 @@ impl SegmentWriter {
     pub(in crate::checkpoint) fn append(&mut self, records: &RecordList) -> Result<(), StoreError> {
         let (mut buffer, mut encoded) = (AppendBuffer::default(), Vec::new());
         for record in records.iter() {
-            // The rest of the limit is for the index entries that share a frame with this one.
-            if record.encoded_len() > MAX_PLAIN_BYTES - (1 << 20) {
-                let main = record.revision.main;
-                return Err(StoreError::Io(format!("revision {main} is larger than 127 MiB")));
-            }
-            buffer.push(&StoredRecord::encode(&record, &mut encoded));
-            if buffer.is_full() {
-                self.append_buffer(&mut buffer)?;
-            }
+            check_size(record.revision, record.encoded_len())?;
+            self.add(&StoredRecord::encode(&record, &mut encoded), &mut buffer)?;
         }
         self.append_buffer(&mut buffer)
+    }
+
+    /// Appends those records of a block that are later than `after`, which no other record may be.
+    pub(in crate::checkpoint) fn append_block(
+        &mut self,
+        block: &Block<'_>,
+        after: Revision,
+    ) -> Result<(), StoreError> {
+        let mut buffer = AppendBuffer::default();
+        for record in block.0.iter().filter(|it| it.head.revision > after) {
+            check_size(record.head.revision, record.bytes.len())?;
+            self.add(record, &mut buffer)?;
+        }
+        self.append_buffer(&mut buffer)
+    }
+
+    fn add(
+        &mut self,
+        record: &StoredRecord<'_>,
+        buffer: &mut AppendBuffer,
+    ) -> Result<(), StoreError> {
+        buffer.push(record);
+        if buffer.is_full() { self.append_buffer(buffer) } else { Ok(()) }
     }
 
     fn append_buffer(&mut self, buffer: &mut AppendBuffer) -> Result<(), StoreError> {
@@ -98,7 +119,8 @@ impl SegmentWriter {
                     first.main
                 )));
             }
-            if !Limit::SegmentBytes.count_path(last.lengths().records >= segment_bytes()) {
+            let is_full = Limit::SegmentBytes.count_path(last.lengths().records >= segment_bytes());
+            if !is_full && last.number >= self.borrowed_below {
                 self.changed.insert(last.number, Arc::clone(last));
                 return last.append(buffer);
             }
@@ -205,4 +227,12 @@ impl SegmentWriter {
         update_catalog(changed.chain(self.replaced.iter().map(|it| (it.number, None))).collect())?;
         self.replaced.drain(..).try_for_each(|it| it.unlink())
     }
+}
+
+fn check_size(Revision { main, .. }: Revision, bytes: usize) -> Result<(), StoreError> {
+    // The rest of the limit is for the index entries that share a frame with this one.
+    if bytes > MAX_PLAIN_BYTES - (1 << 20) {
+        return Err(StoreError::Io(format!("revision {main} is larger than 127 MiB")));
+    }
+    Ok(())
 }

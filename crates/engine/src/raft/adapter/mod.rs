@@ -7,5 +7,7 @@ pub(super) mod log_storage;
 pub(super) mod network;
 pub(super) mod peer_logger;
 mod prefetch;
+mod send_snapshot;
+mod send_window;
 pub(super) mod state_machine;
 pub(super) mod types;

@@ -4,8 +4,8 @@
 //! log, which returns entries as soon as they are appended, while they are still being written to
 //! disk. A follower answers only when it has them on disk.
 //!
-//! Log entries are sent on the transport's ordered lane, with up to two messages unanswered.
-//! Heartbeats are separate calls (`heartbeats.rs`).
+//! Log entries are sent on the transport's ordered lane, with several messages unanswered
+//! (`send_window.rs`). Heartbeats are separate calls (`heartbeats.rs`).
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -14,25 +14,22 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, Stream, StreamExt};
+use openraft::OptionalSend;
 use openraft::base::BoxFuture;
-use openraft::errors::{
-    ErrorSource, NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable,
-};
-use openraft::impls::BoxedErrorSource;
+use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2, stream_append_sequential};
 use openraft::raft::{
     AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderError,
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
-use openraft::{OptionalSend, StorageError};
 use quorate_io::clock::Moment;
 use quorate_types::MemberId;
 
-use crate::mvcc::StoreError;
 use crate::raft::adapter::codec;
 use crate::raft::adapter::codec::{AppendResponse, Malformed};
 use crate::raft::adapter::commit_index::CommitIndex;
 use crate::raft::adapter::heartbeats::Heartbeats;
+use crate::raft::adapter::send_window::{self, SendWindow};
 use crate::raft::adapter::state_machine::{Snapshot, SnapshotContent};
 use crate::raft::adapter::types::{LogId, MemberInfo, RaftTypes, Vote};
 use crate::raft::applied_state::RaftShared;
@@ -42,15 +39,8 @@ use crate::raft::member::methods;
 use crate::raft::snapshot::cache::OutgoingSnapshotCache;
 use crate::raft::snapshot::checkpointer::Checkpointer;
 use crate::raft::snapshot::log_holds::LogHold;
-use crate::raft::snapshot::outgoing;
-use crate::raft::snapshot::outgoing::{
-    OutgoingSnapshot, SnapshotBegin, SnapshotFinish, SnapshotSize,
-};
 use crate::transport::{AppendAnswers, AppendSender, CallError, Peer, PeerAddress, Peers};
 
-/// How many messages with log entries may be unanswered at a time. In measurements, more than two
-/// were not faster.
-const MAX_UNANSWERED_APPENDS: usize = 2;
 /// The time limit of a vote request, and of the request to a successor to take over the leadership.
 /// It is long because both are answered only once the other member has written to its disk. A new
 /// campaign does not begin before the vote requests of the last one are answered or have timed out
@@ -61,11 +51,6 @@ const LOST_ENTRIES_TIMEOUT: Duration = Duration::from_secs(1);
 /// The time limit for the answer to a message with log entries. It is long because the follower's
 /// disk may be slow; the transport notices a broken connection earlier.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(10);
-/// The time limit for a follower to accept a chunk of a snapshot, or its beginning. The follower may
-/// have to write up to 32 MiB of earlier chunks first.
-const SNAPSHOT_CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
-/// The time limit for a follower to check and install a complete snapshot.
-const SNAPSHOT_INSTALL_TIMEOUT: Duration = Duration::from_secs(300);
 
 type RpcResult<T> = Result<T, RPCError<RaftTypes>>;
 
@@ -84,8 +69,8 @@ pub(crate) struct PeerNetwork {
 /// Sends openraft's messages to one member.
 #[derive(Debug)]
 pub(crate) struct PeerClient {
-    network: PeerNetwork,
-    target: MemberId,
+    pub(super) network: PeerNetwork,
+    pub(super) target: MemberId,
     /// The information about the member when openraft created this client. It is used only while
     /// the applied membership does not contain the member.
     initial_info: MemberInfo,
@@ -143,7 +128,7 @@ impl RaftNetworkFactory<RaftTypes> for PeerNetwork {
 
 /// Converts the error of a call to one of openraft. After `RPCError::Network`, openraft tries again
 /// at once. After `RPCError::Unreachable`, it waits first.
-fn to_rpc_error(error: &CallError) -> RPCError<RaftTypes> {
+pub(super) fn to_rpc_error(error: &CallError) -> RPCError<RaftTypes> {
     match error {
         CallError::Lost { .. } | CallError::Timeout { .. } | CallError::Busy { .. } => {
             RPCError::Network(NetworkError::new(error))
@@ -152,12 +137,12 @@ fn to_rpc_error(error: &CallError) -> RPCError<RaftTypes> {
     }
 }
 
-fn to_unreachable_error(error: Malformed) -> RPCError<RaftTypes> {
+pub(super) fn to_unreachable_error(error: Malformed) -> RPCError<RaftTypes> {
     RPCError::Unreachable(Unreachable::new(&error))
 }
 
 impl PeerClient {
-    fn peer(&self) -> RpcResult<Peer> {
+    pub(super) fn peer(&self) -> RpcResult<Peer> {
         let none = || RPCError::Unreachable(Unreachable::from_string("no address is known"));
         self.network.peer(self.target, Some(&self.initial_info)).ok_or_else(none)
     }
@@ -263,78 +248,6 @@ impl PeerClient {
         }
         RPCError::Unreachable(Unreachable::from_string(lost))
     }
-
-    /// Sends a snapshot, starting after the last record that the follower already has, and waits
-    /// until the follower has installed it. Returns the follower's vote.
-    async fn send_snapshot(
-        &self,
-        vote: Vote,
-        snapshot: &Arc<OutgoingSnapshot>,
-    ) -> Result<Vote, StreamingError<RaftTypes>> {
-        let peer = self.peer()?;
-        let lost = |error: CallError| {
-            if let CallError::Failed { failure, .. } = &error
-                && failure.code == methods::ERROR_SNAPSHOT_REFUSED
-            {
-                self.network.snapshot_cache.record_refusal(snapshot.id, self.target);
-            }
-            StreamingError::from(to_rpc_error(&error))
-        };
-        let read = |error: StoreError| {
-            // A storage error would stop raft, but this one only needs a newer snapshot.
-            if error == StoreError::ReadTooSlow {
-                return StreamingError::Unreachable(Unreachable::new(&error));
-            }
-            let source = BoxedErrorSource::from_string(error);
-            StreamingError::StorageError(StorageError::read_snapshot(None, source))
-        };
-        let size = SnapshotSize { id: snapshot.id, disk_bytes: snapshot.disk_bytes }.encode();
-        match peer.call_bulk(methods::SNAPSHOT_SIZE, &size, SNAPSHOT_CHUNK_TIMEOUT).await {
-            Ok(_) => {}
-            Err(CallError::Failed { failure, .. }) if failure.code == methods::ERROR_MALFORMED => {}
-            Err(error) => return Err(lost(error)),
-        }
-        let begin = SnapshotBegin { id: snapshot.id }.encode();
-        let received = peer
-            .call_bulk(methods::SNAPSHOT_BEGIN, &begin, SNAPSHOT_CHUNK_TIMEOUT)
-            .await
-            .map_err(lost)?;
-        let received = outgoing::decode_last_revision(received).map_err(to_unreachable_error)?;
-        // The log is held only now, because openraft also tries this with a follower that is down.
-        let holds = &self.network.checkpointer.log_holds;
-        let hold = holds.hold(snapshot.id.index + 1);
-        let record_progress = || {
-            let now = self.network.shared.clock.monotonic();
-            self.network.snapshot_cache.record_progress(snapshot.id, self.target, now);
-            holds.record_snapshot_progress(self.target, hold.first(), now);
-        };
-        let mut chunks = snapshot.chunks(received);
-        while let Some(chunk) = chunks.recv().await {
-            let chunk = chunk.map_err(read)?;
-            peer.call_bulk(methods::SNAPSHOT_CHUNK, &chunk, SNAPSHOT_CHUNK_TIMEOUT)
-                .await
-                .map_err(lost)?;
-            record_progress();
-        }
-        let hash = snapshot.hash().await.map_err(read)?;
-        let finish = SnapshotFinish {
-            vote,
-            meta: snapshot.meta.clone(),
-            state_metadata: snapshot.state_metadata.clone(),
-            hash: hash.hash,
-            revision: hash.revision,
-        };
-        let mut answer = Bytes::new();
-        for piece in finish.encode(&snapshot.id) {
-            answer = peer
-                .call_bulk(methods::SNAPSHOT_FINISH, &piece, SNAPSHOT_INSTALL_TIMEOUT)
-                .await
-                .map_err(lost)?;
-        }
-        record_progress();
-        self.network.snapshot_cache.remove(snapshot.id);
-        Ok(codec::decode_vote(answer).map_err(to_unreachable_error)?)
-    }
 }
 
 impl RaftNetworkV2<RaftTypes> for PeerClient {
@@ -379,12 +292,10 @@ impl RaftNetworkV2<RaftTypes> for PeerClient {
             return stream_append_sequential(self, input, option);
         }
         Box::pin(async move {
-            let exchange = self
-                .peer()?
-                .begin_exchange(MAX_UNANSWERED_APPENDS, APPEND_TIMEOUT)
-                .await
-                .map_err(|it| to_rpc_error(&it))?;
-            let pipeline = AppendPipeline::new(self, input, exchange);
+            let peer = self.peer()?;
+            let exchange = peer.begin_exchange(send_window::MAX_MESSAGES, APPEND_TIMEOUT).await;
+            let exchange = exchange.map_err(|it| to_rpc_error(&it))?;
+            let pipeline = AppendPipeline::new(self, peer, input, exchange);
             let stream = stream::unfold(Some(pipeline), |pipeline| async move {
                 let mut pipeline = pipeline?;
                 let result = pipeline.next().await?;
@@ -476,11 +387,12 @@ impl RaftNetworkV2<RaftTypes> for PeerClient {
     }
 }
 
-/// Sends messages with log entries and receives their answers, with up to
-/// [`MAX_UNANSWERED_APPENDS`] unanswered.
+/// Sends messages with log entries and receives their answers.
 struct AppendPipeline<'a, S> {
     client: &'a PeerClient,
+    peer: Peer,
     input: S,
+    window: SendWindow,
     sender: AppendSender,
     answers: AppendAnswers,
     /// The entries in each unanswered message, oldest first.
@@ -515,12 +427,15 @@ impl SentRange {
 impl<'a, S: Stream<Item = AppendEntriesRequest<RaftTypes>> + Unpin> AppendPipeline<'a, S> {
     fn new(
         client: &'a PeerClient,
+        peer: Peer,
         input: S,
         (sender, answers): (AppendSender, AppendAnswers),
     ) -> AppendPipeline<'a, S> {
         AppendPipeline {
             client,
+            peer,
             input,
+            window: SendWindow::for_entries(client.network.shared.election_timeout),
             sender,
             answers,
             unanswered: VecDeque::new(),
@@ -546,19 +461,21 @@ impl<'a, S: Stream<Item = AppendEntriesRequest<RaftTypes>> + Unpin> AppendPipeli
     }
 
     async fn send_until_answered(&mut self) -> Option<RpcResult<AppendResult<RaftTypes>>> {
+        let clock = self.client.network.shared.clock;
         loop {
-            if self.is_last || self.unanswered.len() >= MAX_UNANSWERED_APPENDS {
-                let range = self.unanswered.pop_front()?;
-                let answer = self.answers.recv(APPEND_TIMEOUT).await?;
-                return Some(self.client.handle_append_response(&range, answer));
-            }
+            let pause = self.window.pause(self.peer.round_trip(), clock.monotonic());
+            let next_request = async {
+                send_window::wait(pause.unwrap_or_default()).await;
+                self.input.next().await
+            };
             tokio::select! {
                 biased;
                 answer = self.answers.recv(APPEND_TIMEOUT), if !self.unanswered.is_empty() => {
+                    self.window.record_answer(clock.monotonic());
                     let range = self.unanswered.pop_front()?;
                     return Some(self.client.handle_append_response(&range, answer?));
                 }
-                request = self.input.next() => match request {
+                request = next_request, if pause.is_some() && !self.is_last => match request {
                     Some(request) => {
                         let range = SentRange::of(&request);
                         if let (None, Some(first)) = (&self.hold, request.entries.first()) {
@@ -569,10 +486,12 @@ impl<'a, S: Stream<Item = AppendEntriesRequest<RaftTypes>> + Unpin> AppendPipeli
                         if let Err(error) = self.sender.send(methods::APPEND, &body).await {
                             return Some(Err(to_rpc_error(&error)));
                         }
+                        self.window.record_sent(body.len(), self.peer.round_trip(), clock.monotonic());
                         self.unanswered.push_back(range);
                     }
                     None => self.is_last = true,
                 },
+                else => return None,
             }
         }
     }

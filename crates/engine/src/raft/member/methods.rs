@@ -14,7 +14,7 @@ pub(crate) const TRANSFER_LEADER: u8 = 4;
 /// Starts to send a snapshot. The answer contains the revision of the last record that the follower
 /// already has.
 pub(crate) const SNAPSHOT_BEGIN: u8 = 5;
-/// Sends some of the snapshot's records.
+/// Sends some of the snapshot's records with plain values, to a member of a former release.
 pub(crate) const SNAPSHOT_CHUNK: u8 = 6;
 /// Sends a piece of the snapshot's last message. The answer to the last piece comes when the
 /// snapshot is installed.
@@ -44,6 +44,11 @@ pub(crate) const LATEST_FORMAT: u8 = 16;
 /// Announces the size of a snapshot before it begins. A former release answers with
 /// [`ERROR_MALFORMED`], and gets the snapshot all the same.
 pub(crate) const SNAPSHOT_SIZE: u8 = 17;
+/// The answer to [`SNAPSHOT_SIZE`] of a member that knows [`SNAPSHOT_STORED_CHUNK`]. That of a former
+/// release is empty, and a leader of a former release does not read it.
+pub(crate) const TAKES_STORED_CHUNKS: &[u8] = &[1];
+/// Sends some of the snapshot's records as they are stored, on the transport's ordered lane.
+pub(crate) const SNAPSHOT_STORED_CHUNK: u8 = 18;
 
 /// The error for a message that cannot be decoded, or that is not for this member.
 pub(crate) const ERROR_MALFORMED: u16 = 1;

@@ -65,9 +65,10 @@ impl NodeInner {
             self.shared.exit.report(RaftExit::from(failure));
         }
         let code = match error {
-            ReceiveError::NotBegun(_) | ReceiveError::Installing | ReceiveError::Stopping => {
-                methods::ERROR_SNAPSHOT_INTERRUPTED
-            }
+            ReceiveError::NotBegun(_)
+            | ReceiveError::Gap(_)
+            | ReceiveError::Installing
+            | ReceiveError::Stopping => methods::ERROR_SNAPSHOT_INTERRUPTED,
             _ => methods::ERROR_SNAPSHOT_REFUSED,
         };
         Err(CallFailure { code, detail })
@@ -234,13 +235,17 @@ impl PeerService for NodeInner {
             methods::PRE_VOTE => self.answer_pre_vote(from, body).await,
             methods::TRANSFER_LEADER => self.answer_transfer(from, body).await,
             methods::SNAPSHOT_SIZE => {
-                self.check_received(self.snapshot_receiver.receive_size(body).await).await
+                self.check_received(self.snapshot_receiver.receive_size(body).await).await?;
+                Ok(Bytes::from_static(methods::TAKES_STORED_CHUNKS))
             }
             methods::SNAPSHOT_BEGIN => {
                 self.check_received(self.snapshot_receiver.receive_begin(body).await).await
             }
             methods::SNAPSHOT_CHUNK => {
                 self.check_received(self.snapshot_receiver.receive_chunk(body).await).await
+            }
+            methods::SNAPSHOT_STORED_CHUNK => {
+                self.check_received(self.snapshot_receiver.receive_stored_chunk(body).await).await
             }
             methods::SNAPSHOT_FINISH => {
                 let finished = self.snapshot_receiver.receive_finish(body).await;

@@ -129,8 +129,8 @@ fn refusal(why: &str, cause: &dyn std::error::Error) -> io::Error {
 }
 
 fn open_store(data: &Path, copy: &Path) -> Result<DamagedState, OpenStateError> {
-    let directory = CheckpointDirectory::new(copy.join("store"));
-    let Some((records, metadata)) = directory.salvage(&data.join("store"), stored_history)? else {
+    let directory = CheckpointDirectory::copy_of(data.join("store"), copy.join("store"));
+    let Some((records, metadata)) = directory.salvage(stored_history)? else {
         return Ok(DamagedState::empty(Vec::new()));
     };
     let records = Arc::new(records);

@@ -20,7 +20,7 @@ use tokio::sync::{Mutex, MutexGuard};
 use crate::apply::{OpenStateError, State};
 use crate::checkpoint::{Checkpoint, CheckpointDirectory, ImportedSnapshot, SnapshotImport};
 use crate::limits::Limit;
-use crate::mvcc::{RecordSource, StoreError};
+use crate::mvcc::{RecordSource, Revision, StoreError};
 use crate::platform::threads;
 use crate::raft::adapter::codec::Malformed;
 use crate::raft::adapter::state_machine;
@@ -28,6 +28,7 @@ use crate::raft::adapter::types::LogId;
 use crate::raft::snapshot::outgoing::{
     FinishAssembler, SnapshotBegin, SnapshotChunk, SnapshotFinish, SnapshotSize,
 };
+use crate::raft::snapshot::stored_chunk::StoredChunk;
 use crate::raft::snapshot::{outgoing, room};
 
 /// An incomplete snapshot is removed after this time without a message. The leader has changed
@@ -43,6 +44,9 @@ pub(crate) enum ReceiveError {
     /// The message belongs to another snapshot than the one that is being received.
     #[error("snapshot {0} was not begun")]
     NotBegun(LogId),
+    /// A chunk does not continue those before it.
+    #[error("the records after revision {} are missing", .0.main)]
+    Gap(Revision),
     /// The new checkpoint cannot be written or read.
     #[error(transparent)]
     Store(#[from] StoreError),
@@ -98,8 +102,16 @@ struct Batch {
     /// The snapshot whose chunks are accepted; `None` until the leader begins one, also after an
     /// error, because the chunks that follow a lost one must not be written.
     id: Option<LogId>,
-    chunks: Vec<SnapshotChunk>,
+    /// All records up to this revision have arrived, in this batch or before it.
+    received: Revision,
+    chunks: Vec<Chunk>,
     bytes: usize,
+}
+
+#[derive(Debug)]
+enum Chunk {
+    Plain(SnapshotChunk),
+    Stored(StoredChunk),
 }
 
 #[derive(Debug)]
@@ -112,9 +124,12 @@ struct IncomingSnapshot {
 }
 
 impl IncomingSnapshot {
-    fn write(&self, chunks: Vec<SnapshotChunk>) -> Result<(), ReceiveError> {
+    fn write(&self, chunks: Vec<Chunk>) -> Result<(), ReceiveError> {
         for chunk in chunks {
-            self.import.append(chunk.into_records()?)?;
+            match chunk {
+                Chunk::Plain(chunk) => self.import.append(chunk.into_records()?)?,
+                Chunk::Stored(chunk) => self.import.append_block(&chunk.block()?)?,
+            }
         }
         Ok(self.import.flush()?)
     }
@@ -130,7 +145,7 @@ impl SnapshotReceiver {
     }
 
     /// Checks that the disk has room for an announced snapshot.
-    pub(crate) async fn receive_size(&self, bytes: Bytes) -> Result<Bytes, ReceiveError> {
+    pub(crate) async fn receive_size(&self, bytes: Bytes) -> Result<(), ReceiveError> {
         let SnapshotSize { id, disk_bytes } = SnapshotSize::decode(bytes)?;
         let check = || {
             let directory = self.checkpoint_directory.clone();
@@ -143,7 +158,7 @@ impl SnapshotReceiver {
             self.discard().await;
             check().await?;
         }
-        Ok(Bytes::new())
+        Ok(())
     }
 
     fn check_none_is_installing(&self) -> Result<(), ReceiveError> {
@@ -177,7 +192,8 @@ impl SnapshotReceiver {
 
     /// Locks the batch for a message of the leader.
     async fn begin_message(&self) -> MutexGuard<'_, Batch> {
-        let batch = self.batch.lock().await;
+        // If tokio made a chunk yield before it is in the lock's queue, the next could overtake it.
+        let batch = tokio::task::unconstrained(self.batch.lock()).await;
         *self.last_message.lock() = Some(Clock.monotonic());
         batch
     }
@@ -211,7 +227,7 @@ impl SnapshotReceiver {
             it.failure.take().map_or_else(|| Ok(it.import.last_received()?), Err)
         })
         .await?;
-        batch.id = Some(id);
+        (batch.id, batch.received) = (Some(id), received);
         Ok(outgoing::encode_last_revision(received))
     }
 
@@ -223,10 +239,34 @@ impl SnapshotReceiver {
         if batch.id != Some(chunk.id) {
             return Err(ReceiveError::NotBegun(chunk.id));
         }
+        self.add_chunk(&mut batch, Chunk::Plain(chunk), size).await
+    }
+
+    /// As [`SnapshotReceiver::receive_chunk`], for records as the leader has stored them.
+    pub(crate) async fn receive_stored_chunk(&self, bytes: Bytes) -> Result<Bytes, ReceiveError> {
+        let size = bytes.len();
+        let chunk = StoredChunk::decode(bytes)?;
+        let mut batch = self.begin_message().await;
+        if batch.id != Some(chunk.id) {
+            return Err(ReceiveError::NotBegun(chunk.id));
+        }
+        if chunk.after > batch.received {
+            return Err(ReceiveError::Gap(batch.received));
+        }
+        batch.received = batch.received.max(chunk.last);
+        self.add_chunk(&mut batch, Chunk::Stored(chunk), size).await
+    }
+
+    async fn add_chunk(
+        &self,
+        batch: &mut Batch,
+        chunk: Chunk,
+        bytes: usize,
+    ) -> Result<Bytes, ReceiveError> {
         batch.chunks.push(chunk);
-        batch.bytes += size;
+        batch.bytes += bytes;
         if Limit::SnapshotBatchBytes.is_reached_by(batch.bytes) {
-            self.start_writing(&mut batch).await?;
+            self.start_writing(batch).await?;
         }
         Ok(Bytes::new())
     }
@@ -235,12 +275,12 @@ impl SnapshotReceiver {
     /// has failed. If the call is cancelled, the batch is unchanged.
     async fn start_writing(&self, batch: &mut Batch) -> Result<(), ReceiveError> {
         let mut incoming = Arc::clone(&self.incoming).lock_owned().await;
-        let Batch { id, chunks, bytes } = std::mem::take(batch);
+        let Batch { id, received, chunks, bytes } = std::mem::take(batch);
         let Some(it) = incoming.as_mut().filter(|it| Some(it.id) == id) else { return Ok(()) };
         if let Some(failure) = it.failure.take() {
             return Err(failure);
         }
-        batch.id = id;
+        (batch.id, batch.received) = (id, received);
         // This remains if the write panics or never runs.
         it.failure = Some(ReceiveError::Stopping);
         let directory = self.checkpoint_directory.clone();
@@ -332,7 +372,8 @@ pub(crate) fn open_and_check(
     quota: u64,
 ) -> Result<State, ReceiveError> {
     let state = State::open(records, metadata, quota)?;
-    let hashed = state.kv.hash(0).map_err(|it| ReceiveError::Different(it.to_string()))?;
+    let hashed = state.kv.scan(0).and_then(|it| Ok(finish.form.hash(&it)?));
+    let hashed = hashed.map_err(|it| ReceiveError::Different(it.to_string()))?;
     let applied =
         state.last_applied().map(|it| crate::raft::adapter::types::log_id(it.term, it.index));
     if applied != Some(id) || finish.meta.last_log_id != Some(id) {
@@ -358,8 +399,9 @@ mod tests {
     use quorate_io::proto::mvccpb::KeyValue;
 
     use super::*;
-    use crate::mvcc::{Record, Revision};
+    use crate::mvcc::{Record, RecordForm, RecordHead};
     use crate::raft::adapter::types::log_id;
+    use crate::raft::snapshot::stored_chunk::StoredChunkEncoder;
 
     fn chunk(id: LogId, main: i64, value_bytes: usize) -> Bytes {
         let value = vec![0; value_bytes].into();
@@ -399,7 +441,7 @@ mod tests {
         let being_installed = Arc::clone(&receiver.in_use);
         receiver.discard_abandoned(later).await;
         let begun = receiver.receive_begin(SnapshotBegin { id: other }.encode()).await;
-        for refused in [announce(other, 1 << 60).await, begun] {
+        for refused in [announce(other, 1 << 60).await, begun.map(drop)] {
             assert!(matches!(refused, Err(ReceiveError::Installing)), "{refused:?}");
         }
         assert!(has_import());
@@ -407,6 +449,37 @@ mod tests {
         receiver.discard_abandoned(later).await;
         assert!(!has_import());
         assert!(directory.open().unwrap().is_some(), "the current checkpoint stays");
+    }
+
+    #[tokio::test]
+    async fn no_stored_record_is_written_behind_a_lost_or_damaged_one() {
+        let (dir, id) = (tempfile::tempdir().unwrap(), log_id(3, 9));
+        let receiver = SnapshotReceiver::new(CheckpointDirectory::new(dir.path()), 0);
+        let stored = |after, main| {
+            let mut encoder = StoredChunkEncoder::new(id, Revision::first_of(after));
+            let revision = Revision::first_of(main);
+            let head = RecordHead { revision, key: b"k", ..RecordHead::default() };
+            encoder.add(RecordForm::Plain(head.with_value(b"value")));
+            encoder.take().unwrap().to_vec()
+        };
+        let send = async |chunk: Vec<u8>| receiver.receive_stored_chunk(chunk.into()).await;
+        assert_eq!(begin(&receiver, id).await, 0);
+        // A chunk of a former attempt may still arrive, so the same records can come twice.
+        for chunk in [stored(0, 2), stored(2, 4), stored(0, 2)] {
+            send(chunk).await.unwrap();
+        }
+        assert!(matches!(send(stored(5, 6)).await, Err(ReceiveError::Gap(_))));
+        assert_eq!(begin(&receiver, id).await, 4);
+
+        let (mut header_changed, mut value_changed) = (stored(4, 5), stored(4, 5));
+        header_changed[20] ^= 1;
+        *value_changed.last_mut().unwrap() ^= 1;
+        assert!(matches!(send(header_changed).await, Err(ReceiveError::Malformed(_))));
+        send(value_changed).await.unwrap();
+        send(stored(5, 6)).await.unwrap();
+        let refused = receiver.receive_begin(SnapshotBegin { id }.encode()).await;
+        assert!(matches!(refused, Err(ReceiveError::Malformed(_))), "{refused:?}");
+        assert_eq!(begin(&receiver, id).await, 4);
     }
 
     #[tokio::test]

@@ -7,3 +7,4 @@ pub(super) mod incoming;
 pub(super) mod log_holds;
 pub(super) mod outgoing;
 pub(super) mod room;
+pub(super) mod stored_chunk;

@@ -8,7 +8,9 @@ use bytes::{Bytes, BytesMut};
 use prost::Message as _;
 use tokio::sync::{OnceCell, mpsc};
 
+use super::stored_chunk::StoredChunkEncoder;
 use crate::api_error::ApiError;
+use crate::checkpoint::BlockEncoder;
 use crate::limits::Limit;
 use crate::mvcc::{
     KeyValueHash, KeyValueHasher, Record, RecordRef, Revision, StoreError, StoreScan,
@@ -16,6 +18,24 @@ use crate::mvcc::{
 use crate::platform::threads;
 use crate::raft::adapter::codec::{Decoder, Encoder, Malformed};
 use crate::raft::adapter::types::{LogId, SnapshotMeta};
+
+/// How the records of a snapshot are sent and hashed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ChunkForm {
+    /// With plain values, as former releases need them.
+    Plain,
+    /// As they are in the segments.
+    Stored,
+}
+
+impl ChunkForm {
+    pub(super) fn hash(self, scan: &StoreScan) -> Result<KeyValueHash, StoreError> {
+        match self {
+            ChunkForm::Plain => scan.hash(),
+            ChunkForm::Stored => BlockEncoder::hash_all(scan),
+        }
+    }
+}
 
 /// A snapshot that is being sent. While it exists, compaction does not delete the records that it
 /// needs, within the limit of every reader.
@@ -31,9 +51,9 @@ pub(crate) struct OutgoingSnapshot {
     /// About how much disk space the receiver needs for it.
     pub(crate) disk_bytes: u64,
     scan: StoreScan,
-    /// The hash of all records. It is computed once, either while all records are sent or by a
-    /// separate scan.
-    hash: OnceCell<Result<KeyValueHash, StoreError>>,
+    /// The hash of all records in each [`ChunkForm`]. It is computed once, either while all records
+    /// are sent or by a separate scan.
+    hashes: [OnceCell<Result<KeyValueHash, StoreError>>; 2],
 }
 
 impl OutgoingSnapshot {
@@ -50,7 +70,7 @@ impl OutgoingSnapshot {
             state_metadata,
             disk_bytes,
             scan,
-            hash: OnceCell::new(),
+            hashes: Default::default(),
         })
     }
 
@@ -65,14 +85,17 @@ impl OutgoingSnapshot {
     }
 
     /// The hash of all records, with which the receiver checks that it has them all.
-    pub(crate) async fn hash(self: &Arc<Self>) -> Result<KeyValueHash, StoreError> {
+    pub(crate) async fn hash(
+        self: &Arc<Self>,
+        form: ChunkForm,
+    ) -> Result<KeyValueHash, StoreError> {
         let compute = || async {
             let snapshot = Arc::clone(self);
             let ended =
                 || Err(StoreError::Io("the thread that hashes a snapshot has stopped".to_owned()));
-            threads::run_blocking(move || snapshot.scan.hash()).await.unwrap_or_else(ended)
+            threads::run_blocking(move || form.hash(&snapshot.scan)).await.unwrap_or_else(ended)
         };
-        self.hash.get_or_init(compute).await.clone()
+        self.hashes[form as usize].get_or_init(compute).await.clone()
     }
 
     /// The records after `after`, in encoded chunks. A separate thread reads them, up to two chunks
@@ -80,37 +103,67 @@ impl OutgoingSnapshot {
     pub(crate) fn chunks(
         self: &Arc<Self>,
         after: Revision,
+        form: ChunkForm,
     ) -> mpsc::Receiver<Result<Bytes, StoreError>> {
         let snapshot = Arc::clone(self);
         threads::read_ahead(2, move |send| {
-            let mut chunk = ChunkEncoder::new(snapshot.id);
-            let mut hasher = KeyValueHasher::new(snapshot.scan.compacted());
             let mut is_receiving = true;
-            let read = snapshot.scan.for_each_from(after, &mut |record| {
-                if record.revision <= after {
-                    return ControlFlow::Continue(());
-                }
-                hasher.add(&record);
-                chunk.add(&record);
-                if Limit::SnapshotChunkBytes.is_reached_by(chunk.encoder.0.len()) {
-                    is_receiving =
-                        send(Ok(
-                            std::mem::replace(&mut chunk, ChunkEncoder::new(snapshot.id)).finish()
-                        ));
-                }
+            let mut send_chunk = |chunk: Option<Bytes>| {
+                is_receiving = is_receiving && chunk.is_none_or(|it| send(Ok(it)));
                 if is_receiving { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-            });
-            if read.is_ok() && is_receiving && after == Revision::default() {
+            };
+            let read = match form {
+                ChunkForm::Plain => snapshot.read_plain_chunks(after, &mut send_chunk),
+                ChunkForm::Stored => snapshot.read_stored_chunks(after, &mut send_chunk),
+            };
+            match read {
                 // All records were read, so the hash is known without another scan.
-                let _ = snapshot.hash.set(Ok(hasher.finish(snapshot.scan.revision())));
-            }
-            if let Err(error) = read {
-                send(Err(error));
-            } else if chunk.has_records {
-                send(Ok(chunk.finish())); // the receiver may be gone
+                Ok(hash) if is_receiving && after == Revision::default() => {
+                    let _ = snapshot.hashes[form as usize].set(Ok(hash));
+                }
+                Ok(_) => {}
+                Err(error) => {
+                    send(Err(error));
+                }
             }
         })
     }
+
+    /// Returns the hash of the records that it has read.
+    fn read_plain_chunks(
+        &self,
+        after: Revision,
+        send: &mut dyn FnMut(Option<Bytes>) -> ControlFlow<()>,
+    ) -> Result<KeyValueHash, StoreError> {
+        let mut chunk = ChunkEncoder::new(self.id);
+        let mut hasher = KeyValueHasher::new(self.scan.compacted());
+        self.scan.for_each_from(successor(after), &mut |record| {
+            hasher.add(&record);
+            chunk.add(&record);
+            let is_full = Limit::SnapshotChunkBytes.is_reached_by(chunk.encoder.0.len());
+            send(
+                is_full.then(|| std::mem::replace(&mut chunk, ChunkEncoder::new(self.id)).finish()),
+            )
+        })?;
+        let _ = send(chunk.has_records.then(|| chunk.finish()));
+        Ok(hasher.finish(self.scan.revision()))
+    }
+
+    /// Returns the hash of the records that it has read.
+    fn read_stored_chunks(
+        &self,
+        after: Revision,
+        send: &mut dyn FnMut(Option<Bytes>) -> ControlFlow<()>,
+    ) -> Result<KeyValueHash, StoreError> {
+        let mut encoder = StoredChunkEncoder::new(self.id, after);
+        self.scan.for_each_as_stored(successor(after), &mut |record| send(encoder.add(record)))?;
+        let _ = send(encoder.take());
+        Ok(encoder.records.hash_of(&self.scan))
+    }
+}
+
+fn successor(at: Revision) -> Revision {
+    Revision { sub: at.sub.saturating_add(1), ..at }
 }
 
 /// A chunk to which records are added.
@@ -171,25 +224,27 @@ pub(crate) struct SnapshotFinish {
     pub(crate) vote: crate::raft::adapter::types::Vote,
     pub(crate) meta: SnapshotMeta,
     pub(crate) state_metadata: Bytes,
+    /// The form in which the records were hashed.
+    pub(crate) form: ChunkForm,
     pub(crate) hash: u32,
     pub(crate) revision: i64,
 }
 
-fn encode_log_id(encoder: &mut Encoder, it: &LogId) {
+pub(super) fn encode_log_id(encoder: &mut Encoder, it: &LogId) {
     encoder.u64(*it.leader_id);
     encoder.u64(it.index);
 }
 
-fn decode_log_id(decoder: &mut Decoder) -> Result<LogId, Malformed> {
+pub(super) fn decode_log_id(decoder: &mut Decoder) -> Result<LogId, Malformed> {
     Ok(crate::raft::adapter::types::log_id(decoder.u64()?, decoder.u64()?))
 }
 
-fn encode_revision(encoder: &mut Encoder, it: Revision) {
+pub(super) fn encode_revision(encoder: &mut Encoder, it: Revision) {
     encoder.u64(it.main.cast_unsigned());
     encoder.u64(it.sub.cast_unsigned());
 }
 
-fn decode_revision(decoder: &mut Decoder) -> Result<Revision, Malformed> {
+pub(super) fn decode_revision(decoder: &mut Decoder) -> Result<Revision, Malformed> {
     Ok(Revision { main: decoder.u64()?.cast_signed(), sub: decoder.u64()?.cast_signed() })
 }
 
@@ -285,6 +340,8 @@ struct EncodedFinish {
     hash: u32,
     #[prost(int64, tag = "5")]
     revision: i64,
+    #[prost(bool, tag = "6")]
+    is_hash_of_stored: bool,
 }
 
 impl SnapshotFinish {
@@ -299,6 +356,7 @@ impl SnapshotFinish {
             state_metadata: self.state_metadata.clone(),
             hash: self.hash,
             revision: self.revision,
+            is_hash_of_stored: self.form == ChunkForm::Stored,
         }
         .encode_to_vec();
         let sum = crc32c::crc32c(&whole);
@@ -354,12 +412,13 @@ impl FinishAssembler {
             return Err(Malformed("the end of a snapshot has a wrong checksum".to_owned()));
         }
         let malformed = |it: &dyn std::fmt::Display| Malformed(it.to_string());
-        let EncodedFinish { vote, meta, state_metadata, hash, revision } =
+        let EncodedFinish { vote, meta, state_metadata, hash, revision, is_hash_of_stored } =
             EncodedFinish::decode(whole).map_err(|it| malformed(&it))?;
         let finish = SnapshotFinish {
             vote: crate::raft::adapter::codec::decode_vote(vote)?,
             meta: serde_json::from_slice(&meta).map_err(|it| malformed(&it))?,
             state_metadata,
+            form: if is_hash_of_stored { ChunkForm::Stored } else { ChunkForm::Plain },
             hash,
             revision,
         };

@@ -225,6 +225,11 @@ impl Peer {
         self.0.state.lock().incarnation
     }
 
+    /// How long a ping to the peer takes at present; zero until one was answered.
+    pub fn round_trip(&self) -> Duration {
+        self.0.activity.round_trip()
+    }
+
     /// Ends the wait before the next attempt to connect. This is for a caller that expects the peer
     /// to start now.
     pub fn retry_now(&self) {
