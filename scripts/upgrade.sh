@@ -18,6 +18,7 @@ for commit; do
     export QUORATE_FORMER
     sh scripts/compare-release.sh "$commit" "$QUORATE_FORMER" "${CARGO_TARGET_DIR:-target}/debug/quorate"
     cargo test --locked --test torture -- --ignored --nocapture durability::rolling::
+    cargo test --locked --test node -- --ignored extract::a_former_release
     # The layout below member/ came after this release.
     if git merge-base --is-ancestor "$commit" d93a304; then
         cargo test --locked --test node -- --ignored runbooks::a_former_release

@@ -224,7 +224,7 @@ impl LocalExecutor {
                 SNAPSHOT_FILE,
             ),
         };
-        let mut command = self.home.child_command(&line, naming)?;
+        let mut command = self.home.child_command(&line.packed_if(etcd.is_none()), naming)?;
         let output = command.stdout(Stdio::piped()).stderr(Stdio::piped()).output().await;
         let output = output.map_err(io_error("make a snapshot in", self.home.dir()))?;
         let [result, errors] =

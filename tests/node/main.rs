@@ -12,6 +12,7 @@ mod data;
 mod differential;
 mod discovery;
 mod engine;
+mod extract;
 mod flag_coverage;
 mod force_new_cluster;
 mod founding;

@@ -50,7 +50,7 @@ fn pairs_saved_of(member: &Member) -> Pairs {
     wire::local_keys(&restored.client, "k").unwrap()
 }
 
-fn contents(path: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+pub(crate) fn contents(path: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     match fs::read_dir(path) {
         Ok(entries) => entries.flat_map(|it| contents(&it.unwrap().path())).collect(),
         Err(_) => BTreeMap::from([(path.to_owned(), fs::read(path).unwrap())]),

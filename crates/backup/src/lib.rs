@@ -2,8 +2,8 @@
 //!
 //! ```text
 //! cluster ── snapshots and a watch ──> job/ ──> archive/ ──> store/: S3, GCS, Azure or a path
-//!    ^                                             │
-//!    └── hashes ── drill/ <── snapshot file <── restore.rs
+//!    ^                                                           │
+//!    └── hashes ── drill/ <── snapshot file <── export.rs <── restore.rs
 //! ```
 //!
 //! A watch event has all fields of the record that etcd stores for it. Changes are therefore merged
@@ -19,7 +19,7 @@ mod archive;
 mod destination;
 mod drill;
 mod error;
-mod export_limit;
+mod export;
 mod job;
 mod old_keys;
 mod request;
@@ -36,6 +36,7 @@ pub use archive::{Archive, Catalog, Keys, Retention};
 pub use destination::{Destination, KeyState, PutOutcome};
 pub use drill::Drill;
 pub use error::BackupError;
+pub use export::{Exported, raised_revision};
 pub use job::{Job, JobOptions, serve_pages};
 pub use old_keys::OldKeys;
 pub use quorate_cluster::backup_job::{
@@ -47,7 +48,7 @@ pub use restore::{Point, Reader, Resolved};
 pub use scratch::Scratch;
 pub use source::{Endpoints, Source};
 pub use store::{Location, Service, Store, StoreOptions};
-pub use temporary_member::TemporaryMember;
+pub use temporary_member::{LOST_ALARM_WARNING, TemporaryMember};
 
 /// The result of most functions of this module.
 pub type Result<T, E = BackupError> = std::result::Result<T, E>;

@@ -1,23 +1,18 @@
 //! Reads the state of a cluster at a time or revision from its backups.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs::File;
-use std::io::{Read, Seek, Write};
 use std::str::FromStr;
 
 use quorate_cluster::Timestamp;
 use quorate_cluster::time::{format_time, parse_period_millis, parse_time};
-use quorate_engine::mvcc::{Record, Revision};
-use quorate_engine::snapshot_file::{MAX_REVISION, merge, read_records};
+use quorate_engine::mvcc::Record;
+use quorate_engine::snapshot_file::read_records;
 use quorate_io::clock::Clock;
 
 use super::alternatives::refuse_point;
-use super::archive::{Change, Object};
+use super::archive::{Change, Object, SegmentCache};
 use super::{Archive, BackupError, Catalog, Result};
 
-/// The TTL of a lease that was gone before the job could ask for it. Without a lease, its keys
-/// would never expire.
-const UNKNOWN_LEASE_TTL_SECONDS: i64 = 60;
 /// A running job confirms twice a second that it has all changes. If it has not for longer than this,
 /// it was interrupted or lagged, and a time in between gets a warning.
 const MAX_UNCONFIRMED_MILLIS: u64 = 2000;
@@ -66,7 +61,8 @@ pub struct Resolved {
     pub warnings: Vec<String>,
     pub(super) full: Object,
     pub(super) snapshot: File,
-    segments: Vec<Object>,
+    pub(super) segments: Vec<Object>,
+    pub(super) cache: SegmentCache,
 }
 
 /// Reads the backups of one timeline.
@@ -87,6 +83,15 @@ impl Reader<'_> {
     ///
     /// If the point cannot be restored, the key is wrong, or the store fails.
     pub fn resolve(&mut self, point: Point) -> Result<Resolved> {
+        self.resolve_after(point, None)
+    }
+
+    /// As [`Reader::resolve`], with the downloads of an earlier result if it has the same full.
+    pub(super) fn resolve_after(
+        &mut self,
+        point: Point,
+        mut earlier: Option<Resolved>,
+    ) -> Result<Resolved> {
         let mut warnings = Vec::new();
         let (revision, time) = match point {
             Point::Latest => (self.catalog.last_revision(), None),
@@ -107,17 +112,18 @@ impl Reader<'_> {
             if end < revision {
                 break;
             }
+            if let Some(earlier) = earlier.take().filter(|it| it.full == full) {
+                warnings.extend(self.catalog.problems());
+                return Ok(Resolved { revision, warnings, segments, ..earlier });
+            }
             match self.read_full(&full) {
                 Err(BackupError::Damaged(reason)) => self.catalog.mark_damaged(full, reason),
                 snapshot => {
                     warnings.extend(self.catalog.problems());
-                    return Ok(Resolved {
-                        revision,
-                        warnings,
-                        full,
-                        snapshot: snapshot?,
-                        segments,
-                    });
+                    let snapshot = snapshot?;
+                    let cache =
+                        SegmentCache::new(&self.archive.scratch, snapshot.metadata()?.len())?;
+                    return Ok(Resolved { revision, warnings, full, snapshot, segments, cache });
                 }
             }
         }
@@ -136,7 +142,7 @@ impl Reader<'_> {
         let (mut revision, mut known_until) = last.ok_or_else(refusal)?;
         let mut next_received_at = None;
         if let Some(next) = self.catalog.segments_after(revision).next() {
-            self.read_changes(&[*next], revision, |record, change| {
+            self.read_changes(&[*next], None, revision, |record, change| {
                 if next_received_at.is_some() {
                     return Ok(());
                 }
@@ -170,71 +176,35 @@ impl Reader<'_> {
     fn read_changes(
         &self,
         segments: &[Object],
+        cache: Option<&SegmentCache>,
         after: i64,
         mut visit: impl FnMut(&Record, &Change) -> Result<()>,
     ) -> Result<()> {
         let last = segments.last().map_or(after, |it| it.revision);
-        self.archive.read_changes(self.catalog.timeline, segments, after, |record, change| {
-            if record.revision.main % 1000 == 0 {
-                (self.progress)(format!("reading revision {} of {last}", record.revision.main));
-            }
-            visit(record, change)
-        })
+        self.archive.read_changes(
+            self.catalog.timeline,
+            segments,
+            cache,
+            after,
+            |record, change| {
+                if record.revision.main % 1000 == 0 {
+                    (self.progress)(format!("reading revision {} of {last}", record.revision.main));
+                }
+                visit(record, change)
+            },
+        )
     }
 
-    /// Writes a snapshot file to the empty `output`, and returns the compacted revision of its full.
-    /// Unless `bump` is 0, it is added to the revision, and all earlier ones are compacted.
-    ///
-    /// # Errors
-    ///
-    /// If a segment cannot be read, or `output` cannot be written.
-    pub fn export(
+    /// Calls `visit` for each change after a revision, up to the resolved one.
+    pub(super) fn read_resolved_changes(
         &self,
         resolved: &Resolved,
-        output: impl Read + Write + Seek,
-        bump: u64,
-    ) -> Result<i64> {
-        (self.progress)("writing the snapshot file".to_owned());
-        let summary = read_records(&resolved.snapshot, |_| Ok::<_, BackupError>(()))?;
-        let raised = raised_revision(resolved.revision, bump)?;
-        // etcd would compact the history at its start, but count its room towards the quota.
-        let current = raised.map(|_| self.current_records(resolved)).transpose()?;
-        let is_kept = |it| current.as_ref().is_none_or(|current| current.contains(&it));
-        merge(&resolved.snapshot, output, raised, is_kept, |append| {
-            // Of the leases in segments, only those that still have a key at the end are needed.
-            let mut leased_keys = HashMap::<Box<[u8]>, (i64, i64)>::new();
-            self.read_changes(&resolved.segments, summary.revision, |record, change| {
-                if record.revision.main > resolved.revision {
-                    return Ok(());
-                }
-                match record.kv.lease {
-                    0 => leased_keys.remove(&record.kv.key[..]),
-                    id => leased_keys.insert(record.kv.key[..].into(), (id, change.lease_ttl)),
-                };
-                Ok(append(record)?)
-            })?;
-            let mut leases: BTreeMap<_, _> = summary.leases.clone();
-            for (id, ttl) in leased_keys.into_values() {
-                let known = leases.entry(id).or_insert(UNKNOWN_LEASE_TTL_SECONDS);
-                *known = if ttl > 0 { ttl } else { *known };
-            }
-            Ok::<_, BackupError>(leases)
-        })?;
-        Ok(summary.compacted)
-    }
-
-    /// The revisions of the records that hold the keys' values at the resolved revision.
-    fn current_records(&self, resolved: &Resolved) -> Result<BTreeSet<Revision>> {
-        let mut last = HashMap::<Box<[u8]>, Revision>::new();
-        self.read_records(resolved, |record| {
-            if record.tombstone {
-                last.remove(&record.kv.key[..]);
-            } else {
-                last.insert(record.kv.key[..].into(), record.revision);
-            }
-            Ok(())
-        })?;
-        Ok(last.into_values().collect())
+        after: i64,
+        mut visit: impl FnMut(&Record, &Change) -> Result<()>,
+    ) -> Result<()> {
+        self.read_changes(&resolved.segments, Some(&resolved.cache), after, |record, change| {
+            if record.revision.main <= resolved.revision { visit(record, change) } else { Ok(()) }
+        })
     }
 
     /// Calls `visit` for each record up to the resolved revision, ascending.
@@ -248,9 +218,7 @@ impl Reader<'_> {
         mut visit: impl FnMut(&Record) -> Result<()>,
     ) -> Result<()> {
         let summary = read_records(&resolved.snapshot, |record| visit(&record))?;
-        self.read_changes(&resolved.segments, summary.revision, |record, _| {
-            if record.revision.main <= resolved.revision { visit(record) } else { Ok(()) }
-        })
+        self.read_resolved_changes(resolved, summary.revision, |record, _| visit(record))
     }
 
     /// Calls `visit` for each record of the timeline, ascending. Records from a full have no time.
@@ -277,7 +245,7 @@ impl Reader<'_> {
                 Ok::<_, BackupError>(())
             })?;
             let segments: Vec<_> = self.catalog.segments_after(full.revision).copied().collect();
-            self.read_changes(&segments, full.revision, |record, change| {
+            self.read_changes(&segments, None, full.revision, |record, change| {
                 visit(record, Some(Timestamp(change.received_at)));
                 Ok(())
             })?;
@@ -285,14 +253,4 @@ impl Reader<'_> {
         }
         Ok(())
     }
-}
-
-/// The revision of a snapshot file after a bump; `None` if there is none.
-pub(super) fn raised_revision(revision: i64, bump: u64) -> Result<Option<i64>> {
-    let raised = revision.saturating_add_unsigned(bump);
-    if raised > MAX_REVISION {
-        let most = MAX_REVISION - revision;
-        return Err(BackupError::Invalid(format!("--bump-revision may be at most {most}")));
-    }
-    Ok((bump > 0).then_some(raised))
 }

@@ -8,7 +8,7 @@ use quorate_engine::snapshot_file::{
     AppendRecord, Checksum, ChecksumVerifier, FileError, merge, read_records,
 };
 
-use super::restore::raised_revision;
+use super::export::raised_revision;
 use super::{Archive, BackupError, Result, block_on};
 use crate::setting::SNAPSHOT;
 

@@ -1,4 +1,4 @@
-//! Runs a cluster of one member for a short time, from a snapshot file or from a copy of a member's
+//! Runs a cluster of one member for a short time, from a snapshot file or from a copy of an etcd's
 //! data, with the commands that a user would run. Both ports require a certificate that only this
 //! process has, because other users of the machine can reach loopback.
 
@@ -19,10 +19,13 @@ use quorate_io::tls::{SelfSigned, Tls, TlsError, TlsSettings};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-use super::restore::raised_revision;
+use super::export::raised_revision;
 use super::source::{SCAN_TIMEOUT, download_snapshot};
 use super::{BackupError, Result, Scratch, block_on};
 
+/// The warning for a snapshot of a cluster with that alarm.
+pub const LOST_ALARM_WARNING: &str =
+    "the cluster has the alarm CORRUPT, which a snapshot does not keep";
 /// The name of the snapshot file in the drill's directory.
 pub(super) const SNAPSHOT_FILE: &str = "snapshot.db";
 /// The time for the restore, and again for the start.
@@ -40,11 +43,13 @@ pub struct TemporaryMember {
 }
 
 impl TemporaryMember {
-    /// Restores [`SNAPSHOT_FILE`] in `dir`, and starts a member from it.
+    /// Restores [`SNAPSHOT_FILE`] in `dir`, deletes it, and starts the member.
     pub(super) fn from_snapshot(program: &Path, dir: &Path) -> Result<TemporaryMember> {
         TemporaryMember::start(program, dir, &[], |identity| {
             let restore = format!("snapshot restore {SNAPSHOT_FILE} --drop-auth {identity}");
-            Process::spawn(program, dir, &restore, &[])?.wait_until(|has_succeeded| has_succeeded)
+            Process::spawn(program, dir, &restore, &[])?
+                .wait_until(|has_succeeded| has_succeeded)?;
+            Ok(fs::remove_file(dir.join(SNAPSHOT_FILE))?)
         })
     }
 
@@ -98,14 +103,13 @@ impl TemporaryMember {
         Ok(TemporaryMember { client, endpoint, tls, _process: process })
     }
 
-    /// Says what the member has that its snapshot will lack.
-    pub fn find_losses(&self, is_upstream: bool) -> Vec<String> {
+    /// Says what an upstream etcd has that its snapshot will lack.
+    pub fn find_losses(&self) -> Vec<String> {
         let read = block_on(self.client.get(&self.endpoint, &[0], false));
         let is_corrupt = read.is_err_and(|it| it.refusal() == Some(Refusal::Corrupt));
-        let has_v2_keys = is_upstream && self.may_have_v2_keys();
         let losses = [
-            (is_corrupt, "the cluster has the alarm CORRUPT, which a snapshot does not keep"),
-            (has_v2_keys, "the cluster has keys of the v2 API, which a snapshot lacks"),
+            (is_corrupt, LOST_ALARM_WARNING),
+            (self.may_have_v2_keys(), "the cluster has keys of the v2 API, which a snapshot lacks"),
         ];
         losses.into_iter().filter(|it| it.0).map(|it| it.1.to_owned()).collect()
     }
@@ -128,7 +132,6 @@ impl TemporaryMember {
     /// The member fails, or a file cannot be written.
     pub fn save_snapshot(self, scratch: &Scratch, output: &File, bump: u64) -> Result<i64> {
         let mut file = scratch.file()?;
-        // This member has no clients.
         // No client writes to this member, so there are no pauses.
         let mut pacer = Pacer::new(|| 0);
         let (summary, _) = download_snapshot(&self.client, &self.endpoint, &mut file, &mut pacer)?;

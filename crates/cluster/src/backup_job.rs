@@ -169,7 +169,7 @@ pub struct RestoreReport {
     pub revision: i64,
     /// When the full was taken from which it was restored.
     pub full_time: Timestamp,
-    /// The size of the snapshot file.
+    /// The size of the restored keys with their history, as the quota counts it.
     pub bytes: u64,
     /// The time from the start of the download until the member served.
     pub millis: u64,

@@ -15,7 +15,7 @@ use quorate_engine::log::MemberIds;
 use quorate_engine::mvcc::StoreError;
 use quorate_engine::raft::{FoundingMember, RestoredData, StartError};
 use quorate_engine::snapshot_file;
-use quorate_engine::snapshot_file::{Checksum, FileError, MAX_REVISION, Summary};
+use quorate_engine::snapshot_file::{Checksum, FileError, MAX_REVISION, PackedFile, Summary};
 
 use super::founders::{Founders, find_repeated_url};
 use super::home::{HomeError, HomeLock, Layout, NodeHome, Stamp, engine_dir};
@@ -111,9 +111,9 @@ pub async fn restore(
     Ok(Restored { stamp, revision: state.revision, key_count, summary })
 }
 
-/// Writes the checkpoint and the log of the member in `stamp`, from a file that was checked before.
+/// Writes the checkpoint and the log of the member in `stamp`, from a file with this summary.
 pub(super) async fn import_file(
-    file: impl Read + Seek,
+    mut file: impl Read + Seek,
     data_dir: &Path,
     summary: &Summary,
     state: &RestoredState,
@@ -121,8 +121,13 @@ pub(super) async fn import_file(
     founders: Vec<FoundingMember>,
 ) -> Result<(), RestoreError> {
     let mut data = RestoredData::create(&engine_dir(data_dir))?;
-    let append = |record| data.append(record).map_err(RestoreError::Store);
-    if snapshot_file::read_records(file, append)? != *summary {
+    let found = if let Some(mut packed) = PackedFile::open(&mut file)? {
+        packed.read_blocks(|block| data.append_block(block).map_err(RestoreError::Store))?;
+        packed.summary().clone()
+    } else {
+        snapshot_file::read_records(file, |it| data.append(it).map_err(RestoreError::Store))?
+    };
+    if found != *summary {
         return refuse("it has changed while it was read; restore a copy of it");
     }
     data.finish(state, MemberIds { cluster, member, incarnation }, founders).await?;
@@ -163,6 +168,9 @@ pub(super) fn check_file(
     file: &mut (impl Read + Seek),
     options: RestoreOptions,
 ) -> Result<(Summary, usize), RestoreError> {
+    if let Some(mut packed) = PackedFile::open(&mut *file)? {
+        return Ok((packed.summary().clone(), packed.count_keys()?));
+    }
     let (summary, key_count) = snapshot_file::summarize(&mut *file)?;
     if !options.skips_checksum {
         match snapshot_file::verify_checksum(file).map_err(FileError::Io)? {

@@ -12,7 +12,7 @@ use futures_util::future::OptionFuture;
 use quorate_cluster::render::NodeConfig;
 use quorate_cluster::{ClusterId, ExitKind, FoundingId};
 use quorate_engine::mvcc::StoreError;
-use quorate_engine::snapshot_file::Summary;
+use quorate_engine::snapshot_file::{PackedFile, Summary};
 use serde::{Deserialize, Serialize};
 
 use super::barrier::StartRefusal;
@@ -161,7 +161,11 @@ pub fn check_without_certificates(path: &Path) -> Result<(), RestoreError> {
 fn open_checked(path: &Path, can_log_in: bool) -> Result<(File, Summary), RestoreError> {
     let unreadable = |it| RestoreError::Refused(format!("{}: {it}", path.display()));
     let mut file = File::open(path).map_err(unreadable)?;
-    let (summary, _) = check_file(&mut file, RestoreOptions::default())?;
+    let summary = match PackedFile::open(&file)? {
+        // Its records are verified while they are imported, into a draft that nothing serves.
+        Some(packed) => packed.summary().clone(),
+        None => check_file(&mut file, RestoreOptions::default())?.0,
+    };
     if summary.auth.is_enabled && !can_log_in {
         let why = "it has authentication enabled, and without client certificates Quorate could \
                    not log in; write tls: {} into the spec";
@@ -180,7 +184,10 @@ async fn read_file(
 ) -> Result<(), RestoreError> {
     let refuse = |why: &str| RestoreError::Refused(why.to_owned());
     let (mut file, summary) = open_checked(path, can_log_in)?;
-    let Some((dir, stamp)) = target else { return Ok(()) };
+    let Some((dir, stamp)) = target else {
+        let why = "it is packed for Quorate's own engine; bootstrap the cluster with that engine";
+        return if PackedFile::open(&file)?.is_some() { Err(refuse(why)) } else { Ok(()) };
+    };
     let founders = Founders::of(config).ok_or_else(|| refuse("the own name is not listed"))?;
     let state = restored_state(&summary, RestoreOptions::default().revision_bump)?;
     import_file(&mut file, dir, &summary, &state, stamp, founders.members).await

@@ -9,13 +9,14 @@ use anyhow::Context;
 use quorate_backup::setting::AT;
 use quorate_backup::{Point, Reader, Timeline};
 use quorate_cluster::render::caller::WARNING_PREFIX;
-use quorate_engine::snapshot_file::{FileError, read_stored_records};
+use quorate_engine::snapshot_file::{FileError, PackedFile, read_stored_records};
 
 use super::args::{POINT_HELP, StoreArgs, TimelineArgs};
 use super::{print_warnings, run_interruptibly};
 use crate::cli::BadInput;
 use crate::cli::inspect::human_bytes;
 use crate::cli::next_command::shell_quote;
+use crate::cli::snapshot::format::FormatArgs;
 use crate::cli::snapshot::save::{create_partial_file, persist};
 
 /// Write a snapshot file with the state at a time or revision
@@ -38,6 +39,8 @@ pub(super) struct Args {
     #[arg(long, value_name = "BYTES", value_parser = clap::value_parser!(u64).range(1..))]
     quota_backend_bytes: Option<u64>,
     #[command(flatten)]
+    format: FormatArgs,
+    #[command(flatten)]
     timelines: TimelineArgs,
     #[command(flatten)]
     pub(super) store: StoreArgs,
@@ -51,31 +54,34 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let partial = create_partial_file(&args.file)?;
     check_replaceable(&args.file)?;
     let file = partial.as_file().try_clone()?;
-    let (origin, revision) = run_interruptibly(move |bar| {
+    let (origin, revision, bytes) = run_interruptibly(move |bar| {
         if let Some(name) = args.snapshot {
             bar.set_message("reading the snapshot");
             let revision = archive.copy_snapshot(&name, &file, args.bump_revision)?;
-            return Ok((name, revision));
+            return Ok((name, revision, file.metadata()?.len()));
         }
         let catalog = args.timelines.catalog_at(&archive, at)?;
         let mut reader = Reader { archive: &archive, catalog, progress: &|it| bar.set_message(it) };
         let mut resolved = reader.resolve(at)?;
         resolved.warnings.extend(args.timelines.outdated_warning(&reader, at)?);
-        match args.quota_backend_bytes.filter(|_| args.bump_revision == 0) {
-            None => drop(reader.export(&resolved, &file, args.bump_revision)?),
-            Some(quota) if reader.export_for_quota(&resolved, &file, quota)? => {}
-            Some(quota) => resolved.warnings.push(format!(
+        let format = args.format.preferred();
+        let quota = args.quota_backend_bytes.filter(|_| args.bump_revision == 0);
+        let exported = match quota {
+            None => reader.export(&resolved, &file, format, args.bump_revision)?,
+            Some(quota) => reader.export_for_quota(&resolved, &file, format, quota)?,
+        };
+        if let Some(quota) = quota.filter(|_| !exported.has_history) {
+            resolved.warnings.push(format!(
                 "the history is left out, because it is too large for a quota of {}; the keys are \
                  those of revision {}, and the file is compacted at the next one",
                 human_bytes(quota),
                 resolved.revision
-            )),
+            ));
         }
         print_warnings(bar, &resolved.warnings);
         let Timeline { cluster, number } = reader.catalog.timeline;
-        Ok((format!("cluster {cluster}, timeline {number},"), resolved.revision))
+        Ok((format!("cluster {cluster}, timeline {number},"), resolved.revision, exported.bytes))
     })?;
-    let bytes = partial.as_file().metadata()?.len();
     if let Some(quota) = args.quota_backend_bytes.filter(|it| bytes > *it) {
         let [bytes, quota] = [bytes, quota].map(human_bytes);
         eprintln!(
@@ -95,7 +101,9 @@ pub(in crate::cli) fn check_replaceable(path: &Path) -> anyhow::Result<()> {
     if path.metadata().is_ok_and(|it| it.len() > 0) {
         let file = File::open(path).with_context(|| format!("cannot read {}", path.display()))?;
         let stop_at_first_record = |_| Err(ErrorKind::Interrupted.into());
-        if let Err(FileError::NotASnapshot(_)) = read_stored_records(file, stop_at_first_record) {
+        if let Ok(None) = PackedFile::open(&file)
+            && let Err(FileError::NotASnapshot(_)) = read_stored_records(file, stop_at_first_record)
+        {
             let text = format!("{} exists and is no snapshot; name another file", path.display());
             return Err(BadInput(text).into());
         }

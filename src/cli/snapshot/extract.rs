@@ -1,15 +1,18 @@
 //! The command `quorate snapshot extract`, which makes a snapshot of a member that does not run.
 
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::Context;
-use quorate_backup::{Scratch, TemporaryMember, block_on};
+use indicatif::ProgressBar;
+use quorate_backup::{LOST_ALARM_WARNING, Scratch, TemporaryMember, block_on, raised_revision};
 use quorate_node::data;
 use quorate_node::data::EngineKind;
 use quorate_node::home::NodeHome;
 use quorate_node::upstream::EtcdBinary;
 
+use super::format::FormatArgs;
 use super::save::{create_partial_file, parent_dir, persist};
 use crate::cli::BadInput;
 use crate::cli::backup::{
@@ -21,8 +24,8 @@ use crate::local::with_causes;
 /// Make a snapshot of the data directory of a stopped member
 ///
 /// Needs no quorum. The snapshot has every entry of the member's log, also those that it did not
-/// know to be committed. A copy of the data runs for a moment as a cluster of its own on loopback,
-/// so the directory of FILE needs room for three times the data.
+/// know to be committed. Of an upstream etcd, a copy runs for a moment as a cluster of its own on
+/// loopback, so the directory of FILE then needs room for three times the data.
 ///
 /// If the store is damaged, --salvage saves each key whose current value is known, and lists the
 /// keys that are affected. The history is then compacted, and the revision is raised a little.
@@ -50,6 +53,8 @@ pub(super) struct Args {
     /// The output format of that list [default: table]
     #[arg(short, long, value_enum, requires = "salvage")]
     pub(super) output: Option<OutputFormat>,
+    #[command(flatten)]
+    pub(super) format: FormatArgs,
 }
 
 pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
@@ -63,7 +68,7 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let (source, path) = (args.data_dir.display().to_string(), args.file.display().to_string());
     let ids = data::read_ids(&args.data_dir).map_err(|it| BadInput(with_causes(&it)))?;
     let no_data = || BadInput(format!("{source} has no member's log; name a data directory"));
-    let (engine, mut flags) = (ids.ok_or_else(no_data)?.engine, Vec::new());
+    let engine = ids.ok_or_else(no_data)?.engine;
     if args.salvage {
         if engine == EngineKind::Upstream {
             let what = format!("{source} is an upstream etcd's data; leave out --salvage");
@@ -71,27 +76,68 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
         }
         return super::salvage::run(args).map(|()| ExitCode::SUCCESS);
     }
-    if engine == EngineKind::Upstream {
-        let etcd = block_on(EtcdBinary::new(args.exec.as_deref().unwrap_or(Path::new("etcd"))));
-        let etcd = etcd.map_err(|it| BadInput(format!("{it}; name an etcd with --exec")))?;
-        flags.push(format!("--exec={}", std::path::absolute(etcd.path())?.display()));
-    }
-    let partial = create_partial_file(&args.file)?;
+    let etcd = (engine == EngineKind::Upstream).then(|| find_etcd(&args)).transpose()?;
+    let (partial, target) = (create_partial_file(&args.file)?, args.file.clone());
     check_replaceable(&args.file)?;
     let scratch = Scratch::create(&std::path::absolute(parent_dir(&args.file))?)?;
     let (_guard, output) = (ScratchGuard(scratch.clone()), partial.as_file().try_clone()?);
-    let revision = run_interruptibly(move |bar| {
-        bar.set_message("copying the data");
-        let dir = scratch.dir()?;
-        let member = block_on(NodeHome::new(dir.path()).copy_as_only_member(&args.data_dir))?;
-        flags.extend([format!("--expect-member={member}"), "--node-home=.".to_owned()]);
-        bar.set_message("starting a member from the copy");
-        let member = TemporaryMember::from_data(Path::new(OWN_PROGRAM), dir.path(), &flags)?;
-        print_warnings(bar, &member.find_losses(engine == EngineKind::Upstream));
-        bar.set_message("writing the snapshot file");
-        Ok(member.save_snapshot(&scratch, &output, args.bump_revision)?)
+    let revision = run_interruptibly(move |bar| match etcd {
+        Some(etcd) => {
+            extract_upstream(&args.data_dir, &etcd, args.bump_revision, &scratch, &output, bar)
+        }
+        None => extract_embedded(&args, &scratch, &output, bar),
     })?;
-    persist(partial, &args.file).with_context(|| format!("cannot write {path}"))?;
+    persist(partial, &target).with_context(|| format!("cannot write {path}"))?;
     println!("Extracted revision {revision} of {source} to {path}.");
     Ok(ExitCode::SUCCESS)
+}
+
+fn find_etcd(args: &Args) -> anyhow::Result<PathBuf> {
+    let etcd = block_on(EtcdBinary::new(args.exec.as_deref().unwrap_or(Path::new("etcd"))));
+    let etcd = etcd.map_err(|it| BadInput(format!("{it}; name an etcd with --exec")))?;
+    Ok(std::path::absolute(etcd.path())?)
+}
+
+/// Returns the member's revision.
+fn extract_embedded(
+    args: &Args,
+    scratch: &Scratch,
+    mut output: &File,
+    bar: &ProgressBar,
+) -> anyhow::Result<i64> {
+    bar.set_message("reading the data");
+    let dir = scratch.dir()?;
+    let member = block_on(NodeHome::new(dir.path()).open_stopped_member(&args.data_dir))?;
+    if member.has_corrupt_alarm() {
+        print_warnings(bar, &[LOST_ALARM_WARNING.to_owned()]);
+    }
+    bar.set_message("writing the snapshot file");
+    let revision = member.revision();
+    let raised = raised_revision(revision, args.bump_revision)?;
+    member.write_snapshot(&mut output, raised, args.format.preferred())?;
+    Ok(revision)
+}
+
+/// Only etcd knows the effect of each entry in its log, so it runs on a copy. Returns its revision.
+fn extract_upstream(
+    data_dir: &Path,
+    etcd: &Path,
+    bump: u64,
+    scratch: &Scratch,
+    output: &File,
+    bar: &ProgressBar,
+) -> anyhow::Result<i64> {
+    bar.set_message("copying the data");
+    let dir = scratch.dir()?;
+    let member = block_on(NodeHome::new(dir.path()).copy_as_only_member(data_dir))?;
+    let flags = [
+        format!("--exec={}", etcd.display()),
+        format!("--expect-member={member}"),
+        "--node-home=.".to_owned(),
+    ];
+    bar.set_message("starting a member from the copy");
+    let member = TemporaryMember::from_data(Path::new(OWN_PROGRAM), dir.path(), &flags)?;
+    print_warnings(bar, &member.find_losses());
+    bar.set_message("writing the snapshot file");
+    Ok(member.save_snapshot(scratch, output, bump)?)
 }

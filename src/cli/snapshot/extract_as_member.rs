@@ -1,4 +1,4 @@
-//! Has a member's user extract that member's data for root, because an engine runs on a copy of it.
+//! Has a member's user extract that member's data for root, because that user may have written anything into it.
 
 use std::fs::{self, File, Permissions};
 use std::io;
@@ -91,6 +91,7 @@ fn extract_command(args: &Args, files: &[PathBuf; 2], user: User) -> anyhow::Res
     }
     let format = args.output.and_then(|it| it.to_possible_value());
     command.args(args.salvage.then_some("--salvage"));
+    command.args(args.format.packed.then_some("--packed"));
     command.args(format.map(|it| format!("--output={}", it.get_name())));
     Ok(command)
 }

@@ -3,6 +3,7 @@
 
 mod extract;
 mod extract_as_member;
+pub(super) mod format;
 mod input;
 mod restore;
 mod salvage;

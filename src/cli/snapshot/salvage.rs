@@ -2,15 +2,14 @@
 //! the rest.
 
 use std::fmt;
-use std::io::BufWriter;
 use std::path::Path;
 
 use anyhow::{Context, bail};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use quorate_backup::Scratch;
+use quorate_backup::{LOST_ALARM_WARNING, Scratch};
 use quorate_engine::raft::{AffectedKey, KeyLoss};
-use quorate_engine::snapshot_file::Snapshot;
+use quorate_engine::snapshot_file::FileFormat;
 use quorate_node::home::NodeHome;
 use serde::Serialize;
 use tempfile::NamedTempFile;
@@ -102,10 +101,6 @@ fn create_file(path: &Path) -> anyhow::Result<NamedTempFile> {
     Ok(partial)
 }
 
-fn write(snapshot: Snapshot, file: &std::fs::File) -> std::io::Result<()> {
-    snapshot.measure(|| Ok(()))?.write(BufWriter::new(file), || Ok(()))
-}
-
 pub(super) fn run(args: Args) -> anyhow::Result<()> {
     let Args { data_dir, file, with_uncertain, bump_revision, output, .. } = args;
     let partial = create_file(&file)?;
@@ -136,14 +131,19 @@ pub(super) fn run(args: Args) -> anyhow::Result<()> {
             );
         }
         if salvage.has_corrupt_alarm {
-            let warning = "the cluster has the alarm CORRUPT, which a snapshot does not keep";
-            print_warnings(bar, &[warning.to_owned()]);
+            print_warnings(bar, &[LOST_ALARM_WARNING.to_owned()]);
         }
         bar.set_message("writing the snapshot file");
         let revision = salvage.snapshot.revision();
-        write(salvage.snapshot, &first_output).context("cannot write the snapshot")?;
+        salvage
+            .snapshot
+            .write_file(&mut &first_output, FileFormat::Etcd)
+            .context("cannot write the snapshot")?;
         if let Some(output) = second_output {
-            write(salvage.with_uncertain, &output).context("cannot write --with-uncertain")?;
+            salvage
+                .with_uncertain
+                .write_file(&mut &output, FileFormat::Etcd)
+                .context("cannot write --with-uncertain")?;
         }
         Ok(Report {
             revision,

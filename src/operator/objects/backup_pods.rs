@@ -207,20 +207,20 @@ impl ObjectBuilder<'_> {
         let Some(origin) = self.snapshot_origin() else { return spec };
         let (file, mut mounts) = (format!("{SCRATCH_DIR}/snapshot.db"), Mounts::with_scratch());
         let member = &mut spec["containers"][0];
+        let is_upstream = self.spec().engine() == Engine::Etcd;
         let container = match &origin {
             SnapshotOrigin::Backup(restore) => {
                 mounts.add_store(&restore.from.store, restore.from.identity());
-                self.command_container(
-                    RESTORE_CONTAINER,
-                    &CommandLine::export(restore, self.spec(), &file),
-                    &mounts,
-                )
+                // A member with another image may be of a release that knows no packed files.
+                let line = CommandLine::export(restore, self.spec(), &file)
+                    .packed_if(!is_upstream && member["image"] == self.node_image);
+                self.command_container(RESTORE_CONTAINER, &line, &mounts)
             }
             SnapshotOrigin::Data { location, bump_revision, salvage } => {
                 mounts.add_claim("former", FORMER_HOME, location);
-                let is_upstream = self.spec().engine() == Engine::Etcd;
                 let (data, etcd) = (format!("{FORMER_HOME}/data"), is_upstream.then_some("etcd"));
-                let line = CommandLine::extract(&data, etcd, *bump_revision, *salvage, &file);
+                let line = CommandLine::extract(&data, etcd, *bump_revision, *salvage, &file)
+                    .packed_if(!is_upstream);
                 let mut container = self.command_container(RESTORE_CONTAINER, &line, &mounts);
                 // The data is opened by the engine that has written it.
                 container["image"] = member["image"].clone();

@@ -13,7 +13,7 @@ const MILLIS_PER_DAY: u64 = 86_400_000;
 pub struct Retention {
     /// Each moment of this many days stays restorable.
     pub days: u32,
-    /// This many fulls are kept, with all changes since.
+    /// This many regular fulls are kept, with all that came since.
     pub fulls: u32,
 }
 
@@ -135,7 +135,12 @@ impl Catalog {
         let is_old = |it: &Object| it.time.0 <= start;
         let passed = self.fulls.iter().take_while(|it| is_old(it) || it.time.is_in_future(now));
         let by_age = self.fulls[..passed.count()].iter().rposition(is_old).unwrap_or(0);
-        let by_count = self.fulls.len().saturating_sub(retention.fulls as usize);
+        let is_regular = |it: &Object| {
+            self.head.as_ref().is_none_or(|head| head.extra_fulls.regular_time(it.time) == it.time)
+        };
+        let regular = self.fulls.iter().enumerate().rev().filter(|it| is_regular(it.1));
+        let mut positions = [self.fulls.len()].into_iter().chain(regular.map(|it| it.0));
+        let by_count = positions.nth(retention.fulls as usize).unwrap_or(0);
         let by_drill = self.fulls.iter().position(|it| Some(it.time) == drilled);
         let (old, kept) = self.fulls.split_at(by_age.min(by_count).min(by_drill.unwrap_or(by_age)));
         let Some(oldest_kept) = kept.first().filter(|_| !old.is_empty()) else { return Vec::new() };
@@ -182,6 +187,18 @@ mod tests {
                 (1..oldest_kept).map(full).chain((2..=oldest_kept).map(segment)).collect();
             assert_eq!(expired, expected, "{days} days, {fulls} full backups, drilled {drilled:?}");
         }
+
+        // The fulls of the third and the fifth day were taken because of the size of the changes.
+        let mut head = Head::default();
+        head.extra_fulls.add_extra(day(2), day(3), 2);
+        head.extra_fulls.add_regular(day(4));
+        head.extra_fulls.add_extra(day(4), day(5), 2);
+        catalog.head = Some(head);
+        for (fulls, oldest_kept) in [(1, 4), (2, 2), (3, 1), (4, 1)] {
+            let expired = catalog.expired(Retention { days: 0, fulls }, None, now);
+            assert_eq!(expired.len(), 2 * (oldest_kept - 1), "{fulls} full backups");
+        }
+        catalog.head = None;
 
         // The clock was a year ahead on the second day. That full expires with the next one's age.
         catalog.fulls[1].time = day(367);

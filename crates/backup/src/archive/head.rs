@@ -36,6 +36,52 @@ pub(crate) struct Head {
     /// never run for as long as such a timeline is kept.
     #[serde(default, skip_serializing_if = "FutureTimes::is_empty")]
     pub future_times: FutureTimes,
+    /// `None` if a release without this field has taken the last full, or written the head since.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_full_sizes: Option<FullSizes>,
+    #[serde(default, skip_serializing_if = "ExtraFulls::is_empty")]
+    pub extra_fulls: ExtraFulls,
+}
+
+/// What a later full is due by. Both sizes are those before compression, on which a restore's time depends.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct FullSizes {
+    pub data_bytes: u64,
+    /// [`Position::changed_bytes`] when the full was begun.
+    pub changed_bytes: u64,
+}
+
+/// The fulls that were taken only because of the size of the changes. They count neither for the schedule
+/// nor for `keep.fulls`. Each period begins after a regular full, and ends with the last extra one after it.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct ExtraFulls(Vec<(Timestamp, Timestamp)>);
+
+impl ExtraFulls {
+    /// The size of the head is limited.
+    const MAX_PERIODS: usize = 1000;
+
+    fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// The time of the full if it is a regular one, and otherwise that of the last regular one before it.
+    pub(crate) fn regular_time(&self, full: Timestamp) -> Timestamp {
+        self.0.iter().find(|(after, last)| *after < full && full <= *last).map_or(full, |it| it.0)
+    }
+
+    /// Records an extra full that follows the full `previous`. The last `kept` regular ones stay known.
+    pub(crate) fn add_extra(&mut self, previous: Timestamp, time: Timestamp, kept: u32) {
+        let after = self.regular_time(previous);
+        self.0.retain(|it| it.0 != after);
+        self.0.push((after, time));
+        self.0.drain(..self.0.len().saturating_sub((kept as usize).clamp(1, Self::MAX_PERIODS)));
+    }
+
+    /// Records a regular full. No period may cover it, even if the clock was set back.
+    pub(crate) fn add_regular(&mut self, time: Timestamp) {
+        self.0.retain(|it| it.1 < time);
+    }
 }
 
 /// Where the backups of one founding begin. A timeline that only follows a gap has the same.
@@ -60,4 +106,7 @@ pub(crate) struct Position {
     /// A digest of the changes of each of the last revisions. They are not encrypted, because the
     /// job may have no secret key, and have only 16 bits, so that they reveal little of a value.
     pub digests: BTreeMap<i64, u16>,
+    /// The size of all changes so far, before compression.
+    #[serde(default)]
+    pub changed_bytes: u64,
 }

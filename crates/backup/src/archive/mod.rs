@@ -13,15 +13,17 @@ mod download;
 mod head;
 mod keys;
 mod object;
+mod read_ahead;
 mod segment;
+mod segment_cache;
 mod segment_writer;
 
+use std::cell::Cell;
 use std::fs::File;
 use std::io;
-use std::io::{BufReader, BufWriter, Read, Seek, Write};
+use std::io::{BufReader, BufWriter, Read, Write};
 use std::str::FromStr;
 
-use futures_util::future::join_all;
 use quorate_cluster::ClusterId;
 use quorate_engine::mvcc::Record;
 use serde::Serialize;
@@ -30,11 +32,14 @@ use serde_json::Value;
 
 pub use self::catalog::{Catalog, Retention};
 use self::download::Download;
-pub(super) use self::head::{Head, HistoryStart, Position};
+pub(super) use self::head::{FullSizes, Head, HistoryStart, Position};
 pub use self::keys::Keys;
 use self::object::ChecksumWriter;
 pub(super) use self::object::{Content, Object};
+use self::read_ahead::read_ahead;
 pub(super) use self::segment::Change;
+use self::segment_cache::FileRange;
+pub(super) use self::segment_cache::SegmentCache;
 pub(super) use self::segment_writer::SegmentWriter;
 use super::scratch::WRITE_BUFFER_BYTES;
 use super::{BackupError, Result, Scratch, Store, block_on};
@@ -42,9 +47,6 @@ use crate::Timeline;
 
 /// The number of this format. Each JSON object has it.
 const FORMAT: u64 = 1;
-/// A day has thousands of small segments, so this many of them are downloaded at a time.
-const CONCURRENT_DOWNLOADS: usize = 16;
-const SMALL_OBJECT_BYTES: u64 = 256 << 10;
 /// The size of a block of zstd, which would otherwise be read in pieces of 8 KiB.
 const READ_BUFFER_BYTES: usize = 128 << 10;
 
@@ -168,7 +170,28 @@ impl Archive {
         timeline: Timeline,
         objects: &'a [Object],
     ) -> impl Iterator<Item = (&'a Object, Result<()>)> {
-        map_in_batches(objects, async move |it| self.download(timeline, it, io::sink()).await)
+        read_ahead(objects, move |it| self.download(timeline, it, io::sink()))
+    }
+
+    /// Downloads and verifies segments in order, as the iterator advances, unless the cache has them.
+    pub(super) fn fetch_segments<'a, I: IntoIterator<Item = &'a Object>>(
+        &'a self,
+        timeline: Timeline,
+        segments: I,
+        cache: Option<&'a SegmentCache>,
+    ) -> impl Iterator<Item = (&'a Object, Result<FileRange>)> {
+        read_ahead(segments, move |object| async move {
+            if let Some(cached) = cache.and_then(|it| it.get(object)) {
+                return Ok(cached);
+            }
+            let Some((cache, place)) = cache.and_then(|it| Some((it, it.reserve(object)?))) else {
+                let place = FileRange::of_new_file(&self.scratch, object.bytes)?;
+                return self.download(timeline, object, place.clone()).await.map(|()| place);
+            };
+            self.download(timeline, object, place.clone()).await?;
+            cache.insert(object, &place);
+            Ok(place)
+        })
     }
 
     /// Whether an object is encrypted to none of the keys. Only its beginning is downloaded.
@@ -199,42 +222,34 @@ impl Archive {
         &self,
         timeline: Timeline,
         segments: &[Object],
+        cache: Option<&SegmentCache>,
         mut after: i64,
         mut visit: impl FnMut(&Record, &Change) -> Result<()>,
     ) -> Result<()> {
-        let download = async |object: &Object| {
-            let mut file = self.scratch.file()?;
-            self.download(timeline, object, &file).await?;
-            file.rewind()?;
-            Ok::<_, BackupError>(BufReader::new(file))
-        };
-        for (object, file) in map_in_batches(segments, download) {
-            let name = object.name(timeline);
-            let content = self.keys.decode(&name, file?, object.is_encrypted)?;
+        let has_failed = Cell::new(false);
+        let wanted = segments.iter().take_while(|_| !has_failed.get());
+        let mut fetched = self.fetch_segments(timeline, wanted, cache);
+        let result = fetched.try_for_each(|(object, file)| {
+            let (name, file) = (object.name(timeline), BufReader::new(file?));
+            let content = self.keys.decode(&name, file, object.is_encrypted)?;
             segment::read_changes(&name, object, content, |record, change| {
                 if record.revision.main > after { visit(record, change) } else { Ok(()) }
             })?;
             after = after.max(object.revision);
+            Ok(())
+        });
+        // An export that outgrows its quota begins again, and then needs the downloads that are under way.
+        if cache.is_some() && matches!(result, Err(BackupError::Io(_))) {
+            has_failed.set(true);
+            fetched.for_each(drop);
         }
-        Ok(())
+        result
     }
 }
 
 /// A folder such as `01` is somebody else's, because this format would call it `1`.
 fn parse_exactly<T: FromStr + ToString>(name: &str) -> Option<T> {
     name.parse().ok().filter(|it: &T| it.to_string() == name)
-}
-
-/// Applies `download` to the objects in order, as the iterator advances, and to several small ones at
-/// a time.
-fn map_in_batches<T>(
-    objects: &[Object],
-    download: impl AsyncFn(&Object) -> T,
-) -> impl Iterator<Item = (&Object, T)> {
-    let runs = objects.chunk_by(|one, next| one.bytes.max(next.bytes) <= SMALL_OBJECT_BYTES);
-    runs.flat_map(|it| it.chunks(CONCURRENT_DOWNLOADS)).flat_map(move |batch| {
-        batch.iter().zip(block_on(join_all(batch.iter().map(|it| download(it)))))
-    })
 }
 
 /// A struct as JSON, with the number of the format.

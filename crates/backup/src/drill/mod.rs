@@ -5,16 +5,21 @@
 
 mod etcd_hash;
 
+use std::collections::HashSet;
 use std::fs::File;
 use std::path::Path;
+use std::time::Duration;
 
 use quorate_client::{HashKv, Refusal};
 use quorate_cluster::MemberId;
+use quorate_engine::snapshot_file::FileFormat;
 use quorate_io::clock::Clock;
 
-use super::archive::Content;
+use super::archive::{Content, Object};
 use super::temporary_member::{SNAPSHOT_FILE, TemporaryMember};
-use super::{BackupError, Catalog, Point, Reader, Result, Source, block_on, format_time};
+use super::{
+    BackupError, Catalog, Exported, Point, Reader, Resolved, Result, Source, block_on, format_time,
+};
 use crate::setting::IDENTITY;
 use crate::{Comparison, DrillReport, RestoreReport};
 
@@ -28,6 +33,12 @@ pub struct Drill<'a> {
     pub program: &'a Path,
 }
 
+/// What a restore of the latest revision needs, and how long it took to download.
+struct Downloads {
+    resolved: Resolved,
+    time: Duration,
+}
+
 impl Drill<'_> {
     /// Runs the drill. It changes nothing in the store or in the cluster.
     ///
@@ -36,11 +47,13 @@ impl Drill<'_> {
     /// If it cannot be carried out. Damage is no error, but part of the report.
     pub fn run(mut self) -> Result<DrillReport> {
         let time = Clock.now();
-        self.check_objects()?;
+        let downloads = self.download_latest();
+        self.check_objects(downloads.as_ref().map(|it| &it.resolved))?;
         let catalog = &self.reader.catalog;
         let (timeline, objects) = (catalog.timeline, catalog.objects().count());
         let (problems, good) = (catalog.problems(), catalog.ranges());
-        let restore = good.last().map(|it| self.restore(it.last_revision)).transpose()?;
+        let restore =
+            good.last().map(|it| self.restore(it.last_revision, downloads)).transpose()?;
         let warning = self.find_missing_key();
         Ok(DrillReport { timeline, time, objects, problems, warning, good, restore })
     }
@@ -55,33 +68,50 @@ impl Drill<'_> {
         ))
     }
 
-    fn check_objects(&mut self) -> Result<()> {
+    /// Verifies the objects that the restore will need, and keeps them. Returns `None` after any failure,
+    /// which the check of all objects then meets again.
+    fn download_latest(&mut self) -> Option<Downloads> {
+        let begun = Clock.monotonic();
+        let resolved = self.reader.resolve(Point::Latest).ok()?;
+        let (Reader { archive, catalog, progress }, segments) = (&self.reader, &resolved.segments);
+        let fetched = archive.fetch_segments(catalog.timeline, segments, Some(&resolved.cache));
+        for ((_, result), number) in fetched.zip(1..) {
+            progress(format!("checking segment {number} of {}", segments.len()));
+            result.ok()?;
+        }
+        Some(Downloads { resolved, time: Clock.monotonic().since(begun) })
+    }
+
+    /// Checks all objects except those of `verified`.
+    fn check_objects(&mut self, verified: Option<&Resolved>) -> Result<()> {
         let Reader { archive, catalog, progress } = &mut self.reader;
-        let (timeline, count) = (catalog.timeline, catalog.objects().count());
-        let (lists, mut damaged) = ([&mut catalog.fulls, &mut catalog.segments], Vec::new());
-        let mut number = 0;
-        for objects in lists.map(std::mem::take) {
-            for (object, result) in archive.verify_all(timeline, &objects) {
-                number += 1;
-                progress(format!("checking object {number} of {count}"));
-                match result {
-                    Err(BackupError::Damaged(reason)) => damaged.push((*object, reason)),
-                    other => other?,
-                }
+        let verified = verified.iter().flat_map(|it| it.segments.iter().chain([&it.full]));
+        let verified: HashSet<_> = verified.map(|it| it.checksum).collect();
+        let lists = [&mut catalog.fulls, &mut catalog.segments].map(std::mem::take);
+        let mut objects: Vec<Object> = lists.concat();
+        objects.retain(|it| !verified.contains(&it.checksum));
+        // Resolving has marked any full that it found damaged, and a new listing would not show that.
+        let (timeline, mut damaged) = (catalog.timeline, std::mem::take(&mut catalog.damaged));
+        damaged.retain(|(object, _)| matches!(object.content, Content::Full(_)));
+        for ((object, result), number) in archive.verify_all(timeline, &objects).zip(1..) {
+            progress(format!("checking object {number} of {}", objects.len()));
+            match result {
+                Err(BackupError::Damaged(reason)) => damaged.push((*object, reason)),
+                other => other?,
             }
         }
         // Meanwhile, objects may have expired, and the cluster may have compacted all that was
         // listed.
         *catalog = archive.catalog(timeline)?;
         for (object, reason) in damaged {
-            if catalog.objects().any(|it| *it == object) {
+            if catalog.fulls.contains(&object) || catalog.segments.contains(&object) {
                 catalog.mark_damaged(object, reason);
             }
         }
         Ok(())
     }
 
-    fn restore(&mut self, revision: i64) -> Result<RestoreReport> {
+    fn restore(&mut self, revision: i64, downloads: Option<Downloads>) -> Result<RestoreReport> {
         // This comes first, because the cluster may compact the revision during the restore.
         (self.reader.progress)("asking a live member for its hash".to_owned());
         let live = match self.source {
@@ -90,13 +120,17 @@ impl Drill<'_> {
         };
         let (started, scratch) = (Clock.monotonic(), &self.reader.archive.scratch);
         let dir = scratch.dir()?;
+        let download_time = downloads.as_ref().map(|it| it.time).unwrap_or_default();
+        let earlier = downloads.map(|it| it.resolved);
+        let resolved = self.reader.resolve_after(Point::Revision(revision), earlier)?;
         let file = File::create_new(dir.path().join(SNAPSHOT_FILE))?;
-        let resolved = self.reader.resolve(Point::Revision(revision))?;
-        let (compacted, full_time) = (self.reader.export(&resolved, &file, 0)?, resolved.full.time);
-        drop(resolved);
+        let Exported { bytes, compacted, .. } =
+            self.reader.export(&resolved, &file, FileFormat::Packed, 0)?;
+        drop(file);
         (self.reader.progress)("restoring and starting a member".to_owned());
         let restored = TemporaryMember::from_snapshot(self.program, dir.path())?;
-        let millis = Clock.monotonic().since(started).as_millis().try_into().unwrap_or(u64::MAX);
+        let time = download_time + Clock.monotonic().since(started);
+        let millis = time.as_millis().try_into().unwrap_or(u64::MAX);
 
         (self.reader.progress)("comparing the hashes".to_owned());
         let TemporaryMember { client, endpoint, .. } = &restored;
@@ -112,12 +146,20 @@ impl Drill<'_> {
                 }
                 // The API does not tell which engine a member has, so both ways to hash are tried.
                 let is_equal = hash == block_on(client.hash_kv(endpoint, revision))?.hash
-                    || hash == etcd_hash::etcd_hash(&file, compact_revision, scratch)?;
+                    || hash == self.etcd_hash(&resolved, compact_revision)?;
                 if is_equal { Comparison::Equal(member) } else { Comparison::Different(member) }
             }
         };
         block_on(client.put(endpoint, b"drill", b"written"))?;
-        Ok(RestoreReport { revision, full_time, bytes: file.metadata()?.len(), millis, comparison })
+        Ok(RestoreReport { revision, full_time: resolved.full.time, bytes, millis, comparison })
+    }
+
+    /// The hash that an upstream etcd would have of the file that it restores.
+    fn etcd_hash(&self, resolved: &Resolved, compacted: i64) -> Result<u32> {
+        let scratch = &self.reader.archive.scratch;
+        let file = scratch.file()?;
+        self.reader.export(resolved, &file, FileFormat::Etcd, 0)?;
+        etcd_hash::etcd_hash(&file, compacted, scratch)
     }
 }
 

@@ -245,6 +245,8 @@ impl Collector<'_> {
     /// instead, so that the watch stays current.
     fn queue_batch(&mut self) -> Result<()> {
         let session = self.session;
+        self.position.changed_bytes =
+            self.position.changed_bytes.saturating_add(self.segment.bytes());
         let (segment, position) = (self.segment.finish_segment()?, self.position.clone());
         self.queued_position = position.clone();
         if segment.is_some() && self.scratch_error.take().is_some() {

@@ -30,6 +30,7 @@ use parking_lot::Mutex;
 use quorate_cluster::{ClusterId, Timestamp};
 use quorate_io::clock::{Clock, Moment};
 
+pub(crate) use self::scheduled::MIN_CHANGES_FOR_FULL_BYTES;
 use self::session::Session;
 pub use self::state::serve_pages;
 use super::{Archive, BackupError, Result, Retention, Schedule, Source};

@@ -53,7 +53,9 @@ fn expire(session: &Session) -> Result<()> {
         }
         session.claim.check(&job.archive)
     };
-    let present = job.archive.catalog(session.timeline)?;
+    // The stored head may not say yet whether the last full is an extra one.
+    let head = Some(session.head.lock().clone());
+    let present = Catalog { head, ..job.archive.catalog(session.timeline)? };
     delete_expired(job, &present, drilled, check_claim)?;
     let is_proven =
         !present.fulls.is_empty() && (drilled.is_some() || job.options.drill_schedule.is_none());

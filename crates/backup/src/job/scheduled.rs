@@ -16,7 +16,7 @@ use super::listing_check::ListingCheck;
 use super::retention::Expiry;
 use super::session::Session;
 use super::{Activity, POLL_PERIOD, RETRY_PAUSE};
-use crate::archive::{Content, Object};
+use crate::archive::{Content, FullSizes, Head, Object};
 use crate::source::download_snapshot;
 use crate::{BackupError, Comparison, Drill, DrillReport, Reader, Result, Schedule};
 
@@ -25,6 +25,11 @@ const MAX_FULL_PAUSE: Duration = Duration::from_secs(300);
 const MAX_DRILL_PAUSE: Duration = Duration::from_secs(6 * 3600);
 /// How often the job looks for a request of `quorate backup now`.
 const REQUEST_PERIOD: Duration = Duration::from_secs(5);
+/// Fewer changes than this never cause a full, because they are restored in about a second.
+pub(crate) const MIN_CHANGES_FOR_FULL_BYTES: u64 = 128 << 20;
+/// With up to this many times the data in changes, a restore takes about three times as long as without any.
+const MAX_CHANGES_PER_DATA: u64 = 2;
+const REASON_OF_EXTRA_FULL: &str = "the changes are twice as large as the data";
 /// The most problems and ranges of a drill that the head keeps, because its size is limited.
 const MAX_REPORT_ENTRIES: usize = 20;
 
@@ -44,7 +49,8 @@ pub(super) fn take_fulls(session: &Session) {
             }
             let result = reason_for_full(session, request).map_or(Ok(()), |reason| {
                 tracing::info!("taking a full backup, because {reason}");
-                take_full(session, request, &mut expiry).inspect(|()| expiry.make_due())
+                take_full(session, request, reason == REASON_OF_EXTRA_FULL, &mut expiry)
+                    .inspect(|()| expiry.make_due())
             });
             attempts.record(&result, RETRY_PAUSE);
         }
@@ -88,16 +94,38 @@ fn reason_for_full(session: &Session, request: Option<u32>) -> Option<&'static s
             job.options.full_after.is_some_and(|it| last.time < it && it <= Clock.now()),
             "the cluster is about to change",
         ),
-        (is_due(&job.options.full_schedule, last.time), "it is scheduled"),
+        (
+            is_due(&job.options.full_schedule, head.extra_fulls.regular_time(last.time)),
+            "it is scheduled",
+        ),
+        (have_changes_outgrown_data(&head), REASON_OF_EXTRA_FULL),
     ];
     reasons.into_iter().find_map(|(applies, reason)| applies.then_some(reason))
 }
 
-fn take_full(session: &Session, request: Option<u32>, expiry: &mut Expiry) -> Result<()> {
+fn have_changes_outgrown_data(head: &Head) -> bool {
+    let FullSizes { data_bytes, changed_bytes } = head.last_full_sizes.unwrap_or(FullSizes {
+        data_bytes: head.last_full.map_or(0, |it| it.bytes),
+        changed_bytes: 0,
+    });
+    let limit = data_bytes.saturating_mul(MAX_CHANGES_PER_DATA).max(MIN_CHANGES_FOR_FULL_BYTES);
+    head.position.changed_bytes.saturating_sub(changed_bytes) > limit
+}
+
+fn take_full(
+    session: &Session,
+    request: Option<u32>,
+    is_extra: bool,
+    expiry: &mut Expiry,
+) -> Result<()> {
     let (archive, timeline) = (&session.job.archive, session.timeline);
     let settings = (session.head.lock().position.auth, archive.keys.fingerprint());
     let mut pacer = Pacer::new(|| session.received_revision.load(Ordering::Relaxed));
+    let changed_bytes = session.head.lock().position.changed_bytes;
     let (full, file) = download_full(session, &mut pacer)?;
+    let sizes = FullSizes { data_bytes: file.metadata()?.len(), changed_bytes };
+    // This is stored before the full, so that a job that is killed leaves no extra one unmarked.
+    record_kind(session, full.time, is_extra);
     *session.awaited_time.lock() = Some(full.time);
     let (full, file) = archive.encode(timeline, full, pacer.reader(file))?;
     // Only the collector notices if the cluster was replaced just before the snapshot.
@@ -118,11 +146,22 @@ fn take_full(session: &Session, request: Option<u32>, expiry: &mut Expiry) -> Re
     session.is_full_requested.store(false, Ordering::SeqCst);
     let mut head = session.head.lock();
     (head.last_full, head.last_full_settings) = (Some(full.as_full()), settings);
+    head.last_full_sizes = Some(sizes);
     head.fulfilled_request = request.or(head.fulfilled_request);
     head.archived_revision = head.archived_revision.max(full.revision);
     drop(head);
     session.publish_state();
     Ok(())
+}
+
+fn record_kind(session: &Session, time: Timestamp, is_extra: bool) {
+    let mut head = session.head.lock();
+    match head.last_full.filter(|_| is_extra) {
+        Some(last) => {
+            head.extra_fulls.add_extra(last.time, time, session.job.options.retention.fulls)
+        }
+        None => head.extra_fulls.add_regular(time),
+    }
 }
 
 fn download_full(session: &Session, pacer: &mut Pacer<impl Fn() -> i64>) -> Result<(Object, File)> {
@@ -134,7 +173,7 @@ fn download_full(session: &Session, pacer: &mut Pacer<impl Fn() -> i64>) -> Resu
     Ok((Object::new(Content::Full(status.member), summary.revision, time), file))
 }
 
-/// The first full is drilled at once, and so is each full after a drill that proved nothing.
+/// The first full is drilled at once, and so is each regular one after a drill that proved nothing.
 fn is_drill_due(session: &Session) -> bool {
     let (job, head) = (&session.job, session.head.lock());
     let (Some(schedule), Some(full)) = (&job.options.drill_schedule, head.last_full) else {
@@ -145,7 +184,8 @@ fn is_drill_due(session: &Session) -> bool {
     !is_full_pending
         && head.last_drill.as_ref().is_none_or(|last| {
             let has_passed = last.failure().is_none() && last.proven_restore().is_some();
-            is_due(schedule, last.time) || (!has_passed && full.time > last.time)
+            is_due(schedule, last.time)
+                || (!has_passed && head.extra_fulls.regular_time(full.time) > last.time)
         })
 }
 
@@ -211,5 +251,33 @@ fn log_drill(report: &DrillReport) {
         } else {
             tracing::info!(revision, bytes, millis, "the drill has passed");
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_is_due_once_the_changes_exceed_twice_the_data_and_the_floor() {
+        for (data_mib, limit_mib) in [(1, 128), (64, 128), (65, 130), (1024, 2048)] {
+            let sizes = FullSizes { data_bytes: data_mib << 20, changed_bytes: 5000 };
+            let mut head = Head { last_full_sizes: Some(sizes), ..Head::default() };
+            head.position.changed_bytes = 5000 + (limit_mib << 20);
+            assert!(!have_changes_outgrown_data(&head), "{data_mib} MiB");
+            head.position.changed_bytes += 1;
+            assert!(have_changes_outgrown_data(&head), "{data_mib} MiB");
+        }
+    }
+
+    #[test]
+    fn the_schedule_counts_from_the_last_regular_full_even_after_the_clock_was_set_back() {
+        let mut extra = Head::default().extra_fulls;
+        extra.add_extra(Timestamp(10), Timestamp(20), 7);
+        extra.add_extra(Timestamp(20), Timestamp(30), 7);
+        let regular_times = [10, 20, 30, 31].map(|it| extra.regular_time(Timestamp(it)).0);
+        assert_eq!(regular_times, [10, 10, 10, 31]);
+        extra.add_regular(Timestamp(15));
+        assert_eq!(extra.regular_time(Timestamp(15)), Timestamp(15));
     }
 }

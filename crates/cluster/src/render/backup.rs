@@ -19,6 +19,10 @@ pub const STORE_CA_DIR: &str = "/etc/quorate/store-ca";
 /// Where a pod has the Secret with the keys of age.
 pub const IDENTITY_DIR: &str = "/etc/quorate/identity";
 
+/// Has `backup export` and `snapshot extract` write a file that only the embedded engine restores. It is
+/// no flag, because the image of a former release would refuse that.
+pub const PACKED_VARIABLE: &str = "QUORATE_PACKED_SNAPSHOT";
+
 /// A command of `quorate`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CommandLine {
@@ -113,6 +117,13 @@ impl CommandLine {
         save.add_flag("bump-revision", Some(bump));
         save.args.extend(salvage.then(|| "--salvage".to_owned()));
         save
+    }
+
+    /// The same export or extraction, with a packed file if the node that restores it can read one.
+    #[must_use]
+    pub fn packed_if(mut self, is_readable: bool) -> CommandLine {
+        self.env.extend(is_readable.then(|| (PACKED_VARIABLE, true.to_string())));
+        self
     }
 
     fn add_store(&mut self, store: &StoreSpec, identity: IdentitySource<'_>) {

@@ -65,7 +65,7 @@ pub use recover::copy_for_new_cluster;
 pub use restore::{OpenedRestore, RestoredData};
 pub use salvage::{AffectedKey, KeyLoss, Salvage, salvage};
 pub use start::{StartError, start};
-pub use stopped_member::{stored_peer_urls, stored_revision};
+pub use stopped_member::{stored_peer_urls, stored_revision, stored_state};
 pub use store_hash::{HashAnswer, HashPage, HashRequest};
 
 pub use crate::watch::ChangeListener;

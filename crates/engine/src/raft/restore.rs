@@ -21,7 +21,9 @@ use crate::api_error::ApiError;
 use crate::apply::{
     Caller, Command, EntryId, NO_QUOTA, Operation, ProposalId, RestoredState, State,
 };
-use crate::checkpoint::{Batch, Checkpoint, CheckpointDirectory, DiskCheckpoint, SnapshotImport};
+use crate::checkpoint::{
+    Batch, Block, Checkpoint, CheckpointDirectory, DiskCheckpoint, SnapshotImport,
+};
 use crate::log::{Log, LogOptions, MemberIds};
 use crate::mvcc::{Record, RecordSource, StoreError};
 
@@ -64,6 +66,15 @@ impl RestoredData {
             self.import.append(std::mem::take(&mut self.batch))?;
         }
         Ok(())
+    }
+
+    /// Adds records as they are stored, instead of any call of [`RestoredData::append`].
+    ///
+    /// # Errors
+    ///
+    /// [`StoreError`].
+    pub fn append_block(&self, block: &Block<'_>) -> Result<(), StoreError> {
+        self.import.append_block(block)
     }
 
     /// Completes the checkpoint and then creates the log, both durably.
@@ -163,19 +174,9 @@ impl OpenedRestore {
         Ok(applied.result.err())
     }
 
-    /// Compacted records stay, because the member deletes them when it runs.
     fn write_batch(&mut self) -> Result<(), StoreError> {
-        let delta = self.state.take_checkpoint_delta(0);
-        let (puts, metadata) = (delta.records, delta.metadata);
-        self.checkpoint.write(&Batch {
-            puts,
-            metadata,
-            applied: self.index,
-            removes: Vec::new(),
-        })?;
-        self.state.kv.mark_written(self.state.revision(), 0);
         self.batch_bytes = 0;
-        Ok(())
+        write_changes(&mut self.state, &self.checkpoint)
     }
 
     /// Makes the checkpoint durable, and creates the log. The member starts as a candidate in `term`.
@@ -188,6 +189,20 @@ impl OpenedRestore {
         self.checkpoint.flush()?;
         create_log(&self.dir, self.ids, self.index, Some(Vote::new(term, self.ids.member.0))).await
     }
+}
+
+/// Moves what was applied since the last call from memory to the checkpoint. Compacted records stay,
+/// because a member deletes them when it runs.
+pub(super) fn write_changes(
+    state: &mut State,
+    checkpoint: &DiskCheckpoint,
+) -> Result<(), StoreError> {
+    let delta = state.take_checkpoint_delta(0);
+    let applied = delta.applied.map_or(0, |it| it.index);
+    let (puts, metadata) = (delta.records, delta.metadata);
+    checkpoint.write(&Batch { puts, metadata, applied, removes: Vec::new() })?;
+    state.kv.mark_written(state.revision(), 0);
+    Ok(())
 }
 
 /// Creates a log that is purged up to `index`.

@@ -10,7 +10,7 @@
 //!
 //! `bolt/` reads and writes the pages, and `schema.rs` defines what etcd stores in them. Both
 //! directions are streamed. The snapshots that a leader sends to a follower have another format,
-//! which is in `crates/engine/src/raft/snapshot/`.
+//! which is in `crates/engine/src/raft/snapshot/`, and `packed.rs` has one for reconcilers.
 
 mod auth;
 mod bolt;
@@ -18,6 +18,7 @@ mod bookkeeping;
 mod checksum;
 mod compare;
 mod merge;
+mod packed;
 mod read;
 mod schema;
 mod usage;
@@ -29,6 +30,7 @@ pub use bookkeeping::{Bookkeeping, read_bookkeeping};
 pub use checksum::{CHECKSUM_BYTES, Checksum, ChecksumVerifier, verify_checksum};
 pub use compare::has_same_history;
 pub use merge::{AppendRecord, StoredRecord, merge, read_stored_records};
+pub use packed::{FileFormat, PackedFile, PackedWriter};
 pub use read::{Summary, read_records, summarize};
 pub use schema::MAX_REVISION;
 pub use usage::{ReadSeek, read_usage};

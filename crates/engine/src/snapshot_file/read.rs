@@ -11,7 +11,7 @@ use prost::Message;
 use super::schema::{self, StoredLease};
 use super::{FileError, auth, bolt};
 use crate::apply::{AuthData, MAX_AUTH_BYTES};
-use crate::mvcc::{Record, Revision};
+use crate::mvcc::{Record, RecordHead, Revision};
 
 /// The limit for users and roles. It leaves room for the names, which a file stores twice.
 const MAX_FILE_AUTH_BYTES: usize = 4 * MAX_AUTH_BYTES;
@@ -48,16 +48,30 @@ pub struct Summary {
 ///
 /// [`FileError`].
 pub fn summarize(file: impl Read + Seek) -> Result<(Summary, usize), FileError> {
-    let mut keys = HashSet::<Box<[u8]>>::new();
+    let mut keys = KeyCounter::default();
     let summary = read_records(file, |record| {
-        if record.tombstone {
-            keys.remove(&record.kv.key[..]);
-        } else {
-            keys.insert(record.kv.key[..].into());
-        }
+        keys.add(&record.borrowed().head());
         Ok::<_, FileError>(())
     })?;
-    Ok((summary, keys.len()))
+    Ok((summary, keys.count()))
+}
+
+/// Counts the keys that exist after ascending records.
+#[derive(Default)]
+pub(super) struct KeyCounter(HashSet<Box<[u8]>>);
+
+impl KeyCounter {
+    pub(super) fn add(&mut self, record: &RecordHead<'_>) {
+        if record.tombstone {
+            self.0.remove(record.key);
+        } else {
+            self.0.insert(record.key.into());
+        }
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.0.len()
+    }
 }
 
 /// Checks a whole file, and calls `visit` for each record, ascending by revision. If a compaction

@@ -6,7 +6,7 @@ use bytes::{Buf, BufMut, Bytes};
 use prost::Message;
 use quorate_io::proto::mvccpb::KeyValue;
 
-use crate::mvcc::{Record, RecordRef, Revision};
+use crate::mvcc::{Record, RecordHead, RecordRef, Revision};
 
 // The names of buckets.
 pub(super) const ALARMS: &[u8] = b"alarm";
@@ -77,6 +77,15 @@ pub(super) fn encode_record(record: &RecordRef<'_>) -> (Vec<u8>, Vec<u8>) {
         kv.mod_revision = 0;
     }
     (key, kv.encode_to_vec())
+}
+
+/// The key of a record in the bucket `key`, and the length of its value there.
+pub(super) fn measure_record(head: &RecordHead<'_>) -> (Vec<u8>, usize) {
+    if head.tombstone {
+        let (key, value) = encode_record(&head.with_value(&[]));
+        return (key, value.len());
+    }
+    (encode_revision(head.revision), head.message_len())
 }
 
 /// Decodes a value in the bucket `key`; `None` if etcd cannot have written it at this revision.

@@ -1,22 +1,25 @@
 //! Writes the state of a member as a snapshot file.
 //!
 //! A file begins with its size and the position of its root page, which are known only at its end.
-//! The records are therefore read twice, first to measure the file and then to write it. A
-//! temporary file would save one pass, but would fail on a full disk.
+//! The records are therefore read twice, first to measure the file, for which no value is
+//! decompressed, and then to write it. A temporary file would fail on a full disk.
 //!
 //! The file names no storage version and no cluster version, because an etcd refuses versions that
 //! are newer than its own. It has no members and no alarms, which belong to the old cluster.
 
-use std::io::{self, Write};
+use std::io::{self, BufWriter, Write};
 use std::ops::ControlFlow;
 
 use prost::Message;
 use ring::digest::{Context, SHA256};
 
 use super::schema::{self, StoredLease};
-use super::{auth, bolt};
-use crate::apply::{AuthData, State};
+use super::{FileFormat, PackedWriter, auth, bolt};
+use crate::apply::{AuthData, RestoredState, State};
 use crate::mvcc::{ReadError, Revision, StoreScan};
+
+/// A file system needs less processor time for one write of this size than for several small ones.
+const WRITE_BUFFER_BYTES: usize = 256 << 10;
 
 /// The keys, leases and users of a state at one moment. Later writes do not change it. While it
 /// exists, compacted records are not deleted from disk.
@@ -25,6 +28,15 @@ pub struct Snapshot {
     scan: StoreScan,
     leases: Vec<StoredLease>,
     auth: AuthData,
+    /// Whether the revision is above that of any change, and the history compacted to it.
+    is_raised: bool,
+}
+
+/// What the records are read for.
+#[derive(Clone, Copy)]
+enum Pass {
+    Measure,
+    Write,
 }
 
 /// A snapshot whose size is known, so that it can be written.
@@ -42,7 +54,43 @@ impl Snapshot {
     /// [`ReadError`].
     pub fn of(state: &State) -> Result<Snapshot, ReadError> {
         let leases = state.leases().map(|it| StoredLease { id: it.id(), ttl: it.ttl() }).collect();
-        Ok(Snapshot { scan: state.kv.scan(0)?, leases, auth: state.auth().data().clone() })
+        let auth = state.auth().data().clone();
+        Ok(Snapshot { scan: state.kv.scan(0)?, leases, auth, is_raised: false })
+    }
+
+    /// Takes a snapshot with a higher revision, to which all history is compacted, in the way of
+    /// etcdutl's `--bump-revision` and `--mark-compacted`.
+    ///
+    /// # Errors
+    ///
+    /// [`ReadError`].
+    pub fn raised_to(mut state: State, revision: i64) -> Result<Snapshot, ReadError> {
+        state.kv.skip_to(revision);
+        state.kv.compact(revision)?;
+        state.kv.compact_index(usize::MAX);
+        Ok(Snapshot { is_raised: true, ..Snapshot::of(&state)? })
+    }
+
+    /// Writes a whole file to the empty `output`, without pauses.
+    ///
+    /// # Errors
+    ///
+    /// If the store cannot be read, or `output` fails.
+    pub fn write_file(self, output: &mut dyn Write, format: FileFormat) -> io::Result<()> {
+        if format == FileFormat::Etcd {
+            let buffered = BufWriter::with_capacity(WRITE_BUFFER_BYTES, output);
+            return self.measure(|| Ok(()))?.write(buffered, || Ok(()));
+        }
+        let Snapshot { scan, leases, auth, .. } = self;
+        let (mut writer, mut written) = (PackedWriter::new(output)?, Ok(()));
+        let read = scan.for_each_as_stored(Revision::default(), &mut |record| {
+            written = writer.add(record);
+            continue_if_ok(&written)
+        });
+        read.map_err(io::Error::other).and(written)?;
+        let (revision, compacted) = (scan.revision(), scan.compacted());
+        let leases = leases.into_iter().map(|it| (it.id, it.ttl)).collect();
+        writer.finish(RestoredState { revision, compacted, leases, auth })
     }
 
     /// The revision of the store in the snapshot.
@@ -62,19 +110,20 @@ impl Snapshot {
     ) -> io::Result<MeasuredSnapshot> {
         // bolt compares keys as bytes, which puts negative IDs last.
         self.leases.sort_by_key(|it| it.id.cast_unsigned());
-        let meta = self.write_buckets(io::sink(), on_record)?;
+        let meta = self.write_buckets(Pass::Measure, io::sink(), on_record)?;
         Ok(MeasuredSnapshot { snapshot: self, meta })
     }
 
     fn write_buckets(
         &self,
+        pass: Pass,
         output: impl Write,
         mut on_record: impl FnMut() -> io::Result<()>,
     ) -> io::Result<bolt::Meta> {
         let mut writer = bolt::Writer::new(output);
         for bucket in schema::BUCKETS {
             match bucket {
-                schema::KEYS => self.write_records(&mut writer, &mut on_record)?,
+                schema::KEYS => self.write_records(pass, &mut writer, &mut on_record)?,
                 schema::LEASES => {
                     for lease in &self.leases {
                         writer.put(&lease.id.to_be_bytes(), &lease.encode_to_vec())?;
@@ -83,7 +132,9 @@ impl Snapshot {
                 schema::META if self.scan.compacted() > 0 => {
                     let revision =
                         schema::encode_revision(Revision::first_of(self.scan.compacted()));
-                    writer.put(schema::FINISHED_COMPACTION, &revision)?;
+                    if !self.is_raised {
+                        writer.put(schema::FINISHED_COMPACTION, &revision)?;
+                    }
                     writer.put(schema::SCHEDULED_COMPACTION, &revision)?;
                 }
                 _ => auth::write_entries(&self.auth, bucket, &mut writer)?,
@@ -95,17 +146,36 @@ impl Snapshot {
 
     fn write_records(
         &self,
+        pass: Pass,
         writer: &mut bolt::Writer<impl Write>,
         mut on_record: impl FnMut() -> io::Result<()>,
     ) -> io::Result<()> {
-        let mut written = Ok(());
-        let read = self.scan.for_each_from(Revision::default(), &mut |record| {
-            let (key, value) = schema::encode_record(&record);
-            written = on_record().and_then(|()| writer.put(&key, &value));
-            if written.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-        });
-        read.map_err(io::Error::other).and(written)
+        let (mut written, mut zeros) = (Ok(()), Vec::new());
+        let mut put = |key: &[u8], value: &[u8]| {
+            written = on_record().and_then(|()| writer.put(key, value));
+            continue_if_ok(&written)
+        };
+        let read = match pass {
+            Pass::Measure => self.scan.for_each_as_stored(Revision::default(), &mut |record| {
+                let (key, length) = schema::measure_record(&record.head());
+                zeros.resize(zeros.len().max(length), 0);
+                put(&key, &zeros[..length])
+            }),
+            Pass::Write => self.scan.for_each_from(Revision::default(), &mut |record| {
+                let (key, value) = schema::encode_record(&record);
+                put(&key, &value)
+            }),
+        };
+        read.map_err(io::Error::other).and(written)?;
+        if self.is_raised {
+            writer.put(&schema::encode_revision(Revision::first_of(self.revision())), b"")?;
+        }
+        Ok(())
     }
+}
+
+fn continue_if_ok(result: &io::Result<()>) -> ControlFlow<()> {
+    if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
 }
 
 impl MeasuredSnapshot {
@@ -127,7 +197,7 @@ impl MeasuredSnapshot {
     ) -> io::Result<()> {
         let mut hashing = HashingWriter { output, hasher: Context::new(&SHA256) };
         hashing.write_all(&self.meta.encode_pages())?;
-        if self.snapshot.write_buckets(&mut hashing, on_record)? != self.meta {
+        if self.snapshot.write_buckets(Pass::Write, &mut hashing, on_record)? != self.meta {
             return Err(io::Error::other("the store returned other records than were measured"));
         }
         hashing.flush()?;

@@ -36,9 +36,9 @@ mod process;
 mod prune;
 mod recovered;
 mod restored;
-mod salvage;
 mod service;
 mod state;
+mod stopped_member;
 mod volume;
 
 use std::path::{Path, PathBuf};
@@ -68,6 +68,7 @@ pub use quorate_cluster::{NodeLog, NodePhase};
 pub(super) use restored::sync_tree;
 pub use service::{Service, ServiceConfigFile, ServiceFormat, ServiceState};
 pub use state::{NodeState, Stamp, StampCopy};
+pub use stopped_member::StoppedMember;
 
 use crate::embedded::text_with_sources;
 

@@ -16,7 +16,7 @@ use super::Task;
 use super::aside::move_engine_files;
 use super::disk::{STAMP_COPY_FILE, engine_files};
 use super::restored::sync_tree;
-use super::salvage::suggest_salvage;
+use super::stopped_member::suggest_salvage;
 use super::{
     HomeError, HomeLock, Layout, NodeHome, STAMP_FILE, Stamp, StampCopy, create_dirs, durable_file,
     engine_dir, io_error, read_json, write_json,
@@ -252,8 +252,10 @@ pub(super) fn copy_dir(from: &Path, to: &Path, is_wanted: fn(&Path) -> bool) -> 
         if entry.file_type()?.is_dir() {
             copy_dir(&entry.path(), &target, is_wanted)?;
         } else if is_wanted(&target) {
-            fs::copy(entry.path(), &target)?;
-            File::open(target)?.sync_all()?;
+            // Most files of sled are empty, and each sync would wait for the disk.
+            if fs::copy(entry.path(), &target)? > 0 {
+                File::open(target)?.sync_all()?;
+            }
         }
     }
     File::open(to)?.sync_all()

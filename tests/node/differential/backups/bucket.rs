@@ -21,15 +21,22 @@ pub type Quirk = fn(&mut Parts, &Objects) -> Option<Response>;
 pub struct Bucket {
     pub objects: Mutex<Objects>,
     pub quirk: Mutex<Quirk>,
+    /// The path of each GET.
+    pub reads: Mutex<Vec<String>>,
 }
 
 impl Bucket {
     /// Also returns the backups at `s3://b/etcd`, and the server's address.
     pub async fn start(quirk: Quirk) -> (Arc<Bucket>, Backups, String) {
-        let bucket = Arc::new(Bucket { objects: Mutex::default(), quirk: Mutex::new(quirk) });
+        let (objects, reads) = Default::default();
+        let bucket = Arc::new(Bucket { objects, quirk: Mutex::new(quirk), reads });
         let served = Arc::clone(&bucket);
         let respond = move |mut request: Parts, body: Bytes| {
             let mut objects = served.objects.lock();
+            served
+                .reads
+                .lock()
+                .extend((request.method == "GET").then(|| request.uri.path().into()));
             let special = served.quirk.lock()(&mut request, &objects);
             std::future::ready(special.unwrap_or_else(|| answer(&request, body, &mut objects)))
         };

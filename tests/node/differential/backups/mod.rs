@@ -4,6 +4,7 @@ mod bucket;
 mod faults;
 mod keys;
 mod quirks;
+mod restore_time;
 mod s3;
 mod stores;
 mod support;

@@ -11,7 +11,7 @@ use super::{
     BRANCH, BUCKET_FLAG, BUCKET_HEADER_BYTES, ELEMENT_BYTES, HEADER_BYTES, Header, LEAF,
     META_PAGES, Meta,
 };
-use crate::snapshot_file::FileError;
+use crate::snapshot_file::{FileError, packed};
 
 /// bolt uses the page size of the machine that created the file.
 const PAGE_SIZES: [u32; 5] = [4 << 10, 8 << 10, 16 << 10, 32 << 10, 64 << 10];
@@ -181,6 +181,9 @@ fn describe_other_file(start: &[u8]) -> &'static str {
         [0x28, 0xb5, 0x2f, 0xfd, ..] => "the file is compressed; unpack it with unzstd",
         [0xfd, b'7', b'z', b'X', b'Z', ..] => "the file is compressed; unpack it with unxz",
         [b'P', b'K', 3, 4, ..] => "the file is an archive; unpack it with unzip",
+        _ if start.starts_with(&packed::MAGIC) => {
+            "the file is packed for Quorate's own engine; restore it with that engine"
+        }
         _ => "the file does not begin like a bolt database; `quorate snapshot save` writes one",
     }
 }
