@@ -2,7 +2,7 @@
 # Compares Quorate with etcd on Kubernetes' load: bench-kube.sh [FLAGS]. `-help` lists the flags.
 #
 #   QUORATE   Quorate's binary. By default the static one is built, with symbols for -perf.
-#   ETCD_DIR  The directory with etcd and etcdutl. By default the newest release is built.
+#   ETCD_DIR  The directory with etcd. By default the newest release is built.
 #
 # benches/kube/main.go lists more variables.
 set -eu

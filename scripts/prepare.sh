@@ -93,6 +93,7 @@ if [ "${1:-all}" = all ]; then
     have etcdctl || want etcd-client
     have strace || want strace
     have openssl || want openssl
+    have zstd || want zstd
     # Only root can use these tools. Other users' tests report what they skip.
     if [ "$(id -u)" = 0 ]; then
         have iptables || want iptables

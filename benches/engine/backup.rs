@@ -1,4 +1,4 @@
-//! Measures what a snapshot and a full backup cost a cluster, and how long a restore takes.
+//! Measures what a snapshot and a full backup cost a cluster.
 
 use std::fmt;
 use std::fs::{self, File};
@@ -69,21 +69,12 @@ fn download(url: &str, data_mib: u64) {
 }
 
 pub(crate) fn backup(trial: &mut Trial) {
-    let (engine, backups) = (trial.engine, Home::new());
-    let declare = || engine.declare(3, &[QUOTA, COMPACTION]).patient(TIMEOUT);
-    let cluster = declare();
+    let backups = Home::new();
+    let cluster = trial.engine.declare(3, &[QUOTA, COMPACTION]).patient(TIMEOUT);
     let url = start_and_fill(trial, &cluster);
-    let revision = wire::status(&url).expect("the leader answers").revision;
-
     let job = Job::start(&cluster, backups.dir());
-    trial.record("full, no load", seconds(|| job.wait_for_log("stored a full", 1)), "s", Unchecked);
+    job.wait_for_log("stored a full", 1);
     back_up_beside_puts(trial, &cluster, &url, job);
-    drop(cluster);
-
-    let (restored, dir) = (declare(), backups.dir().display());
-    let from = format!("{{store: {{path: {dir}/store}}, identityFile: {dir}/key}}");
-    restored.declare(&[&format!("restore: {{from: {from}, at: {{revision: {revision}}}}}")]);
-    trial.record("restore to three voters", seconds(|| restored.up()), "s", Below(60.0));
 }
 
 /// Measures how much a job slows down 100 clients: first between two fulls, then during one.

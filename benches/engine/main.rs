@@ -15,6 +15,7 @@ mod lifecycle;
 mod load;
 mod measure;
 mod parts;
+mod recovery;
 mod requests;
 mod table;
 mod tls;

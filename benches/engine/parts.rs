@@ -4,7 +4,7 @@ use std::fmt::Write;
 
 use crate::engine::Engine;
 use crate::table::{Goal, Sample};
-use crate::{Options, backup, clients, data, leases, lifecycle, requests, tls, usage};
+use crate::{Options, backup, clients, data, leases, lifecycle, recovery, requests, tls, usage};
 
 /// Something that is measured on a cluster of its own, such as puts or the loss of a leader.
 pub(crate) struct Part {
@@ -40,7 +40,8 @@ const RACE: &[Part] = &[
     part("tls", NO_SIZE, "rate with TLS, divided by that without", tls::slowdown),
     part("history", &[100_000], "keys, and three more puts for each", lifecycle::history),
     part("snapshot", &[1024], "MiB, sent by one member", backup::snapshot),
-    part("backup", &[1024], "MiB, stored and restored", backup::backup),
+    part("backup", &[1024], "MiB, stored beside puts", backup::backup),
+    part("recovery", &[256], "MiB, saved, joined, restored and recovered", recovery::recovery),
     FULL,
     part("failover", NO_SIZE, "lost leaders", lifecycle::failover),
     part("idle", NO_SIZE, "three members and `quorate up`", lifecycle::idle),

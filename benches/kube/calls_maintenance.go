@@ -27,3 +27,9 @@ func (c *calls) measureMaintenance() {
 	c.once("defragment", func() { must(maintenance.Defragment(c.ctx, &pb.DefragmentRequest{})) })
 	c.awaitIdle()
 }
+
+func (c *cluster) saveSnapshot(to io.Writer) {
+	snapshot := must(c.client(0).SnapshotWithVersion(c.ctx)).Snapshot
+	defer snapshot.Close()
+	must(io.Copy(to, snapshot))
+}

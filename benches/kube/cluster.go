@@ -71,7 +71,7 @@ func (c *cluster) start() {
 
 func (c *cluster) home(member int) string { return filepath.Join(c.dir, strconv.Itoa(member)) }
 
-// identityFlags returns the flags that a member and the restore of its data have in common.
+// identityFlags returns the flags that say which member of which cluster it is.
 func (c *cluster) identityFlags(member int) []string {
 	var peers []string
 	for peer := range c.size {

@@ -16,8 +16,6 @@ type engine struct {
 	name string
 	// server is the command that runs a member, and takes etcd's flags.
 	server []string
-	// restorer is the program that has the command `snapshot restore`.
-	restorer string
 }
 
 // isBaseline says whether Quorate's figures are divided by this engine's.
@@ -31,11 +29,11 @@ func findEngines(names []string) ([]engine, error) {
 		var found engine
 		switch name {
 		case "etcd":
-			found = engine{name, []string{filepath.Join(etcdDir, "etcd")}, filepath.Join(etcdDir, "etcdutl")}
+			found = engine{name, []string{filepath.Join(etcdDir, "etcd")}}
 		case "former":
-			found = engine{name, []string{former, "node"}, former}
+			found = engine{name, []string{former, "node"}}
 		case "quorate":
-			found = engine{name, []string{quorate, "node"}, quorate}
+			found = engine{name, []string{quorate, "node"}}
 		default:
 			return nil, fmt.Errorf("there is no engine %q, only etcd, former and quorate", name)
 		}
@@ -54,7 +52,7 @@ func findEngines(names []string) ([]engine, error) {
 				return nil, fmt.Errorf("-client-threads takes numbers from 0 to 255, not %q", threads)
 			}
 			server := append([]string{"env", "QUORATE_CLIENT_THREADS=" + threads}, found.server...)
-			engines = append(engines, engine{"quorate with " + threads + " client threads", server, found.restorer})
+			engines = append(engines, engine{"quorate with " + threads + " client threads", server})
 		}
 	}
 	return engines, nil

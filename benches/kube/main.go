@@ -4,7 +4,7 @@
 //
 //	QUORATE         Quorate's binary
 //	QUORATE_FORMER  the binary of a former release, for the engine `former`
-//	ETCD_DIR        the directory with etcd and etcdutl
+//	ETCD_DIR        the directory with etcd
 //	KUBE_DIR        the directory with kube-apiserver, by default the testbed's cache
 //	TMPDIR          where the members keep their data, which should be on a disk
 //
@@ -26,7 +26,7 @@ import (
 )
 
 var (
-	partNames      = flag.String("parts", "load,calls", "any of load, calls, large, join, lists and apiserver, and of the shapes "+allShapes+"; \"shapes\" is all of those")
+	partNames      = flag.String("parts", "load,calls", "any of load, calls, large, lists and apiserver, and of the shapes "+allShapes+"; \"shapes\" is all of those")
 	engineNames    = flag.String("engines", "etcd,quorate", "any of etcd, quorate, and former, which is the release in QUORATE_FORMER")
 	rounds         = flag.Int("rounds", 5, "how often each engine runs each part")
 	objects        = flag.Int("objects", 50000, "load, lists, apiserver: the number of objects, a multiple of 50")
@@ -37,7 +37,6 @@ var (
 	callKeys       = flag.Int("keys", 2000, "calls: the smaller number of keys; the larger is ten times that")
 	callFilter     = flag.String("calls", "", "calls: measure only those with this text in their names")
 	gigabytes      = flag.Float64("gigabytes", 20, "large: the size of all objects together")
-	joinMiB        = flag.Int("join-mib", 1024, "join: the size of all objects together")
 	memoryMiB      = flag.Int("memory-mib", 512, "lists: the member's memory limit")
 
 	scale             = flag.Float64("scale", 1, "shapes: a factor for the numbers of keys, requests and seconds")
@@ -52,7 +51,6 @@ var parts = map[string]func(*trial){
 	"load":      measureLoad,
 	"calls":     measureCalls,
 	"large":     measureLarge,
-	"join":      measureJoin,
 	"lists":     measureLists,
 	"apiserver": measureAPIServer,
 
@@ -108,7 +106,7 @@ func checkFlags() error {
 	switch {
 	case flag.NArg() > 0:
 		return fmt.Errorf("%q is not a flag", flag.Arg(0))
-	case min(*rounds, *objects, *valueBytes, *cycles, *joinMiB, *memoryMiB, *largestValueBytes) < 1 || !(min(*gigabytes, *scale) > 0):
+	case min(*rounds, *objects, *valueBytes, *cycles, *memoryMiB, *largestValueBytes) < 1 || !(min(*gigabytes, *scale) > 0):
 		return errors.New("counts and sizes have to be positive")
 	case *objects%workers != 0:
 		return fmt.Errorf("-objects has to be a multiple of %d", workers)
