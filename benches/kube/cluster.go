@@ -32,6 +32,8 @@ type cluster struct {
 	launchers [][]string
 	members   []*process
 	clients   []*v3.Client
+	// writes has the transactions of the current phase.
+	writes putDurations
 }
 
 // host derives an address from the process ID, so that several benchmarks can run on one machine.

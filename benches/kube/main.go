@@ -42,6 +42,7 @@ var (
 	scale             = flag.Float64("scale", 1, "shapes: a factor for the numbers of keys, requests and seconds")
 	largestValueBytes = flag.Int("largest-size", 1024, "largest: the bytes of each object that is not a node's lease")
 	clientThreads     = flag.String("client-threads", "", "run Quorate with each of these numbers of client threads, such as 0,2; by default it chooses")
+	slowPuts          = flag.Duration("slow-puts", 0, "load: log when each put was sent that takes this long, such as 30ms")
 	profiledPhase     = flag.String("perf", "", "run perf record on member 0, which leads in the shapes, during the phase with this name")
 )
 

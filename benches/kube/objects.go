@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"math/rand"
 	"strings"
+	"time"
 
 	v3 "go.etcd.io/etcd/client/v3"
 )
@@ -51,6 +52,7 @@ func newText(length int) string {
 
 // putIf sends kube-apiserver's transaction, whose comparison has to hold, and returns the new revision.
 func (c *cluster) putIf(worker int, comparison v3.Cmp, key, value string) int64 {
+	defer c.writes.add(time.Now(), worker%c.size)
 	answer := must(c.client(worker).Txn(c.ctx).If(comparison).Then(v3.OpPut(key, value)).Else(v3.OpGet(key)).Commit())
 	if !answer.Succeeded {
 		panic(fmt.Errorf("%s does not have the revision of its last write", key))

@@ -11,6 +11,7 @@ import (
 	"fmt"
 	"log"
 	"os"
+	"runtime"
 	"runtime/debug"
 	"slices"
 	"sync"
@@ -50,7 +51,10 @@ func runTrial(ctx context.Context, part string, engine engine) ([]figure, error)
 	for _, cleanup := range slices.Backward(t.cleanups) {
 		err = errors.Join(err, attempt(cleanup))
 	}
-	// Whole lists leave gigabytes of garbage, which would take page cache from the next engine.
+	// Whole lists leave gigabytes of garbage, which would take page cache from the next engine. gRPC's buffer
+	// pools are emptied only by a second collection. Without it, the next one would come only after gigabytes
+	// more, and would stop this program for 100 ms or longer, in the middle of the next engine's puts.
+	runtime.GC()
 	debug.FreeOSMemory()
 	return t.figures, errors.Join(err, os.RemoveAll(dir))
 }
