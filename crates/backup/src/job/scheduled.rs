@@ -158,7 +158,7 @@ fn record_kind(session: &Session, time: Timestamp, is_extra: bool) {
     let mut head = session.head.lock();
     match head.last_full.filter(|_| is_extra) {
         Some(last) => {
-            head.extra_fulls.add_extra(last.time, time, session.job.options.retention.fulls)
+            head.extra_fulls.add_extra(last.time, time, session.job.options.retention.fulls);
         }
         None => head.extra_fulls.add_regular(time),
     }

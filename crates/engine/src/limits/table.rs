@@ -74,7 +74,7 @@ limits! {
     RecentChunkRuns = 256, tiny 1..=8;
     /// Deleted keys are packed into buffers of this size.
     PackedKeyBytes = 60 << 10, tiny 1..=8;
-    /// If at most this many keys of a range have changed, the index finds the changes. Otherwise, all
+    /// If at most this many keys of a range have changed, the index can find the changes. Otherwise, all
     /// records of the store are scanned.
     KeysReadByIndex = 5000, tiny 0..=10;
     /// A scan lists the compacted records while the store is locked only if there are at most this many.

@@ -8,6 +8,9 @@ use super::revision::{Record, RecordRef, Revision};
 use super::view::{Change, KeyReader, StoreView};
 use crate::limits::Limit;
 
+/// The choice between the index and a scan looks at this fraction of what either of them would read.
+const SAMPLE_DIVISOR: usize = 16;
+
 /// How much one call of [`StoreView::read_history`] reads. It stops at the first limit that it reaches,
 /// but never within a transaction, so the last transaction may exceed the limits. It is left out if the
 /// chunk would then be more than twice as large as a limit allows.
@@ -59,14 +62,7 @@ impl StoreView {
             last: 0,
             next: end,
         };
-        if !self.is_history_in_memory(from)
-            && let Some(revisions) = self.index.changed_revisions(
-                range,
-                from,
-                limits.changes,
-                Limit::KeysReadByIndex.get(),
-            )
-        {
+        if let Some(revisions) = self.find_changes_in_index(from, range, limits)? {
             // The index may be ahead of this view; see `Store::adopt_index`.
             for at in revisions.into_iter().take_while(|it| it.main < end) {
                 if chunk.finish_if_full(at.main) {
@@ -99,6 +95,45 @@ impl StoreView {
             }
         })?;
         Ok((chunk.changes, chunk.next))
+    }
+
+    /// The revisions for the next chunk, or `None` if scanning the records is cheaper.
+    fn find_changes_in_index(
+        &self,
+        from: i64,
+        range: &KeyRange,
+        limits: HistoryLimits,
+    ) -> Result<Option<Vec<Revision>>, StoreError> {
+        if self.is_history_in_memory(from) {
+            return Ok(None);
+        }
+        let find = |max_keys| self.index.changed_revisions(range, from, limits.changes, max_keys);
+        let max_keys = Limit::KeysReadByIndex.get();
+        if let Some(revisions) = find(max_keys.div_ceil(SAMPLE_DIVISOR)) {
+            return Ok(Some(revisions));
+        }
+        // The search visits all changed keys again for each chunk, which may have room for only a few values.
+        Ok(if self.is_worth_scanning(from, range, limits)? { None } else { find(max_keys) })
+    }
+
+    /// Whether at least half of the first records from a revision on belong to a range.
+    fn is_worth_scanning(
+        &self,
+        from: i64,
+        range: &KeyRange,
+        limits: HistoryLimits,
+    ) -> Result<bool, StoreError> {
+        let (mut records, mut matches, mut bytes) = (0, 0, 0);
+        self.records.scan_as_stored(Revision::first_of(from), self.revision, &mut |record| {
+            let head = record.head();
+            records += 1;
+            matches += usize::from(range.contains(head.key));
+            bytes += head.key.len() + head.value_bytes;
+            let is_enough = records * SAMPLE_DIVISOR >= limits.changes
+                || (bytes * SAMPLE_DIVISOR) as u64 >= limits.bytes;
+            if is_enough { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        })?;
+        Ok(2 * matches >= records)
     }
 
     /// Calls `visit` for the changes of a range in one transaction, beginning with the change `from`,
@@ -208,6 +243,39 @@ mod tests {
                 }
             }
             Ok(())
+        }
+    }
+
+    #[test]
+    fn the_index_is_searched_only_for_few_keys_or_if_most_changes_are_of_other_ranges() {
+        let max_keys = Limit::KeysReadByIndex.get();
+        let few_keys = max_keys.div_ceil(SAMPLE_DIVISOR);
+        let limits = HistoryLimits { changes: 160, bytes: 1 << 20, scanned_records: 800 };
+        for (keys, changes_in_ten, is_searched) in [
+            (few_keys, 10, true),
+            (few_keys + 1, 10, false),
+            (max_keys, 5, false),
+            (max_keys, 4, true),
+            (max_keys + 1, 4, false),
+        ] {
+            let storage = Arc::new(Storage::default());
+            let mut store = Store::new(Arc::clone(&storage) as Arc<dyn RecordSource>);
+            let mut watched = (0..keys).cycle();
+            for n in 0..3 * max_keys {
+                let key = (n % 10 < changes_in_ten).then(|| watched.next()).flatten();
+                let mut txn = store.begin_txn();
+                txn.put(key.map_or("a".to_owned(), |it| format!("k{it}")).as_bytes(), b"", 0)
+                    .unwrap();
+                txn.commit();
+            }
+            *storage.0.lock() = store.take_new_records().to_records();
+            store.mark_written(store.revision(), 0);
+            let found = store.find_changes_in_index(2, &KeyRange::From("k".into()), limits);
+            assert_eq!(
+                found.unwrap().is_some(),
+                is_searched,
+                "{keys} keys, {changes_in_ten} in ten"
+            );
         }
     }
 

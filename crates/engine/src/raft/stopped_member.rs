@@ -112,7 +112,7 @@ pub async fn stored_state(data: &Path, copy: &Path) -> io::Result<State> {
                     state.apply_membership(index, term, configured_members(&list))?;
                 }
                 EntryPayload::Blank | EntryPayload::Membership(_) => {
-                    state.apply_blank(index, term)?
+                    state.apply_blank(index, term)?;
                 }
             }
             if unwritten_bytes >= MAX_UNWRITTEN_BYTES {
