@@ -36,6 +36,8 @@ pub(super) struct SendWindow {
     unanswered: VecDeque<SentMessage>,
     unanswered_bytes: usize,
     allowed_bytes: usize,
+    /// How much longer than a round trip the last answer has taken, which is the time that its message was on the link.
+    time_on_link: Option<Duration>,
 }
 
 #[derive(Debug)]
@@ -59,6 +61,7 @@ impl SendWindow {
             unanswered: VecDeque::new(),
             unanswered_bytes: 0,
             allowed_bytes: MIN_BYTES,
+            time_on_link: None,
         }
     }
 
@@ -74,11 +77,12 @@ impl SendWindow {
         };
         let more = usize::try_from(round_trip.as_nanos() / DELAY_PER_MESSAGE.as_nanos());
         let messages = NEAR_MESSAGES.saturating_add(more.unwrap_or(usize::MAX)).min(MAX_MESSAGES);
-        if count >= messages
-            || Limit::UnansweredBytes.is_reached_by(self.unanswered_bytes)
-            || self.unanswered_bytes >= self.allowed_bytes
-        {
+        if count >= messages || Limit::UnansweredBytes.is_reached_by(self.unanswered_bytes) {
             return None;
+        }
+        if self.unanswered_bytes >= self.allowed_bytes {
+            // A narrow link would be idle while the answer to its only message comes back.
+            return self.time_on_link.filter(|_| count == 1).map(|it| last.at.plus(it).since(now));
         }
         if count < NEAR_MESSAGES {
             return Some(Duration::ZERO);
@@ -98,6 +102,7 @@ impl SendWindow {
     pub(super) fn record_answer(&mut self, now: Moment) {
         let Some(sent) = self.unanswered.pop_front() else { return };
         self.unanswered_bytes -= sent.bytes;
+        self.time_on_link = Some(now.since(sent.at).saturating_sub(self.idle_round_trip));
         let delay = self.idle_round_trip + PROCESSING_TIME;
         let waited = now.since(sent.at).max(delay);
         let carried = sent.total_bytes as u128 * delay.as_nanos() / waited.as_nanos();
@@ -167,7 +172,9 @@ mod tests {
 
     #[test]
     fn a_snapshot_fills_a_link_and_its_queue_stays_short() {
-        for (megabits, round_trip) in [(1, 10), (10, 100), (100, 1), (100, 100), (1000, 30)] {
+        let links =
+            [1, 5, 12, 30, 100].into_iter().flat_map(|it| [1, 10, 100, 200].map(|ms| (it, ms)));
+        for (megabits, round_trip) in links.chain([(1000, 30)]) {
             let (used, queue) = transfer(megabits, round_trip);
             let link = format!("{megabits} Mbit/s, {round_trip} ms: {used} %, {queue:?}");
             assert!(used >= 80 && queue <= Duration::from_millis(round_trip + 50), "{link}");

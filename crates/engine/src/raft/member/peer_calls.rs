@@ -148,7 +148,9 @@ impl NodeInner {
             }
         }
         self.check_disk_takes_requests()?;
-        let answer = self.raft.append_entries(request).await.map_err(openraft_stopped_failure)?;
+        // If tokio made this call yield before it is in openraft's queue, the next could overtake it.
+        let answer = tokio::task::unconstrained(self.raft.append_entries(request)).await;
+        let answer = answer.map_err(openraft_stopped_failure)?;
         Ok(codec::encode_append_response(&answer.into()))
     }
 }
