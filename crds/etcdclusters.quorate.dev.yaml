@@ -238,7 +238,7 @@ spec:
                         type: integer
                     type: object
                   resources:
-                    description: 'The resources of the job''s container. A drill needs as much memory as a member, and ephemeral storage for three times the data. Kubernetes only. Default: `spec.resources`.'
+                    description: 'The resources of the job''s container. A drill needs as much memory as a member, and ephemeral storage for three times the data and its recent changes. Kubernetes only. Default: `spec.resources`.'
                     properties:
                       limits:
                         additionalProperties:

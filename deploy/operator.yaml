@@ -1,7 +1,7 @@
 # The Quorate operator in one file: kubectl apply -f deploy/operator.yaml
 # Generated from charts/quorate by scripts/generate-deploy.sh; do not edit.
-# inputs: sha256 9e126b2ec632834f1fa34066cc2688ec4ffd26757303e3b4ca1f4958567ca4f1
-# content: sha256 f8f4bbaafa536432e85c7a1fb28feddeb9a5b8d99459a1ab2d4d89d936b25525
+# inputs: sha256 a026f4e804430791d06d6ce8e1528e55b4917bd915835763f6e7a77f33d157e2
+# content: sha256 9b71110a85a4d7402477264f7223a45f0b2c5483aa1c40aab749697cfd04aad2
 apiVersion: v1
 kind: Namespace
 metadata:
@@ -293,7 +293,7 @@ spec:
                         type: integer
                     type: object
                   resources:
-                    description: 'The resources of the job''s container. A drill needs as much memory as a member, and ephemeral storage for three times the data. Kubernetes only. Default: `spec.resources`.'
+                    description: 'The resources of the job''s container. A drill needs as much memory as a member, and ephemeral storage for three times the data and its recent changes. Kubernetes only. Default: `spec.resources`.'
                     properties:
                       limits:
                         additionalProperties:

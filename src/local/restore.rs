@@ -17,6 +17,7 @@ use quorate_node::home::{HomeError, ProcessRef, read_json, write_json, write_tex
 use quorate_plan::next_step;
 use quorate_plan::recovery::{
     LostCluster, NodeRemains, RecoveryChoice, RecoverySource, SnapshotOrigin, find_refusal,
+    revision_bump,
 };
 use quorate_reconcile::backup::error_in_output;
 use serde::{Deserialize, Serialize};
@@ -109,9 +110,8 @@ impl LocalExecutor {
     ) -> Result<(Observed, Remains), LocalError> {
         let seen = self.read_observation(wanted).await?;
         let founded = seen.record.founding.as_ref().and_then(|it| it.cluster);
-        let unfounded =
-            "the cluster is not bootstrapped yet; `quorate status` says what it waits for";
-        let cluster = founded.ok_or_else(|| LocalError::Restore(unfounded.to_owned()))?;
+        let earlier_recoveries = self.read_record_file(wanted)?.recovery.map_or(0, |it| it.number);
+        let cluster = founded.ok_or_else(|| self.unfounded_error(earlier_recoveries))?;
         let mut nodes = Vec::new();
         for (name, node) in &seen.nodes {
             let home = self.home.node_home(name);
@@ -127,10 +127,25 @@ impl LocalExecutor {
             cluster,
             refusal: find_refusal(&seen, &next_step(wanted, &seen), &nodes),
             backup: self.home.read_status().unwrap_or_default(),
-            earlier_recoveries: self.read_record_file(wanted)?.recovery.map_or(0, |it| it.number),
+            earlier_recoveries,
             nodes,
         };
         Ok((seen, remains))
+    }
+
+    fn unfounded_error(&self, recoveries: u32) -> LocalError {
+        let text = "the cluster is not bootstrapped yet; `quorate status` says what it waits for";
+        let Some(earlier) = recoveries.checked_sub(1) else {
+            return LocalError::Restore(text.to_owned());
+        };
+        let (path, bump) = (self.snapshot_path(), revision_bump(earlier.into()));
+        LocalError::Restore(format!(
+            "{text}. If the recovery's snapshot is damaged or missing, make it again from the former \
+             data that `quorate aside list` shows: quorate snapshot extract DATA {path} \
+             --bump-revision {bump}; or from the backups: quorate backup export {path} --cluster-id \
+             FORMER --bump-revision {bump}",
+            path = path.display()
+        ))
     }
 
     /// Carries out a request of `quorate recover`, and returns whether there was one. `report` is told

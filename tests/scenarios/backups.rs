@@ -150,6 +150,9 @@ fn backups_give_a_new_cluster_at_a_revision_and_bring_back_one_that_has_lost_all
     wait_for_blocked(&cluster);
     let looked = cluster.quorate(&["recover"]);
     assert!(looked.code == Some(4) && looked.stdout.contains("--from-backup"), "{looked:#?}");
+    assert!(cluster.quorate(&["backup", "verify"]).stderr.contains("add --cluster-id"));
+    let verified = cluster.quorate(&["backup", "verify", "--cluster-id", &format!("{id:x}")]);
+    assert!(verified.code == Some(3) && verified.stdout.contains("restored"), "{verified:#?}");
     cluster.quorate(&["recover", "--from-backup", "--at", &revision.to_string(), "--yes"]).ok();
     wait_for_new_cluster(&cluster, id);
     assert_eq!(wire::status(&cluster.endpoints()[0]).unwrap().revision, revision + 1_000_000_000);
@@ -179,8 +182,19 @@ fn a_recovery_from_one_node_goes_on_after_up_was_killed_and_loses_no_write(engin
     cluster.quorate(&["recover", "--from", "etcd2", "--yes"]);
     cluster.up_has_aborted("recover:decided");
     cluster.up_aborts_at("recover:after");
-    cluster.up();
+    // The former cluster is ended, so a lost snapshot must not be a dead end.
+    fs::remove_file(cluster.home.path().join("restore.db")).unwrap();
+    cluster.start_up(&[]);
+    cluster.with_up(|up| up.wait_for_line("BadConfig", SOON));
+    let advice = cluster.quorate(&["recover"]).stderr;
+    let remedy = advice.split([':', ';']).find_map(|it| it.strip_prefix(" quorate snapshot "));
+    let aside = fs::read_dir(cluster.home.path().join("etcd2/aside")).unwrap().next().unwrap();
+    let data = aside.unwrap().path().join("data");
+    let remedy =
+        format!("snapshot {}", remedy.expect(&advice)).replace("DATA", data.to_str().unwrap());
+    Ran::with_env(quorate_binary(), &remedy.split(' ').collect::<Vec<_>>(), &[]).ok();
     wait_for_new_cluster(&cluster, id);
+    assert!(wire::status(&cluster.endpoints()[0]).unwrap().revision > 1_000_000_000);
     verify_recovered(&cluster, &written);
     // A repair sets newer data aside, which does not displace that of the former cluster.
     cluster.quorate(&["replace", "etcd2", "--yes"]).ok();

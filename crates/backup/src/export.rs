@@ -61,6 +61,7 @@ impl Reader<'_> {
         format: FileFormat,
         quota_bytes: u64,
     ) -> Result<Exported> {
+        resolved.cache.enable();
         let max_bytes = resolved.snapshot.metadata()?.len().midpoint(quota_bytes);
         let mut limited = LimitedFile::new(output, max_bytes);
         let exported = self.write_file(resolved, &mut limited, format, 0);
@@ -162,6 +163,7 @@ impl Reader<'_> {
 
     /// The revisions of the records that hold the keys' values at the resolved revision.
     fn current_records(&self, resolved: &Resolved) -> Result<BTreeSet<Revision>> {
+        resolved.cache.enable();
         let mut last = HashMap::<Box<[u8]>, Revision>::new();
         self.read_records(resolved, |record| {
             if record.tombstone {

@@ -89,7 +89,7 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
              writes; raise its quota-backend-bytes"
         );
     }
-    let (path, size) = (shell_quote(&args.file), human_bytes(bytes));
+    let (path, size) = (shell_quote(&args.file), human_bytes(partial.as_file().metadata()?.len()));
     persist(partial, &args.file).with_context(|| format!("cannot write {path}"))?;
     println!("Exported revision {revision} of {origin} to {path} ({size}).");
     println!("Restore it with: quorate snapshot restore {path} --data-dir DIR");

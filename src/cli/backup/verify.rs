@@ -4,8 +4,8 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::bail;
-use quorate_backup::{Comparison, Drill, DrillReport, Reader, RestoreReport};
+use anyhow::{anyhow, bail};
+use quorate_backup::{BackupError, Comparison, Drill, DrillReport, Reader, RestoreReport};
 
 use super::args::{SourceArgs, StoreArgs, TimelineArgs};
 use super::list::describe_range;
@@ -39,7 +39,8 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let (archive, _scratch) = args.store.open(&[])?;
     let report = run_interruptibly(move |bar| {
         let source = source.as_ref();
-        let mut catalogs = args.timelines.or_cluster_of(source)?.of_one_cluster(&archive)?;
+        let timelines = args.timelines.or_cluster_of(source).map_err(suggest_cluster_id)?;
+        let mut catalogs = timelines.of_one_cluster(&archive)?;
         let catalog = catalogs.remove(catalogs.len() - 1);
         let reader = Reader { archive: &archive, catalog, progress: &|it| bar.set_message(it) };
         Ok(Drill { reader, source, program: Path::new(OWN_PROGRAM) }.run()?)
@@ -55,6 +56,17 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
     }
     let is_unproven = compares && report.proven_restore().is_none();
     Ok(if is_unproven { ExitCode::from(EXIT_DEGRADED) } else { ExitCode::SUCCESS })
+}
+
+/// The backups matter most when no member serves, and then none can tell the cluster's ID.
+fn suggest_cluster_id(error: anyhow::Error) -> anyhow::Error {
+    match error.downcast_ref() {
+        Some(BackupError::Cluster(why)) => anyhow!(
+            "{why}; to check the backups without the cluster, take its ID from `quorate backup list`, \
+             and add --cluster-id"
+        ),
+        _ => error,
+    }
 }
 
 fn print_report(DrillReport { timeline, objects, problems, good, restore, .. }: &DrillReport) {

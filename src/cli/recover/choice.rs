@@ -206,7 +206,8 @@ pub(super) fn describe_ways(
     lines.push(match &backup.restorable_until {
         Some(until) => {
             format!(
-                "\nThe backups have all writes at least until {until}, and may lack later ones:"
+                "\nUnless `{list}` shows damage, the backups have all writes at least until {until}.\n\
+                 They may lack later ones:"
             )
         }
         None => "\nIt is unknown how far the backups reach; they lose all later writes:".to_owned(),

@@ -190,9 +190,9 @@ mod tests {
 
         // The fulls of the third and the fifth day were taken because of the size of the changes.
         let mut head = Head::default();
-        head.extra_fulls.add_extra(day(2), day(3), 2);
+        head.extra_fulls.add_extra(day(2), day(3));
         head.extra_fulls.add_regular(day(4));
-        head.extra_fulls.add_extra(day(4), day(5), 2);
+        head.extra_fulls.add_extra(day(4), day(5));
         catalog.head = Some(head);
         for (fulls, oldest_kept) in [(1, 4), (2, 2), (3, 1), (4, 1)] {
             let expired = catalog.expired(Retention { days: 0, fulls }, None, now);

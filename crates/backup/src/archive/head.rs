@@ -70,12 +70,13 @@ impl ExtraFulls {
         self.0.iter().find(|(after, last)| *after < full && full <= *last).map_or(full, |it| it.0)
     }
 
-    /// Records an extra full that follows the full `previous`. The last `kept` regular ones stay known.
-    pub(crate) fn add_extra(&mut self, previous: Timestamp, time: Timestamp, kept: u32) {
+    /// Records an extra full that follows the full `previous`. More periods stay known than the retention
+    /// needs, because it may be raised.
+    pub(crate) fn add_extra(&mut self, previous: Timestamp, time: Timestamp) {
         let after = self.regular_time(previous);
         self.0.retain(|it| it.0 != after);
         self.0.push((after, time));
-        self.0.drain(..self.0.len().saturating_sub((kept as usize).clamp(1, Self::MAX_PERIODS)));
+        self.0.drain(..self.0.len().saturating_sub(Self::MAX_PERIODS));
     }
 
     /// Records a regular full. No period may cover it, even if the clock was set back.

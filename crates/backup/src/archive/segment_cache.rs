@@ -26,6 +26,7 @@ struct CacheState {
     /// The verified segments, by their checksum, which covers their name.
     places: HashMap<u64, Range<u64>>,
     end: u64,
+    is_enabled: bool,
 }
 
 impl SegmentCache {
@@ -35,15 +36,21 @@ impl SegmentCache {
         Ok(SegmentCache { file: Arc::new(scratch.file()?), max_bytes, state: Mutex::default() })
     }
 
+    /// Begins to keep segments. A reader that needs each of them once leaves the room to others.
+    pub(crate) fn enable(&self) {
+        self.state.lock().is_enabled = true;
+    }
+
     pub(super) fn get(&self, object: &Object) -> Option<FileRange> {
         let range = self.state.lock().places.get(&object.checksum)?.clone();
         Some(FileRange { file: Arc::clone(&self.file), range })
     }
 
-    /// Room for a segment; `None` if the cache is full.
+    /// Room for a segment; `None` if the cache is full, or not enabled.
     pub(super) fn reserve(&self, object: &Object) -> Option<FileRange> {
         let mut state = self.state.lock();
-        let end = state.end.checked_add(object.bytes).filter(|it| *it <= self.max_bytes)?;
+        let end = state.end.checked_add(object.bytes);
+        let end = end.filter(|it| state.is_enabled && *it <= self.max_bytes)?;
         let start = std::mem::replace(&mut state.end, end);
         Some(FileRange { file: Arc::clone(&self.file), range: start..end })
     }
@@ -105,6 +112,8 @@ mod tests {
         let cache = SegmentCache::new(&Scratch::create(dir.path()).unwrap(), 1 << 30).unwrap();
         let empty = Object::new(Content::Segment(2), 2, Timestamp(0));
         let [first, second] = [2, 3].map(|it| Object { bytes: it, checksum: it, ..empty });
+        assert!(cache.reserve(&first).is_none());
+        cache.enable();
         let places = [first, second].map(|it| cache.reserve(&it).unwrap());
         places[1].clone().write_all(b"bbb").unwrap();
         assert!(places[0].clone().write_all(b"aaa").is_err());

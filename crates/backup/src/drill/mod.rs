@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use quorate_client::{HashKv, Refusal};
 use quorate_cluster::MemberId;
-use quorate_engine::snapshot_file::FileFormat;
+use quorate_engine::snapshot_file::{FileFormat, read_bookkeeping};
 use quorate_io::clock::Clock;
 
 use super::archive::{Content, Object};
@@ -73,6 +73,7 @@ impl Drill<'_> {
     fn download_latest(&mut self) -> Option<Downloads> {
         let begun = Clock.monotonic();
         let resolved = self.reader.resolve(Point::Latest).ok()?;
+        resolved.cache.enable();
         let (Reader { archive, catalog, progress }, segments) = (&self.reader, &resolved.segments);
         let fetched = archive.fetch_segments(catalog.timeline, segments, Some(&resolved.cache));
         for ((_, result), number) in fetched.zip(1..) {
@@ -124,9 +125,14 @@ impl Drill<'_> {
         let earlier = downloads.map(|it| it.resolved);
         let resolved = self.reader.resolve_after(Point::Revision(revision), earlier)?;
         let file = File::create_new(dir.path().join(SNAPSHOT_FILE))?;
-        let Exported { bytes, compacted, .. } =
-            self.reader.export(&resolved, &file, FileFormat::Packed, 0)?;
-        drop(file);
+        // Only an upstream etcd names a version in its snapshots. Its hash is that of a file in its format.
+        let is_of_etcd =
+            read_bookkeeping(&resolved.snapshot).is_ok_and(|it| it.cluster_version.is_some());
+        let format = if is_of_etcd { FileFormat::Etcd } else { FileFormat::Packed };
+        let Exported { bytes, compacted, .. } = self.reader.export(&resolved, &file, format, 0)?;
+        let (full_time, etcd_file) = (resolved.full.time, Some(file).filter(|_| is_of_etcd));
+        // The member needs the room of the downloads.
+        drop(resolved);
         (self.reader.progress)("restoring and starting a member".to_owned());
         let restored = TemporaryMember::from_snapshot(self.program, dir.path())?;
         let time = download_time + Clock.monotonic().since(started);
@@ -146,19 +152,24 @@ impl Drill<'_> {
                 }
                 // The API does not tell which engine a member has, so both ways to hash are tried.
                 let is_equal = hash == block_on(client.hash_kv(endpoint, revision))?.hash
-                    || hash == self.etcd_hash(&resolved, compact_revision)?;
+                    || hash == self.etcd_hash(etcd_file, revision, compact_revision)?;
                 if is_equal { Comparison::Equal(member) } else { Comparison::Different(member) }
             }
         };
         block_on(client.put(endpoint, b"drill", b"written"))?;
-        Ok(RestoreReport { revision, full_time: resolved.full.time, bytes, millis, comparison })
+        Ok(RestoreReport { revision, full_time, bytes, millis, comparison })
     }
 
     /// The hash that an upstream etcd would have of the file that it restores.
-    fn etcd_hash(&self, resolved: &Resolved, compacted: i64) -> Result<u32> {
+    fn etcd_hash(&mut self, file: Option<File>, revision: i64, compacted: i64) -> Result<u32> {
         let scratch = &self.reader.archive.scratch;
-        let file = scratch.file()?;
-        self.reader.export(resolved, &file, FileFormat::Etcd, 0)?;
+        if let Some(file) = file {
+            return etcd_hash::etcd_hash(&file, compacted, scratch);
+        }
+        // The cluster may have changed its engine since the full.
+        let (file, resolved) = (scratch.file()?, self.reader.resolve(Point::Revision(revision))?);
+        self.reader.export(&resolved, &file, FileFormat::Etcd, 0)?;
+        drop(resolved);
         etcd_hash::etcd_hash(&file, compacted, scratch)
     }
 }

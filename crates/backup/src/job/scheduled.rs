@@ -157,9 +157,7 @@ fn take_full(
 fn record_kind(session: &Session, time: Timestamp, is_extra: bool) {
     let mut head = session.head.lock();
     match head.last_full.filter(|_| is_extra) {
-        Some(last) => {
-            head.extra_fulls.add_extra(last.time, time, session.job.options.retention.fulls);
-        }
+        Some(last) => head.extra_fulls.add_extra(last.time, time),
         None => head.extra_fulls.add_regular(time),
     }
 }
@@ -273,8 +271,8 @@ mod tests {
     #[test]
     fn the_schedule_counts_from_the_last_regular_full_even_after_the_clock_was_set_back() {
         let mut extra = Head::default().extra_fulls;
-        extra.add_extra(Timestamp(10), Timestamp(20), 7);
-        extra.add_extra(Timestamp(20), Timestamp(30), 7);
+        extra.add_extra(Timestamp(10), Timestamp(20));
+        extra.add_extra(Timestamp(20), Timestamp(30));
         let regular_times = [10, 20, 30, 31].map(|it| extra.regular_time(Timestamp(it)).0);
         assert_eq!(regular_times, [10, 10, 10, 31]);
         extra.add_regular(Timestamp(15));

@@ -51,7 +51,8 @@ pub struct BackupSpec {
     #[schemars(length(min = 1, max = 256))]
     pub drill_schedule: Option<String>,
     /// The resources of the job's container. A drill needs as much memory as a member, and
-    /// ephemeral storage for three times the data. Kubernetes only. Default: `spec.resources`.
+    /// ephemeral storage for three times the data and its recent changes. Kubernetes only. Default:
+    /// `spec.resources`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resources: Option<ResourcesSpec>,
     /// Confirms that the cluster is meant to begin without these former backups in its store. Write

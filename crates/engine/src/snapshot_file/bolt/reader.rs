@@ -182,7 +182,7 @@ fn describe_other_file(start: &[u8]) -> &'static str {
         [0xfd, b'7', b'z', b'X', b'Z', ..] => "the file is compressed; unpack it with unxz",
         [b'P', b'K', 3, 4, ..] => "the file is an archive; unpack it with unzip",
         _ if start.starts_with(&packed::MAGIC) => {
-            "the file is packed for Quorate's own engine; restore it with that engine"
+            "the file is packed for Quorate's own engine, and only `quorate snapshot restore` reads it"
         }
         _ => "the file does not begin like a bolt database; `quorate snapshot save` writes one",
     }
