@@ -119,6 +119,9 @@ fn data_put_back_from_elsewhere_is_stale_and_data_of_strangers_foreign(engine: E
     fs::write(data.join("store/thesis.tex"), "years of work").unwrap();
     node.refuses(cluster.start(node)).is(ExitKind::Foreign);
     assert!(data.join("store/thesis.tex").exists());
+    // A restore that was killed leaves its temporary home, by which the advice differs.
+    fs::create_dir(data.join(".restore")).unwrap();
+    node.refuses(cluster.start(node)).is(ExitKind::Foreign).says("restore` has not finished");
 }
 
 fn safety_10_a_data_dir_deleted_under_a_running_engine_is_reported_and_the_engine_goes_on(

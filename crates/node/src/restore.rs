@@ -24,7 +24,7 @@ use super::prepare::new_stamp;
 
 /// The home that is used during a restore, inside the data directory. The node's own home is not
 /// created, because restored data is often moved or given to another user before its first start.
-const TEMPORARY_HOME: &str = ".restore";
+pub(crate) const TEMPORARY_HOME: &str = ".restore";
 
 /// What the user allows or asks for in a restore.
 #[derive(Clone, Copy, Debug, Default)]

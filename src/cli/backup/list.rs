@@ -34,8 +34,15 @@ struct Listing {
     bytes: u64,
     restorable: Vec<RestorableRange>,
     log_index: Option<u64>,
-    fulls: Vec<FullState>,
+    fulls: Vec<ListedFull>,
     problems: Vec<String>,
+}
+
+#[derive(Serialize)]
+struct ListedFull {
+    #[serde(flatten)]
+    full: FullState,
+    extra: bool,
 }
 
 pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
@@ -47,7 +54,11 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
         bytes: it.bytes(),
         restorable: it.ranges(),
         log_index: it.log_index(),
-        fulls: it.fulls(),
+        fulls: it
+            .fulls()
+            .into_iter()
+            .map(|full| ListedFull { extra: it.is_extra(&full), full })
+            .collect(),
         problems: it.problems(),
     };
     let listings: Vec<_> = catalogs.iter().map(to_listing).collect();
@@ -69,11 +80,12 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
         for range in &restorable {
             println!("  restorable  {}", describe_range(range));
         }
-        for FullState { revision, time, bytes } in fulls {
+        for ListedFull { full: FullState { revision, time, bytes }, extra } in fulls {
             println!(
-                "  full        revision {revision}, {}, {}",
+                "  full        revision {revision}, {}, {}{}",
                 format_time(time),
-                human_bytes(bytes)
+                human_bytes(bytes),
+                if extra { ", extra" } else { "" }
             );
         }
         for problem in problems {

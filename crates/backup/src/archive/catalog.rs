@@ -40,6 +40,12 @@ impl Catalog {
         self.fulls.iter().map(Object::as_full).collect()
     }
 
+    /// Whether a full was taken only because of the size of the changes, so that `keep.fulls` does not
+    /// count it.
+    pub fn is_extra(&self, full: &FullState) -> bool {
+        self.head.as_ref().is_some_and(|it| it.extra_fulls.regular_time(full.time) != full.time)
+    }
+
     /// The stored size of all objects.
     pub fn bytes(&self) -> u64 {
         self.objects().fold(0, |sum, it| sum.saturating_add(it.bytes))
@@ -135,10 +141,8 @@ impl Catalog {
         let is_old = |it: &Object| it.time.0 <= start;
         let passed = self.fulls.iter().take_while(|it| is_old(it) || it.time.is_in_future(now));
         let by_age = self.fulls[..passed.count()].iter().rposition(is_old).unwrap_or(0);
-        let is_regular = |it: &Object| {
-            self.head.as_ref().is_none_or(|head| head.extra_fulls.regular_time(it.time) == it.time)
-        };
-        let regular = self.fulls.iter().enumerate().rev().filter(|it| is_regular(it.1));
+        let regular =
+            self.fulls.iter().enumerate().rev().filter(|it| !self.is_extra(&it.1.as_full()));
         let mut positions = [self.fulls.len()].into_iter().chain(regular.map(|it| it.0));
         let by_count = positions.nth(retention.fulls as usize).unwrap_or(0);
         let by_drill = self.fulls.iter().position(|it| Some(it.time) == drilled);
@@ -194,6 +198,8 @@ mod tests {
         head.extra_fulls.add_regular(day(4));
         head.extra_fulls.add_extra(day(4), day(5));
         catalog.head = Some(head);
+        let extra: Vec<_> = catalog.fulls().iter().map(|it| catalog.is_extra(it)).collect();
+        assert_eq!(extra, [false, false, true, false, true]);
         for (fulls, oldest_kept) in [(1, 4), (2, 2), (3, 1), (4, 1)] {
             let expired = catalog.expired(Retention { days: 0, fulls }, None, now);
             assert_eq!(expired.len(), 2 * (oldest_kept - 1), "{fulls} full backups");

@@ -140,7 +140,9 @@ impl<F: Read + Seek> PackedFile<F> {
         read_part(&mut file, 0, HEADER_BYTES, &mut bytes)?;
         let Some(mut rest) = bytes.strip_prefix(&MAGIC) else { return Ok(None) };
         if rest.try_get_u32_le().is_ok_and(|it| it != FORMAT) {
-            return Err(FileError::NotASnapshot("the file is packed by a later release; upgrade"));
+            let why =
+                "the file is packed by a later release, or damaged; upgrade, or make it again";
+            return Err(FileError::NotASnapshot(why));
         }
         let damaged = || FileError::Damaged("its end is missing or changed".to_owned());
         let start_before =

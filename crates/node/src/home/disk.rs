@@ -84,6 +84,13 @@ impl NodeHome {
                     data.display()
                 )));
             }
+            Ok(None) if data.join(crate::restore::TEMPORARY_HOME).exists() => {
+                return Ok(Disk::Foreign(format!(
+                    "{} holds a part of a snapshot, because `quorate snapshot restore` has not \
+                     finished (if it was killed, delete the directory and repeat it)",
+                    data.display()
+                )));
+            }
             Ok(None) => {
                 let what = format!("{} holds files, and no member's data", data.display());
                 return Ok(Disk::Foreign(what));
