@@ -19,8 +19,8 @@ for commit; do
     sh scripts/compare-release.sh "$commit" "$QUORATE_FORMER" "${CARGO_TARGET_DIR:-target}/debug/quorate"
     cargo test --locked --test torture -- --ignored --nocapture durability::rolling::
     cargo test --locked --test node -- --ignored extract::a_former_release
-    # The layout below member/ came after this release.
-    if git merge-base --is-ancestor "$commit" d93a304; then
+    # The layout below member/ came after d93a304. Releases before 5043883 cannot read store 2 at all.
+    if git merge-base --is-ancestor 5043883 "$commit" && git merge-base --is-ancestor "$commit" d93a304; then
         cargo test --locked --test node -- --ignored runbooks::a_former_release
     fi
     # Data format 2 came with this commit, and the test is about members that do not know it.
