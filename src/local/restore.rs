@@ -19,6 +19,7 @@ use quorate_plan::recovery::{
     LostCluster, NodeRemains, RecoveryChoice, RecoverySource, SnapshotOrigin, find_refusal,
     revision_bump,
 };
+use quorate_plan::report::shell_word;
 use quorate_reconcile::backup::error_in_output;
 use serde::{Deserialize, Serialize};
 
@@ -138,13 +139,13 @@ impl LocalExecutor {
         let Some(earlier) = recoveries.checked_sub(1) else {
             return LocalError::Restore(text.to_owned());
         };
-        let (path, bump) = (self.snapshot_path(), revision_bump(earlier.into()));
+        let path = shell_word(&self.snapshot_path().to_string_lossy());
+        let bump = revision_bump(earlier.into());
         LocalError::Restore(format!(
             "{text}. If the recovery's snapshot is damaged or missing, make it again from the former \
              data that `quorate aside list` shows: quorate snapshot extract DATA {path} \
              --bump-revision {bump}; or from the backups: quorate backup export {path} --cluster-id \
-             FORMER --bump-revision {bump}",
-            path = path.display()
+             FORMER --bump-revision {bump}"
         ))
     }
 
