@@ -38,11 +38,8 @@ pub(crate) mod disk {
 
         /// Reads exactly these bytes into a new buffer.
         pub(crate) fn read_at(&self, at: u64, length: usize) -> io::Result<Vec<u8>> {
-            if length < 256 << 10 {
-                let mut bytes = vec![0; length];
-                return self.read_exact_at(&mut bytes, at).map(|()| bytes);
-            }
-            // A longer buffer of zeros would get fresh pages, which costs more than the read.
+            // A buffer of zeros that jemalloc rounds up to 256 KiB gets fresh pages, whose faults cost
+            // more than the read.
             let mut bytes = Vec::with_capacity(length);
             while bytes.len() < length {
                 let at = at + bytes.len() as u64;
