@@ -8,6 +8,7 @@
 //! rest.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate_client::peer::PeerClient;
@@ -29,6 +30,8 @@ use super::{LocalError, LocalExecutor, change_trial};
 
 /// How long to wait before SIGKILL is sent again to a process that did not end after it.
 const UNSTOPPABLE_RETRY_MS: u64 = 30_000;
+/// A healthy member on this machine answers a Status call sooner, and so gets no second call.
+const PROMPT_STATUS: Duration = Duration::from_millis(25);
 
 /// A member's last Status answer, for the commands that show it to people.
 #[derive(Clone, Debug)]
@@ -64,6 +67,11 @@ pub(crate) struct LocalNode {
 impl LocalNode {
     pub(crate) fn process(&self) -> &Process {
         &self.reading.process
+    }
+
+    /// The peer URL with which the node was last started.
+    fn peer_url(&self) -> Option<&str> {
+        Some(self.config.as_ref()?.initial_advertise_peer_urls.first()?)
     }
 
     /// How many MiB the node's process has read. At the founding barrier, a node asks the other
@@ -136,7 +144,8 @@ impl LocalExecutor {
             .filter(|(name, local_node)| self.may_run(name, local_node.process()))
             .filter_map(|(n, local_node)| Some((n.clone(), client_url(wanted, n, local_node)?)))
             .collect();
-        let StatusAnswers { statuses, refused } = self.read_statuses(&endpoints).await;
+        let StatusAnswers { statuses, refused } =
+            self.read_statuses(&endpoints, &local_nodes).await;
         // A member of another cluster may answer at these addresses. It is not asked for the member
         // list.
         let expected = file.record.founding.as_ref().map(Founding::cluster_id);
@@ -247,12 +256,21 @@ impl LocalExecutor {
         self.unstoppable.get(name).is_some_and(|at| since(at) < UNSTOPPABLE_RETRY_MS)
     }
 
-    async fn read_statuses(&self, endpoints: &BTreeMap<NodeName, String>) -> StatusAnswers {
-        let calls = endpoints
-            .iter()
-            .map(|(name, url)| async move { (name.clone(), self.status_client.status(url).await) });
+    async fn read_statuses(
+        &self,
+        endpoints: &BTreeMap<NodeName, String>,
+        local_nodes: &BTreeMap<NodeName, LocalNode>,
+    ) -> StatusAnswers {
+        let calls = endpoints.iter().map(|(name, url)| async move {
+            let peer_url = local_nodes.get(name).and_then(LocalNode::peer_url);
+            tokio::select! {
+                biased;
+                answer = self.status_client.status(url) => Some((name.clone(), answer)),
+                () = await_unready(&self.certificates.peer_client, peer_url) => None,
+            }
+        });
         let mut answers = StatusAnswers::default();
-        for (name, answer) in join_all(calls).await {
+        for (name, answer) in join_all(calls).await.into_iter().flatten() {
             match answer {
                 Ok(status) => drop(answers.statuses.insert(name, status)),
                 // Only a refusal for lack of permission is kept. For any other error, the member
@@ -288,10 +306,7 @@ impl LocalExecutor {
             exit: exit.map(|it| self.history.with_steady_time(name, it, self.clock.now(), now)),
             data_gone: local_node.is_data_gone(),
             etcd: local_node.etcd_findings().unwrap_or_default(),
-            peer_url: local_node
-                .config
-                .as_ref()
-                .and_then(|c| c.initial_advertise_peer_urls.first().cloned()),
+            peer_url: local_node.peer_url().map(str::to_owned),
             outdated: is_outdated(wanted, name, &self.home.node_home(name), &local_node)
                 || self.has_other_etcd(name)
                 || local_node.etcd_findings().is_some_and(|it| it.needs_restart(wanted))
@@ -306,6 +321,18 @@ impl LocalExecutor {
             health,
         }
     }
+}
+
+/// Returns only if the member says that it has had no quorum since its start. It would let a call wait for
+/// its whole time limit, in each observation of an outage.
+async fn await_unready(client: &PeerClient, peer_url: Option<&str>) {
+    tokio::time::sleep(PROMPT_STATUS).await;
+    if let Some(url) = peer_url
+        && Box::pin(client.is_ready(url, TimeLimit::Answer)).await.is_ok_and(|it| !it)
+    {
+        return;
+    }
+    std::future::pending::<()>().await;
 }
 
 /// The nodes that answer on their peer port but not on their client port.
@@ -323,7 +350,7 @@ async fn nodes_answering_peers(
             && !statuses.contains_key(*name)
     });
     let calls = without_status.filter_map(|(name, local_node)| {
-        let url = local_node.config.as_ref()?.initial_advertise_peer_urls.first()?;
+        let url = local_node.peer_url()?;
         Some(async move {
             let answers = client.version(url, TimeLimit::Answer).await.is_ok();
             answers.then(|| name.clone())

@@ -110,6 +110,11 @@ impl LocalExecutor {
         wanted: &Wanted,
     ) -> Result<(Observed, Remains), LocalError> {
         let seen = self.read_observation(wanted).await?;
+        let remains = self.remains_of(wanted, &seen).await?;
+        Ok((seen, remains))
+    }
+
+    async fn remains_of(&self, wanted: &Wanted, seen: &Observed) -> Result<Remains, LocalError> {
         let founded = seen.record.founding.as_ref().and_then(|it| it.cluster);
         let earlier_recoveries = self.read_record_file(wanted)?.recovery.map_or(0, |it| it.number);
         let cluster = founded.ok_or_else(|| self.unfounded_error(earlier_recoveries))?;
@@ -124,14 +129,13 @@ impl LocalExecutor {
                     .with_exit_of(node)
             });
         }
-        let remains = Remains {
+        Ok(Remains {
             cluster,
-            refusal: find_refusal(&seen, &next_step(wanted, &seen), &nodes),
+            refusal: find_refusal(seen, &next_step(wanted, seen), &nodes),
             backup: self.home.read_status().unwrap_or_default(),
             earlier_recoveries,
             nodes,
-        };
-        Ok((seen, remains))
+        })
     }
 
     fn unfounded_error(&self, recoveries: u32) -> LocalError {
@@ -149,12 +153,13 @@ impl LocalExecutor {
         ))
     }
 
-    /// Carries out a request of `quorate recover`, and returns whether there was one. `report` is told
-    /// what is being done.
+    /// Carries out a request of `quorate recover`, and returns whether there was one. `seen` has just
+    /// been observed, and `report` is told what is being done.
     pub(super) async fn take_up_recovery(
         &mut self,
         spec: &ClusterSpec,
         wanted: &Wanted,
+        seen: &Observed,
         report: &mut dyn FnMut(&str),
     ) -> Result<bool, LocalError> {
         let founding = self.read_record_file(wanted)?.record.founding.map(|it| it.id);
@@ -162,7 +167,7 @@ impl LocalExecutor {
         let request =
             request.filter(|it| Some(it.choice.founding) == founding && it.refusal.is_none());
         let Some(request) = request else { return Ok(false) };
-        if let Err(error) = self.recover(spec, wanted, &request, report).await {
+        if let Err(error) = self.recover(spec, wanted, seen, &request, report).await {
             let why = error.to_string();
             report(&format!("no recovery: {why}"));
             LocalRecoveryRequest { refusal: Some(why), ..request }.write(&self.home)?;
@@ -275,10 +280,11 @@ impl LocalExecutor {
         &mut self,
         spec: &ClusterSpec,
         wanted: &Wanted,
+        seen: &Observed,
         LocalRecoveryRequest { process, choice, .. }: &LocalRecoveryRequest,
         report: &mut dyn FnMut(&str),
     ) -> Result<(), LocalError> {
-        let (seen, remains) = self.read_remains(wanted).await?;
+        let remains = self.remains_of(wanted, seen).await?;
         let origin = remains.check(spec, choice).map_err(LocalError::Restore)?;
         // The new cluster is founded only once the data of every node is set aside.
         for (name, node) in seen.nodes.iter().filter(|(_, it)| !it.data_gone) {

@@ -105,8 +105,8 @@ impl Executor for LocalTurn<'_> {
         Ok(seen)
     }
 
-    async fn recover(&mut self, _: &Observed, _: &Step) -> Result<bool, LocalError> {
-        self.local.take_up_recovery(self.spec, self.wanted, self.print).await
+    async fn recover(&mut self, seen: &Observed, _: &Step) -> Result<bool, LocalError> {
+        self.local.take_up_recovery(self.spec, self.wanted, seen, self.print).await
     }
 
     async fn prepare(&mut self, seen: &Observed, _: &Step) -> Result<Option<Outcome>, LocalError> {

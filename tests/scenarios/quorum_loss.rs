@@ -14,7 +14,7 @@ use quorate_testkit::member::Engine;
 use quorate_testkit::on_both_engines;
 use quorate_testkit::process::Signal;
 use quorate_testkit::report::Report;
-use quorate_testkit::wait::{eventually, throughout};
+use quorate_testkit::wait::{eventually, now, throughout};
 use quorate_testkit::wire::{Member, vouched_list};
 
 on_both_engines![
@@ -194,6 +194,16 @@ fn a_survivor_restarted_without_a_quorum_is_left_in_peace(engine: Engine) {
     throughout("the survivor's life", Duration::from_secs(9), || {
         if survivor.is_alive() { Ok(()) } else { Err("it was killed for its silence") }
     });
+    if engine == Engine::Embedded {
+        // A call of its client port would wait for 800 ms, in each observation of a recovery.
+        eventually("a status that does not wait for the survivor", SOON, || {
+            let begun = now();
+            let (_, report) = cluster.try_status()?;
+            assert_eq!(report.verdict, "no-quorum");
+            let took = begun.elapsed();
+            if took < Duration::from_millis(800) { Ok(()) } else { Err(format!("{took:?}")) }
+        });
+    }
     for node in ["etcd2", "etcd3"] {
         fs::rename(safe.join(node), cluster.data(node)).unwrap();
     }

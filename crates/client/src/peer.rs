@@ -143,6 +143,21 @@ impl PeerClient {
         request.parse_json(&request.run(self, timeout).await?)
     }
 
+    /// Whether the member has had a quorum since its start. Until then, the calls of its clients wait.
+    ///
+    /// # Errors
+    ///
+    /// As [`PeerClient::confirmed_members`].
+    pub async fn is_ready(
+        &self,
+        peer_url: &str,
+        timeout: impl Into<TimeLimit>,
+    ) -> Result<bool, ClientError> {
+        let request =
+            GetRequest::new("readiness by the peer port", url_under(peer_url, "members/ready"));
+        request.parse_json(&request.run(self, timeout).await?)
+    }
+
     async fn read_members(
         &self,
         url: String,

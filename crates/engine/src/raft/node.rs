@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -76,6 +77,8 @@ pub(super) struct NodeInner {
     pub(super) unpublished_incarnations: Mutex<BTreeMap<MemberId, Incarnation>>,
     /// The last member that has connected although it is not in the membership.
     pub(super) unknown_caller: watch::Sender<Option<UnknownCaller>>,
+    /// Whether [`RaftNode::wait_ready`] has succeeded. Until then, the calls of clients wait.
+    pub(super) is_ready: AtomicBool,
     /// Whether [`RaftNode::shutdown`] was called. No further requests or peer connections are
     /// accepted then.
     pub(super) stopping: watch::Sender<bool>,
@@ -216,6 +219,7 @@ impl RaftNode {
             self.inner.shared.logins.forget_tokens();
             self.inner.record_confirmed_leader();
             self.inner.wait_published().await;
+            self.inner.is_ready.store(true, Ordering::Release);
         };
         tokio::select! {
             biased;

@@ -240,6 +240,7 @@ async fn start_node(config: RaftConfig) -> Result<RaftNode, StartError> {
         leader_since: Mutex::default(),
         unpublished_incarnations: Mutex::default(),
         unknown_caller: watch::Sender::new(None),
+        is_ready: false.into(),
         stopping: watch::Sender::new(false),
     });
     let (member, incarnation) = (ids.member.0, ids.incarnation.0);

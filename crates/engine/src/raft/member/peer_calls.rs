@@ -1,5 +1,7 @@
 //! Serves the peer port: decides which members may connect, and answers their calls.
 
+use std::sync::atomic::Ordering;
+
 use bytes::Bytes;
 use hyper::StatusCode;
 use openraft::async_runtime::WatchReceiver;
@@ -303,6 +305,10 @@ impl PeerService for NodeInner {
             }),
             "/members/dbsize" => {
                 Some(Page::json(StatusCode::OK, self.checkpointer.disk_size().to_string()))
+            }
+            // A reconciler asks this instead of waiting for a call that cannot be answered yet.
+            "/members/ready" => {
+                Some(Page::json(StatusCode::OK, self.is_ready.load(Ordering::Acquire).to_string()))
             }
             "/version" => {
                 let (server, cluster) = &self.options.versions;
