@@ -17,7 +17,7 @@ use quorate_io::clock::Moment;
 use super::durable_files::{remove_file, replace_file};
 use super::page_cache;
 use super::record_cache::RecordCache;
-use super::segments::{Block, Lengths, SegmentWriter, Segments};
+use super::segments::{Block, Lengths, SamplingEncoder, SegmentWriter, Segments};
 use super::{Batch, Catalog, Checkpoint, MetadataChanges};
 use crate::mvcc::{
     KeyRange, Record, RecordForm, RecordHead, RecordRef, RecordSource, Revision, StoreError,
@@ -46,6 +46,7 @@ pub struct DiskCheckpoint {
 #[derive(Debug)]
 struct WriteState {
     segments: SegmentWriter,
+    import_encoder: SamplingEncoder,
     applied: u64,
     /// The catalog gets these changes only once the records that they describe are durable.
     metadata: MetadataChanges,
@@ -87,6 +88,7 @@ impl DiskCheckpoint {
         }
         let write_state = WriteState {
             segments: writer,
+            import_encoder: SamplingEncoder::default(),
             applied: catalog.applied_index(),
             metadata: BTreeMap::new(),
             is_flushed: true,
@@ -106,6 +108,14 @@ impl DiskCheckpoint {
         self.with_write_state(|state| {
             state.is_flushed = false;
             state.segments.append_block(block, self.segments.last_revision())
+        })
+    }
+
+    /// Appends records that are imported, which have to be later than all others.
+    pub(super) fn write_imported(&self, records: &[Record]) -> Result<(), StoreError> {
+        self.with_write_state(|state| {
+            state.is_flushed = false;
+            state.segments.append_imported(records, &mut state.import_encoder)
         })
     }
 

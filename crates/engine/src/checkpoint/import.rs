@@ -82,7 +82,7 @@ impl SnapshotImport {
     pub fn append(&self, mut records: Vec<Record>) -> Result<(), StoreError> {
         let last = self.checkpoint.last_revision()?;
         records.retain(|it| it.revision > last);
-        self.checkpoint.write(&Batch { puts: records.into(), ..Batch::default() })
+        self.checkpoint.write_imported(&records)
     }
 
     /// As [`SnapshotImport::append`], for records in the form in which they are stored.

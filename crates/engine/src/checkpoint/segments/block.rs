@@ -9,6 +9,7 @@ use std::ops::ControlFlow;
 
 use bytes::{Buf, BufMut};
 
+use super::SamplingEncoder;
 use super::format::{CHECKSUM_BYTES, StoredRecord, to_u32};
 use crate::mvcc::{KeyValueHash, RecordForm, RecordHead, Revision, StoreError, StoreScan};
 
@@ -46,9 +47,15 @@ impl<'a> Block<'a> {
 pub(crate) struct BlockEncoder {
     hash: u32,
     buffer: Vec<u8>,
+    sampling: Option<SamplingEncoder>,
 }
 
 impl BlockEncoder {
+    /// A faster encoder, whose hash cannot be computed again from the plain records by another one.
+    pub(crate) fn sampling() -> BlockEncoder {
+        BlockEncoder { sampling: Some(SamplingEncoder::default()), ..BlockEncoder::default() }
+    }
+
     /// Appends a record to a block.
     pub(crate) fn add(&mut self, record: RecordForm<'_>, block: &mut impl BufMut) {
         block.put_slice(&record.head().revision.to_bytes());
@@ -59,9 +66,12 @@ impl BlockEncoder {
 
     /// Returns the record as it is stored.
     pub(crate) fn add_to_hash<'a>(&'a mut self, record: RecordForm<'a>) -> &'a [u8] {
-        let stored = match record {
-            RecordForm::Plain(record) => StoredRecord::encode(&record, &mut self.buffer).bytes,
-            RecordForm::Stored(_, bytes) => bytes,
+        let stored = match (record, &mut self.sampling) {
+            (RecordForm::Plain(record), Some(sampling)) => sampling.encode(&record).bytes,
+            (RecordForm::Plain(record), None) => {
+                StoredRecord::encode(&record, &mut self.buffer).bytes
+            }
+            (RecordForm::Stored(_, bytes), _) => bytes,
         };
         self.hash = crc32c::crc32c_append(self.hash, &stored[..CHECKSUM_BYTES]);
         stored

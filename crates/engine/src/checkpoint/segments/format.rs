@@ -70,6 +70,14 @@ impl<'a> StoredRecord<'a> {
         record: &RecordRef<'a>,
         buffer: &'a mut Vec<u8>,
     ) -> StoredRecord<'a> {
+        StoredRecord::encode_with(record, true, buffer)
+    }
+
+    pub(super) fn encode_with(
+        record: &RecordRef<'a>,
+        may_compress: bool,
+        buffer: &'a mut Vec<u8>,
+    ) -> StoredRecord<'a> {
         let value = record.value;
         let value_offset = CHECKSUM_BYTES + size_of::<u32>() + record.encoded_len() - value.len();
         // The buffer keeps its length, so that it is zeroed only once for many records.
@@ -78,8 +86,7 @@ impl<'a> StoredRecord<'a> {
         let mut rest = &mut buffer[CHECKSUM_BYTES..];
         rest.put_u32_le(to_u32(value.len()));
         RecordRef { value: &[], ..*record }.encode_parts(|part| rest.put_slice(part));
-        let compressed = Limit::CompressedValueBytes
-            .is_reached_by(value.len())
+        let compressed = (may_compress && Limit::CompressedValueBytes.is_reached_by(value.len()))
             .then(|| lz4_flex::block::compress_into(value, rest).ok())
             .flatten()
             .filter(|it| *it < value.len() - value.len() / 8);
@@ -98,10 +105,14 @@ impl<'a> StoredRecord<'a> {
         Some(StoredRecord { head, bytes, value_offset: bytes.len() - rest.len() })
     }
 
+    pub(super) fn is_compressed(&self) -> bool {
+        self.bytes.len() - self.value_offset != self.head.value_bytes
+    }
+
     /// Appends the plain value.
     pub(super) fn read_value(&self, to: &mut Vec<u8>) -> Option<()> {
         let stored = &self.bytes[self.value_offset..];
-        if stored.len() == self.head.value_bytes {
+        if !self.is_compressed() {
             to.put_slice(stored);
             return Some(());
         }

@@ -15,6 +15,7 @@ mod format;
 mod reclaim;
 mod reindex;
 mod salvaged;
+mod sampling;
 mod segment;
 mod writer;
 
@@ -27,6 +28,7 @@ pub(super) use self::format::StoredRecord;
 #[cfg(fuzzing)]
 pub use self::format::fuzz_segment;
 pub(crate) use self::salvaged::SalvagedRecords;
+pub(crate) use self::sampling::SamplingEncoder;
 pub(super) use self::segment::Lengths;
 use self::segment::Segment;
 pub(super) use self::writer::SegmentWriter;

@@ -8,10 +8,10 @@ use std::sync::Arc;
 use super::format::{MAX_PLAIN_BYTES, StoredRecord};
 use super::reclaim::{self, Usage};
 use super::segment::{self, AppendBuffer, Lengths, Segment};
-use super::{Block, Segments, position_of, segment_bytes};
+use super::{Block, SamplingEncoder, Segments, position_of, segment_bytes};
 use crate::checkpoint::durable_files::{failed_to, sync_dir};
 use crate::limits::Limit;
-use crate::mvcc::{RecordList, Revision, StoreError};
+use crate::mvcc::{Record, RecordList, Revision, StoreError};
 use crate::platform::disk;
 use crate::platform::locks::RwLock;
 
@@ -82,6 +82,20 @@ impl SegmentWriter {
         for record in records.iter() {
             check_size(record.revision, record.encoded_len())?;
             self.add(&StoredRecord::encode(&record, &mut encoded), &mut buffer)?;
+        }
+        self.append_buffer(&mut buffer)
+    }
+
+    /// As [`SegmentWriter::append`], for records that are imported.
+    pub(in crate::checkpoint) fn append_imported(
+        &mut self,
+        records: &[Record],
+        encoder: &mut SamplingEncoder,
+    ) -> Result<(), StoreError> {
+        let mut buffer = AppendBuffer::default();
+        for record in records.iter().map(Record::borrowed) {
+            check_size(record.revision, record.encoded_len())?;
+            self.add(&encoder.encode(&record), &mut buffer)?;
         }
         self.append_buffer(&mut buffer)
     }
