@@ -1,21 +1,23 @@
 //! Restores a snapshot file into an empty data directory, as a founding member of a new cluster.
 //!
-//! The whole file is checked before anything is written. Then the checkpoint, the log and the
-//! stamp are written in this order. A node refuses data without a stamp, so it never starts from
-//! the remains of a restore that was killed.
+//! The records are written while another thread verifies the file's checksum. Only if that is right, the
+//! checkpoint is completed, and the log and the stamp are written in this order. A node refuses data
+//! without a stamp, so it never starts from the remains of a restore that was killed.
 
 use std::io::{self, Read, Seek};
 use std::path::{Path, PathBuf};
-use std::{fs, iter};
+use std::{fs, iter, panic, thread};
 
 use quorate_cluster::render::NodeConfig;
 use quorate_cluster::{ClusterId, founding_cluster_id, founding_member_id};
 use quorate_engine::apply::{AuthData, RestoredState};
 use quorate_engine::log::MemberIds;
-use quorate_engine::mvcc::StoreError;
+use quorate_engine::mvcc::{RecordHead, StoreError};
 use quorate_engine::raft::{FoundingMember, RestoredData, StartError};
 use quorate_engine::snapshot_file;
-use quorate_engine::snapshot_file::{Checksum, FileError, MAX_REVISION, PackedFile, Summary};
+use quorate_engine::snapshot_file::{
+    Checksum, FileError, KeyCounter, MAX_REVISION, PackedFile, Summary,
+};
 
 use super::founders::{Founders, find_repeated_url};
 use super::home::{HomeError, HomeLock, Layout, NodeHome, Stamp, engine_dir};
@@ -25,6 +27,17 @@ use super::prepare::new_stamp;
 /// The home that is used during a restore, inside the data directory. The node's own home is not
 /// created, because restored data is often moved or given to another user before its first start.
 pub(crate) const TEMPORARY_HOME: &str = ".restore";
+pub(super) const CHANGED: &str = "it has changed while it was read; restore a copy of it";
+
+/// An open snapshot file. Each clone has a position of its own.
+pub trait SnapshotInput: Read + Seek + Clone + Send {
+    /// Whether somebody has written to the file since it was opened.
+    ///
+    /// # Errors
+    ///
+    /// That of the operating system.
+    fn has_changed(&self) -> io::Result<bool>;
+}
 
 /// What the user allows or asks for in a restore.
 #[derive(Clone, Copy, Debug, Default)]
@@ -79,7 +92,7 @@ pub enum RestoreError {
 ///
 /// [`RestoreError`].
 pub async fn restore(
-    mut file: impl Read + Seek,
+    file: impl SnapshotInput,
     home: &NodeHome,
     config: &NodeConfig,
     options: RestoreOptions,
@@ -88,7 +101,10 @@ pub async fn restore(
     let data_dir = home.data_dir();
     check_empty(&data_dir)?;
     let former_home_lock = lock_former_home(home)?;
-    let (summary, key_count) = check_file(&mut file, options)?;
+    let mut target = Target::create(&data_dir)?;
+    options.layout.create(&data_dir)?;
+    let mut keys = KeyCounter::default();
+    let (data, summary) = import_and_verify(&file, &data_dir, options, &mut keys)?;
     let mut state = restored_state(&summary, options.revision_bump)?;
     if options.drops_auth {
         state.auth = AuthData::default();
@@ -97,10 +113,7 @@ pub async fn restore(
     let content_hash = if state.auth == summary.auth { summary.hash } else { !summary.hash };
     let cluster = restored_cluster_id(&founders, content_hash, state.revision);
     let stamp = new_stamp(cluster, member, None).map_err(|it| RestoreError::Refused(it.detail))?;
-
-    let mut target = Target::create(&data_dir)?;
-    options.layout.create(&data_dir)?;
-    import_file(&mut file, &data_dir, &summary, &state, &stamp, founders).await?;
+    finish_import(data, &data_dir, &state, &stamp, founders).await?;
     target.home.write_stamp_copy(&target.lock, &stamp, &config.initial_advertise_peer_urls)?;
     if let Some(lock) = &former_home_lock {
         // With the stamp of the former member, the node would refuse the new data as stale.
@@ -108,28 +121,63 @@ pub async fn restore(
         home.clear_stamp(lock)?;
     }
     target.is_complete = true;
-    Ok(Restored { stamp, revision: state.revision, key_count, summary })
+    Ok(Restored { stamp, revision: state.revision, key_count: keys.count(), summary })
 }
 
-/// Writes the checkpoint and the log of the member in `stamp`, from a file with this summary.
-pub(super) async fn import_file(
+/// As [`import_records`], and verifies the file's checksum meanwhile.
+fn import_and_verify(
+    file: &impl SnapshotInput,
+    data_dir: &Path,
+    options: RestoreOptions,
+    keys: &mut KeyCounter,
+) -> Result<(RestoredData, Summary), RestoreError> {
+    // The records of a packed file have checksums of their own.
+    let has_checksum = !options.skips_checksum && PackedFile::open(file.clone())?.is_none();
+    let (imported, verified) = thread::scope(|scope| {
+        let mut copy = file.clone();
+        let verifier = has_checksum.then(|| scope.spawn(move || check_checksum(&mut copy)));
+        let imported = import_records(file.clone(), data_dir, &mut |it| keys.add(it));
+        (imported, verifier.map(|it| it.join().unwrap_or_else(|it| panic::resume_unwind(it))))
+    });
+    // The two threads have read different bytes then, which also explains any error of theirs.
+    if file.has_changed().map_err(FileError::Io)? {
+        return refuse(CHANGED);
+    }
+    let imported = imported?;
+    verified.transpose()?;
+    Ok(imported)
+}
+
+/// Writes the records of a file into a checkpoint that is not complete yet, and shows each to `visit`.
+pub(super) fn import_records(
     mut file: impl Read + Seek,
     data_dir: &Path,
-    summary: &Summary,
+    visit: &mut dyn FnMut(&RecordHead<'_>),
+) -> Result<(RestoredData, Summary), RestoreError> {
+    let mut data = RestoredData::create(&engine_dir(data_dir))?;
+    let summary = if let Some(mut packed) = PackedFile::open(&mut file)? {
+        packed.read_blocks(|block| {
+            block.heads().for_each(|it| visit(&it));
+            data.append_block(block).map_err(RestoreError::Store)
+        })?;
+        packed.summary().clone()
+    } else {
+        snapshot_file::read_records(file, |record| {
+            visit(&record.borrowed().head());
+            data.append(record).map_err(RestoreError::Store)
+        })?
+    };
+    Ok((data, summary))
+}
+
+/// Completes the checkpoint, and writes the log of the member in `stamp`.
+pub(super) async fn finish_import(
+    data: RestoredData,
+    data_dir: &Path,
     state: &RestoredState,
     &Stamp { cluster, member, incarnation, .. }: &Stamp,
     founders: Vec<FoundingMember>,
 ) -> Result<(), RestoreError> {
-    let mut data = RestoredData::create(&engine_dir(data_dir))?;
-    let found = if let Some(mut packed) = PackedFile::open(&mut file)? {
-        packed.read_blocks(|block| data.append_block(block).map_err(RestoreError::Store))?;
-        packed.summary().clone()
-    } else {
-        snapshot_file::read_records(file, |it| data.append(it).map_err(RestoreError::Store))?
-    };
-    if found != *summary {
-        return refuse("it has changed while it was read; restore a copy of it");
-    }
     data.finish(state, MemberIds { cluster, member, incarnation }, founders).await?;
     Ok(crate::home::write_guard(data_dir)?)
 }
@@ -164,27 +212,16 @@ pub(super) fn restored_cluster_id(
     founding_cluster_id(founders.iter().map(|it| it.id).chain([content]))
 }
 
-pub(super) fn check_file(
-    file: &mut (impl Read + Seek),
-    options: RestoreOptions,
-) -> Result<(Summary, usize), RestoreError> {
-    if let Some(mut packed) = PackedFile::open(&mut *file)? {
-        return Ok((packed.summary().clone(), packed.count_keys()?));
+/// Verifies the SHA-256 at the end of a file in etcd's format.
+pub(super) fn check_checksum(file: &mut (impl Read + Seek)) -> Result<(), RestoreError> {
+    match snapshot_file::verify_checksum(file).map_err(FileError::Io)? {
+        Checksum::Valid => Ok(()),
+        Checksum::Wrong => refuse("its SHA-256 checksum is wrong; use another copy"),
+        Checksum::Missing | Checksum::Misplaced => refuse(
+            "it has no checksum; if it was copied from the data directory of an etcd, \
+             add --skip-hash-check",
+        ),
     }
-    let (summary, key_count) = snapshot_file::summarize(&mut *file)?;
-    if !options.skips_checksum {
-        match snapshot_file::verify_checksum(file).map_err(FileError::Io)? {
-            Checksum::Valid => {}
-            Checksum::Wrong => return refuse("its SHA-256 checksum is wrong; use another copy"),
-            Checksum::Missing | Checksum::Misplaced => {
-                return refuse(
-                    "it has no checksum; if it was copied from the data directory of an etcd, \
-                     add --skip-hash-check",
-                );
-            }
-        }
-    }
-    Ok((summary, key_count))
 }
 
 pub(super) fn restored_state(summary: &Summary, bump: u64) -> Result<RestoredState, RestoreError> {
@@ -247,21 +284,23 @@ fn visible_entries(dir: &Path) -> io::Result<Vec<PathBuf>> {
 struct Target {
     home: NodeHome,
     lock: HomeLock,
-    was_created: bool,
+    /// The data directory and those above it, as far as they did not exist, from the innermost on.
+    created: Vec<PathBuf>,
     is_complete: bool,
 }
 
 impl Target {
     fn create(data_dir: &Path) -> Result<Target, RestoreError> {
-        let was_created = !data_dir.exists();
+        let created = data_dir.ancestors().take_while(|it| !it.exists()).map(Path::to_owned);
+        let created = created.collect();
         let home = NodeHome::new(data_dir.join(TEMPORARY_HOME)).with_data(data_dir);
         home.create_data_dir()?;
         home.create()?;
         match home.try_lock()? {
             Some(lock) if lock.lock_data(&home)? => {
-                // Another process may have written there while the file was checked.
+                // Another process may have written there before the lock was taken.
                 check_empty(data_dir)?;
-                Ok(Target { home, lock, was_created, is_complete: false })
+                Ok(Target { home, lock, created, is_complete: false })
             }
             _ => refuse(format!("another process uses {}; stop it first", data_dir.display())),
         }
@@ -278,8 +317,8 @@ impl Drop for Target {
             for part in ["log", "store", "member"] {
                 let _ = fs::remove_dir_all(data_dir.join(part));
             }
-            if self.was_created {
-                let _ = fs::remove_dir(data_dir);
+            for dir in &self.created {
+                let _ = fs::remove_dir(dir);
             }
         }
     }

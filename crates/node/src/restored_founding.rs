@@ -12,14 +12,16 @@ use futures_util::future::OptionFuture;
 use quorate_cluster::render::NodeConfig;
 use quorate_cluster::{ClusterId, ExitKind, FoundingId};
 use quorate_engine::mvcc::StoreError;
-use quorate_engine::snapshot_file::{PackedFile, Summary};
+use quorate_engine::snapshot_file::{PackedFile, Summary, read_records};
 use serde::{Deserialize, Serialize};
 
 use super::barrier::StartRefusal;
 use super::founders::Founders;
 use super::home::{HomeError, HomeLock, NodeHome, Stamp, Task};
 use super::prepare::{lock_data, new_stamp, refusal};
-use super::restore::{RestoreError, RestoreOptions, check_file, import_file, restored_state};
+use super::restore::{
+    CHANGED, RestoreError, check_checksum, finish_import, import_records, restored_state,
+};
 use super::upstream::EtcdBinary;
 
 /// Restores `file` for a node that has left the founding barrier, and has only its stamp. `etcd` is
@@ -161,10 +163,13 @@ pub fn check_without_certificates(path: &Path) -> Result<(), RestoreError> {
 fn open_checked(path: &Path, can_log_in: bool) -> Result<(File, Summary), RestoreError> {
     let unreadable = |it| RestoreError::Refused(format!("{}: {it}", path.display()));
     let mut file = File::open(path).map_err(unreadable)?;
-    let summary = match PackedFile::open(&file)? {
+    let summary = if let Some(packed) = PackedFile::open(&file)? {
         // Its records are verified while they are imported, into a draft that nothing serves.
-        Some(packed) => packed.summary().clone(),
-        None => check_file(&mut file, RestoreOptions::default())?.0,
+        packed.summary().clone()
+    } else {
+        let summary = read_records(&file, |_| Ok::<_, RestoreError>(()))?;
+        check_checksum(&mut file)?;
+        summary
     };
     if summary.auth.is_enabled && !can_log_in {
         let why = "it has authentication enabled, and without client certificates Quorate could \
@@ -183,14 +188,17 @@ async fn read_file(
     target: Option<(&Path, &Stamp)>,
 ) -> Result<(), RestoreError> {
     let refuse = |why: &str| RestoreError::Refused(why.to_owned());
-    let (mut file, summary) = open_checked(path, can_log_in)?;
+    let (file, summary) = open_checked(path, can_log_in)?;
     let Some((dir, stamp)) = target else {
         let why = "it is packed for Quorate's own engine; bootstrap the cluster with that engine";
         return if PackedFile::open(&file)?.is_some() { Err(refuse(why)) } else { Ok(()) };
     };
     let founders = Founders::of(config).ok_or_else(|| refuse("the own name is not listed"))?;
-    let state = restored_state(&summary, RestoreOptions::default().revision_bump)?;
-    import_file(&mut file, dir, &summary, &state, stamp, founders.members).await
+    let (data, found) = import_records(file, dir, &mut |_| {})?;
+    if found != summary {
+        return Err(refuse(CHANGED));
+    }
+    finish_import(data, dir, &restored_state(&summary, 0)?, stamp, founders.members).await
 }
 
 async fn restore_with_etcdutl(

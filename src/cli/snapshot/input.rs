@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,12 +10,17 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use quorate_engine::snapshot_file::FileError;
 use quorate_io::StopSignals;
+use quorate_node::restore::SnapshotInput;
 
 use crate::cli::BadInput;
 
-/// An open snapshot file. Its progress bar disappears when it is dropped.
+/// An open snapshot file. Its progress bar disappears when the last clone is dropped.
+#[derive(Clone)]
 pub(super) struct InputFile {
-    file: File,
+    file: Arc<File>,
+    position: u64,
+    /// What [`version`] returned when the file was opened.
+    version: Option<(u64, i64, i64)>,
     bar: ProgressBar,
     is_interrupted: Arc<AtomicBool>,
 }
@@ -29,7 +35,8 @@ impl InputFile {
         let file = open_snapshot(path)?;
         let file_bytes = file.metadata().map_or(0, |it| it.len());
         let bar = progress_bar(activity, file_bytes.saturating_mul(passes));
-        Ok(InputFile { file, bar, is_interrupted: Arc::default() })
+        let (version, file) = (version(&file).ok(), Arc::new(file));
+        Ok(InputFile { file, position: 0, version, bar, is_interrupted: Arc::default() })
     }
 
     /// Makes reads fail after SIGINT or SIGTERM, so that the reader can clean up.
@@ -48,14 +55,34 @@ impl Read for InputFile {
         if self.is_interrupted.load(Ordering::Relaxed) {
             return Err(io::Error::other("interrupted"));
         }
-        self.file.read(buffer).inspect(|length| self.bar.inc(*length as u64))
+        let length = self.file.read_at(buffer, self.position)?;
+        self.position += length as u64;
+        self.bar.inc(length as u64);
+        Ok(length)
     }
 }
 
 impl Seek for InputFile {
     fn seek(&mut self, position: SeekFrom) -> io::Result<u64> {
-        self.file.seek(position)
+        let (base, offset) = match position {
+            SeekFrom::Start(position) => (position, 0),
+            SeekFrom::Current(offset) => (self.position, offset),
+            SeekFrom::End(offset) => (self.file.metadata()?.len(), offset),
+        };
+        self.position = base.checked_add_signed(offset).ok_or(io::ErrorKind::InvalidInput)?;
+        Ok(self.position)
     }
+}
+
+impl SnapshotInput for InputFile {
+    fn has_changed(&self) -> io::Result<bool> {
+        Ok(Some(version(&self.file)?) != self.version)
+    }
+}
+
+/// The length of a file and the time of its last write.
+fn version(file: &File) -> io::Result<(u64, i64, i64)> {
+    file.metadata().map(|it| (it.len(), it.mtime(), it.mtime_nsec()))
 }
 
 /// Opens a snapshot, or the database of an etcd that does not run.
@@ -98,5 +125,28 @@ pub(in crate::cli) fn to_command_error(context: String, error: FileError) -> any
         FileError::NotASnapshot(_) | FileError::TooManyUsers => {
             BadInput(format!("{context}: {error}")).into()
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::SystemTime;
+
+    use super::*;
+
+    #[test]
+    fn clones_read_independently_and_notice_a_write_of_the_same_length() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, "0123456789").unwrap();
+        file.as_file().set_modified(SystemTime::UNIX_EPOCH).unwrap();
+        let mut first = InputFile::open(file.path(), "reading", 1).unwrap();
+        let mut second = first.clone();
+        first.seek(SeekFrom::End(-3)).unwrap();
+        second.seek(SeekFrom::Current(2)).unwrap();
+        assert_eq!(io::read_to_string(&mut first).unwrap(), "789");
+        assert_eq!(io::read_to_string(&mut second).unwrap(), "23456789");
+        assert!(!first.has_changed().unwrap());
+        file.as_file().write_all_at(b"x", 4).unwrap();
+        assert!(first.has_changed().unwrap());
     }
 }

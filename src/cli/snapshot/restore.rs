@@ -90,7 +90,7 @@ pub(super) async fn run(args: Args) -> anyhow::Result<()> {
         revision_bump: args.bump_revision,
         layout: args.layout,
     };
-    let file = InputFile::open(&args.file, "restoring", if args.skip_hash_check { 2 } else { 3 })?;
+    let file = InputFile::open(&args.file, "restoring", if args.skip_hash_check { 1 } else { 2 })?;
     file.fail_after_stop_signal()?;
     let context = format!("cannot restore {}", args.file.display());
     let Restored { stamp, revision, key_count, summary } =

@@ -221,6 +221,11 @@ async fn damaged_files_are_refused_and_leave_nothing_behind_and_users_can_be_dro
         fs::write(&bad, bytes).unwrap();
         assert_refused(ours.restore(&bad, &[]), reason);
     }
+    // A wrong checksum is known only after the records are written.
+    fs::write(&bad, &changed).unwrap();
+    let mut nested = Embedded.file_tool();
+    nested.current_dir(ours.dir()).args(["snapshot", "restore", "--data-dir=a/b/data"]).arg(&bad);
+    assert_refused(nested.output().unwrap(), "checksum is wrong");
     etcd.run(Etcd, &["user", "add", "root", "--no-password"]);
     etcd.run(Etcd, &["auth", "enable"]);
     let database = etcd.dir().join("data/member/snap/db");

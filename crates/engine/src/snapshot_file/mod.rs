@@ -31,7 +31,7 @@ pub use checksum::{CHECKSUM_BYTES, Checksum, ChecksumVerifier, verify_checksum};
 pub use compare::has_same_history;
 pub use merge::{AppendRecord, StoredRecord, merge, read_stored_records};
 pub use packed::{FileFormat, PackedFile, PackedWriter};
-pub use read::{Summary, read_records, summarize};
+pub use read::{KeyCounter, Summary, read_records, summarize};
 pub use schema::MAX_REVISION;
 pub use usage::{ReadSeek, read_usage};
 pub use write::{MeasuredSnapshot, Snapshot};

@@ -18,7 +18,6 @@ use std::io::{self, Read, Seek, SeekFrom, Write};
 use bytes::{Buf, BufMut};
 use prost::Message;
 
-use super::read::KeyCounter;
 use super::{FileError, MAX_REVISION, Summary};
 use crate::apply::{AuthData, RestoredState};
 use crate::checkpoint::{Block, BlockEncoder};
@@ -73,7 +72,7 @@ impl<'a> PackedWriter<'a> {
     /// That of `output`.
     pub fn new(output: &'a mut dyn Write) -> io::Result<PackedWriter<'a>> {
         output.write_all(&[&MAGIC[..], &FORMAT.to_le_bytes()].concat())?;
-        Ok(PackedWriter { output, encoder: BlockEncoder::default(), block: vec![0; LENGTH_BYTES] })
+        Ok(PackedWriter { output, encoder: BlockEncoder::sampling(), block: vec![0; LENGTH_BYTES] })
     }
 
     /// Adds a record. The revisions have to be ascending.
@@ -218,20 +217,6 @@ impl<F: Read + Seek> PackedFile<F> {
         }
         Ok(())
     }
-
-    /// Verifies the records, and returns the number of keys that exist at the file's revision.
-    ///
-    /// # Errors
-    ///
-    /// [`FileError`].
-    pub fn count_keys(&mut self) -> Result<usize, FileError> {
-        let mut keys = KeyCounter::default();
-        self.read_blocks(|block| {
-            block.heads().for_each(|it| keys.add(&it));
-            Ok::<_, FileError>(())
-        })?;
-        Ok(keys.count())
-    }
 }
 
 /// Replaces `bytes` by a part of the file, which is shorter if the file ends in it.
@@ -276,9 +261,15 @@ mod tests {
     }
 
     fn read(file: &[u8]) -> Option<(usize, Summary)> {
-        match PackedFile::open(Cursor::new(file))
-            .and_then(|it| it.map(|mut it| Ok((it.count_keys()?, it.summary))).transpose())
-        {
+        let count_records = |mut packed: PackedFile<_>| {
+            let mut count = 0;
+            packed.read_blocks(|block| {
+                count += block.heads().count();
+                Ok::<_, FileError>(())
+            })?;
+            Ok((count, packed.summary))
+        };
+        match PackedFile::open(Cursor::new(file)).and_then(|it| it.map(count_records).transpose()) {
             Err(FileError::Io(error)) => panic!("damage is reported as {error}"),
             result => result.ok().flatten(),
         }

@@ -57,11 +57,12 @@ pub fn summarize(file: impl Read + Seek) -> Result<(Summary, usize), FileError> 
 }
 
 /// Counts the keys that exist after ascending records.
-#[derive(Default)]
-pub(super) struct KeyCounter(HashSet<Box<[u8]>>);
+#[derive(Debug, Default)]
+pub struct KeyCounter(HashSet<Box<[u8]>>);
 
 impl KeyCounter {
-    pub(super) fn add(&mut self, record: &RecordHead<'_>) {
+    /// Adds the next record.
+    pub fn add(&mut self, record: &RecordHead<'_>) {
         if record.tombstone {
             self.0.remove(record.key);
         } else {
@@ -69,7 +70,8 @@ impl KeyCounter {
         }
     }
 
-    pub(super) fn count(&self) -> usize {
+    /// The number of keys after the records so far.
+    pub fn count(&self) -> usize {
         self.0.len()
     }
 }
