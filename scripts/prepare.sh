@@ -152,7 +152,10 @@ if have rustup && ! pinned; then
 fi
 
 # The test runner goes below the target directory. Compiling it takes many minutes, so that comes last.
-nextest=$(sed -n 's/^nextest-version *= *"\(.*\)"/\1/p' .config/nextest.toml)
+# Only the tests read its configuration, which the build of the image does not have.
+if [ "${1:-all}" = all ]; then
+    nextest=$(sed -n 's/^nextest-version *= *"\(.*\)"/\1/p' .config/nextest.toml)
+fi
 has_nextest() {
     at_least "$(cargo-nextest --version 2>/dev/null | sed -n 's/^release: //p')" "$nextest"
 }
