@@ -101,6 +101,7 @@ lint: prepare
 	RUSTDOCFLAGS=-Dwarnings cargo doc --locked --no-deps --lib --examples
 	@sh scripts/generated.sh --check
 	@sh scripts/check-agree.sh
+	@sh scripts/check-context.sh
 
 fix: prepare ## Format the code, and apply what the lints suggest
 	cargo fmt
