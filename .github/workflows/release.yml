@@ -65,9 +65,12 @@ jobs:
     # A registry accepts only lower-case names.
     - name: Name the image
       run: |
-        echo "IMAGE=ghcr.io/${GITHUB_REPOSITORY,,}" >>"$GITHUB_ENV"
-        echo "VERSION=${GITHUB_REF_NAME#v}" >>"$GITHUB_ENV"
-        echo "KUBEADM_TAG=$(sh scripts/kubeadm-tag.sh)" >>"$GITHUB_ENV"
+        kubeadm_tag=$(sh scripts/kubeadm-tag.sh)
+        {
+          echo "IMAGE=ghcr.io/${GITHUB_REPOSITORY,,}"
+          echo "VERSION=${GITHUB_REF_NAME#v}"
+          echo "KUBEADM_TAG=$kubeadm_tag"
+        } >>"$GITHUB_ENV"
     - name: Pack the chart and write the checksums
       run: |
         sh scripts/make-chart.sh "$IMAGE"
