@@ -9,6 +9,7 @@
 //!
 //! Comments such as "(safety 5)" refer to the numbered rules in `docs/safety.md`.
 
+mod access;
 pub mod cli;
 pub mod hosts;
 pub mod local;

@@ -4,8 +4,10 @@
 use std::path::{Path, PathBuf};
 
 use super::BadInput;
-use super::cluster_args::{self, ClusterArg, HomeArg};
+use super::cluster_args::HomeArg;
+use super::cluster_command::print_progress;
 use super::known_clusters::{self, KnownCluster};
+use crate::access::{HomeSelector, Intent, homes};
 use crate::hosts::checks::is_loopback;
 use crate::hosts::run::default_home;
 use crate::hosts::{Mark, is_host_home};
@@ -24,7 +26,8 @@ pub(super) struct HostHomeArg {
 impl HostHomeArg {
     /// Finds the home. For a cluster on one machine, the error ends with `advice`.
     pub(super) fn find(&self, advice: &str) -> anyhow::Result<ClusterHome> {
-        let (home, _) = ClusterArg::from(HomeArg { home: self.home.clone() }).find_cluster()?;
+        let selector = HomeSelector { dir: self.home.clone(), file: None };
+        let (home, _) = selector.find_cluster(Intent::Read, print_progress)?;
         if !is_host_home(&home) {
             let dir = home.dir().display();
             return Err(BadInput(format!("{dir} has a cluster on one machine; {advice}")).into());
@@ -41,7 +44,7 @@ pub(super) fn find_home(file: &Path, home: &HomeArg) -> anyhow::Result<Option<Cl
         return Ok(None);
     }
     let path = canonical_file_path(file);
-    let named = home.home.as_deref().map(cluster_args::cluster_home).transpose()?;
+    let named = home.home.as_deref().map(homes::cluster_home).transpose()?;
     // The file is not read for this, because an error in it must not keep the node off.
     let last_used = || find_host_home(|it| it.invocation.file.as_ref() == Some(&path));
     if let Some(home) = named.clone().or_else(last_used).filter(is_host_home) {
@@ -63,7 +66,8 @@ pub(super) fn find_home(file: &Path, home: &HomeArg) -> anyhow::Result<Option<Cl
     let own = network::local_nodes(&wanted).len();
     let is_spread = own > 0 && (own < wanted.nodes.len() || loaded.spec.spec.hosts.is_some());
     // A cluster that was founded on this machine alone stays there.
-    Ok((is_spread && home.find_home(&loaded)?.read_record()?.is_none()).then_some(host_home))
+    let machine_home = || homes::find_home_of_spec(home.home.as_deref(), &loaded, print_progress);
+    Ok((is_spread && machine_home()?.read_record()?.is_none()).then_some(host_home))
 }
 
 /// The first home of an agent on this machine that meets the condition.

@@ -10,6 +10,7 @@ use quorate_node::home::ProcessRef;
 
 use super::agent::HostHomeArg;
 use super::{EXIT_NO_QUORUM, confirm, next_command, print_finding};
+use crate::access::observe_quorum;
 use crate::hosts::checks::{FileUse, check_file};
 use crate::hosts::{HostObservation, HostObserver, HostSpec};
 use crate::local::home::ClusterHome;
@@ -18,8 +19,6 @@ use crate::local::{checks, cluster_file};
 /// How long the agents may take to adopt the spec. It includes the 10 s after which another agent
 /// takes over from a lead agent that is down.
 const ADOPTION_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a quorum may take to answer, so that an election does not fail the command.
-const QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time between two observations.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -110,27 +109,6 @@ async fn apply_spec(
     put_in_force(home, &mut observer, &observation, spec).await?;
     println!("the spec is in force; watch the members follow it with: {status}");
     Ok(ExitCode::SUCCESS)
-}
-
-/// An observation in which a quorum answers; `None` if there is none within the time of an
-/// election.
-pub(super) async fn observe_quorum(
-    observer: &mut HostObserver,
-) -> anyhow::Result<Option<HostObservation>> {
-    let with_quorum = async {
-        loop {
-            let observation = observer.observe().await?;
-            if observation.observed.members.known().is_some() {
-                return anyhow::Ok(observation);
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-    };
-    let observation = match tokio::time::timeout(QUORUM_TIMEOUT, with_quorum).await {
-        Ok(observation) => observation?,
-        Err(_) => observer.observe_patiently().await?,
-    };
-    Ok(observation.observed.members.known().is_some().then_some(observation))
 }
 
 fn does_own_agent_answer(observer: &HostObserver, observation: &HostObservation) -> bool {

@@ -21,7 +21,7 @@ pub(super) fn command(user: User) -> io::Result<Command> {
     Ok(command)
 }
 
-pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
+pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     println!("{}", do_task_as_member(&args.request)?);
     Ok(ExitCode::SUCCESS)
 }

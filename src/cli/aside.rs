@@ -15,6 +15,7 @@ use super::inspect::{human_bytes, node_homes};
 use super::status::OutputFormat;
 use super::view::align_columns;
 use super::{BadInput, next_command};
+use crate::access::Intent;
 use crate::hosts::is_host_home;
 use crate::local::home::ClusterHome;
 
@@ -92,7 +93,7 @@ struct SetAsideRow {
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     match args.action {
         Action::List { cluster, node, output } => {
-            let nodes = node_homes(&cluster, node.as_deref().map(Path::new))?;
+            let nodes = node_homes(&cluster, Intent::Read, node.as_deref().map(Path::new))?;
             list_set_asides(&nodes, output)?;
         }
         Action::Restore { cluster, node, name, force } => {
@@ -125,8 +126,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
 /// The name and the home of one node. `node` is its name, or the path of its home or of its data
 /// directory. An error if there is no such node.
 fn find_node(cluster: ClusterArg, node: &str) -> anyhow::Result<(NodeName, NodeHome)> {
-    let found =
-        node_homes(&cluster.for_changing_command(), Some(Path::new(node)))?.into_iter().next();
+    let found = node_homes(&cluster, Intent::Change, Some(Path::new(node)))?.into_iter().next();
     found.ok_or_else(|| BadInput(format!("{node}: no such node")).into())
 }
 

@@ -1,24 +1,10 @@
-//! Finds the cluster for which a command was called. Most commands begin with the functions of this
-//! module.
-//!
-//! The user names a cluster by its home (`--home`) or by its cluster file (`--file`). The home is
-//! the directory with the data of the nodes. It also contains `cluster.json`, in which `quorate up`
-//! records the founding, the replacements of members and the ports of the nodes.
+//! The options with which a user names a cluster that is not in Kubernetes.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-use anyhow::Context as _;
-
-use super::known_clusters::{self, KnownCluster};
-use super::{BadInput, next_command};
-use crate::hosts::is_host_home;
-use crate::local::cluster_file::{DEFAULT_CLUSTER_NAME, LoadedSpec, read_spec};
-use crate::local::home::{ClusterHome, RecordFile};
-use crate::local::last_spec;
-use crate::local::process_discovery::{describe_processes, discover_processes_in, real_path};
-
-/// The subdirectory of the current directory in which new homes are created.
-pub(super) const HOMES_DIR: &str = ".quorate";
+use super::tls_args::TlsArgs;
+use super::user_args::UserArgs;
+use crate::access::{Endpoints, HomeSelector, Selector};
 
 /// The option `--home` of commands that read a cluster file.
 #[derive(Debug, Clone, clap::Args)]
@@ -27,58 +13,6 @@ pub(crate) struct HomeArg {
     /// cluster has already, else ./.quorate/CLUSTER]
     #[arg(long, value_name = "DIR")]
     pub(crate) home: Option<PathBuf>,
-}
-
-impl HomeArg {
-    /// The home of the cluster that a cluster file describes. It is the first of these that
-    /// applies:
-    ///
-    /// 1. the home that `--home` names;
-    /// 2. `./.quorate/CLUSTER`, if a cluster was bootstrapped there;
-    /// 3. the home of the same cluster elsewhere on this machine, if there is one;
-    /// 4. `./.quorate/CLUSTER` as a new home.
-    ///
-    /// Returns an error if members already run from a copy of the home. Also returns an error if
-    /// several homes could be meant, and the user has to name one with `--home`.
-    pub(crate) fn find_home(&self, loaded: &LoadedSpec<'_>) -> anyhow::Result<ClusterHome> {
-        let known = known_clusters::find_all();
-        let home = if let Some(dir) = &self.home {
-            cluster_home(dir)?
-        } else {
-            let default_home = default_home(&loaded.spec.metadata.name)?;
-            // If no cluster was ever founded in the default home, the cluster may still have a home
-            // elsewhere, which is then the right one.
-            let path = real_path(default_home.dir());
-            let is_default_in_use = match known.iter().find(|it| it.home.dir() == path) {
-                Some(cluster) => cluster.is_founded,
-                None => default_home.read_record()?.is_some() || !default_home.nodes()?.is_empty(),
-            };
-            let existing_home = if is_default_in_use {
-                None
-            } else {
-                known_clusters::find_home(loaded, &known, &default_home)?
-            };
-            existing_home.unwrap_or(default_home)
-        };
-        known_clusters::refuse_copied_home(&home, &known, self.home.is_some())?;
-        Ok(home)
-    }
-
-    /// The cluster file that `quorate up --home DIR` uses if the user does not name one with
-    /// `--file`. It is the file that the previous `up` on this home used. If that file was deleted,
-    /// it is the copy that `up` keeps in the home.
-    ///
-    /// `None` if `--home` was not given, if the directory contains no cluster, or if it contains
-    /// the default cluster, which has no file.
-    pub(crate) fn last_cluster_file(&self) -> anyhow::Result<Option<PathBuf>> {
-        let Some(home) = self.home.as_deref().map(cluster_home).transpose()? else {
-            return Ok(None);
-        };
-        let Some(record_file) = home.read_record()? else { return Ok(None) };
-        let file = home.last_invocation().and_then(|it| it.file).filter(|it| it.is_file());
-        let has_copy = record_file.name != DEFAULT_CLUSTER_NAME;
-        Ok(file.or_else(|| has_copy.then(|| home.dir().join(last_spec::FILE_NAME))))
-    }
 }
 
 /// The options `--home` and `--file` of commands for an existing cluster.
@@ -92,125 +26,25 @@ pub(crate) struct ClusterArg {
     /// The cluster file that `quorate up` was started with; names the cluster instead of --home
     #[arg(short, long, value_name = "FILE")]
     file: Option<PathBuf>,
-    /// Whether the command changes the cluster. [`ClusterArg::for_changing_command`] says what that
-    /// means.
-    #[arg(skip)]
-    is_for_changing_command: bool,
-}
-
-impl From<HomeArg> for ClusterArg {
-    fn from(HomeArg { home }: HomeArg) -> Self {
-        ClusterArg { home, file: None, is_for_changing_command: false }
-    }
 }
 
 impl ClusterArg {
-    /// The same options for a command that changes the cluster, such as `quorate down`.
-    ///
-    /// If the user names no cluster, such a command selects only a cluster that belongs to the
-    /// current directory. A command that only reads may also select a cluster elsewhere, if it is
-    /// the only one on this machine.
-    #[must_use]
-    pub(crate) fn for_changing_command(self) -> Self {
-        ClusterArg { is_for_changing_command: true, ..self }
-    }
-
     /// Whether the user named a cluster with `--home` or `--file`.
     pub(crate) fn is_given(&self) -> bool {
         self.home.is_some() || self.file.is_some()
     }
 
-    /// The home of the selected cluster, and its `cluster.json`. An error if there is no such file.
-    pub(crate) fn find_cluster(&self) -> anyhow::Result<(ClusterHome, RecordFile)> {
-        read_record_file(self.find_home()?)
-    }
-
-    /// The home of the selected cluster. The directory may be missing, because a user can delete it
-    /// while its members run.
-    pub(crate) fn find_home(&self) -> anyhow::Result<ClusterHome> {
-        if let Some(dir) = &self.home {
-            return cluster_home(dir);
-        }
-        if let Some(file) = &self.file {
-            return HomeArg { home: None }.find_home(&read_spec(Some(file))?);
-        }
-        let known = known_clusters::find_all();
-        let current_dir = std::env::current_dir().context("cannot tell the current folder")?;
-        let homes_dir = real_path(&current_dir.join(HOMES_DIR));
-        let is_below_homes_dir = |it: &&KnownCluster| it.home.dir().parent() == Some(&homes_dir);
-        let was_started_here =
-            |it: &&KnownCluster| it.invocation.folder.as_ref() == Some(&current_dir);
-        let select = |condition: &dyn Fn(&&KnownCluster) -> bool| {
-            known.iter().filter(condition).collect::<Vec<_>>()
-        };
-        let mut selected = select(&is_below_homes_dir);
-        if selected.is_empty() {
-            selected = select(&was_started_here);
-        }
-        // The home of an agent belongs to the whole host, and not to a directory.
-        if selected.is_empty() {
-            selected = select(&|it| is_host_home(&it.home));
-        }
-        if selected.is_empty() && !self.is_for_changing_command {
-            selected = select(&|_| true);
-        }
-        match selected.as_slice() {
-            [one] => Ok(one.home.clone()),
-            [] if known.is_empty() => Err(BadInput(format!(
-                "no cluster lives below ./{HOMES_DIR}: start one with `quorate up`, or name its \
-                 home with --home"
-            ))
-            .into()),
-            [] => Err(ambiguous_cluster_error("no cluster belongs to this folder", &known)),
-            _ => {
-                Err(ambiguous_cluster_error("several clusters live here", selected.iter().copied()))
-            }
-        }
+    pub(crate) fn to_home(&self) -> HomeSelector {
+        HomeSelector { dir: self.home.clone(), file: self.file.clone() }
     }
 }
 
-/// The error that asks the user to name one of these clusters with `--home`. It begins with
-/// `reason`, such as "several clusters live here".
-fn ambiguous_cluster_error<'a>(
-    reason: &str,
-    clusters: impl IntoIterator<Item = &'a KnownCluster>,
-) -> anyhow::Error {
-    let homes = clusters.into_iter().map(|it| next_command::shell_quote(it.home.dir()));
-    let homes = homes.collect::<Vec<_>>().join(", ");
-    BadInput(format!("{reason}; name one with --home, as `quorate list` shows them: {homes}"))
-        .into()
-}
-
-/// The home with this path, which is made absolute. The directory may be missing.
-pub(super) fn cluster_home(dir: &Path) -> anyhow::Result<ClusterHome> {
-    let dir = std::path::absolute(dir).with_context(|| format!("cannot find {}", dir.display()))?;
-    Ok(ClusterHome::new(dir))
-}
-
-/// The default home of a cluster with this name: `./.quorate/NAME`, as an absolute path.
-pub(super) fn default_home(name: &str) -> anyhow::Result<ClusterHome> {
-    cluster_home(&Path::new(HOMES_DIR).join(name))
-}
-
-/// Reads the `cluster.json` of a home, and returns both. If the file is missing although members of
-/// this home still run, the error says how to stop them.
-pub(super) fn read_record_file(home: ClusterHome) -> anyhow::Result<(ClusterHome, RecordFile)> {
-    if let Some(record_file) = home.read_record()? {
-        return Ok((home, record_file));
-    }
-    let dir = home.dir().display();
-    let processes = discover_processes_in(home.dir());
-    if !processes.is_empty() {
-        return Err(BadInput(format!(
-            "{dir}: the home was deleted while its members ran, and they still do: {}; stop them \
-             with: {}",
-            describe_processes(&processes),
-            next_command::command_for_home(home.dir(), "down")
-        ))
-        .into());
-    }
-    Err(BadInput(format!(
-        "{dir}: no cluster lives here (no cluster.json); `quorate list` shows those of this machine"
-    ))
-    .into())
+/// Selects the members that `--endpoints` names. This may wait for a password to be typed.
+pub(super) fn select_endpoints(
+    endpoints: &[String],
+    tls: &TlsArgs,
+    user: &UserArgs,
+) -> anyhow::Result<Selector> {
+    let (urls, tls) = (tls.endpoint_urls(endpoints)?, tls.load()?);
+    Ok(Selector::Endpoints(Endpoints { urls, tls, credentials: user.credentials()? }))
 }

@@ -8,8 +8,10 @@ use anyhow::{Context as _, bail};
 use quorate_node::home::ServiceState;
 use rustix::process::Signal;
 
-use super::cluster_args::{self, ClusterArg};
+use super::cluster_args::ClusterArg;
+use super::cluster_command::print_progress;
 use super::{BadInput, EXIT_HOME_LOCKED, next_command};
+use crate::access::{Intent, homes};
 use crate::hosts::{Mark, blocking_drop_in, is_host_home};
 use crate::local::home::{ClusterHome, ClusterHomeError};
 use crate::local::last_spec;
@@ -42,12 +44,12 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
-    let home = args.cluster.clone().for_changing_command().find_home()?;
+    let home = args.cluster.to_home().find_home(Intent::Change, print_progress)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     if home.read_record()?.is_none() && !discover_processes_in(home.dir()).is_empty() {
         return runtime.block_on(stop_without_home(home));
     }
-    let (home, record_file) = cluster_args::read_record_file(home)?;
+    let (home, record_file) = homes::read_record_file(home)?;
     let remains = if args.delete_data { find_remains(&home)? } else { Vec::new() };
     if args.delete_data && !args.yes {
         let (dir, name) = (home.dir().display(), &record_file.name);

@@ -4,21 +4,7 @@ use std::fmt::Write;
 
 use clap::Command;
 
-/// Each heading with the names of its commands, in the order in which they are shown.
-const GROUPS: [(&str, &[&str]); 10] = [
-    ("Run a cluster", &["init", "up", "plan", "down"]),
-    ("See its state", &["status", "top", "ui", "list"]),
-    ("On several hosts", &["install", "apply"]),
-    ("On Kubernetes", &["operator", "kubectl", "crd"]),
-    ("Repair", &["replace", "recover", "inspect", "aside"]),
-    ("Back up and restore", &["backup", "snapshot"]),
-    ("Certificates", &["cert", "create-ca", "rotate-ca", "check-certs"]),
-    ("Move from etcd and back", &["adopt", "release", "promote", "hand-over"]),
-    ("Run members yourself", &["node", "render", "convert"]),
-    ("Other", &["bench", "completions", "help"]),
-];
-
-/// Returns `quorate` with a help that lists its commands under the headings of [`GROUPS`].
+/// Returns `quorate` with a help that lists its commands under their headings.
 pub(super) fn with_groups(quorate: Command) -> Command {
     // Building adds the command `help`. It also fixes the program's name in each usage, so only a
     // copy is built.
@@ -26,20 +12,23 @@ pub(super) fn with_groups(quorate: Command) -> Command {
     built.build();
     let header = built.get_styles().get_header();
     let mut template = "{about-with-newline}\n{usage-heading} {usage}\n\n".to_owned();
-    for (heading, names) in GROUPS {
-        let list = render_list(&built, names);
+    for (heading, variants) in super::Command::GROUPS {
+        let help = (*heading == "Other").then_some(&"Help");
+        let list = render_list(&built, variants.iter().chain(help).copied());
         let _ = writeln!(template, "{header}{heading}:{header:#}\n{list}");
     }
     let _ = write!(template, "{header}Options:{header:#}\n{{options}}{{after-help}}");
     quorate.help_template(template)
 }
 
-/// Has clap lay out the named commands, so that their lines are styled and wrapped like all others.
-fn render_list(quorate: &Command, names: &[&'static str]) -> String {
-    let commands = names.iter().filter_map(|&name| {
-        let about = quorate.find_subcommand(name)?.get_about()?;
-        Some(Command::new(name).about(about.clone()))
+/// Has clap lay out the commands of these variants, so that their lines are styled and wrapped like all others.
+fn render_list<'a>(quorate: &Command, variants: impl Iterator<Item = &'a str>) -> String {
+    let commands = variants.filter_map(|variant| {
+        let is_meant = |it: &&Command| it.get_name().replace('-', "").eq_ignore_ascii_case(variant);
+        quorate.get_subcommands().find(is_meant).cloned()
     });
+    // clap would sort them by their positions among all commands.
+    let commands = commands.enumerate().map(|(position, it)| it.display_order(position));
     let group = Command::new("group").disable_help_subcommand(true).subcommands(commands);
     group.help_template("{subcommands}").render_help().ansi().to_string()
 }
@@ -53,13 +42,7 @@ mod tests {
         let mut quorate = with_groups(crate::cli::clap_command());
         quorate.build();
         let visible = quorate.get_subcommands().filter(|it| !it.is_hide_set());
-        let mut visible: Vec<_> = visible.map(|it| it.get_name().to_owned()).collect();
-        visible.sort_unstable();
-
-        let mut grouped: Vec<_> = GROUPS.iter().flat_map(|(_, names)| names.to_vec()).collect();
-        grouped.sort_unstable();
-        assert_eq!(grouped, visible, "each command belongs in one of GROUPS");
-
+        let visible: Vec<_> = visible.map(|it| it.get_name().to_owned()).collect();
         let help = quorate.render_help().to_string();
         for name in visible {
             assert_eq!(help.matches(&format!("\n  {name}  ")).count(), 1, "{name} in:\n{help}");

@@ -12,8 +12,10 @@ use quorate_node::wal::WalReport;
 use serde::Serialize;
 
 use super::cluster_args::ClusterArg;
+use super::cluster_command::print_progress;
 use super::status::OutputFormat;
 use super::{BadInput, EXIT_DEGRADED};
+use crate::access::Intent;
 
 /// Read the data on disk: whose it is, its last log index, damage
 ///
@@ -102,7 +104,7 @@ struct LogDefectView {
 }
 
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
-    let nodes = node_homes(&args.cluster, args.path.as_deref())?;
+    let nodes = node_homes(&args.cluster, Intent::Read, args.path.as_deref())?;
     let views =
         nodes.iter().map(|(n, h)| inspect_node(n, h)).collect::<anyhow::Result<Vec<_>>>()?;
     if !args.output.print_unless_table(&views)? {
@@ -265,16 +267,17 @@ impl From<WalReport> for LogView {
 /// a cluster and selects all nodes in it. Without `path`, all nodes of `cluster` are selected.
 pub(super) fn node_homes(
     cluster: &ClusterArg,
+    intent: Intent,
     path: Option<&Path>,
 ) -> anyhow::Result<Vec<(NodeName, NodeHome)>> {
     let Some(path) = path else {
-        return Ok(nodes_in(cluster.find_cluster()?.0.dir()));
+        return Ok(nodes_in(cluster.to_home().find_cluster(intent, print_progress)?.0.dir()));
     };
     let is_name = path.components().count() == 1 && !path.is_absolute() && path != Path::new(".");
     // A single word is the name of a node, unless there is a directory with that name. If the user
     // also named a cluster, it is always the name of a node.
     if is_name && (cluster.is_given() || !path.is_dir()) {
-        let nodes = nodes_in(cluster.find_cluster()?.0.dir());
+        let nodes = nodes_in(cluster.to_home().find_cluster(intent, print_progress)?.0.dir());
         let names: Vec<_> = nodes.iter().map(|(n, _)| n.to_string()).collect();
         let selected = nodes.into_iter().find(|(n, _)| Path::new(&n.0) == path);
         return selected.map(|it| vec![it]).ok_or_else(|| {

@@ -3,38 +3,31 @@
 use std::process::ExitCode;
 
 use quorate_cluster::Role;
-use quorate_io::clock::Clock;
 use quorate_plan::report::{ClusterHealth, ProblemView};
 
-use super::kubectl::find_cluster;
 use super::status::{self, OutputFormat};
 use super::view::{self, align_columns};
 use super::{EXIT_NO_QUORUM, cert};
-use crate::operator::cluster_client::ClusterClient;
-use crate::operator::status::{ClusterStatus, NO_OPERATOR, Sighting, StoreSize, Verdict};
+use crate::access::{ClusterStatus, Kubernetes, NO_OPERATOR, ResourceReport, StoreSize, Verdict};
 
 /// Prints one line for each cluster of the namespace.
 pub(super) async fn print_clusters(
-    client: &ClusterClient,
+    kubernetes: &Kubernetes,
     output: OutputFormat,
 ) -> anyhow::Result<ExitCode> {
-    let clusters = client.list().await?;
-    if !clusters.is_empty() && client.is_operator_ready().await == Some(false) {
+    let clusters = kubernetes.list().await?;
+    if clusters.iter().any(|it| it.is_operator_ready == Some(false)) {
         eprintln!("warning: {NO_OPERATOR}");
     }
-    if output.print_unless_table(&clusters)? {
+    if output.print_unless_table(&clusters.iter().map(|it| &it.object).collect::<Vec<_>>())? {
         return Ok(ExitCode::SUCCESS);
     }
     if clusters.is_empty() {
-        println!("no clusters in the namespace {}", client.namespace());
+        println!("no clusters in the namespace {}", kubernetes.namespace());
         return Ok(ExitCode::SUCCESS);
     }
-    // A missing operator is told once above, and would hide each cluster's own problem.
-    let sighting =
-        Sighting { is_operator_ready: None, pods: None, status_failure: None, now: Clock.now() };
     let mut rows = vec![["CLUSTER", "PHASE", "READY", "LEADER", "NOW"].map(str::to_owned)];
-    for cluster in clusters {
-        let verdict = Verdict::of(&cluster, &sighting);
+    for ResourceReport { object: cluster, verdict, .. } in clusters {
         let status = cluster.status.unwrap_or_default();
         rows.push([
             cluster.metadata.name.unwrap_or_default(),
@@ -51,34 +44,19 @@ pub(super) async fn print_clusters(
 }
 
 /// Prints one cluster with its members. The exit code tells how healthy the cluster is.
-pub(super) async fn print_cluster(
-    client: &ClusterClient,
-    name: &str,
+pub(super) fn print_cluster(
+    ResourceReport { object, verdict, .. }: &ResourceReport,
     output: OutputFormat,
 ) -> anyhow::Result<ExitCode> {
-    let object = find_cluster(client, name).await?;
-    let status = object.status.clone().unwrap_or_default();
-    let (pods, is_operator_ready, failure) = tokio::join!(
-        client.member_pods(&status),
-        client.is_operator_ready(),
-        client.status_failure(&object)
-    );
-    let sighting = Sighting {
-        is_operator_ready,
-        pods: pods.as_deref(),
-        status_failure: failure.as_deref(),
-        now: Clock.now(),
-    };
-    let verdict = Verdict::of(&object, &sighting);
     if let Some(why) = verdict.stale {
         eprintln!("warning: {why}");
     }
-    if !output.print_unless_table(&object)? {
-        for line in status_lines(&status, &verdict) {
+    if !output.print_unless_table(object)? {
+        for line in status_lines(&object.status.clone().unwrap_or_default(), verdict) {
             println!("{line}");
         }
     }
-    Ok(ExitCode::from(exit_code(&verdict)))
+    Ok(ExitCode::from(exit_code(verdict)))
 }
 
 /// A cluster that is being bootstrapped is at work, but does not serve yet.
@@ -143,17 +121,6 @@ fn problem_or_step(status: &ClusterStatus, verdict: &Verdict) -> String {
     let step = status.operation.as_ref().map(|it| it.step.clone());
     let needs_person = verdict.problems.iter().any(ProblemView::needs_person);
     if needs_person { problem } else { step.or(problem) }.unwrap_or_default()
-}
-
-/// What the operator does now, or why it waits for a person to act. Empty if it does nothing.
-pub(super) fn current_activity(status: &ClusterStatus) -> String {
-    match (&status.blocked, &status.operation) {
-        (Some(blocked), _) => {
-            format!("{}: {}; {}", blocked.reason, blocked.message, blocked.unblock)
-        }
-        (None, Some(operation)) => operation.step.clone(),
-        (None, None) => String::new(),
-    }
 }
 
 fn or_dash(value: Option<impl ToString>) -> String {

@@ -18,6 +18,7 @@ mod bench;
 mod cert;
 mod check_certs;
 mod cluster_args;
+mod cluster_command;
 mod completions;
 mod convert;
 mod copy_self;
@@ -25,13 +26,11 @@ mod crd;
 mod create_ca;
 mod down;
 mod etcd;
-mod forwarded_members;
 mod help;
 mod init;
 mod init_kubeadm;
 mod inspect;
 mod install;
-mod known_clusters;
 mod kubectl;
 mod kubectl_status;
 mod list;
@@ -39,16 +38,14 @@ mod log_queue;
 mod logging;
 mod man_pages;
 mod moves;
-mod next_command;
 mod node;
-mod observer;
 mod operator;
 mod plan;
-mod port_forward;
 mod recover;
 mod release;
 mod render;
 mod replace;
+mod rotate_ca;
 mod screen;
 mod snapshot;
 mod status;
@@ -68,6 +65,8 @@ use std::process::ExitCode;
 use clap::{Parser, Subcommand};
 use quorate_cluster::render::caller::ERROR_PREFIX;
 
+use crate::access::AccessError;
+use crate::access::homes::{known_clusters, next_command};
 pub(crate) use crate::local::BadInput;
 use crate::local::RunError;
 use crate::local::finding::Finding;
@@ -103,46 +102,46 @@ struct Cli {
     command: Command,
 }
 
-#[derive(Debug, Subcommand)]
-enum Command {
-    Init(init::Args),
-    Up(up::Args),
-    Status(status::Args),
-    Top(top::Args),
-    Ui(ui::Args),
-    List(list::Args),
-    Plan(plan::Args),
-    Apply(apply::Args),
-    Install(install::Args),
-    Adopt(adopt::Args),
-    Release(release::Args),
-    Promote(moves::promote::Args),
-    HandOver(moves::hand_over::Args),
-    Recover(recover::Args),
-    Down(down::Args),
-    Replace(replace::Args),
-    Cert(cert::Args),
-    CheckCerts(check_certs::Args),
-    CreateCa(create_ca::Args),
-    RotateCa(cert::RotateArgs),
-    Render(render::Args),
-    Inspect(inspect::Args),
-    Aside(aside::Args),
-    Snapshot(snapshot::Args),
-    Backup(backup::Args),
-    Node(node::Args),
-    Convert(convert::Args),
-    Operator(operator::Args),
-    Kubectl(kubectl::Args),
-    Bench(bench::Args),
-    Crd(crd::Args),
-    Completions(completions::Args),
-    #[command(hide = true)]
-    AsMember(as_member::Args),
-    #[command(hide = true)]
-    CopySelf(copy_self::Args),
-    #[command(hide = true)]
-    ManPages(man_pages::Args),
+/// Declares the commands. Each is a module with `Args` and `run`, below its heading in `quorate --help`.
+macro_rules! commands {
+    ($($heading:literal { $($(#[$attribute:meta])? $name:ident: $($module:ident)::+),* $(,)? })*) => {
+        #[derive(Debug, Subcommand)]
+        enum Command {
+            $($($(#[$attribute])? $name($($module)::+::Args),)*)*
+        }
+
+        impl Command {
+            /// Each heading with the names of its variants.
+            const GROUPS: &[(&str, &[&str])] = &[$(($heading, &[$(stringify!($name)),*])),*];
+
+            fn run(self) -> anyhow::Result<ExitCode> {
+                match self {
+                    $($(Command::$name(args) => $($module)::+::run(args),)*)*
+                }
+            }
+        }
+    };
+}
+
+commands! {
+    "Run a cluster" { Init: init, Up: up, Plan: plan, Down: down }
+    "See its state" { Status: status, Top: top, Ui: ui, List: list }
+    "On several hosts" { Install: install, Apply: apply }
+    "On Kubernetes" { Operator: operator, Kubectl: kubectl, Crd: crd }
+    "Repair" { Replace: replace, Recover: recover, Inspect: inspect, Aside: aside }
+    "Back up and restore" { Backup: backup, Snapshot: snapshot }
+    "Certificates" { Cert: cert, CreateCa: create_ca, RotateCa: rotate_ca, CheckCerts: check_certs }
+    "Move from etcd and back" {
+        Adopt: adopt, Release: release, Promote: moves::promote, HandOver: moves::hand_over,
+    }
+    "Run members yourself" { Node: node, Render: render, Convert: convert }
+    "Other" {
+        Bench: bench,
+        Completions: completions,
+        #[command(hide = true)] AsMember: as_member,
+        #[command(hide = true)] CopySelf: copy_self,
+        #[command(hide = true)] ManPages: man_pages,
+    }
 }
 
 /// Runs the command that `args` name and returns its exit code. The first argument is the name by
@@ -175,7 +174,7 @@ fn parse_and_run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     } else {
         args
     };
-    let cli = match parse(&args) {
+    let mut cli = match parse(&args) {
         Ok(cli) => cli,
         Err(error) => {
             let code = if error.use_stderr() { EXIT_BAD_INPUT } else { 0 };
@@ -192,44 +191,11 @@ fn parse_and_run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
             return ExitCode::from(code);
         }
     };
-    let result = match cli.command {
-        Command::Init(args) => init::run(args),
-        Command::Up(args) => up::run(args),
-        Command::Status(args) => status::run(args),
-        Command::Top(args) => top::run(args),
-        Command::Ui(args) => ui::run(args),
-        Command::List(args) => list::run(args),
-        Command::Plan(args) => plan::run(args),
-        Command::Apply(args) => apply::run(args),
-        Command::Install(args) => install::run(args),
-        Command::Adopt(args) => adopt::run(args),
-        Command::Release(args) => release::run(args),
-        Command::Promote(args) => moves::promote::run(args),
-        Command::HandOver(args) => moves::hand_over::run(args),
-        Command::Recover(args) => recover::run(args),
-        Command::Down(args) => down::run(args),
-        Command::Replace(args) => replace::run(args),
-        Command::Cert(args) => cert::run(args),
-        Command::CheckCerts(args) => check_certs::run(args),
-        Command::CreateCa(args) => create_ca::run(args),
-        Command::RotateCa(args) => cert::rotate(args),
-        Command::Render(args) => render::run(args),
-        Command::Inspect(args) => inspect::run(args),
-        Command::Aside(args) => aside::run(args),
-        Command::Snapshot(args) => snapshot::run(args),
-        Command::Backup(args) => backup::run(args),
-        Command::Node(args) => node::run(args, is_etcd),
-        Command::Convert(args) => convert::run(args),
-        Command::Operator(args) => operator::run(args),
-        Command::Kubectl(args) => kubectl::run(args),
-        Command::Bench(args) => bench::run(args),
-        Command::Crd(args) => crd::run(args),
-        Command::Completions(args) => completions::run(args),
-        Command::AsMember(args) => as_member::run(&args),
-        Command::CopySelf(args) => copy_self::run(args),
-        Command::ManPages(args) => man_pages::run(args),
-    };
-    result.unwrap_or_else(|error| {
+    if let Command::Node(node) = &mut cli.command {
+        node.is_etcd = is_etcd;
+    }
+    cli.command.run().unwrap_or_else(|error| {
+        let refusal = error.downcast_ref().filter(|it| AccessError::is_bad_input(it));
         let (line, code) = match (error.downcast_ref(), error.downcast_ref()) {
             (Some(BadInput(line)), _) | (_, Some(RunError::BadInput(BadInput(line)))) => {
                 (line.clone(), EXIT_BAD_INPUT)
@@ -240,7 +206,7 @@ fn parse_and_run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
             (_, Some(RunError::Home(held @ ClusterHomeError::Held { .. }))) => {
                 (held.to_string(), EXIT_HOME_LOCKED)
             }
-            _ => (format!("{error:#}"), 1),
+            _ => refusal.map_or((format!("{error:#}"), 1), |it| (it.to_string(), EXIT_BAD_INPUT)),
         };
         eprintln!("{ERROR_PREFIX}{line}");
         ExitCode::from(code)

@@ -41,6 +41,9 @@ use super::{BadInput, logging};
 // `-h`. So clap's help flags are disabled, and `--help` is defined below.
 #[command(after_help = AFTER_HELP, disable_help_flag = true)]
 pub(crate) struct Args {
+    /// Whether the program was called by the name `etcd`. If so, the log is JSON by default, as that of etcd is.
+    #[arg(skip)]
+    pub(super) is_etcd: bool,
     /// Run this etcd binary (3.4 or newer) as the engine [default: the embedded one]
     ///
     /// A name without a slash is searched on the PATH, then in /usr/local/bin, /usr/bin, /bin and
@@ -145,9 +148,9 @@ const MIN_EXPECTED_CLIENTS: usize = 500;
 /// How long to wait for threads that still run when the engine has ended.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Runs the node until it ends. `is_etcd` tells whether the program was called by the name `etcd`.
-/// If so, the log is JSON by default, as that of etcd is.
-pub(crate) fn run(mut args: Args, is_etcd: bool) -> anyhow::Result<ExitCode> {
+/// Runs the node until it ends.
+pub(crate) fn run(mut args: Args) -> anyhow::Result<ExitCode> {
+    let is_etcd = args.is_etcd;
     let mut log =
         LogSettings { json: wants_json_log(&args.flags, is_etcd), ..LogSettings::default() };
     let flags = take_own_flags(&mut args);

@@ -14,8 +14,10 @@ use quorate_plan::{MemberCounts, PlannedStep, Step, simulate};
 use serde::Serialize;
 
 use super::cluster_args::HomeArg;
+use super::cluster_command::print_progress;
 use super::status::OutputFormat;
 use super::{print_finding, view};
+use crate::access::homes;
 use crate::hosts::checks::{FileUse, check_host_spec, check_null_fields};
 use crate::hosts::{HostObserver, is_host_home};
 use crate::local::checks;
@@ -104,7 +106,7 @@ impl PlanRow {
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let loaded = cluster_file::read_spec(Some(&args.file))?;
     let spec = &loaded.spec;
-    let home = args.home.find_home(&loaded)?;
+    let home = homes::find_home_of_spec(args.home.home.as_deref(), &loaded, print_progress)?;
     let recorded = home.read_record()?;
     let (wanted, _) = cluster_file::resolve_spec(spec, loaded.source(), recorded.as_ref())?;
     let is_founded = recorded.as_ref().is_some_and(|it| it.record.founding.is_some());

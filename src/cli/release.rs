@@ -11,6 +11,7 @@ use quorate_plan::Step;
 
 use super::agent::HostHomeArg;
 use super::{BadInput, apply};
+use crate::access::observe_quorum;
 use crate::hosts::HostObserver;
 use crate::hosts::private_keys::find_private_keys;
 use crate::local::home::ClusterHome;
@@ -50,7 +51,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
 
 async fn release(home: &ClusterHome, is_confirmed: bool) -> anyhow::Result<ExitCode> {
     let mut observer = HostObserver::open(home.clone())?;
-    if apply::observe_quorum(&mut observer).await?.is_none() {
+    if observe_quorum(&mut observer).await?.is_none() {
         eprintln!("error: no quorum answers, so nothing was released; see `quorate status`");
         return Ok(ExitCode::from(super::EXIT_NO_QUORUM));
     }

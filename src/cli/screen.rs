@@ -6,20 +6,23 @@
 
 use std::collections::BTreeMap;
 use std::io::{IsTerminal, Write, stdout};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use crossterm::QueueableCommand;
 use crossterm::cursor::MoveToPreviousLine;
 use crossterm::terminal::{Clear, ClearType};
+use quorate_cluster::spec::{AuthSpec, ClusterSpec};
 use quorate_cluster::tls::TlsMode;
 use quorate_cluster::{ExitKind, Health, NodeName, Observed, Wanted};
 use quorate_io::clock::Clock;
+use quorate_io::tls::managed::BundleName;
 use quorate_plan::Step;
 use quorate_plan::report::{ProblemView, Report, ServiceStatus, client_endpoints};
 use quorate_reconcile::{Outcome, Turn};
 
-use super::view::{self, MemberView};
+use super::view;
 use super::{cert, next_command, print_finding};
+use crate::access::{MemberView, member_views};
 use crate::local::home::ClusterHome;
 use crate::local::run::Event;
 use crate::local::tls_files::etcdctl_variables;
@@ -86,8 +89,8 @@ impl Screen {
             Event::MetricsNotServed(why) => self.show_state("warning", why.to_owned()),
             Event::Progress(text) => self.print_event(text),
             Event::Turn { turn, spec, statuses } => {
-                let members = view::member_views(&turn.seen, statuses);
-                self.show_turn(turn, &members, &cert::admin_bundle_dir(spec, &self.home));
+                let members = member_views(&turn.seen, statuses);
+                self.show_turn(turn, &members, &admin_bundle_dir(spec, &self.home));
             }
             Event::Problem(problem) => {
                 // One line with a prefix, so that nobody takes a remedy for a step that was taken.
@@ -303,4 +306,31 @@ fn describe(step: &Step, report: &Report) -> String {
 fn time_of_day() -> String {
     let seconds = Clock.now().0 / 1000 % 86_400;
     format!("{:02}:{:02}:{:02}", seconds / 3600, seconds / 60 % 60, seconds % 60)
+}
+
+/// The directory of the certificate that `quorate up` offers for etcdctl.
+fn admin_bundle_dir(spec: &ClusterSpec, home: &ClusterHome) -> PathBuf {
+    // The certificate for applications names no user, and other issuers provide none.
+    // Without `auth` in the spec, a restored cluster keeps the authentication of its backup.
+    let may_have_users = spec.auth.as_ref().map_or(spec.restore.is_some(), AuthSpec::is_enabled);
+    let needs_root = may_have_users || !spec.tls_issuer().is_own();
+    home.bundle_dir(if needs_root { &BundleName::Root } else { &BundleName::Client })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_certificate_of_root_is_offered_if_the_cluster_may_have_users() {
+        let home = ClusterHome::new("home");
+        for (spec, bundle) in [
+            ("{tls: {}}", BundleName::Client),
+            ("{tls: {}, auth: {}}", BundleName::Root),
+            ("{tls: {}, restore: {from: {store: {path: /backups}}}}", BundleName::Root),
+        ] {
+            let offered = admin_bundle_dir(&serde_yaml::from_str(spec).unwrap(), &home);
+            assert_eq!(offered, home.bundle_dir(&bundle), "{spec}");
+        }
+    }
 }

@@ -17,13 +17,14 @@ use serde::Serialize;
 
 use super::cert::describe_tls;
 use super::cluster_args::ClusterArg;
+use super::cluster_command::ClusterCommand;
 use super::inspect::human_bytes;
-use super::observer::{Assessment, ClusterState, Observer};
-use super::view::{self, MemberView, labelled};
-use super::{EXIT_DEGRADED, EXIT_NO_QUORUM};
-use crate::hosts::HostView;
-use crate::local::LastStatus;
-use crate::local::home::{ClusterHome, UpState};
+use super::view::{self, labelled};
+use super::{EXIT_DEGRADED, EXIT_NO_QUORUM, kubectl_status};
+use crate::access::{
+    self, Assessment, Cluster, ClusterState, HomeReport, HostView, Intent, LastStatus, MemberView,
+    UpState, member_views,
+};
 
 /// The formats for the option `--output`, which many commands have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -62,9 +63,15 @@ impl OutputFormat {
 pub(crate) struct Args {
     #[command(flatten)]
     cluster: ClusterArg,
+    #[command(flatten)]
+    choice: Choice,
+}
+
+#[derive(Debug, clap::Args)]
+pub(super) struct Choice {
     /// The output format
     #[arg(short, long, value_enum, default_value = "table")]
-    output: OutputFormat,
+    pub(super) output: OutputFormat,
 }
 
 /// The name of the step that a running `quorate up` reports when it has nothing to do.
@@ -147,15 +154,26 @@ struct StatusView {
 }
 
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
-    let (home, record_file) = args.cluster.find_cluster()?;
-    let up = home.read_up_state()?;
-    let mut observer = Observer::open(&home, &record_file)?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let status = status_view(runtime.block_on(observer.observe_and_confirm())?, &home, up)?;
-    if !args.output.print_unless_table(&status)? {
-        print_table(&status);
+    args.choice.run_on(args.cluster.to_home())
+}
+
+impl ClusterCommand for Choice {
+    fn intent(&self) -> Intent {
+        Intent::Read
     }
-    Ok(ExitCode::from(exit_code(status.health)))
+
+    async fn carry_out(self, cluster: &Cluster) -> anyhow::Result<ExitCode> {
+        let status = match cluster.report().await? {
+            access::Report::Observed(report) => status_view(*report),
+            access::Report::Published(it) => {
+                return kubectl_status::print_cluster(&it, self.output);
+            }
+        };
+        if !self.output.print_unless_table(&status)? {
+            print_table(&status);
+        }
+        Ok(ExitCode::from(exit_code(status.health)))
+    }
 }
 
 /// The code with which a command that shows the status ends, on every platform.
@@ -167,12 +185,8 @@ pub(super) fn exit_code(health: ClusterHealth) -> u8 {
     }
 }
 
-fn status_view(
-    mut state: ClusterState,
-    home: &ClusterHome,
-    up: Option<UpState>,
-) -> anyhow::Result<StatusView> {
-    let Assessment { report, problems, is_reconciler_hung } = state.assess(home, up.as_ref())?;
+fn status_view(HomeReport { home, state, assessment, up }: HomeReport) -> StatusView {
+    let Assessment { report, problems, is_reconciler_hung } = assessment;
     let (step, is_blocked) = (report.step.describe(&report.platform), is_blocked(&report));
     let store_problem = report.store_problem.as_ref().map(|it| StoreProblemView {
         reason: it.reason(),
@@ -183,15 +197,15 @@ fn status_view(
     let ClusterState { wanted, observed, statuses, hosts, is_paused, .. } = state;
     let ServiceStatus { tls, auth, backup } = services;
     let has_tls = tls.as_ref().is_some_and(|it| it.stage.client != TlsMode::Disabled);
-    let members = view::member_views(&observed, &statuses);
+    let members = member_views(&observed, &statuses);
     // The spec is ahead of a member that has not restarted with its new address yet.
     let endpoints = members.iter().filter_map(|member| {
         let in_spec = || wanted.nodes.get(&NodeName(member.node.clone()))?.client_urls.first();
         Some(with_scheme(member.client_urls.first().or_else(in_spec)?, has_tls))
     });
-    Ok(StatusView {
+    StatusView {
         cluster: wanted.name.clone(),
-        home: home.dir().display().to_string(),
+        home: home.display().to_string(),
         version: version::NUMBER,
         commit: version::commit(),
         health,
@@ -219,7 +233,7 @@ fn status_view(
         up,
         paused: (is_paused || !hosts.is_empty()).then_some(is_paused),
         hosts,
-    })
+    }
 }
 
 /// Some obstacles show only over time, so a single observation waits where `quorate up` is blocked.

@@ -9,8 +9,10 @@ use std::process::ExitCode;
 use quorate_io::StopSignals;
 
 use super::cluster_args::HomeArg;
+use super::cluster_command::print_progress;
 use super::screen::Screen;
 use super::{BadInput, agent, known_clusters, next_command, print_finding};
+use crate::access::homes;
 use crate::hosts::run::AgentCall;
 use crate::hosts::{self, is_host_home};
 use crate::local::cluster_file;
@@ -81,7 +83,7 @@ pub(crate) fn run(mut args: Args) -> anyhow::Result<ExitCode> {
     args.member_user.take_if(|it| it.is_empty());
     // The input is checked before anything is written, so that an error changes nothing.
     if args.file.is_none() {
-        args.file = args.home.last_cluster_file()?;
+        args.file = homes::last_cluster_file(args.home.home.as_deref())?;
     }
     while let Some(file) = &args.file
         && let Some(home) = agent::find_home(file, &args.home)?
@@ -135,7 +137,8 @@ fn run_agent(home: &ClusterHome, file: &Path, args: &Args) -> anyhow::Result<Opt
 
 fn run_on_this_machine(args: Args) -> anyhow::Result<ExitCode> {
     let loaded = cluster_file::read_spec(args.file.as_deref())?;
-    let (home, name) = (args.home.find_home(&loaded)?, loaded.spec.metadata.name.clone());
+    let home = homes::find_home_of_spec(args.home.home.as_deref(), &loaded, print_progress)?;
+    let name = loaded.spec.metadata.name.clone();
     if is_host_home(&home) {
         let what = "is the home of one host among several; name its regular cluster file with -f";
         return Err(BadInput(format!("{} {what}", home.dir().display())).into());

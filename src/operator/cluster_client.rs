@@ -76,6 +76,7 @@ pub struct MemberPod {
 }
 
 /// Reads the clusters of one namespace and writes requests on them.
+#[derive(Clone)]
 pub struct ClusterClient {
     kube: Client,
     namespace: String,

@@ -10,25 +10,10 @@ use quorate_io::clock::{Clock, Moment};
 
 use super::error::{TopError, describe};
 use super::names::escape;
+use crate::access::{self, Endpoint};
 
 /// A follower that is further behind has outdated keys, so the leader is the better choice.
 const MAX_LAG_ENTRIES: u64 = 1000;
-
-/// How a cluster is reached.
-pub(crate) struct Access {
-    /// Its timeout is the time after which a member counts as silent.
-    pub(crate) client: Client,
-    pub(crate) endpoints: Vec<Endpoint>,
-    /// Whether members that are not among `endpoints` are called at the URLs that they advertise.
-    pub(crate) finds_others: bool,
-}
-
-/// Where a member should answer.
-pub(crate) struct Endpoint {
-    pub(crate) name: String,
-    /// The client URL, or why there is none.
-    pub(crate) url: Result<String, String>,
-}
 
 pub(super) struct Member {
     pub(super) name: String,
@@ -60,8 +45,8 @@ impl Mark {
 
 impl Members {
     /// Fails unless at least one member answers.
-    pub(super) async fn find(access: Access) -> Result<Members, TopError> {
-        let Access { client, endpoints, finds_others } = access;
+    pub(super) async fn find(access: &access::Members) -> Result<Members, TopError> {
+        let (client, endpoints) = (access.client.clone(), access.endpoints.clone());
         let (mut all, mut refusal) = (Vec::<Member>::new(), None);
         for (member, error) in join_all(endpoints.into_iter().map(|it| greet(&client, it))).await {
             refusal = refusal.or(error.filter(ClientError::is_unauthorized));
@@ -80,7 +65,9 @@ impl Members {
             return Err(TopError::DifferentClusters(first.name.clone(), other.name.clone()));
         }
         let mut members = Members { client, all, cluster };
-        if finds_others && let Some(url) = members.by_preference().first().map(|it| it.1.clone()) {
+        if access.is_direct
+            && let Some(url) = members.by_preference().first().map(|it| it.1.clone())
+        {
             // Without the list, the given endpoints are all that is known.
             if let Ok(list) = members.client.local_members(&url).await {
                 members.follow_list(&list, url.starts_with("https://")).await;

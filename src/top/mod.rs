@@ -24,7 +24,6 @@ use std::time::Duration;
 pub(crate) use clients::ClientLoad;
 pub(crate) use error::TopError;
 pub(crate) use file::report_on_file;
-pub(crate) use members::{Access, Endpoint};
 pub(crate) use names::parse_prefix;
 pub(crate) use report::{Report, Row, Source, Usage};
 
@@ -72,7 +71,7 @@ enum LiveSource {
 impl Session {
     /// Finds the members. If none of them can sum its own keys, this downloads and reads a snapshot.
     pub(crate) async fn open(
-        access: Access,
+        access: &crate::access::Members,
         options: Options,
         on_progress: OnProgress,
     ) -> Result<Session, TopError> {

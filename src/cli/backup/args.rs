@@ -14,8 +14,8 @@ use quorate_cluster::spec::BucketSpec;
 use quorate_cluster::{ClusterId, checked_url};
 
 use super::given_options::GivenOptions;
+use crate::access::HomeSelector;
 use crate::cli::BadInput;
-use crate::cli::cluster_args::HomeArg;
 use crate::cli::tls_args::TlsArgs;
 use crate::cli::user_args::UserArgs;
 
@@ -75,10 +75,10 @@ impl Drop for ScratchGuard {
 impl StoreArgs {
     /// The cluster whose spec has to name the store; `None` if the options do. `--home` takes
     /// precedence over a store in the shell's variables.
-    pub(super) fn home_with_store(&self) -> Option<HomeArg> {
+    pub(super) fn home_with_store(&self) -> Option<HomeSelector> {
         let has_own_store =
             self.given.contains("store") || self.store.is_some() && self.home.is_none();
-        (!has_own_store).then(|| HomeArg { home: self.home.clone() })
+        (!has_own_store).then(|| HomeSelector { dir: self.home.clone(), file: None })
     }
 
     pub(super) fn open(&self, recipients: &[String]) -> anyhow::Result<(Archive, ScratchGuard)> {

@@ -3,7 +3,6 @@
 mod args;
 mod export;
 mod find;
-mod from_home;
 mod get;
 mod given_options;
 mod list;
@@ -27,10 +26,10 @@ use rustix::process::{Signal, set_parent_process_death_signal};
 
 pub(super) use self::args::ScratchGuard;
 pub(super) use self::export::check_replaceable;
+use super::cluster_command::{self, print_progress};
 use super::{BadInput, EXIT_HOME_LOCKED};
-
-/// This binary. Unlike its path, this still works after an upgrade has replaced the file.
-pub(super) const OWN_PROGRAM: &str = "/proc/self/exe";
+pub(super) use crate::access::OWN_PROGRAM;
+use crate::access::{Cluster, HomeSelector, Intent};
 
 /// Back up a cluster continuously, and restore any moment of it
 ///
@@ -89,7 +88,8 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
             | Command::Undelete(undelete::Args { put: true, source, .. })
                 if !source.has_endpoint_option()
         );
-        return Err(from_home::run_again_with_spec(home, writes_to_home));
+        let intent = if writes_to_home { Intent::Change } else { Intent::Read };
+        return Err(command_for_home(home, intent)?.exec().into());
     }
     run_blocking(|| match *args.command {
         Command::Run(args) => run::run(args),
@@ -102,6 +102,20 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         Command::Export(args) => export::run(args),
         Command::Child { parent, arguments } => run_as_child(parent, &arguments),
     })
+}
+
+/// This command once more, with the store, the key and the members of the cluster in a home.
+fn command_for_home(home: HomeSelector, intent: Intent) -> anyhow::Result<std::process::Command> {
+    let is_named = home.dir.is_some();
+    // Not even a command that only reads takes the backups of a cluster elsewhere on this machine.
+    let opening = async { Ok(Cluster::open(home.into(), Intent::Change, print_progress).await?) };
+    let cluster = match cluster_command::block_on(opening) {
+        Err(error) if !is_named => {
+            bail!(BadInput(format!("name a store with --store, because {error}")))
+        }
+        found => found?,
+    };
+    Ok(cluster.backup_command(std::env::args_os().skip(1).collect(), intent)?)
 }
 
 /// Runs a command that uses the blocking functions of [`quorate_backup`].

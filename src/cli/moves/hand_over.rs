@@ -10,7 +10,9 @@ use quorate_cluster::moves::{MovePhase, MoveRequest};
 use quorate_io::StopSignals;
 
 use super::target::{SCAN_TIMEOUT, Target, TargetArgs};
+use crate::access::{Cluster, Intent};
 use crate::cli::backup::check_replaceable;
+use crate::cli::cluster_command::ClusterCommand;
 use crate::cli::next_command::shell_quote;
 use crate::cli::snapshot::save::{check_download, create_partial_file, download, persist};
 use crate::cli::{BadInput, confirm, confirm_by_name};
@@ -42,12 +44,16 @@ pub(in crate::cli) struct Choice {
 }
 
 pub(crate) fn run(Args { choice, target }: Args) -> anyhow::Result<ExitCode> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(async { choice.carry_out(&target.find().await?).await })
+    choice.run_on(target.to_selector()?)
 }
 
-impl Choice {
-    pub(in crate::cli) async fn carry_out(&self, target: &Target) -> anyhow::Result<ExitCode> {
+impl ClusterCommand for Choice {
+    fn intent(&self) -> Intent {
+        Intent::Change
+    }
+
+    async fn carry_out(self, cluster: &Cluster) -> anyhow::Result<ExitCode> {
+        let target = &Target::find(cluster).await?;
         let Target { name, client, url, status, .. } = target;
         let Some(file) = &self.snapshot else { return self.serve_again(target).await };
         // Whatever can be known to fail does so before the clients are refused.
@@ -92,7 +98,9 @@ impl Choice {
         print_commands(file, &members, status.store.quota_bytes);
         Ok(ExitCode::SUCCESS)
     }
+}
 
+impl Choice {
     async fn serve_again(&self, target: &Target) -> anyhow::Result<ExitCode> {
         if target.status.store.moves.as_ref().is_none_or(|it| it.phase != MovePhase::HandedOver) {
             println!("{} is not handed over.", target.name);

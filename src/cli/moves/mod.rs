@@ -2,4 +2,4 @@
 
 pub(super) mod hand_over;
 pub(super) mod promote;
-pub(super) mod target;
+mod target;

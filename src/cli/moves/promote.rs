@@ -7,6 +7,8 @@ use anyhow::bail;
 use quorate_cluster::moves::{MovePhase, MoveRequest, MoveStatus};
 
 use super::target::{Target, TargetArgs};
+use crate::access::{Cluster, Intent};
+use crate::cli::cluster_command::ClusterCommand;
 use crate::cli::{BadInput, EXIT_DEGRADED, confirm, confirm_by_name};
 
 /// Let a standby take the place of its source
@@ -49,12 +51,16 @@ pub(in crate::cli) struct Choice {
 }
 
 pub(crate) fn run(Args { choice, target }: Args) -> anyhow::Result<ExitCode> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(async { choice.carry_out(&target.find().await?).await })
+    choice.run_on(target.to_selector()?)
 }
 
-impl Choice {
-    pub(in crate::cli) async fn carry_out(&self, target: &Target) -> anyhow::Result<ExitCode> {
+impl ClusterCommand for Choice {
+    fn intent(&self) -> Intent {
+        Intent::Change
+    }
+
+    async fn carry_out(self, cluster: &Cluster) -> anyhow::Result<ExitCode> {
+        let target = &Target::find(cluster).await?;
         let name = &target.name;
         let status = match target.status.store.moves.as_deref() {
             Some(it) if it.is_standby() || it.phase == MovePhase::Promoted => it,
@@ -115,7 +121,9 @@ impl Choice {
         }
         Ok(ExitCode::from(if answer.obstacles.is_empty() { 0 } else { EXIT_DEGRADED }))
     }
+}
 
+impl Choice {
     fn explain_and_ask(&self, name: &str, status: &MoveStatus) -> anyhow::Result<bool> {
         if self.force {
             println!(

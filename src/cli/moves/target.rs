@@ -1,4 +1,4 @@
-//! Reaches the members of a cluster as root: by its home, by its endpoints, or through Kubernetes.
+//! Finds the leader of a cluster, and sends it the request of a move.
 
 use std::time::Duration;
 
@@ -7,17 +7,13 @@ use futures_util::future::join_all;
 use indicatif::{ProgressBar, ProgressFinish};
 use quorate_client::{Client, Status};
 use quorate_cluster::moves::{MoveAnswer, MoveRequest};
-use quorate_cluster::tls::with_scheme;
 use quorate_io::StopSignals;
-use tokio::process::Child;
 
+use crate::access::{Cluster, Members, Selector};
 use crate::cli::BadInput;
-use crate::cli::cluster_args::ClusterArg;
-use crate::cli::forwarded_members::{ForwardedMembers, serves_tls};
-use crate::cli::observer::Observer;
+use crate::cli::cluster_args::{ClusterArg, select_endpoints};
 use crate::cli::tls_args::TlsArgs;
 use crate::cli::user_args::UserArgs;
-use crate::operator::cluster_client::ClusterClient;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The checks before a promotion read all data of both clusters.
@@ -38,63 +34,32 @@ pub(super) struct TargetArgs {
 }
 
 /// The leader of a cluster.
-pub(in crate::cli) struct Target {
+pub(super) struct Target {
     /// The cluster's name, or else its ID.
     pub(super) name: String,
     pub(super) client: Client,
     pub(super) url: String,
     pub(super) status: Status,
-    _forwarders: Vec<Child>,
+    /// Keeps the tunnel to the leader open.
+    _members: Members,
 }
 
 impl TargetArgs {
-    pub(super) async fn find(self) -> anyhow::Result<Target> {
-        if !self.endpoints.is_empty() {
-            let urls = self.tls.endpoint_urls(&self.endpoints)?;
-            let client = Client::with_tls(CALL_TIMEOUT, self.tls.load()?)
-                .with_credentials(self.user.credentials()?);
-            return Target::among(urls, client, None, Vec::new()).await;
+    pub(super) fn to_selector(&self) -> anyhow::Result<Selector> {
+        if self.endpoints.is_empty() {
+            return Ok(self.cluster.to_home().into());
         }
-        let (home, record) = self.cluster.for_changing_command().find_cluster()?;
-        let mut observer = Observer::open(&home, &record)?;
-        let (observed, has_tls) = (
-            observer.observe_and_confirm().await?.observed,
-            serves_tls(home.read_status()?.as_ref()),
-        );
-        let list = observed.members.known().context("no quorum answers; see `quorate status`")?;
-        let urls = list
-            .members
-            .iter()
-            .filter_map(|it| Some(with_scheme(it.client_urls.first()?, has_tls)));
-        Target::among(
-            urls.collect(),
-            observer.root_client(CALL_TIMEOUT),
-            Some(record.name),
-            Vec::new(),
-        )
-        .await
+        select_endpoints(&self.endpoints, &self.tls, &self.user)
     }
 }
 
 impl Target {
-    /// Reaches the pods through `kubectl port-forward`.
-    pub(in crate::cli) async fn in_kubernetes(
-        kube: &ClusterClient,
-        name: &str,
-    ) -> anyhow::Result<Target> {
-        let ForwardedMembers { tls, urls, forwarders } = ForwardedMembers::open(kube, name).await?;
-        let urls = urls.into_iter().map(|it| it.1.inspect_err(|it| eprintln!("warning: {it:#}")));
-        let urls = urls.flatten().collect();
-        Target::among(urls, Client::with_tls(CALL_TIMEOUT, tls), Some(name.to_owned()), forwarders)
-            .await
-    }
-
-    async fn among(
-        urls: Vec<String>,
-        client: Client,
-        name: Option<String>,
-        forwarders: Vec<Child>,
-    ) -> anyhow::Result<Target> {
+    pub(super) async fn find(cluster: &Cluster) -> anyhow::Result<Target> {
+        let members = cluster.members(CALL_TIMEOUT).await?;
+        let urls = members.endpoints.iter().map(|it| it.url.clone());
+        let urls: Vec<_> =
+            urls.flat_map(|it| it.inspect_err(|it| eprintln!("warning: {it}"))).collect();
+        let client = members.client.clone();
         let answers = join_all(urls.iter().map(|it| client.status(it))).await;
         let statuses: Vec<_> = urls
             .into_iter()
@@ -114,11 +79,11 @@ impl Target {
             bail!(what);
         };
         Ok(Target {
-            name: name.unwrap_or_else(|| status.cluster.to_string()),
+            name: cluster.name().map_or_else(|| status.cluster.to_string(), str::to_owned),
             client,
             url,
             status,
-            _forwarders: forwarders,
+            _members: members,
         })
     }
 

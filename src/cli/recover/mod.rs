@@ -2,26 +2,17 @@
 //! new cluster made of it.
 
 mod choice;
-mod hosts;
-pub(super) mod kubernetes;
-mod local;
 
+use std::io::{IsTerminal, stdin};
 use std::path::PathBuf;
 use std::process::ExitCode;
-use std::time::Duration;
 
-use anyhow::Context;
-
-use self::choice::ChoiceArgs;
-use super::BadInput;
-use super::cluster_args::{ClusterArg, HomeArg};
-use crate::hosts::is_host_home;
-use crate::local::SALVAGE_REPORT_FILE;
-use crate::local::home::ClusterHome;
-
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// How often the command says what it still waits for.
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
+pub(super) use self::choice::ChoiceArgs;
+use self::choice::{describe_loss, print_nodes};
+use super::cluster_command::{ClusterCommand, print_progress};
+use super::{EXIT_NO_QUORUM, confirm, confirm_by_name};
+use crate::access::recovery::{Answer, Confirmation, Proposal};
+use crate::access::{Cluster, HomeSelector, Intent, Request};
 
 /// Make a new cluster of what is left after a lost quorum
 ///
@@ -56,30 +47,59 @@ pub(crate) struct Args {
     home: Option<PathBuf>,
 }
 
-/// Prints what a recovery with `--salvage` has saved and left out.
-fn print_salvage_report(home: &ClusterHome) -> anyhow::Result<()> {
-    let path = home.dir().join(SALVAGE_REPORT_FILE);
-    let report = std::fs::read_to_string(&path)
-        .with_context(|| format!("cannot read the list of affected keys, {}", path.display()))?;
-    println!("{report}This report is kept in {}", path.display());
-    Ok(())
+pub(crate) fn run(
+    Args { mut choice, join, keep_revision, home }: Args,
+) -> anyhow::Result<ExitCode> {
+    (choice.join, choice.keep_revision) = (join, keep_revision);
+    choice.run_on(HomeSelector { dir: home, file: None })
 }
 
-pub(crate) fn run(Args { choice, join, keep_revision, home }: Args) -> anyhow::Result<ExitCode> {
-    let cluster = ClusterArg::from(HomeArg { home });
-    let cluster = if choice.has_source() { cluster.for_changing_command() } else { cluster };
-    let (home, record_file) = cluster.find_cluster()?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    if is_host_home(&home) {
-        return runtime.block_on(hosts::recover(&home, choice, join, keep_revision));
+impl ClusterCommand for ChoiceArgs {
+    fn intent(&self) -> Intent {
+        if self.to_wish().source.is_some() { Intent::Change } else { Intent::Read }
     }
-    if join.is_some() {
-        let what = "--join is for one of several hosts; here all nodes join by themselves";
-        return Err(BadInput(what.to_owned()).into());
+
+    async fn carry_out(self, cluster: &Cluster) -> anyhow::Result<ExitCode> {
+        let Proposal { nodes, loss, confirmation, recovery } =
+            match cluster.survey(&self.to_wish(), print_progress).await? {
+                Answer::Proposal(proposal) => proposal,
+                Answer::Survey(survey) => {
+                    if !self.output.print_unless_table(&survey.document)? {
+                        print_nodes(&survey.nodes);
+                        survey.advice.lines().for_each(|line| println!("{line}"));
+                    }
+                    return Ok(ExitCode::from(if survey.has_quorum { 0 } else { EXIT_NO_QUORUM }));
+                }
+            };
+        print_nodes(&nodes);
+        loss.inspect(|it| println!("{it}"));
+        if !ask(cluster, confirmation, self.yes)? {
+            return Ok(ExitCode::FAILURE);
+        }
+        Request::Recover(recovery).carry_out(cluster).await
     }
-    if keep_revision {
-        let what = "--keep-revision is for one of several hosts; leave it out";
-        return Err(BadInput(what.to_owned()).into());
+}
+
+/// Whether the person confirms. With `yes`, nothing is asked.
+fn ask(cluster: &Cluster, confirmation: Confirmation, yes: bool) -> anyhow::Result<bool> {
+    let name = cluster.name().unwrap_or_default();
+    let question = match confirmation {
+        Confirmation::Name(choice) => {
+            let loss = describe_loss(&choice);
+            println!(
+                "This ends the cluster {name} and bootstraps a new one. Writes {loss} are LOST."
+            );
+            return Ok(yes || confirm_by_name(name)?);
+        }
+        Confirmation::DataOf(node) => format!("Make a new cluster of the data of {node}?"),
+        Confirmation::Join(node) => format!(
+            "Stop this host's node and set its data aside? Writes that the cluster of {node} lacks \
+             will not be served again."
+        ),
+    };
+    let is_confirmed = yes || confirm(&question, stdin().is_terminal())?;
+    if !is_confirmed {
+        println!("nothing was changed");
     }
-    runtime.block_on(local::recover(&home, &record_file, &choice))
+    Ok(is_confirmed)
 }

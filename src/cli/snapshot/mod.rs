@@ -13,7 +13,6 @@ mod status;
 use std::process::ExitCode;
 
 pub(super) use self::input::{open_snapshot, progress_bar, to_command_error};
-pub(super) use self::salvage::{REPORT_END, REPORT_START};
 pub(super) use self::save::parse_timeout;
 
 /// Save, check and restore snapshots in etcd's file format

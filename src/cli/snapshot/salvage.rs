@@ -16,13 +16,10 @@ use tempfile::NamedTempFile;
 
 use super::extract::Args;
 use super::save::{create_partial_file, parent_dir, persist};
+use crate::access::recovery::{REPORT_END, REPORT_START};
 use crate::cli::BadInput;
 use crate::cli::backup::{ScratchGuard, check_replaceable, print_warnings, run_interruptibly};
 use crate::cli::status::OutputFormat;
-
-/// A report in a container's log is whole if it has this beginning and this last line.
-pub(in crate::cli) const REPORT_START: &str = "Salvaged ";
-pub(in crate::cli) const REPORT_END: &str = "End of the list.";
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]

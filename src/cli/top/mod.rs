@@ -16,24 +16,19 @@ use crossterm::cursor::MoveTo;
 use crossterm::execute;
 use crossterm::style::Print;
 use crossterm::terminal::{self, Clear, ClearType, DisableLineWrap, EnableLineWrap};
-use quorate_client::Client;
-use quorate_cluster::tls::with_scheme;
 use quorate_io::StopSignals;
 
 use self::table::Layout;
-use super::cluster_args::ClusterArg;
-use super::forwarded_members::{ForwardedMembers, serves_tls};
-use super::observer::Observer;
+use super::cluster_args::{ClusterArg, select_endpoints};
+use super::cluster_command::{ClusterCommand, block_on};
 use super::snapshot::{open_snapshot, parse_timeout, to_command_error};
 use super::status::OutputFormat;
 use super::tls_args::TlsArgs;
 use super::user_args::UserArgs;
 use super::view::terminal_width;
 use super::{BadInput, EXIT_DEGRADED, known_clusters};
-use crate::operator::cluster_client::ClusterClient;
-use crate::top::{
-    Access, Endpoint, Options, Report, Session, TopError, parse_prefix, report_on_file,
-};
+use crate::access::{Cluster, Intent, Selector};
+use crate::top::{Options, Report, Session, TopError, parse_prefix, report_on_file};
 
 /// The default interval of the first report, which a person waits for, and that of each refresh.
 const FIRST_INTERVAL: Duration = Duration::from_secs(1);
@@ -116,45 +111,18 @@ fn parse_interval(text: &str) -> Result<Duration, &'static str> {
 
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let options = args.choice.options()?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(async {
-        if let Some(path) = &args.snapshot {
-            return args.choice.show_file(path, &options.prefix).await;
-        }
-        // A password is asked for before the signals are caught, so that Ctrl-C ends the question.
-        let access = args.access().await?;
-        args.choice.show_cluster(access, options, StopSignals::new()?).await
-    })
+    if let Some(path) = &args.snapshot {
+        return block_on(args.choice.show_file(path, &options.prefix));
+    }
+    // A password is asked for before the signals are caught, so that Ctrl-C ends the question.
+    let selector = match args.given_endpoints() {
+        Some(endpoints) => select_endpoints(&endpoints, &args.tls, &args.user)?,
+        None => Selector::Home(args.cluster.to_home(), args.user.credentials()?),
+    };
+    args.choice.run_on(selector)
 }
 
 impl Args {
-    async fn access(&self) -> anyhow::Result<Access> {
-        let timeout = self.choice.dial_timeout;
-        if let Some(endpoints) = self.given_endpoints() {
-            let urls = self.tls.endpoint_urls(&endpoints)?.into_iter();
-            let client = Client::with_tls(timeout, self.tls.load()?);
-            return Ok(Access {
-                client: client.with_credentials(self.user.credentials()?),
-                endpoints: urls.map(|url| Endpoint { name: url.clone(), url: Ok(url) }).collect(),
-                finds_others: true,
-            });
-        }
-        let (home, record) = self.cluster.find_cluster()?;
-        let credentials = self.user.credentials()?;
-        let mut observer = Observer::open(&home, &record)?;
-        let nodes = observer.observe().await?.wanted.nodes;
-        let has_tls = serves_tls(home.read_status()?.as_ref());
-        let endpoints = nodes.iter().filter_map(|(name, node)| {
-            let url = with_scheme(node.client_urls.first()?, has_tls);
-            Some(Endpoint { name: name.to_string(), url: Ok(url) })
-        });
-        let mut client = observer.root_client(timeout);
-        if credentials.is_some() {
-            client = client.with_credentials(credentials);
-        }
-        Ok(Access { client, endpoints: endpoints.collect(), finds_others: true })
-    }
-
     /// `None` if the cluster is to be found by its home.
     fn given_endpoints(&self) -> Option<Vec<String>> {
         let variable = std::env::var("ETCDCTL_ENDPOINTS").ok().filter(|it| !it.is_empty());
@@ -171,26 +139,6 @@ impl Args {
 }
 
 impl Choice {
-    pub(super) async fn show_in_kubernetes(
-        &self,
-        kube: &ClusterClient,
-        name: &str,
-    ) -> anyhow::Result<ExitCode> {
-        let (options, mut signals) = (self.options()?, StopSignals::new()?);
-        let ForwardedMembers { tls, urls, forwarders: _forwarders } =
-            until_signal(&mut signals, Box::pin(ForwardedMembers::open(kube, name))).await??;
-        if urls.is_empty() {
-            let status = format!("kubectl quorate status {name} -n {}", kube.namespace());
-            bail!("{name} has no pods; `{status}` says why");
-        }
-        let endpoints = urls
-            .into_iter()
-            .map(|(name, url)| Endpoint { name, url: url.map_err(|it| format!("{it:#}")) });
-        let client = Client::with_tls(self.dial_timeout, tls);
-        let access = Access { client, endpoints: endpoints.collect(), finds_others: false };
-        self.show_cluster(access, options, signals).await
-    }
-
     fn options(&self) -> Result<Options, BadInput> {
         let prefix = parse_prefix(self.prefix.as_deref().unwrap_or_default().as_bytes());
         // The usual directory for temporary files is often in memory, which a troubled host lacks.
@@ -215,12 +163,25 @@ impl Choice {
         self.print_once(&report.map_err(|it| to_command_error(context, it))?, layout)
     }
 
-    async fn show_cluster(
-        &self,
-        access: Access,
-        options: Options,
-        mut signals: StopSignals,
-    ) -> anyhow::Result<ExitCode> {
+    fn print_once(&self, report: &Report, layout: Layout) -> anyhow::Result<ExitCode> {
+        if !self.output.print_unless_table(report)? {
+            println!("{}", table::lines(report, layout, None).join("\n"));
+        }
+        for warning in &report.warnings {
+            eprintln!("warning: {warning}");
+        }
+        Ok(if report.warnings.is_empty() { ExitCode::SUCCESS } else { EXIT_DEGRADED.into() })
+    }
+}
+
+impl ClusterCommand for Choice {
+    fn intent(&self) -> Intent {
+        Intent::Read
+    }
+
+    async fn carry_out(self, cluster: &Cluster) -> anyhow::Result<ExitCode> {
+        let (options, mut signals) = (self.options()?, StopSignals::new()?);
+        let members = until_signal(&mut signals, cluster.members(self.dial_timeout)).await??;
         let refreshes = matches!(self.output, OutputFormat::Table)
             && !self.once
             && terminal_width().is_some()
@@ -230,7 +191,7 @@ impl Choice {
             _ => Layout::whole(self.rows),
         };
         let first = async {
-            let mut session = Session::open(access, options, progress::show()).await?;
+            let mut session = Session::open(&members, options, progress::show()).await?;
             let interval = self.interval.unwrap_or(FIRST_INTERVAL);
             let _spinner = progress::spinner("measuring the rates");
             session.report(interval, layout().prefixes).await.map(|it| (session, it))
@@ -250,16 +211,6 @@ impl Choice {
                 Ok(Err(error)) => report.warnings = vec![format!("this is out of date: {error}")],
             }
         }
-    }
-
-    fn print_once(&self, report: &Report, layout: Layout) -> anyhow::Result<ExitCode> {
-        if !self.output.print_unless_table(report)? {
-            println!("{}", table::lines(report, layout, None).join("\n"));
-        }
-        for warning in &report.warnings {
-            eprintln!("warning: {warning}");
-        }
-        Ok(if report.warnings.is_empty() { ExitCode::SUCCESS } else { EXIT_DEGRADED.into() })
     }
 }
 

@@ -16,7 +16,8 @@ use quorate_io::clock::{Clock, Moment};
 use quorate_node::state_page::{build_response, listen, serve_pages};
 use tokio::sync::{mpsc, oneshot};
 
-use super::{PortArg, Source};
+use super::PortArg;
+use crate::access::pages::Pages;
 use crate::cli::{BadInput, print};
 
 const DEFAULT_PORT: u16 = 2390;
@@ -50,8 +51,8 @@ type Answer = Result<String, String>;
 type Question = (String, oneshot::Sender<Answer>);
 
 /// Serves until a signal.
-pub(super) async fn serve(
-    source: impl Source,
+pub(in crate::cli) async fn serve(
+    source: Pages,
     PortArg { port }: PortArg,
 ) -> anyhow::Result<ExitCode> {
     let open = |port| listen((Ipv4Addr::LOCALHOST, port).into());
@@ -116,7 +117,7 @@ fn is_loopback(host: &str) -> bool {
     ["localhost", "127.0.0.1", "[::1]"].iter().any(|it| it.eq_ignore_ascii_case(name))
 }
 
-async fn answer_in_turn(mut source: impl Source, mut questions: mpsc::Receiver<Question>) {
+async fn answer_in_turn(mut source: Pages, mut questions: mpsc::Receiver<Question>) {
     let mut recent = BTreeMap::<String, (Moment, Answer)>::new();
     while let Some((name, sender)) = questions.recv().await {
         recent.retain(|_, it| Clock.monotonic().since(it.0) < REUSE_TIME);
@@ -131,10 +132,10 @@ async fn answer_in_turn(mut source: impl Source, mut questions: mpsc::Receiver<Q
     }
 }
 
-async fn read(source: &mut impl Source, name: &str) -> anyhow::Result<String> {
+async fn read(source: &mut Pages, name: &str) -> anyhow::Result<String> {
     Ok(match name {
-        "" => serde_json::to_string(&Box::pin(source.list()).await?)?,
-        name => serde_json::to_string(&Box::pin(source.read(name)).await?)?,
+        "" => serde_json::to_string(&source.list().await?)?,
+        name => serde_json::to_string(&source.read(name).await?)?,
     })
 }
 

@@ -14,7 +14,8 @@ use quorate_reconcile::metrics::{Metrics, PlatformFacts};
 use quorate_reconcile::{Outcome, Turn};
 use serde_json::{Value, json};
 
-use super::{kubectl_status, status, ui, view};
+use super::{kubectl_status, status, view};
+use crate::access::pages;
 use crate::operator::paper::{NOW, Paper};
 use crate::operator::status::{ClusterStatus, Sighting, Verdict};
 
@@ -63,7 +64,7 @@ fn of_processes(paper: &Paper, facts: &Facts) -> Outputs {
     let step = next_step(&paper.wanted, &paper.seen);
     let report = Report::new(&paper.wanted, &paper.seen, step, facts);
     let problems = report.problem_views();
-    let mut page = ui::problems_json(problems.clone());
+    let mut page = pages::problems_json(problems.clone());
     page["health"] = json!(report.health);
     let mut outputs = Outputs { rest: page.to_string(), ..Outputs::default() };
     let lines = problems.iter().flat_map(view::problem_lines);
@@ -96,7 +97,7 @@ fn of_pods_then(mut paper: Paper, is_operator_ready: bool, then: fn(&mut Paper))
         status_failure: None,
         now: NOW,
     };
-    let (verdict, page) = (Verdict::of(object, &sighting), ui::page_json(object, &sighting));
+    let (verdict, page) = (Verdict::of(object, &sighting), pages::page_json(object, &sighting));
     assert_eq!(page["sentence"], verdict.sentence);
     let mut outputs = Outputs {
         short: String::new(),

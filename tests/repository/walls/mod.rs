@@ -15,9 +15,10 @@ use source::{Named, Path as P};
 
 /// Modules, and those that they may not import.
 const APART: &[(&str, &[&str])] = &[
-    ("quorate/local", &["quorate/cli", "quorate/operator"]),
-    ("quorate/hosts", &["quorate/cli", "quorate/operator"]),
-    ("quorate/operator", &["quorate/cli", "quorate/local", "quorate/hosts"]),
+    ("quorate/access", &["quorate/cli"]),
+    ("quorate/local", &["quorate/cli", "quorate/access", "quorate/operator"]),
+    ("quorate/hosts", &["quorate/cli", "quorate/access", "quorate/operator"]),
+    ("quorate/operator", &["quorate/cli", "quorate/access", "quorate/local", "quorate/hosts"]),
     ("quorate/operator/write", &["quorate/operator/pods"]),
     ("quorate/operator/read", &["quorate/operator/pods", "quorate/operator/write"]),
     ("quorate/operator/cluster", OPERATOR_EFFECTS),
@@ -25,6 +26,37 @@ const APART: &[(&str, &[&str])] = &[
     ("quorate/operator/objects", OPERATOR_EFFECTS),
     ("quorate/operator/resource", OPERATOR_EFFECTS),
     ("quorate/operator/status", OPERATOR_EFFECTS),
+];
+
+/// What commands reach only through `quorate/access`, so that they work wherever a cluster runs.
+const PLATFORMS: &[&str] =
+    &["quorate/local", "quorate/hosts", "quorate/operator", "quorate/execute"];
+
+/// The modules of `quorate/cli` that may import a platform all the same.
+const BESIDE_A_PLATFORM: &[&str] = &[
+    // These set up or run a platform's reconciler, or show what it would do with a file.
+    "adopt",
+    "agent",
+    "create_ca",
+    "crd",
+    "init_kubeadm",
+    "install",
+    "operator",
+    "plan",
+    "render",
+    "screen",
+    "up",
+    // These work on the processes and files of this machine.
+    "as_member",
+    "aside",
+    "down",
+    "snapshot/extract",
+    "snapshot/extract_as_member",
+    // These speak the protocol of the agents.
+    "apply",
+    "release",
+    // This test plays the platforms on paper.
+    "verdicts",
 ];
 
 /// What the pure parts of the operator may not import. They may take the facts that `read` yields.
@@ -54,7 +86,10 @@ const CRATES: &[(&str, &[&str])] = &[
 ];
 
 /// Modules, and functions that they may not name, however they are imported or called.
-const NOT_CALLED: &[(&str, &[&str])] = &[("quorate/cli", &["take_turn"])];
+const NOT_CALLED: &[(&str, &[&str])] = &[
+    ("quorate/cli", &["take_turn"]),
+    ("quorate/access", &["take_turn", "print", "println", "eprint", "eprintln"]),
+];
 
 /// Modules that may name but a few others of ours, and not some crates.
 const NARROW: &[(&str, &[&str], &[&str])] = &[(
@@ -147,6 +182,9 @@ fn the_walls_stand() {
     {
         assert!(names.iter().any(|it| is_in(it, module, "/")), "there is no `{module}`");
     }
+    for module in BESIDE_A_PLATFORM {
+        assert!(names.contains(&format!("quorate/cli/{module}")), "there is no `{module}`");
+    }
 }
 
 const NOT_CLI: &str = "1: `quorate/local` may not import `quorate/cli`";
@@ -178,6 +216,22 @@ const SEEDED: &[(&str, &str, &[&str])] = &[
     // The loop is outside of the commands.
     ("quorate/cli/up.rs", "use quorate_reconcile::{Turn, take_turn as t};", &[NO_TURN]),
     ("quorate/cli/ui/mod.rs", "fn f() { executor.take_turn(&input) }", &[NO_TURN]),
+    // A command does not know where its cluster runs, and the way to it prints nothing.
+    (
+        "quorate/cli/top/mod.rs",
+        "use crate::operator::x;",
+        &["1: a command reaches `quorate/operator` only through `quorate/access`"],
+    ),
+    (
+        "quorate/cli/upgrade.rs",
+        "use crate::hosts::x;",
+        &["1: a command reaches `quorate/hosts` only through `quorate/access`"],
+    ),
+    (
+        "quorate/access/x.rs",
+        "fn f() { eprintln!() }",
+        &["1: `quorate/access` may not name `eprintln`"],
+    ),
     // Purity.
     (
         "cluster/render/x.rs",
@@ -392,6 +446,12 @@ fn inside(home: &[&str], path: &[String]) -> Option<String> {
         if let Some(other) = others.iter().find(|it| is_in(&there, it, "/")) {
             return Some(format!("`{one}` may not import `{other}`"));
         }
+    }
+    if let Some(command) = here.strip_prefix("quorate/cli/")
+        && !BESIDE_A_PLATFORM.iter().any(|it| is_in(command, it, "/"))
+        && let Some(platform) = PLATFORMS.iter().find(|it| is_in(&there, it, "/"))
+    {
+        return Some(format!("a command reaches `{platform}` only through `quorate/access`"));
     }
     for folder in INDEPENDENT {
         let module = |path: &str| {

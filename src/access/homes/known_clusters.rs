@@ -14,9 +14,10 @@ use std::path::{Path, PathBuf};
 use quorate_cluster::tls::with_scheme;
 use quorate_cluster::{Disk, FoundingId};
 
-use super::cluster_args::HOMES_DIR;
-use super::{BadInput, next_command};
+use super::{HOMES_DIR, next_command};
+use crate::access::{AccessError, OnProgress, Progress, Result};
 use crate::hosts::is_host_home;
+use crate::local::BadInput;
 use crate::local::cluster_file::{LoadedSpec, canonical_file_path};
 use crate::local::home::{ClusterHome, RecordFile, UpInvocation};
 use crate::local::home_hints;
@@ -28,27 +29,27 @@ use crate::local::process_discovery::{
 
 /// A cluster whose home or processes were found on this machine.
 #[derive(Clone, Debug)]
-pub(super) struct KnownCluster {
-    pub(super) home: ClusterHome,
+pub(crate) struct KnownCluster {
+    pub(crate) home: ClusterHome,
     /// The name of the cluster.
-    pub(super) name: String,
+    pub(crate) name: String,
     /// The random ID that the cluster got when it was created.
-    pub(super) founding: Option<FoundingId>,
+    pub(crate) founding: Option<FoundingId>,
     /// The peer URLs in the cluster file. Empty if the file has none, and `up` chose free ports.
-    pub(super) peer_urls: BTreeSet<String>,
+    pub(crate) peer_urls: BTreeSet<String>,
     /// How `quorate up` was last called for this cluster.
-    pub(super) invocation: UpInvocation,
+    pub(crate) invocation: UpInvocation,
     /// The running processes of its nodes.
-    pub(super) running: Vec<DiscoveredProcess>,
+    pub(crate) running: Vec<DiscoveredProcess>,
     /// Whether the cluster was created: a node runs, or has data, or had data before. If not, the
     /// home was only prepared, for example by an `up` that was stopped at once.
-    pub(super) is_founded: bool,
-    pub(super) state: HomeState,
+    pub(crate) is_founded: bool,
+    pub(crate) state: HomeState,
 }
 
 /// What was found at the path of a home.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum HomeState {
+pub(crate) enum HomeState {
     /// The home is there and can be read.
     Present,
     /// The home was deleted while its nodes ran, and they still run.
@@ -58,7 +59,7 @@ pub(super) enum HomeState {
 }
 
 /// All clusters that are found on this machine, in the order of the paths of their homes.
-pub(super) fn find_all() -> Vec<KnownCluster> {
+pub(crate) fn find_all() -> Vec<KnownCluster> {
     let hints: BTreeMap<_, _> =
         home_hints::read_all_hints().into_iter().map(|it| (real_path(&it.home), it)).collect();
     let mut running: BTreeMap<PathBuf, Vec<DiscoveredProcess>> = BTreeMap::new();
@@ -83,7 +84,7 @@ pub(super) fn find_all() -> Vec<KnownCluster> {
 
 /// The stopped clusters that have their homes below `./.quorate`. Returns the name of each and the
 /// command that starts it again.
-pub(super) fn stopped_clusters_here() -> Vec<(String, String)> {
+pub(crate) fn stopped_clusters_here() -> Vec<(String, String)> {
     let homes_dir = real_path(&std::env::current_dir().unwrap_or_default().join(HOMES_DIR));
     let is_stopped_here =
         |it: &KnownCluster| it.home.dir().parent() == Some(&homes_dir) && it.running.is_empty();
@@ -127,7 +128,7 @@ fn read_cluster(
         }
         Ok(None) => None,
         Err(error) => {
-            let text = format!("{:#}", anyhow::Error::from(error));
+            let text = crate::local::with_causes(&error);
             Some(from_hint(HomeState::Unreadable(text), running))
         }
     }
@@ -209,11 +210,12 @@ fn match_home<'a>(
 /// `None` if the cluster is new. Also `None` if the file gives the nodes no addresses, because such
 /// a cluster belongs to the directory in which it was started, and has its home there. An error if
 /// several homes could be meant, and the user has to name one.
-pub(super) fn find_home(
+pub(crate) fn find_home(
     loaded: &LoadedSpec<'_>,
     known: &[KnownCluster],
     new_home: &ClusterHome,
-) -> anyhow::Result<Option<ClusterHome>> {
+    on_progress: OnProgress,
+) -> Result<Option<ClusterHome>> {
     if loaded.spec.needs_ports() {
         return Ok(None);
     }
@@ -233,12 +235,12 @@ pub(super) fn find_home(
                     && it.home != new_path
             };
             for hint in home_hints::read_all_hints().into_iter().filter(was_lost) {
-                eprintln!(
-                    "warning: {name} was last run with its home in {}, which is not there now; \
+                on_progress(Progress::Warning(format!(
+                    "{name} was last run with its home in {}, which is not there now; \
                      this is a new, empty cluster. If that folder was moved, or its disk is not \
                      mounted, bring it back or name its new place with --home",
                     hint.home.display()
-                );
+                )));
             }
             Ok(None)
         }
@@ -280,11 +282,11 @@ pub(super) fn find_home(
 /// Returns an error if this machine also has a copy of this home, because members from both would
 /// have the same IDs. If no member runs from any of them, the user may choose one with `--home`;
 /// `is_named` tells whether that was done.
-pub(super) fn refuse_copied_home(
+pub(crate) fn refuse_copied_home(
     home: &ClusterHome,
     known: &[KnownCluster],
     is_named: bool,
-) -> anyhow::Result<()> {
+) -> Result<()> {
     let (Some(own), copies) = copies_of(home, known) else { return Ok(()) };
     if !own.running.is_empty() || copies.is_empty() {
         return Ok(());
@@ -313,7 +315,7 @@ pub(super) fn refuse_copied_home(
 
 /// Removes the hints that lead to copies of this home, so that later commands use this home without
 /// asking. Called after the user has chosen it with `--home`.
-pub(super) fn remove_hints_to_copies(home: &ClusterHome) {
+pub(crate) fn remove_hints_to_copies(home: &ClusterHome) {
     for copy in copies_of(home, &find_all()).1 {
         home_hints::remove_hint(copy.home.dir());
     }
@@ -335,7 +337,7 @@ fn copies_of<'a>(
 }
 
 /// The error that asks the user to name one of these homes with `--home`. It begins with `reason`.
-fn ambiguous_home_error<'a>(reason: &str, homes: impl Iterator<Item = &'a Path>) -> anyhow::Error {
+fn ambiguous_home_error<'a>(reason: &str, homes: impl Iterator<Item = &'a Path>) -> AccessError {
     let options: Vec<_> =
         homes.map(|it| format!("--home {}", next_command::shell_quote(it))).collect();
     BadInput(format!("{reason}; say which home is meant: {}", options.join(", or "))).into()

@@ -13,7 +13,7 @@ use crate::local::step_log::StepLog;
 
 #[derive(Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct ClusterPage {
+pub(crate) struct ClusterPage {
     /// On Kubernetes, `NAMESPACE/NAME`.
     pub(super) name: String,
     /// When the members' metrics were read.

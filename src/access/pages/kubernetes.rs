@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use anyhow::Context;
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
 use quorate_client::Client;
@@ -14,11 +13,11 @@ use quorate_cluster::{NodeReport, Timestamp};
 use quorate_io::clock::{Clock, Moment};
 use quorate_plan::report::shell_word;
 
-use super::Source;
 use super::page::{ClusterPage, MemberRow};
 use super::tunnels::Tunnels;
-use crate::cli::kubectl::find_cluster;
+use crate::access::{AccessError, Kubernetes, ResourceReport, Result};
 use crate::local::step_log::PastStep;
+use crate::local::with_causes;
 use crate::operator::cluster_client::{ClusterClient, ClusterClientError};
 use crate::operator::objects::naming::{STATE_PORT, client_ports, metrics_port};
 use crate::operator::resource::ClusterObject;
@@ -29,8 +28,8 @@ const METRICS_TIMEOUT: Duration = Duration::from_secs(2);
 const EVENTS_LIFETIME: Duration = Duration::from_secs(5);
 const CONCURRENT_LISTS: usize = 8;
 
-pub(super) struct KubernetesSource {
-    client: ClusterClient,
+pub(crate) struct KubernetesSource {
+    kubernetes: Kubernetes,
     /// `None` for all of them.
     namespaces: Option<Vec<String>>,
     tunnels: Tunnels,
@@ -40,24 +39,24 @@ pub(super) struct KubernetesSource {
 
 impl KubernetesSource {
     /// Finds out where the user may read clusters.
-    pub(super) async fn open(
-        client: ClusterClient,
-        is_one_namespace: bool,
-    ) -> anyhow::Result<Self> {
+    pub(super) async fn open(kubernetes: Kubernetes, is_one_namespace: bool) -> Result<Self> {
+        let client = &kubernetes.client;
         let namespaces = if is_one_namespace {
             Some(vec![client.namespace().to_owned()])
         } else if client.list_everywhere().await.is_err_and(|it| it.is_forbidden()) {
-            Some(readable_namespaces(&client).await)
+            Some(readable_namespaces(client).await)
         } else {
             None
         };
         let mut source = KubernetesSource {
-            client,
+            kubernetes,
             namespaces,
             tunnels: Tunnels::default(),
             events: BTreeMap::new(),
         };
-        source.list().await.context("check the context of kubectl, or name a namespace with -n")?;
+        source.list().await.map_err(AccessError::causing(
+            "check the context of kubectl, or name a namespace with -n",
+        ))?;
         Ok(source)
     }
 
@@ -79,7 +78,7 @@ impl KubernetesSource {
     async fn add_metrics(
         &mut self,
         page: &mut ClusterPage,
-        namespace: &str,
+        kubernetes: &Kubernetes,
         object: &ClusterObject,
     ) {
         let requires_tls = page.tls.as_ref().is_some_and(|it| it.stage.client == TlsMode::Required);
@@ -87,7 +86,7 @@ impl KubernetesSource {
         let port = port.unwrap_or_else(|| metrics_port(&object.spec));
         page.at = Clock.now();
         let reads = page.members.iter_mut().filter(|it| it.version.is_some()).filter_map(|row| {
-            let address = self.tunnels.address(namespace, row.location.as_ref()?, port)?;
+            let address = self.tunnels.address(kubernetes, row.location.as_ref()?, port)?;
             Some(async move {
                 let url = format!("http://{}", address?);
                 let metrics = Client::new(METRICS_TIMEOUT).member_metrics(&url).await;
@@ -101,9 +100,9 @@ impl KubernetesSource {
     }
 
     /// Reads the free disk from the nodes' state pages. In the status, each change of it would be a write.
-    async fn add_volumes(&mut self, page: &mut ClusterPage, namespace: &str) {
+    async fn add_volumes(&mut self, page: &mut ClusterPage, kubernetes: &Kubernetes) {
         let reads = page.members.iter_mut().filter(|it| it.version.is_some()).filter_map(|row| {
-            let address = self.tunnels.address(namespace, row.location.as_ref()?, STATE_PORT)?;
+            let address = self.tunnels.address(kubernetes, row.location.as_ref()?, STATE_PORT)?;
             Some(async move {
                 let answer = http_get(&format!("http://{}/state", address?), METRICS_TIMEOUT).await;
                 let report: NodeReport = answer
@@ -117,53 +116,44 @@ impl KubernetesSource {
         let failure = join_all(reads).await.into_iter().find_map(Result::err);
         page.unread.extend(failure.map(|why| format!("free disk: {why}")));
     }
-}
 
-impl Source for KubernetesSource {
-    async fn list(&mut self) -> anyhow::Result<Vec<ClusterPage>> {
+    pub(super) async fn list(&mut self) -> Result<Vec<ClusterPage>> {
         let mut objects = Vec::new();
         if self.namespaces.is_none() {
-            objects = self.client.list_everywhere().await?;
+            objects = self.kubernetes.client.list_everywhere().await?;
         }
         for namespace in self.namespaces.iter().flatten() {
-            objects.extend(self.client.in_namespace(namespace).list().await?);
+            objects.extend(self.kubernetes.client.in_namespace(namespace).list().await?);
         }
-        let is_operator_ready = self.client.is_operator_ready().await;
+        let is_operator_ready = self.kubernetes.client.is_operator_ready().await;
         let sighting =
             Sighting { is_operator_ready, pods: None, status_failure: None, now: Clock.now() };
-        Ok(objects.iter().map(|it| describe(it, &sighting)).collect())
+        Ok(objects
+            .iter()
+            .map(|it| describe(it, Verdict::of(it, &sighting), is_operator_ready))
+            .collect())
     }
 
-    async fn read(&mut self, name: &str) -> anyhow::Result<ClusterPage> {
+    pub(super) async fn read(&mut self, name: &str) -> Result<ClusterPage> {
         let is_served = |(namespace, name): &(&str, &str)| {
             !name.contains('/')
                 && self.namespaces.as_ref().is_none_or(|all| all.iter().any(|it| it == namespace))
         };
-        let (namespace, name) =
-            name.split_once('/').filter(is_served).context("there is no such cluster")?;
-        let client = self.client.in_namespace(namespace);
-        let (object, is_operator_ready) =
-            tokio::join!(find_cluster(&client, name), client.is_operator_ready());
-        let object = object?;
-        let pods = match &object.status {
-            Some(status) => client.member_pods(status).await,
-            None => None,
-        };
-        let failure = client.status_failure(&object).await;
-        let sighting = Sighting {
-            is_operator_ready,
-            pods: pods.as_deref(),
-            status_failure: failure.as_deref(),
-            now: Clock.now(),
-        };
-        let mut page = describe(&object, &sighting);
-        match self.read_events(&client, &object).await {
+        let (namespace, name) = name
+            .split_once('/')
+            .filter(is_served)
+            .ok_or_else(|| AccessError::refused("there is no such cluster"))?;
+        let kubernetes = self.kubernetes.in_namespace(namespace);
+        let ResourceReport { object, verdict, is_operator_ready } =
+            kubernetes.find(name).await?.report().await;
+        let mut page = describe(&object, verdict, is_operator_ready);
+        match self.read_events(&kubernetes.client, &object).await {
             Ok(steps) => page.past_steps.merge(steps),
-            Err(error) => page.unread.push(format!("past steps: {:#}", anyhow::Error::from(error))),
+            Err(error) => page.unread.push(format!("past steps: {}", with_causes(&error))),
         }
         self.tunnels.close_unused();
-        self.add_metrics(&mut page, namespace, &object).await;
-        self.add_volumes(&mut page, namespace).await;
+        self.add_metrics(&mut page, &kubernetes, &object).await;
+        self.add_volumes(&mut page, &kubernetes).await;
         Ok(page)
     }
 }
@@ -181,11 +171,14 @@ async fn readable_namespaces(client: &ClusterClient) -> Vec<String> {
     if readable.is_empty() { vec![client.namespace().to_owned()] } else { readable }
 }
 
-pub(super) fn describe(object: &ClusterObject, sighting: &Sighting<'_>) -> ClusterPage {
+pub(super) fn describe(
+    object: &ClusterObject,
+    verdict: Verdict,
+    is_operator_ready: Option<bool>,
+) -> ClusterPage {
     let (status, metadata) = (object.status.clone().unwrap_or_default(), &object.metadata);
     let [namespace, name] =
         [&metadata.namespace, &metadata.name].map(|it| it.as_deref().unwrap_or_default());
-    let verdict = Verdict::of(object, sighting);
     let members = verdict.members.into_iter().map(|it| MemberRow {
         node: it.name.to_string(),
         id: it.id,
@@ -203,8 +196,7 @@ pub(super) fn describe(object: &ClusterObject, sighting: &Sighting<'_>) -> Clust
     });
     let step = status.operation.as_ref().map(|it| it.step.clone());
     let job = status.backup.as_ref().and_then(|it| it.pod.as_deref()).map(shell_word);
-    let unread = sighting
-        .is_operator_ready
+    let unread = is_operator_ready
         .is_none()
         .then(|| "whether the operator runs, whose last report this is".to_owned());
     ClusterPage {

@@ -1,10 +1,7 @@
-//! `quorate recover` on one of several hosts. It asks the agent of this host for the recovery.
+//! Recovers a cluster on several hosts, by a request to the agent of this host.
 
-use std::io::{IsTerminal, stdin};
-use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::bail;
 use quorate_cluster::spec::Engine;
 use quorate_cluster::{ClusterId, Exit, ExitKind, LogEnd, NodeName};
 use quorate_io::clock::Clock;
@@ -15,9 +12,12 @@ use quorate_plan::recovery::{
 };
 use serde::Serialize;
 
-use super::choice::{ChoiceArgs, print_nodes};
-use super::{POLL_INTERVAL, PROGRESS_INTERVAL, print_salvage_report};
-use crate::cli::{BadInput, EXIT_NO_QUORUM, apply, confirm, next_command};
+use super::{
+    Answer, Confirmation, Document, Proposal, Recovery, Survey, Waiting, Wish, describe_success,
+    read_salvage_report, refuse_second_command,
+};
+use crate::access::homes::next_command;
+use crate::access::{AccessError, Home, OnProgress, Progress, Result, observe_quorum};
 use crate::hosts::{
     BackupReach, HostObservation, HostObserver, RecoveryAction, RecoveryOptions, RecoveryRequest,
 };
@@ -28,7 +28,7 @@ const AGENT_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// What a recovery could start from.
 #[derive(Serialize)]
-struct Remains {
+pub(crate) struct Remains {
     #[serde(flatten)]
     options: RecoveryOptions,
     /// `None` if the spec has no backups, or if the state of the hosts rules a recovery out.
@@ -41,10 +41,13 @@ impl Remains {
         observer: &HostObserver,
         observation: &HostObservation,
         cluster: Option<ClusterId>,
-        args: &ChoiceArgs,
+        wish: &Wish,
     ) -> Remains {
-        let salvaged = args.from.as_deref().filter(|_| args.salvage).map(NodeName::from);
-        let mut options = observer.recovery_options(observation, salvaged.as_ref()).await;
+        let salvaged = match &wish.source {
+            Some(RecoverySource::Node(node)) if wish.salvage => Some(node),
+            _ => None,
+        };
+        let mut options = observer.recovery_options(observation, salvaged).await;
         let has_backups = observer.spec().given.backup.is_some() && options.refusal.is_none();
         let Some(cluster) = cluster.filter(|_| has_backups) else {
             return Remains { options, backup: None };
@@ -108,105 +111,99 @@ impl Remains {
     }
 }
 
-pub(super) async fn recover(
-    home: &ClusterHome,
-    args: ChoiceArgs,
-    join: Option<String>,
-    keeps_revision: bool,
-) -> anyhow::Result<ExitCode> {
-    let Some(founding) = home.read_record()?.and_then(|it| it.record.founding) else {
+pub(super) async fn survey(home: &Home, wish: &Wish, on_progress: OnProgress) -> Result<Answer> {
+    let files = &home.files;
+    let Some(founding) = &home.record.record.founding else {
         let what = "this host has never been a part of the cluster; run this on one that has";
-        return Err(BadInput(what.to_owned()).into());
+        return Err(AccessError::refused(what));
     };
-    let mut observer = HostObserver::open(home.clone())?;
-    let choice = args.to_choice(founding.id);
-    let (action, question) = if let Some(node) = join {
+    let mut observer = HostObserver::open(files.clone())?;
+    let propose = |nodes, loss, confirmation, action| {
+        if files.read_up_state()?.is_none() {
+            let what =
+                "no agent runs on this host; start it (systemctl start quorate), and try again";
+            return Err(AccessError::refused(what));
+        }
+        let (process, founding) = (ProcessRef::current()?, founding.id);
+        let request =
+            RecoveryRequest { process, founding, action, refusal: None, warnings: Vec::new() };
+        let recovery = Recovery::Hosts(files.clone(), Box::new(request));
+        Ok(Answer::Proposal(Proposal { nodes, loss, confirmation, recovery }))
+    };
+    if let Some(node) = &wish.join {
         let observation = observer.observe().await?;
         let step = observation.next_step(&observer.spec().wanted);
-        println!("at present: {}", step.describe(&observer.platform(&observation)));
-        let question = format!(
-            "Stop this host's node and set its data aside? Writes that the cluster of {node} lacks \
-             will not be served again."
-        );
-        (RecoveryAction::Join(NodeName(node)), Some(question))
-    } else {
-        eprintln!("looking for a quorum, and reading the logs of all hosts");
-        let observation = match apply::observe_quorum(&mut observer).await? {
-            Some(observation) => observation,
-            None => observer.observe().await?,
-        };
-        let remains = Remains::read(home, &observer, &observation, founding.cluster, &args).await;
-        let Some(choice) = &choice else {
-            if !args.output.print_unless_table(&remains)? {
-                print_nodes(&remains.options.nodes);
-                let command = next_command::command_for_home(home.dir(), "recover");
-                print_advice(&remains, &command);
-                if observer.spec().given.engine() != Engine::Etcd {
-                    print_salvage_advice(&remains.options, &command);
-                }
-            }
-            let has_quorum = observation.observed.members.known().is_some();
-            return Ok(ExitCode::from(if has_quorum { 0 } else { EXIT_NO_QUORUM }));
-        };
-        let standby = observation.observed.rollout.record.standby.as_ref();
-        args.check_single_writer(&observer.spec().given, standby, home.is_superseded())?;
-        let (action, loss) =
-            remains.check_choice(choice.clone(), keeps_revision).map_err(BadInput)?;
-        print_nodes(&remains.options.nodes);
-        println!("{loss}");
-        (action, args.from.as_ref().map(|it| format!("Make a new cluster of the data of {it}?")))
+        let step = step.describe(&observer.platform(&observation));
+        on_progress(Progress::Stage(format!("at present: {step}")));
+        let action = RecoveryAction::Join(node.clone());
+        return propose(Vec::new(), None, Confirmation::Join(node.clone()), action);
+    }
+    on_progress(Progress::Activity("looking for a quorum, and reading the logs of all hosts"));
+    let observation = match observe_quorum(&mut observer).await? {
+        Some(observation) => observation,
+        None => observer.observe().await?,
     };
-    if home.read_up_state()?.is_none() {
-        let what = "no agent runs on this host; start it (systemctl start quorate), and try again";
-        return Err(BadInput(what.to_owned()).into());
-    }
-    // The backups may be much older than the data that they replace, so a yes is not enough.
-    if let Some(choice) = choice.filter(|_| args.from_backup)
-        && !args.confirm(&observer.spec().wanted.name, &choice)?
-    {
-        return Ok(ExitCode::FAILURE);
-    }
-    if let Some(question) = question.filter(|_| !args.yes)
-        && !confirm(&question, stdin().is_terminal())?
-    {
-        println!("nothing was changed");
-        return Ok(ExitCode::FAILURE);
-    }
+    let remains = Remains::read(files, &observer, &observation, founding.cluster, wish).await;
+    let (nodes, spec) = (remains.options.nodes.clone(), &observer.spec().given);
+    let Some(choice) = wish.to_choice(founding.id) else {
+        let command = home.command("recover");
+        let mut lines = advise(&remains, &command);
+        if spec.engine() != Engine::Etcd {
+            lines.extend(advise_salvage(&remains.options, &command));
+        }
+        let has_quorum = observation.observed.members.known().is_some();
+        let (advice, document) = (lines.join("\n"), Document::Hosts(Box::new(remains)));
+        return Ok(Answer::Survey(Survey { nodes, advice, document, has_quorum }));
+    };
+    let standby = observation.observed.rollout.record.standby.as_ref();
+    wish.check_single_writer(spec, standby, files.is_superseded())?;
+    let (action, loss) =
+        remains.check_choice(choice.clone(), wish.keeps_revision).map_err(AccessError::refused)?;
+    let confirmation = match &choice.source {
+        RecoverySource::Node(node) => Confirmation::DataOf(node.clone()),
+        // The backups may be much older than the data that they replace, so a yes is not enough.
+        RecoverySource::Backup { .. } => Confirmation::Name(choice),
+    };
+    propose(nodes, Some(loss), confirmation, action)
+}
+
+pub(super) async fn recover(
+    home: &ClusterHome,
+    request: &RecoveryRequest,
+    on_progress: OnProgress,
+) -> Result<()> {
     if let Some(other) = RecoveryRequest::read(home) {
-        let pid = other.process.pid;
-        return Err(BadInput(format!("another `quorate recover` runs here (pid {pid})")).into());
+        return Err(refuse_second_command(other.process.pid));
     }
-    let (process, founding) = (ProcessRef::current()?, founding.id);
-    let request =
-        RecoveryRequest { process, founding, action, refusal: None, warnings: Vec::new() };
     request.write(home)?;
-    let result = Box::pin(wait_for_new_cluster(home, &request)).await;
+    let result = Box::pin(wait_for_new_cluster(home, request, on_progress)).await;
     for warning in RecoveryRequest::read(home).into_iter().flat_map(|it| it.warnings) {
-        eprintln!("warning: {warning}");
+        on_progress(Progress::Warning(warning));
     }
     result?;
-    if args.salvage {
-        print_salvage_report(home)?;
+    if matches!(request.action, RecoveryAction::Recover { salvage: true, .. }) {
+        on_progress(read_salvage_report(home)?);
     }
     let status = next_command::command_for_home(home.dir(), "status");
-    match request.action {
-        RecoveryAction::Join(_) => println!("this host joins it as a new member; see `{status}`"),
-        _ if keeps_revision => println!(
+    on_progress(Progress::Stage(match request.action {
+        RecoveryAction::Join(_) => format!("this host joins it as a new member; see `{status}`"),
+        RecoveryAction::Recover { keeps_revision: true, .. } => format!(
             "the other hosts join it when their agents answer; see `{status}`\n\
              restart all clients that watch or cache keys: they may have seen revisions that are lost"
         ),
-        _ => println!(
+        _ => format!(
             "the other hosts join it when their agents answer; see `{status}`\n\
              its revisions are above all former ones, so clients that watch keys read them again"
         ),
-    }
-    Ok(ExitCode::SUCCESS)
+    }));
+    Ok(())
 }
 
-fn print_advice(remains: &Remains, command: &str) {
-    let options = &remains.options;
+/// The lines that say how the cluster can be recovered, or why it cannot.
+fn advise(remains: &Remains, command: &str) -> Vec<String> {
+    let (options, mut lines) = (&remains.options, Vec::new());
     if let Some(refusal) = &options.refusal {
-        return println!("{refusal}");
+        return vec![refusal.clone()];
     }
     let lost = options
         .nodes
@@ -218,9 +215,9 @@ fn print_advice(remains: &Remains, command: &str) {
     let (run, lost_option) = if lost.is_empty() {
         ("To recover, run".to_owned(), String::new())
     } else {
-        println!(
-            "If enough hosts come back with their data, the quorum returns and nothing is lost."
-        );
+        let hope =
+            "If enough hosts come back with their data, the quorum returns and nothing is lost.";
+        lines.push(hope.to_owned());
         let run = format!("To recover, make sure that {lost} cannot serve clients, and run");
         (run, format!(" --lost {lost}"))
     };
@@ -228,20 +225,22 @@ fn print_advice(remains: &Remains, command: &str) {
         let (node, there) = (&best.node, best.whereabouts());
         if let Some(objection) = remains.backup.as_ref().and_then(|it| it.find_objection(end)) {
             let backups = remains.name_of_backups();
-            println!("\n{objection}, or recover --from {node} with {backups} in --lost");
+            lines.push(format!("\n{objection}, or recover --from {node} with {backups} in --lost"));
         } else {
-            println!("\n{}", describe_loss(options, node, end));
-            println!("{run}{there}:\n\n  {command} --from {node}{lost_option}");
+            lines.push(format!("\n{}", describe_loss(options, node, end)));
+            lines.push(format!("{run}{there}:\n\n  {command} --from {node}{lost_option}"));
         }
     }
     if let Some(Ok(until)) = remains.backup.as_ref().map(BackupReach::restorable_until) {
-        println!("\n{}", remains.describe_backups(until));
-        println!("{run} here:\n\n  {command} --from-backup{lost_option}");
+        lines.push(format!("\n{}", remains.describe_backups(until)));
+        lines.push(format!("{run} here:\n\n  {command} --from-backup{lost_option}"));
     }
+    lines
 }
 
-/// Prints the command for each node with a damaged store, if no node has intact data.
-fn print_salvage_advice(options: &RecoveryOptions, command: &str) {
+/// The lines with the command for each node with a damaged store, if no node has intact data.
+fn advise_salvage(options: &RecoveryOptions, command: &str) -> Vec<String> {
+    let mut lines = Vec::new();
     for it in options.nodes.iter().filter(|it| it.store_damaged && options.best_node().is_none()) {
         let (node, there) = (&it.node, it.whereabouts());
         let others = options.nodes.iter().filter(|it| it.unknown && it.node != *node);
@@ -251,9 +250,12 @@ fn print_salvage_advice(options: &RecoveryOptions, command: &str) {
         } else {
             (format!("make sure that {lost} cannot serve clients, and "), format!(" --lost {lost}"))
         };
-        println!("\nThe store of {node} is damaged. To keep what is intact, {first}run{there}:");
-        println!("\n  {command} --from {node} --salvage{lost}");
+        lines.push(format!(
+            "\nThe store of {node} is damaged. To keep what is intact, {first}run{there}:"
+        ));
+        lines.push(format!("\n  {command} --from {node} --salvage{lost}"));
     }
+    lines
 }
 
 /// What a recovery from the log that has this end would lose.
@@ -280,17 +282,22 @@ fn describe_loss(options: &RecoveryOptions, from: &NodeName, end: LogEnd) -> Str
 }
 
 /// Waits until the agent has carried out the request, and a quorum of the new cluster answers.
-async fn wait_for_new_cluster(home: &ClusterHome, request: &RecoveryRequest) -> anyhow::Result<()> {
-    let started_at = Clock.monotonic();
-    let (mut agent_seen_at, mut reported_at) = (started_at, started_at);
+async fn wait_for_new_cluster(
+    home: &ClusterHome,
+    request: &RecoveryRequest,
+    on_progress: OnProgress,
+) -> Result<()> {
+    let (mut waiting, mut agent_seen_at) = (Waiting::begin(on_progress), Clock.monotonic());
     // A node that has ended before this time belonged to the old cluster.
     let mut last_old_at = Clock.steady_now();
     let command = |words| next_command::command_for_home(home.dir(), words);
     let (status, down) = (command("status"), command("down"));
-    println!("the agent has the request; after Ctrl-C, `{status}` shows if it was done");
+    on_progress(Progress::Stage(format!(
+        "the agent has the request; after Ctrl-C, `{status}` shows if it was done"
+    )));
     loop {
         if let Some(why) = RecoveryRequest::read(home).and_then(|it| it.refusal) {
-            return Err(BadInput(format!("the data is unchanged: {why}")).into());
+            return Err(AccessError::refused(format!("the data is unchanged: {why}")));
         }
         let mut waits_for = "the agent, which logs to `journalctl -u quorate`".to_owned();
         let founding = home.read_record()?.and_then(|it| it.record.founding);
@@ -299,11 +306,11 @@ async fn wait_for_new_cluster(home: &ClusterHome, request: &RecoveryRequest) -> 
             let observation = observer.observe_and_confirm().await?;
             let platform = observer.platform(&observation);
             if let Some(list) = observation.observed.members.known() {
-                println!("the recovered cluster {} answers", list.cluster);
+                on_progress(describe_success(list.cluster));
                 if let Some(problem) =
                     StoreProblem::find(&observer.spec().wanted, &observation.observed)
                 {
-                    eprintln!("warning: {}", problem.problem().render(&platform));
+                    on_progress(Progress::Warning(problem.problem().render(&platform).to_string()));
                 }
                 return Ok(());
             }
@@ -314,12 +321,11 @@ async fn wait_for_new_cluster(home: &ClusterHome, request: &RecoveryRequest) -> 
                 nodes.iter().filter_map(|it| observation.observed.nodes.get(it)?.exit.as_ref());
             let is_of_new_node = |it: &&Exit| it.kind != ExitKind::Clean && it.at > last_old_at;
             if let Some(exit) = exits.filter(is_of_new_node).max_by_key(|it| it.at) {
-                bail!(
+                return Err(AccessError::Failed(format!(
                     "the node of the new cluster has ended ({}): {}\nThe agent tries again. If it keeps \
                      failing, run `{down}` here, and `quorate recover` on another host",
-                    exit.kind,
-                    exit.detail
-                );
+                    exit.kind, exit.detail
+                )));
             }
         } else {
             last_old_at = Clock.steady_now();
@@ -328,12 +334,10 @@ async fn wait_for_new_cluster(home: &ClusterHome, request: &RecoveryRequest) -> 
         if home.read_up_state()?.is_some() {
             agent_seen_at = now;
         } else if now.since(agent_seen_at) > AGENT_TIMEOUT {
-            bail!("the agent has ended; start it, and see `{status}` for how far it had come");
+            return Err(AccessError::Failed(format!(
+                "the agent has ended; start it, and see `{status}` for how far it had come"
+            )));
         }
-        if now.since(reported_at) >= PROGRESS_INTERVAL {
-            println!("{} s: waiting for {waits_for}", now.since(started_at).as_secs());
-            reported_at = now;
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        waiting.pause(&format!("waiting for {waits_for}")).await;
     }
 }

@@ -2,18 +2,17 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
 use futures_util::future::join_all;
 use quorate_cluster::tls::{TlsMode, with_scheme};
 use quorate_io::clock::{Clock, Moment};
 use quorate_plan::report::{NodeHealth, shell_word};
 use quorate_plan::{Step, reason_for_step, simulate};
 
-use super::Source;
 use super::page::{ClusterPage, MemberRow};
-use crate::cli::observer::{Assessment, ClusterState, Observer};
-use crate::cli::view;
+use crate::access::observer::{Assessment, ClusterState, Observer};
+use crate::access::{AccessError, Result, member_views};
 use crate::local::home::{ClusterHome, UpState};
+use crate::local::with_causes;
 
 const METRICS_TIMEOUT: Duration = Duration::from_millis(800);
 const MAX_PLANNED_STEPS: usize = 12;
@@ -21,21 +20,9 @@ const MAX_PLANNED_STEPS: usize = 12;
 /// reads the home again, which a recovery changes.
 const OBSERVER_LIFETIME: Duration = Duration::from_secs(10);
 
-pub(super) struct HomeSource {
+pub(crate) struct HomeSource {
     home: ClusterHome,
     last_observer: Option<(Observer, Moment)>,
-}
-
-impl Source for HomeSource {
-    async fn list(&mut self) -> anyhow::Result<Vec<ClusterPage>> {
-        Ok(vec![self.observe().await?])
-    }
-
-    async fn read(&mut self, name: &str) -> anyhow::Result<ClusterPage> {
-        let page = self.observe().await?;
-        ensure!(page.name == name, "this page is served for the cluster {}", page.name);
-        Ok(page)
-    }
 }
 
 impl HomeSource {
@@ -43,9 +30,19 @@ impl HomeSource {
         HomeSource { home, last_observer: None }
     }
 
-    async fn observe(&mut self) -> anyhow::Result<ClusterPage> {
+    pub(super) async fn read(&mut self, name: &str) -> Result<ClusterPage> {
+        let page = self.observe().await?;
+        if page.name == name {
+            return Ok(page);
+        }
+        Err(AccessError::refused(format!("this page is served for the cluster {}", page.name)))
+    }
+
+    pub(super) async fn observe(&mut self) -> Result<ClusterPage> {
         let (home, now) = (&self.home, Clock.monotonic());
-        let record = home.read_record()?.context("the cluster's home is gone")?;
+        let record = home
+            .read_record()?
+            .ok_or_else(|| AccessError::refused("the cluster's home is gone"))?;
         let (observer, _) = match self.last_observer.take() {
             Some(it @ (Observer::Hosts(_), _)) if now.since(it.1) < OBSERVER_LIFETIME => {
                 self.last_observer.insert(it)
@@ -61,7 +58,7 @@ impl HomeSource {
         add_metrics(&mut page, observer).await;
         match home.read_status() {
             Ok(steps) => page.past_steps = steps.unwrap_or_default(),
-            Err(error) => page.unread.push(format!("past steps: {:#}", anyhow::Error::from(error))),
+            Err(error) => page.unread.push(format!("past steps: {}", with_causes(&error))),
         }
         if let Observer::Hosts(observer) = &*observer {
             let others = || state.hosts.iter().filter(|it| !it.this_host);
@@ -82,7 +79,7 @@ fn describe(
 ) -> ClusterPage {
     let tls = report.services.tls.clone();
     let has_tls = tls.as_ref().is_some_and(|it| it.stage.client != TlsMode::Disabled);
-    let members = observed.nodes.iter().zip(view::member_views(observed, statuses));
+    let members = observed.nodes.iter().zip(member_views(observed, statuses));
     let members = members.map(|((name, node), view)| {
         let answers = node.health.member().is_some();
         let status = statuses.get(name).filter(|_| answers).map(|it| &it.status);

@@ -6,7 +6,8 @@ use std::time::Duration;
 use quorate_io::clock::{Clock, Moment};
 use tokio::sync::watch;
 
-use crate::cli::port_forward::forward;
+use crate::access::Kubernetes;
+use crate::local::with_causes;
 
 /// How long a tunnel is kept that nobody uses, and how long the failure of one.
 const LINGER: Duration = Duration::from_secs(10);
@@ -28,23 +29,24 @@ impl Tunnels {
     /// The local address of a pod's port, or why it has none; `None` while its tunnel is being opened.
     pub(super) fn address(
         &mut self,
-        namespace: &str,
+        kubernetes: &Kubernetes,
         pod: &str,
         port: u16,
     ) -> Option<Result<String, String>> {
         let now = Clock.monotonic();
-        let entry = self.0.entry((namespace.to_owned(), pod.to_owned(), port));
-        let (tunnel, used_at) = entry.or_insert_with_key(|it| (open(it.clone()), now));
+        let entry = self.0.entry((kubernetes.namespace().to_owned(), pod.to_owned(), port));
+        let (tunnel, used_at) =
+            entry.or_insert_with(|| (open(kubernetes.clone(), pod.to_owned(), port), now));
         *used_at = now;
         tunnel.borrow().clone()
     }
 }
 
 /// A tunnel is opened in the background, so that a lost machine does not hold up the page.
-fn open((namespace, pod, port): (String, String, u16)) -> Tunnel {
+fn open(kubernetes: Kubernetes, pod: String, port: u16) -> Tunnel {
     let (sender, tunnel) = watch::channel(None);
     tokio::spawn(async move {
-        match forward(&namespace, &pod, port).await {
+        match kubernetes.kubectl.forward(kubernetes.namespace(), &pod, port).await {
             Ok((address, mut process)) => {
                 sender.send_replace(Some(Ok(address)));
                 tokio::select! {
@@ -53,7 +55,7 @@ fn open((namespace, pod, port): (String, String, u16)) -> Tunnel {
                 }
             }
             Err(error) => {
-                sender.send_replace(Some(Err(format!("{error:#}"))));
+                sender.send_replace(Some(Err(with_causes(&error))));
                 tokio::time::sleep(LINGER).await;
             }
         }

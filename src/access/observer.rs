@@ -14,26 +14,30 @@ use quorate_plan::{Step, next_step};
 use quorate_reconcile::stalls::{STALL_MS, lagging_nodes};
 use quorate_reconcile::{Failures, Work};
 
-use super::next_command;
-use crate::hosts::{HostObservation, HostObserver, HostView, is_host_home};
+use super::Result;
+use super::homes::next_command;
+use crate::hosts::{HostError, HostObservation, HostObserver, HostView, is_host_home};
 use crate::local::home::{ClusterHome, RecordFile, UpState};
 use crate::local::{Engine, LastStatus, LocalExecutor, checks, last_spec};
 
 /// The pause between two looks at a member that is behind another one.
 const LAG_PAUSE_MS: u64 = 100;
+/// How long a quorum may take to answer, so that an election does not fail a command.
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
+const QUORUM_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The state of a cluster at one time.
-pub(super) struct ClusterState {
+pub(crate) struct ClusterState {
     /// The spec that `quorate up` follows.
-    pub(super) wanted: Wanted,
-    pub(super) observed: Observed,
-    pub(super) statuses: BTreeMap<NodeName, LastStatus>,
+    pub(crate) wanted: Wanted,
+    pub(crate) observed: Observed,
+    pub(crate) statuses: BTreeMap<NodeName, LastStatus>,
     /// The step that is planned on this observation.
-    pub(super) step: Step,
+    pub(crate) step: Step,
     /// Empty for a cluster on one machine.
-    pub(super) hosts: Vec<HostView>,
+    pub(crate) hosts: Vec<HostView>,
     /// Whether `spec.paused` is set.
-    pub(super) is_paused: bool,
+    pub(crate) is_paused: bool,
     /// What the pages of the agents say; `None` on one machine.
     pages: Option<Box<PageFacts>>,
 }
@@ -45,19 +49,16 @@ struct PageFacts {
 }
 
 /// The verdict on a cluster.
-pub(super) struct Assessment {
-    pub(super) report: Report,
+pub(crate) struct Assessment {
+    pub(crate) report: Report,
     /// The problems of the report, with commands that work in any directory.
-    pub(super) problems: Vec<ProblemView>,
+    pub(crate) problems: Vec<ProblemView>,
     /// Whether a `quorate up` runs and completes no turns, so that its files are out of date.
-    pub(super) is_reconciler_hung: bool,
+    pub(crate) is_reconciler_hung: bool,
 }
 
 impl ClusterState {
-    fn of_hosts(
-        observer: &HostObserver,
-        observation: HostObservation,
-    ) -> anyhow::Result<ClusterState> {
+    fn of_hosts(observer: &HostObserver, observation: HostObservation) -> Result<ClusterState> {
         let spec = observer.spec();
         let file_problem = observer.home().read_up_state()?.and_then(|it| it.spec_problem);
         let facts = observer.facts(&observation, file_problem.as_deref());
@@ -83,7 +84,7 @@ impl ClusterState {
         &mut self,
         home: &ClusterHome,
         up: Option<&UpState>,
-    ) -> anyhow::Result<Assessment> {
+    ) -> Result<Assessment> {
         let mut facts = match &self.pages {
             Some(pages) => pages.facts.clone(),
             None => home.facts(self.is_paused, up.and_then(|it| it.spec_problem.as_deref())),
@@ -137,7 +138,7 @@ pub(super) enum Observer {
 }
 
 impl Observer {
-    pub(super) fn open(home: &ClusterHome, record_file: &RecordFile) -> anyhow::Result<Observer> {
+    pub(super) fn open(home: &ClusterHome, record_file: &RecordFile) -> Result<Observer> {
         if is_host_home(home) {
             return Ok(Observer::Hosts(Box::new(HostObserver::open(home.clone())?)));
         }
@@ -163,7 +164,7 @@ impl Observer {
     }
 
     /// Observes until each member that is behind another one has either got on, or counts as stalled.
-    async fn observe_progress(&mut self) -> anyhow::Result<ClusterState> {
+    async fn observe_progress(&mut self) -> Result<ClusterState> {
         let mut state = self.observe().await?;
         let (mut lagging, first_at) = (lagging_nodes(&state.observed), state.observed.now);
         while !lagging.is_empty() && state.observed.now.since(first_at) < 2 * STALL_MS {
@@ -175,14 +176,14 @@ impl Observer {
     }
 
     /// Observes for a command that does so only once.
-    pub(super) async fn observe_and_confirm(&mut self) -> anyhow::Result<ClusterState> {
+    pub(super) async fn observe_and_confirm(&mut self) -> Result<ClusterState> {
         let state = self.observe_progress().await?;
         self.confirm(state).await
     }
 
     /// If most members were silent, asks again and waits longer, because a false report of a lost
     /// quorum sends a person to `quorate recover`.
-    pub(super) async fn confirm(&mut self, state: ClusterState) -> anyhow::Result<ClusterState> {
+    pub(super) async fn confirm(&mut self, state: ClusterState) -> Result<ClusterState> {
         if state.statuses.len() >= quorum(state.observed.nodes.len()) {
             return Ok(state);
         }
@@ -190,7 +191,7 @@ impl Observer {
     }
 
     /// Observes, and gives members and agents more time to answer than a reconciler does.
-    pub(super) async fn observe_patiently(&mut self) -> anyhow::Result<ClusterState> {
+    pub(super) async fn observe_patiently(&mut self) -> Result<ClusterState> {
         match self {
             Observer::Local(executor, ..) => {
                 executor.extend_status_timeout();
@@ -203,7 +204,7 @@ impl Observer {
         }
     }
 
-    pub(super) async fn observe(&mut self) -> anyhow::Result<ClusterState> {
+    pub(super) async fn observe(&mut self) -> Result<ClusterState> {
         Ok(match self {
             Observer::Local(executor, wanted, is_paused, home) => {
                 let mut observed = executor.observe_from_outside(wanted).await?;
@@ -224,4 +225,23 @@ impl Observer {
             }
         })
     }
+}
+
+/// An observation in which a quorum answers; `None` if there is none within the time of an
+/// election.
+pub(crate) async fn observe_quorum(observer: &mut HostObserver) -> Result<Option<HostObservation>> {
+    let with_quorum = async {
+        loop {
+            let observation = observer.observe().await?;
+            if observation.observed.members.known().is_some() {
+                return Ok::<_, HostError>(observation);
+            }
+            tokio::time::sleep(QUORUM_POLL_INTERVAL).await;
+        }
+    };
+    let observation = match tokio::time::timeout(QUORUM_TIMEOUT, with_quorum).await {
+        Ok(observation) => observation?,
+        Err(_) => observer.observe_patiently().await?,
+    };
+    Ok(observation.observed.members.known().is_some().then_some(observation))
 }

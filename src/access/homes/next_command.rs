@@ -15,7 +15,7 @@ use crate::local::process_discovery::real_path;
 ///
 /// `cluster` is the name of the cluster. `last_invocation` says how `up` was called last, if that
 /// is known.
-pub(super) fn up(
+pub(crate) fn up(
     home: &ClusterHome,
     cluster: &str,
     last_invocation: Option<&UpInvocation>,
@@ -24,7 +24,7 @@ pub(super) fn up(
 }
 
 /// The same command with absolute paths, for any directory.
-pub(super) fn up_from_anywhere(home: &ClusterHome, cluster: &str) -> String {
+pub(crate) fn up_from_anywhere(home: &ClusterHome, cluster: &str) -> String {
     let dir = Some(home.dir().to_owned());
     build_up(home, cluster, home.last_invocation().as_ref(), Path::to_owned, dir)
 }
@@ -61,14 +61,14 @@ fn build_up(
 
 /// The command that runs a subcommand for the cluster in this home, such as `quorate status --home
 /// DIR`.
-pub(super) fn command_for_home(home: &Path, subcommand: &str) -> String {
+pub(crate) fn command_for_home(home: &Path, subcommand: &str) -> String {
     format!("quorate {subcommand} --home {}", shell_quote(&relative_path(home)))
 }
 
 /// The value of `--home` for the cluster in this home. `None` if the option is not needed, because
 /// it is the default home of this cluster in the current directory.
 fn home_option(home: &ClusterHome, cluster: &str) -> Option<PathBuf> {
-    let default_home = super::cluster_args::default_home(cluster).ok();
+    let default_home = super::default_home(cluster).ok();
     let is_default = default_home.is_some_and(|it| real_path(it.dir()) == real_path(home.dir()));
     (!is_default).then(|| relative_path(home.dir()))
 }
@@ -92,7 +92,7 @@ fn relative_path(path: &Path) -> PathBuf {
 
 /// The path as a single word of a POSIX shell. It gets quotes only if it contains special
 /// characters.
-pub(super) fn shell_quote(path: &Path) -> String {
+pub(crate) fn shell_quote(path: &Path) -> String {
     shell_word(&path.to_string_lossy())
 }
 

@@ -1,0 +1,80 @@
+//! Issues certificates from a cluster's own CA, and asks for a new CA.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use quorate_io::tls::managed::{Authority, BundleName, Bundles, Purpose};
+use quorate_reconcile::certificates::unix_time;
+
+use super::{AccessError, Cluster, NO_RECONCILER, OnProgress, Progress, Result};
+use crate::local::last_spec;
+use crate::local::tls_files::{etcdctl_variables, write_bundle};
+use crate::operator::pods::ROTATE_CA_ANNOTATION;
+
+impl Cluster {
+    /// Writes a client certificate into a directory, and returns etcdctl's variables for it. No file is replaced.
+    pub(crate) async fn issue_certificate(
+        &self,
+        user: String,
+        days: u32,
+        dir: &Path,
+    ) -> Result<String> {
+        let (authority, bundles) = self.authority().await?;
+        let bundle = authority
+            .issue(&Purpose::User(user), &BTreeSet::new(), Some(days), &bundles, unix_time())
+            .map_err(|it| AccessError::refused(it.0))?;
+        let mut paths = bundle.0.keys().map(|it| dir.join(it));
+        if let Some(path) = paths.find(|it| it.symlink_metadata().is_ok()) {
+            let fix = "delete it, or choose another directory with --out";
+            return Err(AccessError::refused(format!("{} exists already; {fix}", path.display())));
+        }
+        write_bundle(dir, &bundle)?;
+        Ok(etcdctl_variables(dir))
+    }
+
+    /// The cluster's own CA, with the bundles of that CA and of root. An error says why it has none.
+    async fn authority(&self) -> Result<(Authority, Bundles)> {
+        let (is_own, bundles) = match self {
+            Cluster::Machine(home) | Cluster::Hosts(home) => (
+                last_spec::read_spec(&home.files)?.0.spec.tls_issuer().is_own(),
+                home.files.read_bundles([BundleName::Ca, BundleName::Root].into())?,
+            ),
+            Cluster::Kubernetes(it) => {
+                (it.object.spec.tls_issuer().is_own(), it.client().read_authority(&it.name).await?)
+            }
+            Cluster::Endpoints(_) => return Err(NO_RECONCILER),
+        };
+        Err(AccessError::refused(if !is_own {
+            "this cluster gets its certificates from the issuer in spec.tls.issuer; do this there"
+        } else if let Some(authority) = Authority::of(&bundles)? {
+            return Ok((authority, bundles));
+        } else {
+            "this cluster has no CA; write `tls: {}` into its spec to get one"
+        }))
+    }
+
+    pub(super) async fn rotate_ca(&self, on_progress: OnProgress) -> Result<()> {
+        let fingerprint = async || Ok::<_, AccessError>(self.authority().await?.0.fingerprint());
+        match self {
+            Cluster::Machine(home) => {
+                home.files.request_ca_rotation(&fingerprint().await?)?;
+                let next = match home.files.read_up_state()? {
+                    Some(_) => "`quorate status` shows the progress",
+                    None => "the next `quorate up` creates it",
+                };
+                on_progress(Progress::Stage(format!("a new CA is requested; {next}")));
+                Ok(())
+            }
+            Cluster::Hosts(_) => Err(AccessError::Unsupported {
+                why: "all hosts need the same CA",
+                way: "run `quorate create-ca --replace -f FILE` on one, and copy its file to the others",
+            }),
+            Cluster::Kubernetes(it) => {
+                it.client().annotate(&it.name, ROTATE_CA_ANNOTATION, &fingerprint().await?).await?;
+                on_progress(it.describe_request("a new CA"));
+                Ok(())
+            }
+            Cluster::Endpoints(_) => Err(NO_RECONCILER),
+        }
+    }
+}

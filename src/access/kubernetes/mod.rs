@@ -1,0 +1,134 @@
+//! Reaches the clusters in a Kubernetes: their resources through the API, and their pods through kubectl.
+
+mod kubectl;
+
+use futures_util::{Stream, TryStreamExt};
+
+pub(super) use self::kubectl::Kubectl;
+use super::replacement::unknown_node;
+use super::{AccessError, Cluster, Progress, Result};
+use crate::operator::cluster_client::ClusterClient;
+use crate::operator::resource::ClusterObject;
+use crate::operator::status::{ClusterStatus, MemberStatus};
+
+/// The flags of kubectl that choose a Kubernetes and a namespace.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct KubeOptions {
+    /// `None` for that of the context.
+    pub(crate) namespace: Option<String>,
+}
+
+/// One namespace of a Kubernetes.
+#[derive(Clone)]
+pub(crate) struct Kubernetes {
+    pub(super) client: ClusterClient,
+    pub(super) kubectl: Kubectl,
+}
+
+/// An `EtcdCluster`, as it was when it was found.
+#[derive(Clone)]
+pub(crate) struct Resource {
+    pub(super) kubernetes: Kubernetes,
+    pub(super) name: String,
+    pub(super) object: ClusterObject,
+    /// Empty until the operator has seen the cluster.
+    pub(super) status: ClusterStatus,
+}
+
+/// Which part of a member's log is read.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LogOptions {
+    /// Whether new lines are awaited.
+    pub(crate) follows: bool,
+    /// Whether it is that of the container before the present one.
+    pub(crate) is_previous: bool,
+    pub(crate) last_lines: Option<i64>,
+}
+
+impl Kubernetes {
+    /// Reads the kubeconfig. This calls no API server yet.
+    pub(crate) async fn connect(options: KubeOptions) -> Result<Kubernetes> {
+        Ok(Kubernetes { client: ClusterClient::new(options.namespace).await?, kubectl: Kubectl })
+    }
+
+    pub(crate) fn namespace(&self) -> &str {
+        self.client.namespace()
+    }
+
+    pub(super) fn in_namespace(&self, namespace: &str) -> Kubernetes {
+        Kubernetes { client: self.client.in_namespace(namespace), kubectl: self.kubectl.clone() }
+    }
+
+    /// Reads a cluster from the API server. An error if there is none with this name.
+    pub(super) async fn find(&self, name: &str) -> Result<Resource> {
+        let object = self.client.get(name).await?.ok_or_else(|| {
+            AccessError::refused(format!(
+                "there is no cluster {name} in the namespace {}: kubectl get etcd -A shows all there are",
+                self.namespace()
+            ))
+        })?;
+        let status = object.status.clone().unwrap_or_default();
+        Ok(Resource { kubernetes: self.clone(), name: name.to_owned(), object, status })
+    }
+}
+
+impl Resource {
+    pub(super) fn client(&self) -> &ClusterClient {
+        &self.kubernetes.client
+    }
+
+    /// The flags with which a suggested command of kubectl finds the same namespace.
+    pub(super) fn flags(&self) -> String {
+        format!("-n {}", self.kubernetes.namespace())
+    }
+
+    /// The command line that runs this subcommand of the plugin for the cluster.
+    pub(super) fn command(&self, subcommand: &str) -> String {
+        format!("kubectl quorate {subcommand} {} {}", self.name, self.flags())
+    }
+
+    pub(super) fn describe_request(&self, what: &str) -> Progress {
+        let status = self.command("status");
+        Progress::Stage(format!("{what} is requested; `{status}` shows the progress"))
+    }
+
+    /// The state of the member that runs on this node. An error if the cluster has no such node.
+    pub(super) fn member(&self, node: &str) -> Result<&MemberStatus> {
+        let members = &self.status.members;
+        let member = members.iter().find(|it| it.name.0 == node);
+        member.ok_or_else(|| unknown_node(node, &self.name, members.iter().map(|it| &it.name)))
+    }
+}
+
+impl Cluster {
+    /// The status in which the operator has written its next steps.
+    pub(crate) fn planned_status(&self) -> Result<&ClusterStatus> {
+        let way = "run `quorate plan -f FILE`";
+        Ok(&self.resource("only the operator publishes its plan", way)?.status)
+    }
+
+    /// The log of a node's member, line by line.
+    pub(crate) async fn read_log(
+        &self,
+        node: &str,
+        LogOptions { follows, is_previous, last_lines }: LogOptions,
+    ) -> Result<impl Stream<Item = Result<String>>> {
+        let way = "read the file in the node's home";
+        let resource = self.resource("only Kubernetes serves the logs of members", way)?;
+        let Some(pod) = &resource.member(node)?.pod else {
+            return Err(AccessError::refused(format!("{node} has no pod yet")));
+        };
+        Ok(resource.client().pod_log(pod, follows, is_previous, last_lines).await?.err_into())
+    }
+}
+
+/// What the operator does now, or why it waits for a person to act. Empty if it does nothing.
+pub(crate) fn current_activity(status: &ClusterStatus) -> String {
+    match (&status.blocked, &status.operation) {
+        (Some(blocked), _) => {
+            format!("{}: {}; {}", blocked.reason, blocked.message, blocked.unblock)
+        }
+        (None, Some(operation)) => operation.step.clone(),
+        (None, None) => String::new(),
+    }
+}

@@ -1,0 +1,169 @@
+//! How a command reaches an existing cluster, so that it need not know where that runs.
+//!
+//! ```text
+//! flags ──> Selector ──> Cluster::open ──> Cluster ── report, pages      its state
+//!                                                  ├─ members            clients for root, with their tunnels
+//!                                                  ├─ backup_command     its store and key
+//!                                                  └─ request            work for its reconciler
+//! ```
+//!
+//! Each of these has a file, which says what it means on each platform. What a platform cannot do is
+//! [`AccessError::Unsupported`]. Nothing here prints or asks; a command learns of long work as [`Progress`].
+
+mod authority;
+mod backups;
+mod error;
+pub(crate) mod homes;
+mod kubernetes;
+mod member_view;
+mod members;
+mod observer;
+pub(crate) mod pages;
+pub(crate) mod recovery;
+mod replacement;
+mod report;
+mod selector;
+
+use quorate_client::Credentials;
+
+pub(crate) use self::backups::OWN_PROGRAM;
+pub(crate) use self::error::AccessError;
+use self::error::Result;
+use self::kubernetes::Resource;
+pub(crate) use self::kubernetes::{KubeOptions, Kubernetes, LogOptions, current_activity};
+pub(crate) use self::member_view::{MemberView, member_views};
+pub(crate) use self::members::{Endpoint, Members};
+pub(crate) use self::observer::{Assessment, ClusterState, observe_quorum};
+pub(crate) use self::report::{HomeReport, Report, ResourceReport};
+pub(crate) use self::selector::{Endpoints, HomeSelector, Intent, Selector};
+// The parts of reports that commands format. They are plain data, and lead to no cluster.
+pub(crate) use crate::hosts::HostView;
+use crate::hosts::is_host_home;
+pub(crate) use crate::local::LastStatus;
+pub(crate) use crate::local::home::UpState;
+use crate::local::home::{ClusterHome, RecordFile};
+pub(crate) use crate::operator::status::{ClusterStatus, NO_OPERATOR, StoreSize, Verdict};
+
+/// A cluster that a command has found.
+pub(crate) enum Cluster {
+    /// All members run on this machine, under `quorate up`.
+    Machine(Home),
+    /// This machine is one of several hosts, each with an agent.
+    Hosts(Home),
+    Kubernetes(Box<Resource>),
+    /// No reconciler is known, so only the members can be called.
+    Endpoints(Endpoints),
+}
+
+/// The home of a cluster on this machine.
+pub(crate) struct Home {
+    files: ClusterHome,
+    /// Its `cluster.json`, as it was when the home was found.
+    record: Box<RecordFile>,
+    intent: Intent,
+    credentials: Option<Credentials>,
+}
+
+/// Work that the cluster's reconciler does.
+pub(crate) enum Request {
+    Replace(replacement::Replacement),
+    Restart,
+    Recover(recovery::Recovery),
+    RotateCa,
+}
+
+/// What a person should learn while a command works.
+#[derive(Debug)]
+pub(crate) enum Progress {
+    /// A stage that was reached, which is a part of the command's result.
+    Stage(String),
+    /// What the command is busy with before it has a result.
+    Activity(&'static str),
+    Warning(String),
+}
+
+/// Shows the progress to a person.
+pub(crate) type OnProgress = fn(Progress);
+
+/// The error of all that needs a reconciler, for [`Cluster::Endpoints`].
+const NO_RECONCILER: AccessError = AccessError::Unsupported {
+    why: "endpoints lead only to the members, and not to what manages them",
+    way: "name the cluster with --home, or use `kubectl quorate`",
+};
+
+impl Cluster {
+    /// Finds the cluster. This calls no member yet.
+    pub(crate) async fn open(
+        selector: Selector,
+        intent: Intent,
+        on_progress: OnProgress,
+    ) -> Result<Cluster> {
+        Ok(match selector {
+            Selector::Home(home, credentials) => {
+                let (files, record) = home.find_cluster(intent, on_progress)?;
+                let home = Home { files, record: Box::new(record), intent, credentials };
+                if is_host_home(&home.files) {
+                    Cluster::Hosts(home)
+                } else {
+                    Cluster::Machine(home)
+                }
+            }
+            Selector::Kubernetes(options, name) => {
+                let kubernetes = Kubernetes::connect(options).await?;
+                Cluster::Kubernetes(Box::new(kubernetes.find(&name).await?))
+            }
+            Selector::Endpoints(endpoints) => Cluster::Endpoints(endpoints),
+        })
+    }
+
+    /// `None` if only its endpoints are known.
+    pub(crate) fn name(&self) -> Option<&str> {
+        match self {
+            Cluster::Machine(home) | Cluster::Hosts(home) => Some(&home.record.name),
+            Cluster::Kubernetes(resource) => Some(&resource.name),
+            Cluster::Endpoints(_) => None,
+        }
+    }
+
+    /// Hands a request to the reconciler, and follows the work as far as the request says.
+    pub(crate) async fn request(&self, request: Request, on_progress: OnProgress) -> Result<()> {
+        match request {
+            Request::Replace(it) => Box::pin(self.replace(it, on_progress)).await,
+            Request::Restart => self.restart(on_progress).await,
+            Request::Recover(it) => Box::pin(it.carry_out(on_progress)).await,
+            Request::RotateCa => self.rotate_ca(on_progress).await,
+        }
+    }
+
+    async fn restart(&self, on_progress: OnProgress) -> Result<()> {
+        let resource = self.resource(
+            "only the operator takes requests for a restart",
+            "set spec.rollout.restartedAt in the cluster file",
+        )?;
+        resource.client().request_restart(&resource.name).await?;
+        on_progress(resource.describe_request("a restart"));
+        Ok(())
+    }
+
+    /// The resource, for what only Kubernetes offers. `why` and `way` are the error for a home.
+    fn resource(&self, why: &'static str, way: &'static str) -> Result<&Resource> {
+        match self {
+            Cluster::Machine(_) | Cluster::Hosts(_) => Err(AccessError::Unsupported { why, way }),
+            Cluster::Kubernetes(resource) => Ok(resource),
+            Cluster::Endpoints(_) => Err(NO_RECONCILER),
+        }
+    }
+}
+
+impl Home {
+    /// The command line that runs this subcommand for the cluster.
+    fn command(&self, subcommand: &str) -> String {
+        homes::next_command::command_for_home(self.files.dir(), subcommand)
+    }
+
+    /// The command line that starts the cluster's `quorate up` again.
+    fn up_command(&self) -> String {
+        let invocation = self.files.last_invocation();
+        homes::next_command::up(&self.files, &self.record.name, invocation.as_ref())
+    }
+}

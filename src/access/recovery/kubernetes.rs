@@ -1,0 +1,160 @@
+//! Recovers a cluster in Kubernetes, by a request to the operator.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use quorate_cluster::FoundingId;
+use serde_json::json;
+
+use super::ways::describe_ways;
+use super::{
+    Answer, CLIENT_ADVICE, Confirmation, Document, Proposal, Recovery, Survey, Waiting, Wish,
+    describe_success,
+};
+use crate::access::{AccessError, OnProgress, Progress, Resource, Result, current_activity};
+use crate::operator::pods::{RECOVER_ANNOTATION, RecoveryAnnotation};
+
+/// The report of a salvage in a container's log is whole if it has this beginning and this last line.
+pub(crate) const REPORT_START: &str = "Salvaged ";
+pub(crate) const REPORT_END: &str = "End of the list.";
+
+/// How often the report of a salvage is looked for. Its pod runs for several seconds at least.
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+
+pub(super) fn survey(resource: &Resource, wish: &Wish) -> Result<Answer> {
+    let (spec, status) = (&resource.object.spec, &resource.status);
+    // The condition stays true for some seconds, so that an election does not change it.
+    let has_quorum = status.is_true("Available") && status.remains.is_empty();
+    let show = |nodes, advice, document| {
+        let document = Document::Kubernetes(document);
+        Ok(Answer::Survey(Survey { nodes, advice, document, has_quorum }))
+    };
+    let lost = status.lost_cluster().zip(status.founding.as_ref()).filter(|_| !has_quorum);
+    let Some((lost, founding)) = lost else {
+        let why = match status.cluster_id {
+            _ if has_quorum => "a quorum answers, so there is nothing to recover",
+            Some(_) => "the outage has just begun, or no operator runs; look again in 15 seconds",
+            None => {
+                "the cluster is being bootstrapped; `kubectl quorate status` says how far it is"
+            }
+        };
+        if wish.source.is_some() {
+            return Err(AccessError::refused(why));
+        }
+        return show(Vec::new(), why.to_owned(), json!({"nodes": [], "refusal": why}));
+    };
+    let nodes = lost.nodes.to_vec();
+    let Some(choice) = wish.to_choice(founding.id) else {
+        let (command, list) = (resource.command("recover"), "quorate backup list");
+        let (backup, index) = (status.backup.as_ref(), lost.backup_index);
+        let advice = describe_ways(&nodes, backup, index, spec.engine(), &command, list);
+        let document = json!({"cluster": lost.id, "nodes": nodes, "backup": backup});
+        return show(nodes, advice, document);
+    };
+    let standby = status.rollout.as_ref().and_then(|it| it.standby.as_ref());
+    let is_superseded = status.superseded == Some(true);
+    wish.check_single_writer(spec, standby, is_superseded)?;
+    choice.check(spec, lost).map_err(AccessError::refused)?;
+    let is_only_writer = is_superseded || spec.standby.is_some() || standby.is_some();
+    let confirmation = Confirmation::Name(choice.clone());
+    let request = Box::new(RecoveryAnnotation { choice, is_only_writer });
+    let recovery = Recovery::Kubernetes(Box::new(resource.clone()), request);
+    Ok(Answer::Proposal(Proposal { nodes, loss: None, confirmation, recovery }))
+}
+
+pub(super) async fn recover(
+    resource: &Resource,
+    request: &RecoveryAnnotation,
+    on_progress: OnProgress,
+) -> Result<()> {
+    let tell = |text: &str| on_progress(Progress::Stage(text.to_owned()));
+    let (client, former) = (resource.client(), request.choice.founding);
+    client.annotate(&resource.name, RECOVER_ANNOTATION, &json!(request).to_string()).await?;
+    tell("the operator has the request, and goes on with it after Ctrl-C");
+    let (mut waiting, mut has_ended) =
+        (pin!(wait_for_new_cluster(resource, former, on_progress)), false);
+    if request.choice.salvage {
+        tell("keep this command running: it prints the affected keys");
+        // The pod that has the report is replaced soon after the cluster answers.
+        let mut report = None;
+        while report.is_none() && !has_ended {
+            let ended = tokio::time::timeout(REPORT_INTERVAL, &mut waiting).await;
+            has_ended = ended.ok().transpose()?.is_some();
+            report = read_salvage_report(resource, former).await;
+        }
+        let what = "the cluster is recovered, but the list of affected keys could not be read from its \
+                    pod's log; make it again from the former volume (docs/recover.md)";
+        tell(&report.ok_or_else(|| AccessError::Failed(what.to_owned()))?);
+    }
+    if !has_ended {
+        waiting.await?;
+    }
+    tell(CLIENT_ADVICE);
+    Ok(())
+}
+
+/// The whole report of the salvage that ends this bootstrap, if the first member's pod has it.
+async fn read_salvage_report(resource: &Resource, former: FoundingId) -> Option<String> {
+    let status = resource.client().get(&resource.name).await.ok()??.status?;
+    status.recovery.as_ref().filter(|it| it.former_founding == former)?;
+    for place in status.places.values() {
+        let log = resource.client().restore_log(&place.pod).await.unwrap_or_default();
+        if let Some(report) = report_in_log(&log) {
+            return Some(report);
+        }
+    }
+    None
+}
+
+/// `None` if the log lacks a part of the report, because it is being written or was rotated.
+fn report_in_log(log: &str) -> Option<String> {
+    let lines: Vec<_> = log.lines().skip_while(|it| !it.starts_with(REPORT_START)).collect();
+    lines.contains(&REPORT_END).then(|| lines.join("\n"))
+}
+
+async fn wait_for_new_cluster(
+    resource: &Resource,
+    former: FoundingId,
+    on_progress: OnProgress,
+) -> Result<()> {
+    let mut waiting = Waiting::begin(on_progress);
+    loop {
+        let Resource { name, object, status, .. } =
+            resource.kubernetes.find(&resource.name).await?;
+        let is_pending =
+            object.metadata.annotations.is_some_and(|it| it.contains_key(RECOVER_ANNOTATION));
+        let is_ended = status.recovery.as_ref().is_some_and(|it| it.former_founding == former);
+        if !is_ended && !is_pending {
+            let command = format!("kubectl describe etcdcluster {name} {}", resource.flags());
+            return Err(AccessError::refused(format!(
+                "the operator has refused; its last Event says why: {command}"
+            )));
+        }
+        if let Some(cluster) = status.cluster_id.filter(|_| is_ended) {
+            on_progress(describe_success(cluster));
+            return Ok(());
+        }
+        if let Some(blocked) = status.blocked.as_ref().filter(|_| is_ended) {
+            return Err(AccessError::Failed(format!(
+                "{}. The operator keeps trying. To choose other data, or after a change of \
+                 spec.backup, run this command again",
+                blocked.message
+            )));
+        }
+        let activity = current_activity(&status);
+        waiting.pause(if is_ended { &activity } else { "waiting for the operator" }).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_part_of_a_report_is_never_printed_as_the_whole() {
+        let report = format!("{REPORT_START}revision 9.\nlost      \"k\"\n{REPORT_END}");
+        assert_eq!(report_in_log(&format!("warning: w\n{report}\n")), Some(report.clone()));
+        assert_eq!(report_in_log(&report[1..]), None);
+        assert_eq!(report_in_log(&report[..report.len() - 1]), None);
+    }
+}

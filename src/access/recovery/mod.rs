@@ -1,0 +1,204 @@
+//! What each platform supplies to the dialogue of `recover`: the survey of what is left, the check of a
+//! choice, and the request to its reconciler.
+
+mod hosts;
+mod kubernetes;
+mod machine;
+mod ways;
+
+use std::time::Duration;
+
+use quorate_cluster::spec::ClusterSpec;
+use quorate_cluster::standby::StandbyRecord;
+use quorate_cluster::{FoundingId, NodeName};
+use quorate_io::clock::{Clock, Moment};
+use quorate_plan::recovery::{NodeRemains, RecoveryChoice, RecoverySource};
+use serde::Serialize;
+
+pub(crate) use self::kubernetes::{REPORT_END, REPORT_START};
+#[cfg(test)]
+pub(crate) use self::ways::describe_ways;
+use super::{AccessError, Cluster, NO_RECONCILER, OnProgress, Progress, Resource, Result};
+use crate::hosts::RecoveryRequest;
+use crate::local::SALVAGE_REPORT_FILE;
+use crate::local::home::ClusterHome;
+use crate::operator::pods::RecoveryAnnotation;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// How often a person learns what is still waited for.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
+
+/// What a person should know after a recovery.
+const CLIENT_ADVICE: &str = "the other nodes join it now. Its revisions are above all \
+    former ones, which count as compacted, so clients that watch keys read them again";
+
+/// What a person asks for. With neither a source nor a node to join, that is only the survey.
+#[derive(Debug, Default)]
+#[allow(clippy::struct_excessive_bools, reason = "each is a flag of its own")]
+pub(crate) struct Wish {
+    pub(crate) source: Option<RecoverySource>,
+    /// The nodes whose data is given up.
+    pub(crate) lost: Vec<NodeName>,
+    pub(crate) salvage: bool,
+    /// The person's word that the source of this standby is gone.
+    pub(crate) ends_standby: bool,
+    /// The person's word that the cluster which has taken this one's place is gone.
+    pub(crate) is_successor_lost: bool,
+    /// The node whose recovered cluster this host is to join.
+    pub(crate) join: Option<NodeName>,
+    /// Whether a host's files are copied, so that the revision is not raised.
+    pub(crate) keeps_revision: bool,
+}
+
+/// The answer to a [`Wish`] that is not refused. Nothing has been changed yet.
+pub(crate) enum Answer {
+    Survey(Survey),
+    Proposal(Proposal),
+}
+
+/// What is left of a cluster.
+pub(crate) struct Survey {
+    /// Empty if there is nothing to choose from.
+    pub(crate) nodes: Vec<NodeRemains>,
+    /// The commands that would recover the cluster, or why there are none.
+    pub(crate) advice: String,
+    pub(crate) document: Document,
+    pub(crate) has_quorum: bool,
+}
+
+/// A survey for scripts, which rely on the keys of each platform.
+#[derive(Serialize)]
+#[serde(untagged)]
+pub(crate) enum Document {
+    Machine(Box<crate::local::Remains>),
+    Hosts(Box<hosts::Remains>),
+    Kubernetes(serde_json::Value),
+}
+
+/// A recovery that has passed all checks, and that a person has to confirm.
+pub(crate) struct Proposal {
+    /// Empty if no data is chosen, because this host joins another one.
+    pub(crate) nodes: Vec<NodeRemains>,
+    /// What the platform knows about the writes that would be lost.
+    pub(crate) loss: Option<String>,
+    pub(crate) confirmation: Confirmation,
+    pub(crate) recovery: Recovery,
+}
+
+/// How a person has to confirm a recovery.
+pub(crate) enum Confirmation {
+    /// By typing the cluster's name, after reading what this choice loses.
+    Name(RecoveryChoice),
+    /// By a yes to a new cluster of this node's data.
+    DataOf(NodeName),
+    /// By a yes to giving up this host's data for the cluster of this node.
+    Join(NodeName),
+}
+
+/// The request for a reconciler, with the way to it.
+pub(crate) enum Recovery {
+    Machine(Box<machine::Request>),
+    Hosts(ClusterHome, Box<RecoveryRequest>),
+    Kubernetes(Box<Resource>, Box<RecoveryAnnotation>),
+}
+
+impl Cluster {
+    /// Looks at what is left, and checks the wish against it.
+    pub(crate) async fn survey(&self, wish: &Wish, on_progress: OnProgress) -> Result<Answer> {
+        match self {
+            Cluster::Hosts(home) => Box::pin(hosts::survey(home, wish, on_progress)).await,
+            Cluster::Endpoints(_) => Err(NO_RECONCILER),
+            _ if wish.join.is_some() => Err(AccessError::Unsupported {
+                why: "--join is for one of several hosts",
+                way: "here all nodes join by themselves",
+            }),
+            _ if wish.keeps_revision => Err(AccessError::Unsupported {
+                why: "--keep-revision is for one of several hosts",
+                way: "leave it out",
+            }),
+            Cluster::Machine(home) => Box::pin(machine::survey(home, wish)).await,
+            Cluster::Kubernetes(resource) => kubernetes::survey(resource, wish),
+        }
+    }
+}
+
+impl Recovery {
+    /// Hands the request over, and waits until a quorum of the new cluster answers.
+    pub(super) async fn carry_out(self, on_progress: OnProgress) -> Result<()> {
+        match self {
+            Recovery::Machine(request) => machine::recover(*request, on_progress).await,
+            Recovery::Hosts(home, request) => hosts::recover(&home, &request, on_progress).await,
+            Recovery::Kubernetes(resource, request) => {
+                kubernetes::recover(&resource, &request, on_progress).await
+            }
+        }
+    }
+}
+
+impl Wish {
+    /// The choice that ends this bootstrap; `None` if the person only looks.
+    pub(crate) fn to_choice(&self, founding: FoundingId) -> Option<RecoveryChoice> {
+        let (source, lost) = (self.source.clone()?, self.lost.iter().cloned().collect());
+        Some(RecoveryChoice { founding, source, lost, salvage: self.salvage })
+    }
+
+    /// A recovered cluster has only the keys, so it would accept writes beside its source or its
+    /// successor (safety 52).
+    fn check_single_writer(
+        &self,
+        spec: &ClusterSpec,
+        standby: Option<&StandbyRecord>,
+        is_superseded: bool,
+    ) -> Result<()> {
+        if is_superseded && !self.is_successor_lost {
+            let what = "the cluster was fenced or handed over, and would accept writes again; if another \
+                one has taken its place, delete this one, and otherwise add --successor-lost";
+            return Err(AccessError::refused(what));
+        }
+        if spec.standby.is_none() && standby.is_none() || self.ends_standby {
+            return Ok(());
+        }
+        let what = "the spec has standby or the cluster still is one, and the recovered cluster would accept writes without fencing the source; if the source serves, create the standby again, and if it is gone, add --end-standby";
+        Err(AccessError::refused(what))
+    }
+}
+
+/// Paces a loop that waits for the new cluster, and tells now and then what it waits for.
+struct Waiting {
+    started_at: Moment,
+    reported_at: Moment,
+    on_progress: OnProgress,
+}
+
+impl Waiting {
+    fn begin(on_progress: OnProgress) -> Waiting {
+        let now = Clock.monotonic();
+        Waiting { started_at: now, reported_at: now, on_progress }
+    }
+
+    async fn pause(&mut self, activity: &str) {
+        let now = Clock.monotonic();
+        if now.since(self.reported_at) >= PROGRESS_INTERVAL {
+            let seconds = now.since(self.started_at).as_secs();
+            (self.on_progress)(Progress::Stage(format!("{seconds} s: {activity}")));
+            self.reported_at = now;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn describe_success(cluster: quorate_cluster::ClusterId) -> Progress {
+    Progress::Stage(format!("the recovered cluster {cluster} answers"))
+}
+
+fn refuse_second_command(pid: u32) -> AccessError {
+    AccessError::refused(format!("another `quorate recover` runs here (pid {pid})"))
+}
+
+/// What a recovery with `--salvage` has saved and left out.
+fn read_salvage_report(home: &ClusterHome) -> Result<Progress> {
+    let path = home.dir().join(SALVAGE_REPORT_FILE);
+    let what = format!("cannot read the list of affected keys, {}", path.display());
+    let report = std::fs::read_to_string(&path).map_err(AccessError::causing(what))?;
+    Ok(Progress::Stage(format!("{report}This report is kept in {}", path.display())))
+}

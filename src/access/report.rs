@@ -1,0 +1,91 @@
+//! Reads the state of a cluster, and the verdict on it.
+
+use std::path::PathBuf;
+
+use quorate_io::clock::Clock;
+
+use super::observer::{Assessment, ClusterState, Observer};
+use super::{Cluster, Kubernetes, NO_RECONCILER, Resource, Result};
+use crate::local::home::UpState;
+use crate::operator::resource::ClusterObject;
+use crate::operator::status::{Sighting, Verdict};
+
+/// The state of a cluster. It has two forms, because scripts rely on the JSON of each.
+pub(crate) enum Report {
+    /// What this process has observed itself, on one machine or several hosts.
+    Observed(Box<HomeReport>),
+    /// What the operator has written into the resource.
+    Published(Box<ResourceReport>),
+}
+
+pub(crate) struct HomeReport {
+    pub(crate) home: PathBuf,
+    pub(crate) state: ClusterState,
+    pub(crate) assessment: Assessment,
+    /// `None` if no `quorate up` runs.
+    pub(crate) up: Option<UpState>,
+}
+
+pub(crate) struct ResourceReport {
+    pub(crate) object: ClusterObject,
+    pub(crate) verdict: Verdict,
+    /// `None` if the user can see no operator.
+    pub(crate) is_operator_ready: Option<bool>,
+}
+
+impl Cluster {
+    pub(crate) async fn report(&self) -> Result<Report> {
+        match self {
+            Cluster::Machine(home) | Cluster::Hosts(home) => {
+                let up = home.files.read_up_state()?;
+                let mut observer = Observer::open(&home.files, &home.record)?;
+                let mut state = Box::pin(observer.observe_and_confirm()).await?;
+                let assessment = state.assess(&home.files, up.as_ref())?;
+                let home = home.files.dir().to_owned();
+                Ok(Report::Observed(Box::new(HomeReport { home, state, assessment, up })))
+            }
+            Cluster::Kubernetes(it) => Ok(Report::Published(Box::new(Box::pin(it.report()).await))),
+            Cluster::Endpoints(_) => Err(NO_RECONCILER),
+        }
+    }
+}
+
+impl Resource {
+    /// Compares the status with what else the user can see, because it may be out of date.
+    pub(super) async fn report(&self) -> ResourceReport {
+        let client = self.client();
+        let (pods, is_operator_ready, failure) = tokio::join!(
+            client.member_pods(&self.status),
+            client.is_operator_ready(),
+            client.status_failure(&self.object)
+        );
+        let sighting = Sighting {
+            is_operator_ready,
+            pods: pods.as_deref(),
+            status_failure: failure.as_deref(),
+            now: Clock.now(),
+        };
+        let verdict = Verdict::of(&self.object, &sighting);
+        ResourceReport { object: self.object.clone(), verdict, is_operator_ready }
+    }
+}
+
+impl Kubernetes {
+    /// Reports on all clusters of the namespace, from their statuses alone.
+    pub(crate) async fn list(&self) -> Result<Vec<ResourceReport>> {
+        let objects = self.client.list().await?;
+        let is_operator_ready = self.client.is_operator_ready().await;
+        // A missing operator would hide each cluster's own problem.
+        let sighting = Sighting {
+            is_operator_ready: None,
+            pods: None,
+            status_failure: None,
+            now: Clock.now(),
+        };
+        let report = |object| {
+            let verdict = Verdict::of(&object, &sighting);
+            ResourceReport { object, verdict, is_operator_ready }
+        };
+        Ok(objects.into_iter().map(report).collect())
+    }
+}

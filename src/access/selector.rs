@@ -1,0 +1,49 @@
+//! How a user names a cluster. `src/cli/` fills these types from flags and variables.
+
+use std::path::PathBuf;
+
+use quorate_client::Credentials;
+use quorate_io::tls::Tls;
+
+use super::KubeOptions;
+
+/// The cluster that a command is meant for.
+pub(crate) enum Selector {
+    /// A cluster with a home on this machine. Without credentials, its members are called as root.
+    Home(HomeSelector, Option<Credentials>),
+    /// The `EtcdCluster` with this name.
+    Kubernetes(KubeOptions, String),
+    Endpoints(Endpoints),
+}
+
+/// Names a home. Without either field, the home is looked for from the current directory.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct HomeSelector {
+    /// `--home`, which takes precedence.
+    pub(crate) dir: Option<PathBuf>,
+    /// `--file`, the cluster file that `quorate up` was started with.
+    pub(crate) file: Option<PathBuf>,
+}
+
+impl From<HomeSelector> for Selector {
+    fn from(home: HomeSelector) -> Selector {
+        Selector::Home(home, None)
+    }
+}
+
+/// Any etcd or Quorate, of which only client URLs are known.
+pub(crate) struct Endpoints {
+    pub(crate) urls: Vec<String>,
+    pub(crate) tls: Tls,
+    pub(crate) credentials: Option<Credentials>,
+}
+
+/// What a command does with its cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Intent {
+    /// If the user names no cluster, the only one of this machine is taken, wherever its home is.
+    Read,
+    /// The cluster is never guessed: it is named, or belongs to the current directory or to this
+    /// host's agent. Its members are those that a quorum confirms.
+    Change,
+}
