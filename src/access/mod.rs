@@ -30,18 +30,19 @@ pub(crate) use self::backups::OWN_PROGRAM;
 pub(crate) use self::error::AccessError;
 use self::error::Result;
 use self::kubernetes::Resource;
-pub(crate) use self::kubernetes::{KubeOptions, Kubernetes, LogOptions, current_activity};
+pub(crate) use self::kubernetes::{Kubernetes, LogOptions, current_activity};
 pub(crate) use self::member_view::{MemberView, member_views};
 pub(crate) use self::members::{Endpoint, Members};
 pub(crate) use self::observer::{Assessment, ClusterState, observe_quorum};
 pub(crate) use self::report::{HomeReport, Report, ResourceReport};
 pub(crate) use self::selector::{Endpoints, HomeSelector, Intent, Selector};
-// The parts of reports that commands format. They are plain data, and lead to no cluster.
+// Commands fill in these options, and format these parts of reports. They are plain data, and lead to no cluster.
 pub(crate) use crate::hosts::HostView;
 use crate::hosts::is_host_home;
 pub(crate) use crate::local::LastStatus;
 pub(crate) use crate::local::home::UpState;
 use crate::local::home::{ClusterHome, RecordFile};
+pub(crate) use crate::operator::kubeconfig::KubeOptions;
 pub(crate) use crate::operator::status::{ClusterStatus, NO_OPERATOR, StoreSize, Verdict};
 
 /// A cluster that a command has found.

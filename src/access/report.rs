@@ -71,9 +71,13 @@ impl Resource {
 }
 
 impl Kubernetes {
-    /// Reports on all clusters of the namespace, from their statuses alone.
-    pub(crate) async fn list(&self) -> Result<Vec<ResourceReport>> {
-        let objects = self.client.list().await?;
+    /// Reports on all clusters of the namespace or of all namespaces, from their statuses alone.
+    pub(crate) async fn list(&self, is_everywhere: bool) -> Result<Vec<ResourceReport>> {
+        let objects = if is_everywhere {
+            self.client.list_everywhere().await?
+        } else {
+            self.client.list().await?
+        };
         let is_operator_ready = self.client.is_operator_ready().await;
         // A missing operator would hide each cluster's own problem.
         let sighting = Sighting {

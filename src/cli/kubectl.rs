@@ -3,16 +3,17 @@
 //! under the name `kubectl-quorate`.
 
 use std::ffi::{OsStr, OsString};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use futures_util::StreamExt;
 
 use super::cluster_command::{ClusterCommand, block_on};
 use super::kubectl_status::print_clusters;
 use super::moves::{hand_over, promote};
-use super::{cert, print, recover, replace, status, top, ui};
+use super::{cert, print, recover, replace, snapshot, status, top, ui};
 use crate::access::{
     Cluster, Intent, KubeOptions, Kubernetes, LogOptions, Request, Selector, current_activity,
 };
@@ -24,16 +25,61 @@ use crate::access::{
 #[derive(Debug, clap::Parser)]
 #[command(version = super::VERSION, propagate_version = true)]
 #[command(
-    after_help = "Examples:\n  quorate kubectl status\n  quorate kubectl status demo -n db\n  \
+    after_help = "Examples:\n  quorate kubectl status\n  quorate kubectl status demo -n db --context prod\n  \
     quorate kubectl replace demo demo-1\n\nAs a plugin:\n  ln -s $(command -v quorate) \
     /usr/local/bin/kubectl-quorate\n  kubectl quorate status"
 )]
 pub(crate) struct Args {
     #[command(subcommand)]
     command: Command,
+    #[command(flatten)]
+    flags: KubectlFlags,
+}
+
+#[derive(Debug, clap::Args)]
+#[command(next_help_heading = "As for kubectl")]
+struct KubectlFlags {
     /// The namespace [default: the one of the current context; for `ui`, all]
     #[arg(short, long, global = true, value_name = "NS")]
     namespace: Option<String>,
+    /// The context of the kubeconfig [default: the current one]
+    #[arg(long, global = true, value_name = "NAME")]
+    context: Option<String>,
+    /// The kubeconfig [default: the files in KUBECONFIG, else ~/.kube/config]
+    #[arg(long, global = true, value_name = "FILE")]
+    kubeconfig: Option<PathBuf>,
+    /// Impersonate this user or service account
+    #[arg(long = "as", global = true, value_name = "USER")]
+    as_user: Option<String>,
+    /// With --as: impersonate this group. It can be repeated
+    #[arg(long, global = true, value_name = "GROUP")]
+    as_group: Vec<String>,
+    /// How long to wait for an answer of the API server, such as 10s; 0 is no limit
+    #[arg(long, global = true, value_name = "TIME", default_value = "0", value_parser = parse_request_timeout)]
+    request_timeout: Duration,
+}
+
+impl From<KubectlFlags> for KubeOptions {
+    fn from(flags: KubectlFlags) -> KubeOptions {
+        // As in kubectl, an empty name counts as none.
+        let given = |value: Option<String>| value.filter(|it| !it.is_empty());
+        KubeOptions {
+            kubeconfig: flags.kubeconfig,
+            context: given(flags.context),
+            namespace: flags.namespace,
+            user: given(flags.as_user),
+            groups: flags.as_group,
+            request_timeout: Some(flags.request_timeout).filter(|it| !it.is_zero()),
+        }
+    }
+}
+
+/// As in kubectl, a number without a unit is seconds.
+fn parse_request_timeout(text: &str) -> Result<Duration, &'static str> {
+    match text.strip_suffix('s').unwrap_or(text).parse::<u32>() {
+        Ok(seconds) => Ok(Duration::from_secs(seconds.into())),
+        Err(_) => snapshot::parse_timeout(text),
+    }
 }
 
 #[derive(Debug, clap::Subcommand)]
@@ -45,6 +91,9 @@ enum Command {
     Status {
         /// The cluster
         name: Option<String>,
+        /// List the clusters of all namespaces
+        #[arg(short = 'A', long, conflicts_with = "name")]
+        all_namespaces: bool,
         #[command(flatten)]
         choice: status::Choice,
     },
@@ -56,7 +105,13 @@ enum Command {
     ///
     /// The page is read-only, and is served on loopback until Ctrl-C. Sizes, lag and plots need the permission
     /// to forward ports to the pods, and past steps the one to list Events.
-    Ui(ui::PortArg),
+    Ui {
+        #[command(flatten)]
+        port: ui::PortArg,
+        /// Serve all namespaces, even with --namespace
+        #[arg(short = 'A', long)]
+        all_namespaces: bool,
+    },
     /// Issue a client certificate from a cluster's own CA
     ///
     /// Writes tls.crt, tls.key and ca.crt into a new directory, and prints etcdctl's variables for
@@ -137,16 +192,17 @@ pub(super) fn is_called_as_plugin(args: &[OsString]) -> bool {
 }
 
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
-    let options = KubeOptions { namespace: args.namespace };
+    let options = KubeOptions::from(args.flags);
     match args.command {
-        Command::Status { name: None, choice } => block_on(async {
-            print_clusters(&Kubernetes::connect(options).await?, choice.output).await
+        Command::Status { name: None, all_namespaces, choice } => block_on(async {
+            print_clusters(&Kubernetes::connect(options).await?, all_namespaces, choice.output)
+                .await
         }),
-        Command::Status { name: Some(name), choice } => {
+        Command::Status { name: Some(name), choice, .. } => {
             choice.run_on(Selector::Kubernetes(options, name))
         }
-        Command::Ui(port) => block_on(async {
-            let is_one_namespace = options.namespace.is_some();
+        Command::Ui { port, all_namespaces } => block_on(async {
+            let is_one_namespace = options.namespace.is_some() && !all_namespaces;
             ui::serve(Kubernetes::connect(options).await?.pages(is_one_namespace).await?, port)
                 .await
         }),

@@ -10,12 +10,13 @@ use super::view::{self, align_columns};
 use super::{EXIT_NO_QUORUM, cert};
 use crate::access::{ClusterStatus, Kubernetes, NO_OPERATOR, ResourceReport, StoreSize, Verdict};
 
-/// Prints one line for each cluster of the namespace.
+/// Prints one line for each cluster of the namespace, or of all namespaces.
 pub(super) async fn print_clusters(
     kubernetes: &Kubernetes,
+    is_everywhere: bool,
     output: OutputFormat,
 ) -> anyhow::Result<ExitCode> {
-    let clusters = kubernetes.list().await?;
+    let clusters = kubernetes.list(is_everywhere).await?;
     if clusters.iter().any(|it| it.is_operator_ready == Some(false)) {
         eprintln!("warning: {NO_OPERATOR}");
     }
@@ -23,13 +24,16 @@ pub(super) async fn print_clusters(
         return Ok(ExitCode::SUCCESS);
     }
     if clusters.is_empty() {
-        println!("no clusters in the namespace {}", kubernetes.namespace());
+        let own = format!("the namespace {}", kubernetes.namespace());
+        println!("no clusters in {}", if is_everywhere { "any namespace" } else { &own });
         return Ok(ExitCode::SUCCESS);
     }
-    let mut rows = vec![["CLUSTER", "PHASE", "READY", "LEADER", "NOW"].map(str::to_owned)];
+    let mut rows =
+        vec![["NAMESPACE", "CLUSTER", "PHASE", "READY", "LEADER", "NOW"].map(str::to_owned)];
     for ResourceReport { object: cluster, verdict, .. } in clusters {
         let status = cluster.status.unwrap_or_default();
         rows.push([
+            cluster.metadata.namespace.unwrap_or_default(),
             cluster.metadata.name.unwrap_or_default(),
             or_dash(status.phase),
             format!("{}/{}", status.ready_replicas, cluster.spec.replicas.unwrap_or_default()),
@@ -37,8 +41,13 @@ pub(super) async fn print_clusters(
             problem_or_step(&status, &verdict),
         ]);
     }
-    for row in align_columns(&rows) {
-        println!("{row}");
+    let lines = if is_everywhere {
+        align_columns(&rows)
+    } else {
+        align_columns(&rows.into_iter().map(|[_, rest @ ..]| rest).collect::<Vec<_>>())
+    };
+    for line in lines {
+        println!("{line}");
     }
     Ok(ExitCode::SUCCESS)
 }

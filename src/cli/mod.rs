@@ -236,12 +236,12 @@ pub(crate) fn clap_command() -> clap::Command {
     <Cli as clap::CommandFactory>::command()
 }
 
-/// Has the user type the cluster's name, where a yes is given too easily.
-fn confirm_by_name(name: &str) -> anyhow::Result<bool> {
+/// Has the user type the cluster's name, where a yes is given too easily. `whereabouts` are those of the cluster.
+fn confirm_by_name(name: &str, whereabouts: &str) -> anyhow::Result<bool> {
     if !stdin().is_terminal() {
         return Err(BadInput("nobody can be asked here; say yes with -y".to_owned()).into());
     }
-    eprint!("Type the cluster's name to go on: ");
+    eprint!("Type the cluster's name to go on{whereabouts}: ");
     let mut answer = String::new();
     stdin().read_line(&mut answer)?;
     let is_confirmed = answer.trim() == name;

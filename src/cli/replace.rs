@@ -48,7 +48,12 @@ impl ClusterCommand for Choice {
 
     async fn carry_out(self, cluster: &Cluster) -> anyhow::Result<ExitCode> {
         let mut replacement = cluster.check_replacement(&self.node).await?;
-        let question = format!("The member of {} is healthy. Replace it all the same?", self.node);
+        let question = format!(
+            "The member of {} is healthy. Replace it in the cluster {}{} all the same?",
+            self.node,
+            cluster.name().unwrap_or_default(),
+            cluster.whereabouts()
+        );
         if replacement.is_healthy && !self.yes && !super::confirm(&question, stdin().is_terminal())?
         {
             println!("nothing was changed");

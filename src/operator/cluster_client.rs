@@ -1,6 +1,8 @@
 //! Access to `EtcdCluster` resources for `quorate kubectl`: shows clusters and the logs of members,
 //! and writes requests for the operator. It changes no member or pod itself.
 
+use std::path::PathBuf;
+
 use futures_util::{AsyncBufReadExt, Stream, StreamExt};
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::{Event, Namespace, Pod, Secret};
@@ -14,6 +16,7 @@ use quorate_io::tls::managed::{BundleName, Bundles, CertificateError, Purpose};
 use quorate_plan::report::ProblemKind;
 use serde_json::{Value, json};
 
+use crate::operator::kubeconfig::KubeOptions;
 use crate::operator::pods::{
     MEMBER_CONTAINER, REPLACE_ANNOTATION, RESTORE_CONTAINER, bundle_of, secret_name,
     shared_server_name,
@@ -31,6 +34,24 @@ pub enum ClusterClientError {
     /// No API server could be found: set KUBECONFIG.
     #[error("cannot find a Kubernetes API server")]
     NoKubernetes(#[source] Box<dyn std::error::Error + Send + Sync>),
+    /// A kubeconfig is missing or invalid.
+    #[error("cannot use the kubeconfig {}", path.display())]
+    Kubeconfig {
+        /// The file.
+        path: PathBuf,
+        /// Why not.
+        source: Box<kube::config::KubeconfigError>,
+    },
+    /// No context is chosen, and this is no pod either.
+    #[error(
+        "cannot find a Kubernetes API server; set KUBECONFIG, or name a context with --context"
+    )]
+    NoContext,
+    /// The kubeconfig lacks the context with this name.
+    #[error(
+        "the kubeconfig has no context {0}; `kubectl config get-contexts` lists those that it has"
+    )]
+    UnknownContext(String),
     /// The API server refused a call.
     #[error("cannot {action}: {message}")]
     Refused {
@@ -80,22 +101,26 @@ pub struct MemberPod {
 pub struct ClusterClient {
     kube: Client,
     namespace: String,
+    context: Option<String>,
 }
 
 impl ClusterClient {
-    /// Finds the API server as kubectl does. Without a namespace, the one of the present kubectl
-    /// context is used.
+    /// Finds the API server as kubectl does, and does not call it yet.
     ///
     /// # Errors
     ///
-    /// [`ClusterClientError::NoKubernetes`].
-    pub async fn new(namespace: Option<String>) -> Result<Self, ClusterClientError> {
-        let config = kube::Config::infer().await;
-        let config = config.map_err(|e| ClusterClientError::NoKubernetes(Box::new(e)))?;
-        let namespace = namespace.unwrap_or_else(|| config.default_namespace.clone());
+    /// The kubeconfig cannot be read, or leads to no API server.
+    pub async fn new(options: &KubeOptions) -> Result<Self, ClusterClientError> {
+        let (config, context) = options.load().await?;
+        let namespace = config.default_namespace.clone();
         let kube =
             Client::try_from(config).map_err(|e| ClusterClientError::NoKubernetes(Box::new(e)))?;
-        Ok(ClusterClient { kube, namespace })
+        Ok(ClusterClient { kube, namespace, context })
+    }
+
+    /// The context of the kubeconfig; `None` in a pod that has none.
+    pub fn context(&self) -> Option<&str> {
+        self.context.as_deref()
     }
 
     /// The namespace of the clusters.
@@ -120,7 +145,7 @@ impl ClusterClient {
     /// A client for another namespace.
     #[must_use]
     pub fn in_namespace(&self, namespace: &str) -> ClusterClient {
-        ClusterClient { kube: self.kube.clone(), namespace: namespace.to_owned() }
+        ClusterClient { namespace: namespace.to_owned(), ..self.clone() }
     }
 
     /// The clusters of all namespaces.

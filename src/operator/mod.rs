@@ -13,6 +13,7 @@ pub mod crd;
 mod decide;
 mod error;
 mod events;
+pub mod kubeconfig;
 mod leader_election;
 mod lease_health;
 mod memory;

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::rbac::v1::Role;
 use quorate::operator::cluster_client::ClusterClient;
+use quorate::operator::kubeconfig::KubeOptions;
 use quorate::operator::status::{MemberStatus, Phase};
 use quorate_cluster::Role::Voter;
 use quorate_plan::report::ProblemKind;
@@ -198,7 +199,8 @@ async fn set_obstacles(it: &Scenario, rights: &[String], fault: &str) {
 async fn obstruct(it: &Scenario, rights: &[String], fault: &str, expected: Expected) {
     let lost = it.member(&it.follower().await).await;
     let (machine, path) = it.files(lost.volume.as_ref().expect("a volume")).await;
-    let reader = ClusterClient::new(Some(it.namespace.clone())).await.expect("a client");
+    let options = KubeOptions { namespace: Some(it.namespace.clone()), ..KubeOptions::default() };
+    let reader = ClusterClient::new(&options).await.expect("a client");
     set_obstacles(it, rights, fault).await;
     // A new generation makes the operator apply all objects around the pods again.
     let generation = it.object().await.expect("the cluster").metadata.generation;

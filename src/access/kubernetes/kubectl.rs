@@ -1,22 +1,57 @@
 //! Reaches pods through kubectl, which also works where the API server cannot call pods.
 
+use std::ffi::OsString;
 use std::io;
 use std::process::Stdio;
 use std::time::Duration;
 
+use quorate_plan::report::shell_word;
 use tokio::io::{AsyncBufReadExt, BufReader, copy, sink};
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
-use crate::access::{AccessError, Result};
+use crate::access::{AccessError, KubeOptions, Result};
 
 const START_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// How kubectl is called.
+/// Calls kubectl with the kubeconfig, the context and the user of the API client, and so through its proxy.
 #[derive(Clone, Debug)]
-pub(in crate::access) struct Kubectl;
+pub(in crate::access) struct Kubectl {
+    flags: Vec<OsString>,
+    /// Those of the flags that the user has typed, for suggested commands. Each has a leading space.
+    pub(in crate::access) typed_flags: String,
+    start_timeout: Duration,
+}
 
 impl Kubectl {
+    /// `context` is the one that the API client has found.
+    pub(super) fn new(options: &KubeOptions, context: Option<&str>) -> Kubectl {
+        let flags_with = |context: Option<&str>| {
+            let kubeconfig = options.kubeconfig.iter().map(|it| ("--kubeconfig", it.into()));
+            let names = context.into_iter().map(|it| ("--context", it));
+            let names = names.chain(options.user.iter().map(|it| ("--as", it.as_str())));
+            let names = names.chain(options.groups.iter().map(|it| ("--as-group", it.as_str())));
+            let flags = kubeconfig.chain(names.map(|(flag, it)| (flag, OsString::from(it))));
+            flags.flat_map(|(flag, value)| [flag.into(), value]).collect::<Vec<OsString>>()
+        };
+        let typed = flags_with(options.context.as_deref()).into_iter();
+        Kubectl {
+            // The current context is named too, because it may be switched while a question waits.
+            flags: flags_with(context),
+            typed_flags: typed
+                .flat_map(|it| [" ".to_owned(), shell_word(&it.to_string_lossy())])
+                .collect(),
+            // As a flag, the limit would make kubectl ignore the service account of a pod.
+            start_timeout: options.request_timeout.unwrap_or(START_TIMEOUT),
+        }
+    }
+
+    fn command(&self, subcommand: &str, namespace: &str) -> std::process::Command {
+        let mut command = std::process::Command::new("kubectl");
+        command.args([subcommand, "-n", namespace]).args(&self.flags);
+        command
+    }
+
     /// Returns the local address of a pod's port, and the process that forwards it until it is dropped.
     pub(in crate::access) async fn forward(
         &self,
@@ -24,8 +59,8 @@ impl Kubectl {
         pod: &str,
         port: u16,
     ) -> Result<(String, Child)> {
-        let process = Command::new("kubectl")
-            .args(["port-forward", "--address=127.0.0.1", "-n", namespace])
+        let process = Command::from(self.command("port-forward", namespace))
+            .arg("--address=127.0.0.1")
             .args([format!("pod/{pod}"), format!(":{port}")])
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
@@ -33,7 +68,7 @@ impl Kubectl {
             .kill_on_drop(true)
             .spawn()
             .map_err(AccessError::causing("cannot run kubectl"))?;
-        let opened = timeout(START_TIMEOUT, wait_for_address(process)).await;
+        let opened = timeout(self.start_timeout, wait_for_address(process)).await;
         let opened = opened.map_err(io::Error::from).flatten();
         opened.map_err(AccessError::causing(format!("cannot forward a port to {pod}")))
     }

@@ -8,15 +8,9 @@ pub(super) use self::kubectl::Kubectl;
 use super::replacement::unknown_node;
 use super::{AccessError, Cluster, Progress, Result};
 use crate::operator::cluster_client::ClusterClient;
+use crate::operator::kubeconfig::KubeOptions;
 use crate::operator::resource::ClusterObject;
 use crate::operator::status::{ClusterStatus, MemberStatus};
-
-/// The flags of kubectl that choose a Kubernetes and a namespace.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct KubeOptions {
-    /// `None` for that of the context.
-    pub(crate) namespace: Option<String>,
-}
 
 /// One namespace of a Kubernetes.
 #[derive(Clone)]
@@ -48,11 +42,18 @@ pub(crate) struct LogOptions {
 impl Kubernetes {
     /// Reads the kubeconfig. This calls no API server yet.
     pub(crate) async fn connect(options: KubeOptions) -> Result<Kubernetes> {
-        Ok(Kubernetes { client: ClusterClient::new(options.namespace).await?, kubectl: Kubectl })
+        let client = ClusterClient::new(&options).await?;
+        Ok(Kubernetes { kubectl: Kubectl::new(&options, client.context()), client })
     }
 
     pub(crate) fn namespace(&self) -> &str {
         self.client.namespace()
+    }
+
+    /// The namespace and the context, in words.
+    fn describe(&self) -> String {
+        let context = self.client.context().map(|it| format!(" of the context {it}"));
+        format!("the namespace {}{}", self.namespace(), context.unwrap_or_default())
     }
 
     pub(super) fn in_namespace(&self, namespace: &str) -> Kubernetes {
@@ -63,8 +64,9 @@ impl Kubernetes {
     pub(super) async fn find(&self, name: &str) -> Result<Resource> {
         let object = self.client.get(name).await?.ok_or_else(|| {
             AccessError::refused(format!(
-                "there is no cluster {name} in the namespace {}: kubectl get etcd -A shows all there are",
-                self.namespace()
+                "there is no cluster {name} in {}: kubectl get etcd -A{} shows all there are",
+                self.describe(),
+                self.kubectl.typed_flags
             ))
         })?;
         let status = object.status.clone().unwrap_or_default();
@@ -77,9 +79,9 @@ impl Resource {
         &self.kubernetes.client
     }
 
-    /// The flags with which a suggested command of kubectl finds the same namespace.
+    /// The flags with which a suggested command of kubectl finds the same namespace in the same Kubernetes.
     pub(super) fn flags(&self) -> String {
-        format!("-n {}", self.kubernetes.namespace())
+        format!("-n {}{}", self.kubernetes.namespace(), self.kubernetes.kubectl.typed_flags)
     }
 
     /// The command line that runs this subcommand of the plugin for the cluster.
@@ -101,6 +103,15 @@ impl Resource {
 }
 
 impl Cluster {
+    /// The words after the cluster's name in a question, with a leading space. They are empty except on
+    /// Kubernetes, where several contexts may have a cluster of that name.
+    pub(crate) fn whereabouts(&self) -> String {
+        match self {
+            Cluster::Kubernetes(resource) => format!(" in {}", resource.kubernetes.describe()),
+            _ => String::new(),
+        }
+    }
+
     /// The status in which the operator has written its next steps.
     pub(crate) fn planned_status(&self) -> Result<&ClusterStatus> {
         let way = "run `quorate plan -f FILE`";

@@ -54,7 +54,7 @@ impl ClusterCommand for Choice {
 
     async fn carry_out(self, cluster: &Cluster) -> anyhow::Result<ExitCode> {
         let target = &Target::find(cluster).await?;
-        let Target { name, client, url, status, .. } = target;
+        let Target { name, whereabouts, client, url, status, .. } = target;
         let Some(file) = &self.snapshot else { return self.serve_again(target).await };
         // Whatever can be known to fail does so before the clients are refused.
         let disk = rustix::fs::fstatvfs(create_partial_file(file)?.as_file())?;
@@ -68,7 +68,7 @@ impl ClusterCommand for Choice {
         let members = client.local_members(url).await?;
         if !self.yes
             && !confirm(
-                &format!("{name} will refuse all clients. Hand it over?"),
+                &format!("{name}{whereabouts} will refuse all clients. Hand it over?"),
                 stdin().is_terminal(),
             )?
         {
@@ -109,7 +109,7 @@ impl Choice {
         println!(
             "Go on only if NO etcd has served from the file. Its writes would be lost, and their revisions used twice."
         );
-        if !self.yes && !confirm_by_name(&target.name)? {
+        if !self.yes && !confirm_by_name(&target.name, &target.whereabouts)? {
             return Ok(ExitCode::FAILURE);
         }
         set_handed_over(target, false).await?;

@@ -75,7 +75,7 @@ impl ClusterCommand for Choice {
                 println!("obstacle: the copy is not complete");
                 return Ok(ExitCode::from(EXIT_DEGRADED));
             }
-            _ if !self.check && !self.explain_and_ask(name, status)? => {
+            _ if !self.check && !self.explain_and_ask(target, status)? => {
                 return Ok(ExitCode::FAILURE);
             }
             _ => {}
@@ -124,7 +124,8 @@ impl ClusterCommand for Choice {
 }
 
 impl Choice {
-    fn explain_and_ask(&self, name: &str, status: &MoveStatus) -> anyhow::Result<bool> {
+    fn explain_and_ask(&self, target: &Target, status: &MoveStatus) -> anyhow::Result<bool> {
+        let Target { name, whereabouts, .. } = target;
         if self.force {
             println!(
                 "Writes to the source after {} may be LOST, and all watchers have to list again.",
@@ -139,7 +140,7 @@ impl Choice {
                     "If the source still runs, there are TWO WRITERS until {name} can reach it and raise the alarm CORRUPT there."
                 );
             }
-            return Ok(self.yes || confirm_by_name(name)?);
+            return Ok(self.yes || confirm_by_name(name, whereabouts)?);
         }
         println!(
             "After the switch, {name}'s own quota, compaction and limits on requests apply, and not the source's."
@@ -151,6 +152,9 @@ impl Choice {
             "Clients that do not come through the relay can still read there and renew their leases, and so believe that they hold locks."
         );
         Ok(self.yes
-            || confirm(&format!("Promote {name}? There is no undo."), stdin().is_terminal())?)
+            || confirm(
+                &format!("Promote {name}{whereabouts}? There is no undo."),
+                stdin().is_terminal(),
+            )?)
     }
 }

@@ -37,6 +37,7 @@ pub(super) struct TargetArgs {
 pub(super) struct Target {
     /// The cluster's name, or else its ID.
     pub(super) name: String,
+    pub(super) whereabouts: String,
     pub(super) client: Client,
     pub(super) url: String,
     pub(super) status: Status,
@@ -80,6 +81,7 @@ impl Target {
         };
         Ok(Target {
             name: cluster.name().map_or_else(|| status.cluster.to_string(), str::to_owned),
+            whereabouts: cluster.whereabouts(),
             client,
             url,
             status,

@@ -82,18 +82,20 @@ impl ClusterCommand for ChoiceArgs {
 
 /// Whether the person confirms. With `yes`, nothing is asked.
 fn ask(cluster: &Cluster, confirmation: Confirmation, yes: bool) -> anyhow::Result<bool> {
-    let name = cluster.name().unwrap_or_default();
+    let (name, whereabouts) = (cluster.name().unwrap_or_default(), cluster.whereabouts());
     let question = match confirmation {
         Confirmation::Name(choice) => {
             let loss = describe_loss(&choice);
             println!(
-                "This ends the cluster {name} and bootstraps a new one. Writes {loss} are LOST."
+                "This ends the cluster {name}{whereabouts} and bootstraps a new one. Writes {loss} are LOST."
             );
-            return Ok(yes || confirm_by_name(name)?);
+            return Ok(yes || confirm_by_name(name, &whereabouts)?);
         }
-        Confirmation::DataOf(node) => format!("Make a new cluster of the data of {node}?"),
+        Confirmation::DataOf(node) => {
+            format!("End {name}, and make a new cluster of the data of {node}?")
+        }
         Confirmation::Join(node) => format!(
-            "Stop this host's node and set its data aside? Writes that the cluster of {node} lacks \
+            "Stop this host's node of {name} and set its data aside? Writes that the cluster of {node} lacks \
              will not be served again."
         ),
     };

@@ -1,0 +1,153 @@
+//! Finds the API server, the user and the proxy by kubectl's rules, because the plugin calls the API
+//! itself and has kubectl reach the pods. Both must arrive at the same cluster.
+
+use std::net::IpAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use hyper::Uri;
+use hyper_util::client::proxy::matcher::Matcher;
+use kube::Config;
+use kube::config::{KubeConfigOptions, Kubeconfig};
+
+use super::cluster_client::ClusterClientError;
+
+/// The flags of kubectl that choose a Kubernetes, a user and a namespace.
+#[derive(Clone, Debug, Default)]
+pub struct KubeOptions {
+    /// `None` for the files in `KUBECONFIG`, or else `~/.kube/config`.
+    pub kubeconfig: Option<PathBuf>,
+    /// `None` for the current context.
+    pub context: Option<String>,
+    /// `None` for that of the context.
+    pub namespace: Option<String>,
+    /// The user to impersonate.
+    pub user: Option<String>,
+    /// The groups to impersonate.
+    pub groups: Vec<String>,
+    /// How long the API server may be silent during a call; `None` for no limit.
+    pub request_timeout: Option<Duration>,
+}
+
+impl KubeOptions {
+    /// The configuration, with the name of its context. That is `None` in a pod without a kubeconfig.
+    pub(super) async fn load(&self) -> Result<(Config, Option<String>), ClusterClientError> {
+        let kubeconfig = self.read_kubeconfig()?;
+        let context = self.context.clone().or_else(|| kubeconfig.current_context.clone());
+        let context = context.filter(|it| !it.is_empty());
+        let mut config = match &context {
+            Some(name) => load_context(kubeconfig, name).await?,
+            None if self.kubeconfig.is_some() => return Err(ClusterClientError::NoContext),
+            None => Config::incluster().map_err(|_| ClusterClientError::NoContext)?,
+        };
+        if let Some(namespace) = &self.namespace {
+            config.default_namespace.clone_from(namespace);
+        }
+        if self.user.is_some() {
+            config.auth_info.impersonate.clone_from(&self.user);
+        }
+        if !self.groups.is_empty() {
+            config.auth_info.impersonate_groups = Some(self.groups.clone());
+        }
+        if let limit @ Some(_) = self.request_timeout {
+            (config.connect_timeout, config.read_timeout, config.write_timeout) =
+                (limit, limit, limit);
+            // Otherwise the time for which a connection was idle would count.
+            config.reset_reader_on_write = true;
+        }
+        Ok((config, context))
+    }
+
+    /// As in kubectl, a missing file counts as empty unless the flag names it.
+    fn read_kubeconfig(&self) -> Result<Kubeconfig, ClusterClientError> {
+        let mut paths: Vec<_> = match std::env::var_os("KUBECONFIG").filter(|it| !it.is_empty()) {
+            Some(list) => std::env::split_paths(&list).collect(),
+            None => std::env::home_dir().iter().map(|it| it.join(".kube/config")).collect(),
+        };
+        paths.retain(|it| it.try_exists().unwrap_or(true));
+        let paths = self.kubeconfig.clone().map_or(paths, |it| vec![it]);
+        paths.into_iter().try_fold(Kubeconfig::default(), |merged, path| {
+            let read = Kubeconfig::read_from(&path).and_then(|it| merged.merge(it));
+            read.map_err(|source| ClusterClientError::Kubeconfig { path, source: Box::new(source) })
+        })
+    }
+}
+
+async fn load_context(kubeconfig: Kubeconfig, name: &str) -> Result<Config, ClusterClientError> {
+    let context = kubeconfig.contexts.iter().find(|it| it.name == name);
+    let context = context.and_then(|it| it.context.as_ref());
+    let context = context.ok_or_else(|| ClusterClientError::UnknownContext(name.to_owned()))?;
+    let cluster = kubeconfig.clusters.iter().find(|it| it.name == context.cluster);
+    let own_proxy = cluster.and_then(|it| it.cluster.as_ref()?.proxy_url.clone());
+    let options =
+        KubeConfigOptions { context: Some(name.to_owned()), ..KubeConfigOptions::default() };
+    let config = Config::from_custom_kubeconfig(kubeconfig, &options).await;
+    let mut config = config.map_err(|it| ClusterClientError::NoKubernetes(Box::new(it)))?;
+    // kube compares NO_PROXY with the proxy instead of the server, and applies it to `proxy-url` too.
+    let variable = |name: &str| std::env::var(name).ok();
+    let proxy = choose_proxy(own_proxy, &config.cluster_url, variable).map(|it| it.parse());
+    config.proxy_url = proxy.transpose().map_err(|it: hyper::http::uri::InvalidUri| {
+        ClusterClientError::NoKubernetes(Box::new(it))
+    })?;
+    Ok(config)
+}
+
+/// The cluster's `proxy-url`, or else the proxy of Go's `http.ProxyFromEnvironment`.
+fn choose_proxy(
+    own: Option<String>,
+    server: &Uri,
+    variable: impl Fn(&str) -> Option<String>,
+) -> Option<String> {
+    let read = |name: &str| {
+        [name, &name.to_lowercase()].into_iter().filter_map(&variable).find(|it| !it.is_empty())
+    };
+    own.filter(|it| !it.is_empty()).or_else(|| {
+        let host = server.host()?.trim_matches(['[', ']']);
+        if host == "localhost" || host.parse().is_ok_and(|it: IpAddr| it.is_loopback()) {
+            return None;
+        }
+        let is_plain = server.scheme_str() == Some("http");
+        let proxy = read(if is_plain { "HTTP_PROXY" } else { "HTTPS_PROXY" })?;
+        let proxy = if proxy.contains("://") { proxy } else { format!("http://{proxy}") };
+        // Go reads `*.example.com` as `.example.com`, and `*` as every address too.
+        let exceptions = read("NO_PROXY").unwrap_or_default().replace("*.", ".");
+        if exceptions.split(',').any(|it| it.trim() == "*") {
+            return None;
+        }
+        let port = server.port_u16().unwrap_or(if is_plain { 80 } else { 443 });
+        let exceptions = format!("{exceptions},").replace(&format!(":{port},"), ",");
+        Matcher::builder().all(proxy.clone()).no(exceptions).build().intercept(server)?;
+        Some(proxy)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_proxy_is_the_one_that_kubectl_takes() {
+        let (own, shell) = (Some("socks5://own:1080"), Some("http://shell:3128"));
+        for (proxy_url, server, exceptions, expected) in [
+            (own, "https://127.0.0.1:6443", "*", own),
+            (None, "https://api.example.com", "shell", shell),
+            (None, "https://api.example.com", "other, .example.com", None),
+            (None, "https://api.example.com", "*.example.com", None),
+            (None, "https://api.example.com:6443", "api.example.com:6443", None),
+            (None, "https://api.example.com:6443", "api.example.com:443", shell),
+            (None, "https://192.0.2.1:6443", "192.0.2.0/24", None),
+            (None, "https://192.0.2.1:6443", "*", None),
+            (None, "https://[::1]:6443", "", None),
+            (None, "http://api.example.com", "", None),
+        ] {
+            let variable = |name: &str| match name {
+                "https_proxy" => Some("shell:3128".to_owned()),
+                "NO_PROXY" => Some(exceptions.to_owned()),
+                _ => None,
+            };
+            let chosen =
+                choose_proxy(proxy_url.map(str::to_owned), &server.parse().unwrap(), variable);
+            assert_eq!(chosen.as_deref(), expected, "{server} with NO_PROXY={exceptions}");
+        }
+    }
+}
