@@ -6,9 +6,10 @@ use std::process::Command;
 
 use quorate_backup::Endpoints;
 
-use super::{AccessError, Cluster, Home, Intent, Result};
+use super::{AccessError, Cluster, Home, Intent, Resource, Result};
 use crate::local::home::ClusterHome;
 use crate::local::last_spec;
+use crate::operator::objects::backup_pods::BACKUP_CONTAINER;
 
 /// This binary. Unlike its path, this still works after an upgrade has replaced the file.
 pub(crate) const OWN_PROGRAM: &str = "/proc/self/exe";
@@ -27,20 +28,22 @@ const IGNORED_VARIABLES: [&str; 9] = [
     "QUORATE_BACKUP_CLOUD_IDENTITY",
 ];
 
+/// A call of `quorate backup` that names no store.
+pub(crate) struct BackupCall {
+    /// The arguments after the name of the program.
+    pub(crate) arguments: Vec<OsString>,
+    /// Whether it writes keys to this cluster.
+    pub(crate) intent: Intent,
+    /// Whether a process in a pod gets the user's terminal.
+    pub(crate) has_terminal: bool,
+}
+
 impl Cluster {
-    /// The process that runs `quorate` with these arguments on the cluster's backups. `intent` says
-    /// whether it writes keys to this cluster.
-    pub(crate) fn backup_command(
-        &self,
-        arguments: Vec<OsString>,
-        intent: Intent,
-    ) -> Result<Command> {
+    /// The process that carries the call out on the cluster's backups, and has its output and exit code.
+    pub(crate) fn backup_command(&self, call: BackupCall) -> Result<Command> {
         match self {
-            Cluster::Machine(home) | Cluster::Hosts(home) => home.backup_command(arguments, intent),
-            Cluster::Kubernetes(_) => Err(AccessError::Unsupported {
-                why: "only the pod of the backup job has the store and the key",
-                way: "run the command there, with `kubectl exec`",
-            }),
+            Cluster::Machine(home) | Cluster::Hosts(home) => home.backup_command(call),
+            Cluster::Kubernetes(resource) => resource.backup_command(call),
             Cluster::Endpoints(_) => Err(AccessError::Unsupported {
                 why: "members do not know where their backups are",
                 way: "name the store with --store",
@@ -49,8 +52,33 @@ impl Cluster {
     }
 }
 
+impl Resource {
+    /// Only the job's pod may be able to reach the store, such as a claim, and the keys stay there.
+    fn backup_command(&self, call: BackupCall) -> Result<Command> {
+        let name = &self.name;
+        if self.object.spec.backup.is_none() {
+            return Err(AccessError::refused(format!(
+                "{name} has no backups; add spec.backup, or save one file with `{} FILE`",
+                self.command("snapshot save")
+            )));
+        }
+        let pod = self.status.backup.as_ref().and_then(|it| it.pod.as_ref()).ok_or_else(|| {
+            AccessError::Failed(format!(
+                "the backup job of {name} has no pod; `{}` says why, and `quorate backup --help` how to \
+                 read a store without it",
+                self.command("status")
+            ))
+        })?;
+        let (kubectl, namespace) = (&self.kubernetes.kubectl, self.kubernetes.namespace());
+        let mut command = kubectl.exec(namespace, pod, BACKUP_CONTAINER, call.has_terminal);
+        command.arg("/quorate").args(call.arguments);
+        Ok(command)
+    }
+}
+
 impl Home {
-    fn backup_command(&self, mut arguments: Vec<OsString>, intent: Intent) -> Result<Command> {
+    fn backup_command(&self, call: BackupCall) -> Result<Command> {
+        let BackupCall { mut arguments, intent, .. } = call;
         let spec = last_spec::read_spec(&self.files)?.0.spec;
         let backup = spec.backup.as_ref().ok_or_else(|| {
             AccessError::refused(

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate_client::Client;
+use quorate_cluster::ClusterId;
 use quorate_cluster::tls::{TlsMode, TlsStatus, with_scheme};
 use quorate_io::tls::Tls;
 use tokio::process::Child;
@@ -19,6 +20,8 @@ pub(crate) struct Members {
     pub(crate) endpoints: Vec<Endpoint>,
     /// Whether the URLs that members advertise can be called from here.
     pub(crate) is_direct: bool,
+    /// The ID in the cluster's home. While it is stopped, another cluster may answer at its addresses.
+    pub(crate) cluster: Option<ClusterId>,
     /// The endpoints work until these are dropped.
     _tunnels: Vec<Child>,
 }
@@ -50,7 +53,7 @@ impl Members {
     /// `urls` has the name and the URL of each member.
     fn direct(client: Client, urls: impl Iterator<Item = (String, String)>) -> Members {
         let endpoints = urls.map(|(name, url)| Endpoint { name, url: Ok(url) }).collect();
-        Members { client, endpoints, is_direct: true, _tunnels: Vec::new() }
+        Members { client, endpoints, is_direct: true, cluster: None, _tunnels: Vec::new() }
     }
 }
 
@@ -78,7 +81,8 @@ impl Home {
         if self.credentials.is_some() {
             client = client.with_credentials(self.credentials.clone());
         }
-        Ok(Members::direct(client, urls))
+        let cluster = self.record.record.founding.as_ref().and_then(|it| it.cluster);
+        Ok(Members { cluster, ..Members::direct(client, urls) })
     }
 }
 
@@ -105,7 +109,7 @@ impl Resource {
             return Err(AccessError::Failed(format!("{name} has no pods; `{status}` says why")));
         }
         let client = Client::with_tls(timeout, tls);
-        Ok(Members { client, endpoints, is_direct: false, _tunnels: tunnels })
+        Ok(Members { client, endpoints, is_direct: false, cluster: None, _tunnels: tunnels })
     }
 }
 

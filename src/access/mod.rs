@@ -26,7 +26,7 @@ mod selector;
 
 use quorate_client::Credentials;
 
-pub(crate) use self::backups::OWN_PROGRAM;
+pub(crate) use self::backups::{BackupCall, OWN_PROGRAM};
 pub(crate) use self::error::AccessError;
 use self::error::Result;
 use self::kubernetes::Resource;

@@ -13,11 +13,14 @@ pub(super) trait ClusterCommand: Sized {
     async fn carry_out(self, cluster: &Cluster) -> anyhow::Result<ExitCode>;
 
     /// Finds the cluster, and carries the command out.
+    async fn open_and_carry_out(self, selector: Selector) -> anyhow::Result<ExitCode> {
+        let cluster = Cluster::open(selector, self.intent(), print_progress).await?;
+        self.carry_out(&cluster).await
+    }
+
+    /// The same on a runtime of its own.
     fn run_on(self, selector: impl Into<Selector>) -> anyhow::Result<ExitCode> {
-        block_on(async {
-            let cluster = Cluster::open(selector.into(), self.intent(), print_progress).await?;
-            self.carry_out(&cluster).await
-        })
+        block_on(self.open_and_carry_out(selector.into()))
     }
 }
 

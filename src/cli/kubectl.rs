@@ -1,5 +1,5 @@
-//! The command `quorate kubectl`, which shows clusters in Kubernetes, and asks the operator to
-//! replace a member. kubectl runs it as its plugin `kubectl quorate`, if the program is on the PATH
+//! The command `quorate kubectl`, which has the commands for existing clusters with the flags that
+//! name one in Kubernetes. kubectl runs it as its plugin `kubectl quorate`, if the program is on the PATH
 //! under the name `kubectl-quorate`.
 
 use std::ffi::{OsStr, OsString};
@@ -13,12 +13,12 @@ use futures_util::StreamExt;
 use super::cluster_command::{ClusterCommand, block_on};
 use super::kubectl_status::print_clusters;
 use super::moves::{hand_over, promote};
-use super::{cert, print, recover, replace, snapshot, status, top, ui};
+use super::{backup, cert, print, recover, replace, snapshot, status, top, ui};
 use crate::access::{
     Cluster, Intent, KubeOptions, Kubernetes, LogOptions, Request, Selector, current_activity,
 };
 
-/// Show clusters in Kubernetes, and have a member replaced
+/// Show, repair and back up clusters in Kubernetes
 ///
 /// `kubectl quorate …` runs the same commands, once a link to this program with the name
 /// kubectl-quorate is on the PATH.
@@ -157,6 +157,18 @@ enum Command {
     /// Exit codes: 0 a quorum answers · 1 failed · 2 refused, nothing changed · 4 only looked, and no
     /// quorum answers
     Recover(Named<recover::ChoiceArgs>),
+    /// Save a cluster's data in etcd's file format
+    #[command(subcommand)]
+    Snapshot(Snapshot),
+    /// Take, check and read the backups of spec.backup
+    ///
+    /// These commands run in the pod of the backup job, which has the store and the key. They need the
+    /// permission to execute commands there.
+    #[command(after_help = "Examples:
+  kubectl quorate backup list demo
+  kubectl quorate backup undelete demo --prefix /app/
+  kubectl quorate backup export demo before.db --at \"10m ago\"")]
+    Backup(backup::in_pod::Args),
     /// Let a standby take the place of its source
     ///
     /// As `quorate promote`. This needs the permissions to forward ports to the pods, and to read the Secret NAME-root.
@@ -167,6 +179,14 @@ enum Command {
     HandOver(Named<hand_over::Choice>),
     /// Print the log of a node's member
     Logs(Named<Logs>),
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Snapshot {
+    /// Download a snapshot from the member with the newest data
+    ///
+    /// As `quorate snapshot save`. This needs the same permissions as `top`.
+    Save(Named<snapshot::save::Choice>),
 }
 
 // A doc comment would replace the help of each command.
@@ -213,6 +233,8 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         Command::Cert(it) => it.run(options),
         Command::Replace(it) => it.run(options),
         Command::Recover(it) => it.run(options),
+        Command::Snapshot(Snapshot::Save(it)) => it.run(options),
+        Command::Backup(it) => Named { name: it.name.clone(), command: it }.run(options),
         Command::Promote(it) => it.run(options),
         Command::HandOver(it) => it.run(options),
         Command::Logs(it) => it.run(options),

@@ -26,6 +26,7 @@ mod crd;
 mod create_ca;
 mod down;
 mod etcd;
+mod given_options;
 mod help;
 mod init;
 mod init_kubeadm;

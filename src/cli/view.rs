@@ -1,6 +1,6 @@
 //! Lays out what commands print of a cluster: its members, its problems, and tables for the terminal.
 
-use std::io::{IsTerminal, stdout};
+use std::io::{IsTerminal, stdin, stdout};
 
 use crossterm::style::{Color, Stylize};
 use crossterm::terminal;
@@ -105,6 +105,12 @@ pub(crate) fn terminal_width() -> Option<usize> {
     // Some terminals report a width of 0, because they do not know their size.
     let columns = terminal::size().map_or(0, |(columns, _)| usize::from(columns));
     Some(if columns == 0 { 80 } else { columns })
+}
+
+/// Whether standard input is a terminal of which this process is in the foreground. In the background,
+/// reading it or changing its modes would stop the process.
+pub(crate) fn has_keyboard() -> bool {
+    rustix::termios::tcgetpgrp(stdin()).is_ok_and(|it| it == rustix::process::getpgrp())
 }
 
 /// Whether to print in colour: standard output is a terminal that supports colours, and the user

@@ -52,6 +52,19 @@ impl Kubectl {
         command
     }
 
+    /// The command that runs a program in a container. The caller adds the program and its arguments.
+    pub(in crate::access) fn exec(
+        &self,
+        namespace: &str,
+        pod: &str,
+        container: &str,
+        has_terminal: bool,
+    ) -> std::process::Command {
+        let mut command = self.command("exec", namespace);
+        command.args(has_terminal.then_some("-it")).args([pod, "-c", container, "--"]);
+        command
+    }
+
     /// Returns the local address of a pod's port, and the process that forwards it until it is dropped.
     pub(in crate::access) async fn forward(
         &self,

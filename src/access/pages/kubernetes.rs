@@ -11,7 +11,6 @@ use quorate_client::peer::http_get;
 use quorate_cluster::tls::TlsMode;
 use quorate_cluster::{NodeReport, Timestamp};
 use quorate_io::clock::{Clock, Moment};
-use quorate_plan::report::shell_word;
 
 use super::page::{ClusterPage, MemberRow};
 use super::tunnels::Tunnels;
@@ -144,9 +143,11 @@ impl KubernetesSource {
             .filter(is_served)
             .ok_or_else(|| AccessError::refused("there is no such cluster"))?;
         let kubernetes = self.kubernetes.in_namespace(namespace);
-        let ResourceReport { object, verdict, is_operator_ready } =
-            kubernetes.find(name).await?.report().await;
+        let resource = kubernetes.find(name).await?;
+        let ResourceReport { object, verdict, is_operator_ready } = resource.report().await;
         let mut page = describe(&object, verdict, is_operator_ready);
+        let job = resource.status.backup.as_ref().and_then(|it| it.pod.as_ref());
+        page.backup_command = job.map(|_| resource.command("backup list"));
         match self.read_events(&kubernetes.client, &object).await {
             Ok(steps) => page.past_steps.merge(steps),
             Err(error) => page.unread.push(format!("past steps: {}", with_causes(&error))),
@@ -195,7 +196,6 @@ pub(super) fn describe(
         ..MemberRow::default()
     });
     let step = status.operation.as_ref().map(|it| it.step.clone());
-    let job = status.backup.as_ref().and_then(|it| it.pod.as_deref()).map(shell_word);
     let unread = is_operator_ready
         .is_none()
         .then(|| "whether the operator runs, whose last report this is".to_owned());
@@ -214,8 +214,6 @@ pub(super) fn describe(
         tls: status.tls,
         auth: status.auth,
         backup: status.backup,
-        backup_command: job
-            .map(|pod| format!("kubectl exec -n {namespace} {pod} -- /quorate backup list")),
         standby: status.standby,
         unread: unread.into_iter().collect(),
         ..ClusterPage::of_problems(verdict.problems)

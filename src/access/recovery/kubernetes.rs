@@ -45,9 +45,9 @@ pub(super) fn survey(resource: &Resource, wish: &Wish) -> Result<Answer> {
     };
     let nodes = lost.nodes.to_vec();
     let Some(choice) = wish.to_choice(founding.id) else {
-        let (command, list) = (resource.command("recover"), "quorate backup list");
+        let [command, list] = ["recover", "backup list"].map(|it| resource.command(it));
         let (backup, index) = (status.backup.as_ref(), lost.backup_index);
-        let advice = describe_ways(&nodes, backup, index, spec.engine(), &command, list);
+        let advice = describe_ways(&nodes, backup, index, spec.engine(), &command, &list);
         let document = json!({"cluster": lost.id, "nodes": nodes, "backup": backup});
         return show(nodes, advice, document);
     };

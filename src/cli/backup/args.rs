@@ -13,9 +13,9 @@ use quorate_client::Client;
 use quorate_cluster::spec::BucketSpec;
 use quorate_cluster::{ClusterId, checked_url};
 
-use super::given_options::GivenOptions;
 use crate::access::HomeSelector;
 use crate::cli::BadInput;
+use crate::cli::given_options::GivenOptions;
 use crate::cli::tls_args::TlsArgs;
 use crate::cli::user_args::UserArgs;
 

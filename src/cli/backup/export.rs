@@ -1,7 +1,7 @@
 //! The command `quorate backup export`, which writes a snapshot file from the backups.
 
 use std::fs::File;
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind, Seek};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -18,6 +18,8 @@ use crate::cli::inspect::human_bytes;
 use crate::cli::next_command::shell_quote;
 use crate::cli::snapshot::format::FormatArgs;
 use crate::cli::snapshot::save::{create_partial_file, persist};
+
+pub(super) const TO_STDOUT_FLAG: &str = "to-stdout";
 
 /// Write a snapshot file with the state at a time or revision
 ///
@@ -38,6 +40,9 @@ pub(super) struct Args {
     /// The quota of the cluster to restore. If the history would crowd it, leave the history out
     #[arg(long, value_name = "BYTES", value_parser = clap::value_parser!(u64).range(1..))]
     quota_backend_bytes: Option<u64>,
+    /// Send the file to the plugin, which writes it on its own machine.
+    #[arg(long = TO_STDOUT_FLAG, hide = true)]
+    to_stdout: bool,
     #[command(flatten)]
     format: FormatArgs,
     #[command(flatten)]
@@ -51,9 +56,15 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let invalid = |why: &str| BadInput(format!("invalid value '{}' for {AT}: {why}", args.at));
     let at: Point = args.at.parse().map_err(invalid)?;
     let (archive, _scratch) = args.store.open(&[])?;
-    let partial = create_partial_file(&args.file)?;
-    check_replaceable(&args.file)?;
-    let file = partial.as_file().try_clone()?;
+    let (partial, mut written) = if args.to_stdout {
+        (None, archive.scratch.file()?)
+    } else {
+        let partial = create_partial_file(&args.file)?;
+        check_replaceable(&args.file)?;
+        let written = partial.as_file().try_clone()?;
+        (Some(partial), written)
+    };
+    let file = written.try_clone()?;
     let (origin, revision, bytes) = run_interruptibly(move |bar| {
         if let Some(name) = args.snapshot {
             bar.set_message("reading the snapshot");
@@ -89,11 +100,21 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
              writes; raise its quota-backend-bytes"
         );
     }
-    let (path, size) = (shell_quote(&args.file), human_bytes(partial.as_file().metadata()?.len()));
-    persist(partial, &args.file).with_context(|| format!("cannot write {path}"))?;
+    let Some(partial) = partial else {
+        written.rewind()?;
+        io::copy(&mut written, &mut io::stdout()).context("cannot send the file")?;
+        return Ok(ExitCode::SUCCESS);
+    };
+    persist(partial, &args.file)
+        .with_context(|| format!("cannot write {}", shell_quote(&args.file)))?;
+    print_success(&args.file, &origin, revision, written.metadata()?.len());
+    Ok(ExitCode::SUCCESS)
+}
+
+pub(super) fn print_success(file: &Path, origin: &str, revision: i64, bytes: u64) {
+    let (path, size) = (shell_quote(file), human_bytes(bytes));
     println!("Exported revision {revision} of {origin} to {path} ({size}).");
     println!("Restore it with: quorate snapshot restore {path} --data-dir DIR");
-    Ok(ExitCode::SUCCESS)
 }
 
 /// Only a snapshot or an empty file is replaced, so that a typing error cannot destroy the key.

@@ -26,7 +26,7 @@ pub(super) struct Args {
     keys: KeyArgs,
     #[arg(long, value_name = "WHEN", default_value = "latest", help = POINT_HELP)]
     at: Point,
-    /// Write the keys to the cluster at --endpoints instead of printing them
+    /// Write the keys to the cluster instead of printing them
     #[arg(long)]
     pub(super) put: bool,
     /// Also write the keys that have another value now

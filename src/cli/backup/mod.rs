@@ -4,7 +4,7 @@ mod args;
 mod export;
 mod find;
 mod get;
-mod given_options;
+pub(super) mod in_pod;
 mod list;
 mod now;
 mod run;
@@ -29,7 +29,7 @@ pub(super) use self::export::check_replaceable;
 use super::cluster_command::{self, print_progress};
 use super::{BadInput, EXIT_HOME_LOCKED};
 pub(super) use crate::access::OWN_PROGRAM;
-use crate::access::{Cluster, HomeSelector, Intent};
+use crate::access::{BackupCall, Cluster, HomeSelector, Intent};
 
 /// Back up a cluster continuously, and restore any moment of it
 ///
@@ -115,7 +115,8 @@ fn command_for_home(home: HomeSelector, intent: Intent) -> anyhow::Result<std::p
         }
         found => found?,
     };
-    Ok(cluster.backup_command(std::env::args_os().skip(1).collect(), intent)?)
+    let arguments = std::env::args_os().skip(1).collect();
+    Ok(cluster.backup_command(BackupCall { arguments, intent, has_terminal: false })?)
 }
 
 /// Runs a command that uses the blocking functions of [`quorate_backup`].

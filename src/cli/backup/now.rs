@@ -18,7 +18,7 @@ use crate::cli::status::OutputFormat;
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   quorate backup now
-  kubectl exec BACKUP-POD -- /quorate backup now")]
+  kubectl quorate backup now NAME")]
 pub(super) struct Args {
     /// Fail if the full backup is not stored within this time
     #[arg(long, value_name = "N", default_value_t = 1800)]

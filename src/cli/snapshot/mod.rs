@@ -25,6 +25,7 @@ pub(super) use self::save::parse_timeout;
 
 Examples:
   quorate snapshot save backup.db --endpoints http://10.0.0.1:2379
+  quorate snapshot save backup.db -f cluster.yaml
   quorate snapshot status backup.db
   quorate snapshot restore backup.db --data-dir restored
   quorate node --data-dir restored"
@@ -43,14 +44,16 @@ enum Command {
 }
 
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
-    // The main thread blocks on files, so another one receives signals and serves the connection.
-    let runtime =
-        tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
     match args.command {
-        Command::Save(args) => runtime.block_on(save::run(args))?,
+        Command::Save(args) => return save::run(args),
         Command::Extract(args) => return super::backup::run_blocking(|| extract::run(args)),
         Command::Status(args) => status::run(args)?,
-        Command::Restore(args) => runtime.block_on(restore::run(args))?,
+        Command::Restore(args) => build_runtime()?.block_on(restore::run(args))?,
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// The main thread blocks on files, so another one receives signals and serves the connection.
+fn build_runtime() -> std::io::Result<tokio::runtime::Runtime> {
+    tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()
 }

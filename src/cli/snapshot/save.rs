@@ -6,18 +6,23 @@
 use std::fs::File;
 use std::io::Write;
 use std::path::{Path, PathBuf};
+use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
 use futures_util::future::join_all;
-use quorate_client::{Client, ClientError};
-use quorate_cluster::parse_duration_nanos;
+use quorate_client::{Client, ClientError, Status};
+use quorate_cluster::{Role, parse_duration_nanos};
 use quorate_io::StopSignals;
 use tempfile::NamedTempFile;
 
 use super::input::{InputFile, progress_bar};
 use super::status::{CHECK_PASSES, CheckedFile, check_file};
+use crate::access::{Cluster, Intent, Members, Selector};
 use crate::cli::BadInput;
+use crate::cli::cluster_args::{ClusterArg, select_endpoints};
+use crate::cli::cluster_command::ClusterCommand;
+use crate::cli::given_options::GivenOptions;
 use crate::cli::inspect::human_bytes;
 use crate::cli::tls_args::TlsArgs;
 use crate::cli::user_args::UserArgs;
@@ -30,13 +35,29 @@ const SILENCE_TIMEOUT: Duration = Duration::from_secs(300);
 /// Works with Quorate and with etcd, also without a quorum. The file is checked before it replaces
 /// one with the same name, and only its owner can read it.
 #[derive(Debug, clap::Args)]
+#[command(mut_arg("home", |it| it.help("The home of a cluster of `quorate up`; names the cluster instead of --endpoints")))]
 pub(super) struct Args {
-    /// The file to write
-    file: PathBuf,
+    #[command(flatten)]
+    given: GivenOptions,
     /// Client URLs of members. The one with the newest data sends the snapshot
     #[arg(long, value_name = "URL,...", value_delimiter = ',', env = "ETCDCTL_ENDPOINTS")]
     #[arg(default_value = "127.0.0.1:2379")]
     endpoints: Vec<String>,
+    #[command(flatten)]
+    cluster: ClusterArg,
+    #[command(flatten)]
+    choice: Choice,
+    #[command(flatten)]
+    tls: TlsArgs,
+    #[command(flatten)]
+    user: UserArgs,
+}
+
+#[derive(Debug, clap::Args)]
+pub(in crate::cli) struct Choice {
+    /// The file to write
+    #[arg(value_name = "FILE")]
+    snapshot: PathBuf,
     /// How long to wait for the first answer of a member
     #[arg(long, value_name = "TIME", env = "ETCDCTL_DIAL_TIMEOUT", value_parser = parse_timeout)]
     #[arg(default_value = "5s")]
@@ -44,10 +65,6 @@ pub(super) struct Args {
     /// How long the download may take [default: no limit]
     #[arg(long, value_name = "TIME", env = "ETCDCTL_COMMAND_TIMEOUT", value_parser = parse_timeout)]
     command_timeout: Option<Duration>,
-    #[command(flatten)]
-    tls: TlsArgs,
-    #[command(flatten)]
-    user: UserArgs,
 }
 
 pub(in crate::cli) fn parse_timeout(text: &str) -> Result<Duration, &'static str> {
@@ -55,40 +72,56 @@ pub(in crate::cli) fn parse_timeout(text: &str) -> Result<Duration, &'static str
     nanos.filter(|it| *it > 0).map(Duration::from_nanos).ok_or("write a time such as 30s or 5m")
 }
 
-pub(super) async fn run(args: Args) -> anyhow::Result<()> {
-    let endpoints = args.tls.endpoint_urls(&args.endpoints)?;
-    let tls = args.tls.load()?;
-    let credentials = args.user.credentials()?;
-    let client =
-        |timeout| Client::with_tls(timeout, tls.clone()).with_credentials(credentials.clone());
-    let mut signals = StopSignals::new()?;
-    let mut partial = create_partial_file(&args.file)?;
-    let save = async {
-        let endpoint = choose_endpoint(&client(args.dial_timeout), &endpoints).await?;
-        let limit = args.command_timeout.unwrap_or(Duration::MAX);
-        let download = download(client(SILENCE_TIMEOUT), endpoint, partial.as_file_mut());
-        let too_slow = |_| anyhow!("the download took longer than --command-timeout");
-        tokio::time::timeout(limit, download)
-            .await
-            .map_err(too_slow)?
-            .map_err(|it| anyhow!(describe_failure(it)))?;
-        Ok((endpoint, check_download(partial.path()).await?))
+pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
+    // clap would take the variable for a conflict with the options that are meant to override it.
+    let selector = match (args.cluster.is_given(), args.given.contains("endpoints")) {
+        (true, true) => bail!(BadInput("give either --endpoints, or --home or --file".to_owned())),
+        (true, false) => Selector::Home(args.cluster.to_home(), args.user.credentials()?),
+        (false, _) => select_endpoints(&args.endpoints, &args.tls, &args.user)?,
     };
-    let saved = tokio::select! {
-        saved = save => saved,
-        () = signals.wait_for_signal() => Err(anyhow!("interrupted")),
-    };
-    let path = args.file.display();
-    let context = || format!("cannot save {path}");
-    let (endpoint, CheckedFile { summary, key_count, .. }) = saved.with_context(context)?;
-    persist(partial, &args.file).with_context(context)?;
-    println!(
-        "Saved revision {} from {endpoint} to {path} (keys: {key_count}, leases: {}, {}).",
-        summary.revision,
-        summary.leases.len(),
-        human_bytes(summary.database_bytes)
-    );
-    Ok(())
+    args.choice.run_on(selector)
+}
+
+impl ClusterCommand for Choice {
+    fn intent(&self) -> Intent {
+        Intent::Read
+    }
+
+    async fn carry_out(self, cluster: &Cluster) -> anyhow::Result<ExitCode> {
+        let mut signals = StopSignals::new()?;
+        let mut partial = create_partial_file(&self.snapshot)?;
+        let save = async {
+            let members = cluster.members(self.dial_timeout).await?;
+            let Candidate { name, url, .. } = choose_member(&members, cluster.name()).await?;
+            let client = members.client.with_timeout(SILENCE_TIMEOUT);
+            let limit = self.command_timeout.unwrap_or(Duration::MAX);
+            let too_slow = |_| anyhow!("the download took longer than --command-timeout");
+            tokio::time::timeout(limit, download(client, url, partial.as_file_mut()))
+                .await
+                .map_err(too_slow)?
+                .map_err(|it| anyhow!(describe_failure(it)))?;
+            Ok((name.to_owned(), check_download(partial.path()).await?))
+        };
+        let saved = tokio::select! {
+            saved = save => saved,
+            () = signals.wait_for_signal() => Err(anyhow!("interrupted")),
+        };
+        let path = self.snapshot.display();
+        let context = || format!("cannot save {path}");
+        let (member, CheckedFile { summary, key_count, .. }) = saved.with_context(context)?;
+        persist(partial, &self.snapshot).with_context(context)?;
+        println!(
+            "Saved revision {} from {member} to {path} (keys: {key_count}, leases: {}, {}).",
+            summary.revision,
+            summary.leases.len(),
+            human_bytes(summary.database_bytes)
+        );
+        Ok(ExitCode::SUCCESS)
+    }
+
+    fn run_on(self, selector: impl Into<Selector>) -> anyhow::Result<ExitCode> {
+        super::build_runtime()?.block_on(Box::pin(self.open_and_carry_out(selector.into())))
+    }
 }
 
 pub(crate) fn create_partial_file(target: &Path) -> Result<NamedTempFile, BadInput> {
@@ -112,38 +145,75 @@ pub(super) fn parent_dir(file: &Path) -> &Path {
     file.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
-/// The endpoint of the member that has applied the most entries.
-async fn choose_endpoint<'a>(client: &Client, endpoints: &'a [String]) -> anyhow::Result<&'a str> {
-    let statuses = join_all(endpoints.iter().map(|it| client.status(it))).await;
-    let (mut answers, mut failures) = (Vec::new(), Vec::new());
-    for (endpoint, status) in endpoints.iter().zip(statuses) {
-        match status {
-            Ok(status) => answers.push((endpoint, status)),
+/// A member that answers.
+#[derive(Clone)]
+struct Candidate<'a> {
+    name: &'a str,
+    url: &'a str,
+    status: Status,
+}
+
+/// The member that has applied the most entries. `cluster` is its name, if more than endpoints is known.
+async fn choose_member<'a>(
+    members: &'a Members,
+    cluster: Option<&str>,
+) -> anyhow::Result<Candidate<'a>> {
+    let answers = join_all(members.endpoints.iter().map(async |it| {
+        let (name, url) = (it.name.as_str(), it.url.as_ref().map_err(|why| anyhow!("{why}"))?);
+        let status = members.client.status(url).await?;
+        ensure!(
+            members.cluster.is_none_or(|it| it == status.cluster),
+            "another cluster answers at {url}"
+        );
+        Ok(Candidate { name, url, status })
+    }));
+    let (mut candidates, mut failures) = (Vec::new(), Vec::<anyhow::Error>::new());
+    for answer in answers.await {
+        match answer {
+            Ok(candidate) => candidates.push(candidate),
             Err(error) => failures.push(error),
         }
     }
-    let newest = answers.iter().max_by_key(|(_, it)| (it.applied_index, it.leader.is_some()));
-    let Some((endpoint, status)) = newest else {
-        if let Some(position) = failures.iter().position(ClientError::is_unauthorized) {
-            bail!(describe_failure(failures.swap_remove(position).into()));
+    // A learner of etcd refuses to send a snapshot.
+    let has_voter =
+        candidates.iter().any(|it| it.status.role == Role::Voter && it.status.leader.is_some());
+    let able = candidates.iter().filter(|it| !has_voter || it.status.role == Role::Voter);
+    let Some(newest) = able.max_by_key(|it| (it.status.applied_index, it.status.leader.is_some()))
+    else {
+        if let Some(position) = failures.iter().position(is_unauthorized) {
+            bail!(describe_failure(failures.swap_remove(position)));
         }
-        let failures: Vec<_> = failures.into_iter().map(|it| describe_failure(it.into())).collect();
-        bail!("no member at --endpoints answers: {}", failures.join("; "));
+        let failures = failures.into_iter().map(describe_failure).collect::<Vec<_>>().join("; ");
+        match cluster {
+            Some(name) => {
+                bail!("no member of {name} answers: {failures}; check the cluster's status")
+            }
+            None => bail!(
+                "no member at --endpoints answers: {failures}; name a cluster of `quorate up` with --home \
+                 or -f, or use `kubectl quorate snapshot save`"
+            ),
+        }
     };
-    if let Some((other, _)) = answers.iter().find(|(_, it)| it.cluster != status.cluster) {
+    let name = newest.name;
+    if let Some(other) = candidates.iter().find(|it| it.status.cluster != newest.status.cluster) {
         bail!(BadInput(format!(
-            "--endpoints: {endpoint} and {other} are of different clusters; name only one"
+            "--endpoints: {name} and {} are of different clusters; name only one",
+            other.name
         )));
     }
-    if status.leader.is_none() {
-        eprintln!("warning: {endpoint} has no leader, so its snapshot may lack the last writes");
+    if newest.status.leader.is_none() {
+        eprintln!("warning: {name} has no leader, so its snapshot may lack the last writes");
     }
-    Ok(endpoint)
+    Ok(newest.clone())
+}
+
+fn is_unauthorized(error: &anyhow::Error) -> bool {
+    error.downcast_ref().is_some_and(ClientError::is_unauthorized)
 }
 
 /// An error with only its last cause, because those in between repeat it in tonic's terms.
 fn describe_failure(error: anyhow::Error) -> String {
-    if error.downcast_ref().is_some_and(ClientError::is_unauthorized) {
+    if is_unauthorized(&error) {
         return format!("{error}; give --user with the role root, and that user's password");
     }
     match error.source() {

@@ -1,0 +1,200 @@
+//! The command `kubectl quorate backup`, which runs `quorate backup` in the pod of the backup job.
+//!
+//! Only that pod may be able to reach the store, and the keys never leave it. The subcommands are
+//! derived from those of `quorate backup`, without the options that name the store and the members.
+
+use std::ffi::OsString;
+use std::io::{IsTerminal, stderr, stdout};
+use std::path::PathBuf;
+use std::process::{ExitCode, Stdio};
+
+use anyhow::{Context, bail};
+use clap::parser::ValueSource;
+use clap::{Arg, ArgMatches, Command, Subcommand};
+use quorate_io::StopSignals;
+use rustix::process::{Pid, Signal, kill_process};
+use tokio::io::{AsyncBufReadExt, BufReader};
+use tokio::process::Child;
+
+use super::export::{TO_STDOUT_FLAG, check_replaceable, print_success};
+use crate::access::{BackupCall, Cluster, Intent};
+use crate::cli::cluster_command::ClusterCommand;
+use crate::cli::snapshot::save::{check_download, create_partial_file, persist};
+use crate::cli::view::has_keyboard;
+
+/// The plugin's own `--namespace` is that of the cluster, so the one of `undelete` has this name.
+const DELETED_NAMESPACE: &str = "deleted-namespace";
+
+#[derive(Debug)]
+pub(in crate::cli) struct Args {
+    pub(in crate::cli) name: String,
+    /// The arguments of `quorate` in the pod.
+    arguments: Vec<OsString>,
+    /// The file of an export, which is written on this machine.
+    file: Option<PathBuf>,
+}
+
+/// The subcommands of `quorate backup` that a person runs beside the job.
+fn originals() -> Vec<Command> {
+    let backup = super::Command::augment_subcommands(Command::new("backup"));
+    let is_offered = |it: &&Command| !it.is_hide_set() && it.get_name() != "run";
+    backup.get_subcommands().filter(is_offered).cloned().collect()
+}
+
+/// The options that are passed on. Those under a heading name the store or the members.
+fn choices(original: &Command) -> impl Iterator<Item = &Arg> {
+    original.get_arguments().filter(|it| it.get_help_heading().is_none() && !it.is_hide_set())
+}
+
+/// The argument as the plugin takes it.
+fn offer(original: &Arg) -> Arg {
+    match original.get_id().as_str() {
+        "namespace" => original.clone().id(DELETED_NAMESPACE).long(DELETED_NAMESPACE),
+        _ => original.clone(),
+    }
+}
+
+impl clap::Args for Args {
+    fn augment_args(backup: Command) -> Command {
+        let subcommands = originals().into_iter().map(|original| {
+            let name = original.get_name();
+            // Without its feature `string`, clap takes only names that live for ever.
+            Command::new(&*name.to_owned().leak())
+                .about(original.get_about().cloned().unwrap_or_default())
+                .after_help(format!("`quorate backup {name} --help` has details and exit codes."))
+                .arg(Arg::new("cluster").value_name("NAME").required(true).help("The cluster"))
+                .args(choices(&original).map(offer))
+                .groups(original.get_groups().filter(|it| it.is_required_set()))
+        });
+        backup.subcommands(subcommands).subcommand_required(true).arg_required_else_help(true)
+    }
+
+    fn augment_args_for_update(backup: Command) -> Command {
+        Args::augment_args(backup)
+    }
+}
+
+impl clap::FromArgMatches for Args {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Args, clap::Error> {
+        let missing = || clap::Error::new(clap::error::ErrorKind::MissingSubcommand);
+        let (subcommand, matches) = matches.subcommand().ok_or_else(missing)?;
+        let original = originals().into_iter().find(|it| it.get_name() == subcommand);
+        let (mut options, mut operands) = (vec!["backup".into(), subcommand.into()], Vec::new());
+        for choice in choices(&original.ok_or_else(missing)?) {
+            let id = offer(choice).get_id().to_string();
+            if matches.value_source(&id) != Some(ValueSource::CommandLine) {
+                continue;
+            }
+            for value in matches.get_raw(&id).into_iter().flatten() {
+                match choice.get_long().map(|it| OsString::from(format!("--{it}"))) {
+                    None => operands.push(value.to_owned()),
+                    Some(mut option) if choice.get_action().takes_values() => {
+                        option.extend(["=".as_ref(), value]);
+                        options.push(option);
+                    }
+                    Some(switch) => options.push(switch),
+                }
+            }
+        }
+        let file = operands.first().filter(|_| subcommand == "export").map(PathBuf::from);
+        options.extend(file.as_ref().map(|_| format!("--{TO_STDOUT_FLAG}").into()));
+        Ok(Args {
+            name: matches.get_one::<String>("cluster").cloned().unwrap_or_default(),
+            arguments: [options, vec!["--".into()], operands].concat(),
+            file,
+        })
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        *self = Args::from_arg_matches(matches)?;
+        Ok(())
+    }
+}
+
+impl ClusterCommand for Args {
+    fn intent(&self) -> Intent {
+        if self.arguments.iter().any(|it| it == "--put") { Intent::Change } else { Intent::Read }
+    }
+
+    async fn carry_out(self, cluster: &Cluster) -> anyhow::Result<ExitCode> {
+        // Only a terminal in the pod shows the progress, and passes Ctrl-C on.
+        let has_terminal = self.file.is_none()
+            && has_keyboard()
+            && stdout().is_terminal()
+            && stderr().is_terminal();
+        let call = BackupCall { intent: self.intent(), arguments: self.arguments, has_terminal };
+        let mut command = tokio::process::Command::from(cluster.backup_command(call)?);
+        let mut signals = StopSignals::new()?;
+        let partial = self.file.as_deref().map(create_partial_file).transpose()?;
+        if let Some((file, partial)) = self.file.as_ref().zip(partial.as_ref()) {
+            check_replaceable(file)?;
+            command.stdout(partial.as_file().try_clone()?);
+        }
+        let mut kubectl = command.stderr(Stdio::piped()).spawn().context("cannot run kubectl")?;
+        let code = tokio::select! {
+            biased;
+            () = signals.wait_for_signal() => None,
+            code = wait_for_exit(&mut kubectl) => Some(code?),
+        };
+        let Some(code) = code else {
+            // Unlike after a kill, kubectl then restores the terminal.
+            if let Some(pid) = kubectl.id().and_then(|it| Pid::from_raw(it.cast_signed())) {
+                kill_process(pid, Signal::TERM)?;
+                kubectl.wait().await?;
+            }
+            bail!("interrupted; the command may go on in the pod until it has finished");
+        };
+        if let Some((file, partial)) = self.file.zip(partial).filter(|_| code == 0) {
+            // kubectl can end with success although its stream was cut off.
+            let checked = check_download(partial.path()).await;
+            let checked =
+                checked.context("the file has not arrived intact; run the command again")?;
+            let bytes = partial.as_file().metadata()?.len();
+            persist(partial, &file).with_context(|| format!("cannot write {}", file.display()))?;
+            print_success(&file, &self.name, checked.summary.revision, bytes);
+        }
+        Ok(ExitCode::from(code))
+    }
+}
+
+/// Passes the errors on, and returns the exit code, which kubectl takes from the command in the pod.
+async fn wait_for_exit(kubectl: &mut Child) -> anyhow::Result<u8> {
+    let mut lines =
+        BufReader::new(kubectl.stderr.take().context("kubectl has no pipe")?).split(b'\n');
+    while let Some(line) = lines.next_segment().await? {
+        let line = String::from_utf8_lossy(&line);
+        if line.starts_with("error: unexpected argument") {
+            eprintln!("{line}");
+            bail!("the backup job runs an earlier release; upgrade the operator");
+        } else if !line.starts_with("command terminated with exit code") {
+            eprintln!("{line}");
+        }
+    }
+    Ok(kubectl.wait().await?.code().and_then(|it| it.try_into().ok()).unwrap_or(1))
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::{Args as _, FromArgMatches};
+
+    use super::*;
+
+    #[test]
+    fn the_pod_gets_the_options_that_were_typed_and_accepts_them() {
+        for (typed, expected) in [
+            ("list demo", "list --"),
+            ("now demo -o json --timeout-seconds 5", "now --timeout-seconds=5 --output=json --"),
+            ("get demo --prefix --put --at 7 -- -key", "get --prefix --at=7 --put -- -key"),
+            ("undelete demo --deleted-namespace shop", "undelete --namespace=shop --"),
+            ("undelete demo --prefix=-a=b --list", "undelete --prefix=-a=b --list --"),
+            ("export demo a.db --timeline 2", "export --timeline=2 --to-stdout -- a.db"),
+        ] {
+            let plugin = Args::augment_args(Command::new("backup").no_binary_name(true));
+            let args = Args::from_arg_matches(&plugin.get_matches_from(typed.split(' '))).unwrap();
+            assert_eq!(args.arguments.join(" ".as_ref()), *format!("backup {expected}"));
+            assert_eq!(args.name, "demo");
+            let in_pod = crate::cli::clap_command().no_binary_name(true);
+            in_pod.try_get_matches_from(args.arguments).unwrap();
+        }
+    }
+}
