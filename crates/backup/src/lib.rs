@@ -22,6 +22,7 @@ mod error;
 mod export;
 mod job;
 mod old_keys;
+mod reach;
 mod request;
 mod restore;
 mod scratch;

@@ -12,7 +12,7 @@ use quorate_cluster::render::caller::WARNING_PREFIX;
 use quorate_engine::snapshot_file::{FileError, PackedFile, read_stored_records};
 
 use super::args::{POINT_HELP, StoreArgs, TimelineArgs};
-use super::{print_warnings, run_interruptibly};
+use super::{print_reach, print_warnings, run_interruptibly};
 use crate::cli::BadInput;
 use crate::cli::inspect::human_bytes;
 use crate::cli::next_command::shell_quote;
@@ -90,6 +90,7 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
             ));
         }
         print_warnings(bar, &resolved.warnings);
+        print_reach(bar, &reader.catalog);
         let Timeline { cluster, number } = reader.catalog.timeline;
         Ok((format!("cluster {cluster}, timeline {number},"), resolved.revision, exported.bytes))
     })?;

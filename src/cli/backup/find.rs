@@ -11,7 +11,7 @@ use quorate_io::proto::mvccpb::KeyValue;
 use serde_json::{Value, json};
 
 use super::args::{KeyArgs, KeyFormat, StoreArgs, TimelineArgs};
-use super::{print_warnings, run_interruptibly};
+use super::{print_reach, print_warnings, run_interruptibly};
 use crate::cli::inspect::human_bytes;
 
 /// List when a key was written and deleted
@@ -45,6 +45,7 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
                 )
             }));
             print_warnings(bar, &warnings);
+            print_reach(bar, &catalog);
             is_complete &= warnings.is_empty();
             let reader = Reader { archive: &archive, catalog, progress: &|it| bar.set_message(it) };
             reader.read_history(|record, time| {

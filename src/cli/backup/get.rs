@@ -9,7 +9,7 @@ use quorate_backup::{Destination, OldKeys, Point, PutOutcome, Reader};
 
 use super::args::{KeyArgs, KeyFormat, POINT_HELP, SourceArgs, StoreArgs, TimelineArgs};
 use super::find::{printable, printable_line, to_json};
-use super::{print_warnings, run_interruptibly};
+use super::{print_reach, print_warnings, run_interruptibly};
 use crate::cli::EXIT_DEGRADED;
 
 /// Print keys as they were at a time or revision, or write them back
@@ -53,6 +53,7 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
         let mut resolved = reader.resolve(args.at)?;
         resolved.warnings.extend(args.timelines.outdated_warning(&reader, args.at)?);
         print_warnings(bar, &resolved.warnings);
+        print_reach(bar, &reader.catalog);
         let keys = reader.read_keys(&resolved, |it| args.keys.matches(&it.key))?;
         let revision = resolved.revision;
         ensure!(
@@ -60,7 +61,9 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
             "no such key existed at revision {revision}; `quorate backup find` shows when one did"
         );
         if let Some(source) = &source {
-            return put_keys(&Destination::of(source)?, &keys, revision, args.overwrite, bar);
+            let destination = Destination::of(source)?;
+            print_warnings(bar, reader.wait_for_job(&destination)?.as_slice());
+            return put_keys(&destination, &keys, revision, args.overwrite, bar);
         }
         bar.finish_and_clear();
         for kv in keys.with_prefix(b"") {

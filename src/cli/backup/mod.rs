@@ -19,7 +19,7 @@ use std::time::Duration;
 use anyhow::{bail, ensure};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use quorate_backup::setting::set_caller;
-use quorate_backup::{BackupError, block_on};
+use quorate_backup::{BackupError, Catalog, block_on};
 use quorate_cluster::render::caller::{Caller, ERROR_PREFIX, WARNING_PREFIX};
 use quorate_io::StopSignals;
 use rustix::process::{Signal, set_parent_process_death_signal};
@@ -194,4 +194,10 @@ pub(super) fn print_warnings(bar: &ProgressBar, warnings: &[String]) {
     for warning in warnings {
         bar.suspend(|| eprintln!("{WARNING_PREFIX}{warning}"));
     }
+}
+
+/// Says how far the backups reach. That goes to standard error, because scripts read the keys.
+fn print_reach(bar: &ProgressBar, catalog: &Catalog) {
+    let (timeline, end) = (catalog.timeline.number, catalog.describe_end());
+    bar.suspend(|| eprintln!("note: the backups of timeline {timeline} reach up to {end}"));
 }

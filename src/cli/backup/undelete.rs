@@ -11,7 +11,7 @@ use quorate_backup::{Destination, Point, Reader, format_time};
 
 use super::args::{SourceArgs, StoreArgs, TimelineArgs};
 use super::find::printable_line;
-use super::{print_warnings, run_interruptibly};
+use super::{print_reach, print_warnings, run_interruptibly};
 use crate::cli::{BadInput, EXIT_DEGRADED};
 
 /// The length of a list without `--list`. Losses are always listed completely.
@@ -89,14 +89,22 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
         let mut reader = Reader { archive: &archive, catalog, progress };
         let outdated = timelines.outdated_warning(&reader, args.at.unwrap_or(Point::Latest))?;
         print_warnings(bar, outdated.as_slice());
-        let point = if let Some(point) = args.at {
+        // What `latest` stands for is read first, because the job may store the deletion meanwhile.
+        let at = args.at.map(|it| match it {
+            Point::Latest => Point::Revision(reader.catalog.last_revision()),
+            other => other,
+        });
+        let lag = reader.wait_for_job(destination)?;
+        print_reach(bar, &reader.catalog);
+        print_warnings(bar, lag.as_slice());
+        let point = if let Some(point) = at {
             point
         } else {
             let moment = undelete.find_moment(&mut reader)?;
             print_warnings(bar, &moment.warnings);
             bar.suspend(|| print_moment(&moment));
             let revision = moment.deletion.revision_before();
-            if args.put && moment.is_outdated {
+            if args.put && lag.is_some() {
                 bail!(BadInput(format!(
                     "nothing was written, because the backups are behind, and an older value would \
                      stand in the way of the right one; repeat this once the job has caught up, or \

@@ -76,20 +76,17 @@ impl Undelete<'_> {
         }
     }
 
-    /// Searches the backups for the deletion.
+    /// Searches the backups for the deletion. The caller should [wait for the job](Reader::wait_for_job)
+    /// first, because without a deletion of a few seconds ago, the search would find an earlier one.
     ///
     /// # Errors
     ///
     /// If they show none, or cannot show that it is the last one.
     pub fn find_moment(&self, reader: &mut Reader<'_>) -> Result<Moment> {
-        let warning = moment::wait_for_backups(reader, self.destination)?;
-        let mut moment = match &self.target {
-            Target::Prefix(prefix) => moment::find_for_prefix(reader, prefix)?,
-            Target::Namespace(it) => it.find_moment(&self.layout(), reader, self.destination)?,
-        };
-        moment.is_outdated = warning.is_some();
-        moment.warnings.extend(warning);
-        Ok(moment)
+        match &self.target {
+            Target::Prefix(prefix) => moment::find_for_prefix(reader, prefix),
+            Target::Namespace(it) => it.find_moment(&self.layout(), reader, self.destination),
+        }
     }
 
     /// Reads the target's keys at a point.

@@ -2,13 +2,12 @@
 
 use std::cmp::Reverse;
 use std::collections::HashSet;
-use std::time::Duration;
 
 use quorate_cluster::Timestamp;
 use quorate_engine::mvcc::Record;
 use quorate_io::clock::Clock;
 
-use crate::{BackupError, Catalog, Destination, Reader, Result};
+use crate::{BackupError, Catalog, Reader, Result};
 
 /// The search begins with the last full that is this old, because weeks of changes take long to read.
 const FIRST_SEARCH_MILLIS: u64 = 86_400_000;
@@ -16,9 +15,6 @@ const FIRST_SEARCH_MILLIS: u64 = 86_400_000;
 const MAX_PAUSE_MILLIS: u64 = 10_000;
 /// How many other deletions are offered.
 pub(super) const MAX_OTHERS: usize = 5;
-/// By default, a job stores each change within 10 s.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(15);
-const CATCH_UP_PERIOD: Duration = Duration::from_secs(1);
 
 /// The deletion of a namespace, or of keys in a row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,34 +49,8 @@ pub struct Moment {
     pub is_ambiguous: bool,
     /// The deletions that came just before it, as one, if they are large enough to be its first half.
     pub lead_up: Option<Deletion>,
-    /// Whether the backups lack the cluster's last changes, which may have a later deletion.
-    pub is_outdated: bool,
     /// Why the result may not be what the user expects.
     pub warnings: Vec<String>,
-}
-
-/// Waits until the backups have what the cluster had at the start. Without a deletion of a few
-/// seconds ago, the search would find an earlier one. Returns a warning if they do not catch up.
-pub(super) fn wait_for_backups(
-    reader: &mut Reader<'_>,
-    destination: &Destination,
-) -> Result<Option<String>> {
-    let (timeline, wanted) = (reader.catalog.timeline, destination.status.revision);
-    let last = reader.archive.timelines(Some(destination.status.cluster))?.pop();
-    let deadline = Clock.monotonic().plus(CATCH_UP_TIMEOUT);
-    while last == Some(timeline) && reader.catalog.last_revision() < wanted {
-        if Clock.monotonic() > deadline {
-            return Ok(Some(format!(
-                "the backups end at revision {}, and the cluster is at {wanted}, so a later \
-                 deletion would not be found; check the backup job",
-                reader.catalog.last_revision()
-            )));
-        }
-        (reader.progress)(format!("waiting until revision {wanted} is backed up"));
-        std::thread::sleep(CATCH_UP_PERIOD);
-        reader.catalog = reader.archive.catalog(timeline)?;
-    }
-    Ok(None)
 }
 
 /// Calls `search_from` with the revisions of ever older fulls, until it finds a deletion after one.
@@ -224,7 +194,7 @@ impl PrefixDeletions {
         let warnings = warning.into_iter().collect();
         let lead_up = lead_up.filter(|it| it.keys.map(|it| 2 * it) >= deletion.keys);
         let is_ambiguous = self.last != Some(deletion) || lead_up.is_some();
-        Some(Moment { deletion, others, is_ambiguous, lead_up, is_outdated: false, warnings })
+        Some(Moment { deletion, others, is_ambiguous, lead_up, warnings })
     }
 }
 

@@ -70,7 +70,7 @@ async fn foreign_files_in_a_directory_are_ignored() {
         fs::create_dir(dir.join("01")).unwrap();
         std::os::unix::fs::symlink(".", dir.join("loop")).unwrap();
     }
-    assert_eq!(backups.expect("get a", 0, ""), "a\n1\n");
+    assert_eq!(backups.expect("get a", 0, "a\n1\nnote: the backups ").lines().count(), 3);
 }
 
 #[tokio::test(flavor = "multi_thread")]

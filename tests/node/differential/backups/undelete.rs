@@ -96,6 +96,9 @@ async fn delete_and_undelete(engine: Engine) {
     // The job is away, and the last deletion that it has stored is not the last one.
     if engine == Engine::Embedded {
         backups.expect(&format!("{undelete} --put"), 2, "because the backups are behind");
+        let preview =
+            backups.expect(&format!("{undelete} --at={before}"), 0, "check the backup job");
+        assert!(preview.contains("timeline 1 reach up to revision "), "{preview}");
     }
 
     // The job has missed these changes, so it begins a new timeline.

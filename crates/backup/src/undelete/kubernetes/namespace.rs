@@ -138,7 +138,6 @@ impl Namespace {
                     others,
                     is_ambiguous: false,
                     lead_up: None,
-                    is_outdated: false,
                     warnings: Vec::new(),
                 }
             }))
