@@ -1,6 +1,7 @@
 //! The command `quorate top`, which shows what fills a store and who loads it. `src/top/` makes the
 //! reports.
 
+mod keyboard;
 mod progress;
 mod table;
 
@@ -18,6 +19,7 @@ use crossterm::style::Print;
 use crossterm::terminal::{self, Clear, ClearType, DisableLineWrap, EnableLineWrap};
 use quorate_io::StopSignals;
 
+use self::keyboard::Keyboard;
 use self::table::Layout;
 use super::cluster_args::{ClusterArg, select_endpoints};
 use super::cluster_command::{ClusterCommand, block_on};
@@ -42,7 +44,7 @@ const DEFAULT_ENDPOINT: &str = "127.0.0.1:2379";
 /// it also shows calls, bytes and watches by client. From any other etcd, 3.4 to 3.7, it downloads
 /// one snapshot, from a follower if it can.
 ///
-/// It refreshes in a terminal until Ctrl-C, and otherwise prints once. It writes nothing to the
+/// It refreshes in a terminal until q or Ctrl-C, and otherwise prints once. It writes nothing to the
 /// cluster, and works during NOSPACE. With authentication, it needs the role root.
 #[derive(Debug, clap::Args)]
 #[command(
@@ -201,10 +203,15 @@ impl ClusterCommand for Choice {
         if !refreshes {
             return self.print_once(&report, layout());
         }
+        let mut keyboard = Keyboard::default();
         loop {
             draw(&report, layout());
             let next = session.report(self.interval.unwrap_or(REFRESH_INTERVAL), layout().prefixes);
-            match until_signal(&mut signals, next).await {
+            let next = tokio::select! {
+                next = until_signal(&mut signals, next) => next,
+                () = keyboard.wait_for_quit() => return Ok(ExitCode::SUCCESS),
+            };
+            match next {
                 Err(_) => return Ok(ExitCode::SUCCESS),
                 Ok(Ok(next)) => report = next,
                 Ok(Err(error @ TopError::Unauthorized(_))) => return Err(error.into()),
@@ -242,7 +249,7 @@ fn screen_size() -> (usize, u16) {
     (width.into(), height)
 }
 
-/// Draws over the last report. The terminal's modes stay as they are, so no end has to restore them.
+/// Draws over the last report. It takes no alternate screen, so the last report stays when the command ends.
 fn draw(report: &Report, layout: Layout) {
     let (width, height) = screen_size();
     let mut lines = table::lines(report, layout, Some(width));
