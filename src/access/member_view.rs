@@ -29,6 +29,8 @@ pub(crate) struct MemberView {
     pub(crate) file_bytes: Option<u64>,
     /// The free space on the file system of its data.
     pub(crate) free_disk_bytes: Option<u64>,
+    /// The user as whom its process runs. Only `status` looks it up, and only on its own machine.
+    pub(crate) user: Option<String>,
     /// Whether the node can start from the data on its disk, in one word.
     pub(crate) disk: &'static str,
     pub(crate) exit: Option<ExitView>,
@@ -69,6 +71,7 @@ pub(crate) fn member_views(
             bytes_in_use: last_status.map(|it| it.status.store.bytes_in_use),
             file_bytes: last_status.map(|it| it.status.store.file_bytes),
             free_disk_bytes: volumes.iter().find_map(|it| it.get(name)).map(|it| it.free_bytes),
+            user: None,
             disk: disk_word(&node.disk),
             exit: node.exit.as_ref().map(|e| ExitView { kind: e.kind, detail: e.detail.clone() }),
             note: if observed.upkeep.defragmenting().any(|it| it == name) {

@@ -1,12 +1,15 @@
 //! Reads the state of a cluster, and the verdict on it.
 
-use std::path::PathBuf;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 
 use quorate_io::clock::Clock;
 
 use super::observer::{Assessment, ClusterState, Observer};
 use super::{Cluster, Kubernetes, NO_RECONCILER, Resource, Result};
 use crate::local::home::UpState;
+use crate::local::member_user::find_user_of_process;
+use crate::local::process_discovery::discover_processes_in;
 use crate::operator::resource::ClusterObject;
 use crate::operator::status::{Sighting, Verdict};
 
@@ -24,6 +27,8 @@ pub(crate) struct HomeReport {
     pub(crate) assessment: Assessment,
     /// `None` if no `quorate up` runs.
     pub(crate) up: Option<UpState>,
+    /// The user of each member that runs on this machine, by the name of its node.
+    pub(crate) users: BTreeMap<String, String>,
 }
 
 pub(crate) struct ResourceReport {
@@ -41,13 +46,21 @@ impl Cluster {
                 let mut observer = Observer::open(&home.files, &home.record)?;
                 let mut state = Box::pin(observer.observe_and_confirm()).await?;
                 let assessment = state.assess(&home.files, up.as_ref())?;
-                let home = home.files.dir().to_owned();
-                Ok(Report::Observed(Box::new(HomeReport { home, state, assessment, up })))
+                let (home, users) = (home.files.dir().to_owned(), find_users(home.files.dir()));
+                Ok(Report::Observed(Box::new(HomeReport { home, state, assessment, up, users })))
             }
             Cluster::Kubernetes(it) => Ok(Report::Published(Box::new(Box::pin(it.report()).await))),
             Cluster::Endpoints(_) => Err(NO_RECONCILER),
         }
     }
+}
+
+fn find_users(home: &Path) -> BTreeMap<String, String> {
+    let mut processes = discover_processes_in(home);
+    // The last one counts, and an upstream etcd may have another user than the node that has started it.
+    processes.sort_by_key(|it| !it.is_wrapper);
+    let users = processes.into_iter();
+    users.filter_map(|it| Some((it.node.0, find_user_of_process(it.process.pid)?))).collect()
 }
 
 impl Resource {

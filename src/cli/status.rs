@@ -185,7 +185,7 @@ pub(super) fn exit_code(health: ClusterHealth) -> u8 {
     }
 }
 
-fn status_view(HomeReport { home, state, assessment, up }: HomeReport) -> StatusView {
+fn status_view(HomeReport { home, state, assessment, up, mut users }: HomeReport) -> StatusView {
     let Assessment { report, problems, is_reconciler_hung } = assessment;
     let (step, is_blocked) = (report.step.describe(&report.platform), is_blocked(&report));
     let store_problem = report.store_problem.as_ref().map(|it| StoreProblemView {
@@ -197,7 +197,10 @@ fn status_view(HomeReport { home, state, assessment, up }: HomeReport) -> Status
     let ClusterState { wanted, observed, statuses, hosts, is_paused, .. } = state;
     let ServiceStatus { tls, auth, backup } = services;
     let has_tls = tls.as_ref().is_some_and(|it| it.stage.client != TlsMode::Disabled);
-    let members = member_views(&observed, &statuses);
+    let mut members = member_views(&observed, &statuses);
+    for member in &mut members {
+        member.user = users.remove(&member.node);
+    }
     // The spec is ahead of a member that has not restarted with its new address yet.
     let endpoints = members.iter().filter_map(|member| {
         let in_spec = || wanted.nodes.get(&NodeName(member.node.clone()))?.client_urls.first();
@@ -286,6 +289,7 @@ fn details(view: &StatusView) -> Vec<(&'static str, String)> {
         ("endpoints", view.endpoints.join(",")),
     ];
     lines.extend(describe_space(view).map(|it| ("space", it)));
+    lines.extend(describe_users(&view.members).map(|it| ("runs as", it)));
     let tls = view.tls.clone().map(|it| describe_tls(&TlsStatus { problem: None, ..it }));
     lines.push(("tls", tls.unwrap_or_else(|| "none (see spec.tls)".to_owned())));
     let auth = view.auth.clone().map(|it| AuthStatus { problem: None, ..it });
@@ -294,6 +298,16 @@ fn details(view: &StatusView) -> Vec<(&'static str, String)> {
     lines.extend(view.alarms.iter().map(|it| ("alarm", it.clone())));
     lines.extend([("quorate", super::VERSION.to_string()), ("home", view.home.clone())]);
     lines
+}
+
+/// Each user with the nodes whose members it runs; `None` if no member runs on this machine.
+fn describe_users(members: &[MemberView]) -> Option<String> {
+    let mut nodes = BTreeMap::<&str, Vec<&str>>::new();
+    for (user, member) in members.iter().filter_map(|it| Some((it.user.as_deref()?, it))) {
+        nodes.entry(user).or_default().push(&member.node);
+    }
+    let parts = nodes.into_iter().map(|(user, nodes)| format!("{user} ({})", nodes.join(", ")));
+    parts.reduce(|all, it| format!("{all}; {it}"))
 }
 
 /// How much room the fullest store and the fullest disk have; `None` if no member answers.

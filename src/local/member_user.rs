@@ -43,6 +43,18 @@ pub(crate) fn find_user(name: &str) -> Result<Option<User>, BadInput> {
     }
 }
 
+/// The name of the user as whom a process runs, or else that user's ID; `None` if the process has ended.
+pub(crate) fn find_user_of_process(pid: u32) -> Option<String> {
+    // The directory in /proc belongs to root if the process has changed its user.
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    let ids = status.lines().find_map(|it| it.strip_prefix("Uid:"))?;
+    let effective_id = ids.split_whitespace().nth(1)?;
+    let entry = Command::new("getent").args(["passwd", effective_id]).output();
+    let entry =
+        entry.map(|it| String::from_utf8_lossy(&it.stdout).into_owned()).unwrap_or_default();
+    Some(entry.split_once(':').map_or(effective_id, |it| it.0).to_owned())
+}
+
 /// As [`find_user`], for a user that has to exist.
 pub(crate) fn require_user(name: &str) -> Result<User, BadInput> {
     find_user(name)?.ok_or_else(|| {
