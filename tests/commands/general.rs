@@ -9,7 +9,7 @@ use std::process::{Child, Command, Output, Stdio};
 use std::time::Duration;
 
 use quorate_cluster::spec::parse_cluster_file;
-use quorate_testkit::manual::scripts_in;
+use quorate_testkit::manual::{read_page, scripts_in};
 
 fn quorate(dir: &Path, args: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
@@ -135,6 +135,30 @@ fn a_first_file_runs_as_it_is_and_no_command_minds_a_reader_that_leaves() {
     let full = std::fs::File::options().write(true).open("/dev/full").unwrap();
     let output = quorate(dir, &["crd"]).stdout(full).stderr(Stdio::piped()).output().unwrap();
     assert_eq!(output.status.code(), Some(1), "{output:?}");
+}
+
+#[test]
+fn the_page_of_commands_has_every_command_and_its_table_those_of_the_plugin() {
+    let (dir, page) = (tempfile::tempdir().unwrap(), read_page("docs/commands.md"));
+    let table = page.split("\n## ").nth(1).unwrap();
+    for (parent, prefix, text) in [
+        ("", "", page.as_str()),
+        ("snapshot", "snapshot ", &page),
+        ("backup", "backup ", &page),
+        ("kubectl", "", table),
+        ("kubectl snapshot", "snapshot ", table),
+        ("kubectl backup", "backup ", table),
+    ] {
+        let args: Vec<_> = parent.split_whitespace().chain(["--help"]).collect();
+        let help = String::from_utf8(run(dir.path(), &args).stdout).unwrap();
+        let lines = help.lines().take_while(|line| *line != "Options:");
+        let commands = lines.filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
+        let cells = || text.lines().filter_map(|it| it.strip_prefix("| ")?.split('|').next());
+        for command in commands.filter(|it| !["", "help"].contains(it)) {
+            let is_named = |cell: &str| cell.contains(&format!("`{prefix}{command}"));
+            assert!(cells().any(is_named), "docs/commands.md lacks {parent} {command}");
+        }
+    }
 }
 
 #[test]

@@ -4,5 +4,6 @@ mod backup;
 mod bench;
 mod general;
 mod install;
+mod plugin;
 mod render;
 mod render_real_etcd;

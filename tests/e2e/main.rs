@@ -70,6 +70,7 @@ mod moves;
 mod neighbours;
 mod obstacles;
 mod people;
+mod plugin;
 mod quorum;
 mod refused_pods;
 mod reports;

@@ -1,16 +1,19 @@
 //! The commands that a person runs on a host: `status`, `plan`, `apply`, `replace` and `down`.
 
 use std::io::Write;
-use std::thread;
+use std::path::Path;
 use std::time::Duration;
+use std::{fs, thread};
 
+use quorate_testkit::commands::{HISTORY, Reach, check_column};
 use quorate_testkit::linearizability::truth::EMPTY;
 use quorate_testkit::member::Engine;
 use quorate_testkit::process::{Signal, while_stalled};
 use quorate_testkit::spec::write_whole;
-use quorate_testkit::{on_both_engines, wire};
+use quorate_testkit::{on_both_engines, on_embedded, wire};
 
 use crate::apart::in_lab;
+use crate::distance::found;
 use crate::lab::{A_WHILE, CLUSTER, leads, require, wait_for};
 
 on_both_engines![
@@ -30,6 +33,40 @@ on_both_engines![
     replace_waits_for_an_agent_that_is_only_slow,
     bad_input_to_a_running_cluster_is_refused_and_changes_nothing,
 ];
+
+on_embedded![each_command_does_on_a_host_what_the_manual_says];
+
+fn each_command_does_on_a_host_what_the_manual_says(engine: Engine) {
+    in_lab(engine, |lab| {
+        let [store, dir] = ["store", "files"].map(|it| lab.dir.join(it));
+        fs::create_dir(&store).and_then(|()| fs::create_dir(&dir)).unwrap();
+        let store = format!("store: {{path: {}}}", store.display());
+        found(lab, &[&format!("backup: {{{store}, changesSeconds: 1, drillSchedule: never}}")]);
+        let [here, other, _] = lab.three();
+        let status =
+            here.reports("backups", |it| it.code == Some(0) && it.json["backup"]["ready"] == true);
+        let members = &status.json["members"];
+        assert!(members[0]["user"].is_string() && members[1]["user"].is_null(), "{members}");
+        for (command, answer) in HISTORY {
+            here.answers("root", command, answer);
+        }
+        let (program, home) = (lab.dir.join("quorate"), here.home());
+        let (program, home) = (program.display(), home.display());
+        let line = |command: &str| match command {
+            "plan" => format!("{program} plan -f {home}/spec.yaml"),
+            "snapshot save" => format!("{program} snapshot save --home {home}"),
+            _ => format!("{program} {command}"),
+        };
+        let shell = |line: &str| here.run(Path::new("sh"), &["-c", line]);
+        check_column(&Reach {
+            column: "Hosts",
+            line: &line,
+            shell: &shell,
+            node: &other.name,
+            dir: &dir,
+        });
+    });
+}
 
 fn status_and_plan_cover_the_cluster_and_down_concerns_one_host(engine: Engine) {
     in_lab(engine, |lab| {

@@ -23,7 +23,7 @@ on_both_engines![
 ];
 
 /// Founds a cluster with TLS and these fields, and returns its CA.
-fn found(lab: &Lab, fields: &[&str]) -> String {
+pub(crate) fn found(lab: &Lab, fields: &[&str]) -> String {
     let (file, [first, others @ ..]) =
         (with_fields(lab, &[&["tls: {}"], fields].concat()), lab.three());
     first.write_file(&file);

@@ -17,6 +17,7 @@ pub mod chance;
 pub mod changed_etcd;
 pub mod client_threads;
 pub mod cluster;
+pub mod commands;
 pub mod distance;
 mod engines;
 pub mod failing_disk;

@@ -2,14 +2,19 @@
 
 use std::path::Path;
 
+/// The text of a page. `page` is a path from the root of the repository.
+pub fn read_page(page: &str) -> String {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(page);
+    std::fs::read_to_string(path).expect("the page")
+}
+
 /// The `sh` blocks of a section, in order. `page` is a path from the root of the repository.
 ///
 /// # Panics
 ///
 /// The page has no such section, or another number of blocks in it.
 pub fn scripts_in<const N: usize>(page: &str, heading: &str) -> [String; N] {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(page);
-    let text = std::fs::read_to_string(path).expect("the page");
+    let text = read_page(page);
     let section = text.split("\n## ").find(|it| it.lines().next() == Some(heading));
     let blocks =
         section.expect("the section").split("```").filter_map(|it| it.strip_prefix("sh\n"));

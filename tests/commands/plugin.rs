@@ -1,0 +1,180 @@
+//! Which Kubernetes the plugin's own calls and those of kubectl reach. Two small servers stand for two API
+//! servers that both have a cluster `demo`. `tests/e2e/plugin.rs` has the real server and the real kubectl.
+
+#![allow(clippy::expect_used, clippy::unwrap_used, reason = "a test that cannot go on ends here")]
+
+use std::fs;
+use std::io::{BufRead, BufReader, Write};
+use std::net::{TcpListener, TcpStream};
+use std::os::unix::fs::PermissionsExt;
+use std::process::{Command, Stdio};
+use std::sync::mpsc::{Receiver, Sender, channel};
+
+use quorate::operator::status::ClusterStatus;
+use quorate_testkit::process::Ran;
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+/// An API server that is its own proxy too.
+struct Server {
+    url: String,
+    /// The head of each request.
+    requests: Receiver<String>,
+}
+
+impl Server {
+    fn start(name: &'static str) -> Server {
+        let (listener, (sender, requests)) = (TcpListener::bind("127.0.0.1:0").unwrap(), channel());
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        std::thread::spawn(move || {
+            for stream in listener.incoming().flatten() {
+                let sender = sender.clone();
+                std::thread::spawn(move || serve(&stream, name, &sender));
+            }
+        });
+        Server { url, requests }
+    }
+
+    fn take_requests(&self) -> String {
+        self.requests.try_iter().collect()
+    }
+}
+
+fn serve(mut stream: &TcpStream, name: &str, requests: &Sender<String>) {
+    let mut lines = BufReader::new(stream).lines().map_while(Result::ok);
+    loop {
+        let head = lines.by_ref().take_while(|it| !it.is_empty()).collect::<Vec<_>>().join("\n");
+        let Some(path) = head.split([' ', '?']).nth(1) else { return };
+        let _ = requests.send(format!("{head}\n"));
+        let list = |items: &[Value]| json!({"metadata": {}, "items": items}).to_string();
+        let body = match path.rsplit('/').next() {
+            _ if head.starts_with("CONNECT") => String::new(),
+            Some("unanswered") => continue,
+            Some("demo") => cluster_of(name).to_string(),
+            Some("etcdclusters") => list(&[cluster_of(name)]),
+            _ => list(&[]),
+        };
+        let _ = write!(stream, "HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{body}", body.len());
+    }
+}
+
+fn cluster_of(server: &str) -> Value {
+    let mut status = json!(ClusterStatus::default());
+    status["members"] =
+        json!([{"name": "demo-0", "health": "Healthy", "pod": format!("{server}-member")}]);
+    status["backup"] = json!({"ready": true, "pod": format!("{server}-job")});
+    json!({
+        "apiVersion": "quorate.dev/v1alpha1", "kind": "EtcdCluster", "status": status,
+        "metadata": {"name": "demo", "namespace": format!("{server}-db")},
+        "spec": {"replicas": 3, "backup": {"store": {"volumeClaim": "backups"}}},
+    })
+}
+
+/// A kubeconfig, and a kubectl that prints its arguments and a part of a file, and ends with `CODE`.
+struct Desk {
+    dir: TempDir,
+    test: Server,
+    prod: Server,
+}
+
+impl Desk {
+    fn new() -> Desk {
+        let (dir, test, prod) =
+            (tempfile::tempdir().unwrap(), Server::start("test"), Server::start("prod"));
+        let context = |it: &str| json!({"name": it, "context": {"cluster": it, "namespace": format!("{it}-db")}});
+        let kubeconfig = json!({
+            "current-context": "test",
+            "contexts": [context("test"), context("prod"), context("proxied")],
+            "clusters": [
+                {"name": "test", "cluster": {"server": test.url}},
+                {"name": "prod", "cluster": {"server": prod.url}},
+                {"name": "proxied", "cluster": {"server": test.url, "proxy-url": prod.url}},
+            ],
+        });
+        fs::write(dir.path().join("config"), kubeconfig.to_string()).unwrap();
+        let kubectl = dir.path().join("kubectl");
+        let script = "#!/bin/sh\necho \"kubectl $*\" >&2; echo a part; exit ${CODE:-0}\n";
+        fs::write(&kubectl, script).unwrap();
+        fs::set_permissions(kubectl, fs::Permissions::from_mode(0o755)).unwrap();
+        Desk { dir, test, prod }
+    }
+
+    fn run(&self, line: &str, variables: &[(&str, &str)]) -> Ran {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
+        command.env_clear().env("PATH", self.dir.path()).env("KUBECONFIG", "missing:config");
+        command.envs(variables.iter().copied()).current_dir(&self.dir).stdin(Stdio::null());
+        let output = command.arg("kubectl").args(line.split(' ')).output().unwrap();
+        let [stdout, stderr] =
+            [output.stdout, output.stderr].map(|it| String::from_utf8(it).unwrap());
+        Ran { code: output.status.code(), stdout, stderr }
+    }
+
+    #[track_caller]
+    fn check(&self, line: &str, code: i32, words: &str) {
+        let ran = self.run(line, &[]);
+        assert!(ran.code == Some(code) && ran.text().contains(words), "{line}: {ran:#?}");
+    }
+}
+
+#[test]
+fn the_api_client_and_kubectl_get_the_same_context_and_user() {
+    let desk = Desk::new();
+    desk.check("backup list demo", 0, "exec -n test-db --context test test-job -c backup --");
+    desk.check(
+        "hand-over demo --undo",
+        1,
+        "-n test-db --context test --address=127.0.0.1 pod/test-member",
+    );
+    assert_eq!(desk.prod.take_requests(), "");
+    assert!(!desk.test.take_requests().contains("impersonate"));
+
+    let flags = "--kubeconfig config --context prod --as alice --as-group oncall";
+    desk.check(&format!("backup list demo {flags}"), 0, &format!("-n prod-db {flags} prod-job"));
+    desk.check(
+        &format!("{flags} snapshot save demo a.db"),
+        1,
+        &format!("{flags} --address=127.0.0.1 pod/prod-member"),
+    );
+    let requests = desk.prod.take_requests();
+    assert_eq!(requests.matches("impersonate-user: alice").count(), 2, "{requests}");
+    assert_eq!(requests.matches("impersonate-group: oncall").count(), 2, "{requests}");
+    desk.check(
+        "replace demo demo-0 --context prod",
+        2,
+        "demo in the namespace prod-db of the context prod",
+    );
+    desk.check("restart demo --context prod", 0, "status demo -n prod-db --context prod`");
+
+    // None of these falls back to the current context.
+    desk.check("status --context typo", 1, "has no context typo");
+    desk.check("status --kubeconfig missing", 1, "cannot use the kubeconfig missing");
+    for text in ["", "{}", "contexts: 7", "\u{0}"] {
+        fs::write(desk.dir.path().join("other"), text).unwrap();
+        desk.check("status --kubeconfig other", 1, "error: cannot ");
+    }
+    assert_eq!(desk.test.take_requests(), "");
+}
+
+#[test]
+fn a_proxy_a_time_limit_and_all_namespaces_are_as_in_kubectl() {
+    let desk = Desk::new();
+    let listed = desk.run("status -A --context proxied", &[("NO_PROXY", "*")]).ok();
+    assert!(listed.starts_with("NAMESPACE") && listed.contains("\nprod-db "), "{listed}");
+    let requests = desk.prod.take_requests();
+    assert!(requests.starts_with("CONNECT ") && !requests.contains("/namespaces/"), "{requests}");
+    assert_eq!(desk.test.take_requests(), "");
+
+    assert!(desk.run("status --request-timeout 0", &[]).ok().starts_with("CLUSTER"));
+    desk.check("status demo -A", 2, "cannot be used with");
+    desk.check("status unanswered --request-timeout 1", 1, "timed out");
+}
+
+#[test]
+fn a_backup_command_has_the_exit_code_of_the_pod_and_keeps_no_broken_file() {
+    let desk = Desk::new();
+    assert_eq!(desk.run("backup verify demo", &[("CODE", "3")]).code, Some(3));
+    desk.check("backup undelete demo --namespace shop", 2, "--deleted-namespace");
+    let ran = desk.run("backup export demo a.db", &[]);
+    assert!(ran.code == Some(1) && ran.stderr.contains("has not arrived intact"), "{ran:#?}");
+    assert_eq!(fs::read_dir(&desk.dir).unwrap().count(), 2, "a file is left");
+}

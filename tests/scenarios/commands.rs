@@ -1,0 +1,125 @@
+//! The commands for an existing cluster, by its home and by its endpoints.
+
+use std::fs;
+use std::path::Path;
+
+use quorate_testkit::cluster::{Cluster, SOON};
+use quorate_testkit::commands::{HISTORY, Reach, check_column};
+use quorate_testkit::process::Ran;
+use quorate_testkit::quorate_binary;
+use quorate_testkit::wait::eventually;
+use serde_json::Value;
+
+fn shell(line: &str) -> Ran {
+    Ran::of("sh", &["-c", line])
+}
+
+fn text_of(path: &Path) -> &str {
+    path.to_str().unwrap()
+}
+
+#[test]
+fn each_command_does_by_home_and_by_endpoints_what_the_manual_says() {
+    let cluster = Cluster::declared(3);
+    let [store, by_home, by_endpoints] = ["store", "a", "b"].map(|it| cluster.home.dir().join(it));
+    for dir in [&store, &by_home, &by_endpoints] {
+        fs::create_dir(dir).unwrap();
+    }
+    let (store, home, file) = (text_of(&store), cluster.home.path(), cluster.home.manifest());
+    let backup =
+        format!("backup: {{store: {{path: {store}}}, changesSeconds: 1, drillSchedule: never}}");
+    cluster.declare(&["tls: {}", &backup]);
+    cluster.start_up(&[]);
+    let status = eventually("a healthy cluster with backups", SOON, || {
+        let ran = cluster.quorate(&["status", "-o", "json"]);
+        let status = serde_json::from_str::<Value>(&ran.stdout).unwrap_or_default();
+        let is_ready = ran.code == Some(0) && status["backup"]["ready"] == true;
+        if is_ready { Ok(status) } else { Err(ran.text()) }
+    });
+    assert_eq!(status["members"][0]["user"], shell("id -un").ok().trim());
+
+    let (home, file, urls) = (text_of(&home), text_of(&file), cluster.endpoints().join(","));
+    let (root, urls) = (format!("{home}/tls/root"), urls.replace("http:", "https:"));
+    let members = format!(
+        "--endpoints={urls} --cacert={root}/ca.crt --cert={root}/tls.crt --key={root}/tls.key"
+    );
+    for (command, _) in HISTORY {
+        shell(&format!("etcdctl {members} {command}")).ok();
+    }
+    let program = quorate_binary();
+    let (program, node) = (text_of(program.as_ref()), &cluster.spec.names()[0]);
+    let line = |command: &str| match command {
+        "backup list" | "backup find" | "backup export" => {
+            format!("{program} {command} --store={store}")
+        }
+        _ if command.starts_with("backup") => {
+            format!("{program} {command} --store={store} {members}")
+        }
+        _ => format!("{program} {command} {members}"),
+    };
+    check_column(&Reach {
+        column: "Endpoints",
+        line: &line,
+        shell: &shell,
+        node,
+        dir: &by_endpoints,
+    });
+    let line = |command: &str| match command {
+        "plan" => format!("{program} plan --home={home} -f {file}"),
+        _ => format!("{program} {command} --home={home}"),
+    };
+    check_column(&Reach { column: "One machine", line: &line, shell: &shell, node, dir: &by_home });
+}
+
+#[test]
+fn a_snapshot_by_home_is_of_that_cluster_whatever_else_answers() {
+    let cluster = Cluster::ready(1);
+    let (home, file) = (cluster.home.path(), cluster.home.dir().join("saved.db"));
+    let save = ["snapshot", "save", text_of(&file)];
+    let unused = format!("http://{}:2379", cluster.addresses.host(200));
+    let in_shell = [("ETCDCTL_ENDPOINTS", unused.as_str())];
+    let run = |flags: &[&str]| Ran::with_env(quorate_binary(), &[&save, flags].concat(), &in_shell);
+
+    let unnamed = run(&[]);
+    assert!(unnamed.code == Some(1) && unnamed.stderr.contains("--home or -f"), "{unnamed:?}");
+    assert_eq!(run(&["--home", text_of(&home), "--endpoints", &unused]).code, Some(2));
+    run(&["--home", text_of(&home)]).ok();
+    run(&["-f", text_of(&cluster.home.manifest())]).ok();
+
+    // Another cluster takes the addresses of this one.
+    cluster.quorate(&["down"]).ok();
+    let former = cluster.home.dir().join("former");
+    fs::rename(&home, &former).unwrap();
+    fs::write(cluster.home.manifest(), cluster.spec.yaml().replace("scenario", "other")).unwrap();
+    cluster.start_up(&[]);
+    eventually("the other cluster", SOON, || {
+        Some(cluster.quorate(&["status"]))
+            .filter(|it| it.code == Some(0))
+            .ok_or("it is not healthy")
+    });
+    let saved = fs::read(&file).unwrap();
+    let refused = run(&["--home", text_of(&former)]);
+    assert!(refused.code == Some(1) && refused.stderr.contains("another cluster"), "{refused:?}");
+    assert_eq!(fs::read(&file).unwrap(), saved);
+}
+
+#[test]
+fn top_ends_on_q_and_leaves_the_terminal_as_it_was() {
+    let cluster = Cluster::ready(1);
+    let (program, home, screen) =
+        (quorate_binary(), cluster.home.path(), cluster.home.dir().join("screen"));
+    let (program, home, screen) = (text_of(program.as_ref()), text_of(&home), text_of(&screen));
+    // `script` gives the command a terminal, and types what it reads. No Enter follows the key.
+    let typing = format!(
+        "until grep -qs 'in use' {screen}; do sleep 0.1; done; printf q
+        until grep -qs ended {screen}; do sleep 0.1; done"
+    );
+    let session =
+        format!("stty -g; {program} top --home={home}; code=$?; stty -g; echo ended $code");
+    let text = shell(&format!(
+        "({typing}) | TERM=xterm script -qc '{session}' /dev/null >{screen}; cat {screen}"
+    ))
+    .ok();
+    let modes = text.lines().next().unwrap().trim();
+    assert!(text.contains("ended 0") && text.matches(modes).count() == 2, "{text}");
+}
