@@ -27,6 +27,9 @@ pub(crate) enum AccessError {
     /// An error whose own text does not say what was tried.
     #[error("{what}")]
     Caused { what: String, source: Box<dyn Error + Send + Sync> },
+    /// A check of `quorate up` has failed, or the home is locked. Some of these have exit codes of their own.
+    #[error(transparent)]
+    Run(Box<RunError>),
     #[error(transparent)]
     Other(Box<dyn Error + Send + Sync>),
 }
@@ -53,7 +56,7 @@ impl From<RunError> for AccessError {
     fn from(error: RunError) -> AccessError {
         match error {
             RunError::BadInput(it) => it.into(),
-            other => AccessError::Other(Box::new(other)),
+            other => AccessError::Run(Box::new(other)),
         }
     }
 }
@@ -75,6 +78,7 @@ pass_on!(
     HostError,
     LocalError,
     quorate_backup::BackupError,
+    quorate_cluster::spec::SpecError,
     quorate_io::tls::managed::CertificateError,
     quorate_node::home::HomeError,
     std::io::Error

@@ -4,12 +4,16 @@
 //! flags ──> Selector ──> Cluster::open ──> Cluster ── report, pages      its state
 //!                                                  ├─ members            clients for root, with their tunnels
 //!                                                  ├─ backup_command     its store and key
+//!                                                  ├─ agents             a new spec for all hosts
 //!                                                  └─ request            work for its reconciler
 //! ```
+//!
+//! `preview` and `stop` take a home that need not have a cluster yet, or any more.
 //!
 //! Each of these has a file, which says what it means on each platform. What a platform cannot do is
 //! [`AccessError::Unsupported`]. Nothing here prints or asks; a command learns of long work as [`Progress`].
 
+mod agents;
 mod authority;
 mod backups;
 mod error;
@@ -19,10 +23,12 @@ mod member_view;
 mod members;
 mod observer;
 pub(crate) mod pages;
+mod preview;
 pub(crate) mod recovery;
 mod replacement;
 mod report;
 mod selector;
+mod stop;
 
 use quorate_client::Credentials;
 
@@ -33,13 +39,17 @@ use self::kubernetes::Resource;
 pub(crate) use self::kubernetes::{Kubernetes, LogOptions, current_activity};
 pub(crate) use self::member_view::{MemberView, member_views};
 pub(crate) use self::members::{Endpoint, Members};
-pub(crate) use self::observer::{Assessment, ClusterState, observe_quorum};
+use self::observer::observe_quorum;
+pub(crate) use self::observer::{Assessment, ClusterState};
+pub(crate) use self::preview::{Preview, preview};
 pub(crate) use self::report::{HomeReport, Report, ResourceReport};
 pub(crate) use self::selector::{Endpoints, HomeSelector, Intent, Selector};
+pub(crate) use self::stop::Stop;
 // Commands fill in these options, and format these parts of reports. They are plain data, and lead to no cluster.
 pub(crate) use crate::hosts::HostView;
 use crate::hosts::is_host_home;
 pub(crate) use crate::local::LastStatus;
+use crate::local::finding::Finding;
 pub(crate) use crate::local::home::UpState;
 use crate::local::home::{ClusterHome, RecordFile};
 pub(crate) use crate::operator::kubeconfig::KubeOptions;
@@ -81,6 +91,8 @@ pub(crate) enum Progress {
     /// What the command is busy with before it has a result.
     Activity(&'static str),
     Warning(String),
+    /// What a check of a cluster file has found.
+    Finding(Finding),
 }
 
 /// Shows the progress to a person.

@@ -229,7 +229,7 @@ impl Observer {
 
 /// An observation in which a quorum answers; `None` if there is none within the time of an
 /// election.
-pub(crate) async fn observe_quorum(observer: &mut HostObserver) -> Result<Option<HostObservation>> {
+pub(super) async fn observe_quorum(observer: &mut HostObserver) -> Result<Option<HostObservation>> {
     let with_quorum = async {
         loop {
             let observation = observer.observe().await?;

@@ -1,40 +1,18 @@
 //! Finds the home of this host's agent from a command's arguments, and with it whether `quorate up`
 //! is an agent at all.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use super::BadInput;
 use super::cluster_args::HomeArg;
 use super::cluster_command::print_progress;
 use super::known_clusters::{self, KnownCluster};
-use crate::access::{HomeSelector, Intent, homes};
+use crate::access::homes;
 use crate::hosts::checks::is_loopback;
 use crate::hosts::run::default_home;
 use crate::hosts::{Mark, is_host_home};
 use crate::local::cluster_file::{self, canonical_file_path};
 use crate::local::home::ClusterHome;
 use crate::local::network;
-
-/// The option of commands that work only on one host among several.
-#[derive(Debug, clap::Args)]
-pub(super) struct HostHomeArg {
-    /// The cluster's home on this host [default: the home of this host's agent]
-    #[arg(long, value_name = "DIR")]
-    home: Option<PathBuf>,
-}
-
-impl HostHomeArg {
-    /// Finds the home. For a cluster on one machine, the error ends with `advice`.
-    pub(super) fn find(&self, advice: &str) -> anyhow::Result<ClusterHome> {
-        let selector = HomeSelector { dir: self.home.clone(), file: None };
-        let (home, _) = selector.find_cluster(Intent::Read, print_progress)?;
-        if !is_host_home(&home) {
-            let dir = home.dir().display();
-            return Err(BadInput(format!("{dir} has a cluster on one machine; {advice}")).into());
-        }
-        Ok(home)
-    }
-}
 
 /// The home in which `quorate up` runs as an agent with this file. `None` if the file describes a
 /// cluster on one machine, or has an error that `up` has to report.

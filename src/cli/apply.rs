@@ -3,24 +3,11 @@
 use std::io::{IsTerminal, stdin};
 use std::path::PathBuf;
 use std::process::ExitCode;
-use std::time::Duration;
 
-use anyhow::bail;
-use quorate_node::home::ProcessRef;
-
-use super::agent::HostHomeArg;
-use super::{EXIT_NO_QUORUM, confirm, next_command, print_finding};
-use crate::access::observe_quorum;
-use crate::hosts::checks::{FileUse, check_file};
-use crate::hosts::{HostObservation, HostObserver, HostSpec};
-use crate::local::home::ClusterHome;
-use crate::local::{checks, cluster_file};
-
-/// How long the agents may take to adopt the spec. It includes the 10 s after which another agent
-/// takes over from a lead agent that is down.
-const ADOPTION_TIMEOUT: Duration = Duration::from_secs(30);
-/// The time between two observations.
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
+use super::cluster_args::HostHomeArg;
+use super::cluster_command::{ClusterCommand, print_progress};
+use super::{EXIT_NO_QUORUM, confirm};
+use crate::access::{Cluster, Intent};
 
 /// Put a cluster file in force on all hosts of a cluster
 ///
@@ -52,107 +39,49 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
-    let home = args.home.find("edit the file that its `quorate up` follows")?;
-    let engine = checks::choose_engine(&home, None)?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(async {
-        let bytes = cluster_file::read_file(&args.file)?;
-        // The file is checked after the observation, which may find a newer spec in force.
-        let mut observer = HostObserver::open(home.clone())?;
-        let observation = observe_quorum(&mut observer).await?;
-        let file = (&*args.file, FileUse::Applied);
-        let spec =
-            check_file(bytes, file, &home, &engine, Some(&observer), &mut print_finding).await?;
-        let has_losses = print_changes(observer.spec(), &spec);
-        if args.dry_run {
-            if observation.is_none() {
+    let home = args.home.to_home();
+    args.run_on(home)
+}
+
+impl ClusterCommand for Args {
+    fn intent(&self) -> Intent {
+        Intent::Change
+    }
+
+    async fn carry_out(self, cluster: &Cluster) -> anyhow::Result<ExitCode> {
+        let mut agents = cluster.agents("edit the file that its `quorate up` follows")?;
+        let change = agents.check_file(&self.file, print_progress).await?;
+        if change.differences.is_empty() {
+            println!("the file does not differ from the spec in force");
+        } else {
+            println!(
+                "the file differs from the spec in force:\n  {}",
+                change.differences.join("\n  ")
+            );
+        }
+        for loss in &change.losses {
+            println!("warning: {loss}");
+        }
+        if self.dry_run {
+            if !change.has_quorum() {
                 eprintln!("warning: no quorum answers, so a newer spec may be in force");
             }
             println!("nothing was changed (--dry-run)");
             return Ok(ExitCode::SUCCESS);
         }
-        let asks = has_losses && !args.yes && observation.is_some() && stdin().is_terminal();
-        if asks && !confirm("Apply it?", true)? {
+        let status = agents.status_command();
+        if !change.has_quorum() {
+            eprintln!("error: no quorum answers, so nothing was applied; look at: {status}");
+            return Ok(ExitCode::from(EXIT_NO_QUORUM));
+        }
+        let question = format!("Apply it to {}?", cluster.name().unwrap_or_default());
+        let asks = !change.losses.is_empty() && !self.yes && stdin().is_terminal();
+        if asks && !confirm(&question, true)? {
             println!("nothing was changed");
             return Ok(ExitCode::FAILURE);
         }
-        Box::pin(apply_spec(&home, &spec, observer, observation)).await
-    })
-}
-
-/// Prints how a spec differs from the one in force, and returns whether the cluster loses anything by it.
-fn print_changes(in_force: &HostSpec, new: &HostSpec) -> bool {
-    let differences = in_force.given.differences(&new.given);
-    if differences.is_empty() {
-        println!("the file does not differ from the spec in force");
-    } else {
-        println!("the file differs from the spec in force:\n  {}", differences.join("\n  "));
+        agents.apply(change).await?;
+        println!("the spec is in force; watch the members follow it with: {status}");
+        Ok(ExitCode::SUCCESS)
     }
-    let losses = in_force.given.losses(&new.given);
-    for loss in &losses {
-        println!("warning: {loss}");
-    }
-    !losses.is_empty()
-}
-
-async fn apply_spec(
-    home: &ClusterHome,
-    spec: &HostSpec,
-    mut observer: HostObserver,
-    observation: Option<HostObservation>,
-) -> anyhow::Result<ExitCode> {
-    let status = next_command::command_for_home(home.dir(), "status");
-    let Some(observation) = observation else {
-        eprintln!("error: no quorum answers, so nothing was applied; look at: {status}");
-        return Ok(ExitCode::from(EXIT_NO_QUORUM));
-    };
-    put_in_force(home, &mut observer, &observation, spec).await?;
-    println!("the spec is in force; watch the members follow it with: {status}");
-    Ok(ExitCode::SUCCESS)
-}
-
-fn does_own_agent_answer(observer: &HostObserver, observation: &HostObservation) -> bool {
-    observer.host_views(observation).iter().any(|it| it.this_host && it.answers)
-}
-
-/// Asks the agents for this spec, and waits until most of them have stored it.
-pub(super) async fn put_in_force(
-    home: &ClusterHome,
-    observer: &mut HostObserver,
-    observation: &HostObservation,
-    spec: &HostSpec,
-) -> anyhow::Result<()> {
-    let status = next_command::command_for_home(home.dir(), "status");
-    let previous = observer.spec().text.clone();
-    if previous != spec.text {
-        if !does_own_agent_answer(observer, observation) {
-            // An observer of its own asks again, so that the request stays one against the spec
-            // that the caller has checked.
-            let mut second = Box::new(HostObserver::open(home.clone())?);
-            let observation = Box::pin(second.observe_patiently()).await?;
-            if !does_own_agent_answer(&second, &observation) {
-                bail!(
-                    "nothing was applied: run this on a host of the cluster whose agent is running"
-                );
-            }
-        }
-        observer.request_spec(spec, ProcessRef::current()?)?;
-    }
-    let adopted = async {
-        loop {
-            let observation = observer.observe_and_confirm().await?;
-            let in_force = &observer.spec().text;
-            if *in_force == spec.text && observation.is_spec_committed {
-                return Ok(());
-            }
-            if *in_force != spec.text && *in_force != previous {
-                bail!("another spec has come into force meanwhile; look at: {status}");
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-    };
-    let Ok(result) = tokio::time::timeout(ADOPTION_TIMEOUT, adopted).await else {
-        bail!("the agents of most voters have not confirmed the spec in time; look at: {status}");
-    };
-    result
 }

@@ -39,6 +39,20 @@ impl ClusterArg {
     }
 }
 
+/// The option of commands that work only on one host among several.
+#[derive(Debug, clap::Args)]
+pub(super) struct HostHomeArg {
+    /// The cluster's home on this host [default: the home of this host's agent]
+    #[arg(long, value_name = "DIR")]
+    home: Option<PathBuf>,
+}
+
+impl HostHomeArg {
+    pub(super) fn to_home(&self) -> HomeSelector {
+        HomeSelector { dir: self.home.clone(), file: None }
+    }
+}
+
 /// Selects the members that `--endpoints` names. This may wait for a password to be typed.
 pub(super) fn select_endpoints(
     endpoints: &[String],

@@ -50,5 +50,6 @@ pub(super) fn print_progress(progress: Progress) {
         Progress::Stage(text) => println!("{text}"),
         Progress::Activity(text) => eprintln!("{text}"),
         Progress::Warning(text) => eprintln!("{WARNING_PREFIX}{text}"),
+        Progress::Finding(finding) => eprintln!("{finding}"),
     }
 }

@@ -197,7 +197,11 @@ fn parse_and_run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     }
     cli.command.run().unwrap_or_else(|error| {
         let refusal = error.downcast_ref().filter(|it| AccessError::is_bad_input(it));
-        let (line, code) = match (error.downcast_ref(), error.downcast_ref()) {
+        let run_error = match error.downcast_ref() {
+            Some(AccessError::Run(it)) => Some(&**it),
+            _ => error.downcast_ref(),
+        };
+        let (line, code) = match (error.downcast_ref(), run_error) {
             (Some(BadInput(line)), _) | (_, Some(RunError::BadInput(BadInput(line)))) => {
                 (line.clone(), EXIT_BAD_INPUT)
             }

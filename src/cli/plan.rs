@@ -4,26 +4,16 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use quorate_cluster::auth::AuthStatus;
-use quorate_cluster::spec::{AuthSpec, ClusterSpec};
-use quorate_cluster::tls::TlsStatus;
-use quorate_cluster::{Observed, ReadResult, Wanted};
+use quorate_cluster::ReadResult;
 use quorate_plan::report::Platform;
-use quorate_plan::security::{SecurityProgress, TlsSituation, founding_stage};
 use quorate_plan::{MemberCounts, PlannedStep, Step, simulate};
 use serde::Serialize;
 
 use super::cluster_args::HomeArg;
-use super::cluster_command::print_progress;
+use super::cluster_command::{block_on, print_progress};
 use super::status::OutputFormat;
-use super::{print_finding, view};
-use crate::access::homes;
-use crate::hosts::checks::{FileUse, check_host_spec, check_null_fields};
-use crate::hosts::{HostObserver, is_host_home};
-use crate::local::checks;
-use crate::local::cluster_file::{self, SpecSource};
-use crate::local::home::ClusterHome;
-use crate::local::{Engine, LocalExecutor};
+use super::view;
+use crate::access::{Preview, preview};
 
 /// The simulation ends after this many steps. No real plan is that long. A longer one means that
 /// the planner repeats itself, which is a bug.
@@ -104,52 +94,9 @@ impl PlanRow {
 }
 
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
-    let loaded = cluster_file::read_spec(Some(&args.file))?;
-    let spec = &loaded.spec;
-    let home = homes::find_home_of_spec(args.home.home.as_deref(), &loaded, print_progress)?;
-    let recorded = home.read_record()?;
-    let (wanted, _) = cluster_file::resolve_spec(spec, loaded.source(), recorded.as_ref())?;
-    let is_founded = recorded.as_ref().is_some_and(|it| it.record.founding.is_some());
-    if !is_founded && spec.spec.hosts.as_ref().is_some_and(|it| it.adopt.is_some()) {
-        let what = "this file adopts a running cluster, whose members then restart one at a time; \
-                    `quorate install --check -f FILE` shows what that changes on this host";
-        return Err(super::BadInput(what.to_owned()).into());
-    }
-    if is_host_home(&home) {
-        check_host_spec(spec, &wanted, loaded.source())?;
-    } else if recorded.is_some() {
-        // This cluster runs on one machine, so `up` refuses addresses of others.
-        cluster_file::refuse_remote_addresses(spec, &wanted, loaded.source())?;
-    }
-    check_null_fields(spec, loaded.source(), &home, FileUse::Applied, &mut print_finding)?;
-    let engine = checks::choose_engine(&home, args.engine.as_deref())?;
-    checks::check_engine_of_data(&engine, &home)?;
-    let mut tls = home.read_status::<TlsStatus>()?.unwrap_or_default();
-    let goal = spec.spec.tls_goal().unwrap_or_default();
-    if is_founded {
-        let is_auth_enabled = Some(spec.spec.auth.as_ref().is_some_and(AuthSpec::is_enabled));
-        let (is_settled, nodes) = (tls.previous_stage.is_none(), &spec.node_names());
-        let mut progress = SecurityProgress { tls, ..SecurityProgress::default() };
-        progress.move_tls(TlsSituation { goal: &goal, is_settled, is_auth_enabled, nodes });
-        tls = progress.tls;
-    } else {
-        tls.stage = founding_stage(&goal, &tls.stage);
-    }
-    if spec.spec.auth.is_some() || home.read_status::<AuthStatus>()?.is_some() {
-        eprintln!(
-            "note: the plan leaves out users and authentication, for which TLS may have to wait"
-        );
-    }
-    if spec.spec.is_paused() {
-        eprintln!("note: spec.paused is true; these steps are taken after the pause");
-    }
-    if tls.stage != goal {
-        eprintln!("note: spec.tls is reached in several stages; the plan shows the next one");
-    }
-    let (plain, mut wanted) = (&wanted, home.wanted_in_stage(&wanted, &tls.stage));
-    home.follow_standby_record(&mut wanted);
-    let (observed, platform) =
-        check_and_observe(&home, &spec.spec, plain, &wanted, &engine, loaded.source())?;
+    let (home, engine) = (args.home.home.as_deref(), args.engine.as_deref());
+    let Preview { wanted, observed, platform } =
+        block_on(async { Ok(Box::pin(preview(&args.file, home, engine, print_progress)).await?) })?;
     let steps = simulate(&wanted, &observed, MAX_STEPS).into_iter();
     let steps: Vec<_> = steps.map(|it| PlanRow::new(it, &platform)).collect();
     if args.output.print_unless_table(&steps)? {
@@ -172,34 +119,6 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         println!("{line}");
     }
     Ok(ExitCode::SUCCESS)
-}
-
-/// Reads the present state of the cluster, and where it runs. Before that, it makes the same checks as
-/// `up`, so that a plan is shown only if `up` would accept the cluster file.
-fn check_and_observe(
-    home: &ClusterHome,
-    spec: &ClusterSpec,
-    without_tls: &Wanted,
-    wanted: &Wanted,
-    engine: &Engine,
-    source: Option<SpecSource<'_>>,
-) -> anyhow::Result<(Observed, Platform)> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(async {
-        checks::check_settings(engine, spec, without_tls, home, source).await?;
-        checks::warn_of_ignored_settings(engine, without_tls, &mut print_finding);
-        if is_host_home(home) {
-            let mut observer = HostObserver::open(home.clone())?;
-            let observation = observer.preview(wanted).await?;
-            let platform = observer.platform(&observation);
-            return Ok((observation.observed, platform));
-        }
-        checks::check_addresses_are_free(wanted, home).await?;
-        let mut executor = LocalExecutor::new(home.clone(), engine.clone());
-        let mut observed = executor.observe_from_outside(wanted).await?;
-        home.add_outage_of_up(&mut observed)?;
-        Ok((observed, Platform::Machine(home.paths())))
-    })
 }
 
 /// The lines of a table with one row for each step. If they would be longer than `width`

@@ -6,6 +6,7 @@
 
 pub(crate) mod known_clusters;
 pub(crate) mod next_command;
+pub(crate) mod set_aside;
 
 use std::path::{Path, PathBuf};
 
@@ -87,7 +88,7 @@ impl HomeSelector {
 
     /// The home of the selected cluster. The directory may be missing, because a user can delete it
     /// while its members run.
-    pub(crate) fn find_home(&self, intent: Intent, on_progress: OnProgress) -> Result<ClusterHome> {
+    pub(super) fn find_home(&self, intent: Intent, on_progress: OnProgress) -> Result<ClusterHome> {
         if let Some(dir) = &self.dir {
             return cluster_home(dir);
         }
@@ -156,7 +157,7 @@ fn default_home(name: &str) -> Result<ClusterHome> {
 
 /// Reads the `cluster.json` of a home, and returns both. If the file is missing although members of
 /// this home still run, the error says how to stop them.
-pub(crate) fn read_record_file(home: ClusterHome) -> Result<(ClusterHome, RecordFile)> {
+pub(super) fn read_record_file(home: ClusterHome) -> Result<(ClusterHome, RecordFile)> {
     if let Some(record_file) = home.read_record()? {
         return Ok((home, record_file));
     }

@@ -34,7 +34,7 @@ const PLATFORMS: &[&str] =
 
 /// The modules of `quorate/cli` that may import a platform all the same.
 const BESIDE_A_PLATFORM: &[&str] = &[
-    // These set up or run a platform's reconciler, or show what it would do with a file.
+    // These set up or run a platform's reconciler, or write files for it.
     "adopt",
     "agent",
     "create_ca",
@@ -42,19 +42,13 @@ const BESIDE_A_PLATFORM: &[&str] = &[
     "init_kubeadm",
     "install",
     "operator",
-    "plan",
     "render",
     "screen",
     "up",
-    // These work on the processes and files of this machine.
+    // These read a stopped member's files as its user.
     "as_member",
-    "aside",
-    "down",
     "snapshot/extract",
     "snapshot/extract_as_member",
-    // These speak the protocol of the agents.
-    "apply",
-    "release",
     // This test plays the platforms on paper.
     "verdicts",
 ];

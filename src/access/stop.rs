@@ -1,0 +1,162 @@
+//! Stops the members that run on this machine, and may delete their home.
+
+use std::path::Path;
+use std::time::Duration;
+
+use quorate_node::home::ServiceState;
+use rustix::process::Signal;
+
+use super::homes::{self, next_command};
+use super::{AccessError, HomeSelector, Intent, OnProgress, Progress, Result};
+use crate::hosts::{Mark, blocking_drop_in, is_host_home};
+use crate::local::home::{ClusterHome, ClusterHomeError, RecordFile};
+use crate::local::process_discovery::{discover_processes_in, real_path};
+use crate::local::run::stop::{nodes_in_stop_order, stop_nodes};
+use crate::local::{Engine, LocalExecutor, RunError, home_hints, last_spec};
+
+/// How long a running `quorate up` may take to stop its members and to end.
+const UP_STOP_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// A stop that has passed all checks.
+pub(crate) struct Stop {
+    home: ClusterHome,
+    /// `None` if the home, or the file `cluster.json` in it, was deleted while the members ran.
+    record_file: Option<RecordFile>,
+    deletes_data: bool,
+    /// What stays outside of the home after its deletion, one sentence each.
+    remains: Vec<String>,
+}
+
+impl Stop {
+    pub(crate) fn prepare(
+        selector: &HomeSelector,
+        deletes_data: bool,
+        on_progress: OnProgress,
+    ) -> Result<Stop> {
+        let home = selector.find_home(Intent::Change, on_progress)?;
+        if home.read_record()?.is_none() && !discover_processes_in(home.dir()).is_empty() {
+            return Ok(Stop { home, record_file: None, deletes_data: false, remains: Vec::new() });
+        }
+        let (home, record_file) = homes::read_record_file(home)?;
+        let remains = if deletes_data { find_remains(&home)? } else { Vec::new() };
+        Ok(Stop { home, record_file: Some(record_file), deletes_data, remains })
+    }
+
+    /// The directory that would be deleted, and the name of its cluster.
+    pub(crate) fn deletion(&self) -> Option<(&Path, &str)> {
+        self.record_file
+            .as_ref()
+            .filter(|_| self.deletes_data)
+            .map(|it| (self.home.dir(), &*it.name))
+    }
+
+    pub(crate) async fn carry_out(self, on_progress: OnProgress) -> Result<()> {
+        let Some(record_file) = &self.record_file else {
+            return stop_without_home(&self.home, on_progress).await;
+        };
+        let home = stop_up_and_lock_home(&self.home, on_progress).await?;
+        // The executor starts nothing here, so it does not matter which engine it is given.
+        let mut executor = LocalExecutor::new(home.clone(), Engine::Embedded);
+        // The observation is only needed to stop the leader last. If it fails, the members are
+        // stopped in another order.
+        let observed = match last_spec::read_wanted(&home, record_file) {
+            Ok(wanted) => executor.observe_from_outside(&wanted).await.ok(),
+            Err(_) => None,
+        };
+        let nodes = nodes_in_stop_order(&home, observed.as_ref())?;
+        stop_nodes(&executor, &nodes, false, &mut |it| on_progress(Progress::Stage(it.into())))
+            .await?;
+        if self.deletes_data {
+            let file =
+                home.last_invocation().and_then(|it| it.file).filter(|_| is_host_home(&home));
+            std::fs::remove_dir_all(home.dir())
+                .map_err(AccessError::causing(format!("cannot delete {}", home.dir().display())))?;
+            if let Some(mark) = file.map(|it| Mark::beside(&it, &record_file.name).path())
+                && mark.exists()
+            {
+                std::fs::remove_file(&mark)
+                    .map_err(AccessError::causing(format!("cannot delete {}", mark.display())))?;
+            }
+            home_hints::remove_hint(home.dir());
+            on_progress(Progress::Stage(format!("{} is deleted", home.dir().display())));
+            for line in self.remains {
+                on_progress(Progress::Stage(line));
+            }
+        } else {
+            on_progress(Progress::Stage(format!("the data stays in {}", home.dir().display())));
+            let command =
+                next_command::up(&home, &record_file.name, home.last_invocation().as_ref());
+            on_progress(Progress::Stage(format!("start the members again with: {command}")));
+            if is_host_home(&home) {
+                on_progress(Progress::Stage(
+                    "or, after `quorate install`, with: systemctl start quorate".to_owned(),
+                ));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// What an adopted or released etcd has outside of the home, one sentence each. Returns an error if
+/// deleting the home would take the data from an etcd that systemd runs.
+fn find_remains(home: &ClusterHome) -> Result<Vec<String>> {
+    let mut lines = Vec::new();
+    for node in home.nodes()? {
+        let Some(service) = home.node_home(&node).read_service()? else { continue };
+        let data = service.data_dir.display();
+        if !real_path(&service.data_dir).starts_with(real_path(home.dir())) {
+            lines.push(format!("the data of {node} is outside of it, and stays in {data}"));
+        } else if service.state != ServiceState::Managed && service.data_dir.exists() {
+            let what = "stop its unit, move that directory away, and change its config file first";
+            return Err(AccessError::refused(format!(
+                "systemd runs {node} on the data in {data}; {what}"
+            )));
+        }
+        if let Some(path) = service.unit.map(|it| blocking_drop_in(&it)).filter(|it| it.exists()) {
+            lines.push(format!("its unit does not start until you delete {}", path.display()));
+        }
+    }
+    let copy = home.read_record()?.and_then(|it| home.members_copy(&it.name));
+    if let Some((dir, _)) = copy.filter(|it| it.0.exists()) {
+        lines.push(format!(
+            "its certificates stay in {}; delete them if etcd has others",
+            dir.display()
+        ));
+    }
+    Ok(lines)
+}
+
+async fn stop_without_home(home: &ClusterHome, on_progress: OnProgress) -> Result<()> {
+    let nodes = nodes_in_stop_order(home, None)?;
+    let executor = LocalExecutor::new(home.clone(), Engine::Embedded);
+    stop_nodes(&executor, &nodes, false, &mut |it| on_progress(Progress::Stage(it.into()))).await?;
+    let state = if home.dir().exists() {
+        "has lost its cluster.json; what data there is stays"
+    } else {
+        "had been deleted before: no data is left"
+    };
+    on_progress(Progress::Stage(format!("{} {state}", home.dir().display())));
+    Ok(())
+}
+
+/// Locks the home, so that no `quorate up` can use it meanwhile. If one runs already, sends SIGTERM
+/// to it and waits until it has ended, at most for [`UP_STOP_TIMEOUT`].
+async fn stop_up_and_lock_home(home: &ClusterHome, on_progress: OnProgress) -> Result<ClusterHome> {
+    let (mut was_signalled, mut waited) = (false, Duration::ZERO);
+    loop {
+        match home.lock() {
+            Err(ClusterHomeError::Held { .. }) if waited < UP_STOP_TIMEOUT => {}
+            locked => return Ok(locked.map_err(RunError::Home)?),
+        }
+        if let (false, Some(up)) = (was_signalled, home.read_up_state()?) {
+            let pid = up.process.pid;
+            on_progress(Progress::Stage(format!(
+                "asking `quorate up` (pid {pid}) to stop its members"
+            )));
+            up.process.signal(Signal::TERM)?;
+            was_signalled = true;
+        }
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        waited += Duration::from_millis(100);
+    }
+}
