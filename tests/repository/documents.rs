@@ -13,10 +13,11 @@ use quorate_plan::report::ProblemKind;
 
 pub(crate) const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 /// The documents outside of `docs/`.
-const DOCUMENTS: [&str; 5] = [
+const DOCUMENTS: [&str; 6] = [
     "README.md",
     "ARCHITECTURE.md",
     "CONTRIBUTING.md",
+    "benches/README.md",
     "charts/quorate/README.md",
     "deploy/README.md",
 ];
