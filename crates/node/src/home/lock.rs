@@ -9,22 +9,29 @@ use std::io;
 use std::os::fd::AsFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use parking_lot::Mutex;
+use quorate_io::clock::Clock;
 use rustix::io::{FdFlags, fcntl_getfd, fcntl_setfd};
 
 use super::{HomeError, NodeHome, ProcessRef, io_error};
 
 /// The file in a data directory that an upstream etcd locks while it runs.
 pub(crate) const ETCD_DATABASE: &str = "member/snap/db";
+/// A process that ends releases its locks one after the other, so those of its data may outlast that of its
+/// home. On a busy machine, this is the time that they get.
+const RELEASE_TIME: Duration = Duration::from_secs(1);
+const RELEASE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The lock of a node's home. Functions that change the home take it as a parameter, as a proof
 /// that it is held.
 #[derive(Debug)]
 pub struct HomeLock {
-    file: File,
-    /// The data directory, opened and locked; `None` until [`HomeLock::lock_data`] has locked it.
+    /// The data directory, opened and locked; `None` until [`HomeLock::lock_data`] has locked it. It is
+    /// dropped first, because whoever finds the home's lock free goes on to lock the data.
     data: Mutex<Option<File>>,
+    file: File,
 }
 
 impl HomeLock {
@@ -36,7 +43,7 @@ impl HomeLock {
 
     /// The lock that the parent has lent.
     pub(super) fn borrowed(file: File) -> HomeLock {
-        HomeLock { file, data: Mutex::default() }
+        HomeLock { data: Mutex::default(), file }
     }
 
     /// Lets every process that is started from now on inherit the lock.
@@ -58,7 +65,7 @@ impl HomeLock {
     /// Also locks the data directory, until this lock is dropped. Two containers that use the same
     /// volume may have different homes, whose locks would not prevent that both use the data.
     /// Returns `false` if another process uses the data, and `true` also if there is no data
-    /// directory yet.
+    /// directory yet. If the data is in use, this blocks the thread for up to a second.
     ///
     /// # Errors
     ///
@@ -76,8 +83,12 @@ impl HomeLock {
         if held.as_ref().is_some_and(|it| is_same_file(it, &dir)) {
             return Ok(true);
         }
-        if is_in_use(&dir, &path) {
-            return Ok(false);
+        let deadline = Clock.monotonic().plus(RELEASE_TIME);
+        while is_in_use(&dir, &path) {
+            if Clock.monotonic() >= deadline {
+                return Ok(false);
+            }
+            std::thread::sleep(RELEASE_POLL_INTERVAL);
         }
         *held = Some(dir);
         Ok(true)
@@ -144,7 +155,7 @@ impl NodeHome {
             .open(&path)
             .map_err(io_error("open", &path))?;
         match file.try_lock() {
-            Ok(()) => Ok(Some(HomeLock { file, data: Mutex::default() })),
+            Ok(()) => Ok(Some(HomeLock { data: Mutex::default(), file })),
             Err(TryLockError::WouldBlock) => Ok(None),
             Err(TryLockError::Error(source)) => Err(io_error("lock", &path)(source)),
         }
@@ -227,4 +238,25 @@ fn has_file_open(pid: u32, file: &fs::Metadata) -> bool {
     descriptors
         .filter_map(|d| fs::metadata(d.path()).ok())
         .any(|m| (m.dev(), m.ino()) == (file.dev(), file.ino()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn data_is_locked_once_an_ending_process_has_released_it_but_not_while_it_is_in_use() {
+        let dir = tempfile::tempdir().unwrap();
+        let home = NodeHome::new(dir.path());
+        home.create_data_dir().unwrap();
+        let (lock, other) =
+            (home.try_lock().unwrap().unwrap(), File::open(home.data_dir()).unwrap());
+        other.lock().unwrap();
+        assert!(!lock.lock_data(&home).unwrap());
+        std::thread::spawn(move || {
+            std::thread::sleep(RELEASE_TIME / 20);
+            drop(other);
+        });
+        assert!(lock.lock_data(&home).unwrap());
+    }
 }
