@@ -38,8 +38,13 @@ pub(crate) mod disk {
 
         /// Reads exactly these bytes into a new buffer.
         pub(crate) fn read_at(&self, at: u64, length: usize) -> io::Result<Vec<u8>> {
-            // A buffer of zeros that jemalloc rounds up to 256 KiB gets fresh pages, whose faults cost
-            // more than the read.
+            // Only this way goes through libc, where tests make a sector unreadable.
+            if length <= 224 << 10 {
+                let mut bytes = vec![0; length];
+                return self.read_exact_at(&mut bytes, at).map(|()| bytes);
+            }
+            // jemalloc rounds a longer buffer of zeros up to 256 KiB or more and gives it fresh pages,
+            // whose faults cost more than the read.
             let mut bytes = Vec::with_capacity(length);
             while bytes.len() < length {
                 let at = at + bytes.len() as u64;
