@@ -6,12 +6,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use quorate_client::{Client, Refusal};
+use quorate_engine::usage::DEFAULT_SEPARATORS;
 use quorate_io::clock::Clock;
 use quorate_io::proto::quoratepb::{ClientUsage, KeyUsageRequest};
 
 use super::clients::sum_loads;
 use super::members::{Mark, Members};
-use super::{Options, Report, Source, TopError};
+use super::{Grouping, Options, Report, Source, TopError};
 
 /// How long a member that still answers other calls may take for its sum.
 const SUM_TIMEOUT: Duration = Duration::from_secs(60);
@@ -51,7 +52,7 @@ impl EngineSource {
     pub(super) async fn report(
         &mut self,
         members: &mut Members,
-        prefix: &[u8],
+        grouping: &Grouping,
         interval: Duration,
         max_rows: u16,
     ) -> Result<Report, TopError> {
@@ -66,7 +67,7 @@ impl EngineSource {
 
         let present = read_counters(members).await?;
         let mut former = std::mem::replace(&mut self.counters, present.clone());
-        let mut report = self.sum_keys(members, prefix, max_rows).await?;
+        let mut report = self.sum_keys(members, grouping, max_rows).await?;
         let mut readings = Vec::new();
         for (position, member) in members.all.iter().enumerate() {
             let why = match (former.remove(&position), present.get(&position), &member.status) {
@@ -107,7 +108,7 @@ impl EngineSource {
     async fn sum_keys(
         &mut self,
         members: &mut Members,
-        prefix: &[u8],
+        Grouping { prefix, separators }: &Grouping,
         max_rows: u16,
     ) -> Result<Report, TopError> {
         let mark = self.mark.take();
@@ -115,6 +116,7 @@ impl EngineSource {
             prefix: Bytes::copy_from_slice(prefix),
             writes_after: mark.map_or(0, |it| it.revision),
             max_rows: max_rows.into(),
+            separators: Bytes::copy_from_slice(separators),
         };
         for (position, url) in self.candidates(members) {
             // The status has the short timeout, so a member that hangs does not cost the long one.
@@ -131,11 +133,19 @@ impl EngineSource {
             self.chosen = status.leader.map(|_| position);
             self.mark = Some(Mark { revision: sums.revision, at: asked_at });
             let is_compacted = mark.is_some_and(|it| sums.compacted > it.revision);
+            let ignores_separators = sums.separators.is_empty() && separators != DEFAULT_SEPARATORS;
             let interval = mark.map(|it| asked_at.since(it.at));
             let mut report = Report::new(Source::Member, prefix, sums, interval);
             report.add_status(&members.all[position].name, &status);
             if is_compacted {
                 report.warnings.push("writes that were compacted meanwhile are not counted".into());
+            }
+            if ignores_separators {
+                report.warnings.push(format!(
+                    "{} runs a release that groups keys only by /; upgrade it, or save a snapshot and \
+                     read that with --snapshot",
+                    members.all[position].name
+                ));
             }
             members.record(position, Ok(status));
             return Ok(report);

@@ -72,7 +72,7 @@ impl EtcdSource {
             return Err(bad(FileError::Damaged("its checksum is wrong or missing".to_owned())));
         }
         let (summary, sums) =
-            sum_file(file, Origin::Download, &options.prefix, on_progress).await.map_err(bad)?;
+            sum_file(file, Origin::Download, &options.grouping, on_progress).await.map_err(bad)?;
         let quota_bytes = match status.store.quota_bytes {
             Some(_) => None,
             None => members.client.member_metrics(&url).await.ok().and_then(|it| it.quota_bytes),

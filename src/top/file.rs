@@ -8,7 +8,7 @@ use std::sync::{Arc, Weak};
 use quorate_engine::snapshot_file::{Checksum, FileError, Summary, read_usage, verify_checksum};
 use quorate_engine::usage::PrefixSums;
 
-use super::{OnProgress, Progress, Report, Source};
+use super::{Grouping, OnProgress, Progress, Report, Source};
 
 /// The progress is told after this many bytes.
 const PROGRESS_STEP_BYTES: u64 = 1 << 20;
@@ -25,12 +25,13 @@ pub(super) enum Origin {
 /// Reports on a snapshot, or on the database of a stopped etcd, which has no checksum.
 pub(crate) async fn report_on_file(
     file: File,
-    prefix: &[u8],
+    grouping: &Grouping,
     max_rows: u16,
     on_progress: OnProgress,
 ) -> Result<Report, FileError> {
-    let (summary, sums) = sum_file(file, Origin::Argument, prefix, on_progress).await?;
-    let mut report = Report::new(Source::File, prefix, sums.report(max_rows.into()), None);
+    let (summary, sums) = sum_file(file, Origin::Argument, grouping, on_progress).await?;
+    let mut report =
+        Report::new(Source::File, &grouping.prefix, sums.report(max_rows.into()), None);
     report.revision = summary.revision;
     report.file_bytes = Some(summary.database_bytes);
     Ok(report)
@@ -40,10 +41,11 @@ pub(crate) async fn report_on_file(
 pub(super) async fn sum_file(
     file: File,
     origin: Origin,
-    prefix: &[u8],
+    grouping: &Grouping,
     on_progress: OnProgress,
 ) -> Result<(Summary, PrefixSums), FileError> {
-    let (prefix, waiter) = (prefix.to_vec(), Arc::new(()));
+    let sums = PrefixSums::new(&grouping.prefix).with_separators(&grouping.separators);
+    let waiter = Arc::new(());
     let (weak_waiter, tell) = (Arc::downgrade(&waiter), Arc::clone(&on_progress));
     let reading = tokio::task::spawn_blocking(move || {
         let (total_bytes, pass) = (file.metadata()?.len(), Cell::new(("reading", 0)));
@@ -51,7 +53,7 @@ pub(super) async fn sum_file(
             TrackedFile { file, total_bytes, pass: &pass, waiter: weak_waiter, on_progress: tell };
         let mut on_pass = |number| pass.set((if number == 1 { "reading" } else { "summing" }, 0));
         let is_argument = origin == Origin::Argument;
-        let sums = read_usage(&mut file, &prefix, is_argument, &mut on_pass)?;
+        let sums = read_usage(&mut file, sums, is_argument, &mut on_pass)?;
         pass.set(("checking", 0));
         let checksum = if is_argument { verify_checksum(&mut file)? } else { Checksum::Valid };
         let damage = match checksum {

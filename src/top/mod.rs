@@ -24,7 +24,7 @@ use std::time::Duration;
 pub(crate) use clients::ClientLoad;
 pub(crate) use error::TopError;
 pub(crate) use file::report_on_file;
-pub(crate) use names::parse_prefix;
+pub(crate) use names::{parse_prefix, parse_separators};
 pub(crate) use report::{Report, Row, Source, Usage};
 
 use self::engine::EngineSource;
@@ -34,12 +34,20 @@ use self::members::Members;
 /// What stays the same for all reports on a cluster.
 #[derive(Clone, Debug)]
 pub(crate) struct Options {
-    /// Only keys that begin with this are counted.
-    pub(crate) prefix: Vec<u8>,
+    pub(crate) grouping: Grouping,
     /// The directory that holds a snapshot while it is read.
     pub(crate) scratch_dir: PathBuf,
     /// How long a download, or a member's sum of its keys, may take.
     pub(crate) command_timeout: Option<Duration>,
+}
+
+/// Which keys are counted, and in which rows.
+#[derive(Clone, Debug)]
+pub(crate) struct Grouping {
+    /// Only keys that begin with this are counted.
+    pub(crate) prefix: Vec<u8>,
+    /// A row's prefix ends after any of these bytes.
+    pub(crate) separators: Vec<u8>,
 }
 
 /// How far the work on a snapshot has come.
@@ -92,10 +100,14 @@ impl Session {
         interval: Duration,
         max_rows: u16,
     ) -> Result<Report, TopError> {
-        let (members, prefix) = (&mut self.members, &self.options.prefix);
+        let (members, grouping) = (&mut self.members, &self.options.grouping);
         match &mut self.source {
-            LiveSource::Engine(engine) => engine.report(members, prefix, interval, max_rows).await,
-            LiveSource::Etcd(etcd) => Ok(etcd.report(members, prefix, interval, max_rows).await),
+            LiveSource::Engine(engine) => {
+                engine.report(members, grouping, interval, max_rows).await
+            }
+            LiveSource::Etcd(etcd) => {
+                Ok(etcd.report(members, &grouping.prefix, interval, max_rows).await)
+            }
         }
     }
 }

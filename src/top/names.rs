@@ -3,6 +3,8 @@
 
 use std::fmt::Write;
 
+use quorate_engine::usage::MAX_SEPARATORS;
+
 /// The longest prefix that a member accepts.
 const MAX_PREFIX_BYTES: usize = 1024;
 
@@ -57,6 +59,16 @@ pub(crate) fn parse_prefix(mut text: &[u8]) -> Result<Vec<u8>, String> {
     Ok(prefix)
 }
 
+/// Reads the separators, which are written like a prefix.
+pub(crate) fn parse_separators(text: &str) -> Result<Vec<u8>, String> {
+    let separators = parse_prefix(text.as_bytes())?;
+    // Each byte is a separator, so a longer character would also split others in the middle.
+    if !text.is_ascii() || !(1..=MAX_SEPARATORS).contains(&separators.len()) {
+        return Err(format!(r"write 1 to {MAX_SEPARATORS} ASCII characters or \xNN, such as ':.'"));
+    }
+    Ok(separators)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -70,6 +82,15 @@ mod tests {
         }
         for wrong in [r"a\", r"\n", r"\x1", r"\x+1", &"a".repeat(MAX_PREFIX_BYTES + 1)] {
             assert!(parse_prefix(wrong.as_bytes()).is_err(), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn separators_are_a_few_single_bytes() {
+        assert_eq!(parse_separators(r":\x00\xff"), Ok(b":\0\xff".to_vec()));
+        assert!(parse_separators(&":".repeat(MAX_SEPARATORS)).is_ok());
+        for wrong in ["", "·", &":".repeat(MAX_SEPARATORS + 1)] {
+            assert!(parse_separators(wrong).is_err(), "{wrong}");
         }
     }
 }

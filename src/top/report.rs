@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quorate_client::Status;
+use quorate_engine::usage::DEFAULT_SEPARATORS;
 use quorate_io::proto::quoratepb::{Amounts, KeyUsage, UsageRow};
 use serde::Serialize;
 
@@ -18,6 +19,8 @@ pub(crate) struct Report {
     /// The member whose keys were summed.
     pub(crate) member: Option<String>,
     pub(crate) prefix: String,
+    /// The characters after which a prefix ends.
+    pub(crate) separators: String,
     /// The revision of the sizes.
     pub(crate) revision: i64,
     pub(crate) bytes_in_use: Option<u64>,
@@ -103,6 +106,11 @@ impl Report {
             source,
             member: None,
             prefix: escape(prefix),
+            separators: escape(if sums.separators.is_empty() {
+                DEFAULT_SEPARATORS
+            } else {
+                &sums.separators
+            }),
             revision: sums.revision,
             bytes_in_use: None,
             file_bytes: None,

@@ -82,6 +82,9 @@ fn a_leak_and_a_hot_key_come_first_also_during_nospace_and_in_a_file(engine: Eng
     let calls = report["clients"][0]["callsPerSecond"].as_f64();
     assert_eq!(calls > Some(0.0), engine == Engine::Embedded, "{report:#}");
 
+    let by_letter = ["top", "-o", "json", "--interval=100ms", "--separators=k", "/app/le"];
+    assert_eq!(parse(&cluster.quorate(&by_letter).ok())["prefixes"][0]["name"], "/app/leak");
+
     // An upstream etcd raises this alarm for unused space, and `up` would end it.
     cluster.kill_up();
     wire::use_up_quota(&endpoints);

@@ -30,7 +30,9 @@ use super::user_args::UserArgs;
 use super::view::terminal_width;
 use super::{BadInput, EXIT_DEGRADED, known_clusters};
 use crate::access::{Cluster, Intent, Selector};
-use crate::top::{Options, Report, Session, TopError, parse_prefix, report_on_file};
+use crate::top::{
+    Grouping, Options, Report, Session, TopError, parse_prefix, parse_separators, report_on_file,
+};
 
 /// The default interval of the first report, which a person waits for, and that of each refresh.
 const FIRST_INTERVAL: Duration = Duration::from_secs(1);
@@ -49,7 +51,7 @@ const DEFAULT_ENDPOINT: &str = "127.0.0.1:2379";
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "Exit codes: 0 complete · 3 something is not counted, as a warning says · 1 failed \
-    ·\n2 bad input\n\nExamples:\n  quorate top\n  quorate top /registry/events/\n  \
+    ·\n2 bad input\n\nExamples:\n  quorate top\n  quorate top /registry/events/\n  quorate top --separators :\n  \
     quorate top --endpoints 10.0.0.1:2379 --cacert ca.crt --cert root.crt --key root.key\n  \
     quorate top --snapshot backup.db\n  quorate top -o json | jq '.prefixes[0]'"
 )]
@@ -78,6 +80,15 @@ pub(crate) struct Args {
 pub(super) struct Choice {
     /// Show only keys that begin with this, in more detail. Write a backslash as \\, and any byte as \xNN
     prefix: Option<OsString>,
+    /// Group keys by these characters, such as ':' or '/.'
+    #[arg(
+        long,
+        visible_alias = "separator",
+        value_name = "CHARS",
+        default_value = "/",
+        allow_hyphen_values = true
+    )]
+    separators: String,
     /// The output format. JSON and YAML are printed once
     #[arg(short, long, visible_short_alias = 'w', visible_alias = "write-out")]
     #[arg(value_enum, default_value = "table")]
@@ -114,7 +125,7 @@ fn parse_interval(text: &str) -> Result<Duration, &'static str> {
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let options = args.choice.options()?;
     if let Some(path) = &args.snapshot {
-        return block_on(args.choice.show_file(path, &options.prefix));
+        return block_on(args.choice.show_file(path, &options.grouping));
     }
     // A password is asked for before the signals are caught, so that Ctrl-C ends the question.
     let selector = match args.given_endpoints() {
@@ -150,16 +161,20 @@ impl Choice {
             None => std::env::temp_dir(),
         };
         Ok(Options {
-            prefix: prefix.map_err(|it| BadInput(format!("PREFIX: {it}")))?,
+            grouping: Grouping {
+                prefix: prefix.map_err(|it| BadInput(format!("PREFIX: {it}")))?,
+                separators: parse_separators(&self.separators)
+                    .map_err(|it| BadInput(format!("--separators: {it}")))?,
+            },
             scratch_dir: self.scratch_dir.clone().unwrap_or_else(default_dir),
             command_timeout: self.command_timeout,
         })
     }
 
-    async fn show_file(&self, path: &Path, prefix: &[u8]) -> anyhow::Result<ExitCode> {
+    async fn show_file(&self, path: &Path, grouping: &Grouping) -> anyhow::Result<ExitCode> {
         let layout = Layout::whole(self.rows);
         let report =
-            report_on_file(open_snapshot(path)?, prefix, layout.prefixes, progress::show());
+            report_on_file(open_snapshot(path)?, grouping, layout.prefixes, progress::show());
         let report = until_signal(&mut StopSignals::new()?, report).await?;
         let context = format!("cannot use {}", path.display());
         self.print_once(&report.map_err(|it| to_command_error(context, it))?, layout)

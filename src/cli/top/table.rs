@@ -4,6 +4,7 @@ use crate::cli::inspect::human_bytes;
 use crate::cli::view::wrap_words;
 use crate::top::{ClientLoad, Report, Row, Source, Usage};
 
+const USUAL_SEPARATORS: [char; 5] = [':', '|', '.', '_', '-'];
 const DEFAULT_ROWS: u16 = 20;
 const MOST_WRITTEN_ROWS: u16 = 5;
 /// The lines of a screen that are no rows: the summary, a warning, headings, sums and gaps.
@@ -87,20 +88,37 @@ fn prefixes(report: &Report) -> Vec<String> {
     };
     let heading = ["KEYS", "LIVE", "HISTORY", writes_headings(report)[0], "PREFIX"];
     let mut rows = vec![heading.map(str::to_owned)];
-    rows.extend(report.prefixes.iter().map(|it| row(&it.usage, label(it))));
+    rows.extend(report.prefixes.iter().map(|it| row(&it.usage, label(it, report))));
     if !is_empty(&report.other) {
         rows.push(row(&report.other, "(all others)".to_owned()));
     }
     if rows.len() > 2 {
         rows.push(row(&report.total, "(in total)".to_owned()));
     }
-    align_numbers(rows)
+    align_numbers(rows).into_iter().chain(separator_hint(report)).collect()
 }
 
-/// A name that ends with `/` is a prefix, and any other one a key, unless the label says otherwise.
-/// No name has a space, so none can be taken for such a remark.
-fn label(row: &Row) -> String {
-    match (row.is_key, row.name.ends_with('/')) {
+/// If most bytes are in keys that have no row, and the rows are single keys with a usual separator, the
+/// option that would group them.
+fn separator_hint(report: &Report) -> Option<String> {
+    let names = report.prefixes.iter().filter(|it| it.is_key);
+    let names: Vec<_> = names.filter_map(|it| it.name.strip_prefix(&report.prefix)).collect();
+    let is_common = |it: &char| {
+        !report.separators.contains(*it)
+            && 2 * names.iter().filter(|name| name.contains(*it)).count() > report.prefixes.len()
+    };
+    let separator = USUAL_SEPARATORS.into_iter().find(is_common)?;
+    (report.other.live_bytes > report.total.live_bytes / 2).then(|| {
+        format!("To group these keys, add --separators '{}{separator}'", report.separators)
+    })
+}
+
+/// A name that ends with a separator is a prefix, and any other one a key, unless the label says
+/// otherwise. No name has a space, so none can be taken for such a remark.
+fn label(row: &Row, report: &Report) -> String {
+    let is_separator =
+        |it: char| it != '\\' && !it.is_alphanumeric() && report.separators.contains(it);
+    match (row.is_key, row.name.ends_with(is_separator)) {
         (true, true) => format!("{} (one key)", row.name),
         (false, false) => format!("{} (a prefix)", row.name),
         _ => row.name.clone(),

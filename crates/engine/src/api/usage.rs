@@ -9,7 +9,7 @@ use tonic::{Request, Response, Status};
 use super::auth::split_request;
 use super::replica_access::Api;
 use crate::replica::Replica;
-use crate::usage::PrefixSums;
+use crate::usage::{MAX_SEPARATORS, PrefixSums};
 
 const DEFAULT_ROWS: usize = 100;
 // Each row repeats the prefix. With these limits, a response stays below gRPC's usual 4 MiB.
@@ -23,10 +23,15 @@ pub(super) struct UsageService<R>(pub(super) Arc<Api<R>>);
 impl<R: Replica> Usage for UsageService<R> {
     async fn keys(&self, request: Request<KeyUsageRequest>) -> Result<Response<KeyUsage>, Status> {
         let (_, caller, request) = split_request(request);
-        let KeyUsageRequest { prefix, writes_after, max_rows } = request;
+        let KeyUsageRequest { prefix, writes_after, max_rows, separators } = request;
         if prefix.len() > MAX_PREFIX_BYTES {
             return Err(Status::invalid_argument(format!(
                 "quorate: the prefix is longer than {MAX_PREFIX_BYTES} bytes; choose a shorter one"
+            )));
+        }
+        if separators.len() > MAX_SEPARATORS {
+            return Err(Status::invalid_argument(format!(
+                "quorate: there are more than {MAX_SEPARATORS} separators; give fewer"
             )));
         }
         let writes_after = if writes_after > 0 { writes_after } else { i64::MAX };
@@ -37,7 +42,8 @@ impl<R: Replica> Usage for UsageService<R> {
             let view = api.replica().read(|state| {
                 state.auth().check_root(caller.as_ref()).map(|()| state.kv.detach(cancellation))
             })?;
-            let (uptime_micros, mut sums) = (api.clients.uptime_micros(), PrefixSums::new(&prefix));
+            let uptime_micros = api.clients.uptime_micros();
+            let mut sums = PrefixSums::new(&prefix).with_separators(&separators);
             view.visit_amounts(&prefix, writes_after, &mut |key, amounts| sums.add(key, amounts))?;
             let (revision, compacted) = (view.revision(), view.compacted());
             Ok(KeyUsage { revision, compacted, uptime_micros, ..sums.report(max_rows) })

@@ -23,7 +23,7 @@ pub trait ReadSeek: Read + Seek {}
 
 impl<T: Read + Seek> ReadSeek for T {}
 
-/// Checks a whole file, and sums the keys that begin with `prefix`. With `count_writes`, the records
+/// Checks a whole file, and adds its keys to `sums`, which are empty. With `count_writes`, the records
 /// after the compacted revision count as writes. The file's checksum is not verified.
 ///
 /// The file is read twice, and once more for each further six million keys. `on_pass` is called before
@@ -34,17 +34,17 @@ impl<T: Read + Seek> ReadSeek for T {}
 /// [`FileError`].
 pub fn read_usage(
     file: &mut dyn ReadSeek,
-    prefix: &[u8],
+    mut sums: PrefixSums,
     count_writes: bool,
     on_pass: &mut dyn FnMut(usize),
 ) -> Result<(Summary, PrefixSums), FileError> {
-    let mut passes = 0;
+    let (mut passes, prefix) = (0, sums.prefix().to_vec());
     let mut read = |visit: &mut dyn FnMut(usize, &Record)| {
         passes += 1;
         on_pass(passes);
         let mut position = 0;
         read_records(&mut *file, |record| {
-            if record.kv.key.starts_with(prefix) {
+            if record.kv.key.starts_with(&prefix) {
                 visit(position, &record);
                 position += 1;
             }
@@ -52,7 +52,7 @@ pub fn read_usage(
         })
     };
 
-    let (mut sums, mut search) = (PrefixSums::new(prefix), Search::new(MAX_REMEMBERED_RECORDS));
+    let mut search = Search::new(MAX_REMEMBERED_RECORDS);
     let summary = read(&mut |position, record| {
         sums.add(&record.kv.key, amounts(record, false, count_writes));
         search.add(position, &record.kv.key);

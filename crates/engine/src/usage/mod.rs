@@ -6,7 +6,7 @@
 //! a watch, in revision order ──────┘
 //! ```
 //!
-//! Keys are split after each `/`, and each node of the tree has the sum of all keys below it. When
+//! Keys are split after each separator, and each node of the tree has the sum of all keys below it. When
 //! the tree is full, its least important nodes are dropped (`prune.rs`). Their amounts remain in
 //! their parents, so the total is always exact.
 //!
@@ -19,14 +19,19 @@ mod rows;
 #[cfg(test)]
 mod tests;
 
+use bytes::Bytes;
 use indexmap::{Equivalent, IndexMap};
 use quorate_io::proto::quoratepb::Amounts;
 
 use crate::mvcc::RecordHead;
 
+/// Where keys are split unless a person names other bytes.
+pub const DEFAULT_SEPARATORS: &[u8] = b"/";
+/// The most separators. Each byte of each key is compared with all of them.
+pub const MAX_SEPARATORS: usize = 16;
 /// The most prefixes and keys that are kept.
 const MAX_NODES: usize = 10_000;
-/// A key is split at this many slashes at most.
+/// A key is split at this many separators at most.
 const MAX_DEPTH: usize = 16;
 /// The most bytes of a name after the prefix of all keys. A longer key counts as a prefix of this length.
 const MAX_NAME_BYTES: usize = 1024;
@@ -37,6 +42,7 @@ const ROOT: usize = 0;
 #[derive(Clone, Debug)]
 pub struct PrefixSums {
     prefix: Box<[u8]>,
+    separators: Bytes,
     /// Each node comes after its parent.
     nodes: IndexMap<Name, Node>,
     /// The nodes of the last key, by depth. The next key usually shares most of them.
@@ -88,11 +94,24 @@ impl PrefixSums {
         let root = (Name { bytes: prefix.into(), is_key: false }, Node::default());
         PrefixSums {
             prefix: prefix.into(),
+            separators: Bytes::from_static(DEFAULT_SEPARATORS),
             nodes: IndexMap::from([root]),
             last_path: Vec::new(),
             max_dropped: Estimate::default(),
             is_recounting: false,
         }
+    }
+
+    /// The same empty sums, which split keys after these bytes, if there are any.
+    #[must_use]
+    pub fn with_separators(self, separators: &[u8]) -> PrefixSums {
+        let separators = if separators.is_empty() { DEFAULT_SEPARATORS } else { separators };
+        PrefixSums { separators: Bytes::copy_from_slice(separators), ..self }
+    }
+
+    /// The beginning of all keys that are counted.
+    pub fn prefix(&self) -> &[u8] {
+        &self.prefix
     }
 
     /// Adds amounts to a key and to its prefixes. Keys may come in any order, and more than once.
@@ -104,9 +123,9 @@ impl PrefixSums {
             self.prune();
         }
         add_to(&mut self.nodes[ROOT].amounts, amounts);
-        let mut parent = ROOT;
-        for (depth, name) in split(key, self.prefix.len()).enumerate() {
-            let Some(node) = self.find_or_insert(name, parent, depth) else { return };
+        let (mut parent, separators) = (ROOT, std::mem::take(&mut self.separators));
+        for (depth, name) in split(key, self.prefix.len(), &separators).enumerate() {
+            let Some(node) = self.find_or_insert(name, parent, depth) else { break };
             add_to(&mut self.nodes[node].amounts, amounts);
             match self.last_path.get_mut(depth) {
                 Some(last) => *last = node,
@@ -114,6 +133,7 @@ impl PrefixSums {
             }
             parent = node;
         }
+        self.separators = separators;
     }
 
     /// Adds one put or deletion, such as an event of a watch. It changes no stored bytes.
@@ -148,12 +168,13 @@ impl PrefixSums {
 }
 
 /// The prefixes of a key that are longer than `start`, and then the key itself.
-fn split(key: &[u8], start: usize) -> impl Iterator<Item = NameRef<'_>> {
+fn split<'a>(key: &'a [u8], start: usize, separators: &[u8]) -> impl Iterator<Item = NameRef<'a>> {
     let end = key.len().min(start + MAX_NAME_BYTES);
     let is_key = end == key.len();
     // The name of a key that is cut must not be that of its own parent.
-    let slashes = (start..end - usize::from(!is_key)).filter(|it| key[*it] == b'/');
-    let prefixes = slashes.take(MAX_DEPTH).map(|it| NameRef { bytes: &key[..=it], is_key: false });
+    let ends = (start..end - usize::from(!is_key))
+        .filter(|it| separators.iter().any(|byte| *byte == key[*it]));
+    let prefixes = ends.take(MAX_DEPTH).map(|it| NameRef { bytes: &key[..=it], is_key: false });
     prefixes.chain([NameRef { bytes: &key[..end], is_key }])
 }
 

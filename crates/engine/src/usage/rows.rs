@@ -31,6 +31,7 @@ impl PrefixSums {
             other: Some(shown.iter().fold(total, subtract)),
             rows: shown.into_iter().map(|it| self.row(it)).collect(),
             most_written: self.most_written().into_iter().map(|it| self.row(it)).collect(),
+            separators: self.separators.clone(),
             ..KeyUsage::default()
         }
     }
@@ -66,7 +67,7 @@ impl PrefixSums {
             return false;
         }
         // `/registry` means the same as `/registry/`.
-        if rows.len() == 1 && self.name(row).bytes[self.prefix.len()..] == *b"/" {
+        if rows.len() == 1 && self.name(row).bytes.len() == self.prefix.len() + 1 {
             return true;
         }
         let prefixes = children.iter().filter(|it| !self.name(**it).is_key);

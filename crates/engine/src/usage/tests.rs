@@ -38,6 +38,21 @@ fn a_prefix_is_split_only_while_one_of_its_parts_stays_the_first_row() {
 }
 
 #[test]
+fn keys_are_split_at_the_separators_that_are_given() {
+    let rows = |separators: &[u8]| {
+        let mut sums = PrefixSums::new(b"").with_separators(separators);
+        for (key, bytes) in
+            [("job:1", 30), ("job:2", 20), ("app.db.host", 40), ("a/b", 10), ("a/c", 1)]
+        {
+            sums.add(key.as_bytes(), key_of(bytes));
+        }
+        names(&sums.report(9).rows)
+    };
+    assert_eq!(rows(b""), ["app.db.host", "job:1", "job:2", "a/"]);
+    assert_eq!(rows(b":."), ["job:", "app.db.", "a/b", "a/c"]);
+}
+
+#[test]
 fn a_spread_prefix_and_a_hot_key_are_found_among_more_prefixes_than_are_kept() {
     let add_all = |sums: &mut PrefixSums| {
         for n in 0..60_000 {

@@ -9,6 +9,7 @@ use quorate_engine::apply::{NO_QUOTA, Operation, State};
 use quorate_engine::mvcc::Cancellation;
 use quorate_engine::replica::Replica;
 use quorate_engine::snapshot_file::{FileError, read_usage};
+use quorate_engine::usage::PrefixSums;
 use quorate_io::proto::etcdserverpb as pb;
 use quorate_io::proto::etcdserverpb::auth_client::AuthClient;
 use quorate_io::proto::etcdserverpb::kv_client::KvClient;
@@ -62,7 +63,12 @@ async fn a_full_member_and_its_snapshot_name_the_same_leak_and_hot_key() {
     let applied = served.replica.raft_status().applied;
     let client = UsageClient::new(served.channel().await);
     let keys = async |prefix: &str, writes_after| {
-        let request = KeyUsageRequest { prefix: bytes(prefix), writes_after, max_rows: 5 };
+        let request = KeyUsageRequest {
+            prefix: bytes(prefix),
+            writes_after,
+            max_rows: 5,
+            ..KeyUsageRequest::default()
+        };
         client.clone().keys(request).await.map(tonic::Response::into_inner)
     };
     let all = keys("", compacted).await.unwrap();
@@ -104,7 +110,9 @@ async fn a_full_member_and_its_snapshot_name_the_same_leak_and_hot_key() {
         file.extend_from_slice(&piece.blob);
     }
     let read = |file: &[u8], prefix: &str| {
-        read_usage(&mut Cursor::new(file), prefix.as_bytes(), true, &mut |pass| assert!(pass <= 2))
+        read_usage(&mut Cursor::new(file), PrefixSums::new(prefix.as_bytes()), true, &mut |pass| {
+            assert!(pass <= 2)
+        })
     };
     for (prefix, usage) in [("", all), ("/registry/", registry)] {
         let KeyUsage { total, rows, other, most_written, .. } =
