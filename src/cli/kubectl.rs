@@ -82,21 +82,33 @@ fn parse_request_timeout(text: &str) -> Result<Duration, &'static str> {
     }
 }
 
-#[derive(Debug, clap::Subcommand)]
-enum Command {
+/// A command of the plugin, with the arguments that name its cluster.
+trait PluginCommand {
+    fn run(self, options: KubeOptions) -> anyhow::Result<ExitCode>;
+}
+
+/// Declares the commands. For a [`ClusterCommand`], an entry with [`Named`] is all that it takes.
+macro_rules! plugin_commands {
+    ($($(#[$attribute:meta])* $name:ident($arguments:ty),)*) => {
+        #[derive(Debug, clap::Subcommand)]
+        enum Command {
+            $($(#[$attribute])* $name($arguments),)*
+        }
+
+        pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
+            match args.command {
+                $(Command::$name(it) => PluginCommand::run(it, args.flags.into()),)*
+            }
+        }
+    };
+}
+
+plugin_commands! {
     /// Show the state of all clusters of a namespace, or of one cluster with its members
     ///
     /// Exit codes with a cluster's name: 0 healthy · 3 serves, but is degraded or is being changed
     /// · 4 no quorum answers
-    Status {
-        /// The cluster
-        name: Option<String>,
-        /// List the clusters of all namespaces
-        #[arg(short = 'A', long, conflicts_with = "name")]
-        all_namespaces: bool,
-        #[command(flatten)]
-        choice: status::Choice,
-    },
+    Status(Status),
     /// Show what fills a cluster, and who loads it
     ///
     /// As `quorate top`. This needs the permission to forward ports to the pods and, with TLS, to read the Secret NAME-root.
@@ -105,13 +117,7 @@ enum Command {
     ///
     /// The page is read-only, and is served on loopback until Ctrl-C. Sizes, lag and plots need the permission
     /// to forward ports to the pods, and past steps the one to list Events.
-    Ui {
-        #[command(flatten)]
-        port: ui::PortArg,
-        /// Serve all namespaces, even with --namespace
-        #[arg(short = 'A', long)]
-        all_namespaces: bool,
-    },
+    Ui(Ui),
     /// Issue a client certificate from a cluster's own CA
     ///
     /// Writes tls.crt, tls.key and ca.crt into a new directory, and prints etcdctl's variables for
@@ -121,22 +127,13 @@ enum Command {
     ///
     /// The former CA stays trusted for spec.tls.formerCaDays, by default 30. Within that time, every
     /// client has to load the new files. If a key has leaked, set that field to 0.
-    RotateCa {
-        /// The cluster
-        name: String,
-    },
+    RotateCa(RotateCa),
     /// Restart the members one at a time, and try a change again that has failed
     ///
     /// This sets spec.rollout.restartedAt to the present time.
-    Restart {
-        /// The cluster
-        name: String,
-    },
+    Restart(Restart),
     /// Show the steps that the operator will take next
-    Plan {
-        /// The cluster
-        name: String,
-    },
+    Plan(Named<Plan>),
     /// Ask the operator to replace a node's member, in the safe order
     ///
     /// The new member gets a new volume, and the old one is removed only once there is a place for
@@ -198,9 +195,22 @@ struct Named<T: clap::Args> {
     command: T,
 }
 
-impl<T: clap::Args + ClusterCommand> Named<T> {
+impl<T: clap::Args + ClusterCommand> PluginCommand for Named<T> {
     fn run(self, options: KubeOptions) -> anyhow::Result<ExitCode> {
         self.command.run_on(Selector::Kubernetes(options, self.name))
+    }
+}
+
+impl PluginCommand for Snapshot {
+    fn run(self, options: KubeOptions) -> anyhow::Result<ExitCode> {
+        let Snapshot::Save(it) = self;
+        it.run(options)
+    }
+}
+
+impl PluginCommand for backup::in_pod::Args {
+    fn run(self, options: KubeOptions) -> anyhow::Result<ExitCode> {
+        Named { name: self.name.clone(), command: self }.run(options)
     }
 }
 
@@ -211,37 +221,74 @@ pub(super) fn is_called_as_plugin(args: &[OsString]) -> bool {
     name == Some(OsStr::new("kubectl-quorate"))
 }
 
-pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
-    let options = KubeOptions::from(args.flags);
-    match args.command {
-        Command::Status { name: None, all_namespaces, choice } => block_on(async {
-            print_clusters(&Kubernetes::connect(options).await?, all_namespaces, choice.output)
-                .await
-        }),
-        Command::Status { name: Some(name), choice, .. } => {
-            choice.run_on(Selector::Kubernetes(options, name))
+#[derive(Debug, clap::Args)]
+struct Status {
+    /// The cluster
+    name: Option<String>,
+    /// List the clusters of all namespaces
+    #[arg(short = 'A', long, conflicts_with = "name")]
+    all_namespaces: bool,
+    #[command(flatten)]
+    choice: status::Choice,
+}
+
+impl PluginCommand for Status {
+    fn run(self, options: KubeOptions) -> anyhow::Result<ExitCode> {
+        let Status { name, all_namespaces, choice } = self;
+        match name {
+            Some(name) => Named { name, command: choice }.run(options),
+            None => block_on(async {
+                print_clusters(&Kubernetes::connect(options).await?, all_namespaces, choice.output)
+                    .await
+            }),
         }
-        Command::Ui { port, all_namespaces } => block_on(async {
-            let is_one_namespace = options.namespace.is_some() && !all_namespaces;
-            ui::serve(Kubernetes::connect(options).await?.pages(is_one_namespace).await?, port)
-                .await
-        }),
-        Command::RotateCa { name } => Request::RotateCa.run_on(Selector::Kubernetes(options, name)),
-        Command::Restart { name } => Request::Restart.run_on(Selector::Kubernetes(options, name)),
-        Command::Plan { name } => Plan.run_on(Selector::Kubernetes(options, name)),
-        Command::Top(it) => it.run(options),
-        Command::Cert(it) => it.run(options),
-        Command::Replace(it) => it.run(options),
-        Command::Recover(it) => it.run(options),
-        Command::Snapshot(Snapshot::Save(it)) => it.run(options),
-        Command::Backup(it) => Named { name: it.name.clone(), command: it }.run(options),
-        Command::Promote(it) => it.run(options),
-        Command::HandOver(it) => it.run(options),
-        Command::Logs(it) => it.run(options),
     }
 }
 
-/// Prints the steps that the operator will take next.
+#[derive(Debug, clap::Args)]
+struct Ui {
+    #[command(flatten)]
+    port: ui::PortArg,
+    /// Serve all namespaces, even with --namespace
+    #[arg(short = 'A', long)]
+    all_namespaces: bool,
+}
+
+impl PluginCommand for Ui {
+    fn run(self, options: KubeOptions) -> anyhow::Result<ExitCode> {
+        let is_one_namespace = options.namespace.is_some() && !self.all_namespaces;
+        block_on(async {
+            ui::serve(Kubernetes::connect(options).await?.pages(is_one_namespace).await?, self.port)
+                .await
+        })
+    }
+}
+
+#[derive(Debug, clap::Args)]
+struct RotateCa {
+    /// The cluster
+    name: String,
+}
+
+impl PluginCommand for RotateCa {
+    fn run(self, options: KubeOptions) -> anyhow::Result<ExitCode> {
+        Request::RotateCa.run_on(Selector::Kubernetes(options, self.name))
+    }
+}
+
+#[derive(Debug, clap::Args)]
+struct Restart {
+    /// The cluster
+    name: String,
+}
+
+impl PluginCommand for Restart {
+    fn run(self, options: KubeOptions) -> anyhow::Result<ExitCode> {
+        Request::Restart.run_on(Selector::Kubernetes(options, self.name))
+    }
+}
+
+#[derive(Debug, clap::Args)]
 struct Plan;
 
 impl ClusterCommand for Plan {
