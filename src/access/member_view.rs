@@ -72,7 +72,7 @@ pub(crate) fn member_views(
             file_bytes: last_status.map(|it| it.status.store.file_bytes),
             free_disk_bytes: volumes.iter().find_map(|it| it.get(name)).map(|it| it.free_bytes),
             user: None,
-            disk: disk_word(&node.disk),
+            disk: node.disk.word(),
             exit: node.exit.as_ref().map(|e| ExitView { kind: e.kind, detail: e.detail.clone() }),
             note: if observed.upkeep.defragmenting().any(|it| it == name) {
                 "being defragmented, which also waits for downloads of snapshots".to_owned()
@@ -94,18 +94,6 @@ fn node_health_word(node: &ObservedNode) -> &'static str {
         NodeHealth::NoLeader => "starting",
         NodeHealth::Stalled => "stalled",
         NodeHealth::Silent => "silent",
-    }
-}
-
-/// Whether a node can start from its data, as the word that JSON shows.
-fn disk_word(disk: &Disk) -> &'static str {
-    match disk {
-        Disk::Unknown(_) => "unknown",
-        Disk::Empty => "empty",
-        Disk::Holds(_) => "holds",
-        Disk::Stale { .. } => "stale",
-        Disk::Foreign(_) => "foreign",
-        Disk::Damaged { .. } => "damaged",
     }
 }
 

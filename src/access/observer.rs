@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quorate_client::Client;
 use quorate_cluster::backup::BackupStatus;
-use quorate_cluster::{Fault, NodeName, Observed, Wanted, quorum};
+use quorate_cluster::{Fault, NodeName, Observed, Wanted};
 use quorate_plan::report::{
     Facts, Platform, ProblemView, Reconciler, Report, ServiceStatus, TurnFailure,
 };
@@ -181,13 +181,9 @@ impl Observer {
         self.confirm(state).await
     }
 
-    /// If most members were silent, asks again and waits longer, because a false report of a lost
-    /// quorum sends a person to `quorate recover`.
+    /// Asks again and waits longer if most members were silent.
     pub(super) async fn confirm(&mut self, state: ClusterState) -> Result<ClusterState> {
-        if state.statuses.len() >= quorum(state.observed.nodes.len()) {
-            return Ok(state);
-        }
-        self.observe_patiently().await
+        if state.observed.are_most_silent() { self.observe_patiently().await } else { Ok(state) }
     }
 
     /// Observes, and gives members and agents more time to answer than a reconciler does.

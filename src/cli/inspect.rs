@@ -48,7 +48,7 @@ struct NodeView {
     node: NodeName,
     home: String,
     running: bool,
-    /// The state of the data in one word; see [`disk_word`].
+    /// The state of the data in one word.
     data: &'static str,
     /// The state of the data in one sentence.
     summary: String,
@@ -141,7 +141,7 @@ fn inspect_node(node: &NodeName, home: &NodeHome) -> anyhow::Result<NodeView> {
         node: node.clone(),
         home: home.dir().display().to_string(),
         running: home.is_locked()?,
-        data: disk_word(&disk),
+        data: disk.word(),
         summary: disk_summary(&disk, stamp.as_ref(), report.as_ref()),
         stamp: stamp.or(restorable_stamp.map(|it| it.stamp)).map(StampView::from),
         log: report.map(LogView::from),
@@ -149,18 +149,6 @@ fn inspect_node(node: &NodeName, home: &NodeHome) -> anyhow::Result<NodeView> {
         asides: home.set_asides()?.into_iter().map(|a| a.name).collect(),
         last_exit: home.read_state()?.and_then(|state| state.exit),
     })
-}
-
-/// Whether a node can start from its data, as the word that the table and JSON show.
-fn disk_word(disk: &Disk) -> &'static str {
-    match disk {
-        Disk::Unknown(_) => "unknown",
-        Disk::Empty => "empty",
-        Disk::Holds(_) => "holds",
-        Disk::Stale { .. } => "stale",
-        Disk::Damaged { .. } => "damaged",
-        Disk::Foreign(_) => "foreign",
-    }
 }
 
 /// What was found on the disk of a node, as one sentence.

@@ -182,17 +182,15 @@ impl HostObserver {
         self.observe_for(None, PATIENT_TIMEOUT.into()).await
     }
 
-    /// Asks all hosts, and once more patiently if most members or agents are silent. A command that
+    /// Asks all hosts, and once more patiently if most members are silent. A command that
     /// waits needs this, because on a busy host it may never connect as fast as an agent expects.
     pub(crate) async fn observe_and_confirm(&mut self) -> Result<HostObservation, HostError> {
         let observation = self.observe().await?;
-        let survey = &observation.survey;
-        let voters = survey.voters();
-        let answering = voters.iter().filter_map(|it| survey.page_of(*it)).count();
-        if answering >= quorum(voters.len()) {
-            return Ok(observation);
+        if observation.observed.are_most_silent() {
+            self.observe_patiently().await
+        } else {
+            Ok(observation)
         }
-        self.observe_patiently().await
     }
 
     /// The observation on which the agents would plan if `wanted` were in force. Hosts that the

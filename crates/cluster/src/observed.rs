@@ -96,6 +96,13 @@ pub struct Observed {
 }
 
 impl Observed {
+    /// Whether too few members have answered for a quorum. A command then asks again and waits longer,
+    /// because a false report of a lost quorum sends a person to `quorate recover`.
+    pub fn are_most_silent(&self) -> bool {
+        let answering = self.nodes.values().filter(|it| it.health.member().is_some());
+        answering.count() < quorum(self.nodes.len())
+    }
+
     /// Whether members have stalled, and the voters that work are no quorum. Reads may then still
     /// succeed, but nothing is committed.
     pub fn is_stalled_below_quorum(&self) -> bool {
@@ -226,6 +233,20 @@ pub enum Disk {
     /// Data whose owner is unknown, because there is no stamp, the file that names the owner. The
     /// sentence describes the data. It is never moved automatically.
     Foreign(String),
+}
+
+impl Disk {
+    /// Whether a node can start from its data, as the word that tables and JSON show.
+    pub fn word(&self) -> &'static str {
+        match self {
+            Disk::Unknown(_) => "unknown",
+            Disk::Empty => "empty",
+            Disk::Holds(_) => "holds",
+            Disk::Stale { .. } => "stale",
+            Disk::Damaged { .. } => "damaged",
+            Disk::Foreign(_) => "foreign",
+        }
+    }
 }
 
 /// What a node's member answers to a Status call on its own endpoint.
