@@ -47,7 +47,7 @@ struct KubectlFlags {
     context: Option<String>,
     /// The kubeconfig [default: the files in KUBECONFIG, else ~/.kube/config]
     #[arg(long, global = true, value_name = "FILE")]
-    kubeconfig: Option<PathBuf>,
+    kubeconfig: Option<OsString>,
     /// Impersonate this user or service account
     #[arg(long = "as", global = true, value_name = "USER")]
     as_user: Option<String>,
@@ -64,9 +64,9 @@ impl From<KubectlFlags> for KubeOptions {
         // As in kubectl, an empty name counts as none.
         let given = |value: Option<String>| value.filter(|it| !it.is_empty());
         KubeOptions {
-            kubeconfig: flags.kubeconfig,
+            kubeconfig: flags.kubeconfig.filter(|it| !it.is_empty()).map(PathBuf::from),
             context: given(flags.context),
-            namespace: flags.namespace,
+            namespace: given(flags.namespace),
             user: given(flags.as_user),
             groups: flags.as_group,
             request_timeout: Some(flags.request_timeout).filter(|it| !it.is_zero()),

@@ -7,6 +7,7 @@ use futures_util::{AsyncBufReadExt, Stream, StreamExt};
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::{Event, Namespace, Pod, Secret};
 use kube::api::{ListParams, LogParams, Patch, PatchParams};
+use kube::client::AuthError;
 use kube::{Api, Client};
 use quorate_cluster::Timestamp;
 use quorate_cluster::time::format_time;
@@ -47,6 +48,12 @@ pub enum ClusterClientError {
         "cannot find a Kubernetes API server; set KUBECONFIG, or name a context with --context"
     )]
     NoContext,
+    /// The kubeconfig or the flags ask for something that cannot work. The text says what to do.
+    #[error("{0}")]
+    Unusable(&'static str),
+    /// The kubeconfig's credential helper has failed, as the text says.
+    #[error("the kubeconfig's credential helper {0}; see whether `kubectl get namespaces` works")]
+    Helper(String),
     /// The kubeconfig lacks the context with this name.
     #[error(
         "the kubeconfig has no context {0}; `kubectl config get-contexts` lists those that it has"
@@ -113,8 +120,10 @@ impl ClusterClient {
     pub async fn new(options: &KubeOptions) -> Result<Self, ClusterClientError> {
         let (config, context) = options.load().await?;
         let namespace = config.default_namespace.clone();
-        let kube =
-            Client::try_from(config).map_err(|e| ClusterClientError::NoKubernetes(Box::new(e)))?;
+        let kube = Client::try_from(config).map_err(|it| {
+            find_helper_failure(&it)
+                .unwrap_or_else(|| ClusterClientError::NoKubernetes(Box::new(it)))
+        })?;
         Ok(ClusterClient { kube, namespace, context })
     }
 
@@ -362,6 +371,21 @@ fn api_error(action: &str) -> impl FnOnce(kube::Error) -> ClusterClientError {
         kube::Error::Api(it) => {
             ClusterClientError::Refused { action, code: it.code, message: it.message }
         }
-        source => ClusterClientError::Api { action, source: Box::new(source) },
+        source => find_helper_failure(&source)
+            .unwrap_or_else(|| ClusterClientError::Api { action, source: Box::new(source) }),
     }
+}
+
+/// kube's own text has the helper's variables and its output, in which there are often keys.
+fn find_helper_failure(error: &kube::Error) -> Option<ClusterClientError> {
+    let mut causes = std::iter::successors(Some(error as &dyn std::error::Error), |it| it.source());
+    let what = match causes.find_map(|it| it.downcast_ref())? {
+        AuthError::AuthExecRun { out, .. } => {
+            format!("has failed ({}): {}", out.status, String::from_utf8_lossy(&out.stderr).trim())
+        }
+        AuthError::AuthExecStart(error) => format!("cannot be started ({error})"),
+        AuthError::AuthExecParse(_) => "prints no credential".to_owned(),
+        _ => return None,
+    };
+    Some(ClusterClientError::Helper(what))
 }

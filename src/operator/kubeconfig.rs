@@ -34,7 +34,6 @@ impl KubeOptions {
     pub(super) async fn load(&self) -> Result<(Config, Option<String>), ClusterClientError> {
         let kubeconfig = self.read_kubeconfig()?;
         let context = self.context.clone().or_else(|| kubeconfig.current_context.clone());
-        let context = context.filter(|it| !it.is_empty());
         let mut config = match &context {
             Some(name) => load_context(kubeconfig, name).await?,
             None if self.kubeconfig.is_some() => return Err(ClusterClientError::NoContext),
@@ -47,6 +46,9 @@ impl KubeOptions {
             config.auth_info.impersonate.clone_from(&self.user);
         }
         if !self.groups.is_empty() {
+            if config.auth_info.impersonate.is_none() {
+                return Err(ClusterClientError::Unusable("--as-group needs a user; add --as"));
+            }
             config.auth_info.impersonate_groups = Some(self.groups.clone());
         }
         if let limit @ Some(_) = self.request_timeout {
@@ -67,28 +69,65 @@ impl KubeOptions {
         paths.retain(|it| it.try_exists().unwrap_or(true));
         let paths = self.kubeconfig.clone().map_or(paths, |it| vec![it]);
         paths.into_iter().try_fold(Kubeconfig::default(), |merged, path| {
-            let read = Kubeconfig::read_from(&path).and_then(|it| merged.merge(it));
+            let read =
+                Kubeconfig::read_from(&path).and_then(|it| merged.merge(without_empty_values(it)));
             read.map_err(|source| ClusterClientError::Kubeconfig { path, source: Box::new(source) })
         })
     }
+}
+
+/// kubectl writes what is not set as an empty text, which kube would take for a value. An empty
+/// `current-context` would then hide that of the next file.
+fn without_empty_values(mut kubeconfig: Kubeconfig) -> Kubeconfig {
+    let contexts = kubeconfig.contexts.iter_mut().filter_map(|it| it.context.as_mut());
+    let clusters = kubeconfig.clusters.iter_mut().filter_map(|it| it.cluster.as_mut());
+    let of_clusters = clusters.flat_map(|it| {
+        [&mut it.tls_server_name, &mut it.certificate_authority_data, &mut it.proxy_url]
+    });
+    for value in contexts
+        .map(|it| &mut it.namespace)
+        .chain(of_clusters)
+        .chain([&mut kubeconfig.current_context])
+    {
+        value.take_if(|it| it.is_empty());
+    }
+    kubeconfig
 }
 
 async fn load_context(kubeconfig: Kubeconfig, name: &str) -> Result<Config, ClusterClientError> {
     let context = kubeconfig.contexts.iter().find(|it| it.name == name);
     let context = context.and_then(|it| it.context.as_ref());
     let context = context.ok_or_else(|| ClusterClientError::UnknownContext(name.to_owned()))?;
+    let has_namespace = context.namespace.is_some();
     let cluster = kubeconfig.clusters.iter().find(|it| it.name == context.cluster);
     let own_proxy = cluster.and_then(|it| it.cluster.as_ref()?.proxy_url.clone());
     let options =
         KubeConfigOptions { context: Some(name.to_owned()), ..KubeConfigOptions::default() };
     let config = Config::from_custom_kubeconfig(kubeconfig, &options).await;
     let mut config = config.map_err(|it| ClusterClientError::NoKubernetes(Box::new(it)))?;
+    if config.cluster_url.scheme().is_none() {
+        return Err(ClusterClientError::Unusable(
+            "the kubeconfig's server is no URL; begin it with https://",
+        ));
+    }
+    // In a pod, kubectl takes the pod's namespace for a context without one.
+    if !has_namespace && let Ok(pod) = Config::incluster() {
+        let variable = std::env::var("POD_NAMESPACE").ok().filter(|it| !it.is_empty());
+        config.default_namespace = variable.unwrap_or(pod.default_namespace);
+    }
     // kube compares NO_PROXY with the proxy instead of the server, and applies it to `proxy-url` too.
-    let variable = |name: &str| std::env::var(name).ok();
-    let proxy = choose_proxy(own_proxy, &config.cluster_url, variable).map(|it| it.parse());
-    config.proxy_url = proxy.transpose().map_err(|it: hyper::http::uri::InvalidUri| {
-        ClusterClientError::NoKubernetes(Box::new(it))
-    })?;
+    let proxy = choose_proxy(own_proxy, &config.cluster_url, |name| std::env::var(name).ok());
+    // kube lets a SOCKS proxy resolve the names anyway, but sends it no password.
+    let proxy = proxy.map(|it| it.replacen("socks5h://", "socks5://", 1));
+    if proxy.as_ref().is_some_and(|it| it.starts_with("socks5://") && it.contains('@')) {
+        return Err(ClusterClientError::Unusable(
+            "the plugin cannot log in to a SOCKS proxy; use one without a password, or an HTTP proxy",
+        ));
+    }
+    config.proxy_url =
+        proxy.map(|it| it.parse()).transpose().map_err(|it: hyper::http::uri::InvalidUri| {
+            ClusterClientError::NoKubernetes(Box::new(it))
+        })?;
     Ok(config)
 }
 
@@ -124,6 +163,32 @@ fn choose_proxy(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn empty_values_count_as_none_and_what_cannot_work_is_refused() {
+        let dir = tempfile::tempdir().unwrap();
+        let load = async |cluster: &str| {
+            let text = format!(
+                "current-context: a\ncontexts: [{{name: a, context: {{cluster: a, namespace: ''}}}}]\n\
+                 clusters: [{{name: a, cluster: {{tls-server-name: '', {cluster}}}}}]"
+            );
+            std::fs::write(dir.path().join("config"), text).unwrap();
+            KubeOptions { kubeconfig: Some(dir.path().join("config")), ..KubeOptions::default() }
+                .load()
+                .await
+        };
+        let (config, _) = load("server: 'https://a', proxy-url: 'socks5h://b:1'").await.unwrap();
+        assert!(!config.default_namespace.is_empty() && config.tls_server_name.is_none());
+        assert_eq!(config.proxy_url.unwrap().scheme_str(), Some("socks5"));
+        for wrong in
+            ["server: 'a:6443'", "server: 'https://a', proxy-url: 'socks5://me:secret@b:1'"]
+        {
+            assert!(matches!(load(wrong).await, Err(ClusterClientError::Unusable(_))), "{wrong}");
+        }
+        let read = |text| without_empty_values(Kubeconfig::from_yaml(text).unwrap());
+        let merged = read("current-context: ''").merge(read("current-context: b")).unwrap();
+        assert_eq!(merged.current_context.as_deref(), Some("b"));
+    }
 
     #[test]
     fn the_proxy_is_the_one_that_kubectl_takes() {

@@ -70,7 +70,7 @@ fn cluster_of(server: &str) -> Value {
     })
 }
 
-/// A kubeconfig, and a kubectl that prints its arguments and a part of a file, and ends with `CODE`.
+/// A kubeconfig, and a kubectl that prints its arguments, and relays a part of a file and the exit code `CODE`.
 struct Desk {
     dir: TempDir,
     test: Server,
@@ -93,7 +93,10 @@ impl Desk {
         });
         fs::write(dir.path().join("config"), kubeconfig.to_string()).unwrap();
         let kubectl = dir.path().join("kubectl");
-        let script = "#!/bin/sh\necho \"kubectl $*\" >&2; echo a part; exit ${CODE:-0}\n";
+        let script = r#"#!/bin/sh
+            echo "kubectl $*" >&2
+            printf '\0\7a part\n'
+            [ "${CODE:-0}" = none ] || printf "\0\0\\${CODE:-0}""#;
         fs::write(&kubectl, script).unwrap();
         fs::set_permissions(kubectl, fs::Permissions::from_mode(0o755)).unwrap();
         Desk { dir, test, prod }
@@ -119,7 +122,12 @@ impl Desk {
 #[test]
 fn the_api_client_and_kubectl_get_the_same_context_and_user() {
     let desk = Desk::new();
-    desk.check("backup list demo", 0, "exec -n test-db --context test test-job -c backup --");
+    let streams = "--stdin=true --tty=false";
+    desk.check(
+        "backup list demo",
+        0,
+        &format!("exec -n test-db --context test {streams} test-job"),
+    );
     desk.check(
         "hand-over demo --undo",
         1,
@@ -129,7 +137,11 @@ fn the_api_client_and_kubectl_get_the_same_context_and_user() {
     assert!(!desk.test.take_requests().contains("impersonate"));
 
     let flags = "--kubeconfig config --context prod --as alice --as-group oncall";
-    desk.check(&format!("backup list demo {flags}"), 0, &format!("-n prod-db {flags} prod-job"));
+    desk.check(
+        &format!("backup list demo {flags}"),
+        0,
+        &format!("-n prod-db {flags} {streams} prod-job"),
+    );
     desk.check(
         &format!("{flags} snapshot save demo a.db"),
         1,
@@ -173,6 +185,8 @@ fn a_proxy_a_time_limit_and_all_namespaces_are_as_in_kubectl() {
 fn a_backup_command_has_the_exit_code_of_the_pod_and_keeps_no_broken_file() {
     let desk = Desk::new();
     assert_eq!(desk.run("backup verify demo", &[("CODE", "3")]).code, Some(3));
+    let cut = desk.run("backup get demo /key", &[("CODE", "none")]);
+    assert!(cut.code == Some(1) && cut.stderr.contains("not heard to its end"), "{cut:#?}");
     desk.check("backup undelete demo --namespace shop", 2, "--deleted-namespace");
     let ran = desk.run("backup export demo a.db", &[]);
     assert!(ran.code == Some(1) && ran.stderr.contains("has not arrived intact"), "{ran:#?}");

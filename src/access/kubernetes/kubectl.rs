@@ -61,7 +61,15 @@ impl Kubectl {
         has_terminal: bool,
     ) -> std::process::Command {
         let mut command = self.command("exec", namespace);
-        command.args(has_terminal.then_some("-it")).args([pod, "-c", container, "--"]);
+        // Both flags are given, because a user's kuberc may have other defaults for them.
+        command.args([
+            "--stdin=true",
+            &format!("--tty={has_terminal}"),
+            pod,
+            "-c",
+            container,
+            "--",
+        ]);
         command
     }
 

@@ -4,7 +4,7 @@
 //! derived from those of `quorate backup`, without the options that name the store and the members.
 
 use std::ffi::OsString;
-use std::io::{IsTerminal, stderr, stdout};
+use std::io::{self, ErrorKind, IsTerminal, Write, stderr, stdout};
 use std::path::PathBuf;
 use std::process::{ExitCode, Stdio};
 
@@ -14,10 +14,12 @@ use clap::{Arg, ArgMatches, Command, Subcommand};
 use quorate_io::StopSignals;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncBufReadExt, BufReader};
-use tokio::process::Child;
+use tokio::process::{Child, ChildStderr};
 
 use super::export::{TO_STDOUT_FLAG, check_replaceable, print_success};
+use super::relay;
 use crate::access::{BackupCall, Cluster, Intent};
+use crate::cli::BadInput;
 use crate::cli::cluster_command::ClusterCommand;
 use crate::cli::snapshot::save::{check_download, create_partial_file, persist};
 use crate::cli::view::has_keyboard;
@@ -122,19 +124,46 @@ impl ClusterCommand for Args {
             && has_keyboard()
             && stdout().is_terminal()
             && stderr().is_terminal();
-        let call = BackupCall { intent: self.intent(), arguments: self.arguments, has_terminal };
-        let mut command = tokio::process::Command::from(cluster.backup_command(call)?);
+        let (intent, mut arguments) = (self.intent(), self.arguments);
+        if arguments.iter().any(|it| it.to_str().is_none()) {
+            bail!(BadInput(
+                "Kubernetes passes on only arguments in UTF-8; name the key by a shorter --prefix"
+                    .into()
+            ));
+        }
+        if !has_terminal {
+            arguments.splice(..0, ["backup", "relay", "--"].map(OsString::from));
+        }
+        let mut command = tokio::process::Command::from(cluster.backup_command(BackupCall {
+            arguments,
+            intent,
+            has_terminal,
+        })?);
         let mut signals = StopSignals::new()?;
         let partial = self.file.as_deref().map(create_partial_file).transpose()?;
-        if let Some((file, partial)) = self.file.as_ref().zip(partial.as_ref()) {
-            check_replaceable(file)?;
-            command.stdout(partial.as_file().try_clone()?);
+        self.file.as_deref().map(check_replaceable).transpose()?;
+        if !has_terminal {
+            command.stdin(Stdio::piped()).stdout(Stdio::piped());
         }
-        let mut kubectl = command.stderr(Stdio::piped()).spawn().context("cannot run kubectl")?;
+        let mut kubectl = command
+            .stderr(Stdio::piped())
+            .kill_on_drop(true)
+            .spawn()
+            .context("cannot run kubectl")?;
+        let write = |bytes: &[u8]| match &partial {
+            Some(partial) => partial.as_file().write_all(bytes),
+            None => match stdout().write_all(bytes) {
+                // Keys are not left half written only because nobody reads the report.
+                Err(error) if error.kind() == ErrorKind::BrokenPipe && intent == Intent::Change => {
+                    Ok(())
+                }
+                written => written,
+            },
+        };
         let code = tokio::select! {
             biased;
             () = signals.wait_for_signal() => None,
-            code = wait_for_exit(&mut kubectl) => Some(code?),
+            code = wait_for_exit(&mut kubectl, write) => Some(code?),
         };
         let Some(code) = code else {
             // Unlike after a kill, kubectl then restores the terminal.
@@ -142,10 +171,9 @@ impl ClusterCommand for Args {
                 kill_process(pid, Signal::TERM)?;
                 kubectl.wait().await?;
             }
-            bail!("interrupted; the command may go on in the pod until it has finished");
+            bail!("interrupted");
         };
         if let Some((file, partial)) = self.file.zip(partial).filter(|_| code == 0) {
-            // kubectl can end with success although its stream was cut off.
             let checked = check_download(partial.path()).await;
             let checked =
                 checked.context("the file has not arrived intact; run the command again")?;
@@ -157,20 +185,55 @@ impl ClusterCommand for Args {
     }
 }
 
-/// Passes the errors on, and returns the exit code, which kubectl takes from the command in the pod.
-async fn wait_for_exit(kubectl: &mut Child) -> anyhow::Result<u8> {
-    let mut lines =
-        BufReader::new(kubectl.stderr.take().context("kubectl has no pipe")?).split(b'\n');
+/// Passes the output of the relay and the errors on, and returns the exit code of the command in the pod.
+/// With a terminal there is no relay, and kubectl has that code.
+async fn wait_for_exit(
+    kubectl: &mut Child,
+    write: impl FnMut(&[u8]) -> io::Result<()>,
+) -> anyhow::Result<u8> {
+    let errors = pass_errors_on(kubectl.stderr.take().context("kubectl has no pipe")?);
+    let (input, Some(output)) = (kubectl.stdin.take(), kubectl.stdout.take()) else {
+        errors.await?;
+        return Ok(kubectl.wait().await?.code().and_then(|it| it.try_into().ok()).unwrap_or(1));
+    };
+    let output = async {
+        let code = relay::receive(BufReader::new(output), write).await;
+        drop(input);
+        Ok(code?)
+    };
+    let code = match tokio::try_join!(output, errors) {
+        Err(error)
+            if error
+                .downcast_ref()
+                .is_some_and(|it: &io::Error| it.kind() == ErrorKind::BrokenPipe) =>
+        {
+            return Ok(0);
+        }
+        ended => ended?.0,
+    };
+    kubectl.wait().await?;
+    code.context("the command in the backup job's pod was not heard to its end; run it again")
+}
+
+async fn pass_errors_on(errors: ChildStderr) -> anyhow::Result<()> {
+    let mut lines = BufReader::new(errors).split(b'\n');
     while let Some(line) = lines.next_segment().await? {
         let line = String::from_utf8_lossy(&line);
-        if line.starts_with("error: unexpected argument") {
+        if ["error: unexpected argument", "error: unrecognized subcommand"]
+            .iter()
+            .any(|it| line.starts_with(it))
+        {
             eprintln!("{line}");
             bail!("the backup job runs an earlier release; upgrade the operator");
         } else if !line.starts_with("command terminated with exit code") {
-            eprintln!("{line}");
+            // The pod knows only the names that `quorate backup` has.
+            eprintln!(
+                "{}",
+                line.replace("check --namespace", &format!("check --{DELETED_NAMESPACE}"))
+            );
         }
     }
-    Ok(kubectl.wait().await?.code().and_then(|it| it.try_into().ok()).unwrap_or(1))
+    Ok(())
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ mod get;
 pub(super) mod in_pod;
 mod list;
 mod now;
+mod relay;
 mod run;
 mod undelete;
 mod verify;
@@ -67,6 +68,11 @@ enum Command {
         parent: u32,
         arguments: Vec<String>,
     },
+    /// Runs another command for the plugin, and ends it when standard input ends.
+    #[command(hide = true)]
+    Relay {
+        arguments: Vec<String>,
+    },
 }
 
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
@@ -79,7 +85,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         | Command::Get(get::Args { store, .. })
         | Command::Undelete(undelete::Args { store, .. })
         | Command::Export(export::Args { store, .. }) => Some(store),
-        Command::Child { .. } => None,
+        Command::Child { .. } | Command::Relay { .. } => None,
     };
     if let Some(home) = store.and_then(args::StoreArgs::home_with_store) {
         let writes_to_home = matches!(
@@ -101,6 +107,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         Command::Undelete(args) => undelete::run(args),
         Command::Export(args) => export::run(args),
         Command::Child { parent, arguments } => run_as_child(parent, &arguments),
+        Command::Relay { arguments } => relay::send(&arguments),
     })
 }
 

@@ -111,7 +111,7 @@ async fn a_full_member_and_its_snapshot_name_the_same_leak_and_hot_key() {
     }
     let read = |file: &[u8], prefix: &str| {
         read_usage(&mut Cursor::new(file), PrefixSums::new(prefix.as_bytes()), true, &mut |pass| {
-            assert!(pass <= 2)
+            assert!(pass <= 2);
         })
     };
     for (prefix, usage) in [("", all), ("/registry/", registry)] {
