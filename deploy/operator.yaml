@@ -1,7 +1,7 @@
 # The Quorate operator in one file: kubectl apply -f deploy/operator.yaml
 # Generated from charts/quorate by scripts/generate-deploy.sh; do not edit.
-# inputs: sha256 a026f4e804430791d06d6ce8e1528e55b4917bd915835763f6e7a77f33d157e2
-# content: sha256 9b71110a85a4d7402477264f7223a45f0b2c5483aa1c40aab749697cfd04aad2
+# inputs: sha256 26cacc9c5d74b3ca4f28e986116ebdbc021faa8879ff568acaac414d7099add2
+# content: sha256 d0201e97ed95a7d71364500ed784f5051b22a0122a38fd2901c2dee381eaa34e
 apiVersion: v1
 kind: Namespace
 metadata:
@@ -592,6 +592,87 @@ spec:
                 - Embedded
                 - Etcd
                 type: string
+              external:
+                description: A running etcd that only gets backups and upkeep, in the place of `nodes` and `replicas`. Not on Kubernetes.
+                properties:
+                  agentCertFile:
+                    description: 'The certificate with which an agent answers the others, such as that of its host''s member. Without it, the agents of members with TLS do not talk to each other. Default: none.'
+                    maxLength: 4096
+                    minLength: 1
+                    type: string
+                  agentKeyFile:
+                    description: The key of that certificate.
+                    maxLength: 4096
+                    minLength: 1
+                    type: string
+                  agentPort:
+                    description: 'The port on which the agents answer each other. Default: 2378.'
+                    format: int32
+                    maximum: 65535
+                    minimum: 1
+                    type: integer
+                  caFile:
+                    description: 'The CAs that members and agents are verified with. Default: the system''s CAs.'
+                    maxLength: 4096
+                    minLength: 1
+                    type: string
+                  certFile:
+                    description: 'The client certificate, for members that require one. Default: none.'
+                    maxLength: 4096
+                    minLength: 1
+                    type: string
+                  clusterId:
+                    description: The cluster's ID in hexadecimal. A cluster with another ID gets no upkeep.
+                    maxLength: 16
+                    minLength: 1
+                    type: string
+                  dataDir:
+                    description: 'The members'' data directory on their hosts. Only a member whose free space an agent measures there is defragmented. Default: none.'
+                    maxLength: 4096
+                    minLength: 1
+                    type: string
+                  endpoints:
+                    description: Client URLs through which the members are found. The live member list gives the others.
+                    items:
+                      maxLength: 300
+                      minLength: 1
+                      type: string
+                    maxItems: 32
+                    minItems: 1
+                    type: array
+                  keyFile:
+                    description: The key of that certificate.
+                    maxLength: 4096
+                    minLength: 1
+                    type: string
+                  kubeadm:
+                    description: 'Whether kubeadm runs the members, so that remedies have its commands. Default: false.'
+                    type: boolean
+                  quotaBackendBytes:
+                    description: 'The members'' --quota-backend-bytes, in bytes or with a unit. It is needed only for etcd 3.4 and 3.5 whose client URLs serve no /metrics. Default: what the members tell.'
+                    maxLength: 24
+                    maximum: 9007199254740991
+                    minimum: 1
+                    pattern: ^[0-9]+((\.[0-9]+)?(k|M|G|T|P|E|Ki|Mi|Gi|Ti|Pi|Ei))?$
+                    x-kubernetes-int-or-string: true
+                    x-kubernetes-validations:
+                    - message: write a size from 1 to 9007199254740991 bytes, with or without a unit
+                      rule: type(self) == int || isQuantity(self) && quantity(self).compareTo(quantity('1')) >= 0 && quantity(self).compareTo(quantity('9007199254740991')) <= 0
+                  rootPasswordFile:
+                    description: 'A file with the password of the user root, if authentication is enabled and no certificate makes the agents root. Default: none.'
+                    maxLength: 4096
+                    minLength: 1
+                    type: string
+                  upkeepAddress:
+                    description: The address of the host whose agent does the upkeep.
+                    maxLength: 63
+                    minLength: 1
+                    type: string
+                required:
+                - clusterId
+                - endpoints
+                - upkeepAddress
+                type: object
               hibernated:
                 description: 'While true, the cluster has no pods and serves nothing, and its volumes are kept. Default: false. Kubernetes only.'
                 type: boolean

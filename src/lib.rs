@@ -11,6 +11,7 @@
 
 mod access;
 pub mod cli;
+mod external;
 pub mod hosts;
 pub mod local;
 mod metrics_page;

@@ -9,7 +9,9 @@ use quorate_node::home::ProcessRef;
 use quorate_plan::Step;
 
 use super::homes::next_command;
-use super::{AccessError, Cluster, NO_RECONCILER, OnProgress, Progress, Result, observe_quorum};
+use super::{
+    AccessError, Cluster, NO_RECONCILER, NOT_OURS, OnProgress, Progress, Result, observe_quorum,
+};
 use crate::hosts::checks::{FileUse, check_file};
 use crate::hosts::private_keys::find_private_keys;
 use crate::hosts::{HostObservation, HostObserver, HostSpec};
@@ -53,6 +55,7 @@ impl Cluster {
                 why: "a cluster in Kubernetes has no agents",
                 way: "change its resource with kubectl",
             }),
+            Cluster::External(_) => Err(NOT_OURS),
             Cluster::Endpoints(_) => Err(NO_RECONCILER),
         }
     }

@@ -6,7 +6,7 @@ use std::path::Path;
 use quorate_io::tls::managed::{Authority, BundleName, Bundles, Purpose};
 use quorate_reconcile::certificates::unix_time;
 
-use super::{AccessError, Cluster, NO_RECONCILER, OnProgress, Progress, Result};
+use super::{AccessError, Cluster, NO_RECONCILER, NOT_OURS, OnProgress, Progress, Result};
 use crate::local::last_spec;
 use crate::local::tls_files::{etcdctl_variables, write_bundle};
 use crate::operator::pods::ROTATE_CA_ANNOTATION;
@@ -42,6 +42,7 @@ impl Cluster {
             Cluster::Kubernetes(it) => {
                 (it.object.spec.tls_issuer().is_own(), it.client().read_authority(&it.name).await?)
             }
+            Cluster::External(_) => return Err(NOT_OURS),
             Cluster::Endpoints(_) => return Err(NO_RECONCILER),
         };
         Err(AccessError::refused(if !is_own {
@@ -74,6 +75,7 @@ impl Cluster {
                 on_progress(it.describe_request("a new CA"));
                 Ok(())
             }
+            Cluster::External(_) => Err(NOT_OURS),
             Cluster::Endpoints(_) => Err(NO_RECONCILER),
         }
     }

@@ -7,6 +7,7 @@ use std::process::Command;
 use quorate_backup::Endpoints;
 
 use super::{AccessError, Cluster, Home, Intent, Resource, Result};
+use crate::external;
 use crate::local::home::ClusterHome;
 use crate::local::last_spec;
 use crate::operator::objects::backup_pods::BACKUP_CONTAINER;
@@ -42,7 +43,9 @@ impl Cluster {
     /// The process that carries the call out on the cluster's backups, and has its output and exit code.
     pub(crate) fn backup_command(&self, call: BackupCall) -> Result<Command> {
         match self {
-            Cluster::Machine(home) | Cluster::Hosts(home) => home.backup_command(call),
+            Cluster::Machine(home) | Cluster::Hosts(home) | Cluster::External(home) => {
+                home.backup_command(call)
+            }
             Cluster::Kubernetes(resource) => resource.backup_command(call),
             Cluster::Endpoints(_) => Err(AccessError::Unsupported {
                 why: "members do not know where their backups are",
@@ -62,6 +65,7 @@ impl Resource {
                 self.command("snapshot save")
             )));
         }
+        self.check_pods_reachable()?;
         let pod = self.status.backup.as_ref().and_then(|it| it.pod.as_ref()).ok_or_else(|| {
             AccessError::Failed(format!(
                 "the backup job of {name} has no pod; `{}` says why, and `quorate backup --help` how to \
@@ -88,7 +92,12 @@ impl Home {
         if intent == Intent::Change {
             check_endpoint_variables(&self.files)?;
         }
-        let mut variables = self.files.backup_job_command(backup, spec.root_password_file())?.env;
+        let mut variables = match &spec.external {
+            Some(it) => external::backup_job_command(&self.files, backup, it).env,
+            None => self.files.backup_job_command(backup, spec.root_password_file())?.env,
+        };
+        let pinned = spec.external.as_ref().map(|it| it.cluster_id.clone());
+        variables.extend(pinned.map(|it| ("QUORATE_BACKUP_PINNED_CLUSTER", it)));
         // As an option, the store takes precedence over --home, so the command does not run a third time.
         let store = variables.remove("QUORATE_BACKUP_STORE").unwrap_or_default();
         let end_of_options = arguments.iter().position(|it| it == "--").unwrap_or(arguments.len());

@@ -53,7 +53,9 @@ pub(crate) fn member_views(
     let list = observed.members.known();
     let view = |(name, node): (&NodeName, &ObservedNode)| {
         // Of a node that cannot be read, such as that of a silent host, only the address is known.
-        let url = node.peer_url.as_ref().filter(|_| matches!(node.process, Process::Unknown(_)));
+        let is_unread =
+            matches!(node.process, Process::Unknown(_)) || node.unreachable_since.is_some();
+        let url = node.peer_url.as_ref().filter(|_| is_unread);
         let at_url = |url| list?.members.iter().find(|m| m.peer_urls.contains(url)).map(|m| m.id);
         let member = member_id_of(node).or_else(|| at_url(url?));
         let list_entry = list.and_then(|l| l.members.iter().find(|m| Some(m.id) == member));
@@ -134,6 +136,7 @@ fn node_note(observed: &Observed, node: &ObservedNode) -> String {
     if node.outdated {
         notes.push("restarts soon with a changed configuration".to_owned());
     }
+    notes.retain(|it| !it.is_empty());
     notes.dedup();
     notes.join("; ")
 }

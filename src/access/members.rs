@@ -9,6 +9,7 @@ use quorate_cluster::tls::{TlsMode, TlsStatus, with_scheme};
 use quorate_io::tls::Tls;
 use tokio::process::Child;
 
+use super::external::ExternalSource;
 use super::observer::Observer;
 use super::{AccessError, Cluster, Endpoints, Home, Intent, Resource, Result};
 use crate::local::with_causes;
@@ -23,7 +24,7 @@ pub(crate) struct Members {
     /// The ID in the cluster's home. While it is stopped, another cluster may answer at its addresses.
     pub(crate) cluster: Option<ClusterId>,
     /// The endpoints work until these are dropped.
-    _tunnels: Vec<Child>,
+    tunnels: Vec<Child>,
 }
 
 /// Where a member should answer.
@@ -40,7 +41,12 @@ impl Cluster {
         match self {
             Cluster::Machine(home) | Cluster::Hosts(home) => Box::pin(home.members(timeout)).await,
             Cluster::Kubernetes(resource) => Box::pin(resource.members(timeout)).await,
-            Cluster::Endpoints(Endpoints { urls, tls, credentials }) => {
+            Cluster::External(home) => {
+                let mut source = ExternalSource::of_home(&home.files)?;
+                let urls = source.find_members().await.into_iter();
+                Ok(Members::direct(source.client().with_timeout(timeout), urls))
+            }
+            Cluster::Endpoints(Endpoints { urls, tls, credentials, .. }) => {
                 let client = Client::with_tls(timeout, tls.clone());
                 let urls = urls.iter().map(|it| (it.clone(), it.clone()));
                 Ok(Members::direct(client.with_credentials(credentials.clone()), urls))
@@ -50,10 +56,15 @@ impl Cluster {
 }
 
 impl Members {
+    /// Whether a tunnel has ended, as when its pod is replaced. It does not come back.
+    pub(crate) fn has_lost_tunnel(&mut self) -> bool {
+        self.tunnels.iter_mut().any(|it| matches!(it.try_wait(), Ok(Some(_))))
+    }
+
     /// `urls` has the name and the URL of each member.
     fn direct(client: Client, urls: impl Iterator<Item = (String, String)>) -> Members {
         let endpoints = urls.map(|(name, url)| Endpoint { name, url: Ok(url) }).collect();
-        Members { client, endpoints, is_direct: true, cluster: None, _tunnels: Vec::new() }
+        Members { client, endpoints, is_direct: true, cluster: None, tunnels: Vec::new() }
     }
 }
 
@@ -88,6 +99,7 @@ impl Home {
 
 impl Resource {
     async fn members(&self, timeout: Duration) -> Result<Members> {
+        self.check_pods_reachable()?;
         let (has_tls, port) =
             (serves_tls(self.status.tls.as_ref()), client_ports(&self.object.spec)[0]);
         let tls = if has_tls { self.client().root_tls(&self.name).await? } else { Tls::default() };
@@ -109,7 +121,7 @@ impl Resource {
             return Err(AccessError::Failed(format!("{name} has no pods; `{status}` says why")));
         }
         let client = Client::with_tls(timeout, tls);
-        Ok(Members { client, endpoints, is_direct: false, cluster: None, _tunnels: tunnels })
+        Ok(Members { client, endpoints, is_direct: false, cluster: None, tunnels })
     }
 }
 

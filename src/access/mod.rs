@@ -17,6 +17,7 @@ mod agents;
 mod authority;
 mod backups;
 mod error;
+mod external;
 pub(crate) mod homes;
 mod kubernetes;
 mod member_view;
@@ -43,9 +44,11 @@ use self::observer::observe_quorum;
 pub(crate) use self::observer::{Assessment, ClusterState};
 pub(crate) use self::preview::{Preview, preview};
 pub(crate) use self::report::{HomeReport, Report, ResourceReport};
-pub(crate) use self::selector::{Endpoints, HomeSelector, Intent, Selector};
+pub(crate) use self::selector::{HomeSelector, Intent, Selector};
 pub(crate) use self::stop::Stop;
 // Commands fill in these options, and format these parts of reports. They are plain data, and lead to no cluster.
+pub(crate) use crate::external::{Endpoints, KUBEADM_MANIFEST};
+use crate::external::{Kubeadm, is_care_home};
 pub(crate) use crate::hosts::HostView;
 use crate::hosts::is_host_home;
 pub(crate) use crate::local::LastStatus;
@@ -62,6 +65,8 @@ pub(crate) enum Cluster {
     /// This machine is one of several hosts, each with an agent.
     Hosts(Home),
     Kubernetes(Box<Resource>),
+    /// This machine has an agent that looks after members which somebody else runs.
+    External(Home),
     /// No reconciler is known, so only the members can be called.
     Endpoints(Endpoints),
 }
@@ -104,6 +109,12 @@ const NO_RECONCILER: AccessError = AccessError::Unsupported {
     way: "name the cluster with --home, or use `kubectl quorate`",
 };
 
+/// The same for [`Cluster::External`].
+const NOT_OURS: AccessError = AccessError::Unsupported {
+    why: "somebody else runs these members, and the agents never change them",
+    way: "run `quorate status` for the commands that repair them, or edit the file of each agent",
+};
+
 impl Cluster {
     /// Finds the cluster. This calls no member yet.
     pub(crate) async fn open(
@@ -117,6 +128,8 @@ impl Cluster {
                 let home = Home { files, record: Box::new(record), intent, credentials };
                 if is_host_home(&home.files) {
                     Cluster::Hosts(home)
+                } else if is_care_home(&home.files) {
+                    Cluster::External(home)
                 } else {
                     Cluster::Machine(home)
                 }
@@ -126,13 +139,18 @@ impl Cluster {
                 Cluster::Kubernetes(Box::new(kubernetes.find(&name).await?))
             }
             Selector::Endpoints(endpoints) => Cluster::Endpoints(endpoints),
+            Selector::Kubeadm(manifest) => {
+                Cluster::Endpoints(Endpoints::of_spec(&Kubeadm::read(&manifest)?.spec)?)
+            }
         })
     }
 
     /// `None` if only its endpoints are known.
     pub(crate) fn name(&self) -> Option<&str> {
         match self {
-            Cluster::Machine(home) | Cluster::Hosts(home) => Some(&home.record.name),
+            Cluster::Machine(home) | Cluster::Hosts(home) | Cluster::External(home) => {
+                Some(&home.record.name)
+            }
             Cluster::Kubernetes(resource) => Some(&resource.name),
             Cluster::Endpoints(_) => None,
         }
@@ -163,6 +181,7 @@ impl Cluster {
         match self {
             Cluster::Machine(_) | Cluster::Hosts(_) => Err(AccessError::Unsupported { why, way }),
             Cluster::Kubernetes(resource) => Ok(resource),
+            Cluster::External(_) => Err(NOT_OURS),
             Cluster::Endpoints(_) => Err(NO_RECONCILER),
         }
     }

@@ -14,8 +14,8 @@ use quorate_plan::{Step, next_step};
 use quorate_reconcile::stalls::{STALL_MS, lagging_nodes};
 use quorate_reconcile::{Failures, Work};
 
-use super::Result;
 use super::homes::next_command;
+use super::{MemberView, Result, member_views};
 use crate::hosts::{HostError, HostObservation, HostObserver, HostView, is_host_home};
 use crate::local::home::{ClusterHome, RecordFile, UpState};
 use crate::local::{Engine, LastStatus, LocalExecutor, checks, last_spec};
@@ -38,11 +38,15 @@ pub(crate) struct ClusterState {
     pub(crate) hosts: Vec<HostView>,
     /// Whether `spec.paused` is set.
     pub(crate) is_paused: bool,
+    /// What is known of external members besides their health.
+    pub(crate) notes: BTreeMap<NodeName, String>,
+    /// What cannot be read of external members from here.
+    pub(crate) unknown: Vec<String>,
     /// What the pages of the agents say; `None` on one machine.
-    pages: Option<Box<PageFacts>>,
+    pub(super) pages: Option<Box<PageFacts>>,
 }
 
-struct PageFacts {
+pub(super) struct PageFacts {
     facts: Facts,
     /// The state of the backup job of another host.
     backup: Option<BackupStatus>,
@@ -68,9 +72,24 @@ impl ClusterState {
             step: observation.next_step(&spec.wanted),
             hosts: observer.host_views(&observation),
             is_paused: spec.is_paused,
+            notes: BTreeMap::new(),
+            unknown: Vec::new(),
             pages: Some(Box::new(PageFacts { facts, backup: observation.backup_elsewhere() })),
             observed: observation.observed,
         })
+    }
+
+    /// The state of every node, in the order of their names.
+    pub(crate) fn member_views(&self) -> Vec<MemberView> {
+        let mut members = member_views(&self.observed, &self.statuses);
+        for (member, (node, seen)) in members.iter_mut().zip(&self.observed.nodes) {
+            if let Some(note) = self.notes.get(node).filter(|it| {
+                member.note.is_empty() || seen.health.member().is_none() && !it.is_empty()
+            }) {
+                member.note.clone_from(note);
+            }
+        }
+        members
     }
 
     /// Where the cluster runs, for the commands in a message.
@@ -211,6 +230,8 @@ impl Observer {
                     step: next_step(wanted, &observed),
                     hosts: Vec::new(),
                     is_paused: *is_paused,
+                    notes: BTreeMap::new(),
+                    unknown: Vec::new(),
                     pages: None,
                     observed,
                 }

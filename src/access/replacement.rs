@@ -10,7 +10,9 @@ use quorate_plan::report::NodeHealth;
 use quorate_plan::{Obstacle, Step, next_step};
 
 use super::observer::{ClusterState, Observer};
-use super::{AccessError, Cluster, Home, NO_RECONCILER, OnProgress, Progress, Resource, Result};
+use super::{
+    AccessError, Cluster, Home, NO_RECONCILER, NOT_OURS, OnProgress, Progress, Resource, Result,
+};
 use crate::hosts::HostView;
 
 /// The time between two observations while waiting for the replacement.
@@ -35,18 +37,22 @@ impl Cluster {
                 Box::pin(home.check_replacement(node.into())).await
             }
             Cluster::Kubernetes(resource) => resource.check_replacement(node),
+            Cluster::External(_) => Err(NOT_OURS),
             Cluster::Endpoints(_) => Err(NO_RECONCILER),
         }
     }
 
     pub(super) async fn replace(&self, it: Replacement, on_progress: OnProgress) -> Result<()> {
         match self {
-            Cluster::Machine(home) | Cluster::Hosts(home) => home.replace(it, on_progress).await,
+            Cluster::Machine(home) | Cluster::Hosts(home) => {
+                Box::pin(home.replace(it, on_progress)).await
+            }
             Cluster::Kubernetes(resource) => {
                 resource.client().request_replacement(&resource.name, &it.node.0).await?;
                 on_progress(resource.describe_request("a replacement"));
                 Ok(())
             }
+            Cluster::External(_) => Err(NOT_OURS),
             Cluster::Endpoints(_) => Err(NO_RECONCILER),
         }
     }

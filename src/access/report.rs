@@ -5,8 +5,9 @@ use std::path::{Path, PathBuf};
 
 use quorate_io::clock::Clock;
 
+use super::external::ExternalSource;
 use super::observer::{Assessment, ClusterState, Observer};
-use super::{Cluster, Kubernetes, NO_RECONCILER, Resource, Result};
+use super::{Cluster, Kubernetes, Resource, Result};
 use crate::local::home::UpState;
 use crate::local::member_user::find_user_of_process;
 use crate::local::process_discovery::discover_processes_in;
@@ -22,7 +23,8 @@ pub(crate) enum Report {
 }
 
 pub(crate) struct HomeReport {
-    pub(crate) home: PathBuf,
+    /// `None` if only endpoints are known.
+    pub(crate) home: Option<PathBuf>,
     pub(crate) state: ClusterState,
     pub(crate) assessment: Assessment,
     /// `None` if no `quorate up` runs.
@@ -46,12 +48,22 @@ impl Cluster {
                 let mut observer = Observer::open(&home.files, &home.record)?;
                 let mut state = Box::pin(observer.observe_and_confirm()).await?;
                 let assessment = state.assess(&home.files, up.as_ref())?;
-                let (home, users) = (home.files.dir().to_owned(), find_users(home.files.dir()));
+                let (home, users) =
+                    (Some(home.files.dir().to_owned()), find_users(home.files.dir()));
                 Ok(Report::Observed(Box::new(HomeReport { home, state, assessment, up, users })))
             }
             Cluster::Kubernetes(it) => Ok(Report::Published(Box::new(Box::pin(it.report()).await))),
-            Cluster::Endpoints(_) => Err(NO_RECONCILER),
+            Cluster::External(home) => ExternalSource::of_home(&home.files)?.report().await,
+            Cluster::Endpoints(endpoints) => ExternalSource::of_endpoints(endpoints).report().await,
         }
+    }
+}
+
+impl ExternalSource {
+    async fn report(mut self) -> Result<Report> {
+        let (state, assessment, up) = Box::pin(self.assess(true)).await?;
+        let (home, users) = (self.home().map(|it| it.dir().to_owned()), BTreeMap::new());
+        Ok(Report::Observed(Box::new(HomeReport { home, state, assessment, up, users })))
     }
 }
 

@@ -3,9 +3,8 @@
 use std::path::PathBuf;
 
 use quorate_client::Credentials;
-use quorate_io::tls::Tls;
 
-use super::KubeOptions;
+use super::{Endpoints, KubeOptions};
 
 /// The cluster that a command is meant for.
 pub(crate) enum Selector {
@@ -14,6 +13,8 @@ pub(crate) enum Selector {
     /// The `EtcdCluster` with this name.
     Kubernetes(KubeOptions, String),
     Endpoints(Endpoints),
+    /// The etcd whose static pod has this manifest.
+    Kubeadm(PathBuf),
 }
 
 /// Names a home. Without either field, the home is looked for from the current directory.
@@ -29,13 +30,6 @@ impl From<HomeSelector> for Selector {
     fn from(home: HomeSelector) -> Selector {
         Selector::Home(home, None)
     }
-}
-
-/// Any etcd or Quorate, of which only client URLs are known.
-pub(crate) struct Endpoints {
-    pub(crate) urls: Vec<String>,
-    pub(crate) tls: Tls,
-    pub(crate) credentials: Option<Credentials>,
 }
 
 /// What a command does with its cluster.

@@ -8,6 +8,7 @@ use rustix::process::Signal;
 
 use super::homes::{self, next_command};
 use super::{AccessError, HomeSelector, Intent, OnProgress, Progress, Result};
+use crate::external::is_care_home;
 use crate::hosts::{Mark, blocking_drop_in, is_host_home};
 use crate::local::home::{ClusterHome, ClusterHomeError, RecordFile};
 use crate::local::process_discovery::{discover_processes_in, real_path};
@@ -42,12 +43,19 @@ impl Stop {
         Ok(Stop { home, record_file: Some(record_file), deletes_data, remains })
     }
 
-    /// The directory that would be deleted, and the name of its cluster.
-    pub(crate) fn deletion(&self) -> Option<(&Path, &str)> {
+    /// The directory that would be deleted, and what it holds.
+    pub(crate) fn deletion(&self) -> Option<(&Path, String)> {
+        let describe = |name| {
+            if is_care_home(&self.home) {
+                "the agent's own files, but nothing of etcd".to_owned()
+            } else {
+                format!("all data of {name}")
+            }
+        };
         self.record_file
             .as_ref()
             .filter(|_| self.deletes_data)
-            .map(|it| (self.home.dir(), &*it.name))
+            .map(|it| (self.home.dir(), describe(&it.name)))
     }
 
     pub(crate) async fn carry_out(self, on_progress: OnProgress) -> Result<()> {
@@ -82,6 +90,10 @@ impl Stop {
             for line in self.remains {
                 on_progress(Progress::Stage(line));
             }
+        } else if is_care_home(&home) {
+            on_progress(Progress::Stage(
+                "no agent runs here; the members are left as they are".to_owned(),
+            ));
         } else {
             on_progress(Progress::Stage(format!("the data stays in {}", home.dir().display())));
             let command =
@@ -150,8 +162,9 @@ async fn stop_up_and_lock_home(home: &ClusterHome, on_progress: OnProgress) -> R
         }
         if let (false, Some(up)) = (was_signalled, home.read_up_state()?) {
             let pid = up.process.pid;
+            let members = if is_care_home(home) { "" } else { " its members" };
             on_progress(Progress::Stage(format!(
-                "asking `quorate up` (pid {pid}) to stop its members"
+                "asking `quorate up` (pid {pid}) to stop{members}"
             )));
             up.process.signal(Signal::TERM)?;
             was_signalled = true;

@@ -42,7 +42,8 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let password_file = password_file.as_ref().map(|it| it.to_string_lossy());
     let etcd =
         runtime.block_on(RunningEtcd::read(pid, password_file.as_deref())).map_err(BadInput)?;
-    let cluster = etcd.to_spec(args.name).map_err(BadInput)?;
+    let mut cluster = etcd.to_spec(args.name).map_err(BadInput)?;
+    crate::external::install::carry_over(&mut cluster.spec);
     let spec = HostSpec::new(&cluster)
         .map_err(|error| BadInput(format!("no valid file describes this cluster: {error}")))?;
     check_host_spec(&cluster, &spec.wanted, None)?;

@@ -7,6 +7,7 @@ use super::cluster_args::HomeArg;
 use super::cluster_command::print_progress;
 use super::known_clusters::{self, KnownCluster};
 use crate::access::homes;
+use crate::external::{self, is_care_home};
 use crate::hosts::checks::is_loopback;
 use crate::hosts::run::default_home;
 use crate::hosts::{Mark, is_host_home};
@@ -46,6 +47,38 @@ pub(super) fn find_home(file: &Path, home: &HomeArg) -> anyhow::Result<Option<Cl
     // A cluster that was founded on this machine alone stays there.
     let machine_home = || homes::find_home_of_spec(home.home.as_deref(), &loaded, print_progress);
     Ok((is_spread && machine_home()?.read_record()?.is_none()).then_some(host_home))
+}
+
+/// The home in which `quorate up` looks after external members with this file; `None` for any other file.
+pub(super) fn find_care_home(file: &Path, home: &HomeArg) -> anyhow::Result<Option<ClusterHome>> {
+    if file == Path::new("-") || file.metadata().is_ok_and(|it| !it.is_file()) {
+        return Ok(None);
+    }
+    let (path, known) = (canonical_file_path(file), known_clusters::find_all());
+    let named = home.home.as_deref().map(homes::cluster_home).transpose()?;
+    let used_last = known.into_iter().filter(|it| it.invocation.file.as_ref() == Some(&path));
+    let homes: Vec<_> =
+        named.clone().map_or_else(|| used_last.map(|it| it.home).collect(), |it| vec![it]);
+    // An agent that runs a member goes on with that, whatever its file says now.
+    if homes.iter().any(is_host_home) {
+        return Ok(None);
+    }
+    let cared = homes.into_iter().find(is_care_home);
+    Ok(match cluster_file::read_spec(Some(file)).map(|it| it.spec) {
+        Ok(it) if it.spec.external.is_some() => {
+            let has_name = |home: &ClusterHome| {
+                home.read_record().is_ok_and(|record| {
+                    record.is_some_and(|record| record.name == it.metadata.name)
+                })
+            };
+            named
+                .or(cared.filter(has_name))
+                .or_else(|| Some(external::default_home(&it.metadata.name)))
+        }
+        // The agent then refuses the file, so that no member is run from its home.
+        Ok(_) => cared.filter(|_| named.is_some()),
+        Err(_) => cared,
+    })
 }
 
 /// The first home of an agent on this machine that meets the condition.

@@ -30,8 +30,8 @@ pub(crate) struct Args {
 
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let stop = Stop::prepare(&args.cluster.to_home(), args.delete_data, print_progress)?;
-    if let Some((dir, name)) = stop.deletion().filter(|_| !args.yes) {
-        let question = format!("Delete {} with all data of {name}?", dir.display());
+    if let Some((dir, content)) = stop.deletion().filter(|_| !args.yes) {
+        let question = format!("Delete {} with {content}?", dir.display());
         if !super::confirm(&question, stdin().is_terminal())? {
             println!("nothing was changed");
             return Ok(ExitCode::FAILURE);

@@ -9,7 +9,8 @@ use std::process::ExitCode;
 use anyhow::Context as _;
 
 use super::next_command::shell_quote;
-use super::{BadInput, init_kubeadm};
+use super::{BadInput, init_care, init_kubeadm};
+use crate::access::KUBEADM_MANIFEST;
 
 /// Write a first cluster file, with comments
 ///
@@ -18,12 +19,18 @@ use super::{BadInput, init_kubeadm};
 ///
 /// With `kubeadm`, run this as root on a control-plane node. It reads etcd's manifest and members, writes
 /// the file of a standby on the same hosts, and prints the steps that move the cluster to it.
+///
+/// With --care, the file is for agents that leave a running etcd as it is, and give it backups and upkeep.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   quorate init                    cluster.yaml, for `quorate up -f cluster.yaml`
   quorate init hosts              the same for hosts of your own
   quorate init kubernetes -f -    print one for `kubectl apply`
-  quorate init kubeadm            one that takes the place of kubeadm's etcd")]
+  quorate init kubeadm            one that takes the place of kubeadm's etcd
+  quorate init kubeadm --care --backup s3://bucket/cluster
+                                  backups and upkeep for kubeadm's etcd, without a restart
+  quorate init --care --endpoints 10.0.0.1:2379 --backup /srv/backups
+                                  the same for any etcd")]
 pub(crate) struct Args {
     /// Where the cluster will run
     #[arg(value_name = "PLACE", value_enum, default_value_t = Platform::Local)]
@@ -34,6 +41,8 @@ pub(crate) struct Args {
     /// With kubeadm: the manifest of etcd's static pod [default: /etc/kubernetes/manifests/etcd.yaml]
     #[arg(long, value_name = "FILE")]
     manifest: Option<PathBuf>,
+    #[command(flatten)]
+    care: init_care::CareArgs,
 }
 
 /// Where a cluster runs.
@@ -50,20 +59,26 @@ enum Platform {
 }
 
 const DEFAULT_FILE: &str = "cluster.yaml";
-const KUBEADM_MANIFEST: &str = "/etc/kubernetes/manifests/etcd.yaml";
 
 /// The text of the file, and what to do with it. `file` is its path, quoted for a shell.
 fn describe(args: &Args, file: &str) -> anyhow::Result<(String, String)> {
     let (example, next) = match (args.platform, &args.manifest) {
         (Platform::Kubeadm, manifest) => {
-            return init_kubeadm::describe(
-                manifest.as_deref().unwrap_or(KUBEADM_MANIFEST.as_ref()),
-                file,
-            );
+            let manifest = manifest.as_deref().unwrap_or(KUBEADM_MANIFEST.as_ref());
+            return if args.care.care {
+                init_care::describe(&args.care, Some(manifest), file)
+            } else {
+                init_kubeadm::describe(manifest, file)
+            };
         }
         (_, Some(_)) => {
             return Err(BadInput("--manifest needs `quorate init kubeadm`".into()).into());
         }
+        (Platform::Kubernetes, None) if args.care.care => {
+            let what = "the agents of --care run under systemd; use `quorate init kubeadm --care`, or --endpoints";
+            return Err(BadInput(what.into()).into());
+        }
+        (_, None) if args.care.care => return init_care::describe(&args.care, None, file),
         (Platform::Local, None) => {
             (include_str!("../../deploy/samples/init-local.yaml"), "run it:  quorate up")
         }
@@ -80,11 +95,11 @@ fn describe(args: &Args, file: &str) -> anyhow::Result<(String, String)> {
 }
 
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
-    let (path, is_kubeadm) = (&args.file, args.platform == Platform::Kubeadm);
+    let (path, has_steps) = (&args.file, args.platform == Platform::Kubeadm || args.care.care);
     if path == Path::new("-") {
         let (text, next) = describe(&args, DEFAULT_FILE)?;
         print!("{text}");
-        if is_kubeadm {
+        if has_steps {
             eprintln!("{next}");
         }
         return Ok(ExitCode::SUCCESS);
@@ -104,6 +119,6 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         let _ = remove_file(path);
         return Err(error).with_context(|| format!("cannot write {name}"));
     }
-    println!("wrote {name}{} {next}", if is_kubeadm { "." } else { ";" });
+    println!("wrote {name}{} {next}", if has_steps { "." } else { ";" });
     Ok(ExitCode::SUCCESS)
 }

@@ -15,7 +15,8 @@ use crate::local::HOST_HOMES_DIR;
 /// Returns the cluster file and the steps. `file` is the name of the former, quoted for a shell.
 pub(super) fn describe(manifest: &Path, file: &str) -> anyhow::Result<(String, String)> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let found = runtime.block_on(KubeadmMove::read(manifest)).map_err(BadInput)?;
+    let mut found = runtime.block_on(KubeadmMove::read(manifest)).map_err(BadInput)?;
+    crate::external::install::carry_over(&mut found.cluster.spec);
     let spec = ClusterSpec { standby: Some(found.standby.clone()), ..found.cluster.spec.clone() };
     let whole = EtcdCluster { spec, ..found.cluster.clone() };
     let checked = HostSpec::new(&whole)

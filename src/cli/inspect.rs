@@ -270,6 +270,7 @@ pub(super) fn node_homes(
         let selected = nodes.into_iter().find(|(n, _)| Path::new(&n.0) == path);
         return selected.map(|it| vec![it]).ok_or_else(|| {
             let (name, known) = (path.display(), names.join(", "));
+            let known = if known.is_empty() { "none" } else { &known };
             BadInput(format!("{name}: no such node here; there is {known}")).into()
         });
     }

@@ -7,6 +7,7 @@ use std::process::ExitCode;
 use anyhow::Context as _;
 
 use super::{BadInput, EXIT_BAD_INPUT, print_finding};
+use crate::external;
 use crate::hosts::install;
 use crate::local::cluster_file;
 use crate::local::finding::Finding;
@@ -21,6 +22,8 @@ use crate::local::finding::Finding;
 /// Before it changes anything, it checks the file, the ports, the disk, the other hosts and their
 /// clocks, the CA, the password files, the key and the store of the backups, and looks
 /// for an etcd that is there already.
+///
+/// With spec.external, the agent runs no member, and etcd is not restarted; see `quorate init --care`.
 ///
 /// To upgrade, run the newer program's `install`. The node keeps running while its agent restarts.
 #[derive(Debug, clap::Args)]
@@ -58,19 +61,38 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         return Err(BadInput("only root can check and set up a host; use sudo".to_owned()).into());
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let installation = runtime.block_on(install::check_input(
-        &loaded,
-        args.engine,
-        args.member_user,
-        &mut print_finding,
-    ))?;
-    install::check_systemd()?;
-    let changes = install::plan_changes(&installation)?;
-
-    let mut findings = runtime.block_on(install::check_host(&loaded.spec.spec, &installation))?;
-    if args.force {
-        findings = findings.into_iter().map(Finding::tolerate).collect();
-    }
+    let (findings, changes, home, agent) = if loaded.spec.spec.external.is_some() {
+        if args.engine.is_some() || args.member_user.is_some() {
+            let what =
+                "--engine and --member-user are for members that Quorate runs; leave them out";
+            return Err(BadInput(what.to_owned()).into());
+        }
+        install::check_systemd()?;
+        let findings = runtime.block_on(external::install::check_host(&loaded.spec))?;
+        let (name, text) = (&loaded.spec.metadata.name, loaded.source().map_or("", |it| it.text));
+        (
+            findings,
+            install::plan_changes_for_care(text)?,
+            external::default_home(name),
+            format!("the agent of {name}"),
+        )
+    } else {
+        let found = &mut print_finding;
+        let installation = runtime.block_on(install::check_input(
+            &loaded,
+            args.engine,
+            args.member_user,
+            found,
+        ))?;
+        install::check_systemd()?;
+        let changes = install::plan_changes(&installation)?;
+        let findings = runtime.block_on(install::check_host(&loaded.spec.spec, &installation))?;
+        let nodes: Vec<_> = installation.own_nodes.iter().map(ToString::to_string).collect();
+        let agent = format!("the agent of {} in {}", nodes.join(", "), installation.wanted.name);
+        (findings, changes, installation.home, agent)
+    };
+    let findings: Vec<_> =
+        findings.into_iter().map(|it| if args.force { it.tolerate() } else { it }).collect();
     for finding in &findings {
         eprintln!("{finding}");
     }
@@ -79,8 +101,6 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         return Ok(ExitCode::from(EXIT_BAD_INPUT));
     }
 
-    let nodes: Vec<_> = installation.own_nodes.iter().map(ToString::to_string).collect();
-    let agent = format!("the agent of {} in {}", nodes.join(", "), installation.wanted.name);
     if args.check {
         for change in &changes {
             println!("would {change}");
@@ -92,7 +112,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         println!("{change}");
         change.make().with_context(|| format!("cannot {change}"))?;
     }
-    install::restart_agent(&installation.home)?;
+    install::restart_agent(&home)?;
     println!("{agent} runs; see `quorate status` and `journalctl -u quorate`");
     Ok(ExitCode::SUCCESS)
 }

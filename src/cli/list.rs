@@ -32,7 +32,7 @@ pub(crate) struct Args {
 #[serde(rename_all = "camelCase")]
 struct ClusterRow {
     cluster: String,
-    /// `running`, `stopped`, `deleted` (the home is gone, but members still run) or `unreadable`.
+    /// `running`, `stopped`, `external`, `deleted` (the home is gone, but members still run) or `unreadable`.
     state: &'static str,
     home: String,
     nodes: Vec<NodeName>,
@@ -59,6 +59,7 @@ impl From<KnownCluster> for ClusterRow {
         let (state, problem) = match it.state {
             HomeState::Unreadable(why) => ("unreadable", Some(why)),
             HomeState::Deleted => ("deleted", None),
+            HomeState::External => ("external", None),
             HomeState::Present if running.is_empty() => ("stopped", None),
             HomeState::Present => ("running", None),
         };
@@ -91,7 +92,10 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         [
             row.cluster.clone(),
             row.state.to_owned(),
-            format!("{} of {}", row.running.len(), row.nodes.len().max(row.running.len())),
+            match row.state {
+                "external" => "-".to_owned(),
+                _ => format!("{} of {}", row.running.len(), row.nodes.len().max(row.running.len())),
+            },
             row.up.map_or_else(|| "-".to_owned(), |pid| format!("pid {pid}")),
             row.home.clone(),
         ]

@@ -29,6 +29,7 @@ mod etcd;
 mod given_options;
 mod help;
 mod init;
+mod init_care;
 mod init_kubeadm;
 mod inspect;
 mod install;

@@ -17,7 +17,7 @@ use quorate_cluster::{ExitKind, Health, NodeName, Observed, Wanted};
 use quorate_io::clock::Clock;
 use quorate_io::tls::managed::BundleName;
 use quorate_plan::Step;
-use quorate_plan::report::{ProblemView, Report, ServiceStatus, client_endpoints};
+use quorate_plan::report::{Platform, ProblemView, Report, ServiceStatus, client_endpoints};
 use quorate_reconcile::{Outcome, Turn};
 
 use super::view;
@@ -143,7 +143,12 @@ impl Screen {
     fn show_store(&mut self, report: &Report) {
         const LABEL: &str = "store";
         let problem = report.store_problem.as_ref();
-        let problem = problem.map(|it| (it, with_runbook(&it.problem().render(&report.platform))));
+        let is_external = matches!(report.platform, Platform::External(_));
+        let problem = problem.map(|it| {
+            // Only the report has the remedies for the owner of external members.
+            let reported = report.problem(it.kind()).filter(|_| is_external).cloned();
+            (it, with_runbook(&reported.unwrap_or_else(|| it.problem()).render(&report.platform)))
+        });
         match problem {
             // The remedy needs the endpoints, which are otherwise printed once the cluster is ready.
             Some((it, text)) if it.refuses_writes() => {
@@ -178,6 +183,10 @@ impl Screen {
             self.print_event(&change.to_string());
         }
         self.show_services(&turn.report.services, client_dir);
+        if let Platform::External(it) = &turn.report.platform {
+            self.endpoints.clone_from(&it.endpoints);
+            format!(" {}", it.variables).trim_end().clone_into(&mut self.tls_variables);
+        }
         let table = view::member_table(members);
         let has_table_changed = table != self.table;
         self.table = table;
@@ -203,7 +212,11 @@ impl Screen {
                 self.print_unless_repeated(&format!("{step}: not now, {why}"));
             }
         }
-        self.is_ready_announced &= turn.step == Step::Done && turn.report.is_ready();
+        // Under a flood of writes, the agent of external members compacts every few seconds.
+        if !matches!((&turn.report.platform, &turn.step), (Platform::External(_), Step::Upkeep(_)))
+        {
+            self.is_ready_announced &= turn.step == Step::Done && turn.report.is_ready();
+        }
         if has_table_changed {
             self.draw_table();
         }

@@ -12,18 +12,18 @@ use quorate_cluster::yaml::to_yaml_text;
 use quorate_cluster::{ClusterId, NodeName};
 use quorate_io::version;
 use quorate_plan::Step;
-use quorate_plan::report::{ClusterHealth, ProblemView, Report, ServiceStatus};
+use quorate_plan::report::{ClusterHealth, Platform, ProblemView, Report, ServiceStatus};
 use serde::Serialize;
 
 use super::cert::describe_tls;
-use super::cluster_args::ClusterArg;
+use super::cluster_args::{AnyClusterArgs, Preference};
 use super::cluster_command::ClusterCommand;
 use super::inspect::human_bytes;
 use super::view::{self, labelled};
 use super::{EXIT_DEGRADED, EXIT_NO_QUORUM, kubectl_status};
 use crate::access::{
     self, Assessment, Cluster, ClusterState, HomeReport, HostView, Intent, LastStatus, MemberView,
-    UpState, member_views,
+    UpState,
 };
 
 /// The formats for the option `--output`, which many commands have.
@@ -54,17 +54,20 @@ impl OutputFormat {
 ///
 /// Reads the cluster's home on this machine and asks the members themselves. No `quorate up` has to
 /// run, and nothing is changed. On one of several hosts, it also asks the agents of all hosts.
+///
+/// With --endpoints or --kubeadm, it looks at any etcd for about a second, and writes nothing to it.
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "Exit codes: 0 healthy · 3 serves, but is degraded, is being changed or refuses \
-    writes ·\n4 no quorum answers · 1 failed · 2 bad input\n\nExamples:\n  quorate status\n  \
+    writes ·\n4 no quorum answers · 1 failed · 2 bad input\n\nExamples:\n  quorate status\n  quorate status --kubeadm\n  \
+    quorate status --endpoints 10.0.0.1:2379 --cacert ca.crt --cert root.crt --key root.key\n  \
     quorate status -o json | jq .verdict"
 )]
 pub(crate) struct Args {
     #[command(flatten)]
-    cluster: ClusterArg,
-    #[command(flatten)]
     choice: Choice,
+    #[command(flatten)]
+    cluster: AnyClusterArgs,
 }
 
 #[derive(Debug, clap::Args)]
@@ -98,7 +101,8 @@ struct StoreProblemView {
 #[serde(rename_all = "camelCase")]
 struct StatusView {
     cluster: String,
-    home: String,
+    /// `None` if only endpoints are known.
+    home: Option<String>,
     /// The version of this program. The members may run another one.
     version: &'static str,
     commit: &'static str,
@@ -151,10 +155,13 @@ struct StatusView {
     /// Only for a cluster on several hosts.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     hosts: Vec<HostView>,
+    /// What cannot be read from here. Only for members that somebody else runs.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    unknown: Option<Vec<String>>,
 }
 
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
-    args.choice.run_on(args.cluster.to_home())
+    args.choice.run_on(args.cluster.to_selector(Preference::Home)?)
 }
 
 impl ClusterCommand for Choice {
@@ -163,7 +170,7 @@ impl ClusterCommand for Choice {
     }
 
     async fn carry_out(self, cluster: &Cluster) -> anyhow::Result<ExitCode> {
-        let status = match cluster.report().await? {
+        let status = match Box::pin(cluster.report()).await? {
             access::Report::Observed(report) => status_view(*report),
             access::Report::Published(it) => {
                 return kubectl_status::print_cluster(&it, self.output);
@@ -193,22 +200,26 @@ fn status_view(HomeReport { home, state, assessment, up, mut users }: HomeReport
         refuses_writes: it.refuses_writes(),
         message: it.problem().render(&report.platform).to_string(),
     });
-    let Report { health, sentence, counts, services, moves, quotas, .. } = report;
-    let ClusterState { wanted, observed, statuses, hosts, is_paused, .. } = state;
+    let Report { health, sentence, counts, services, moves, quotas, platform, .. } = report;
+    let (mut members, is_external) =
+        (state.member_views(), matches!(platform, Platform::External(_)));
+    let ClusterState { wanted, observed, statuses, hosts, is_paused, unknown, .. } = state;
     let ServiceStatus { tls, auth, backup } = services;
     let has_tls = tls.as_ref().is_some_and(|it| it.stage.client != TlsMode::Disabled);
-    let mut members = member_views(&observed, &statuses);
     for member in &mut members {
         member.user = users.remove(&member.node);
     }
     // The spec is ahead of a member that has not restarted with its new address yet.
     let endpoints = members.iter().filter_map(|member| {
         let in_spec = || wanted.nodes.get(&NodeName(member.node.clone()))?.client_urls.first();
+        if is_external {
+            return in_spec().cloned();
+        }
         Some(with_scheme(member.client_urls.first().or_else(in_spec)?, has_tls))
     });
     StatusView {
         cluster: wanted.name.clone(),
-        home: home.display().to_string(),
+        home: home.map(|it| it.display().to_string()),
         version: version::NUMBER,
         commit: version::commit(),
         health,
@@ -216,7 +227,11 @@ fn status_view(HomeReport { home, state, assessment, up, mut users }: HomeReport
         problems,
         endpoints: endpoints.collect(),
         quota_bytes: quotas.values().map(|it| it.1).min().filter(|it| *it != u64::MAX),
-        cluster_id: observed.record.founding.as_ref().and_then(|f| f.cluster),
+        cluster_id: if is_external {
+            observed.nodes.values().find_map(|it| Some(it.stamp.as_ref()?.cluster))
+        } else {
+            observed.record.founding.as_ref().and_then(|f| f.cluster)
+        },
         voters: counts.voters,
         healthy: counts.healthy,
         quorum: counts.quorum,
@@ -236,6 +251,7 @@ fn status_view(HomeReport { home, state, assessment, up, mut users }: HomeReport
         up,
         paused: (is_paused || !hosts.is_empty()).then_some(is_paused),
         hosts,
+        unknown: is_external.then_some(unknown),
     }
 }
 
@@ -279,24 +295,31 @@ fn details(view: &StatusView) -> Vec<(&'static str, String)> {
             format!("nothing (quorate up, pid {}, looks after it)", up.process.pid)
         }
         Some(up) => format!("{} (quorate up, pid {})", up.step, up.process.pid),
-        None if !view.hosts.is_empty() => "nothing here: no agent runs".to_owned(),
+        None if !view.hosts.is_empty() || view.unknown.is_some() => {
+            "nothing here: no agent runs".to_owned()
+        }
         None => "nothing: no `quorate up` looks after this cluster".to_owned(),
     };
     let next = if view.is_blocked { "blocked; see above" } else { &view.step };
-    let mut lines = vec![
-        ("under way", under_way),
-        ("next", next.to_owned()),
-        ("endpoints", view.endpoints.join(",")),
-    ];
+    let mut lines: Vec<_> =
+        view.unknown.iter().flatten().map(|it| ("unknown", it.clone())).collect();
+    lines.extend(view.home.as_ref().map(|_| ("under way", under_way)));
+    match view.unknown {
+        Some(_) => lines.extend(view.cluster_id.map(|it| ("cluster ID", it.to_string()))),
+        None => lines.push(("next", next.to_owned())),
+    }
+    lines.push(("endpoints", view.endpoints.join(",")));
     lines.extend(describe_space(view).map(|it| ("space", it)));
     lines.extend(describe_users(&view.members).map(|it| ("runs as", it)));
     let tls = view.tls.clone().map(|it| describe_tls(&TlsStatus { problem: None, ..it }));
-    lines.push(("tls", tls.unwrap_or_else(|| "none (see spec.tls)".to_owned())));
+    let without_tls = if view.unknown.is_some() { "none" } else { "none (see spec.tls)" };
+    lines.push(("tls", tls.unwrap_or_else(|| without_tls.to_owned())));
     let auth = view.auth.clone().map(|it| AuthStatus { problem: None, ..it });
     let backup = view.backup.clone().map(|it| BackupStatus { founded_empty: None, ..it });
     lines.extend(view::security_lines(auth.as_ref(), backup.as_ref()));
     lines.extend(view.alarms.iter().map(|it| ("alarm", it.clone())));
-    lines.extend([("quorate", super::VERSION.to_string()), ("home", view.home.clone())]);
+    lines.push(("quorate", super::VERSION.to_string()));
+    lines.extend(view.home.clone().map(|it| ("home", it)));
     lines
 }
 

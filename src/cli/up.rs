@@ -9,10 +9,11 @@ use std::process::ExitCode;
 use quorate_io::StopSignals;
 
 use super::cluster_args::HomeArg;
-use super::cluster_command::print_progress;
+use super::cluster_command::{block_on, print_progress};
 use super::screen::Screen;
 use super::{BadInput, agent, known_clusters, next_command, print_finding};
 use crate::access::homes;
+use crate::external;
 use crate::hosts::run::AgentCall;
 use crate::hosts::{self, is_host_home};
 use crate::local::cluster_file;
@@ -22,8 +23,8 @@ use crate::local::network::ExistingMember;
 use crate::local::process_discovery::{
     describe_processes, discover_processes, discover_processes_in,
 };
-use crate::local::run::End;
 use crate::local::run::machine::Start;
+use crate::local::run::{End, Event};
 
 /// Run a cluster on this machine or on several hosts, and keep it as its file describes
 ///
@@ -44,6 +45,9 @@ use crate::local::run::machine::Start;
 /// host, or let `quorate install` set that up. Each `up` is then the agent of its host: it runs
 /// that host's node, has its home in /var/lib/quorate/CLUSTER, and talks to the others on port
 /// 2378. Ctrl-C ends only the agent; `quorate down` also stops its node.
+///
+/// If the file has spec.external, `up` runs no member. It takes backups of a running etcd, and does its
+/// upkeep; `quorate init --care` writes such a file.
 ///
 /// Each node and its engine write their log to HOME/NODE/log. Once that file has 16 MiB, its end is
 /// moved to log.1 and the file starts empty again.
@@ -84,6 +88,19 @@ pub(crate) fn run(mut args: Args) -> anyhow::Result<ExitCode> {
     // The input is checked before anything is written, so that an error changes nothing.
     if args.file.is_none() {
         args.file = homes::last_cluster_file(args.home.home.as_deref())?;
+    }
+    if let Some(file) = &args.file
+        && let Some(home) = agent::find_care_home(file, &args.home)?
+    {
+        let mut screen = Screen::new(&home);
+        let mut show = |it: Event<'_>| screen.show(it);
+        let end = block_on(async {
+            Ok(Box::pin(external::agent::run(&home, file, args.metrics_listen, &mut show)).await?)
+        })?;
+        return match end {
+            End::HomeLost(lost) => Err(lost.into()),
+            End::Stopped | End::Renamed => Ok(ExitCode::SUCCESS),
+        };
     }
     while let Some(file) = &args.file
         && let Some(home) = agent::find_home(file, &args.home)?

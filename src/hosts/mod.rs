@@ -53,7 +53,7 @@ mod user_change;
 use std::error::Error as _;
 use std::path::PathBuf;
 
-pub(crate) use adoption::KubeadmMove;
+pub(crate) use adoption::{KubeadmMove, read_kubeadm_manifest};
 pub use adoption::{RunningEtcd, blocking_drop_in, find_etcd_processes};
 pub use agent::{Agent, AgentOptions};
 pub use files::{Mark, is_host_home};

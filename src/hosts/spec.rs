@@ -74,6 +74,7 @@ impl HostSpec {
             // The others are named too, so that a new field cannot be dropped by oversight.
             client_secrets: Vec::new(),
             replicas: None,
+            external: None,
             engine: None,
             image: None,
             version: None,

@@ -180,15 +180,26 @@ impl LocalExecutor {
         self.backup.checked_at = Some(now);
         let founding = self.home.read_record()?.and_then(|it| it.record.founding);
         let backup = backup.filter(|_| founding.as_ref().is_some_and(|it| it.cluster.is_some()));
-        let recorded = self.home.read_status::<BackupStatus>().unwrap_or_default();
         let wanted =
             backup.map(|it| self.home.backup_job_command(it, root_password_file)).transpose()?;
         let wanted = wanted.map(|it| it.with_full_after(self.backup.full_requested_at));
-        let known = self.backup.report.take();
-        let mut report = known.unwrap_or_else(|| {
+        let began_with_data = began_with_data || founding.is_some_and(|it| it.is_restore());
+        Ok(self.keep_backup_job(backup.zip(wanted), endpoints, began_with_data).await)
+    }
+
+    /// Keeps a job running with this command for these backups, or none, and returns their state.
+    pub(crate) async fn keep_backup_job(
+        &mut self,
+        wanted: Option<(&BackupSpec, CommandLine)>,
+        endpoints: &[String],
+        began_with_data: bool,
+    ) -> Option<BackupStatus> {
+        let (backup, wanted) = wanted.unzip();
+        let mut report = self.backup.report.take().unwrap_or_else(|| {
+            let recorded = self.home.read_status::<BackupStatus>().unwrap_or_default();
             BackupReport::new(BackupStatus { ready: false, ..recorded.unwrap_or_default() })
         });
-        report.began_with_data = began_with_data || founding.is_some_and(|it| it.is_restore());
+        report.began_with_data = began_with_data;
         if let Err(error) = self.supervise_job(wanted, endpoints, &mut report) {
             let cause = std::error::Error::source(&error).map(|it| format!(": {it}"));
             report.fail(format!("{error}{}", cause.unwrap_or_default()));
@@ -199,7 +210,7 @@ impl LocalExecutor {
             self.backup.is_standby &= !report.status.ready && report.status.problem.is_none();
         }
         self.backup.report = backup.map(|_| report);
-        Ok(self.backup.report.as_ref().map(|it| it.status.clone()))
+        self.backup.report.as_ref().map(|it| it.status.clone())
     }
 
     fn supervise_job(
@@ -246,7 +257,8 @@ impl LocalExecutor {
         Ok(())
     }
 
-    fn write_backup_endpoints(&self, urls: &[String]) -> Result<(), LocalError> {
+    /// Tells the job and the commands of `quorate backup` where the members are.
+    pub(crate) fn write_backup_endpoints(&self, urls: &[String]) -> Result<(), LocalError> {
         let text = urls.join("\n") + "\n";
         if std::fs::read(self.home.backup_endpoints_file()).ok().as_deref() != Some(text.as_bytes())
         {

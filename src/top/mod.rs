@@ -24,7 +24,7 @@ use std::time::Duration;
 pub(crate) use clients::ClientLoad;
 pub(crate) use error::TopError;
 pub(crate) use file::report_on_file;
-pub(crate) use names::{parse_prefix, parse_separators};
+pub(crate) use names::{escape, parse_prefix, parse_separators};
 pub(crate) use report::{Report, Row, Source, Usage};
 
 use self::engine::EngineSource;

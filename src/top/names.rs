@@ -9,7 +9,7 @@ use quorate_engine::usage::MAX_SEPARATORS;
 const MAX_PREFIX_BYTES: usize = 1024;
 
 /// One word of visible characters. A backslash is doubled, and every other byte becomes `\xNN`.
-pub(super) fn escape(name: &[u8]) -> String {
+pub(crate) fn escape(name: &[u8]) -> String {
     let mut text = String::with_capacity(name.len());
     let push_bytes = |text: &mut String, bytes: &[u8]| {
         for byte in bytes {

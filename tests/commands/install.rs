@@ -131,6 +131,35 @@ fn a_host_is_installed_upgraded_and_handed_to_the_package_and_keeps_its_engine_w
 }
 
 #[test]
+#[ignore = "needs etcd"]
+fn an_agent_of_external_members_is_installed_and_hands_its_backups_to_an_adoption_with_a_real_etcd()
+{
+    on_new_host(|| {
+        run(
+            "url=http://192.0.2.1; mkdir /var/lib/backups
+             etcd --name one --data-dir /var/lib/etcd --initial-cluster one=$url:2380 \
+               --listen-peer-urls $url:2380 --initial-advertise-peer-urls $url:2380 \
+               --listen-client-urls $url:2379 --advertise-client-urls $url:2379 >etcd.log 2>&1 &
+             echo $! >etcd.pid
+             etcdctl --endpoints $url:2379 --command-timeout 60s put key value
+             ./quorate init --care --endpoints $url:2379 --backup /var/lib/backups -f care.yaml",
+            0,
+        );
+        let other = "sed 's/clusterId: .*/clusterId: c1/' care.yaml >other.yaml";
+        let printed = run_without_change(&format!("{other}; ./quorate install -f other.yaml"), 2);
+        assert_has(&printed, &["spec.external.clusterId: the endpoints belong to"]);
+        assert_has(&run("./quorate install -f care.yaml", 0), &["the agent of etcd runs"]);
+        run("timeout 60 sh -c 'until ./quorate backup get key; do sleep 0.2; done'", 0);
+        assert_has(&run("./quorate install", 0), &["the agent of etcd runs"]);
+
+        assert_has(&run("./quorate adopt --pid $(cat etcd.pid)", 0), &["path: /var/lib/backups"]);
+        assert_has(&run(&format!("{INSTALL} --check"), 2), &["copy spec.backup from"]);
+        run("./quorate down --delete-data --yes; test ! -e /var/lib/quorate/etcd.care", 0);
+        run("kill -0 $(cat etcd.pid); etcdctl --endpoints 192.0.2.1:2379 put key again", 0);
+    });
+}
+
+#[test]
 fn kubeadms_certificates_get_a_timer_for_as_long_as_the_file_names_them() {
     on_new_host(|| {
         run("printf '#!/bin/sh\\n' >bin/kubeadm; chmod +x bin/kubeadm", 0);

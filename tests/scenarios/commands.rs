@@ -5,8 +5,11 @@ use std::path::Path;
 
 use quorate_testkit::cluster::{Cluster, SOON};
 use quorate_testkit::commands::{HISTORY, Reach, check_column};
+use quorate_testkit::home::Home;
+use quorate_testkit::member::{bare, succeeded};
 use quorate_testkit::process::Ran;
 use quorate_testkit::quorate_binary;
+use quorate_testkit::up::Up;
 use quorate_testkit::wait::eventually;
 use serde_json::Value;
 
@@ -101,6 +104,31 @@ fn a_snapshot_by_home_is_of_that_cluster_whatever_else_answers() {
     let refused = run(&["--home", text_of(&former)]);
     assert!(refused.code == Some(1) && refused.stderr.contains("another cluster"), "{refused:?}");
     assert_eq!(fs::read(&file).unwrap(), saved);
+}
+
+#[test]
+fn a_file_names_the_cluster_that_was_started_with_it_in_any_directory() {
+    let root = Home::new();
+    let quorate = |dir: &Path, args: &[&str]| {
+        let mut command = bare(quorate_binary());
+        command.args(args).current_dir(dir).env("QUORATE_HOMES", root.dir().join("homes"));
+        command
+    };
+    let [(staging, _first), (production, _second)] = ["staging", "production"].map(|name| {
+        let dir = root.dir().join(name);
+        fs::create_dir(&dir).unwrap();
+        let file = "{apiVersion: quorate.dev/v1alpha1, kind: EtcdCluster, metadata: {name: shop}, spec: {replicas: 1}}";
+        fs::write(dir.join("cluster.yaml"), file).unwrap();
+        let mut up = Up::of(quorate(&dir, &["up", "-f", "cluster.yaml"]), &dir);
+        up.wait_ready(SOON);
+        (dir, up)
+    });
+    let status = ["status", "-o", "json", "-f", "../production/cluster.yaml"];
+    let status = succeeded(quorate(&staging, &status).output().unwrap());
+    assert!(
+        status.contains(text_of(&production)) && !status.contains(text_of(&staging)),
+        "{status}"
+    );
 }
 
 #[test]

@@ -12,6 +12,7 @@ mod alarms;
 mod auth;
 mod backups;
 mod broken_files;
+mod care;
 mod commands;
 mod compaction;
 mod crashes;

@@ -43,6 +43,11 @@ impl Credentials {
         }
     }
 
+    /// The user's name.
+    pub fn user(&self) -> &str {
+        &self.user
+    }
+
     /// The same credentials for calls that send the last token if they need one, and never log in. A
     /// learner refuses a login, and a member without a quorum does not answer it.
     #[must_use]

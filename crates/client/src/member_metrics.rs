@@ -1,9 +1,12 @@
 //! Reads the metrics of a member that show its load and its size. Both engines have the same names for them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use quorate_cluster::MemberId;
 
 use super::public_pages::{find_metric, parse_count};
-use super::{Client, ClientError};
+use super::{Client, ClientError, SyncCounts};
 
 /// The cumulative counts of a histogram, by the upper bounds of its buckets in seconds.
 pub type Buckets = BTreeMap<String, u64>;
@@ -25,6 +28,14 @@ pub struct MemberMetrics {
     pub latency: Buckets,
     /// How long the fsyncs of the log took.
     pub fsync: Buckets,
+    /// How long they took together.
+    pub fsync_total: Option<Duration>,
+    /// Whose page this is, which is in doubt behind a load balancer.
+    pub member: Option<MemberId>,
+    /// The bytes that it has received from each peer.
+    pub received_bytes: BTreeMap<MemberId, u64>,
+    /// The peers with which an upstream etcd is connected.
+    pub active_peers: BTreeSet<MemberId>,
 }
 
 impl Client {
@@ -42,6 +53,14 @@ impl Client {
             ..MemberMetrics::default()
         };
         for line in String::from_utf8_lossy(&page.body).lines() {
+            if let Some(seconds) = line.strip_prefix("etcd_disk_wal_fsync_duration_seconds_sum ") {
+                metrics.fsync_total =
+                    seconds.parse().ok().and_then(|it| Duration::try_from_secs_f64(it).ok());
+            }
+            // A negative number turns the quota off.
+            if line.starts_with("etcd_server_quota_backend_bytes -") {
+                metrics.quota_bytes = Some(u64::MAX);
+            }
             metrics.add_labelled(line);
         }
         Ok(metrics)
@@ -49,6 +68,13 @@ impl Client {
 }
 
 impl MemberMetrics {
+    /// The fsyncs of the log; `None` if the member does not report them.
+    pub fn log_syncs(&self) -> Option<SyncCounts> {
+        let all = *self.fsync.get("+Inf")?;
+        let above = |seconds| Some(all.saturating_sub(*self.fsync.get(seconds)?));
+        Some(SyncCounts { all, slow: above("0.128")?, stalled: above("1.024")? })
+    }
+
     /// Returns `None` for a line that is of no use.
     fn add_labelled(&mut self, line: &str) -> Option<()> {
         let (name, rest) = line.split_once('{')?;
@@ -65,6 +91,17 @@ impl MemberMetrics {
             }
             "etcd_disk_wal_fsync_duration_seconds_bucket" => {
                 self.fsync.entry(label("le")?).or_default()
+            }
+            "etcd_network_peer_received_bytes_total" => {
+                self.received_bytes.entry(label("From")?.parse().ok()?).or_default()
+            }
+            "etcd_network_active_peers" if parse_count(count)? > 0 => {
+                self.active_peers.insert(label("Remote")?.parse().ok()?);
+                return Some(());
+            }
+            "etcd_server_id" => {
+                self.member = label("server_id")?.parse().ok();
+                return Some(());
             }
             "quorate_build_info" => {
                 self.quorate_version = label("version");

@@ -1,11 +1,17 @@
 //! Reads the HTTP pages of a client port, which need no credentials. A node has none, and joins a
 //! cluster with authentication by means of these pages.
 
+use std::time::Duration;
+
 use quorate_cluster::MemberId;
+use quorate_io::tls::{Expiry, HttpVersions, find_rejection};
+use tokio::io::AsyncReadExt;
 
 use super::peer::{HttpAnswer, PeerClient, url_under};
 use super::{Client, ClientError, OpenStreams, TimeLimit};
 
+/// A server that accepts the handshake sends nothing, so its client waits for all of this time.
+const ALERT_TIMEOUT: Duration = Duration::from_secs(1);
 const DB_SIZE_METRIC: &str = "etcd_mvcc_db_total_size_in_bytes ";
 /// The embedded engine compresses its files, and its status shows the uncompressed size.
 const DISK_SIZE_METRIC: &str = "quorate_store_disk_bytes ";
@@ -27,6 +33,26 @@ impl Client {
     pub async fn is_healthy(&self, endpoint: &str) -> bool {
         let page = self.read_page(endpoint, "health?exclude=NOSPACE&exclude=CORRUPT").await;
         page.is_ok_and(|it| it.status == 200)
+    }
+
+    /// When the certificate of a client port ends; `None` without TLS, or if no handshake succeeds in time.
+    pub async fn certificate_expiry(&self, endpoint: &str) -> Option<Expiry> {
+        let url = endpoint.parse().ok().filter(|_| endpoint.starts_with("https://"))?;
+        let handshake = self.tls.connect(&url, HttpVersions::Http1);
+        tokio::time::timeout(self.timeout_for([endpoint]), handshake)
+            .await
+            .ok()?
+            .ok()?
+            .remote_expiry()
+    }
+
+    /// Why a port ends a connection right after the handshake. With TLS 1.3, that is when a server refuses
+    /// the client's certificate, and a gRPC call then sees only a closed connection.
+    pub async fn find_tls_rejection(&self, endpoint: &str) -> Option<String> {
+        let url = endpoint.parse().ok().filter(|_| endpoint.starts_with("https://"))?;
+        let first_read =
+            async { self.tls.connect(&url, HttpVersions::Http1).await?.read_u8().await };
+        find_rejection(&tokio::time::timeout(ALERT_TIMEOUT, first_read).await.ok()?.err()?)
     }
 
     /// Whether an upstream etcd serves its v2 API; `None` if it does not tell. This page adds nothing to
@@ -56,14 +82,7 @@ impl Client {
 
     /// The fsyncs of a member's log; `None` if its metrics cannot be read.
     pub async fn log_syncs(&self, endpoint: &str) -> Option<SyncCounts> {
-        let page = self.read_page(endpoint, "metrics").await.ok()?;
-        let all = find_metric(&page, LOG_SYNCS_METRIC)?;
-        let above = |seconds| {
-            let bucket =
-                format!("etcd_disk_wal_fsync_duration_seconds_bucket{{le=\"{seconds}\"}} ");
-            Some(all.saturating_sub(find_metric(&page, &bucket)?))
-        };
-        Some(SyncCounts { all, slow: above("0.128")?, stalled: above("1.024")? })
+        self.member_metrics(endpoint).await.ok()?.log_syncs()
     }
 
     /// The revision of the users and roles, which etcd 3.4 has only as a metric.

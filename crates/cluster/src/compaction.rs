@@ -4,6 +4,10 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+/// kube-apiserver writes this key before each compaction, whatever its `--etcd-prefix` is
+/// (`compactRevKey` in `k8s.io/apiserver/pkg/storage/etcd3/compact.go`).
+pub const KUBERNETES_KEY: &[u8] = b"compact_rev_key";
+
 /// Whether history is compacted when it is about to fill the quota.
 #[derive(
     Clone,

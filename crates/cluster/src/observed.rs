@@ -174,6 +174,30 @@ pub struct ObservedNode {
     pub engine_refusal: Option<String>,
 }
 
+impl ObservedNode {
+    /// A member that somebody else runs. Its process and its data are not known, only its answer.
+    pub fn external(owner: DataOwner, health: Health) -> ObservedNode {
+        ObservedNode {
+            process: Process::Running { supervised: true },
+            process_since: Timestamp::default(),
+            awaits_machine: false,
+            unreachable_since: None,
+            disk: Disk::Unknown(String::new()),
+            stamp: Some(owner),
+            promised: None,
+            health,
+            unhealthy_since: None,
+            exit: None,
+            data_gone: false,
+            etcd: super::EtcdFindings::default(),
+            peer_url: None,
+            outdated: false,
+            on_trial: false,
+            engine_refusal: None,
+        }
+    }
+}
+
 /// Whether a node's process runs. The process holds the lock in the node's home directory as long
 /// as it runs.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

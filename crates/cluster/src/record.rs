@@ -48,6 +48,12 @@ impl Founding {
         }
     }
 
+    /// Stands for the founding of a cluster that somebody else runs, of which only the ID is known.
+    pub fn external(cluster: ClusterId) -> Founding {
+        let (token, nodes, started) = Default::default();
+        Founding { id: FoundingId(0), token, nodes, started, cluster: Some(cluster) }
+    }
+
     /// Whether the cluster is founded from a snapshot. The token tells that, so that it is known
     /// wherever the founding is recorded.
     pub fn is_restore(&self) -> bool {

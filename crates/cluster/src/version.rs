@@ -82,6 +82,32 @@ impl EtcdRelease {
         EtcdRelease::from_number(output.lines().next()?.strip_prefix("etcd Version: ")?)
     }
 
+    /// The worst fault of this release that can lose or corrupt data, and the first release without any.
+    ///
+    /// Source: etcd's changelogs, and its issues 13766, 14370, 14571, 14685 and 20271.
+    pub fn known_fault(self) -> Option<(&'static str, &'static str)> {
+        const DEFRAGMENTATION_RACE: &str =
+            "a member that is defragmented while it gets a snapshot can corrupt its data";
+        Some(match (self.version, self.patch?) {
+            (EtcdVersion(3, 4), ..20) => {
+                ("a crash can lose an acknowledged write while there is only one member", "3.4.38")
+            }
+            (EtcdVersion(3, 4), 20..22) => {
+                ("with authentication, a new member can get other data than the rest", "3.4.38")
+            }
+            (EtcdVersion(3, 5), ..3) => {
+                ("a member that is killed under load can lack committed writes", "3.5.23")
+            }
+            (EtcdVersion(3, 5), 3..6) => {
+                ("a crash during a defragmentation can make the members differ", "3.5.23")
+            }
+            (EtcdVersion(3, 4), ..38) => (DEFRAGMENTATION_RACE, "3.4.38"),
+            (EtcdVersion(3, 5), ..23) => (DEFRAGMENTATION_RACE, "3.5.23"),
+            (EtcdVersion(3, 6), ..5) => (DEFRAGMENTATION_RACE, "3.6.5"),
+            _ => return None,
+        })
+    }
+
     /// Checks that a cluster with a member of this release may be upgraded to `engine`.
     ///
     /// # Errors

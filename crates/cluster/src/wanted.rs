@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::rollout::RolloutPolicy;
+use super::spec::ClusterSpec;
 use super::standby::WantedStandby;
 use super::tls::WantedTls;
 use super::{Delays, NodeName, UpkeepPolicy};
@@ -44,6 +45,27 @@ pub struct Wanted {
 }
 
 impl Wanted {
+    /// A cluster whose members somebody else runs. Its nodes are its present members. No alarm is raised
+    /// in it, and its members' keys are not compared, because nothing could be repaired afterwards.
+    pub fn external(
+        name: &str,
+        nodes: BTreeMap<NodeName, WantedNode>,
+        upkeep: UpkeepPolicy,
+    ) -> Wanted {
+        Wanted {
+            name: name.to_owned(),
+            token: String::new(),
+            nodes,
+            options: EngineOptions::default(),
+            remediation: RemediationLimits { enabled: false, ..RemediationLimits::default() },
+            delays: Delays::default(),
+            upkeep: UpkeepPolicy { raises_no_space: false, hash_check_seconds: 0, ..upkeep },
+            rollout: ClusterSpec::default().rollout_policy(),
+            standby: WantedStandby::default(),
+            is_restored: false,
+        }
+    }
+
     /// The cluster as it is founded. A snapshot is restored on the first node alone, and the others
     /// join it (safety 40).
     pub fn at_founding(&self) -> Cow<'_, Wanted> {

@@ -19,6 +19,7 @@
 
 pub mod authority;
 mod availability;
+pub mod care;
 mod display;
 mod evidence;
 mod founding;
@@ -55,7 +56,7 @@ pub use simulate::{PlannedStep, reason_for_step, simulate};
 pub use space::ROOM_PERCENT;
 pub use standby::record_standby;
 pub use step::{Compaction, RemoveReason, StartNode, Step, StopReason, Upkeep, WaitReason};
-pub use store_problem::{Shortage, StoreProblem, Suspect};
+pub use store_problem::{NEARLY_FULL_PERCENT, Shortage, StoreProblem, Suspect};
 use view::ClusterView;
 pub use view::member_of;
 

@@ -14,7 +14,7 @@ use super::view::ClusterView;
 
 /// From this share of the quota on, a store counts as nearly full. The size in use predicts the
 /// alarm for an upstream etcd too, which fills the free pages of its file before it grows the file.
-const NEARLY_FULL_PERCENT: u64 = 80;
+pub const NEARLY_FULL_PERCENT: u64 = 80;
 
 /// A problem of the key-value store. `Display` has the cause and the remedies for one machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -250,7 +250,7 @@ const RAISE: &str = "raise spec.options.quotaBackendBytes";
 const ENLARGE: &str = "enlarge the volumes or free other space on them";
 
 /// The answer to any read has the present revision, and a read is allowed during an alarm.
-fn compact() -> Remedy {
+pub(crate) fn compact() -> Remedy {
     let line = r#"etcdctl compaction --physical "$(etcdctl get health -w fields | awk '/"Revision"/ {print $3}')""#;
     Remedy::run("or delete keys, and discard the history", Command::Etcdctl(line.to_owned()))
 }
@@ -266,7 +266,7 @@ fn keep_less(retention: Option<&str>) -> Remedy {
     }
 }
 
-fn find_cause() -> Remedy {
+pub(crate) fn find_cause() -> Remedy {
     Remedy::run("see what fills it", Command::Top)
 }
 

@@ -2,13 +2,12 @@
 //! compaction has freed (safety 56).
 
 use quorate_client::{Client, ClientError, Refusal, TimeLimit};
-use quorate_cluster::compaction::{CompactWhenFull, CompactionProgress, ObservedCompaction};
+use quorate_cluster::compaction::{
+    CompactWhenFull, CompactionProgress, KUBERNETES_KEY, ObservedCompaction,
+};
 use quorate_cluster::{Observed, Timestamp, Wanted};
 use quorate_plan::{Compaction, ROOM_PERCENT, may_compact_soon, smallest_quota_bytes};
 
-/// kube-apiserver writes this key before each compaction, whatever its `--etcd-prefix` is
-/// (`compactRevKey` in `k8s.io/apiserver/pkg/storage/etcd3/compact.go`).
-const KUBERNETES_KEY: &[u8] = b"compact_rev_key";
 /// How often that key is looked for while a retention is set.
 const KEY_CHECK_MS: u64 = 60_000;
 /// The shortest time over which the growth is measured.

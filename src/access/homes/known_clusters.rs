@@ -16,6 +16,7 @@ use quorate_cluster::{Disk, FoundingId};
 
 use super::{HOMES_DIR, next_command};
 use crate::access::{AccessError, OnProgress, Progress, Result};
+use crate::external::is_care_home;
 use crate::hosts::is_host_home;
 use crate::local::BadInput;
 use crate::local::cluster_file::{LoadedSpec, canonical_file_path};
@@ -52,6 +53,8 @@ pub(crate) struct KnownCluster {
 pub(crate) enum HomeState {
     /// The home is there and can be read.
     Present,
+    /// The same, and somebody else runs the members.
+    External,
     /// The home was deleted while its nodes ran, and they still run.
     Deleted,
     /// The home cannot be read, for this reason.
@@ -119,9 +122,9 @@ fn read_cluster(
             peer_urls: configured_peer_urls(&home, &record_file),
             name: record_file.name,
             invocation: home.last_invocation().unwrap_or_default(),
+            state: if is_care_home(&home) { HomeState::External } else { HomeState::Present },
             home,
             running,
-            state: HomeState::Present,
         }),
         Ok(None) if running.iter().any(|it| it.is_home_deleted) => {
             Some(from_hint(HomeState::Deleted, running))

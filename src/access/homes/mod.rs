@@ -12,9 +12,12 @@ use std::path::{Path, PathBuf};
 
 use self::known_clusters::KnownCluster;
 use super::{AccessError, HomeSelector, Intent, OnProgress, Result};
+use crate::external::{self, is_care_home};
 use crate::hosts::is_host_home;
 use crate::local::BadInput;
-use crate::local::cluster_file::{DEFAULT_CLUSTER_NAME, LoadedSpec, read_spec};
+use crate::local::cluster_file::{
+    DEFAULT_CLUSTER_NAME, LoadedSpec, canonical_file_path, read_spec,
+};
 use crate::local::home::{ClusterHome, RecordFile};
 use crate::local::last_spec;
 use crate::local::process_discovery::{describe_processes, discover_processes_in, real_path};
@@ -40,6 +43,10 @@ pub(crate) fn find_home_of_spec(
     let known = known_clusters::find_all();
     let home = if let Some(dir) = named {
         cluster_home(dir)?
+    } else if loaded.spec.spec.external.is_some() {
+        let name = &loaded.spec.metadata.name;
+        let found = known.iter().find(|it| it.name == *name && is_care_home(&it.home));
+        found.map_or_else(|| external::default_home(name), |it| it.home.clone())
     } else {
         let default_home = default_home(&loaded.spec.metadata.name)?;
         // If no cluster was ever founded in the default home, the cluster may still have a home
@@ -92,10 +99,10 @@ impl HomeSelector {
         if let Some(dir) = &self.dir {
             return cluster_home(dir);
         }
-        if let Some(file) = &self.file {
-            return find_home_of_spec(None, &read_spec(Some(file))?, on_progress);
-        }
         let known = known_clusters::find_all();
+        if let Some(file) = &self.file {
+            return find_home_of_file(file, &known, on_progress);
+        }
         let current_dir = std::env::current_dir()
             .map_err(AccessError::causing("cannot tell the current folder"))?;
         let homes_dir = real_path(&current_dir.join(HOMES_DIR));
@@ -113,6 +120,9 @@ impl HomeSelector {
         if selected.is_empty() {
             selected = select(&|it| is_host_home(&it.home));
         }
+        if selected.is_empty() {
+            selected = select(&|it| is_care_home(&it.home));
+        }
         if selected.is_empty() && intent == Intent::Read {
             selected = select(&|_| true);
         }
@@ -120,7 +130,7 @@ impl HomeSelector {
             [one] => Ok(one.home.clone()),
             [] if known.is_empty() => Err(BadInput(format!(
                 "no cluster lives below ./{HOMES_DIR}: start one with `quorate up`, or name its \
-                 home with --home"
+                 home with --home; `status`, `top` and `ui` also take --endpoints or --kubeadm"
             ))
             .into()),
             [] => Err(ambiguous_cluster_error("no cluster belongs to this folder", &known)),
@@ -128,6 +138,31 @@ impl HomeSelector {
                 Err(ambiguous_cluster_error("several clusters live here", selected.iter().copied()))
             }
         }
+    }
+}
+
+/// The home of the cluster that was started with this file. The current directory may have another one of
+/// the same name, as when staging and production are made from one template.
+fn find_home_of_file(
+    file: &Path,
+    known: &[KnownCluster],
+    on_progress: OnProgress,
+) -> Result<ClusterHome> {
+    let (loaded, path) = (read_spec(Some(file))?, canonical_file_path(file));
+    let of_spec = find_home_of_spec(None, &loaded, on_progress)?;
+    let has_file = |it: &&KnownCluster| it.invocation.file.as_ref() == Some(&path);
+    let started: Vec<_> =
+        known.iter().filter(has_file).filter(|it| it.name == loaded.spec.metadata.name).collect();
+    // A file with addresses says itself which cluster it means.
+    if !loaded.spec.needs_ports()
+        || started.iter().any(|it| it.home.dir() == real_path(of_spec.dir()))
+    {
+        return Ok(of_spec);
+    }
+    match started[..] {
+        [] => Ok(of_spec),
+        [one] => Ok(one.home.clone()),
+        _ => Err(ambiguous_cluster_error("several clusters were started with this file", started)),
     }
 }
 

@@ -89,6 +89,23 @@ impl Resource {
         format!("kubectl quorate {subcommand} {} {}", self.name, self.flags())
     }
 
+    /// Fails with the reason if kubectl cannot reach the cluster's pods.
+    pub(super) fn check_pods_reachable(&self) -> Result<()> {
+        if self.object.spec.hibernated == Some(true) && self.status.ready_replicas == 0 {
+            let name = &self.name;
+            return Err(AccessError::Failed(format!(
+                "{name} is hibernated, and has no pods; set spec.hibernated to false"
+            )));
+        }
+        // With --as, kubectl would leave the pod's service account, and call localhost.
+        if self.client().context().is_none() && !self.kubernetes.kubectl.typed_flags.is_empty() {
+            return Err(AccessError::refused(
+                "in a pod, kubectl takes --as only with a kubeconfig; give one, or leave --as out",
+            ));
+        }
+        Ok(())
+    }
+
     pub(super) fn describe_request(&self, what: &str) -> Progress {
         let status = self.command("status");
         Progress::Stage(format!("{what} is requested; `{status}` shows the progress"))

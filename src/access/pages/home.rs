@@ -3,14 +3,16 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use quorate_client::Client;
 use quorate_cluster::tls::{TlsMode, with_scheme};
 use quorate_io::clock::{Clock, Moment};
-use quorate_plan::report::{NodeHealth, shell_word};
+use quorate_plan::report::{NodeHealth, Platform, shell_word};
 use quorate_plan::{Step, reason_for_step, simulate};
 
 use super::page::{ClusterPage, MemberRow};
+use crate::access::external::ExternalSource;
 use crate::access::observer::{Assessment, ClusterState, Observer};
-use crate::access::{AccessError, Result, member_views};
+use crate::access::{AccessError, Result};
 use crate::local::home::{ClusterHome, UpState};
 use crate::local::with_causes;
 
@@ -30,14 +32,6 @@ impl HomeSource {
         HomeSource { home, last_observer: None }
     }
 
-    pub(super) async fn read(&mut self, name: &str) -> Result<ClusterPage> {
-        let page = self.observe().await?;
-        if page.name == name {
-            return Ok(page);
-        }
-        Err(AccessError::refused(format!("this page is served for the cluster {}", page.name)))
-    }
-
     pub(super) async fn observe(&mut self) -> Result<ClusterPage> {
         let (home, now) = (&self.home, Clock.monotonic());
         let record = home
@@ -52,14 +46,8 @@ impl HomeSource {
         let (mut state, up) = (observer.observe().await?, home.read_up_state()?);
         let assessment = state.assess(home, up.as_ref())?;
         let mut page = describe(&state, assessment, up.as_ref());
-        // The path is absolute, because the command may be pasted into any terminal.
-        let dir = shell_word(&home.dir().to_string_lossy());
-        page.backup_command = Some(format!("quorate backup list --home {dir}"));
-        add_metrics(&mut page, observer).await;
-        match home.read_status() {
-            Ok(steps) => page.past_steps = steps.unwrap_or_default(),
-            Err(error) => page.unread.push(format!("past steps: {}", with_causes(&error))),
-        }
+        add_metrics(&mut page, &observer.root_client(METRICS_TIMEOUT)).await;
+        add_files(&mut page, home);
         if let Observer::Hosts(observer) = &*observer {
             let others = || state.hosts.iter().filter(|it| !it.this_host);
             let logs = join_all(others().map(|it| observer.read_steps(&it.address))).await;
@@ -72,18 +60,56 @@ impl HomeSource {
     }
 }
 
+impl ExternalSource {
+    pub(super) async fn page(&mut self) -> Result<ClusterPage> {
+        let (state, assessment, up) = Box::pin(self.assess(false)).await?;
+        let mut page = describe(&state, assessment, up.as_ref());
+        add_metrics(&mut page, &self.client().sharing_connections(METRICS_TIMEOUT)).await;
+        // The observer has said already which metrics it cannot read.
+        page.unread = state.unknown;
+        self.home().inspect(|home| add_files(&mut page, home));
+        Ok(page)
+    }
+}
+
+impl ClusterPage {
+    /// This page, if it is that of the cluster which the browser has asked for.
+    pub(super) fn named(self, name: &str) -> Result<ClusterPage> {
+        if self.name == name {
+            return Ok(self);
+        }
+        Err(AccessError::refused(format!("this page is served for the cluster {}", self.name)))
+    }
+}
+
+fn add_files(page: &mut ClusterPage, home: &ClusterHome) {
+    // The path is absolute, because the command may be pasted into any terminal.
+    let dir = shell_word(&home.dir().to_string_lossy());
+    page.backup_command = Some(format!("quorate backup list --home {dir}"));
+    match home.read_status() {
+        Ok(steps) => page.past_steps = steps.unwrap_or_default(),
+        Err(error) => page.unread.push(format!("past steps: {}", with_causes(&error))),
+    }
+}
+
 fn describe(
-    ClusterState { wanted, observed, statuses, .. }: &ClusterState,
+    state @ ClusterState { wanted, observed, statuses, .. }: &ClusterState,
     Assessment { report, problems, is_reconciler_hung }: Assessment,
     up: Option<&UpState>,
 ) -> ClusterPage {
     let tls = report.services.tls.clone();
     let has_tls = tls.as_ref().is_some_and(|it| it.stage.client != TlsMode::Disabled);
-    let members = observed.nodes.iter().zip(member_views(observed, statuses));
+    let is_external = matches!(report.platform, Platform::External(_));
+    let members = observed.nodes.iter().zip(state.member_views());
     let members = members.map(|((name, node), view)| {
         let answers = node.health.member().is_some();
         let status = statuses.get(name).filter(|_| answers).map(|it| &it.status);
-        let url = view.client_urls.first().or_else(|| wanted.nodes.get(name)?.client_urls.first());
+        let (listed, in_spec) = (
+            view.client_urls.first(),
+            wanted.nodes.get(name).and_then(|it| it.client_urls.first()),
+        );
+        // An external member may be called at another URL than it advertises.
+        let url = if is_external { in_spec } else { listed.or(in_spec) };
         let volumes = [&observed.upkeep.volumes, &observed.upkeep.idle_volumes];
         // Only the reconciler has watched the member. For this observer, every failure has just begun.
         let down_since = up.and_then(|it| it.away_since.get(name).copied());
@@ -94,7 +120,7 @@ fn describe(
             is_leader: view.leader,
             health: report.nodes[name],
             down_since: down_since.filter(|_| report.nodes[name] != NodeHealth::Healthy),
-            location: url.map(|it| with_scheme(it, has_tls)),
+            location: url.map(|it| if is_external { it.clone() } else { with_scheme(it, has_tls) }),
             note: view.note,
             version: status.map(|it| it.version.clone()),
             applied_index: status.map(|it| it.applied_index),
@@ -106,7 +132,10 @@ fn describe(
     });
     let is_work = |step: &Step| !matches!(step, Step::Done | Step::Blocked { .. });
     let step = Some(&report.step).filter(|it| is_work(it));
-    let plan = step.iter().flat_map(|_| simulate(wanted, observed, MAX_PLANNED_STEPS));
+    let plan = step
+        .iter()
+        .filter(|_| !is_external)
+        .flat_map(|_| simulate(wanted, observed, MAX_PLANNED_STEPS));
     ClusterPage {
         name: wanted.name.clone(),
         health: Some(report.health),
@@ -131,8 +160,7 @@ fn describe(
     }
 }
 
-async fn add_metrics(page: &mut ClusterPage, observer: &Observer) {
-    let client = &observer.root_client(METRICS_TIMEOUT);
+async fn add_metrics(page: &mut ClusterPage, client: &Client) {
     page.at = Clock.now();
     let answering = page.members.iter_mut().filter(|it| it.version.is_some());
     let failures = join_all(answering.map(|row| async move {

@@ -11,12 +11,15 @@ mod tunnels;
 use self::home::HomeSource;
 use self::kubernetes::KubernetesSource;
 use self::page::ClusterPage;
-use super::{Cluster, Kubernetes, NO_RECONCILER, Result};
+use super::external::ExternalSource;
+use super::{Cluster, Kubernetes, Result};
 
 /// Where the live page gets its clusters.
 pub(crate) enum Pages {
     /// Observes as `quorate status` does.
     Home(Box<HomeSource>),
+    /// Observes members that somebody else runs.
+    External(Box<ExternalSource>),
     /// Reads what the operator has reported, and the pods' figures through tunnels.
     Kubernetes(Box<KubernetesSource>),
 }
@@ -29,7 +32,15 @@ impl Cluster {
                 Ok(Pages::Home(Box::new(HomeSource::new(home.files.clone()))))
             }
             Cluster::Kubernetes(resource) => resource.kubernetes.pages(true).await,
-            Cluster::Endpoints(_) => Err(NO_RECONCILER),
+            Cluster::External(home) => {
+                Ok(Pages::External(Box::new(ExternalSource::of_home(&home.files)?)))
+            }
+            Cluster::Endpoints(endpoints) => {
+                let mut source = Box::new(ExternalSource::of_endpoints(endpoints));
+                // A wrong certificate is said in the terminal, and not only in the browser.
+                Box::pin(source.assess(false)).await?;
+                Ok(Pages::External(source))
+            }
         }
     }
 }
@@ -47,6 +58,7 @@ impl Pages {
     pub(crate) async fn list(&mut self) -> Result<Vec<ClusterPage>> {
         match self {
             Pages::Home(source) => Ok(vec![Box::pin(source.observe()).await?]),
+            Pages::External(source) => Ok(vec![Box::pin(source.page()).await?]),
             Pages::Kubernetes(source) => Box::pin(source.list()).await,
         }
     }
@@ -54,7 +66,8 @@ impl Pages {
     /// The cluster with this [`ClusterPage::name`].
     pub(crate) async fn read(&mut self, name: &str) -> Result<ClusterPage> {
         match self {
-            Pages::Home(source) => Box::pin(source.read(name)).await,
+            Pages::Home(source) => Box::pin(source.observe()).await?.named(name),
+            Pages::External(source) => Box::pin(source.page()).await?.named(name),
             Pages::Kubernetes(source) => Box::pin(source.read(name)).await,
         }
     }

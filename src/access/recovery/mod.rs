@@ -18,7 +18,9 @@ use serde::Serialize;
 pub(crate) use self::kubernetes::{REPORT_END, REPORT_START};
 #[cfg(test)]
 pub(crate) use self::ways::describe_ways;
-use super::{AccessError, Cluster, NO_RECONCILER, OnProgress, Progress, Resource, Result};
+use super::{
+    AccessError, Cluster, NO_RECONCILER, NOT_OURS, OnProgress, Progress, Resource, Result,
+};
 use crate::hosts::RecoveryRequest;
 use crate::local::SALVAGE_REPORT_FILE;
 use crate::local::home::ClusterHome;
@@ -107,6 +109,7 @@ impl Cluster {
     pub(crate) async fn survey(&self, wish: &Wish, on_progress: OnProgress) -> Result<Answer> {
         match self {
             Cluster::Hosts(home) => Box::pin(hosts::survey(home, wish, on_progress)).await,
+            Cluster::External(_) => Err(NOT_OURS),
             Cluster::Endpoints(_) => Err(NO_RECONCILER),
             _ if wish.join.is_some() => Err(AccessError::Unsupported {
                 why: "--join is for one of several hosts",

@@ -190,9 +190,17 @@ pub(super) struct TimelineArgs {
     /// The timeline, if the cluster has several; `quorate backup list` shows them
     #[arg(long, value_name = "N")]
     timeline: Option<u32>,
+    /// The cluster that a person has written into the file of an agent, for a store with several
+    #[arg(long, hide = true, env = "QUORATE_BACKUP_PINNED_CLUSTER")]
+    pinned_cluster: Option<ClusterId>,
 }
 
 impl TimelineArgs {
+    /// Whether an option leaves out some backups of the store.
+    pub(super) fn is_chosen(&self) -> bool {
+        self.cluster_id.is_some() || self.timeline.is_some()
+    }
+
     /// Without `--cluster-id`, selects the running cluster.
     pub(super) fn or_cluster_of(mut self, source: Option<&Source>) -> anyhow::Result<TimelineArgs> {
         if let (None, Some(source)) = (self.cluster_id, source) {
@@ -215,7 +223,11 @@ impl TimelineArgs {
 
     /// As [`Self::catalogs`], but there is at least one, and all are of one cluster.
     pub(super) fn of_one_cluster(self, archive: &Archive) -> anyhow::Result<Vec<Catalog>> {
-        let (catalogs, store) = (self.catalogs(archive)?, archive.store.location());
+        let (mut catalogs, store) = (self.catalogs(archive)?, archive.store.location());
+        let is_pinned = |it: &Catalog| Some(it.timeline.cluster) == self.pinned_cluster;
+        if catalogs.iter().any(is_pinned) {
+            catalogs.retain(is_pinned);
+        }
         let mut clusters: Vec<_> =
             catalogs.iter().map(|it| it.timeline.cluster.to_string()).collect();
         clusters.dedup();

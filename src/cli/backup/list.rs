@@ -47,7 +47,7 @@ struct ListedFull {
 
 pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let (archive, _scratch) = args.store.open_without_keys()?;
-    let store = archive.store.location().clone();
+    let (store, is_chosen) = (archive.store.location().clone(), args.timelines.is_chosen());
     let catalogs = run_interruptibly(move |_| args.timelines.catalogs(&archive))?;
     let to_listing = |it: &Catalog| Listing {
         timeline: it.timeline,
@@ -68,7 +68,12 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
         return Ok(code);
     }
     if listings.is_empty() {
-        println!("No backups were found in {store}. Give the same --store as to the job.");
+        let fix = if is_chosen {
+            "Without --timeline and --cluster-id, all are listed"
+        } else {
+            "Give the same --store as to the job"
+        };
+        println!("No backups were found in {store}. {fix}.");
     }
     for Listing { timeline, bytes, restorable, fulls, problems, .. } in listings {
         println!(

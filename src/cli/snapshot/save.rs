@@ -20,7 +20,7 @@ use super::input::{InputFile, progress_bar};
 use super::status::{CHECK_PASSES, CheckedFile, check_file};
 use crate::access::{Cluster, Intent, Members, Selector};
 use crate::cli::BadInput;
-use crate::cli::cluster_args::{ClusterArg, select_endpoints};
+use crate::cli::cluster_args::{ClusterArg, KubeadmArg, select_endpoints};
 use crate::cli::cluster_command::ClusterCommand;
 use crate::cli::given_options::GivenOptions;
 use crate::cli::inspect::human_bytes;
@@ -35,6 +35,7 @@ const SILENCE_TIMEOUT: Duration = Duration::from_secs(300);
 /// Works with Quorate and with etcd, also without a quorum. The file is checked before it replaces
 /// one with the same name, and only its owner can read it.
 #[derive(Debug, clap::Args)]
+#[command(mut_arg("file", |it| it.value_name("CLUSTER-FILE")))]
 #[command(mut_arg("home", |it| it.help("The home of a cluster of `quorate up`; names the cluster instead of --endpoints")))]
 pub(super) struct Args {
     #[command(flatten)]
@@ -45,6 +46,8 @@ pub(super) struct Args {
     endpoints: Vec<String>,
     #[command(flatten)]
     cluster: ClusterArg,
+    #[command(flatten)]
+    kubeadm: KubeadmArg,
     #[command(flatten)]
     choice: Choice,
     #[command(flatten)]
@@ -73,6 +76,9 @@ pub(in crate::cli) fn parse_timeout(text: &str) -> Result<Duration, &'static str
 }
 
 pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
+    if let Some(selector) = args.kubeadm.to_selector(args.given.contains("endpoints"))? {
+        return args.choice.run_on(selector);
+    }
     // clap would take the variable for a conflict with the options that are meant to override it.
     let selector = match (args.cluster.is_given(), args.given.contains("endpoints")) {
         (true, true) => bail!(BadInput("give either --endpoints, or --home or --file".to_owned())),

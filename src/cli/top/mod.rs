@@ -21,15 +21,13 @@ use quorate_io::StopSignals;
 
 use self::keyboard::Keyboard;
 use self::table::Layout;
-use super::cluster_args::{ClusterArg, select_endpoints};
+use super::cluster_args::{AnyClusterArgs, Preference};
 use super::cluster_command::{ClusterCommand, block_on};
 use super::snapshot::{open_snapshot, parse_timeout, to_command_error};
 use super::status::OutputFormat;
-use super::tls_args::TlsArgs;
-use super::user_args::UserArgs;
 use super::view::terminal_width;
-use super::{BadInput, EXIT_DEGRADED, known_clusters};
-use crate::access::{Cluster, Intent, Selector};
+use super::{BadInput, EXIT_DEGRADED};
+use crate::access::{Cluster, Intent};
 use crate::top::{
     Grouping, Options, Report, Session, TopError, parse_prefix, parse_separators, report_on_file,
 };
@@ -37,8 +35,6 @@ use crate::top::{
 /// The default interval of the first report, which a person waits for, and that of each refresh.
 const FIRST_INTERVAL: Duration = Duration::from_secs(1);
 const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
-/// etcdctl's default.
-const DEFAULT_ENDPOINT: &str = "127.0.0.1:2379";
 
 /// Show what fills a store, and who loads it
 ///
@@ -48,6 +44,9 @@ const DEFAULT_ENDPOINT: &str = "127.0.0.1:2379";
 ///
 /// It refreshes in a terminal until q or Ctrl-C, and otherwise prints once. It writes nothing to the
 /// cluster, and works during NOSPACE. With authentication, it needs the role root.
+///
+/// If no option names a cluster, it takes the variable with etcdctl's endpoints, else the cluster of this
+/// machine, else 127.0.0.1:2379.
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "Exit codes: 0 complete · 3 something is not counted, as a warning says · 1 failed \
@@ -58,21 +57,11 @@ const DEFAULT_ENDPOINT: &str = "127.0.0.1:2379";
 pub(crate) struct Args {
     #[command(flatten)]
     choice: Choice,
-    #[command(flatten)]
-    cluster: ClusterArg,
-    /// Client URLs of any etcd; its other members are found [default: ETCDCTL_ENDPOINTS, else the
-    /// cluster of this machine, else 127.0.0.1:2379]
-    // clap would take the variable for a conflict with the options that are meant to override it.
-    #[arg(long, value_name = "URL,...", value_delimiter = ',', conflicts_with_all = ["home", "file"])]
-    #[expect(clippy::doc_markdown, reason = "the help would show the backticks")]
-    endpoints: Vec<String>,
     /// Read a snapshot file, or member/snap/db of a stopped etcd, instead of a cluster
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["home", "file", "endpoints", "interval"])]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["home", "file", "endpoints", "kubeadm", "interval"])]
     snapshot: Option<PathBuf>,
     #[command(flatten)]
-    tls: TlsArgs,
-    #[command(flatten)]
-    user: UserArgs,
+    cluster: AnyClusterArgs,
 }
 
 /// The options that the kubectl plugin has too.
@@ -128,27 +117,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         return block_on(args.choice.show_file(path, &options.grouping));
     }
     // A password is asked for before the signals are caught, so that Ctrl-C ends the question.
-    let selector = match args.given_endpoints() {
-        Some(endpoints) => select_endpoints(&endpoints, &args.tls, &args.user)?,
-        None => Selector::Home(args.cluster.to_home(), args.user.credentials()?),
-    };
-    args.choice.run_on(selector)
-}
-
-impl Args {
-    /// `None` if the cluster is to be found by its home.
-    fn given_endpoints(&self) -> Option<Vec<String>> {
-        let variable = std::env::var("ETCDCTL_ENDPOINTS").ok().filter(|it| !it.is_empty());
-        if self.cluster.is_given() {
-            None
-        } else if !self.endpoints.is_empty() {
-            Some(self.endpoints.clone())
-        } else if let Some(urls) = variable {
-            Some(urls.split(',').map(str::to_owned).collect())
-        } else {
-            known_clusters::find_all().is_empty().then(|| vec![DEFAULT_ENDPOINT.to_owned()])
-        }
-    }
+    args.choice.run_on(args.cluster.to_selector(Preference::Variable)?)
 }
 
 impl Choice {
@@ -198,7 +167,7 @@ impl ClusterCommand for Choice {
 
     async fn carry_out(self, cluster: &Cluster) -> anyhow::Result<ExitCode> {
         let (options, mut signals) = (self.options()?, StopSignals::new()?);
-        let members = until_signal(&mut signals, cluster.members(self.dial_timeout)).await??;
+        let mut members = until_signal(&mut signals, cluster.members(self.dial_timeout)).await??;
         let refreshes = matches!(self.output, OutputFormat::Table)
             && !self.once
             && terminal_width().is_some()
@@ -230,6 +199,11 @@ impl ClusterCommand for Choice {
                 Err(_) => return Ok(ExitCode::SUCCESS),
                 Ok(Ok(next)) => report = next,
                 Ok(Err(error @ TopError::Unauthorized(_))) => return Err(error.into()),
+                Ok(Err(_)) if members.has_lost_tunnel() => {
+                    bail!(
+                        "the tunnels to the pods have closed, as after their restart; run this again"
+                    )
+                }
                 Ok(Err(error)) => report.warnings = vec![format!("this is out of date: {error}")],
             }
         }

@@ -6,7 +6,7 @@ mod server;
 use std::process::ExitCode;
 
 pub(super) use self::server::serve;
-use super::cluster_args::ClusterArg;
+use super::cluster_args::{AnyClusterArgs, Preference};
 use super::cluster_command::ClusterCommand;
 use crate::access::{Cluster, Intent};
 
@@ -16,13 +16,14 @@ use crate::access::{Cluster, Intent};
 /// load. The page is read-only, and is served on loopback until Ctrl-C. No `quorate up` has to run.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  quorate ui\n  \
+    quorate ui --endpoints 10.0.0.1:2379                    any etcd\n  \
     ssh -t -L 2390:localhost:2390 HOST sudo quorate ui      a cluster on other hosts\n  \
     kubectl quorate ui                                      clusters in Kubernetes")]
 pub(crate) struct Args {
     #[command(flatten)]
-    cluster: ClusterArg,
-    #[command(flatten)]
     port: PortArg,
+    #[command(flatten)]
+    cluster: AnyClusterArgs,
 }
 
 #[derive(Clone, Copy, Debug, clap::Args)]
@@ -33,7 +34,7 @@ pub(super) struct PortArg {
 }
 
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
-    args.port.run_on(args.cluster.to_home())
+    args.port.run_on(args.cluster.to_selector(Preference::Home)?)
 }
 
 impl ClusterCommand for PortArg {

@@ -40,11 +40,8 @@ impl KubeadmMove {
 
     /// Reads etcd's manifest, and asks that member for the others. The error says what to do.
     pub(crate) async fn read(manifest: &Path) -> Result<KubeadmMove, String> {
-        let hint =
-            "run this as root on a control-plane node with kubeadm's etcd, or use --manifest";
-        let bytes = read_file(manifest).map_err(|it| format!("{}; {hint}", it.0))?;
+        let config = read_kubeadm_manifest(manifest, None)?;
         let in_manifest = |why| format!("{}: {why}", manifest.display());
-        let config = read_config(&bytes).map_err(in_manifest)?;
         let issuer = find_issuer(&config).map_err(in_manifest)?;
         check_quota(&config).map_err(in_manifest)?;
         let stage = stage_of(&config).map_err(|why| in_manifest(format!("this etcd {why}")))?;
@@ -116,8 +113,18 @@ struct Variable {
     value: Option<String>,
 }
 
-/// The settings of the container `etcd` in a manifest.
-fn read_config(manifest: &[u8]) -> Result<NodeConfig, String> {
+/// The settings of kubeadm's etcd. The error says what to do.
+pub(crate) fn read_kubeadm_manifest(
+    path: &Path,
+    only: Option<&[&str]>,
+) -> Result<NodeConfig, String> {
+    let hint = "run this as root on a control-plane node with kubeadm's etcd, or use --manifest";
+    let bytes = read_file(path).map_err(|it| format!("{}; {hint}", it.0))?;
+    read_config(&bytes, only).map_err(|why| format!("{}: {why}", path.display()))
+}
+
+/// The settings of the container `etcd` in a manifest, or `only` those with these names.
+fn read_config(manifest: &[u8], only: Option<&[&str]>) -> Result<NodeConfig, String> {
     let other = |why: &dyn std::fmt::Display| {
         format!("this is not the manifest of kubeadm's etcd ({why}); name that with --manifest")
     };
@@ -130,8 +137,18 @@ fn read_config(manifest: &[u8]) -> Result<NodeConfig, String> {
     let container = pod.spec.containers.into_iter().find(|it| it.name == "etcd");
     let container = container.ok_or_else(|| other(&"it has no container called etcd"))?;
     let words = container.command.into_iter().chain(container.args).flatten();
-    let flags: Vec<_> = words.skip(1).collect();
+    let is_read = |name: &str| only.is_none_or(|it| it.contains(&name));
+    let (mut flags, mut is_kept): (Vec<_>, _) = (words.skip(1).collect(), true);
+    flags.retain(|word| {
+        // A word without a dash is the value of the flag before it.
+        if word.starts_with('-') {
+            is_kept = word.trim_start_matches('-').split('=').next().is_some_and(is_read);
+        }
+        is_kept
+    });
     let variables = container.env.into_iter().flatten().filter_map(|it| Some((it.name, it.value?)));
+    let variables = variables
+        .filter(|it| is_read(&it.0.trim_start_matches("ETCD_").to_lowercase().replace('_', "-")));
     let settings = read_settings(&flags, variables).map_err(|it| it.to_string())?;
     Ok(settings.config)
 }
@@ -164,9 +181,18 @@ mod tests {
     }
 
     #[test]
+    fn settings_that_are_not_needed_are_not_checked() {
+        let manifest =
+            manifest("/pki").replace("[etcd, ", "[etcd, --wal-dir, /wal, --new=1, --name, a, ");
+        assert!(read_config(manifest.as_bytes(), None).is_err());
+        let config = read_config(manifest.as_bytes(), Some(&["name"])).unwrap();
+        assert_eq!((config.name.as_str(), config.extra.len()), ("a", 0));
+    }
+
+    #[test]
     fn the_manifest_gives_the_settings_and_the_directory_of_the_certificates() {
         for (dir, expected) in [("/etc/kubernetes/pki", None), ("/srv/pki", Some("/srv/pki"))] {
-            let config = read_config(manifest(dir).as_bytes()).unwrap();
+            let config = read_config(manifest(dir).as_bytes(), None).unwrap();
             assert_eq!(find_issuer(&config).unwrap().certificates_dir.as_deref(), expected);
             assert_eq!(to_options(kept_settings(&config)).quota_backend_bytes, Some(8_000_000_000));
         }
@@ -182,7 +208,8 @@ mod tests {
             ("peer.key", "other.key", "--peer-key-file is not kubeadm's /pki/etcd/peer.key"),
         ] {
             let text = manifest("/pki").replace(from, to);
-            let error = read_config(text.as_bytes()).and_then(|it| find_issuer(&it)).unwrap_err();
+            let error =
+                read_config(text.as_bytes(), None).and_then(|it| find_issuer(&it)).unwrap_err();
             assert!(error.contains(reason), "{error}");
         }
     }

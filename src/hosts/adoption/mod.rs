@@ -26,7 +26,7 @@ use std::path::{Path, PathBuf};
 
 use quorate_node::home::{HomeError, write_text};
 
-pub(crate) use self::kubeadm::KubeadmMove;
+pub(crate) use self::kubeadm::{KubeadmMove, read_kubeadm_manifest};
 pub use self::running_etcd::{RunningEtcd, find_etcd_processes};
 use super::HostError;
 

@@ -12,7 +12,7 @@ use super::{Installation, renewal};
 use crate::local::member_user::MEMBER_USER_VARIABLE;
 use crate::local::shared_files::create_public_dirs;
 use crate::local::tls_files::shared_ca_path;
-use crate::local::{BadInput, Engine, RunError};
+use crate::local::{BadInput, Engine, HOST_HOMES_DIR, RunError};
 
 /// The cluster file that the unit names.
 pub(crate) const CLUSTER_FILE: &str = "/etc/quorate/cluster.yaml";
@@ -67,7 +67,18 @@ pub(crate) fn plan_changes(installation: &Installation) -> Result<Vec<Change>, R
         let left = renewal::FILES.into_iter().filter(|it| Path::new(it).symlink_metadata().is_ok());
         changes.extend(left.map(Change::Remove));
     }
+    add_program_and_unit(changes)
+}
 
+/// The same for an agent of external members, whose file has this text.
+pub(crate) fn plan_changes_for_care(text: &str) -> Result<Vec<Change>, RunError> {
+    let homes_dir = Some(Path::new(HOST_HOMES_DIR)).filter(|it| !it.is_dir());
+    let mut changes = Vec::from_iter(homes_dir.map(|it| Change::CreateDir(it.to_owned())));
+    changes.extend(Change::write(CLUSTER_FILE, text, TEXT_MODE));
+    add_program_and_unit(changes)
+}
+
+fn add_program_and_unit(mut changes: Vec<Change>) -> Result<Vec<Change>, RunError> {
     if !env::current_exe().is_ok_and(|it| it == Path::new(PACKAGED_BINARY)) {
         let program = fs::read("/proc/self/exe").map_err(|it| RunError::Failed {
             what: "cannot read this program".to_owned(),

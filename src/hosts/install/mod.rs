@@ -21,9 +21,10 @@ use quorate_cluster::spec::{ClusterSpec, KubeadmIssuerSpec, SpecError};
 use quorate_cluster::{NodeName, Wanted};
 use quorate_io::tls::managed::{AUTHORITY_FILE, BundleName};
 
-pub(crate) use self::files::{CLUSTER_FILE, plan_changes};
+pub(crate) use self::files::{CLUSTER_FILE, plan_changes, plan_changes_for_care};
 use self::member_user::MemberUser;
-pub(crate) use self::systemd::{check_systemd, restart_agent};
+pub(crate) use self::secrets::check as check_secrets;
+pub(crate) use self::systemd::{agent_pid, check_systemd, restart_agent};
 use super::checks::{FileUse, check_engine_for_handover, check_host_spec, check_null_fields};
 use super::run::default_home;
 use super::{HostSpec, RunningEtcd, is_host_home};
@@ -47,6 +48,7 @@ pub(crate) struct Installation {
     member_user: Option<MemberUser>,
     /// Whether the cluster follows another one, which may run on this host too.
     is_standby: bool,
+    has_backups: bool,
     /// The certificates that kubeadm has to renew on this host.
     kubeadm: Option<KubeadmIssuerSpec>,
     /// The etcds that the agent will take over, each with its node.
@@ -120,6 +122,7 @@ pub(crate) async fn check_input(
         engine,
         member_user,
         is_standby,
+        has_backups: spec.spec.backup.is_some(),
         kubeadm,
         adopted,
     })

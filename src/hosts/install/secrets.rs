@@ -15,7 +15,7 @@ use crate::local::own_command;
 
 const STORE_TIMEOUT: Duration = Duration::from_secs(15);
 
-pub(super) async fn check(spec: &ClusterSpec) -> Vec<Finding> {
+pub(crate) async fn check(spec: &ClusterSpec) -> Vec<Finding> {
     let passwords = spec.auth.iter().flat_map(find_password_problems);
     let mut findings: Vec<_> =
         passwords.map(|it| Finding::Error(format!("spec.auth: {it}"))).collect();

@@ -33,7 +33,7 @@ pub(super) fn is_enabled(unit: &str) -> bool {
 }
 
 /// The pid of the agent that systemd runs; `None` if it runs none.
-pub(super) fn agent_pid() -> Option<u32> {
+pub(crate) fn agent_pid() -> Option<u32> {
     read_property(AGENT_UNIT, "MainPID")?.parse().ok().filter(|pid| *pid != 0)
 }
 

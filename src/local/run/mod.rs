@@ -95,6 +95,8 @@ pub(crate) enum End {
 pub(crate) trait Platform {
     /// Whether the cluster file is read right after a turn, and not right before it.
     const READS_FILE_AFTER_TURN: bool;
+    /// What is said after the error of some work that is no step.
+    const DESPITE_FAILURE: &str = "members are still repaired";
 
     /// Checks new content of the cluster file, and follows it from now on.
     async fn accept_file(
@@ -206,7 +208,7 @@ impl<'a> Run<'a> {
             }
             let pause = match result {
                 Ok(turn) => {
-                    self.announce_failures(&turn.failures);
+                    self.announce_failures(&turn.failures, P::DESPITE_FAILURE);
                     let least =
                         if turn.has_failed(Work::STEP) { IDLE_PAUSE } else { Duration::ZERO };
                     platform.finish_turn(self, turn).max(least)
@@ -235,12 +237,12 @@ impl<'a> Run<'a> {
     }
 
     /// Tells of each failure at once, although the report has it only when it has lasted.
-    fn announce_failures(&mut self, failures: &[(Work, String)]) {
+    fn announce_failures(&mut self, failures: &[(Work, String)], comfort: &str) {
         for failure @ (work, error) in failures {
             if *work == Work::STEP {
                 (self.emit)(Event::Failed(&*Box::<dyn Error>::from(error.as_str())));
             } else if !self.last_failures.contains(failure) && *work != STATE_FILES {
-                (self.emit)(Event::Progress(&format!("{error}; members are still repaired")));
+                (self.emit)(Event::Progress(&format!("{error}; {comfort}")));
             }
         }
         self.last_failures = failures.to_vec();
@@ -311,6 +313,11 @@ impl<'a> Run<'a> {
     pub(crate) fn set_file_problem(&mut self, problem: Option<String>) {
         self.owes_file_problem |= problem != self.file_problem;
         self.file_problem = problem;
+    }
+
+    /// Why the present cluster file is not used, if it is not.
+    pub(crate) fn file_problem(&self) -> Option<&str> {
+        self.file_problem.as_deref()
     }
 
     pub(crate) fn metrics(&self) -> Arc<Metrics> {

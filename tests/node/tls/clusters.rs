@@ -72,6 +72,14 @@ fn a_cluster_is_founded_and_joined_with_client_certificates(engine: Engine) {
     let output = bench.args(["--key", &peer.key]).output().unwrap();
     assert!(output.status.success(), "{output:?}");
 
+    // With TLS 1.3, a member refuses a client's certificate only after the handshake.
+    let other_ca = Ca::new("other");
+    let stranger = other_ca.issue("stranger", &[]);
+    let status = ["status", "--endpoints", &first.client, "--cacert", &ca.own.cert];
+    let (code, text) =
+        quorate(&[&status[..], &["--cert", &stranger.cert, "--key", &stranger.key]].concat());
+    assert!(code == 1 && text.contains("TLS fails, because"), "{text}");
+
     // Only the other members can tell a node without any files that its member has run before.
     last.stop();
     fs::remove_dir_all(last.home.dir()).unwrap();

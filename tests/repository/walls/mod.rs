@@ -16,8 +16,12 @@ use source::{Named, Path as P};
 /// Modules, and those that they may not import.
 const APART: &[(&str, &[&str])] = &[
     ("quorate/access", &["quorate/cli"]),
-    ("quorate/local", &["quorate/cli", "quorate/access", "quorate/operator"]),
-    ("quorate/hosts", &["quorate/cli", "quorate/access", "quorate/operator"]),
+    ("quorate/local", &["quorate/cli", "quorate/access", "quorate/operator", "quorate/external"]),
+    ("quorate/hosts", &["quorate/cli", "quorate/access", "quorate/operator", "quorate/external"]),
+    (
+        "quorate/external",
+        &["quorate/cli", "quorate/access", "quorate/operator", "quorate/local/process"],
+    ),
     ("quorate/operator", &["quorate/cli", "quorate/access", "quorate/local", "quorate/hosts"]),
     ("quorate/operator/write", &["quorate/operator/pods"]),
     ("quorate/operator/read", &["quorate/operator/pods", "quorate/operator/write"]),
@@ -30,7 +34,7 @@ const APART: &[(&str, &[&str])] = &[
 
 /// What commands reach only through `quorate/access`, so that they work wherever a cluster runs.
 const PLATFORMS: &[&str] =
-    &["quorate/local", "quorate/hosts", "quorate/operator", "quorate/execute"];
+    &["quorate/local", "quorate/hosts", "quorate/operator", "quorate/external", "quorate/execute"];
 
 /// The modules of `quorate/cli` that may import a platform all the same.
 const BESIDE_A_PLATFORM: &[&str] = &[
@@ -39,6 +43,7 @@ const BESIDE_A_PLATFORM: &[&str] = &[
     "agent",
     "create_ca",
     "crd",
+    "init_care",
     "init_kubeadm",
     "install",
     "operator",
@@ -82,6 +87,17 @@ const CRATES: &[(&str, &[&str])] = &[
 /// Modules, and functions that they may not name, however they are imported or called.
 const NOT_CALLED: &[(&str, &[&str])] = &[
     ("quorate/cli", &["take_turn"]),
+    (
+        "quorate/external",
+        &[
+            "stop_nodes",
+            "LocalTurn",
+            "add_learner",
+            "add_voter",
+            "remove_member",
+            "promote_learner",
+        ],
+    ),
     ("quorate/access", &["take_turn", "print", "println", "eprint", "eprintln"]),
 ];
 

@@ -32,6 +32,9 @@ impl EtcdCluster {
         check_kind(&self.api_version, &self.kind)?;
         check_dns_label("metadata.name", &self.metadata.name, 55)?;
         let spec = &self.spec;
+        if let Some(external) = &spec.external {
+            return external.check(spec);
+        }
         match (&spec.nodes, spec.replicas) {
             (Some(_), Some(_)) => {
                 let fix = "keep nodes for known hosts, or replicas to be given places";

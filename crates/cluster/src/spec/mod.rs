@@ -22,6 +22,7 @@ mod backup;
 mod changes;
 mod check;
 mod error;
+mod external;
 mod hosts;
 mod kubernetes;
 mod look_alikes;
@@ -43,6 +44,7 @@ pub use backup::{
 };
 pub use check::{is_reserved_setting, is_tls_setting, reserved_settings};
 pub use error::SpecError;
+pub use external::ExternalSpec;
 pub use hosts::{CertificateCopySpec, HostsSpec, NODE_ADDRESS};
 pub use kubernetes::{
     AccessMode, ClientSecretSpec, ClientServiceSpec, DEFAULT_VOLUME_SIZE, DeletionPolicy,
@@ -244,6 +246,10 @@ pub struct ClusterSpec {
     /// Settings of a cluster on several hosts. Not on Kubernetes, and not on one machine.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hosts: Option<HostsSpec>,
+    /// A running etcd that only gets backups and upkeep, in the place of `nodes` and `replicas`. Not
+    /// on Kubernetes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub external: Option<Box<ExternalSpec>>,
     /// The program that runs as a member: `Embedded` for Quorate's own engine, `Etcd` for an
     /// upstream etcd from `image`. It cannot be changed. Default: `Embedded`. Kubernetes only.
     #[serde(default, skip_serializing_if = "Option::is_none")]

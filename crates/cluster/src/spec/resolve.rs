@@ -90,7 +90,7 @@ impl EtcdCluster {
     /// True if the spec has `replicas` instead of named hosts, so that [`Self::resolve`] needs
     /// ports for the nodes.
     pub fn needs_ports(&self) -> bool {
-        self.spec.nodes.is_none()
+        self.spec.nodes.is_none() && self.spec.external.is_none()
     }
 
     /// The paths of those fields in this spec that have an effect on Kubernetes only.
@@ -114,6 +114,7 @@ impl EtcdCluster {
     ///
     /// A value is not possible, or the spec has `replicas` and `ports` lacks a node.
     pub fn resolve(&self, ports: &BTreeMap<NodeName, NodePorts>) -> Result<Wanted, SpecError> {
+        self.refuse_external()?;
         self.check_values()?;
         self.spec.check_platform(Platform::Hosts)?;
         let mut nodes = BTreeMap::new();
@@ -133,6 +134,7 @@ impl EtcdCluster {
     ///
     /// A value is not possible, or the spec names hosts.
     pub fn check_on_kubernetes(&self) -> Result<(), SpecError> {
+        self.refuse_external()?;
         self.check_values()?;
         self.spec.check_platform(Platform::Kubernetes)?;
         if self.spec.nodes.is_some() {

@@ -11,6 +11,7 @@ use std::time::Duration;
 use der::asn1::{AnyRef, BitStringRef};
 use der::oid::db::{rfc4519, rfc5280};
 use der::{DateTime, Decode, Encode, Reader, Sequence, SliceReader, Tag, Tagged};
+use quorate_types::Timestamp;
 use x509_cert::time::Time;
 
 use super::signature::{PublicKey, SignedData};
@@ -106,7 +107,21 @@ pub(super) struct CertificateFields {
 /// The longest time before its expiry in which a certificate is reported.
 const MAX_EXPIRY_NOTICE: Duration = Duration::from_hours(21 * 24);
 
+/// When a certificate ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Expiry {
+    /// The end of its validity.
+    pub ends_at: Timestamp,
+    /// From when on that is a problem.
+    pub renew_by: Timestamp,
+}
+
 impl CertificateFields {
+    pub(super) fn expiry(&self) -> Expiry {
+        let time = |it: Duration| Timestamp(it.as_secs().saturating_mul(1000));
+        Expiry { ends_at: time(self.not_after), renew_by: time(self.renew_by()) }
+    }
+
     /// From when on the expiry is reported: for the last quarter of the lifetime, because issuers
     /// such as cert-manager renew when a third is left.
     pub(super) fn renew_by(&self) -> Duration {

@@ -108,6 +108,14 @@ impl Tls {
         &self.0.settings
     }
 
+    /// When the first of the client certificate and the last CA ends. A file may keep former CAs.
+    pub fn expiry(&self) -> Option<super::Expiry> {
+        let credentials = self.credentials();
+        let cas = credentials.verifier.cas.iter().filter(|_| !self.settings().ca_files.is_empty());
+        let last_ca = cas.map(CertificateFields::expiry).max();
+        credentials.client_pair.iter().map(|it| it.fields.expiry()).chain(last_ca).min()
+    }
+
     /// What is loaded at present, and who calls in plain text.
     pub fn report(&self) -> TlsReport {
         let credentials = self.credentials();

@@ -35,6 +35,7 @@ mod token_key;
 mod trust;
 mod verify;
 
+pub use certificate::Expiry;
 pub use context::Tls;
 pub use failure::{NO_TLS_REASON, find_rejection};
 pub use handshake::{HttpVersions, Listener, PLAIN_TEXT_REFUSAL, accept, split_url, unmapped};

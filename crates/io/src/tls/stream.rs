@@ -9,7 +9,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf, ReadHalf, WriteHalf};
 use tokio::net::{TcpStream, UnixStream};
 use tokio_rustls::TlsStream;
 
-use super::certificate::CertificateFields;
+use super::certificate::{CertificateFields, Expiry};
 use super::context::RemoteCertificate;
 use super::failure::Ends;
 use super::plain_text::CallerGuard;
@@ -63,9 +63,17 @@ impl Stream {
     /// The common name in the certificate of the other side, which may be empty; `None` without a
     /// certificate. A port asks for certificates only if it verifies them.
     pub fn remote_common_name(&self) -> Option<String> {
+        Some(self.remote_certificate()?.common_name().to_owned())
+    }
+
+    /// When the certificate of the other side ends; `None` without one.
+    pub fn remote_expiry(&self) -> Option<Expiry> {
+        Some(self.remote_certificate()?.expiry())
+    }
+
+    fn remote_certificate(&self) -> Option<CertificateFields> {
         let Transport::Encrypted(it) = &self.0 else { return None };
-        let certificate = it.stream.get_ref().1.peer_certificates()?.first()?;
-        Some(CertificateFields::parse(certificate).ok()?.common_name().to_owned())
+        CertificateFields::parse(it.stream.get_ref().1.peer_certificates()?.first()?).ok()
     }
 
     /// Splits the stream, so that a task can wait for a read and a write at the same time.

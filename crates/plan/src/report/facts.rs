@@ -7,6 +7,7 @@ use quorate_cluster::backup::BackupStatus;
 use quorate_cluster::tls::TlsStatus;
 use quorate_cluster::{Fault, NodeName, Observed, Timestamp, Wanted};
 
+use super::external::ExternalFacts;
 use super::hosts::HostFacts;
 use super::kubernetes::KubernetesFacts;
 use super::{NodeHealth, Platform, Problem};
@@ -45,6 +46,8 @@ pub struct Facts {
     pub hosts: HostFacts,
     /// The facts of pods.
     pub kubernetes: KubernetesFacts,
+    /// The facts of members that somebody else runs.
+    pub external: ExternalFacts,
 }
 
 /// The state of the process that takes the steps.

@@ -130,6 +130,21 @@ kinds! {
     ClocksDiffer: Warning, "The hosts' clocks differ", "hosts.md#problems-of-hosts";
     HostWarning: Warning, "A host needs a look", "hosts.md#problems-of-hosts";
 
+    // Members that somebody else runs.
+    MemberDown: Error, "A member is down", "care.md#problems";
+    MemberNeverStarted: Error, "A member has never started", "care.md#problems";
+    TwoClusters: Error, "The endpoints belong to several clusters", "care.md#problems";
+    OtherCluster: Error, "Another cluster answers", "care.md#restore-the-cluster";
+    UpkeepMissing: Error, "The upkeep is not done", "care.md#problems";
+    MemberLags: Warning, "A member lags", "care.md#problems";
+    SlowLink: Warning, "A member's link is slow", "care.md#problems";
+    Elections: Warning, "The leader keeps changing", "care.md#problems";
+    LearnerStays: Warning, "A learner is not promoted", "care.md#problems";
+    EvenSize: Warning, "The number of voters is even", "care.md#problems";
+    Fragmented: Warning, "A file is mostly unused", "care.md#problems";
+    MixedVersions: Warning, "The members run different versions", "care.md#problems";
+    FaultyRelease: Warning, "This release of etcd can lose data", "care.md#problems";
+
     // Kubernetes.
     NoPlaceForSuccessor: Error, "The next member has no place", "kubernetes.md#replace-a-member";
     NameTaken: Error, "A name that the cluster needs is taken", "kubernetes.md#objects-of-others";
@@ -186,12 +201,14 @@ impl ProblemKind {
     /// other kinds have alerts of their own, or need none.
     pub fn blocks(self) -> bool {
         use ProblemKind::{
-            AuthNotApplied, FoundedEmpty, NameTaken, NoPlaceForSuccessor, SpecRefused,
+            AuthNotApplied, FoundedEmpty, MemberNeverStarted, NameTaken, NoPlaceForSuccessor,
+            OtherCluster, SpecRefused, TwoClusters, UpkeepMissing,
         };
         self.is_obstacle()
             || matches!(
                 self,
                 SpecRefused | NoPlaceForSuccessor | NameTaken | AuthNotApplied | FoundedEmpty
             )
+            || matches!(self, MemberNeverStarted | OtherCluster | TwoClusters | UpkeepMissing)
     }
 }

@@ -2,10 +2,11 @@
 //!
 //! [`Report::new`] is a pure function of an observation, the step that was planned on it, and the
 //! [`Facts`] of the platform. Rules turn these into [`Problem`]s: first the common ones, then those
-//! of [`hosts`] and [`kubernetes`]. The health and the first line follow from the problems.
+//! of [`hosts`], [`kubernetes`] and [`external`] members. The health and the first line follow from the problems.
 //!
 //! A problem has no words for a platform. [`Problem::render`] gives its [`Remedy`]s their commands.
 
+pub mod external;
 mod facts;
 mod failure;
 mod health;
@@ -24,7 +25,7 @@ pub use facts::{Facts, Reconciler, ServiceStatus, Shutdown};
 pub use failure::TurnFailure;
 pub use health::{ClusterHealth, NodeHealth};
 pub use kind::ProblemKind;
-pub use platform::{Command, Home, Platform, Resource, client_endpoints, shell_word};
+pub use platform::{Command, External, Home, Platform, Resource, client_endpoints, shell_word};
 pub use problem::{Problem, ProblemView, Severity};
 use quorate_cluster::auth::AuthPhase;
 use quorate_cluster::moves::{MovePhase, MoveStatus};
@@ -90,6 +91,7 @@ impl Report {
                 let mut problems = rules::common_problems(situation, store_problem.as_ref());
                 hosts::add_problems(situation, &mut problems);
                 kubernetes::add_problems(situation, &mut problems);
+                external::add_problems(situation, store_problem.as_ref(), &mut problems);
                 failure::add_problems(facts, &mut problems);
                 rules::link_consequences(situation, &mut problems);
                 problems
@@ -98,7 +100,11 @@ impl Report {
         let platform = facts.platform.clone().with_endpoints(wanted);
         let problems = problem::in_order(problems);
         let health = ClusterHealth::of(situation, &problems);
-        let counts = member_counts(wanted, observed);
+        let mut counts = member_counts(wanted, observed);
+        if observed.members.known().is_some() {
+            counts.healthy += facts.external.count_voters_out_of_reach();
+            counts.tolerance = counts.healthy.saturating_sub(counts.quorum);
+        }
         let moves = MoveStatus::of(observed).cloned();
         let is_superseded = (!observed.stores.is_empty()).then(|| {
             store_problem == Some(StoreProblem::Fenced)

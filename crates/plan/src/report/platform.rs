@@ -14,6 +14,8 @@ pub enum Platform {
     Hosts(Home),
     /// Pods.
     Kubernetes(Resource),
+    /// Members that somebody else runs.
+    External(External),
 }
 
 impl Default for Platform {
@@ -32,6 +34,7 @@ impl Platform {
                 home.endpoints = home.dir.as_ref().and(endpoints);
             }
             Platform::Kubernetes(resource) => resource.endpoints = endpoints,
+            Platform::External(_) => {}
         }
         self
     }
@@ -60,6 +63,19 @@ pub struct Home {
     pub endpoints: Option<String>,
     /// etcdctl's variables for root's certificate, quoted for a shell; empty without TLS.
     pub certificate_variables: String,
+}
+
+/// How the owner of external members reaches them.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct External {
+    /// The client URLs that answer, separated by commas.
+    pub endpoints: String,
+    /// etcdctl's other variables, quoted for a shell. They have no password, so etcdctl asks for it.
+    pub variables: String,
+    /// Whether kubeadm runs the members.
+    pub is_kubeadm: bool,
+    /// The files of this host's agent, if it has one.
+    pub agent: Option<Home>,
 }
 
 /// An `EtcdCluster` and its pods.
@@ -134,7 +150,29 @@ impl Command {
             Platform::Machine(home) => self.for_processes(home, false),
             Platform::Hosts(home) => self.for_processes(home, true),
             Platform::Kubernetes(resource) => self.for_pods(resource),
+            Platform::External(external) => self.for_external(external),
         }
+    }
+
+    fn for_external(
+        &self,
+        External { endpoints, variables, agent, .. }: &External,
+    ) -> Option<String> {
+        let with_variables = |line: &str| with_variables(Some(endpoints), variables, line);
+        Some(match self {
+            Command::Top => with_variables("quorate top"),
+            Command::Status | Command::Machines => {
+                with_variables("etcdctl endpoint status --cluster -w table")
+            }
+            Command::Etcdctl(line) => with_variables(line),
+            Command::Exact(command) => command.clone(),
+            // Each agent follows its own file, so there is nothing to apply.
+            Command::EditSpec => self.for_processes(agent.as_ref()?, false)?,
+            Command::BackupLog | Command::Reconciler | Command::ReconcilerLog => {
+                self.for_processes(agent.as_ref()?, true)?
+            }
+            _ => return None,
+        })
     }
 
     fn for_processes(&self, home: &Home, has_agents: bool) -> Option<String> {

@@ -122,7 +122,9 @@ impl Remedy {
                 let names = comma_separated(nodes);
                 let text = match platform {
                     Platform::Machine(_) => format!("see what keeps {names} from running"),
-                    Platform::Hosts(_) => format!("bring the host of {names} back"),
+                    Platform::Hosts(_) | Platform::External(_) => {
+                        format!("bring the host of {names} back")
+                    }
                     Platform::Kubernetes(_) => {
                         format!("bring the machine of {names} back, or uncordon it")
                     }

@@ -260,7 +260,9 @@ impl Problem {
     pub fn no_reconciler(platform: &Platform) -> Problem {
         let (who, fix) = match platform {
             Platform::Machine(_) => ("no `quorate up` runs here", "start it"),
-            Platform::Hosts(_) => ("no agent runs here", "see why, and start it"),
+            Platform::Hosts(_) | Platform::External(_) => {
+                ("no agent runs here", "see why, and start it")
+            }
             Platform::Kubernetes(_) => ("no operator is ready", "see why its pods are not"),
         };
         Problem::new(ProblemKind::NoReconciler, format!("{who}, so no step is taken"))

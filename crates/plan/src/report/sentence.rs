@@ -139,6 +139,9 @@ fn describe_health(
                 ReadResult::Known(_) => "",
             };
             let (quorum, voters) = (counts.quorum, counts.voters);
+            if voters == 0 {
+                return format!("{name} does not serve: {why}.");
+            }
             format!(
                 "{name} does not serve: no quorum answers (it takes {quorum} of {voters}): {why}."
             )

@@ -73,12 +73,17 @@ fn has_room(view: &ClusterView<'_>) -> bool {
 /// and nothing else to do. What cannot be done now is not waited for, because the cluster is as
 /// wanted without it.
 pub(crate) fn defragment(view: &ClusterView<'_>) -> Option<Step> {
+    are_all_measured(view).then(|| defragment_measured(view))?
+}
+
+/// The same among the members whose volumes are measured, which for external members may be only some.
+pub(crate) fn defragment_measured(view: &ClusterView<'_>) -> Option<Step> {
     let observed = view.observed;
     if !view.wanted.upkeep.defragments || !can_pause_a_voter(view) {
         return None;
     }
     let candidates = view.members_with_nodes().filter_map(|(member, node, _)| {
-        let store = observed.stores.get(node)?;
+        let (store, _) = observed.stores.get(node).zip(observed.upkeep.volumes.get(node))?;
         let is_due = if view.has_no_space_alarm() {
             helps_to_end_alarm(view, node, store).then_some(true)?
         } else {
@@ -103,20 +108,27 @@ pub fn may_pause_for_hashes(wanted: &Wanted, observed: &Observed) -> bool {
     observed.members.known().is_some_and(|list| {
         let view = ClusterView::new(wanted, observed, list);
         view.members().all(|it| view.is_healthy(it))
+            && are_all_measured(&view)
             && can_pause_a_voter(&view)
             && is_in_window(&view)
     })
 }
 
-/// Whether all members are upstream etcds that have caught up. The file of a corrupt one is left
-/// as it is, for whoever looks for the cause.
+fn are_all_measured(view: &ClusterView<'_>) -> bool {
+    let volumes = &view.observed.upkeep.volumes;
+    view.members().all(|it| view.node_of(it).is_some_and(|node| volumes.contains_key(node)))
+}
+
+/// Whether all members have caught up, and the measured ones are upstream etcds. The file of a corrupt
+/// one is left as it is, for whoever looks for the cause.
 fn can_pause_a_voter(view: &ClusterView<'_>) -> bool {
     let (stores, upkeep) = (&view.observed.stores, &view.observed.upkeep);
     let highest_index = stores.values().map(|it| it.applied_index).max().unwrap_or(0);
     let is_ready = |node: &NodeName| {
-        stores.get(node).zip(upkeep.volumes.get(node)).is_some_and(|(store, volume)| {
-            volume.has_etcd_file && highest_index - store.applied_index <= MAX_LAG_ENTRIES
-        })
+        upkeep.volumes.get(node).is_none_or(|it| it.has_etcd_file)
+            && stores
+                .get(node)
+                .is_some_and(|it| highest_index - it.applied_index <= MAX_LAG_ENTRIES)
     };
     let is_only = view.voters().count() == 1;
     let pause_ms = PAUSE_SECONDS.min(view.wanted.upkeep.unused_seconds) * 1000;

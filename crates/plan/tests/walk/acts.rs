@@ -117,8 +117,9 @@ impl World {
         let plan = Plan::of(&step);
         if let Plan::Act(act) = &plan {
             super::check_plan(self, act);
-        } else if seen.members.known().is_some() {
-            super::upkeep::check_defragmentation(self, wanted, seen);
+        }
+        if seen.members.known().is_some() {
+            super::upkeep::check(self, wanted, seen, matches!(plan, Plan::Act(_)));
         }
         (step, plan)
     }

@@ -1,6 +1,7 @@
 //! The planner's policy, told as stories: what is wanted and what was seen go in, and the steps
 //! are compared as people read them. What must hold in every state is in `crates/plan/tests/walk/`.
 
+mod care;
 mod compaction;
 mod evidence;
 mod false_voters;

@@ -1,0 +1,456 @@
+//! The problems of a cluster whose members somebody else runs. Quorate repairs nothing there, so each
+//! remedy is a command for the owner.
+
+use std::collections::BTreeMap;
+
+use quorate_cluster::{ClusterId, EtcdRelease, Member, NodeName, ObservedStore, ReadResult, Role};
+
+use super::facts::Situation;
+use super::{Command, Platform, Problem, ProblemKind, Remedy, shell_word};
+use crate::obstacle::comma_separated;
+use crate::store_problem::{compact, find_cause};
+use crate::view::ClusterView;
+use crate::{ROOM_PERCENT, Shortage, StoreProblem};
+
+/// etcdctl gives up after 5 s by default, and a large file takes longer.
+const DEFRAGMENT: &str = "etcdctl defrag --command-timeout=10m";
+/// A compaction by hand would not wait for the backups.
+const LEAVE_IT_TO_THE_AGENT: &str = "the agent makes room in the history of Kubernetes, and ends the alarm; act only if this lasts for minutes";
+
+/// What is known of external members besides the observation.
+#[derive(Clone, Debug, Default)]
+pub struct ExternalFacts {
+    /// The members of the last known list.
+    pub members: BTreeMap<NodeName, ExternalMember>,
+    /// The URLs at which other clusters answer.
+    pub other_clusters: BTreeMap<String, ClusterId>,
+    /// Whether the leader has changed more often than restarts explain.
+    pub has_elections: bool,
+    /// `None` unless agents look after the cluster.
+    pub agents: Option<AgentFacts>,
+}
+
+/// One external member.
+#[derive(Clone, Debug)]
+pub struct ExternalMember {
+    /// Its entry in the member list.
+    pub entry: Member,
+    /// The client URL at which it is called.
+    pub url: Option<String>,
+    /// Whether it answers there.
+    pub contact: Contact,
+    /// Whether it still lacks entries that another member had applied a second earlier.
+    pub is_lagging: bool,
+    /// Whether a quorum takes longer than a heartbeat interval to confirm a read of this member.
+    pub has_slow_link: bool,
+    /// Whether it runs Quorate's engine, which needs no defragmentation.
+    pub is_embedded: bool,
+}
+
+/// Whether a member answers, and what the others know of one that does not.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Contact {
+    /// It answers.
+    Answers,
+    /// It was added, and has never joined.
+    NeverStarted,
+    /// The other members hear from it, so it is not down.
+    OutOfReach,
+    /// It does not answer, as the clause says.
+    Silent(String),
+}
+
+/// The agents of external members.
+#[derive(Clone, Debug, Default)]
+pub struct AgentFacts {
+    /// `spec.external.upkeepAddress`.
+    pub upkeep_address: String,
+    /// Whether no agent that does the upkeep answers there.
+    pub is_upkeep_missing: bool,
+    /// The other agents that claim the upkeep, because their files name another address for it.
+    pub dissenters: Vec<String>,
+}
+
+impl ExternalFacts {
+    /// How many voters work, although they cannot be asked from here.
+    pub(super) fn count_voters_out_of_reach(&self) -> usize {
+        let voters = self.members.values().filter(|it| it.entry.role == Role::Voter);
+        voters.filter(|it| it.contact == Contact::OutOfReach).count()
+    }
+}
+
+const RULES: [fn(Situation<'_>) -> Vec<Problem>; 9] = [
+    refusal,
+    clusters,
+    absent_members,
+    slow_members,
+    membership,
+    versions,
+    elections,
+    fragmentation,
+    agents,
+];
+
+/// Adds the problems that only external members have, and gives the others their owner's remedies.
+pub(super) fn add_problems(
+    situation: Situation<'_>,
+    store: Option<&StoreProblem>,
+    problems: &mut Vec<Problem>,
+) {
+    let Platform::External(external) = &situation.facts.platform else { return };
+    // `absent_members` reports a voter at once, because nothing is about to repair it.
+    // `refusal` has the remedy for a refused read.
+    problems.retain(|it| !matches!(it.kind, ProblemKind::VoterMissing | ProblemKind::ReadRefused));
+    for problem in problems.iter_mut() {
+        if let Some(store) = store.filter(|it| it.kind() == problem.kind) {
+            problem.remedies = store_remedies(situation, store).unwrap_or(problem.remedies.clone());
+            let has_upkeep =
+                situation.facts.external.agents.as_ref().is_some_and(|it| !it.is_upkeep_missing);
+            if has_upkeep
+                && matches!(problem.kind, ProblemKind::NoSpace | ProblemKind::QuotaNearlyFull)
+            {
+                problem.remedies.insert(0, Remedy::say(LEAVE_IT_TO_THE_AGENT));
+            }
+        } else if problem.kind == ProblemKind::Certificates && external.is_kubeadm {
+            let text = "on each control-plane node, renew them, and then restart its static pods";
+            problem.remedies = vec![exact(text, "kubeadm certs renew all")];
+        }
+    }
+    problems.extend(RULES.iter().flat_map(|rule| rule(situation)));
+    // Of problems with the same severity, the first one makes the headline.
+    problems.sort_by_key(|it| it.kind != ProblemKind::MemberDown);
+}
+
+fn etcdctl(text: impl Into<String>, line: impl Into<String>) -> Remedy {
+    Remedy::run(text, Command::Etcdctl(line.into()))
+}
+
+fn exact(text: &str, line: &str) -> Remedy {
+    Remedy::run(text, Command::Exact(line.to_owned()))
+}
+
+fn is_kubeadm(situation: Situation<'_>) -> bool {
+    matches!(&situation.facts.platform, Platform::External(it) if it.is_kubeadm)
+}
+
+/// `None` where the common remedies name no field of a spec.
+fn store_remedies(situation: Situation<'_>, problem: &StoreProblem) -> Option<Vec<Remedy>> {
+    let raise = || Remedy::say("or raise --quota-backend-bytes, on one member after the other");
+    // The endpoints are the voters that answer. With `--cluster`, a learner would fail the command.
+    let disarm = |text| etcdctl(text, format!("{DEFRAGMENT} && etcdctl alarm disarm"));
+    Some(match problem {
+        StoreProblem::QuotaNearlyFull => vec![find_cause(), compact(), raise()],
+        StoreProblem::NoSpace { shortage: Shortage::Defragmentation(risk), .. } => {
+            vec![Remedy::say(risk), raise()]
+        }
+        StoreProblem::NoSpace { shortage: Shortage::Over, .. } => {
+            let Situation { observed, facts, .. } = situation;
+            let is_large = |it: &&ObservedStore| {
+                it.quota_bytes.is_none_or(|quota| it.file_bytes > quota / 100 * ROOM_PERCENT)
+            };
+            let large = observed.stores.iter().filter(|it| is_large(&it.1)).map(|it| it.0);
+            let large: Vec<_> = large.collect();
+            if large.is_empty() {
+                return Some(vec![etcdctl("end the alarm", "etcdctl alarm disarm")]);
+            }
+            let mut remedies = vec![disarm("shrink the files, and end the alarm"), raise()];
+            let unmeasured: Vec<_> =
+                large.into_iter().filter(|it| !observed.upkeep.volumes.contains_key(*it)).collect();
+            if facts.external.agents.is_some() && !unmeasured.is_empty() {
+                let nodes = comma_separated(&unmeasured);
+                remedies.push(Remedy::say(format!(
+                    "or install agents beside {nodes}, whose free space nobody measures for a defragmentation"
+                )));
+            }
+            remedies
+        }
+        StoreProblem::NoSpace { .. } => {
+            vec![
+                find_cause(),
+                compact(),
+                disarm("then shrink the files, and end the alarm"),
+                raise(),
+            ]
+        }
+        StoreProblem::Corrupt(crate::Suspect::Node(node)) => {
+            let compare = "do not disarm it yet, but compare the members";
+            let mut remedies = vec![etcdctl(compare, "etcdctl endpoint hashkv --cluster")];
+            let member = &situation.facts.external.members.get(node)?.entry;
+            remedies.extend(replace(situation, "if all others agree", member));
+            remedies
+        }
+        _ => return None,
+    })
+}
+
+/// The steps that give a member's place to a new one.
+fn replace(situation: Situation<'_>, condition: &str, member: &Member) -> Vec<Remedy> {
+    let remove =
+        etcdctl(format!("{condition}, remove it"), format!("etcdctl member remove {}", member.id));
+    if is_kubeadm(situation) {
+        let key = "\"$(kubeadm init phase upload-certs --upload-certs | tail -n 1)\"";
+        let join = format!("kubeadm token create --print-join-command --certificate-key {key}");
+        let reset = exact("then empty its node, if that still runs", "kubeadm reset");
+        return vec![
+            remove,
+            reset,
+            exact("on a working node, print the command that joins it", &join),
+        ];
+    }
+    let (name, urls) = (shell_word(&member.name), shell_word(&member.peer_urls.join(",")));
+    let add = format!("etcdctl member add --learner --peer-urls={urls} -- {name}");
+    let text = "then add a learner, start it on an empty data directory with the settings that this prints, and promote it";
+    // A name from the member list may have anything in it, and this line is pasted into a terminal.
+    vec![
+        remove,
+        if add.contains(char::is_control) { Remedy::say(text) } else { etcdctl(text, add) },
+    ]
+}
+
+fn refusal(Situation { observed, .. }: Situation<'_>) -> Vec<Problem> {
+    let ReadResult::Refused(why) = &observed.members else { return Vec::new() };
+    let fix = "correct the certificates or the password that spec.external names";
+    vec![Problem::new(ProblemKind::ReadRefused, why.to_string()).remedy(Remedy::edit_spec(fix))]
+}
+
+fn clusters(Situation { observed, facts, .. }: Situation<'_>) -> Vec<Problem> {
+    let others = facts.external.other_clusters.iter().map(|(url, cluster)| {
+        let cause = format!("{url} is a member of another cluster, {cluster}");
+        let fix = "if it should be one of this cluster, stop it, because clients that reach it have \
+                   other data; compare the member lists";
+        let list = format!("ETCDCTL_ENDPOINTS={} etcdctl member list", shell_word(url));
+        Problem::new(ProblemKind::TwoClusters, cause)
+            .remedy(etcdctl(fix, format!("etcdctl member list; {list}")))
+    });
+    let pinned = observed.record.founding.as_ref().and_then(|it| it.cluster);
+    let replaced = observed.members.known().zip(pinned).filter(|(list, it)| list.cluster != *it);
+    let replaced = replaced.map(|(list, pinned)| {
+        let cause = format!(
+            "the members belong to the cluster {}, and not to {pinned}, so they get no upkeep",
+            list.cluster
+        );
+        let fix = format!(
+            "if you have restored or rebuilt it, write clusterId: \"{}\" into the file of each agent",
+            list.cluster
+        );
+        Problem::new(ProblemKind::OtherCluster, cause).remedy(Remedy::edit_spec(fix))
+    });
+    replaced.into_iter().chain(others).collect()
+}
+
+fn absent_members(situation: Situation<'_>) -> Vec<Problem> {
+    let Situation { observed, facts, .. } = situation;
+    // Members that refuse this machine are not down.
+    if matches!(observed.members, ReadResult::Refused(_)) {
+        return Vec::new();
+    }
+    let has_quorum = observed.members.known().is_some();
+    let members = facts.external.members.iter();
+    let members =
+        members.filter(|(node, _)| !observed.upkeep.defragmenting().any(|it| it == *node));
+    let problems = members.filter_map(|(node, ExternalMember { entry, contact, .. })| {
+        let health = observed.nodes.get(node)?.health;
+        let cause = match contact {
+            Contact::NeverStarted => return Some(never_started(entry).on(node)),
+            Contact::Silent(why) => format!("{node} {why}"),
+            Contact::Answers if health.is_stalled() => format!("{node} answers, but stores no entries"),
+            Contact::Answers if has_quorum && !health.has_leader() => {
+                format!("{node} answers, but does not reach the leader")
+            }
+            Contact::Answers | Contact::OutOfReach => return None,
+        };
+        let look = "on its host, see whether it runs, and what its log says";
+        let mut problem = Problem::new(ProblemKind::MemberDown, cause).on(node).remedy(if is_kubeadm(situation) {
+            exact(look, "crictl ps -a --name etcd; tail -n 50 /var/log/pods/kube-system_etcd-*/etcd/*.log")
+        } else {
+            Remedy::say(look)
+        });
+        // Without a quorum, no member can be removed.
+        if has_quorum {
+            problem.remedies.extend(replace(situation, "if its host or its data is gone", entry));
+        }
+        Some(problem)
+    });
+    problems.collect()
+}
+
+fn never_started(Member { id, role, peer_urls, .. }: &Member) -> Problem {
+    let urls = peer_urls.join(",");
+    let vote = if *role == Role::Voter { ", but counts towards the quorum" } else { "" };
+    let cause = format!("the member {id} at {} has never started{vote}", urls.escape_debug());
+    Problem::new(ProblemKind::MemberNeverStarted, cause)
+        .remedy(etcdctl("start it, or else remove it", format!("etcdctl member remove {id}")))
+}
+
+fn slow_members(Situation { observed, facts, .. }: Situation<'_>) -> Vec<Problem> {
+    let leader = observed.members.known().and_then(|it| it.leader);
+    let (members, slow_disks) = (&facts.external.members, &observed.upkeep.slow_disks);
+    let leads = |it: &ExternalMember| Some(it.entry.id) == leader;
+    // Every read waits for the leader, and for the disks of both.
+    let is_leader_slow = members
+        .iter()
+        .any(|(node, it)| leads(it) && (it.has_slow_link || slow_disks.contains(node)));
+    let mut problems = Vec::new();
+    for (node, member) in members.iter().filter(|(node, _)| !slow_disks.contains(*node)) {
+        let is_stalled = observed.nodes.get(node).is_some_and(|it| it.health.is_stalled());
+        if member.is_lagging && !is_stalled {
+            let cause = format!("{node} applies entries more than a second later than the others");
+            let fix = "on its host, check the load, the disk and the link with `top`, `iostat -x 1` and `ping`";
+            problems.push(
+                Problem::new(ProblemKind::MemberLags, cause).on(node).remedy(Remedy::say(fix)),
+            );
+        } else if member.has_slow_link && (leads(member) || !is_leader_slow) {
+            let whom = if leads(member) { "a quorum" } else { "the leader" };
+            let cause = format!("{node} takes more than 100 ms for a round trip to {whom}");
+            let fix = "on its host, check the way to the other members with `ping`, and the load with `top`";
+            problems
+                .push(Problem::new(ProblemKind::SlowLink, cause).on(node).remedy(Remedy::say(fix)));
+        }
+    }
+    problems
+}
+
+fn membership(Situation { observed, facts, .. }: Situation<'_>) -> Vec<Problem> {
+    if observed.members.known().is_none() {
+        return Vec::new();
+    }
+    let members = || facts.external.members.iter();
+    let is_ready = |it: &ExternalMember| {
+        matches!(it.contact, Contact::Answers | Contact::OutOfReach) && !it.is_lagging
+    };
+    let learners = members().filter(|(_, it)| it.entry.role == Role::Learner && is_ready(it));
+    let mut problems: Vec<_> = learners
+        .map(|(node, it)| {
+            let id = it.entry.id;
+            Problem::new(ProblemKind::LearnerStays, format!("{node} is a learner, and has no vote"))
+                .on(node)
+                .remedy(etcdctl(
+                    "unless that is intended, promote it",
+                    format!("etcdctl member promote {id}"),
+                ))
+        })
+        .collect();
+    let voters = members().filter(|(_, it)| it.entry.role == Role::Voter).count();
+    // A learner is about to change that number.
+    if voters.is_multiple_of(2) && voters == members().count() {
+        let cause =
+            format!("{voters} voters tolerate no more failures than {}", voters.saturating_sub(1));
+        let fix = etcdctl("add a member, or remove one", "etcdctl member list -w table");
+        problems.push(Problem::new(ProblemKind::EvenSize, cause).remedy(fix));
+    }
+    problems
+}
+
+fn versions(Situation { observed, .. }: Situation<'_>) -> Vec<Problem> {
+    let mut nodes = BTreeMap::<_, Vec<_>>::new();
+    for (node, store) in &observed.stores {
+        nodes.entry(store.version.escape_debug().to_string()).or_default().push(node);
+    }
+    let faults = nodes.iter().filter_map(|(version, nodes)| {
+        let (fault, fixed_in) = EtcdRelease::from_number(version)?.known_fault()?;
+        let cause = format!(
+            "etcd {version} runs on {}, and in that release {fault}",
+            comma_separated(nodes)
+        );
+        let fix = format!(
+            "save a snapshot, and upgrade one member after the other to the newest patch release, at least {fixed_in}"
+        );
+        Some(
+            Problem::new(ProblemKind::FaultyRelease, cause)
+                .remedy(etcdctl(fix, "quorate snapshot save before-upgrade.db")),
+        )
+    });
+    let mixed = (nodes.len() > 1).then(|| {
+        let parts =
+            nodes.iter().map(|(version, nodes)| format!("{version} ({})", comma_separated(nodes)));
+        let cause = format!("the members run {}", parts.collect::<Vec<_>>().join(" and "));
+        Problem::new(ProblemKind::MixedVersions, cause)
+            .remedy(Remedy::say("finish the upgrade, or take it back"))
+    });
+    faults.chain(mixed).collect()
+}
+
+fn elections(Situation { facts, observed, .. }: Situation<'_>) -> Vec<Problem> {
+    let problem =
+        Problem::new(ProblemKind::Elections, "the leader changes, and writes wait each time")
+            .remedy(Remedy::say(
+                "unless members are being restarted, look for a slow disk, link or CPU",
+            ));
+    Vec::from_iter(
+        (facts.external.has_elections && observed.members.known().is_some()).then_some(problem),
+    )
+}
+
+/// Files that are mostly unused, and that no agent is going to defragment.
+fn fragmentation(Situation { wanted, observed, facts, .. }: Situation<'_>) -> Vec<Problem> {
+    let Some(list) = observed.members.known() else { return Vec::new() };
+    let view = ClusterView::new(wanted, observed, list);
+    // The remedy of the alarm has the defragmentation.
+    if view.has_no_space_alarm() || !wanted.upkeep.defragments {
+        return Vec::new();
+    }
+    let has_agents = facts.external.agents.is_some();
+    let problem = |(node, store): (&NodeName, &ObservedStore)| {
+        let member = facts.external.members.get(node).filter(|it| !it.is_embedded)?;
+        let (risk, is_measured) =
+            (view.defragmentation_risk(node, store), observed.upkeep.volumes.contains_key(node));
+        let may_pause = view.voters().count() > 2
+            || wanted.upkeep.window.is_some() && view.voters().count() == 1;
+        if !wanted.upkeep.is_fragmented(store)
+            || has_agents && is_measured && may_pause && risk.is_none()
+        {
+            return None;
+        }
+        let cause =
+            format!("at least {}% of the file of {node} is unused", wanted.upkeep.unused_percent);
+        let line = format!("ETCDCTL_ENDPOINTS={} {DEFRAGMENT}", shell_word(member.url.as_ref()?));
+        let text = if view.voters().count() > 2 {
+            "it serves nothing meanwhile, so take one member at a time"
+        } else {
+            "with fewer than three voters, all writes stop meanwhile"
+        };
+        let text = format!("if its disk has room for a copy of the keys, defragment it; {text}");
+        let mut problem = Problem::new(ProblemKind::Fragmented, cause).on(node);
+        problem.remedies.push(risk.map_or_else(|| etcdctl(text, line), Remedy::Say));
+        if has_agents && !is_measured {
+            problem.remedies.push(Remedy::say(
+                "or have an agent on its host measure its disk, with the right dataDir",
+            ));
+        }
+        Some(problem)
+    };
+    observed.stores.iter().filter_map(problem).collect()
+}
+
+fn agents(Situation { facts, observed, .. }: Situation<'_>) -> Vec<Problem> {
+    let Some(AgentFacts { upkeep_address, is_upkeep_missing, dissenters }) = &facts.external.agents
+    else {
+        return Vec::new();
+    };
+    let missing = is_upkeep_missing.then(|| {
+        let cause = format!("no agent at {upkeep_address} answers that it does the upkeep");
+        Problem::new(ProblemKind::UpkeepMissing, cause)
+            .remedy(exact(
+                "on that host, see whether it runs, and has the same file",
+                "systemctl status quorate",
+            ))
+            .remedy(Remedy::edit_spec(
+                "if the host is gone, write another upkeepAddress into the file of each agent",
+            ))
+    });
+    let differing = dissenters.iter().map(|address| {
+        let cause =
+            format!("the agent at {address} has another upkeepAddress than {upkeep_address}");
+        Problem::new(ProblemKind::UpkeepMissing, cause).remedy(Remedy::edit_spec(
+            "give all agents the same file; two that both claim the upkeep do none",
+        ))
+    });
+    let without_quota = observed.stores.iter().find(|it| it.1.quota_bytes.is_none());
+    let without_quota = without_quota.map(|(node, _)| {
+        let cause = format!("{node} does not tell its quota, which the upkeep needs");
+        Problem::new(ProblemKind::UpkeepMissing, cause).remedy(Remedy::edit_spec(
+            "write its --quota-backend-bytes, by default 2Gi, into spec.external.quotaBackendBytes",
+        ))
+    });
+    missing.into_iter().chain(differing).chain(without_quota).collect()
+}

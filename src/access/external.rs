@@ -1,0 +1,112 @@
+//! Observes members that somebody else runs, for a command. This host may have an agent for them.
+
+use quorate_client::Client;
+use quorate_cluster::Fault;
+use quorate_cluster::spec::EtcdCluster;
+use quorate_plan::Step;
+use quorate_plan::report::{Platform, Reconciler, Report};
+
+use super::observer::{Assessment, ClusterState};
+use super::{AccessError, Endpoints, Result};
+use crate::external::{Observation, Observer};
+use crate::local::home::{ClusterHome, UpState};
+use crate::local::last_spec;
+
+/// The observer of a command.
+pub(crate) struct ExternalSource {
+    observer: Observer,
+    /// The home of this host's agent, with its spec.
+    agent: Option<(ClusterHome, EtcdCluster)>,
+}
+
+impl ExternalSource {
+    pub(super) fn of_endpoints(endpoints: &Endpoints) -> ExternalSource {
+        ExternalSource { observer: Observer::new(endpoints.clone()), agent: None }
+    }
+
+    pub(super) fn of_home(home: &ClusterHome) -> Result<ExternalSource> {
+        let spec = last_spec::read_spec(home)?.0;
+        Ok(ExternalSource {
+            observer: Observer::of_spec(&spec, home)?,
+            agent: Some((home.clone(), spec)),
+        })
+    }
+
+    pub(super) fn client(&self) -> &Client {
+        &self.observer.client
+    }
+
+    pub(super) fn home(&self) -> Option<&ClusterHome> {
+        self.agent.as_ref().map(|it| &it.0)
+    }
+
+    /// The members' URLs, as of one round of calls.
+    pub(super) async fn find_members(&mut self) -> Vec<(String, String)> {
+        let members = Box::pin(self.observer.observe()).await.facts.external.members;
+        let urls: Vec<_> =
+            members.into_iter().filter_map(|(node, it)| Some((node.0, it.url?))).collect();
+        let seeds = self.observer.endpoints.urls.iter().map(|it| (it.clone(), it.clone()));
+        if urls.is_empty() { seeds.collect() } else { urls }
+    }
+
+    /// Observes and judges. A caller that does so `only_once` waits for a second sample.
+    pub(super) async fn assess(
+        &mut self,
+        only_once: bool,
+    ) -> Result<(ClusterState, Assessment, Option<UpState>)> {
+        if let Some((home, spec)) = self.agent.as_mut() {
+            let present = last_spec::read_spec(home)?.0;
+            if present != *spec {
+                (self.observer, *spec) = (Observer::of_spec(&present, home)?, present);
+            }
+        }
+        let up = self.home().map(ClusterHome::read_up_state).transpose()?.flatten();
+        self.observer.own_backup = self.home().map(ClusterHome::read_status).transpose()?.flatten();
+        if let Some(backup) = self.observer.own_backup.as_mut().filter(|_| up.is_none()) {
+            backup.ready = false;
+            backup.set_fault(Some(Fault::new("the job runs only with the agent", "start it")));
+        }
+        let seen = if only_once {
+            Box::pin(self.observer.look()).await
+        } else {
+            Box::pin(self.observer.observe()).await
+        };
+        let mut step = self.observer.next_step(&seen);
+        let Observation { mut observed, mut facts, statuses, notes, unknown, mistake, .. } = seen;
+        if let Some((home, spec)) = &self.agent {
+            facts.is_paused = spec.spec.is_paused();
+            facts.refused_specs.extend(
+                up.iter().filter_map(|it| it.spec_problem.as_ref()).map(Fault::without_fix),
+            );
+            home.add_facts_of_up(&mut facts, up.as_ref());
+            observed.upkeep.slow_disks.extend(up.iter().flat_map(|it| it.slow_disks.clone()));
+            if let (Platform::External(platform), Some(agents)) =
+                (&mut facts.platform, &mut facts.external.agents)
+            {
+                platform.agent = Some(home.paths());
+                agents.is_upkeep_missing |= up.is_none() && self.observer.does_upkeep();
+            }
+            // Only the agent knows what it has just done, and so whether more is due.
+            step = if step.is_passive() { step } else { Step::Done };
+        } else if let Some(mistake) = mistake {
+            return Err(AccessError::Failed(mistake));
+        }
+        let (wanted, is_paused) = (self.observer.wanted.clone(), facts.is_paused);
+        let report = Report::new(&wanted, &observed, step.clone(), &facts);
+        let is_reconciler_hung = matches!(facts.reconciler, Reconciler::Stalled { .. });
+        let assessment =
+            Assessment { problems: report.problem_views(), is_reconciler_hung, report };
+        let state = ClusterState {
+            wanted,
+            observed,
+            statuses,
+            step,
+            hosts: Vec::new(),
+            is_paused,
+            notes,
+            unknown,
+            pages: None,
+        };
+        Ok((state, assessment, up))
+    }
+}

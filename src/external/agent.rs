@@ -1,0 +1,431 @@
+//! The agent beside external members. It takes the turns of every reconciler, but plans only a
+//! `CareStep`, and has no way to change a node.
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::time::Duration;
+
+use quorate_client::{Client, TimeLimit};
+use quorate_cluster::rollout::RolloutRecord;
+use quorate_cluster::spec::{AuthSpec, ClusterSpec, EtcdCluster, check_same_cluster};
+use quorate_cluster::{Fault, MemberList, NodeName, ReadResult, Timestamp, Wanted};
+use quorate_io::StopSignals;
+use quorate_io::clock::Clock;
+use quorate_plan::report::external::Contact;
+use quorate_plan::report::{self, Facts};
+use quorate_plan::security::SecurityProgress;
+use quorate_plan::{Step, WaitReason};
+use quorate_reconcile::auth::Passwords;
+use quorate_reconcile::membership::not_now;
+use quorate_reconcile::metrics::Metrics;
+use quorate_reconcile::{Executor, Failures, Members, Outcome, StatusWrite, Turn, Work, take_turn};
+
+use super::agents::{Page, PageServer};
+use super::home::{LastMembers, backup_job_command, is_care_home};
+use super::{Observation, Observer};
+use crate::local::cluster_file::{self, SpecSource};
+use crate::local::home::{ClusterHome, RecordFile};
+use crate::local::run::{Emit, End, Event, Platform, Run, write_home_hint};
+use crate::local::{BadInput, Engine, LastStatus, LocalExecutor, RunError, last_spec};
+
+/// The pause between two turns. It is longer than elsewhere, because no repair waits for them.
+const IDLE_PAUSE: Duration = Duration::from_secs(2);
+/// The pause after a step, and while the quota is filling.
+const BUSY_PAUSE: Duration = Duration::from_millis(250);
+/// How often the certificates are read again, which their owner renews without telling.
+const RELOAD_INTERVAL_MS: u64 = 60_000;
+/// The same while the members refuse the agent.
+const REFUSED_RELOAD_INTERVAL_MS: u64 = 5_000;
+/// Opening the port on which the other agents ask.
+const PAGE: Work = Work("page");
+
+/// Runs the agent until a signal arrives or its home is lost.
+pub(crate) async fn run(
+    home: &ClusterHome,
+    file: &Path,
+    metrics_address: Option<SocketAddr>,
+    emit: Emit<'_>,
+) -> Result<End, RunError> {
+    let signals = StopSignals::new()?;
+    let bytes = cluster_file::read_file(file);
+    // A file that was broken meanwhile must not end the backups at the next boot.
+    let (spec, file_problem) = match bytes
+        .as_ref()
+        .map_err(|it| BadInput(it.0.clone()).into())
+        .and_then(|it| check_file(home, file, it.clone()))
+    {
+        Ok(spec) => (spec, None),
+        Err(error) if is_care_home(home) => {
+            (last_spec::read_spec(home)?.0, Some(error.to_string()))
+        }
+        Err(error) => return Err(error),
+    };
+    home.create()?;
+    let (home, name) = (home.lock()?, spec.metadata.name.clone());
+    // This file comes first, because it says that no member is ever run from this home.
+    if !is_care_home(&home) {
+        last_spec::write_spec(&home, &spec)?;
+        home.write_status(Some(&LastMembers::default()))?;
+    }
+    if home.read_record()?.is_none() {
+        home.write_record(&RecordFile::new(&name, spec.token()))?;
+    }
+    last_spec::write_spec(&home, &spec)?;
+    let wanted = spec.resolve_external().map_err(|it| BadInput(it.to_string()))?;
+    write_home_hint(&home, true, &wanted, &mut |it| emit(Event::Finding(it)));
+    emit(Event::Progress(&format!("{name}: external members, home {}", home.dir().display())));
+
+    let watched = Some((file, bytes.unwrap_or_default()));
+    let mut run = Run::new(&name, &home, &Engine::Embedded, watched, metrics_address, emit)?;
+    run.set_file_problem(file_problem);
+    let local = LocalExecutor::new(home.clone(), Engine::Embedded);
+    let mut agent = Agent {
+        spec,
+        home,
+        local,
+        connection: None,
+        server: PageServer::default(),
+        statuses: [].into(),
+    };
+    run.write_state(None, &agent.local)?;
+    Box::pin(run.run(&mut agent, signals)).await
+}
+
+/// The spec in a file, if an agent in this home may follow it.
+fn check_file(home: &ClusterHome, path: &Path, bytes: Vec<u8>) -> Result<EtcdCluster, RunError> {
+    let (spec, text) = cluster_file::parse_spec(bytes, path)?;
+    let in_file = |error| SpecSource::spec_error(Some(SpecSource { path, text: &text }), error);
+    let dir = home.dir().display();
+    if spec.spec.external.is_none() {
+        let fix = "to have Quorate run the members, use `quorate install` with this file";
+        return Err(BadInput(format!(
+            "{} lacks spec.external, and {dir} is the home of external members; {fix}",
+            path.display()
+        ))
+        .into());
+    }
+    spec.resolve_external().map_err(in_file)?;
+    if let Some(record) = home.read_record()? {
+        if !is_care_home(home) {
+            return Err(BadInput(format!(
+                "{dir} is the home of members that Quorate runs; name another with --home"
+            ))
+            .into());
+        }
+        check_same_cluster(&record.name, &record.token, &spec).map_err(in_file)?;
+    }
+    Ok(spec)
+}
+
+struct Agent {
+    /// The spec in force.
+    spec: EtcdCluster,
+    home: ClusterHome,
+    /// It only runs the backup job, and remembers what fails.
+    local: LocalExecutor,
+    /// `None` while the files that the spec names cannot be read, as after `kubeadm reset`.
+    connection: Option<Connection>,
+    server: PageServer,
+    statuses: std::collections::BTreeMap<NodeName, LastStatus>,
+}
+
+struct Connection {
+    observer: Observer,
+    /// For the steps, which take longer than a status.
+    client: Client,
+    loaded_at: Timestamp,
+    is_refused: bool,
+}
+
+impl Agent {
+    /// Reads the certificates and the password, if that is due.
+    async fn connect(&mut self) -> Result<(), BadInput> {
+        let now = Clock.steady_now();
+        match &mut self.connection {
+            Some(it) if it.is_refused && now.since(it.loaded_at) >= REFUSED_RELOAD_INTERVAL_MS => {}
+            Some(it) => {
+                if now.since(it.loaded_at) >= RELOAD_INTERVAL_MS {
+                    it.loaded_at = now;
+                    let of_page = it.observer.agents.iter().filter_map(|it| it.tls.as_ref());
+                    // Files that cannot be read leave the former ones in use, whose end is reported.
+                    of_page.chain([&it.observer.endpoints.tls]).for_each(|it| drop(it.reload()));
+                }
+                return Ok(());
+            }
+            None => {}
+        }
+        let mut observer = Observer::of_spec(&self.spec, &self.home)?;
+        observer.is_agent = true;
+        let client = observer.client.sharing_connections(TimeLimit::Change);
+        self.connection = Some(Connection { observer, client, loaded_at: now, is_refused: false });
+        self.server.close().await;
+        Ok(())
+    }
+}
+
+impl Platform for Agent {
+    const READS_FILE_AFTER_TURN: bool = false;
+    const DESPITE_FAILURE: &str = "it is tried again";
+
+    async fn accept_file(
+        &mut self,
+        run: &mut Run<'_>,
+        path: &Path,
+        bytes: Vec<u8>,
+    ) -> Result<Option<End>, RunError> {
+        let spec = check_file(&self.home, path, bytes)?;
+        if spec != self.spec {
+            // This is no `BadInput`, so that the same spec is tried again once its files are there.
+            let observer =
+                Observer::of_spec(&spec, &self.home).map_err(|it| RunError::Other(it.into()))?;
+            last_spec::write_spec(&self.home, &spec)?;
+            (run.emit)(Event::Progress("the file has changed; following it"));
+            match &mut self.connection {
+                // What is remembered spaces the defragmentations, so it stays while the members do.
+                Some(it) if spec.spec.external == self.spec.spec.external => {
+                    it.observer.wanted.upkeep = observer.wanted.upkeep;
+                }
+                connection => *connection = None,
+            }
+            self.spec = spec;
+        }
+        Ok(None)
+    }
+
+    async fn take_turn(&mut self, run: &mut Run<'_>) -> Result<Turn, RunError> {
+        self.connect().await.map_err(|it| RunError::Other(it.into()))?;
+        let Agent { spec, home, local, connection, server, statuses } = self;
+        let Some(Connection { observer, client, is_refused, .. }) = connection else {
+            return Err(RunError::Other("the agent is not connected".into()));
+        };
+        let (metrics, file_problem) = (run.metrics(), run.file_problem());
+        let mut turn = CareTurn {
+            spec: &spec.spec,
+            home,
+            local,
+            observer,
+            client,
+            server,
+            metrics,
+            file_problem,
+            statuses,
+        };
+        let turn = Box::pin(take_turn(&mut turn)).await?;
+        *is_refused = matches!(turn.seen.members, ReadResult::Refused(_));
+        Ok(turn)
+    }
+
+    fn executor(&mut self) -> &mut LocalExecutor {
+        &mut self.local
+    }
+
+    fn finish_turn(&mut self, run: &mut Run<'_>, turn: Turn) -> Duration {
+        let written = run.write_state(Some(&turn), &self.local);
+        run.report_turn(&turn, &self.spec.spec, &self.statuses, &self.local);
+        run.note_write(written, &mut self.local);
+        let has_acted = !turn.step.is_passive() && turn.outcome == Outcome::Done;
+        let does_upkeep = self.connection.as_ref().is_some_and(|it| it.observer.does_upkeep());
+        let is_filling =
+            does_upkeep && turn.step == Step::Done && turn.seen.upkeep.compaction.is_imminent;
+        if has_acted || is_filling { BUSY_PAUSE } else { IDLE_PAUSE }
+    }
+
+    async fn stop(&mut self, run: &mut Run<'_>, mut signals: StopSignals) -> Result<End, RunError> {
+        (run.emit)(Event::Ending("the agent ends; the members are left as they are"));
+        tokio::select! {
+            () = self.local.stop_backup_job() => {}
+            () = signals.wait_for_signal() => {}
+        }
+        Ok(End::Stopped)
+    }
+}
+
+/// One turn of the agent.
+struct CareTurn<'a> {
+    spec: &'a ClusterSpec,
+    home: &'a ClusterHome,
+    local: &'a mut LocalExecutor,
+    observer: &'a mut Observer,
+    client: &'a Client,
+    server: &'a mut PageServer,
+    metrics: std::sync::Arc<Metrics>,
+    file_problem: Option<&'a str>,
+    statuses: &'a mut std::collections::BTreeMap<NodeName, LastStatus>,
+}
+
+impl Executor for CareTurn<'_> {
+    type Error = RunError;
+    type Observation = Observation;
+
+    fn spec(&self) -> &ClusterSpec {
+        self.spec
+    }
+
+    fn wanted(&self) -> &Wanted {
+        &self.observer.wanted
+    }
+
+    fn members(&mut self, seen: &Observation) -> Members<'_> {
+        let answering =
+            seen.facts.external.members.iter().filter(|it| it.1.contact == Contact::Answers);
+        let client_urls: std::collections::BTreeMap<_, _> =
+            answering.filter_map(|(node, it)| Some((node.clone(), it.url.clone()?))).collect();
+        let with_leader = client_urls.iter().filter(|it| seen.observed.stores.contains_key(it.0));
+        Members {
+            client: self.client,
+            endpoints: with_leader.map(|it| it.1.clone()).collect(),
+            client_urls,
+            lease: None,
+            history: &mut self.observer.history,
+            auth: &mut self.local.auth,
+        }
+    }
+
+    fn failures(&mut self) -> &mut Failures {
+        &mut self.local.failures
+    }
+
+    async fn begin(&mut self) -> Result<Observation, RunError> {
+        let seen = self.observe().await?;
+        if let Some(agents) = self.observer.agents.as_ref().filter(|_| !self.server.is_open()) {
+            // `publish` tries again, and reports the error.
+            drop(self.server.follow(agents, &self.observer.place, &self.metrics).await);
+        }
+        Ok(seen)
+    }
+
+    async fn observe(&mut self) -> Result<Observation, RunError> {
+        Ok(Box::pin(self.observer.observe()).await)
+    }
+
+    fn plan(&self, seen: &Observation) -> Step {
+        // Whoever has the port may be a second agent for the same upkeep.
+        if self.observer.does_upkeep() && !self.server.is_open() {
+            let what = WaitReason::Agents("spec.external.agentPort to be opened".into());
+            return Step::Wait { what, since: None };
+        }
+        self.observer.next_step(seen)
+    }
+
+    /// While the upkeep waits, not even the calls are made that would prepare it.
+    fn is_in_charge(&self, _: &Observation, step: &Step) -> bool {
+        self.observer.does_upkeep() && !matches!(step, Step::Wait { .. })
+    }
+
+    async fn change_nodes(&mut self, _: &Observation, _: &Step) -> Result<Outcome, RunError> {
+        Ok(not_now("the members are external"))
+    }
+
+    async fn run_backup_job(&mut self, seen: &Observation) -> Result<(), RunError> {
+        let (members, others) = (&seen.facts.external.members, &seen.facts.external.other_clusters);
+        // The job refuses endpoints that are of different clusters.
+        let urls =
+            members.values().filter_map(|it| it.url.clone()).filter(|it| !others.contains_key(it));
+        let urls: Vec<_> =
+            if members.is_empty() { self.observer.endpoints.urls.clone() } else { urls.collect() };
+        let is_elsewhere =
+            seen.pages.values().any(|it| it.backup.as_ref().is_some_and(|it| it.ready));
+        let works_here = self.observer.own_backup.as_ref().is_some_and(|it| it.ready);
+        // A directory may be another one on each host. A bucket is the same, and needs only one job.
+        let backup = self
+            .spec
+            .backup
+            .as_ref()
+            .filter(|it| it.store.path.is_some() || works_here || !is_elsewhere);
+        let command = backup
+            .zip(self.spec.external.as_ref())
+            .map(|(backup, it)| backup_job_command(self.home, backup, it));
+        if self.spec.backup.is_some() {
+            self.local.write_backup_endpoints(&urls)?;
+        }
+        let own = self.local.keep_backup_job(backup.zip(command), &urls, true).await;
+        self.observer.own_backup =
+            own.filter(|_| !(self.local.is_backup_standby() && is_elsewhere));
+        Ok(self.home.update_status(self.observer.own_backup.as_ref())?)
+    }
+
+    fn facts(&self, seen: &Observation) -> Facts {
+        let mut facts = Facts {
+            is_paused: self.spec.is_paused(),
+            refused_specs: Vec::from_iter(self.file_problem.map(Fault::without_fix)),
+            of_reconciler: self.local.failures.problems(),
+            ..seen.facts.clone()
+        };
+        if let report::Platform::External(it) = &mut facts.platform {
+            it.agent = Some(self.home.paths());
+        }
+        facts
+    }
+
+    async fn publish(
+        &mut self,
+        seen: Observation,
+        _: &Turn,
+        _: StatusWrite,
+    ) -> Result<(), RunError> {
+        let Observer { roster, place, agents, own_backup, endpoints, .. } = &*self.observer;
+        if let Some(agents) = agents {
+            let page = Page {
+                cluster: roster.list.as_ref().map(|it| it.cluster),
+                member: place.member,
+                volume: None,
+                does_upkeep: place.does_upkeep,
+                upkeep_address: agents.upkeep_address.clone(),
+                backup: own_backup.clone(),
+            };
+            self.server.publish(page, endpoints.data_dir.clone());
+            let served = self.server.follow(agents, place, &self.metrics).await;
+            self.local.failures.note(PAGE, served.map_err(RunError::from));
+        }
+        *self.statuses = seen.statuses;
+        // The leader is left out, so that an election writes nothing to a disk that etcd may share.
+        let list = roster.list.clone().map(|it| MemberList { leader: None, ..it });
+        Ok(self.home.update_status(Some(&LastMembers { list }))?)
+    }
+
+    // External members have no recovery, no record, no users and no stages of TLS that Quorate keeps.
+
+    async fn recover(&mut self, _: &Observation, _: &Step) -> Result<bool, RunError> {
+        Ok(false)
+    }
+
+    async fn prepare(&mut self, _: &Observation, _: &Step) -> Result<Option<Outcome>, RunError> {
+        Ok(None)
+    }
+
+    fn find_refusal(&self, _: &Observation, _: &Step) -> Option<Outcome> {
+        None
+    }
+
+    async fn record(&mut self, _: &Observation, _: &Step) -> Result<Option<Outcome>, RunError> {
+        Ok(None)
+    }
+
+    async fn record_verdict(&mut self, _: &Observation, _: RolloutRecord) -> Result<(), RunError> {
+        Ok(())
+    }
+
+    fn recorded_security(&self) -> Result<SecurityProgress, RunError> {
+        Ok(SecurityProgress::default())
+    }
+
+    async fn read_passwords(&self, _: &AuthSpec) -> Option<Passwords> {
+        None
+    }
+
+    fn can_move_tls(&self, _: &Observation) -> bool {
+        false
+    }
+
+    async fn record_security(
+        &mut self,
+        _: &Observation,
+        _: SecurityProgress,
+    ) -> Result<Option<Outcome>, RunError> {
+        Ok(None)
+    }
+
+    async fn prune(&mut self, _: &Observation, _: StatusWrite) -> Result<(), RunError> {
+        Ok(())
+    }
+}

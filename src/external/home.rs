@@ -1,0 +1,55 @@
+//! The home of an agent of external members. It has no nodes, only the files of the agent and of its
+//! backup job, and `external.json` with the last member list.
+
+use std::path::Path;
+
+use quorate_cluster::MemberList;
+use quorate_cluster::render::backup::CommandLine;
+use quorate_cluster::spec::{BackupSpec, ExternalSpec};
+use serde::{Deserialize, Serialize};
+
+use crate::local::HOST_HOMES_DIR;
+use crate::local::auth::read_password;
+use crate::local::home::ClusterHome;
+use crate::local::status_files::StoredStatus;
+
+/// With this list, the members are still found when all endpoints of the spec have been replaced.
+#[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct LastMembers {
+    pub(super) list: Option<MemberList>,
+}
+
+impl StoredStatus for LastMembers {
+    const FILE_NAME: &'static str = "external.json";
+}
+
+/// Whether this is the home of an agent of external members.
+pub(crate) fn is_care_home(home: &ClusterHome) -> bool {
+    home.dir().join(LastMembers::FILE_NAME).exists()
+}
+
+/// No cluster's name has a dot, so an adoption or a move that follows gets another home.
+pub(crate) fn default_home(name: &str) -> ClusterHome {
+    ClusterHome::new(Path::new(HOST_HOMES_DIR).join(format!("{name}.care")))
+}
+
+/// The command of the backup job, with the certificates and the password of the agent.
+pub(crate) fn backup_job_command(
+    home: &ClusterHome,
+    backup: &BackupSpec,
+    spec: &ExternalSpec,
+) -> CommandLine {
+    let mut job =
+        CommandLine::backup_job(backup, &home.backup_endpoints_file().to_string_lossy(), None);
+    // The agent reports a file that cannot be read.
+    let password = spec.root_password_file.as_deref().and_then(|it| read_password(it).ok());
+    let variables = [
+        ("ETCDCTL_CACERT", spec.ca_file.clone()),
+        ("ETCDCTL_CERT", spec.cert_file.clone()),
+        ("ETCDCTL_KEY", spec.key_file.clone()),
+        ("ETCDCTL_USER", password.as_ref().map(|_| "root".to_owned())),
+        ("ETCDCTL_PASSWORD", password.map(quorate_reconcile::auth::Password::into_text)),
+    ];
+    job.env.extend(variables.into_iter().filter_map(|(name, it)| Some((name, it?))));
+    job
+}

@@ -1,0 +1,86 @@
+//! The checks of `quorate install` for an agent of external members, and what an adoption or a move
+//! takes over from such an agent.
+
+use std::path::Path;
+
+use quorate_cluster::spec::{ClusterSpec, EtcdCluster};
+use quorate_engine::platform::sockets::{
+    check_free, describe_listen_error, find_listening_process,
+};
+
+use super::{Observer, default_home};
+use crate::hosts::install::{self, CLUSTER_FILE};
+use crate::hosts::is_host_home;
+use crate::local::finding::Finding;
+use crate::local::{RunError, cluster_file};
+
+/// Checks that the agent would find the cluster that the file means, and could do its work.
+pub(crate) async fn check_host(cluster: &EtcdCluster) -> Result<Vec<Finding>, RunError> {
+    let (home, mut findings) = (default_home(&cluster.metadata.name), Vec::new());
+    let mut observer = Observer::of_spec(cluster, &home)?;
+    let seen = Box::pin(observer.observe()).await;
+    let installed = cluster_file::read_spec(Some(Path::new(CLUSTER_FILE))).ok().map(|it| it.spec);
+    // The agent of members that Quorate runs would be replaced, and nothing would repair them any more.
+    if let Some(other) = installed
+        .filter(|it| it.spec.external.is_none() || it.metadata.name != cluster.metadata.name)
+    {
+        let name = other.metadata.name;
+        let runs_members = is_host_home(&crate::hosts::run::default_home(&name));
+        let down = if runs_members { "quorate down --delete-data" } else { "quorate down" };
+        return Err(crate::local::BadInput(format!(
+            "{CLUSTER_FILE} is the file of another agent, that of {name}; to give that up on this host, run \
+             `{down}` and delete the file"
+        ))
+        .into());
+    }
+    let pinned = observer.roster.pinned;
+    match &seen.observed.members {
+        quorate_cluster::ReadResult::Known(list) if Some(list.cluster) == pinned => {}
+        quorate_cluster::ReadResult::Known(list) => findings.push(Finding::Error(format!(
+            "spec.external.clusterId: the endpoints belong to the cluster {}; correct the one or the other",
+            list.cluster
+        ))),
+        quorate_cluster::ReadResult::Refused(why) => findings.push(Finding::Error(format!(
+            "spec.external: {why}; correct its certificates or its password"
+        ))),
+        quorate_cluster::ReadResult::Unknown(why) => findings.push(Finding::Warning(format!(
+            "spec.external.endpoints: {why}; the agent waits for a quorum"
+        ))),
+    }
+    if let Some(agents) = &observer.agents {
+        let own_pid = install::agent_pid();
+        for address in agents.sockets(&observer.place) {
+            let is_own = || find_listening_process(address).is_some_and(|it| Some(it.0) == own_pid);
+            if let Some(error) = check_free(address).err().filter(|_| !is_own()) {
+                findings.push(Finding::Error(format!(
+                    "spec.external.agentPort: {}",
+                    describe_listen_error(address, &error)
+                )));
+            }
+        }
+        let address = &agents.upkeep_address;
+        if !observer.does_upkeep() && !seen.pages.values().any(|it| it.does_upkeep) {
+            findings.push(Finding::Note(format!(
+                "the upkeep is done by the agent at {address}, so install one there too"
+            )));
+        }
+    }
+    if observer.place.member.is_none() && seen.observed.members.known().is_some() {
+        findings.push(Finding::Note(
+            "spec.external.dataDir has no member's data on this host, so this agent measures no disk for a \
+             defragmentation"
+                .to_owned(),
+        ));
+    }
+    findings.extend(install::check_secrets(&cluster.spec).await);
+    Ok(findings)
+}
+
+/// Gives a new spec the backups and the upkeep of this host's agent, if that has external members. The
+/// spec's agent takes that one's place, which would otherwise end the backups without a word.
+pub(crate) fn carry_over(spec: &mut ClusterSpec) {
+    let installed = cluster_file::read_spec(Some(Path::new(CLUSTER_FILE))).ok();
+    if let Some(former) = installed.map(|it| it.spec.spec).filter(|it| it.external.is_some()) {
+        (spec.backup, spec.maintenance) = (former.backup, former.maintenance);
+    }
+}

@@ -1,0 +1,509 @@
+//! Makes the planner's observation of external members, for `status`, `ui` and the agent alike.
+
+use std::borrow::{Borrow, BorrowMut};
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::Duration;
+
+use quorate_client::{Client, Status};
+use quorate_cluster::backup::BackupStatus;
+use quorate_cluster::spec::EtcdCluster;
+use quorate_cluster::time::format_time;
+use quorate_cluster::tls::{TlsFaultKind, TlsMode, TlsStage, TlsStatus};
+use quorate_cluster::{
+    ClusterRecord, DataOwner, Fault, Founding, Member, NodeName, Observed, ObservedNode, Process,
+    Role, Timestamp, UpkeepPolicy, Wanted, WantedNode,
+};
+use quorate_io::clock::Clock;
+use quorate_plan::report::external::{AgentFacts, Contact, ExternalFacts, ExternalMember};
+use quorate_plan::report::{External, Facts, Platform, ServiceStatus};
+use quorate_plan::{Step, WaitReason, care};
+use quorate_reconcile::history::{ObservationHistory, Readings};
+use quorate_reconcile::rollout::RolloutReadings;
+use quorate_reconcile::stalls::STALL_MS;
+
+use super::agents::{Agents, Page, Place, measure};
+use super::home::LastMembers;
+use super::roster::{Answers, Failure, FailureKind, Roster};
+use super::samples::{MemberSamples, Samples};
+use super::{Endpoints, KUBEADM_MANIFEST};
+use crate::local::home::ClusterHome;
+use crate::local::{BadInput, LastStatus};
+use crate::top::escape;
+
+/// How long a member may take to answer. It is etcdctl's time to connect.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+/// The time between the two samples of a command.
+const SAMPLE_PAUSE: Duration = Duration::from_secs(1);
+/// The least time between two samples of the metrics, for a person and while a member is silent.
+const FAST_SAMPLE_MS: u64 = 900;
+/// The same for an agent otherwise. etcd takes some milliseconds to write that page.
+const SLOW_SAMPLE_MS: u64 = 20_000;
+/// How often it is checked whose data this machine has.
+const PLACE_INTERVAL_MS: u64 = 10_000;
+
+/// Observes one cluster, and remembers what only shows over time.
+pub(crate) struct Observer {
+    pub(crate) endpoints: Endpoints,
+    pub(crate) client: Client,
+    /// Its nodes are the members of the last list.
+    pub(crate) wanted: Wanted,
+    /// The state of this host's backup job.
+    pub(crate) own_backup: Option<BackupStatus>,
+    pub(super) roster: Roster,
+    pub(super) history: ObservationHistory,
+    pub(super) agents: Option<Agents>,
+    pub(super) place: Place,
+    pub(super) is_agent: bool,
+    placed_at: Option<Timestamp>,
+    samples: Samples,
+}
+
+/// One observation, with all that a report needs.
+pub(crate) struct Observation {
+    pub(crate) observed: Observed,
+    pub(crate) facts: Facts,
+    pub(crate) statuses: BTreeMap<NodeName, LastStatus>,
+    /// What is unusual about each member.
+    pub(crate) notes: BTreeMap<NodeName, String>,
+    /// What cannot be read from here, and so may hide a problem.
+    pub(crate) unknown: Vec<String>,
+    /// The mistake in a command's options that has kept it from seeing the cluster, with its fix.
+    pub(crate) mistake: Option<String>,
+    pub(super) pages: BTreeMap<String, Page>,
+}
+
+impl Borrow<Observed> for Observation {
+    fn borrow(&self) -> &Observed {
+        &self.observed
+    }
+}
+
+impl BorrowMut<Observed> for Observation {
+    fn borrow_mut(&mut self) -> &mut Observed {
+        &mut self.observed
+    }
+}
+
+impl Observer {
+    /// For a cluster without agents.
+    pub(crate) fn new(endpoints: Endpoints) -> Observer {
+        Observer {
+            client: Client::with_tls(ANSWER_TIMEOUT, endpoints.tls.clone())
+                .with_credentials(endpoints.credentials.clone()),
+            wanted: Wanted::external("etcd", BTreeMap::new(), UpkeepPolicy::default()),
+            roster: Roster::new(endpoints.urls.clone()),
+            own_backup: None,
+            history: ObservationHistory::default(),
+            agents: None,
+            place: Place::default(),
+            is_agent: false,
+            placed_at: None,
+            samples: Samples::default(),
+            endpoints,
+        }
+    }
+
+    /// For the cluster of a spec with `external`. `home` may have its last member list.
+    pub(crate) fn of_spec(cluster: &EtcdCluster, home: &ClusterHome) -> Result<Observer, BadInput> {
+        let wanted = cluster.resolve_external().map_err(|it| BadInput(it.to_string()))?;
+        let spec = cluster
+            .spec
+            .external
+            .as_ref()
+            .ok_or_else(|| BadInput("the spec lacks `external`".to_owned()))?;
+        let was_reset = spec.kubeadm == Some(true) && !Path::new(KUBEADM_MANIFEST).exists();
+        let or_join =
+            if was_reset { ", or join this node again if kubeadm has reset it" } else { "" };
+        let in_spec = |BadInput(it)| BadInput(format!("spec.external.{it}{or_join}"));
+        let mut observer = Observer::new(Endpoints::of_spec(spec).map_err(in_spec)?);
+        (observer.wanted, observer.agents) = (wanted, Some(Agents::new(spec).map_err(in_spec)?));
+        observer.roster.pinned = spec.cluster();
+        // Without the list, the endpoints of the spec still lead to the members.
+        observer.roster.list =
+            home.read_status::<LastMembers>().ok().flatten().and_then(|it| it.list);
+        Ok(observer)
+    }
+
+    /// The step of the agent on this host.
+    pub(crate) fn next_step(&self, seen: &Observation) -> Step {
+        match &seen.facts.external.agents {
+            Some(agents) if self.place.does_upkeep && agents.dissenters.is_empty() => {
+                care::next_step(&self.wanted, &seen.observed).into()
+            }
+            Some(_) if self.place.does_upkeep => Step::Wait {
+                what: WaitReason::Agents("all agents to have the same file".into()),
+                since: None,
+            },
+            _ => Step::Done,
+        }
+    }
+
+    /// Whether the agent on this host is the one that does the upkeep.
+    pub(crate) fn does_upkeep(&self) -> bool {
+        self.place.does_upkeep
+    }
+
+    /// Observes for a command that does so only once: twice, and longer if that leaves a doubt.
+    pub(crate) async fn look(&mut self) -> Observation {
+        self.roster.given_up = Some(BTreeMap::new());
+        let (mut seen, begun) = (self.observe().await, Clock.steady_now());
+        while seen.mistake.is_none() {
+            tokio::time::sleep(SAMPLE_PAUSE).await;
+            seen = self.observe().await;
+            let has_stalled = seen.observed.nodes.values().any(|it| it.health.is_stalled());
+            if !self.samples.is_undecided()
+                || has_stalled
+                || Clock.steady_now().since(begun) > STALL_MS + 1_000
+            {
+                break;
+            }
+        }
+        seen
+    }
+
+    pub(crate) async fn observe(&mut self) -> Observation {
+        let (asked_at, former) =
+            (Clock.steady_now(), self.roster.list.as_ref().map(|it| it.members.clone()));
+        let answers = Box::pin(self.roster.call(&self.client)).await;
+        let (roster, list) = (&self.roster, self.roster.list.as_ref());
+        if former.as_ref() != list.map(|it| &it.members)
+            || self.placed_at.is_none_or(|at| asked_at.since(at) >= PLACE_INTERVAL_MS)
+        {
+            let upkeep_address = self.agents.as_ref().map(|it| it.upkeep_address.as_str());
+            if upkeep_address.is_some() || self.endpoints.data_dir.is_some() {
+                self.place = Place::find(list, self.endpoints.data_dir.as_deref(), upkeep_address);
+            }
+            self.placed_at = Some(asked_at);
+        }
+        let answering: Vec<_> =
+            roster.members().filter_map(|it| roster.find_status(&answers.by_url, it.id)).collect();
+        let is_quiet = self.is_agent && answering.len() == roster.members().count();
+        let interval_ms = if is_quiet { SLOW_SAMPLE_MS } else { FAST_SAMPLE_MS };
+        let pages = async { Some(self.agents.as_ref()?.read_pages(list, &self.place).await) };
+        let samples = self.samples.take(&self.client, &answering, asked_at, interval_ms);
+        let (pages, ()) = Box::pin(async { tokio::join!(pages, samples) }).await;
+        self.conclude(&answers, pages.unwrap_or_default())
+    }
+
+    fn conclude(&mut self, answers: &Answers, pages: BTreeMap<String, Page>) -> Observation {
+        let (mut unknown, now) = (Vec::new(), Clock.steady_now());
+        let (mut members, mut statuses, mut notes) =
+            (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+        for entry in self.roster.members() {
+            let (node, samples) = (self.name(entry), self.samples.of(entry.id));
+            let metrics = samples.and_then(MemberSamples::latest);
+            let status = self.roster.find_status(&answers.by_url, entry.id).map(|it| it.1.clone());
+            let (contact, note) = match &status {
+                Some(status) => (
+                    Contact::Answers,
+                    describe_answering(
+                        &node,
+                        status,
+                        samples,
+                        self.endpoints.quota_bytes,
+                        &mut unknown,
+                    ),
+                ),
+                None => self.judge_silence(&node, entry, answers, &mut unknown),
+            };
+            if let Some(mut status) = status {
+                // etcd has its quota in its status since 3.6.
+                status.store.quota_bytes = status
+                    .store
+                    .quota_bytes
+                    .or(metrics.and_then(|it| it.quota_bytes))
+                    .or(self.endpoints.quota_bytes);
+                statuses.insert(node.clone(), status);
+            }
+            notes.insert(node.clone(), note);
+            members.insert(
+                node,
+                ExternalMember {
+                    entry: entry.clone(),
+                    url: self.roster.url_of(entry),
+                    contact,
+                    is_lagging: samples.is_some_and(|it| it.is_lagging),
+                    has_slow_link: samples.is_some_and(|it| it.has_slow_link),
+                    is_embedded: metrics.is_some_and(|it| it.quorate_version.is_some()),
+                },
+            );
+        }
+        let cluster = self.roster.list.as_ref().map(|it| it.cluster);
+        if self.agents.is_none() && !self.endpoints.is_kubeadm {
+            unknown.extend(self.roster.find_stray_seeds(answers));
+        }
+        let others = answers
+            .by_url
+            .iter()
+            .filter_map(|(url, it)| Some((url.clone(), it.as_ref().ok()?.cluster)));
+        let external = ExternalFacts {
+            other_clusters: others.filter(|it| cluster.is_some_and(|own| own != it.1)).collect(),
+            has_elections: self.samples.has_elections(now, self.is_agent),
+            agents: self.judge_agents(&pages, &mut unknown),
+            members,
+        };
+        let services = ServiceStatus {
+            tls: self.judge_certificates(&external),
+            auth: None,
+            // With a directory on each host, another job does not make up for this one.
+            backup: self.own_backup.clone().or_else(|| self.best_backup(&pages)),
+        };
+        let observed = self.make_observed(answers, &external, &statuses, &pages);
+        if self.agents.is_some() {
+            let upstream = external.members.iter().filter(|it| !it.1.is_embedded).map(|it| it.0);
+            let unmeasured = upstream.filter(|it| !observed.upkeep.volumes.contains_key(*it));
+            unknown.extend(unmeasured.map(|it| {
+                format!("the free space of {it}, which takes an agent on its host with the right dataDir; it is not defragmented")
+            }));
+        }
+        // A learner refuses most calls of etcdctl.
+        let voters = external.members.values().filter(|it| it.entry.role == Role::Voter);
+        let answering = voters.filter(|it| it.contact == Contact::Answers);
+        let urls: Vec<_> = answering.filter_map(|it| it.url.clone()).collect();
+        let platform = Platform::External(External {
+            endpoints: if urls.is_empty() { &self.endpoints.urls } else { &urls }.join(","),
+            variables: self.endpoints.variables(),
+            is_kubeadm: self.endpoints.is_kubeadm,
+            agent: None,
+        });
+        Observation {
+            facts: Facts { platform, services, external, ..Facts::default() },
+            statuses: statuses
+                .into_iter()
+                .map(|(node, status)| (node, LastStatus { status, at: now }))
+                .collect(),
+            mistake: answers.find_mistake(cluster.is_some(), self.endpoints.is_kubeadm),
+            observed,
+            notes,
+            unknown,
+            pages,
+        }
+    }
+
+    /// A member's name as visible text. It has the ID if it has no name of its own.
+    fn name(&self, member: &Member) -> NodeName {
+        let name = escape(member.name.as_bytes());
+        NodeName(match self.roster.members().filter(|it| it.name == member.name).count() {
+            _ if name.is_empty() => member.id.to_string(),
+            1 => name,
+            _ => format!("{name}-{}", member.id),
+        })
+    }
+
+    /// Tells a member that is down from one that only this machine cannot reach.
+    fn judge_silence(
+        &self,
+        node: &NodeName,
+        member: &Member,
+        answers: &Answers,
+        unknown: &mut Vec<String>,
+    ) -> (Contact, String) {
+        if !member.is_started() {
+            return (Contact::NeverStarted, "has never started".to_owned());
+        }
+        let answer = self.roster.url_of(member).and_then(|it| answers.by_url.get_key_value(&it));
+        let Failure { kind, text } = match answer {
+            Some((_, Err(failure))) => failure.clone(),
+            Some((url, Ok(_))) => Failure {
+                kind: FailureKind::Unreachable,
+                text: format!("{url}: another member answers"),
+            },
+            None => Failure {
+                kind: FailureKind::Unreachable,
+                text: "it advertises no URL that can be used from here".to_owned(),
+            },
+        };
+        let leader = answers.members.known().and_then(|it| it.leader);
+        let is_heard = if leader == Some(member.id) {
+            Some(true)
+        } else {
+            self.samples.is_heard(member.id, leader)
+        };
+        let why = match is_heard {
+            // Its clients fail for these reasons too, wherever they are.
+            Some(true) if kind == FailureKind::Hung || text.contains("expired") => {
+                format!("takes part in raft, but does not serve ({text})")
+            }
+            Some(true) => {
+                unknown.push(format!("the state of {node}, which the others hear from ({text})"));
+                return (Contact::OutOfReach, "cannot be reached from here".to_owned());
+            }
+            // Its URL has not failed, but is one that the members share.
+            None if leader.is_some() && matches!(answer, Some((_, Ok(_)))) => {
+                unknown.push(format!("whether {node} runs ({text})"));
+                return (Contact::OutOfReach, "cannot be reached from here".to_owned());
+            }
+            Some(false) => format!("does not answer ({text}), and the others do not hear from it"),
+            None => {
+                format!("does not answer ({text}), and no other member tells whether it is heard")
+            }
+        };
+        (Contact::Silent(why), String::new())
+    }
+
+    fn judge_agents(
+        &self,
+        pages: &BTreeMap<String, Page>,
+        unknown: &mut Vec<String>,
+    ) -> Option<AgentFacts> {
+        let Agents { upkeep_address, .. } = self.agents.as_ref()?;
+        let can_talk = self.agents.as_ref()?.can_talk();
+        if !can_talk && !self.place.does_upkeep {
+            unknown.push(format!("whether an agent runs at {upkeep_address}, because spec.external has no agentCertFile"));
+        }
+        let claims = || pages.iter().filter(|it| it.1.does_upkeep);
+        Some(AgentFacts {
+            is_upkeep_missing: can_talk
+                && self.roster.list.is_some()
+                && !self.place.does_upkeep
+                && claims().next().is_none(),
+            dissenters: claims()
+                .filter(|it| it.1.upkeep_address != *upkeep_address)
+                .map(|it| it.0.clone())
+                .collect(),
+            upkeep_address: upkeep_address.clone(),
+        })
+    }
+
+    /// The job that works, or else the one with a problem. This host's comes first.
+    fn best_backup(&self, pages: &BTreeMap<String, Page>) -> Option<BackupStatus> {
+        let all = self.own_backup.iter().chain(pages.values().filter_map(|it| it.backup.as_ref()));
+        all.min_by_key(|it| (!it.ready, it.problem.is_none())).cloned()
+    }
+
+    fn judge_certificates(&self, facts: &ExternalFacts) -> Option<TlsStatus> {
+        let own = self
+            .endpoints
+            .tls
+            .expiry()
+            .map(|it| (it, "the client certificate or the CA on this machine".to_owned()));
+        let of_members = facts.members.iter().filter_map(|(node, it)| {
+            Some((
+                self.samples.of(it.entry.id)?.certificate?.1,
+                format!("the certificate of {node}"),
+            ))
+        });
+        let all: Vec<_> = of_members.chain(own).collect();
+        let is_encrypted =
+            |it: &ExternalMember| it.entry.peer_urls.iter().all(|it| it.starts_with("https://"));
+        let peer = if facts.members.values().all(is_encrypted) {
+            TlsMode::Required
+        } else {
+            TlsMode::Disabled
+        };
+        let mut status = TlsStatus {
+            stage: TlsStage::new(peer, TlsMode::Required, self.endpoints.files()[1].is_some()),
+            phase: "External".to_owned(),
+            next_expiry: all.iter().map(|it| it.0.ends_at).min().map(format_time),
+            renew_by: all.iter().map(|it| it.0.renew_by).min().map(format_time),
+            ..TlsStatus::default()
+        };
+        let ending = all.iter().filter(|it| it.0.renew_by <= Clock.now());
+        let ending: Vec<_> = ending
+            .map(|(it, what)| format!("{what} is valid until {:.19}Z", format_time(it.ends_at)))
+            .collect();
+        if !ending.is_empty() {
+            status.add_fault(
+                TlsFaultKind::Expiring,
+                Fault::new(ending.join("; "), "renew it in time"),
+            );
+        }
+        self.endpoints.urls.iter().any(|it| it.starts_with("https://")).then_some(status)
+    }
+
+    fn make_observed(
+        &mut self,
+        answers: &Answers,
+        facts: &ExternalFacts,
+        statuses: &BTreeMap<NodeName, Status>,
+        pages: &BTreeMap<String, Page>,
+    ) -> Observed {
+        let (now, members) = (Clock.steady_now(), answers.members.clone());
+        let cluster =
+            self.roster.list.as_ref().map_or(quorate_cluster::ClusterId(0), |it| it.cluster);
+        let (mut nodes, mut volumes, process) =
+            (BTreeMap::new(), BTreeMap::new(), Process::Running { supervised: true });
+        self.wanted.nodes.clear();
+        // A quota that is unknown must not be taken for the default.
+        self.wanted.options.quota_backend_bytes = Some(u64::MAX);
+        for (name, ExternalMember { entry, url, contact, .. }) in &facts.members {
+            let health =
+                self.history.assess_health(name, &process, statuses.get(name), statuses, now);
+            let since =
+                self.history.record_node(name, &process, 0, health, members.known().is_some(), now);
+            let peer_url = entry.peer_urls.first().cloned();
+            self.wanted.nodes.insert(
+                name.clone(),
+                WantedNode {
+                    peer_url: peer_url.clone().unwrap_or_default(),
+                    client_urls: Vec::from_iter(url.clone()),
+                },
+            );
+            nodes.insert(
+                name.clone(),
+                ObservedNode {
+                    unreachable_since: (*contact == Contact::OutOfReach).then_some(now),
+                    // A command knows only how long it has looked.
+                    unhealthy_since: since
+                        .unhealthy
+                        .map(|it| if self.roster.given_up.is_some() { now } else { it }),
+                    peer_url,
+                    ..ObservedNode::external(
+                        DataOwner { cluster, member: entry.id, founding: None },
+                        health,
+                    )
+                },
+            );
+            let volume = if self.place.member == Some(entry.id) {
+                self.endpoints.data_dir.as_deref().and_then(measure)
+            } else {
+                pages.values().find(|it| it.member == Some(entry.id)).and_then(|it| it.volume)
+            };
+            volumes.extend(volume.map(|it| (name.clone(), it)));
+        }
+        let founding = Some(Founding::external(self.roster.pinned.unwrap_or(cluster)));
+        let record = ClusterRecord { founding, ..ClusterRecord::default() };
+        let rollout =
+            RolloutReadings { backup: self.best_backup(pages), ..RolloutReadings::default() };
+        let readings =
+            Readings { now, record, members, nodes, statuses, volumes, tls: Vec::new(), rollout };
+        let mut observed = self.history.conclude(&self.wanted, readings);
+        let is_slow = |it: &ExternalMember| {
+            self.samples
+                .of(it.entry.id)
+                .and_then(MemberSamples::syncs)
+                .is_some_and(super::samples::Syncs::is_slow)
+        };
+        observed
+            .upkeep
+            .slow_disks
+            .extend(facts.members.iter().filter(|it| is_slow(it.1)).map(|it| it.0.clone()));
+        observed
+    }
+}
+
+/// The note of a member that answers. What it does not tell is added to `unknown`.
+fn describe_answering(
+    node: &NodeName,
+    status: &Status,
+    samples: Option<&MemberSamples>,
+    declared_quota: Option<u64>,
+    unknown: &mut Vec<String>,
+) -> String {
+    let version = format!("etcd {}", status.version.escape_debug());
+    if samples.and_then(MemberSamples::latest).is_none() {
+        let quota = if status.store.quota_bytes.or(declared_quota).is_none() {
+            " and the quota"
+        } else {
+            ""
+        };
+        unknown.push(format!(
+            "the disk{quota} of {node}, whose client URL does not serve its /metrics"
+        ));
+    }
+    match samples.and_then(MemberSamples::syncs).filter(|it| it.all > 0) {
+        Some(syncs) => format!("{version}; an fsync takes {} ms", syncs.mean_ms),
+        None => version,
+    }
+}

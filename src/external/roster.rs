@@ -1,0 +1,302 @@
+//! Finds the members from any of their endpoints, asks each for its status, and has a quorum confirm
+//! the list. No call here adds an entry to the log, except for a login.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures_util::future::join_all;
+use quorate_client::{Client, ClientError, Status};
+use quorate_cluster::{
+    CallRefusal, ClusterId, Member, MemberId, MemberList, ReadResult, RefusalKind, Role,
+};
+use quorate_reconcile::membership::{authorization_refusal, read_member_list};
+
+/// How many of a member's client URLs are tried.
+const MAX_URLS: usize = 4;
+
+/// Why an endpoint has given no status.
+#[derive(Clone, Debug)]
+pub(super) struct Failure {
+    pub(super) kind: FailureKind,
+    /// A clause that names the URL.
+    pub(super) text: String,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum FailureKind {
+    /// No connection could be made.
+    Unreachable,
+    /// There is a connection, and no answer on it.
+    Hung,
+    /// A login waits for a quorum.
+    NoQuorum,
+    Refused(CallRefusal),
+    /// What answers there does not speak etcd's API in this way.
+    NotEtcd,
+}
+
+impl Failure {
+    async fn find(client: &Client, url: &str, error: &ClientError) -> Failure {
+        let failure = Failure::of(url, error);
+        if failure.kind == FailureKind::NotEtcd
+            && let Some(why) = client.find_tls_rejection(url).await
+        {
+            let answer = format!("TLS fails, because {why}");
+            let text = format!("{url}: {answer}");
+            let refusal = CallRefusal { kind: RefusalKind::Tls, answer };
+            return Failure { kind: FailureKind::Refused(refusal), text };
+        }
+        failure
+    }
+
+    fn of(url: &str, error: &ClientError) -> Failure {
+        let (kind, what) = match (authorization_refusal(error), error) {
+            (Some(refusal), _) => (FailureKind::Refused(refusal.clone()), refusal.answer),
+            _ if error.is_login_timeout() => {
+                (FailureKind::NoQuorum, "no quorum answers the login".to_owned())
+            }
+            (_, ClientError::Timeout { .. }) => (FailureKind::Hung, "no answer in time".to_owned()),
+            (_, ClientError::Unreachable { source, .. }) => {
+                let causes =
+                    std::iter::successors(Some(&**source as &dyn std::error::Error), |it| {
+                        it.source()
+                    });
+                (
+                    FailureKind::Unreachable,
+                    causes.last().map(ToString::to_string).unwrap_or_default(),
+                )
+            }
+            (_, ClientError::Refused { why, .. }) => (FailureKind::Hung, why.to_string()),
+            _ => (FailureKind::NotEtcd, "what listens there does not answer as etcd".to_owned()),
+        };
+        Failure { kind, text: format!("{url}: {what}") }
+    }
+}
+
+/// What the endpoints have answered in one round.
+pub(super) struct Answers {
+    pub(super) members: ReadResult<MemberList>,
+    pub(super) by_url: BTreeMap<String, Result<Status, Failure>>,
+}
+
+/// What is remembered of the members from round to round.
+pub(super) struct Roster {
+    pub(super) seeds: Vec<String>,
+    /// The cluster that is preferred if several answer.
+    pub(super) pinned: Option<ClusterId>,
+    /// The last list, which a quorum need not have confirmed.
+    pub(super) list: Option<MemberList>,
+    /// Where each member has answered last.
+    urls: BTreeMap<MemberId, String>,
+    /// The seeds at which no member has answered. They are left out while a quorum answers elsewhere,
+    /// because a host that is gone would cost each round a timeout.
+    dead_seeds: BTreeSet<String>,
+    /// The endpoints that a command does not wait for a second time; `None` if all are asked again.
+    pub(super) given_up: Option<BTreeMap<String, Failure>>,
+}
+
+impl Roster {
+    pub(super) fn new(seeds: Vec<String>) -> Roster {
+        let (urls, dead_seeds) = Default::default();
+        Roster { seeds, pinned: None, list: None, urls, dead_seeds, given_up: None }
+    }
+
+    /// The advertised URLs of a member. A password that was sent over TLS is never sent without it.
+    pub(super) fn advertised<'a>(
+        &self,
+        member: &'a Member,
+    ) -> impl Iterator<Item = &'a String> + use<'a> {
+        let allows_plain_text = self.seeds.iter().all(|it| !it.starts_with("https://"));
+        let is_usable = move |it: &&String| {
+            (it.starts_with("https://") || allows_plain_text && it.starts_with("http://"))
+                && it.bytes().all(|it| it.is_ascii_graphic())
+        };
+        member.client_urls.iter().filter(is_usable).take(MAX_URLS)
+    }
+
+    /// The URL at which a member has answered last, or else its first one.
+    pub(super) fn url_of(&self, member: &Member) -> Option<String> {
+        self.urls.get(&member.id).or_else(|| self.advertised(member).next()).cloned()
+    }
+
+    pub(super) async fn call(&mut self, client: &Client) -> Answers {
+        let mut by_url = BTreeMap::new();
+        let seeds = self.seeds.iter().filter(|it| !self.dead_seeds.contains(*it)).cloned();
+        let first = self.members().filter_map(|it| self.url_of(it)).chain(seeds).collect();
+        self.ask(client, first, &mut by_url).await;
+        let mut members = self.read_list(client, &by_url).await;
+
+        let count_answers = |all: &BTreeMap<_, Result<_, _>>| all.values().flatten().count();
+        let answered = count_answers(&by_url);
+        // A seed may be a load balancer, so a member that has answered only there is asked again.
+        let missing = self.members().filter(|member| {
+            self.find_status(&by_url, member.id).is_none_or(|it| !member.client_urls.contains(it.0))
+        });
+        let others = missing.flat_map(|it| self.advertised(it)).cloned().collect();
+        self.ask(client, others, &mut by_url).await;
+        if members.known().is_none() && count_answers(&by_url) > answered {
+            members = self.read_list(client, &by_url).await;
+        }
+
+        let found = self
+            .members()
+            .filter_map(|it| Some((it.id, self.find_status(&by_url, it.id)?.0.clone())));
+        self.urls = found.collect();
+        let is_dead =
+            |it: &&String| members.known().is_some() && by_url.get(*it).is_none_or(Result::is_err);
+        self.dead_seeds = self.seeds.iter().filter(is_dead).cloned().collect();
+        Answers { members, by_url }
+    }
+
+    /// The seeds that have failed and are no member's URLs, which is probably a mistake.
+    pub(super) fn find_stray_seeds(&self, answers: &Answers) -> Vec<String> {
+        let strays =
+            self.seeds.iter().filter(|url| !self.members().any(|it| it.client_urls.contains(url)));
+        let failures = strays.filter_map(|it| {
+            answers
+                .by_url
+                .get(it)
+                .map_or(self.given_up.as_ref().and_then(|all| all.get(it)), |it| it.as_ref().err())
+        });
+        failures.map(|it| format!("an endpoint that no member advertises ({})", it.text)).collect()
+    }
+
+    pub(super) fn members(&self) -> impl Iterator<Item = &Member> {
+        self.list.iter().flat_map(|it| &it.members)
+    }
+
+    /// The answer of a member, with its URL. A member is known by its IDs, because several may advertise
+    /// the same URL, such as one on loopback.
+    pub(super) fn find_status<'a>(
+        &self,
+        by_url: &'a BTreeMap<String, Result<Status, Failure>>,
+        member: MemberId,
+    ) -> Option<(&'a String, &'a Status)> {
+        let cluster = self.list.as_ref()?.cluster;
+        let statuses = by_url.iter().filter_map(|(url, it)| Some((url, it.as_ref().ok()?)));
+        let own = statuses.filter(|(_, it)| (it.cluster, it.member) == (cluster, member));
+        // A load balancer among the seeds may lead to another member next time.
+        let is_advertised =
+            |url| self.members().any(|it| it.id == member && it.client_urls.contains(url));
+        own.max_by_key(|(url, _)| is_advertised(*url))
+    }
+
+    async fn ask(
+        &mut self,
+        client: &Client,
+        mut urls: BTreeSet<String>,
+        by_url: &mut BTreeMap<String, Result<Status, Failure>>,
+    ) {
+        urls.retain(|it| !by_url.contains_key(it));
+        let given_up = self.given_up.as_ref();
+        let calls = urls.into_iter().map(async |url| {
+            let answer = match given_up.and_then(|it| it.get(&url)) {
+                Some(failure) => Err(failure.clone()),
+                None => match client.status(&url).await {
+                    Ok(status) => Ok(status),
+                    Err(error) => Err(Failure::find(client, &url, &error).await),
+                },
+            };
+            (url, answer)
+        });
+        for (url, answer) in join_all(calls).await {
+            if let (Some(given_up), Err(failure)) = (&mut self.given_up, &answer) {
+                given_up.insert(url.clone(), failure.clone());
+            }
+            by_url.insert(url, answer);
+        }
+    }
+
+    /// Reads the list of one of the clusters that answer, and remembers it.
+    async fn read_list(
+        &mut self,
+        client: &Client,
+        by_url: &BTreeMap<String, Result<Status, Failure>>,
+    ) -> ReadResult<MemberList> {
+        let statuses = || by_url.iter().filter_map(|(url, it)| Some((url, it.as_ref().ok()?)));
+        let of_seeds =
+            self.seeds.iter().filter_map(|it| Some(by_url.get(it)?.as_ref().ok()?.cluster));
+        let preferred =
+            self.pinned.into_iter().chain(self.list.as_ref().map(|it| it.cluster)).chain(of_seeds);
+        let cluster = preferred
+            .chain(statuses().map(|it| it.1.cluster))
+            .find(|cluster| statuses().any(|it| it.1.cluster == *cluster));
+        let own = || statuses().filter(|it| Some(it.1.cluster) == cluster);
+        let voters = || own().filter(|it| it.1.role == Role::Voter);
+        let with_leader: Vec<_> =
+            voters().filter(|it| it.1.leader.is_some()).map(|it| it.0.clone()).collect();
+        let failures = || by_url.values().filter_map(|it| it.as_ref().err());
+        let refusal = failures().filter(|_| cluster.is_none()).find_map(|it| match &it.kind {
+            FailureKind::Refused(refusal) => {
+                Some(CallRefusal { answer: it.text.clone(), ..*refusal })
+            }
+            _ => None,
+        });
+        let answering = own().map(|it| it.1.member).collect::<BTreeSet<_>>().len();
+        let members =
+            read_member_list(client, &with_leader, answering, refusal.as_ref(), None).await;
+        if let Some(list) = members.known() {
+            self.list = Some(list.clone());
+        } else if let Some((url, _)) =
+            own().max_by_key(|it| (it.1.role == Role::Voter, it.1.applied_index))
+            && let Ok(list) = client.local_members(url).await
+        {
+            self.list = Some(list);
+        }
+        match members {
+            ReadResult::Unknown(why) if self.list.is_none() => {
+                let reasons = failures().map(|it| it.text.as_str()).collect::<Vec<_>>().join("; ");
+                ReadResult::Unknown(match (cluster, voters().next()) {
+                    (Some(_), None) => LEARNER_ONLY.to_owned(),
+                    (Some(_), Some(_)) if reasons.is_empty() => NO_LIST.to_owned(),
+                    _ => format!("{why} ({reasons})"),
+                })
+            }
+            members => members,
+        }
+    }
+}
+
+const LEARNER_ONLY: &str = "only a learner answers, which does not tell the member list";
+const NO_LIST: &str = "what answers does not list the members, as with a gRPC proxy";
+
+impl Answers {
+    /// The mistake in a command's options that keeps it from seeing the cluster, with its fix. With
+    /// `is_address_known`, members that do not answer are down, and no mistake.
+    pub(super) fn find_mistake(&self, has_list: bool, is_address_known: bool) -> Option<String> {
+        let has_failure =
+            |kind| self.by_url.values().any(|it| it.as_ref().is_err_and(|it| it.kind == kind));
+        let (what, fix) = match &self.members {
+            ReadResult::Refused(CallRefusal { kind, answer }) => (
+                answer,
+                match kind {
+                    RefusalKind::Tls if is_address_known => {
+                        "check them with `kubeadm certs check-expiration`"
+                    }
+                    RefusalKind::Tls => {
+                        "check --cacert, --cert and --key, and that the port has TLS"
+                    }
+                    RefusalKind::WrongPassword => "check --user and its password",
+                    RefusalKind::NotRoot | RefusalKind::Unreachable => {
+                        "give a --user with the role root"
+                    }
+                },
+            ),
+            ReadResult::Unknown(why)
+                if !has_list && !is_address_known && !has_failure(FailureKind::NoQuorum) =>
+            {
+                (
+                    why,
+                    if why == LEARNER_ONLY || why == NO_LIST {
+                        "give a voter's URL in --endpoints"
+                    } else if has_failure(FailureKind::NotEtcd) {
+                        "check that the port is etcd's client port; if it has TLS, write https:// and give --cacert, --cert and --key"
+                    } else {
+                        "check the address and the port in --endpoints, or give those of other members"
+                    },
+                )
+            }
+            _ => return None,
+        };
+        Some(format!("{what}; {fix}"))
+    }
+}

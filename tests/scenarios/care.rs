@@ -1,0 +1,196 @@
+//! `status` and the agents for upstream etcds that the test runs itself, as kubeadm or systemd would.
+
+use std::fs;
+use std::path::PathBuf;
+
+use quorate_testkit::cluster::{SOON, etcdctl};
+use quorate_testkit::member::{Engine, Member, found_together, free_url};
+use quorate_testkit::process::Ran;
+use quorate_testkit::report::{Problem, Report};
+use quorate_testkit::spec::{Addresses, write_whole};
+use quorate_testkit::up::Up;
+use quorate_testkit::wait::eventually;
+use quorate_testkit::{quorate_binary, wire};
+use rustix::process::Signal;
+
+use crate::remedies::run_in_shell;
+
+/// Three etcds with a small quota, each on an address of its own.
+struct Etcds {
+    members: [Member; 3],
+    addresses: Addresses,
+}
+
+impl Etcds {
+    fn start() -> Etcds {
+        let addresses = Addresses::claim();
+        let mut members = [1, 2, 3].map(|i| {
+            Member::new(Engine::Etcd, &format!("m{i}"))
+                .on_host(&addresses.host(i))
+                .with_flags(&["--quota-backend-bytes=4194304"])
+        });
+        found_together(&mut members);
+        let etcds = Etcds { members, addresses };
+        etcds.start_all();
+        etcds
+    }
+
+    fn start_all(&self) {
+        for member in &self.members {
+            member.start(&[]);
+        }
+        self.members.iter().for_each(Member::serves);
+    }
+
+    fn endpoints(&self) -> Vec<String> {
+        self.members.iter().map(|it| it.client.clone()).collect()
+    }
+
+    fn etcdctl(&self, args: &[&str]) -> String {
+        eventually("etcdctl", SOON, || {
+            let ran = etcdctl(3, &self.endpoints()[..1], args);
+            if ran.code == Some(0) { Ok(ran.stdout) } else { Err(ran.text()) }
+        })
+    }
+
+    fn put(&self, key: &str) -> i64 {
+        eventually("room for a key", 2 * SOON, || wire::put(&self.endpoints(), key, b"0"))
+    }
+
+    /// The path of a file in the directory of a member's host.
+    fn path(&self, host: usize, name: &str) -> PathBuf {
+        self.members[host].dir().join(name)
+    }
+}
+
+/// Waits until `status` with these options has the problem, and returns it with the exit code.
+fn find(options: &[&str], reason: &str) -> (Problem, Option<i32>) {
+    eventually(reason, SOON, || {
+        let (code, report) = status(options)?;
+        let problem = report.problems.into_iter().find(|it| it.reason == reason);
+        Ok::<_, String>((problem.ok_or(report.sentence)?, code))
+    })
+}
+
+/// A distribution's etcd may be a release with a known fault, and a quota may stay nearly full after its alarm.
+fn wait_until_well(options: &[&str]) -> Report {
+    let is_expected = |it: &Problem| ["FaultyRelease", "QuotaNearlyFull"].contains(&&*it.reason);
+    eventually("no problem", SOON, || match status(options)? {
+        (Some(0), report) if report.problems.iter().all(is_expected) => Ok(report),
+        (_, report) => Err(format!("{:?}", report.problems)),
+    })
+}
+
+fn status(options: &[&str]) -> Result<(Option<i32>, Report), String> {
+    let ran = Ran::of(quorate_binary(), &[&["status", "-o", "json"], options].concat());
+    Ok((ran.code, serde_json::from_str(&ran.stdout).map_err(|_| ran.text())?))
+}
+
+fn run_remedy(problem: &Problem, words: &str) {
+    let command = problem.commands().into_iter().find(|it| it.contains(words)).expect("a command");
+    eventually(command, SOON, || {
+        let ran = run_in_shell(command);
+        if ran.code == Some(0) { Ok(()) } else { Err(ran.text()) }
+    });
+}
+
+#[test]
+fn the_status_of_any_etcd_names_its_problems_with_commands_that_end_them() {
+    let etcds = Etcds::start();
+    let [first, _, third] = &etcds.members;
+    let options = ["--endpoints", &first.client];
+    assert_eq!(wait_until_well(&options).healthy, Some(3));
+    let ran = Ran::of(quorate_binary(), &["status", "--endpoints", &free_url()]);
+    assert!(ran.code == Some(1) && ran.stderr.contains("check the address"), "{ran:?}");
+
+    let stranger = Member::tuned(Engine::Etcd, "stranger");
+    stranger.start(&[]).serves();
+    let both = format!("{},{}", first.client, stranger.client);
+    assert!(find(&["--endpoints", &both], "TwoClusters").0.cause.contains(&stranger.client));
+
+    let fourth = Member::new(Engine::Etcd, "m4").on_host(&etcds.addresses.host(4)).joining(first);
+    etcds.etcdctl(&["member", "add", "m4", "--learner", "--peer-urls", &fourth.peer]);
+    find(&options, "MemberNeverStarted");
+    fourth.start(&["--initial-cluster-state=existing"]);
+    run_remedy(&find(&options, "LearnerStays").0, "member promote");
+    find(&options, "EvenSize");
+
+    third.signal(Signal::STOP);
+    let (down, code) = find(&options, "MemberDown");
+    assert!(down.cause.starts_with("m3 does not answer") && code == Some(3), "{down:?}");
+    run_remedy(&down, "member remove");
+    wait_until_well(&options);
+
+    wire::use_up_quota(&etcds.endpoints()[..1]);
+    let (full, _) = find(&options, "NoSpace");
+    run_remedy(&full, "etcdctl compaction");
+    run_remedy(&full, "alarm disarm");
+    etcds.put("after the remedies");
+}
+
+#[test]
+fn agents_end_a_full_quota_and_keep_backups_across_a_restore_without_a_restart() {
+    let etcds = Etcds::start();
+    let (backups, home) = (etcds.path(0, "backups"), etcds.path(0, "home"));
+    let (backups, in_home) = (backups.to_str().unwrap(), ["--home", home.to_str().unwrap()]);
+    fs::create_dir(backups).unwrap();
+    let (file, data) = (etcds.path(0, "cluster.yaml"), etcds.members[0].data());
+    let (file, data) = (file.to_str().unwrap(), data.to_str().unwrap());
+    let endpoint = etcds.members[0].client.as_str();
+    let init = ["init", "--care", "--endpoints", endpoint, "--backup", backups, "--data-dir", data];
+    Ran::of(quorate_binary(), &[&init[..], &["-f", file]].concat()).ok();
+    let text = fs::read_to_string(file).unwrap();
+    // Real hosts have their data at the same path.
+    let write_files = |text: &str| {
+        for (host, member) in etcds.members.iter().enumerate() {
+            let own = text.replace(data, member.data().to_str().unwrap());
+            write_whole(&etcds.path(host, "cluster.yaml"), &own);
+        }
+    };
+    write_files(&text);
+    let start_agent = |host| {
+        let (file, home) = (etcds.path(host, "cluster.yaml"), etcds.path(host, "home"));
+        Up::start(&[], etcds.members[host].dir(), Some(&file), &home, &[])
+    };
+    let _others = [1, 2].map(start_agent);
+    find(&["--home", etcds.path(1, "home").to_str().unwrap()], "UpkeepMissing");
+
+    etcds.put("compact_rev_key");
+    etcds.put("/app/config");
+    wire::use_up_quota(&etcds.endpoints());
+    let mut agent = start_agent(0);
+    etcds.put("after the alarm");
+    let former = wait_until_well(&in_home).cluster_id.unwrap();
+    etcds.members.iter().for_each(Member::assert_alive);
+
+    let backup = |args: &[&str]| Ran::of(quorate_binary(), &[&["backup"], args, &in_home].concat());
+    backup(&["now"]).ok();
+    etcds.etcdctl(&["del", "--prefix", "/app/"]);
+    backup(&["undelete", "--prefix", "/app/", "--put"]).ok();
+    assert!(etcds.etcdctl(&["get", "/app/config"]).contains("/app/config"));
+    let snapshot = etcds.path(0, "restore.db");
+    backup(&["export", snapshot.to_str().unwrap()]).ok();
+
+    // Another token gives another cluster ID, as a restore of kubeadm's cluster does.
+    for member in &etcds.members {
+        member.kill();
+        fs::remove_dir_all(member.data()).unwrap();
+        assert!(member.restore(&snapshot, &["--initial-cluster-token=restored"]).status.success());
+    }
+    etcds.start_all();
+    find(&in_home, "OtherCluster");
+    let present = status(&in_home).unwrap().1.cluster_id.unwrap();
+    write_files(&text.replace(&former, &present));
+    etcds.put("after the restore");
+    wait_until_well(&in_home);
+    eventually("the new history in the backups", SOON, || {
+        let ran = backup(&["get", "after the restore"]);
+        if ran.stdout.contains("after the restore") { Ok(()) } else { Err(ran.text()) }
+    });
+
+    agent.signal(Signal::TERM);
+    assert!(agent.wait(SOON).success(), "{}", agent.text());
+    Ran::of(quorate_binary(), &[&["down", "--delete-data", "--yes"], &in_home[..]].concat()).ok();
+    etcds.members.iter().for_each(Member::assert_alive);
+    assert!(!home.exists() && etcds.members[0].data().join("member/wal").is_dir());
+}
