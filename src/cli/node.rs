@@ -14,7 +14,7 @@ use quorate_cluster::{Exit, ExitKind, FoundingId, MemberId};
 use quorate_engine::log::Entry;
 use quorate_engine::platform::sockets;
 use quorate_io::clock::Clock;
-use quorate_node::embedded::LogSettings;
+use quorate_node::embedded::{END_NO_SPACE_VARIABLE, LogSettings};
 use quorate_node::home::{Layout, NodeHome};
 use quorate_node::prepare::StartRequest;
 use quorate_node::run::{Engine, NodeRun, run_node};
@@ -126,6 +126,8 @@ Environment:
                  the limit of the cgroup, or the machine's memory]
   QUORATE_CLIENT_THREADS  the threads for client connections and TLS; with 0, raft's thread serves
                  them [default: 0 on up to two cores, otherwise all cores but one, at most 8]
+  QUORATE_END_NOSPACE  whether the member ends its own alarm NOSPACE once it has room, and compacts
+                 for kube-apiserver to get it [default: true under the name etcd, otherwise false]
 
 Examples:
   quorate node                                     one member on localhost's ports
@@ -307,6 +309,7 @@ fn read_setup(
             ));
         }
         options.read_resources().map_err(|it| BadInput(it.to_string()))?;
+        options.ends_no_space = ends_no_space(is_etcd && args.founding_id.is_none())?;
         Engine::Embedded(Box::new(options))
     };
     let max_open_files = match embedded::raise_file_limit() {
@@ -332,6 +335,17 @@ fn read_setup(
         (engine, _) => engine,
     };
     Ok(NodeSetup { settings, engine, state_page, previous_member })
+}
+
+/// Whether the member ends its own alarm `NOSPACE`. This is no flag, because an etcd that takes the
+/// member's place again would refuse that.
+fn ends_no_space(default: bool) -> Result<bool, BadInput> {
+    match std::env::var_os(END_NO_SPACE_VARIABLE).unwrap_or_default().to_str() {
+        Some("") => Ok(default),
+        Some("true") => Ok(true),
+        Some("false") => Ok(false),
+        _ => Err(BadInput(format!("{END_NO_SPACE_VARIABLE}: write true or false"))),
+    }
 }
 
 /// An upstream etcd has a layout of its own, and a reconciler's restore knows only one.

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use quorate_cluster::ExitKind;
+use quorate_testkit::wire;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::settings::json_lines;
@@ -101,6 +102,40 @@ fn it_serves_on_etcds_command_line_alone_and_logs_as_etcd_does() {
     // And etcd's refusals, with a code that its caller sees.
     node.spawn(bare(etcd(&cluster)), cluster.start(node).into_flags().arg("--nmae", "x"));
     node.ended().is(ExitKind::BadConfig).says("did you mean name?");
+}
+
+#[test]
+fn it_warns_of_a_full_quota_and_ends_the_alarm_of_kubernetes_unless_that_is_turned_off() {
+    let cluster = Cluster::of(Engine::Embedded, 1);
+    let node = &cluster.nodes[0];
+    let start = || cluster.start(node).into_flags().arg("--quota-backend-bytes", 2 << 20);
+    let mut turned_off = bare(etcd(&cluster));
+    turned_off.env("QUORATE_END_NOSPACE", "false");
+    node.spawn(turned_off, start());
+    node.serves();
+    node.ask(&["put", "compact_rev_key", "1"]);
+    wire::use_up_quota(std::slice::from_ref(&node.client));
+    let warning = eventually("the warning", || {
+        node.said().lines().find(|it| it.contains("space exceeded soon")).map(str::to_owned)
+    });
+    assert!(warning.contains("ballast"), "{warning}");
+    // This is longer than a member takes to look at its alarm.
+    std::thread::sleep(Duration::from_millis(1500));
+    assert!(!node.said().contains("compacted the history"), "{}", node.said());
+    node.kill();
+
+    node.spawn(bare(etcd(&cluster)), start());
+    eventually("room", || node.ctl(&["put", "k", "v"]).status.success().then_some(()));
+    assert!(node.ask(&["get", "ballast", "--keys-only"]).contains("ballast"));
+
+    // Without the key of Kubernetes, nothing is compacted, and it takes a restart with a larger quota.
+    node.ask(&["del", "compact_rev_key"]);
+    wire::use_up_quota(std::slice::from_ref(&node.client));
+    let mark = node.home.dir().join("quota-alarm.json");
+    eventually("the mark", || fs::read_to_string(&mark).ok().filter(|it| it.trim() != "null"));
+    node.kill();
+    node.spawn(bare(etcd(&cluster)), cluster.start(node).into_flags());
+    eventually("more room", || node.ctl(&["put", "k", "v"]).status.success().then_some(()));
 }
 
 #[test]

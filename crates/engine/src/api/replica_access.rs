@@ -61,6 +61,8 @@ pub struct Api<R> {
     pub(super) stall_signal: StallSignal,
     /// Whether the `NOSPACE` alarm is being proposed already.
     is_activating_alarm: AtomicBool,
+    /// Whether it was activated since [`Api::take_quota_alarm`].
+    has_activated_alarm: AtomicBool,
     proposals: ProposalQueue,
     pub(super) clients: Clients,
     pub(super) hash_cache: HashCache,
@@ -135,6 +137,7 @@ impl<R: Replica> Api<R> {
             options,
             metrics,
             stopping,
+            has_activated_alarm: AtomicBool::new(false),
             is_activating_alarm: AtomicBool::new(false),
             hash_cache: HashCache::default(),
             snapshot_permits: Arc::new(Semaphore::new(MAX_CONCURRENT_SNAPSHOTS)),
@@ -343,6 +346,12 @@ impl<R: Replica> Api<R> {
         Err(ApiError::NoSpace)
     }
 
+    /// Whether a write has found this member at its quota and activated `NOSPACE`, since the last call.
+    /// The alarm itself does not tell, because a person can raise it under any ID.
+    pub fn take_quota_alarm(&self) -> bool {
+        self.has_activated_alarm.swap(false, Ordering::Relaxed)
+    }
+
     /// Activates the `NOSPACE` alarm, which makes all members refuse operations that need space.
     /// This runs in a task of its own, so that it is completed even if the client goes away.
     async fn activate_space_alarm(self: &Arc<Self>) {
@@ -355,10 +364,13 @@ impl<R: Replica> Api<R> {
             let (action, alarm) = (AlarmAction::Activate.into(), AlarmType::Nospace.into());
             let alarm = Operation::Alarm(AlarmRequest { action, member_id, alarm });
             match api.replica.propose(alarm).await {
-                Ok(_) => tracing::warn!(
-                    "the store has reached its quota: writes are refused until keys are deleted, \
-                     history is compacted and the alarm is disarmed"
-                ),
+                Ok(_) => {
+                    api.has_activated_alarm.store(true, Ordering::Relaxed);
+                    tracing::warn!(
+                        "database space exceeded: the store has reached its quota, and writes are \
+                         refused until keys are deleted, history is compacted and the alarm is disarmed"
+                    );
+                }
                 // The next write that exceeds the quota causes another attempt.
                 Err(fault) => tracing::warn!(%fault, "the NOSPACE alarm could not be activated"),
             }

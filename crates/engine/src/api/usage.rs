@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use quorate_io::proto::quoratepb::usage_server::Usage;
-use quorate_io::proto::quoratepb::{ClientUsage, ClientUsageRequest, KeyUsage, KeyUsageRequest};
+use quorate_io::proto::quoratepb::{
+    ClientUsage, ClientUsageRequest, KeyUsage, KeyUsageRequest, UsageRow,
+};
 use tonic::{Request, Response, Status};
 
 use super::auth::split_request;
@@ -15,6 +17,23 @@ const DEFAULT_ROWS: usize = 100;
 // Each row repeats the prefix. With these limits, a response stays below gRPC's usual 4 MiB.
 const MAX_ROWS: usize = 1000;
 const MAX_PREFIX_BYTES: usize = 1024;
+
+impl<R: Replica> Api<R> {
+    /// The prefix or key that takes the most bytes, with its history; `None` without keys. This visits
+    /// every key, on the thread of the service.
+    pub async fn largest_prefix(self: &Arc<Self>) -> Option<UsageRow> {
+        let api = Arc::clone(self);
+        let largest = self.usage_thread.run(move |cancellation| {
+            let view = api.replica().read(|state| state.kv.detach(cancellation));
+            let mut sums = PrefixSums::new(b"");
+            view.visit_amounts(&bytes::Bytes::new(), i64::MAX, &mut |key, amounts| {
+                sums.add(key, amounts);
+            })?;
+            Ok(sums.report(1).rows.pop())
+        });
+        largest.await.ok()?
+    }
+}
 
 /// Implements `quoratepb.Usage`.
 pub(super) struct UsageService<R>(pub(super) Arc<Api<R>>);

@@ -17,7 +17,9 @@ mod corruption;
 mod effects;
 mod gates;
 mod options;
+mod own_alarm;
 mod resources;
+mod warnings;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -32,6 +34,7 @@ pub use corruption::CorruptionChecks;
 pub use effects::{Effect, SettingSupport, setting_support};
 pub use gates::feature_gates;
 pub use options::{EmbeddedOptions, LogLevel, LogOutput, LogSettings, OptionError, read_options};
+pub use own_alarm::END_NO_SPACE_VARIABLE;
 use quorate_cluster::{Exit, ExitKind};
 use quorate_engine::api::{Api, ClientListener, Metrics};
 use quorate_engine::log::{LogError, MemberIds};
@@ -192,7 +195,7 @@ impl NodeProcess {
             Standby::new(node.clone(), options.standby.clone(), self.home.dir().to_owned());
         let (may_serve, admitted) = oneshot::channel();
         let mut founder = Box::pin(LoneFounder::guard(founder, &node, may_serve));
-        let services = (standby, admitted);
+        let services = (standby, admitted, self.home.dir().to_owned());
         let mut serving = serve_clients(&node, options, listeners, hub, metrics, tls, services);
         let mut data = DataWatch::new(self.home.data_dir());
         let mut data_check = tokio::time::interval(DATA_CHECK_INTERVAL);
@@ -315,7 +318,7 @@ fn serve_clients(
     hub: Arc<WatchHub>,
     metrics: Metrics,
     tls: &NodeTls,
-    (standby, admitted): (Arc<Standby>, oneshot::Receiver<()>),
+    (standby, admitted, home): (Arc<Standby>, oneshot::Receiver<()>, PathBuf),
 ) -> ClientServer {
     let (stop, stopped) = oneshot::channel::<()>();
     let (ready, is_ready) = watch::channel(false);
@@ -331,6 +334,8 @@ fn serve_clients(
     let metrics = tokio::spawn(serve::metrics(listeners.metrics, Arc::clone(&api))).abort_handle();
     let checks = options.corruption_checks;
     let checker = CorruptionChecker { node: node.clone(), peers: tls.peer_client(), checks };
+    let (own_api, ends_no_space) = (Arc::clone(&api), options.ends_no_space);
+    let heartbeat = options.raft.heartbeat_interval;
     let serve_when_ready = async move {
         if node.wait_ready().await.is_err()
             || admitted.await.is_err()
@@ -346,7 +351,13 @@ fn serve_clients(
                 compaction::compact_regularly(replica, retention).await;
             }
         };
-        tokio::join!(compact, checker.check_regularly(), standby.run());
+        let end_alarms = async {
+            if ends_no_space {
+                own_alarm::end_alarms(&node, &own_api, home, retention.is_some()).await;
+            }
+        };
+        let warn = warnings::log_warnings(&node, &own_api, heartbeat);
+        tokio::join!(compact, end_alarms, warn, checker.check_regularly(), standby.run());
     };
     let server =
         serve::clients(listeners.clients, api, hub, progress_interval, is_ready.clone(), stopped);

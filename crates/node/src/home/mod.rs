@@ -6,6 +6,7 @@
 //! HOME/NODE/state.json   the processes of the node, and how it ended
 //! HOME/NODE/member.json  the stamp, which says whose data this is; data/ has a copy of it
 //! HOME/NODE/promise.json the new cluster that the node has agreed to start, until its engine runs
+//! HOME/NODE/quota-alarm.json the member's ID while it has an alarm to end, under the name `etcd`
 //! HOME/NODE/data/        the engine's data; mode 0700
 //! HOME/NODE/data-dir     a link to the data of an adopted etcd, in the place of data/
 //! HOME/NODE/service.json the unit and the user of an adopted or released etcd

@@ -123,6 +123,8 @@ impl EtcdBinary {
         let processors =
             super::plain_text::go_processors(self.version(), &config.listen_client_urls);
         command.envs(processors.map(|it| ("GOMAXPROCS", it.to_string())));
+        // The program may be Quorate under the name `etcd`, and the upkeep is then the reconciler's.
+        command.env(crate::embedded::END_NO_SPACE_VARIABLE, "false");
         // In its own process group, Ctrl-C in a terminal does not reach etcd directly. `quorate
         // node` receives it and sends SIGTERM to etcd once.
         command.process_group(0);

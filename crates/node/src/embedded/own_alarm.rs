@@ -1,0 +1,152 @@
+//! Ends the alarm `NOSPACE` of a member that no reconciler looks after, as in kubeadm's pod (safety 59).
+//!
+//! Each member raises the alarm under its own ID, and only it knows its quota. So each one ends its own
+//! alarm, and writes resume when all that were full have room.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_cluster::compaction::{CompactWhenFull, KUBERNETES_KEY, ObservedCompaction};
+use quorate_cluster::{Alarm, FULL_VOLUMES_ID, MemberId, ObservedStore, UpkeepPolicy};
+use quorate_engine::api::Api;
+use quorate_engine::apply::{Operation, State};
+use quorate_engine::raft::RaftNode;
+use quorate_engine::replica::Replica;
+use quorate_io::proto::etcdserverpb::alarm_request::AlarmAction;
+use quorate_io::proto::etcdserverpb::{AlarmRequest, AlarmType, CompactionRequest, RangeRequest};
+use quorate_plan::ROOM_PERCENT;
+use quorate_plan::care::{CareStep, end_own_alarm};
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+
+use crate::home::{read_json, write_json};
+
+/// With `false`, a member under the name `etcd` leaves its alarm to a person, as etcd does.
+pub const END_NO_SPACE_VARIABLE: &str = "QUORATE_END_NOSPACE";
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The pause after a disarming or a failure. A put that is too large raises the alarm again each time.
+const RETRY_PAUSE: Duration = Duration::from_secs(4);
+
+/// Remembers across restarts that the member was measured at its quota. Raising the quota takes a restart,
+/// after which nothing else tells this alarm from one that a person has raised to stop writes.
+struct FullMark {
+    home: PathBuf,
+    is_set: bool,
+}
+
+impl FullMark {
+    const FILE: &str = "quota-alarm.json";
+
+    fn read(home: PathBuf, member: MemberId) -> FullMark {
+        let is_set = read_json(&home.join(Self::FILE)).is_ok_and(|it| it == Some(member));
+        FullMark { home, is_set }
+    }
+
+    async fn set(&mut self, member: Option<MemberId>) {
+        if std::mem::replace(&mut self.is_set, member.is_some()) != self.is_set {
+            let home = self.home.clone();
+            let written = spawn_blocking(move || write_json(&home, Self::FILE, &member)).await;
+            if let Ok(Err(error)) = written {
+                tracing::warn!(%error, "after a restart, NOSPACE may need `etcdctl alarm disarm`");
+            }
+        }
+    }
+}
+
+/// Runs until the future is dropped. With a retention, a person has said how much history to keep.
+pub(super) async fn end_alarms(
+    node: &RaftNode,
+    api: &Arc<Api<RaftNode>>,
+    home: PathBuf,
+    has_retention: bool,
+) {
+    let (own, mut policy) = (node.member_id(), UpkeepPolicy::default());
+    if has_retention {
+        policy.compaction.when_full = CompactWhenFull::Never;
+    }
+    let mut mark = FullMark::read(home, own);
+    loop {
+        sleep(CHECK_INTERVAL).await;
+        let has_raised = api.take_quota_alarm();
+        let due = node.read(|state| {
+            // The size also tells if the answer to the alarm's proposal was lost.
+            let is_full = state.kv.bytes_in_use() > state.quota() / 100 * ROOM_PERCENT;
+            let was_full = mark.is_set || has_raised || is_full;
+            let ids = state.alarms(AlarmType::Nospace).into_iter().map(|it| MemberId(it.member_id));
+            // A removed member cannot end its own alarm any more.
+            ids.filter(|it| *it == own && was_full || state.is_removed(*it))
+                .max_by_key(|it| *it == own)
+        });
+        mark.set(due.filter(|it| *it == own)).await;
+        let Some(MemberId(member_id)) = due else { continue };
+        // A member that is behind would act on sizes and alarms that are over.
+        if node.read_barrier().await.is_err() {
+            continue;
+        }
+        let Some((store, history)) = node.read(observe) else { continue };
+        match end_own_alarm(policy, store, history) {
+            Some(CareStep::Compact(step)) => {
+                let revision = step.revision;
+                match node
+                    .propose(Operation::Compact(CompactionRequest { revision, physical: false }))
+                    .await
+                {
+                    Ok(_) => tracing::warn!(
+                        revision,
+                        "compacted the history, because kube-apiserver cannot do that during NOSPACE"
+                    ),
+                    Err(error) => {
+                        tracing::info!(%error, revision, "not compacted; tried again later");
+                    }
+                }
+            }
+            Some(CareStep::DisarmNoSpace) => {
+                let (action, alarm) = (AlarmAction::Deactivate.into(), AlarmType::Nospace.into());
+                match node
+                    .propose(Operation::Alarm(AlarmRequest { action, member_id, alarm }))
+                    .await
+                {
+                    Ok(_) => {
+                        mark.set(None).await;
+                        tracing::info!("alarm disarmed: the store has room again");
+                    }
+                    Err(error) => {
+                        tracing::info!(%error, "NOSPACE is not disarmed; tried again later");
+                    }
+                }
+                sleep(RETRY_PAUSE).await;
+            }
+            _ => {}
+        }
+    }
+}
+
+/// `None` while a compaction still frees space, and in a cluster that a move has closed for writes.
+fn observe(state: &State) -> Option<(ObservedStore, ObservedCompaction)> {
+    if state.kv.is_compacting_index() || state.moves().refusal().is_some() {
+        return None;
+    }
+    let ids = |kind| state.alarms(kind).into_iter().map(|it| MemberId(it.member_id));
+    let no_space = ids(AlarmType::Nospace)
+        .map(|it| if it == FULL_VOLUMES_ID { Alarm::FullVolumes } else { Alarm::NoSpace });
+    let store = ObservedStore {
+        bytes_in_use: state.kv.bytes_in_use(),
+        file_bytes: state.kv.bytes_in_use(),
+        revision: state.revision(),
+        quota_bytes: Some(state.quota()),
+        alarms: no_space
+            .chain(ids(AlarmType::Corrupt).map(|it| Alarm::Corrupt(Some(it))))
+            .collect(),
+        ..ObservedStore::default()
+    };
+    let count =
+        RangeRequest { key: KUBERNETES_KEY.into(), count_only: true, ..RangeRequest::default() };
+    let history = ObservedCompaction {
+        has_kubernetes_key: state.range(&count).ok().map(|it| it.count > 0),
+        first_revision: Some(state.kv.compacted()),
+        ..ObservedCompaction::default()
+    };
+    Some((store, history))
+}
