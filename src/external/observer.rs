@@ -240,6 +240,7 @@ impl Observer {
         let external = ExternalFacts {
             other_clusters: others.filter(|it| cluster.is_some_and(|own| own != it.1)).collect(),
             has_elections: self.samples.has_elections(now, self.is_agent),
+            is_lasting: self.is_agent,
             agents: self.judge_agents(&pages, &mut unknown),
             members,
         };

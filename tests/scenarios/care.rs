@@ -169,7 +169,7 @@ fn agents_end_a_full_quota_and_keep_backups_across_a_restore_without_a_restart()
     backup(&["undelete", "--prefix", "/app/", "--put"]).ok();
     assert!(etcds.etcdctl(&["get", "/app/config"]).contains("/app/config"));
     let snapshot = etcds.path(0, "restore.db");
-    backup(&["export", snapshot.to_str().unwrap()]).ok();
+    backup(&["export", snapshot.to_str().unwrap(), "--bump-revision=1000000000"]).ok();
 
     // Another token gives another cluster ID, as a restore of kubeadm's cluster does.
     for member in &etcds.members {
@@ -181,7 +181,7 @@ fn agents_end_a_full_quota_and_keep_backups_across_a_restore_without_a_restart()
     find(&in_home, "OtherCluster");
     let present = status(&in_home).unwrap().1.cluster_id.unwrap();
     write_files(&text.replace(&former, &present));
-    etcds.put("after the restore");
+    assert!(etcds.put("after the restore") > 1_000_000_000);
     wait_until_well(&in_home);
     eventually("the new history in the backups", SOON, || {
         let ran = backup(&["get", "after the restore"]);

@@ -225,7 +225,14 @@ impl TimelineArgs {
     pub(super) fn of_one_cluster(self, archive: &Archive) -> anyhow::Result<Vec<Catalog>> {
         let (mut catalogs, store) = (self.catalogs(archive)?, archive.store.location());
         let is_pinned = |it: &Catalog| Some(it.timeline.cluster) == self.pinned_cluster;
-        if catalogs.iter().any(is_pinned) {
+        if catalogs.iter().any(is_pinned)
+            && let Some(other) = catalogs.iter().find(|it| !is_pinned(it))
+        {
+            eprintln!(
+                "note: only the cluster of spec.external.clusterId is read; for another one in the store, \
+                 give its ID, as in {CLUSTER_ID} {}",
+                other.timeline.cluster
+            );
             catalogs.retain(is_pinned);
         }
         let mut clusters: Vec<_> =

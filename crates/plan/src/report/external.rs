@@ -14,6 +14,7 @@ use crate::{ROOM_PERCENT, Shortage, StoreProblem};
 
 /// etcdctl gives up after 5 s by default, and a large file takes longer.
 const DEFRAGMENT: &str = "etcdctl defrag --command-timeout=10m";
+const JOINING_MS: u64 = 120_000;
 /// A compaction by hand would not wait for the backups.
 const LEAVE_IT_TO_THE_AGENT: &str = "the agent makes room in the history of Kubernetes, and ends the alarm; act only if this lasts for minutes";
 
@@ -26,6 +27,8 @@ pub struct ExternalFacts {
     pub other_clusters: BTreeMap<String, ClusterId>,
     /// Whether the leader has changed more often than restarts explain.
     pub has_elections: bool,
+    /// Whether the observer stays, and so can give a new member time to join.
+    pub is_lasting: bool,
     /// `None` unless agents look after the cluster.
     pub agents: Option<AgentFacts>,
 }
@@ -251,6 +254,7 @@ fn absent_members(situation: Situation<'_>) -> Vec<Problem> {
     let problems = members.filter_map(|(node, ExternalMember { entry, contact, .. })| {
         let health = observed.nodes.get(node)?.health;
         let cause = match contact {
+            Contact::NeverStarted if is_joining(situation, entry) => return None,
             Contact::NeverStarted => return Some(never_started(entry).on(node)),
             Contact::Silent(why) => format!("{node} {why}"),
             Contact::Answers if health.is_stalled() => format!("{node} answers, but stores no entries"),
@@ -272,6 +276,12 @@ fn absent_members(situation: Situation<'_>) -> Vec<Problem> {
         Some(problem)
     });
     problems.collect()
+}
+
+/// Whether a member was added so recently that `kubeadm join` or a person is probably still at work.
+fn is_joining(Situation { observed, facts, .. }: Situation<'_>, member: &Member) -> bool {
+    let since = observed.first_seen.get(&member.id);
+    facts.external.is_lasting && since.is_some_and(|it| observed.now.since(*it) < JOINING_MS)
 }
 
 fn never_started(Member { id, role, peer_urls, .. }: &Member) -> Problem {
@@ -310,13 +320,16 @@ fn slow_members(Situation { observed, facts, .. }: Situation<'_>) -> Vec<Problem
     problems
 }
 
-fn membership(Situation { observed, facts, .. }: Situation<'_>) -> Vec<Problem> {
+fn membership(situation: Situation<'_>) -> Vec<Problem> {
+    let Situation { observed, facts, .. } = situation;
     if observed.members.known().is_none() {
         return Vec::new();
     }
     let members = || facts.external.members.iter();
     let is_ready = |it: &ExternalMember| {
-        matches!(it.contact, Contact::Answers | Contact::OutOfReach) && !it.is_lagging
+        matches!(it.contact, Contact::Answers | Contact::OutOfReach)
+            && !it.is_lagging
+            && !is_joining(situation, &it.entry)
     };
     let learners = members().filter(|(_, it)| it.entry.role == Role::Learner && is_ready(it));
     let mut problems: Vec<_> = learners

@@ -4,9 +4,12 @@ use quorate_cluster::compaction::{CompactWhenFull, ObservedCompaction};
 use quorate_cluster::{
     Alarm, ClusterId, DataVolume, EtcdRelease, MemberId, ObservedStore, UpkeepPolicy,
 };
+use quorate_plan::Step;
 use quorate_plan::care::{CareStep, end_own_alarm, next_step};
+use quorate_plan::report::external::{Contact, ExternalFacts, ExternalMember};
+use quorate_plan::report::{External, Facts, Platform, ProblemKind, Report};
 
-use super::paper::{DAY, NOW, Paper, ago, name};
+use super::paper::{DAY, NOW, Paper, ago, empty_node, name};
 
 const PERCENT: u64 = 10_000_000;
 
@@ -129,5 +132,37 @@ fn a_release_is_faulty_up_to_the_one_with_the_fix() {
     ] {
         let fault = EtcdRelease::from_number(version).and_then(EtcdRelease::known_fault);
         assert_eq!(fault.map(|it| it.1), fixed_in, "{version}");
+    }
+}
+
+#[test]
+fn an_agent_gives_a_new_member_two_minutes_to_start_and_a_command_none() {
+    for (is_lasting, seconds, is_reported) in
+        [(true, 119, false), (true, 120, true), (false, 0, true)]
+    {
+        let mut paper = Paper::well(3);
+        paper.adds_learner(4, 4);
+        paper.seen.nodes.insert(name(4), empty_node());
+        paper.seen.first_seen.insert(MemberId(4), ago(seconds));
+        let newcomer = ExternalMember {
+            entry: paper.member(4).clone(),
+            url: None,
+            contact: Contact::NeverStarted,
+            is_lagging: false,
+            has_slow_link: false,
+            is_embedded: false,
+        };
+        let members = [(name(4), newcomer)].into();
+        let facts = Facts {
+            platform: Platform::External(External::default()),
+            external: ExternalFacts { members, is_lasting, ..ExternalFacts::default() },
+            ..Facts::default()
+        };
+        let report = Report::new(&paper.wanted, &paper.seen, Step::Done, &facts);
+        assert_eq!(
+            report.problem(ProblemKind::MemberNeverStarted).is_some(),
+            is_reported,
+            "{seconds} s"
+        );
     }
 }
