@@ -27,8 +27,9 @@ pub(crate) async fn check_host(cluster: &EtcdCluster) -> Result<Vec<Finding>, Ru
         let name = other.metadata.name;
         let runs_members = is_host_home(&crate::hosts::run::default_home(&name));
         let down = if runs_members { "quorate down --delete-data" } else { "quorate down" };
+        let task = if other.spec.external.is_none() { "runs a member of" } else { "cares for" };
         return Err(crate::local::BadInput(format!(
-            "{CLUSTER_FILE} is the file of another agent, that of {name}; to give that up on this host, run \
+            "{CLUSTER_FILE} is the file of an agent that {task} {name}; to give that up on this host, run \
              `{down}` and delete the file"
         ))
         .into());

@@ -116,6 +116,7 @@ pub(super) fn print_success(file: &Path, origin: &str, revision: i64, bytes: u64
     let (path, size) = (shell_quote(file), human_bytes(bytes));
     println!("Exported revision {revision} of {origin} to {path} ({size}).");
     println!("Restore it with: quorate snapshot restore {path} --data-dir DIR");
+    println!("For an upstream etcd, use etcdutl in the place of quorate.");
 }
 
 /// Only a snapshot or an empty file is replaced, so that a typing error cannot destroy the key.
