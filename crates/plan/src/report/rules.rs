@@ -14,6 +14,7 @@ use super::sentence::describe_stall;
 use super::{Command, NodeHealth, Platform, Problem, ProblemKind, Reconciler, Remedy, Severity};
 use crate::obstacle::comma_separated;
 use crate::outage::slow_starter;
+use crate::rules::compaction::waits_for_backups;
 use crate::view::ClusterView;
 use crate::{Obstacle, Step, StoreProblem};
 
@@ -45,7 +46,16 @@ pub(super) fn common_problems(
     store: Option<&StoreProblem>,
 ) -> Vec<Problem> {
     let by_rules = RULES.iter().flat_map(|rule| rule(situation));
-    by_rules.chain(store.map(|it| it.problem_with(situation.wanted.retention()))).collect()
+    let Situation { wanted, observed, .. } = situation;
+    let of_store = store.map(|it| {
+        let mut problem = it.problem_with(wanted.retention());
+        if *it == StoreProblem::QuotaNearlyFull && waits_for_backups(wanted, observed) {
+            problem.cause +=
+                ", and the compaction waits for the backups, whose job is down or behind";
+        }
+        problem
+    });
+    by_rules.chain(of_store).collect()
 }
 
 /// Names the cause of each problem that follows from another, unless a rule has done so.

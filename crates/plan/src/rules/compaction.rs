@@ -43,11 +43,30 @@ pub fn smallest_quota_bytes(wanted: &Wanted, observed: &Observed) -> Option<u64>
     observed.stores.values().map(|it| quota_bytes(wanted, observed, it)).min()
 }
 
+/// Whether there is history that could be compacted, if only the backups had stored any of it.
+pub(crate) fn waits_for_backups(wanted: &Wanted, observed: &Observed) -> bool {
+    let history = observed.upkeep.compaction;
+    let is_held = |first| {
+        history.archived_revision.unwrap_or(0) <= first
+            && observed.stores.values().any(|it| it.revision > first + 1)
+    };
+    wanted.upkeep.compaction.has_continuous_backups
+        && history.first_revision.is_some_and(is_held)
+        && observed
+            .members
+            .known()
+            .is_some_and(|it| is_wanted(&ClusterView::new(wanted, observed, it)))
+}
+
+fn is_wanted(view: &ClusterView<'_>) -> bool {
+    let is_always = view.wanted.upkeep.compaction.when_full == CompactWhenFull::Always;
+    (is_always || view.observed.upkeep.compaction.has_kubernetes_key == Some(true))
+        && is_allowed(view)
+}
+
 fn find_compaction(view: &ClusterView<'_>) -> Option<Compaction> {
     let (policy, history) = (view.wanted.upkeep.compaction, view.observed.upkeep.compaction);
-    let is_wanted =
-        policy.when_full == CompactWhenFull::Always || history.has_kubernetes_key == Some(true);
-    if !is_wanted || !is_allowed(view) {
+    if !is_wanted(view) {
         return None;
     }
     let stores = || view.observed.stores.values();

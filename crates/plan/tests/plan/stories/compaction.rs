@@ -3,7 +3,8 @@
 use quorate_cluster::compaction::{CompactWhenFull, CompactionProgress, ObservedCompaction};
 use quorate_cluster::moves::{MovePhase, MoveStatus};
 use quorate_cluster::{Alarm, MemberId, ObservedStore};
-use quorate_plan::may_compact_soon;
+use quorate_plan::report::{Facts, ProblemKind, Report};
+use quorate_plan::{Step, may_compact_soon};
 
 use super::paper::{NOW, Paper, name};
 
@@ -125,6 +126,13 @@ fn the_backups_lose_no_change_before_the_alarm_and_a_gap_is_announced_during_it(
         paper.wanted.upkeep.compaction.has_continuous_backups = true;
         history(&mut paper).archived_revision = archived;
         assert_eq!(compacts_to(&paper), before);
+        let report = Report::new(&paper.wanted, &paper.seen, Step::Done, &Facts::default());
+        let warning = report.problem(ProblemKind::QuotaNearlyFull).expect("a warning");
+        assert_eq!(
+            warning.cause.contains("waits for the backups"),
+            before.is_none(),
+            "{archived:?}"
+        );
         store(&mut paper).alarms.insert(Alarm::NoSpace);
         assert_eq!(paper.says(), format!("compact to revision {during}"));
     }
