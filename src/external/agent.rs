@@ -22,6 +22,7 @@ use quorate_reconcile::{Executor, Failures, Members, Outcome, StatusWrite, Turn,
 
 use super::agents::{Page, PageServer};
 use super::home::{LastMembers, backup_job_command, is_care_home};
+use super::observer::Purpose;
 use super::{Observation, Observer};
 use crate::local::cluster_file::{self, SpecSource};
 use crate::local::home::{ClusterHome, RecordFile};
@@ -155,7 +156,7 @@ impl Agent {
             None => {}
         }
         let mut observer = Observer::of_spec(&self.spec, &self.home)?;
-        observer.is_agent = true;
+        observer.purpose = Purpose::Agent;
         let client = observer.client.sharing_connections(TimeLimit::Change);
         self.connection = Some(Connection { observer, client, loaded_at: now, is_refused: false });
         self.server.close().await;

@@ -54,9 +54,19 @@ pub(crate) struct Observer {
     pub(super) history: ObservationHistory,
     pub(super) agents: Option<Agents>,
     pub(super) place: Place,
-    pub(super) is_agent: bool,
+    pub(super) purpose: Purpose,
     placed_at: Option<Timestamp>,
     samples: Samples,
+}
+
+/// For whom an observer works, which decides how long it stays.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Purpose {
+    /// A command that looks once.
+    Command,
+    /// A page, which a person watches for a while.
+    Page,
+    Agent,
 }
 
 /// One observation, with all that a report needs.
@@ -97,7 +107,7 @@ impl Observer {
             history: ObservationHistory::default(),
             agents: None,
             place: Place::default(),
-            is_agent: false,
+            purpose: Purpose::Page,
             placed_at: None,
             samples: Samples::default(),
             endpoints,
@@ -146,7 +156,7 @@ impl Observer {
 
     /// Observes for a command that does so only once: twice, and longer if that leaves a doubt.
     pub(crate) async fn look(&mut self) -> Observation {
-        self.roster.given_up = Some(BTreeMap::new());
+        (self.purpose, self.roster.given_up) = (Purpose::Command, Some(BTreeMap::new()));
         let (mut seen, begun) = (self.observe().await, Clock.steady_now());
         while seen.mistake.is_none() {
             tokio::time::sleep(SAMPLE_PAUSE).await;
@@ -178,7 +188,8 @@ impl Observer {
         }
         let answering: Vec<_> =
             roster.members().filter_map(|it| roster.find_status(&answers.by_url, it.id)).collect();
-        let is_quiet = self.is_agent && answering.len() == roster.members().count();
+        let is_quiet =
+            self.purpose == Purpose::Agent && answering.len() == roster.members().count();
         let interval_ms = if is_quiet { SLOW_SAMPLE_MS } else { FAST_SAMPLE_MS };
         let pages = async { Some(self.agents.as_ref()?.read_pages(list, &self.place).await) };
         let samples = self.samples.take(&self.client, &answering, asked_at, interval_ms);
@@ -239,8 +250,8 @@ impl Observer {
             .filter_map(|(url, it)| Some((url.clone(), it.as_ref().ok()?.cluster)));
         let external = ExternalFacts {
             other_clusters: others.filter(|it| cluster.is_some_and(|own| own != it.1)).collect(),
-            has_elections: self.samples.has_elections(now, self.is_agent),
-            is_lasting: self.is_agent,
+            has_elections: self.samples.has_elections(now, self.purpose == Purpose::Agent),
+            is_lasting: self.purpose == Purpose::Agent,
             agents: self.judge_agents(&pages, &mut unknown),
             members,
         };
@@ -333,7 +344,7 @@ impl Observer {
             // Its URL has not failed, but is one that the members share.
             None if leader.is_some() && matches!(answer, Some((_, Ok(_)))) => {
                 unknown.push(format!("whether {node} runs ({text})"));
-                return (Contact::OutOfReach, "cannot be reached from here".to_owned());
+                return (Contact::Hidden, "cannot be reached from here".to_owned());
             }
             Some(false) => format!("does not answer ({text}), and the others do not hear from it"),
             None => {
@@ -444,11 +455,12 @@ impl Observer {
             nodes.insert(
                 name.clone(),
                 ObservedNode {
-                    unreachable_since: (*contact == Contact::OutOfReach).then_some(now),
+                    unreachable_since: matches!(contact, Contact::OutOfReach | Contact::Hidden)
+                        .then_some(now),
                     // A command knows only how long it has looked.
                     unhealthy_since: since
                         .unhealthy
-                        .map(|it| if self.roster.given_up.is_some() { now } else { it }),
+                        .map(|it| if self.purpose == Purpose::Command { now } else { it }),
                     peer_url,
                     ..ObservedNode::external(
                         DataOwner { cluster, member: entry.id, founding: None },

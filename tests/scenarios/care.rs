@@ -129,6 +129,35 @@ fn the_status_of_any_etcd_names_its_problems_with_commands_that_end_them() {
 }
 
 #[test]
+fn a_member_behind_the_url_of_another_is_not_counted_as_healthy() {
+    let mut members = ["m1", "m2", "m3"].map(|it| Member::tuned(Engine::Embedded, it));
+    found_together(&mut members);
+    let [first, second, third] = &members;
+    for member in &members {
+        member.start(&[&format!("--advertise-client-urls={}", first.client)]);
+    }
+    members.iter().for_each(Member::serves);
+    let own_urls = members.each_ref().map(|it| it.client.clone());
+    let (shared, own) = (["--endpoints", &first.client], ["--endpoints", &own_urls.join(",")]);
+
+    // A follower hears only from the leader, so nothing tells of the other follower.
+    let id = wire::status(&second.client).expect("a status").member;
+    eventually("the leadership to move", SOON, || {
+        let ran = etcdctl(3, &own_urls, &["move-leader", &format!("{id:x}")]);
+        if ran.code == Some(0) { Ok(()) } else { Err(ran.text()) }
+    });
+    assert_eq!(wait_until_well(&own).healthy, Some(3));
+    third.kill();
+    let (unknown, code) = find(&shared, "MemberUnknown");
+    assert!(
+        unknown.cause.contains("m3") && unknown.commands().is_empty() && code == Some(3),
+        "{unknown:?}"
+    );
+    assert_eq!(status(&shared).unwrap().1.healthy, Some(2));
+    assert!(find(&own, "MemberDown").0.cause.starts_with("m3 does not answer"));
+}
+
+#[test]
 fn agents_end_a_full_quota_and_keep_backups_across_a_restore_without_a_restart() {
     let etcds = Etcds::start();
     let (backups, home) = (etcds.path(0, "backups"), etcds.path(0, "home"));

@@ -59,6 +59,8 @@ pub enum Contact {
     NeverStarted,
     /// The other members hear from it, so it is not down.
     OutOfReach,
+    /// Another member answers at its URL, and nothing tells whether it runs.
+    Hidden,
     /// It does not answer, as the clause says.
     Silent(String),
 }
@@ -256,6 +258,7 @@ fn absent_members(situation: Situation<'_>) -> Vec<Problem> {
         let cause = match contact {
             Contact::NeverStarted if is_joining(situation, entry) => return None,
             Contact::NeverStarted => return Some(never_started(entry).on(node)),
+            Contact::Hidden => return Some(hidden(node)),
             Contact::Silent(why) => format!("{node} {why}"),
             Contact::Answers if health.is_stalled() => format!("{node} answers, but stores no entries"),
             Contact::Answers if has_quorum && !health.has_leader() => {
@@ -282,6 +285,13 @@ fn absent_members(situation: Situation<'_>) -> Vec<Problem> {
 fn is_joining(Situation { observed, facts, .. }: Situation<'_>, member: &Member) -> bool {
     let since = observed.first_seen.get(&member.id);
     facts.external.is_lasting && since.is_some_and(|it| observed.now.since(*it) < JOINING_MS)
+}
+
+/// It gets no remedy that removes it, because it may be well.
+fn hidden(node: &NodeName) -> Problem {
+    let cause = format!("another member answers at the URL of {node}, so it may be down");
+    let fix = "name each member by a URL of its own in --endpoints, or in spec.external.endpoints";
+    Problem::new(ProblemKind::MemberUnknown, cause).on(node).remedy(Remedy::say(fix))
 }
 
 fn never_started(Member { id, role, peer_urls, .. }: &Member) -> Problem {

@@ -132,6 +132,7 @@ kinds! {
 
     // Members that somebody else runs.
     MemberDown: Error, "A member is down", "care.md#problems";
+    MemberUnknown: Error, "A member cannot be asked", "care.md#problems";
     MemberNeverStarted: Error, "A member has never started", "care.md#problems";
     TwoClusters: Error, "The endpoints belong to several clusters", "care.md#problems";
     OtherCluster: Error, "Another cluster answers", "care.md#restore-the-cluster";
