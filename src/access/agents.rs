@@ -10,12 +10,12 @@ use quorate_plan::Step;
 
 use super::homes::next_command;
 use super::{
-    AccessError, Cluster, NO_RECONCILER, NOT_OURS, OnProgress, Progress, Result, observe_quorum,
+    BadInput, Cluster, NO_RECONCILER, NOT_OURS, Result, Unsupported, bail, observe_quorum, refuse,
+    show_finding, tell,
 };
 use crate::hosts::checks::{FileUse, check_file};
 use crate::hosts::private_keys::find_private_keys;
 use crate::hosts::{HostObservation, HostObserver, HostSpec};
-use crate::local::home::ClusterHome;
 use crate::local::{checks, cluster_file};
 
 /// How long the agents may take to adopt the spec. It includes the 10 s after which another agent
@@ -49,14 +49,14 @@ impl Cluster {
             Cluster::Hosts(home) => Ok(Agents(Box::new(HostObserver::open(home.files.clone())?))),
             Cluster::Machine(home) => {
                 let dir = home.files.dir().display();
-                Err(AccessError::refused(format!("{dir} has a cluster on one machine; {advice}")))
+                refuse!("{dir} has a cluster on one machine; {advice}")
             }
-            Cluster::Kubernetes(_) => Err(AccessError::Unsupported {
+            Cluster::Kubernetes(_) => bail!(Unsupported {
                 why: "a cluster in Kubernetes has no agents",
                 way: "change its resource with kubectl",
             }),
-            Cluster::External(_) => Err(NOT_OURS),
-            Cluster::Endpoints(_) => Err(NO_RECONCILER),
+            Cluster::External(_) => bail!(NOT_OURS),
+            Cluster::Endpoints(_) => bail!(NO_RECONCILER),
         }
     }
 }
@@ -78,17 +78,12 @@ impl Agents {
     }
 
     /// Checks a cluster file, and changes nothing.
-    pub(crate) async fn check_file(
-        &mut self,
-        file: &Path,
-        on_progress: OnProgress,
-    ) -> Result<Change> {
+    pub(crate) async fn check_file(&mut self, file: &Path) -> Result<Change> {
         let engine = checks::choose_engine(self.0.home(), None)?;
         let bytes = cluster_file::read_file(file)?;
         // The file is checked after the observation, which may find a newer spec in force.
         let observation = observe_quorum(&mut self.0).await?;
-        let (file, found) =
-            ((file, FileUse::Applied), &mut |it| on_progress(Progress::Finding(it)));
+        let (file, found) = ((file, FileUse::Applied), &mut show_finding);
         let spec = check_file(bytes, file, self.0.home(), &engine, Some(&self.0), found).await?;
         Ok(self.compare(spec, observation))
     }
@@ -101,7 +96,7 @@ impl Agents {
         if spec.is_releasing {
             return Ok(None);
         }
-        observation.check_releasable(spec).map_err(AccessError::refused)?;
+        observation.check_releasable(spec).map_err(BadInput)?;
         Ok(Some(self.compare(spec.with_release(true)?, Some(observation))))
     }
 
@@ -115,18 +110,85 @@ impl Agents {
         }
     }
 
-    /// Returns when most agents have stored the spec.
+    /// Asks the agents for the spec, and returns when most of them have stored it.
     pub(crate) async fn apply(&mut self, change: Change) -> Result<()> {
-        let no_quorum =
-            || AccessError::Failed("no quorum answers, so nothing was applied".to_owned());
-        let (home, observation) =
-            (self.0.home().clone(), change.observation.ok_or_else(no_quorum)?);
-        Box::pin(put_in_force(&home, &mut self.0, &observation, &change.spec)).await
+        let (Change { spec, observation, .. }, status) = (change, self.status_command());
+        let Some(observation) = observation else {
+            bail!("no quorum answers, so nothing was applied")
+        };
+        let (previous, observer) = (self.0.spec().text.clone(), &mut self.0);
+        if previous != spec.text {
+            if !does_own_agent_answer(observer, &observation) {
+                // An observer of its own asks again, so that the request stays one against the spec
+                // that the caller has checked.
+                let mut second = Box::new(HostObserver::open(observer.home().clone())?);
+                let observation = Box::pin(second.observe_patiently()).await?;
+                if !does_own_agent_answer(&second, &observation) {
+                    bail!(
+                        "nothing was applied: run this on a host of the cluster whose agent is running"
+                    );
+                }
+            }
+            observer.request_spec(&spec, ProcessRef::current()?)?;
+        }
+        let adopted = async {
+            loop {
+                let observation = observer.observe_and_confirm().await?;
+                let in_force = &observer.spec().text;
+                if *in_force == spec.text && observation.is_spec_committed {
+                    return Ok(());
+                }
+                if *in_force != spec.text && *in_force != previous {
+                    bail!("another spec has come into force meanwhile; look at: {status}");
+                }
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+        };
+        let Ok(result) = tokio::time::timeout(ADOPTION_TIMEOUT, Box::pin(adopted)).await else {
+            bail!(
+                "the agents of most voters have not confirmed the spec in time; look at: {status}"
+            );
+        };
+        result
     }
 
     /// Returns when systemd runs all members.
-    pub(crate) async fn wait_for_release(&mut self, on_progress: OnProgress) -> Result<()> {
-        wait_for_members(&mut self.0, on_progress).await
+    pub(crate) async fn wait_for_release(&mut self) -> Result<()> {
+        let observer = &mut self.0;
+        let (mut released, mut progress_at) = (BTreeSet::new(), Clock.monotonic());
+        let mut reported_at = progress_at;
+        loop {
+            let observation = observer.observe_patiently().await?;
+            let spec = observer.spec();
+            if !spec.is_releasing {
+                bail!("another spec has come into force, so the agents take the members back");
+            }
+            let hosts = observer.host_views(&observation);
+            for host in hosts.iter().filter(|it| it.released) {
+                if released.insert(host.node.clone()) {
+                    tell!("{} at {} is released", host.node, host.address);
+                    progress_at = Clock.monotonic();
+                }
+            }
+            let step = observation.next_step(&spec.wanted);
+            if step == Step::Done && hosts.iter().all(|it| released.contains(&it.node)) {
+                return Ok(());
+            }
+            if Clock.monotonic().since(reported_at.max(progress_at)) > REPORT_INTERVAL {
+                reported_at = Clock.monotonic();
+                for host in hosts.iter().filter(|it| !it.released) {
+                    let step = host.step.as_deref().unwrap_or("no answer");
+                    tell!("the agent at {}: {step}", host.address);
+                }
+            }
+            if Clock.monotonic().since(progress_at) > MEMBER_TIMEOUT {
+                bail!(
+                    "the release makes no progress ({step}); the agents keep trying. See `quorate \
+                 status`, or take it back with `quorate apply -f FILE`"
+                );
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
     }
 
     /// The private keys that stay on this host after a release.
@@ -137,93 +199,4 @@ impl Agents {
 
 fn does_own_agent_answer(observer: &HostObserver, observation: &HostObservation) -> bool {
     observer.host_views(observation).iter().any(|it| it.this_host && it.answers)
-}
-
-/// Asks the agents for this spec, and waits until most of them have stored it.
-async fn put_in_force(
-    home: &ClusterHome,
-    observer: &mut HostObserver,
-    observation: &HostObservation,
-    spec: &HostSpec,
-) -> Result<()> {
-    let status = next_command::command_for_home(home.dir(), "status");
-    let previous = observer.spec().text.clone();
-    if previous != spec.text {
-        if !does_own_agent_answer(observer, observation) {
-            // An observer of its own asks again, so that the request stays one against the spec
-            // that the caller has checked.
-            let mut second = Box::new(HostObserver::open(home.clone())?);
-            let observation = Box::pin(second.observe_patiently()).await?;
-            if !does_own_agent_answer(&second, &observation) {
-                return Err(AccessError::Failed(
-                    "nothing was applied: run this on a host of the cluster whose agent is running"
-                        .to_owned(),
-                ));
-            }
-        }
-        observer.request_spec(spec, ProcessRef::current()?)?;
-    }
-    let adopted = async {
-        loop {
-            let observation = observer.observe_and_confirm().await?;
-            let in_force = &observer.spec().text;
-            if *in_force == spec.text && observation.is_spec_committed {
-                return Ok(());
-            }
-            if *in_force != spec.text && *in_force != previous {
-                return Err(AccessError::Failed(format!(
-                    "another spec has come into force meanwhile; look at: {status}"
-                )));
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-    };
-    let Ok(result) = tokio::time::timeout(ADOPTION_TIMEOUT, adopted).await else {
-        return Err(AccessError::Failed(format!(
-            "the agents of most voters have not confirmed the spec in time; look at: {status}"
-        )));
-    };
-    result
-}
-
-async fn wait_for_members(observer: &mut HostObserver, on_progress: OnProgress) -> Result<()> {
-    let (mut released, mut progress_at) = (BTreeSet::new(), Clock.monotonic());
-    let mut reported_at = progress_at;
-    loop {
-        let observation = observer.observe_patiently().await?;
-        let spec = observer.spec();
-        if !spec.is_releasing {
-            return Err(AccessError::Failed(
-                "another spec has come into force, so the agents take the members back".to_owned(),
-            ));
-        }
-        let hosts = observer.host_views(&observation);
-        for host in hosts.iter().filter(|it| it.released) {
-            if released.insert(host.node.clone()) {
-                on_progress(Progress::Stage(format!(
-                    "{} at {} is released",
-                    host.node, host.address
-                )));
-                progress_at = Clock.monotonic();
-            }
-        }
-        let step = observation.next_step(&spec.wanted);
-        if step == Step::Done && hosts.iter().all(|it| released.contains(&it.node)) {
-            return Ok(());
-        }
-        if Clock.monotonic().since(reported_at.max(progress_at)) > REPORT_INTERVAL {
-            reported_at = Clock.monotonic();
-            for host in hosts.iter().filter(|it| !it.released) {
-                let step = host.step.as_deref().unwrap_or("no answer");
-                on_progress(Progress::Stage(format!("the agent at {}: {step}", host.address)));
-            }
-        }
-        if Clock.monotonic().since(progress_at) > MEMBER_TIMEOUT {
-            return Err(AccessError::Failed(format!(
-                "the release makes no progress ({step}); the agents keep trying. See `quorate \
-                 status`, or take it back with `quorate apply -f FILE`"
-            )));
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
 }

@@ -6,7 +6,7 @@ use std::path::Path;
 use quorate_io::tls::managed::{Authority, BundleName, Bundles, Purpose};
 use quorate_reconcile::certificates::unix_time;
 
-use super::{AccessError, Cluster, NO_RECONCILER, NOT_OURS, OnProgress, Progress, Result};
+use super::{BadInput, Cluster, NO_RECONCILER, NOT_OURS, Result, Unsupported, bail, refuse, tell};
 use crate::local::last_spec;
 use crate::local::tls_files::{etcdctl_variables, write_bundle};
 use crate::operator::pods::ROTATE_CA_ANNOTATION;
@@ -22,11 +22,11 @@ impl Cluster {
         let (authority, bundles) = self.authority().await?;
         let bundle = authority
             .issue(&Purpose::User(user), &BTreeSet::new(), Some(days), &bundles, unix_time())
-            .map_err(|it| AccessError::refused(it.0))?;
+            .map_err(|it| BadInput(it.0))?;
         let mut paths = bundle.0.keys().map(|it| dir.join(it));
         if let Some(path) = paths.find(|it| it.symlink_metadata().is_ok()) {
             let fix = "delete it, or choose another directory with --out";
-            return Err(AccessError::refused(format!("{} exists already; {fix}", path.display())));
+            refuse!("{} exists already; {fix}", path.display());
         }
         write_bundle(dir, &bundle)?;
         Ok(etcdctl_variables(dir))
@@ -42,20 +42,22 @@ impl Cluster {
             Cluster::Kubernetes(it) => {
                 (it.object.spec.tls_issuer().is_own(), it.client().read_authority(&it.name).await?)
             }
-            Cluster::External(_) => return Err(NOT_OURS),
-            Cluster::Endpoints(_) => return Err(NO_RECONCILER),
+            Cluster::External(_) => bail!(NOT_OURS),
+            Cluster::Endpoints(_) => bail!(NO_RECONCILER),
         };
-        Err(AccessError::refused(if !is_own {
-            "this cluster gets its certificates from the issuer in spec.tls.issuer; do this there"
-        } else if let Some(authority) = Authority::of(&bundles)? {
-            return Ok((authority, bundles));
-        } else {
-            "this cluster has no CA; write `tls: {}` into its spec to get one"
-        }))
+        if !is_own {
+            refuse!(
+                "this cluster gets its certificates from the issuer in spec.tls.issuer; do this there"
+            );
+        }
+        match Authority::of(&bundles)? {
+            Some(authority) => Ok((authority, bundles)),
+            None => refuse!("this cluster has no CA; write `tls: {{}}` into its spec to get one"),
+        }
     }
 
-    pub(super) async fn rotate_ca(&self, on_progress: OnProgress) -> Result<()> {
-        let fingerprint = async || Ok::<_, AccessError>(self.authority().await?.0.fingerprint());
+    pub(super) async fn rotate_ca(&self) -> Result<()> {
+        let fingerprint = async || anyhow::Ok(self.authority().await?.0.fingerprint());
         match self {
             Cluster::Machine(home) => {
                 home.files.request_ca_rotation(&fingerprint().await?)?;
@@ -63,20 +65,20 @@ impl Cluster {
                     Some(_) => "`quorate status` shows the progress",
                     None => "the next `quorate up` creates it",
                 };
-                on_progress(Progress::Stage(format!("a new CA is requested; {next}")));
+                tell!("a new CA is requested; {next}");
                 Ok(())
             }
-            Cluster::Hosts(_) => Err(AccessError::Unsupported {
+            Cluster::Hosts(_) => bail!(Unsupported {
                 why: "all hosts need the same CA",
                 way: "run `quorate create-ca --replace -f FILE` on one, and copy its file to the others",
             }),
             Cluster::Kubernetes(it) => {
                 it.client().annotate(&it.name, ROTATE_CA_ANNOTATION, &fingerprint().await?).await?;
-                on_progress(it.describe_request("a new CA"));
+                it.tell_of_request("a new CA");
                 Ok(())
             }
-            Cluster::External(_) => Err(NOT_OURS),
-            Cluster::Endpoints(_) => Err(NO_RECONCILER),
+            Cluster::External(_) => bail!(NOT_OURS),
+            Cluster::Endpoints(_) => bail!(NO_RECONCILER),
         }
     }
 }

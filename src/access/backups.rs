@@ -6,7 +6,7 @@ use std::process::Command;
 
 use quorate_backup::Endpoints;
 
-use super::{AccessError, Cluster, Home, Intent, Resource, Result};
+use super::{Cluster, Home, Intent, Resource, Result, Unsupported, bail, refuse};
 use crate::external;
 use crate::local::home::ClusterHome;
 use crate::local::last_spec;
@@ -47,7 +47,7 @@ impl Cluster {
                 home.backup_command(call)
             }
             Cluster::Kubernetes(resource) => resource.backup_command(call),
-            Cluster::Endpoints(_) => Err(AccessError::Unsupported {
+            Cluster::Endpoints(_) => bail!(Unsupported {
                 why: "members do not know where their backups are",
                 way: "name the store with --store",
             }),
@@ -60,19 +60,19 @@ impl Resource {
     fn backup_command(&self, call: BackupCall) -> Result<Command> {
         let name = &self.name;
         if self.object.spec.backup.is_none() {
-            return Err(AccessError::refused(format!(
+            refuse!(
                 "{name} has no backups; add spec.backup, or save one file with `{} FILE`",
                 self.command("snapshot save")
-            )));
+            );
         }
         self.check_pods_reachable()?;
-        let pod = self.status.backup.as_ref().and_then(|it| it.pod.as_ref()).ok_or_else(|| {
-            AccessError::Failed(format!(
+        let Some(pod) = self.status.backup.as_ref().and_then(|it| it.pod.as_ref()) else {
+            bail!(
                 "the backup job of {name} has no pod; `{}` says why, and `quorate backup --help` how to \
                  read a store without it",
                 self.command("status")
-            ))
-        })?;
+            );
+        };
         let (kubectl, namespace) = (&self.kubernetes.kubectl, self.kubernetes.namespace());
         let mut command = kubectl.exec(namespace, pod, BACKUP_CONTAINER, call.has_terminal);
         command.arg("/quorate").args(call.arguments);
@@ -84,11 +84,9 @@ impl Home {
     fn backup_command(&self, call: BackupCall) -> Result<Command> {
         let BackupCall { mut arguments, intent, .. } = call;
         let spec = last_spec::read_spec(&self.files)?.0.spec;
-        let backup = spec.backup.as_ref().ok_or_else(|| {
-            AccessError::refused(
-                "name a store with --store, because the cluster's spec has no backup",
-            )
-        })?;
+        let Some(backup) = &spec.backup else {
+            refuse!("name a store with --store, because the cluster's spec has no backup");
+        };
         if intent == Intent::Change {
             check_endpoint_variables(&self.files)?;
         }
@@ -127,12 +125,12 @@ fn check_endpoint_variables(home: &ClusterHome) -> Result<()> {
     if urls.iter().all(|url| members.iter().any(|it| host_and_port(it) == host_and_port(url))) {
         return Ok(());
     }
-    Err(AccessError::refused(format!(
+    refuse!(
         "nothing was written, because {name} does not name the members of the cluster in {}; to \
          write to that cluster, unset the variable; to write to the one that it names, give --store, \
          the --cluster-id of the backups and, if they are encrypted, --identity-file",
         home.dir().display()
-    )))
+    )
 }
 
 fn host_and_port(url: &str) -> &str {

@@ -4,12 +4,12 @@ use quorate_client::Client;
 use quorate_cluster::Fault;
 use quorate_cluster::spec::EtcdCluster;
 use quorate_plan::Step;
-use quorate_plan::report::{Platform, Reconciler, Report};
+use quorate_plan::report::Platform;
 
-use super::observer::{Assessment, ClusterState};
-use super::{AccessError, Endpoints, Result};
+use super::observer::ClusterState;
+use super::{Endpoints, HomeReport, Result, bail};
 use crate::external::{Observation, Observer};
-use crate::local::home::{ClusterHome, UpState};
+use crate::local::home::ClusterHome;
 use crate::local::last_spec;
 
 /// The observer of a command.
@@ -50,10 +50,7 @@ impl ExternalSource {
     }
 
     /// Observes and judges. A caller that does so `only_once` waits for a second sample.
-    pub(super) async fn assess(
-        &mut self,
-        only_once: bool,
-    ) -> Result<(ClusterState, Assessment, Option<UpState>)> {
+    pub(super) async fn assess(&mut self, only_once: bool) -> Result<HomeReport> {
         if let Some((home, spec)) = self.agent.as_mut() {
             let present = last_spec::read_spec(home)?.0;
             if present != *spec {
@@ -89,24 +86,15 @@ impl ExternalSource {
             // Only the agent knows what it has just done, and so whether more is due.
             step = if step.is_passive() { step } else { Step::Done };
         } else if let Some(mistake) = mistake {
-            return Err(AccessError::Failed(mistake));
+            bail!(mistake);
         }
-        let (wanted, is_paused) = (self.observer.wanted.clone(), facts.is_paused);
-        let report = Report::new(&wanted, &observed, step.clone(), &facts);
-        let is_reconciler_hung = matches!(facts.reconciler, Reconciler::Stalled { .. });
-        let assessment =
-            Assessment { problems: report.problem_views(), is_reconciler_hung, report };
-        let state = ClusterState {
-            wanted,
+        let state = ClusterState::new(
+            self.observer.wanted.clone(),
             observed,
             statuses,
             step,
-            hosts: Vec::new(),
-            is_paused,
-            notes,
-            unknown,
-            pages: None,
-        };
-        Ok((state, assessment, up))
+            facts.is_paused,
+        );
+        Ok(HomeReport::new(ClusterState { notes, unknown, ..state }, &facts, self.home(), up))
     }
 }

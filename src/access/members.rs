@@ -11,8 +11,7 @@ use tokio::process::Child;
 
 use super::external::ExternalSource;
 use super::observer::Observer;
-use super::{AccessError, Cluster, Endpoints, Home, Intent, Resource, Result};
-use crate::local::with_causes;
+use super::{Cluster, Endpoints, Home, Intent, Resource, Result, bail};
 use crate::operator::pods::client_ports;
 
 /// The members of a cluster, which may or may not answer.
@@ -78,9 +77,9 @@ impl Home {
             }
             Intent::Change => {
                 let observed = observer.observe_and_confirm().await?.observed;
-                let list = observed.members.known().ok_or_else(|| {
-                    AccessError::Failed("no quorum answers; see `quorate status`".to_owned())
-                })?;
+                let Some(list) = observed.members.known() else {
+                    bail!("no quorum answers; see `quorate status`")
+                };
                 list.members.iter().map(|it| (it.name.clone(), it.client_urls.clone())).collect()
             }
         };
@@ -110,7 +109,7 @@ impl Resource {
         });
         let (mut endpoints, mut tunnels) = (Vec::new(), Vec::new());
         for (name, tunnel) in join_all(openings).await {
-            let url = tunnel.map_err(|it| with_causes(&it)).map(|(address, process)| {
+            let url = tunnel.map_err(|it| format!("{it:#}")).map(|(address, process)| {
                 tunnels.push(process);
                 with_scheme(&address, has_tls)
             });
@@ -118,13 +117,13 @@ impl Resource {
         }
         if endpoints.is_empty() {
             let (name, status) = (&self.name, self.command("status"));
-            return Err(AccessError::Failed(format!("{name} has no pods; `{status}` says why")));
+            bail!("{name} has no pods; `{status}` says why");
         }
         let client = Client::with_tls(timeout, tls);
         Ok(Members { client, endpoints, is_direct: false, cluster: None, tunnels })
     }
 }
 
-fn serves_tls(status: Option<&TlsStatus>) -> bool {
+pub(super) fn serves_tls(status: Option<&TlsStatus>) -> bool {
     status.is_some_and(|it| it.stage.client != TlsMode::Disabled)
 }

@@ -11,7 +11,7 @@
 //! `preview` and `stop` take a home that need not have a cluster yet, or any more.
 //!
 //! Each of these has a file, which says what it means on each platform. What a platform cannot do is
-//! [`AccessError::Unsupported`]. Nothing here prints or asks; a command learns of long work as [`Progress`].
+//! [`Unsupported`]. Nothing here prints or asks; a command learns of long work as [`Progress`].
 
 mod agents;
 mod authority;
@@ -25,24 +25,28 @@ mod members;
 mod observer;
 pub(crate) mod pages;
 mod preview;
+mod progress;
 pub(crate) mod recovery;
 mod replacement;
 mod report;
 mod selector;
 mod stop;
 
+use anyhow::{Context, Result, bail};
 use quorate_client::Credentials;
 
 pub(crate) use self::backups::{BackupCall, OWN_PROGRAM};
-pub(crate) use self::error::AccessError;
-use self::error::Result;
+use self::error::{NO_RECONCILER, NOT_OURS};
+pub(crate) use self::error::{Unsupported, refuse};
 use self::kubernetes::Resource;
-pub(crate) use self::kubernetes::{Kubernetes, LogOptions, current_activity};
+pub(crate) use self::kubernetes::{Kubernetes, current_activity};
 pub(crate) use self::member_view::{MemberView, member_views};
 pub(crate) use self::members::{Endpoint, Members};
+pub(crate) use self::observer::ClusterState;
 use self::observer::observe_quorum;
-pub(crate) use self::observer::{Assessment, ClusterState};
 pub(crate) use self::preview::{Preview, preview};
+use self::progress::tell;
+pub(crate) use self::progress::{Progress, set_progress_printer, show_finding};
 pub(crate) use self::report::{HomeReport, Report, ResourceReport};
 pub(crate) use self::selector::{HomeSelector, Intent, Selector};
 pub(crate) use self::stop::Stop;
@@ -51,10 +55,9 @@ pub(crate) use crate::external::{Endpoints, KUBEADM_MANIFEST};
 use crate::external::{Kubeadm, is_care_home};
 pub(crate) use crate::hosts::HostView;
 use crate::hosts::is_host_home;
-pub(crate) use crate::local::LastStatus;
-use crate::local::finding::Finding;
 pub(crate) use crate::local::home::UpState;
 use crate::local::home::{ClusterHome, RecordFile};
+pub(crate) use crate::local::{BadInput, LastStatus};
 pub(crate) use crate::operator::kubeconfig::KubeOptions;
 pub(crate) use crate::operator::status::{ClusterStatus, NO_OPERATOR, StoreSize, Verdict};
 
@@ -72,6 +75,7 @@ pub(crate) enum Cluster {
 }
 
 /// The home of a cluster on this machine.
+#[derive(Clone)]
 pub(crate) struct Home {
     files: ClusterHome,
     /// Its `cluster.json`, as it was when the home was found.
@@ -88,43 +92,12 @@ pub(crate) enum Request {
     RotateCa,
 }
 
-/// What a person should learn while a command works.
-#[derive(Debug)]
-pub(crate) enum Progress {
-    /// A stage that was reached, which is a part of the command's result.
-    Stage(String),
-    /// What the command is busy with before it has a result.
-    Activity(&'static str),
-    Warning(String),
-    /// What a check of a cluster file has found.
-    Finding(Finding),
-}
-
-/// Shows the progress to a person.
-pub(crate) type OnProgress = fn(Progress);
-
-/// The error of all that needs a reconciler, for [`Cluster::Endpoints`].
-const NO_RECONCILER: AccessError = AccessError::Unsupported {
-    why: "endpoints lead only to the members, and not to what manages them",
-    way: "name the cluster with --home, or use `kubectl quorate`",
-};
-
-/// The same for [`Cluster::External`].
-const NOT_OURS: AccessError = AccessError::Unsupported {
-    why: "somebody else runs these members, and the agents never change them",
-    way: "run `quorate status` for the commands that repair them, or edit the file of each agent",
-};
-
 impl Cluster {
     /// Finds the cluster. This calls no member yet.
-    pub(crate) async fn open(
-        selector: Selector,
-        intent: Intent,
-        on_progress: OnProgress,
-    ) -> Result<Cluster> {
+    pub(crate) async fn open(selector: Selector, intent: Intent) -> Result<Cluster> {
         Ok(match selector {
             Selector::Home(home, credentials) => {
-                let (files, record) = home.find_cluster(intent, on_progress)?;
+                let (files, record) = home.find_cluster(intent)?;
                 let home = Home { files, record: Box::new(record), intent, credentials };
                 if is_host_home(&home.files) {
                     Cluster::Hosts(home)
@@ -157,32 +130,32 @@ impl Cluster {
     }
 
     /// Hands a request to the reconciler, and follows the work as far as the request says.
-    pub(crate) async fn request(&self, request: Request, on_progress: OnProgress) -> Result<()> {
+    pub(crate) async fn request(&self, request: Request) -> Result<()> {
         match request {
-            Request::Replace(it) => Box::pin(self.replace(it, on_progress)).await,
-            Request::Restart => self.restart(on_progress).await,
-            Request::Recover(it) => Box::pin(it.carry_out(on_progress)).await,
-            Request::RotateCa => self.rotate_ca(on_progress).await,
+            Request::Replace(it) => Box::pin(self.replace(it)).await,
+            Request::Restart => self.restart().await,
+            Request::Recover(it) => Box::pin(it.carry_out()).await,
+            Request::RotateCa => self.rotate_ca().await,
         }
     }
 
-    async fn restart(&self, on_progress: OnProgress) -> Result<()> {
+    async fn restart(&self) -> Result<()> {
         let resource = self.resource(
             "only the operator takes requests for a restart",
             "set spec.rollout.restartedAt in the cluster file",
         )?;
         resource.client().request_restart(&resource.name).await?;
-        on_progress(resource.describe_request("a restart"));
+        resource.tell_of_request("a restart");
         Ok(())
     }
 
     /// The resource, for what only Kubernetes offers. `why` and `way` are the error for a home.
     fn resource(&self, why: &'static str, way: &'static str) -> Result<&Resource> {
         match self {
-            Cluster::Machine(_) | Cluster::Hosts(_) => Err(AccessError::Unsupported { why, way }),
+            Cluster::Machine(_) | Cluster::Hosts(_) => bail!(Unsupported { why, way }),
             Cluster::Kubernetes(resource) => Ok(resource),
-            Cluster::External(_) => Err(NOT_OURS),
-            Cluster::Endpoints(_) => Err(NO_RECONCILER),
+            Cluster::External(_) => bail!(NOT_OURS),
+            Cluster::Endpoints(_) => bail!(NO_RECONCILER),
         }
     }
 }

@@ -6,16 +6,16 @@ use std::time::Duration;
 
 use quorate_client::Client;
 use quorate_cluster::backup::BackupStatus;
+use quorate_cluster::tls::with_scheme;
 use quorate_cluster::{Fault, NodeName, Observed, Wanted};
-use quorate_plan::report::{
-    Facts, Platform, ProblemView, Reconciler, Report, ServiceStatus, TurnFailure,
-};
+use quorate_plan::report::{Facts, Platform, Report, ServiceStatus, TurnFailure};
 use quorate_plan::{Step, next_step};
 use quorate_reconcile::stalls::{STALL_MS, lagging_nodes};
 use quorate_reconcile::{Failures, Work};
 
 use super::homes::next_command;
-use super::{MemberView, Result, member_views};
+use super::members::serves_tls;
+use super::{HomeReport, MemberView, Result, member_views};
 use crate::hosts::{HostError, HostObservation, HostObserver, HostView, is_host_home};
 use crate::local::home::{ClusterHome, RecordFile, UpState};
 use crate::local::{Engine, LastStatus, LocalExecutor, checks, last_spec};
@@ -52,31 +52,28 @@ pub(super) struct PageFacts {
     backup: Option<BackupStatus>,
 }
 
-/// The verdict on a cluster.
-pub(crate) struct Assessment {
-    pub(crate) report: Report,
-    /// The problems of the report, with commands that work in any directory.
-    pub(crate) problems: Vec<ProblemView>,
-    /// Whether a `quorate up` runs and completes no turns, so that its files are out of date.
-    pub(crate) is_reconciler_hung: bool,
-}
-
 impl ClusterState {
+    /// With nothing that only hosts or external members have.
+    pub(super) fn new(
+        wanted: Wanted,
+        observed: Observed,
+        statuses: BTreeMap<NodeName, LastStatus>,
+        step: Step,
+        is_paused: bool,
+    ) -> ClusterState {
+        let (hosts, notes, unknown, pages) = Default::default();
+        ClusterState { wanted, observed, statuses, step, hosts, is_paused, notes, unknown, pages }
+    }
+
     fn of_hosts(observer: &HostObserver, observation: HostObservation) -> Result<ClusterState> {
         let spec = observer.spec();
         let file_problem = observer.home().read_up_state()?.and_then(|it| it.spec_problem);
         let facts = observer.facts(&observation, file_problem.as_deref());
-        Ok(ClusterState {
-            wanted: spec.wanted.clone(),
-            statuses: observation.statuses(),
-            step: observation.next_step(&spec.wanted),
-            hosts: observer.host_views(&observation),
-            is_paused: spec.is_paused,
-            notes: BTreeMap::new(),
-            unknown: Vec::new(),
-            pages: Some(Box::new(PageFacts { facts, backup: observation.backup_elsewhere() })),
-            observed: observation.observed,
-        })
+        let pages = Some(Box::new(PageFacts { facts, backup: observation.backup_elsewhere() }));
+        let (wanted, hosts) = (spec.wanted.clone(), observer.host_views(&observation));
+        let (statuses, step) = (observation.statuses(), observation.next_step(&wanted));
+        let state = ClusterState::new(wanted, observation.observed, statuses, step, spec.is_paused);
+        Ok(ClusterState { hosts, pages, ..state })
     }
 
     /// The state of every node, in the order of their names.
@@ -92,6 +89,22 @@ impl ClusterState {
         members
     }
 
+    /// The URL at which a client reaches a member.
+    pub(crate) fn client_url(&self, member: &MemberView, report: &Report) -> Option<String> {
+        let in_spec = self
+            .wanted
+            .nodes
+            .get(&NodeName(member.node.clone()))
+            .and_then(|it| it.client_urls.first());
+        // An external member may be called at another URL than it advertises.
+        if let Platform::External(_) = report.platform {
+            return in_spec.cloned();
+        }
+        // The spec is ahead of a member that has not restarted with its new address yet.
+        let url = member.client_urls.first().or(in_spec)?;
+        Some(with_scheme(url, serves_tls(report.services.tls.as_ref())))
+    }
+
     /// Where the cluster runs, for the commands in a message.
     pub(super) fn platform(&self, home: &ClusterHome) -> Platform {
         let of_hosts = self.pages.as_ref().map(|it| it.facts.platform.clone());
@@ -100,10 +113,11 @@ impl ClusterState {
 
     /// Makes the report, with what `quorate up` has written into the home.
     pub(super) fn assess(
-        &mut self,
+        mut self,
         home: &ClusterHome,
-        up: Option<&UpState>,
-    ) -> Result<Assessment> {
+        up_state: Option<UpState>,
+    ) -> Result<HomeReport> {
+        let up = up_state.as_ref();
         let mut facts = match &self.pages {
             Some(pages) => pages.facts.clone(),
             None => home.facts(self.is_paused, up.and_then(|it| it.spec_problem.as_deref())),
@@ -115,19 +129,12 @@ impl ClusterState {
         // A file that cannot be read is a problem, and must not hide the state of the members.
         let mut failures = Failures::default();
         let (auth, backup) = (
-            failures.note(Work::SECURITY, home.read_status()),
-            failures.note(Work::BACKUP_JOB, home.read_status()),
+            failures.note(Work::SECURITY, home.read_status()).flatten(),
+            failures.note(Work::BACKUP_JOB, home.read_status()).flatten(),
         );
-        let unread = failures
-            .take_recent()
-            .into_iter()
-            .map(|(_, error)| TurnFailure::Failing(error).problem());
-        facts.of_reconciler.extend(unread);
-        facts.services = ServiceStatus {
-            tls: home.read_status()?,
-            auth: auth.flatten(),
-            backup: backup.flatten(),
-        };
+        let unread = failures.take_recent().into_iter();
+        facts.of_reconciler.extend(unread.map(|it| TurnFailure::Failing(it.1).problem()));
+        facts.services = ServiceStatus { tls: home.read_status()?, auth, backup };
         if let Some(backup) = facts.services.backup.as_mut().filter(|_| up.is_none()) {
             if let Some(elsewhere) = self.pages.as_ref().and_then(|it| it.backup.clone()) {
                 *backup = elsewhere;
@@ -140,12 +147,7 @@ impl ClusterState {
         self.observed.upkeep.slow_disks.extend(up.iter().flat_map(|it| it.slow_disks.clone()));
         self.observed.upkeep.compaction.is_retention_beside_kubernetes |=
             up.is_some_and(|it| it.is_retention_beside_kubernetes);
-        let report = Report::new(&self.wanted, &self.observed, self.step.clone(), &facts);
-        Ok(Assessment {
-            problems: report.problem_views(),
-            is_reconciler_hung: matches!(facts.reconciler, Reconciler::Stalled { .. }),
-            report,
-        })
+        Ok(HomeReport::new(self, &facts, Some(home), up_state))
     }
 }
 
@@ -224,17 +226,9 @@ impl Observer {
             Observer::Local(executor, wanted, is_paused, home) => {
                 let mut observed = executor.observe_from_outside(wanted).await?;
                 home.add_outage_of_up(&mut observed)?;
-                ClusterState {
-                    wanted: Wanted::clone(wanted),
-                    statuses: executor.last_statuses().clone(),
-                    step: next_step(wanted, &observed),
-                    hosts: Vec::new(),
-                    is_paused: *is_paused,
-                    notes: BTreeMap::new(),
-                    unknown: Vec::new(),
-                    pages: None,
-                    observed,
-                }
+                let (statuses, step) =
+                    (executor.last_statuses().clone(), next_step(wanted, &observed));
+                ClusterState::new(Wanted::clone(wanted), observed, statuses, step, *is_paused)
             }
             Observer::Hosts(observer) => {
                 let observation = observer.observe().await?;

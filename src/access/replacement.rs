@@ -11,7 +11,7 @@ use quorate_plan::{Obstacle, Step, next_step};
 
 use super::observer::{ClusterState, Observer};
 use super::{
-    AccessError, Cluster, Home, NO_RECONCILER, NOT_OURS, OnProgress, Progress, Resource, Result,
+    BadInput, Cluster, Home, NO_RECONCILER, NOT_OURS, Resource, Result, bail, refuse, tell,
 };
 use crate::hosts::HostView;
 
@@ -37,23 +37,21 @@ impl Cluster {
                 Box::pin(home.check_replacement(node.into())).await
             }
             Cluster::Kubernetes(resource) => resource.check_replacement(node),
-            Cluster::External(_) => Err(NOT_OURS),
-            Cluster::Endpoints(_) => Err(NO_RECONCILER),
+            Cluster::External(_) => bail!(NOT_OURS),
+            Cluster::Endpoints(_) => bail!(NO_RECONCILER),
         }
     }
 
-    pub(super) async fn replace(&self, it: Replacement, on_progress: OnProgress) -> Result<()> {
+    pub(super) async fn replace(&self, it: Replacement) -> Result<()> {
         match self {
-            Cluster::Machine(home) | Cluster::Hosts(home) => {
-                Box::pin(home.replace(it, on_progress)).await
-            }
+            Cluster::Machine(home) | Cluster::Hosts(home) => Box::pin(home.replace(it)).await,
             Cluster::Kubernetes(resource) => {
                 resource.client().request_replacement(&resource.name, &it.node.0).await?;
-                on_progress(resource.describe_request("a replacement"));
+                resource.tell_of_request("a replacement");
                 Ok(())
             }
-            Cluster::External(_) => Err(NOT_OURS),
-            Cluster::Endpoints(_) => Err(NO_RECONCILER),
+            Cluster::External(_) => bail!(NOT_OURS),
+            Cluster::Endpoints(_) => bail!(NO_RECONCILER),
         }
     }
 }
@@ -63,7 +61,7 @@ impl Resource {
         let (member, name) = (self.member(node)?, &self.name);
         if self.status.voting_members == 1 && member.role == Some(Role::Voter) {
             let scale = format!("3 first: kubectl scale etcd {name} {} --replicas=3", self.flags());
-            return Err(refuse_only_voter(&member.name, name, &scale));
+            bail!(refuse_only_voter(&member.name, name, &scale));
         }
         let is_healthy = member.health == NodeHealth::Healthy;
         Ok(Replacement { node: member.name.clone(), member: member.id, is_healthy, waits: false })
@@ -77,53 +75,53 @@ impl Home {
         let ClusterState { wanted, observed, hosts, is_paused, .. } = state;
         let name = &wanted.name;
         if !wanted.nodes.contains_key(&node) {
-            return Err(unknown_node(&node.0, name, wanted.nodes.keys()));
+            bail!(unknown_node(&node.0, name, wanted.nodes.keys()));
         }
         if is_paused {
-            let what =
-                "is paused, so no member is replaced; take `paused: true` out of its spec first";
-            return Err(AccessError::refused(format!("{name} {what}")));
+            refuse!(
+                "{name} is paused, so no member is replaced; take `paused: true` out of its spec first"
+            );
         }
         if !hosts.is_empty() && !hosts.iter().any(|it| it.this_host) {
-            let what =
-                "has no node on this host, so no agent would read the request; use another host";
-            return Err(AccessError::refused(format!("{name} {what}")));
+            refuse!(
+                "{name} has no node on this host, so no agent would read the request; use another host"
+            );
         }
         // A recorded request would be carried out whenever authentication is disabled.
         if let ReadResult::Refused(why) = &observed.members {
             let step =
                 Step::Blocked { why: Obstacle::ReadRefused(why.clone()) }.describe(&platform);
-            return Err(AccessError::Failed(format!("nothing was requested; {step}")));
+            bail!("nothing was requested; {step}");
         }
         let member = quorate_plan::member_of(&wanted, &observed, &node);
         if is_only_voter(&observed, member) {
-            return Err(refuse_only_voter(&node, name, "3 nodes first"));
+            bail!(refuse_only_voter(&node, name, "3 nodes first"));
         }
         if member.is_none() && observed.members.known().is_none() {
-            return Err(AccessError::Failed(format!(
+            bail!(
                 "no quorum answers, and {node} shows no trace of a member: nothing can be asked \
                  for yet; look at: {}",
                 self.command("status")
-            )));
+            );
         }
         let is_healthy =
             observed.nodes.get(&node).is_some_and(|it| it.health.has_leader() && !it.data_gone);
         Ok(Replacement { node, member, is_healthy, waits: false })
     }
 
-    async fn replace(&self, it: Replacement, on_progress: OnProgress) -> Result<()> {
+    async fn replace(&self, it: Replacement) -> Result<()> {
         let Replacement { node, member, waits, .. } = it;
         self.files.write_replace_request(&node, &ReplaceRequest { member, at: Clock.now() })?;
         let Some(up) = self.files.read_up_state()? else {
-            on_progress(Progress::Stage(format!(
+            tell!(
                 "no `quorate up` runs; the next one replaces {node}; start it with: {}",
                 self.up_command()
-            )));
+            );
             return Ok(());
         };
         let pid = up.process.pid;
-        on_progress(Progress::Stage(format!("asked `quorate up` (pid {pid}) to replace {node}")));
-        if waits { wait_for_replacement(self, &node, member, on_progress).await } else { Ok(()) }
+        tell!("asked `quorate up` (pid {pid}) to replace {node}");
+        if waits { wait_for_replacement(self, &node, member).await } else { Ok(()) }
     }
 }
 
@@ -131,14 +129,14 @@ pub(super) fn unknown_node<'a>(
     node: &str,
     cluster: &str,
     nodes: impl Iterator<Item = &'a NodeName>,
-) -> AccessError {
+) -> BadInput {
     let names = nodes.map(ToString::to_string).collect::<Vec<_>>().join(", ");
-    AccessError::refused(format!("{node} is not a node of {cluster}; its nodes are: {names}"))
+    BadInput(format!("{node} is not a node of {cluster}; its nodes are: {names}"))
 }
 
 /// `scale` continues the words "scale to".
-fn refuse_only_voter(node: &NodeName, cluster: &str, scale: &str) -> AccessError {
-    AccessError::refused(format!(
+fn refuse_only_voter(node: &NodeName, cluster: &str, scale: &str) -> BadInput {
+    BadInput(format!(
         "{node} runs the only voter of {cluster}: replacing it would lose everything; scale to {scale}"
     ))
 }
@@ -158,7 +156,6 @@ async fn wait_for_replacement(
     home: &Home,
     node: &NodeName,
     old_member: Option<MemberId>,
-    on_progress: OnProgress,
 ) -> Result<()> {
     let (mut observer, mut reached_stages) = (Observer::open(&home.files, &home.record)?, 0);
     loop {
@@ -171,7 +168,7 @@ async fn wait_for_replacement(
         let ClusterState { wanted, observed, hosts, .. } = state;
         let stages = replacement_stages(&wanted, &observed, node, old_member);
         while let Some((text, true)) = stages.get(reached_stages) {
-            on_progress(Progress::Stage(format!("  ✓ {text}")));
+            tell!("  ✓ {text}");
             reached_stages += 1;
         }
         if reached_stages == stages.len() {
@@ -183,24 +180,19 @@ async fn wait_for_replacement(
             && is_agent_silent(&hosts, node)
             && is_agent_silent(&observer.observe_patiently().await?.hosts, node)
         {
-            on_progress(Progress::Stage(format!(
-                "the agent of {node} does not answer; the node gets a new member when it does"
-            )));
+            tell!("the agent of {node} does not answer; the node gets a new member when it does");
             return Ok(());
         }
         if let step @ Step::Blocked { .. } = next_step(&wanted, &observed)
             && is_request_read
         {
-            return Err(AccessError::Failed(format!(
+            bail!(
                 "{}\nThe replacement of {node} goes on once that is resolved.",
                 step.describe(&platform)
-            )));
+            );
         }
         if home.files.read_up_state()?.is_none() {
-            return Err(AccessError::Failed(format!(
-                "`quorate up` has ended; go on where it stopped with: {}",
-                home.up_command()
-            )));
+            bail!("`quorate up` has ended; go on where it stopped with: {}", home.up_command());
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }

@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use quorate_io::clock::Clock;
+use quorate_plan::report::{Facts, Reconciler};
 
 use super::external::ExternalSource;
-use super::observer::{Assessment, ClusterState, Observer};
+use super::observer::{ClusterState, Observer};
 use super::{Cluster, Kubernetes, Resource, Result};
-use crate::local::home::UpState;
+use crate::local::home::{ClusterHome, UpState};
 use crate::local::member_user::find_user_of_process;
 use crate::local::process_discovery::discover_processes_in;
 use crate::operator::resource::ClusterObject;
@@ -26,7 +27,9 @@ pub(crate) struct HomeReport {
     /// `None` if only endpoints are known.
     pub(crate) home: Option<PathBuf>,
     pub(crate) state: ClusterState,
-    pub(crate) assessment: Assessment,
+    pub(crate) report: quorate_plan::report::Report,
+    /// Whether a `quorate up` runs and completes no turns, so that its files are out of date.
+    pub(crate) is_reconciler_hung: bool,
     /// `None` if no `quorate up` runs.
     pub(crate) up: Option<UpState>,
     /// The user of each member that runs on this machine, by the name of its node.
@@ -42,28 +45,35 @@ pub(crate) struct ResourceReport {
 
 impl Cluster {
     pub(crate) async fn report(&self) -> Result<Report> {
-        match self {
+        let mut source = match self {
             Cluster::Machine(home) | Cluster::Hosts(home) => {
                 let up = home.files.read_up_state()?;
                 let mut observer = Observer::open(&home.files, &home.record)?;
-                let mut state = Box::pin(observer.observe_and_confirm()).await?;
-                let assessment = state.assess(&home.files, up.as_ref())?;
-                let (home, users) =
-                    (Some(home.files.dir().to_owned()), find_users(home.files.dir()));
-                Ok(Report::Observed(Box::new(HomeReport { home, state, assessment, up, users })))
+                let state = Box::pin(observer.observe_and_confirm()).await?;
+                let (report, users) =
+                    (state.assess(&home.files, up)?, find_users(home.files.dir()));
+                return Ok(Report::Observed(Box::new(HomeReport { users, ..report })));
             }
-            Cluster::Kubernetes(it) => Ok(Report::Published(Box::new(Box::pin(it.report()).await))),
-            Cluster::External(home) => ExternalSource::of_home(&home.files)?.report().await,
-            Cluster::Endpoints(endpoints) => ExternalSource::of_endpoints(endpoints).report().await,
-        }
+            Cluster::Kubernetes(it) => return Ok(Report::Published(Box::new(it.report().await))),
+            Cluster::External(home) => ExternalSource::of_home(&home.files)?,
+            Cluster::Endpoints(endpoints) => ExternalSource::of_endpoints(endpoints),
+        };
+        Ok(Report::Observed(Box::new(Box::pin(source.assess(true)).await?)))
     }
 }
 
-impl ExternalSource {
-    async fn report(mut self) -> Result<Report> {
-        let (state, assessment, up) = Box::pin(self.assess(true)).await?;
-        let (home, users) = (self.home().map(|it| it.dir().to_owned()), BTreeMap::new());
-        Ok(Report::Observed(Box::new(HomeReport { home, state, assessment, up, users })))
+impl HomeReport {
+    pub(super) fn new(
+        state: ClusterState,
+        facts: &Facts,
+        home: Option<&ClusterHome>,
+        up: Option<UpState>,
+    ) -> HomeReport {
+        let ClusterState { wanted, observed, step, .. } = &state;
+        let report = quorate_plan::report::Report::new(wanted, observed, step.clone(), facts);
+        let is_reconciler_hung = matches!(facts.reconciler, Reconciler::Stalled { .. });
+        let home = home.map(|it| it.dir().to_owned());
+        HomeReport { home, state, report, is_reconciler_hung, up, users: BTreeMap::new() }
     }
 }
 
@@ -105,16 +115,20 @@ impl Kubernetes {
         };
         let is_operator_ready = self.client.is_operator_ready().await;
         // A missing operator would hide each cluster's own problem.
-        let sighting = Sighting {
-            is_operator_ready: None,
-            pods: None,
-            status_failure: None,
-            now: Clock.now(),
-        };
-        let report = |object| {
-            let verdict = Verdict::of(&object, &sighting);
-            ResourceReport { object, verdict, is_operator_ready }
-        };
+        let report =
+            |it| ResourceReport { is_operator_ready, ..ResourceReport::of_status(it, None) };
         Ok(objects.into_iter().map(report).collect())
+    }
+}
+
+impl ResourceReport {
+    /// Without a look at the cluster's pods.
+    pub(super) fn of_status(
+        object: ClusterObject,
+        is_operator_ready: Option<bool>,
+    ) -> ResourceReport {
+        let sighting =
+            Sighting { is_operator_ready, pods: None, status_failure: None, now: Clock.now() };
+        ResourceReport { verdict: Verdict::of(&object, &sighting), object, is_operator_ready }
     }
 }

@@ -7,7 +7,7 @@ use quorate_node::home::ServiceState;
 use rustix::process::Signal;
 
 use super::homes::{self, next_command};
-use super::{AccessError, HomeSelector, Intent, OnProgress, Progress, Result};
+use super::{Context, HomeSelector, Intent, Result, refuse, tell};
 use crate::external::is_care_home;
 use crate::hosts::{Mark, blocking_drop_in, is_host_home};
 use crate::local::home::{ClusterHome, ClusterHomeError, RecordFile};
@@ -29,12 +29,8 @@ pub(crate) struct Stop {
 }
 
 impl Stop {
-    pub(crate) fn prepare(
-        selector: &HomeSelector,
-        deletes_data: bool,
-        on_progress: OnProgress,
-    ) -> Result<Stop> {
-        let home = selector.find_home(Intent::Change, on_progress)?;
+    pub(crate) fn prepare(selector: &HomeSelector, deletes_data: bool) -> Result<Stop> {
+        let home = selector.find_home(Intent::Change)?;
         if home.read_record()?.is_none() && !discover_processes_in(home.dir()).is_empty() {
             return Ok(Stop { home, record_file: None, deletes_data: false, remains: Vec::new() });
         }
@@ -45,64 +41,48 @@ impl Stop {
 
     /// The directory that would be deleted, and what it holds.
     pub(crate) fn deletion(&self) -> Option<(&Path, String)> {
-        let describe = |name| {
-            if is_care_home(&self.home) {
-                "the agent's own files, but nothing of etcd".to_owned()
-            } else {
-                format!("all data of {name}")
-            }
+        let name = &self.record_file.as_ref().filter(|_| self.deletes_data)?.name;
+        let content = if is_care_home(&self.home) {
+            "the agent's own files, but nothing of etcd".to_owned()
+        } else {
+            format!("all data of {name}")
         };
-        self.record_file
-            .as_ref()
-            .filter(|_| self.deletes_data)
-            .map(|it| (self.home.dir(), describe(&it.name)))
+        Some((self.home.dir(), content))
     }
 
-    pub(crate) async fn carry_out(self, on_progress: OnProgress) -> Result<()> {
+    pub(crate) async fn carry_out(self) -> Result<()> {
+        let dir = self.home.dir().display();
         let Some(record_file) = &self.record_file else {
-            return stop_without_home(&self.home, on_progress).await;
+            stop_members(&self.home, None).await?;
+            if self.home.dir().exists() {
+                tell!("{dir} has lost its cluster.json; what data there is stays");
+            } else {
+                tell!("{dir} had been deleted before: no data is left");
+            }
+            return Ok(());
         };
-        let home = stop_up_and_lock_home(&self.home, on_progress).await?;
-        // The executor starts nothing here, so it does not matter which engine it is given.
-        let mut executor = LocalExecutor::new(home.clone(), Engine::Embedded);
-        // The observation is only needed to stop the leader last. If it fails, the members are
-        // stopped in another order.
-        let observed = match last_spec::read_wanted(&home, record_file) {
-            Ok(wanted) => executor.observe_from_outside(&wanted).await.ok(),
-            Err(_) => None,
-        };
-        let nodes = nodes_in_stop_order(&home, observed.as_ref())?;
-        stop_nodes(&executor, &nodes, false, &mut |it| on_progress(Progress::Stage(it.into())))
-            .await?;
+        let home = stop_up_and_lock_home(&self.home).await?;
+        stop_members(&home, Some(record_file)).await?;
+        let invocation = home.last_invocation();
         if self.deletes_data {
-            let file =
-                home.last_invocation().and_then(|it| it.file).filter(|_| is_host_home(&home));
-            std::fs::remove_dir_all(home.dir())
-                .map_err(AccessError::causing(format!("cannot delete {}", home.dir().display())))?;
+            let file = invocation.and_then(|it| it.file).filter(|_| is_host_home(&home));
+            std::fs::remove_dir_all(home.dir()).context(format!("cannot delete {dir}"))?;
             if let Some(mark) = file.map(|it| Mark::beside(&it, &record_file.name).path())
                 && mark.exists()
             {
-                std::fs::remove_file(&mark)
-                    .map_err(AccessError::causing(format!("cannot delete {}", mark.display())))?;
+                std::fs::remove_file(&mark).context(format!("cannot delete {}", mark.display()))?;
             }
             home_hints::remove_hint(home.dir());
-            on_progress(Progress::Stage(format!("{} is deleted", home.dir().display())));
-            for line in self.remains {
-                on_progress(Progress::Stage(line));
-            }
+            tell!("{dir} is deleted");
+            self.remains.iter().for_each(|line| tell!("{line}"));
         } else if is_care_home(&home) {
-            on_progress(Progress::Stage(
-                "no agent runs here; the members are left as they are".to_owned(),
-            ));
+            tell!("no agent runs here; the members are left as they are");
         } else {
-            on_progress(Progress::Stage(format!("the data stays in {}", home.dir().display())));
-            let command =
-                next_command::up(&home, &record_file.name, home.last_invocation().as_ref());
-            on_progress(Progress::Stage(format!("start the members again with: {command}")));
+            tell!("the data stays in {dir}");
+            let command = next_command::up(&home, &record_file.name, invocation.as_ref());
+            tell!("start the members again with: {command}");
             if is_host_home(&home) {
-                on_progress(Progress::Stage(
-                    "or, after `quorate install`, with: systemctl start quorate".to_owned(),
-                ));
+                tell!("or, after `quorate install`, with: systemctl start quorate");
             }
         }
         Ok(())
@@ -120,9 +100,7 @@ fn find_remains(home: &ClusterHome) -> Result<Vec<String>> {
             lines.push(format!("the data of {node} is outside of it, and stays in {data}"));
         } else if service.state != ServiceState::Managed && service.data_dir.exists() {
             let what = "stop its unit, move that directory away, and change its config file first";
-            return Err(AccessError::refused(format!(
-                "systemd runs {node} on the data in {data}; {what}"
-            )));
+            refuse!("systemd runs {node} on the data in {data}; {what}");
         }
         if let Some(path) = service.unit.map(|it| blocking_drop_in(&it)).filter(|it| it.exists()) {
             lines.push(format!("its unit does not start until you delete {}", path.display()));
@@ -138,22 +116,22 @@ fn find_remains(home: &ClusterHome) -> Result<Vec<String>> {
     Ok(lines)
 }
 
-async fn stop_without_home(home: &ClusterHome, on_progress: OnProgress) -> Result<()> {
-    let nodes = nodes_in_stop_order(home, None)?;
-    let executor = LocalExecutor::new(home.clone(), Engine::Embedded);
-    stop_nodes(&executor, &nodes, false, &mut |it| on_progress(Progress::Stage(it.into()))).await?;
-    let state = if home.dir().exists() {
-        "has lost its cluster.json; what data there is stays"
-    } else {
-        "had been deleted before: no data is left"
+async fn stop_members(home: &ClusterHome, record_file: Option<&RecordFile>) -> Result<()> {
+    // The executor starts nothing here, so it does not matter which engine it is given.
+    let mut executor = LocalExecutor::new(home.clone(), Engine::Embedded);
+    // The observation is only needed to stop the leader last. If it fails, the members are
+    // stopped in another order.
+    let observed = match record_file.map(|it| last_spec::read_wanted(home, it)) {
+        Some(Ok(wanted)) => executor.observe_from_outside(&wanted).await.ok(),
+        _ => None,
     };
-    on_progress(Progress::Stage(format!("{} {state}", home.dir().display())));
-    Ok(())
+    let nodes = nodes_in_stop_order(home, observed.as_ref())?;
+    Ok(stop_nodes(&executor, &nodes, false, &mut |it| tell!("{it}")).await?)
 }
 
 /// Locks the home, so that no `quorate up` can use it meanwhile. If one runs already, sends SIGTERM
 /// to it and waits until it has ended, at most for [`UP_STOP_TIMEOUT`].
-async fn stop_up_and_lock_home(home: &ClusterHome, on_progress: OnProgress) -> Result<ClusterHome> {
+async fn stop_up_and_lock_home(home: &ClusterHome) -> Result<ClusterHome> {
     let (mut was_signalled, mut waited) = (false, Duration::ZERO);
     loop {
         match home.lock() {
@@ -163,9 +141,7 @@ async fn stop_up_and_lock_home(home: &ClusterHome, on_progress: OnProgress) -> R
         if let (false, Some(up)) = (was_signalled, home.read_up_state()?) {
             let pid = up.process.pid;
             let members = if is_care_home(home) { "" } else { " its members" };
-            on_progress(Progress::Stage(format!(
-                "asking `quorate up` (pid {pid}) to stop{members}"
-            )));
+            tell!("asking `quorate up` (pid {pid}) to stop{members}");
             up.process.signal(Signal::TERM)?;
             was_signalled = true;
         }

@@ -1,12 +1,9 @@
 //! The command `quorate adopt`, which prints the cluster file for an etcd that was set up by hand.
 
-use std::path::PathBuf;
-use std::process::ExitCode;
-
+use quorate_cluster::spec::EtcdCluster;
 use quorate_cluster::yaml::to_yaml_text;
 
-use super::BadInput;
-use super::next_command::shell_quote;
+use super::prelude::*;
 use crate::hosts::checks::check_host_spec;
 use crate::hosts::{HostSpec, RunningEtcd, find_etcd_processes};
 use crate::local::Engine;
@@ -35,23 +32,23 @@ pub(crate) struct Args {
     root_password_file: Option<PathBuf>,
 }
 
-pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
+pub(crate) fn run(args: Args) -> Result<ExitCode> {
+    block_on(print_cluster_file(args))
+}
+
+async fn print_cluster_file(args: Args) -> Result<ExitCode> {
     let pid = args.pid.map_or_else(find_only_etcd, Ok)?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let password_file = args.root_password_file.map(std::path::absolute).transpose()?;
     let password_file = password_file.as_ref().map(|it| it.to_string_lossy());
-    let etcd =
-        runtime.block_on(RunningEtcd::read(pid, password_file.as_deref())).map_err(BadInput)?;
+    let etcd = RunningEtcd::read(pid, password_file.as_deref()).await.map_err(BadInput)?;
     let mut cluster = etcd.to_spec(args.name).map_err(BadInput)?;
     crate::external::install::carry_over(&mut cluster.spec);
-    let spec = HostSpec::new(&cluster)
-        .map_err(|error| BadInput(format!("no valid file describes this cluster: {error}")))?;
-    check_host_spec(&cluster, &spec.wanted, None)?;
+    let spec = check_cluster_file(&cluster)?;
     let unlisted = || BadInput("the etcd here is not in its cluster's member list".to_owned());
     let node = etcd.node_in(&spec).ok_or_else(unlisted)?;
     let program = &etcd.service.program;
     let engine = Engine::Upstream(program.clone());
-    runtime.block_on(etcd.check_adoption(&spec, node, &engine)).map_err(BadInput)?;
+    etcd.check_adoption(&spec, node, &engine).await.map_err(BadInput)?;
 
     print!("{}", to_yaml_text(&cluster)?);
     for change in etcd.describe_changes(&spec, node) {
@@ -67,13 +64,20 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn find_only_etcd() -> Result<u32, BadInput> {
+/// Checks a file for hosts that was made of a running etcd.
+pub(super) fn check_cluster_file(cluster: &EtcdCluster) -> Result<HostSpec> {
+    let spec = HostSpec::new(cluster)
+        .map_err(|error| BadInput(format!("no valid file describes this cluster: {error}")))?;
+    check_host_spec(cluster, &spec.wanted, None)?;
+    Ok(spec)
+}
+
+fn find_only_etcd() -> Result<u32> {
     match find_etcd_processes().collect::<Vec<_>>().as_slice() {
         [pid] => Ok(*pid),
-        [] => Err(BadInput(
+        [] => refuse!(
             "no running etcd was found; run this as root on a host of the cluster, or use --pid"
-                .into(),
-        )),
-        pids => Err(BadInput(format!("several etcds run here; choose one of {pids:?} with --pid"))),
+        ),
+        pids => refuse!("several etcds run here; choose one of {pids:?} with --pid"),
     }
 }

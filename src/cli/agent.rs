@@ -4,7 +4,6 @@
 use std::path::Path;
 
 use super::cluster_args::HomeArg;
-use super::cluster_command::print_progress;
 use super::known_clusters::{self, KnownCluster};
 use crate::access::homes;
 use crate::external::{self, is_care_home};
@@ -18,10 +17,6 @@ use crate::local::network;
 /// The home in which `quorate up` runs as an agent with this file. `None` if the file describes a
 /// cluster on one machine, or has an error that `up` has to report.
 pub(super) fn find_home(file: &Path, home: &HomeArg) -> anyhow::Result<Option<ClusterHome>> {
-    // A pipe can be read only once, and has no directory for the mark.
-    if file == Path::new("-") || file.metadata().is_ok_and(|it| !it.is_file()) {
-        return Ok(None);
-    }
     let path = canonical_file_path(file);
     let named = home.home.as_deref().map(homes::cluster_home).transpose()?;
     // The file is not read for this, because an error in it must not keep the node off.
@@ -45,15 +40,12 @@ pub(super) fn find_home(file: &Path, home: &HomeArg) -> anyhow::Result<Option<Cl
     let own = network::local_nodes(&wanted).len();
     let is_spread = own > 0 && (own < wanted.nodes.len() || loaded.spec.spec.hosts.is_some());
     // A cluster that was founded on this machine alone stays there.
-    let machine_home = || homes::find_home_of_spec(home.home.as_deref(), &loaded, print_progress);
+    let machine_home = || homes::find_home_of_spec(home.home.as_deref(), &loaded);
     Ok((is_spread && machine_home()?.read_record()?.is_none()).then_some(host_home))
 }
 
 /// The home in which `quorate up` looks after external members with this file; `None` for any other file.
 pub(super) fn find_care_home(file: &Path, home: &HomeArg) -> anyhow::Result<Option<ClusterHome>> {
-    if file == Path::new("-") || file.metadata().is_ok_and(|it| !it.is_file()) {
-        return Ok(None);
-    }
     let (path, known) = (canonical_file_path(file), known_clusters::find_all());
     let named = home.home.as_deref().map(homes::cluster_home).transpose()?;
     let used_last = known.into_iter().filter(|it| it.invocation.file.as_ref() == Some(&path));
@@ -66,14 +58,10 @@ pub(super) fn find_care_home(file: &Path, home: &HomeArg) -> anyhow::Result<Opti
     let cared = homes.into_iter().find(is_care_home);
     Ok(match cluster_file::read_spec(Some(file)).map(|it| it.spec) {
         Ok(it) if it.spec.external.is_some() => {
-            let has_name = |home: &ClusterHome| {
-                home.read_record().is_ok_and(|record| {
-                    record.is_some_and(|record| record.name == it.metadata.name)
-                })
-            };
-            named
-                .or(cared.filter(has_name))
-                .or_else(|| Some(external::default_home(&it.metadata.name)))
+            let name = &it.metadata.name;
+            let has_name =
+                |it: &ClusterHome| matches!(it.read_record(), Ok(Some(it)) if it.name == *name);
+            Some(named.or(cared.filter(has_name)).unwrap_or_else(|| external::default_home(name)))
         }
         // The agent then refuses the file, so that no member is run from its home.
         Ok(_) => cared.filter(|_| named.is_some()),

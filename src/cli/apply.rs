@@ -1,13 +1,9 @@
 //! The command `quorate apply`, which puts a spec in force on all hosts of a cluster.
 
 use std::io::{IsTerminal, stdin};
-use std::path::PathBuf;
-use std::process::ExitCode;
 
-use super::cluster_args::HostHomeArg;
-use super::cluster_command::{ClusterCommand, print_progress};
-use super::{EXIT_NO_QUORUM, confirm};
-use crate::access::{Cluster, Intent};
+use super::ask::confirm;
+use super::prelude::*;
 
 /// Put a cluster file in force on all hosts of a cluster
 ///
@@ -34,34 +30,17 @@ pub(crate) struct Args {
     /// Do not ask before a protection, a user or a member is removed
     #[arg(short, long)]
     yes: bool,
-    #[command(flatten)]
-    home: HostHomeArg,
-}
-
-pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
-    let home = args.home.to_home();
-    args.run_on(home)
 }
 
 impl ClusterCommand for Args {
-    fn intent(&self) -> Intent {
-        Intent::Change
-    }
-
-    async fn carry_out(self, cluster: &Cluster) -> anyhow::Result<ExitCode> {
+    async fn carry_out(self, cluster: &Cluster) -> Result<ExitCode> {
         let mut agents = cluster.agents("edit the file that its `quorate up` follows")?;
-        let change = agents.check_file(&self.file, print_progress).await?;
-        if change.differences.is_empty() {
-            println!("the file does not differ from the spec in force");
-        } else {
-            println!(
-                "the file differs from the spec in force:\n  {}",
-                change.differences.join("\n  ")
-            );
+        let change = agents.check_file(&self.file).await?;
+        match change.differences.join("\n  ").as_str() {
+            "" => println!("the file does not differ from the spec in force"),
+            lines => println!("the file differs from the spec in force:\n  {lines}"),
         }
-        for loss in &change.losses {
-            println!("warning: {loss}");
-        }
+        print_lines(change.losses.iter().map(|it| format!("warning: {it}")));
         if self.dry_run {
             if !change.has_quorum() {
                 eprintln!("warning: no quorum answers, so a newer spec may be in force");
@@ -71,15 +50,11 @@ impl ClusterCommand for Args {
         }
         let status = agents.status_command();
         if !change.has_quorum() {
-            eprintln!("error: no quorum answers, so nothing was applied; look at: {status}");
-            return Ok(ExitCode::from(EXIT_NO_QUORUM));
+            let what = format!("no quorum answers, so nothing was applied; look at: {status}");
+            bail!(Failure(EXIT_NO_QUORUM, what));
         }
         let question = format!("Apply it to {}?", cluster.name().unwrap_or_default());
-        let asks = !change.losses.is_empty() && !self.yes && stdin().is_terminal();
-        if asks && !confirm(&question, true)? {
-            println!("nothing was changed");
-            return Ok(ExitCode::FAILURE);
-        }
+        confirm(self.yes || change.losses.is_empty() || !stdin().is_terminal(), &question)?;
         agents.apply(change).await?;
         println!("the spec is in force; watch the members follow it with: {status}");
         Ok(ExitCode::SUCCESS)

@@ -1,21 +1,15 @@
 //! The command `quorate aside`, which lists, restores and deletes data that was set aside: the data
 //! directories of former members, which are renamed and kept in the home of their node.
 
-use std::path::Path;
-use std::process::ExitCode;
-
-use anyhow::Context as _;
 use clap::Subcommand;
 use quorate_cluster::{MemberId, NodeName, Timestamp};
-use quorate_node::home::{NodeHome, Retention};
+use quorate_node::home::{NodeHome, Retention, SetAside};
 use serde::Serialize;
 
 use super::cluster_args::ClusterArg;
-use super::inspect::{human_bytes, node_homes};
-use super::status::OutputFormat;
-use super::view::align_columns;
-use super::{BadInput, next_command};
-use crate::access::Intent;
+use super::inspect::node_homes;
+use super::next_command;
+use super::prelude::*;
 use crate::access::homes::set_aside::check_quorum_after_restore;
 
 /// List, restore or prune the data that was set aside
@@ -42,9 +36,8 @@ enum Action {
         cluster: ClusterArg,
         /// The node, by name or by the path of its home [default: all]
         node: Option<String>,
-        /// The output format
-        #[arg(short, long, value_enum, default_value = "table")]
-        output: OutputFormat,
+        #[command(flatten)]
+        output: OutputArg,
     },
     /// Restore data that was set aside; the node's present data is set aside in turn
     Restore {
@@ -89,7 +82,7 @@ struct SetAsideRow {
     path: String,
 }
 
-pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
+pub(crate) fn run(args: Args) -> Result<ExitCode> {
     match args.action {
         Action::List { cluster, node, output } => {
             let nodes = node_homes(&cluster, Intent::Read, node.as_deref().map(Path::new))?;
@@ -108,12 +101,8 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
             };
             let deleted = retention.surplus(keep);
             home.delete_set_asides(deleted)?;
-            for aside in deleted {
-                println!("deleted {} of {node}", aside.name);
-            }
-            for warning in &retention.warnings {
-                println!("{warning}");
-            }
+            print_lines(deleted.iter().map(|it| format!("deleted {} of {node}", it.name)));
+            print_lines(retention.warnings.clone());
             if deleted.is_empty() {
                 println!("nothing to delete: {node} keeps {} of {keep}", home.set_asides()?.len());
             }
@@ -124,41 +113,27 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
 
 /// The name and the home of one node. `node` is its name, or the path of its home or of its data
 /// directory. An error if there is no such node.
-fn find_node(cluster: ClusterArg, node: &str) -> anyhow::Result<(NodeName, NodeHome)> {
+fn find_node(cluster: ClusterArg, node: &str) -> Result<(NodeName, NodeHome)> {
     let found = node_homes(&cluster, Intent::Change, Some(Path::new(node)))?.into_iter().next();
     found.ok_or_else(|| BadInput(format!("{node}: no such node")).into())
 }
 
-fn list_set_asides(nodes: &[(NodeName, NodeHome)], output: OutputFormat) -> anyhow::Result<()> {
+fn list_set_asides(nodes: &[(NodeName, NodeHome)], output: OutputArg) -> Result<()> {
     let mut rows = Vec::new();
     for (node, home) in nodes {
         for set_aside in home.set_asides()? {
-            rows.push(SetAsideRow {
-                node: node.clone(),
-                bytes: set_aside.bytes()?,
-                path: set_aside.path.display().to_string(),
-                name: set_aside.name,
-                member: set_aside.member,
-                at: set_aside.at,
-            });
+            let (bytes, path) = (set_aside.bytes()?, set_aside.path.display().to_string());
+            let SetAside { name, member, at, .. } = set_aside;
+            rows.push(SetAsideRow { node: node.clone(), name, member, at, bytes, path });
         }
     }
-    if output.print_unless_table(&rows)? {
-        return Ok(());
-    }
-    if rows.is_empty() {
-        println!("Nothing is set aside.");
-        return Ok(());
-    }
-    let header = ["NODE", "NAME", "MEMBER", "SIZE", "PATH"].map(str::to_owned);
-    let cells = rows
-        .into_iter()
-        .map(|r| [r.node.to_string(), r.name, r.member.to_string(), human_bytes(r.bytes), r.path]);
-    let table: Vec<_> = std::iter::once(header).chain(cells).collect();
-    for line in align_columns(&table) {
-        println!("{line}");
-    }
-    Ok(())
+    let cells = rows.iter().map(|SetAsideRow { node, name, member, bytes, path, .. }| {
+        [node.to_string(), name.clone(), member.to_string(), human_bytes(*bytes), path.clone()]
+    });
+    output.print(&rows, || match rows.len() {
+        0 => vec!["Nothing is set aside.".to_owned()],
+        _ => table(["NODE", "NAME", "MEMBER", "SIZE", "PATH"], cells),
+    })
 }
 
 /// Makes a set-aside the data of its node again: the one with this name, or the newest one. The
@@ -168,7 +143,7 @@ fn restore_set_aside(
     home: &NodeHome,
     name: Option<&str>,
     is_forced: bool,
-) -> anyhow::Result<()> {
+) -> Result<()> {
     let set_asides = home.set_asides()?;
     let set_aside = match name {
         Some(name) => set_asides.iter().find(|it| it.name == name),
@@ -178,10 +153,7 @@ fn restore_set_aside(
         let names: Vec<_> = set_asides.iter().map(|it| it.name.as_str()).collect();
         let existing = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
         let requested = name.map_or_else(String::new, |name| format!(" called {name}"));
-        return Err(BadInput(format!(
-            "{node} has no set-aside{requested}; what is kept: {existing}"
-        ))
-        .into());
+        refuse!("{node} has no set-aside{requested}; what is kept: {existing}");
     };
     let lock = home.try_lock().with_context(|| format!("cannot lock {}", home.dir().display()))?;
     let Some(lock) = lock else {
@@ -191,7 +163,7 @@ fn restore_set_aside(
         let how = cluster.map_or_else(String::new, |it| {
             format!(" with: {}", next_command::command_for_home(it, "down"))
         });
-        return Err(BadInput(format!("{node} is running; stop it first{how}")).into());
+        refuse!("{node} is running; stop it first{how}");
     };
     if !is_forced {
         check_quorum_after_restore(node, home, set_aside)?;

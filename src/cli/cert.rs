@@ -1,14 +1,8 @@
 //! The command `quorate cert`, which issues a client certificate from a cluster's own CA.
 
-use std::path::PathBuf;
-use std::process::ExitCode;
-
 use quorate_cluster::tls::TlsStatus;
 
-use super::BadInput;
-use super::cluster_args::ClusterArg;
-use super::cluster_command::ClusterCommand;
-use crate::access::{Cluster, Intent};
+use super::prelude::*;
 
 /// The longest common name in a certificate (RFC 5280, appendix A.1).
 const MAX_USER_BYTES: usize = 64;
@@ -22,15 +16,6 @@ const MAX_USER_BYTES: usize = 64;
 #[command(after_help = "Examples:\n  eval \"$(quorate cert alice)\"\n  \
     quorate cert app --days 365 --out /etc/app/etcd")]
 pub(crate) struct Args {
-    #[command(flatten)]
-    certificate: CertificateArgs,
-    #[command(flatten)]
-    cluster: ClusterArg,
-}
-
-/// Which certificate to issue, and where to write it.
-#[derive(Debug, clap::Args)]
-pub(crate) struct CertificateArgs {
     /// The name of the user, which becomes the certificate's common name
     user: String,
     /// The directory for the files, which must not have them yet [default: ./USER]
@@ -41,24 +26,17 @@ pub(crate) struct CertificateArgs {
     days: u32,
 }
 
-pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
-    args.certificate.run_on(args.cluster.to_home())
-}
+impl ClusterCommand for Args {
+    const INTENT: Intent = Intent::Read;
 
-impl ClusterCommand for CertificateArgs {
-    fn intent(&self) -> Intent {
-        Intent::Read
-    }
-
-    async fn carry_out(self, cluster: &Cluster) -> anyhow::Result<ExitCode> {
-        let CertificateArgs { user, out, days } = self;
+    async fn carry_out(self, cluster: &Cluster) -> Result<ExitCode> {
+        let Args { user, out, days } = self;
         if user.is_empty() || user.len() > MAX_USER_BYTES || user.contains(char::is_control) {
             let fix = format!("write 1 to {MAX_USER_BYTES} bytes without control characters");
-            return Err(BadInput(format!("{user:?} cannot be a common name; {fix}")).into());
+            refuse!("{user:?} cannot be a common name; {fix}");
         }
         if out.is_none() && (user.contains('/') || user.starts_with('.')) {
-            let what = format!("{user:?} is no name for a directory; choose one with --out");
-            return Err(BadInput(what).into());
+            refuse!("{user:?} is no name for a directory; choose one with --out");
         }
         let dir = std::path::absolute(out.unwrap_or_else(|| PathBuf::from(&user)))?;
         println!("export {}", cluster.issue_certificate(user, days, &dir).await?);

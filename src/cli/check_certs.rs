@@ -1,11 +1,8 @@
 //! The command `quorate check-certs`, which tells how a node of this release treats certificates.
 
-use std::path::PathBuf;
-use std::process::ExitCode;
-
 use quorate_io::tls::{Acceptance, CaFile, TlsError, TlsFile};
 
-use super::BadInput;
+use super::prelude::*;
 
 /// Check certificates against a CA file, as a node of this release does
 ///
@@ -26,7 +23,7 @@ pub(crate) struct Args {
     certificates: Vec<PathBuf>,
 }
 
-pub(crate) fn run(Args { cacert, certificates }: Args) -> anyhow::Result<ExitCode> {
+pub(crate) fn run(Args { cacert, certificates }: Args) -> Result<ExitCode> {
     let bad_input = |error: TlsError| BadInput(error.without_setting());
     let cas = CaFile::read(&TlsFile { setting: "--cacert", path: cacert }).map_err(bad_input)?;
     for warning in cas.warnings() {

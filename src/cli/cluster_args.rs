@@ -1,12 +1,11 @@
 //! The options with which a user names a cluster that is not in Kubernetes.
+//!
+//! The structs that follow a command in [`On`] have no doc comments, which would replace its help.
 
-use std::path::PathBuf;
-
-use super::BadInput;
 use super::known_clusters;
-use super::tls_args::TlsArgs;
-use super::user_args::UserArgs;
-use crate::access::{Endpoints, HomeSelector, KUBEADM_MANIFEST, Selector};
+use super::login_args::LoginArgs;
+use super::prelude::*;
+use crate::access::{HomeSelector, KUBEADM_MANIFEST, Selector};
 
 /// The option `--home` of commands that read a cluster file.
 #[derive(Debug, Clone, clap::Args)]
@@ -17,7 +16,26 @@ pub(crate) struct HomeArg {
     pub(crate) home: Option<PathBuf>,
 }
 
-/// The options `--home` and `--file` of commands for an existing cluster.
+// A command with the options that name its cluster.
+#[derive(Debug, clap::Args)]
+pub(super) struct On<C: clap::Args, S: clap::Args> {
+    #[command(flatten)]
+    command: C,
+    #[command(flatten)]
+    cluster: S,
+}
+
+pub(super) trait NamesCluster {
+    /// This may wait for a password to be typed.
+    fn to_selector(&self) -> Result<Selector>;
+}
+
+impl<C: clap::Args + ClusterCommand, S: clap::Args + NamesCluster> On<C, S> {
+    pub(super) fn run(self) -> Result<ExitCode> {
+        self.command.run_on(self.cluster.to_selector()?)
+    }
+}
+
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct ClusterArg {
     /// The cluster's home, the directory with the data of its nodes [default: the only home below
@@ -41,7 +59,13 @@ impl ClusterArg {
     }
 }
 
-/// The option of commands that work only on one host among several.
+impl NamesCluster for ClusterArg {
+    fn to_selector(&self) -> Result<Selector> {
+        Ok(self.to_home().into())
+    }
+}
+
+// For commands that work only on one host among several.
 #[derive(Debug, clap::Args)]
 pub(super) struct HostHomeArg {
     /// The cluster's home on this host [default: the home of this host's agent]
@@ -49,13 +73,34 @@ pub(super) struct HostHomeArg {
     home: Option<PathBuf>,
 }
 
-impl HostHomeArg {
-    pub(super) fn to_home(&self) -> HomeSelector {
-        HomeSelector { dir: self.home.clone(), file: None }
+impl NamesCluster for HostHomeArg {
+    fn to_selector(&self) -> Result<Selector> {
+        Ok(HomeSelector { dir: self.home.clone(), file: None }.into())
     }
 }
 
-/// The options that name kubeadm's etcd.
+#[derive(Debug, clap::Args)]
+pub(super) struct HomeOrEndpoints {
+    #[command(flatten)]
+    cluster: ClusterArg,
+    /// The client URLs of all members, if they run as `quorate node` without `quorate up`
+    // etcdctl's variable is not read, because during a move it often names the other cluster.
+    #[arg(long, value_name = "URL,...", value_delimiter = ',', conflicts_with_all = ["home", "file"])]
+    endpoints: Vec<String>,
+    #[command(flatten)]
+    login: LoginArgs,
+}
+
+impl NamesCluster for HomeOrEndpoints {
+    fn to_selector(&self) -> Result<Selector> {
+        if self.endpoints.is_empty() {
+            self.cluster.to_selector()
+        } else {
+            self.login.select(&self.endpoints)
+        }
+    }
+}
+
 #[derive(Debug, clap::Args)]
 pub(super) struct KubeadmArg {
     /// On a control-plane node, as root: take the endpoints and certificates of kubeadm's etcd
@@ -70,14 +115,14 @@ impl KubeadmArg {
     /// `None` without `--kubeadm`. It must not come with endpoints on the command line.
     pub(super) fn to_selector(&self, has_endpoints: bool) -> Result<Option<Selector>, BadInput> {
         if self.kubeadm && has_endpoints {
-            return Err(BadInput("give either --kubeadm or --endpoints".to_owned()));
+            refuse!("give either --kubeadm or --endpoints");
         }
         let manifest = self.manifest.clone().unwrap_or_else(|| KUBEADM_MANIFEST.into());
         Ok(self.kubeadm.then_some(Selector::Kubeadm(manifest)))
     }
 }
 
-/// The options of commands that look at a cluster with a home here, or at any etcd.
+// For commands that look at a cluster with a home here, or at any etcd.
 #[derive(Debug, clap::Args)]
 pub(super) struct AnyClusterArgs {
     #[command(flatten)]
@@ -90,53 +135,44 @@ pub(super) struct AnyClusterArgs {
     #[command(flatten)]
     kubeadm: KubeadmArg,
     #[command(flatten)]
-    tls: TlsArgs,
-    #[command(flatten)]
-    user: UserArgs,
+    login: LoginArgs,
 }
 
-/// Which cluster a command takes if no option names one.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Preference {
-    /// The cluster of this machine, else `ETCDCTL_ENDPOINTS`.
-    Home,
-    /// `ETCDCTL_ENDPOINTS`, else the cluster of this machine, else etcdctl's default.
-    Variable,
+/// If no option names a cluster, that of this machine is taken, and else `ETCDCTL_ENDPOINTS`.
+impl NamesCluster for AnyClusterArgs {
+    fn to_selector(&self) -> Result<Selector> {
+        let default = || find_endpoint_variable().filter(|_| known_clusters::find_all().is_empty());
+        self.select_endpoints(default)?.map_or_else(|| self.cluster.to_selector(), Ok)
+    }
 }
 
 impl AnyClusterArgs {
-    /// This may wait for a password to be typed.
-    pub(super) fn to_selector(&self, preference: Preference) -> anyhow::Result<Selector> {
-        if let Some(selector) = self.kubeadm.to_selector(!self.endpoints.is_empty())? {
-            return Ok(selector);
+    /// Prefers `ETCDCTL_ENDPOINTS` to the cluster of this machine, and has etcdctl's default.
+    pub(super) fn to_selector_as_etcdctl(&self) -> Result<Selector> {
+        let local =
+            || known_clusters::find_all().is_empty().then(|| vec!["127.0.0.1:2379".to_owned()]);
+        match self.select_endpoints(|| find_endpoint_variable().or_else(local))? {
+            Some(selector) => Ok(selector),
+            None => Ok(Selector::Home(self.cluster.to_home(), self.login.credentials()?)),
         }
-        let variable = std::env::var("ETCDCTL_ENDPOINTS").ok().filter(|it| !it.is_empty());
-        let has_no_home = || known_clusters::find_all().is_empty();
-        let endpoints = match (preference, variable) {
-            _ if self.cluster.is_given() => None,
-            _ if !self.endpoints.is_empty() => Some(self.endpoints.join(",")),
-            (Preference::Home, variable) => variable.filter(|_| has_no_home()),
-            (Preference::Variable, variable) => {
-                variable.or_else(|| has_no_home().then(|| "127.0.0.1:2379".to_owned()))
+    }
+
+    /// `None` if a home is meant.
+    fn select_endpoints(
+        &self,
+        default: impl Fn() -> Option<Vec<String>>,
+    ) -> Result<Option<Selector>> {
+        match self.kubeadm.to_selector(!self.endpoints.is_empty())? {
+            None if !self.endpoints.is_empty() => self.login.select(&self.endpoints).map(Some),
+            None if !self.cluster.is_given() => {
+                default().map(|it| self.login.select(&it)).transpose()
             }
-        };
-        match endpoints {
-            Some(urls) => {
-                let urls: Vec<_> = urls.split(',').map(str::to_owned).collect();
-                select_endpoints(&urls, &self.tls, &self.user)
-            }
-            None if preference == Preference::Home => Ok(self.cluster.to_home().into()),
-            None => Ok(Selector::Home(self.cluster.to_home(), self.user.credentials()?)),
+            kubeadm => Ok(kubeadm),
         }
     }
 }
 
-/// Selects the members that `--endpoints` names. This may wait for a password to be typed.
-pub(super) fn select_endpoints(
-    endpoints: &[String],
-    tls: &TlsArgs,
-    user: &UserArgs,
-) -> anyhow::Result<Selector> {
-    let (urls, tls) = (tls.endpoint_urls(endpoints)?, tls.load()?);
-    Ok(Selector::Endpoints(Endpoints::new(urls, tls, user.credentials()?)))
+pub(super) fn find_endpoint_variable() -> Option<Vec<String>> {
+    let urls = std::env::var("ETCDCTL_ENDPOINTS").ok().filter(|it| !it.is_empty())?;
+    Some(urls.split(',').map(str::to_owned).collect())
 }

@@ -1,48 +1,60 @@
 //! A command for an existing cluster, which is written once for `quorate` and for `kubectl quorate`.
 
-use std::process::ExitCode;
-
 use quorate_cluster::render::caller::WARNING_PREFIX;
+use quorate_io::StopSignals;
 
-use crate::access::{Cluster, Intent, Progress, Request, Selector};
+use super::prelude::*;
+use crate::access::{Progress, Request, Selector};
 
 /// The options of a command without those that name its cluster, and its work.
 pub(super) trait ClusterCommand: Sized {
-    fn intent(&self) -> Intent;
+    /// Unless a command says that it only reads, its cluster is never guessed.
+    const INTENT: Intent = Intent::Change;
 
-    async fn carry_out(self, cluster: &Cluster) -> anyhow::Result<ExitCode>;
-
-    /// Finds the cluster, and carries the command out.
-    async fn open_and_carry_out(self, selector: Selector) -> anyhow::Result<ExitCode> {
-        let cluster = Cluster::open(selector, self.intent(), print_progress).await?;
-        self.carry_out(&cluster).await
+    /// For a command whose options decide that.
+    fn intent(&self) -> Intent {
+        Self::INTENT
     }
 
-    /// The same on a runtime of its own.
-    fn run_on(self, selector: impl Into<Selector>) -> anyhow::Result<ExitCode> {
-        block_on(self.open_and_carry_out(selector.into()))
+    async fn carry_out(self, cluster: &Cluster) -> Result<ExitCode>;
+
+    /// Finds the cluster, and carries the command out.
+    fn run_on(self, selector: impl Into<Selector>) -> Result<ExitCode> {
+        block_on(async {
+            let cluster = Cluster::open(selector.into(), self.intent()).await?;
+            self.carry_out(&cluster).await
+        })
     }
 }
 
 /// A request that needs no question is a whole command.
 impl ClusterCommand for Request {
-    fn intent(&self) -> Intent {
-        Intent::Change
-    }
-
-    async fn carry_out(self, cluster: &Cluster) -> anyhow::Result<ExitCode> {
-        cluster.request(self, print_progress).await?;
+    async fn carry_out(self, cluster: &Cluster) -> Result<ExitCode> {
+        cluster.request(self).await?;
         Ok(ExitCode::SUCCESS)
     }
 }
 
 /// Runs the work of a command on this thread.
-pub(super) fn block_on<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+pub(super) fn block_on<T, E: Into<anyhow::Error>>(
+    work: impl Future<Output = Result<T, E>>,
+) -> Result<T> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let result = runtime.block_on(Box::pin(work));
-    // A thread may still wait for a name server, which must not delay the end.
+    // A thread may still wait for a name server or read a log, which must not delay the end.
     runtime.shutdown_background();
-    result
+    result.map_err(Into::into)
+}
+
+/// Fails at SIGINT or SIGTERM. The work is then dropped, which also ends the processes that it has started.
+pub(super) async fn until_signal<T>(
+    signals: &mut StopSignals,
+    work: impl Future<Output = T>,
+) -> Result<T> {
+    tokio::select! {
+        result = work => Ok(result),
+        () = signals.wait_for_signal() => bail!("interrupted"),
+    }
 }
 
 pub(super) fn print_progress(progress: Progress) {

@@ -14,11 +14,10 @@ pub(crate) struct Args {
 
 #[allow(clippy::unnecessary_wraps, reason = "all commands have the same return type")]
 pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
-    let mut command = super::clap_command();
     // `generate` panics if writing fails, for example on a closed pipe. So it writes to memory, and
     // the script is printed afterwards.
     let mut script = Vec::new();
-    clap_complete::generate(args.shell, &mut command, "quorate", &mut script);
+    clap_complete::generate(args.shell, &mut super::clap_command(), "quorate", &mut script);
     print!("{}", String::from_utf8_lossy(&script));
     Ok(ExitCode::SUCCESS)
 }

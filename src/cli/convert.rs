@@ -1,11 +1,8 @@
 //! The command `quorate convert`, which changes the layout of a stopped member's data directory.
 
-use std::path::PathBuf;
-use std::process::ExitCode;
-
 use quorate_node::home::{ConversionError, Layout, NodeHome};
 
-use super::BadInput;
+use super::prelude::*;
 
 /// Move a stopped member's data below member/, or back
 ///
@@ -24,16 +21,16 @@ pub(crate) struct Args {
     layout: Layout,
 }
 
-pub(crate) fn run(Args { data_dir, layout }: Args) -> anyhow::Result<ExitCode> {
+pub(crate) fn run(Args { data_dir, layout }: Args) -> Result<ExitCode> {
     let dir = data_dir.display();
     if !data_dir.is_dir() {
-        return Err(BadInput(format!("{dir} is no directory; name a data directory")).into());
+        refuse!("{dir} is no directory; name a data directory");
     }
     match NodeHome::of_data_dir(&data_dir).convert_layout(layout) {
         Ok(true) => println!("{dir} now has the layout `{layout}`."),
         Ok(false) => println!("{dir} has the layout `{layout}` already."),
         Err(ConversionError::Refused(why)) => {
-            return Err(BadInput(format!("{dir} is not converted: {why}")).into());
+            refuse!("{dir} is not converted: {why}");
         }
         Err(error) => {
             let context = format!("{dir} is not converted; remove the cause, and repeat this");

@@ -2,15 +2,12 @@
 
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::PathBuf;
-use std::process::ExitCode;
 
-use anyhow::Context as _;
 use quorate_io::tls::managed::{AUTHORITY_FILE, Authority};
 use quorate_node::home::replace_file;
 use quorate_reconcile::certificates::unix_time;
 
-use super::BadInput;
+use super::prelude::*;
 use crate::local::cluster_file::{self, canonical_file_path};
 use crate::local::tls_files::{read_shared_ca, shared_ca_path};
 
@@ -31,17 +28,16 @@ pub(crate) struct Args {
     replace: bool,
 }
 
-pub(crate) fn run(Args { file, replace }: Args) -> anyhow::Result<ExitCode> {
+pub(crate) fn run(Args { file, replace }: Args) -> Result<ExitCode> {
     let name = cluster_file::read_spec(Some(&file))?.spec.metadata.name;
     let path = shared_ca_path(&canonical_file_path(&file), &name);
     let (former, shown) = (read_shared_ca(&path).map_err(|it| BadInput(it.0))?, path.display());
-    if former.is_some() != replace {
-        return Err(BadInput(if replace {
-            format!("there is no {shown} to replace; run this on a host that has it")
-        } else {
-            format!("{shown} exists already; copy it to the other hosts, or give --replace")
-        })
-        .into());
+    match (&former, replace) {
+        (None, true) => refuse!("there is no {shown} to replace; run this on a host that has it"),
+        (Some(_), false) => {
+            refuse!("{shown} exists already; copy it to the other hosts, or give --replace")
+        }
+        _ => {}
     }
     let former = former.as_ref().map(Authority::read).transpose()?;
     let bundle = Authority::create(former.as_ref(), unix_time())?;

@@ -1,10 +1,8 @@
 //! The command `quorate down`, which stops the members of a cluster and may delete its data.
 
-use std::io::{IsTerminal, stdin};
-use std::process::ExitCode;
-
+use super::ask::confirm;
 use super::cluster_args::ClusterArg;
-use super::cluster_command::{block_on, print_progress};
+use super::prelude::*;
 use crate::access::Stop;
 
 /// Stop the members of a cluster; their data stays
@@ -28,15 +26,11 @@ pub(crate) struct Args {
     yes: bool,
 }
 
-pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
-    let stop = Stop::prepare(&args.cluster.to_home(), args.delete_data, print_progress)?;
-    if let Some((dir, content)) = stop.deletion().filter(|_| !args.yes) {
-        let question = format!("Delete {} with {content}?", dir.display());
-        if !super::confirm(&question, stdin().is_terminal())? {
-            println!("nothing was changed");
-            return Ok(ExitCode::FAILURE);
-        }
+pub(crate) fn run(args: Args) -> Result<ExitCode> {
+    let stop = Stop::prepare(&args.cluster.to_home(), args.delete_data)?;
+    if let Some((dir, content)) = stop.deletion() {
+        confirm(args.yes, &format!("Delete {} with {content}?", dir.display()))?;
     }
-    block_on(async { Ok(stop.carry_out(print_progress).await?) })?;
+    block_on(stop.carry_out())?;
     Ok(ExitCode::SUCCESS)
 }

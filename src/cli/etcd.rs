@@ -1,16 +1,9 @@
 //! Lets users call the program by the name `etcd`, with etcd's own arguments. They are translated
 //! into the arguments of `quorate node`, which runs one member.
 
-use std::ffi::{OsStr, OsString};
-use std::path::Path;
+use std::ffi::OsString;
 
 use quorate_engine::api::ETCD_VERSION;
-
-/// Whether the program was called by the name `etcd`, through a link or a copy with that name.
-pub(super) fn is_called_as_etcd(args: &[OsString]) -> bool {
-    let name = args.first().and_then(|it| Path::new(it).file_name());
-    name == Some(OsStr::new("etcd"))
-}
 
 /// Whether the arguments ask for the version. etcd is written in Go, where a flag may begin with
 /// one dash or two, and where a boolean flag may have a value, as in `--version=true`.

@@ -3,13 +3,9 @@
 
 use std::fs::{OpenOptions, remove_file};
 use std::io::{ErrorKind, Write};
-use std::path::{Path, PathBuf};
-use std::process::ExitCode;
 
-use anyhow::Context as _;
-
-use super::next_command::shell_quote;
-use super::{BadInput, init_care, init_kubeadm};
+use super::prelude::*;
+use super::{init_care, init_kubeadm};
 use crate::access::KUBEADM_MANIFEST;
 
 /// Write a first cluster file, with comments
@@ -61,7 +57,7 @@ enum Platform {
 const DEFAULT_FILE: &str = "cluster.yaml";
 
 /// The text of the file, and what to do with it. `file` is its path, quoted for a shell.
-fn describe(args: &Args, file: &str) -> anyhow::Result<(String, String)> {
+fn describe(args: &Args, file: &str) -> Result<(String, String)> {
     let (example, next) = match (args.platform, &args.manifest) {
         (Platform::Kubeadm, manifest) => {
             let manifest = manifest.as_deref().unwrap_or(KUBEADM_MANIFEST.as_ref());
@@ -72,11 +68,12 @@ fn describe(args: &Args, file: &str) -> anyhow::Result<(String, String)> {
             };
         }
         (_, Some(_)) => {
-            return Err(BadInput("--manifest needs `quorate init kubeadm`".into()).into());
+            refuse!("--manifest needs `quorate init kubeadm`");
         }
         (Platform::Kubernetes, None) if args.care.care => {
-            let what = "the agents of --care run under systemd; use `quorate init kubeadm --care`, or --endpoints";
-            return Err(BadInput(what.into()).into());
+            refuse!(
+                "the agents of --care run under systemd; use `quorate init kubeadm --care`, or --endpoints"
+            );
         }
         (_, None) if args.care.care => return init_care::describe(&args.care, None, file),
         (Platform::Local, None) => {
@@ -94,7 +91,7 @@ fn describe(args: &Args, file: &str) -> anyhow::Result<(String, String)> {
     Ok((example.replace(DEFAULT_FILE, file), format!("{next} -f {file}")))
 }
 
-pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
+pub(crate) fn run(args: Args) -> Result<ExitCode> {
     let (path, has_steps) = (&args.file, args.platform == Platform::Kubeadm || args.care.care);
     if path == Path::new("-") {
         let (text, next) = describe(&args, DEFAULT_FILE)?;
@@ -108,8 +105,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let (text, next) = describe(&args, &shell_quote(path))?;
     let mut file = match OpenOptions::new().write(true).create_new(true).open(path) {
         Err(error) if error.kind() == ErrorKind::AlreadyExists => {
-            let line = format!("{name} exists and is left as it is; name another file with -f");
-            return Err(BadInput(line).into());
+            refuse!("{name} exists and is left as it is; name another file with -f");
         }
         opened => opened.with_context(|| format!("cannot write {name}"))?,
     };

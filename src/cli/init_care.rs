@@ -1,7 +1,6 @@
 //! The texts of `quorate init --care`: the file of agents beside a running etcd, and what to do with it.
 
 use std::net::UdpSocket;
-use std::path::{Path, PathBuf};
 
 use quorate_cluster::compaction::CompactWhenFull;
 use quorate_cluster::spec::{
@@ -11,8 +10,7 @@ use quorate_cluster::spec::{
 use quorate_cluster::yaml::to_yaml_text;
 use quorate_cluster::{MemberList, ReadResult};
 
-use super::BadInput;
-use super::cluster_command::block_on;
+use super::prelude::*;
 use super::tls_args::TlsArgs;
 use crate::external::{Endpoints, Kubeadm, Observer};
 use crate::local::network::{host_of, is_local};
@@ -56,11 +54,11 @@ pub(super) fn describe(
     args: &CareArgs,
     manifest: Option<&Path>,
     file: &str,
-) -> anyhow::Result<(String, String)> {
+) -> Result<(String, String)> {
     let backup = args.backup.as_deref().map(parse_store).transpose()?;
     let Kubeadm { spec: mut external, has_retention } = match manifest {
         Some(_) if !args.endpoints.is_empty() => {
-            return Err(BadInput("give either kubeadm or --endpoints".to_owned()).into());
+            refuse!("give either kubeadm or --endpoints");
         }
         Some(manifest) => Kubeadm::read(manifest)?,
         None => Kubeadm { spec: args.external_spec()?, has_retention: false },
@@ -68,15 +66,15 @@ pub(super) fn describe(
     external.root_password_file = args.root_password_file.as_deref().map(absolute).transpose()?;
     external.data_dir = args.data_dir.as_deref().map(absolute).transpose()?.or(external.data_dir);
     let mut observer = Observer::new(Endpoints::of_spec(&external)?);
-    let seen = block_on(async { Ok(Box::pin(observer.observe()).await) })?;
+    let seen = block_on(async { anyhow::Ok(Box::pin(observer.observe()).await) })?;
     let list = match (&seen.observed.members, seen.mistake) {
         (ReadResult::Known(list), _) => list,
-        (_, Some(mistake)) => anyhow::bail!(
+        (_, Some(mistake)) => bail!(
             mistake
                 .replace("a --user with the role root", "--root-password-file")
                 .replace("--user and its password", "--root-password-file")
         ),
-        _ => anyhow::bail!("no quorum answers; `quorate status` with the same options says why"),
+        _ => bail!("no quorum answers; `quorate status` with the same options says why"),
     };
     external.cluster_id = list.cluster.to_string();
     let tells_quota = seen.observed.stores.values().all(|it| it.quota_bytes.is_some());
@@ -115,17 +113,10 @@ pub(super) fn describe(
 }
 
 impl CareArgs {
-    fn external_spec(&self) -> anyhow::Result<ExternalSpec> {
-        let variable = std::env::var("ETCDCTL_ENDPOINTS").ok().filter(|it| !it.is_empty());
-        let urls = match variable {
-            _ if !self.endpoints.is_empty() => self.endpoints.clone(),
-            Some(urls) => urls.split(',').map(str::to_owned).collect(),
-            None => {
-                return Err(BadInput(
-                    "--care needs --endpoints, or `quorate init kubeadm`".to_owned(),
-                )
-                .into());
-            }
+    fn external_spec(&self) -> Result<ExternalSpec> {
+        let given = Some(self.endpoints.clone()).filter(|it| !it.is_empty());
+        let Some(urls) = given.or_else(super::cluster_args::find_endpoint_variable) else {
+            refuse!("--care needs --endpoints, or `quorate init kubeadm`");
         };
         let endpoints = Endpoints::new(self.tls.endpoint_urls(&urls)?, self.tls.load()?, None);
         let [ca_file, cert_file, key_file] = endpoints.files();
@@ -158,15 +149,13 @@ fn parse_store(text: &str) -> Result<StoreSpec, BadInput> {
         "gs" => StoreSpec { gcs: bucket, ..StoreSpec::default() },
         "az" => StoreSpec { azure: bucket, ..StoreSpec::default() },
         _ => {
-            return Err(BadInput(
-                "--backup: write s3://BUCKET/FOLDER, gs://…, az://…, or a directory".to_owned(),
-            ));
+            refuse!("--backup: write s3://BUCKET/FOLDER, gs://…, az://…, or a directory");
         }
     })
 }
 
 /// The address of this host's member, or else the one from which this host reaches the members.
-fn own_address(list: &MemberList, endpoints: &[String]) -> anyhow::Result<String> {
+fn own_address(list: &MemberList, endpoints: &[String]) -> Result<String> {
     let hosts = list.members.iter().filter_map(|it| host_of(it.peer_urls.first()?));
     if let Some(host) = hosts.filter(|it| is_local(it)).min() {
         return Ok(host.trim_matches(['[', ']']).to_owned());
@@ -177,10 +166,7 @@ fn own_address(list: &MemberList, endpoints: &[String]) -> anyhow::Result<String
         let socket = UdpSocket::bind(any).ok()?;
         socket.connect(authority).and_then(|()| socket.local_addr()).ok()
     });
-    Ok(source
-        .ok_or_else(|| anyhow::anyhow!("this host has no route to {authority}"))?
-        .ip()
-        .to_string())
+    Ok(source.ok_or_else(|| anyhow!("this host has no route to {authority}"))?.ip().to_string())
 }
 
 /// What the file lacks that most people want, each as a line.

@@ -1,27 +1,20 @@
 //! The texts of `quorate init kubeadm`: the cluster file, and the steps that move kubeadm's etcd with it.
 
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
 
 use quorate_cluster::spec::{ClusterSpec, EtcdCluster};
 use quorate_cluster::yaml::to_yaml_text;
 
-use super::BadInput;
-use super::next_command::shell_quote;
-use crate::hosts::checks::check_host_spec;
-use crate::hosts::{HostSpec, KubeadmMove};
+use super::prelude::*;
+use crate::hosts::KubeadmMove;
 use crate::local::HOST_HOMES_DIR;
 
 /// Returns the cluster file and the steps. `file` is the name of the former, quoted for a shell.
-pub(super) fn describe(manifest: &Path, file: &str) -> anyhow::Result<(String, String)> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let mut found = runtime.block_on(KubeadmMove::read(manifest)).map_err(BadInput)?;
+pub(super) fn describe(manifest: &Path, file: &str) -> Result<(String, String)> {
+    let mut found = block_on(async { KubeadmMove::read(manifest).await.map_err(BadInput) })?;
     crate::external::install::carry_over(&mut found.cluster.spec);
     let spec = ClusterSpec { standby: Some(found.standby.clone()), ..found.cluster.spec.clone() };
-    let whole = EtcdCluster { spec, ..found.cluster.clone() };
-    let checked = HostSpec::new(&whole)
-        .map_err(|error| BadInput(format!("no valid file describes this cluster: {error}")))?;
-    check_host_spec(&whole, &checked.wanted, None)?;
+    super::adopt::check_cluster_file(&EtcdCluster { spec, ..found.cluster.clone() })?;
     // The standby has one line, so that the last step can delete it and nothing else. JSON is YAML too.
     let standby = serde_json::to_string(&found.standby)?;
     let text = format!("{}  standby: {standby}\n", to_yaml_text(&found.cluster)?);
@@ -40,7 +33,7 @@ fn describe_steps(found: &KubeadmMove, manifest: &Path, file: &str) -> String {
     let path = |name: &str| serde_json::json!(format!("{pki}/{name}"));
     let [ca, certificate, key] =
         ["etcd/ca.crt", "apiserver-etcd-client.crt", "apiserver-etcd-client.key"].map(path);
-    let api_server = shell_quote(&manifest.with_file_name("kube-apiserver.yaml"));
+    let api_server = shell_quote(manifest.with_file_name("kube-apiserver.yaml"));
     let outside = shell_quote(manifest.ancestors().nth(2).unwrap_or(manifest));
     let manifest = shell_quote(manifest);
     let (data, homes) = (shell_quote(&found.data_dir), Path::new(HOST_HOMES_DIR));

@@ -1,9 +1,6 @@
 //! The command `quorate inspect`, which reads the data of nodes from disk and shows to which member
 //! it belongs and whether it is damaged. It changes nothing.
 
-use std::path::{Path, PathBuf};
-use std::process::ExitCode;
-
 use quorate_cluster::{
     ClusterId, Disk, Exit, FoundingId, Incarnation, LogDefect, MemberId, NodeName,
 };
@@ -12,10 +9,7 @@ use quorate_node::wal::WalReport;
 use serde::Serialize;
 
 use super::cluster_args::ClusterArg;
-use super::cluster_command::print_progress;
-use super::status::OutputFormat;
-use super::{BadInput, EXIT_DEGRADED};
-use crate::access::Intent;
+use super::prelude::*;
 
 /// Read the data on disk: whose it is, its last log index, damage
 ///
@@ -35,9 +29,8 @@ pub(crate) struct Args {
     path: Option<PathBuf>,
     #[command(flatten)]
     cluster: ClusterArg,
-    /// The output format
-    #[arg(short, long, value_enum, default_value = "table")]
-    output: OutputFormat,
+    #[command(flatten)]
+    output: OutputArg,
 }
 
 /// What was found in the home of one node, as JSON. A home is the directory that contains the
@@ -88,40 +81,23 @@ struct LogView {
     snapshot_index: u64,
     term: u64,
     /// An incomplete last record, which a crash leaves. The member can start from such a log.
-    torn_tail: Option<LogDefectView>,
+    torn_tail: Option<LogDefect>,
     /// Where the log is damaged, if it is. The member cannot start from such a log.
-    damage: Option<LogDefectView>,
+    damage: Option<LogDefect>,
 }
 
-/// A record of the log that cannot be read, as JSON.
-#[derive(Debug, Serialize)]
-struct LogDefectView {
-    file: String,
-    /// Where the record begins, in bytes from the start of the file.
-    offset: u64,
-    /// Why it cannot be read.
-    what: String,
-}
-
-pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
+pub(crate) fn run(args: Args) -> Result<ExitCode> {
     let nodes = node_homes(&args.cluster, Intent::Read, args.path.as_deref())?;
-    let views =
-        nodes.iter().map(|(n, h)| inspect_node(n, h)).collect::<anyhow::Result<Vec<_>>>()?;
-    if !args.output.print_unless_table(&views)? {
-        for (i, view) in views.iter().enumerate() {
-            if i > 0 {
-                println!();
-            }
-            print_node(view);
-        }
-    }
+    let views = nodes.iter().map(|(n, h)| inspect_node(n, h)).collect::<Result<Vec<_>>>()?;
+    let paragraphs: Vec<_> = views.iter().map(describe_node).collect();
+    args.output.print(&views, || paragraphs.join(&String::new()))?;
     let can_start = |v: &NodeView| {
         matches!(v.data, "holds" | "empty") && v.log.as_ref().is_none_or(|l| l.damage.is_none())
     };
     Ok(ExitCode::from(if views.iter().all(can_start) { 0 } else { EXIT_DEGRADED }))
 }
 
-fn inspect_node(node: &NodeName, home: &NodeHome) -> anyhow::Result<NodeView> {
+fn inspect_node(node: &NodeName, home: &NodeHome) -> Result<NodeView> {
     let report = home.check_log()?;
     // The stamp is in the home, and a copy of it is in the data directory. If a user has moved only
     // the data directory here, only the copy is left. A node that a user starts by hand accepts the
@@ -179,43 +155,31 @@ fn disk_summary(disk: &Disk, stamp: Option<&Stamp>, report: Option<&WalReport>) 
     }
 }
 
-fn print_node(view: &NodeView) {
-    let line = |key: &str, value: &str| println!("  {key:<12}{value}");
+fn describe_node(view: &NodeView) -> Vec<String> {
     let running = if view.running { " (running: read while it is written)" } else { "" };
-    println!("{}  {}{running}", view.node, view.summary);
-    line("home", &view.home);
-    line("data", &format!("{}, {}", view.data, human_bytes(view.bytes)));
-    if let Some(stamp) = &view.stamp {
-        let founding = stamp.founding.map_or("-".to_owned(), |f| f.to_string());
-        line(
-            "stamp",
-            &format!(
-                "member {}, cluster {}, incarnation {}, bootstrap {founding}",
-                stamp.member, stamp.cluster, stamp.incarnation
-            ),
-        );
+    let mut lines = vec![format!("{}  {}{running}", view.node, view.summary)];
+    let mut add = |key: &str, value: String| lines.push(format!("  {key:<12}{value}"));
+    add("home", view.home.clone());
+    add("data", format!("{}, {}", view.data, human_bytes(view.bytes)));
+    if let Some(StampView { cluster, member, incarnation, founding }) = view.stamp {
+        let (owner, founding) = (format!("member {member}, cluster {cluster}"), or_dash(founding));
+        add("stamp", format!("{owner}, incarnation {incarnation}, bootstrap {founding}"));
     }
-    if let Some(log) = &view.log {
+    if let Some(log @ LogView { last_index, commit_index, snapshot_index, term, .. }) = &view.log {
         let member = log.member.map_or("?".to_owned(), |id| id.to_string());
-        line("log", &format!("member {member}, {} records in {} files", log.records, log.segments));
-        line(
-            "indexes",
-            &format!(
-                "last {}, committed {}, snapshot {}, term {}",
-                log.last_index, log.commit_index, log.snapshot_index, log.term
-            ),
-        );
+        add("log", format!("member {member}, {} records in {} files", log.records, log.segments));
+        let entries = format!("last {last_index}, committed {commit_index}");
+        add("indexes", format!("{entries}, snapshot {snapshot_index}, term {term}"));
         let defects = [("cut short", &log.torn_tail), ("damage", &log.damage)];
         for (key, defect) in defects.iter().filter_map(|(key, it)| Some((key, it.as_ref()?))) {
-            line(key, &format!("{} at byte {}: {}", defect.file, defect.offset, defect.what));
+            add(key, defect.to_string());
         }
     }
-    for name in &view.asides {
-        line("set aside", name);
-    }
+    view.asides.iter().for_each(|name| add("set aside", name.clone()));
     if let Some(exit) = &view.last_exit {
-        line("last end", &format!("{}: {}", exit.kind, exit.detail));
+        add("last end", format!("{}: {}", exit.kind, exit.detail));
     }
+    lines
 }
 
 impl From<Stamp> for StampView {
@@ -227,11 +191,8 @@ impl From<Stamp> for StampView {
 
 impl From<WalReport> for LogView {
     fn from(it: WalReport) -> Self {
-        let defect = |s: LogDefect| LogDefectView {
-            file: s.file.display().to_string(),
-            offset: s.offset,
-            what: s.what,
-        };
+        // JSON takes no path that is not UTF-8.
+        let defect = |it: LogDefect| LogDefect { file: it.file.display().to_string().into(), ..it };
         LogView {
             cluster: it.ids.map(|ids| ids.cluster),
             member: it.ids.map(|ids| ids.member),
@@ -257,15 +218,15 @@ pub(super) fn node_homes(
     cluster: &ClusterArg,
     intent: Intent,
     path: Option<&Path>,
-) -> anyhow::Result<Vec<(NodeName, NodeHome)>> {
+) -> Result<Vec<(NodeName, NodeHome)>> {
     let Some(path) = path else {
-        return Ok(nodes_in(cluster.to_home().find_cluster(intent, print_progress)?.0.dir()));
+        return Ok(nodes_in(cluster.to_home().find_cluster(intent)?.0.dir()));
     };
     let is_name = path.components().count() == 1 && !path.is_absolute() && path != Path::new(".");
     // A single word is the name of a node, unless there is a directory with that name. If the user
     // also named a cluster, it is always the name of a node.
     if is_name && (cluster.is_given() || !path.is_dir()) {
-        let nodes = nodes_in(cluster.to_home().find_cluster(intent, print_progress)?.0.dir());
+        let nodes = nodes_in(cluster.to_home().find_cluster(intent)?.0.dir());
         let names: Vec<_> = nodes.iter().map(|(n, _)| n.to_string()).collect();
         let selected = nodes.into_iter().find(|(n, _)| Path::new(&n.0) == path);
         return selected.map(|it| vec![it]).ok_or_else(|| {
@@ -286,28 +247,17 @@ pub(super) fn node_homes(
     } else if is_node_home(&path) {
         node_home(&path)
     } else {
-        return Err(BadInput(format!(
-            "{}: neither a cluster's home, nor a node's, nor a data directory",
-            path.display()
-        ))
-        .into());
+        refuse!("{}: neither a cluster's home, nor a node's, nor a data directory", path.display());
     };
-    let name = if home.is_inside_data() {
-        node_name_from_path(&home.data_dir())
-    } else {
-        node_name_from_path(home.dir())
-    };
-    Ok(vec![(name, home)])
+    let named = if home.is_inside_data() { home.data_dir() } else { home.dir().to_owned() };
+    Ok(vec![(node_name_from_path(&named), home)])
 }
 
 /// All nodes that have their homes in the home of this cluster, sorted by name.
 fn nodes_in(cluster_home: &Path) -> Vec<(NodeName, NodeHome)> {
     let entries = std::fs::read_dir(cluster_home).into_iter().flatten().flatten();
-    let mut nodes: Vec<_> = entries
-        .map(|entry| entry.path())
-        .filter(|path| is_node_home(path))
-        .map(|path| (node_name_from_path(&path), NodeHome::new(path)))
-        .collect();
+    let paths = entries.map(|it| it.path()).filter(|it| is_node_home(it));
+    let mut nodes: Vec<_> = paths.map(|it| (node_name_from_path(&it), NodeHome::new(it))).collect();
     nodes.sort_by(|a, b| a.0.cmp(&b.0));
     nodes
 }
@@ -331,14 +281,4 @@ fn node_home(path: &Path) -> NodeHome {
 /// The name of the node that has this home or data directory: the last part of the path.
 fn node_name_from_path(path: &Path) -> NodeName {
     NodeName(path.file_name().unwrap_or(path.as_os_str()).to_string_lossy().into_owned())
-}
-
-/// A number of bytes as a short text, such as `1.5 MiB`. Rounded down.
-pub(super) fn human_bytes(bytes: u64) -> String {
-    const UNITS: [(u64, &str); 3] = [(1 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "KiB")];
-    let step = UNITS.into_iter().find(|(size, _)| bytes >= *size);
-    step.map_or_else(
-        || format!("{bytes} B"),
-        |(size, unit)| format!("{}.{} {unit}", bytes / size, bytes % size * 10 / size),
-    )
 }

@@ -1,12 +1,9 @@
 //! The command `quorate install`, which prints what `src/hosts/install/` finds and changes on this
 //! host.
 
-use std::path::PathBuf;
-use std::process::ExitCode;
-
-use anyhow::Context as _;
-
-use super::{BadInput, EXIT_BAD_INPUT, print_finding};
+use super::EXIT_BAD_INPUT;
+use super::prelude::*;
+use crate::access::show_finding;
 use crate::external;
 use crate::hosts::install;
 use crate::local::cluster_file;
@@ -54,39 +51,28 @@ pub(crate) struct Args {
     force: bool,
 }
 
-pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
+pub(crate) fn run(args: Args) -> Result<ExitCode> {
     let loaded = cluster_file::read_spec(Some(&args.file))?;
     // The checks need root too, to read the home and to see the processes of other users.
     if !rustix::process::geteuid().is_root() {
-        return Err(BadInput("only root can check and set up a host; use sudo".to_owned()).into());
+        refuse!("only root can check and set up a host; use sudo");
     }
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let (findings, changes, home, agent) = if loaded.spec.spec.external.is_some() {
         if args.engine.is_some() || args.member_user.is_some() {
-            let what =
-                "--engine and --member-user are for members that Quorate runs; leave them out";
-            return Err(BadInput(what.to_owned()).into());
+            refuse!("--engine and --member-user are for members that Quorate runs; leave them out");
         }
         install::check_systemd()?;
-        let findings = runtime.block_on(external::install::check_host(&loaded.spec))?;
+        let findings = block_on(external::install::check_host(&loaded.spec))?;
         let (name, text) = (&loaded.spec.metadata.name, loaded.source().map_or("", |it| it.text));
-        (
-            findings,
-            install::plan_changes_for_care(text)?,
-            external::default_home(name),
-            format!("the agent of {name}"),
-        )
+        let changes = install::plan_changes_for_care(text)?;
+        (findings, changes, external::default_home(name), format!("the agent of {name}"))
     } else {
-        let found = &mut print_finding;
-        let installation = runtime.block_on(install::check_input(
-            &loaded,
-            args.engine,
-            args.member_user,
-            found,
-        ))?;
+        let found = &mut show_finding;
+        let installation =
+            block_on(install::check_input(&loaded, args.engine, args.member_user, found))?;
         install::check_systemd()?;
         let changes = install::plan_changes(&installation)?;
-        let findings = runtime.block_on(install::check_host(&loaded.spec.spec, &installation))?;
+        let findings = block_on(install::check_host(&loaded.spec.spec, &installation))?;
         let nodes: Vec<_> = installation.own_nodes.iter().map(ToString::to_string).collect();
         let agent = format!("the agent of {} in {}", nodes.join(", "), installation.wanted.name);
         (findings, changes, installation.home, agent)
@@ -102,9 +88,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     }
 
     if args.check {
-        for change in &changes {
-            println!("would {change}");
-        }
+        print_lines(changes.iter().map(|it| format!("would {it}")));
         println!("would enable and start {agent}");
         return Ok(ExitCode::SUCCESS);
     }

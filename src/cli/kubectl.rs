@@ -2,21 +2,16 @@
 //! name one in Kubernetes. kubectl runs it as its plugin `kubectl quorate`, if the program is on the PATH
 //! under the name `kubectl-quorate`.
 
-use std::ffi::{OsStr, OsString};
-use std::path::{Path, PathBuf};
+use std::ffi::OsString;
 use std::pin::pin;
-use std::process::ExitCode;
-use std::time::Duration;
 
 use futures_util::StreamExt;
 
-use super::cluster_command::{ClusterCommand, block_on};
 use super::kubectl_status::print_clusters;
 use super::moves::{hand_over, promote};
-use super::{backup, cert, print, recover, replace, snapshot, status, top, ui};
-use crate::access::{
-    Cluster, Intent, KubeOptions, Kubernetes, LogOptions, Request, Selector, current_activity,
-};
+use super::prelude::*;
+use super::{backup, cert, print, recover, replace, rotate_ca, snapshot, status, top, ui};
+use crate::access::{KubeOptions, Kubernetes, Request, Selector, current_activity};
 
 /// Show, repair and back up clusters in Kubernetes
 ///
@@ -82,22 +77,19 @@ fn parse_request_timeout(text: &str) -> Result<Duration, &'static str> {
     }
 }
 
-/// A command of the plugin, with the arguments that name its cluster.
-trait PluginCommand {
-    fn run(self, options: KubeOptions) -> anyhow::Result<ExitCode>;
-}
-
-/// Declares the commands. For a [`ClusterCommand`], an entry with [`Named`] is all that it takes.
+/// Declares the commands, whose arguments have a method `run`. For a [`ClusterCommand`], an entry with
+/// [`Named`] is all that it takes.
 macro_rules! plugin_commands {
     ($($(#[$attribute:meta])* $name:ident($arguments:ty),)*) => {
         #[derive(Debug, clap::Subcommand)]
         enum Command {
-            $($(#[$attribute])* $name($arguments),)*
+            // The examples of a command are those for `quorate`.
+            $(#[command(after_help = None::<&str>)] $(#[$attribute])* $name($arguments),)*
         }
 
-        pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
+        pub(crate) fn run(args: Args) -> Result<ExitCode> {
             match args.command {
-                $(Command::$name(it) => PluginCommand::run(it, args.flags.into()),)*
+                $(Command::$name(it) => it.run(args.flags.into()),)*
             }
         }
     };
@@ -122,16 +114,16 @@ plugin_commands! {
     ///
     /// Writes tls.crt, tls.key and ca.crt into a new directory, and prints etcdctl's variables for
     /// them. This needs the permission to read the Secrets NAME-ca and NAME-root.
-    Cert(Named<cert::CertificateArgs>),
+    Cert(Named<cert::Args>),
     /// Ask the operator to replace a cluster's own CA, and all certificates that it manages
     ///
     /// The former CA stays trusted for spec.tls.formerCaDays, by default 30. Within that time, every
     /// client has to load the new files. If a key has leaked, set that field to 0.
-    RotateCa(RotateCa),
+    RotateCa(Named<rotate_ca::Args>),
     /// Restart the members one at a time, and try a change again that has failed
     ///
     /// This sets spec.rollout.restartedAt to the present time.
-    Restart(Restart),
+    Restart(Named<Restart>),
     /// Show the steps that the operator will take next
     Plan(Named<Plan>),
     /// Ask the operator to replace a node's member, in the safe order
@@ -169,11 +161,11 @@ plugin_commands! {
     /// Let a standby take the place of its source
     ///
     /// As `quorate promote`. This needs the permissions to forward ports to the pods, and to read the Secret NAME-root.
-    Promote(Named<promote::Choice>),
+    Promote(Named<promote::Args>),
     /// Stop serving, and write a snapshot from which etcd goes on
     ///
     /// As `quorate hand-over`. This needs the same permissions as `promote`.
-    HandOver(Named<hand_over::Choice>),
+    HandOver(Named<hand_over::Args>),
     /// Print the log of a node's member
     Logs(Named<Logs>),
 }
@@ -195,30 +187,23 @@ struct Named<T: clap::Args> {
     command: T,
 }
 
-impl<T: clap::Args + ClusterCommand> PluginCommand for Named<T> {
-    fn run(self, options: KubeOptions) -> anyhow::Result<ExitCode> {
+impl<T: clap::Args + ClusterCommand> Named<T> {
+    fn run(self, options: KubeOptions) -> Result<ExitCode> {
         self.command.run_on(Selector::Kubernetes(options, self.name))
     }
 }
 
-impl PluginCommand for Snapshot {
-    fn run(self, options: KubeOptions) -> anyhow::Result<ExitCode> {
+impl Snapshot {
+    fn run(self, options: KubeOptions) -> Result<ExitCode> {
         let Snapshot::Save(it) = self;
         it.run(options)
     }
 }
 
-impl PluginCommand for backup::in_pod::Args {
-    fn run(self, options: KubeOptions) -> anyhow::Result<ExitCode> {
+impl backup::in_pod::Args {
+    fn run(self, options: KubeOptions) -> Result<ExitCode> {
         Named { name: self.name.clone(), command: self }.run(options)
     }
-}
-
-/// Whether the program was called by the name `kubectl-quorate`, which is how kubectl calls a
-/// plugin.
-pub(super) fn is_called_as_plugin(args: &[OsString]) -> bool {
-    let name = args.first().and_then(|it| Path::new(it).file_name());
-    name == Some(OsStr::new("kubectl-quorate"))
 }
 
 #[derive(Debug, clap::Args)]
@@ -229,18 +214,15 @@ struct Status {
     #[arg(short = 'A', long, conflicts_with = "name")]
     all_namespaces: bool,
     #[command(flatten)]
-    choice: status::Choice,
+    choice: status::Args,
 }
 
-impl PluginCommand for Status {
-    fn run(self, options: KubeOptions) -> anyhow::Result<ExitCode> {
+impl Status {
+    fn run(self, options: KubeOptions) -> Result<ExitCode> {
         let Status { name, all_namespaces, choice } = self;
         match name {
             Some(name) => Named { name, command: choice }.run(options),
-            None => block_on(async {
-                print_clusters(&Kubernetes::connect(options).await?, all_namespaces, choice.output)
-                    .await
-            }),
+            None => block_on(print_clusters(options, all_namespaces, choice.output)),
         }
     }
 }
@@ -248,43 +230,28 @@ impl PluginCommand for Status {
 #[derive(Debug, clap::Args)]
 struct Ui {
     #[command(flatten)]
-    port: ui::PortArg,
+    port: ui::Args,
     /// Serve all namespaces, even with --namespace
     #[arg(short = 'A', long)]
     all_namespaces: bool,
 }
 
-impl PluginCommand for Ui {
-    fn run(self, options: KubeOptions) -> anyhow::Result<ExitCode> {
+impl Ui {
+    fn run(self, options: KubeOptions) -> Result<ExitCode> {
         let is_one_namespace = options.namespace.is_some() && !self.all_namespaces;
         block_on(async {
-            ui::serve(Kubernetes::connect(options).await?.pages(is_one_namespace).await?, self.port)
-                .await
+            let pages = Kubernetes::connect(options).await?.pages(is_one_namespace).await?;
+            ui::serve(pages, self.port).await
         })
     }
 }
 
 #[derive(Debug, clap::Args)]
-struct RotateCa {
-    /// The cluster
-    name: String,
-}
+struct Restart;
 
-impl PluginCommand for RotateCa {
-    fn run(self, options: KubeOptions) -> anyhow::Result<ExitCode> {
-        Request::RotateCa.run_on(Selector::Kubernetes(options, self.name))
-    }
-}
-
-#[derive(Debug, clap::Args)]
-struct Restart {
-    /// The cluster
-    name: String,
-}
-
-impl PluginCommand for Restart {
-    fn run(self, options: KubeOptions) -> anyhow::Result<ExitCode> {
-        Request::Restart.run_on(Selector::Kubernetes(options, self.name))
+impl ClusterCommand for Restart {
+    async fn carry_out(self, cluster: &Cluster) -> Result<ExitCode> {
+        Request::Restart.carry_out(cluster).await
     }
 }
 
@@ -292,11 +259,9 @@ impl PluginCommand for Restart {
 struct Plan;
 
 impl ClusterCommand for Plan {
-    fn intent(&self) -> Intent {
-        Intent::Read
-    }
+    const INTENT: Intent = Intent::Read;
 
-    async fn carry_out(self, cluster: &Cluster) -> anyhow::Result<ExitCode> {
+    async fn carry_out(self, cluster: &Cluster) -> Result<ExitCode> {
         let status = cluster.planned_status()?;
         let activity = current_activity(status);
         if !activity.is_empty() {
@@ -328,14 +293,11 @@ struct Logs {
 }
 
 impl ClusterCommand for Logs {
-    fn intent(&self) -> Intent {
-        Intent::Read
-    }
+    const INTENT: Intent = Intent::Read;
 
-    async fn carry_out(self, cluster: &Cluster) -> anyhow::Result<ExitCode> {
-        let options =
-            LogOptions { follows: self.follow, is_previous: self.previous, last_lines: self.tail };
-        let mut lines = pin!(cluster.read_log(&self.node, options).await?);
+    async fn carry_out(self, cluster: &Cluster) -> Result<ExitCode> {
+        let Logs { node, follow, previous, tail } = self;
+        let mut lines = pin!(cluster.read_log(&node, follow, previous, tail).await?);
         while let Some(line) = lines.next().await {
             println!("{}", line?);
             if print::is_reader_gone() {

@@ -1,70 +1,54 @@
 //! Prints `kubectl quorate status`. It only formats the status of a cluster and the verdict on it.
 
-use std::process::ExitCode;
-
-use quorate_cluster::Role;
 use quorate_plan::report::{ClusterHealth, ProblemView};
 
-use super::status::{self, OutputFormat};
-use super::view::{self, align_columns};
-use super::{EXIT_NO_QUORUM, cert};
-use crate::access::{ClusterStatus, Kubernetes, NO_OPERATOR, ResourceReport, StoreSize, Verdict};
+use super::prelude::*;
+use super::{cert, status, view};
+use crate::access::{
+    ClusterStatus, KubeOptions, Kubernetes, NO_OPERATOR, ResourceReport, StoreSize, Verdict,
+};
 
 /// Prints one line for each cluster of the namespace, or of all namespaces.
 pub(super) async fn print_clusters(
-    kubernetes: &Kubernetes,
+    options: KubeOptions,
     is_everywhere: bool,
-    output: OutputFormat,
-) -> anyhow::Result<ExitCode> {
+    output: OutputArg,
+) -> Result<ExitCode> {
+    let kubernetes = Kubernetes::connect(options).await?;
     let clusters = kubernetes.list(is_everywhere).await?;
     if clusters.iter().any(|it| it.is_operator_ready == Some(false)) {
         eprintln!("warning: {NO_OPERATOR}");
     }
-    if output.print_unless_table(&clusters.iter().map(|it| &it.object).collect::<Vec<_>>())? {
-        return Ok(ExitCode::SUCCESS);
-    }
-    if clusters.is_empty() {
-        let own = format!("the namespace {}", kubernetes.namespace());
-        println!("no clusters in {}", if is_everywhere { "any namespace" } else { &own });
-        return Ok(ExitCode::SUCCESS);
-    }
-    let mut rows =
-        vec![["NAMESPACE", "CLUSTER", "PHASE", "READY", "LEADER", "NOW"].map(str::to_owned)];
-    for ResourceReport { object: cluster, verdict, .. } in clusters {
-        let status = cluster.status.unwrap_or_default();
-        rows.push([
-            cluster.metadata.namespace.unwrap_or_default(),
-            cluster.metadata.name.unwrap_or_default(),
+    let rows = clusters.iter().map(|ResourceReport { object, verdict, .. }| {
+        let (status, metadata) = (object.status.clone().unwrap_or_default(), &object.metadata);
+        [
+            metadata.namespace.clone().filter(|_| is_everywhere).unwrap_or_default(),
+            metadata.name.clone().unwrap_or_default(),
             or_dash(status.phase),
-            format!("{}/{}", status.ready_replicas, cluster.spec.replicas.unwrap_or_default()),
+            format!("{}/{}", status.ready_replicas, object.spec.replicas.unwrap_or_default()),
             or_dash(status.leader.as_ref()),
-            problem_or_step(&status, &verdict),
-        ]);
-    }
-    let lines = if is_everywhere {
-        align_columns(&rows)
-    } else {
-        align_columns(&rows.into_iter().map(|[_, rest @ ..]| rest).collect::<Vec<_>>())
-    };
-    for line in lines {
-        println!("{line}");
-    }
+            problem_or_step(&status, verdict),
+        ]
+    });
+    let namespace = if is_everywhere { "NAMESPACE" } else { "" };
+    let objects: Vec<_> = clusters.iter().map(|it| &it.object).collect();
+    output.print(&objects, || match objects.len() {
+        0 if is_everywhere => vec!["no clusters in any namespace".to_owned()],
+        0 => vec![format!("no clusters in the namespace {}", kubernetes.namespace())],
+        _ => table([namespace, "CLUSTER", "PHASE", "READY", "LEADER", "NOW"], rows),
+    })?;
     Ok(ExitCode::SUCCESS)
 }
 
 /// Prints one cluster with its members. The exit code tells how healthy the cluster is.
 pub(super) fn print_cluster(
     ResourceReport { object, verdict, .. }: &ResourceReport,
-    output: OutputFormat,
-) -> anyhow::Result<ExitCode> {
+    output: OutputArg,
+) -> Result<ExitCode> {
     if let Some(why) = verdict.stale {
         eprintln!("warning: {why}");
     }
-    if !output.print_unless_table(object)? {
-        for line in status_lines(&object.status.clone().unwrap_or_default(), verdict) {
-            println!("{line}");
-        }
-    }
+    output.print(object, || status_lines(&object.status.clone().unwrap_or_default(), verdict))?;
     Ok(ExitCode::from(exit_code(verdict)))
 }
 
@@ -104,7 +88,7 @@ fn member_table(status: &ClusterStatus, verdict: &Verdict) -> Vec<String> {
         [
             format!("{star}{}", it.name),
             or_dash(it.id),
-            or_dash(it.role.map(|role| if role == Role::Voter { "voter" } else { "learner" })),
+            or_dash(it.role.map(view::role_word)),
             it.health.to_string(),
             or_dash(it.version.as_ref()),
             or_dash(it.pod.as_ref()),
@@ -112,7 +96,7 @@ fn member_table(status: &ClusterStatus, verdict: &Verdict) -> Vec<String> {
             or_dash(it.machine.as_ref()),
         ]
     });
-    align_columns(&[heads.map(str::to_owned)].into_iter().chain(members).collect::<Vec<_>>())
+    table(heads, members)
 }
 
 fn describe_sizes(status: &ClusterStatus) -> Option<String> {
@@ -130,8 +114,4 @@ fn problem_or_step(status: &ClusterStatus, verdict: &Verdict) -> String {
     let step = status.operation.as_ref().map(|it| it.step.clone());
     let needs_person = verdict.problems.iter().any(ProblemView::needs_person);
     if needs_person { problem } else { step.or(problem) }.unwrap_or_default()
-}
-
-fn or_dash(value: Option<impl ToString>) -> String {
-    value.map_or_else(|| "-".to_owned(), |it| it.to_string())
 }

@@ -1,14 +1,10 @@
 //! The command `quorate list`, which shows the clusters of this machine.
 
-use std::path::PathBuf;
-use std::process::ExitCode;
-
 use quorate_cluster::{FoundingId, NodeName};
 use serde::Serialize;
 
 use super::known_clusters::{self, HomeState, KnownCluster};
-use super::status::OutputFormat;
-use super::view::align_columns;
+use super::prelude::*;
 
 /// Show the clusters of this machine
 ///
@@ -22,9 +18,8 @@ use super::view::align_columns;
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  quorate list\n  quorate list -o json | jq -r '.[].home'")]
 pub(crate) struct Args {
-    /// The output format
-    #[arg(short, long, value_enum, default_value = "table")]
-    output: OutputFormat,
+    #[command(flatten)]
+    output: OutputArg,
 }
 
 /// A cluster as a row of the table and as JSON.
@@ -77,32 +72,17 @@ impl From<KnownCluster> for ClusterRow {
     }
 }
 
-#[allow(clippy::needless_pass_by_value, reason = "all commands take their arguments by value")]
-pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
-    let rows: Vec<_> = known_clusters::find_all().into_iter().map(ClusterRow::from).collect();
-    if args.output.print_unless_table(&rows)? {
-        return Ok(ExitCode::SUCCESS);
-    }
-    if rows.is_empty() {
-        println!("No cluster is known on this machine; start one with: quorate up");
-        return Ok(ExitCode::SUCCESS);
-    }
-    let header = ["CLUSTER", "STATE", "RUNNING", "UP", "HOME"].map(str::to_owned);
-    let cells = rows.iter().map(|row| {
-        [
-            row.cluster.clone(),
-            row.state.to_owned(),
-            match row.state {
-                "external" => "-".to_owned(),
-                _ => format!("{} of {}", row.running.len(), row.nodes.len().max(row.running.len())),
-            },
-            row.up.map_or_else(|| "-".to_owned(), |pid| format!("pid {pid}")),
-            row.home.clone(),
-        ]
+pub(crate) fn run(args: Args) -> Result<ExitCode> {
+    let clusters: Vec<_> = known_clusters::find_all().into_iter().map(ClusterRow::from).collect();
+    let rows = clusters.iter().map(|it| {
+        let running = format!("{} of {}", it.running.len(), it.nodes.len().max(it.running.len()));
+        let running = or_dash((it.state != "external").then_some(running));
+        let up = or_dash(it.up.map(|pid| format!("pid {pid}")));
+        [it.cluster.clone(), it.state.to_owned(), running, up, it.home.clone()]
     });
-    let table: Vec<_> = std::iter::once(header).chain(cells).collect();
-    for line in align_columns(&table) {
-        println!("{line}");
-    }
+    args.output.print(&clusters, || match clusters.len() {
+        0 => vec!["No cluster is known on this machine; start one with: quorate up".to_owned()],
+        _ => table(["CLUSTER", "STATE", "RUNNING", "UP", "HOME"], rows),
+    })?;
     Ok(ExitCode::SUCCESS)
 }

@@ -8,7 +8,6 @@
 use std::fmt;
 use std::fs::File;
 use std::io::{self, IsTerminal, Write};
-use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -174,7 +173,8 @@ fn open_outputs(outputs: &[LogOutput], failed_outputs: &mut Vec<String>) -> BoxM
     let open = |output: &LogOutput| match output {
         LogOutput::Stderr => BoxMakeWriter::new(io::stderr),
         LogOutput::Stdout => BoxMakeWriter::new(io::stdout),
-        LogOutput::File(path) => match open_for_append(path) {
+        // Tools for log rotation may truncate the file, because each write goes to its present end.
+        LogOutput::File(path) => match File::options().create(true).append(true).open(path) {
             Ok(file) => BoxMakeWriter::new(Arc::new(file)),
             Err(error) => {
                 let path = path.display();
@@ -197,12 +197,6 @@ fn with_queue(outputs: BoxMakeWriter) -> BoxMakeWriter {
         Ok(queue) => BoxMakeWriter::new(Arc::clone(QUEUE.get_or_init(|| queue))),
         Err(_) => Arc::into_inner(outputs).unwrap_or_else(|| BoxMakeWriter::new(io::stderr)),
     }
-}
-
-/// Opens a log file for appending. Tools for log rotation may then truncate the file while it is
-/// open, because each write goes to the present end of the file.
-fn open_for_append(path: &Path) -> io::Result<File> {
-    File::options().create(true).append(true).open(path)
 }
 
 /// Formats the lines of the log as JSON, with the fields that etcd uses:
@@ -231,36 +225,21 @@ where
 /// Adds the fields of a log message to its JSON line.
 struct JsonFieldVisitor<'a>(&'a mut Map<String, Value>);
 
-impl JsonFieldVisitor<'_> {
-    fn put_field(&mut self, field: &Field, value: Value) {
-        let name = if field.name() == "message" { "msg" } else { field.name() };
-        self.0.insert(name.to_owned(), value);
-    }
+/// Defines the methods for the types that JSON has too.
+macro_rules! record_as_json {
+    ($($method:ident: $type:ty),*) => {$(
+        fn $method(&mut self, field: &Field, value: $type) {
+            let name = if field.name() == "message" { "msg" } else { field.name() };
+            self.0.insert(name.to_owned(), value.into());
+        }
+    )*};
 }
 
 impl Visit for JsonFieldVisitor<'_> {
+    record_as_json!(record_str: &str, record_i64: i64, record_u64: u64, record_bool: bool, record_f64: f64);
+
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
-        self.put_field(field, format!("{value:?}").into());
-    }
-
-    fn record_str(&mut self, field: &Field, value: &str) {
-        self.put_field(field, value.into());
-    }
-
-    fn record_i64(&mut self, field: &Field, value: i64) {
-        self.put_field(field, value.into());
-    }
-
-    fn record_u64(&mut self, field: &Field, value: u64) {
-        self.put_field(field, value.into());
-    }
-
-    fn record_bool(&mut self, field: &Field, value: bool) {
-        self.put_field(field, value.into());
-    }
-
-    fn record_f64(&mut self, field: &Field, value: f64) {
-        self.put_field(field, value.into());
+        self.record_str(field, &format!("{value:?}"));
     }
 }
 

@@ -1,9 +1,6 @@
 //! The hidden command `quorate man-pages`, with which the packages get their man pages.
 
-use std::path::PathBuf;
-use std::process::ExitCode;
-
-use anyhow::Context;
+use super::prelude::*;
 
 /// Write a man page for each command
 #[derive(Debug, clap::Args)]
@@ -12,7 +9,7 @@ pub(crate) struct Args {
     dir: PathBuf,
 }
 
-pub(crate) fn run(Args { dir }: Args) -> anyhow::Result<ExitCode> {
+pub(crate) fn run(Args { dir }: Args) -> Result<ExitCode> {
     std::fs::create_dir_all(&dir)
         .and_then(|()| clap_mangen::generate_to(super::clap_command(), &dir))
         .with_context(|| format!("cannot write into {}", dir.display()))?;

@@ -13,6 +13,7 @@ mod agent;
 mod apply;
 mod as_member;
 mod aside;
+mod ask;
 mod backup;
 mod bench;
 mod cert;
@@ -38,11 +39,15 @@ mod kubectl_status;
 mod list;
 mod log_queue;
 mod logging;
+mod login_args;
 mod man_pages;
 mod moves;
 mod node;
 mod operator;
+mod output;
 mod plan;
+mod prelude;
+mod progress;
 mod recover;
 mod release;
 mod render;
@@ -55,23 +60,20 @@ mod tls_args;
 mod top;
 mod ui;
 mod up;
-mod user_args;
 #[cfg(test)]
 mod verdicts;
 mod view;
 
 use std::ffi::OsString;
-use std::io::{IsTerminal, stdin};
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 use quorate_cluster::render::caller::ERROR_PREFIX;
 
-use crate::access::AccessError;
+use self::cluster_args::{AnyClusterArgs, ClusterArg, HomeOrEndpoints, HostHomeArg, On};
 use crate::access::homes::{known_clusters, next_command};
-pub(crate) use crate::local::BadInput;
+use crate::access::{BadInput, Unsupported};
 use crate::local::RunError;
-use crate::local::finding::Finding;
 use crate::local::home::ClusterHomeError;
 
 /// The version with its commit, as it is shown to people.
@@ -89,6 +91,11 @@ pub(crate) const EXIT_NO_QUORUM: u8 = 4;
 /// holds a lock in the cluster's home directory.
 pub(crate) const EXIT_HOME_LOCKED: u8 = 5;
 
+/// An error that ends a command with this exit code.
+#[derive(Debug, thiserror::Error)]
+#[error("{1}")]
+struct Failure(u8, String);
+
 /// The command line. The first line of its help is the description in `Cargo.toml`.
 #[derive(Debug, Parser)]
 #[command(name = "quorate", version = VERSION, about, long_about = None, propagate_version = true)]
@@ -104,12 +111,19 @@ struct Cli {
     command: Command,
 }
 
-/// Declares the commands. Each is a module with `Args` and `run`, below its heading in `quorate --help`.
+/// Declares the commands, each below its heading in `quorate --help`. A command is a module with `Args` and
+/// `run`. In `module on Options`, its `Args` are a `ClusterCommand`, and these options name the cluster.
 macro_rules! commands {
-    ($($heading:literal { $($(#[$attribute:meta])? $name:ident: $($module:ident)::+),* $(,)? })*) => {
+    (@args $($module:ident)::+) => { $($module)::+::Args };
+    (@args $($module:ident)::+, $options:ty) => { On<$($module)::+::Args, $options> };
+    (@run $($module:ident)::+) => { $($module)::+::run };
+    (@run $($module:ident)::+, $options:ty) => { On::run };
+    ($($heading:literal {
+        $($(#[$attribute:meta])? $name:ident: $($module:ident)::+ $(on $options:ty)?),* $(,)?
+    })*) => {
         #[derive(Debug, Subcommand)]
         enum Command {
-            $($($(#[$attribute])? $name($($module)::+::Args),)*)*
+            $($($(#[$attribute])? $name(commands!(@args $($module)::+ $(, $options)?)),)*)*
         }
 
         impl Command {
@@ -118,7 +132,7 @@ macro_rules! commands {
 
             fn run(self) -> anyhow::Result<ExitCode> {
                 match self {
-                    $($(Command::$name(args) => $($module)::+::run(args),)*)*
+                    $($(Command::$name(args) => commands!(@run $($module)::+ $(, $options)?)(args),)*)*
                 }
             }
         }
@@ -127,14 +141,17 @@ macro_rules! commands {
 
 commands! {
     "Run a cluster" { Init: init, Up: up, Plan: plan, Down: down }
-    "See its state" { Status: status, Top: top, Ui: ui, List: list }
-    "On several hosts" { Install: install, Apply: apply }
+    "See its state" { Status: status on AnyClusterArgs, Top: top, Ui: ui on AnyClusterArgs, List: list }
+    "On several hosts" { Install: install, Apply: apply on HostHomeArg }
     "On Kubernetes" { Operator: operator, Kubectl: kubectl, Crd: crd }
     "Repair" { Replace: replace, Recover: recover, Inspect: inspect, Aside: aside }
     "Back up and restore" { Backup: backup, Snapshot: snapshot }
-    "Certificates" { Cert: cert, CreateCa: create_ca, RotateCa: rotate_ca, CheckCerts: check_certs }
+    "Certificates" {
+        Cert: cert on ClusterArg, CreateCa: create_ca, RotateCa: rotate_ca on ClusterArg, CheckCerts: check_certs,
+    }
     "Move from etcd and back" {
-        Adopt: adopt, Release: release, Promote: moves::promote, HandOver: moves::hand_over,
+        Adopt: adopt, Release: release on HostHomeArg,
+        Promote: moves::promote on HomeOrEndpoints, HandOver: moves::hand_over on HomeOrEndpoints,
     }
     "Run members yourself" { Node: node, Render: render, Convert: convert }
     "Other" {
@@ -151,7 +168,8 @@ commands! {
 pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     quorate_io::version::set_commit(env!("BUILT_FROM_COMMIT"));
     quorate_node::home::set_member_command(as_member::command);
-    let code = parse_and_run(args);
+    crate::access::set_progress_printer(cluster_command::print_progress);
+    let code = parse_and_run(args.into_iter().collect());
     match print::flush_stdout() {
         Ok(()) => code,
         Err(error) => {
@@ -162,9 +180,8 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
 }
 
 /// Parses `args` and runs the command. Prints the error if either of them fails.
-fn parse_and_run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
-    let args: Vec<_> = args.into_iter().collect();
-    let is_etcd = etcd::is_called_as_etcd(&args);
+fn parse_and_run(args: Vec<OsString>) -> ExitCode {
+    let is_etcd = is_called_as(&args, "etcd");
     let args = if is_etcd {
         if etcd::wants_version(&args) {
             print!("{}", etcd::version_text());
@@ -197,34 +214,39 @@ fn parse_and_run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         node.is_etcd = is_etcd;
     }
     cli.command.run().unwrap_or_else(|error| {
-        let refusal = error.downcast_ref().filter(|it| AccessError::is_bad_input(it));
-        let run_error = match error.downcast_ref() {
-            Some(AccessError::Run(it)) => Some(&**it),
-            _ => error.downcast_ref(),
-        };
-        let (line, code) = match (error.downcast_ref(), run_error) {
-            (Some(BadInput(line)), _) | (_, Some(RunError::BadInput(BadInput(line)))) => {
-                (line.clone(), EXIT_BAD_INPUT)
-            }
-            (_, Some(RunError::AddressInUse(member))) => {
-                (up::describe_address_in_use(member), EXIT_BAD_INPUT)
-            }
-            (_, Some(RunError::Home(held @ ClusterHomeError::Held { .. }))) => {
-                (held.to_string(), EXIT_HOME_LOCKED)
-            }
-            _ => refusal.map_or((format!("{error:#}"), 1), |it| (it.to_string(), EXIT_BAD_INPUT)),
-        };
+        if error.is::<ask::Declined>() {
+            println!("{error}");
+            return ExitCode::FAILURE;
+        }
+        let Failure(code, line) = to_failure(error);
         eprintln!("{ERROR_PREFIX}{line}");
         ExitCode::from(code)
     })
 }
 
-fn print_finding(finding: Finding) {
-    eprintln!("{finding}");
+fn to_failure(error: anyhow::Error) -> Failure {
+    match (error.downcast_ref(), error.downcast_ref::<Unsupported>(), error.downcast_ref()) {
+        (Some(BadInput(line)), ..) | (.., Some(RunError::BadInput(BadInput(line)))) => {
+            Failure(EXIT_BAD_INPUT, line.clone())
+        }
+        (_, Some(it), _) => Failure(EXIT_BAD_INPUT, it.to_string()),
+        (.., Some(RunError::AddressInUse(it))) => {
+            Failure(EXIT_BAD_INPUT, up::describe_address_in_use(it))
+        }
+        (.., Some(RunError::Home(it @ ClusterHomeError::Held { .. }))) => {
+            Failure(EXIT_HOME_LOCKED, it.to_string())
+        }
+        _ => error.downcast().unwrap_or_else(|it| Failure(1, format!("{it:#}"))),
+    }
+}
+
+/// Whether the program was called through a link or a copy with this name.
+fn is_called_as(args: &[OsString], name: &str) -> bool {
+    args.first().and_then(|it| std::path::Path::new(it).file_name()).is_some_and(|it| it == name)
 }
 
 fn parse(args: &[OsString]) -> Result<Cli, clap::Error> {
-    if !kubectl::is_called_as_plugin(args) {
+    if !is_called_as(args, "kubectl-quorate") {
         // clap returns the help as an error. Only then are the groups laid out, so that a member
         // does not spend time and memory on them.
         return Cli::try_parse_from(args).map_err(|error| {
@@ -240,36 +262,4 @@ fn parse(args: &[OsString]) -> Result<Cli, clap::Error> {
 /// All commands and options as clap's data structure, from which shell completions are generated.
 pub(crate) fn clap_command() -> clap::Command {
     <Cli as clap::CommandFactory>::command()
-}
-
-/// Has the user type the cluster's name, where a yes is given too easily. `whereabouts` are those of the cluster.
-fn confirm_by_name(name: &str, whereabouts: &str) -> anyhow::Result<bool> {
-    if !stdin().is_terminal() {
-        return Err(BadInput("nobody can be asked here; say yes with -y".to_owned()).into());
-    }
-    eprint!("Type the cluster's name to go on{whereabouts}: ");
-    let mut answer = String::new();
-    stdin().read_line(&mut answer)?;
-    let is_confirmed = answer.trim() == name;
-    if !is_confirmed {
-        println!("nothing was changed");
-    }
-    Ok(is_confirmed)
-}
-
-/// Asks the user a yes-or-no question on the terminal, and returns whether the answer was `y`, `Y`
-/// or `yes`.
-///
-/// `is_terminal` tells whether standard input is a terminal. If it is not, nobody can answer, and
-/// the result is a [`BadInput`] error.
-pub(crate) fn confirm(question: &str, is_terminal: bool) -> anyhow::Result<bool> {
-    if !is_terminal {
-        return Err(
-            BadInput(format!("{question} Nobody can be asked here; say yes with -y")).into()
-        );
-    }
-    eprint!("{question} [y/N] ");
-    let mut answer = String::new();
-    stdin().read_line(&mut answer)?;
-    Ok(matches!(answer.trim(), "y" | "Y" | "yes"))
 }

@@ -3,16 +3,14 @@
 //! and run it.
 
 use std::ffi::OsString;
-use std::net::SocketAddr;
+use std::fmt::Display;
 use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
-use std::process::ExitCode;
-use std::time::Duration;
+use std::str::FromStr;
 
 use quorate_cluster::render::{NodeConfig, env_name};
-use quorate_cluster::{Exit, ExitKind, FoundingId, MemberId};
+use quorate_cluster::{Exit, ExitKind, FoundingId, HAS_AUTH_VARIABLE, MemberId};
 use quorate_engine::log::Entry;
-use quorate_engine::platform::sockets;
+use quorate_engine::platform::sockets::FILE_LIMIT_ADVICE;
 use quorate_io::clock::Clock;
 use quorate_node::embedded::{END_NO_SPACE_VARIABLE, LogSettings};
 use quorate_node::home::{Layout, NodeHome};
@@ -22,7 +20,8 @@ use quorate_node::settings::Settings;
 use quorate_node::state_reporter::{ReportTargets, report_early_exit};
 use quorate_node::{embedded, listen_urls, settings, tls};
 
-use super::{BadInput, logging};
+use super::logging;
+use super::prelude::*;
 
 /// Run one member of a cluster
 ///
@@ -151,64 +150,31 @@ const MIN_EXPECTED_CLIENTS: usize = 500;
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Runs the node until it ends.
-pub(crate) fn run(mut args: Args) -> anyhow::Result<ExitCode> {
-    let is_etcd = args.is_etcd;
-    let mut log =
-        LogSettings { json: wants_json_log(&args.flags, is_etcd), ..LogSettings::default() };
-    let flags = take_own_flags(&mut args);
-    let absolute = |path: &Path| std::path::absolute(path);
-    let named_home = args.node_home.as_deref().map(absolute).transpose()?.map(NodeHome::new);
-    let mut report_targets =
-        ReportTargets { page: None, termination_log: args.termination_log.clone() };
-    let exit = match flags.and_then(|flags| read_setup(&args, &flags, is_etcd, &mut log)) {
-        Ok(NodeSetup { settings, engine, state_page, previous_member }) => {
-            let Settings { config, discovery, forces_new_cluster, warnings } = settings;
-            report_targets.page = state_page;
-            let data = absolute(Path::new(&config.data_dir))?;
-            let home = match named_home {
-                Some(home) => home.with_data(data),
-                None => NodeHome::of_data_dir(&data),
-            };
-            // An upstream etcd logs JSON. `quorate up` lets it write into the same file as this
-            // process, which then logs JSON too, so that the file has a single format.
-            let shares_log = matches!(engine, Engine::Upstream(_)) && is_stderr(&home.log_path());
-            log.json |= shares_log && !config.extra.contains_key(LOG_FORMAT_SETTING);
-            logging::init(&log);
+pub(crate) fn run(mut args: Args) -> Result<ExitCode> {
+    let json = wants_json_log(&args.flags, args.is_etcd);
+    let (mut log, flags) =
+        (LogSettings { json, ..LogSettings::default() }, take_own_flags(&mut args));
+    let home = args.node_home.as_deref().map(std::path::absolute).transpose()?.map(NodeHome::new);
+    let setup = flags.and_then(|flags| read_setup(&args, &flags, home.clone(), &mut log));
+    logging::init(&log);
+    let exit = match setup {
+        Ok((node, warnings)) => {
             for warning in &warnings {
                 logging::print_warning(&log, warning);
             }
-            let request = StartRequest {
-                founding: args.founding_id,
-                expected_member: args.expected_member,
-                replaced_member: args.replaced_member,
-                previous_member,
-                trusted_member: args.trusted_member,
-                layout: choose_layout(&args, &engine, is_etcd),
-            };
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-            let exit = runtime.block_on(run_node(NodeRun {
-                home,
-                config,
-                discovery,
-                forces_new_cluster,
-                imports_etcd: args.imports_etcd,
-                has_auth: std::env::var(quorate_cluster::HAS_AUTH_VARIABLE)
-                    .is_ok_and(|it| it == "true"),
-                restore_file: args.restore_file.clone(),
-                request,
-                engine,
-                report_targets,
-            }));
+            let exit = runtime.block_on(run_node(node));
             // A thread may hang in a disk operation. The process ends all the same.
             runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
             exit
         }
-        Err(BadInput(detail)) => {
-            logging::init(&log);
+        Err(error) => {
+            let (kind, member, detail) =
+                (ExitKind::BadConfig, args.expected_member, error.to_string());
             logging::print_error(&log, &detail);
-            let (kind, member) = (ExitKind::BadConfig, args.expected_member);
             let exit = Exit { kind, member, at: Clock.now(), detail };
-            report_early_exit(named_home.as_ref(), &exit, &report_targets);
+            let targets = ReportTargets { page: None, termination_log: args.termination_log };
+            report_early_exit(home.as_ref(), &exit, &targets);
             exit
         }
     };
@@ -257,50 +223,45 @@ fn is_stderr(file: &Path) -> bool {
     id(file).is_some_and(|file| id(Path::new("/proc/self/fd/2")) == Some(file))
 }
 
-/// The settings of the node, read from flags, environment variables and the config file.
-struct NodeSetup {
-    settings: Settings,
-    engine: Engine,
-    /// The address at which the node serves its state as a JSON page, if it is to do so.
-    state_page: Option<SocketAddr>,
-    /// The member that ran on this node before, if there was one.
-    previous_member: Option<MemberId>,
-}
-
-/// Reads and checks the settings. Each error is one line.
+/// Reads and checks the flags, the environment variables and the config file, and returns the node with the
+/// warnings about them. Each error is one line.
 ///
 /// Also sets `log` to the settings of the log, as soon as these are read. If another setting is
 /// invalid, the caller prints the error in the format that the user has chosen.
 fn read_setup(
     args: &Args,
     flags: &[String],
-    is_etcd: bool,
+    named_home: Option<NodeHome>,
     log: &mut LogSettings,
-) -> Result<NodeSetup, BadInput> {
-    let state_page = args.state_listen.as_ref().map(|it| {
-        listen_urls::resolve_address(it).map_err(|e| BadInput(format!("--state-listen {it}: {e}")))
-    });
-    let state_page = state_page.transpose()?;
+) -> Result<(NodeRun, Vec<String>)> {
+    let resolve =
+        |it| listen_urls::resolve_address(it).map_err(|e| anyhow!("--state-listen {it}: {e}"));
+    let page = args.state_listen.as_deref().map(resolve).transpose()?;
     let environment = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
-    let mut settings =
-        settings::read_settings(flags, environment).map_err(|e| BadInput(e.to_string()))?;
-    let (config, warnings) = (&settings.config, &mut settings.warnings);
-    *log = read_log_settings(config);
-    log.json |= is_etcd && !config.extra.contains_key(LOG_FORMAT_SETTING);
-    let previous_member = args.previous_member.as_ref().filter(|it| !it.is_empty()).map(|it| {
-        let invalid = |e| BadInput(format!("--has-run: {it:?} is not an ID in hex ({e})"));
-        it.parse::<MemberId>().map_err(invalid)
+    let Settings { config, discovery, forces_new_cluster, mut warnings } =
+        settings::read_settings(flags, environment)?;
+    let has_default_format = !config.extra.contains_key(LOG_FORMAT_SETTING);
+    *log = read_log_settings(&config);
+    log.json |= args.is_etcd && has_default_format;
+    let previous_member = args.previous_member.as_ref().filter(|it| !it.is_empty());
+    let previous_member = previous_member.map(|it| parse_id("--has-run", it)).transpose()?;
+    let data = std::path::absolute(&config.data_dir)?;
+    let home = named_home.map_or_else(|| NodeHome::of_data_dir(&data), |it| it.with_data(&data));
+    let max_open_files = embedded::raise_file_limit().unwrap_or_else(|error| {
+        warnings.push(format!("the limit of open files stays as it is: {error}"));
+        None
     });
-    let previous_member = previous_member.transpose()?;
     let engine = if let Some(path) = &args.exec {
+        // An upstream etcd logs JSON. `quorate up` lets it write into the same file as this
+        // process, which then logs JSON too, so that the file has a single format.
+        log.json |= has_default_format && is_stderr(&home.log_path());
         Engine::Upstream(path.clone())
     } else {
-        let mut options = embedded::read_options(config).map_err(|e| BadInput(e.to_string()))?;
-        options.load_token_keys().map_err(|e| BadInput(e.to_string()))?;
-        tls::check_files(config).map_err(|e| BadInput(e.to_string()))?;
-        let json = log.json;
-        *log = LogSettings { json, ..options.log.clone() };
+        let mut options = embedded::read_options(&config)?;
+        options.load_token_keys()?;
+        tls::check_files(&config)?;
+        *log = LogSettings { json: log.json, ..options.log.clone() };
         warnings.extend_from_slice(&options.warnings);
         if options.api.max_request_bytes > MAX_REQUEST_BYTES {
             warnings.push(format!(
@@ -308,33 +269,39 @@ fn read_setup(
                  all the same"
             ));
         }
-        options.read_resources().map_err(|it| BadInput(it.to_string()))?;
-        options.ends_no_space = ends_no_space(is_etcd && args.founding_id.is_none())?;
-        Engine::Embedded(Box::new(options))
-    };
-    let max_open_files = match embedded::raise_file_limit() {
-        Ok(max_open_files) => max_open_files,
-        Err(error) => {
-            warnings.push(format!("the limit of open files stays as it is: {error}"));
-            None
-        }
-    };
-    let engine = match (engine, max_open_files) {
-        (Engine::Embedded(mut options), Some(max_open_files)) => {
+        options.read_resources()?;
+        options.ends_no_space = ends_no_space(args.is_etcd && args.founding_id.is_none())?;
+        if let Some(max_open_files) = max_open_files {
             options.limit_connections(max_open_files);
-            let clients = options.api.max_connections;
-            if clients < MIN_EXPECTED_CLIENTS {
+            if let clients @ ..MIN_EXPECTED_CLIENTS = options.api.max_connections {
                 warnings.push(format!(
                     "only {max_open_files} files may be open, so {clients} clients can be \
-                     connected at a time: {}",
-                    sockets::FILE_LIMIT_ADVICE
+                     connected at a time: {FILE_LIMIT_ADVICE}"
                 ));
             }
-            Engine::Embedded(options)
         }
-        (engine, _) => engine,
+        Engine::Embedded(Box::new(options))
     };
-    Ok(NodeSetup { settings, engine, state_page, previous_member })
+    let node = NodeRun {
+        home,
+        config,
+        discovery,
+        forces_new_cluster,
+        imports_etcd: args.imports_etcd,
+        has_auth: std::env::var(HAS_AUTH_VARIABLE).is_ok_and(|it| it == "true"),
+        restore_file: args.restore_file.clone(),
+        request: StartRequest {
+            founding: args.founding_id,
+            expected_member: args.expected_member,
+            replaced_member: args.replaced_member,
+            previous_member,
+            trusted_member: args.trusted_member,
+            layout: choose_layout(args),
+        },
+        engine,
+        report_targets: ReportTargets { page, termination_log: args.termination_log.clone() },
+    };
+    Ok((node, warnings))
 }
 
 /// Whether the member ends its own alarm `NOSPACE`. This is no flag, because an etcd that takes the
@@ -344,15 +311,15 @@ fn ends_no_space(default: bool) -> Result<bool, BadInput> {
         Some("") => Ok(default),
         Some("true") => Ok(true),
         Some("false") => Ok(false),
-        _ => Err(BadInput(format!("{END_NO_SPACE_VARIABLE}: write true or false"))),
+        _ => refuse!("{END_NO_SPACE_VARIABLE}: write true or false"),
     }
 }
 
 /// An upstream etcd has a layout of its own, and a reconciler's restore knows only one.
-fn choose_layout(args: &Args, engine: &Engine, is_etcd: bool) -> Layout {
+fn choose_layout(args: &Args) -> Layout {
     match args.layout {
-        _ if matches!(engine, Engine::Upstream(_)) || args.founding_id.is_some() => Layout::Top,
-        None if is_etcd => Layout::Member,
+        _ if args.exec.is_some() || args.founding_id.is_some() => Layout::Top,
+        None if args.is_etcd => Layout::Member,
         chosen => chosen.unwrap_or_default(),
     }
 }
@@ -374,53 +341,35 @@ fn read_log_settings(config: &NodeConfig) -> LogSettings {
 ///
 /// clap cannot do this. It does not know etcd's flags, and puts everything from the first unknown
 /// flag on into `args.flags`, also flags of `quorate node`.
-fn take_own_flags(args: &mut Args) -> Result<Vec<String>, BadInput> {
+fn take_own_flags(args: &mut Args) -> Result<Vec<String>> {
     let mut flags = Vec::new();
     let mut rest = std::mem::take(&mut args.flags).into_iter();
     while let Some(arg) = rest.next() {
-        if arg == "--import-etcd" {
-            args.imports_etcd = true;
-            continue;
-        }
-        let (name, value) = match arg.split_once('=') {
-            Some((name, value)) => (name.to_owned(), Some(value.to_owned())),
-            None => (arg.clone(), None),
+        let (name, inline) = arg.split_once('=').map_or((&*arg, None), |it| (it.0, Some(it.1)));
+        let mut value = || {
+            let value = inline.map(str::to_owned).or_else(|| rest.next());
+            value.ok_or_else(|| BadInput(format!("{name} wants a value: {name}=VALUE")))
         };
-        if !matches!(
-            name.as_str(),
-            "--exec"
-                | "--node-home"
-                | "--founding-id"
-                | "--expect-member"
-                | "--replaces"
-                | "--has-run"
-                | "--trust-data"
-                | "--data-layout"
-                | "--state-listen"
-                | "--termination-log"
-        ) {
-            flags.push(arg);
-            continue;
-        }
-        let value = value
-            .or_else(|| rest.next())
-            .ok_or_else(|| BadInput(format!("{name} wants a value: {name}=VALUE")))?;
-        let invalid = |e| BadInput(format!("{name}: {value:?} is not an ID in hex ({e})"));
-        match name.as_str() {
-            "--exec" => args.exec = Some(value.clone().into()),
-            "--node-home" => args.node_home = Some(value.clone().into()),
-            "--founding-id" => args.founding_id = Some(value.parse().map_err(invalid)?),
-            "--expect-member" => args.expected_member = Some(value.parse().map_err(invalid)?),
-            "--replaces" => args.replaced_member = Some(value.parse().map_err(invalid)?),
-            "--has-run" => args.previous_member = Some(value.clone()),
-            "--trust-data" => args.trusted_member = Some(value.parse().map_err(invalid)?),
+        match name {
+            "--import-etcd" if inline.is_none() => args.imports_etcd = true,
+            "--exec" => args.exec = Some(value()?.into()),
+            "--node-home" => args.node_home = Some(value()?.into()),
+            "--founding-id" => args.founding_id = Some(parse_id(name, &value()?)?),
+            "--expect-member" => args.expected_member = Some(parse_id(name, &value()?)?),
+            "--replaces" => args.replaced_member = Some(parse_id(name, &value()?)?),
+            "--has-run" => args.previous_member = Some(value()?),
+            "--trust-data" => args.trusted_member = Some(parse_id(name, &value()?)?),
             "--data-layout" => {
-                let layout = value.parse().map_err(|it| BadInput(format!("{name}: {it}")));
-                args.layout = Some(layout?);
+                args.layout = Some(value()?.parse().map_err(|it| anyhow!("{name}: {it}"))?);
             }
-            "--state-listen" => args.state_listen = Some(value.clone()),
-            _ => args.termination_log = Some(value.clone().into()),
+            "--state-listen" => args.state_listen = Some(value()?),
+            "--termination-log" => args.termination_log = Some(value()?.into()),
+            _ => flags.push(arg.clone()),
         }
     }
     Ok(flags)
+}
+
+fn parse_id<T: FromStr<Err: Display>>(flag: &str, value: &str) -> Result<T> {
+    value.parse().map_err(|it| anyhow!("{flag}: {value:?} is not an ID in hex ({it})"))
 }

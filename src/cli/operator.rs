@@ -2,14 +2,13 @@
 //! `src/operator/` until a signal stops it.
 
 use std::net::{Ipv4Addr, SocketAddr};
-use std::process::ExitCode;
 
-use anyhow::Context;
 use quorate_io::StopSignals;
 use quorate_node::embedded::LogSettings;
 use tokio::sync::watch;
 
-use super::{BadInput, logging};
+use super::logging;
+use super::prelude::*;
 use crate::operator::{LeaseRef, Options, run as run_operator};
 
 /// Run the Kubernetes operator, which manages EtcdCluster resources
@@ -87,14 +86,15 @@ fn parse_cluster_domain(domain: &str) -> Result<String, String> {
     ))
 }
 
-pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
+pub(crate) fn run(args: Args) -> Result<ExitCode> {
     let lease = match (args.no_lease, args.lease_namespace) {
         (true, _) => None,
         (false, Some(namespace)) => Some(LeaseRef { namespace, name: args.lease_name }),
         (false, None) => {
-            let what = "--lease-namespace is not given and POD_NAMESPACE is not set: name the \
-                        namespace of the Lease, or say --no-lease";
-            return Err(BadInput(what.to_owned()).into());
+            refuse!(
+                "--lease-namespace is not given and POD_NAMESPACE is not set: name the \
+                        namespace of the Lease, or say --no-lease"
+            );
         }
     };
     logging::init(&LogSettings { json: args.log_format == "json", ..LogSettings::default() });
@@ -112,9 +112,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     };
     // One thread is enough. The operator mostly waits for answers from the API server and from
     // members, and to hand an answer to another thread costs more than to process it.
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.context("cannot start")?;
-    runtime.block_on(async {
+    block_on(async {
         let (stop, stopped) = watch::channel(false);
         let mut signals = StopSignals::new()?;
         tokio::spawn(async move {
@@ -124,7 +122,7 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
             let _ = stop.send(true);
         });
         run_operator(options, stopped).await?;
-        Ok(ExitCode::SUCCESS)
+        anyhow::Ok(ExitCode::SUCCESS)
     })
 }
 

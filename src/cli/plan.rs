@@ -1,17 +1,13 @@
 //! The command `quorate plan`, which prints the steps that `quorate up` would take and changes
 //! nothing.
 
-use std::path::PathBuf;
-use std::process::ExitCode;
-
 use quorate_cluster::ReadResult;
 use quorate_plan::report::Platform;
 use quorate_plan::{MemberCounts, PlannedStep, Step, simulate};
 use serde::Serialize;
 
 use super::cluster_args::HomeArg;
-use super::cluster_command::{block_on, print_progress};
-use super::status::OutputFormat;
+use super::prelude::*;
 use super::view;
 use crate::access::{Preview, preview};
 
@@ -39,9 +35,8 @@ pub(crate) struct Args {
     /// embedded one]
     #[arg(long, value_name = "PATH")]
     engine: Option<PathBuf>,
-    /// The output format
-    #[arg(short, long, value_enum, default_value = "table")]
-    output: OutputFormat,
+    #[command(flatten)]
+    output: OutputArg,
 }
 
 /// One step of the plan, as a row of the table and as JSON.
@@ -49,60 +44,34 @@ pub(crate) struct Args {
 struct PlanRow {
     step: String,
     why: String,
-    before: VoterCounts,
-    after: VoterCounts,
-}
-
-/// The voters of the cluster before or after a step, as JSON.
-#[derive(Clone, Copy, Debug, Serialize)]
-struct VoterCounts {
-    voters: usize,
-    healthy: usize,
-    quorum: usize,
-    /// How many voters may fail before the cluster loses its quorum.
-    tolerance: usize,
-}
-
-impl From<MemberCounts> for VoterCounts {
-    fn from(counts: MemberCounts) -> Self {
-        let MemberCounts { voters, healthy, quorum, tolerance, .. } = counts;
-        VoterCounts { voters, healthy, quorum, tolerance }
-    }
+    before: MemberCounts,
+    after: MemberCounts,
 }
 
 impl PlanRow {
     fn new(planned: PlannedStep, platform: &Platform) -> PlanRow {
         let PlannedStep { step, text, before, after, why } = planned;
         let step = if let Step::Blocked { .. } = step { step.describe(platform) } else { text };
-        PlanRow { step, why, before: before.into(), after: after.into() }
+        PlanRow { step, why, before, after }
     }
 
-    /// The four numbers of [`VoterCounts`] as text. If the step changes a number, both are shown,
+    /// The numbers of the voters as text. If the step changes a number, both are shown,
     /// as in `3 → 4`.
     fn counts(&self) -> [String; 4] {
-        let number = |of: fn(&VoterCounts) -> usize| match (of(&self.before), of(&self.after)) {
+        let numbers = |it: MemberCounts| [it.voters, it.healthy, it.quorum, it.tolerance];
+        std::array::from_fn(|at| match (numbers(self.before)[at], numbers(self.after)[at]) {
             (before, after) if before == after => before.to_string(),
             (before, after) => format!("{before} → {after}"),
-        };
-        [
-            number(|it| it.voters),
-            number(|it| it.healthy),
-            number(|it| it.quorum),
-            number(|it| it.tolerance),
-        ]
+        })
     }
 }
 
-pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
+pub(crate) fn run(args: Args) -> Result<ExitCode> {
     let (home, engine) = (args.home.home.as_deref(), args.engine.as_deref());
-    let Preview { wanted, observed, platform } =
-        block_on(async { Ok(Box::pin(preview(&args.file, home, engine, print_progress)).await?) })?;
+    let Preview { wanted, observed, platform } = block_on(preview(&args.file, home, engine))?;
     let steps = simulate(&wanted, &observed, MAX_STEPS).into_iter();
     let steps: Vec<_> = steps.map(|it| PlanRow::new(it, &platform)).collect();
-    if args.output.print_unless_table(&steps)? {
-        return Ok(ExitCode::SUCCESS);
-    }
-    let width = view::terminal_width();
+    let (mut lines, width) = (Vec::new(), view::terminal_width());
     if let ReadResult::Unknown(why) = &observed.members
         && observed.record.founding.is_some()
     {
@@ -110,53 +79,44 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
             "The member list is not known ({why}); the plan assumes that what holds data comes \
              back."
         );
-        for line in view::wrap_words("", text.split(' '), width.unwrap_or(usize::MAX)) {
-            println!("{line}");
-        }
-        println!();
+        lines = view::wrap_words("", text.split(' '), width.unwrap_or(usize::MAX));
+        lines.push(String::new());
     }
-    for line in format_table(&steps, width) {
-        println!("{line}");
-    }
+    args.output.print(&steps, || [lines, format_table(&steps, width)].concat())?;
     Ok(ExitCode::SUCCESS)
 }
 
 /// The lines of a table with one row for each step. If they would be longer than `width`
 /// characters, each step is a paragraph instead.
 fn format_table(steps: &[PlanRow], width: Option<usize>) -> Vec<String> {
-    let header = ["", "STEP", "VOTERS", "HEALTHY", "QUORUM", "CAN LOSE", "WHY"];
-    let mut rows = vec![header.map(str::to_owned)];
-    for (number, row) in (1..).zip(steps) {
+    let rows = (1..).zip(steps).map(|(number, row)| {
         let [voters, healthy, quorum, tolerance] = row.counts();
-        let (step, why) = (row.step.clone(), row.why.clone());
-        rows.push([format!("{number}."), step, voters, healthy, quorum, tolerance, why]);
-    }
-    let table = view::align_columns(&rows);
-    match width {
-        Some(width) if table.iter().any(|line| line.chars().count() > width) => {
-            format_paragraphs(steps, width)
-        }
-        _ => table,
-    }
-}
-
-/// The lines of a text with one paragraph for each step, wrapped at `width` characters.
-fn format_paragraphs(steps: &[PlanRow], width: usize) -> Vec<String> {
-    let indent = steps.len().to_string().len() + 2;
-    let mut text = Vec::new();
-    for (number, row) in (1..).zip(steps) {
-        let [voters, healthy, quorum, tolerance] = row.counts();
-        let number = format!("{number}.");
+        [
+            format!("{number}."),
+            row.step.clone(),
+            voters,
+            healthy,
+            quorum,
+            tolerance,
+            row.why.clone(),
+        ]
+    });
+    let lines = table(["", "STEP", "VOTERS", "HEALTHY", "QUORUM", "CAN LOSE", "WHY"], rows.clone());
+    let Some(width) = width.filter(|width| lines.iter().any(|it| it.chars().count() > *width))
+    else {
+        return lines;
+    };
+    let (blank, mut text) = (" ".repeat(steps.len().to_string().len() + 2), Vec::new());
+    for [number, step, voters, healthy, quorum, tolerance, why] in rows {
         let counts = [
             format!("voters {voters},"),
             format!("healthy {healthy},"),
             format!("quorum {quorum},"),
             format!("can lose {tolerance}"),
         ];
-        text.extend(view::wrap_words(&format!("{number:indent$}"), row.step.split(' '), width));
-        let blank = " ".repeat(indent);
+        text.extend(view::wrap_words(&format!("{number:0$}", blank.len()), step.split(' '), width));
         text.extend(view::wrap_words(&blank, counts.iter().map(String::as_str), width));
-        text.extend(view::wrap_words(&blank, row.why.split(' '), width));
+        text.extend(view::wrap_words(&blank, why.split(' '), width));
     }
     text
 }
@@ -167,7 +127,8 @@ mod tests {
 
     #[test]
     fn a_plan_is_a_table_if_it_fits_and_paragraphs_on_a_narrow_terminal() {
-        let counts = |voters| VoterCounts { voters, healthy: voters, quorum: 2, tolerance: 1 };
+        let counts =
+            |voters| MemberCounts { voters, healthy: voters, quorum: 2, tolerance: 1, learners: 0 };
         let line = |step: &str, before| PlanRow {
             step: step.to_owned(),
             why: "the others hold a quorum without it, and it would not survive a restart"

@@ -7,8 +7,9 @@
 
 use std::fmt;
 use std::io::{Error, ErrorKind, Write, stderr, stdout};
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
+
+use parking_lot::Mutex;
 
 macro_rules! print {
     ($($text:tt)*) => { $crate::cli::print::to_stdout(format_args!($($text)*)) };
@@ -50,7 +51,7 @@ pub(super) fn to_stderr(text: fmt::Arguments<'_>) {
 /// that a command such as `quorate render > FILE` reports a failure if the disk was full.
 pub(super) fn flush_stdout() -> Result<(), Error> {
     record_result(stdout().flush());
-    FIRST_ERROR.lock().ok().and_then(|mut first| first.take()).map_or(Ok(()), Err)
+    FIRST_ERROR.lock().take().map_or(Ok(()), Err)
 }
 
 /// Whether the program that read the standard output of this one has ended. A command that would
@@ -66,10 +67,6 @@ fn record_result(written: Result<(), Error>) {
         Err(error) if error.kind() == ErrorKind::BrokenPipe => {
             READER_IS_GONE.store(true, Ordering::Relaxed);
         }
-        Err(error) => {
-            if let Ok(mut first) = FIRST_ERROR.lock() {
-                first.get_or_insert(error);
-            }
-        }
+        Err(error) => _ = FIRST_ERROR.lock().get_or_insert(error),
     }
 }

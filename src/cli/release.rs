@@ -1,11 +1,7 @@
 //! The command `quorate release`, which gives the members of a cluster on several hosts to systemd.
 
-use std::io::{IsTerminal, stdin};
-use std::process::ExitCode;
-
-use super::cluster_args::HostHomeArg;
-use super::cluster_command::{ClusterCommand, print_progress};
-use crate::access::{Cluster, Intent};
+use super::ask::confirm;
+use super::prelude::*;
 
 /// Give the members of a cluster on several hosts back to systemd
 ///
@@ -21,51 +17,35 @@ use crate::access::{Cluster, Intent};
     quorate apply -f /etc/quorate/cluster.yaml   take the release back\n\n\
     Exit codes: 0 released · 1 failed · 2 refused, nothing changed · 4 no quorum answers")]
 pub(crate) struct Args {
-    #[command(flatten)]
-    home: HostHomeArg,
     /// Release without asking for confirmation
     #[arg(short, long)]
     yes: bool,
 }
 
-pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
-    let home = args.home.to_home();
-    args.run_on(home)
-}
-
 impl ClusterCommand for Args {
-    fn intent(&self) -> Intent {
-        Intent::Change
-    }
-
-    async fn carry_out(self, cluster: &Cluster) -> anyhow::Result<ExitCode> {
+    async fn carry_out(self, cluster: &Cluster) -> Result<ExitCode> {
         let mut agents =
             cluster.agents("`quorate render` writes the files to run its members by hand")?;
         if !agents.has_quorum().await? {
-            eprintln!("error: no quorum answers, so nothing was released; see `quorate status`");
-            return Ok(ExitCode::from(super::EXIT_NO_QUORUM));
+            let what = "no quorum answers, so nothing was released; see `quorate status`";
+            bail!(Failure(EXIT_NO_QUORUM, what.to_owned()));
         }
         if let Some(release) = agents.check_release().await? {
             let name = cluster.name().unwrap_or_default();
             let question =
                 format!("Restart the members of {name} under systemd, and end all repairs?");
-            if !self.yes && !super::confirm(&question, stdin().is_terminal())? {
-                println!("nothing was changed");
-                return Ok(ExitCode::FAILURE);
-            }
+            confirm(self.yes, &question)?;
             agents.apply(release).await?;
         }
         println!("the members restart one at a time");
-        agents.wait_for_release(print_progress).await?;
+        agents.wait_for_release().await?;
         println!(
             "`journalctl -u quorate` on each host names the file that has its member's settings"
         );
         let keys = agents.find_private_keys();
         if !keys.is_empty() {
             println!("these private keys stay on this host, and the other hosts have their own:");
-            for path in keys {
-                println!("  {}", path.display());
-            }
+            print_lines(keys.iter().map(|it| format!("  {}", it.display())));
             println!(
                 "after ending the agent, delete those that neither etcd nor a client is set to read"
             );

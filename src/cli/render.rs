@@ -2,18 +2,14 @@
 //! file, for users who start the members themselves.
 
 use std::collections::BTreeMap;
-use std::io::Write;
+use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
-use std::process::ExitCode;
 
-use anyhow::Context;
-use quorate_cluster::render::{
-    NodeConfig, RenderError, node_config, print_env, print_flags, print_systemd, print_yaml,
-};
-use quorate_cluster::{NodeName, Wanted};
+use quorate_cluster::render::{node_config, print_env, print_flags, print_systemd, print_yaml};
+use quorate_node::home::replace_file;
 
-use super::{BadInput, print_finding};
+use super::prelude::*;
+use crate::access::show_finding;
 use crate::local::{cluster_file, null_fields};
 
 /// Print the static configuration of each node
@@ -71,37 +67,14 @@ enum RenderFormat {
     Systemd,
 }
 
-impl RenderFormat {
-    /// The configuration of a node as text.
-    fn to_text(self, config: &NodeConfig) -> Result<String, RenderError> {
-        match self {
-            RenderFormat::Env => print_env(config),
-            RenderFormat::Yaml => print_yaml(config),
-            RenderFormat::Flags => print_flags(config),
-            RenderFormat::Systemd => print_systemd(config, "/usr/bin/etcd"),
-        }
-    }
-
-    /// The extension of the name of a file with this format.
-    fn extension(self) -> &'static str {
-        match self {
-            RenderFormat::Env => "env",
-            RenderFormat::Yaml => "yaml",
-            RenderFormat::Flags => "flags",
-            RenderFormat::Systemd => "service",
-        }
-    }
-}
-
-#[allow(clippy::needless_pass_by_value, reason = "all commands take their arguments by value")]
-pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
+pub(crate) fn run(args: Args) -> Result<ExitCode> {
     let file = args.file.display().to_string();
     let loaded = cluster_file::read_spec(Some(&args.file))?;
     let cluster = &loaded.spec;
     for path in cluster.kubernetes_only_fields() {
         eprintln!("note: {file}: {path} means something on Kubernetes only; passed over");
     }
-    null_fields::warn(cluster, loaded.source(), &mut print_finding);
+    null_fields::warn(cluster, loaded.source(), &mut show_finding);
     let wanted = cluster
         .resolve(&BTreeMap::new())
         .map_err(|error| cluster_file::SpecSource::spec_error(loaded.source(), error))?;
@@ -109,74 +82,45 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     if wanted.options.tls.is_some() {
         eprintln!("note: each node needs its certificates in {}; see --help", args.tls_dir);
     }
-    let nodes = selected_nodes(&wanted, &file, args.node.as_deref())?;
-    let data_root = args.data_root.trim_end_matches('/');
+    let is_chosen = |name: &str| args.node.as_ref().is_none_or(|it| it == name);
     let mut rendered = Vec::new();
-    for node in nodes {
-        let mut config = node_config(&wanted, &[], &node, &format!("{data_root}/{node}"));
+    for node in wanted.nodes.keys().filter(|it| is_chosen(&it.0)) {
+        let data_dir = format!("{}/{node}", args.data_root.trim_end_matches('/'));
+        let mut config = node_config(&wanted, &[], node, &data_dir);
         if wanted.options.tls.is_some() {
             config = config.for_upstream(None);
         }
-        let text = args.format.to_text(&config).map_err(|error| BadInput(error.to_string()))?;
-        rendered.push((node, text));
+        let (text, extension) = match args.format {
+            RenderFormat::Env => (print_env(&config), "env"),
+            RenderFormat::Yaml => (print_yaml(&config), "yaml"),
+            RenderFormat::Flags => (print_flags(&config), "flags"),
+            RenderFormat::Systemd => (print_systemd(&config, "/usr/bin/etcd"), "service"),
+        };
+        rendered.push((node, extension, text.map_err(|error| BadInput(error.to_string()))?));
     }
-    match &args.out {
-        Some(directory) => write_configs(directory, args.format, &rendered)?,
-        None => print_configs(&rendered),
+    match (&args.out, &rendered[..], &args.node) {
+        (_, [], Some(node)) => {
+            let known: Vec<_> = wanted.nodes.keys().map(|name| name.0.as_str()).collect();
+            refuse!("{file}: there is no node {node}; take one of {}", known.join(", "));
+        }
+        (None, [(_, _, only)], _) => print!("{only}"),
+        (None, all, _) => {
+            let texts: Vec<_> =
+                all.iter().map(|(node, _, text)| format!("# {node}\n{text}")).collect();
+            print!("{}", texts.join("\n"));
+        }
+        (Some(dir), all, _) => {
+            std::fs::create_dir_all(dir)
+                .with_context(|| format!("cannot make the directory {}", dir.display()))?;
+            for (node, extension, text) in all {
+                let path = dir.join(format!("{node}.{extension}"));
+                replace_file(&path, text.as_bytes(), |it| {
+                    it.set_permissions(Permissions::from_mode(0o644))
+                })
+                .with_context(|| format!("cannot write {}", path.display()))?;
+                println!("wrote {}", path.display());
+            }
+        }
     }
     Ok(ExitCode::SUCCESS)
-}
-
-/// The nodes whose configurations are printed: all of them, or the one that the user named. An
-/// error if there is no node with that name.
-fn selected_nodes(
-    wanted: &Wanted,
-    file: &str,
-    node: Option<&str>,
-) -> anyhow::Result<Vec<NodeName>> {
-    let Some(node) = node.map(NodeName::from) else {
-        return Ok(wanted.nodes.keys().cloned().collect());
-    };
-    if !wanted.nodes.contains_key(&node) {
-        let known: Vec<_> = wanted.nodes.keys().map(|name| name.0.as_str()).collect();
-        let known = known.join(", ");
-        return Err(
-            BadInput(format!("{file}: there is no node {node}; take one of {known}")).into()
-        );
-    }
-    Ok(vec![node])
-}
-
-/// Prints the configurations. If there are several, each begins with a comment that names its node.
-fn print_configs(rendered: &[(NodeName, String)]) {
-    let texts: Vec<_> = match rendered {
-        [(_, only)] => vec![only.clone()],
-        all => all.iter().map(|(node, text)| format!("# {node}\n{text}")).collect(),
-    };
-    print!("{}", texts.join("\n"));
-}
-
-/// Writes the configuration of each node into a file of its own. Each file is written under a
-/// temporary name and then renamed, so that no other program reads an incomplete file.
-fn write_configs(
-    directory: &Path,
-    format: RenderFormat,
-    rendered: &[(NodeName, String)],
-) -> anyhow::Result<()> {
-    std::fs::create_dir_all(directory)
-        .with_context(|| format!("cannot make the directory {}", directory.display()))?;
-    for (node, text) in rendered {
-        let path = directory.join(format!("{node}.{}", format.extension()));
-        let write = || -> std::io::Result<()> {
-            let mut file = tempfile::NamedTempFile::new_in(directory)?;
-            file.write_all(text.as_bytes())?;
-            file.as_file().set_permissions(std::fs::Permissions::from_mode(0o644))?;
-            file.as_file().sync_all()?;
-            file.persist(&path)?;
-            Ok(())
-        };
-        write().with_context(|| format!("cannot write {}", path.display()))?;
-        println!("wrote {}", path.display());
-    }
-    Ok(())
 }

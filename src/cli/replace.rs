@@ -1,11 +1,9 @@
 //! The command `quorate replace`, which has the member of a node replaced.
 
-use std::io::{IsTerminal, stdin};
-use std::process::ExitCode;
-
+use super::ask::confirm;
 use super::cluster_args::ClusterArg;
-use super::cluster_command::ClusterCommand;
-use crate::access::{Cluster, Intent, Request};
+use super::prelude::*;
+use crate::access::Request;
 
 /// Replace a node's member, in the safe order
 ///
@@ -37,16 +35,12 @@ pub(super) struct Choice {
     waits: bool,
 }
 
-pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
+pub(crate) fn run(args: Args) -> Result<ExitCode> {
     Choice { waits: !args.no_wait, ..args.choice }.run_on(args.cluster.to_home())
 }
 
 impl ClusterCommand for Choice {
-    fn intent(&self) -> Intent {
-        Intent::Change
-    }
-
-    async fn carry_out(self, cluster: &Cluster) -> anyhow::Result<ExitCode> {
+    async fn carry_out(self, cluster: &Cluster) -> Result<ExitCode> {
         let mut replacement = cluster.check_replacement(&self.node).await?;
         let question = format!(
             "The member of {} is healthy. Replace it in the cluster {}{} all the same?",
@@ -54,11 +48,7 @@ impl ClusterCommand for Choice {
             cluster.name().unwrap_or_default(),
             cluster.whereabouts()
         );
-        if replacement.is_healthy && !self.yes && !super::confirm(&question, stdin().is_terminal())?
-        {
-            println!("nothing was changed");
-            return Ok(ExitCode::FAILURE);
-        }
+        confirm(self.yes || !replacement.is_healthy, &question)?;
         replacement.waits = self.waits;
         Request::Replace(replacement).carry_out(cluster).await
     }

@@ -5,10 +5,8 @@
 //! in place. If the output goes to a file or a pipe, there is no table.
 
 use std::collections::BTreeMap;
-use std::io::{IsTerminal, Write, stdout};
-use std::path::{Path, PathBuf};
+use std::io::{Write, stdout};
 
-use crossterm::QueueableCommand;
 use crossterm::cursor::MoveToPreviousLine;
 use crossterm::terminal::{Clear, ClearType};
 use quorate_cluster::spec::{AuthSpec, ClusterSpec};
@@ -20,8 +18,8 @@ use quorate_plan::Step;
 use quorate_plan::report::{Platform, ProblemView, Report, ServiceStatus, client_endpoints};
 use quorate_reconcile::{Outcome, Turn};
 
-use super::view;
-use super::{cert, next_command, print_finding};
+use super::prelude::*;
+use super::{cert, view};
 use crate::access::{MemberView, member_views};
 use crate::local::home::ClusterHome;
 use crate::local::run::Event;
@@ -29,11 +27,9 @@ use crate::local::tls_files::etcdctl_variables;
 use crate::local::with_causes;
 
 /// Prints events, and draws the table of the members.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Screen {
-    home: ClusterHome,
-    is_terminal: bool,
-    has_colours: bool,
+    home: PathBuf,
     /// The number of lines of the table that is on the terminal now.
     drawn_lines: u16,
     /// The lines of the present table.
@@ -55,31 +51,19 @@ pub(super) struct Screen {
 
 impl Screen {
     pub(super) fn new(home: &ClusterHome) -> Self {
-        Screen {
-            home: ClusterHome::new(home.dir()),
-            is_terminal: stdout().is_terminal(),
-            has_colours: view::has_colours(),
-            drawn_lines: 0,
-            table: Vec::new(),
-            endpoints: String::new(),
-            tls_variables: String::new(),
-            last_states: BTreeMap::new(),
-            last_event: String::new(),
-            is_ready_announced: false,
-            reported_exits: BTreeMap::new(),
-        }
+        Screen { home: home.dir().to_owned(), ..Screen::default() }
     }
 
     /// Prints what the user does not know yet of an event.
     pub(super) fn show(&mut self, event: Event<'_>) {
         match event {
-            Event::Finding(finding) => print_finding(finding),
+            Event::Finding(finding) => eprintln!("{finding}"),
             Event::AwaitingMount(timeout) => {
-                let (home, seconds) = (self.home.dir().display(), timeout.as_secs());
-                self.print_line(&format!(
+                let (home, seconds) = (self.home.display(), timeout.as_secs());
+                self.redraw(Some(&format!(
                     "this host has had a home in {home}, which is missing; waiting {seconds} s for \
                      its disk to be mounted"
-                ));
+                )));
             }
             Event::Started(wanted) => self.show_start(wanted),
             Event::Wanted(wanted) => self.set_wanted(wanted),
@@ -90,7 +74,11 @@ impl Screen {
             Event::Progress(text) => self.print_event(text),
             Event::Turn { turn, spec, statuses } => {
                 let members = member_views(&turn.seen, statuses);
-                self.show_turn(turn, &members, &admin_bundle_dir(spec, &self.home));
+                self.show_turn(
+                    turn,
+                    &members,
+                    &admin_bundle_dir(spec, &ClusterHome::new(&self.home)),
+                );
             }
             Event::Problem(problem) => {
                 // One line with a prefix, so that nobody takes a remedy for a step that was taken.
@@ -109,11 +97,9 @@ impl Screen {
     /// Prints the first lines, which name the cluster and its home.
     fn show_start(&mut self, wanted: &Wanted) {
         self.set_wanted(wanted);
-        let (home, nodes) = (self.home.dir().to_owned(), wanted.nodes.len());
-        let plural = if nodes == 1 { "node" } else { "nodes" };
-        self.print_event(&format!("{}: {nodes} {plural}, home {}", wanted.name, home.display()));
-        let home = next_command::shell_quote(&home);
-        self.print_event(&format!("live page: quorate ui --home {home}"));
+        let (home, nodes) = (self.home.clone(), count(wanted.nodes.len(), "node"));
+        self.print_event(&format!("{}: {nodes}, home {}", wanted.name, home.display()));
+        self.print_event(&format!("live page: quorate ui --home {}", shell_quote(&home)));
     }
 
     /// Uses a new desired state from now on. The user is told when the cluster has reached it.
@@ -202,7 +188,7 @@ impl Screen {
                 if !self.is_ready_announced && turn.report.is_ready() {
                     self.is_ready_announced = true;
                     self.print_event(&view::ready_sentence(turn.report.counts, members));
-                    self.print_line(&self.export_line());
+                    self.redraw(Some(&self.export_line()));
                 }
                 "done".clone_into(&mut self.last_event);
             }
@@ -218,7 +204,7 @@ impl Screen {
             self.is_ready_announced &= turn.step == Step::Done && turn.report.is_ready();
         }
         if has_table_changed {
-            self.draw_table();
+            self.redraw(None);
         }
     }
 
@@ -241,9 +227,11 @@ impl Screen {
         }
     }
 
-    /// Prints one line that begins with the time of day.
+    /// Prints one line that begins with the time of day in UTC.
     pub(super) fn print_event(&mut self, text: &str) {
-        self.print_line(&format!("{}  {text}", time_of_day()));
+        let seconds = Clock.now().0 / 1000 % 86_400;
+        let [hours, minutes, seconds] = [seconds / 3600, seconds / 60 % 60, seconds % 60];
+        self.redraw(Some(&format!("{hours:02}:{minutes:02}:{seconds:02}  {text}")));
     }
 
     /// Prints one line that begins with the time of day, and removes the table.
@@ -259,45 +247,21 @@ impl Screen {
         }
     }
 
-    fn print_line(&mut self, text: &str) {
-        self.erase_table();
-        let mut out = stdout().lock();
+    /// Erases the table, prints a line if there is one, and draws the table below it on a terminal.
+    fn redraw(&mut self, line: Option<&str>) {
+        let mut text = match std::mem::take(&mut self.drawn_lines) {
+            0 => String::new(),
+            lines => format!("{}{}", MoveToPreviousLine(lines), Clear(ClearType::FromCursorDown)),
+        };
+        text.extend(line.into_iter().flat_map(|it| [it, "\n"]));
+        if let Some(width) = view::terminal_width() {
+            let cut = self.table.iter().map(|it| it.chars().take(width - 1).collect());
+            text.extend(view::with_colours(cut.collect()).into_iter().map(|it| it + "\n"));
+            self.drawn_lines = u16::try_from(self.table.len()).unwrap_or(u16::MAX);
+        }
         // Errors are ignored, because `up` has to manage the members also after its terminal was
         // closed.
-        let _ = writeln!(out, "{text}").and_then(|()| out.flush());
-        drop(out);
-        self.draw_table();
-    }
-
-    fn erase_table(&mut self) {
-        if !self.is_terminal || self.drawn_lines == 0 {
-            return;
-        }
-        let mut out = stdout().lock();
-        let _ = out
-            .queue(MoveToPreviousLine(self.drawn_lines))
-            .and_then(|out| out.queue(Clear(ClearType::FromCursorDown)))
-            .map(|_| ());
-        self.drawn_lines = 0;
-    }
-
-    fn draw_table(&mut self) {
-        if !self.is_terminal {
-            return;
-        }
-        self.erase_table();
-        let width = view::terminal_width().unwrap_or(80);
-        let header = self.table.first().map_or("", String::as_str);
-        let mut out = stdout().lock();
-        for line in &self.table {
-            let mut line: String = line.chars().take(width.saturating_sub(1)).collect();
-            if self.has_colours {
-                line = view::colour_health(header, &line);
-            }
-            let _ = writeln!(out, "{line}");
-        }
-        self.drawn_lines = u16::try_from(self.table.len()).unwrap_or(u16::MAX);
-        let _ = out.flush();
+        let _ = stdout().write_all(text.as_bytes()).and_then(|()| stdout().flush());
     }
 }
 
@@ -313,12 +277,6 @@ fn describe(step: &Step, report: &Report) -> String {
     let problem = problem.render(&report.platform);
     let cause = format!("{} ({})", problem.cause, problem.reason);
     format!("blocked: {}", with_runbook(&ProblemView { cause, ..problem }))
-}
-
-/// The time of day in UTC, as `HH:MM:SS`.
-fn time_of_day() -> String {
-    let seconds = Clock.now().0 / 1000 % 86_400;
-    format!("{:02}:{:02}:{:02}", seconds / 3600, seconds / 60 % 60, seconds % 60)
 }
 
 /// The directory of the certificate that `quorate up` offers for etcdctl.

@@ -2,53 +2,22 @@
 //! that `quorate up` takes next.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::process::ExitCode;
 
 use quorate_cluster::auth::AuthStatus;
 use quorate_cluster::backup::BackupStatus;
 use quorate_cluster::moves::MoveStatus;
-use quorate_cluster::tls::{TlsMode, TlsStatus, with_scheme};
-use quorate_cluster::yaml::to_yaml_text;
+use quorate_cluster::tls::TlsStatus;
 use quorate_cluster::{ClusterId, NodeName};
 use quorate_io::version;
-use quorate_plan::Step;
 use quorate_plan::report::{ClusterHealth, Platform, ProblemView, Report, ServiceStatus};
+use quorate_plan::{MemberCounts, Step};
 use serde::Serialize;
 
 use super::cert::describe_tls;
-use super::cluster_args::{AnyClusterArgs, Preference};
-use super::cluster_command::ClusterCommand;
-use super::inspect::human_bytes;
+use super::kubectl_status;
+use super::prelude::*;
 use super::view::{self, labelled};
-use super::{EXIT_DEGRADED, EXIT_NO_QUORUM, kubectl_status};
-use crate::access::{
-    self, Assessment, Cluster, ClusterState, HomeReport, HostView, Intent, LastStatus, MemberView,
-    UpState,
-};
-
-/// The formats for the option `--output`, which many commands have.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub(crate) enum OutputFormat {
-    /// A table for people.
-    Table,
-    /// JSON, for scripts.
-    Json,
-    /// YAML, for people and scripts.
-    Yaml,
-}
-
-impl OutputFormat {
-    /// Prints the value if the format is JSON or YAML. Returns false if the format is a table,
-    /// which the caller then has to print itself.
-    pub(crate) fn print_unless_table<T: Serialize>(self, value: &T) -> anyhow::Result<bool> {
-        match self {
-            OutputFormat::Table => return Ok(false),
-            OutputFormat::Json => println!("{}", serde_json::to_string_pretty(value)?),
-            OutputFormat::Yaml => print!("{}", to_yaml_text(value)?),
-        }
-        Ok(true)
-    }
-}
+use crate::access::{self, ClusterState, HomeReport, HostView, LastStatus, MemberView, UpState};
 
 /// Show the state of a cluster, its problems and the next step
 ///
@@ -65,16 +34,7 @@ impl OutputFormat {
 )]
 pub(crate) struct Args {
     #[command(flatten)]
-    choice: Choice,
-    #[command(flatten)]
-    cluster: AnyClusterArgs,
-}
-
-#[derive(Debug, clap::Args)]
-pub(super) struct Choice {
-    /// The output format
-    #[arg(short, long, value_enum, default_value = "table")]
-    pub(super) output: OutputFormat,
+    pub(super) output: OutputArg,
 }
 
 /// The name of the step that a running `quorate up` reports when it has nothing to do.
@@ -117,21 +77,14 @@ struct StatusView {
     endpoints: Vec<String>,
     /// The smallest quota of a member; `None` if it is unknown, or if there is none.
     quota_bytes: Option<u64>,
-    voters: usize,
-    healthy: usize,
-    quorum: usize,
-    /// How many voters may fail before the cluster loses its quorum.
-    tolerance: usize,
+    #[serde(flatten)]
+    counts: MemberCounts,
     /// What the running `quorate up` does, if one runs.
     up: Option<UpState>,
     /// Why `up` does not use the present cluster file, if it does not.
     spec_problem: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    tls: Option<TlsStatus>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    auth: Option<AuthStatus>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    backup: Option<BackupStatus>,
+    #[serde(flatten)]
+    services: ServiceStatus,
     #[serde(skip_serializing_if = "Option::is_none")]
     standby: Option<MoveStatus>,
     members: Vec<MemberView>,
@@ -160,25 +113,17 @@ struct StatusView {
     unknown: Option<Vec<String>>,
 }
 
-pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
-    args.choice.run_on(args.cluster.to_selector(Preference::Home)?)
-}
+impl ClusterCommand for Args {
+    const INTENT: Intent = Intent::Read;
 
-impl ClusterCommand for Choice {
-    fn intent(&self) -> Intent {
-        Intent::Read
-    }
-
-    async fn carry_out(self, cluster: &Cluster) -> anyhow::Result<ExitCode> {
+    async fn carry_out(self, cluster: &Cluster) -> Result<ExitCode> {
         let status = match Box::pin(cluster.report()).await? {
             access::Report::Observed(report) => status_view(*report),
             access::Report::Published(it) => {
                 return kubectl_status::print_cluster(&it, self.output);
             }
         };
-        if !self.output.print_unless_table(&status)? {
-            print_table(&status);
-        }
+        self.output.print(&status, || describe(&status))?;
         Ok(ExitCode::from(exit_code(status.health)))
     }
 }
@@ -192,8 +137,10 @@ pub(super) fn exit_code(health: ClusterHealth) -> u8 {
     }
 }
 
-fn status_view(HomeReport { home, state, assessment, up, mut users }: HomeReport) -> StatusView {
-    let Assessment { report, problems, is_reconciler_hung } = assessment;
+fn status_view(read: HomeReport) -> StatusView {
+    let HomeReport { home, state, report, is_reconciler_hung, up, mut users } = read;
+    let (problems, mut members) = (report.problem_views(), state.member_views());
+    let endpoints = members.iter().filter_map(|it| state.client_url(it, &report)).collect();
     let (step, is_blocked) = (report.step.describe(&report.platform), is_blocked(&report));
     let store_problem = report.store_problem.as_ref().map(|it| StoreProblemView {
         reason: it.reason(),
@@ -201,22 +148,11 @@ fn status_view(HomeReport { home, state, assessment, up, mut users }: HomeReport
         message: it.problem().render(&report.platform).to_string(),
     });
     let Report { health, sentence, counts, services, moves, quotas, platform, .. } = report;
-    let (mut members, is_external) =
-        (state.member_views(), matches!(platform, Platform::External(_)));
+    let is_external = matches!(platform, Platform::External(_));
     let ClusterState { wanted, observed, statuses, hosts, is_paused, unknown, .. } = state;
-    let ServiceStatus { tls, auth, backup } = services;
-    let has_tls = tls.as_ref().is_some_and(|it| it.stage.client != TlsMode::Disabled);
     for member in &mut members {
         member.user = users.remove(&member.node);
     }
-    // The spec is ahead of a member that has not restarted with its new address yet.
-    let endpoints = members.iter().filter_map(|member| {
-        let in_spec = || wanted.nodes.get(&NodeName(member.node.clone()))?.client_urls.first();
-        if is_external {
-            return in_spec().cloned();
-        }
-        Some(with_scheme(member.client_urls.first().or_else(in_spec)?, has_tls))
-    });
     StatusView {
         cluster: wanted.name.clone(),
         home: home.map(|it| it.display().to_string()),
@@ -225,21 +161,16 @@ fn status_view(HomeReport { home, state, assessment, up, mut users }: HomeReport
         health,
         sentence,
         problems,
-        endpoints: endpoints.collect(),
+        endpoints,
         quota_bytes: quotas.values().map(|it| it.1).min().filter(|it| *it != u64::MAX),
         cluster_id: if is_external {
             observed.nodes.values().find_map(|it| Some(it.stamp.as_ref()?.cluster))
         } else {
             observed.record.founding.as_ref().and_then(|f| f.cluster)
         },
-        voters: counts.voters,
-        healthy: counts.healthy,
-        quorum: counts.quorum,
-        tolerance: counts.tolerance,
+        counts,
         spec_problem: up.as_ref().and_then(|u| u.spec_problem.clone()),
-        tls,
-        auth,
-        backup,
+        services,
         standby: moves,
         members,
         alarms: active_alarms(&statuses),
@@ -261,28 +192,13 @@ fn is_blocked(report: &Report) -> bool {
         || report.problems.iter().any(|it| it.kind.is_obstacle())
 }
 
-fn print_table(view: &StatusView) {
-    println!("{}", view.sentence);
-    println!();
-    for problem in &view.problems {
-        println!("{}\n", view::problem_lines(problem).join("\n"));
-    }
-    let table = view::member_table(&view.members);
-    let header = table.first().map_or("", String::as_str);
-    for line in &table {
-        if view::has_colours() {
-            println!("{}", view::colour_health(header, line));
-        } else {
-            println!("{line}");
-        }
-    }
-    println!();
-    if !view.hosts.is_empty() {
-        print_hosts(&view.hosts);
-    }
-    for (label, text) in details(view) {
-        println!("{}", labelled(label, &text));
-    }
+fn describe(view: &StatusView) -> Vec<String> {
+    let mut paragraphs = vec![vec![view.sentence.clone()]];
+    paragraphs.extend(view.problems.iter().map(view::problem_lines));
+    paragraphs.push(view::with_colours(view::member_table(&view.members)));
+    paragraphs.extend((!view.hosts.is_empty()).then(|| host_table(&view.hosts)));
+    paragraphs.push(details(view).iter().map(|(label, text)| labelled(label, text)).collect());
+    paragraphs.join(&String::new())
 }
 
 /// The lines below the tables, with their labels. They do not repeat what the problems say.
@@ -311,11 +227,12 @@ fn details(view: &StatusView) -> Vec<(&'static str, String)> {
     lines.push(("endpoints", view.endpoints.join(",")));
     lines.extend(describe_space(view).map(|it| ("space", it)));
     lines.extend(describe_users(&view.members).map(|it| ("runs as", it)));
-    let tls = view.tls.clone().map(|it| describe_tls(&TlsStatus { problem: None, ..it }));
+    let ServiceStatus { tls, auth, backup } = view.services.clone();
+    let tls = tls.map(|it| describe_tls(&TlsStatus { problem: None, ..it }));
     let without_tls = if view.unknown.is_some() { "none" } else { "none (see spec.tls)" };
     lines.push(("tls", tls.unwrap_or_else(|| without_tls.to_owned())));
-    let auth = view.auth.clone().map(|it| AuthStatus { problem: None, ..it });
-    let backup = view.backup.clone().map(|it| BackupStatus { founded_empty: None, ..it });
+    let auth = auth.map(|it| AuthStatus { problem: None, ..it });
+    let backup = backup.map(|it| BackupStatus { founded_empty: None, ..it });
     lines.extend(view::security_lines(auth.as_ref(), backup.as_ref()));
     lines.extend(view.alarms.iter().map(|it| ("alarm", it.clone())));
     lines.push(("quorate", super::VERSION.to_string()));
@@ -342,10 +259,8 @@ fn describe_space(view: &StatusView) -> Option<String> {
     Some(format!("{used} in use{}{}", quota.unwrap_or_default(), free.unwrap_or_default()))
 }
 
-fn print_hosts(hosts: &[HostView]) {
-    let mut rows =
-        vec![["  NODE", "HOST", "AGENT", "VERSION", "FILE", "COMMIT"].map(str::to_owned)];
-    for host in hosts {
+fn host_table(hosts: &[HostView]) -> Vec<String> {
+    let rows = hosts.iter().map(|host| {
         let agent = match host.silent_seconds {
             _ if host.released => "released".to_owned(),
             _ if host.other_cluster => "of another cluster".to_owned(),
@@ -354,17 +269,14 @@ fn print_hosts(hosts: &[HostView]) {
             Some(seconds) => format!("silent for {seconds} s"),
             None => "silent".to_owned(),
         };
-        rows.push([
+        [
             format!("  {}", host.node),
             format!("{}{}", host.address, if host.this_host { " (this host)" } else { "" }),
             agent,
-            host.version.as_deref().unwrap_or("-").to_owned(),
-            host.file.unwrap_or("-").to_owned(),
-            host.commit.as_deref().unwrap_or("-").to_owned(),
-        ]);
-    }
-    for line in view::align_columns(&rows) {
-        println!("{line}");
-    }
-    println!();
+            or_dash(host.version.as_ref()),
+            or_dash(host.file),
+            or_dash(host.commit.as_ref()),
+        ]
+    });
+    table(["  NODE", "HOST", "AGENT", "VERSION", "FILE", "COMMIT"], rows)
 }

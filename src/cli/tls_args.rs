@@ -1,13 +1,11 @@
 //! etcdctl's flags and variables for TLS, which every command that takes endpoints has.
 
-use std::path::PathBuf;
-
 use quorate_cluster::checked_url;
 use quorate_io::tls::{KeyPairFiles, ServerTrust, Tls, TlsFile, TlsSettings};
 
-use super::BadInput;
+use super::prelude::*;
 
-/// Options for connections to `https://` endpoints. As in etcdctl, an empty value counts as none.
+// As in etcdctl, an empty value counts as none.
 #[derive(Clone, Debug, clap::Args)]
 #[command(next_help_heading = "TLS")]
 pub(super) struct TlsArgs {
@@ -31,19 +29,14 @@ pub(super) struct TlsArgs {
     insecure_transport: Option<Switch>,
 }
 
-/// The value of a boolean option.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Switch {
-    On,
-    Off,
-    Empty,
-}
+/// The value of a boolean option; `None` if it is empty.
+type Switch = Option<bool>;
 
 fn parse_switch(text: &str) -> Result<Switch, &'static str> {
     match text.to_ascii_lowercase().as_str() {
-        "1" | "t" | "true" => Ok(Switch::On),
-        "0" | "f" | "false" => Ok(Switch::Off),
-        "" => Ok(Switch::Empty),
+        "1" | "t" | "true" => Ok(Some(true)),
+        "0" | "f" | "false" => Ok(Some(false)),
+        "" => Ok(None),
         _ => Err("write true or false"),
     }
 }
@@ -55,8 +48,8 @@ impl TlsArgs {
             return endpoint.to_owned();
         }
         let uses_tls = self.files().iter().any(Option::is_some)
-            || self.insecure_skip_tls_verify == Some(Switch::On)
-            || self.insecure_transport == Some(Switch::Off);
+            || self.insecure_skip_tls_verify == Some(Some(true))
+            || self.insecure_transport == Some(Some(false));
         format!("{}://{endpoint}", if uses_tls { "https" } else { "http" })
     }
 
@@ -73,10 +66,10 @@ impl TlsArgs {
         let client_pairs = match (certificate, key) {
             (Some(certificate), Some(key)) => vec![KeyPairFiles { certificate, key }],
             (None, None) => Vec::new(),
-            _ => return Err(BadInput("give both --cert and --key, or neither".to_owned())),
+            _ => refuse!("give both --cert and --key, or neither"),
         };
         let server_trust = match self.insecure_skip_tls_verify {
-            Some(Switch::On) => ServerTrust::Unverified,
+            Some(Some(true)) => ServerTrust::Unverified,
             _ => ServerTrust::CaFilesOrSystem,
         };
         let ca_files = ca.into_iter().collect();

@@ -3,16 +3,14 @@
 //! [`Screen`] prints its events.
 
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
-use std::process::ExitCode;
 
 use quorate_io::StopSignals;
 
 use super::cluster_args::HomeArg;
-use super::cluster_command::{block_on, print_progress};
+use super::prelude::*;
 use super::screen::Screen;
-use super::{BadInput, agent, known_clusters, next_command, print_finding};
-use crate::access::homes;
+use super::{agent, known_clusters, next_command};
+use crate::access::{homes, show_finding};
 use crate::external;
 use crate::hosts::run::AgentCall;
 use crate::hosts::{self, is_host_home};
@@ -83,26 +81,25 @@ pub(crate) struct Args {
     metrics_listen: Option<SocketAddr>,
 }
 
-pub(crate) fn run(mut args: Args) -> anyhow::Result<ExitCode> {
+pub(crate) fn run(mut args: Args) -> Result<ExitCode> {
     args.member_user.take_if(|it| it.is_empty());
     // The input is checked before anything is written, so that an error changes nothing.
     if args.file.is_none() {
         args.file = homes::last_cluster_file(args.home.home.as_deref())?;
     }
-    if let Some(file) = &args.file
+    // An agent takes no pipe, which can be read only once, and has no directory for the mark.
+    let is_regular = |it: &&Path| *it != "-" && it.metadata().ok().is_none_or(|it| it.is_file());
+    if let Some(file) = args.file.as_deref().filter(is_regular)
         && let Some(home) = agent::find_care_home(file, &args.home)?
     {
         let mut screen = Screen::new(&home);
         let mut show = |it: Event<'_>| screen.show(it);
-        let end = block_on(async {
-            Ok(Box::pin(external::agent::run(&home, file, args.metrics_listen, &mut show)).await?)
-        })?;
-        return match end {
+        return match block_on(external::agent::run(&home, file, args.metrics_listen, &mut show))? {
             End::HomeLost(lost) => Err(lost.into()),
             End::Stopped | End::Renamed => Ok(ExitCode::SUCCESS),
         };
     }
-    while let Some(file) = &args.file
+    while let Some(file) = args.file.as_deref().filter(is_regular)
         && let Some(home) = agent::find_home(file, &args.home)?
     {
         if let Some(code) = run_agent(&home, file, &args)? {
@@ -111,23 +108,18 @@ pub(crate) fn run(mut args: Args) -> anyhow::Result<ExitCode> {
     }
     // Otherwise a new local cluster would start, and look like the one that was to be recovered.
     if args.trust_data {
-        let what = "--trust-data is for the agent of a host; name its cluster file with -f";
-        return Err(BadInput(what.to_owned()).into());
+        refuse!("--trust-data is for the agent of a host; name its cluster file with -f");
     }
     if args.member_user.is_some() {
-        let what =
-            "--member-user is for the agent of a host; on one machine, run `up` as that user";
-        return Err(BadInput(what.to_owned()).into());
+        refuse!("--member-user is for the agent of a host; on one machine, run `up` as that user");
     }
-    run_on_this_machine(args)
+    block_on(run_on_this_machine(args))
 }
 
 /// `None` if `up` has to begin again, because the file names another cluster now.
-fn run_agent(home: &ClusterHome, file: &Path, args: &Args) -> anyhow::Result<Option<ExitCode>> {
+fn run_agent(home: &ClusterHome, file: &Path, args: &Args) -> Result<Option<ExitCode>> {
     if args.member_user.is_some() && !rustix::process::geteuid().is_root() {
-        let what =
-            "only root can run the node as another user; use sudo, or leave --member-user out";
-        return Err(BadInput(what.to_owned()).into());
+        refuse!("only root can run the node as another user; use sudo, or leave --member-user out");
     }
     let call = AgentCall {
         file,
@@ -137,11 +129,8 @@ fn run_agent(home: &ClusterHome, file: &Path, args: &Args) -> anyhow::Result<Opt
         metrics_address: args.metrics_listen,
     };
     let mut screen = Screen::new(home);
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let end = runtime.block_on(hosts::run::run(home, call, &mut |it| screen.show(it)));
-    // A thread may still wait for a name server or read a log, which must not delay the end.
-    runtime.shutdown_background();
-    Ok(match end? {
+    let end = block_on(hosts::run::run(home, call, &mut |it| screen.show(it)))?;
+    Ok(match end {
         End::Stopped => Some(ExitCode::SUCCESS),
         End::HomeLost(lost) => {
             let next = "this agent ends, and the next one continues with what is there now";
@@ -152,57 +141,52 @@ fn run_agent(home: &ClusterHome, file: &Path, args: &Args) -> anyhow::Result<Opt
     })
 }
 
-fn run_on_this_machine(args: Args) -> anyhow::Result<ExitCode> {
+async fn run_on_this_machine(args: Args) -> Result<ExitCode> {
     let loaded = cluster_file::read_spec(args.file.as_deref())?;
-    let home = homes::find_home_of_spec(args.home.home.as_deref(), &loaded, print_progress)?;
+    let home = homes::find_home_of_spec(args.home.home.as_deref(), &loaded)?;
     let name = loaded.spec.metadata.name.clone();
     if is_host_home(&home) {
         let what = "is the home of one host among several; name its regular cluster file with -f";
-        return Err(BadInput(format!("{} {what}", home.dir().display())).into());
+        refuse!("{} {what}", home.dir().display());
     }
-    let found = &mut print_finding;
+    let found = &mut show_finding;
     let mut start = Start::check(loaded, home, args.engine.as_deref(), found)?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(async {
-        let mut signals = StopSignals::new()?;
-        tokio::select! {
-            checked = start.check_settings_and_addresses(found) => checked?,
-            () = signals.wait_for_signal() => return Ok(ExitCode::SUCCESS),
+    let mut signals = StopSignals::new()?;
+    tokio::select! {
+        checked = start.check_settings_and_addresses(found) => checked?,
+        () = signals.wait_for_signal() => return Ok(ExitCode::SUCCESS),
+    }
+    if args.file.is_none() && start.is_new {
+        // `quorate up` without a file starts the default cluster. A user who meant to start
+        // another cluster of this directory again is told how.
+        for (cluster, command) in known_clusters::stopped_clusters_here() {
+            eprintln!(
+                "note: {cluster} is another cluster of this folder; start it with: {command}"
+            );
         }
-        if args.file.is_none() && start.is_new {
-            // `quorate up` without a file starts the default cluster. A user who meant to start
-            // another cluster of this directory again is told how.
-            for (cluster, command) in known_clusters::stopped_clusters_here() {
-                eprintln!(
-                    "note: {cluster} is another cluster of this folder; start it with: {command}"
-                );
-            }
-        }
-        start.lock_home(found)?;
-        let home = start.home.clone();
-        if args.home.home.is_some() {
-            known_clusters::remove_hints_to_copies(&home);
-        }
-        let mut screen = Screen::new(&home);
-        let (end, invocation) =
-            Box::pin(start.run(args.metrics_listen, signals, &mut |it| screen.show(it))).await?;
-        let command = |home: &ClusterHome| next_command::up(home, &name, Some(&invocation));
-        let End::HomeLost(lost) = end else {
-            let command = command(&home);
-            screen.print_event(&format!("stopped; start the members again with: {command}"));
-            return Ok(ExitCode::SUCCESS);
-        };
-        screen
-            .print_final_event(&format!("{lost}; this `quorate up` ends and touches nothing more"));
-        if let Some(moved) = home.moved_to() {
-            let command = command(&ClusterHome::new(moved));
-            screen
-                .print_event(&format!("the members go on; look after them again with: {command}"));
-        } else if let Some(advice) = describe_left_processes(&home) {
-            screen.print_event(&advice);
-        }
-        Ok(ExitCode::FAILURE)
-    })
+    }
+    start.lock_home(found)?;
+    let home = start.home.clone();
+    if args.home.home.is_some() {
+        known_clusters::remove_hints_to_copies(&home);
+    }
+    let mut screen = Screen::new(&home);
+    let (end, invocation) =
+        Box::pin(start.run(args.metrics_listen, signals, &mut |it| screen.show(it))).await?;
+    let command = |home: &ClusterHome| next_command::up(home, &name, Some(&invocation));
+    let End::HomeLost(lost) = end else {
+        let command = command(&home);
+        screen.print_event(&format!("stopped; start the members again with: {command}"));
+        return Ok(ExitCode::SUCCESS);
+    };
+    screen.print_final_event(&format!("{lost}; this `quorate up` ends and touches nothing more"));
+    if let Some(moved) = home.moved_to() {
+        let command = command(&ClusterHome::new(moved));
+        screen.print_event(&format!("the members go on; look after them again with: {command}"));
+    } else if let Some(advice) = describe_left_processes(&home) {
+        screen.print_event(&advice);
+    }
+    Ok(ExitCode::FAILURE)
 }
 
 /// Tells how to end the processes that still run after their home was deleted, if there are any.

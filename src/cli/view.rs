@@ -10,27 +10,24 @@ use quorate_cluster::backup::BackupStatus;
 use quorate_plan::MemberCounts;
 use quorate_plan::report::ProblemView;
 
-use super::inspect::human_bytes;
+use super::prelude::*;
 use crate::access::MemberView;
 
 /// The lines of a table with one row for each member. The first line is the header, and a star
 /// marks the leader.
 pub(crate) fn member_table(members: &[MemberView]) -> Vec<String> {
-    let header = ["  NODE", "MEMBER", "ROLE", "HEALTH", "REVISION", "SIZE", "NOW"];
-    let mut rows = vec![header.map(str::to_owned)];
-    for m in members {
-        let star = if m.leader { "* " } else { "  " };
-        rows.push([
-            format!("{star}{}", m.node),
-            m.member.map_or_else(|| "-".to_owned(), |id| id.to_string()),
-            m.role.map_or("-", role_word).to_owned(),
-            m.health.to_owned(),
-            m.revision.map_or_else(|| "-".to_owned(), |r| r.to_string()),
-            m.bytes_in_use.map_or_else(|| "-".to_owned(), human_bytes),
-            m.note.clone(),
-        ]);
-    }
-    align_columns(&rows)
+    let rows = members.iter().map(|it| {
+        [
+            format!("{} {}", if it.leader { "*" } else { " " }, it.node),
+            or_dash(it.member),
+            or_dash(it.role.map(role_word)),
+            it.health.to_owned(),
+            or_dash(it.revision),
+            or_dash(it.bytes_in_use.map(human_bytes)),
+            it.note.clone(),
+        ]
+    });
+    table(["  NODE", "MEMBER", "ROLE", "HEALTH", "REVISION", "SIZE", "NOW"], rows)
 }
 
 /// A line whose text begins in the same column as that of all other labels.
@@ -60,17 +57,6 @@ pub(crate) fn problem_lines(problem: &ProblemView) -> Vec<String> {
     lines
 }
 
-/// Turns the rows of a table into lines of text in which the columns are aligned.
-pub(crate) fn align_columns<const N: usize>(rows: &[[String; N]]) -> Vec<String> {
-    let width = |column: usize| rows.iter().map(|r| r[column].chars().count()).max().unwrap_or(0);
-    let widths: Vec<_> = (0..N).map(width).collect();
-    let line = |row: &[String; N]| {
-        let cells: Vec<_> = row.iter().zip(&widths).map(|(c, w)| format!("{c:w$}")).collect();
-        cells.join("  ").trim_end().to_owned()
-    };
-    rows.iter().map(line).collect()
-}
-
 /// Wraps words into lines of at most `width` characters. The first line begins with `first`, and
 /// the others are indented by its length. A word that is longer than a line gets a line of its own.
 /// The items of `words` are never divided, even if they contain spaces.
@@ -96,15 +82,16 @@ pub(crate) fn wrap_words<'a>(
     lines
 }
 
-/// The width, in columns, of the terminal to which standard output goes. `None` if it goes to a
-/// file or a pipe.
+/// The width and the height of the terminal. Some report 0, because they do not know their size.
+pub(crate) fn screen_size() -> (usize, u16) {
+    let (width, height) =
+        terminal::size().ok().filter(|it| it.0 > 0 && it.1 > 0).unwrap_or((80, 24));
+    (width.into(), height)
+}
+
+/// `None` if standard output goes to a file or a pipe.
 pub(crate) fn terminal_width() -> Option<usize> {
-    if !stdout().is_terminal() {
-        return None;
-    }
-    // Some terminals report a width of 0, because they do not know their size.
-    let columns = terminal::size().map_or(0, |(columns, _)| usize::from(columns));
-    Some(if columns == 0 { 80 } else { columns })
+    stdout().is_terminal().then(|| screen_size().0)
 }
 
 /// Whether standard input is a terminal of which this process is in the foreground. In the background,
@@ -113,18 +100,20 @@ pub(crate) fn has_keyboard() -> bool {
     rustix::termios::tcgetpgrp(stdin()).is_ok_and(|it| it == rustix::process::getpgrp())
 }
 
-/// Whether to print in colour: standard output is a terminal that supports colours, and the user
-/// has not set `NO_COLOR` (<https://no-color.org>).
-pub(crate) fn has_colours() -> bool {
-    let is = |name, value: &str| std::env::var(name).is_ok_and(|it| it == value);
-    let refused = std::env::var_os("NO_COLOR").is_some_and(|it| !it.is_empty());
-    stdout().is_terminal() && !refused && !is("TERM", "dumb")
+/// Colours the column HEALTH of a [`member_table`], if standard output is a terminal that supports colours,
+/// and the user has not set `NO_COLOR` (<https://no-color.org>).
+pub(crate) fn with_colours(table: Vec<String>) -> Vec<String> {
+    let is_refused = std::env::var_os("NO_COLOR").is_some_and(|it| !it.is_empty())
+        || std::env::var_os("TERM").is_some_and(|it| it == "dumb");
+    match table.first().and_then(|it| it.find("HEALTH")) {
+        Some(start) if stdout().is_terminal() && !is_refused => {
+            table.iter().map(|it| colour_health(it, start)).collect()
+        }
+        _ => table,
+    }
 }
 
-/// Colours one word in a line of [`table`], the one in the column HEALTH: green, yellow or red.
-/// `header` is the first line of the table, and shows where that column begins.
-pub(crate) fn colour_health(header: &str, line: &str) -> String {
-    let start = header.find("HEALTH").unwrap_or(line.len());
+fn colour_health(line: &str, start: usize) -> String {
     let Some((before, rest)) = line.split_at_checked(start) else { return line.to_owned() };
     let (word, rest) = rest.split_at(rest.find(' ').unwrap_or(rest.len()));
     let colour = match word {
@@ -136,7 +125,7 @@ pub(crate) fn colour_health(header: &str, line: &str) -> String {
     format!("{before}{}{rest}", word.with(colour).bold())
 }
 
-fn role_word(role: Role) -> &'static str {
+pub(super) fn role_word(role: Role) -> &'static str {
     match role {
         Role::Voter => "voter",
         Role::Learner => "learner",
@@ -162,21 +151,16 @@ pub(super) fn security_lines(
         let switch = if *enabled { "enabled" } else { "disabled" };
         let problem = problem.as_ref().map(|it| format!("; {it}")).unwrap_or_default();
         let (users, roles) = (users.len(), roles.len());
-        lines.push((
-            "auth",
-            format!("{switch} ({phase:?}); users: {users}, roles: {roles}{problem}"),
-        ));
+        let text = format!("{switch} ({phase:?}); users: {users}, roles: {roles}{problem}");
+        lines.push(("auth", text));
     }
     if let Some(it) = backup {
         lines.extend(it.founded_empty.clone().map(|it| ("WARNING", it)));
         lines.push(("backup", it.describe()));
-        for (label, event) in [
-            ("last full", &it.last_full),
-            ("last drill", &it.last_drill),
-            ("last gap", &it.last_gap),
-        ] {
+        let events = [&it.last_full, &it.last_drill, &it.last_gap];
+        for (label, event) in ["last full", "last drill", "last gap"].into_iter().zip(events) {
             lines.extend(
-                event.as_ref().map(|it| (label, format!("{:.19}Z, {}", it.time, it.summary))),
+                event.iter().map(|it| (label, format!("{:.19}Z, {}", it.time, it.summary))),
             );
         }
     }

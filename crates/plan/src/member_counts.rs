@@ -5,7 +5,7 @@ use quorate_cluster::{Observed, Wanted, quorum};
 use super::view::ClusterView;
 
 /// The members of a cluster in numbers. All are zero while the member list is unknown.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize)]
 pub struct MemberCounts {
     /// Voters in the member list.
     pub voters: usize,
@@ -17,6 +17,7 @@ pub struct MemberCounts {
     /// Healthy voters that may fail before the quorum is lost.
     pub tolerance: usize,
     /// Learners in the member list.
+    #[serde(skip)]
     pub learners: usize,
 }
 

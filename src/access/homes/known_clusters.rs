@@ -15,7 +15,7 @@ use quorate_cluster::tls::with_scheme;
 use quorate_cluster::{Disk, FoundingId};
 
 use super::{HOMES_DIR, next_command};
-use crate::access::{AccessError, OnProgress, Progress, Result};
+use crate::access::{Progress, Result, refuse};
 use crate::external::is_care_home;
 use crate::hosts::is_host_home;
 use crate::local::BadInput;
@@ -210,21 +210,17 @@ fn match_home<'a>(
 /// Finds the home of the cluster that a cluster file describes, among the clusters of this machine.
 /// `new_home` is the home that it gets if it is a new cluster.
 ///
-/// `None` if the cluster is new. Also `None` if the file gives the nodes no addresses, because such
-/// a cluster belongs to the directory in which it was started, and has its home there. An error if
-/// several homes could be meant, and the user has to name one.
+/// That is also the result if the file gives the nodes no addresses, because such a cluster belongs to
+/// the directory in which it was started. An error if several homes could be meant.
 pub(crate) fn find_home(
     loaded: &LoadedSpec<'_>,
     known: &[KnownCluster],
-    new_home: &ClusterHome,
-    on_progress: OnProgress,
-) -> Result<Option<ClusterHome>> {
-    if loaded.spec.needs_ports() {
-        return Ok(None);
-    }
+    new_home: ClusterHome,
+) -> Result<ClusterHome> {
     // If the spec is invalid, this returns no error, because the caller resolves the spec again and
     // reports it then.
-    let Ok(wanted) = loaded.spec.resolve(&BTreeMap::new()) else { return Ok(None) };
+    let wanted = loaded.spec.resolve(&BTreeMap::new()).ok().filter(|_| !loaded.spec.needs_ports());
+    let Some(wanted) = wanted else { return Ok(new_home) };
     let urls = wanted.nodes.into_values().map(|it| it.peer_url).collect();
     let file = loaded.source().map(|it| canonical_file_path(it.path));
     let name = &loaded.spec.metadata.name;
@@ -238,46 +234,38 @@ pub(crate) fn find_home(
                     && it.home != new_path
             };
             for hint in home_hints::read_all_hints().into_iter().filter(was_lost) {
-                on_progress(Progress::Warning(format!(
+                Progress::Warning(format!(
                     "{name} was last run with its home in {}, which is not there now; \
                      this is a new, empty cluster. If that folder was moved, or its disk is not \
                      mounted, bring it back or name its new place with --home",
                     hint.home.display()
-                )));
+                ))
+                .show();
             }
-            Ok(None)
+            Ok(new_home)
         }
         HomeMatch::Existing(one) => match &one.state {
-            HomeState::Unreadable(why) => Err(BadInput(format!(
+            HomeState::Unreadable(why) => refuse!(
                 "{name} lives in {} already, which cannot be read: {why}; do this as the user who \
                  started it",
                 one.home.dir().display()
-            ))
-            .into()),
-            _ => Ok(Some(one.home.clone())),
+            ),
+            _ => Ok(one.home.clone()),
         },
         HomeMatch::Ambiguous(many) if many.iter().all(|it| it.name != *name) => {
             let (old_name, home) = (&many[0].name, many[0].home.dir().display());
-            Err(BadInput(format!(
+            refuse!(
                 "this file was followed for the cluster {old_name}, which lives in {home}, and a \
                  cluster keeps its name: write {old_name} again, or give {name} addresses of its \
                  own"
-            ))
-            .into())
+            )
         }
         HomeMatch::Ambiguous(many) => {
-            let homes: Vec<_> = many.iter().map(|it| it.home.dir()).collect();
-            let candidates: Vec<_> = many
-                .iter()
-                .map(|it| format!("{} in {}", it.name, it.home.dir().display()))
-                .collect();
-            Err(ambiguous_home_error(
-                &format!(
-                    "{name} may be a cluster that is there already: {}",
-                    candidates.join(", ")
-                ),
-                homes.into_iter().chain([new_home.dir()]),
-            ))
+            let found = many.iter().map(|it| format!("{} in {}", it.name, it.home.dir().display()));
+            let found = found.collect::<Vec<_>>().join(", ");
+            let reason = format!("{name} may be a cluster that is there already: {found}");
+            let homes = many.iter().map(|it| it.home.dir()).chain([new_home.dir()]);
+            Err(ambiguous_home_error(&reason, homes))
         }
     }
 }
@@ -296,24 +284,21 @@ pub(crate) fn refuse_copied_home(
     }
     let dir = own.home.dir().display();
     if let Some(other) = copies.iter().find(|it| !it.running.is_empty()) {
-        return Err(BadInput(format!(
+        refuse!(
             "{dir} is a copy of {}, whose members run: {}. For a cluster of its own, delete the \
              copy and give the nodes other addresses; to go on with the copy instead, stop them \
              first: {}",
             other.home.dir().display(),
             describe_processes(&other.running),
             next_command::command_for_home(other.home.dir(), "down")
-        ))
-        .into());
+        );
     }
     if is_named {
         return Ok(());
     }
     let homes = std::iter::once(&own).chain(copies).map(|it| it.home.dir());
-    Err(ambiguous_home_error(
-        &format!("{} has two homes, one copied from the other", own.name),
-        homes,
-    ))
+    let reason = format!("{} has two homes, one copied from the other", own.name);
+    Err(ambiguous_home_error(&reason, homes))
 }
 
 /// Removes the hints that lead to copies of this home, so that later commands use this home without
@@ -340,7 +325,7 @@ fn copies_of<'a>(
 }
 
 /// The error that asks the user to name one of these homes with `--home`. It begins with `reason`.
-fn ambiguous_home_error<'a>(reason: &str, homes: impl Iterator<Item = &'a Path>) -> AccessError {
+fn ambiguous_home_error<'a>(reason: &str, homes: impl Iterator<Item = &'a Path>) -> anyhow::Error {
     let options: Vec<_> =
         homes.map(|it| format!("--home {}", next_command::shell_quote(it))).collect();
     BadInput(format!("{reason}; say which home is meant: {}", options.join(", or "))).into()

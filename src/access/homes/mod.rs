@@ -11,7 +11,7 @@ pub(crate) mod set_aside;
 use std::path::{Path, PathBuf};
 
 use self::known_clusters::KnownCluster;
-use super::{AccessError, HomeSelector, Intent, OnProgress, Result};
+use super::{Context, HomeSelector, Intent, Result, refuse};
 use crate::external::{self, is_care_home};
 use crate::hosts::is_host_home;
 use crate::local::BadInput;
@@ -38,7 +38,6 @@ const HOMES_DIR: &str = ".quorate";
 pub(crate) fn find_home_of_spec(
     named: Option<&Path>,
     loaded: &LoadedSpec<'_>,
-    on_progress: OnProgress,
 ) -> Result<ClusterHome> {
     let known = known_clusters::find_all();
     let home = if let Some(dir) = named {
@@ -56,12 +55,11 @@ pub(crate) fn find_home_of_spec(
             Some(cluster) => cluster.is_founded,
             None => default_home.read_record()?.is_some() || !default_home.nodes()?.is_empty(),
         };
-        let existing_home = if is_default_in_use {
-            None
+        if is_default_in_use {
+            default_home
         } else {
-            known_clusters::find_home(loaded, &known, &default_home, on_progress)?
-        };
-        existing_home.unwrap_or(default_home)
+            known_clusters::find_home(loaded, &known, default_home)?
+        }
     };
     known_clusters::refuse_copied_home(&home, &known, named.is_some())?;
     Ok(home)
@@ -85,71 +83,50 @@ pub(crate) fn last_cluster_file(named: Option<&Path>) -> Result<Option<PathBuf>>
 
 impl HomeSelector {
     /// The home of the selected cluster, and its `cluster.json`. An error if there is no such file.
-    pub(crate) fn find_cluster(
-        &self,
-        intent: Intent,
-        on_progress: OnProgress,
-    ) -> Result<(ClusterHome, RecordFile)> {
-        read_record_file(self.find_home(intent, on_progress)?)
+    pub(crate) fn find_cluster(&self, intent: Intent) -> Result<(ClusterHome, RecordFile)> {
+        read_record_file(self.find_home(intent)?)
     }
 
     /// The home of the selected cluster. The directory may be missing, because a user can delete it
     /// while its members run.
-    pub(super) fn find_home(&self, intent: Intent, on_progress: OnProgress) -> Result<ClusterHome> {
+    pub(super) fn find_home(&self, intent: Intent) -> Result<ClusterHome> {
         if let Some(dir) = &self.dir {
             return cluster_home(dir);
         }
         let known = known_clusters::find_all();
         if let Some(file) = &self.file {
-            return find_home_of_file(file, &known, on_progress);
+            return find_home_of_file(file, &known);
         }
-        let current_dir = std::env::current_dir()
-            .map_err(AccessError::causing("cannot tell the current folder"))?;
+        let current_dir = std::env::current_dir().context("cannot tell the current folder")?;
         let homes_dir = real_path(&current_dir.join(HOMES_DIR));
-        let is_below_homes_dir = |it: &&KnownCluster| it.home.dir().parent() == Some(&homes_dir);
-        let was_started_here =
-            |it: &&KnownCluster| it.invocation.folder.as_ref() == Some(&current_dir);
-        let select = |condition: &dyn Fn(&&KnownCluster) -> bool| {
-            known.iter().filter(condition).collect::<Vec<_>>()
-        };
-        let mut selected = select(&is_below_homes_dir);
-        if selected.is_empty() {
-            selected = select(&was_started_here);
-        }
-        // The home of an agent belongs to the whole host, and not to a directory.
-        if selected.is_empty() {
-            selected = select(&|it| is_host_home(&it.home));
-        }
-        if selected.is_empty() {
-            selected = select(&|it| is_care_home(&it.home));
-        }
-        if selected.is_empty() && intent == Intent::Read {
-            selected = select(&|_| true);
-        }
+        let rules: [&dyn Fn(&KnownCluster) -> bool; 5] = [
+            &|it| it.home.dir().parent() == Some(&homes_dir),
+            &|it| it.invocation.folder.as_ref() == Some(&current_dir),
+            // The home of an agent belongs to the whole host, and not to a directory.
+            &|it| is_host_home(&it.home),
+            &|it| is_care_home(&it.home),
+            &|_| intent == Intent::Read,
+        ];
+        let mut matches =
+            rules.iter().map(|rule| known.iter().filter(|it| rule(it)).collect::<Vec<_>>());
+        let selected = matches.find(|it| !it.is_empty()).unwrap_or_default();
         match selected.as_slice() {
             [one] => Ok(one.home.clone()),
-            [] if known.is_empty() => Err(BadInput(format!(
+            [] if known.is_empty() => refuse!(
                 "no cluster lives below ./{HOMES_DIR}: start one with `quorate up`, or name its \
                  home with --home; `status`, `top` and `ui` also take --endpoints or --kubeadm"
-            ))
-            .into()),
+            ),
             [] => Err(ambiguous_cluster_error("no cluster belongs to this folder", &known)),
-            _ => {
-                Err(ambiguous_cluster_error("several clusters live here", selected.iter().copied()))
-            }
+            _ => Err(ambiguous_cluster_error("several clusters live here", selected)),
         }
     }
 }
 
 /// The home of the cluster that was started with this file. The current directory may have another one of
 /// the same name, as when staging and production are made from one template.
-fn find_home_of_file(
-    file: &Path,
-    known: &[KnownCluster],
-    on_progress: OnProgress,
-) -> Result<ClusterHome> {
+fn find_home_of_file(file: &Path, known: &[KnownCluster]) -> Result<ClusterHome> {
     let (loaded, path) = (read_spec(Some(file))?, canonical_file_path(file));
-    let of_spec = find_home_of_spec(None, &loaded, on_progress)?;
+    let of_spec = find_home_of_spec(None, &loaded)?;
     let has_file = |it: &&KnownCluster| it.invocation.file.as_ref() == Some(&path);
     let started: Vec<_> =
         known.iter().filter(has_file).filter(|it| it.name == loaded.spec.metadata.name).collect();
@@ -171,7 +148,7 @@ fn find_home_of_file(
 fn ambiguous_cluster_error<'a>(
     reason: &str,
     clusters: impl IntoIterator<Item = &'a KnownCluster>,
-) -> AccessError {
+) -> anyhow::Error {
     let homes = clusters.into_iter().map(|it| next_command::shell_quote(it.home.dir()));
     let homes = homes.collect::<Vec<_>>().join(", ");
     BadInput(format!("{reason}; name one with --home, as `quorate list` shows them: {homes}"))
@@ -180,8 +157,7 @@ fn ambiguous_cluster_error<'a>(
 
 /// The home with this path, which is made absolute. The directory may be missing.
 pub(crate) fn cluster_home(dir: &Path) -> Result<ClusterHome> {
-    let dir = std::path::absolute(dir)
-        .map_err(AccessError::causing(format!("cannot find {}", dir.display())))?;
+    let dir = std::path::absolute(dir).context(format!("cannot find {}", dir.display()))?;
     Ok(ClusterHome::new(dir))
 }
 
@@ -199,16 +175,14 @@ pub(super) fn read_record_file(home: ClusterHome) -> Result<(ClusterHome, Record
     let dir = home.dir().display();
     let processes = discover_processes_in(home.dir());
     if !processes.is_empty() {
-        return Err(BadInput(format!(
+        refuse!(
             "{dir}: the home was deleted while its members ran, and they still do: {}; stop them \
              with: {}",
             describe_processes(&processes),
             next_command::command_for_home(home.dir(), "down")
-        ))
-        .into());
+        );
     }
-    Err(BadInput(format!(
+    refuse!(
         "{dir}: no cluster lives here (no cluster.json); `quorate list` shows those of this machine"
-    ))
-    .into())
+    )
 }

@@ -49,20 +49,16 @@ fn build_up(
         Some(invocation) => invocation.engine.clone(),
         None => has_upstream_data(home).then(|| "etcd".into()),
     };
-    let mut words = vec!["quorate".to_owned(), "up".to_owned()];
     let options = [("-f", cluster_file), ("--home", home_option), ("--engine", engine)];
-    for (option, value) in options {
-        if let Some(value) = value {
-            words.extend([option.to_owned(), shell_quote(&value)]);
-        }
-    }
-    words.join(" ")
+    let given =
+        options.into_iter().filter_map(|(name, it)| Some(format!(" {name} {}", shell_quote(it?))));
+    format!("quorate up{}", given.collect::<String>())
 }
 
 /// The command that runs a subcommand for the cluster in this home, such as `quorate status --home
 /// DIR`.
 pub(crate) fn command_for_home(home: &Path, subcommand: &str) -> String {
-    format!("quorate {subcommand} --home {}", shell_quote(&relative_path(home)))
+    format!("quorate {subcommand} --home {}", shell_quote(relative_path(home)))
 }
 
 /// The value of `--home` for the cluster in this home. `None` if the option is not needed, because
@@ -92,8 +88,8 @@ fn relative_path(path: &Path) -> PathBuf {
 
 /// The path as a single word of a POSIX shell. It gets quotes only if it contains special
 /// characters.
-pub(crate) fn shell_quote(path: &Path) -> String {
-    shell_word(&path.to_string_lossy())
+pub(crate) fn shell_quote(path: impl AsRef<Path>) -> String {
+    shell_word(&path.as_ref().to_string_lossy())
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use quorate_cluster::{Disk, NodeName, quorum};
 use quorate_node::home::{NodeHome, SetAside};
 
 use super::next_command;
-use crate::access::Result;
+use crate::access::{Result, refuse};
 use crate::hosts::is_host_home;
 use crate::local::BadInput;
 use crate::local::home::ClusterHome;
@@ -31,11 +31,10 @@ pub(crate) fn check_quorum_after_restore(
         return Ok(());
     }
     if is_host_home(&cluster) {
-        return Err(BadInput(format!(
+        refuse!(
             "{node} has the data of a member, whose vote the cluster may need; if `quorate status` \
              shows a quorum on the other hosts, add --force"
-        ))
-        .into());
+        );
     }
     let nodes = cluster.nodes()?;
     let (mut other_votes, mut restored) = (0, Vec::new());

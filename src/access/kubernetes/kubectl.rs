@@ -10,7 +10,7 @@ use tokio::io::{AsyncBufReadExt, BufReader, copy, sink};
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
-use crate::access::{AccessError, KubeOptions, Result};
+use crate::access::{Context, KubeOptions, Result};
 
 const START_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -62,14 +62,8 @@ impl Kubectl {
     ) -> std::process::Command {
         let mut command = self.command("exec", namespace);
         // Both flags are given, because a user's kuberc may have other defaults for them.
-        command.args([
-            "--stdin=true",
-            &format!("--tty={has_terminal}"),
-            pod,
-            "-c",
-            container,
-            "--",
-        ]);
+        command.args(["--stdin=true", &format!("--tty={has_terminal}")]);
+        command.args([pod, "-c", container, "--"]);
         command
     }
 
@@ -88,10 +82,10 @@ impl Kubectl {
             .stderr(Stdio::piped())
             .kill_on_drop(true)
             .spawn()
-            .map_err(AccessError::causing("cannot run kubectl"))?;
+            .context("cannot run kubectl")?;
         let opened = timeout(self.start_timeout, wait_for_address(process)).await;
         let opened = opened.map_err(io::Error::from).flatten();
-        opened.map_err(AccessError::causing(format!("cannot forward a port to {pod}")))
+        opened.context(format!("cannot forward a port to {pod}"))
     }
 }
 

@@ -6,7 +6,7 @@ use futures_util::{Stream, TryStreamExt};
 
 pub(super) use self::kubectl::Kubectl;
 use super::replacement::unknown_node;
-use super::{AccessError, Cluster, Progress, Result};
+use super::{Cluster, Result, bail, refuse, tell};
 use crate::operator::cluster_client::ClusterClient;
 use crate::operator::kubeconfig::KubeOptions;
 use crate::operator::resource::ClusterObject;
@@ -27,16 +27,6 @@ pub(crate) struct Resource {
     pub(super) object: ClusterObject,
     /// Empty until the operator has seen the cluster.
     pub(super) status: ClusterStatus,
-}
-
-/// Which part of a member's log is read.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct LogOptions {
-    /// Whether new lines are awaited.
-    pub(crate) follows: bool,
-    /// Whether it is that of the container before the present one.
-    pub(crate) is_previous: bool,
-    pub(crate) last_lines: Option<i64>,
 }
 
 impl Kubernetes {
@@ -62,13 +52,12 @@ impl Kubernetes {
 
     /// Reads a cluster from the API server. An error if there is none with this name.
     pub(super) async fn find(&self, name: &str) -> Result<Resource> {
-        let object = self.client.get(name).await?.ok_or_else(|| {
-            AccessError::refused(format!(
-                "there is no cluster {name} in {}: kubectl get etcd -A{} shows all there are",
-                self.describe(),
-                self.kubectl.typed_flags
-            ))
-        })?;
+        let Some(object) = self.client.get(name).await? else {
+            let (place, flags) = (self.describe(), &self.kubectl.typed_flags);
+            refuse!(
+                "there is no cluster {name} in {place}: kubectl get etcd -A{flags} shows all there are"
+            );
+        };
         let status = object.status.clone().unwrap_or_default();
         Ok(Resource { kubernetes: self.clone(), name: name.to_owned(), object, status })
     }
@@ -93,29 +82,27 @@ impl Resource {
     pub(super) fn check_pods_reachable(&self) -> Result<()> {
         if self.object.spec.hibernated == Some(true) && self.status.ready_replicas == 0 {
             let name = &self.name;
-            return Err(AccessError::Failed(format!(
-                "{name} is hibernated, and has no pods; set spec.hibernated to false"
-            )));
+            bail!("{name} is hibernated, and has no pods; set spec.hibernated to false");
         }
         // With --as, kubectl would leave the pod's service account, and call localhost.
         if self.client().context().is_none() && !self.kubernetes.kubectl.typed_flags.is_empty() {
-            return Err(AccessError::refused(
-                "in a pod, kubectl takes --as only with a kubeconfig; give one, or leave --as out",
-            ));
+            refuse!(
+                "in a pod, kubectl takes --as only with a kubeconfig; give one, or leave --as out"
+            );
         }
         Ok(())
     }
 
-    pub(super) fn describe_request(&self, what: &str) -> Progress {
-        let status = self.command("status");
-        Progress::Stage(format!("{what} is requested; `{status}` shows the progress"))
+    pub(super) fn tell_of_request(&self, what: &str) {
+        tell!("{what} is requested; `{}` shows the progress", self.command("status"));
     }
 
     /// The state of the member that runs on this node. An error if the cluster has no such node.
     pub(super) fn member(&self, node: &str) -> Result<&MemberStatus> {
         let members = &self.status.members;
         let member = members.iter().find(|it| it.name.0 == node);
-        member.ok_or_else(|| unknown_node(node, &self.name, members.iter().map(|it| &it.name)))
+        Ok(member
+            .ok_or_else(|| unknown_node(node, &self.name, members.iter().map(|it| &it.name)))?)
     }
 }
 
@@ -135,16 +122,18 @@ impl Cluster {
         Ok(&self.resource("only the operator publishes its plan", way)?.status)
     }
 
-    /// The log of a node's member, line by line.
+    /// The log of a node's member, line by line. With `is_previous`, it is that of the container before the present one.
     pub(crate) async fn read_log(
         &self,
         node: &str,
-        LogOptions { follows, is_previous, last_lines }: LogOptions,
+        follows: bool,
+        is_previous: bool,
+        last_lines: Option<i64>,
     ) -> Result<impl Stream<Item = Result<String>>> {
         let way = "read the file in the node's home";
         let resource = self.resource("only Kubernetes serves the logs of members", way)?;
         let Some(pod) = &resource.member(node)?.pod else {
-            return Err(AccessError::refused(format!("{node} has no pod yet")));
+            refuse!("{node} has no pod yet");
         };
         Ok(resource.client().pod_log(pod, follows, is_previous, last_lines).await?.err_into())
     }

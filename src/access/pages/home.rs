@@ -4,16 +4,15 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate_client::Client;
-use quorate_cluster::tls::{TlsMode, with_scheme};
 use quorate_io::clock::{Clock, Moment};
 use quorate_plan::report::{NodeHealth, Platform, shell_word};
 use quorate_plan::{Step, reason_for_step, simulate};
 
 use super::page::{ClusterPage, MemberRow};
 use crate::access::external::ExternalSource;
-use crate::access::observer::{Assessment, ClusterState, Observer};
-use crate::access::{AccessError, Result};
-use crate::local::home::{ClusterHome, UpState};
+use crate::access::observer::{ClusterState, Observer};
+use crate::access::{HomeReport, Result, refuse};
+use crate::local::home::ClusterHome;
 use crate::local::with_causes;
 
 const METRICS_TIMEOUT: Duration = Duration::from_millis(800);
@@ -34,22 +33,19 @@ impl HomeSource {
 
     pub(super) async fn observe(&mut self) -> Result<ClusterPage> {
         let (home, now) = (&self.home, Clock.monotonic());
-        let record = home
-            .read_record()?
-            .ok_or_else(|| AccessError::refused("the cluster's home is gone"))?;
+        let Some(record) = home.read_record()? else { refuse!("the cluster's home is gone") };
         let (observer, _) = match self.last_observer.take() {
             Some(it @ (Observer::Hosts(_), _)) if now.since(it.1) < OBSERVER_LIFETIME => {
                 self.last_observer.insert(it)
             }
             _ => self.last_observer.insert((Observer::open(home, &record)?, now)),
         };
-        let (mut state, up) = (observer.observe().await?, home.read_up_state()?);
-        let assessment = state.assess(home, up.as_ref())?;
-        let mut page = describe(&state, assessment, up.as_ref());
+        let read = observer.observe().await?.assess(home, home.read_up_state()?)?;
+        let mut page = describe(&read);
         add_metrics(&mut page, &observer.root_client(METRICS_TIMEOUT)).await;
         add_files(&mut page, home);
         if let Observer::Hosts(observer) = &*observer {
-            let others = || state.hosts.iter().filter(|it| !it.this_host);
+            let others = || read.state.hosts.iter().filter(|it| !it.this_host);
             let logs = join_all(others().map(|it| observer.read_steps(&it.address))).await;
             for (host, _) in others().zip(&logs).filter(|it| it.1.is_none()) {
                 page.unread.push(format!("the past steps of the agent at {}", host.address));
@@ -62,23 +58,13 @@ impl HomeSource {
 
 impl ExternalSource {
     pub(super) async fn page(&mut self) -> Result<ClusterPage> {
-        let (state, assessment, up) = Box::pin(self.assess(false)).await?;
-        let mut page = describe(&state, assessment, up.as_ref());
+        let read = Box::pin(self.assess(false)).await?;
+        let mut page = describe(&read);
         add_metrics(&mut page, &self.client().sharing_connections(METRICS_TIMEOUT)).await;
         // The observer has said already which metrics it cannot read.
-        page.unread = state.unknown;
+        page.unread = read.state.unknown;
         self.home().inspect(|home| add_files(&mut page, home));
         Ok(page)
-    }
-}
-
-impl ClusterPage {
-    /// This page, if it is that of the cluster which the browser has asked for.
-    pub(super) fn named(self, name: &str) -> Result<ClusterPage> {
-        if self.name == name {
-            return Ok(self);
-        }
-        Err(AccessError::refused(format!("this page is served for the cluster {}", self.name)))
     }
 }
 
@@ -92,35 +78,23 @@ fn add_files(page: &mut ClusterPage, home: &ClusterHome) {
     }
 }
 
-fn describe(
-    state @ ClusterState { wanted, observed, statuses, .. }: &ClusterState,
-    Assessment { report, problems, is_reconciler_hung }: Assessment,
-    up: Option<&UpState>,
-) -> ClusterPage {
-    let tls = report.services.tls.clone();
-    let has_tls = tls.as_ref().is_some_and(|it| it.stage.client != TlsMode::Disabled);
-    let is_external = matches!(report.platform, Platform::External(_));
+fn describe(HomeReport { state, report, is_reconciler_hung, up, .. }: &HomeReport) -> ClusterPage {
+    let ClusterState { wanted, observed, statuses, .. } = state;
     let members = observed.nodes.iter().zip(state.member_views());
     let members = members.map(|((name, node), view)| {
         let answers = node.health.member().is_some();
         let status = statuses.get(name).filter(|_| answers).map(|it| &it.status);
-        let (listed, in_spec) = (
-            view.client_urls.first(),
-            wanted.nodes.get(name).and_then(|it| it.client_urls.first()),
-        );
-        // An external member may be called at another URL than it advertises.
-        let url = if is_external { in_spec } else { listed.or(in_spec) };
         let volumes = [&observed.upkeep.volumes, &observed.upkeep.idle_volumes];
         // Only the reconciler has watched the member. For this observer, every failure has just begun.
-        let down_since = up.and_then(|it| it.away_since.get(name).copied());
+        let down_since = up.as_ref().and_then(|it| it.away_since.get(name).copied());
         MemberRow {
+            location: state.client_url(&view, report),
             node: view.node,
             id: view.member,
             role: view.role,
             is_leader: view.leader,
             health: report.nodes[name],
             down_since: down_since.filter(|_| report.nodes[name] != NodeHealth::Healthy),
-            location: url.map(|it| if is_external { it.clone() } else { with_scheme(it, has_tls) }),
             note: view.note,
             version: status.map(|it| it.version.clone()),
             applied_index: status.map(|it| it.applied_index),
@@ -132,10 +106,9 @@ fn describe(
     });
     let is_work = |step: &Step| !matches!(step, Step::Done | Step::Blocked { .. });
     let step = Some(&report.step).filter(|it| is_work(it));
-    let plan = step
-        .iter()
-        .filter(|_| !is_external)
-        .flat_map(|_| simulate(wanted, observed, MAX_PLANNED_STEPS));
+    let has_plan = step.is_some() && !matches!(report.platform, Platform::External(_));
+    let plan = if has_plan { simulate(wanted, observed, MAX_PLANNED_STEPS) } else { Vec::new() };
+    let plan = plan.into_iter().skip_while(|it| it.step == report.step);
     ClusterPage {
         name: wanted.name.clone(),
         health: Some(report.health),
@@ -147,16 +120,12 @@ fn describe(
         step: step.map(ToString::to_string),
         why: step.map(|it| reason_for_step(wanted, observed, it).to_owned()),
         is_paused: report.is_paused,
-        plan: plan
-            .skip_while(|it| it.step == report.step)
-            .filter(|it| is_work(&it.step))
-            .map(|it| it.text)
-            .collect(),
-        tls,
+        plan: plan.filter(|it| is_work(&it.step)).map(|it| it.text).collect(),
+        tls: report.services.tls.clone(),
         auth: report.services.auth.clone(),
         backup: report.services.backup.clone(),
         standby: report.moves.clone(),
-        ..ClusterPage::of_problems(problems)
+        ..ClusterPage::of_problems(report.problem_views())
     }
 }
 
@@ -165,10 +134,8 @@ async fn add_metrics(page: &mut ClusterPage, client: &Client) {
     let answering = page.members.iter_mut().filter(|it| it.version.is_some());
     let failures = join_all(answering.map(|row| async move {
         let metrics = client.member_metrics(row.location.as_ref()?).await;
-        metrics
-            .map(|it| row.add_metrics(it))
-            .err()
-            .map(|it| format!("the metrics of {}: {it}", row.node))
+        let error = metrics.map(|it| row.add_metrics(it)).err()?;
+        Some(format!("the metrics of {}: {error}", row.node))
     }));
     page.unread.extend(failures.await.into_iter().flatten());
 }

@@ -14,13 +14,12 @@ use quorate_io::clock::{Clock, Moment};
 
 use super::page::{ClusterPage, MemberRow};
 use super::tunnels::Tunnels;
-use crate::access::{AccessError, Kubernetes, ResourceReport, Result};
+use crate::access::{Context, Kubernetes, ResourceReport, Result, refuse};
 use crate::local::step_log::PastStep;
 use crate::local::with_causes;
 use crate::operator::cluster_client::{ClusterClient, ClusterClientError};
 use crate::operator::objects::naming::{STATE_PORT, client_ports, metrics_port};
 use crate::operator::resource::ClusterObject;
-use crate::operator::status::{Sighting, Verdict};
 
 const METRICS_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a list of Events is used again while the status is the same. The API server has no cache for them.
@@ -47,15 +46,9 @@ impl KubernetesSource {
         } else {
             None
         };
-        let mut source = KubernetesSource {
-            kubernetes,
-            namespaces,
-            tunnels: Tunnels::default(),
-            events: BTreeMap::new(),
-        };
-        source.list().await.map_err(AccessError::causing(
-            "check the context of kubectl, or name a namespace with -n",
-        ))?;
+        let (tunnels, events) = Default::default();
+        let mut source = KubernetesSource { kubernetes, namespaces, tunnels, events };
+        source.list().await.context("check the context of kubectl, or name a namespace with -n")?;
         Ok(source)
     }
 
@@ -74,46 +67,24 @@ impl KubernetesSource {
         Ok(self.events[version].0.clone())
     }
 
-    async fn add_metrics(
+    /// Has `read` fill in each row from the URL of its pod's port. `what` is noted as unread if one fails.
+    async fn read_pods(
         &mut self,
         page: &mut ClusterPage,
-        kubernetes: &Kubernetes,
-        object: &ClusterObject,
+        (kubernetes, port): (&Kubernetes, u16),
+        what: &str,
+        read: impl AsyncFn(String, &mut MemberRow) -> Option<()>,
     ) {
-        let requires_tls = page.tls.as_ref().is_some_and(|it| it.stage.client == TlsMode::Required);
-        let port = client_ports(&object.spec).into_iter().next().filter(|_| !requires_tls);
-        let port = port.unwrap_or_else(|| metrics_port(&object.spec));
-        page.at = Clock.now();
+        let read = &read;
         let reads = page.members.iter_mut().filter(|it| it.version.is_some()).filter_map(|row| {
             let address = self.tunnels.address(kubernetes, row.location.as_ref()?, port)?;
             Some(async move {
-                let url = format!("http://{}", address?);
-                let metrics = Client::new(METRICS_TIMEOUT).member_metrics(&url).await;
-                metrics
-                    .map(|it| row.add_metrics(it))
-                    .map_err(|_| format!("{} does not answer", row.node))
+                let answer = read(format!("http://{}", address?), row).await;
+                answer.ok_or_else(|| format!("{} does not answer", row.node))
             })
         });
         let failure = join_all(reads).await.into_iter().find_map(Result::err);
-        page.unread.extend(failure.map(|why| format!("size, lag and load: {why}")));
-    }
-
-    /// Reads the free disk from the nodes' state pages. In the status, each change of it would be a write.
-    async fn add_volumes(&mut self, page: &mut ClusterPage, kubernetes: &Kubernetes) {
-        let reads = page.members.iter_mut().filter(|it| it.version.is_some()).filter_map(|row| {
-            let address = self.tunnels.address(kubernetes, row.location.as_ref()?, STATE_PORT)?;
-            Some(async move {
-                let answer = http_get(&format!("http://{}/state", address?), METRICS_TIMEOUT).await;
-                let report: NodeReport = answer
-                    .ok()
-                    .and_then(|it| serde_json::from_slice(&it.body).ok())
-                    .ok_or_else(|| format!("{} does not answer", row.node))?;
-                row.volume = report.volume;
-                Ok::<_, String>(())
-            })
-        });
-        let failure = join_all(reads).await.into_iter().find_map(Result::err);
-        page.unread.extend(failure.map(|why| format!("free disk: {why}")));
+        page.unread.extend(failure.map(|why| format!("{what}: {why}")));
     }
 
     pub(super) async fn list(&mut self) -> Result<Vec<ClusterPage>> {
@@ -125,12 +96,9 @@ impl KubernetesSource {
             objects.extend(self.kubernetes.client.in_namespace(namespace).list().await?);
         }
         let is_operator_ready = self.kubernetes.client.is_operator_ready().await;
-        let sighting =
-            Sighting { is_operator_ready, pods: None, status_failure: None, now: Clock.now() };
-        Ok(objects
-            .iter()
-            .map(|it| describe(it, Verdict::of(it, &sighting), is_operator_ready))
-            .collect())
+        let reports =
+            objects.into_iter().map(|it| ResourceReport::of_status(it, is_operator_ready));
+        Ok(reports.map(describe).collect())
     }
 
     pub(super) async fn read(&mut self, name: &str) -> Result<ClusterPage> {
@@ -138,25 +106,37 @@ impl KubernetesSource {
             !name.contains('/')
                 && self.namespaces.as_ref().is_none_or(|all| all.iter().any(|it| it == namespace))
         };
-        let (namespace, name) = name
-            .split_once('/')
-            .filter(is_served)
-            .ok_or_else(|| AccessError::refused("there is no such cluster"))?;
+        let Some((namespace, name)) = name.split_once('/').filter(is_served) else {
+            refuse!("there is no such cluster");
+        };
         let kubernetes = self.kubernetes.in_namespace(namespace);
         let resource = kubernetes.find(name).await?;
-        let ResourceReport { object, verdict, is_operator_ready } = resource.report().await;
-        let mut page = describe(&object, verdict, is_operator_ready);
+        let (mut page, object) = (describe(resource.report().await), &resource.object);
         let job = resource.status.backup.as_ref().and_then(|it| it.pod.as_ref());
         page.backup_command = job.map(|_| resource.command("backup list"));
-        match self.read_events(&kubernetes.client, &object).await {
+        match self.read_events(&kubernetes.client, object).await {
             Ok(steps) => page.past_steps.merge(steps),
             Err(error) => page.unread.push(format!("past steps: {}", with_causes(&error))),
         }
         self.tunnels.close_unused();
-        self.add_metrics(&mut page, &kubernetes, &object).await;
-        self.add_volumes(&mut page, &kubernetes).await;
+        let requires_tls = page.tls.as_ref().is_some_and(|it| it.stage.client == TlsMode::Required);
+        let port = client_ports(&object.spec).into_iter().next().filter(|_| !requires_tls);
+        let port = port.unwrap_or_else(|| metrics_port(&object.spec));
+        page.at = Clock.now();
+        self.read_pods(&mut page, (&kubernetes, port), "size, lag and load", read_metrics).await;
+        self.read_pods(&mut page, (&kubernetes, STATE_PORT), "free disk", read_volume).await;
         Ok(page)
     }
+}
+
+async fn read_metrics(url: String, row: &mut MemberRow) -> Option<()> {
+    Client::new(METRICS_TIMEOUT).member_metrics(&url).await.ok().map(|it| row.add_metrics(it))
+}
+
+/// Reads the free disk from a node's state page. In the status, each change of it would be a write.
+async fn read_volume(url: String, row: &mut MemberRow) -> Option<()> {
+    let answer = http_get(&format!("{url}/state"), METRICS_TIMEOUT).await.ok()?;
+    serde_json::from_slice(&answer.body).ok().map(|it: NodeReport| row.volume = it.volume)
 }
 
 /// Falls back to the namespace of the context, because many users may not list the others.
@@ -173,11 +153,9 @@ async fn readable_namespaces(client: &ClusterClient) -> Vec<String> {
 }
 
 pub(super) fn describe(
-    object: &ClusterObject,
-    verdict: Verdict,
-    is_operator_ready: Option<bool>,
+    ResourceReport { object, verdict, is_operator_ready }: ResourceReport,
 ) -> ClusterPage {
-    let (status, metadata) = (object.status.clone().unwrap_or_default(), &object.metadata);
+    let (status, metadata) = (object.status.unwrap_or_default(), &object.metadata);
     let [namespace, name] =
         [&metadata.namespace, &metadata.name].map(|it| it.as_deref().unwrap_or_default());
     let members = verdict.members.into_iter().map(|it| MemberRow {

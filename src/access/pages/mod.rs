@@ -8,6 +8,8 @@ mod kubernetes;
 mod page;
 mod tunnels;
 
+use anyhow::ensure;
+
 use self::home::HomeSource;
 use self::kubernetes::KubernetesSource;
 use self::page::ClusterPage;
@@ -65,11 +67,13 @@ impl Pages {
 
     /// The cluster with this [`ClusterPage::name`].
     pub(crate) async fn read(&mut self, name: &str) -> Result<ClusterPage> {
-        match self {
-            Pages::Home(source) => Box::pin(source.observe()).await?.named(name),
-            Pages::External(source) => Box::pin(source.page()).await?.named(name),
-            Pages::Kubernetes(source) => Box::pin(source.read(name)).await,
-        }
+        let page = match self {
+            Pages::Home(source) => Box::pin(source.observe()).await?,
+            Pages::External(source) => Box::pin(source.page()).await?,
+            Pages::Kubernetes(source) => return Box::pin(source.read(name)).await,
+        };
+        ensure!(page.name == name, "this page is served for the cluster {}", page.name);
+        Ok(page)
     }
 }
 
@@ -80,7 +84,12 @@ pub(crate) fn page_json(
     sighting: &crate::operator::status::Sighting<'_>,
 ) -> serde_json::Value {
     let verdict = super::Verdict::of(object, sighting);
-    serde_json::json!(kubernetes::describe(object, verdict, sighting.is_operator_ready))
+    let (object, is_operator_ready) = (object.clone(), sighting.is_operator_ready);
+    serde_json::json!(kubernetes::describe(super::ResourceReport {
+        object,
+        verdict,
+        is_operator_ready
+    }))
 }
 
 /// What the browser gets of these problems, on any platform.

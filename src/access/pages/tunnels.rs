@@ -7,7 +7,6 @@ use quorate_io::clock::{Clock, Moment};
 use tokio::sync::watch;
 
 use crate::access::Kubernetes;
-use crate::local::with_causes;
 
 /// How long a tunnel is kept that nobody uses, and how long the failure of one.
 const LINGER: Duration = Duration::from_secs(10);
@@ -55,7 +54,7 @@ fn open(kubernetes: Kubernetes, pod: String, port: u16) -> Tunnel {
                 }
             }
             Err(error) => {
-                sender.send_replace(Some(Err(with_causes(&error))));
+                sender.send_replace(Some(Err(format!("{error:#}"))));
                 tokio::time::sleep(LINGER).await;
             }
         }

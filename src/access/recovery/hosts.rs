@@ -1,5 +1,6 @@
 //! Recovers a cluster on several hosts, by a request to the agent of this host.
 
+use std::ops::ControlFlow::{Break, Continue};
 use std::time::Duration;
 
 use quorate_cluster::spec::Engine;
@@ -13,11 +14,10 @@ use quorate_plan::recovery::{
 use serde::Serialize;
 
 use super::{
-    Answer, Confirmation, Document, Proposal, Recovery, Survey, Waiting, Wish, describe_success,
-    read_salvage_report, refuse_second_command,
+    Answer, Confirmation, Document, Proposal, Recovery, Survey, Wish, refuse_second_command,
+    tell_salvage_report, wait_for_new_cluster,
 };
-use crate::access::homes::next_command;
-use crate::access::{AccessError, Home, OnProgress, Progress, Result, observe_quorum};
+use crate::access::{BadInput, Home, Progress, Result, bail, observe_quorum, refuse, tell};
 use crate::hosts::{
     BackupReach, HostObservation, HostObserver, RecoveryAction, RecoveryOptions, RecoveryRequest,
 };
@@ -111,34 +111,33 @@ impl Remains {
     }
 }
 
-pub(super) async fn survey(home: &Home, wish: &Wish, on_progress: OnProgress) -> Result<Answer> {
+pub(super) async fn survey(home: &Home, wish: &Wish) -> Result<Answer> {
     let files = &home.files;
     let Some(founding) = &home.record.record.founding else {
-        let what = "this host has never been a part of the cluster; run this on one that has";
-        return Err(AccessError::refused(what));
+        refuse!("this host has never been a part of the cluster; run this on one that has");
     };
     let mut observer = HostObserver::open(files.clone())?;
     let propose = |nodes, loss, confirmation, action| {
         if files.read_up_state()?.is_none() {
-            let what =
-                "no agent runs on this host; start it (systemctl start quorate), and try again";
-            return Err(AccessError::refused(what));
+            refuse!(
+                "no agent runs on this host; start it (systemctl start quorate), and try again"
+            );
         }
         let (process, founding) = (ProcessRef::current()?, founding.id);
         let request =
             RecoveryRequest { process, founding, action, refusal: None, warnings: Vec::new() };
-        let recovery = Recovery::Hosts(files.clone(), Box::new(request));
+        let recovery = Recovery::Hosts(Box::new(home.clone()), Box::new(request));
         Ok(Answer::Proposal(Proposal { nodes, loss, confirmation, recovery }))
     };
     if let Some(node) = &wish.join {
         let observation = observer.observe().await?;
         let step = observation.next_step(&observer.spec().wanted);
         let step = step.describe(&observer.platform(&observation));
-        on_progress(Progress::Stage(format!("at present: {step}")));
+        tell!("at present: {step}");
         let action = RecoveryAction::Join(node.clone());
         return propose(Vec::new(), None, Confirmation::Join(node.clone()), action);
     }
-    on_progress(Progress::Activity("looking for a quorum, and reading the logs of all hosts"));
+    Progress::Activity("looking for a quorum, and reading the logs of all hosts").show();
     let observation = match observe_quorum(&mut observer).await? {
         Some(observation) => observation,
         None => observer.observe().await?,
@@ -158,7 +157,7 @@ pub(super) async fn survey(home: &Home, wish: &Wish, on_progress: OnProgress) ->
     let standby = observation.observed.rollout.record.standby.as_ref();
     wish.check_single_writer(spec, standby, files.is_superseded())?;
     let (action, loss) =
-        remains.check_choice(choice.clone(), wish.keeps_revision).map_err(AccessError::refused)?;
+        remains.check_choice(choice.clone(), wish.keeps_revision).map_err(BadInput)?;
     let confirmation = match &choice.source {
         RecoverySource::Node(node) => Confirmation::DataOf(node.clone()),
         // The backups may be much older than the data that they replace, so a yes is not enough.
@@ -167,36 +166,45 @@ pub(super) async fn survey(home: &Home, wish: &Wish, on_progress: OnProgress) ->
     propose(nodes, Some(loss), confirmation, action)
 }
 
-pub(super) async fn recover(
-    home: &ClusterHome,
-    request: &RecoveryRequest,
-    on_progress: OnProgress,
-) -> Result<()> {
-    if let Some(other) = RecoveryRequest::read(home) {
-        return Err(refuse_second_command(other.process.pid));
-    }
-    request.write(home)?;
-    let result = Box::pin(wait_for_new_cluster(home, request, on_progress)).await;
-    for warning in RecoveryRequest::read(home).into_iter().flat_map(|it| it.warnings) {
-        on_progress(Progress::Warning(warning));
+pub(super) async fn recover(home: &Home, request: &RecoveryRequest) -> Result<()> {
+    refuse_second_command(RecoveryRequest::read(&home.files).map(|it| it.process))?;
+    request.write(&home.files)?;
+    let result = Box::pin(follow(home, request)).await;
+    for warning in RecoveryRequest::read(&home.files).into_iter().flat_map(|it| it.warnings) {
+        Progress::Warning(warning).show();
     }
     result?;
     if matches!(request.action, RecoveryAction::Recover { salvage: true, .. }) {
-        on_progress(read_salvage_report(home)?);
+        tell_salvage_report(&home.files)?;
     }
-    let status = next_command::command_for_home(home.dir(), "status");
-    on_progress(Progress::Stage(match request.action {
-        RecoveryAction::Join(_) => format!("this host joins it as a new member; see `{status}`"),
-        RecoveryAction::Recover { keeps_revision: true, .. } => format!(
-            "the other hosts join it when their agents answer; see `{status}`\n\
-             restart all clients that watch or cache keys: they may have seen revisions that are lost"
-        ),
-        _ => format!(
-            "the other hosts join it when their agents answer; see `{status}`\n\
-             its revisions are above all former ones, so clients that watch keys read them again"
-        ),
-    }));
+    let status = home.command("status");
+    if let RecoveryAction::Join(_) = request.action {
+        tell!("this host joins it as a new member; see `{status}`");
+        return Ok(());
+    }
+    tell!("the other hosts join it when their agents answer; see `{status}`");
+    if let RecoveryAction::Recover { keeps_revision: true, .. } = request.action {
+        tell!(
+            "restart all clients that watch or cache keys: they may have seen revisions that are lost"
+        );
+    } else {
+        tell!(
+            "its revisions are above all former ones, so clients that watch keys read them again"
+        );
+    }
     Ok(())
+}
+
+/// What a person has to do first about the nodes that do not answer, and the option that confirms it. Both are
+/// empty without such nodes.
+fn confirm_lost<'a>(nodes: impl Iterator<Item = &'a NodeRemains>) -> (String, String) {
+    let lost: Vec<_> = nodes.filter(|it| it.unknown).map(|it| it.node.0.as_str()).collect();
+    match lost.join(",").as_str() {
+        "" => Default::default(),
+        lost => {
+            (format!("make sure that {lost} cannot serve clients, and "), format!(" --lost {lost}"))
+        }
+    }
 }
 
 /// The lines that say how the cluster can be recovered, or why it cannot.
@@ -205,22 +213,10 @@ fn advise(remains: &Remains, command: &str) -> Vec<String> {
     if let Some(refusal) = &options.refusal {
         return vec![refusal.clone()];
     }
-    let lost = options
-        .nodes
-        .iter()
-        .filter(|it| it.unknown)
-        .map(|it| it.node.0.as_str())
-        .collect::<Vec<_>>()
-        .join(",");
-    let (run, lost_option) = if lost.is_empty() {
-        ("To recover, run".to_owned(), String::new())
-    } else {
-        let hope =
-            "If enough hosts come back with their data, the quorum returns and nothing is lost.";
-        lines.push(hope.to_owned());
-        let run = format!("To recover, make sure that {lost} cannot serve clients, and run");
-        (run, format!(" --lost {lost}"))
-    };
+    let (first, lost_option) = confirm_lost(options.nodes.iter());
+    let run = format!("To recover, {first}run");
+    let hope = "If enough hosts come back with their data, the quorum returns and nothing is lost.";
+    lines.extend((!first.is_empty()).then(|| hope.to_owned()));
     if let Some((best, end)) = options.best_node().and_then(|it| Some((it, it.log_end?))) {
         let (node, there) = (&best.node, best.whereabouts());
         if let Some(objection) = remains.backup.as_ref().and_then(|it| it.find_objection(end)) {
@@ -243,13 +239,7 @@ fn advise_salvage(options: &RecoveryOptions, command: &str) -> Vec<String> {
     let mut lines = Vec::new();
     for it in options.nodes.iter().filter(|it| it.store_damaged && options.best_node().is_none()) {
         let (node, there) = (&it.node, it.whereabouts());
-        let others = options.nodes.iter().filter(|it| it.unknown && it.node != *node);
-        let lost = others.map(|it| it.node.0.as_str()).collect::<Vec<_>>().join(",");
-        let (first, lost) = if lost.is_empty() {
-            (String::new(), lost)
-        } else {
-            (format!("make sure that {lost} cannot serve clients, and "), format!(" --lost {lost}"))
-        };
+        let (first, lost) = confirm_lost(options.nodes.iter().filter(|it| it.node != *node));
         lines.push(format!(
             "\nThe store of {node} is damaged. To keep what is intact, {first}run{there}:"
         ));
@@ -282,62 +272,47 @@ fn describe_loss(options: &RecoveryOptions, from: &NodeName, end: LogEnd) -> Str
 }
 
 /// Waits until the agent has carried out the request, and a quorum of the new cluster answers.
-async fn wait_for_new_cluster(
-    home: &ClusterHome,
-    request: &RecoveryRequest,
-    on_progress: OnProgress,
-) -> Result<()> {
-    let (mut waiting, mut agent_seen_at) = (Waiting::begin(on_progress), Clock.monotonic());
-    // A node that has ended before this time belonged to the old cluster.
-    let mut last_old_at = Clock.steady_now();
-    let command = |words| next_command::command_for_home(home.dir(), words);
-    let (status, down) = (command("status"), command("down"));
-    on_progress(Progress::Stage(format!(
-        "the agent has the request; after Ctrl-C, `{status}` shows if it was done"
-    )));
-    loop {
-        if let Some(why) = RecoveryRequest::read(home).and_then(|it| it.refusal) {
-            return Err(AccessError::refused(format!("the data is unchanged: {why}")));
+async fn follow(home: &Home, request: &RecoveryRequest) -> Result<()> {
+    let (files, [status, down]) = (&home.files, ["status", "down"].map(|it| home.command(it)));
+    // A node that has ended before the latter time belonged to the old cluster.
+    let (mut agent_seen_at, mut last_old_at) = (Clock.monotonic(), Clock.steady_now());
+    tell!("the agent has the request; after Ctrl-C, `{status}` shows if it was done");
+    wait_for_new_cluster(async || {
+        if let Some(why) = RecoveryRequest::read(files).and_then(|it| it.refusal) {
+            refuse!("the data is unchanged: {why}");
         }
         let mut waits_for = "the agent, which logs to `journalctl -u quorate`".to_owned();
-        let founding = home.read_record()?.and_then(|it| it.record.founding);
+        let founding = files.read_record()?.and_then(|it| it.record.founding);
         if founding.is_some_and(|it| it.id != request.founding) {
-            let mut observer = HostObserver::open(home.clone())?;
-            let observation = observer.observe_and_confirm().await?;
+            let mut observer = HostObserver::open(files.clone())?;
+            let observation = Box::pin(observer.observe_and_confirm()).await?;
+            let (wanted, observed) = (&observer.spec().wanted, &observation.observed);
             let platform = observer.platform(&observation);
-            if let Some(list) = observation.observed.members.known() {
-                on_progress(describe_success(list.cluster));
-                if let Some(problem) =
-                    StoreProblem::find(&observer.spec().wanted, &observation.observed)
-                {
-                    on_progress(Progress::Warning(problem.problem().render(&platform).to_string()));
+            if let Some(list) = observed.members.known() {
+                if let Some(problem) = StoreProblem::find(wanted, observed) {
+                    Progress::Warning(problem.problem().render(&platform).to_string()).show();
                 }
-                return Ok(());
+                return Ok(Break(list.cluster));
             }
-            let step = observation.next_step(&observer.spec().wanted);
-            waits_for = format!("the new cluster ({})", step.describe(&platform));
-            let nodes = home.nodes()?;
-            let exits =
-                nodes.iter().filter_map(|it| observation.observed.nodes.get(it)?.exit.as_ref());
+            waits_for = format!("the new cluster ({})", observation.next_step(wanted).describe(&platform));
+            let nodes = files.nodes()?;
+            let exits = nodes.iter().filter_map(|it| observed.nodes.get(it)?.exit.as_ref());
             let is_of_new_node = |it: &&Exit| it.kind != ExitKind::Clean && it.at > last_old_at;
-            if let Some(exit) = exits.filter(is_of_new_node).max_by_key(|it| it.at) {
-                return Err(AccessError::Failed(format!(
-                    "the node of the new cluster has ended ({}): {}\nThe agent tries again. If it keeps \
-                     failing, run `{down}` here, and `quorate recover` on another host",
-                    exit.kind, exit.detail
-                )));
+            if let Some(Exit { kind, detail, .. }) = exits.filter(is_of_new_node).max_by_key(|it| it.at) {
+                bail!(
+                    "the node of the new cluster has ended ({kind}): {detail}\nThe agent tries again. If it \
+                     keeps failing, run `{down}` here, and `quorate recover` on another host"
+                );
             }
         } else {
             last_old_at = Clock.steady_now();
         }
-        let now = Clock.monotonic();
-        if home.read_up_state()?.is_some() {
-            agent_seen_at = now;
-        } else if now.since(agent_seen_at) > AGENT_TIMEOUT {
-            return Err(AccessError::Failed(format!(
-                "the agent has ended; start it, and see `{status}` for how far it had come"
-            )));
+        if files.read_up_state()?.is_some() {
+            agent_seen_at = Clock.monotonic();
+        } else if Clock.monotonic().since(agent_seen_at) > AGENT_TIMEOUT {
+            bail!("the agent has ended; start it, and see `{status}` for how far it had come");
         }
-        waiting.pause(&format!("waiting for {waits_for}")).await;
-    }
+        Ok(Continue(format!("waiting for {waits_for}")))
+    })
+    .await
 }

@@ -1,17 +1,18 @@
 //! Recovers a cluster in Kubernetes, by a request to the operator.
 
+use std::ops::ControlFlow::{self, Break, Continue};
 use std::pin::pin;
 use std::time::Duration;
 
-use quorate_cluster::FoundingId;
+use quorate_cluster::{ClusterId, FoundingId};
 use serde_json::json;
 
 use super::ways::describe_ways;
 use super::{
-    Answer, CLIENT_ADVICE, Confirmation, Document, Proposal, Recovery, Survey, Waiting, Wish,
-    describe_success,
+    Answer, CLIENT_ADVICE, Confirmation, Document, Proposal, Recovery, Survey, Wish,
+    wait_for_new_cluster,
 };
-use crate::access::{AccessError, OnProgress, Progress, Resource, Result, current_activity};
+use crate::access::{BadInput, Context, Resource, Result, bail, current_activity, refuse, tell};
 use crate::operator::pods::{RECOVER_ANNOTATION, RecoveryAnnotation};
 
 /// The report of a salvage in a container's log is whole if it has this beginning and this last line.
@@ -39,7 +40,7 @@ pub(super) fn survey(resource: &Resource, wish: &Wish) -> Result<Answer> {
             }
         };
         if wish.source.is_some() {
-            return Err(AccessError::refused(why));
+            refuse!("{why}");
         }
         return show(Vec::new(), why.to_owned(), json!({"nodes": [], "refusal": why}));
     };
@@ -54,7 +55,7 @@ pub(super) fn survey(resource: &Resource, wish: &Wish) -> Result<Answer> {
     let standby = status.rollout.as_ref().and_then(|it| it.standby.as_ref());
     let is_superseded = status.superseded == Some(true);
     wish.check_single_writer(spec, standby, is_superseded)?;
-    choice.check(spec, lost).map_err(AccessError::refused)?;
+    choice.check(spec, lost).map_err(BadInput)?;
     let is_only_writer = is_superseded || spec.standby.is_some() || standby.is_some();
     let confirmation = Confirmation::Name(choice.clone());
     let request = Box::new(RecoveryAnnotation { choice, is_only_writer });
@@ -62,19 +63,14 @@ pub(super) fn survey(resource: &Resource, wish: &Wish) -> Result<Answer> {
     Ok(Answer::Proposal(Proposal { nodes, loss: None, confirmation, recovery }))
 }
 
-pub(super) async fn recover(
-    resource: &Resource,
-    request: &RecoveryAnnotation,
-    on_progress: OnProgress,
-) -> Result<()> {
-    let tell = |text: &str| on_progress(Progress::Stage(text.to_owned()));
+pub(super) async fn recover(resource: &Resource, request: &RecoveryAnnotation) -> Result<()> {
     let (client, former) = (resource.client(), request.choice.founding);
     client.annotate(&resource.name, RECOVER_ANNOTATION, &json!(request).to_string()).await?;
-    tell("the operator has the request, and goes on with it after Ctrl-C");
+    tell!("the operator has the request, and goes on with it after Ctrl-C");
     let (mut waiting, mut has_ended) =
-        (pin!(wait_for_new_cluster(resource, former, on_progress)), false);
+        (pin!(wait_for_new_cluster(async || look(resource, former).await)), false);
     if request.choice.salvage {
-        tell("keep this command running: it prints the affected keys");
+        tell!("keep this command running: it prints the affected keys");
         // The pod that has the report is replaced soon after the cluster answers.
         let mut report = None;
         while report.is_none() && !has_ended {
@@ -84,12 +80,12 @@ pub(super) async fn recover(
         }
         let what = "the cluster is recovered, but the list of affected keys could not be read from its \
                     pod's log; make it again from the former volume (docs/recover.md)";
-        tell(&report.ok_or_else(|| AccessError::Failed(what.to_owned()))?);
+        tell!("{}", report.context(what)?);
     }
     if !has_ended {
         waiting.await?;
     }
-    tell(CLIENT_ADVICE);
+    tell!("{CLIENT_ADVICE}");
     Ok(())
 }
 
@@ -112,37 +108,24 @@ fn report_in_log(log: &str) -> Option<String> {
     lines.contains(&REPORT_END).then(|| lines.join("\n"))
 }
 
-async fn wait_for_new_cluster(
-    resource: &Resource,
-    former: FoundingId,
-    on_progress: OnProgress,
-) -> Result<()> {
-    let mut waiting = Waiting::begin(on_progress);
-    loop {
-        let Resource { name, object, status, .. } =
-            resource.kubernetes.find(&resource.name).await?;
-        let is_pending =
-            object.metadata.annotations.is_some_and(|it| it.contains_key(RECOVER_ANNOTATION));
-        let is_ended = status.recovery.as_ref().is_some_and(|it| it.former_founding == former);
-        if !is_ended && !is_pending {
+/// The new cluster, or what the operator does for the recovery that ends the `former` bootstrap.
+async fn look(resource: &Resource, former: FoundingId) -> Result<ControlFlow<ClusterId, String>> {
+    let Resource { name, object, status, .. } = resource.kubernetes.find(&resource.name).await?;
+    if status.recovery.as_ref().is_none_or(|it| it.former_founding != former) {
+        if !object.metadata.annotations.is_some_and(|it| it.contains_key(RECOVER_ANNOTATION)) {
             let command = format!("kubectl describe etcdcluster {name} {}", resource.flags());
-            return Err(AccessError::refused(format!(
-                "the operator has refused; its last Event says why: {command}"
-            )));
+            refuse!("the operator has refused; its last Event says why: {command}");
         }
-        if let Some(cluster) = status.cluster_id.filter(|_| is_ended) {
-            on_progress(describe_success(cluster));
-            return Ok(());
-        }
-        if let Some(blocked) = status.blocked.as_ref().filter(|_| is_ended) {
-            return Err(AccessError::Failed(format!(
-                "{}. The operator keeps trying. To choose other data, or after a change of \
-                 spec.backup, run this command again",
-                blocked.message
-            )));
-        }
-        let activity = current_activity(&status);
-        waiting.pause(if is_ended { &activity } else { "waiting for the operator" }).await;
+        return Ok(Continue("waiting for the operator".to_owned()));
+    }
+    match (status.cluster_id, &status.blocked) {
+        (Some(cluster), _) => Ok(Break(cluster)),
+        (_, Some(blocked)) => bail!(
+            "{}. The operator keeps trying. To choose other data, or after a change of \
+             spec.backup, run this command again",
+            blocked.message
+        ),
+        _ => Ok(Continue(current_activity(&status))),
     }
 }
 

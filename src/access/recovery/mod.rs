@@ -6,12 +6,14 @@ mod kubernetes;
 mod machine;
 mod ways;
 
+use std::ops::ControlFlow::{self, Break, Continue};
 use std::time::Duration;
 
 use quorate_cluster::spec::ClusterSpec;
 use quorate_cluster::standby::StandbyRecord;
-use quorate_cluster::{FoundingId, NodeName};
-use quorate_io::clock::{Clock, Moment};
+use quorate_cluster::{ClusterId, FoundingId, NodeName};
+use quorate_io::clock::Clock;
+use quorate_node::home::ProcessRef;
 use quorate_plan::recovery::{NodeRemains, RecoveryChoice, RecoverySource};
 use serde::Serialize;
 
@@ -19,7 +21,8 @@ pub(crate) use self::kubernetes::{REPORT_END, REPORT_START};
 #[cfg(test)]
 pub(crate) use self::ways::describe_ways;
 use super::{
-    AccessError, Cluster, NO_RECONCILER, NOT_OURS, OnProgress, Progress, Resource, Result,
+    Cluster, Context, Home, NO_RECONCILER, NOT_OURS, Resource, Result, Unsupported, bail, refuse,
+    tell,
 };
 use crate::hosts::RecoveryRequest;
 use crate::local::SALVAGE_REPORT_FILE;
@@ -99,23 +102,23 @@ pub(crate) enum Confirmation {
 
 /// The request for a reconciler, with the way to it.
 pub(crate) enum Recovery {
-    Machine(Box<machine::Request>),
-    Hosts(ClusterHome, Box<RecoveryRequest>),
+    Machine(Box<Home>, RecoveryChoice),
+    Hosts(Box<Home>, Box<RecoveryRequest>),
     Kubernetes(Box<Resource>, Box<RecoveryAnnotation>),
 }
 
 impl Cluster {
     /// Looks at what is left, and checks the wish against it.
-    pub(crate) async fn survey(&self, wish: &Wish, on_progress: OnProgress) -> Result<Answer> {
+    pub(crate) async fn survey(&self, wish: &Wish) -> Result<Answer> {
         match self {
-            Cluster::Hosts(home) => Box::pin(hosts::survey(home, wish, on_progress)).await,
-            Cluster::External(_) => Err(NOT_OURS),
-            Cluster::Endpoints(_) => Err(NO_RECONCILER),
-            _ if wish.join.is_some() => Err(AccessError::Unsupported {
+            Cluster::Hosts(home) => Box::pin(hosts::survey(home, wish)).await,
+            Cluster::External(_) => bail!(NOT_OURS),
+            Cluster::Endpoints(_) => bail!(NO_RECONCILER),
+            _ if wish.join.is_some() => bail!(Unsupported {
                 why: "--join is for one of several hosts",
                 way: "here all nodes join by themselves",
             }),
-            _ if wish.keeps_revision => Err(AccessError::Unsupported {
+            _ if wish.keeps_revision => bail!(Unsupported {
                 why: "--keep-revision is for one of several hosts",
                 way: "leave it out",
             }),
@@ -127,12 +130,12 @@ impl Cluster {
 
 impl Recovery {
     /// Hands the request over, and waits until a quorum of the new cluster answers.
-    pub(super) async fn carry_out(self, on_progress: OnProgress) -> Result<()> {
+    pub(super) async fn carry_out(self) -> Result<()> {
         match self {
-            Recovery::Machine(request) => machine::recover(*request, on_progress).await,
-            Recovery::Hosts(home, request) => hosts::recover(&home, &request, on_progress).await,
+            Recovery::Machine(home, choice) => machine::recover(&home, choice).await,
+            Recovery::Hosts(home, request) => hosts::recover(&home, &request).await,
             Recovery::Kubernetes(resource, request) => {
-                kubernetes::recover(&resource, &request, on_progress).await
+                kubernetes::recover(&resource, &request).await
             }
         }
     }
@@ -154,54 +157,53 @@ impl Wish {
         is_superseded: bool,
     ) -> Result<()> {
         if is_superseded && !self.is_successor_lost {
-            let what = "the cluster was fenced or handed over, and would accept writes again; if another \
-                one has taken its place, delete this one, and otherwise add --successor-lost";
-            return Err(AccessError::refused(what));
+            refuse!(
+                "the cluster was fenced or handed over, and would accept writes again; if another \
+                one has taken its place, delete this one, and otherwise add --successor-lost"
+            );
         }
         if spec.standby.is_none() && standby.is_none() || self.ends_standby {
             return Ok(());
         }
-        let what = "the spec has standby or the cluster still is one, and the recovered cluster would accept writes without fencing the source; if the source serves, create the standby again, and if it is gone, add --end-standby";
-        Err(AccessError::refused(what))
+        refuse!(
+            "the spec has standby or the cluster still is one, and the recovered cluster would accept writes \
+             without fencing the source; if the source serves, create the standby again, and if it is gone, \
+             add --end-standby"
+        )
     }
 }
 
-/// Paces a loop that waits for the new cluster, and tells now and then what it waits for.
-struct Waiting {
-    started_at: Moment,
-    reported_at: Moment,
-    on_progress: OnProgress,
-}
-
-impl Waiting {
-    fn begin(on_progress: OnProgress) -> Waiting {
-        let now = Clock.monotonic();
-        Waiting { started_at: now, reported_at: now, on_progress }
-    }
-
-    async fn pause(&mut self, activity: &str) {
-        let now = Clock.monotonic();
-        if now.since(self.reported_at) >= PROGRESS_INTERVAL {
-            let seconds = now.since(self.started_at).as_secs();
-            (self.on_progress)(Progress::Stage(format!("{seconds} s: {activity}")));
-            self.reported_at = now;
+/// Waits until `look` breaks with the new cluster, and tells now and then what it continues with.
+async fn wait_for_new_cluster(
+    mut look: impl AsyncFnMut() -> Result<ControlFlow<ClusterId, String>>,
+) -> Result<()> {
+    let started_at = Clock.monotonic();
+    let mut reported_at = started_at;
+    loop {
+        match (look().await?, Clock.monotonic()) {
+            (Break(cluster), _) => {
+                tell!("the recovered cluster {cluster} answers");
+                return Ok(());
+            }
+            (Continue(activity), now) if now.since(reported_at) >= PROGRESS_INTERVAL => {
+                tell!("{} s: {activity}", now.since(started_at).as_secs());
+                reported_at = now;
+            }
+            _ => tokio::time::sleep(POLL_INTERVAL).await,
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-fn describe_success(cluster: quorate_cluster::ClusterId) -> Progress {
-    Progress::Stage(format!("the recovered cluster {cluster} answers"))
+/// `other` is the command whose request the reconciler has not finished.
+fn refuse_second_command(other: Option<ProcessRef>) -> Result<()> {
+    other.map_or(Ok(()), |it| refuse!("another `quorate recover` runs here (pid {})", it.pid))
 }
 
-fn refuse_second_command(pid: u32) -> AccessError {
-    AccessError::refused(format!("another `quorate recover` runs here (pid {pid})"))
-}
-
-/// What a recovery with `--salvage` has saved and left out.
-fn read_salvage_report(home: &ClusterHome) -> Result<Progress> {
+/// Tells what a recovery with `--salvage` has saved and left out.
+fn tell_salvage_report(home: &ClusterHome) -> Result<()> {
     let path = home.dir().join(SALVAGE_REPORT_FILE);
     let what = format!("cannot read the list of affected keys, {}", path.display());
-    let report = std::fs::read_to_string(&path).map_err(AccessError::causing(what))?;
-    Ok(Progress::Stage(format!("{report}This report is kept in {}", path.display())))
+    let report = std::fs::read_to_string(&path).context(what)?;
+    tell!("{report}This report is kept in {}", path.display());
+    Ok(())
 }

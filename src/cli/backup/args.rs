@@ -1,23 +1,20 @@
 //! The options that the backup commands share.
 
 use std::ffi::OsString;
-use std::path::PathBuf;
 
-use anyhow::bail;
 use quorate_backup::setting::{AT, CLUSTER_ID, SNAPSHOT, STORE, TIMELINE};
 use quorate_backup::{
     Archive, Catalog, Endpoints, Keys, Location, Point, Reader, Scratch, Source, Store,
     StoreOptions, Timeline,
 };
 use quorate_client::Client;
+use quorate_cluster::ClusterId;
 use quorate_cluster::spec::BucketSpec;
-use quorate_cluster::{ClusterId, checked_url};
 
 use crate::access::HomeSelector;
-use crate::cli::BadInput;
 use crate::cli::given_options::GivenOptions;
-use crate::cli::tls_args::TlsArgs;
-use crate::cli::user_args::UserArgs;
+use crate::cli::login_args::LoginArgs;
+use crate::cli::prelude::*;
 
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Store")]
@@ -45,11 +42,8 @@ pub(super) struct StoreArgs {
     #[arg(long, value_name = "FILE", env = "QUORATE_BACKUP_STORE_CACERT")]
     store_cacert: Option<PathBuf>,
     #[arg(long, value_name = "FILE", env = "QUORATE_BACKUP_STORE_CREDENTIALS")]
-    #[arg(
-        help = "A file with lines such as AWS_ACCESS_KEY_ID=..., or a mounted Secret; it is read \
-                  at each use \
-                  [default: the environment]"
-    )]
+    #[arg(help = "A file with lines such as AWS_ACCESS_KEY_ID=..., or a mounted Secret; it is \
+                  read at each use [default: the environment]")]
     store_credentials: Option<PathBuf>,
     /// Without credentials, ask the cloud's metadata service for those of this machine or pod
     #[arg(long, env = "QUORATE_BACKUP_CLOUD_IDENTITY")]
@@ -81,28 +75,24 @@ impl StoreArgs {
         (!has_own_store).then(|| HomeSelector { dir: self.home.clone(), file: None })
     }
 
-    pub(super) fn open(&self, recipients: &[String]) -> anyhow::Result<(Archive, ScratchGuard)> {
+    pub(super) fn open(&self, recipients: &[String]) -> Result<(Archive, ScratchGuard)> {
         let (archive, scratch) = self.open_without_keys()?;
         let keys = Keys::load(recipients, self.identity_file.as_deref())?;
         Ok((Archive { keys, ..archive }, scratch))
     }
 
     /// Opens the store for a command that has to work when the key is lost.
-    pub(super) fn open_without_keys(&self) -> anyhow::Result<(Archive, ScratchGuard)> {
+    pub(super) fn open_without_keys(&self) -> Result<(Archive, ScratchGuard)> {
         // clap would quote a wrong value, which may have a password in it.
-        let location = self
-            .store
-            .as_deref()
-            .unwrap_or_default()
-            .parse()
-            .map_err(|it| BadInput(format!("{STORE}: {it}")))?;
+        let location = self.store.as_deref().unwrap_or_default().parse();
+        let location = location.map_err(|it| BadInput(format!("{STORE}: {it}")))?;
         if matches!(location, Location::Path(_))
             && (self.store_endpoint.is_some() || self.store_credentials.is_some())
         {
-            bail!(BadInput(format!(
+            refuse!(
                 "{STORE} {location} is a directory, which has no endpoint or credentials; for a \
                  bucket, write s3://BUCKET"
-            )));
+            );
         }
         let store = Store::open(StoreOptions {
             location,
@@ -132,9 +122,7 @@ pub(super) struct SourceArgs {
     #[arg(long, value_name = "FILE", env = "QUORATE_BACKUP_ENDPOINTS_FILE")]
     endpoints_file: Option<PathBuf>,
     #[command(flatten)]
-    tls: TlsArgs,
-    #[command(flatten)]
-    user: UserArgs,
+    login: LoginArgs,
 }
 
 impl SourceArgs {
@@ -151,29 +139,23 @@ impl SourceArgs {
         self.endpoints.iter().any(|it| !it.trim().is_empty())
     }
 
-    pub(super) fn source(&self) -> anyhow::Result<Source> {
+    pub(super) fn source(&self) -> Result<Source> {
         if !self.has_endpoints() {
-            bail!(BadInput("name the members of the cluster with --endpoints".to_owned()));
+            refuse!("name the members of the cluster with --endpoints");
         }
         if self.given.contains("endpoints") && !self.has_fixed_endpoints() {
-            bail!(BadInput("--endpoints is empty; name the members of the cluster".to_owned()));
+            refuse!("--endpoints is empty; name the members of the cluster");
         }
         // An option takes precedence over the variable of the other one.
         let prefers_file =
             self.given.contains("endpoints_file") && !self.given.contains("endpoints");
-        let url = |it: &String| {
-            checked_url(&self.tls.endpoint_url(it.trim().trim_end_matches('/')), 2379)
-        };
         let endpoints = match &self.endpoints_file {
             Some(file) if prefers_file || !self.has_fixed_endpoints() => {
                 Endpoints::File(file.clone())
             }
-            _ => {
-                let urls: Result<Vec<_>, _> = self.endpoints.iter().map(url).collect();
-                Endpoints::Fixed(urls.map_err(|it| BadInput(format!("--endpoints: {it}")))?)
-            }
+            _ => Endpoints::Fixed(self.login.tls.endpoint_urls(&self.endpoints)?),
         };
-        let (tls, credentials) = (self.tls.load()?, self.user.credentials()?);
+        let (tls, credentials) = (self.login.tls.load()?, self.login.credentials()?);
         // The job runs for longer than its certificate is valid.
         tokio::spawn(tls.clone().watch_files("calls to members"));
         Ok(Source::new(endpoints, |timeout| {
@@ -202,7 +184,7 @@ impl TimelineArgs {
     }
 
     /// Without `--cluster-id`, selects the running cluster.
-    pub(super) fn or_cluster_of(mut self, source: Option<&Source>) -> anyhow::Result<TimelineArgs> {
+    pub(super) fn or_cluster_of(mut self, source: Option<&Source>) -> Result<TimelineArgs> {
         if let (None, Some(source)) = (self.cluster_id, source) {
             self.cluster_id = Some(source.best_member()?.1.cluster);
         }
@@ -210,7 +192,7 @@ impl TimelineArgs {
     }
 
     /// The selected timelines in which anything was archived, ascending.
-    pub(super) fn catalogs(self, archive: &Archive) -> anyhow::Result<Vec<Catalog>> {
+    pub(super) fn catalogs(self, archive: &Archive) -> Result<Vec<Catalog>> {
         let mut catalogs = Vec::new();
         for timeline in archive.timelines(self.cluster_id)? {
             if self.timeline.is_none_or(|it| it == timeline.number) {
@@ -222,7 +204,7 @@ impl TimelineArgs {
     }
 
     /// As [`Self::catalogs`], but there is at least one, and all are of one cluster.
-    pub(super) fn of_one_cluster(self, archive: &Archive) -> anyhow::Result<Vec<Catalog>> {
+    pub(super) fn of_one_cluster(self, archive: &Archive) -> Result<Vec<Catalog>> {
         let (mut catalogs, store) = (self.catalogs(archive)?, archive.store.location());
         let is_pinned = |it: &Catalog| Some(it.timeline.cluster) == self.pinned_cluster;
         if catalogs.iter().any(is_pinned)
@@ -257,7 +239,7 @@ impl TimelineArgs {
 
     /// The timeline of a point. The newest one is no default, because after a disaster it is often
     /// that of an empty cluster.
-    pub(super) fn catalog_at(self, archive: &Archive, point: Point) -> anyhow::Result<Catalog> {
+    pub(super) fn catalog_at(self, archive: &Archive, point: Point) -> Result<Catalog> {
         // A recovery may name a timeline that is still empty. Its refusal leads to the former ones.
         if let (Some(cluster), Some(number)) = (self.cluster_id, self.timeline)
             && archive.timelines(Some(cluster))?.contains(&Timeline { cluster, number })
@@ -274,18 +256,16 @@ impl TimelineArgs {
                 let ranges = it.ranges().into_iter();
                 let ranges =
                     ranges.map(|it| format!("{} to {}", it.first_revision, it.last_revision));
-                match ranges.collect::<Vec<_>>().join(" and ") {
-                    ranges if ranges.is_empty() => {
-                        format!("{} (nothing restorable)", it.timeline.number)
-                    }
+                match ranges.collect::<Vec<_>>().join(" and ").as_str() {
+                    "" => format!("{} (nothing restorable)", it.timeline.number),
                     ranges => format!("{} (revisions {ranges})", it.timeline.number),
                 }
             };
-            bail!(BadInput(format!(
+            refuse!(
                 "the cluster has the timelines {}; choose one with {TIMELINE}, or give {AT} with \
                  a time",
                 catalogs.iter().map(describe).collect::<Vec<_>>().join(", ")
-            )));
+            );
         }
         Ok(catalogs.swap_remove(0))
     }
@@ -296,7 +276,7 @@ impl TimelineArgs {
         self,
         archive: &Archive,
         point: Option<Point>,
-    ) -> anyhow::Result<(Catalog, Option<String>)> {
+    ) -> Result<(Catalog, Option<String>)> {
         let mut catalogs = if self.timeline.is_none() { self.catalogs(archive)? } else { vec![] };
         let has_point = |catalog: &Catalog| match point {
             None => true,
@@ -320,11 +300,7 @@ impl TimelineArgs {
     }
 
     /// A warning if `latest` was taken from a former timeline because the last one is still empty.
-    pub(super) fn outdated_warning(
-        self,
-        reader: &Reader,
-        point: Point,
-    ) -> anyhow::Result<Option<String>> {
+    pub(super) fn outdated_warning(self, reader: &Reader, point: Point) -> Result<Option<String>> {
         if self.timeline.is_some() || !matches!(point, Point::Latest) {
             return Ok(None);
         }

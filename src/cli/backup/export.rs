@@ -1,23 +1,16 @@
 //! The command `quorate backup export`, which writes a snapshot file from the backups.
 
-use std::fs::File;
-use std::io::{self, ErrorKind, Seek};
-use std::path::{Path, PathBuf};
-use std::process::ExitCode;
+use std::io::{self, Seek};
 
-use anyhow::Context;
 use quorate_backup::setting::AT;
 use quorate_backup::{Point, Reader, Timeline};
 use quorate_cluster::render::caller::WARNING_PREFIX;
-use quorate_engine::snapshot_file::{FileError, PackedFile, read_stored_records};
 
 use super::args::{POINT_HELP, StoreArgs, TimelineArgs};
 use super::{print_reach, print_warnings, run_interruptibly};
-use crate::cli::BadInput;
-use crate::cli::inspect::human_bytes;
-use crate::cli::next_command::shell_quote;
+use crate::cli::prelude::*;
+use crate::cli::snapshot::OutputFile;
 use crate::cli::snapshot::format::FormatArgs;
-use crate::cli::snapshot::save::{create_partial_file, persist};
 
 pub(super) const TO_STDOUT_FLAG: &str = "to-stdout";
 
@@ -51,19 +44,14 @@ pub(super) struct Args {
     pub(super) store: StoreArgs,
 }
 
-pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
+pub(super) fn run(args: Args) -> Result<ExitCode> {
     // clap would name the flag, also for a time in a spec.
     let invalid = |why: &str| BadInput(format!("invalid value '{}' for {AT}: {why}", args.at));
     let at: Point = args.at.parse().map_err(invalid)?;
     let (archive, _scratch) = args.store.open(&[])?;
-    let (partial, mut written) = if args.to_stdout {
-        (None, archive.scratch.file()?)
-    } else {
-        let partial = create_partial_file(&args.file)?;
-        check_replaceable(&args.file)?;
-        let written = partial.as_file().try_clone()?;
-        (Some(partial), written)
-    };
+    let output = (!args.to_stdout).then(|| OutputFile::create(&args.file)).transpose()?;
+    let mut written =
+        output.as_ref().map_or_else(|| archive.scratch.file(), |it| it.file().try_clone())?;
     let file = written.try_clone()?;
     let (origin, revision, bytes) = run_interruptibly(move |bar| {
         if let Some(name) = args.snapshot {
@@ -101,35 +89,19 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
              writes; raise its quota-backend-bytes"
         );
     }
-    let Some(partial) = partial else {
+    if let Some(output) = output {
+        finish(output, &origin, revision)?;
+    } else {
         written.rewind()?;
         io::copy(&mut written, &mut io::stdout()).context("cannot send the file")?;
-        return Ok(ExitCode::SUCCESS);
-    };
-    persist(partial, &args.file)
-        .with_context(|| format!("cannot write {}", shell_quote(&args.file)))?;
-    print_success(&args.file, &origin, revision, written.metadata()?.len());
+    }
     Ok(ExitCode::SUCCESS)
 }
 
-pub(super) fn print_success(file: &Path, origin: &str, revision: i64, bytes: u64) {
-    let (path, size) = (shell_quote(file), human_bytes(bytes));
+pub(super) fn finish(output: OutputFile, origin: &str, revision: i64) -> Result<()> {
+    let (path, size) = (shell_quote(&output.target), human_bytes(output.persist()?));
     println!("Exported revision {revision} of {origin} to {path} ({size}).");
     println!("Restore it with: quorate snapshot restore {path} --data-dir DIR");
     println!("For an upstream etcd, use etcdutl in the place of quorate.");
-}
-
-/// Only a snapshot or an empty file is replaced, so that a typing error cannot destroy the key.
-pub(in crate::cli) fn check_replaceable(path: &Path) -> anyhow::Result<()> {
-    if path.metadata().is_ok_and(|it| it.len() > 0) {
-        let file = File::open(path).with_context(|| format!("cannot read {}", path.display()))?;
-        let stop_at_first_record = |_| Err(ErrorKind::Interrupted.into());
-        if let Ok(None) = PackedFile::open(&file)
-            && let Err(FileError::NotASnapshot(_)) = read_stored_records(file, stop_at_first_record)
-        {
-            let text = format!("{} exists and is no snapshot; name another file", path.display());
-            return Err(BadInput(text).into());
-        }
-    }
     Ok(())
 }

@@ -1,8 +1,5 @@
 //! The command `quorate backup find`, which lists the archived changes of keys.
 
-use std::process::ExitCode;
-
-use anyhow::ensure;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use quorate_backup::{Reader, format_time};
 use quorate_cluster::Timestamp;
@@ -12,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::args::{KeyArgs, KeyFormat, StoreArgs, TimelineArgs};
 use super::{print_reach, print_warnings, run_interruptibly};
-use crate::cli::inspect::human_bytes;
+use crate::cli::prelude::*;
 
 /// List when a key was written and deleted
 ///
@@ -32,7 +29,7 @@ pub(super) struct Args {
     pub(super) store: StoreArgs,
 }
 
-pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
+pub(super) fn run(args: Args) -> Result<ExitCode> {
     let (archive, _scratch) = args.store.open(&[])?;
     run_interruptibly(move |bar| {
         let (mut has_found, mut is_complete) = (false, true);

@@ -1,16 +1,14 @@
 //! The command `quorate backup get`, which prints old values or writes them back.
 
 use std::cell::Cell;
-use std::process::ExitCode;
 
-use anyhow::{Context, ensure};
 use indicatif::ProgressBar;
 use quorate_backup::{Destination, OldKeys, Point, PutOutcome, Reader};
 
 use super::args::{KeyArgs, KeyFormat, POINT_HELP, SourceArgs, StoreArgs, TimelineArgs};
 use super::find::{printable, printable_line, to_json};
 use super::{print_reach, print_warnings, run_interruptibly};
-use crate::cli::EXIT_DEGRADED;
+use crate::cli::prelude::*;
 
 /// Print keys as they were at a time or revision, or write them back
 ///
@@ -43,7 +41,7 @@ pub(super) struct Args {
     pub(super) source: SourceArgs,
 }
 
-pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
+pub(super) fn run(args: Args) -> Result<ExitCode> {
     let source = args.put.then(|| args.source.source()).transpose()?;
     let (archive, _scratch) = args.store.open(&[])?;
     run_interruptibly(move |bar| {
@@ -83,7 +81,7 @@ fn put_keys(
     revision: i64,
     overwrites: bool,
     bar: &ProgressBar,
-) -> anyhow::Result<ExitCode> {
+) -> Result<ExitCode> {
     let total = keys.len();
     let [written, unchanged, different, expired, large] = &[const { Cell::new(0_usize) }; 5];
     let count = |key: &[u8], outcome| {

@@ -5,10 +5,8 @@
 
 use std::ffi::OsString;
 use std::io::{self, ErrorKind, IsTerminal, Write, stderr, stdout};
-use std::path::PathBuf;
-use std::process::{ExitCode, Stdio};
+use std::process::Stdio;
 
-use anyhow::{Context, bail};
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Command, Subcommand};
 use quorate_io::StopSignals;
@@ -16,12 +14,11 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, ChildStderr};
 
-use super::export::{TO_STDOUT_FLAG, check_replaceable, print_success};
+use super::export::{TO_STDOUT_FLAG, finish};
 use super::relay;
-use crate::access::{BackupCall, Cluster, Intent};
-use crate::cli::BadInput;
-use crate::cli::cluster_command::ClusterCommand;
-use crate::cli::snapshot::save::{check_download, create_partial_file, persist};
+use crate::access::BackupCall;
+use crate::cli::prelude::*;
+use crate::cli::snapshot::OutputFile;
 use crate::cli::view::has_keyboard;
 
 /// The plugin's own `--namespace` is that of the cluster, so the one of `undelete` has this name.
@@ -118,7 +115,7 @@ impl ClusterCommand for Args {
         if self.arguments.iter().any(|it| it == "--put") { Intent::Change } else { Intent::Read }
     }
 
-    async fn carry_out(self, cluster: &Cluster) -> anyhow::Result<ExitCode> {
+    async fn carry_out(self, cluster: &Cluster) -> Result<ExitCode> {
         // Only a terminal in the pod shows the progress, and passes Ctrl-C on.
         let has_terminal = self.file.is_none()
             && has_keyboard()
@@ -126,10 +123,9 @@ impl ClusterCommand for Args {
             && stderr().is_terminal();
         let (intent, mut arguments) = (self.intent(), self.arguments);
         if arguments.iter().any(|it| it.to_str().is_none()) {
-            bail!(BadInput(
+            refuse!(
                 "Kubernetes passes on only arguments in UTF-8; name the key by a shorter --prefix"
-                    .into()
-            ));
+            );
         }
         if !has_terminal {
             arguments.splice(..0, ["backup", "relay", "--"].map(OsString::from));
@@ -140,8 +136,7 @@ impl ClusterCommand for Args {
             has_terminal,
         })?);
         let mut signals = StopSignals::new()?;
-        let partial = self.file.as_deref().map(create_partial_file).transpose()?;
-        self.file.as_deref().map(check_replaceable).transpose()?;
+        let partial = self.file.as_deref().map(OutputFile::create).transpose()?;
         if !has_terminal {
             command.stdin(Stdio::piped()).stdout(Stdio::piped());
         }
@@ -151,7 +146,7 @@ impl ClusterCommand for Args {
             .spawn()
             .context("cannot run kubectl")?;
         let write = |bytes: &[u8]| match &partial {
-            Some(partial) => partial.as_file().write_all(bytes),
+            Some(partial) => partial.file().write_all(bytes),
             None => match stdout().write_all(bytes) {
                 // Keys are not left half written only because nobody reads the report.
                 Err(error) if error.kind() == ErrorKind::BrokenPipe && intent == Intent::Change => {
@@ -173,13 +168,11 @@ impl ClusterCommand for Args {
             }
             bail!("interrupted");
         };
-        if let Some((file, partial)) = self.file.zip(partial).filter(|_| code == 0) {
-            let checked = check_download(partial.path()).await;
+        if let Some(partial) = partial.filter(|_| code == 0) {
+            let checked = partial.check().await;
             let checked =
                 checked.context("the file has not arrived intact; run the command again")?;
-            let bytes = partial.as_file().metadata()?.len();
-            persist(partial, &file).with_context(|| format!("cannot write {}", file.display()))?;
-            print_success(&file, &self.name, checked.summary.revision, bytes);
+            finish(partial, &self.name, checked.summary.revision)?;
         }
         Ok(ExitCode::from(code))
     }
@@ -190,7 +183,7 @@ impl ClusterCommand for Args {
 async fn wait_for_exit(
     kubectl: &mut Child,
     write: impl FnMut(&[u8]) -> io::Result<()>,
-) -> anyhow::Result<u8> {
+) -> Result<u8> {
     let errors = pass_errors_on(kubectl.stderr.take().context("kubectl has no pipe")?);
     let (input, Some(output)) = (kubectl.stdin.take(), kubectl.stdout.take()) else {
         errors.await?;
@@ -215,7 +208,7 @@ async fn wait_for_exit(
     code.context("the command in the backup job's pod was not heard to its end; run it again")
 }
 
-async fn pass_errors_on(errors: ChildStderr) -> anyhow::Result<()> {
+async fn pass_errors_on(errors: ChildStderr) -> Result<()> {
     let mut lines = BufReader::new(errors).split(b'\n');
     while let Some(line) = lines.next_segment().await? {
         let line = String::from_utf8_lossy(&line);

@@ -1,15 +1,11 @@
 //! The command `quorate backup list`, which shows what can be restored.
 
-use std::process::ExitCode;
-
 use quorate_backup::{Catalog, FullState, RestorableRange, Timeline, format_time};
 use serde::Serialize;
 
 use super::args::{StoreArgs, TimelineArgs};
 use super::run_interruptibly;
-use crate::cli::EXIT_DEGRADED;
-use crate::cli::inspect::human_bytes;
-use crate::cli::status::OutputFormat;
+use crate::cli::prelude::*;
 
 /// Show the backups in a store, and what can be restored from them
 ///
@@ -17,9 +13,8 @@ use crate::cli::status::OutputFormat;
 /// the content. The exit code is 3 if something is damaged or missing, or if there is no backup.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
-    /// The output format
-    #[arg(short, long, value_enum, default_value = "table")]
-    output: OutputFormat,
+    #[command(flatten)]
+    output: OutputArg,
     #[command(flatten)]
     timelines: TimelineArgs,
     #[command(flatten)]
@@ -45,59 +40,52 @@ struct ListedFull {
     extra: bool,
 }
 
-pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
+pub(super) fn run(args: Args) -> Result<ExitCode> {
     let (archive, _scratch) = args.store.open_without_keys()?;
     let (store, is_chosen) = (archive.store.location().clone(), args.timelines.is_chosen());
     let catalogs = run_interruptibly(move |_| args.timelines.catalogs(&archive))?;
-    let to_listing = |it: &Catalog| Listing {
-        timeline: it.timeline,
-        bytes: it.bytes(),
-        restorable: it.ranges(),
-        log_index: it.log_index(),
-        fulls: it
-            .fulls()
-            .into_iter()
-            .map(|full| ListedFull { extra: it.is_extra(&full), full })
-            .collect(),
-        problems: it.problems(),
+    let listings: Vec<_> = catalogs.iter().map(Listing::of).collect();
+    let fix = if is_chosen {
+        "Without --timeline and --cluster-id, all are listed"
+    } else {
+        "Give the same --store as to the job"
     };
-    let listings: Vec<_> = catalogs.iter().map(to_listing).collect();
+    args.output.print(&listings, || match &listings[..] {
+        [] => vec![format!("No backups were found in {store}. {fix}.")],
+        all => all.iter().flat_map(Listing::to_lines).collect(),
+    })?;
     let is_intact = !listings.is_empty() && listings.iter().all(|it| it.problems.is_empty());
-    let code = if is_intact { ExitCode::SUCCESS } else { ExitCode::from(EXIT_DEGRADED) };
-    if args.output.print_unless_table(&listings)? {
-        return Ok(code);
+    Ok(ExitCode::from(if is_intact { 0 } else { EXIT_DEGRADED }))
+}
+
+impl Listing {
+    fn of(it: &Catalog) -> Listing {
+        let fulls =
+            it.fulls().into_iter().map(|full| ListedFull { extra: it.is_extra(&full), full });
+        Listing {
+            timeline: it.timeline,
+            bytes: it.bytes(),
+            restorable: it.ranges(),
+            log_index: it.log_index(),
+            fulls: fulls.collect(),
+            problems: it.problems(),
+        }
     }
-    if listings.is_empty() {
-        let fix = if is_chosen {
-            "Without --timeline and --cluster-id, all are listed"
-        } else {
-            "Give the same --store as to the job"
-        };
-        println!("No backups were found in {store}. {fix}.");
-    }
-    for Listing { timeline, bytes, restorable, fulls, problems, .. } in listings {
-        println!(
-            "Cluster {}, timeline {} ({})",
-            timeline.cluster,
-            timeline.number,
-            human_bytes(bytes)
+
+    fn to_lines(&self) -> Vec<String> {
+        let (Timeline { cluster, number }, size) = (self.timeline, human_bytes(self.bytes));
+        let mut lines = vec![format!("Cluster {cluster}, timeline {number} ({size})")];
+        lines.extend(
+            self.restorable.iter().map(|it| format!("  restorable  {}", describe_range(it))),
         );
-        for range in &restorable {
-            println!("  restorable  {}", describe_range(range));
+        for ListedFull { full, extra } in &self.fulls {
+            let (time, size) = (format_time(full.time), human_bytes(full.bytes));
+            let extra = if *extra { ", extra" } else { "" };
+            lines.push(format!("  full        revision {}, {time}, {size}{extra}", full.revision));
         }
-        for ListedFull { full: FullState { revision, time, bytes }, extra } in fulls {
-            println!(
-                "  full        revision {revision}, {}, {}{}",
-                format_time(time),
-                human_bytes(bytes),
-                if extra { ", extra" } else { "" }
-            );
-        }
-        for problem in problems {
-            println!("  damaged     {problem}");
-        }
+        lines.extend(self.problems.iter().map(|it| format!("  damaged     {it}")));
+        lines
     }
-    Ok(code)
 }
 
 pub(super) fn describe_range(range: &RestorableRange) -> String {

@@ -14,23 +14,19 @@ mod verify;
 
 use std::convert::Infallible;
 use std::os::unix::process::{CommandExt, parent_id};
-use std::process::ExitCode;
-use std::time::Duration;
 
-use anyhow::{bail, ensure};
-use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use indicatif::ProgressBar;
 use quorate_backup::setting::set_caller;
-use quorate_backup::{BackupError, Catalog, block_on};
-use quorate_cluster::render::caller::{Caller, ERROR_PREFIX, WARNING_PREFIX};
+use quorate_backup::{BackupError, Catalog};
+use quorate_cluster::render::caller::{Caller, WARNING_PREFIX};
 use quorate_io::StopSignals;
 use rustix::process::{Signal, set_parent_process_death_signal};
 
 pub(super) use self::args::ScratchGuard;
-pub(super) use self::export::check_replaceable;
-use super::cluster_command::{self, print_progress};
-use super::{BadInput, EXIT_HOME_LOCKED};
+use super::EXIT_HOME_LOCKED;
+use super::prelude::*;
 pub(super) use crate::access::OWN_PROGRAM;
-use crate::access::{BackupCall, Cluster, HomeSelector, Intent};
+use crate::access::{BackupCall, HomeSelector};
 
 /// Back up a cluster continuously, and restore any moment of it
 ///
@@ -75,7 +71,7 @@ enum Command {
     },
 }
 
-pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
+pub(crate) fn run(args: Args) -> Result<ExitCode> {
     let store = match &*args.command {
         Command::Run(run::Args { store, .. })
         | Command::Now(now::Args { store, .. })
@@ -112,42 +108,31 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
 }
 
 /// This command once more, with the store, the key and the members of the cluster in a home.
-fn command_for_home(home: HomeSelector, intent: Intent) -> anyhow::Result<std::process::Command> {
+fn command_for_home(home: HomeSelector, intent: Intent) -> Result<std::process::Command> {
     let is_named = home.dir.is_some();
     // Not even a command that only reads takes the backups of a cluster elsewhere on this machine.
-    let opening = async { Ok(Cluster::open(home.into(), Intent::Change, print_progress).await?) };
-    let cluster = match cluster_command::block_on(opening) {
-        Err(error) if !is_named => {
-            bail!(BadInput(format!("name a store with --store, because {error}")))
-        }
+    let cluster = match block_on(Cluster::open(home.into(), Intent::Change)) {
+        Err(error) if !is_named => refuse!("name a store with --store, because {error}"),
         found => found?,
     };
     let arguments = std::env::args_os().skip(1).collect();
-    Ok(cluster.backup_command(BackupCall { arguments, intent, has_terminal: false })?)
+    cluster.backup_command(BackupCall { arguments, intent, has_terminal: false })
 }
 
 /// Runs a command that uses the blocking functions of [`quorate_backup`].
-pub(super) fn run_blocking(
-    command: impl FnOnce() -> anyhow::Result<ExitCode>,
-) -> anyhow::Result<ExitCode> {
+pub(super) fn run_blocking(command: impl FnOnce() -> Result<ExitCode>) -> Result<ExitCode> {
     if let Some(caller) = find_caller() {
         set_caller(caller);
     }
-    let runtime =
-        tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
+    let runtime = super::snapshot::build_runtime()?;
     let entered = runtime.enter();
     let result = command();
     drop(entered);
     // Interrupted threads end with the process. They would panic if the runtime ended first.
     std::mem::forget(runtime);
     result.or_else(|error| match error.downcast_ref() {
-        Some(BackupError::Invalid(_) | BackupError::Damaged(_)) => {
-            bail!(BadInput(error.to_string()))
-        }
-        Some(BackupError::Owned(_)) => {
-            eprintln!("{ERROR_PREFIX}{error}");
-            Ok(ExitCode::from(EXIT_HOME_LOCKED))
-        }
+        Some(BackupError::Invalid(_) | BackupError::Damaged(_)) => refuse!("{error}"),
+        Some(BackupError::Owned(_)) => bail!(Failure(EXIT_HOME_LOCKED, error.to_string())),
         _ => Err(error),
     })
 }
@@ -158,7 +143,7 @@ fn find_caller() -> Option<Caller> {
     Caller::from_variable(&std::env::var(Caller::VARIABLE).ok()?, subcommand.to_str()?)
 }
 
-fn run_as_child(parent: u32, arguments: &[String]) -> anyhow::Result<ExitCode> {
+fn run_as_child(parent: u32, arguments: &[String]) -> Result<ExitCode> {
     set_parent_process_death_signal(Some(Signal::TERM))?;
     ensure!(parent_id() == parent, "the parent process has ended");
     Err(std::process::Command::new(OWN_PROGRAM).arg0("quorate").args(arguments).exec().into())
@@ -168,15 +153,12 @@ const PROGRESS_LOG_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Runs `work` on another thread with a progress line, until it ends or a signal arrives.
 pub(super) fn run_interruptibly<T: Send + 'static>(
-    work: impl FnOnce(&ProgressBar) -> anyhow::Result<T> + Send + 'static,
-) -> anyhow::Result<T> {
+    work: impl FnOnce(&ProgressBar) -> Result<T> + Send + 'static,
+) -> Result<T> {
     let mut signals = StopSignals::new()?;
-    let style = ProgressStyle::with_template("{spinner} {msg} ({elapsed})")?;
-    let bar = ProgressBar::new_spinner().with_style(style).with_finish(ProgressFinish::AndClear);
-    bar.set_message("listing the backups");
-    bar.enable_steady_tick(Duration::from_millis(100));
+    let bar = super::progress::spinner("listing the backups");
     let shown = bar.clone();
-    let result = block_on(async {
+    let result = quorate_backup::block_on(async {
         tokio::select! {
             result = tokio::task::spawn_blocking(move || work(&bar)) => result?,
             () = signals.wait_for_signal() => bail!("interrupted ({})", shown.message()),

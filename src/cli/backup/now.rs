@@ -1,15 +1,10 @@
 //! The command `quorate backup now`, which has the job take a full and waits for it.
 
-use std::process::ExitCode;
-use std::time::Duration;
-
-use anyhow::Context as _;
 use quorate_backup::format_time;
 
 use super::args::{SourceArgs, StoreArgs, TimelineArgs};
 use super::run_interruptibly;
-use crate::cli::inspect::human_bytes;
-use crate::cli::status::OutputFormat;
+use crate::cli::prelude::*;
 
 /// Have the job take a full backup now, and wait until it is stored
 ///
@@ -23,9 +18,8 @@ pub(super) struct Args {
     /// Fail if the full backup is not stored within this time
     #[arg(long, value_name = "N", default_value_t = 1800)]
     timeout_seconds: u32,
-    /// The output format
-    #[arg(short, long, value_enum, default_value = "table")]
-    output: OutputFormat,
+    #[command(flatten)]
+    output: OutputArg,
     #[command(flatten)]
     timelines: TimelineArgs,
     #[command(flatten)]
@@ -34,7 +28,7 @@ pub(super) struct Args {
     source: SourceArgs,
 }
 
-pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
+pub(super) fn run(args: Args) -> Result<ExitCode> {
     let (archive, _scratch) = args.store.open_without_keys()?;
     let source = args.source.has_endpoints().then(|| args.source.source()).transpose()?;
     let full = run_interruptibly(move |bar| {
@@ -44,9 +38,8 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
         bar.set_message("waiting for the job");
         Ok(archive.request_full(timeline, Duration::from_secs(args.timeout_seconds.into()))?)
     })?;
-    if !args.output.print_unless_table(&full)? {
-        let (time, size) = (format_time(full.time), human_bytes(full.bytes));
-        println!("Stored a full backup of revision {}, {time}, {size}", full.revision);
-    }
+    let (time, size) = (format_time(full.time), human_bytes(full.bytes));
+    let line = format!("Stored a full backup of revision {}, {time}, {size}", full.revision);
+    args.output.print(&full, || vec![line])?;
     Ok(ExitCode::SUCCESS)
 }

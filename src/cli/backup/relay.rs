@@ -6,16 +6,15 @@
 
 use std::io::{self, Read, Write};
 use std::os::unix::process::CommandExt;
-use std::process::{Command, ExitCode, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::Arc;
-use std::time::Duration;
 
-use anyhow::Context;
 use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 use super::OWN_PROGRAM;
+use crate::cli::prelude::*;
 
 const MAX_FRAME_BYTES: u16 = u16::MAX;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -23,7 +22,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const STOP_POLLS: usize = 150;
 
 /// Runs `quorate` with these arguments, in the pod.
-pub(super) fn send(arguments: &[String]) -> anyhow::Result<ExitCode> {
+pub(super) fn send(arguments: &[String]) -> Result<ExitCode> {
     let mut command = Command::new(OWN_PROGRAM);
     let mut child = command
         .arg0("quorate")

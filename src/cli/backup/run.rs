@@ -1,11 +1,9 @@
 //! The command `quorate backup run`, which is the backup job.
 
 use std::os::unix::process::CommandExt as _;
-use std::process::{Command, ExitCode};
+use std::process::Command;
 use std::sync::Arc;
-use std::time::Duration;
 
-use anyhow::bail;
 use clap::value_parser;
 use quorate_backup::{Job, JobOptions, Retention, Schedule, Timeline, block_on, serve_pages};
 use quorate_cluster::Timestamp;
@@ -18,7 +16,8 @@ use quorate_node::listen_urls;
 
 use super::OWN_PROGRAM;
 use super::args::{SourceArgs, StoreArgs};
-use crate::cli::{BadInput, logging};
+use crate::cli::logging;
+use crate::cli::prelude::*;
 
 /// How long the last changes may take to be stored after a signal.
 const STOP_TIMEOUT: Duration = Duration::from_secs(15);
@@ -92,7 +91,7 @@ fn parse_timeline(text: &str) -> Result<Timeline, &'static str> {
         .ok_or("write a cluster ID, a slash and a number, as `quorate backup list` shows them")
 }
 
-pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
+pub(super) fn run(args: Args) -> Result<ExitCode> {
     let source = args.source.source()?;
     let mut signals = StopSignals::new()?;
     let (archive, scratch) = args.store.open(&args.recipient)?;

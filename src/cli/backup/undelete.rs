@@ -1,9 +1,7 @@
 //! The command `quorate backup undelete`, which brings back a deleted prefix or Kubernetes namespace.
 
 use std::ffi::OsString;
-use std::process::ExitCode;
 
-use anyhow::bail;
 use quorate_backup::undelete::{
     DEFAULT_ETCD_PREFIX, Deletion, Moment, Namespace, Plan, Severity, Target, Undelete,
 };
@@ -12,7 +10,7 @@ use quorate_backup::{Destination, Point, Reader, format_time};
 use super::args::{SourceArgs, StoreArgs, TimelineArgs};
 use super::find::printable_line;
 use super::{print_reach, print_warnings, run_interruptibly};
-use crate::cli::{BadInput, EXIT_DEGRADED};
+use crate::cli::prelude::*;
 
 /// The length of a list without `--list`. Losses are always listed completely.
 const SHORT_LIST_KEYS: usize = 10;
@@ -65,11 +63,11 @@ pub(super) struct Args {
     pub(super) source: SourceArgs,
 }
 
-pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
+pub(super) fn run(args: Args) -> Result<ExitCode> {
     let target = match (args.namespace.clone(), &args.prefix) {
         (Some(namespace), _) => Target::Namespace(namespace),
         (_, Some(prefix)) if !prefix.is_empty() => Target::Prefix(prefix.as_encoded_bytes().into()),
-        _ => bail!(BadInput("--prefix is empty; give the beginning of the keys".to_owned())),
+        _ => refuse!("--prefix is empty; give the beginning of the keys"),
     };
     let source = args.source.source()?;
     let (archive, _scratch) = args.store.open(&[])?;
@@ -105,18 +103,18 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
             bar.suspend(|| print_moment(&moment));
             let revision = moment.deletion.revision_before();
             if args.put && lag.is_some() {
-                bail!(BadInput(format!(
+                refuse!(
                     "nothing was written, because the backups are behind, and an older value would \
                      stand in the way of the right one; repeat this once the job has caught up, or \
                      confirm this deletion with --at {revision}"
-                )));
+                );
             }
             if args.put && moment.is_ambiguous {
                 let revision = moment.lead_up.map_or(revision, |it| it.revision_before());
-                bail!(BadInput(format!(
+                refuse!(
                     "nothing was written, because keys were also deleted later or just before; \
                      choose a deletion with --at, such as --at {revision}"
-                )));
+                );
             }
             Point::Revision(revision)
         };
@@ -136,17 +134,14 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
 
 fn print_moment(moment: &Moment) {
     let describe = |it: &Deletion| {
-        let size = it.keys.map(|it| format!(" of {}", count_keys(it))).unwrap_or_default();
+        let size = it.keys.map(|it| format!(" of {}", count(it, "key"))).unwrap_or_default();
         let time = it.time.map(|it| format!(", {}", format_time(it))).unwrap_or_default();
         format!("deletion{size} began at revision {}{time}", it.revision)
     };
     println!("The {}.", describe(&moment.deletion));
     for other in &moment.others {
-        println!(
-            "  Another {}; for that one, add --at {}.",
-            describe(other),
-            other.revision_before()
-        );
+        let revision = other.revision_before();
+        println!("  Another {}; for that one, add --at {revision}.", describe(other));
     }
 }
 
@@ -155,7 +150,7 @@ fn print_plan(args: &Args, undelete: &Undelete<'_>, plan: &Plan, revision: i64) 
     println!(
         "{} {} as of revision {revision} to cluster {} at {endpoint} (there already: {}).",
         if args.put { "Wrote" } else { "Would write" },
-        count_keys(plan.writes.len()),
+        count(plan.writes.len(), "key"),
         status.cluster,
         plan.present
     );
@@ -190,14 +185,8 @@ fn print_plan(args: &Args, undelete: &Undelete<'_>, plan: &Plan, revision: i64) 
 
 fn print_list(lines: impl ExactSizeIterator<Item = String>, limit: Option<usize>) {
     let (total, limit) = (lines.len(), limit.unwrap_or(usize::MAX));
-    for line in lines.take(limit) {
-        println!("  {line}");
-    }
+    print_lines(lines.take(limit).map(|it| format!("  {it}")));
     if total > limit {
         println!("  and {} more, which --list names", total - limit);
     }
-}
-
-fn count_keys(count: usize) -> String {
-    format!("{count} {}", if count == 1 { "key" } else { "keys" })
 }

@@ -1,18 +1,11 @@
 //! The command `quorate backup verify`, which runs a drill.
 
-use std::path::Path;
-use std::process::ExitCode;
-use std::time::Duration;
-
-use anyhow::{anyhow, bail};
 use quorate_backup::{BackupError, Comparison, Drill, DrillReport, Reader, RestoreReport};
 
 use super::args::{SourceArgs, StoreArgs, TimelineArgs};
 use super::list::describe_range;
 use super::{OWN_PROGRAM, run_interruptibly};
-use crate::cli::EXIT_DEGRADED;
-use crate::cli::inspect::human_bytes;
-use crate::cli::status::OutputFormat;
+use crate::cli::prelude::*;
 
 /// Check all objects, restore the backup, and compare it with the cluster
 ///
@@ -22,9 +15,8 @@ use crate::cli::status::OutputFormat;
 #[command(after_help = "Exit codes: 0 good · 1 damaged, different or failed · 2 bad input · \
                         3 restored, but the cluster gave no hash")]
 pub(super) struct Args {
-    /// The output format
-    #[arg(short, long, value_enum, default_value = "table")]
-    output: OutputFormat,
+    #[command(flatten)]
+    output: OutputArg,
     #[command(flatten)]
     timelines: TimelineArgs,
     #[command(flatten)]
@@ -33,7 +25,7 @@ pub(super) struct Args {
     source: SourceArgs,
 }
 
-pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
+pub(super) fn run(args: Args) -> Result<ExitCode> {
     let compares = args.source.has_endpoints();
     let source = compares.then(|| args.source.source()).transpose()?;
     let (archive, _scratch) = args.store.open(&[])?;
@@ -45,9 +37,7 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
         let reader = Reader { archive: &archive, catalog, progress: &|it| bar.set_message(it) };
         Ok(Drill { reader, source, program: Path::new(OWN_PROGRAM) }.run()?)
     })?;
-    if !args.output.print_unless_table(&report)? {
-        print_report(&report);
-    }
+    args.output.print(&report, || describe(&report))?;
     if let Some(warning) = &report.warning {
         eprintln!("warning: {warning}");
     }
@@ -69,24 +59,24 @@ fn suggest_cluster_id(error: anyhow::Error) -> anyhow::Error {
     }
 }
 
-fn print_report(DrillReport { timeline, objects, problems, good, restore, .. }: &DrillReport) {
-    println!("Cluster {}, timeline {} (objects: {objects})", timeline.cluster, timeline.number);
-    for problem in problems {
-        println!("  damaged   {problem}");
-    }
-    for range in good {
-        println!("  good      {}", describe_range(range));
-    }
+fn describe(
+    DrillReport { timeline, objects, problems, good, restore, .. }: &DrillReport,
+) -> Vec<String> {
+    let (cluster, number) = (timeline.cluster, timeline.number);
+    let mut lines = vec![format!("Cluster {cluster}, timeline {number} (objects: {objects})")];
+    lines.extend(problems.iter().map(|it| format!("  damaged   {it}")));
+    lines.extend(good.iter().map(|it| format!("  good      {}", describe_range(it))));
     let Some(RestoreReport { revision, bytes, millis, comparison, .. }) = restore else {
-        return println!("  good      nothing");
+        return [lines, vec!["  good      nothing".to_owned()]].concat();
     };
-    let seconds = Duration::from_millis(*millis).as_secs_f64();
-    println!("  restored  revision {revision}, {} in {seconds:.1} s", human_bytes(*bytes));
-    match comparison {
-        Comparison::Equal(member) => println!("  hash      equal to that of member {member}"),
+    let (size, seconds) = (human_bytes(*bytes), Duration::from_millis(*millis).as_secs_f64());
+    lines.push(format!("  restored  revision {revision}, {size} in {seconds:.1} s"));
+    lines.push(match comparison {
+        Comparison::Equal(member) => format!("  hash      equal to that of member {member}"),
         Comparison::Different(member) => {
-            println!("  hash      differs from that of member {member}");
+            format!("  hash      differs from that of member {member}")
         }
-        Comparison::Skipped(reason) => println!("  hash      not compared: {reason}"),
-    }
+        Comparison::Skipped(reason) => format!("  hash      not compared: {reason}"),
+    });
+    lines
 }

@@ -1,25 +1,22 @@
 //! The commands `quorate bench put`, `range` and `txn`. Each operation of such a load is one call
 //! of etcd's key-value API.
 
-use std::process::ExitCode;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::Message;
 use quorate_bench::frame_message;
 use quorate_io::StopSignals;
 use quorate_io::proto::etcdserverpb as pb;
+use serde_json::json;
 
-use super::keys::{Keys, random_value};
-use super::load::{LoadOutcome, LoadSettings, Workload, connect_all, run_load};
-use super::options::{
-    ClientOptions, KeyOptions, KeySelection, LoadOptions, OutputArg, SeedArg, TargetOptions,
-    ValueOptions,
-};
+use super::keys::Keys;
+use super::load::{self, Workload};
+use super::options::{Options, ValueOptions, parse_positive_count};
 use super::report::Report;
-use crate::cli::BadInput;
+use crate::cli::prelude::*;
 
-/// The number of operations if the user chose neither a number nor a duration.
-const DEFAULT_OPERATIONS: u64 = 10_000;
+pub(super) const PUT_PATH: &str = "/etcdserverpb.KV/Put";
 
 /// Write keys, one with each call
 #[derive(Debug, clap::Args)]
@@ -79,230 +76,157 @@ pub(super) struct TxnArgs {
     ops: u64,
 }
 
-/// The options that the loads `put`, `range` and `txn` share.
-#[derive(Clone, Debug, clap::Args)]
+#[derive(Debug, clap::Args)]
 struct CommonArgs {
     #[command(flatten)]
-    target: TargetOptions,
-    #[command(flatten)]
-    clients: ClientOptions,
-    #[command(flatten)]
-    load: LoadOptions,
-    #[command(flatten)]
-    keys: KeyOptions,
-    #[command(flatten)]
-    seed: SeedArg,
-    #[command(flatten)]
-    selection: KeySelection,
-    #[command(flatten)]
-    output: OutputArg,
+    options: Options,
+    /// The number of clients; each has one operation in progress
+    #[arg(long, help_heading = "Amount", value_name = "N", default_value_t = 1)]
+    #[arg(value_parser = parse_positive_count)]
+    clients: usize,
+    /// The number of different keys
+    #[arg(long, help_heading = "Keys and values", value_name = "N", default_value_t = 100_000)]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..))]
+    key_space: u64,
+    /// Use the keys one after the other, not at random
+    #[arg(long, help_heading = "Keys and values")]
+    sequential: bool,
+}
+
+/// The request of each operation.
+#[derive(Clone, Copy)]
+enum Call {
+    Put { value_size: usize },
+    Range { limit: i64, serializable: bool },
+    Txn { value_size: usize, puts: u64, is_sequential: bool },
+}
+
+struct KvLoad(Call, Keys);
+
+impl Workload for KvLoad {
+    fn path(&self) -> &'static str {
+        match self.0 {
+            Call::Put { .. } => PUT_PATH,
+            Call::Range { .. } => "/etcdserverpb.KV/Range",
+            Call::Txn { .. } => "/etcdserverpb.KV/Txn",
+        }
+    }
+
+    fn begin(&self, operation: u64) -> Bytes {
+        let KvLoad(call, keys) = self;
+        let put = |key, number, size| pb::PutRequest {
+            key,
+            value: keys.value(number, size).into(),
+            ..Default::default()
+        };
+        match *call {
+            Call::Put { value_size } => {
+                frame_message(&put(keys.key(operation, 0), operation, value_size))
+            }
+            Call::Range { limit, serializable } => {
+                let key = keys.key(operation, 0);
+                let range_end = if limit == 1 { Bytes::new() } else { keys.range_end() };
+                let default = pb::RangeRequest::default();
+                frame_message(&pb::RangeRequest { key, range_end, limit, serializable, ..default })
+            }
+            // The other keys follow the first one. If each were chosen at random, the same key could
+            // occur twice, and members refuse such a transaction.
+            Call::Txn { value_size, puts, is_sequential } => {
+                let first = operation.wrapping_mul(puts);
+                let success = (0..puts).map(|offset| {
+                    let key = keys.key(if is_sequential { first } else { operation }, offset);
+                    let put = put(key, first.wrapping_add(offset), value_size);
+                    pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put)) }
+                });
+                frame_message(&pb::TxnRequest { success: success.collect(), ..Default::default() })
+            }
+        }
+    }
+
+    async fn complete(&self, answer: Bytes) -> Result<u64, String> {
+        let invalid = |error| format!("not an answer of etcd's API: {error}");
+        match self.0 {
+            Call::Put { .. } => pb::PutResponse::decode(answer).map(|_| 1).map_err(invalid),
+            Call::Range { .. } => {
+                Ok(pb::RangeResponse::decode(answer).map_err(invalid)?.kvs.len() as u64)
+            }
+            Call::Txn { puts, .. } => {
+                let answer = pb::TxnResponse::decode(answer).map_err(invalid)?;
+                match answer.responses.len() as u64 {
+                    done if answer.succeeded && done == puts => Ok(done),
+                    done => Err(format!("{done} of {puts} puts were made")),
+                }
+            }
+        }
+    }
 }
 
 impl CommonArgs {
-    /// Checks the options, and returns the keys that the load uses.
-    fn checked_keys(&self) -> Result<Keys, BadInput> {
-        self.clients.check_connections(&self.target)?;
-        Keys::new(&self.keys, self.selection, self.seed)
-    }
-
-    /// Connects and runs the load until it ends.
-    async fn connect_and_run<W: Workload>(&self, workload: W) -> anyhow::Result<LoadOutcome> {
-        self.target.print_unused_endpoints();
-        let mut stop = StopSignals::new()?;
-        let connections = connect_all(&self.target).await?;
-        let settings = LoadSettings {
-            clients: self.clients.clients,
-            stop_after: self.load.stop_after(DEFAULT_OPERATIONS),
-            options: self.load,
-            timeout: self.target.timeout,
-        };
-        run_load(settings, &connections, workload, &mut stop).await
-    }
-
-    /// The report on the load with this name. `operations` describes its operations for people,
-    /// such as "256 B values".
-    fn build_report(&self, load: &'static str, operations: &str, outcome: &LoadOutcome) -> Report {
-        let clients = self.clients.clients;
-        let KeySelection { key_space, sequential } = self.selection;
+    /// Runs the load with this name. `operations` describes them for people, such as "256 B values".
+    async fn run(&self, load: &'static str, call: Call, operations: &str) -> Result<Report> {
+        let &CommonArgs { ref options, clients, key_space, sequential } = self;
+        let (connections, timeout) = (options.target.connections, options.target.timeout);
+        if connections > clients {
+            // The report would name more connections than the load has used.
+            refuse!(
+                "--connections {connections} is more than --clients {clients}: each client uses \
+                 one connection"
+            );
+        }
+        let workload = Arc::new(KvLoad(call, Keys::new(&options.keys, key_space, sequential)?));
+        let mut signals = StopSignals::new()?;
+        let opened = load::connect(&options.target.log_in().await?, connections, timeout).await?;
+        let of_clients: Vec<_> = opened.into_iter().cycle().take(clients).collect();
+        let (end, stats) = load::run(options, &of_clients, workload, &mut signals).await?;
+        let (senders, seed) = (count(clients, "client"), options.keys.seed);
         let order = if sequential { "in turn" } else { "at random" };
-        let description = format!(
-            "{clients} client{}, {operations}; {key_space} keys {order} (seed {})",
-            if clients == 1 { "" } else { "s" },
-            self.seed.seed
-        );
-        let stats = &outcome.stats;
-        Report::new(load, &self.target, description)
-            .with_json_field("clients", clients)
-            .with_json_field("rate", self.load.rate().unwrap_or(0.0))
-            .with_json_field("warmUpSeconds", self.load.warm_up.as_secs_f64())
-            .with_json_field("prefix", self.keys.prefix.as_str())
-            .with_json_field("keySize", self.keys.key_size)
-            .with_json_field("keySpace", key_space)
-            .with_json_field("sequential", sequential)
-            .with_json_field("seed", self.seed.seed)
-            .with_totals(outcome.end, stats.succeeded, outcome.time, &stats.errors)
-            .with_latency(load, &stats.latencies)
+        let description =
+            format!("{senders}, {operations}; {key_space} keys {order} (seed {seed})");
+        let fields = json!({"clients": clients, "keySpace": key_space, "sequential": sequential});
+        let latencies = vec![(load, "latencyMs", stats.latencies.summary())];
+        Ok(Report { load, description, end, stats, fields: vec![fields], line: None, latencies })
     }
 }
 
-/// A load whose operations write one key each.
-struct PutWorkload {
-    keys: Keys,
-    seed: u64,
-    value_size: usize,
+pub(super) async fn run_put(PutArgs { common, value }: PutArgs) -> Result<ExitCode> {
+    let ValueOptions { value_size } = value;
+    let operations = format!("{value_size} B values");
+    let mut report = common.run("put", Call::Put { value_size }, &operations).await?;
+    report.fields.push(json!({"valueSize": value_size}));
+    report.print(&common.options)
 }
 
-impl Workload for PutWorkload {
-    const METHOD_PATH: &'static str = "/etcdserverpb.KV/Put";
-
-    fn encode_request(&self, operation: u64) -> Bytes {
-        let key = self.keys.key(self.keys.key_number(operation));
-        let value = random_value(self.seed, operation, self.value_size);
-        frame_message(&pb::PutRequest { key, value, ..Default::default() })
-    }
-
-    fn check_and_count_keys(&self, answer: Bytes) -> Result<u64, String> {
-        // Each put writes one key, so the report does not show the number of keys.
-        decode_response::<pb::PutResponse>(answer).map(|_| 0)
-    }
-}
-
-pub(super) async fn run_put(args: PutArgs) -> anyhow::Result<ExitCode> {
-    let value_size = args.value.value_size;
-    let (keys, seed) = (args.common.checked_keys()?, args.common.seed.seed);
-    let outcome = args.common.connect_and_run(PutWorkload { keys, seed, value_size }).await?;
-    let report = args.common.build_report("put", &format!("{value_size} B values"), &outcome);
-    report.with_json_field("valueSize", value_size).print(args.common.output.output)
-}
-
-/// A load whose operations read up to `limit` keys each, beginning with a chosen key.
-struct RangeWorkload {
-    keys: Keys,
-    serializable: bool,
-    limit: i64,
-}
-
-impl Workload for RangeWorkload {
-    const METHOD_PATH: &'static str = "/etcdserverpb.KV/Range";
-
-    fn encode_request(&self, operation: u64) -> Bytes {
-        let key = self.keys.key(self.keys.key_number(operation));
-        let range_end = if self.limit == 1 { Bytes::new() } else { self.keys.range_end() };
-        let (limit, serializable) = (self.limit, self.serializable);
-        frame_message(&pb::RangeRequest {
-            key,
-            range_end,
-            limit,
-            serializable,
-            ..Default::default()
-        })
-    }
-
-    fn check_and_count_keys(&self, answer: Bytes) -> Result<u64, String> {
-        let answer: pb::RangeResponse = decode_response(answer)?;
-        Ok(u64::try_from(answer.kvs.len()).unwrap_or(u64::MAX))
-    }
-}
-
-pub(super) async fn run_range(args: RangeArgs) -> anyhow::Result<ExitCode> {
+pub(super) async fn run_range(args: RangeArgs) -> Result<ExitCode> {
     let RangeArgs { common, serializable, limit, .. } = args;
-    let workload = RangeWorkload { keys: common.checked_keys()?, serializable, limit };
-    let outcome = common.connect_and_run(workload).await?;
     let kind = if serializable { "serializable" } else { "linearizable" };
-    let keys_read = outcome.stats.keys;
     let pages = if limit == 1 { String::new() } else { format!(", up to {limit} keys a call") };
-    let report = common
-        .build_report("range", &format!("{kind}{pages}"), &outcome)
-        .with_json_field("serializable", serializable)
-        .with_json_field("limit", limit)
-        .with_json_field("keysRead", keys_read)
-        .with_table_line("keys read", keys_read.to_string());
-    let code = report.print(common.output.output)?;
-    if keys_read == 0 && outcome.stats.succeeded > 0 {
+    let call = Call::Range { limit, serializable };
+    let mut report = common.run("range", call, &format!("{kind}{pages}")).await?;
+    let keys = report.stats.items;
+    report.fields.push(json!({"serializable": serializable, "limit": limit, "keysRead": keys}));
+    report.line = Some(("keys read", keys.to_string()));
+    let code = report.print(&common.options)?;
+    if keys == 0 && report.stats.succeeded > 0 {
         eprintln!("note: no key was there; write some first: quorate bench put --sequential");
     }
     Ok(code)
 }
 
-/// A load whose operations are transactions, each of which writes several keys.
-struct TxnWorkload {
-    keys: Keys,
-    seed: u64,
-    value_size: usize,
-    /// The number of keys that one transaction writes.
-    puts: u64,
-    sequential: bool,
-}
-
-impl Workload for TxnWorkload {
-    const METHOD_PATH: &'static str = "/etcdserverpb.KV/Txn";
-
-    fn encode_request(&self, operation: u64) -> Bytes {
-        // The first key is chosen, and the others follow it in their order. If each key were chosen
-        // at random, the same key could occur twice, and members refuse such a transaction.
-        let first = if self.sequential {
-            self.keys.key_number(operation.wrapping_mul(self.puts))
-        } else {
-            self.keys.key_number(operation)
-        };
-        let put = |offset: u64| {
-            let key = self.keys.key(first + offset);
-            let number = operation.wrapping_mul(self.puts).wrapping_add(offset);
-            let value = random_value(self.seed, number, self.value_size);
-            let put = pb::PutRequest { key, value, ..Default::default() };
-            pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put)) }
-        };
-        let success = (0..self.puts).map(put).collect();
-        frame_message(&pb::TxnRequest { success, ..Default::default() })
+pub(super) async fn run_txn(TxnArgs { common, value, ops }: TxnArgs) -> Result<ExitCode> {
+    let (value_size, key_space) = (value.value_size, common.key_space);
+    if ops > key_space {
+        refuse!(
+            "--ops {ops} is more than --key-space {key_space}: a transaction writes each key once"
+        );
     }
-
-    fn check_and_count_keys(&self, answer: Bytes) -> Result<u64, String> {
-        let answer: pb::TxnResponse = decode_response(answer)?;
-        let done = u64::try_from(answer.responses.len()).unwrap_or(u64::MAX);
-        if answer.succeeded && done == self.puts {
-            Ok(done)
-        } else {
-            Err(format!("{done} of {} puts were made", self.puts))
-        }
+    if (value_size as u64).saturating_mul(ops) > u64::from(u32::MAX) / 2 {
+        refuse!("--ops {ops} of {value_size} B are too large for one request");
     }
-}
-
-pub(super) async fn run_txn(args: TxnArgs) -> anyhow::Result<ExitCode> {
-    let TxnArgs { common, value: ValueOptions { value_size }, ops } = args;
-    if ops > common.selection.key_space {
-        return Err(BadInput(format!(
-            "--ops {ops} is more than --key-space {}: a transaction writes each key once",
-            common.selection.key_space
-        ))
-        .into());
-    }
-    let request_bytes = u64::try_from(value_size).unwrap_or(u64::MAX).saturating_mul(ops);
-    if request_bytes > u64::from(u32::MAX) / 2 {
-        return Err(BadInput(format!(
-            "--ops {ops} of {value_size} B are too large for one request"
-        ))
-        .into());
-    }
-    let workload = TxnWorkload {
-        keys: common.checked_keys()?,
-        seed: common.seed.seed,
-        value_size,
-        puts: ops,
-        sequential: common.selection.sequential,
-    };
-    let outcome = common.connect_and_run(workload).await?;
-    let puts_per_second = super::stats::operations_per_second(outcome.stats.keys, outcome.time);
-    let plural = if ops == 1 { "put" } else { "puts" };
-    common
-        .build_report("txn", &format!("{ops} {plural} of {value_size} B each"), &outcome)
-        .with_json_field("valueSize", value_size)
-        .with_json_field("ops", ops)
-        .with_json_field("putsPerSecond", puts_per_second)
-        .with_table_line("puts", format!("{}, {puts_per_second:.1} a second", outcome.stats.keys))
-        .print(common.output.output)
-}
-
-/// Decodes a response. The error is counted as a failed operation.
-fn decode_response<M: Message + Default>(answer: Bytes) -> Result<M, String> {
-    M::decode(answer).map_err(|error| format!("not an answer of etcd's API: {error}"))
+    let call = Call::Txn { value_size, puts: ops, is_sequential: common.sequential };
+    let operations = format!("{} of {value_size} B each", count(ops, "put"));
+    let mut report = common.run("txn", call, &operations).await?;
+    let (puts, rate) = (report.stats.items, report.stats.per_second(report.stats.items));
+    report.fields.push(json!({"valueSize": value_size, "ops": ops, "putsPerSecond": rate}));
+    report.line = Some(("puts", format!("{puts}, {rate:.1} a second")));
+    report.print(&common.options)
 }

@@ -8,16 +8,11 @@ mod keys;
 mod kv;
 mod load;
 mod options;
-mod progress;
 mod report;
 mod stats;
 mod watch;
 
-use std::process::ExitCode;
-
-use load::NoConnection;
-
-use super::EXIT_NO_QUORUM;
+use super::prelude::*;
 
 /// Measure how fast a cluster answers
 ///
@@ -60,21 +55,11 @@ enum LoadCommand {
     Watch(watch::Args),
 }
 
-pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let result = runtime.block_on(async {
-        match args.command {
-            LoadCommand::Put(args) => kv::run_put(args).await,
-            LoadCommand::Range(args) => kv::run_range(args).await,
-            LoadCommand::Txn(args) => kv::run_txn(args).await,
-            LoadCommand::Watch(args) => watch::run(args).await,
-        }
-    });
-    match result {
-        Err(error) if error.is::<NoConnection>() => {
-            eprintln!("error: {error}");
-            Ok(ExitCode::from(EXIT_NO_QUORUM))
-        }
-        other => other,
+pub(crate) fn run(args: Args) -> Result<ExitCode> {
+    match args.command {
+        LoadCommand::Put(args) => block_on(kv::run_put(args)),
+        LoadCommand::Range(args) => block_on(kv::run_range(args)),
+        LoadCommand::Txn(args) => block_on(kv::run_txn(args)),
+        LoadCommand::Watch(args) => block_on(watch::run(args)),
     }
 }

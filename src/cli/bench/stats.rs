@@ -4,64 +4,22 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use hdrhistogram::Histogram;
-use quorate_io::clock::Moment;
 use serde::Serialize;
 
 /// The shortest and the longest time that a histogram distinguishes: 1 µs and 1 hour. A shorter or
 /// longer time is recorded as one of these two.
 const MIN_LATENCY_NANOSECONDS: u64 = 1_000;
 const MAX_LATENCY_NANOSECONDS: u64 = 3_600_000_000_000;
-/// How many significant digits of each time a histogram keeps. With three, the error is at most one
-/// in a thousand.
+/// With three digits of each time, the error is at most one in a thousand.
 const SIGNIFICANT_DIGITS: u8 = 3;
-/// How many different error texts are counted separately. A member normally sends few different
-/// texts. The limit keeps the memory small if each error has another text.
+/// Further texts are counted together, which keeps the memory small if each error has another one.
 const MAX_ERROR_TEXTS: usize = 50;
-/// The name under which errors are counted once there are [`MAX_ERROR_TEXTS`] others.
-const OTHER_ERRORS: &str = "other errors";
 
 /// A histogram of the latencies of operations.
-#[derive(Debug)]
-pub(super) struct LatencyHistogram(Histogram<u64>);
+#[derive(Clone, Debug)]
+pub(super) struct Latencies(Histogram<u64>);
 
-impl LatencyHistogram {
-    pub(super) fn new() -> anyhow::Result<LatencyHistogram> {
-        Ok(LatencyHistogram(Histogram::new_with_bounds(
-            MIN_LATENCY_NANOSECONDS,
-            MAX_LATENCY_NANOSECONDS,
-            SIGNIFICANT_DIGITS,
-        )?))
-    }
-
-    pub(super) fn record(&mut self, time: Duration) {
-        self.0.saturating_record(u64::try_from(time.as_nanos()).unwrap_or(MAX_LATENCY_NANOSECONDS));
-    }
-
-    /// The 99th percentile so far, in milliseconds.
-    pub(super) fn p99(&self) -> f64 {
-        milliseconds(self.0.value_at_quantile(0.99))
-    }
-
-    /// The percentiles, the mean and the maximum. `None` if nothing was recorded.
-    pub(super) fn summary(&self) -> Option<LatencySummary> {
-        let at = |quantile| milliseconds(self.0.value_at_quantile(quantile));
-        (!self.0.is_empty()).then(|| LatencySummary {
-            mean: self.0.mean() / 1e6,
-            p50: at(0.5),
-            p90: at(0.9),
-            p99: at(0.99),
-            p999: at(0.999),
-            max: milliseconds(self.0.max()),
-        })
-    }
-}
-
-#[allow(clippy::cast_precision_loss, reason = "an hour in nanoseconds is below 2^52")]
-fn milliseconds(nanoseconds: u64) -> f64 {
-    nanoseconds as f64 / 1e6
-}
-
-/// The mean, the percentiles and the maximum of the latencies of a load, in milliseconds.
+/// The mean, the percentiles and the maximum of latencies, in milliseconds.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub(super) struct LatencySummary {
     pub(super) mean: f64,
@@ -72,88 +30,82 @@ pub(super) struct LatencySummary {
     pub(super) max: f64,
 }
 
-/// Counts errors, and how often each error text occurred.
-#[derive(Clone, Debug, Default)]
-pub(super) struct ErrorCounts {
-    counts_by_text: BTreeMap<String, u64>,
-    total: u64,
-}
-
-impl ErrorCounts {
-    pub(super) fn record(&mut self, text: String) {
-        self.total += 1;
-        let full = self.counts_by_text.len() >= MAX_ERROR_TEXTS
-            && !self.counts_by_text.contains_key(&text);
-        *self
-            .counts_by_text
-            .entry(if full { OTHER_ERRORS.to_owned() } else { text })
-            .or_default() += 1;
+impl Latencies {
+    pub(super) fn new() -> anyhow::Result<Latencies> {
+        let (min, max) = (MIN_LATENCY_NANOSECONDS, MAX_LATENCY_NANOSECONDS);
+        Ok(Latencies(Histogram::new_with_bounds(min, max, SIGNIFICANT_DIGITS)?))
     }
 
-    /// The number of all errors.
-    pub(super) fn total(&self) -> u64 {
-        self.total
+    pub(super) fn record(&mut self, time: Duration) {
+        self.0.saturating_record(u64::try_from(time.as_nanos()).unwrap_or(u64::MAX));
     }
 
-    /// The number of errors for each text.
-    pub(super) fn counts_by_text(&self) -> &BTreeMap<String, u64> {
-        &self.counts_by_text
+    /// A quantile in milliseconds.
+    #[allow(clippy::cast_precision_loss, reason = "an hour in nanoseconds is below 2^52")]
+    pub(super) fn at(&self, quantile: f64) -> f64 {
+        self.0.value_at_quantile(quantile) as f64 / 1e6
+    }
+
+    /// `None` if nothing was recorded.
+    pub(super) fn summary(&self) -> Option<LatencySummary> {
+        let [p50, p90, p99, p999, max] = [0.5, 0.9, 0.99, 0.999, 1.0].map(|it| self.at(it));
+        let mean = self.0.mean() / 1e6;
+        (!self.0.is_empty()).then_some(LatencySummary { mean, p50, p90, p99, p999, max })
     }
 }
 
 /// The measurements of a load. All clients share one histogram. If each had its own, those of a
 /// thousand clients would not fit into the processor's cache, which would slow down the load.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct LoadStats {
-    pub(super) latencies: LatencyHistogram,
-    pub(super) errors: ErrorCounts,
-    /// The number of operations that succeeded.
+    /// Those of the operations that have succeeded.
+    pub(super) latencies: Latencies,
     pub(super) succeeded: u64,
-    /// The number of keys that the operations have found or written. 0 if the report does not show
-    /// it.
-    pub(super) keys: u64,
-    /// When the last operation ended.
-    pub(super) last_end: Moment,
-    /// When the last operation succeeded, or the start of the load if none has.
-    pub(super) last_success: Moment,
+    /// The keys or events that these operations have had, for the loads that count them.
+    pub(super) items: u64,
+    /// How often each error has occurred.
+    pub(super) errors: BTreeMap<String, u64>,
+    /// The time from the start of the load to the end of the last operation.
+    pub(super) time: Duration,
+    /// The same for the last one that has succeeded.
+    pub(super) last_success: Duration,
 }
 
 impl LoadStats {
-    pub(super) fn new(begun: Moment) -> anyhow::Result<LoadStats> {
-        Ok(LoadStats {
-            latencies: LatencyHistogram::new()?,
-            errors: ErrorCounts::default(),
-            succeeded: 0,
-            keys: 0,
-            last_end: begun,
-            last_success: begun,
-        })
+    pub(super) fn new() -> anyhow::Result<LoadStats> {
+        let (succeeded, items, errors, time, last_success) = Default::default();
+        Ok(LoadStats { latencies: Latencies::new()?, succeeded, items, errors, time, last_success })
     }
 
-    /// Records one operation. `result` is the number of keys that it adds to [`LoadStats::keys`],
-    /// or the error with which it failed.
-    pub(super) fn record(&mut self, begun: Moment, ended: Moment, result: Result<u64, String>) {
-        self.last_end = ended;
+    /// Records an operation that has ended at `time`, with the number of its items or its error.
+    pub(super) fn record(
+        &mut self,
+        time: Duration,
+        latency: Duration,
+        result: Result<u64, String>,
+    ) {
+        self.time = time;
         match result {
-            Ok(keys) => {
-                self.latencies.record(ended.since(begun));
+            Ok(items) => {
+                self.latencies.record(latency);
                 self.succeeded += 1;
-                self.keys += keys;
-                self.last_success = ended;
+                self.items += items;
+                self.last_success = time;
             }
-            Err(text) => self.errors.record(text),
+            Err(text) => {
+                let has_room =
+                    self.errors.len() < MAX_ERROR_TEXTS || self.errors.contains_key(&text);
+                let text = if has_room { text } else { "other errors".to_owned() };
+                *self.errors.entry(text).or_default() += 1;
+            }
         }
     }
-}
 
-/// The number of operations per second, for this many operations in this time.
-pub(super) fn operations_per_second(operations: u64, time: Duration) -> f64 {
-    #[allow(
-        clippy::cast_precision_loss,
-        reason = "an f64 is exact up to 2^52, and no load makes more operations"
-    )]
-    let operations = operations as f64;
-    if time.is_zero() { 0.0 } else { operations / time.as_secs_f64() }
+    /// The rate at which this many things have happened during the load.
+    #[allow(clippy::cast_precision_loss, reason = "no load makes 2^52 operations")]
+    pub(super) fn per_second(&self, count: u64) -> f64 {
+        if self.time.is_zero() { 0.0 } else { count as f64 / self.time.as_secs_f64() }
+    }
 }
 
 #[cfg(test)]
@@ -162,21 +114,13 @@ mod tests {
 
     #[test]
     fn percentiles_match_the_recorded_times() {
-        let mut latencies = LatencyHistogram::new().expect("the bounds are sound");
+        let mut latencies = Latencies::new().expect("the bounds are sound");
         assert!(latencies.summary().is_none());
         (1..=1000).for_each(|n| latencies.record(Duration::from_micros(n * 100)));
-        let found = latencies.summary().expect("a thousand times");
-        let near = |found: f64, meant: f64| (found / meant - 1.0).abs() < 0.002;
-        for (found, meant) in [
-            (found.p50, 50.0),
-            (found.p90, 90.0),
-            (found.p99, 99.0),
-            (found.p999, 99.9),
-            (found.max, 100.0),
-            (found.mean, 50.05),
-            (latencies.p99(), 99.0),
-        ] {
-            assert!(near(found, meant), "{found} instead of {meant}");
+        let LatencySummary { mean, p50, p90, p99, p999, max } = latencies.summary().unwrap();
+        let meant = [50.05, 50.0, 90.0, 99.0, 99.9, 100.0];
+        for (found, meant) in [mean, p50, p90, p99, p999, max].into_iter().zip(meant) {
+            assert!((found / meant - 1.0_f64).abs() < 0.002, "{found} instead of {meant}");
         }
         // Times outside of the histogram's range are counted too.
         latencies.record(Duration::ZERO);
@@ -186,13 +130,12 @@ mod tests {
 
     #[test]
     fn errors_are_counted_by_text_up_to_a_limit_of_different_texts() {
-        let mut errors = ErrorCounts::default();
-        (0..3).for_each(|_| errors.record("no leader".to_owned()));
-        (0..1000).for_each(|n| errors.record(format!("text {n}")));
-        errors.record("no leader".to_owned());
-        assert_eq!(errors.total(), 1004);
-        assert_eq!(errors.counts_by_text()["no leader"], 4);
-        assert_eq!(errors.counts_by_text().len(), MAX_ERROR_TEXTS + 1);
-        assert_eq!(errors.counts_by_text().values().sum::<u64>(), 1004);
+        let mut stats = LoadStats::new().unwrap();
+        let mut fail = |text: &str| stats.record(Duration::ZERO, Duration::ZERO, Err(text.into()));
+        (0..3).for_each(|_| fail("no leader"));
+        (0..1000).for_each(|n| fail(&format!("text {n}")));
+        fail("no leader");
+        assert_eq!((stats.errors["no leader"], stats.errors.len()), (4, MAX_ERROR_TEXTS + 1));
+        assert_eq!(stats.errors.values().sum::<u64>(), 1004);
     }
 }

@@ -1,15 +1,10 @@
 //! The command `quorate promote`, which lets a standby take the place of its source.
 
-use std::io::{IsTerminal, stdin};
-use std::process::ExitCode;
-
-use anyhow::bail;
 use quorate_cluster::moves::{MovePhase, MoveRequest, MoveStatus};
 
-use super::target::{Target, TargetArgs};
-use crate::access::{Cluster, Intent};
-use crate::cli::cluster_command::ClusterCommand;
-use crate::cli::{BadInput, EXIT_DEGRADED, confirm, confirm_by_name};
+use super::target::Target;
+use crate::cli::ask::{confirm, confirm_by_name};
+use crate::cli::prelude::*;
 
 /// Let a standby take the place of its source
 ///
@@ -23,16 +18,8 @@ Examples:
   quorate promote --check
   quorate promote"
 )]
-pub(crate) struct Args {
-    #[command(flatten)]
-    choice: Choice,
-    #[command(flatten)]
-    target: TargetArgs,
-}
-
-#[derive(Debug, clap::Args)]
 #[allow(clippy::struct_excessive_bools, reason = "these are flags")]
-pub(in crate::cli) struct Choice {
+pub(crate) struct Args {
     /// Only list the obstacles
     #[arg(long)]
     check: bool,
@@ -50,23 +37,15 @@ pub(in crate::cli) struct Choice {
     yes: bool,
 }
 
-pub(crate) fn run(Args { choice, target }: Args) -> anyhow::Result<ExitCode> {
-    choice.run_on(target.to_selector()?)
-}
-
-impl ClusterCommand for Choice {
-    fn intent(&self) -> Intent {
-        Intent::Change
-    }
-
-    async fn carry_out(self, cluster: &Cluster) -> anyhow::Result<ExitCode> {
+impl ClusterCommand for Args {
+    async fn carry_out(self, cluster: &Cluster) -> Result<ExitCode> {
         let target = &Target::find(cluster).await?;
         let name = &target.name;
         let status = match target.status.store.moves.as_deref() {
             Some(it) if it.is_standby() || it.phase == MovePhase::Promoted => it,
-            _ => bail!(BadInput(format!(
+            _ => refuse!(
                 "{name} is no standby; create a new cluster with spec.standby, and promote that"
-            ))),
+            ),
         };
         println!("{name} is {status}.");
         match status.phase {
@@ -75,10 +54,8 @@ impl ClusterCommand for Choice {
                 println!("obstacle: the copy is not complete");
                 return Ok(ExitCode::from(EXIT_DEGRADED));
             }
-            _ if !self.check && !self.explain_and_ask(target, status)? => {
-                return Ok(ExitCode::FAILURE);
-            }
-            _ => {}
+            _ if self.check => {}
+            _ => self.explain_and_ask(target, status)?,
         }
         let planned = MoveRequest::Promote {
             only_checks: self.check,
@@ -91,14 +68,10 @@ impl ClusterCommand for Choice {
             (planned, "checking both clusters and their hashes")
         };
         let answer = target.request(request, activity).await?;
-        for obstacle in &answer.obstacles {
-            println!("obstacle: {obstacle}");
-        }
+        print_lines(answer.obstacles.iter().map(|it| format!("obstacle: {it}")));
         match (answer.obstacles.is_empty(), answer.pause_millis) {
-            (false, Some(millis)) => {
-                println!(
-                    "The switch was aborted after {millis} ms, and {name} is still a standby."
-                );
+            (false, Some(ms)) => {
+                println!("The switch was aborted after {ms} ms, and {name} is still a standby.");
             }
             (false, None) => println!("Nothing was changed."),
             (true, _) if self.check && status.relays => println!(
@@ -109,22 +82,20 @@ impl ClusterCommand for Choice {
                 let took =
                     millis.map(|it| format!(" The switch took {it} ms.")).unwrap_or_default();
                 println!("{name} is promoted, and at revision {}.{took}", answer.revision);
-                println!(
-                    "{}",
-                    if status.has_no_source() {
-                        "Stop the source for good. The status does not show whether it still runs."
-                    } else {
-                        "Stop the source for good, and then remove spec.standby. Until it has stopped, the status is degraded."
-                    }
-                );
+                let next = if status.has_no_source() {
+                    ". The status does not show whether it still runs."
+                } else {
+                    ", and then remove spec.standby. Until it has stopped, the status is degraded."
+                };
+                println!("Stop the source for good{next}");
             }
         }
         Ok(ExitCode::from(if answer.obstacles.is_empty() { 0 } else { EXIT_DEGRADED }))
     }
 }
 
-impl Choice {
-    fn explain_and_ask(&self, target: &Target, status: &MoveStatus) -> anyhow::Result<bool> {
+impl Args {
+    fn explain_and_ask(&self, target: &Target, status: &MoveStatus) -> Result<()> {
         let Target { name, whereabouts, .. } = target;
         if self.force {
             println!(
@@ -140,21 +111,13 @@ impl Choice {
                     "If the source still runs, there are TWO WRITERS until {name} can reach it and raise the alarm CORRUPT there."
                 );
             }
-            return Ok(self.yes || confirm_by_name(name, whereabouts)?);
+            return confirm_by_name(self.yes, name, whereabouts);
         }
         println!(
-            "After the switch, {name}'s own quota, compaction and limits on requests apply, and not the source's."
+            "After the switch, {name}'s own quota, compaction and limits on requests apply, and not the source's.\n\
+             This raises the alarm CORRUPT on the source, which refuses all writes and fails its health checks from then on.\n\
+             Clients that do not come through the relay can still read there and renew their leases, and so believe that they hold locks."
         );
-        println!(
-            "This raises the alarm CORRUPT on the source, which refuses all writes and fails its health checks from then on."
-        );
-        println!(
-            "Clients that do not come through the relay can still read there and renew their leases, and so believe that they hold locks."
-        );
-        Ok(self.yes
-            || confirm(
-                &format!("Promote {name}{whereabouts}? There is no undo."),
-                stdin().is_terminal(),
-            )?)
+        confirm(self.yes, &format!("Promote {name}{whereabouts}? There is no undo."))
     }
 }

@@ -1,16 +1,16 @@
 //! The options with which a person chooses the data for a recovery, and what is shown before that.
 
 use quorate_backup::{Point, format_time};
+use quorate_cluster::NodeName;
 use quorate_cluster::spec::RestorePointSpec;
-use quorate_cluster::{LogEnd, NodeName};
 use quorate_plan::recovery::{NodeRemains, RecoveryChoice, RecoverySource};
 
 use crate::access::recovery::Wish;
-use crate::cli::status::OutputFormat;
-use crate::cli::view::align_columns;
+use crate::cli::prelude::*;
 
 #[derive(Debug, clap::Args)]
 #[command(group(clap::ArgGroup::new("source").conflicts_with("output")))]
+#[command(mut_arg("output", |it| it.help("The output format of what is left")))]
 #[allow(clippy::struct_excessive_bools, reason = "each is a flag of its own")]
 pub(in crate::cli) struct ChoiceArgs {
     /// Recover from the data of this node
@@ -43,9 +43,8 @@ pub(in crate::cli) struct ChoiceArgs {
     /// Act without asking for confirmation
     #[arg(short, long)]
     pub(super) yes: bool,
-    /// The output format of what is left
-    #[arg(short, long, value_enum, default_value = "table")]
-    pub(super) output: OutputFormat,
+    #[command(flatten)]
+    pub(super) output: OutputArg,
     // The plugin lacks these two flags, which are for hosts.
     #[arg(skip)]
     pub(super) join: Option<String>,
@@ -90,38 +89,22 @@ pub(super) fn describe_loss(choice: &RecoveryChoice) -> String {
     }
 }
 
-/// Prints what each node has, and nothing without nodes.
-pub(super) fn print_nodes(nodes: &[NodeRemains]) {
-    if nodes.is_empty() {
-        return;
-    }
-    let mut rows = vec![["NODE", "HOST", "LAST TERM", "LAST INDEX", "DATA"].map(str::to_owned)];
-    for it in nodes {
-        let number =
-            |of: fn(LogEnd) -> u64| it.log_end.map_or("-".to_owned(), |it| of(it).to_string());
+/// What each node has, with a gap after it. Without nodes, there are no lines.
+pub(super) fn node_table(nodes: &[NodeRemains]) -> Vec<String> {
+    let rows = nodes.iter().map(|it| {
         let address = it.host.as_ref().map_or("", |it| &it.address);
-        rows.push([
+        let is_log_intact = it.store_damaged && it.log_end.is_some();
+        [
             it.node.to_string(),
             format!("{address}{}", if it.is_on_this_host() { " (this host)" } else { "" }),
-            number(|it| it.term),
-            number(|it| it.index),
-            if it.store_damaged && it.log_end.is_some() {
-                "log intact, store damaged".to_owned()
-            } else {
-                it.data.clone()
-            },
-        ]);
-    }
-    let lines = if nodes.iter().any(|it| it.host.is_some()) {
-        align_columns(&rows)
-    } else {
-        let rows: Vec<_> = rows
-            .into_iter()
-            .map(|[node, _, term, index, data]| [node, term, index, data])
-            .collect();
-        align_columns(&rows)
-    };
-    println!("{}\n", lines.join("\n"));
+            or_dash(it.log_end.map(|it| it.term)),
+            or_dash(it.log_end.map(|it| it.index)),
+            if is_log_intact { "log intact, store damaged" } else { &it.data }.to_owned(),
+        ]
+    });
+    let host = if nodes.iter().any(|it| it.host.is_some()) { "HOST" } else { "" };
+    let lines = table(["NODE", host, "LAST TERM", "LAST INDEX", "DATA"], rows);
+    if nodes.is_empty() { Vec::new() } else { [lines, vec![String::new()]].concat() }
 }
 
 #[cfg(test)]
@@ -129,7 +112,7 @@ mod tests {
     use clap::{Args, FromArgMatches};
     use quorate_cluster::backup::BackupStatus;
     use quorate_cluster::spec::ClusterSpec;
-    use quorate_cluster::{ClusterId, FoundingId};
+    use quorate_cluster::{ClusterId, FoundingId, LogEnd};
     use quorate_plan::recovery::LostCluster;
 
     use super::*;
@@ -138,13 +121,10 @@ mod tests {
     #[test]
     fn each_suggested_command_is_accepted() {
         let node = |name: &str, log_end: Option<LogEnd>| NodeRemains {
-            node: name.into(),
             log_end,
             unknown: log_end.is_none(),
-            data: String::new(),
-            store_damaged: false,
             location: Some(name.to_owned()),
-            host: None,
+            ..NodeRemains::only_in_pod(name.into())
         };
         let nodes = [node("a", Some(LogEnd { term: 2, index: 90 })), node("b", None)];
         let spec = serde_yaml::from_str("backup: {store: {path: /backups}}").unwrap();
@@ -154,24 +134,15 @@ mod tests {
             (Some(91), &[from_backup]),
             (None, &["--from a --lost b,backup", from_backup]),
         ] {
-            let ways = describe_ways(
-                &nodes,
-                Some(&BackupStatus::default()),
-                backup_index,
-                ClusterSpec::default().engine(),
-                "run",
-                "list",
-            );
+            let (backup, engine) = (BackupStatus::default(), ClusterSpec::default().engine());
+            let ways = describe_ways(&nodes, Some(&backup), backup_index, engine, "run", "list");
             let options: Vec<_> = ways.lines().filter_map(|it| it.strip_prefix("  run ")).collect();
             assert_eq!(options, expected);
             for options in options {
                 let parser =
                     ChoiceArgs::augment_args(clap::Command::new("run").no_binary_name(true));
                 let matches = parser.try_get_matches_from(options.split(' ')).unwrap();
-                let choice = ChoiceArgs::from_arg_matches(&matches)
-                    .unwrap()
-                    .to_wish()
-                    .to_choice(FoundingId(1));
+                let wish = ChoiceArgs::from_arg_matches(&matches).unwrap().to_wish();
                 let cluster = LostCluster {
                     id: ClusterId(7),
                     nodes: &nodes,
@@ -179,7 +150,8 @@ mod tests {
                     backup_index,
                     earlier_recoveries: 0,
                 };
-                assert_eq!(choice.unwrap().check(&spec, cluster).err(), None, "{options}");
+                let choice = wish.to_choice(FoundingId(1)).unwrap();
+                assert_eq!(choice.check(&spec, cluster).err(), None, "{options}");
             }
         }
     }

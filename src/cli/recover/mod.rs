@@ -3,16 +3,12 @@
 
 mod choice;
 
-use std::io::{IsTerminal, stdin};
-use std::path::PathBuf;
-use std::process::ExitCode;
-
 pub(super) use self::choice::ChoiceArgs;
-use self::choice::{describe_loss, print_nodes};
-use super::cluster_command::{ClusterCommand, print_progress};
-use super::{EXIT_NO_QUORUM, confirm, confirm_by_name};
-use crate::access::recovery::{Answer, Confirmation, Proposal};
-use crate::access::{Cluster, HomeSelector, Intent, Request};
+use self::choice::{describe_loss, node_table};
+use super::ask::{confirm, confirm_by_name};
+use super::prelude::*;
+use crate::access::recovery::{Answer, Confirmation, Survey};
+use crate::access::{HomeSelector, Request};
 
 /// Make a new cluster of what is left after a lost quorum
 ///
@@ -47,9 +43,7 @@ pub(crate) struct Args {
     home: Option<PathBuf>,
 }
 
-pub(crate) fn run(
-    Args { mut choice, join, keep_revision, home }: Args,
-) -> anyhow::Result<ExitCode> {
+pub(crate) fn run(Args { mut choice, join, keep_revision, home }: Args) -> Result<ExitCode> {
     (choice.join, choice.keep_revision) = (join, keep_revision);
     choice.run_on(HomeSelector { dir: home, file: None })
 }
@@ -59,29 +53,21 @@ impl ClusterCommand for ChoiceArgs {
         if self.to_wish().source.is_some() { Intent::Change } else { Intent::Read }
     }
 
-    async fn carry_out(self, cluster: &Cluster) -> anyhow::Result<ExitCode> {
-        let Proposal { nodes, loss, confirmation, recovery } =
-            match cluster.survey(&self.to_wish(), print_progress).await? {
-                Answer::Proposal(proposal) => proposal,
-                Answer::Survey(survey) => {
-                    if !self.output.print_unless_table(&survey.document)? {
-                        print_nodes(&survey.nodes);
-                        survey.advice.lines().for_each(|line| println!("{line}"));
-                    }
-                    return Ok(ExitCode::from(if survey.has_quorum { 0 } else { EXIT_NO_QUORUM }));
-                }
-            };
-        print_nodes(&nodes);
-        loss.inspect(|it| println!("{it}"));
-        if !ask(cluster, confirmation, self.yes)? {
-            return Ok(ExitCode::FAILURE);
-        }
-        Request::Recover(recovery).carry_out(cluster).await
+    async fn carry_out(self, cluster: &Cluster) -> Result<ExitCode> {
+        let proposal = match cluster.survey(&self.to_wish()).await? {
+            Answer::Proposal(proposal) => proposal,
+            Answer::Survey(Survey { nodes, advice, document, has_quorum }) => {
+                self.output.print(&document, || [node_table(&nodes), vec![advice]].concat())?;
+                return Ok(ExitCode::from(if has_quorum { 0 } else { EXIT_NO_QUORUM }));
+            }
+        };
+        print_lines(node_table(&proposal.nodes).into_iter().chain(proposal.loss));
+        ask(cluster, proposal.confirmation, self.yes)?;
+        Request::Recover(proposal.recovery).carry_out(cluster).await
     }
 }
 
-/// Whether the person confirms. With `yes`, nothing is asked.
-fn ask(cluster: &Cluster, confirmation: Confirmation, yes: bool) -> anyhow::Result<bool> {
+fn ask(cluster: &Cluster, confirmation: Confirmation, yes: bool) -> Result<()> {
     let (name, whereabouts) = (cluster.name().unwrap_or_default(), cluster.whereabouts());
     let question = match confirmation {
         Confirmation::Name(choice) => {
@@ -89,7 +75,7 @@ fn ask(cluster: &Cluster, confirmation: Confirmation, yes: bool) -> anyhow::Resu
             println!(
                 "This ends the cluster {name}{whereabouts} and bootstraps a new one. Writes {loss} are LOST."
             );
-            return Ok(yes || confirm_by_name(name, &whereabouts)?);
+            return confirm_by_name(yes, name, &whereabouts);
         }
         Confirmation::DataOf(node) => {
             format!("End {name}, and make a new cluster of the data of {node}?")
@@ -99,9 +85,5 @@ fn ask(cluster: &Cluster, confirmation: Confirmation, yes: bool) -> anyhow::Resu
              will not be served again."
         ),
     };
-    let is_confirmed = yes || confirm(&question, stdin().is_terminal())?;
-    if !is_confirmed {
-        println!("nothing was changed");
-    }
-    Ok(is_confirmed)
+    confirm(yes, &question)
 }

@@ -1,24 +1,18 @@
 //! The command `quorate snapshot extract`, which makes a snapshot of a member that does not run.
 
 use std::fs::File;
-use std::path::{Path, PathBuf};
-use std::process::ExitCode;
 
-use anyhow::Context;
 use indicatif::ProgressBar;
 use quorate_backup::{LOST_ALARM_WARNING, Scratch, TemporaryMember, block_on, raised_revision};
-use quorate_node::data;
-use quorate_node::data::EngineKind;
+use quorate_node::data::{self, EngineKind};
 use quorate_node::home::NodeHome;
 use quorate_node::upstream::EtcdBinary;
 
 use super::format::FormatArgs;
-use super::save::{create_partial_file, parent_dir, persist};
-use crate::cli::BadInput;
-use crate::cli::backup::{
-    OWN_PROGRAM, ScratchGuard, check_replaceable, print_warnings, run_interruptibly,
-};
-use crate::cli::status::OutputFormat;
+use super::output::OutputFile;
+use crate::cli::backup::{OWN_PROGRAM, print_warnings, run_interruptibly};
+use crate::cli::output::OutputFormat;
+use crate::cli::prelude::*;
 use crate::local::with_causes;
 
 /// Make a snapshot of the data directory of a stopped member
@@ -57,7 +51,7 @@ pub(super) struct Args {
     pub(super) format: FormatArgs,
 }
 
-pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
+pub(super) fn run(args: Args) -> Result<ExitCode> {
     // A link of the member's user in the place of `data` must not hide whose home this is.
     let named = std::path::absolute(&args.data_dir)?;
     let home = named.parent().filter(|_| named.ends_with("data")).map(NodeHome::new);
@@ -71,28 +65,24 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let engine = ids.ok_or_else(no_data)?.engine;
     if args.salvage {
         if engine == EngineKind::Upstream {
-            let what = format!("{source} is an upstream etcd's data; leave out --salvage");
-            return Err(BadInput(what).into());
+            refuse!("{source} is an upstream etcd's data; leave out --salvage");
         }
         return super::salvage::run(args).map(|()| ExitCode::SUCCESS);
     }
     let etcd = (engine == EngineKind::Upstream).then(|| find_etcd(&args)).transpose()?;
-    let (partial, target) = (create_partial_file(&args.file)?, args.file.clone());
-    check_replaceable(&args.file)?;
-    let scratch = Scratch::create(&std::path::absolute(parent_dir(&args.file))?)?;
-    let (_guard, output) = (ScratchGuard(scratch.clone()), partial.as_file().try_clone()?);
+    let output = OutputFile::create(&args.file)?;
+    let guard = output.create_scratch()?;
+    let (scratch, file) = (guard.0.clone(), output.file().try_clone()?);
     let revision = run_interruptibly(move |bar| match etcd {
-        Some(etcd) => {
-            extract_upstream(&args.data_dir, &etcd, args.bump_revision, &scratch, &output, bar)
-        }
-        None => extract_embedded(&args, &scratch, &output, bar),
+        Some(etcd) => extract_upstream(&args, &etcd, &scratch, &file, bar),
+        None => extract_embedded(&args, &scratch, &file, bar),
     })?;
-    persist(partial, &target).with_context(|| format!("cannot write {path}"))?;
+    output.persist()?;
     println!("Extracted revision {revision} of {source} to {path}.");
     Ok(ExitCode::SUCCESS)
 }
 
-fn find_etcd(args: &Args) -> anyhow::Result<PathBuf> {
+fn find_etcd(args: &Args) -> Result<PathBuf> {
     let etcd = block_on(EtcdBinary::new(args.exec.as_deref().unwrap_or(Path::new("etcd"))));
     let etcd = etcd.map_err(|it| BadInput(format!("{it}; name an etcd with --exec")))?;
     Ok(std::path::absolute(etcd.path())?)
@@ -104,7 +94,7 @@ fn extract_embedded(
     scratch: &Scratch,
     mut output: &File,
     bar: &ProgressBar,
-) -> anyhow::Result<i64> {
+) -> Result<i64> {
     bar.set_message("reading the data");
     let dir = scratch.dir()?;
     let member = block_on(NodeHome::new(dir.path()).open_stopped_member(&args.data_dir))?;
@@ -120,16 +110,15 @@ fn extract_embedded(
 
 /// Only etcd knows the effect of each entry in its log, so it runs on a copy. Returns its revision.
 fn extract_upstream(
-    data_dir: &Path,
+    args: &Args,
     etcd: &Path,
-    bump: u64,
     scratch: &Scratch,
     output: &File,
     bar: &ProgressBar,
-) -> anyhow::Result<i64> {
+) -> Result<i64> {
     bar.set_message("copying the data");
     let dir = scratch.dir()?;
-    let member = block_on(NodeHome::new(dir.path()).copy_as_only_member(data_dir))?;
+    let member = block_on(NodeHome::new(dir.path()).copy_as_only_member(&args.data_dir))?;
     let flags = [
         format!("--exec={}", etcd.display()),
         format!("--expect-member={member}"),
@@ -139,5 +128,5 @@ fn extract_upstream(
     let member = TemporaryMember::from_data(Path::new(OWN_PROGRAM), dir.path(), &flags)?;
     print_warnings(bar, &member.find_losses());
     bar.set_message("writing the snapshot file");
-    Ok(member.save_snapshot(scratch, output, bump)?)
+    Ok(member.save_snapshot(scratch, output, args.bump_revision)?)
 }

@@ -3,10 +3,9 @@
 use std::fs::{self, File, Permissions};
 use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
-use std::path::{Path, PathBuf, absolute};
-use std::process::{Command, ExitCode, Stdio};
+use std::path::absolute;
+use std::process::{Command, Stdio};
 
-use anyhow::{Context, ensure};
 use clap::ValueEnum;
 use quorate_backup::Scratch;
 use quorate_node::home::{NodeHome, User};
@@ -14,20 +13,17 @@ use rustix::fs::{Mode, OFlags};
 use tempfile::TempDir;
 
 use super::extract::Args;
-use super::save::{create_partial_file, parent_dir, persist};
-use crate::cli::backup::{ScratchGuard, check_replaceable, run_interruptibly};
+use super::output::{OutputFile, parent_dir};
+use crate::cli::backup::{ScratchGuard, run_interruptibly};
+use crate::cli::prelude::*;
 use crate::local::member_user::is_denied;
 use crate::local::process::own_command_as_member;
 
 const FILE_NAMES: [&str; 2] = ["extracted.db", "extracted-uncertain.db"];
 
-pub(super) fn run(args: &Args, home: &NodeHome, user: User) -> anyhow::Result<ExitCode> {
-    let (mut partials, targets) =
-        (Vec::new(), [&args.file].into_iter().chain(&args.with_uncertain));
-    for target in targets {
-        partials.push((create_partial_file(target)?, target));
-        check_replaceable(target)?;
-    }
+pub(super) fn run(args: &Args, home: &NodeHome, user: User) -> Result<ExitCode> {
+    let targets = [&args.file].into_iter().chain(&args.with_uncertain);
+    let files = targets.map(|it| OutputFile::create(it)).collect::<Result<Vec<_>>>()?;
     let (_guard, dir) = create_work_dir(&args.file, home, user)?;
     let sources = FILE_NAMES.map(|it| dir.path().join(it));
     home.give_to(user)?;
@@ -40,11 +36,10 @@ pub(super) fn run(args: &Args, home: &NodeHome, user: User) -> anyhow::Result<Ex
     })?;
     let mut printed = String::from_utf8_lossy(&output.stdout).into_owned();
     if output.status.success() {
-        for ((mut partial, target), source) in partials.into_iter().zip(&sources).rev() {
-            io::copy(&mut open_file_of(user, source)?, partial.as_file_mut())?;
-            printed = printed.replace(&*source.to_string_lossy(), &target.to_string_lossy());
-            persist(partial, target)
-                .with_context(|| format!("cannot write {}", target.display()))?;
+        for (file, source) in files.into_iter().zip(&sources).rev() {
+            io::copy(&mut open_file_of(user, source)?, &mut file.file())?;
+            printed = printed.replace(&*source.to_string_lossy(), &file.target.to_string_lossy());
+            file.persist()?;
         }
     } else {
         eprintln!("note: the data was read as the member's user, which has the ID {}", user.id);
@@ -54,11 +49,7 @@ pub(super) fn run(args: &Args, home: &NodeHome, user: User) -> anyhow::Result<Ex
 }
 
 /// A directory of the user beside the file, or in the cluster's home if the user cannot get there.
-fn create_work_dir(
-    file: &Path,
-    home: &NodeHome,
-    user: User,
-) -> anyhow::Result<(ScratchGuard, TempDir)> {
+fn create_work_dir(file: &Path, home: &NodeHome, user: User) -> Result<(ScratchGuard, TempDir)> {
     let mut parent = absolute(parent_dir(file))?;
     if is_denied(user, "-x", &parent) {
         let (closed, other) = (parent.display(), home.dir().with_file_name(""));
@@ -77,7 +68,7 @@ fn create_work_dir(
 }
 
 /// The same command as a child that ends with this process, and that writes these files.
-fn extract_command(args: &Args, files: &[PathBuf; 2], user: User) -> anyhow::Result<Command> {
+fn extract_command(args: &Args, files: &[PathBuf; 2], user: User) -> Result<Command> {
     let mut command = own_command_as_member(user)?;
     command.args(["backup", "child", &std::process::id().to_string(), "--", "snapshot", "extract"]);
     command.arg(absolute(&args.data_dir)?).arg(&files[0]);
@@ -97,7 +88,7 @@ fn extract_command(args: &Args, files: &[PathBuf; 2], user: User) -> anyhow::Res
 }
 
 /// Refuses anything but a plain file of this user, who could have put a link or a pipe in its place.
-fn open_file_of(user: User, path: &Path) -> anyhow::Result<File> {
+fn open_file_of(user: User, path: &Path) -> Result<File> {
     let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
     let file = rustix::fs::open(path, flags, Mode::empty());
     let file = File::from(file.with_context(|| format!("cannot open {}", path.display()))?);

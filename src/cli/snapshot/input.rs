@@ -3,16 +3,15 @@
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
 use std::os::unix::fs::{FileExt, MetadataExt};
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use indicatif::ProgressBar;
 use quorate_engine::snapshot_file::FileError;
 use quorate_io::StopSignals;
 use quorate_node::restore::SnapshotInput;
 
-use crate::cli::BadInput;
+use crate::cli::prelude::*;
 
 /// An open snapshot file. Its progress bar disappears when the last clone is dropped.
 #[derive(Clone)]
@@ -27,14 +26,10 @@ pub(super) struct InputFile {
 
 impl InputFile {
     /// Opens a file that will be read `passes` times. `activity` is the text before the bar.
-    pub(super) fn open(
-        path: &Path,
-        activity: &'static str,
-        passes: u64,
-    ) -> Result<InputFile, BadInput> {
+    pub(super) fn open(path: &Path, activity: &'static str, passes: u64) -> Result<InputFile> {
         let file = open_snapshot(path)?;
         let file_bytes = file.metadata().map_or(0, |it| it.len());
-        let bar = progress_bar(activity, file_bytes.saturating_mul(passes));
+        let bar = crate::cli::progress::bar(activity, file_bytes.saturating_mul(passes));
         let (version, file) = (version(&file).ok(), Arc::new(file));
         Ok(InputFile { file, position: 0, version, bar, is_interrupted: Arc::default() })
     }
@@ -86,35 +81,21 @@ fn version(file: &File) -> io::Result<(u64, i64, i64)> {
 }
 
 /// Opens a snapshot, or the database of an etcd that does not run.
-pub(in crate::cli) fn open_snapshot(path: &Path) -> Result<File, BadInput> {
-    let unreadable = |error| BadInput(format!("cannot read {}: {error}", path.display()));
-    let metadata = path.metadata().map_err(unreadable)?;
-    if !metadata.is_file() {
-        return Err(BadInput(format!(
-            "{} is not a regular file; name a snapshot, or member/snap/db in the data \
-             directory of a stopped etcd",
-            path.display()
-        )));
+pub(in crate::cli) fn open_snapshot(path: &Path) -> Result<File> {
+    let shown = path.display();
+    let unreadable = |error| BadInput(format!("cannot read {shown}: {error}"));
+    if !path.metadata().map_err(unreadable)?.is_file() {
+        refuse!(
+            "{shown} is not a regular file; name a snapshot, or member/snap/db in the data \
+             directory of a stopped etcd"
+        );
     }
     let file = File::open(path).map_err(unreadable)?;
     // A running etcd locks its database, and reuses pages while they would be read here.
     if matches!(file.try_lock_shared(), Err(std::fs::TryLockError::WouldBlock)) {
-        let path = path.display();
-        return Err(BadInput(format!(
-            "an etcd is using {path}; run `quorate snapshot save` instead"
-        )));
+        refuse!("an etcd is using {shown}; run `quorate snapshot save` instead");
     }
     Ok(file)
-}
-
-/// A bar on standard error, which is hidden unless that is a terminal.
-pub(in crate::cli) fn progress_bar(activity: &'static str, length: u64) -> ProgressBar {
-    let style = ProgressStyle::with_template("{prefix} {bar:32} {percent:>3} %");
-    let style = style.unwrap_or_else(|_| ProgressStyle::default_bar()).progress_chars("━╸─");
-    ProgressBar::new(length)
-        .with_style(style)
-        .with_prefix(activity)
-        .with_finish(ProgressFinish::AndClear)
 }
 
 /// Counts a file with wrong content as bad input, and an error of the disk as a failure.

@@ -1,18 +1,20 @@
 //! The command `quorate snapshot`, which saves, checks and restores snapshot files in etcd's
 //! format.
 
+use super::prelude::*;
+
 mod extract;
 mod extract_as_member;
 pub(super) mod format;
 mod input;
+mod output;
 mod restore;
 mod salvage;
 pub(super) mod save;
 mod status;
 
-use std::process::ExitCode;
-
-pub(super) use self::input::{open_snapshot, progress_bar, to_command_error};
+pub(super) use self::input::{open_snapshot, to_command_error};
+pub(super) use self::output::OutputFile;
 pub(super) use self::save::parse_timeout;
 
 /// Save, check and restore snapshots in etcd's file format
@@ -43,7 +45,7 @@ enum Command {
     Restore(restore::Args),
 }
 
-pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
+pub(crate) fn run(args: Args) -> Result<ExitCode> {
     match args.command {
         Command::Save(args) => return save::run(args),
         Command::Extract(args) => return super::backup::run_blocking(|| extract::run(args)),
@@ -54,6 +56,6 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
 }
 
 /// The main thread blocks on files, so another one receives signals and serves the connection.
-fn build_runtime() -> std::io::Result<tokio::runtime::Runtime> {
+pub(super) fn build_runtime() -> std::io::Result<tokio::runtime::Runtime> {
     tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()
 }

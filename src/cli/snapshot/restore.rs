@@ -1,7 +1,5 @@
 //! The command `quorate snapshot restore`, which makes a member's data directory from a snapshot.
 
-use std::path::{Path, PathBuf};
-
 use clap::ArgAction;
 use quorate_cluster::render::NodeConfig;
 use quorate_engine::mvcc::StoreError;
@@ -11,8 +9,7 @@ use quorate_node::restore::{RestoreError, RestoreOptions, Restored, restore};
 use quorate_node::settings::read_settings;
 
 use super::input::{InputFile, to_command_error};
-use crate::cli::BadInput;
-use crate::cli::next_command::shell_quote;
+use crate::cli::prelude::*;
 
 /// Create the data directory of a new cluster's member from a snapshot
 ///
@@ -74,10 +71,9 @@ pub(super) struct Args {
     _memory_map_bytes: Option<u64>,
 }
 
-pub(super) async fn run(args: Args) -> anyhow::Result<()> {
+pub(super) async fn run(args: Args) -> Result<()> {
     if args.mark_compacted != (args.bump_revision > 0) {
-        let text = "give both --bump-revision, above 0, and --mark-compacted, or neither";
-        return Err(BadInput(text.to_owned()).into());
+        refuse!("give both --bump-revision, above 0, and --mark-compacted, or neither");
     }
     let config = node_config(&args)?;
     let home = match &args.node_home {
@@ -98,7 +94,7 @@ pub(super) async fn run(args: Args) -> anyhow::Result<()> {
             RestoreError::Refused(reason) => BadInput(format!("{context}: {reason}")).into(),
             RestoreError::File(error) => to_command_error(context, error),
             RestoreError::Store(StoreError::Full(_)) => {
-                anyhow::anyhow!("{context}: the disk of {} is full; make room", config.data_dir)
+                anyhow!("{context}: the disk of {} is full; make room", config.data_dir)
             }
             other => anyhow::Error::new(other).context(context),
         })?;
@@ -144,13 +140,11 @@ fn warn_of_omissions(Summary { auth, alarms, unknown_entries, .. }: &Summary, dr
 }
 
 fn start_command(config: &NodeConfig, home: Option<&Path>) -> String {
-    let quote = |text: &str| shell_quote(Path::new(text));
-    let urls = quote(&config.initial_advertise_peer_urls.join(","));
+    let urls = config.initial_advertise_peer_urls.join(",");
+    let [name, data, urls] = [&config.name, &config.data_dir, &urls].map(shell_quote);
     let home = home.map(|it| format!(" --node-home {}", shell_quote(it))).unwrap_or_default();
     format!(
-        "quorate node --name {} --data-dir {}{home} --listen-peer-urls {urls} \
-         --initial-advertise-peer-urls {urls}",
-        quote(&config.name),
-        quote(&config.data_dir)
+        "quorate node --name {name} --data-dir {data}{home} --listen-peer-urls {urls} \
+         --initial-advertise-peer-urls {urls}"
     )
 }

@@ -1,25 +1,19 @@
 //! `quorate snapshot extract --salvage`, which saves what is intact in a damaged store and reports
 //! the rest.
 
-use std::fmt;
-use std::path::Path;
-
-use anyhow::{Context, bail};
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
-use quorate_backup::{LOST_ALARM_WARNING, Scratch};
+use base64::prelude::{BASE64_STANDARD, Engine};
+use quorate_backup::LOST_ALARM_WARNING;
 use quorate_engine::raft::{AffectedKey, KeyLoss};
 use quorate_engine::snapshot_file::FileFormat;
 use quorate_node::home::NodeHome;
 use serde::Serialize;
-use tempfile::NamedTempFile;
 
 use super::extract::Args;
-use super::save::{create_partial_file, parent_dir, persist};
+use super::output::{OutputFile, parent_dir};
 use crate::access::recovery::{REPORT_END, REPORT_START};
-use crate::cli::BadInput;
-use crate::cli::backup::{ScratchGuard, check_replaceable, print_warnings, run_interruptibly};
-use crate::cli::status::OutputFormat;
+use crate::cli::backup::{print_warnings, run_interruptibly};
+use crate::cli::output::OutputFormat;
+use crate::cli::prelude::*;
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -44,7 +38,7 @@ impl From<&AffectedKey> for KeyReport {
     fn from(AffectedKey { key, loss, lease }: &AffectedKey) -> KeyReport {
         KeyReport {
             key: key.escape_ascii().to_string(),
-            key_base64: STANDARD.encode(key),
+            key_base64: BASE64_STANDARD.encode(key),
             loss: match loss {
                 KeyLoss::History => "history",
                 KeyLoss::Value => "lost",
@@ -55,62 +49,45 @@ impl From<&AffectedKey> for KeyReport {
     }
 }
 
-impl fmt::Display for Report {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+impl Report {
+    fn to_lines(&self) -> Vec<String> {
         let Report { revision, total_key, damage, affected_keys, .. } = self;
         let count = |loss| affected_keys.iter().filter(|it| it.loss == loss).count();
+        let [lost, uncertain] = ["lost", "uncertain"].map(count);
         let unknown = if self.has_unknown_keys { ", and an UNKNOWN number of others" } else { "" };
-        writeln!(
-            f,
-            "{REPORT_START}revision {revision}. Keys saved: {total_key}. Left out: {} lost, {} \
-             uncertain{unknown}.",
-            count("lost"),
-            count("uncertain")
-        )?;
-        if damage.is_empty() {
-            writeln!(f, "No damage was found.")?;
-        }
-        damage.iter().try_for_each(|it| writeln!(f, "damaged: {it}"))?;
-        if self.has_unknown_keys {
-            writeln!(
-                f,
-                "The list is INCOMPLETE: any key that the snapshot lacks may have existed."
-            )?;
-        }
-        if !affected_keys.is_empty() {
-            writeln!(
-                f,
-                "Affected keys (lost: the current value is damaged; uncertain: it may have been \
-                 changed or deleted; history: the current state is saved):"
-            )?;
-        }
+        let mut lines = vec![format!(
+            "{REPORT_START}revision {revision}. Keys saved: {total_key}. Left out: {lost} lost, \
+             {uncertain} uncertain{unknown}."
+        )];
+        lines.extend(damage.is_empty().then(|| "No damage was found.".to_owned()));
+        lines.extend(damage.iter().map(|it| format!("damaged: {it}")));
+        let incomplete =
+            "The list is INCOMPLETE: any key that the snapshot lacks may have existed.";
+        lines.extend(self.has_unknown_keys.then(|| incomplete.to_owned()));
+        let legend = "Affected keys (lost: the current value is damaged; uncertain: it may have been \
+                      changed or deleted; history: the current state is saved):";
+        lines.extend(affected_keys.first().map(|_| legend.to_owned()));
         for KeyReport { key, loss, lease, .. } in affected_keys {
             let lease = lease.as_ref().map(|it| format!(" lease {it}")).unwrap_or_default();
-            writeln!(f, "{loss:<9} \"{key}\"{lease}")?;
+            lines.push(format!("{loss:<9} \"{key}\"{lease}"));
         }
-        f.write_str(REPORT_END)
+        lines.push(REPORT_END.to_owned());
+        lines
     }
 }
 
-fn create_file(path: &Path) -> anyhow::Result<NamedTempFile> {
-    let partial = create_partial_file(path)?;
-    check_replaceable(path)?;
-    Ok(partial)
-}
-
-pub(super) fn run(args: Args) -> anyhow::Result<()> {
+pub(super) fn run(args: Args) -> Result<()> {
     let Args { data_dir, file, with_uncertain, bump_revision, output, .. } = args;
-    let partial = create_file(&file)?;
-    let second = with_uncertain.as_deref().map(create_file).transpose()?;
+    let first = OutputFile::create(&file)?;
+    let second = with_uncertain.as_deref().map(OutputFile::create).transpose()?;
     let place =
         |it: &Path| (parent_dir(it).canonicalize().ok(), it.file_name().map(ToOwned::to_owned));
     if with_uncertain.as_deref().is_some_and(|it| place(it) == place(&file)) {
-        let what = "--with-uncertain names the same file as FILE; name another one";
-        return Err(BadInput(what.to_owned()).into());
+        refuse!("--with-uncertain names the same file as FILE; name another one");
     }
-    let scratch = Scratch::create(&std::path::absolute(parent_dir(&file))?)?;
-    let (_guard, first_output) = (ScratchGuard(scratch.clone()), partial.as_file().try_clone()?);
-    let second_output = second.as_ref().map(|it| it.as_file().try_clone()).transpose()?;
+    let guard = first.create_scratch()?;
+    let (scratch, first_output) = (guard.0.clone(), first.file().try_clone()?);
+    let second_output = second.as_ref().map(|it| it.file().try_clone()).transpose()?;
     let report = run_interruptibly(move |bar| {
         bar.set_message("reading the data");
         let dir = scratch.dir()?;
@@ -132,15 +109,11 @@ pub(super) fn run(args: Args) -> anyhow::Result<()> {
         }
         bar.set_message("writing the snapshot file");
         let revision = salvage.snapshot.revision();
-        salvage
-            .snapshot
-            .write_file(&mut &first_output, FileFormat::Etcd)
-            .context("cannot write the snapshot")?;
+        let written = salvage.snapshot.write_file(&mut &first_output, FileFormat::Etcd);
+        written.context("cannot write the snapshot")?;
         if let Some(output) = second_output {
-            salvage
-                .with_uncertain
-                .write_file(&mut &output, FileFormat::Etcd)
-                .context("cannot write --with-uncertain")?;
+            let written = salvage.with_uncertain.write_file(&mut &output, FileFormat::Etcd);
+            written.context("cannot write --with-uncertain")?;
         }
         Ok(Report {
             revision,
@@ -150,11 +123,7 @@ pub(super) fn run(args: Args) -> anyhow::Result<()> {
             affected_keys: salvage.affected.iter().map(KeyReport::from).collect(),
         })
     })?;
-    for (partial, path) in second.zip(with_uncertain).into_iter().chain([(partial, file)]) {
-        persist(partial, &path).with_context(|| format!("cannot write {}", path.display()))?;
-    }
-    if !output.unwrap_or(OutputFormat::Table).print_unless_table(&report)? {
-        println!("{report}");
-    }
-    Ok(())
+    second.map(OutputFile::persist).transpose()?;
+    first.persist()?;
+    OutputArg { output: output.unwrap_or(OutputFormat::Table) }.print(&report, || report.to_lines())
 }

@@ -1,14 +1,11 @@
 //! The command `quorate snapshot status`, which checks a snapshot file and shows what it contains.
 
-use std::path::PathBuf;
-
-use quorate_engine::snapshot_file;
-use quorate_engine::snapshot_file::{Checksum, FileError, Summary};
+use quorate_engine::snapshot_file::{self, Checksum, FileError, Summary};
 use serde::Serialize;
 
 use super::input::{InputFile, to_command_error};
-use crate::cli::inspect::human_bytes;
-use crate::cli::status::OutputFormat;
+use crate::cli::output::OutputFormat;
+use crate::cli::prelude::*;
 
 /// Check a snapshot file, and show its revision, keys and leases
 ///
@@ -73,12 +70,12 @@ pub(super) fn check_file(mut file: InputFile) -> Result<CheckedFile, FileError> 
     }
 }
 
-pub(super) fn run(args: Args) -> anyhow::Result<()> {
+pub(super) fn run(args: Args) -> Result<()> {
     let checked = check_file(InputFile::open(&args.file, "checking", CHECK_PASSES)?);
     let CheckedFile { summary, key_count, has_checksum } = checked
         .map_err(|it| to_command_error(format!("cannot use {}", args.file.display()), it))?;
     let size = human_bytes(summary.database_bytes);
-    let format = match args.output {
+    let output = match args.output {
         Format::Simple => {
             println!("{:x}, {}, {key_count}, {size}", summary.hash, summary.revision);
             return Ok(());
@@ -100,18 +97,17 @@ pub(super) fn run(args: Args) -> anyhow::Result<()> {
         roles: summary.auth.roles.len(),
         has_checksum,
     };
-    if !format.print_unless_table(&view)? {
-        let checksum =
-            if has_checksum { "valid" } else { "none; a restore needs --skip-hash-check" };
-        println!("revision         {}", view.revision);
-        println!("compacted at     {}", view.compact_revision);
-        println!("keys             {key_count}");
-        println!("leases           {}", view.leases);
-        println!("authentication   {}", summary.auth);
-        println!("size             {size}");
-        println!("storage version  {}", summary.storage_version.as_deref().unwrap_or("none"));
-        println!("hash             {:x}", view.hash);
-        println!("checksum         {checksum}");
-    }
-    Ok(())
+    let checksum = if has_checksum { "valid" } else { "none; a restore needs --skip-hash-check" };
+    let lines = vec![
+        format!("revision         {}", view.revision),
+        format!("compacted at     {}", view.compact_revision),
+        format!("keys             {key_count}"),
+        format!("leases           {}", view.leases),
+        format!("authentication   {}", summary.auth),
+        format!("size             {size}"),
+        format!("storage version  {}", summary.storage_version.as_deref().unwrap_or("none")),
+        format!("hash             {:x}", view.hash),
+        format!("checksum         {checksum}"),
+    ];
+    OutputArg { output }.print(&view, || lines)
 }

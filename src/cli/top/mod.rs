@@ -8,26 +8,20 @@ mod table;
 use std::ffi::OsString;
 use std::io::stdout;
 use std::os::unix::ffi::OsStrExt;
-use std::path::{Path, PathBuf};
-use std::process::ExitCode;
-use std::time::Duration;
 
-use anyhow::{anyhow, bail};
 use crossterm::cursor::MoveTo;
 use crossterm::execute;
 use crossterm::style::Print;
-use crossterm::terminal::{self, Clear, ClearType, DisableLineWrap, EnableLineWrap};
+use crossterm::terminal::{Clear, ClearType, DisableLineWrap, EnableLineWrap};
 use quorate_io::StopSignals;
 
 use self::keyboard::Keyboard;
 use self::table::Layout;
-use super::cluster_args::{AnyClusterArgs, Preference};
-use super::cluster_command::{ClusterCommand, block_on};
+use super::cluster_args::AnyClusterArgs;
+use super::output::OutputFormat;
+use super::prelude::*;
 use super::snapshot::{open_snapshot, parse_timeout, to_command_error};
-use super::status::OutputFormat;
-use super::view::terminal_width;
-use super::{BadInput, EXIT_DEGRADED};
-use crate::access::{Cluster, Intent};
+use super::view::{screen_size, terminal_width};
 use crate::top::{
     Grouping, Options, Report, Session, TopError, parse_prefix, parse_separators, report_on_file,
 };
@@ -70,13 +64,8 @@ pub(super) struct Choice {
     /// Show only keys that begin with this, in more detail. Write a backslash as \\, and any byte as \xNN
     prefix: Option<OsString>,
     /// Group keys by these characters, such as ':' or '/.'
-    #[arg(
-        long,
-        visible_alias = "separator",
-        value_name = "CHARS",
-        default_value = "/",
-        allow_hyphen_values = true
-    )]
+    #[arg(long, visible_alias = "separator", value_name = "CHARS", default_value = "/")]
+    #[arg(allow_hyphen_values = true)]
     separators: String,
     /// The output format. JSON and YAML are printed once
     #[arg(short, long, visible_short_alias = 'w', visible_alias = "write-out")]
@@ -111,13 +100,13 @@ fn parse_interval(text: &str) -> Result<Duration, &'static str> {
         .ok_or("write a time from 100ms to 1h")
 }
 
-pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
+pub(crate) fn run(args: Args) -> Result<ExitCode> {
     let options = args.choice.options()?;
     if let Some(path) = &args.snapshot {
         return block_on(args.choice.show_file(path, &options.grouping));
     }
     // A password is asked for before the signals are caught, so that Ctrl-C ends the question.
-    args.choice.run_on(args.cluster.to_selector(Preference::Variable)?)
+    args.choice.run_on(args.cluster.to_selector_as_etcdctl()?)
 }
 
 impl Choice {
@@ -140,7 +129,7 @@ impl Choice {
         })
     }
 
-    async fn show_file(&self, path: &Path, grouping: &Grouping) -> anyhow::Result<ExitCode> {
+    async fn show_file(&self, path: &Path, grouping: &Grouping) -> Result<ExitCode> {
         let layout = Layout::whole(self.rows);
         let report =
             report_on_file(open_snapshot(path)?, grouping, layout.prefixes, progress::show());
@@ -149,10 +138,8 @@ impl Choice {
         self.print_once(&report.map_err(|it| to_command_error(context, it))?, layout)
     }
 
-    fn print_once(&self, report: &Report, layout: Layout) -> anyhow::Result<ExitCode> {
-        if !self.output.print_unless_table(report)? {
-            println!("{}", table::lines(report, layout, None).join("\n"));
-        }
+    fn print_once(&self, report: &Report, layout: Layout) -> Result<ExitCode> {
+        OutputArg { output: self.output }.print(report, || table::lines(report, layout, None))?;
         for warning in &report.warnings {
             eprintln!("warning: {warning}");
         }
@@ -161,11 +148,9 @@ impl Choice {
 }
 
 impl ClusterCommand for Choice {
-    fn intent(&self) -> Intent {
-        Intent::Read
-    }
+    const INTENT: Intent = Intent::Read;
 
-    async fn carry_out(self, cluster: &Cluster) -> anyhow::Result<ExitCode> {
+    async fn carry_out(self, cluster: &Cluster) -> Result<ExitCode> {
         let (options, mut signals) = (self.options()?, StopSignals::new()?);
         let mut members = until_signal(&mut signals, cluster.members(self.dial_timeout)).await??;
         let refreshes = matches!(self.output, OutputFormat::Table)
@@ -179,7 +164,7 @@ impl ClusterCommand for Choice {
         let first = async {
             let mut session = Session::open(&members, options, progress::show()).await?;
             let interval = self.interval.unwrap_or(FIRST_INTERVAL);
-            let _spinner = progress::spinner("measuring the rates");
+            let _spinner = super::progress::spinner("measuring the rates");
             session.report(interval, layout().prefixes).await.map(|it| (session, it))
         };
         let (mut session, mut report) =
@@ -210,17 +195,6 @@ impl ClusterCommand for Choice {
     }
 }
 
-/// Fails at SIGINT or SIGTERM. The work is then dropped, which also ends the processes that it has started.
-async fn until_signal<T>(
-    signals: &mut StopSignals,
-    work: impl Future<Output = T>,
-) -> anyhow::Result<T> {
-    tokio::select! {
-        result = work => Ok(result),
-        () = signals.wait_for_signal() => bail!("interrupted"),
-    }
-}
-
 fn to_failure(error: TopError) -> anyhow::Error {
     match error {
         TopError::DifferentClusters(..) => BadInput(error.to_string()).into(),
@@ -229,13 +203,6 @@ fn to_failure(error: TopError) -> anyhow::Error {
         }
         _ => error.into(),
     }
-}
-
-/// The width and the height. Some terminals report 0, because they do not know their size.
-fn screen_size() -> (usize, u16) {
-    let known = terminal::size().ok().filter(|it| it.0 > 0 && it.1 > 0);
-    let (width, height) = known.unwrap_or((80, 24));
-    (width.into(), height)
 }
 
 /// Draws over the last report. It takes no alternate screen, so the last report stays when the command ends.

@@ -3,14 +3,12 @@
 
 use std::io::{IsTerminal, stderr};
 use std::sync::Arc;
-use std::time::Duration;
 
-use indicatif::{ProgressBar, ProgressFinish};
+use indicatif::ProgressBar;
 use parking_lot::Mutex;
 use quorate_io::clock::Clock;
 
-use crate::cli::inspect::human_bytes;
-use crate::cli::snapshot::progress_bar;
+use crate::cli::prelude::*;
 use crate::top::{OnProgress, Progress};
 
 const LINE_INTERVAL: Duration = Duration::from_secs(5);
@@ -25,7 +23,7 @@ pub(super) fn show() -> OnProgress {
         }
         Progress::Advanced { activity, done_bytes, total_bytes } if is_terminal => {
             let mut bar = bar.lock();
-            let bar = bar.get_or_insert_with(|| progress_bar(activity, total_bytes));
+            let bar = bar.get_or_insert_with(|| crate::cli::progress::bar(activity, total_bytes));
             if bar.prefix() != activity {
                 bar.set_prefix(activity);
             }
@@ -35,21 +33,10 @@ pub(super) fn show() -> OnProgress {
             let (mut last_line_at, now) = (last_line_at.lock(), Clock.monotonic());
             if now.since(*last_line_at) >= LINE_INTERVAL {
                 *last_line_at = now;
-                eprintln!(
-                    "{activity}: {} of {}",
-                    human_bytes(done_bytes),
-                    human_bytes(total_bytes)
-                );
+                let [done, total] = [done_bytes, total_bytes].map(human_bytes);
+                eprintln!("{activity}: {done} of {total}");
             }
         }
         Progress::Finished => drop(bar.lock().take()),
     })
-}
-
-/// Turns until it is dropped, if standard error is a terminal.
-pub(super) fn spinner(activity: &'static str) -> ProgressBar {
-    let bar = ProgressBar::new_spinner().with_message(activity);
-    let bar = bar.with_finish(ProgressFinish::AndClear);
-    bar.enable_steady_tick(Duration::from_millis(100));
-    bar
 }

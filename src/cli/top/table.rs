@@ -1,6 +1,6 @@
 //! Lays out a report as tables. Names of keys are in the last column, because they can have any length.
 
-use crate::cli::inspect::human_bytes;
+use crate::cli::prelude::*;
 use crate::cli::view::wrap_words;
 use crate::top::{ClientLoad, Report, Row, Source, Usage};
 

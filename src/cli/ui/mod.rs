@@ -3,12 +3,8 @@
 
 mod server;
 
-use std::process::ExitCode;
-
 pub(super) use self::server::serve;
-use super::cluster_args::{AnyClusterArgs, Preference};
-use super::cluster_command::ClusterCommand;
-use crate::access::{Cluster, Intent};
+use super::prelude::*;
 
 /// Serve a live page of a cluster
 ///
@@ -20,29 +16,15 @@ use crate::access::{Cluster, Intent};
     ssh -t -L 2390:localhost:2390 HOST sudo quorate ui      a cluster on other hosts\n  \
     kubectl quorate ui                                      clusters in Kubernetes")]
 pub(crate) struct Args {
-    #[command(flatten)]
-    port: PortArg,
-    #[command(flatten)]
-    cluster: AnyClusterArgs,
-}
-
-#[derive(Clone, Copy, Debug, clap::Args)]
-pub(super) struct PortArg {
     /// The port on 127.0.0.1; 0 takes a free one [default: 2390, or a free one if that is taken]
     #[arg(long)]
     port: Option<u16>,
 }
 
-pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
-    args.port.run_on(args.cluster.to_selector(Preference::Home)?)
-}
+impl ClusterCommand for Args {
+    const INTENT: Intent = Intent::Read;
 
-impl ClusterCommand for PortArg {
-    fn intent(&self) -> Intent {
-        Intent::Read
-    }
-
-    async fn carry_out(self, cluster: &Cluster) -> anyhow::Result<ExitCode> {
+    async fn carry_out(self, cluster: &Cluster) -> Result<ExitCode> {
         serve(cluster.pages().await?, self).await
     }
 }

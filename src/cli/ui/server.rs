@@ -2,10 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
-use std::process::ExitCode;
-use std::time::Duration;
 
-use anyhow::Context;
 use bytes::Bytes;
 use http_body_util::Full;
 use hyper::header::{HOST, HeaderValue};
@@ -16,9 +13,10 @@ use quorate_io::clock::{Clock, Moment};
 use quorate_node::state_page::{build_response, listen, serve_pages};
 use tokio::sync::{mpsc, oneshot};
 
-use super::PortArg;
+use super::Args;
 use crate::access::pages::Pages;
-use crate::cli::{BadInput, print};
+use crate::cli::prelude::*;
+use crate::cli::print;
 
 const DEFAULT_PORT: u16 = 2390;
 /// Is followed by the name of a cluster, or by nothing for all of them.
@@ -51,10 +49,7 @@ type Answer = Result<String, String>;
 type Question = (String, oneshot::Sender<Answer>);
 
 /// Serves until a signal.
-pub(in crate::cli) async fn serve(
-    source: Pages,
-    PortArg { port }: PortArg,
-) -> anyhow::Result<ExitCode> {
+pub(in crate::cli) async fn serve(source: Pages, Args { port }: Args) -> Result<ExitCode> {
     let open = |port| listen((Ipv4Addr::LOCALHOST, port).into());
     let listener = port.map_or_else(|| open(DEFAULT_PORT).or_else(|_| open(0)), open);
     let listener =
@@ -132,7 +127,7 @@ async fn answer_in_turn(mut source: Pages, mut questions: mpsc::Receiver<Questio
     }
 }
 
-async fn read(source: &mut Pages, name: &str) -> anyhow::Result<String> {
+async fn read(source: &mut Pages, name: &str) -> Result<String> {
     Ok(match name {
         "" => serde_json::to_string(&source.list().await?)?,
         name => serde_json::to_string(&source.read(name).await?)?,

@@ -75,13 +75,16 @@ pub enum Shutdown {
 }
 
 /// The state of a cluster's TLS, users and backups.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, serde::Serialize)]
 pub struct ServiceStatus {
     /// `None` if the cluster uses no TLS.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub tls: Option<TlsStatus>,
     /// `None` without `spec.auth`.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub auth: Option<AuthStatus>,
     /// `None` without `spec.backup`.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub backup: Option<BackupStatus>,
 }
 

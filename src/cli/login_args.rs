@@ -1,40 +1,50 @@
-//! etcdctl's flags and variables for a user and a password, which every command that takes
+//! etcdctl's flags and variables for TLS, a user and a password, which every command that takes
 //! endpoints has.
 
 use std::fmt;
 use std::io::{self, BufRead, IsTerminal, Read};
 
-use anyhow::Context;
 use crossterm::event::{self, Event, KeyCode, KeyModifiers};
 use crossterm::terminal;
 use quorate_client::Credentials;
 
-use super::BadInput;
+use super::prelude::*;
+use super::tls_args::TlsArgs;
+use crate::access::{Endpoints, Selector};
 
 /// How much of standard input is read for a password. bcrypt uses only the first 72 bytes.
 const MAX_PASSWORD_LINE_BYTES: u64 = 4096;
 
-/// Options for clusters with authentication. As in etcdctl, an empty value counts as none.
-#[derive(Clone, clap::Args)]
-#[command(next_help_heading = "Authentication")]
-pub(super) struct UserArgs {
+// As in etcdctl, an empty value counts as none.
+#[derive(clap::Args)]
+pub(super) struct LoginArgs {
+    #[command(flatten)]
+    pub(super) tls: TlsArgs,
     /// Log in as this user. Without a password, it is asked for, or read from standard input
     #[arg(long, value_name = "NAME[:PASSWORD]", env = "ETCDCTL_USER", hide_env_values = true)]
+    #[arg(help_heading = "Authentication")]
     user: Option<String>,
     /// The user's password. Prefer the variable, because other users of the machine can see flags
     #[arg(long, env = "ETCDCTL_PASSWORD", hide_env_values = true, allow_hyphen_values = true)]
+    #[arg(help_heading = "Authentication")]
     password: Option<String>,
 }
 
-impl UserArgs {
+impl LoginArgs {
+    /// Selects the members that `--endpoints` names. This may wait for a password to be typed.
+    pub(super) fn select(&self, endpoints: &[String]) -> Result<Selector> {
+        let (urls, tls) = (self.tls.endpoint_urls(endpoints)?, self.tls.load()?);
+        Ok(Selector::Endpoints(Endpoints::new(urls, tls, self.credentials()?)))
+    }
+
     /// The credentials; `None` if no user is given. This may wait for the password to be typed.
-    pub(super) fn credentials(&self) -> anyhow::Result<Option<Credentials>> {
+    pub(super) fn credentials(&self) -> Result<Option<Credentials>> {
         let [user, password] =
             [&self.user, &self.password].map(|it| it.as_deref().filter(|it| !it.is_empty()));
         Ok(Some(match (user, password) {
             (None, None) => return Ok(None),
             (None, Some(_)) => {
-                return Err(BadInput("a password needs a user; add --user NAME".to_owned()).into());
+                refuse!("a password needs a user; add --user NAME");
             }
             (Some(user), Some(password)) => Credentials::new(user, password),
             (Some(user), None) => match user.split_once(':') {
@@ -46,9 +56,9 @@ impl UserArgs {
     }
 }
 
-impl fmt::Debug for UserArgs {
+impl fmt::Debug for LoginArgs {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("UserArgs").finish_non_exhaustive()
+        f.debug_struct("LoginArgs").finish_non_exhaustive()
     }
 }
 
@@ -56,15 +66,14 @@ fn read_password_line() -> Result<String, BadInput> {
     let mut line = String::new();
     match io::stdin().lock().take(MAX_PASSWORD_LINE_BYTES).read_line(&mut line) {
         Ok(1..) => Ok(line.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']).into()),
-        _ => Err(BadInput(
+        _ => refuse!(
             "--user needs a password; set ETCDCTL_PASSWORD, or pass a line of UTF-8 on standard \
              input"
-                .to_owned(),
-        )),
+        ),
     }
 }
 
-fn prompt(user: &str) -> anyhow::Result<String> {
+fn prompt(user: &str) -> Result<String> {
     // In raw mode Ctrl-C is a key and not a signal, so the terminal is always restored.
     terminal::enable_raw_mode().context("cannot ask for the password; set ETCDCTL_PASSWORD")?;
     eprint!("Password of {user}: ");
@@ -74,13 +83,13 @@ fn prompt(user: &str) -> anyhow::Result<String> {
     password
 }
 
-fn read_typed_line() -> anyhow::Result<String> {
+fn read_typed_line() -> Result<String> {
     let mut line = String::new();
     loop {
         let Event::Key(key) = event::read()? else { continue };
         match (key.code, key.modifiers.contains(KeyModifiers::CONTROL)) {
             (KeyCode::Enter, _) | (KeyCode::Char('j'), true) => return Ok(line),
-            (KeyCode::Char('c' | 'd'), true) => anyhow::bail!("interrupted"),
+            (KeyCode::Char('c' | 'd'), true) => bail!("interrupted"),
             (KeyCode::Char('u'), true) => line.clear(),
             (KeyCode::Backspace, _) | (KeyCode::Char('h'), true) => {
                 line.pop();

@@ -1,0 +1,75 @@
+//! The formats in which commands print their results, and the parts of their tables.
+
+use quorate_cluster::yaml::to_yaml_text;
+use serde::Serialize;
+
+#[derive(Clone, Copy, Debug, clap::Args)]
+pub(super) struct OutputArg {
+    /// The output format
+    #[arg(short, long, value_enum, default_value = "table")]
+    pub(super) output: OutputFormat,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(super) enum OutputFormat {
+    /// A table for people.
+    Table,
+    /// JSON, for scripts.
+    Json,
+    /// YAML, for people and scripts.
+    Yaml,
+}
+
+impl OutputArg {
+    /// Prints the value as JSON or YAML, or else the lines for people.
+    pub(super) fn print(
+        self,
+        value: &impl Serialize,
+        lines: impl FnOnce() -> Vec<String>,
+    ) -> anyhow::Result<()> {
+        match self.output {
+            OutputFormat::Table => print_lines(lines()),
+            OutputFormat::Json => println!("{}", serde_json::to_string_pretty(value)?),
+            OutputFormat::Yaml => print!("{}", to_yaml_text(value)?),
+        }
+        Ok(())
+    }
+}
+
+pub(super) fn print_lines(lines: impl IntoIterator<Item = String>) {
+    lines.into_iter().for_each(|line| println!("{line}"));
+}
+
+/// The lines of a table with aligned columns. A column without a heading and without any text is left out.
+pub(super) fn table<const N: usize>(
+    header: [&str; N],
+    rows: impl IntoIterator<Item = [String; N]>,
+) -> Vec<String> {
+    let rows: Vec<_> = [header.map(str::to_owned)].into_iter().chain(rows).collect();
+    let width = |column: usize| rows.iter().map(|it| it[column].chars().count()).max().unwrap_or(0);
+    let columns: Vec<_> = (0..N).map(|it| (it, width(it))).filter(|it| it.1 > 0).collect();
+    let line = |row: &[String; N]| {
+        let cells = columns.iter().map(|&(column, width)| format!("{:width$}", row[column]));
+        cells.collect::<Vec<_>>().join("  ").trim_end().to_owned()
+    };
+    rows.iter().map(line).collect()
+}
+
+pub(super) fn or_dash(value: Option<impl ToString>) -> String {
+    value.map_or_else(|| "-".to_owned(), |it| it.to_string())
+}
+
+/// A number with a noun whose plural ends with an s, such as `1 key` or `2 keys`.
+pub(super) fn count(number: impl ToString, noun: &str) -> String {
+    let number = number.to_string();
+    format!("{number} {noun}{}", if number == "1" { "" } else { "s" })
+}
+
+/// A number of bytes as a short text, such as `1.5 MiB`. Rounded down.
+pub(super) fn human_bytes(bytes: u64) -> String {
+    const UNITS: [(u64, &str); 3] = [(1 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "KiB")];
+    match UNITS.into_iter().find(|(size, _)| bytes >= *size) {
+        Some((size, unit)) => format!("{}.{} {unit}", bytes / size, bytes % size * 10 / size),
+        None => format!("{bytes} B"),
+    }
+}

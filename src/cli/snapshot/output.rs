@@ -1,0 +1,105 @@
+//! Writes a snapshot to a temporary file, which gets its name only when it is complete and durable. A
+//! failure therefore never damages an earlier file with the same name.
+
+use std::fs::File;
+use std::io::{ErrorKind, Write};
+
+use quorate_backup::Scratch;
+use quorate_client::Client;
+use quorate_engine::snapshot_file::{FileError, PackedFile, read_stored_records};
+use tempfile::NamedTempFile;
+
+use super::input::InputFile;
+use super::status::{CHECK_PASSES, CheckedFile, check_file};
+use crate::cli::backup::ScratchGuard;
+use crate::cli::prelude::*;
+use crate::cli::progress;
+
+/// A file that is being written. Dropping it removes what was written.
+pub(in crate::cli) struct OutputFile {
+    partial: NamedTempFile,
+    pub(in crate::cli) target: PathBuf,
+}
+
+impl OutputFile {
+    /// Only a snapshot or an empty file is replaced, so that a typing error cannot destroy the key.
+    pub(in crate::cli) fn create(target: &Path) -> Result<OutputFile> {
+        let (output, path) = (OutputFile::replacing_any_file(target)?, target.display());
+        if target.metadata().is_ok_and(|it| it.len() > 0) {
+            let file = File::open(target).with_context(|| format!("cannot read {path}"))?;
+            let stop_at_first_record = |_| Err(ErrorKind::Interrupted.into());
+            if let Ok(None) = PackedFile::open(&file)
+                && let Err(FileError::NotASnapshot(_)) =
+                    read_stored_records(file, stop_at_first_record)
+            {
+                refuse!("{path} exists and is no snapshot; name another file");
+            }
+        }
+        Ok(output)
+    }
+
+    /// As etcdctl does it.
+    pub(super) fn replacing_any_file(target: &Path) -> Result<OutputFile> {
+        let (path, dir) = (target.display().to_string(), parent_dir(target));
+        // The rename would replace a device or a link such as /dev/stdout instead of writing to it.
+        if path == "-"
+            || path.ends_with('/')
+            || target.symlink_metadata().is_ok_and(|it| !it.is_file())
+        {
+            refuse!("{path} is not a regular file; name one, such as backup.db");
+        }
+        if !dir.is_dir() {
+            refuse!("there is no directory {}; create it first", dir.display());
+        }
+        match tempfile::Builder::new().prefix("snapshot-").suffix(".part").tempfile_in(dir) {
+            Ok(partial) => Ok(OutputFile { partial, target: target.to_owned() }),
+            Err(it) => refuse!("cannot write to the directory {}: {}", dir.display(), it.kind()),
+        }
+    }
+
+    pub(in crate::cli) fn file(&self) -> &File {
+        self.partial.as_file()
+    }
+
+    /// A directory on the same disk.
+    pub(super) fn create_scratch(&self) -> Result<ScratchGuard> {
+        Ok(ScratchGuard(Scratch::create(&std::path::absolute(parent_dir(&self.target))?)?))
+    }
+
+    pub(in crate::cli) async fn download(&self, client: Client, endpoint: &str) -> Result<()> {
+        // The first piece tells the real length.
+        let bar = progress::bar("saving", u64::MAX);
+        bar.tick();
+        let mut download = client.snapshot(endpoint).await?;
+        while let Some(piece) = download.next_piece().await? {
+            self.file().write_all(&piece.blob)?;
+            bar.inc(piece.blob.len() as u64);
+            bar.set_length(bar.position().saturating_add(piece.remaining_bytes));
+        }
+        Ok(())
+    }
+
+    /// Checks a file that has come over the network.
+    pub(in crate::cli) async fn check(&self) -> Result<CheckedFile> {
+        let file = InputFile::open(self.partial.path(), "checking", CHECK_PASSES)?;
+        file.fail_after_stop_signal()?;
+        let checked = tokio::task::spawn_blocking(|| check_file(file)).await??;
+        ensure!(checked.has_checksum, "the download ended before its checksum");
+        Ok(checked)
+    }
+
+    /// Gives the file its name, and returns its length.
+    pub(in crate::cli) fn persist(self) -> Result<u64> {
+        let OutputFile { partial, target } = self;
+        let persist = || {
+            partial.as_file().sync_all()?;
+            let bytes = partial.persist(&target)?.metadata()?.len();
+            File::open(parent_dir(&target))?.sync_all().map(|()| bytes)
+        };
+        persist().with_context(|| format!("cannot write {}", target.display()))
+    }
+}
+
+pub(super) fn parent_dir(file: &Path) -> &Path {
+    file.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
