@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 use std::fs::Permissions;
+use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
 
 use quorate_cluster::render::{node_config, print_env, print_flags, print_systemd, print_yaml};
-use quorate_node::home::replace_file;
 
 use super::prelude::*;
 use crate::access::show_finding;
@@ -114,13 +114,20 @@ pub(crate) fn run(args: Args) -> Result<ExitCode> {
                 .with_context(|| format!("cannot make the directory {}", dir.display()))?;
             for (node, extension, text) in all {
                 let path = dir.join(format!("{node}.{extension}"));
-                replace_file(&path, text.as_bytes(), |it| {
-                    it.set_permissions(Permissions::from_mode(0o644))
-                })
-                .with_context(|| format!("cannot write {}", path.display()))?;
+                write_config(dir, &path, text)
+                    .with_context(|| format!("cannot write {}", path.display()))?;
                 println!("wrote {}", path.display());
             }
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// The file is written under a temporary name, so that no other program reads a part of it.
+fn write_config(dir: &Path, path: &Path, text: &str) -> Result<()> {
+    let mut file = tempfile::NamedTempFile::new_in(dir)?;
+    file.write_all(text.as_bytes())?;
+    file.as_file().set_permissions(Permissions::from_mode(0o644))?;
+    file.as_file().sync_all()?;
+    file.persist(path).map(drop).map_err(|it| it.error.into())
 }

@@ -84,9 +84,8 @@ pub(crate) fn wrap_words<'a>(
 
 /// The width and the height of the terminal. Some report 0, because they do not know their size.
 pub(crate) fn screen_size() -> (usize, u16) {
-    let (width, height) =
-        terminal::size().ok().filter(|it| it.0 > 0 && it.1 > 0).unwrap_or((80, 24));
-    (width.into(), height)
+    let (width, height) = terminal::size().unwrap_or_default();
+    (if width == 0 { 80 } else { width.into() }, if height == 0 { 24 } else { height })
 }
 
 /// `None` if standard output goes to a file or a pipe.

@@ -190,6 +190,15 @@ fn a_rate_is_kept_and_a_stall_is_not_hidden_by_what_it_held_up_on_a_real_etcd() 
     assert_eq!((code, number(&report, "operations")), (Some(0), 800), "{report:#}");
     // Half of the operations were due during the stall, though only two were under way.
     assert!(milliseconds(&report, "p90") > 400.0, "{report:#}");
+
+    // Watchers give up at the third failed round in a row, however soon that comes.
+    let before = etcd.revision();
+    let child = etcd.begin(&["watch", "--duration", "10m", "--timeout", "1s", "--watchers", "2"]);
+    etcd.takes(20, before);
+    etcd.0.signal(Signal::STOP);
+    let (code, report) = read(child.wait_with_output().expect("it ends"));
+    assert_eq!((code, &report["end"]), (Some(4), &Value::from("given-up")), "{report:#}");
+    assert!(number(&report, "errors") >= 3, "{report:#}");
 }
 
 #[test]

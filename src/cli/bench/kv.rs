@@ -14,6 +14,7 @@ use super::keys::Keys;
 use super::load::{self, Workload};
 use super::options::{Options, ValueOptions, parse_positive_count};
 use super::report::Report;
+use super::stats::per_second;
 use crate::cli::prelude::*;
 
 pub(super) const PUT_PATH: &str = "/etcdserverpb.KV/Put";
@@ -225,7 +226,7 @@ pub(super) async fn run_txn(TxnArgs { common, value, ops }: TxnArgs) -> Result<E
     let call = Call::Txn { value_size, puts: ops, is_sequential: common.sequential };
     let operations = format!("{} of {value_size} B each", count(ops, "put"));
     let mut report = common.run("txn", call, &operations).await?;
-    let (puts, rate) = (report.stats.items, report.stats.per_second(report.stats.items));
+    let (puts, rate) = (report.stats.items, per_second(report.stats.items, report.stats.time));
     report.fields.push(json!({"valueSize": value_size, "ops": ops, "putsPerSecond": rate}));
     report.line = Some(("puts", format!("{puts}, {rate:.1} a second")));
     report.print(&common.options)

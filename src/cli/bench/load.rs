@@ -22,15 +22,14 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::options::{AmountOptions, Options};
-use super::stats::LoadStats;
+use super::stats::{LoadStats, per_second};
 use crate::cli::prelude::*;
 use crate::cli::progress;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 /// How long the last operations may take to end after the load was stopped.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
-/// A load ends early if its operations have only failed for this time, or for twice their timeout if
-/// that is longer.
+/// Failures count as lasting after this time, or after twice the timeout if that is longer.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(10);
 
 /// The kind of operation that a load makes, such as a put. Each begins with one call.
@@ -49,9 +48,10 @@ pub(super) trait Workload: Send + Sync + 'static {
     /// Completes an operation whose call was answered, and returns the number of its keys or events.
     fn complete(&self, answer: Bytes) -> impl Future<Output = Result<u64, String>> + Send;
 
-    /// Whether a client should end the load after this many failures in a row.
-    fn is_hopeless(&self, _failures: u32) -> bool {
-        false
+    /// Whether a client should end the load after this many failures of its own in a row. `is_lasting`
+    /// tells whether no operation of any client has succeeded for a long time.
+    fn is_hopeless(&self, _failures: u32, is_lasting: bool) -> bool {
+        is_lasting
     }
 
     /// Drops what the workload has measured itself during the warm-up.
@@ -156,17 +156,11 @@ impl<W: Workload> Phase<W> {
                     early => break early.unwrap_or(LoadEnd::Complete),
                 },
                 () = signals.wait_for_signal() => break LoadEnd::Interrupted,
-                _ = tick.tick() => {
+                _ = tick.tick(), if !bar.is_hidden() => {
                     let (stats, time) = (self.stats.lock(), Clock.monotonic().since(self.start));
-                    if !bar.is_hidden() {
-                        let (rate, p99) = (stats.per_second(stats.succeeded), stats.latencies.at(0.99));
-                        bar.set_message(format!("{rate:.0} ops/s, p99 {p99:.2} ms"));
-                        bar.set_position(self.amount.duration.map_or(stats.succeeded, |_| millis(time)));
-                    }
-                    let limit = GIVE_UP_AFTER.max(self.timeout * 2);
-                    if stats.time > stats.last_success && time > stats.last_success + limit {
-                        break LoadEnd::GivenUp;
-                    }
+                    let (rate, p99) = (per_second(stats.succeeded, time), stats.latencies.at(0.99));
+                    bar.set_message(format!("{rate:.0} ops/s, p99 {p99:.2} ms"));
+                    bar.set_position(self.amount.duration.map_or(stats.succeeded, |_| millis(time)));
                 }
             }
         };
@@ -193,8 +187,11 @@ impl<W: Workload> Phase<W> {
             };
             failures = if result.is_ok() { 0 } else { failures + 1 };
             let now = Clock.monotonic();
-            self.stats.lock().record(now.since(self.start), now.since(begun), result);
-            if self.workload.is_hopeless(failures) {
+            let time = now.since(self.start);
+            self.stats.lock().record(time, now.since(begun), result);
+            let is_lasting =
+                || time > self.stats.lock().last_success + GIVE_UP_AFTER.max(self.timeout * 2);
+            if failures > 0 && self.workload.is_hopeless(failures, is_lasting()) {
                 return LoadEnd::GivenUp;
             }
             if is_connection_lost {

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::load::LoadEnd;
 use super::options::Options;
-use super::stats::{LatencySummary, LoadStats};
+use super::stats::{LatencySummary, LoadStats, per_second};
 use crate::cli::prelude::*;
 
 /// The report on one load.
@@ -49,7 +49,7 @@ impl Report {
             "rate": amount.rate, "warmUpSeconds": amount.warm_up.as_secs_f64(),
             "prefix": keys.prefix, "keySize": keys.key_size, "seed": keys.seed,
             "seconds": stats.time.as_secs_f64(),
-            "operations": stats.succeeded, "opsPerSecond": stats.per_second(stats.succeeded),
+            "operations": stats.succeeded, "opsPerSecond": per_second(stats.succeeded, stats.time),
             "errors": errors, "errorTexts": stats.errors,
         });
         for (name, value) in self.fields.iter().filter_map(Value::as_object).flatten() {
@@ -66,7 +66,7 @@ impl Report {
         let (connections, urls) = (count(target.connections, "connection"), target.used_urls());
         let row = |name: &str, text: &str| format!("{name:16} {text}");
         let (done, seconds) = (stats.succeeded, stats.time.as_secs_f64());
-        let rate = stats.per_second(done);
+        let rate = per_second(done, stats.time);
         let mut lines = vec![
             format!("{load}: {description}; {connections} to {}\n", urls.join(",")),
             row("operations", &format!("{done} in {seconds:.2} s, {rate:.1} a second")),

@@ -100,12 +100,11 @@ impl LoadStats {
             }
         }
     }
+}
 
-    /// The rate at which this many things have happened during the load.
-    #[allow(clippy::cast_precision_loss, reason = "no load makes 2^52 operations")]
-    pub(super) fn per_second(&self, count: u64) -> f64 {
-        if self.time.is_zero() { 0.0 } else { count as f64 / self.time.as_secs_f64() }
-    }
+#[allow(clippy::cast_precision_loss, reason = "no load makes 2^52 operations")]
+pub(super) fn per_second(count: u64, time: Duration) -> f64 {
+    if time.is_zero() { 0.0 } else { count as f64 / time.as_secs_f64() }
 }
 
 #[cfg(test)]

@@ -230,8 +230,8 @@ impl Workload for WatchLoad {
         }
     }
 
-    fn is_hopeless(&self, failures: u32) -> bool {
-        failures >= MAX_FAILED_ROUNDS || failures > 0 && self.state.borrow().failure.is_some()
+    fn is_hopeless(&self, failures: u32, _: bool) -> bool {
+        failures >= MAX_FAILED_ROUNDS || self.state.borrow().failure.is_some()
     }
 
     fn end_warm_up(&self) -> Result<()> {
