@@ -146,7 +146,7 @@ hosts: prepare
 	$(nextest) --test hosts -- $(ARGS)
 
 smoke: prepare
-	@sh scripts/e2e-testbed.sh --if-possible smoke
+	@sh scripts/e2e-testbed.sh --if-possible smoke every_field_of_the_definition
 
 # The parts of `release-check`.
 

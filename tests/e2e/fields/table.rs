@@ -115,6 +115,11 @@ fn cluster(bed: &Names) -> Vec<Field> {
             "write replicas: 3 instead",
         ),
         field("hosts").not_followed(json!({"clientListenAddress": "0.0.0.0"}), "hosts", "outside of Kubernetes"),
+        field("external").not_followed(
+            json!({"endpoints": ["http://192.0.2.1:2379"], "clusterId": "1", "upkeepAddress": "192.0.2.1"}),
+            "external",
+            "somebody else runs these members",
+        ),
         field("tls.peer.mode").by(TLS_MOVE).wrong(json!("On"), "Unsupported value"),
         field("tls.client.mode").by(TLS_MOVE),
         field("tls.client.certificates").by(TLS_SECRETS).not_followed(json!("Optional"), "tls.client.certificates", "Required"),
