@@ -57,7 +57,7 @@ impl Cluster {
     }
 
     pub(super) async fn rotate_ca(&self) -> Result<()> {
-        let fingerprint = async || anyhow::Ok(self.authority().await?.0.fingerprint());
+        let fingerprint = async || Result::<_>::Ok(self.authority().await?.0.fingerprint());
         match self {
             Cluster::Machine(home) => {
                 home.files.request_ca_rotation(&fingerprint().await?)?;

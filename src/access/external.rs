@@ -86,7 +86,7 @@ impl ExternalSource {
             // Only the agent knows what it has just done, and so whether more is due.
             step = if step.is_passive() { step } else { Step::Done };
         } else if let Some(mistake) = mistake {
-            bail!(mistake);
+            bail!("{mistake}");
         }
         let state = ClusterState::new(
             self.observer.wanted.clone(),

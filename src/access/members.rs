@@ -109,10 +109,11 @@ impl Resource {
         });
         let (mut endpoints, mut tunnels) = (Vec::new(), Vec::new());
         for (name, tunnel) in join_all(openings).await {
-            let url = tunnel.map_err(|it| format!("{it:#}")).map(|(address, process)| {
-                tunnels.push(process);
-                with_scheme(&address, has_tls)
-            });
+            let url =
+                tunnel.map_err(|it| crate::local::with_causes(&it)).map(|(address, process)| {
+                    tunnels.push(process);
+                    with_scheme(&address, has_tls)
+                });
             endpoints.push(Endpoint { name, url });
         }
         if endpoints.is_empty() {

@@ -32,12 +32,11 @@ mod report;
 mod selector;
 mod stop;
 
-use anyhow::{Context, Result, bail};
 use quorate_client::Credentials;
 
 pub(crate) use self::backups::{BackupCall, OWN_PROGRAM};
-use self::error::{NO_RECONCILER, NOT_OURS};
-pub(crate) use self::error::{Unsupported, refuse};
+pub(crate) use self::error::{AccessError, refuse};
+use self::error::{NO_RECONCILER, NOT_OURS, Result, Unsupported, bail, causing};
 use self::kubernetes::Resource;
 pub(crate) use self::kubernetes::{Kubernetes, current_activity};
 pub(crate) use self::member_view::{MemberView, member_views};

@@ -7,7 +7,7 @@ use quorate_node::home::ServiceState;
 use rustix::process::Signal;
 
 use super::homes::{self, next_command};
-use super::{Context, HomeSelector, Intent, Result, refuse, tell};
+use super::{HomeSelector, Intent, Result, causing, refuse, tell};
 use crate::external::is_care_home;
 use crate::hosts::{Mark, blocking_drop_in, is_host_home};
 use crate::local::home::{ClusterHome, ClusterHomeError, RecordFile};
@@ -66,11 +66,12 @@ impl Stop {
         let invocation = home.last_invocation();
         if self.deletes_data {
             let file = invocation.and_then(|it| it.file).filter(|_| is_host_home(&home));
-            std::fs::remove_dir_all(home.dir()).context(format!("cannot delete {dir}"))?;
+            std::fs::remove_dir_all(home.dir()).map_err(causing(format!("cannot delete {dir}")))?;
             if let Some(mark) = file.map(|it| Mark::beside(&it, &record_file.name).path())
                 && mark.exists()
             {
-                std::fs::remove_file(&mark).context(format!("cannot delete {}", mark.display()))?;
+                std::fs::remove_file(&mark)
+                    .map_err(causing(format!("cannot delete {}", mark.display())))?;
             }
             home_hints::remove_hint(home.dir());
             tell!("{dir} is deleted");

@@ -72,7 +72,7 @@ use quorate_cluster::render::caller::ERROR_PREFIX;
 
 use self::cluster_args::{AnyClusterArgs, ClusterArg, HomeOrEndpoints, HostHomeArg, On};
 use crate::access::homes::{known_clusters, next_command};
-use crate::access::{BadInput, Unsupported};
+use crate::access::{AccessError, BadInput};
 use crate::local::RunError;
 use crate::local::home::ClusterHomeError;
 
@@ -225,11 +225,17 @@ fn parse_and_run(args: Vec<OsString>) -> ExitCode {
 }
 
 fn to_failure(error: anyhow::Error) -> Failure {
-    match (error.downcast_ref(), error.downcast_ref::<Unsupported>(), error.downcast_ref()) {
+    let (refusal, run) = match error.downcast_ref() {
+        Some(it @ (AccessError::BadInput(_) | AccessError::Unsupported(_))) => {
+            return Failure(EXIT_BAD_INPUT, it.to_string());
+        }
+        Some(AccessError::Run(it)) => (None, Some(&**it)),
+        _ => (error.downcast_ref(), error.downcast_ref()),
+    };
+    match (refusal, run) {
         (Some(BadInput(line)), ..) | (.., Some(RunError::BadInput(BadInput(line)))) => {
             Failure(EXIT_BAD_INPUT, line.clone())
         }
-        (_, Some(it), _) => Failure(EXIT_BAD_INPUT, it.to_string()),
         (.., Some(RunError::AddressInUse(it))) => {
             Failure(EXIT_BAD_INPUT, up::describe_address_in_use(it))
         }

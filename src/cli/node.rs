@@ -168,6 +168,8 @@ pub(crate) fn run(mut args: Args) -> Result<ExitCode> {
             runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
             exit
         }
+        // The working directory is gone, which is no fault of the configuration.
+        Err(error) if error.is::<Failure>() => return Err(error),
         Err(error) => {
             let (kind, member, detail) =
                 (ExitKind::BadConfig, args.expected_member, error.to_string());
@@ -246,7 +248,7 @@ fn read_setup(
     log.json |= args.is_etcd && has_default_format;
     let previous_member = args.previous_member.as_ref().filter(|it| !it.is_empty());
     let previous_member = previous_member.map(|it| parse_id("--has-run", it)).transpose()?;
-    let data = std::path::absolute(&config.data_dir)?;
+    let data = std::path::absolute(&config.data_dir).map_err(|it| Failure(1, it.to_string()))?;
     let home = named_home.map_or_else(|| NodeHome::of_data_dir(&data), |it| it.with_data(&data));
     let max_open_files = embedded::raise_file_limit().unwrap_or_else(|error| {
         warnings.push(format!("the limit of open files stays as it is: {error}"));

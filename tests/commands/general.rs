@@ -213,3 +213,14 @@ fn the_commands_of_the_readme_and_the_tour_work_and_the_live_page_has_their_step
     assert!(read("man/quorate-backup-list.1").contains(".SH OPTIONS"));
     assert!(!dir.join(".quorate/local").exists());
 }
+
+#[test]
+fn a_node_in_a_deleted_directory_does_not_blame_its_configuration() {
+    let root = tempfile::tempdir().expect("a directory");
+    let script = r#"mkdir gone && cd gone && rmdir ../gone && exec "$0" node --data-dir data"#;
+    let mut shell = std::process::Command::new("sh");
+    shell.args(["-c", script, env!("CARGO_BIN_EXE_quorate")]).current_dir(root.path());
+    let output = shell.output().expect("it runs");
+    let text = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.code() == Some(1) && text.starts_with("error: "), "{output:?}");
+}

@@ -325,7 +325,10 @@ fn copies_of<'a>(
 }
 
 /// The error that asks the user to name one of these homes with `--home`. It begins with `reason`.
-fn ambiguous_home_error<'a>(reason: &str, homes: impl Iterator<Item = &'a Path>) -> anyhow::Error {
+fn ambiguous_home_error<'a>(
+    reason: &str,
+    homes: impl Iterator<Item = &'a Path>,
+) -> crate::access::AccessError {
     let options: Vec<_> =
         homes.map(|it| format!("--home {}", next_command::shell_quote(it))).collect();
     BadInput(format!("{reason}; say which home is meant: {}", options.join(", or "))).into()

@@ -11,7 +11,7 @@ pub(crate) mod set_aside;
 use std::path::{Path, PathBuf};
 
 use self::known_clusters::KnownCluster;
-use super::{Context, HomeSelector, Intent, Result, refuse};
+use super::{HomeSelector, Intent, Result, causing, refuse};
 use crate::external::{self, is_care_home};
 use crate::hosts::is_host_home;
 use crate::local::BadInput;
@@ -97,7 +97,8 @@ impl HomeSelector {
         if let Some(file) = &self.file {
             return find_home_of_file(file, &known);
         }
-        let current_dir = std::env::current_dir().context("cannot tell the current folder")?;
+        let current_dir =
+            std::env::current_dir().map_err(causing("cannot tell the current folder"))?;
         let homes_dir = real_path(&current_dir.join(HOMES_DIR));
         let rules: [&dyn Fn(&KnownCluster) -> bool; 5] = [
             &|it| it.home.dir().parent() == Some(&homes_dir),
@@ -148,7 +149,7 @@ fn find_home_of_file(file: &Path, known: &[KnownCluster]) -> Result<ClusterHome>
 fn ambiguous_cluster_error<'a>(
     reason: &str,
     clusters: impl IntoIterator<Item = &'a KnownCluster>,
-) -> anyhow::Error {
+) -> crate::access::AccessError {
     let homes = clusters.into_iter().map(|it| next_command::shell_quote(it.home.dir()));
     let homes = homes.collect::<Vec<_>>().join(", ");
     BadInput(format!("{reason}; name one with --home, as `quorate list` shows them: {homes}"))
@@ -157,7 +158,8 @@ fn ambiguous_cluster_error<'a>(
 
 /// The home with this path, which is made absolute. The directory may be missing.
 pub(crate) fn cluster_home(dir: &Path) -> Result<ClusterHome> {
-    let dir = std::path::absolute(dir).context(format!("cannot find {}", dir.display()))?;
+    let dir =
+        std::path::absolute(dir).map_err(causing(format!("cannot find {}", dir.display())))?;
     Ok(ClusterHome::new(dir))
 }
 

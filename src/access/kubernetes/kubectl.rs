@@ -10,7 +10,7 @@ use tokio::io::{AsyncBufReadExt, BufReader, copy, sink};
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
-use crate::access::{Context, KubeOptions, Result};
+use crate::access::{KubeOptions, Result, causing};
 
 const START_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -82,10 +82,10 @@ impl Kubectl {
             .stderr(Stdio::piped())
             .kill_on_drop(true)
             .spawn()
-            .context("cannot run kubectl")?;
+            .map_err(causing("cannot run kubectl"))?;
         let opened = timeout(self.start_timeout, wait_for_address(process)).await;
         let opened = opened.map_err(io::Error::from).flatten();
-        opened.context(format!("cannot forward a port to {pod}"))
+        opened.map_err(causing(format!("cannot forward a port to {pod}")))
     }
 }
 

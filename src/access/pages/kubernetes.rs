@@ -14,7 +14,7 @@ use quorate_io::clock::{Clock, Moment};
 
 use super::page::{ClusterPage, MemberRow};
 use super::tunnels::Tunnels;
-use crate::access::{Context, Kubernetes, ResourceReport, Result, refuse};
+use crate::access::{Kubernetes, ResourceReport, Result, causing, refuse};
 use crate::local::step_log::PastStep;
 use crate::local::with_causes;
 use crate::operator::cluster_client::{ClusterClient, ClusterClientError};
@@ -48,7 +48,10 @@ impl KubernetesSource {
         };
         let (tunnels, events) = Default::default();
         let mut source = KubernetesSource { kubernetes, namespaces, tunnels, events };
-        source.list().await.context("check the context of kubectl, or name a namespace with -n")?;
+        source
+            .list()
+            .await
+            .map_err(causing("check the context of kubectl, or name a namespace with -n"))?;
         Ok(source)
     }
 

@@ -8,8 +8,6 @@ mod kubernetes;
 mod page;
 mod tunnels;
 
-use anyhow::ensure;
-
 use self::home::HomeSource;
 use self::kubernetes::KubernetesSource;
 use self::page::ClusterPage;
@@ -72,7 +70,9 @@ impl Pages {
             Pages::External(source) => Box::pin(source.page()).await?,
             Pages::Kubernetes(source) => return Box::pin(source.read(name)).await,
         };
-        ensure!(page.name == name, "this page is served for the cluster {}", page.name);
+        if page.name != name {
+            super::bail!("this page is served for the cluster {}", page.name);
+        }
         Ok(page)
     }
 }

@@ -54,7 +54,7 @@ fn open(kubernetes: Kubernetes, pod: String, port: u16) -> Tunnel {
                 }
             }
             Err(error) => {
-                sender.send_replace(Some(Err(format!("{error:#}"))));
+                sender.send_replace(Some(Err(crate::local::with_causes(&error))));
                 tokio::time::sleep(LINGER).await;
             }
         }

@@ -12,7 +12,7 @@ use super::{
     Answer, CLIENT_ADVICE, Confirmation, Document, Proposal, Recovery, Survey, Wish,
     wait_for_new_cluster,
 };
-use crate::access::{BadInput, Context, Resource, Result, bail, current_activity, refuse, tell};
+use crate::access::{BadInput, Resource, Result, bail, current_activity, refuse, tell};
 use crate::operator::pods::{RECOVER_ANNOTATION, RecoveryAnnotation};
 
 /// The report of a salvage in a container's log is whole if it has this beginning and this last line.
@@ -78,9 +78,13 @@ pub(super) async fn recover(resource: &Resource, request: &RecoveryAnnotation) -
             has_ended = ended.ok().transpose()?.is_some();
             report = read_salvage_report(resource, former).await;
         }
-        let what = "the cluster is recovered, but the list of affected keys could not be read from its \
-                    pod's log; make it again from the former volume (docs/recover.md)";
-        tell!("{}", report.context(what)?);
+        let Some(report) = report else {
+            bail!(
+                "the cluster is recovered, but the list of affected keys could not be read from its \
+                 pod's log; make it again from the former volume (docs/recover.md)"
+            );
+        };
+        tell!("{report}");
     }
     if !has_ended {
         waiting.await?;

@@ -11,7 +11,7 @@ use super::{
     Answer, CLIENT_ADVICE, Confirmation, Document, Proposal, Recovery, Survey, Wish,
     refuse_second_command, tell_salvage_report, wait_for_new_cluster,
 };
-use crate::access::{BadInput, Home, Result, bail, refuse, tell};
+use crate::access::{AccessError, BadInput, Home, Result, bail, refuse, tell};
 use crate::local::{Engine, LocalError, LocalExecutor, LocalRecoveryRequest, last_spec};
 
 pub(super) async fn survey(home: &Home, wish: &Wish) -> Result<Answer> {
@@ -23,7 +23,7 @@ pub(super) async fn survey(home: &Home, wish: &Wish) -> Result<Answer> {
     let (seen, mut remains) =
         executor.read_remains(&wanted).await.map_err(|error| match error {
             LocalError::Restore(why) => BadInput(why).into(),
-            other => anyhow::Error::new(other),
+            other => AccessError::from(other),
         })?;
     let (up, start_up) = (files.read_up_state()?, home.up_command());
     let has_quorum = seen.members.known().is_some();

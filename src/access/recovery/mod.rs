@@ -21,7 +21,7 @@ pub(crate) use self::kubernetes::{REPORT_END, REPORT_START};
 #[cfg(test)]
 pub(crate) use self::ways::describe_ways;
 use super::{
-    Cluster, Context, Home, NO_RECONCILER, NOT_OURS, Resource, Result, Unsupported, bail, refuse,
+    Cluster, Home, NO_RECONCILER, NOT_OURS, Resource, Result, Unsupported, bail, causing, refuse,
     tell,
 };
 use crate::hosts::RecoveryRequest;
@@ -203,7 +203,7 @@ fn refuse_second_command(other: Option<ProcessRef>) -> Result<()> {
 fn tell_salvage_report(home: &ClusterHome) -> Result<()> {
     let path = home.dir().join(SALVAGE_REPORT_FILE);
     let what = format!("cannot read the list of affected keys, {}", path.display());
-    let report = std::fs::read_to_string(&path).context(what)?;
+    let report = std::fs::read_to_string(&path).map_err(causing(what))?;
     tell!("{report}This report is kept in {}", path.display());
     Ok(())
 }

@@ -116,7 +116,7 @@ fn command_for_home(home: HomeSelector, intent: Intent) -> Result<std::process::
         found => found?,
     };
     let arguments = std::env::args_os().skip(1).collect();
-    cluster.backup_command(BackupCall { arguments, intent, has_terminal: false })
+    Ok(cluster.backup_command(BackupCall { arguments, intent, has_terminal: false })?)
 }
 
 /// Runs a command that uses the blocking functions of [`quorate_backup`].

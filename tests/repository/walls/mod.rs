@@ -72,7 +72,7 @@ const INDEPENDENT: &[&str] = &["plan/rules"];
 
 /// Crates that only some modules may name.
 const CRATES: &[(&str, &[&str])] = &[
-    ("anyhow", &["quorate/cli", "quorate/access"]),
+    ("anyhow", &["quorate/cli"]),
     ("clap", &["quorate/cli"]),
     ("clap_complete", &["quorate/cli"]),
     ("k8s_openapi", &["quorate/operator", "quorate/cli/crd"]),

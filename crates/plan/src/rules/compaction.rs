@@ -58,6 +58,7 @@ pub(crate) fn waits_for_backups(wanted: &Wanted, observed: &Observed) -> bool {
             .is_some_and(|it| is_wanted(&ClusterView::new(wanted, observed, it)))
 }
 
+/// Whether the spec, or a kube-apiserver among the clients, asks for compactions, and nothing forbids one now.
 fn is_wanted(view: &ClusterView<'_>) -> bool {
     let is_always = view.wanted.upkeep.compaction.when_full == CompactWhenFull::Always;
     (is_always || view.observed.upkeep.compaction.has_kubernetes_key == Some(true))
