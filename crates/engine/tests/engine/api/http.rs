@@ -1,5 +1,7 @@
 //! Health, version and metrics over HTTP/1, and HTTP/2 on the same port.
 
+use std::time::Duration;
+
 use http_body_util::{BodyExt, Empty};
 use hyper::Request;
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -7,6 +9,7 @@ use prost::bytes::Bytes;
 use quorate_engine::api::ApiOptions;
 use quorate_engine::api_error::ApiError;
 use quorate_engine::apply::{NO_QUOTA, Operation};
+use quorate_io::clock::Clock;
 use quorate_io::proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_io::proto::etcdserverpb::kv_client::KvClient;
 use quorate_io::proto::etcdserverpb::{AlarmRequest, AlarmType};
@@ -103,14 +106,23 @@ async fn version_metrics_and_what_is_not_there() {
     kv.range(get("a")).await.unwrap();
     kv.put(put("", "")).await.unwrap_err();
     served.replica.change_raft_status(|it| it.leader = Some(quorate_types::MemberId(7)));
-    tokio::time::sleep(std::time::Duration::from_millis(20)).await;
     for fault in [ApiError::Timeout, ApiError::LeaderChanged] {
         served.replica.refuse_quorum_calls(Some(fault));
         kv.put(put("a", "")).await.unwrap_err();
         kv.range(get("a")).await.unwrap_err();
     }
-    let (status, text) = served.get("/metrics").await;
-    assert_eq!(status, 200);
+    // Another task counts the leaders, and the kernel counts CPU time in ticks of 10 ms, which this
+    // test may not have used up yet. Each request uses some more.
+    let deadline = Clock.monotonic().plus(Duration::from_secs(30));
+    let text = loop {
+        let (status, text) = served.get("/metrics").await;
+        assert_eq!(status, 200);
+        let is_settled = metric(&text, "etcd_server_leader_changes_seen_total") >= Some(2.0)
+            && metric(&text, "process_cpu_seconds_total") > Some(0.0);
+        if is_settled || Clock.monotonic() > deadline {
+            break text;
+        }
+    };
     for (name, value) in [
         ("etcd_server_has_leader", 1.0),
         ("etcd_server_is_leader", 0.0),
